@@ -18,7 +18,7 @@ use jraft_core::status::Role;
 use jraft_core::storage::{LogId, LogIndex, Term};
 use jraft_core::{Node, PeerId, RaftError, RaftGroupService, Task};
 
-use crate::support::by_hand::{Answer, ByHand};
+use crate::support::scripted_transport::{RpcResult, ScriptedTransport};
 use crate::support::cluster::{Cluster, Disk, Recorder};
 use crate::support::{LIMIT, PEERS, quick, runtime, tick, until, within};
 
@@ -46,7 +46,7 @@ fn a_node_returns_its_options() {
 }
 
 #[test]
-fn t_node_9_all_three_indexes_advance_by_one_per_task() {
+fn indexes_advance_by_one_per_task() {
     within(async {
         let cluster = Cluster::start(|_| {}).await;
         let leader = cluster.node(0);
@@ -61,7 +61,7 @@ fn t_node_9_all_three_indexes_advance_by_one_per_task() {
 }
 
 #[test]
-fn t_node_29_t_rep_2_the_report_counts_commands_and_lists_replicators_while_leading() {
+fn report_counts_commands_and_lists_replicators() {
     within(async {
         let cluster = Cluster::start(|_| {}).await;
         cluster.commit(0..10).await;
@@ -76,7 +76,7 @@ fn t_node_29_t_rep_2_the_report_counts_commands_and_lists_replicators_while_lead
 }
 
 #[test]
-fn t_node_37_t_fsm_4_and_7_a_snapshot_is_saved_once_and_loaded_only_by_the_restart() {
+fn snapshot_is_saved_once_and_loaded_only_on_restart() {
     within(async {
         let mut cluster = Cluster::start(|_| {}).await;
         cluster.commit(0..10).await;
@@ -95,7 +95,7 @@ fn t_node_37_t_fsm_4_and_7_a_snapshot_is_saved_once_and_loaded_only_by_the_resta
 }
 
 #[test]
-fn t_fsm_6_a_node_without_a_configuration_saves_no_snapshot() {
+fn node_without_configuration_saves_no_snapshot() {
     within(async {
         let (runtime, machine) = (runtime(), Recorder::default());
         let builder = RaftGroupService::builder("g", "a:1").runtime(&runtime);
@@ -123,7 +123,7 @@ async fn restore_wiped_follower(bytes_per_sec: u64) -> Duration {
 }
 
 #[test]
-fn t_node_38_and_39_and_41_t_sto_32_a_wiped_follower_installs_a_snapshot_at_the_allowed_rate() {
+fn wiped_follower_installs_snapshot_at_throttled_rate() {
     assert!(within(restore_wiped_follower(0)) < Duration::from_secs(3));
     // The snapshot has 1,689 bytes.
     let throttled = within(restore_wiped_follower(100));
@@ -144,7 +144,7 @@ fn vote_request(to: &str, term: u64) -> RaftRequest {
 }
 
 #[test]
-fn t_sto_21_t_vote_2_a_failed_metadata_write_grants_no_vote_and_calls_on_error_once() {
+fn failed_meta_write_grants_no_vote_and_calls_on_error_once() {
     within(async {
         let cluster = Cluster::start(|_| {}).await;
         cluster.disks[2].faults.fail_meta.store(true, Ordering::SeqCst);
@@ -160,7 +160,7 @@ fn t_sto_21_t_vote_2_a_failed_metadata_write_grants_no_vote_and_calls_on_error_o
 }
 
 /// The name of a request, and the response of a healthy follower unless it is TimeoutNow.
-fn follower_response(request: &RaftRequest) -> (&'static str, Option<Answer>) {
+fn follower_response(request: &RaftRequest) -> (&'static str, Option<RpcResult>) {
     let report = Default::default();
     match request {
         RaftRequest::RequestVote(vote) => {
@@ -191,7 +191,7 @@ fn follower_response(request: &RaftRequest) -> (&'static str, Option<Answer>) {
 }
 
 #[test]
-fn s0_01_a_node_responds_at_once_while_any_of_its_requests_is_in_flight() {
+fn node_responds_while_its_requests_are_in_flight() {
     for (held, role) in [
         ("pre-vote", Role::Follower),
         ("vote", Role::Candidate),
@@ -199,7 +199,7 @@ fn s0_01_a_node_responds_at_once_while_any_of_its_requests_is_in_flight() {
         ("timeout-now", Role::Transferring),
     ] {
         within(async {
-            let (runtime, peers) = (runtime(), ByHand::new());
+            let (runtime, peers) = (runtime(), ScriptedTransport::new());
             let (sender, mut in_flight) = tokio::sync::mpsc::unbounded_channel();
             peers.play(move |_, request| match follower_response(&request) {
                 (name, Some(response)) if name != held => ready(response),
@@ -232,7 +232,7 @@ fn s0_01_a_node_responds_at_once_while_any_of_its_requests_is_in_flight() {
 }
 
 #[test]
-fn t_rpc_23_membership_commands_respond_with_the_old_and_the_new_list() {
+fn membership_commands_return_old_and_new_peers() {
     within(async {
         let cluster = Cluster::start(|_| {}).await;
         let run = async |command| {
@@ -260,7 +260,7 @@ fn t_rpc_23_membership_commands_respond_with_the_old_and_the_new_list() {
 }
 
 #[test]
-fn t_rpc_23_reset_peer_lets_a_survivor_lead_alone() {
+fn reset_peer_lets_a_survivor_lead_alone() {
     within(async {
         let mut cluster = Cluster::start(|_| {}).await;
         cluster.stop(1).await;
@@ -274,7 +274,7 @@ fn t_rpc_23_reset_peer_lets_a_survivor_lead_alone() {
 }
 
 #[test]
-fn t_rpc_37_and_38_a_route_table_skips_a_dead_peer_and_reports_if_all_are_dead() {
+fn route_table_skips_dead_peers_and_fails_if_all_are_dead() {
     within(async {
         let mut cluster = Cluster::start(|_| {}).await;
         let cli = CliService::in_memory(&cluster.runtime, &cluster.network);
@@ -300,7 +300,7 @@ mod copy_session {
     use jraft_core::snapshot::TABLE_NAME;
 
     use super::*;
-    use crate::support::by_hand::{Offer, gone};
+    use crate::support::scripted_transport::{RemoteSnapshot, not_connected};
     use crate::support::follower::{Follower, installed};
 
     /// The file, offset and count of a GetFile request, and its time in milliseconds.
@@ -311,13 +311,13 @@ mod copy_session {
         follower: &Follower,
         fails: fn(usize) -> bool,
     ) -> (Result<RaftResponse, Status>, Vec<Seen>) {
-        let offer = Offer::of(10, &"x".repeat(2500));
+        let offer = RemoteSnapshot::of(10, &"x".repeat(2500));
         let request = offer.request(PEERS[0], 1);
         let seen = Arc::<Mutex<Vec<Seen>>>::default();
         let (log, clock) = (Arc::clone(&seen), runtime().env().clock);
         let started = clock.now();
         follower.leader.play(move |to, request| {
-            let RaftRequest::GetFile(get) = request else { return ready(Err(gone(to))) };
+            let RaftRequest::GetFile(get) = request else { return ready(Err(not_connected(to))) };
             let mut log = log.lock().unwrap();
             let error = RpcError::Remote(Status::new(RaftError::EIO, "injected read error"));
             let response = if fails(log.len()) { Err(error) } else { offer.part(&get) };
@@ -349,9 +349,9 @@ mod copy_session {
             let follower = Follower::start(dir.path()).await;
             let error = copy(&follower, |position| position > 1).await.0.unwrap_err();
             assert!(error.message().contains("injected read error"), "{error}");
-            follower.assert_well(0);
+            follower.assert_follows_with_snapshot(0);
             assert_eq!(copy(&follower, |_| false).await.0, installed(1));
-            follower.assert_well(10);
+            follower.assert_follows_with_snapshot(10);
         });
     }
 }

@@ -4,7 +4,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Wake, Waker};
 
-use crate::support::nobody::Nobody;
+use crate::support::faulty_transport::FaultyTransport;
 use crate::support::{
     Sum, Unused, block, blocking_runtime, number, poll_once, quick, runtime, tick, within,
 };
@@ -45,7 +45,7 @@ impl StateMachine for Slow {
 }
 
 #[test]
-fn a_node_that_followed_one_of_the_same_name_stops_with_its_runtime() {
+fn restarted_node_stops_with_its_runtime() {
     within(async {
         let (runtime, network) = (blocking_runtime(), Network::new());
         let ((stopping, mut stops), (let_it, may_stop)) = (mpsc::channel(1), mpsc::channel(1));
@@ -64,7 +64,7 @@ fn a_node_that_followed_one_of_the_same_name_stops_with_its_runtime() {
 }
 
 #[test]
-fn a_start_whose_end_nobody_hears_leaves_no_node_behind() {
+fn cancelled_start_leaks_no_node() {
     within(async {
         let (runtime, network) = (runtime(), Network::new());
         let (made, node) = oneshot::channel();
@@ -95,7 +95,7 @@ fn one_address_of_a_runtime_has_one_transport() {
         };
         let refused = [
             other(&Network::new()).start(Sum::default()).await,
-            other(&network).rpc(Arc::new(Nobody::Silent)).start(Sum::default()).await,
+            other(&network).rpc(Arc::new(FaultyTransport::Hanging)).start(Sum::default()).await,
         ];
         for start in refused {
             let error = start.unwrap_err();
@@ -124,7 +124,7 @@ impl StateMachine for Lazy {
 }
 
 #[test]
-fn a_shutdown_does_not_wait_for_all_that_was_accepted_and_no_caller_is_forgotten() {
+fn shutdown_skips_backlog_and_completes_every_proposal() {
     within(async {
         let (runtime, network) = (blocking_runtime(), Network::new());
         let builder = builder(&runtime, &network);
@@ -150,14 +150,14 @@ fn a_shutdown_does_not_wait_for_all_that_was_accepted_and_no_caller_is_forgotten
     });
 }
 
-struct Unheard;
+struct CountedWaker;
 
-impl Wake for Unheard {
+impl Wake for CountedWaker {
     fn wake(self: Arc<Self>) {}
 }
 
 #[test]
-fn a_proposal_that_waits_for_room_has_one_waker_and_is_given_up_when_dropped() {
+fn blocked_proposal_keeps_one_waker_and_is_cancelled_on_drop() {
     within(async {
         let mut options = quick();
         options.apply_task_mode = ApplyTaskMode::Blocking;
@@ -170,7 +170,7 @@ fn a_proposal_that_waits_for_room_has_one_waker_and_is_given_up_when_dropped() {
         // The node cannot empty the queue until the test awaits something.
         let queued = [propose(), propose()];
 
-        let heard = Arc::new(Unheard);
+        let heard = Arc::new(CountedWaker);
         let (waker, mut waits) = (Waker::from(Arc::clone(&heard)), Box::pin(propose()));
         let others = Arc::strong_count(&heard);
         for _ in 0..5 {

@@ -9,7 +9,7 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::support::by_hand::ByHand;
+use crate::support::scripted_transport::ScriptedTransport;
 use crate::support::{quick, runtime, within};
 use jraft_core::members::ConfigurationChange;
 use jraft_core::{App, RaftGroupService};
@@ -65,7 +65,7 @@ fn a_log_and_a_snapshot_of_an_early_version_are_read() {
             let start = || {
                 let builder = RaftGroupService::builder("stock", "127.0.0.1:1").initial_conf("-");
                 let builder =
-                    builder.runtime(&runtime).rpc(Arc::new(ByHand::new())).options(quick());
+                    builder.runtime(&runtime).rpc(Arc::new(ScriptedTransport::new())).options(quick());
                 builder.data_dir(dir.path()).start_app(Stock::default())
             };
             let service = start().await.unwrap();

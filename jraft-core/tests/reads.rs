@@ -37,7 +37,7 @@ async fn held(most_lag: i64) -> (Runtime, RaftGroupService, UnboundedSender<bool
 }
 
 #[test]
-fn t_read_2_and_4_and_5_a_read_waits_until_its_index_is_applied() {
+fn read_waits_until_its_index_is_applied() {
     within(async {
         let (runtime, service, go_on) = held(-1).await;
         let mut read = service.node().read_index();
@@ -55,7 +55,7 @@ fn t_read_2_and_4_and_5_a_read_waits_until_its_index_is_applied() {
 }
 
 #[test]
-fn t_node_26_a_read_does_not_wait_for_ever() {
+fn read_times_out_if_apply_stalls() {
     within(async {
         let (runtime, service, go_on) = held(-1).await;
         let why = service.node().read_index().await.unwrap_err();
@@ -68,7 +68,7 @@ fn t_node_26_a_read_does_not_wait_for_ever() {
 }
 
 #[test]
-fn t_node_3_a_read_fails_with_the_state_machine() {
+fn read_fails_when_the_state_machine_fails() {
     within(async {
         let (runtime, service, go_on) = held(-1).await;
         let read = service.node().read_index();
@@ -83,7 +83,7 @@ fn t_node_3_a_read_fails_with_the_state_machine() {
 }
 
 #[test]
-fn t_read_6_a_node_that_lags_too_far_refuses_reads() {
+fn lagging_node_rejects_reads() {
     within(async {
         let (runtime, service, go_on) = held(0).await;
         let why = service.node().read_index().await.unwrap_err();
@@ -109,7 +109,7 @@ async fn add_and_read(nodes: &[Node], leader: &Node, worker: usize) {
     }
 }
 
-async fn is_answered_at_once(node: &Node) -> bool {
+async fn completes_immediately(node: &Node) -> bool {
     tokio::select! {
         biased;
         index = node.read_index() => index.is_ok(),
@@ -118,16 +118,16 @@ async fn is_answered_at_once(node: &Node) -> bool {
 }
 
 #[test]
-fn t_node_27_and_28_members_and_learners_read_while_others_write() {
-    everybody_reads(ReadOnlyOption::Safe);
+fn members_and_learners_read_during_writes() {
+    read_on_every_node(ReadOnlyOption::Safe);
 }
 
 #[test]
-fn members_and_learners_read_by_the_lease_of_their_leader() {
-    everybody_reads(ReadOnlyOption::LeaseBased);
+fn members_and_learners_read_with_leader_lease() {
+    read_on_every_node(ReadOnlyOption::LeaseBased);
 }
 
-fn everybody_reads(option: ReadOnlyOption) {
+fn read_on_every_node(option: ReadOnlyOption) {
     within(async {
         let (runtime, network) = (runtime(), Network::new());
         let mut services = Vec::new();
@@ -150,7 +150,7 @@ fn everybody_reads(option: ReadOnlyOption) {
         tokio::join!(work(0), work(1), work(2), work(3), work(4));
         assert_eq!(leader.propose::<i64>(number(0)).await.unwrap(), 1000);
         if option == ReadOnlyOption::LeaseBased {
-            while !is_answered_at_once(&leader).await {
+            while !completes_immediately(&leader).await {
                 tick(10).await;
             }
         }

@@ -51,7 +51,7 @@ fn only_snapshot(dir: &Path) -> PathBuf {
 }
 
 #[test]
-fn t_node_57_bootstrap_with_snapshot() {
+fn bootstrap_with_snapshot() {
     within(async {
         let dirs = tempfile::tempdir().unwrap();
         let dir = |name: &str| dirs.path().join(name);
@@ -82,7 +82,7 @@ fn t_node_57_bootstrap_with_snapshot() {
 
 /// The copy is still in the start command when two members lose their disks.
 #[test]
-fn an_old_copy_founds_no_group_beside_a_member_that_has_the_data() {
+fn stale_backup_does_not_bootstrap_beside_a_member_with_data() {
     within(async {
         let dirs = tempfile::tempdir().unwrap();
         let dir = |name: &str| dirs.path().join(name);

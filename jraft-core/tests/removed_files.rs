@@ -35,7 +35,7 @@ impl LogEngine for Files {
 }
 
 #[test]
-fn a_leader_whose_files_are_removed_hands_over_and_ends() {
+fn leader_steps_down_and_stops_if_its_files_are_removed() {
     within(async {
         let (runtime, network) = (runtime(), Network::new());
         let (mut services, mut removed) = (Vec::new(), Vec::new());

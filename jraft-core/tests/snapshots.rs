@@ -136,7 +136,7 @@ impl Group {
 }
 
 #[test]
-fn t_node_37_restore_snapshot() {
+fn restores_snapshot_on_restart() {
     within(async {
         let mut group = Group::start(|_| {}).await;
         assert_eq!(group.add(0, 20).await, 20);
@@ -158,22 +158,22 @@ fn t_node_37_restore_snapshot() {
 }
 
 #[test]
-fn t_node_38_install_snapshot_with_throttle() {
+fn installs_snapshot_with_throttle() {
     within(Group::install(|options| options.raft.snapshot_bytes_per_sec = 1000));
 }
 
 #[test]
-fn t_node_40_t_snp_25_install_large_snapshot_in_small_parts() {
+fn installs_large_snapshot_in_small_chunks() {
     within(Group::install(|options| options.raft.max_byte_count_per_rpc = 16));
 }
 
 #[test]
-fn t_node_41_t_snp_18_install_snapshot() {
+fn installs_snapshot_on_lagging_follower() {
     within(Group::install(|_| {}));
 }
 
 #[test]
-fn t_node_43_auto_snapshot() {
+fn saves_snapshots_periodically() {
     within(async {
         let group = Group::start(|options| options.snapshot_interval_secs = 1).await;
         assert_eq!(group.add(0, 20).await, 20);
@@ -189,7 +189,7 @@ fn t_node_43_auto_snapshot() {
 }
 
 #[test]
-fn t_node_44_snapshots_while_entries_are_applied() {
+fn saves_snapshots_while_entries_are_applied() {
     within(async {
         let group = Group::start(|_| {}).await;
         let node = group.member(1).node().clone();
@@ -207,7 +207,7 @@ fn t_node_44_snapshots_while_entries_are_applied() {
 }
 
 #[test]
-fn a_last_snapshot_is_saved_before_a_shutdown_if_that_is_wanted() {
+fn saves_snapshot_before_shutdown_if_configured() {
     within(async {
         let mut group = Group::start(|options| options.raft.snapshot_at_shutdown = true).await;
         assert_eq!(group.add(0, 7).await, 7);
@@ -244,7 +244,7 @@ async fn leads(service: &RaftGroupService) {
 }
 
 #[test]
-fn t_node_42_no_snapshot() {
+fn snapshot_fails_if_unsupported() {
     within(async {
         let service =
             RaftGroupService::builder("odd", "a:1").initial_conf("a:1").runtime(&runtime());
@@ -260,7 +260,7 @@ fn t_node_42_no_snapshot() {
 }
 
 #[test]
-fn t_node_50_shutdown_and_join_work_after_init_fails() {
+fn shutdown_and_join_work_after_init_fails() {
     within(async {
         let (disks, runtime) = (Disks::default(), runtime());
         let start = || {
@@ -286,7 +286,7 @@ fn t_node_50_shutdown_and_join_work_after_init_fails() {
 }
 
 #[test]
-fn without_syncs_a_member_goes_on_from_its_snapshot_if_the_log_ends_before_it() {
+fn without_fsync_recovers_from_snapshot_ahead_of_log() {
     within(async {
         let (runtime, network, mut disks) = (runtime(), Network::new(), Disks::default());
         let alone = async |disks: &Disks, sync: bool| {
@@ -318,10 +318,10 @@ fn without_syncs_a_member_goes_on_from_its_snapshot_if_the_log_ends_before_it() 
 
 /// Leaves a file whose name is no text in its first snapshot.
 #[cfg(all(feature = "wal", target_os = "linux"))]
-struct Careless(bool);
+struct InvalidFileName(bool);
 
 #[cfg(all(feature = "wal", target_os = "linux"))]
-impl StateMachine for Careless {
+impl StateMachine for InvalidFileName {
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
         entries.for_each(|entry| entry.reply(()));
         Ok(())
@@ -345,7 +345,7 @@ impl StateMachine for Careless {
 
 #[cfg(all(feature = "wal", target_os = "linux"))]
 #[test]
-fn a_file_name_that_is_no_text_is_an_error_for_one_snapshot() {
+fn non_utf8_file_name_fails_only_one_snapshot() {
     within(async {
         let dir = tempfile::tempdir().unwrap();
         let builder = RaftGroupService::builder("careless", "a:1")
@@ -353,8 +353,8 @@ fn a_file_name_that_is_no_text_is_an_error_for_one_snapshot() {
             .runtime(&runtime())
             .options(crate::support::quick());
         let builder =
-            builder.rpc(Arc::new(crate::support::by_hand::ByHand::new())).data_dir(dir.path());
-        let service = builder.start(Careless(false)).await.unwrap();
+            builder.rpc(Arc::new(crate::support::scripted_transport::ScriptedTransport::new())).data_dir(dir.path());
+        let service = builder.start(InvalidFileName(false)).await.unwrap();
         leads(&service).await;
         service.node().propose::<()>("x").await.unwrap();
         let error = service.node().snapshot().await.unwrap_err();

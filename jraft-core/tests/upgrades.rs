@@ -13,7 +13,7 @@ use jraft_core::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::halts::{Places, lead};
+use crate::halt::{Places, lead};
 use crate::support::{LIMIT, PEERS, block, blocking_runtime, tick, until, within};
 
 /// The old program.
@@ -83,13 +83,13 @@ impl App for New {
 
 /// The door to a member, of whichever program. Nobody is behind it while the member restarts.
 #[derive(Clone)]
-enum Door {
+enum ClientEndpoint {
     Old(AppHandle<Old>),
     New(AppHandle<New>),
     Closed,
 }
 
-impl Door {
+impl ClientEndpoint {
     async fn add(&self, id: RequestId) -> Option<Result<i64, ProposeError>> {
         match self {
             Self::Old(handle) => Some(handle.propose_once(id, OldCommand::Add(1)).await),
@@ -107,10 +107,10 @@ impl Door {
     }
 }
 
-type Doors = Arc<Mutex<Vec<Door>>>;
+type ClientEndpoints = Arc<Mutex<Vec<ClientEndpoint>>>;
 
 /// A client that repeats what it was not told, at the next member, until it knows.
-async fn client(doors: Doors, first: usize, stop: Arc<AtomicBool>, acked: Arc<AtomicI64>) {
+async fn client(doors: ClientEndpoints, first: usize, stop: Arc<AtomicBool>, acked: Arc<AtomicI64>) {
     let mut at = first;
     let door = |at: usize| doors.lock().unwrap()[at % 3].clone();
     while !stop.load(Ordering::Relaxed) {
@@ -132,7 +132,7 @@ async fn client(doors: Doors, first: usize, stop: Arc<AtomicBool>, acked: Arc<At
 }
 
 #[test]
-fn a_group_is_upgraded_under_load_and_takes_the_new_command_when_all_can_read_it() {
+fn rolling_upgrade_under_load_enables_the_new_command() {
     within(async {
         let places = Places::new();
         let builder = |at: usize| places.builder(at);
@@ -140,8 +140,8 @@ fn a_group_is_upgraded_under_load_and_takes_the_new_command_when_all_can_read_it
         for at in 0..3 {
             old.push(builder(at).start_app(Old::default()).await.unwrap());
         }
-        let open = old.iter().map(|service| Door::Old(service.handle().clone())).collect();
-        let doors: Doors = Arc::new(Mutex::new(open));
+        let open = old.iter().map(|service| ClientEndpoint::Old(service.handle().clone())).collect();
+        let doors: ClientEndpoints = Arc::new(Mutex::new(open));
         let stop = Arc::new(AtomicBool::new(false));
         let acked = Arc::new(AtomicI64::new(0));
         #[allow(clippy::disallowed_methods, reason = "clients run beside the test")]
@@ -153,10 +153,10 @@ fn a_group_is_upgraded_under_load_and_takes_the_new_command_when_all_can_read_it
         let mut new: Vec<RaftGroupService<AppHandle<New>>> = Vec::new();
         for (at, service) in old.into_iter().enumerate() {
             tick(100).await;
-            doors.lock().unwrap()[at] = Door::Closed;
+            doors.lock().unwrap()[at] = ClientEndpoint::Closed;
             service.shutdown().await;
             new.push(builder(at).start_app(New::default()).await.unwrap());
-            doors.lock().unwrap()[at] = Door::New(new[at].handle().clone());
+            doors.lock().unwrap()[at] = ClientEndpoint::New(new[at].handle().clone());
             if at < 2 {
                 let text = rejected(&new[at]).await;
                 let names = |old: &&str| text.contains(&format!("upgrade {old} first"));
@@ -292,7 +292,7 @@ fn a_version_that_was_reached_stays_while_a_member_is_down() {
 
 /// Request ids and the group time need protocol level 2.
 #[test]
-fn a_level_that_an_idle_group_has_reached_survives_a_restart_without_one_member() {
+fn cluster_version_of_idle_group_survives_restart_without_one_member() {
     within(async {
         let places = Places::new();
         let start = async |at| places.builder(at).start_app(Old::default()).await.unwrap();
@@ -329,7 +329,7 @@ impl StateMachine for Clock {
 impl ForwardingStateMachine for Clock {}
 
 #[test]
-fn a_leader_writes_no_command_without_a_time_before_it_has_replayed_the_level() {
+fn leader_timestamps_commands_before_replaying_the_version() {
     within(async {
         let places = Places::new();
         let runtime = blocking_runtime();

@@ -38,7 +38,7 @@ fn assert_failed(result: Result<(u64, Bytes), UserLogError>, code: RaftError, te
 }
 
 #[test]
-fn t_node_56_read_committed_user_log() {
+fn reads_committed_user_log() {
     within(async {
         let cluster = Cluster::start(|_| {}).await;
         let leader = cluster.node(0);
@@ -73,7 +73,7 @@ fn t_node_56_read_committed_user_log() {
 }
 
 #[test]
-fn t_node_11_t_log_8_and_9_entries_that_left_memory_are_read_from_disk() {
+fn evicted_entries_are_read_from_disk() {
     within(async {
         let cluster = Cluster::start(|options| options.raft.max_logs_in_memory_bytes = 100).await;
         cluster.commit(0..10).await;
@@ -186,7 +186,7 @@ fn the_write_ahead_log_is_read_after_a_restart_on_an_executor_without_tokio() {
     for round in 0..2 {
         let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1").runtime(&runtime);
         let builder = builder.options(crate::support::quick()).data_dir(dir.path());
-        let builder = builder.rpc(std::sync::Arc::new(crate::support::nobody::Nobody::Silent));
+        let builder = builder.rpc(std::sync::Arc::new(crate::support::faulty_transport::FaultyTransport::Silent));
         let service = block_on(builder.start(Recorder::default())).unwrap();
         let node = service.node();
         block_on(node.wait_for_leader(LIMIT)).unwrap();
@@ -198,7 +198,7 @@ fn the_write_ahead_log_is_read_after_a_restart_on_an_executor_without_tokio() {
 }
 
 #[test]
-fn a_routed_group_returns_commands_without_envelopes_and_internal_entries() {
+fn forwarding_group_hides_envelopes_and_internal_entries() {
     within(async {
         let (runtime, network, disks) = (runtime(), Network::new(), <[Disk; 3]>::default());
         let mut services = Vec::new();

@@ -66,8 +66,8 @@ impl StateMachine for Recorder {
         Ok(())
     }
 
-    fn on_error(&mut self, why: &Status) {
-        self.record(format!("error {}", why.error()));
+    fn on_error(&mut self, reason: &Status) {
+        self.record(format!("error {}", reason.error()));
     }
 }
 

@@ -13,7 +13,7 @@ use jraft_core::{
 };
 use tokio::sync::oneshot;
 
-use super::by_hand::{ByHand, Offer, gone};
+use super::scripted_transport::{ScriptedTransport, RemoteSnapshot, not_connected};
 use super::{PEERS, block, blocking_runtime};
 
 /// An entry that panics.
@@ -72,7 +72,7 @@ impl StateMachine for Text {
 }
 
 pub(crate) struct Follower {
-    pub(crate) leader: ByHand,
+    pub(crate) leader: ScriptedTransport,
     pub(crate) machine: Text,
     pub(crate) service: RaftGroupService,
     _runtime: Runtime,
@@ -81,7 +81,7 @@ pub(crate) struct Follower {
 impl Follower {
     /// Starts the second of [`PEERS`] in this directory.
     pub(crate) async fn start(dir: &Path) -> Self {
-        let (runtime, leader, machine) = (blocking_runtime(), ByHand::new(), Text::default());
+        let (runtime, leader, machine) = (blocking_runtime(), ScriptedTransport::new(), Text::default());
         let mut options = NodeOptions::default();
         // It never stands for election: with this priority it waits for an election timeout even in a new group.
         options.election_priority = PeerId::PRIORITY_NEVER;
@@ -97,11 +97,11 @@ impl Follower {
     }
 
     /// Offers a snapshot as a leader that sends what it says.
-    pub(crate) async fn install(&self, offer: &Offer, term: u64) -> Result<RaftResponse, Status> {
+    pub(crate) async fn install(&self, offer: &RemoteSnapshot, term: u64) -> Result<RaftResponse, Status> {
         let files = offer.clone();
         self.leader.play(move |to, request| match request {
             RaftRequest::GetFile(get) => ready(files.part(&get)),
-            _ => ready(Err(gone(to))),
+            _ => ready(Err(not_connected(to))),
         });
         self.leader.ask(offer.request(PEERS[0], term)).await
     }
@@ -111,7 +111,7 @@ impl Follower {
     }
 
     /// The node follows, and its newest snapshot ends at `index`.
-    pub(crate) fn assert_well(&self, index: u64) {
+    pub(crate) fn assert_follows_with_snapshot(&self, index: u64) {
         let status = self.service.node().status();
         assert_eq!((status.role, status.snapshot.index.0), (Role::Follower, index), "{status:?}");
     }

@@ -27,7 +27,7 @@ impl Spawner for Lockstep {
 }
 
 /// A lane's connection to its proxy task.
-struct Lane {
+struct Worker {
     /// The waker of the current poll.
     waker: Waker,
     polls: Receiver<Waker>,
@@ -35,7 +35,7 @@ struct Lane {
 }
 
 thread_local! {
-    static LANE: RefCell<Option<Lane>> = const { RefCell::new(None) };
+    static WORKER: RefCell<Option<Worker>> = const { RefCell::new(None) };
 }
 
 async fn proxy(task: BoxFuture<'static, ()>) {
@@ -45,7 +45,7 @@ async fn proxy(task: BoxFuture<'static, ()>) {
     let thread = std::thread::spawn(move || {
         let _context = executor.enter();
         let Ok(waker) = polls.recv() else { return };
-        LANE.set(Some(Lane { waker, polls, pending }));
+        WORKER.set(Some(Worker { waker, polls, pending }));
         block(task);
     });
     poll_fn(move |context| {
@@ -65,20 +65,20 @@ async fn proxy(task: BoxFuture<'static, ()>) {
 pub(crate) fn block<F: Future>(future: F) -> F::Output {
     let mut future = pin!(future);
     loop {
-        let waker = with_lane(|lane| lane.waker.clone());
+        let waker = with_worker(|worker| worker.waker.clone());
         if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
             // A nested call may have consumed a wake-up that was meant for the lane's own future.
             waker.wake();
             return output;
         }
         let next =
-            with_lane(|lane| lane.pending.send(()).ok().and_then(|()| lane.polls.recv().ok()));
+            with_worker(|worker| worker.pending.send(()).ok().and_then(|()| worker.polls.recv().ok()));
         // The test has ended: unwind the thread without a message.
         let next = next.unwrap_or_else(|| resume_unwind(Box::new("the test has ended")));
-        with_lane(|lane| lane.waker = next);
+        with_worker(|worker| worker.waker = next);
     }
 }
 
-fn with_lane<T>(action: impl FnOnce(&mut Lane) -> T) -> T {
-    LANE.with_borrow_mut(|lane| action(lane.as_mut().expect("a lane of a `blocking_runtime`")))
+fn with_worker<T>(action: impl FnOnce(&mut Worker) -> T) -> T {
+    WORKER.with_borrow_mut(|worker| action(worker.as_mut().expect("a lane of a `blocking_runtime`")))
 }

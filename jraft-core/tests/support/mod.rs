@@ -2,14 +2,14 @@
 #![allow(clippy::unwrap_used, reason = "a test ends there, as it should")]
 #![allow(dead_code, reason = "each test program takes what it needs")]
 
-pub(crate) mod by_hand;
+pub(crate) mod scripted_transport;
 pub(crate) mod cluster;
 #[cfg(feature = "app")]
 pub(crate) mod counter;
 #[cfg(feature = "wal")]
 pub(crate) mod follower;
 mod harness;
-pub(crate) mod nobody;
+pub(crate) mod faulty_transport;
 pub(crate) mod ports;
 
 use std::future::{Future, poll_fn};
@@ -35,12 +35,12 @@ pub(crate) use harness::{
 #[derive(Clone, Default)]
 pub(crate) struct Sum {
     pub(crate) total: i64,
-    pub(crate) heard: Arc<Mutex<Vec<String>>>,
+    pub(crate) events: Arc<Mutex<Vec<String>>>,
 }
 
 impl Sum {
-    fn hear(&self, what: impl Into<String>) {
-        self.heard.lock().unwrap().push(what.into());
+    fn record(&self, what: impl Into<String>) {
+        self.events.lock().unwrap().push(what.into());
     }
 }
 
@@ -67,27 +67,27 @@ impl StateMachine for Sum {
     }
 
     fn on_leader_start(&mut self, term: Term) {
-        self.hear(format!("leader of {term}, total {}", self.total));
+        self.record(format!("leader of {term}, total {}", self.total));
     }
 
-    fn on_leader_stop(&mut self, why: &Status) {
-        self.hear(format!("no leader: {}", why.error()));
+    fn on_leader_stop(&mut self, reason: &Status) {
+        self.record(format!("no leader: {}", reason.error()));
     }
 
     fn on_start_following(&mut self, change: &LeaderChange) {
-        self.hear(format!("following {}", change.leader));
+        self.record(format!("following {}", change.leader));
     }
 
     fn on_stop_following(&mut self, change: &LeaderChange) {
-        self.hear(format!("lost {}", change.leader));
+        self.record(format!("lost {}", change.leader));
     }
 
-    fn on_error(&mut self, why: &Status) {
-        self.hear(format!("error: {}", why.error()));
+    fn on_error(&mut self, reason: &Status) {
+        self.record(format!("error: {}", reason.error()));
     }
 
     fn on_shutdown(&mut self) {
-        self.hear("shutdown");
+        self.record("shutdown");
     }
 }
 
@@ -133,21 +133,21 @@ pub(crate) async fn single_voter(runtime: &Runtime, options: NodeOptions) -> Raf
 pub(crate) struct TestCluster {
     pub(crate) runtime: Runtime,
     pub(crate) services: Vec<RaftGroupService>,
-    pub(crate) heard: Vec<Arc<Mutex<Vec<String>>>>,
+    pub(crate) events: Vec<Arc<Mutex<Vec<String>>>>,
 }
 
 impl TestCluster {
     pub(crate) async fn start(options: NodeOptions) -> Self {
         let (runtime, network) = (runtime(), Network::new());
-        let (mut services, mut heard) = (Vec::new(), Vec::new());
+        let (mut services, mut events) = (Vec::new(), Vec::new());
         for me in PEERS {
             let machine = Sum::default();
-            heard.push(Arc::clone(&machine.heard));
+            events.push(Arc::clone(&machine.events));
             let builder = RaftGroupService::builder("trio", me).initial_conf(PEERS.join(","));
             let builder = builder.runtime(&runtime).in_memory(&network).options(options.clone());
             services.push(builder.start(machine).await.unwrap());
         }
-        Self { runtime, services, heard }
+        Self { runtime, services, events }
     }
 
     /// The place of the leader, once the others follow it.
@@ -172,7 +172,7 @@ impl TestCluster {
         }
     }
 
-    pub(crate) async fn lead_node(&self) -> Node {
+    pub(crate) async fn leader_node(&self) -> Node {
         self.services[self.leader().await].node().clone()
     }
 }

@@ -19,10 +19,10 @@ async fn remembers(node: &Node, what: &str) -> String {
 }
 
 #[test]
-fn who_asked_for_another_leader_is_told() {
+fn records_who_requested_a_transfer() {
     within(async {
         let cluster = TestCluster::start(quick()).await;
-        let node = cluster.lead_node().await;
+        let node = cluster.leader_node().await;
         node.propose::<i64>(number(1)).await.unwrap();
         let request = RaftRequest::Cli(CliRequest {
             group: "trio".parse().unwrap(),
@@ -48,7 +48,7 @@ fn who_asked_for_another_leader_is_told() {
 }
 
 #[test]
-fn a_busy_node_remembers_its_pulse() {
+fn busy_node_records_periodic_samples() {
     within(async {
         let runtime = runtime();
         let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1").runtime(&runtime);

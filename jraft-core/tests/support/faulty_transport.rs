@@ -13,23 +13,23 @@ use jraft_core::rpc::{
 
 /// What becomes of a call; no connection is ever made.
 #[derive(Clone, Copy)]
-pub(crate) enum Nobody {
+pub(crate) enum FaultyTransport {
     /// It never ends.
-    Silent,
+    Hanging,
     /// It panics.
-    Loud,
+    Panicking,
 }
 
-impl Nobody {
+impl FaultyTransport {
     fn called<T: Send + 'static>(self) -> BoxFuture<'static, T> {
         match self {
-            Self::Silent => Box::pin(std::future::pending()),
-            Self::Loud => panic!("a transport that was told to panic"),
+            Self::Hanging => Box::pin(std::future::pending()),
+            Self::Panicking => panic!("a transport that was told to panic"),
         }
     }
 }
 
-impl RaftRpcFactory for Nobody {
+impl RaftRpcFactory for FaultyTransport {
     fn client(&self) -> Arc<dyn RaftClientService> {
         Arc::new(*self)
     }
@@ -45,7 +45,7 @@ impl RaftRpcFactory for Nobody {
     }
 }
 
-impl RaftClientService for Nobody {
+impl RaftClientService for FaultyTransport {
     fn call(
         &self,
         _: &Endpoint,

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::support::by_hand::{Answer, ByHand, Offer, gone};
+use crate::support::scripted_transport::{RpcResult, ScriptedTransport, RemoteSnapshot, not_connected};
 use crate::support::follower::{Follower, Text, installed};
 use crate::support::{PEERS, quick, runtime, tick, within};
 use jraft_core::env::{BoxFuture, ready};
@@ -37,18 +37,18 @@ fn files(dir: &Path) -> BTreeMap<String, Vec<u8>> {
 }
 
 /// A follower that has a snapshot up to entry 10, and files around its directory.
-struct Victim {
+struct Fixture {
     around: tempfile::TempDir,
     follower: Follower,
     before: BTreeMap<String, Vec<u8>>,
 }
 
-impl Victim {
+impl Fixture {
     async fn new() -> Self {
         let around = tempfile::tempdir().unwrap();
         std::fs::write(around.path().join("precious"), "mine").unwrap();
         let follower = Follower::start(&around.path().join("data")).await;
-        assert_eq!(follower.install(&Offer::of(10, "ten"), 1).await, installed(1));
+        assert_eq!(follower.install(&RemoteSnapshot::of(10, "ten"), 1).await, installed(1));
         let before = files(around.path());
         Self { around, follower, before }
     }
@@ -58,29 +58,29 @@ impl Victim {
         let status = answer.expect_err(why);
         assert!(status.message().contains(why), "{status}, not {why}");
         assert!(status.message().len() < 400, "{status}");
-        self.follower.assert_well(10);
+        self.follower.assert_follows_with_snapshot(10);
         assert_eq!(self.follower.text(), "ten");
         assert_eq!(files(self.around.path()), self.before, "{why}");
     }
 
     /// An honest leader is served, also after a restart.
     async fn assert_goes_on(self) {
-        let mut honest = Offer::of(20, "twenty");
+        let mut honest = RemoteSnapshot::of(20, "twenty");
         honest.add("a/b/more", &[7; 5000]);
         assert_eq!(self.follower.install(&honest, 1).await, installed(1));
-        self.follower.assert_well(20);
+        self.follower.assert_follows_with_snapshot(20);
         assert_eq!(self.follower.text(), "twenty");
         self.follower.service.shutdown().await;
         let again = Follower::start(&self.around.path().join("data")).await;
-        again.assert_well(20);
+        again.assert_follows_with_snapshot(20);
         assert_eq!(again.text(), "twenty");
     }
 }
 
 #[test]
-fn t_snp_35_names_that_leave_the_snapshot_are_refused() {
+fn rejects_file_names_outside_the_snapshot() {
     within(async {
-        let victim = Victim::new().await;
+        let victim = Fixture::new().await;
         let precious = victim.around.path().join("precious").display().to_string();
         let elsewhere = "has a . or .. component";
         for (name, why) in [
@@ -99,7 +99,7 @@ fn t_snp_35_names_that_leave_the_snapshot_are_refused() {
             ("state", "listed twice"),
             ("state/more", "is both a file and a directory"),
         ] {
-            let mut offer = Offer::of(20, "evil");
+            let mut offer = RemoteSnapshot::of(20, "evil");
             offer.add(name, b"evil");
             victim.assert_unharmed(victim.follower.install(&offer, 1).await, why);
         }
@@ -108,29 +108,29 @@ fn t_snp_35_names_that_leave_the_snapshot_are_refused() {
         std::fs::create_dir(&outside).unwrap();
         std::fs::write(outside.join("state"), "mine").unwrap();
         std::os::unix::fs::symlink(&outside, victim.around.path().join(drafts)).unwrap();
-        assert_eq!(victim.follower.install(&Offer::of(15, "fifteen"), 1).await, installed(1));
+        assert_eq!(victim.follower.install(&RemoteSnapshot::of(15, "fifteen"), 1).await, installed(1));
         assert_eq!(std::fs::read_to_string(outside.join("state")).unwrap(), "mine");
         victim.assert_goes_on().await;
     });
 }
 
 #[test]
-fn files_that_are_not_what_the_table_says_are_refused() {
+fn rejects_files_that_do_not_match_the_table() {
     within(async {
-        let victim = Victim::new().await;
-        let evil = |change: &dyn Fn(&mut Offer)| {
-            let mut offer = Offer::of(20, &"evil".repeat(1000));
+        let victim = Fixture::new().await;
+        let evil = |change: &dyn Fn(&mut RemoteSnapshot)| {
+            let mut offer = RemoteSnapshot::of(20, &"evil".repeat(1000));
             change(&mut offer);
             offer
         };
         let size = |size: u64| {
-            let mut offer = Offer::of(20, &"size".repeat(1000));
+            let mut offer = RemoteSnapshot::of(20, &"size".repeat(1000));
             offer.table.files[0].size_and_crc = Some((size, 0));
             offer
         };
         let sent =
             |sent: &[u8]| evil(&|offer| drop(offer.files.insert("state".into(), sent.to_vec())));
-        let other = |change: &dyn Fn(&mut Offer)| (evil(change), "it ends at");
+        let other = |change: &dyn Fn(&mut RemoteSnapshot)| (evil(change), "it ends at");
         for (offer, why) in [
             (size(3999), "\"state\" has more than 3999 bytes"),
             (size(4001), "\"state\" has 4000 bytes"),
@@ -153,11 +153,11 @@ fn files_that_are_not_what_the_table_says_are_refused() {
                 RaftRequest::GetFile(get) => ready(files.part(&get)),
                 other => panic!("{other:?}"),
             });
-            let request = Offer::of(20, "evil").request(PEERS[0], 1);
+            let request = RemoteSnapshot::of(20, "evil").request(PEERS[0], 1);
             victim.assert_unharmed(victim.follower.leader.ask(request).await, why);
         }
         // All of the file, where a part was asked for.
-        let offer = Offer::of(20, &"evil".repeat(1000));
+        let offer = RemoteSnapshot::of(20, &"evil".repeat(1000));
         let (files, request) = (offer.clone(), offer.request(PEERS[0], 1));
         victim.follower.leader.play(move |_, request| match request {
             RaftRequest::GetFile(get) => {
@@ -172,16 +172,16 @@ fn files_that_are_not_what_the_table_says_are_refused() {
 }
 
 /// Answers each GetFile.
-type Sender = fn(&Endpoint) -> BoxFuture<'static, Answer>;
+type Sender = fn(&Endpoint) -> BoxFuture<'static, RpcResult>;
 
-fn part(data: &'static [u8], eof: bool) -> BoxFuture<'static, Answer> {
+fn part(data: &'static [u8], eof: bool) -> BoxFuture<'static, RpcResult> {
     ready(Ok(RaftResponse::GetFile(GetFileResponse { data: data.into(), eof })))
 }
 
 #[test]
-fn t_snp_16_senders_that_answer_nonsense_are_given_up() {
+fn invalid_file_responses_abort_the_download() {
     within(async {
-        let victim = Victim::new().await;
+        let victim = Fixture::new().await;
         let cases: [(Sender, &str); 7] = [
             (|_| part(b"", true), "invalid snapshot table: missing snapshot meta"),
             (|_| part(b"\xff", true), "invalid snapshot table: "),
@@ -194,7 +194,7 @@ fn t_snp_16_senders_that_answer_nonsense_are_given_up() {
                 },
                 "Fail to find reader=5",
             ),
-            (|to| ready(Err(gone(to))), "not connected to a:1"),
+            (|to| ready(Err(not_connected(to))), "not connected to a:1"),
             (
                 |to| {
                     ready(Err(RpcError::TimedOut {
@@ -207,7 +207,7 @@ fn t_snp_16_senders_that_answer_nonsense_are_given_up() {
         ];
         for (sender, why) in cases {
             victim.follower.leader.play(move |to, _| sender(to));
-            let request = Offer::of(20, "evil").request(PEERS[0], 1);
+            let request = RemoteSnapshot::of(20, "evil").request(PEERS[0], 1);
             victim.assert_unharmed(victim.follower.leader.ask(request).await, why);
         }
         victim.assert_goes_on().await;
@@ -216,10 +216,10 @@ fn t_snp_16_senders_that_answer_nonsense_are_given_up() {
 
 /// Such a node would find a log that is newer than its term at its next start, and refuse to start.
 #[test]
-fn a_snapshot_of_a_later_term_than_its_leader_is_refused() {
+fn rejects_snapshot_with_higher_term_than_its_leader() {
     within(async {
-        let victim = Victim::new().await;
-        let mut offer = Offer::of(20, "evil");
+        let victim = Fixture::new().await;
+        let mut offer = RemoteSnapshot::of(20, "evil");
         offer.table.last.id.term = Term(2);
         let why = "last term 2 exceeds the leader's term 1";
         victim.assert_unharmed(victim.follower.install(&offer, 1).await, why);
@@ -228,16 +228,16 @@ fn a_snapshot_of_a_later_term_than_its_leader_is_refused() {
 }
 
 #[test]
-fn a_node_that_is_told_to_fetch_from_itself_finds_nothing() {
+fn download_from_own_address_fails() {
     within(async {
-        let victim = Victim::new().await;
+        let victim = Fixture::new().await;
         let node = victim.follower.leader.clone();
         victim.follower.leader.play(move |to, request| {
             assert_eq!(to, &PEERS[1].parse().unwrap());
             let answer = node.ask(request);
             Box::pin(async move { answer.await.map_err(RpcError::Remote) })
         });
-        let RaftRequest::InstallSnapshot(mut install) = Offer::of(20, "evil").request(PEERS[0], 1)
+        let RaftRequest::InstallSnapshot(mut install) = RemoteSnapshot::of(20, "evil").request(PEERS[0], 1)
         else {
             unreachable!()
         };
@@ -249,25 +249,25 @@ fn a_node_that_is_told_to_fetch_from_itself_finds_nothing() {
 }
 
 /// A leader whose follower is played by the test: the second of [`PEERS`] lacks all entries, and the third has everything.
-struct Sending {
-    node: ByHand,
+struct LeaderFixture {
+    node: ScriptedTransport,
     service: RaftGroupService,
     /// Requests to install. They are answered when the test drops or answers them.
-    installs: mpsc::UnboundedReceiver<(InstallSnapshotRequest, oneshot::Sender<Answer>)>,
+    installs: mpsc::UnboundedReceiver<(InstallSnapshotRequest, oneshot::Sender<RpcResult>)>,
     _runtime: Runtime,
     _dir: tempfile::TempDir,
 }
 
-impl Sending {
+impl LeaderFixture {
     async fn start(change: impl FnOnce(&mut NodeOptions)) -> Self {
-        let (dir, runtime, node) = (tempfile::tempdir().unwrap(), runtime(), ByHand::new());
+        let (dir, runtime, node) = (tempfile::tempdir().unwrap(), runtime(), ScriptedTransport::new());
         let (sender, installs) = mpsc::unbounded_channel();
         node.play(move |to, request| match request {
             RaftRequest::InstallSnapshot(install) => {
                 let (answer, answered) = oneshot::channel();
                 sender.send((install, answer)).unwrap();
                 let to = to.clone();
-                Box::pin(async move { answered.await.unwrap_or_else(|_| Err(gone(&to))) })
+                Box::pin(async move { answered.await.unwrap_or_else(|_| Err(not_connected(&to))) })
             }
             request => {
                 let answer = answer_of(to, &request);
@@ -307,7 +307,7 @@ impl Sending {
 }
 
 /// What a peer answers a healthy leader. The second one says that its log is empty.
-fn answer_of(to: &Endpoint, request: &RaftRequest) -> Answer {
+fn answer_of(to: &Endpoint, request: &RaftRequest) -> RpcResult {
     match request {
         RaftRequest::RequestVote(vote) => {
             // A pre-vote names the next term, which no node has yet.
@@ -332,14 +332,14 @@ fn answer_of(to: &Endpoint, request: &RaftRequest) -> Answer {
                 report: Default::default(),
             }))
         }
-        _ => Err(gone(to)),
+        _ => Err(not_connected(to)),
     }
 }
 
 #[test]
-fn t_snp_19_to_24_t_sto_33_a_follower_reads_the_snapshot_that_was_opened_for_it() {
+fn follower_reads_the_snapshot_opened_for_it() {
     within(async {
-        let mut leader = Sending::start(|_| {}).await;
+        let mut leader = LeaderFixture::start(|_| {}).await;
         let (install, answer) = leader.installs.recv().await.unwrap();
         let id = install.uri.reader_id;
         assert!(id > 0);
@@ -387,7 +387,7 @@ fn t_snp_19_to_24_t_sto_33_a_follower_reads_the_snapshot_that_was_opened_for_it(
 #[test]
 fn a_snapshot_stays_open_as_long_as_its_peer_reads_it() {
     within(async {
-        let mut leader = Sending::start(|options| {
+        let mut leader = LeaderFixture::start(|options| {
             options.rpc.rpc_default_timeout = 200;
             options.rpc.rpc_install_snapshot_timeout = 800;
         })

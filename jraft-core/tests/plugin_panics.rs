@@ -3,7 +3,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-use crate::support::nobody::Nobody;
+use crate::support::faulty_transport::FaultyTransport;
 use crate::support::{Sum, Unused, number, quick, runtime, within};
 use jraft_core::members::GroupId;
 use jraft_core::memory::{MemoryLogEngine, MemoryMetaStorage, Network};
@@ -15,12 +15,12 @@ use jraft_core::storage::{
 use jraft_core::{Node, RaftError, RaftGroupService};
 
 #[test]
-fn a_node_whose_transport_panics_ends() {
+fn transport_panic_stops_the_node() {
     within(async {
         let (runtime, network) = (runtime(), Network::new());
         let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1,b:1");
         let builder = builder.runtime(&runtime).in_memory(&network).options(quick());
-        let service = builder.rpc(Arc::new(Nobody::Loud)).start(Sum::default()).await.unwrap();
+        let service = builder.rpc(Arc::new(FaultyTransport::Panicking)).start(Sum::default()).await.unwrap();
         let stopped = service.stopped().await;
         assert!(stopped.is(RaftError::EINTERNAL), "{stopped}");
         assert_eq!(service.node().status().role, Role::Error);
@@ -29,23 +29,23 @@ fn a_node_whose_transport_panics_ends() {
 }
 
 /// A log in memory, whose writer or reader panics.
-struct Rotten {
+struct PanickingEngine {
     inner: MemoryLogEngine,
     writes: bool,
 }
 
-struct RottenLog {
+struct PanickingLog {
     inner: Box<dyn LogStorage>,
     writes: bool,
 }
 
-struct RottenReader(Arc<dyn LogReader>);
+struct PanickingReader(Arc<dyn LogReader>);
 
-impl LogEngine for Rotten {
+impl LogEngine for PanickingEngine {
     fn open(&mut self, group: &GroupId) -> Result<OpenedLog, StorageError> {
         let OpenedLog { storage, reader, recovered, .. } = self.inner.open(group)?;
-        let storage = RottenLog { inner: storage, writes: self.writes };
-        Ok(OpenedLog::new(Box::new(storage), Arc::new(RottenReader(reader)), recovered))
+        let storage = PanickingLog { inner: storage, writes: self.writes };
+        Ok(OpenedLog::new(Box::new(storage), Arc::new(PanickingReader(reader)), recovered))
     }
 
     fn sync(&mut self, done: Durable) {
@@ -53,7 +53,7 @@ impl LogEngine for Rotten {
     }
 }
 
-impl LogStorage for RottenLog {
+impl LogStorage for PanickingLog {
     fn append(&mut self, entries: &[LogEntry]) -> Result<(), StorageError> {
         assert!(self.writes, "a log that was told to panic");
         self.inner.append(entries)
@@ -72,7 +72,7 @@ impl LogStorage for RottenLog {
     }
 }
 
-impl LogReader for RottenReader {
+impl LogReader for PanickingReader {
     fn read(
         &self,
         from: LogIndex,
@@ -85,10 +85,10 @@ impl LogReader for RottenReader {
 }
 
 #[test]
-fn a_node_whose_log_panics_ends_and_shuts_down() {
+fn log_write_panic_stops_the_node() {
     within(async {
         let (runtime, network) = (runtime(), Network::new());
-        let engine = SharedLogEngine::new(Rotten { inner: MemoryLogEngine::new(), writes: false });
+        let engine = SharedLogEngine::new(PanickingEngine { inner: MemoryLogEngine::new(), writes: false });
         let start = |me: &str| {
             let builder = RaftGroupService::builder("g", me).initial_conf(me);
             let builder = builder.runtime(&runtime).in_memory(&network).options(quick());
@@ -105,10 +105,10 @@ fn a_node_whose_log_panics_ends_and_shuts_down() {
 }
 
 #[test]
-fn a_node_whose_log_panics_when_it_is_read_ends_and_shuts_down() {
+fn log_read_panic_stops_the_node() {
     within(async {
         let (runtime, network) = (runtime(), Network::new());
-        let engine = SharedLogEngine::new(Rotten { inner: MemoryLogEngine::new(), writes: true });
+        let engine = SharedLogEngine::new(PanickingEngine { inner: MemoryLogEngine::new(), writes: true });
         let meta = MemoryMetaStorage::new();
         let start = || {
             let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1");
@@ -128,7 +128,7 @@ fn a_node_whose_log_panics_when_it_is_read_ends_and_shuts_down() {
 }
 
 #[test]
-fn a_start_that_panics_leaves_nothing_behind() {
+fn panic_during_start_releases_resources() {
     within(async {
         let (runtime, network) = (runtime(), Network::new());
         let builder = || {

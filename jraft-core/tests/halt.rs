@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crate::support::{FAIL, LIMIT, PEERS, Sum, TestCluster, number, quick, runtime, tick, within};
-use crate::watching::Lines;
+use crate::status_watch::Lines;
 use jraft_core::memory::{MemoryLogEngine, MemoryMetaStorage, Network};
 use jraft_core::snapshot::{OpenedSnapshot, SnapshotDraft, SnapshotFiles, SnapshotStorage};
 use jraft_core::status::{NodeStatus, Role};
@@ -103,9 +103,9 @@ pub(crate) async fn lead(node: &Node, all: &[&Node]) {
 }
 
 /// Has no room for a snapshot.
-struct NoRoom;
+struct OutOfSpace;
 
-impl SnapshotStorage for NoRoom {
+impl SnapshotStorage for OutOfSpace {
     fn open(&mut self) -> Result<OpenedSnapshot, StorageError> {
         Ok(OpenedSnapshot::default())
     }
@@ -142,7 +142,7 @@ async fn until(node: &Node, wanted: impl FnMut(&NodeStatus) -> bool) -> NodeStat
 }
 
 /// A member that cannot apply `Double` refuses this at once, and says so.
-async fn is_refused<T>(call: impl Future<Output = Result<T, impl Into<AdminError>>>, at: LogIndex) {
+async fn assert_rejected<T>(call: impl Future<Output = Result<T, impl Into<AdminError>>>, at: LogIndex) {
     let why = tokio::select! {
         biased;
         answer = call => answer.err().expect("it is refused"),
@@ -156,7 +156,7 @@ async fn is_refused<T>(call: impl Future<Output = Result<T, impl Into<AdminError
 }
 
 #[test]
-fn a_member_with_an_older_program_halts_and_stays_until_it_is_upgraded() {
+fn outdated_member_halts_until_upgraded() {
     within(async {
         let places = Places::new();
         let old = places.builder(0).start_app(Old::default()).await.unwrap();
@@ -168,10 +168,10 @@ fn a_member_with_an_older_program_halts_and_stays_until_it_is_upgraded() {
         let halted = until(old.node(), |status| status.halted.is_some()).await;
         let at = halted.halted.unwrap().index;
         assert_eq!((halted.role, halted.applied.next()), (Role::Follower, at));
-        is_refused(old.handle().read(|state| state.0), at).await;
-        is_refused(old.handle().read_local(|state| state.0), at).await;
-        is_refused(old.node().read_index(), at).await;
-        is_refused(old.node().snapshot(), at).await;
+        assert_rejected(old.handle().read(|state| state.0), at).await;
+        assert_rejected(old.handle().read_local(|state| state.0), at).await;
+        assert_rejected(old.node().read_index(), at).await;
+        assert_rejected(old.node().snapshot(), at).await;
         assert_eq!(old.handle().propose(OldCommand::Add(1)).await.unwrap(), 11, "the leader says");
 
         // The other one needs the vote of the halted member, then its disk.
@@ -185,7 +185,7 @@ fn a_member_with_an_older_program_halts_and_stays_until_it_is_upgraded() {
     });
 }
 
-/// Adds numbers. Only a fixed binary can apply [`UNLUCKY`].
+/// Adds numbers. Only a fixed binary can apply [`POISON`].
 #[derive(Default, Serialize, Deserialize)]
 struct Buggy {
     total: i64,
@@ -193,14 +193,14 @@ struct Buggy {
     is_fixed: bool,
 }
 
-const UNLUCKY: i64 = 13;
+const POISON: i64 = 13;
 
 impl App for Buggy {
     type Cmd = i64;
     type Out = i64;
 
     fn apply(&mut self, by: i64) -> i64 {
-        assert!(by != UNLUCKY || self.is_fixed, "unlucky");
+        assert!(by != POISON || self.is_fixed, "unlucky");
         self.total += by;
         self.total
     }
@@ -225,7 +225,7 @@ async fn with_one_halted(builder: impl Fn(usize) -> RaftGroupBuilder) -> [Member
     lead(a.node(), &[a.node(), b.node(), c.node()]).await;
     a.handle().propose(5).await.unwrap();
     a.node().snapshot().await.unwrap();
-    assert_eq!(a.handle().propose(UNLUCKY).await.unwrap(), 18);
+    assert_eq!(a.handle().propose(POISON).await.unwrap(), 18);
     until(c.node(), |status| status.halted.is_some()).await;
     [a, b, c]
 }
@@ -298,11 +298,11 @@ fn an_emptied_learner_does_not_replay_the_entry_that_halted_it() {
         let places = Places::new();
         let leader = start(places.empty("a:1", "a:1,b:1/learner"), true).await;
         let learner = start(places.empty("b:1", "-"), false).await;
-        leader.handle().propose(UNLUCKY).await.unwrap();
+        leader.handle().propose(POISON).await.unwrap();
         until(learner.node(), |status| status.halted.is_some()).await;
         learner.shutdown().await;
         let learner = start(places.empty("b:1", "-"), false).await;
-        assert_eq!(total(&learner).await, UNLUCKY);
+        assert_eq!(total(&learner).await, POISON);
     });
 }
 
@@ -312,7 +312,7 @@ fn an_emptied_member_gets_the_log_if_the_leader_cannot_save_a_snapshot() {
         let places = Places::new();
         let mut members = Vec::new();
         for at in 0..3 {
-            members.push(start(places.builder(at).snapshot_storage(NoRoom), true).await);
+            members.push(start(places.builder(at).snapshot_storage(OutOfSpace), true).await);
         }
         let nodes: Vec<_> = members.iter().map(Member::node).collect();
         lead(nodes[0], &nodes).await;
@@ -325,9 +325,9 @@ fn an_emptied_member_gets_the_log_if_the_leader_cannot_save_a_snapshot() {
 }
 
 /// Cannot apply what it is given while it is told so.
-struct Picky(Sum, Arc<AtomicBool>);
+struct FailsOnOneNode(Sum, Arc<AtomicBool>);
 
-impl StateMachine for Picky {
+impl StateMachine for FailsOnOneNode {
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
         assert!(!self.1.load(Ordering::SeqCst), "told to panic");
         self.0.on_apply(entries)
@@ -335,13 +335,13 @@ impl StateMachine for Picky {
 }
 
 #[test]
-fn a_leader_that_halts_hands_over_to_a_member_that_goes_on() {
+fn halted_leader_transfers_leadership() {
     within(async {
         let places = Places::new();
         let (mut nodes, mut told) = (Vec::new(), Vec::new());
         for at in 0..3 {
             told.push(Arc::new(AtomicBool::new(false)));
-            let machine = Picky(Sum::default(), Arc::clone(&told[at]));
+            let machine = FailsOnOneNode(Sum::default(), Arc::clone(&told[at]));
             nodes.push(places.builder(at).start(machine).await.unwrap());
         }
         let leader = nodes[0].node().wait_for_leader(LIMIT).await.unwrap();
@@ -374,7 +374,7 @@ impl App for Fragile {
 }
 
 #[test]
-fn what_only_the_leader_does_ends_when_its_state_halts() {
+fn halt_calls_on_leader_stop() {
     within(async {
         let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1").options(short());
         let builder = builder.runtime(&runtime()).in_memory(&Network::new());
@@ -404,7 +404,7 @@ fn what_only_the_leader_does_ends_when_its_state_halts() {
 }
 
 #[test]
-fn the_log_names_the_entry_the_cause_and_the_way_out() {
+fn halt_logs_entry_cause_and_remedy() {
     within(async {
         let lines = Lines::default();
         let log = slog::Logger::root(slog::Drain::fuse(lines.clone()), slog::o!());
@@ -422,10 +422,10 @@ fn the_log_names_the_entry_the_cause_and_the_way_out() {
 }
 
 #[test]
-fn if_all_are_halted_one_leads_and_refuses_tasks() {
+fn fully_halted_group_elects_leader_and_rejects_tasks() {
     within(async {
         let mut cluster = TestCluster::start(short()).await;
-        let node = cluster.lead_node().await;
+        let node = cluster.leader_node().await;
         node.propose::<i64>(number(FAIL)).await.unwrap_err();
         for service in &cluster.services {
             until(service.node(), |status| status.halted.is_some()).await;
@@ -435,7 +435,7 @@ fn if_all_are_halted_one_leads_and_refuses_tasks() {
         cluster.heard.remove(leader);
         // Nobody wants to lead, for ten election timeouts. Then one leads, and may just try to hand over.
         loop {
-            let node = cluster.lead_node().await;
+            let node = cluster.leader_node().await;
             let error = node.propose::<i64>(number(1)).await.unwrap_err();
             assert!(error.is_rejected(), "{error}");
             if error.to_string().contains("halted at entry 2: told to fail") {
@@ -447,7 +447,7 @@ fn if_all_are_halted_one_leads_and_refuses_tasks() {
         let is_here = |peer: &PeerId| cluster.services.iter().any(|one| one.node().id() == peer);
         let mut all = PEERS.iter().map(|peer| peer.parse().unwrap());
         let gone = all.find(|peer| !is_here(peer)).unwrap();
-        while cluster.lead_node().await.remove_peer(gone.clone()).await.is_err() {
+        while cluster.leader_node().await.remove_peer(gone.clone()).await.is_err() {
             tick(20).await;
         }
     });

@@ -13,7 +13,7 @@ use jraft_core::rpc::message::{CliCommand, CliRequest, CliResponse, RaftRequest,
 use jraft_core::{AppHandle, NodeOptions, PeerId, RaftError, RaftGroupService, Runtime, Status};
 
 /// Nodes of any groups, and a service that reaches them.
-struct Stage {
+struct Fixture {
     runtime: Runtime,
     network: Network,
     nodes: BTreeMap<(String, String), RaftGroupService<AppHandle<Counter>>>,
@@ -21,7 +21,7 @@ struct Stage {
     election_timeout_ms: u64,
 }
 
-impl Stage {
+impl Fixture {
     fn new() -> Self {
         let (runtime, network) = (runtime(), Network::new());
         let cli = CliService::in_memory(&runtime, &network);
@@ -131,9 +131,9 @@ const ALL: &str = "a:1,b:1,c:1";
 const OTHER_GROUP: &str = "Empty nodes in group test; this server hosts group g";
 
 #[test]
-fn t_rpc_17_and_20_and_21_and_22_a_request_finds_its_node_or_is_told_why_not() {
+fn request_is_routed_to_its_node_or_rejected_with_reason() {
     within(async {
-        let mut stage = Stage::with("a:1").await;
+        let mut stage = Fixture::with("a:1").await;
         let get = || CliCommand::GetPeers { only_alive: false };
         let members = CliResponse::Members(conf("a:1"));
         assert_eq!(stage.ask("g", Some("a:1"), get()).await.unwrap(), members);
@@ -157,9 +157,9 @@ fn t_rpc_17_and_20_and_21_and_22_a_request_finds_its_node_or_is_told_why_not() {
 }
 
 #[test]
-fn t_rpc_18_disable_cli_refuses_every_request_of_a_tool() {
+fn disable_cli_rejects_every_cli_request() {
     within(async {
-        let stage = Stage::new();
+        let stage = Fixture::new();
         let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1");
         let builder = builder.runtime(&stage.runtime).in_memory(&stage.network);
         let builder = builder.configure(|options| options.disable_cli = true);
@@ -189,9 +189,9 @@ fn t_rpc_18_disable_cli_refuses_every_request_of_a_tool() {
 }
 
 #[test]
-fn t_rpc_23_what_makes_no_sense_is_refused_with_the_reason() {
+fn invalid_cli_requests_are_rejected_with_reason() {
     within(async {
-        let stage = Stage::with(ALL).await;
+        let stage = Fixture::with(ALL).await;
         let leader = stage.leader(ALL).await.to_string();
         let follower = ALL.split(',').find(|one| *one != leader).unwrap();
         let stranger = || vec![peer("x:1")];
@@ -224,9 +224,9 @@ fn t_rpc_23_what_makes_no_sense_is_refused_with_the_reason() {
 }
 
 #[test]
-fn t_rpc_25_learners_come_and_go_and_become_voters() {
+fn adds_removes_and_promotes_learners() {
     within(async {
-        let mut stage = Stage::with(ALL).await;
+        let mut stage = Fixture::with(ALL).await;
         stage.start("g", "l:1,m:1", "").await;
         let (cli, group, all) = (stage.cli.clone(), id("g"), conf(ALL));
         let (l, m) = ([peer("l:1")], [peer("m:1")]);
@@ -253,9 +253,9 @@ fn t_rpc_25_learners_come_and_go_and_become_voters() {
 }
 
 #[test]
-fn t_rpc_26_and_27_voters_are_added_removed_and_all_replaced() {
+fn adds_removes_and_replaces_voters() {
     within(async {
-        let mut stage = Stage::with(ALL).await;
+        let mut stage = Fixture::with(ALL).await;
         stage.start("g", "d:1,e:1,f:1", "").await;
         let (cli, group, all) = (stage.cli.clone(), id("g"), conf(ALL));
         let last = stage.add(ALL, 10).await;
@@ -278,9 +278,9 @@ fn t_rpc_26_and_27_voters_are_added_removed_and_all_replaced() {
 }
 
 #[test]
-fn t_rpc_28_a_node_saves_the_snapshot_that_it_is_asked_for() {
+fn saves_snapshot_on_cli_request() {
     within(async {
-        let stage = Stage::with(ALL).await;
+        let stage = Fixture::with(ALL).await;
         let last = stage.add(ALL, 5).await;
         stage.reach(ALL, last).await;
         stage.cli.snapshot(&id("g"), &peer("b:1")).await.unwrap();
@@ -294,9 +294,9 @@ fn t_rpc_28_a_node_saves_the_snapshot_that_it_is_asked_for() {
 }
 
 #[test]
-fn t_rpc_24_and_29_and_30_the_leader_tells_who_is_alive() {
+fn leader_lists_live_peers() {
     within(async {
-        let mut stage = Stage::with(ALL).await;
+        let mut stage = Fixture::with(ALL).await;
         let (cli, group, all) = (stage.cli.clone(), id("g"), conf(ALL));
         cli.transfer_leader(&group, &all, Some(&peer("b:1"))).await.unwrap();
         assert_eq!(cli.get_leader(&group, &all).await.unwrap(), peer("b:1"));
@@ -314,9 +314,9 @@ fn t_rpc_24_and_29_and_30_the_leader_tells_who_is_alive() {
 }
 
 #[test]
-fn t_rpc_31_to_33_leaders_are_spread_over_the_members() {
+fn rebalance_spreads_leaders_over_members() {
     within(async {
-        let mut stage = Stage::new();
+        let mut stage = Fixture::new();
         let groups: Vec<GroupId> = (0..8).map(|number| id(&format!("g{number}"))).collect();
         for group in &groups {
             stage.start(group.as_str(), ALL, ALL).await;
@@ -362,9 +362,9 @@ fn t_rpc_31_to_33_leaders_are_spread_over_the_members() {
 }
 
 #[test]
-fn t_rpc_34_to_40_a_route_table_finds_the_leader_and_the_members() {
+fn route_table_finds_leader_and_members() {
     within(async {
-        let mut stage = Stage::with(ALL).await;
+        let mut stage = Fixture::with(ALL).await;
         let (cli, group, table) = (stage.cli.clone(), id("g"), RouteTable::new());
         let missing = table.refresh_leader(&cli, &group).await.unwrap_err();
         assert!(missing.is(RaftError::ENOENT), "{missing}");
@@ -397,9 +397,9 @@ fn t_rpc_34_to_40_a_route_table_finds_the_leader_and_the_members() {
 }
 
 #[test]
-fn a_change_that_takes_longer_than_the_tool_waits_is_unknown_and_goes_on() {
+fn timed_out_change_is_unknown_and_continues() {
     within(async {
-        let mut stage = Stage::with(ALL).await;
+        let mut stage = Fixture::with(ALL).await;
         let (group, all) = (id("g"), conf(ALL));
         let hasty = stage.cli.clone().change_timeout(Duration::from_millis(1));
         let unknown = hasty.add_peer(&group, &all, &peer("d:1")).await.unwrap_err();
@@ -412,9 +412,9 @@ fn a_change_that_takes_longer_than_the_tool_waits_is_unknown_and_goes_on() {
 }
 
 #[test]
-fn a_change_that_the_leader_leaves_unfinished_is_unknown() {
+fn change_interrupted_on_the_leader_is_unknown() {
     within(async {
-        let mut stage = Stage::new();
+        let mut stage = Fixture::new();
         // Long enough to stop two nodes before their leader misses them.
         stage.election_timeout_ms = 2500;
         stage.start("g", ALL, ALL).await;

@@ -37,7 +37,7 @@ fn a_node_without_members_waits_to_be_added() {
 }
 
 #[test]
-fn a_member_that_others_know_by_a_foreign_address_says_where_to_listen() {
+fn unbindable_address_error_suggests_listen_address() {
     // Checks which TCP addresses are bound.
     in_real_time(async {
         let port = ReservedPort::new();

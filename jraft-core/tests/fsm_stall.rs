@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 
 use crate::support::{PEERS, block, blocking_runtime_with_log, number, quick, within};
-use crate::watching::Lines;
+use crate::status_watch::Lines;
 use jraft_core::memory::Network;
 use jraft_core::status::Role;
 use jraft_core::storage::Term;
@@ -28,7 +28,7 @@ impl StateMachine for Stuck {
 }
 
 #[test]
-fn a_leader_that_is_stuck_in_the_application_says_so_hands_over_and_can_be_shut_down() {
+fn stalled_state_machine_is_reported_and_allows_transfer_and_shutdown() {
     within(async {
         let (lines, network) = (Lines::default(), Network::new());
         let log = slog::Logger::root(slog::Drain::fuse(lines.clone()), slog::o!());

@@ -17,32 +17,32 @@ use jraft_core::snapshot::{FileChecksum, SnapshotFile, SnapshotTable, TABLE_NAME
 use jraft_core::storage::{LogId, LogIndex, Term};
 use jraft_core::{RaftError, Status};
 
-use super::nobody::Port;
+use super::faulty_transport::Port;
 use super::{PEERS, tick};
 
-pub(crate) type Answer = Result<RaftResponse, RpcError>;
-type Peers = dyn Fn(&Endpoint, RaftRequest) -> BoxFuture<'static, Answer> + Send + Sync;
+pub(crate) type RpcResult = Result<RaftResponse, RpcError>;
+type Peers = dyn Fn(&Endpoint, RaftRequest) -> BoxFuture<'static, RpcResult> + Send + Sync;
 
 /// The transport of one node. Clones are the same.
 #[derive(Clone)]
-pub(crate) struct ByHand(Arc<Inner>);
+pub(crate) struct ScriptedTransport(Arc<Inner>);
 
 struct Inner {
     node: Mutex<Option<Arc<dyn RaftServerService>>>,
     peers: Mutex<Arc<Peers>>,
 }
 
-impl ByHand {
+impl ScriptedTransport {
     /// At first no peer can be reached.
     pub(crate) fn new() -> Self {
-        let peers: Arc<Peers> = Arc::new(|to, _| ready(Err(gone(to))));
+        let peers: Arc<Peers> = Arc::new(|to, _| ready(Err(not_connected(to))));
         Self(Arc::new(Inner { node: Mutex::default(), peers: Mutex::new(peers) }))
     }
 
     /// From now on `peers` answers what the node asks others.
     pub(crate) fn play(
         &self,
-        peers: impl Fn(&Endpoint, RaftRequest) -> BoxFuture<'static, Answer> + Send + Sync + 'static,
+        peers: impl Fn(&Endpoint, RaftRequest) -> BoxFuture<'static, RpcResult> + Send + Sync + 'static,
     ) {
         *self.0.peers.lock().unwrap() = Arc::new(peers);
     }
@@ -57,11 +57,11 @@ impl ByHand {
     }
 }
 
-pub(crate) fn gone(to: &Endpoint) -> RpcError {
+pub(crate) fn not_connected(to: &Endpoint) -> RpcError {
     RpcError::NotConnected { to: to.clone(), reason: "nobody is there".into() }
 }
 
-impl RaftRpcFactory for ByHand {
+impl RaftRpcFactory for ScriptedTransport {
     fn client(&self) -> Arc<dyn RaftClientService> {
         Arc::new(self.clone())
     }
@@ -78,13 +78,13 @@ impl RaftRpcFactory for ByHand {
     }
 }
 
-impl RaftClientService for ByHand {
+impl RaftClientService for ScriptedTransport {
     fn call(
         &self,
         to: &Endpoint,
         request: RaftRequest,
         timeout: Duration,
-    ) -> BoxFuture<'static, Answer> {
+    ) -> BoxFuture<'static, RpcResult> {
         let peers = Arc::clone(&self.0.peers.lock().unwrap());
         let (answer, to) = (peers(to, request), to.clone());
         Box::pin(async move {
@@ -102,18 +102,18 @@ impl RaftClientService for ByHand {
         _: UserMessage,
         _: Duration,
     ) -> BoxFuture<'static, Result<UserMessage, RpcError>> {
-        ready(Err(gone(to)))
+        ready(Err(not_connected(to)))
     }
 }
 
 /// A snapshot as a leader offers it: its table, and what it sends of each file.
 #[derive(Clone, Default)]
-pub(crate) struct Offer {
+pub(crate) struct RemoteSnapshot {
     pub(crate) table: SnapshotTable,
     pub(crate) files: BTreeMap<String, Vec<u8>>,
 }
 
-impl Offer {
+impl RemoteSnapshot {
     /// A snapshot of a state that is this text, up to entry `index` of term 1.
     pub(crate) fn of(index: u64, text: &str) -> Self {
         let id = LogId::new(LogIndex(index), Term(1));
@@ -139,7 +139,7 @@ impl Offer {
     }
 
     /// What a node answers that has this snapshot open.
-    pub(crate) fn part(&self, get: &GetFileRequest) -> Answer {
+    pub(crate) fn part(&self, get: &GetFileRequest) -> RpcResult {
         let table = self.table.encode();
         let file = if get.name == TABLE_NAME { Some(&table) } else { self.files.get(&get.name) };
         let Some(file) = file else {

@@ -82,7 +82,7 @@ fn peer(at: usize) -> PeerId {
 }
 
 #[test]
-fn t_node_39_and_53_a_new_member_installs_a_snapshot_then_leads() {
+fn new_member_installs_a_snapshot_then_leads() {
     within(async {
         let group = Group::start(|options| {
             options.raft.log_retention_bytes = 0;
@@ -109,7 +109,7 @@ fn t_node_39_and_53_a_new_member_installs_a_snapshot_then_leads() {
 }
 
 #[test]
-fn t_node_62_change_peers_at_random_with_snapshots() {
+fn change_peers_at_random_with_snapshots() {
     within(async {
         let group = Group::start(|options| {
             options.raft.log_retention_bytes = 0;
@@ -146,7 +146,7 @@ fn t_node_62_change_peers_at_random_with_snapshots() {
 }
 
 #[test]
-fn who_is_no_member_says_so_at_once_and_names_those_who_are() {
+fn non_member_rejects_immediately_and_lists_members() {
     within(async {
         let group = Group::start(|options| options.rpc.rpc_default_timeout = 600_000).await;
         group.nodes[0].handle().propose(1).await.unwrap();

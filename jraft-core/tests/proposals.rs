@@ -19,10 +19,10 @@ use jraft_core::{
 use tokio::sync::mpsc;
 
 #[test]
-fn t_node_9_proposals_and_tasks_of_one_thread_keep_their_order() {
+fn proposals_and_tasks_of_one_thread_keep_their_order() {
     within(async {
         let cluster = TestCluster::start(quick()).await;
-        let node = cluster.lead_node().await;
+        let node = cluster.leader_node().await;
         let (sender, mut ends) = mpsc::unbounded_channel();
         let mut proposals = Vec::new();
         for round in 0..50 {
@@ -45,7 +45,7 @@ fn t_node_9_proposals_and_tasks_of_one_thread_keep_their_order() {
 fn a_proposal_is_counted_by_the_node_that_took_it() {
     within(async {
         let cluster = TestCluster::start(quick()).await;
-        let leader = cluster.lead_node().await;
+        let leader = cluster.leader_node().await;
         leader.propose::<i64>(number(1)).await.unwrap();
         for node in cluster.services.iter().map(RaftGroupService::node) {
             assert_eq!(node.report().proposals.committed, u64::from(node.id() == leader.id()));
@@ -54,12 +54,12 @@ fn a_proposal_is_counted_by_the_node_that_took_it() {
 }
 
 #[test]
-fn a_batch_that_is_committed_in_pieces_ends_in_pieces() {
+fn partially_committed_batch_completes_incrementally() {
     within(async {
         let mut options = quick();
         options.raft.max_entries_size = 1;
         let cluster = TestCluster::start(options).await;
-        let node = cluster.lead_node().await;
+        let node = cluster.leader_node().await;
         // Taken in together, and sent one by one.
         let proposals: Vec<_> = (0..200).map(|_| node.propose::<i64>(number(1))).collect();
         for (total, proposal) in (1..).zip(proposals) {
@@ -69,7 +69,7 @@ fn a_batch_that_is_committed_in_pieces_ends_in_pieces() {
 }
 
 #[test]
-fn m36_a_leader_that_loses_its_group_leaves_the_outcome_unknown() {
+fn quorum_loss_leaves_the_outcome_unknown() {
     within(async {
         let mut options = quick();
         // So long the node waits for news of the task after it has lost the leadership.
@@ -77,7 +77,7 @@ fn m36_a_leader_that_loses_its_group_leaves_the_outcome_unknown() {
         let mut cluster = TestCluster::start(options).await;
         let leader = cluster.leader().await;
         let service = cluster.services.swap_remove(leader);
-        let heard = cluster.heard.swap_remove(leader);
+        let events = cluster.events.swap_remove(leader);
         for other in cluster.services.drain(..) {
             other.shutdown().await;
         }
@@ -89,14 +89,14 @@ fn m36_a_leader_that_loses_its_group_leaves_the_outcome_unknown() {
         let refused = service.node().propose::<i64>(number(1)).await.unwrap_err();
         assert!(refused.is_rejected(), "{refused}");
         service.shutdown().await;
-        let heard = heard.lock().unwrap().clone();
-        let lost = heard.iter().position(|what| what == "no leader: ERAFTTIMEDOUT");
-        assert!(lost.is_some() && heard.last().unwrap() == "shutdown", "{heard:?}");
+        let events = events.lock().unwrap().clone();
+        let lost = events.iter().position(|what| what == "no leader: ERAFTTIMEDOUT");
+        assert!(lost.is_some() && events.last().unwrap() == "shutdown", "{events:?}");
     });
 }
 
 #[test]
-fn refusals_say_why_and_change_nothing() {
+fn rejections_have_a_reason_and_no_effect() {
     within(async {
         let cluster = TestCluster::start(quick()).await;
         let leader = cluster.leader().await;
@@ -126,10 +126,10 @@ fn refusals_say_why_and_change_nothing() {
 }
 
 #[test]
-fn a_reply_of_another_type_says_where_the_entry_stands() {
+fn reply_type_mismatch_reports_the_log_id() {
     within(async {
         let cluster = TestCluster::start(quick()).await;
-        let node = cluster.lead_node().await;
+        let node = cluster.leader_node().await;
         let error = node.propose::<i64>(number(TEXT)).await.unwrap_err();
         let ProposeError::NoReply { at, .. } = error else { panic!("{error}") };
         assert_eq!(at.index, node.status().committed);
@@ -139,7 +139,7 @@ fn a_reply_of_another_type_says_where_the_entry_stands() {
 }
 
 #[test]
-fn a_state_machine_that_fails_or_panics_halts_and_its_node_goes_on() {
+fn state_machine_failure_halts_apply_but_not_the_node() {
     for what in [FAIL, PANIC] {
         within(async {
             let mut cluster = TestCluster::start(quick()).await;
@@ -154,30 +154,30 @@ fn a_state_machine_that_fails_or_panics_halts_and_its_node_goes_on() {
             assert_eq!(seen.halted, Some(Halted::new(LogIndex(3), status)));
             assert_eq!(seen.applied.0, 2, "the failed entry is not applied");
             cluster.services.remove(leader).shutdown().await;
-            let heard = cluster.heard[leader].lock().unwrap().clone();
+            let events = cluster.events[leader].lock().unwrap().clone();
             let end = ["no leader: EBADNODE", "error: ESTATEMACHINE", "shutdown"];
-            assert!(heard.ends_with(&end.map(str::to_owned)), "it hears nothing else: {heard:?}");
+            assert!(events.ends_with(&end.map(str::to_owned)), "it hears nothing else: {events:?}");
         });
     }
 }
 
 #[test]
-fn a_panic_in_a_closure_hurts_nobody_else() {
+fn closure_panic_is_isolated() {
     within(async {
         let cluster = TestCluster::start(quick()).await;
-        let node = cluster.lead_node().await;
+        let node = cluster.leader_node().await;
         node.apply(Task::new(number(1)).done(|_| panic!("of the user"))).unwrap();
         assert_eq!(node.propose::<i64>(number(1)).await.unwrap(), 2);
     });
 }
 
 #[test]
-fn t_node_2_every_closure_runs_once_whatever_the_queue_says() {
+fn every_closure_runs_once_under_overload() {
     within(async {
         let mut options = quick();
         options.raft.disruptor_buffer_size = 2;
         let cluster = TestCluster::start(options).await;
-        let node = cluster.lead_node().await;
+        let node = cluster.leader_node().await;
         let runs = Arc::new(AtomicUsize::new(0));
         let mut given_back = 0;
         for task in 0..2000 {
@@ -204,13 +204,13 @@ fn t_node_2_every_closure_runs_once_whatever_the_queue_says() {
 }
 
 #[test]
-fn a_blocking_entrance_waits_for_room() {
+fn blocking_apply_waits_for_capacity() {
     within(async {
         let mut options = quick();
         options.raft.disruptor_buffer_size = 2;
         options.apply_task_mode = ApplyTaskMode::Blocking;
         let cluster = TestCluster::start(options).await;
-        let node = cluster.lead_node().await;
+        let node = cluster.leader_node().await;
         let caller = node.clone();
         let apply_all = move || (0..500).for_each(|_| caller.apply(Task::new(number(1))).unwrap());
         // Virtual time does not advance while a blocking task runs.
@@ -225,7 +225,7 @@ fn a_blocking_entrance_waits_for_room() {
 }
 
 #[test]
-fn proposals_wait_for_room_as_long_as_there_will_be_some() {
+fn proposals_wait_for_capacity_while_progress_is_possible() {
     within(async {
         let mut options = quick();
         options.raft.disruptor_buffer_size = 2;
@@ -252,7 +252,7 @@ fn proposals_wait_for_room_as_long_as_there_will_be_some() {
 
 #[test]
 #[ignore = "takes some seconds"]
-fn callers_without_a_pause_starve_nobody() {
+fn busy_callers_starve_no_other_caller() {
     // Callers on other threads compete with the loop thread.
     in_real_time(async {
         let mut options = quick();
@@ -293,7 +293,7 @@ impl StateMachine for Stuck {
 }
 
 #[test]
-fn a_busy_state_machine_does_not_let_refusals_pile_up() {
+fn busy_state_machine_does_not_accumulate_rejections() {
     within(async {
         let (runtime, network) = (blocking_runtime(), Network::new());
         let (go_on, told) = mpsc::unbounded_channel();
@@ -331,7 +331,7 @@ fn a_busy_state_machine_does_not_let_refusals_pile_up() {
 }
 
 #[test]
-fn nobody_is_told_to_lead_whose_state_machine_is_behind() {
+fn transfer_requires_a_caught_up_state_machine() {
     within(async {
         let (runtime, network) = (runtime(), Network::new());
         let (engine, meta) =
@@ -343,7 +343,7 @@ fn nobody_is_told_to_lead_whose_state_machine_is_behind() {
         };
         for term in 1..3 {
             let machine = Sum::default();
-            let heard = Arc::clone(&machine.heard);
+            let events = Arc::clone(&machine.events);
             let service = start(machine).await.unwrap();
             if term == 1 {
                 service.node().watch().until(|status| status.role == Role::Leader).await;
@@ -351,32 +351,32 @@ fn nobody_is_told_to_lead_whose_state_machine_is_behind() {
             }
             service.node().watch().until(|status| status.halted.is_some()).await;
             service.shutdown().await;
-            let heard = heard.lock().unwrap().clone();
-            let led = heard.iter().any(|what| what.starts_with("leader of"));
-            assert_eq!(led, term == 1, "{heard:?}");
-            let fell = heard.iter().any(|what| what.starts_with("no leader"));
-            assert_eq!(fell, led, "leadership starts and stops in pairs: {heard:?}");
+            let events = events.lock().unwrap().clone();
+            let led = events.iter().any(|what| what.starts_with("leader of"));
+            assert_eq!(led, term == 1, "{events:?}");
+            let fell = events.iter().any(|what| what.starts_with("no leader"));
+            assert_eq!(fell, led, "leadership starts and stops in pairs: {events:?}");
         }
     });
 }
 
 #[test]
-fn t_node_55_following_starts_and_stops_in_pairs() {
+fn following_starts_and_stops_in_pairs() {
     within(async {
         let mut cluster = TestCluster::start(quick()).await;
         let leader = cluster.leader().await;
         cluster.services[leader].node().propose::<i64>(number(1)).await.unwrap();
         cluster.services.remove(leader).shutdown().await;
-        let heard = cluster.heard.remove(leader).lock().unwrap().clone();
+        let events = cluster.events.remove(leader).lock().unwrap().clone();
         assert_eq!(
-            heard.iter().filter(|what| what.starts_with("leader of")).count(),
+            events.iter().filter(|what| what.starts_with("leader of")).count(),
             1,
-            "{heard:?}"
+            "{events:?}"
         );
-        assert_eq!(heard.last().unwrap(), "shutdown");
+        assert_eq!(events.last().unwrap(), "shutdown");
         let next = cluster.leader().await;
         cluster.services[next].node().propose::<i64>(number(1)).await.unwrap();
-        let follower = cluster.heard[1 - next].lock().unwrap().clone();
+        let follower = cluster.events[1 - next].lock().unwrap().clone();
         assert_eq!(
             (follower[0].as_str(), follower[1].as_str(), follower.len()),
             (&*format!("following {}", PEERS[leader]), &*format!("lost {}", PEERS[leader]), 3),
@@ -386,7 +386,7 @@ fn t_node_55_following_starts_and_stops_in_pairs() {
 }
 
 #[test]
-fn a_start_says_what_is_missing_or_there_twice() {
+fn start_reports_missing_or_duplicate_settings() {
     within(async {
         let (runtime, network) = (runtime(), Network::new());
         let builder = |me: &str| RaftGroupService::builder("trio", me).runtime(&runtime);
@@ -455,7 +455,7 @@ async fn share_addresses(runtime: Runtime, peers: &[&str]) {
 }
 
 #[test]
-fn after_a_shutdown_everything_is_refused_and_all_wait_for_the_same_end() {
+fn shutdown_rejects_requests_and_wakes_all_waiters() {
     within(async {
         let mut cluster = TestCluster::start(quick()).await;
         let leader = cluster.leader().await;
@@ -491,7 +491,7 @@ impl StateMachine for Gated {
 }
 
 #[test]
-fn a_shutdown_does_not_wait_until_a_long_log_is_applied_again() {
+fn shutdown_does_not_wait_for_log_replay() {
     const TASKS: u64 = 5000;
     within(async {
         let (runtime, network) = (blocking_runtime(), Network::new());

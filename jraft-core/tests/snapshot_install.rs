@@ -4,7 +4,7 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 
-use crate::support::by_hand::{Offer, gone};
+use crate::support::scripted_transport::{RemoteSnapshot, not_connected};
 use crate::support::follower::{BAD, Follower, answered, installed};
 use crate::support::{PEERS, tick, within};
 use jraft_core::env::{BoxFuture, ready};
@@ -26,12 +26,12 @@ struct Slow {
 }
 
 impl Slow {
-    fn new(follower: &Follower, offer: &Offer) -> Self {
+    fn new(follower: &Follower, offer: &RemoteSnapshot) -> Self {
         let (parts, tables) = (Arc::new(Semaphore::new(0)), Arc::new(AtomicU32::new(0)));
         let slow = Self { parts: Arc::clone(&parts), tables: Arc::clone(&tables) };
         let offer = offer.clone();
         follower.leader.play(move |to, request| {
-            let RaftRequest::GetFile(get) = request else { return ready(Err(gone(to))) };
+            let RaftRequest::GetFile(get) = request else { return ready(Err(not_connected(to))) };
             let (parts, answer) = (Arc::clone(&parts), offer.part(&get));
             if get.name == TABLE_NAME {
                 tables.fetch_add(1, Ordering::SeqCst);
@@ -59,7 +59,7 @@ async fn follower() -> (tempfile::TempDir, Follower) {
 /// The follower was asked to install this snapshot, has the table, and waits for the files. The last value is the answer.
 async fn fetching(
     follower: &Follower,
-    offer: &Offer,
+    offer: &RemoteSnapshot,
 ) -> (Slow, BoxFuture<'static, Result<RaftResponse, Status>>) {
     let slow = Slow::new(follower, offer);
     let answer = follower.leader.ask(offer.request(PEERS[0], 1));
@@ -96,20 +96,20 @@ fn append(leader: &str, term: u64, prev: LogId, text: Option<&'static str>) -> R
 }
 
 #[test]
-fn t_snp_1_a_repeated_request_takes_the_place_of_the_first() {
+fn repeated_install_request_replaces_the_first() {
     within(async {
         let (_dir, follower) = follower().await;
-        let offer = Offer::of(10, "ten");
+        let offer = RemoteSnapshot::of(10, "ten");
         let (slow, first) = fetching(&follower, &offer).await;
         let second = follower.leader.ask(offer.request(PEERS[0], 1));
         refused(first.await, RaftError::EINTR, "Interrupted by the retry InstallSnapshotRequest");
         slow.go_on();
         assert_eq!(second.await, installed(1));
         assert_eq!((slow.tables.load(Ordering::SeqCst), &*follower.text()), (1, "ten"));
-        follower.assert_well(10);
+        follower.assert_follows_with_snapshot(10);
         // The leader did not hear the answer.
         assert_eq!(follower.leader.ask(offer.request(PEERS[0], 1)).await, installed(1));
-        let older = Offer::of(5, "five");
+        let older = RemoteSnapshot::of(5, "five");
         assert_eq!(follower.leader.ask(older.request(PEERS[0], 1)).await, installed(1));
         assert_eq!(slow.tables.load(Ordering::SeqCst), 1);
     });
@@ -120,37 +120,37 @@ fn t_snp_1_a_repeated_request_takes_the_place_of_the_first() {
 fn a_snapshot_may_come_from_a_group_without_the_node() {
     within(async {
         let (_dir, follower) = follower().await;
-        let mut offer = Offer::of(10, "ten");
+        let mut offer = RemoteSnapshot::of(10, "ten");
         offer.table.last.conf = "a:1,c:1".parse().unwrap();
         assert_eq!(follower.install(&offer, 1).await, installed(1));
         assert_eq!(follower.service.node().status().conf, offer.table.last.conf);
-        assert_eq!(follower.install(&Offer::of(20, "twenty"), 1).await, installed(1));
+        assert_eq!(follower.install(&RemoteSnapshot::of(20, "twenty"), 1).await, installed(1));
         assert!(follower.service.node().status().conf.contains(&PEERS[1].parse().unwrap()));
     });
 }
 
 #[test]
-fn t_snp_17_a_newer_snapshot_ends_the_fetch_of_an_older_one() {
+fn newer_snapshot_cancels_older_download() {
     within(async {
         let (_dir, follower) = follower().await;
-        let (old, new) = (Offer::of(10, "ten"), Offer::of(20, "twenty"));
+        let (old, new) = (RemoteSnapshot::of(10, "ten"), RemoteSnapshot::of(20, "twenty"));
         let (_, first) = fetching(&follower, &old).await;
-        let older = Offer::of(5, "five").request(PEERS[0], 1);
+        let older = RemoteSnapshot::of(5, "five").request(PEERS[0], 1);
         let newer = "A newer snapshot is under installing";
         refused(follower.leader.ask(older).await, RaftError::EINVAL, newer);
         let second = follower.leader.ask(new.request(PEERS[0], 1)).await;
         refused(second, RaftError::EBUSY, "Is loading another snapshot.");
         refused(first.await, RaftError::ECANCELED, "Cancel the copier manually.");
         assert_eq!(follower.install(&new, 1).await, installed(1));
-        follower.assert_well(20);
+        follower.assert_follows_with_snapshot(20);
     });
 }
 
 #[test]
-fn t_snp_3_a_new_leader_ends_the_fetch_from_the_old_one() {
+fn new_leader_cancels_download_from_old_leader() {
     within(async {
         let (_dir, follower) = follower().await;
-        let offer = Offer::of(10, "ten");
+        let offer = RemoteSnapshot::of(10, "ten");
         let (_, first) = fetching(&follower, &offer).await;
         let stale = offer.request(PEERS[0], 1);
         let none = LogId::new(LogIndex(0), Term(0));
@@ -161,16 +161,16 @@ fn t_snp_3_a_new_leader_ends_the_fetch_from_the_old_one() {
         // Two leaders in one term: both must go.
         assert_eq!(follower.leader.ask(offer.request(PEERS[0], 2)).await, answered(3, false));
         assert_eq!(follower.install(&offer, 3).await, installed(3));
-        follower.assert_well(10);
+        follower.assert_follows_with_snapshot(10);
     });
 }
 
 #[test]
-fn t_snp_32_a_request_while_a_snapshot_is_loaded() {
+fn handles_install_request_during_snapshot_load() {
     within(async {
         let (_dir, follower) = follower().await;
         let held = follower.machine.loads.close();
-        let (old, new) = (Offer::of(10, "ten"), Offer::of(20, "twenty"));
+        let (old, new) = (RemoteSnapshot::of(10, "ten"), RemoteSnapshot::of(20, "twenty"));
         let slow = Slow::new(&follower, &old);
         slow.go_on();
         let first = follower.leader.ask(old.request(PEERS[0], 1));
@@ -193,7 +193,7 @@ fn t_snp_32_a_request_while_a_snapshot_is_loaded() {
 fn a_node_that_saves_a_snapshot_installs_none() {
     within(async {
         let (dir, follower) = follower().await;
-        let old = Offer::of(10, "ten");
+        let old = RemoteSnapshot::of(10, "ten");
         assert_eq!(follower.install(&old, 1).await, installed(1));
         let last = old.table.last.id;
         let next = LogId::new(last.index.next(), Term(1));
@@ -219,7 +219,7 @@ fn a_node_that_saves_a_snapshot_installs_none() {
             );
         }
         follower.service.node().watch().until(|status| status.applied == next.index).await;
-        let (held, new) = (follower.machine.saves.close(), Offer::of(20, "twenty"));
+        let (held, new) = (follower.machine.saves.close(), RemoteSnapshot::of(20, "twenty"));
         let meanwhile = async {
             while follower.service.node().status().snapshot_progress.is_none() {
                 tick(1).await;
@@ -236,13 +236,13 @@ fn a_node_that_saves_a_snapshot_installs_none() {
         let sum = sha256(|to| to.write_all(b"ten!")).unwrap();
         assert!(table.windows(sum.len()).any(|part| part == sum), "others can compare their files");
         assert_eq!(follower.install(&new, 1).await, installed(1));
-        follower.assert_well(20);
+        follower.assert_follows_with_snapshot(20);
     });
 }
 
 /// A follower that has applied a snapshot up to 10 is given a bad entry and a good one, and has halted. The id of the last one.
 async fn halted(follower: &Follower) -> LogId {
-    let old = Offer::of(10, "ten");
+    let old = RemoteSnapshot::of(10, "ten");
     assert_eq!(follower.install(&old, 1).await, installed(1));
     let mut last = old.table.last.id;
     for text in [Some(BAD), Some("!"), None] {
@@ -265,7 +265,7 @@ fn a_halted_node_stores_a_snapshot_and_replicates_but_loads_it_only_after_a_rest
         let why = node.snapshot().await.unwrap_err().to_string();
         assert!(why.contains("halted at entry 11") && why.contains("told to panic"), "{why}");
         let before = follower.text();
-        assert_eq!(follower.install(&Offer::of(20, "twenty"), 1).await, installed(1));
+        assert_eq!(follower.install(&RemoteSnapshot::of(20, "twenty"), 1).await, installed(1));
         for (prev, text) in [(20, Some("!")), (21, None)] {
             let prev = LogId::new(LogIndex(prev), Term(1));
             let answer = follower.leader.ask(append(PEERS[0], 1, prev, text)).await;
@@ -279,32 +279,32 @@ fn a_halted_node_stores_a_snapshot_and_replicates_but_loads_it_only_after_a_rest
         follower.service.shutdown().await;
         let follower = Follower::start(dir.path()).await;
         assert_eq!(follower.text(), "twenty");
-        follower.assert_well(20);
+        follower.assert_follows_with_snapshot(20);
     });
 }
 
 #[test]
-fn t_fsm_5_a_snapshot_that_cannot_be_loaded_halts_the_state_machine_at_its_end() {
+fn snapshot_load_failure_halts_the_state_machine() {
     within(async {
         let (_dir, follower) = follower().await;
-        let mut offer = Offer::of(10, "");
+        let mut offer = RemoteSnapshot::of(10, "");
         offer.table.files.clear();
         offer.add("state", b"\xff");
         assert_eq!(follower.install(&offer, 1).await, installed(1), "the node has it");
         let halted = follower.service.node().status().halted.unwrap();
         assert_eq!(halted.index.0, 10);
         assert!(halted.reason.message().contains("cannot load the snapshot up to"), "{halted:?}");
-        assert_eq!(follower.install(&Offer::of(20, "twenty"), 1).await, installed(1));
+        assert_eq!(follower.install(&RemoteSnapshot::of(20, "twenty"), 1).await, installed(1));
         assert_eq!(follower.service.node().status().halted, Some(halted), "until a restart");
     });
 }
 
 #[test]
-fn files_that_the_node_has_are_not_fetched_unless_they_were_damaged() {
+fn local_files_are_reused_unless_corrupt() {
     within(async {
         let (dir, follower) = follower().await;
         let offer = |index, text| {
-            let mut offer = Offer::of(index, text);
+            let mut offer = RemoteSnapshot::of(index, text);
             offer.add("common", &[7; 500]);
             // All files that end with their own CRC-32 have the same one.
             let (body, mut summed) = (index.to_be_bytes(), index.to_be_bytes().to_vec());
@@ -322,7 +322,7 @@ fn files_that_the_node_has_are_not_fetched_unless_they_were_damaged() {
             let (offer, names) = (offer(index, text), Arc::clone(&asked));
             let request = offer.request(PEERS[0], 1);
             follower.leader.play(move |to, request| {
-                let RaftRequest::GetFile(get) = request else { return ready(Err(gone(to))) };
+                let RaftRequest::GetFile(get) = request else { return ready(Err(not_connected(to))) };
                 names.lock().unwrap().push(get.name.clone());
                 ready(offer.part(&get))
             });
@@ -343,12 +343,12 @@ fn files_that_the_node_has_are_not_fetched_unless_they_were_damaged() {
 fn sends_all_but(
     follower: &Follower,
     never: &'static str,
-    offer: &Offer,
+    offer: &RemoteSnapshot,
 ) -> Arc<Mutex<Vec<String>>> {
     let (asked, offer) = (Arc::new(Mutex::new(Vec::new())), offer.clone());
     let names = Arc::clone(&asked);
     follower.leader.play(move |to, request| {
-        let RaftRequest::GetFile(get) = request else { return ready(Err(gone(to))) };
+        let RaftRequest::GetFile(get) = request else { return ready(Err(not_connected(to))) };
         names.lock().unwrap().push(get.name.clone());
         if get.name == never { Box::pin(std::future::pending()) } else { ready(offer.part(&get)) }
     });
@@ -361,7 +361,7 @@ fn files_of_an_interrupted_fetch_are_not_fetched_again() {
         within(async {
             let (dir, mut follower) = follower().await;
             let offer = |index, text| {
-                let mut offer = Offer::of(index, text);
+                let mut offer = RemoteSnapshot::of(index, text);
                 for name in ["one", "two"] {
                     offer.add(name, name.repeat(100).as_bytes());
                 }
@@ -384,17 +384,17 @@ fn files_of_an_interrupted_fetch_are_not_fetched_again() {
             first.await.unwrap_err();
             assert_eq!(follower.leader.ask(newer.request(PEERS[2], 2)).await, installed(2));
             assert_eq!(*asked.lock().unwrap(), [TABLE_NAME, "state", "two"]);
-            follower.assert_well(20);
+            follower.assert_follows_with_snapshot(20);
         });
     }
 }
 
 /// A Java server refuses requests when its queues are full.
 #[test]
-fn t_snp_30_a_leader_that_is_busy_for_a_moment_is_asked_again() {
+fn download_retries_while_leader_is_busy() {
     within(async {
         let (_dir, follower) = follower().await;
-        let offer = Offer::of(10, "ten");
+        let offer = RemoteSnapshot::of(10, "ten");
         let (files, refusals) = (offer.clone(), AtomicU32::new(0));
         follower.leader.play(move |to, request| match request {
             RaftRequest::GetFile(get) if get.name == TABLE_NAME => ready(files.part(&get)),
@@ -403,7 +403,7 @@ fn t_snp_30_a_leader_that_is_busy_for_a_moment_is_asked_again() {
                 ready(Err(RpcError::Remote(Status::new(RaftError::EINTERNAL, busy))))
             }
             RaftRequest::GetFile(get) => ready(files.part(&get)),
-            _ => ready(Err(gone(to))),
+            _ => ready(Err(not_connected(to))),
         });
         assert_eq!(follower.leader.ask(offer.request(PEERS[0], 1)).await, installed(1));
     });
@@ -411,16 +411,16 @@ fn t_snp_30_a_leader_that_is_busy_for_a_moment_is_asked_again() {
 
 /// A Java leader does not, and sends less than was asked for if it is throttled.
 #[test]
-fn a_leader_need_not_tell_how_long_a_file_is() {
+fn downloads_files_of_unknown_length() {
     within(async {
         let (_dir, follower) = follower().await;
         for (index, len) in [(10, 0), (20, 1024), (30, 65_536), (40, 65_537)] {
             let text: String = ('a'..='z').cycle().take(len).collect();
-            let mut offer = Offer::of(index, &text);
+            let mut offer = RemoteSnapshot::of(index, &text);
             offer.table.files[0].size_and_crc = None;
             let (files, answers) = (offer.clone(), AtomicU32::new(0));
             follower.leader.play(move |to, request| {
-                let RaftRequest::GetFile(mut get) = request else { return ready(Err(gone(to))) };
+                let RaftRequest::GetFile(mut get) = request else { return ready(Err(not_connected(to))) };
                 if get.name != TABLE_NAME && answers.fetch_add(1, Ordering::SeqCst) % 7 == 5 {
                     get.count /= 3;
                 }
@@ -434,15 +434,15 @@ fn a_leader_need_not_tell_how_long_a_file_is() {
 
 /// Otherwise the last of many parts come too late, and the fetch fails.
 #[test]
-fn a_leader_behind_a_slow_link_is_asked_for_a_few_parts_at_a_time() {
+fn download_limits_chunks_in_flight() {
     within(async {
         let (_dir, follower) = follower().await;
-        let offer = Offer::of(10, &"x".repeat(64 << 10));
+        let offer = RemoteSnapshot::of(10, &"x".repeat(64 << 10));
         let (files, link) = (offer.clone(), Arc::new(Semaphore::new(1)));
         let (open, most) = (Arc::new(AtomicU32::new(0)), Arc::new(AtomicU32::new(0)));
         let seen = Arc::clone(&most);
         follower.leader.play(move |to, request| {
-            let RaftRequest::GetFile(get) = request else { return ready(Err(gone(to))) };
+            let RaftRequest::GetFile(get) = request else { return ready(Err(not_connected(to))) };
             let (answer, link, open) = (files.part(&get), Arc::clone(&link), Arc::clone(&open));
             most.fetch_max(open.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
             Box::pin(async move {

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::support::nobody::Nobody;
+use crate::support::faulty_transport::FaultyTransport;
 use crate::support::{
     PEERS, Sum, TestCluster, in_real_time, number, poll_once, quick, runtime, tick, within,
 };
@@ -64,14 +64,14 @@ fn heartbeat(term: u64) -> RaftRequest {
 }
 
 #[test]
-fn s0_01_a_node_whose_calls_never_end_still_answers() {
+fn node_responds_while_its_rpcs_hang() {
     within(async {
         let runtime = runtime();
         let mut options = quick();
         options.election_timeout_ms = 250;
         options.raft.max_election_delay_ms = 10;
         let builder = RaftGroupService::builder("trio", "a:1").initial_conf(PEERS.join(","));
-        let builder = builder.runtime(&runtime).options(options).rpc(Arc::new(Nobody::Silent));
+        let builder = builder.runtime(&runtime).options(options).rpc(Arc::new(FaultyTransport::Hanging));
         let builder = builder.in_memory(&memory::Network::new());
         let service = builder.start(Sum::default()).await.expect("a start");
         let node: &Node = service.node();
@@ -113,7 +113,7 @@ fn check_view(status: &NodeStatus) {
 
 #[test]
 #[allow(clippy::disallowed_methods, reason = "sixteen threads are what is tried")]
-fn s0_17_and_19_and_s4_14_sixteen_readers_never_see_half_a_change() {
+fn concurrent_readers_see_consistent_status() {
     within(async {
         let mut cluster = TestCluster::start(quick()).await;
         let leader = cluster.leader().await;
@@ -157,7 +157,7 @@ fn s0_17_and_19_and_s4_14_sixteen_readers_never_see_half_a_change() {
 }
 
 #[test]
-fn who_follows_the_leader_is_not_woken_by_the_log() {
+fn leader_watch_is_not_woken_by_appends() {
     within(async {
         let runtime = runtime();
         let service = RaftGroupService::builder("g", "a:1")
@@ -221,7 +221,7 @@ impl slog::Drain for Lines {
 }
 
 #[test]
-fn s0_22_every_change_of_role_is_logged_with_terms_and_reason() {
+fn role_changes_are_logged_with_terms_and_reason() {
     within(async {
         let lines = Lines::default();
         let logger = slog::Logger::root(slog::Drain::fuse(lines.clone()), slog::o!());
@@ -259,7 +259,7 @@ impl slog::Drain for Hangs {
 }
 
 #[test]
-fn a_logger_that_hangs_stops_neither_the_work_of_a_node_nor_its_end() {
+fn blocked_logger_stalls_neither_node_nor_shutdown() {
     // Only the production runtime has a logger thread.
     in_real_time(async {
         let logger = slog::Logger::root(Hangs, slog::o!());
@@ -274,7 +274,7 @@ fn a_logger_that_hangs_stops_neither_the_work_of_a_node_nor_its_end() {
 }
 
 #[test]
-fn s0_15_queues_of_two_block_nobody() {
+fn queues_of_capacity_two_do_not_deadlock() {
     within(async {
         let mut options = quick();
         options.raft.disruptor_buffer_size = 2;
@@ -282,7 +282,7 @@ fn s0_15_queues_of_two_block_nobody() {
         options.raft.max_replicator_inflight_msgs = 1;
         options.raft.max_logs_in_memory_bytes = 2000;
         let cluster = TestCluster::start(options).await;
-        let node = cluster.lead_node().await;
+        let node = cluster.leader_node().await;
         let mut done = 0;
         while done < 200 {
             match node.propose::<i64>(number(1)).await {

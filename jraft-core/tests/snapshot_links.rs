@@ -9,7 +9,7 @@ use std::sync::Arc;
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
 use jraft_core::{ApplyError, Entries, RaftGroupService, StateMachine};
 
-use crate::support::by_hand::ByHand;
+use crate::support::scripted_transport::ScriptedTransport;
 use crate::support::{LIMIT, quick, runtime, within};
 
 /// Its live files: a large one that it hard-links, and one that it links by name.
@@ -74,7 +74,7 @@ fn removing_a_snapshot_leaves_the_files_that_are_linked_into_it() {
     let data = dirs.path().join("node");
     let start = async || {
         let builder = RaftGroupService::builder("db", "a:1").initial_conf("a:1").options(quick());
-        let builder = builder.runtime(&runtime()).rpc(Arc::new(ByHand::new()));
+        let builder = builder.runtime(&runtime()).rpc(Arc::new(ScriptedTransport::new()));
         builder.data_dir(&data).start(database.clone()).await.unwrap()
     };
     // What a process leaves that dies while it saves its first snapshot.

@@ -49,7 +49,7 @@ impl LogReader for ForgedReader {
 }
 
 #[test]
-fn a_member_that_has_applied_another_entry_is_named() {
+fn log_hash_check_identifies_divergent_member() {
     within(async {
         let (runtime, network) = (runtime(), Network::new());
         let builder = |me: &str| -> RaftGroupBuilder {
