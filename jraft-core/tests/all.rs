@@ -1,4 +1,4 @@
-//! All tests that use this package from outside, in one program: it is built once, and tests that wait, wait together.
+//! All integration tests of this package. One binary links once and lets waiting tests overlap.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 mod admin_errors;

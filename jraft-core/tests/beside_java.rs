@@ -1,4 +1,4 @@
-//! The Rust lines of the table in `docs/sofajraft.md`: they compile and do what the table says.
+//! Checks that the Rust snippets in the table of `docs/sofajraft.md` compile and work as described.
 #![cfg(feature = "wal")]
 
 use std::path::Path;
@@ -40,7 +40,7 @@ impl StateMachine for Counter {
     }
 }
 
-/// Queues the command of a request, and answers from the closure: the way of SOFAJRaft.
+/// Submits the request's command and responds from the closure, as in SOFAJRaft.
 struct Add(Node);
 
 impl UserProcessor for Add {
@@ -123,7 +123,7 @@ fn the_lines_beside_those_of_java_do_the_same() {
         let to: &Endpoint = leader.endpoint();
         let request = UserMessage::new("demo.Add", 5_i64.to_be_bytes().to_vec());
         let answer = runtime.user_client().invoke(to, request, limit).await?;
-        // The closure may answer before the node publishes the applied index.
+        // The closure may respond before the node publishes the applied index.
         let last = other.node().status().last_log.index;
         other.node().watch().until(|status| status.applied == last).await;
         assert_eq!(answer, UserMessage::new("demo.Added", last.to_string()));

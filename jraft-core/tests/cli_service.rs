@@ -1,4 +1,4 @@
-//! Groups that are administered from outside: `CliService` and `RouteTable`, with real nodes on a network in memory.
+//! Remote administration with `CliService` and `RouteTable` over an in-memory network.
 #![cfg(feature = "app")]
 
 use std::collections::BTreeMap;
@@ -12,7 +12,7 @@ use jraft_core::rpc::RaftServerService;
 use jraft_core::rpc::message::{CliCommand, CliRequest, CliResponse, RaftRequest, RaftResponse};
 use jraft_core::{AppHandle, NodeOptions, PeerId, RaftError, RaftGroupService, Runtime, Status};
 
-/// Nodes of any groups, and a service that reaches them.
+/// Nodes of any number of groups, and a `CliService` connected to them.
 struct Fixture {
     runtime: Runtime,
     network: Network,
@@ -28,12 +28,12 @@ impl Fixture {
         Self { runtime, network, nodes: BTreeMap::new(), cli, election_timeout_ms: 600 }
     }
 
-    /// A group `g` of these nodes, one of which leads and takes changes of members.
+    /// Starts group `g` and waits until its leader accepts membership changes.
     async fn with(members: &str) -> Self {
         let mut stage = Self::new();
         stage.start("g", members, members).await;
         let leader = stage.leader(members).await.to_string();
-        // A leader refuses changes until its first entry is committed. A read waits for that entry, too.
+        // A leader rejects changes until its first entry commits. A read also waits for that entry.
         stage.node(&leader).read_index().await.unwrap();
         stage
     }
@@ -76,7 +76,7 @@ impl Fixture {
         }
     }
 
-    /// Adds so many entries through the leader, and returns the index of the last one.
+    /// Proposes `count` entries on the leader, and returns the index of the last one.
     async fn add(&self, members: &str, count: usize) -> u64 {
         let leader = self.leader(members).await.to_string();
         for _ in 0..count {
@@ -85,14 +85,14 @@ impl Fixture {
         self.node(&leader).status().committed.0
     }
 
-    /// Waits until these nodes have applied everything up to there.
+    /// Waits until `nodes` have applied `index`.
     async fn reach(&self, nodes: &str, index: u64) {
         for me in nodes.split(',') {
             self.node(me).watch().until(|status| status.applied.0 >= index).await;
         }
     }
 
-    /// What the node says to a request of a tool.
+    /// Sends a raw CLI request and returns the response.
     async fn ask(
         &self,
         group: &str,
@@ -127,7 +127,7 @@ fn text(peers: &[PeerId]) -> String {
 
 const ALL: &str = "a:1,b:1,c:1";
 
-/// SOFAJRaft's words, and what a person wants to know.
+/// SOFAJRaft's message, followed by our hint.
 const OTHER_GROUP: &str = "Empty nodes in group test; this server hosts group g";
 
 #[test]
@@ -183,7 +183,7 @@ fn disable_cli_rejects_every_cli_request() {
         }
         let refused = stage.cli.node_status(&id("g"), &peer("a:1")).await.unwrap_err();
         assert!(refused.is(RaftError::EACCES), "{refused}");
-        assert_eq!(stage.leader("a:1").await, peer("a:1"), "everybody may ask who leads");
+        assert_eq!(stage.leader("a:1").await, peer("a:1"), "any client may query the leader");
         assert_eq!(service.node().status().conf, conf("a:1"));
     });
 }
@@ -238,7 +238,7 @@ fn adds_removes_and_promotes_learners() {
         assert_eq!(cli.reset_learners(&group, &all, &m).await.unwrap(), m);
         let last = stage.add(ALL, 10).await;
         stage.reach("m:1", last).await;
-        assert!(stage.node("l:1").status().applied.0 < last, "it is no learner any more");
+        assert!(stage.node("l:1").status().applied.0 < last, "a removed learner receives no entries");
         let voters = cli.learner_to_follower(&group, &all, &m[0]).await.unwrap();
         assert_eq!(text(&voters), "a:1,b:1,c:1,m:1");
         assert_eq!(cli.add_learners(&group, &all, &l).await.unwrap(), l);
@@ -267,7 +267,7 @@ fn adds_removes_and_replaces_voters() {
         let new = conf("d:1,e:1,f:1");
         let voters = cli.change_peers(&group, &all, new.peers()).await.unwrap();
         assert_eq!(voters, new.peers());
-        // The old leader hands over first.
+        // The old leader transfers leadership first.
         while !new.contains(&stage.leader("d:1,e:1,f:1").await) {
             tick(20).await;
         }
@@ -341,8 +341,9 @@ fn rebalance_spreads_leaders_over_members() {
         leaders.clear();
         let refused = cli.rebalance(&with_unknown, &all, &mut leaders).await.unwrap_err();
         assert!(refused.status().message().contains("Fail to get leader"), "{refused}");
-        assert_eq!(leaders.len(), 1, "as far as it went");
-        // Both are led by the same member, and the second one cannot hand over while it changes its members.
+        assert_eq!(leaders.len(), 1, "the partial result is reported");
+        // One member leads both groups. The second cannot transfer leadership during a membership
+        // change.
         for group in &groups[..2] {
             if stage.leader_of(group.as_str(), ALL).await != peer("a:1") {
                 cli.transfer_leader(group, &all, Some(&peer("a:1"))).await.unwrap();
@@ -375,7 +376,7 @@ fn route_table_finds_leader_and_members() {
         table.update_leader(&group, None);
         assert_eq!(table.select_leader(&group), None);
         assert_eq!(table.refresh_leader(&cli, &group).await.unwrap(), old);
-        // From one member to all, learners included.
+        // The table discovers all members, including learners, from one.
         let learner = [peer("l:1")];
         cli.add_learners(&group, &conf(ALL), &learner).await.unwrap();
         table.update_configuration(&group, conf(&old.to_string()));
@@ -383,7 +384,7 @@ fn route_table_finds_leader_and_members() {
         let members = table.refresh_configuration(&cli, &group).await.unwrap();
         assert_eq!(members, conf("a:1,b:1,c:1,l:1/learner"));
         assert_eq!(table.configuration(&group), Some(members.clone()));
-        // The leader stops, which may be the first to be asked.
+        // Stop the leader, which the table may query first.
         stage.stop(&old.to_string()).await;
         let new = stage.leader(ALL).await;
         assert_eq!(table.refresh_leader(&cli, &group).await.unwrap(), new);
@@ -415,7 +416,7 @@ fn timed_out_change_is_unknown_and_continues() {
 fn change_interrupted_on_the_leader_is_unknown() {
     within(async {
         let mut stage = Fixture::new();
-        // Long enough to stop two nodes before their leader misses them.
+        // Long enough to stop two nodes before the leader detects the loss of quorum.
         stage.election_timeout_ms = 2500;
         stage.start("g", ALL, ALL).await;
         let leader = stage.leader(ALL).await.to_string();

@@ -159,7 +159,7 @@ fn failed_meta_write_grants_no_vote_and_calls_on_error_once() {
     });
 }
 
-/// The name of a request, and the response of a healthy follower unless it is TimeoutNow.
+/// Returns the request's name and, except for TimeoutNow, a healthy follower's response.
 fn follower_response(request: &RaftRequest) -> (&'static str, Option<RpcResult>) {
     let report = Default::default();
     match request {

@@ -1,4 +1,4 @@
-//! What a node tells of its past: who wanted something of it, and how busy it was.
+//! The flight recorder: who requested an operation, and periodic load samples.
 
 use crate::support::{Sum, TestCluster, number, quick, runtime, tick, within};
 use jraft_core::admin::{Cause, explain};
@@ -7,8 +7,8 @@ use jraft_core::rpc::RaftServerService;
 use jraft_core::rpc::message::{CliCommand, CliRequest, RaftRequest};
 use jraft_core::{Node, RaftGroupService};
 
-/// Waits until the node remembers something with this text.
-async fn remembers(node: &Node, what: &str) -> String {
+/// Waits for a record that contains the given text, and returns it.
+async fn wait_for_record(node: &Node, what: &str) -> String {
     loop {
         let records = node.recorder();
         if let Some(found) = records.iter().find(|record| record.text.contains(what)) {
@@ -31,7 +31,7 @@ fn records_who_requested_a_transfer() {
             caller: "10.0.0.7 (alice)".to_owned(),
         });
         cluster.runtime.node_manager().handle_async(request).await.unwrap();
-        remembers(&node, "10.0.0.7 (alice) asks: transfer leadership to the best follower").await;
+        wait_for_record(&node, "10.0.0.7 (alice) asks: transfer leadership to the best follower").await;
         node.watch()
             .until(|status| status.leader.as_ref().is_some_and(|new| new != node.id()))
             .await;
@@ -65,7 +65,7 @@ fn busy_node_records_periodic_samples() {
         };
         let pulse = tokio::select! {
             biased;
-            pulse = remembers(node, "entries written") => pulse,
+            pulse = wait_for_record(node, "entries written") => pulse,
             () = busy => unreachable!("it goes on for ever"),
         };
         assert!(pulse.starts_with("in 10 s: ") && !pulse.contains(": 0 entries"), "{pulse}");

@@ -1,4 +1,4 @@
-//! Methods of the application that do not return.
+//! State machine callbacks that never return.
 
 use std::sync::{Arc, Mutex};
 
@@ -10,7 +10,7 @@ use jraft_core::storage::Term;
 use jraft_core::{ApplyError, Entries, RaftGroupService, StateMachine};
 use tokio::sync::oneshot;
 
-/// The first one that leads waits in `on_leader_start` until the test ends.
+/// The first leader blocks in `on_leader_start` until the test ends.
 struct Stuck(Arc<Mutex<Option<oneshot::Receiver<()>>>>);
 
 impl StateMachine for Stuck {

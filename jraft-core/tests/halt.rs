@@ -1,4 +1,4 @@
-//! Members that cannot apply a committed command: they go on to store entries and to vote.
+//! Members that cannot apply a committed command halt, but keep storing entries and voting.
 #![cfg(feature = "app")]
 
 use std::io;
@@ -18,7 +18,7 @@ use jraft_core::{
 };
 use serde::{Deserialize, Serialize};
 
-/// The program before the upgrade.
+/// The application before the upgrade.
 #[derive(Default, Serialize, Deserialize)]
 struct Old(i64);
 
@@ -37,7 +37,7 @@ impl App for Old {
     }
 }
 
-/// The program after it.
+/// The application after the upgrade.
 #[derive(Default, Serialize, Deserialize)]
 struct New(i64);
 
@@ -60,7 +60,7 @@ impl App for New {
     }
 }
 
-/// Three places, whose logs and metadata outlive their members. Snapshots do not.
+/// Storage for three members. Logs and metadata survive a restart; snapshots do not.
 pub(crate) struct Places {
     runtime: Runtime,
     network: Network,
@@ -89,12 +89,12 @@ impl Places {
     }
 }
 
-/// Makes `node` the leader, whoever of `all` leads now.
+/// Transfers leadership to `node` from whichever of `all` is the leader.
 pub(crate) async fn lead(node: &Node, all: &[&Node]) {
     loop {
         match all.iter().find(|other| other.is_leader()) {
             Some(leader) if leader.id() == node.id() => return,
-            // A transfer that is rejected is tried again.
+            // Retry a rejected transfer.
             Some(leader) => drop(leader.transfer_leadership(Some(node.id().clone()), LIMIT).await),
             None => {}
         }
@@ -102,7 +102,7 @@ pub(crate) async fn lead(node: &Node, all: &[&Node]) {
     }
 }
 
-/// Has no room for a snapshot.
+/// Fails to save snapshots for lack of space.
 struct OutOfSpace;
 
 impl SnapshotStorage for OutOfSpace {
@@ -141,12 +141,12 @@ async fn until(node: &Node, wanted: impl FnMut(&NodeStatus) -> bool) -> NodeStat
     node.watch().until(wanted).await
 }
 
-/// A member that cannot apply `Double` refuses this at once, and says so.
+/// Asserts that a member halted on `Double` rejects `call` immediately and reports the halt.
 async fn assert_rejected<T>(call: impl Future<Output = Result<T, impl Into<AdminError>>>, at: LogIndex) {
     let why = tokio::select! {
         biased;
-        answer = call => answer.err().expect("it is refused"),
-        () = tick(2000) => panic!("it takes too long"),
+        answer = call => answer.err().expect("the call must be rejected"),
+        () = tick(2000) => panic!("the call was not rejected immediately"),
     };
     let why: AdminError = why.into();
     let text = why.to_string();
@@ -172,9 +172,9 @@ fn outdated_member_halts_until_upgraded() {
         assert_rejected(old.handle().read_local(|state| state.0), at).await;
         assert_rejected(old.node().read_index(), at).await;
         assert_rejected(old.node().snapshot(), at).await;
-        assert_eq!(old.handle().propose(OldCommand::Add(1)).await.unwrap(), 11, "the leader says");
+        assert_eq!(old.handle().propose(OldCommand::Add(1)).await.unwrap(), 11, "the leader supplies the reply");
 
-        // The other one needs the vote of the halted member, then its disk.
+        // The remaining member needs the halted member's vote, and then its acknowledgements.
         leader.shutdown().await;
         assert_eq!(other.handle().propose(NewCommand::Add(1)).await.unwrap(), 12);
         assert_eq!(until(old.node(), |_| true).await.halted.map(|halted| halted.index), Some(at));
@@ -324,7 +324,7 @@ fn an_emptied_member_gets_the_log_if_the_leader_cannot_save_a_snapshot() {
     });
 }
 
-/// Cannot apply what it is given while it is told so.
+/// Panics in `on_apply` while the flag is set.
 struct FailsOnOneNode(Sum, Arc<AtomicBool>);
 
 impl StateMachine for FailsOnOneNode {
@@ -346,7 +346,7 @@ fn halted_leader_transfers_leadership() {
         }
         let leader = nodes[0].node().wait_for_leader(LIMIT).await.unwrap();
         let at = PEERS.iter().position(|peer| *peer == leader.to_string()).unwrap();
-        // The member behind it could not lead either.
+        // The next member halts too, so it cannot become the leader.
         told[at].store(true, Ordering::SeqCst);
         told[(at + 1) % 3].store(true, Ordering::SeqCst);
         let lost = nodes[at].node().propose::<i64>(number(5)).await.unwrap_err();
@@ -360,7 +360,7 @@ fn halted_leader_transfers_leadership() {
     });
 }
 
-/// Cannot apply a command.
+/// Panics on every command.
 #[derive(Serialize, Deserialize)]
 struct Fragile;
 
@@ -432,8 +432,9 @@ fn fully_halted_group_elects_leader_and_rejects_tasks() {
         }
         let leader = cluster.leader().await;
         cluster.services.remove(leader).shutdown().await;
-        cluster.heard.remove(leader);
-        // Nobody wants to lead, for ten election timeouts. Then one leads, and may just try to hand over.
+        cluster.events.remove(leader);
+        // No member campaigns for ten election timeouts. Then one is elected, and may be attempting
+        // a transfer.
         loop {
             let node = cluster.leader_node().await;
             let error = node.propose::<i64>(number(1)).await.unwrap_err();
@@ -443,7 +444,7 @@ fn fully_halted_group_elects_leader_and_rejects_tasks() {
             }
             tick(20).await;
         }
-        // An operator can act.
+        // Administrative operations still work.
         let is_here = |peer: &PeerId| cluster.services.iter().any(|one| one.node().id() == peer);
         let mut all = PEERS.iter().map(|peer| peer.parse().unwrap());
         let gone = all.find(|peer| !is_here(peer)).unwrap();

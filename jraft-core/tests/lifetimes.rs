@@ -1,4 +1,4 @@
-//! Who keeps what running: starts that nobody waits for, stops that take their time, clients that outlive a runtime.
+//! Resource lifetimes: cancelled starts, slow shutdowns, and clients that outlive their runtime.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ async fn reaches(node: &Node, role: Role) {
     node.watch().until(|status| status.role == role).await;
 }
 
-/// Takes its time to stop.
+/// Blocks during shutdown until the test releases it.
 struct Slow {
     stopping: mpsc::Sender<()>,
     may_stop: mpsc::Receiver<()>,
@@ -39,8 +39,8 @@ impl StateMachine for Slow {
     }
 
     fn on_shutdown(&mut self) {
-        self.stopping.try_send(()).expect("the test waits");
-        block(self.may_stop.recv()).expect("the test lets it");
+        self.stopping.try_send(()).expect("the test is receiving");
+        block(self.may_stop.recv()).expect("the test releases the shutdown");
     }
 }
 
@@ -75,7 +75,8 @@ fn cancelled_start_leaks_no_node() {
         let mut start = Box::pin(late.start(Sum::default()));
         assert!(poll_once(start.as_mut()).is_pending());
         let node = node.await.unwrap();
-        // It leads on the loop on which it was started: that start is over, and its end on the way.
+        // The node leads on the event loop that started it, so the start has completed and its
+        // result is in flight.
         reaches(&node, Role::Leader).await;
         drop(start);
         reaches(&node, Role::Shutdown).await;
@@ -183,7 +184,7 @@ fn blocked_proposal_keeps_one_waker_and_is_cancelled_on_drop() {
         for (count, proposal) in (1..).zip(queued) {
             assert_eq!(proposal.await.unwrap(), count);
         }
-        assert_eq!(propose().await.unwrap(), 3, "what was given up is not in the log");
+        assert_eq!(propose().await.unwrap(), 3, "the cancelled proposal is not in the log");
     });
 }
 
@@ -196,7 +197,7 @@ fn a_client_keeps_its_runtime_until_its_calls_have_ended() {
     use jraft_core::rpc::{RpcError, UserMessage};
     // The loop thread must outlive the last `Runtime` handle.
     in_real_time(async {
-        // Takes connections, and answers nothing.
+        // Accepts connections but never responds.
         let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let to = silent.local_addr().unwrap().to_string().parse().unwrap();
         let client = runtime().user_client();

@@ -1,4 +1,4 @@
-//! A member whose disk gives other entries than were written: the leader finds it, though each entry has the right checksum.
+//! The log hash check finds a member whose log returns altered entries with valid checksums.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,11 +12,11 @@ use jraft_core::storage::{
 };
 use jraft_core::{RaftGroupBuilder, RaftGroupService};
 
-/// More than the library adds up at a time.
+/// More entries than one hash range covers.
 const ENTRIES: i64 = 5000;
 const CHANGED: LogIndex = LogIndex(1234);
 
-/// A log in memory, of which one entry is another one when it is read.
+/// An in-memory log that alters one entry on read.
 struct Forged(MemoryLogEngine);
 
 struct ForgedReader(Arc<dyn LogReader>);
@@ -72,7 +72,7 @@ fn log_hash_check_identifies_divergent_member() {
             let reports = [&a, &b].map(|one| one.node().report());
             reports.into_iter().find_map(|report| report.state_divergence)
         };
-        // What the leader has sent is right. Only after a restart, the member reads it from its log.
+        // The member received correct entries. It reads them from its log only after a restart.
         c.shutdown().await;
         assert_eq!(finds(), None);
         let c = odd().start(Sum::default()).await.unwrap();

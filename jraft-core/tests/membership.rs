@@ -1,4 +1,4 @@
-//! Members that join when the log is compacted: they need a snapshot first. The names are those of the scenarios in SOFAJRaft's `NodeTest`.
+//! Members that join after compaction and need a snapshot. Follows SOFAJRaft's `NodeTest`.
 
 use crate::support::{LIMIT, runtime, tick, within};
 use jraft_core::admin::CliService;
@@ -25,7 +25,7 @@ impl App for History {
 
 const NODES: [&str; 6] = ["a:1", "b:1", "c:1", "d:1", "e:1", "f:1"];
 
-/// Nodes of one process, of which the first three are a group, and the rest wait.
+/// Nodes in one process. The first three form a group; the rest wait to be added.
 struct Group {
     runtime: Runtime,
     network: Network,
@@ -99,7 +99,7 @@ fn new_member_installs_a_snapshot_then_leads() {
         tick(1000).await;
         group.nodes[0].handle().propose(2000).await.unwrap();
         group.change(ConfigurationChange::add_peers([peer(3)])).await;
-        assert!(group.node(3).status().snapshot.index.0 >= 2000, "the log alone did not reach it");
+        assert!(group.node(3).status().snapshot.index.0 >= 2000, "the new member must install a snapshot");
         let moved = group.leader().await.node().transfer_leadership(Some(peer(3)), LIMIT).await;
         assert_eq!(moved.unwrap(), peer(3));
         assert_eq!(group.nodes[3].handle().propose(2001).await.unwrap(), 2002);
@@ -124,7 +124,7 @@ fn change_peers_at_random_with_snapshots() {
                 group.change(ConfigurationChange::set_peers(members)).await;
             }
             for number in 0..50 {
-                // The old leader may be gone before it can answer.
+                // The old leader may be removed before it responds.
                 match group.leader().await.handle().propose(round * 100 + number).await {
                     Ok(_) => added += 1,
                     Err(_) => unknown += 1,

@@ -1,7 +1,8 @@
-//! A log and a snapshot of an early version 0.1.0, from before commands had ids and times, are read.
+//! Reads a log and a snapshot from an early 0.1.0, written before commands had IDs and timestamps.
 //!
-//! `old_data` is the data directory of a leader. Its state machine was the one below. It took two commands itself, and three from a learner. The snapshot
-//! holds the first two of them, and the log all.
+//! `old_data` is the data directory of a leader that ran the state machine below. Two commands were
+//! proposed on the leader and three were forwarded by a learner. The snapshot covers the first two;
+//! the log contains all five.
 #![cfg(all(feature = "wal", feature = "app"))]
 
 use std::collections::BTreeMap;
@@ -72,10 +73,10 @@ fn a_log_and_a_snapshot_of_an_early_version_are_read() {
             let stock = service.handle().read(|stock| stock.0.clone()).await.unwrap();
             let left = [("apples".to_owned(), 3), ("pears".to_owned(), 6)];
             assert_eq!(stock, left.into(), "with a snapshot: {has_snapshot}");
-            // Or the group would wait for it, before it takes a request with an id.
+            // Otherwise the group waits for the learner before it accepts a request with an ID.
             let learner = ConfigurationChange::remove_learners(["127.0.0.1:2".parse().unwrap()]);
             service.node().change_members(learner).await.unwrap();
-            // New commands go behind the old ones, and a new snapshot holds both.
+            // New commands follow the old ones, and a new snapshot covers both.
             let id = service.handle().new_request_id();
             let take = || Order::Take { what: "pears".to_owned() };
             assert_eq!(service.handle().propose_once(id, take()).await.unwrap(), 5);

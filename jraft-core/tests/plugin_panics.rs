@@ -1,4 +1,5 @@
-//! Somebody else's code panics: a transport, a log, the maker of a processor. The node ends, and nobody waits for ever.
+//! Panics in a user-supplied transport, log or processor factory stop the node, and no caller
+//! hangs.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -28,7 +29,7 @@ fn transport_panic_stops_the_node() {
     });
 }
 
-/// A log in memory, whose writer or reader panics.
+/// An in-memory log whose writer or reader panics.
 struct PanickingEngine {
     inner: MemoryLogEngine,
     writes: bool,
@@ -98,7 +99,7 @@ fn log_write_panic_stops_the_node() {
         let stopped = service.stopped().await;
         assert!(stopped.is(RaftError::EIO), "{stopped}");
         service.shutdown().await;
-        // Its thread is gone. Later callers are told, and do not wait.
+        // The log worker has exited. Later callers get an error instead of waiting.
         let error = start("a:1").await.unwrap_err();
         assert!(error.to_string().contains("the log is closed"), "{error}");
     });
@@ -119,7 +120,7 @@ fn log_read_panic_stops_the_node() {
         service.node().watch().until(|status| status.role == Role::Leader).await;
         assert_eq!(service.node().propose::<i64>(number(1)).await.unwrap(), 1);
         service.shutdown().await;
-        // What was applied in the life before is read again.
+        // The restart reads the previously applied entries from the log.
         let service = start().await.unwrap();
         let stopped = service.stopped().await;
         assert!(stopped.is(RaftError::ESTATEMACHINE), "{stopped}");
@@ -138,7 +139,7 @@ fn panic_during_start_releases_resources() {
         let told = |_: &Node| -> Unused { panic!("a processor that was told to panic") };
         builder().user_processor(told).start(Sum::default()).await.unwrap_err();
         assert!(runtime.node_manager().all().is_empty());
-        let service = builder().start(Sum::default()).await.expect("the place is free");
+        let service = builder().start(Sum::default()).await.expect("the address was released");
         service.shutdown().await;
         let all_well = catch_unwind(AssertUnwindSafe(|| drop(runtime)));
         assert!(all_well.is_ok());

@@ -1,4 +1,4 @@
-//! What the public API promises, on whole nodes in memory: endings, orders, refusals, failures.
+//! Guarantees of the public API on in-memory nodes: outcomes, ordering, rejections and failures.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -60,7 +60,7 @@ fn partially_committed_batch_completes_incrementally() {
         options.raft.max_entries_size = 1;
         let cluster = TestCluster::start(options).await;
         let node = cluster.leader_node().await;
-        // Taken in together, and sent one by one.
+        // Accepted as one batch, but replicated one entry at a time.
         let proposals: Vec<_> = (0..200).map(|_| node.propose::<i64>(number(1))).collect();
         for (total, proposal) in (1..).zip(proposals) {
             assert_eq!(proposal.await.unwrap(), total);
@@ -72,7 +72,7 @@ fn partially_committed_batch_completes_incrementally() {
 fn quorum_loss_leaves_the_outcome_unknown() {
     within(async {
         let mut options = quick();
-        // So long the node waits for news of the task after it has lost the leadership.
+        // Bounds how long the node waits for a task's outcome after losing leadership.
         options.rpc.rpc_default_timeout = 500;
         let mut cluster = TestCluster::start(options).await;
         let leader = cluster.leader().await;
@@ -82,7 +82,7 @@ fn quorum_loss_leaves_the_outcome_unknown() {
             other.shutdown().await;
         }
         let error = service.node().propose::<i64>(number(1)).await.unwrap_err();
-        assert!(!error.is_rejected(), "it may still be written");
+        assert!(!error.is_rejected(), "the entry may still commit");
         let ProposeError::Unknown { status } = error else { panic!("{error}") };
         assert!(status.is(RaftError::EPERM), "{status}");
         assert_eq!(service.node().status().role, Role::Follower);
@@ -156,7 +156,7 @@ fn state_machine_failure_halts_apply_but_not_the_node() {
             cluster.services.remove(leader).shutdown().await;
             let events = cluster.events[leader].lock().unwrap().clone();
             let end = ["no leader: EBADNODE", "error: ESTATEMACHINE", "shutdown"];
-            assert!(events.ends_with(&end.map(str::to_owned)), "it hears nothing else: {events:?}");
+            assert!(events.ends_with(&end.map(str::to_owned)), "unexpected callbacks: {events:?}");
         });
     }
 }
@@ -198,8 +198,8 @@ fn every_closure_runs_once_under_overload() {
         while node.propose::<i64>(number(0)).await.is_err() {
             tick(1).await;
         }
-        assert!(given_back > 0 && given_back < 1990, "{given_back} were given back");
-        assert_eq!(runs.load(Ordering::SeqCst), 2000, "{given_back} were given back");
+        assert!(given_back > 0 && given_back < 1990, "{given_back} tasks were returned");
+        assert_eq!(runs.load(Ordering::SeqCst), 2000, "{given_back} tasks were returned");
     });
 }
 
@@ -234,7 +234,7 @@ fn proposals_wait_for_capacity_while_progress_is_possible() {
         let leader = cluster.leader().await;
         let service = cluster.services.swap_remove(leader);
         let propose = || (0..100).map(|_| service.node().propose::<i64>(number(1)));
-        // All are woken when there is room, and most find none.
+        // Free capacity wakes all waiters, and most of them must wait again.
         #[allow(clippy::disallowed_methods, reason = "a test has tasks of its own")]
         let tasks: Vec<_> = propose().map(tokio::spawn).collect();
         for task in tasks {
@@ -246,7 +246,7 @@ fn proposals_wait_for_capacity_while_progress_is_possible() {
         for proposal in waiting {
             refused += usize::from(proposal.await.is_err_and(|error| error.is_rejected()));
         }
-        assert!(refused > 50, "{refused} were told that there will be no room");
+        assert!(refused > 50, "only {refused} proposals were rejected");
     });
 }
 
@@ -270,7 +270,7 @@ fn busy_callers_starve_no_other_caller() {
         #[allow(clippy::disallowed_methods, reason = "threads of an application")]
         let callers: Vec<_> =
             (0..2).map(|_| std::thread::spawn(push(node.clone(), Arc::clone(&stop)))).collect();
-        // Again and again entries are committed, for which the loop has to do more than to listen to them.
+        // Entries keep committing, so the event loop does more than accept proposals.
         for _ in 0..3 {
             tick(100).await;
             let before = node.status().committed;
@@ -281,7 +281,7 @@ fn busy_callers_starve_no_other_caller() {
     });
 }
 
-/// Applies nothing until it is told to.
+/// Blocks in `on_apply` until the test releases it.
 struct Stuck(mpsc::UnboundedReceiver<()>);
 
 impl StateMachine for Stuck {
@@ -311,15 +311,15 @@ fn busy_state_machine_does_not_accumulate_rejections() {
             let count = move |_| {
                 ends.fetch_add(1, Ordering::SeqCst);
             };
-            // A term that is over: refused, by the lane, which is busy.
+            // A stale term. The rejection is delivered by the FSM worker, which is busy.
             node.apply(Task::new(number(1)).expected_term(Term(999)).done(count))
         };
         while refuse().is_ok() {
             accepted += 1;
-            assert!(accepted < 500, "nobody says that it is too much");
+            assert!(accepted < 500, "no backpressure was applied");
             tick(1).await;
         }
-        // The lane goes on: there is room again, and all are told.
+        // The worker resumes: capacity is freed and every closure runs.
         drop(go_on);
         node.watch().until(|status| status.applied == status.committed).await;
         while refuse().is_err() {
@@ -438,7 +438,7 @@ async fn share_addresses(runtime: Runtime, peers: &[&str]) {
         assert_eq!(nodes.len(), peers.len());
         let found = nodes[0].watch().until(|status| status.leader.is_some()).await;
         let leader = nodes.iter().find(|node| Some(node.id()) == found.leader.as_ref());
-        let leader = leader.expect("the leader is one of them");
+        let leader = leader.expect("the leader is a member");
         leader.watch().until(|status| status.role == Role::Leader).await;
         assert_eq!(leader.propose::<i64>(number(by)).await.unwrap(), by, "{group}");
     }
@@ -473,7 +473,7 @@ fn shutdown_rejects_requests_and_wakes_all_waiters() {
     });
 }
 
-/// Stops in its first batch until it may go on, and counts what it applies.
+/// Blocks in its first batch until released, and counts applied entries.
 struct Gated {
     reached: mpsc::UnboundedSender<()>,
     go_on: mpsc::UnboundedReceiver<()>,

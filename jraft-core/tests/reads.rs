@@ -1,4 +1,4 @@
-//! Reads without an entry in the log, on real nodes: they wait until the state machine has what they must see.
+//! ReadIndex and lease reads wait until the state machine has applied the read index.
 
 use crate::support::{
     LIMIT, PEERS, Sum, block, blocking_runtime, number, quick, runtime, tick, within,
@@ -9,7 +9,7 @@ use jraft_core::storage::LogIndex;
 use jraft_core::{ApplyError, Entries, Node, RaftGroupService, Rejection, Runtime, StateMachine};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
-/// Applies an entry when the test says so, or fails.
+/// Applies or fails each entry on the test's signal.
 struct Held(UnboundedReceiver<bool>);
 
 impl StateMachine for Held {
@@ -23,12 +23,12 @@ impl StateMachine for Held {
     }
 }
 
-/// A group of one with an entry that is committed and not applied.
-async fn held(most_lag: i64) -> (Runtime, RaftGroupService, UnboundedSender<bool>) {
+/// Starts a single-voter group with an entry that is committed but not applied.
+async fn held(max_lag: i64) -> (Runtime, RaftGroupService, UnboundedSender<bool>) {
     let (runtime, (go_on, held)) = (blocking_runtime(), unbounded_channel());
     let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1").runtime(&runtime);
     let builder = builder.in_memory(&Network::new());
-    let builder = builder.configure(move |options| options.raft.max_read_index_lag = most_lag);
+    let builder = builder.configure(move |options| options.raft.max_read_index_lag = max_lag);
     let service = builder.start(Held(held)).await.unwrap();
     service.node().wait_for_leader(LIMIT).await.unwrap();
     drop(service.node().propose::<()>(number(1)));
@@ -95,7 +95,7 @@ fn lagging_node_rejects_reads() {
     });
 }
 
-/// Ten additions, then a read on any node, again and again.
+/// Repeats ten additions followed by a read on one of the nodes.
 async fn add_and_read(nodes: &[Node], leader: &Node, worker: usize) {
     for round in 0..20 {
         let adds: Vec<_> = (0..10).map(|_| leader.propose::<i64>(number(1))).collect();
@@ -136,7 +136,7 @@ fn read_on_every_node(option: ReadOnlyOption) {
             let builder = builder.initial_conf("a:1,b:1,c:1,d:1/learner").options(quick());
             let builder = builder.configure(move |options| {
                 options.raft.read_only_options = option;
-                // With leases, a member that has just started votes after a whole timeout.
+                // With leases, a newly started member votes only after a full election timeout.
                 options.election_timeout_ms = 1000;
             });
             services.push(builder.in_memory(&network).start(Sum::default()).await.unwrap());

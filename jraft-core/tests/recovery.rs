@@ -1,4 +1,4 @@
-//! A group whose members were all lost starts again from a copy of one snapshot.
+//! Disaster recovery: a group that lost all members bootstraps from a copy of a snapshot.
 #![cfg(all(feature = "wal", feature = "bolt"))]
 
 use std::path::{Path, PathBuf};
@@ -17,10 +17,10 @@ use crate::support::{PEERS, runtime, within};
 
 type Service = RaftGroupService<AppHandle<Counter>>;
 
-/// The only member of the group that is lost.
+/// The only member of the lost group.
 const LOST: &str = "lost:1";
 
-/// A member with a data directory that speaks bolt over pipes.
+/// Returns a builder for a member with a data directory that uses Bolt over pipes.
 pub(crate) fn builder(net: &PipeNet, me: &str, conf: &str, dir: &Path) -> RaftGroupBuilder {
     let runtime = runtime();
     let rpc = BoltRpcFactory::new(runtime.env(), Arc::new(net.clone()), Default::default());
@@ -80,7 +80,7 @@ fn bootstrap_with_snapshot() {
     });
 }
 
-/// The copy is still in the start command when two members lose their disks.
+/// Two members lose their disks while they are still configured to bootstrap from the backup.
 #[test]
 fn stale_backup_does_not_bootstrap_beside_a_member_with_data() {
     within(async {
@@ -108,13 +108,14 @@ fn stale_backup_does_not_bootstrap_beside_a_member_with_data() {
         PEERS[..2].iter().for_each(|name| std::fs::remove_dir_all(dir(name)).unwrap());
         let services = start_all().await;
         let leader = services[0].node().wait_for_leader(Duration::from_secs(2)).await;
-        assert!(leader.is_err(), "{leader:?} leads without the data of the last one");
+        assert!(leader.is_err(), "{leader:?} leads without the surviving member's data");
         services[2].node().reset_peers(conf.parse().unwrap()).await.unwrap();
         assert_eq!(services[0].handle().read(|sum| sum.0).await.unwrap(), 43);
     });
 }
 
-/// What the first version of this library wrote for an `App`: its commands, one that a member had forwarded, a fence, and a snapshot.
+/// The `App` for data written by the first library version: commands, a forwarded command, a fence
+/// and a snapshot.
 struct First(i64);
 
 impl StateMachine for First {

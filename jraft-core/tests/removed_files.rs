@@ -1,4 +1,4 @@
-//! Somebody removes the files of a running node.
+//! A running node detects that its files were removed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,7 +10,7 @@ use jraft_core::status::Role;
 use jraft_core::storage::{Durable, LogEngine, OpenedLog, SharedLogEngine, StorageError};
 use jraft_core::{PeerId, RaftError, RaftGroupService};
 
-/// A log whose files can go.
+/// A log that can simulate the removal of its files.
 #[derive(Default)]
 struct Files {
     log: MemoryLogEngine,
@@ -54,7 +54,7 @@ fn leader_steps_down_and_stops_if_its_files_are_removed() {
         node.watch().until(|status| status.role == Role::Leader).await;
         assert_eq!(node.propose::<i64>(number(1)).await.unwrap(), 1);
         removed[at].store(true, Ordering::SeqCst);
-        // Nothing is written, and nobody asks: the node looks by itself.
+        // The node detects the removal without any write or request.
         let why = services[at].stopped().await;
         assert!(why.is(RaftError::EIO) && why.message().contains("were removed"), "{why}");
         let mut watch = services[(at + 1) % PEERS.len()].node().watch();

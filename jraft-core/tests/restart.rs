@@ -1,4 +1,4 @@
-//! One log engine, kept by the caller, for one start of a node after another.
+//! Restarts of nodes on a log engine that the caller owns.
 #![cfg(feature = "wal")]
 
 use std::path::Path;
@@ -51,7 +51,7 @@ fn a_group_that_was_shut_down_starts_again_over_the_same_engine() {
         let host = Host::new();
         for round in 1..=3 {
             let service = host.builder("g").start(Sum::default()).await.unwrap();
-            assert_eq!(add(&service, 5).await, 5 * round, "what was there was replayed");
+            assert_eq!(add(&service, 5).await, 5 * round, "the log was replayed");
             let twice = host.builder("g").start(Sum::default()).await.unwrap_err();
             assert!(twice.to_string().contains("already open"), "{twice}");
             service.shutdown().await;
@@ -66,7 +66,7 @@ fn a_start_that_failed_leaves_the_log_free() {
         let service = host.builder("g").start(Sum::default()).await.unwrap();
         assert_eq!(add(&service, 7).await, 7);
         service.shutdown().await;
-        // A log without metadata, and a port that somebody has.
+        // Two failing starts: a log without metadata, and a port in use.
         let without = host.builder("g").meta_storage(MemoryMetaStorage::new());
         let error = without.start(Sum::default()).await.unwrap_err();
         assert!(error.to_string().contains("are missing, but its log ends"), "{error}");
@@ -82,10 +82,10 @@ fn a_start_that_failed_leaves_the_log_free() {
     });
 }
 
-/// In memory; tells of its end.
-struct Told(MemoryLogEngine, mpsc::Sender<()>);
+/// An in-memory engine that signals when it is closed.
+struct NotifiesOnClose(MemoryLogEngine, mpsc::Sender<()>);
 
-impl LogEngine for Told {
+impl LogEngine for NotifiesOnClose {
     fn open(&mut self, group: &GroupId) -> Result<OpenedLog, StorageError> {
         self.0.open(group)
     }
@@ -109,7 +109,7 @@ fn an_engine_without_a_thread_outlives_the_runtime_of_its_first_group() {
     // Each service starts and ends threads of its own.
     in_real_time(async {
         let (closed, closes) = mpsc::channel();
-        let engine = SharedLogEngine::new(Told(MemoryLogEngine::new(), closed));
+        let engine = SharedLogEngine::new(NotifiesOnClose(MemoryLogEngine::new(), closed));
         let (network, meta) = (Network::new(), MemoryMetaStorage::new());
         // Each service has a runtime of its own.
         let start = |group: &str, me: &str, meta| {
@@ -123,12 +123,12 @@ fn an_engine_without_a_thread_outlives_the_runtime_of_its_first_group() {
         first.shutdown().await;
         for round in 2..=4 {
             let again = start("g", "a:1", meta.clone()).await.unwrap();
-            assert_eq!(add(&again, 5).await, 5 * round, "what was there was replayed");
+            assert_eq!(add(&again, 5).await, 5 * round, "the log was replayed");
             again.shutdown().await;
             assert_eq!(add(&other, 1).await, round);
         }
         other.shutdown().await;
-        assert!(closes.try_recv().is_err(), "somebody may still start");
+        assert!(closes.try_recv().is_err(), "the engine must stay open for later starts");
         drop(engine);
         closes.recv_timeout(LIMIT).unwrap();
     });

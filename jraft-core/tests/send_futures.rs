@@ -1,4 +1,4 @@
-//! Every public future can be spawned on a runtime with several threads, and awaited in a web handler: it is `Send`.
+//! Every public future is `Send`, so it can be spawned on a multi-threaded runtime.
 #![cfg(feature = "app")]
 
 use std::collections::BTreeSet;
@@ -18,14 +18,14 @@ type AppHandle = jraft_core::AppHandle<Counter>;
 type AppProposal = jraft_core::task::AppProposal<Counter>;
 type RaftGroupService = jraft_core::RaftGroupService<AppHandle>;
 
-/// Stands for an argument. Only its type counts.
+/// A placeholder argument. Only its type matters.
 fn any<T>() -> T {
     unreachable!("the calls below are compiled and never made")
 }
 
 fn must_send(_: impl Future + Send) {}
 
-/// Compiles the calls, and gives their names.
+/// Type-checks the calls and returns their names.
 macro_rules! sends {
     ($($type:ident::$method:ident($($argument:expr),*);)+) => {{
         let calls = || { $(must_send($type::$method($($argument),*));)+ };
@@ -34,7 +34,7 @@ macro_rules! sends {
     }};
 }
 
-/// A new `pub async fn` must be added here, or this fails.
+/// Fails if a public `async fn` is missing from this list.
 #[test]
 fn every_public_future_can_be_sent_to_another_thread() {
     let calls = sends! {
@@ -99,7 +99,7 @@ fn every_public_future_can_be_sent_to_another_thread() {
         must_send(any::<Proposal<()>>());
         must_send(any::<ReadIndex>());
     };
-    // Not every run of this test has the features for these.
+    // These depend on optional features.
     #[cfg(feature = "http")]
     let _: &dyn Fn() = &|| must_send(Runtime::serve_status(any(), any()));
     #[cfg(all(feature = "http", feature = "tls"))]
@@ -124,7 +124,7 @@ fn every_public_future_can_be_sent_to_another_thread() {
     assert_eq!(tested, found);
 }
 
-/// The public futures in the files below `dir`.
+/// Collects the public futures declared in the files under `dir`.
 fn find_futures(dir: &Path, found: &mut BTreeSet<String>) {
     for entry in fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
@@ -149,7 +149,7 @@ fn find_futures(dir: &Path, found: &mut BTreeSet<String>) {
     }
 }
 
-/// `Node` of `<T> Trait for Node<T> {`.
+/// Extracts `Node` from `<T> Trait for Node<T> {`.
 fn type_of(header: &str) -> String {
     let after = header.split_once(" for ").map_or(header, |(_, after)| after);
     let after = match after.strip_prefix('<') {

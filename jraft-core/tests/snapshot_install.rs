@@ -1,4 +1,4 @@
-//! InstallSnapshot on a follower while something else goes on: repeated, overlapping and overtaken requests.
+//! InstallSnapshot on a follower: repeated, concurrent and superseded requests.
 #![cfg(feature = "wal")]
 
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -17,11 +17,11 @@ use jraft_core::storage::{LogEntry, LogId, LogIndex, Term};
 use jraft_core::{RaftError, Status};
 use tokio::sync::Semaphore;
 
-/// A leader whose files come when the test says so.
+/// A leader that serves file chunks only when the test permits.
 struct Slow {
-    /// Parts of files that may be sent.
+    /// Permits for file chunks.
     parts: Arc<Semaphore>,
-    /// How often the table was sent.
+    /// The number of times the table was sent.
     tables: Arc<AtomicU32>,
 }
 
@@ -56,7 +56,8 @@ async fn follower() -> (tempfile::TempDir, Follower) {
     (dir, follower)
 }
 
-/// The follower was asked to install this snapshot, has the table, and waits for the files. The last value is the answer.
+/// Starts an installation and waits until the follower has the table and is waiting for files. The
+/// last value returned is the pending response.
 async fn fetching(
     follower: &Follower,
     offer: &RemoteSnapshot,
@@ -69,12 +70,12 @@ async fn fetching(
     (slow, answer)
 }
 
-fn refused(answer: Result<RaftResponse, Status>, error: RaftError, text: &str) {
+fn assert_rejected(answer: Result<RaftResponse, Status>, error: RaftError, text: &str) {
     let status = answer.expect_err(text);
     assert_eq!((status.error(), status.message()), (error, text));
 }
 
-/// AppendEntries with one entry, or a heartbeat without a text.
+/// Returns AppendEntries with one entry, or a heartbeat if `text` is `None`.
 fn append(leader: &str, term: u64, prev: LogId, text: Option<&'static str>) -> RaftRequest {
     let entry = |text: &'static str| {
         LogEntry::data(LogId::new(prev.index.next(), Term(term)), text.as_bytes().into())
@@ -102,12 +103,12 @@ fn repeated_install_request_replaces_the_first() {
         let offer = RemoteSnapshot::of(10, "ten");
         let (slow, first) = fetching(&follower, &offer).await;
         let second = follower.leader.ask(offer.request(PEERS[0], 1));
-        refused(first.await, RaftError::EINTR, "Interrupted by the retry InstallSnapshotRequest");
+        assert_rejected(first.await, RaftError::EINTR, "Interrupted by the retry InstallSnapshotRequest");
         slow.go_on();
         assert_eq!(second.await, installed(1));
         assert_eq!((slow.tables.load(Ordering::SeqCst), &*follower.text()), (1, "ten"));
         follower.assert_follows_with_snapshot(10);
-        // The leader did not hear the answer.
+        // The leader retries because the response was lost.
         assert_eq!(follower.leader.ask(offer.request(PEERS[0], 1)).await, installed(1));
         let older = RemoteSnapshot::of(5, "five");
         assert_eq!(follower.leader.ask(older.request(PEERS[0], 1)).await, installed(1));
@@ -115,7 +116,7 @@ fn repeated_install_request_replaces_the_first() {
     });
 }
 
-/// It was saved before the node was added to the group.
+/// The snapshot predates the node's addition to the group.
 #[test]
 fn a_snapshot_may_come_from_a_group_without_the_node() {
     within(async {
@@ -137,10 +138,10 @@ fn newer_snapshot_cancels_older_download() {
         let (_, first) = fetching(&follower, &old).await;
         let older = RemoteSnapshot::of(5, "five").request(PEERS[0], 1);
         let newer = "A newer snapshot is under installing";
-        refused(follower.leader.ask(older).await, RaftError::EINVAL, newer);
+        assert_rejected(follower.leader.ask(older).await, RaftError::EINVAL, newer);
         let second = follower.leader.ask(new.request(PEERS[0], 1)).await;
-        refused(second, RaftError::EBUSY, "Is loading another snapshot.");
-        refused(first.await, RaftError::ECANCELED, "Cancel the copier manually.");
+        assert_rejected(second, RaftError::EBUSY, "Is loading another snapshot.");
+        assert_rejected(first.await, RaftError::ECANCELED, "Cancel the copier manually.");
         assert_eq!(follower.install(&new, 1).await, installed(1));
         follower.assert_follows_with_snapshot(20);
     });
@@ -156,9 +157,9 @@ fn new_leader_cancels_download_from_old_leader() {
         let none = LogId::new(LogIndex(0), Term(0));
         let heard = follower.leader.ask(append(PEERS[2], 2, none, None)).await;
         assert!(matches!(heard, Ok(RaftResponse::AppendEntries(answer)) if answer.success));
-        refused(first.await, RaftError::ECANCELED, "Cancel the copier manually.");
+        assert_rejected(first.await, RaftError::ECANCELED, "Cancel the copier manually.");
         assert_eq!(follower.leader.ask(stale).await, answered(2, false));
-        // Two leaders in one term: both must go.
+        // Two leaders in one term: both must step down.
         assert_eq!(follower.leader.ask(offer.request(PEERS[0], 2)).await, answered(3, false));
         assert_eq!(follower.install(&offer, 3).await, installed(3));
         follower.assert_follows_with_snapshot(10);
@@ -177,10 +178,10 @@ fn handles_install_request_during_snapshot_load() {
         while follower.service.node().status().snapshot.index.0 != 10 {
             tick(1).await;
         }
-        // It has the snapshot on its disk, and says so.
+        // The snapshot is already persisted, so the request succeeds.
         assert_eq!(follower.leader.ask(old.request(PEERS[0], 1)).await, installed(1));
         let newer = follower.leader.ask(new.request(PEERS[0], 1)).await;
-        refused(newer, RaftError::EBUSY, "Is loading another snapshot.");
+        assert_rejected(newer, RaftError::EBUSY, "Is loading another snapshot.");
         assert_eq!(follower.text(), "");
         drop(held);
         assert_eq!(first.await, installed(1));
@@ -225,7 +226,7 @@ fn a_node_that_saves_a_snapshot_installs_none() {
                 tick(1).await;
             }
             let busy = follower.install(&new, 1).await;
-            refused(busy, RaftError::EBUSY, "Node is saving snapshot.");
+            assert_rejected(busy, RaftError::EBUSY, "Node is saving snapshot.");
             drop(held);
         };
         let (saved, ()) = tokio::join!(follower.service.node().snapshot(), meanwhile);
@@ -234,13 +235,14 @@ fn a_node_that_saves_a_snapshot_installs_none() {
         let table = format!("snapshot/snapshot_{}/{TABLE_NAME}", next.index);
         let table = std::fs::read(dir.path().join(table)).unwrap();
         let sum = sha256(|to| to.write_all(b"ten!")).unwrap();
-        assert!(table.windows(sum.len()).any(|part| part == sum), "others can compare their files");
+        assert!(table.windows(sum.len()).any(|part| part == sum), "the table contains the file's digest");
         assert_eq!(follower.install(&new, 1).await, installed(1));
         follower.assert_follows_with_snapshot(20);
     });
 }
 
-/// A follower that has applied a snapshot up to 10 is given a bad entry and a good one, and has halted. The id of the last one.
+/// Halts a follower whose snapshot ends at 10 by sending a bad entry and a good one. Returns the ID
+/// of the last entry.
 async fn halted(follower: &Follower) -> LogId {
     let old = RemoteSnapshot::of(10, "ten");
     assert_eq!(follower.install(&old, 1).await, installed(1));
@@ -306,7 +308,7 @@ fn local_files_are_reused_unless_corrupt() {
         let offer = |index, text| {
             let mut offer = RemoteSnapshot::of(index, text);
             offer.add("common", &[7; 500]);
-            // All files that end with their own CRC-32 have the same one.
+            // All files that end with their own CRC-32 have the same CRC-32.
             let (body, mut summed) = (index.to_be_bytes(), index.to_be_bytes().to_vec());
             summed.extend(FileChecksum::from_reader(&body[..]).unwrap().1.to_le_bytes());
             offer.add("summed", &summed);
@@ -339,7 +341,7 @@ fn local_files_are_reused_unless_corrupt() {
     });
 }
 
-/// Plays a leader that never sends one of the files. The names of the files that are asked for.
+/// Acts as a leader that withholds one file. Returns the names of the requested files.
 fn sends_all_but(
     follower: &Follower,
     never: &'static str,
@@ -377,7 +379,7 @@ fn files_of_an_interrupted_fetch_are_not_fetched_again() {
                 follower.service.shutdown().await;
                 follower = Follower::start(dir.path()).await;
             }
-            // A new leader. The first request to it ends the old fetch, if there is one.
+            // The first request from a new leader cancels any previous download.
             let asked = sends_all_but(&follower, "", &newer);
             let ended = follower.leader.ask(newer.request(PEERS[2], 2)).await;
             assert_eq!(ended.is_ok(), restarts, "{ended:?}");
@@ -389,7 +391,7 @@ fn files_of_an_interrupted_fetch_are_not_fetched_again() {
     }
 }
 
-/// A Java server refuses requests when its queues are full.
+/// A SOFAJRaft server rejects requests when its queues are full.
 #[test]
 fn download_retries_while_leader_is_busy() {
     within(async {
@@ -409,7 +411,7 @@ fn download_retries_while_leader_is_busy() {
     });
 }
 
-/// A Java leader does not, and sends less than was asked for if it is throttled.
+/// A SOFAJRaft leader omits file lengths, and sends short chunks when throttled.
 #[test]
 fn downloads_files_of_unknown_length() {
     within(async {
@@ -432,7 +434,7 @@ fn downloads_files_of_unknown_length() {
     });
 }
 
-/// Otherwise the last of many parts come too late, and the fetch fails.
+/// Without the limit, the last of many chunks would time out and fail the download.
 #[test]
 fn download_limits_chunks_in_flight() {
     within(async {
@@ -455,6 +457,6 @@ fn download_limits_chunks_in_flight() {
         });
         assert_eq!(follower.leader.ask(offer.request(PEERS[0], 1)).await, installed(1));
         let most = seen.load(Ordering::SeqCst);
-        assert!((5..20).contains(&most), "{most} parts take a second or more");
+        assert!((5..20).contains(&most), "{most} chunks were in flight");
     });
 }

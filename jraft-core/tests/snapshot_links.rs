@@ -1,4 +1,4 @@
-//! A state machine that puts links to its live files into its snapshots, as a checkpoint of a database does.
+//! A state machine that links its live files into snapshots, like a database checkpoint.
 #![cfg(feature = "wal")]
 
 use std::fs::{self, File};
@@ -12,13 +12,13 @@ use jraft_core::{ApplyError, Entries, RaftGroupService, StateMachine};
 use crate::support::scripted_transport::ScriptedTransport;
 use crate::support::{LIMIT, quick, runtime, within};
 
-/// Its live files: a large one that it hard-links, and one that it links by name.
+/// Has two live files: a large one that it hard-links, and one that it symlinks.
 #[derive(Clone)]
 struct Database(PathBuf);
 
 const LINKED: &str = "table";
 const NAMED: &str = "names";
-/// More than the library removes at a time.
+/// Larger than the library deletes in one step.
 const SIZE: u64 = 18 << 20;
 
 impl Database {
@@ -77,7 +77,7 @@ fn removing_a_snapshot_leaves_the_files_that_are_linked_into_it() {
         let builder = builder.runtime(&runtime()).rpc(Arc::new(ScriptedTransport::new()));
         builder.data_dir(&data).start(database.clone()).await.unwrap()
     };
-    // What a process leaves that dies while it saves its first snapshot.
+    // Simulates a crash while the first snapshot is saved.
     let half_made = data.join("snapshot/temp");
     fs::create_dir_all(&half_made).unwrap();
     database.link_into(&half_made);

@@ -1,4 +1,5 @@
-//! Leaders and followers that lie about snapshots. Each is told what is wrong, nothing is harmed, and honest ones are served afterwards.
+//! Invalid snapshot traffic is rejected with a reason, changes nothing, and does not affect later
+//! valid requests.
 #![cfg(feature = "wal")]
 
 use std::collections::BTreeMap;
@@ -22,7 +23,8 @@ use jraft_core::storage::{LogIndex, Term};
 use jraft_core::{NodeOptions, RaftError, RaftGroupService, Runtime, Status};
 use tokio::sync::{mpsc, oneshot};
 
-/// All files below `dir`, but not the log, nor the mark that goes when the log is complete, nor what the next fetch may use.
+/// Returns all files under `dir` except the log, the marker for an incomplete log, and files kept
+/// for the next download.
 fn files(dir: &Path) -> BTreeMap<String, Vec<u8>> {
     let mut found = BTreeMap::new();
     for entry in std::fs::read_dir(dir).unwrap() {
@@ -36,7 +38,7 @@ fn files(dir: &Path) -> BTreeMap<String, Vec<u8>> {
     found
 }
 
-/// A follower that has a snapshot up to entry 10, and files around its directory.
+/// A follower with a snapshot up to entry 10, and unrelated files next to its data directory.
 struct Fixture {
     around: tempfile::TempDir,
     follower: Follower,
@@ -53,7 +55,7 @@ impl Fixture {
         Self { around, follower, before }
     }
 
-    /// The node told what is wrong, and is as it was.
+    /// Asserts that the request failed with the given reason and that the node is unchanged.
     fn assert_unharmed(&self, answer: Result<RaftResponse, Status>, why: &str) {
         let status = answer.expect_err(why);
         assert!(status.message().contains(why), "{status}, not {why}");
@@ -63,7 +65,7 @@ impl Fixture {
         assert_eq!(files(self.around.path()), self.before, "{why}");
     }
 
-    /// An honest leader is served, also after a restart.
+    /// Asserts that a valid snapshot is installed, also after a restart.
     async fn assert_goes_on(self) {
         let mut honest = RemoteSnapshot::of(20, "twenty");
         honest.add("a/b/more", &[7; 5000]);
@@ -103,7 +105,7 @@ fn rejects_file_names_outside_the_snapshot() {
             offer.add(name, b"evil");
             victim.assert_unharmed(victim.follower.install(&offer, 1).await, why);
         }
-        // A link to another directory stands where drafts are written.
+        // The temporary snapshot directory is a symlink to another directory.
         let (outside, drafts) = (victim.around.path().join("outside"), "data/snapshot/temp");
         std::fs::create_dir(&outside).unwrap();
         std::fs::write(outside.join("state"), "mine").unwrap();
@@ -143,7 +145,7 @@ fn rejects_files_that_do_not_match_the_table() {
         ] {
             victim.assert_unharmed(victim.follower.install(&offer, 1).await, why);
         }
-        // What the leader announced is not what its table says.
+        // The request's metadata does not match the table.
         for (offer, why) in [
             other(&|offer| offer.table.last.id.index.0 += 1),
             other(&|offer| offer.table.last.id.term.0 = 0),
@@ -156,7 +158,7 @@ fn rejects_files_that_do_not_match_the_table() {
             let request = RemoteSnapshot::of(20, "evil").request(PEERS[0], 1);
             victim.assert_unharmed(victim.follower.leader.ask(request).await, why);
         }
-        // All of the file, where a part was asked for.
+        // The leader sends the whole file in response to a request for one chunk.
         let offer = RemoteSnapshot::of(20, &"evil".repeat(1000));
         let (files, request) = (offer.clone(), offer.request(PEERS[0], 1));
         victim.follower.leader.play(move |_, request| match request {
@@ -171,7 +173,7 @@ fn rejects_files_that_do_not_match_the_table() {
     });
 }
 
-/// Answers each GetFile.
+/// A handler for GetFile requests.
 type Sender = fn(&Endpoint) -> BoxFuture<'static, RpcResult>;
 
 fn part(data: &'static [u8], eof: bool) -> BoxFuture<'static, RpcResult> {
@@ -214,7 +216,7 @@ fn invalid_file_responses_abort_the_download() {
     });
 }
 
-/// Such a node would find a log that is newer than its term at its next start, and refuse to start.
+/// Otherwise the node's log would be ahead of its term, and its next start would fail.
 #[test]
 fn rejects_snapshot_with_higher_term_than_its_leader() {
     within(async {
@@ -248,11 +250,11 @@ fn download_from_own_address_fails() {
     });
 }
 
-/// A leader whose follower is played by the test: the second of [`PEERS`] lacks all entries, and the third has everything.
+/// A leader with scripted followers: the second of [`PEERS`] has no entries, and the third has all.
 struct LeaderFixture {
     node: ScriptedTransport,
     service: RaftGroupService,
-    /// Requests to install. They are answered when the test drops or answers them.
+    /// Pending InstallSnapshot requests. Each completes when the test responds or drops the sender.
     installs: mpsc::UnboundedReceiver<(InstallSnapshotRequest, oneshot::Sender<RpcResult>)>,
     _runtime: Runtime,
     _dir: tempfile::TempDir,
@@ -270,7 +272,7 @@ impl LeaderFixture {
                 Box::pin(async move { answered.await.unwrap_or_else(|_| Err(not_connected(&to))) })
             }
             request => {
-                let answer = answer_of(to, &request);
+                let answer = peer_response(to, &request);
                 // The leader retries a rejected append at once: without latency, time would stop.
                 Box::pin(async move {
                     tick(1).await;
@@ -306,8 +308,8 @@ impl LeaderFixture {
     }
 }
 
-/// What a peer answers a healthy leader. The second one says that its log is empty.
-fn answer_of(to: &Endpoint, request: &RaftRequest) -> RpcResult {
+/// Returns a peer's response to a healthy leader. The second peer reports an empty log.
+fn peer_response(to: &Endpoint, request: &RaftRequest) -> RpcResult {
     match request {
         RaftRequest::RequestVote(vote) => {
             // A pre-vote names the next term, which no node has yet.
@@ -373,7 +375,7 @@ fn follower_reads_the_snapshot_opened_for_it() {
         drop(answer);
         let (again, answer) = leader.installs.recv().await.unwrap();
         assert_eq!(again, install);
-        // The follower has given up: what was opened for it is closed, and another number is used next.
+        // The follower cancels: its reader is closed, and the next request has a new reader ID.
         let given_up = Status::new(RaftError::ECANCELED, "Cancel the copier manually.");
         answer.send(Err(RpcError::Remote(given_up))).unwrap();
         let (again, _answer) = leader.installs.recv().await.unwrap();
@@ -410,10 +412,10 @@ fn a_snapshot_stays_open_as_long_as_its_peer_reads_it() {
         };
         assert!(
             newer.last.id > first.last.id,
-            "it read nothing more, and gets the newest snapshot"
+            "an idle peer gets the latest snapshot"
         );
         let closed = leader.get(id, "state", 0, 100).await.unwrap_err();
         assert!(closed.is(RaftError::ENOENT), "{closed}");
-        assert!(answers.len() < 20, "a peer that reads is not asked again and again");
+        assert!(answers.len() < 20, "too many InstallSnapshot retries for a peer that is reading");
     });
 }

@@ -1,5 +1,4 @@
-//! Groups whose members save snapshots, start from them, and install those of their leader. The names are those of the scenarios in
-//! SOFAJRaft's `NodeTest`.
+//! Saving, restoring and installing snapshots. Follows SOFAJRaft's `NodeTest`.
 
 use std::sync::Arc;
 
@@ -32,7 +31,7 @@ type Change = fn(&mut NodeOptions);
 
 const MEMBERS: [&str; 3] = ["a:1", "b:1", "c:1"];
 
-/// Three members. Their disks outlive them.
+/// Three members whose storage survives restarts.
 struct Group {
     runtime: Runtime,
     network: Network,
@@ -90,7 +89,7 @@ impl Group {
         self.members[me].as_ref().unwrap()
     }
 
-    /// Adds 1 so many times. The sum after that.
+    /// Adds 1 `count` times and returns the total.
     async fn add(&self, through: usize, count: i64) -> i64 {
         let mut sum = 0;
         for _ in 0..count {
@@ -104,7 +103,7 @@ impl Group {
         for &me in members {
             self.member(me).node().snapshot().await.unwrap();
         }
-        // A leader keeps entries for a member that was there a moment ago.
+        // A leader retains entries for a member that responded recently.
         tick(1000).await;
         self.add(members[0], 1).await;
     }
@@ -113,7 +112,7 @@ impl Group {
         self.member(me).handle().read(|sum| (sum.0, sum.1.len())).await.unwrap()
     }
 
-    /// Two members compact their logs twice while the third one is down. It must install a snapshot then.
+    /// Two members compact their logs twice while the third is down, so it must install a snapshot.
     async fn install(change: Change) {
         let mut group = Self::start(change).await;
         assert_eq!(group.add(0, 20).await, 20);
@@ -150,7 +149,7 @@ fn restores_snapshot_on_restart() {
         group.start_member(me).await;
         assert!(
             group.member(me).handle().read_local(|sum| sum.0).await.unwrap() >= 20,
-            "before it hears a leader"
+            "restored before contact with a leader"
         );
         assert_eq!(group.read(me).await, (25, 25));
         group.runtime.shutdown().await;
@@ -316,7 +315,7 @@ fn without_fsync_recovers_from_snapshot_ahead_of_log() {
     });
 }
 
-/// Leaves a file whose name is no text in its first snapshot.
+/// Writes a file with a non-UTF-8 name into its first snapshot.
 #[cfg(all(feature = "wal", target_os = "linux"))]
 struct InvalidFileName(bool);
 

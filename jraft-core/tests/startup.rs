@@ -1,4 +1,4 @@
-//! What the builder takes as members and addresses.
+//! Builder validation of members, addresses and paths.
 #![cfg(feature = "wal")]
 
 use std::net::TcpStream;
@@ -42,7 +42,7 @@ fn unbindable_address_error_suggests_listen_address() {
     in_real_time(async {
         let port = ReservedPort::new();
         let free = port.number();
-        // A name that never exists.
+        // This name never resolves.
         let me = format!("node.invalid:{free}");
         let dir = tempfile::tempdir().unwrap();
         let start = async |change: &dyn Fn(RaftGroupBuilder) -> RaftGroupBuilder| -> Started {

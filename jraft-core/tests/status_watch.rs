@@ -1,4 +1,4 @@
-//! What other threads see of a node, and what a node does while nobody answers it.
+//! Node status as seen from other threads, and node behavior while peers do not respond.
 
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -19,10 +19,10 @@ use jraft_core::status::{NodeStatus, Role};
 use jraft_core::storage::{LogId, LogIndex, Term};
 use jraft_core::{Node, PeerId, RaftGroupService, memory};
 
-/// Asks the node itself, as a peer would.
+/// Sends a request directly to the node, as a peer would.
 async fn ask(manager: &NodeManager, request: RaftRequest) -> RaftResponse {
     let answer = manager.handle_async(request);
-    within_millis(500, answer).await.expect("an answer, not an error")
+    within_millis(500, answer).await.expect("a successful response")
 }
 
 #[allow(clippy::disallowed_methods, reason = "this is the clock of the test")]
@@ -76,10 +76,10 @@ fn node_responds_while_its_rpcs_hang() {
         let service = builder.start(Sum::default()).await.expect("a start");
         let node: &Node = service.node();
         let manager = runtime.node_manager();
-        // Several rounds of pre-votes are out by then, each unanswered.
+        // By then several rounds of pre-votes are in flight.
         tick(1000).await;
         assert_eq!(node.status().role, Role::Follower);
-        // While it stands itself, it helps nobody else.
+        // The node rejects pre-votes while it is campaigning.
         while !matches!(ask(manager, vote(true, 1)).await, RaftResponse::RequestVote(answer) if answer.granted)
         {
             tick(1).await;
@@ -103,7 +103,7 @@ fn node_responds_while_its_rpcs_hang() {
     });
 }
 
-/// What must hold in every view, at any moment.
+/// Asserts the invariants of every status.
 fn check_view(status: &NodeStatus) {
     let leads = status.role == Role::Leader;
     assert!(!leads || status.leader.as_ref() == Some(&status.id), "{status:?}");
@@ -127,11 +127,11 @@ fn concurrent_readers_see_consistent_status() {
                     for (node, known) in nodes.iter().zip(&mut terms) {
                         let status = node.status();
                         check_view(&status);
-                        assert!(status.term >= *known, "a term fell: {status:?}");
+                        assert!(status.term >= *known, "the term decreased: {status:?}");
                         *known = status.term;
                         looks.fetch_add(1, Ordering::Relaxed);
                     }
-                    // Other tests run beside this one, on the same processors.
+                    // Yield the CPU to concurrent tests.
                     std::thread::sleep(Duration::from_micros(50));
                 }
             }
@@ -182,12 +182,12 @@ fn leader_watch_is_not_woken_by_appends() {
     });
 }
 
-/// Keeps every line.
+/// Collects log lines.
 #[derive(Clone, Default)]
 pub(crate) struct Lines(Arc<Mutex<Vec<String>>>);
 
 impl Lines {
-    /// Waits until there is a line with this part.
+    /// Waits for a line that contains `part`.
     pub(crate) async fn until(&self, part: &str) {
         let has = |lines: &Self| lines.0.lock().unwrap().iter().any(|line| line.contains(part));
         while !has(self) {
@@ -244,7 +244,7 @@ fn role_changes_are_logged_with_terms_and_reason() {
     });
 }
 
-/// Never returns, as if nothing read the pipe behind it.
+/// A log drain that blocks forever, like a full pipe.
 struct Hangs;
 
 impl slog::Drain for Hangs {

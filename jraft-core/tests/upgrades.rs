@@ -1,4 +1,4 @@
-//! A group is upgraded to a program with a new command, one member after the other, under load.
+//! Rolling upgrades to an application version with a new command.
 #![cfg(feature = "app")]
 
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use crate::halt::{Places, lead};
 use crate::support::{LIMIT, PEERS, block, blocking_runtime, tick, until, within};
 
-/// The old program.
+/// The old application.
 #[derive(Default, Serialize, Deserialize)]
 struct Old {
     total: i64,
@@ -37,13 +37,13 @@ impl App for Old {
     }
 }
 
-/// The new one: it can also double, and counts how often it did. And it adds one more than it was told.
+/// The new application. It adds a `Double` command and counts its uses, and `Add` adds one more.
 #[derive(Default, Serialize, Deserialize)]
 struct New {
     total: i64,
     #[serde(default)]
     doubled: u32,
-    /// What all members run.
+    /// The cluster version.
     #[serde(default)]
     version: u32,
 }
@@ -61,7 +61,7 @@ impl App for New {
 
     fn apply(&mut self, command: NewCommand) -> i64 {
         match command {
-            // Old commands are applied again after a restart, and must do what they did.
+            // Old commands are replayed after a restart and must have their original effect.
             NewCommand::Add(by) if self.version < 2 => self.total += by,
             NewCommand::Add(by) => self.total += by + 1,
             NewCommand::Double => {
@@ -81,7 +81,7 @@ impl App for New {
     }
 }
 
-/// The door to a member, of whichever program. Nobody is behind it while the member restarts.
+/// A client's handle to a member of either version. It is empty while the member restarts.
 #[derive(Clone)]
 enum ClientEndpoint {
     Old(AppHandle<Old>),
@@ -109,7 +109,7 @@ impl ClientEndpoint {
 
 type ClientEndpoints = Arc<Mutex<Vec<ClientEndpoint>>>;
 
-/// A client that repeats what it was not told, at the next member, until it knows.
+/// A client that retries each command on the next member until the outcome is known.
 async fn client(doors: ClientEndpoints, first: usize, stop: Arc<AtomicBool>, acked: Arc<AtomicI64>) {
     let mut at = first;
     let door = |at: usize| doors.lock().unwrap()[at % 3].clone();
@@ -174,7 +174,7 @@ fn rolling_upgrade_under_load_enables_the_new_command() {
         let doubled = new[0].handle().propose(NewCommand::Double).await.unwrap();
         assert_eq!(doubled, 2 * acked);
         assert_eq!(new[1].handle().propose(NewCommand::Add(1)).await.unwrap(), doubled + 2);
-        // This one applies all commands again.
+        // This member replays all commands.
         new.pop().unwrap().shutdown().await;
         new.push(builder(2).start_app(New::default()).await.unwrap());
         for service in &new {
@@ -190,7 +190,7 @@ async fn start_new(places: &Places, at: usize) -> Upgraded {
     places.builder(at).start_app(New::default()).await.unwrap()
 }
 
-/// Why the group rejects the new command.
+/// Returns the reason for which the group rejects the new command.
 async fn rejected(member: &Upgraded) -> String {
     let error = member.handle().propose(NewCommand::Double).await.unwrap_err();
     assert!(error.is_rejected(), "{error}");
@@ -266,7 +266,7 @@ fn a_new_group_rejects_commands_until_its_learner_has_reported() {
         assert!(error.to_string().contains("b:1 has not reported its version"), "{error}");
 
         let _learner = start(1).await;
-        assert_ne!(voter.handle().propose("").await.unwrap()[..], [0; 8], "it has no time");
+        assert_ne!(voter.handle().propose("").await.unwrap()[..], [0; 8], "the command has no timestamp");
     });
 }
 
@@ -290,7 +290,7 @@ fn a_version_that_was_reached_stays_while_a_member_is_down() {
     });
 }
 
-/// Request ids and the group time need protocol level 2.
+/// Request IDs and the group time need protocol version 2.
 #[test]
 fn cluster_version_of_idle_group_survives_restart_without_one_member() {
     within(async {
@@ -307,7 +307,7 @@ fn cluster_version_of_idle_group_survives_restart_without_one_member() {
     });
 }
 
-/// Replies with the time of each command. While `gate` is closed, its lane is blocked.
+/// Replies with the time of each command. While `gate` is closed, its FSM worker is blocked.
 struct Clock {
     gate: tokio::sync::watch::Receiver<bool>,
 }

@@ -186,7 +186,7 @@ fn the_write_ahead_log_is_read_after_a_restart_on_an_executor_without_tokio() {
     for round in 0..2 {
         let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1").runtime(&runtime);
         let builder = builder.options(crate::support::quick()).data_dir(dir.path());
-        let builder = builder.rpc(std::sync::Arc::new(crate::support::faulty_transport::FaultyTransport::Silent));
+        let builder = builder.rpc(std::sync::Arc::new(crate::support::faulty_transport::FaultyTransport::Hanging));
         let service = block_on(builder.start(Recorder::default())).unwrap();
         let node = service.node();
         block_on(node.wait_for_leader(LIMIT)).unwrap();
@@ -213,7 +213,7 @@ fn forwarding_group_hides_envelopes_and_internal_entries() {
             let (_, index) = service.handle().propose(command).with_index().await.unwrap();
             expected.push((index.0, Bytes::from(command)));
         }
-        // A comparison writes a data entry that is no command.
+        // A state hash check writes a data entry that is not a command.
         let node = services[0].node();
         let cli = jraft_core::admin::CliService::in_memory(&runtime, &network);
         let compared = cli.check_hash(node.group(), &node.status().conf).await.unwrap();

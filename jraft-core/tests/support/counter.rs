@@ -1,8 +1,8 @@
-//! The smallest application.
+//! A minimal application.
 
 use jraft_core::App;
 
-/// Adds numbers, and answers with the total.
+/// Adds numbers and replies with the total.
 #[derive(Default, serde::Serialize, serde::Deserialize)]
 pub(crate) struct Counter(pub(crate) i64);
 

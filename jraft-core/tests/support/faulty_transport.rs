@@ -1,4 +1,4 @@
-//! A network of nobody.
+//! A transport whose calls hang or panic.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,12 +11,12 @@ use jraft_core::rpc::{
     UserProcessors,
 };
 
-/// What becomes of a call; no connection is ever made.
+/// The behavior of every call. No connection is ever made.
 #[derive(Clone, Copy)]
 pub(crate) enum FaultyTransport {
-    /// It never ends.
+    /// Calls never complete.
     Hanging,
-    /// It panics.
+    /// Calls panic.
     Panicking,
 }
 
@@ -65,7 +65,7 @@ impl RaftClientService for FaultyTransport {
     }
 }
 
-/// A port that is only a name.
+/// A listener without a socket.
 pub(crate) struct Port(pub(crate) Endpoint);
 
 impl RpcListener for Port {

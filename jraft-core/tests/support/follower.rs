@@ -1,4 +1,4 @@
-//! A follower with a data directory, whose leader is played by the test.
+//! A follower with a data directory. The test acts as its leader.
 
 use std::path::Path;
 use std::sync::{Arc, Mutex};
@@ -16,10 +16,10 @@ use tokio::sync::oneshot;
 use super::scripted_transport::{ScriptedTransport, RemoteSnapshot, not_connected};
 use super::{PEERS, block, blocking_runtime};
 
-/// An entry that panics.
+/// A command that makes [`Text`] panic.
 pub(crate) const BAD: &str = "bad";
 
-/// Its state is the text in the last snapshot, and what was applied since.
+/// A state machine that appends each command to the text of its last snapshot.
 #[derive(Clone, Default)]
 pub(crate) struct Text {
     pub(crate) text: Arc<Mutex<String>>,
@@ -27,12 +27,12 @@ pub(crate) struct Text {
     pub(crate) loads: Gate,
 }
 
-/// Where a state machine waits, as long as the test wants.
+/// Blocks a state machine until the test releases it.
 #[derive(Clone, Default)]
 pub(crate) struct Gate(Arc<Mutex<Option<oneshot::Receiver<()>>>>);
 
 impl Gate {
-    /// The next who comes waits until the result is dropped.
+    /// Blocks the next caller until the returned sender is dropped.
     pub(crate) fn close(&self) -> oneshot::Sender<()> {
         let (held, gate) = oneshot::channel();
         *self.0.lock().unwrap() = Some(gate);
@@ -83,7 +83,8 @@ impl Follower {
     pub(crate) async fn start(dir: &Path) -> Self {
         let (runtime, leader, machine) = (blocking_runtime(), ScriptedTransport::new(), Text::default());
         let mut options = NodeOptions::default();
-        // It never stands for election: with this priority it waits for an election timeout even in a new group.
+        // The node never campaigns: with this priority it waits for an election timeout even in a
+        // new group.
         options.election_priority = PeerId::PRIORITY_NEVER;
         options.election_timeout_ms = 600_000;
         options.raft.max_byte_count_per_rpc = 1024;
@@ -96,7 +97,7 @@ impl Follower {
         Self { leader, machine, service, _runtime: runtime }
     }
 
-    /// Offers a snapshot as a leader that sends what it says.
+    /// Installs a snapshot, acting as a correct leader.
     pub(crate) async fn install(&self, offer: &RemoteSnapshot, term: u64) -> Result<RaftResponse, Status> {
         let files = offer.clone();
         self.leader.play(move |to, request| match request {
@@ -110,7 +111,7 @@ impl Follower {
         self.machine.text.lock().unwrap().clone()
     }
 
-    /// The node follows, and its newest snapshot ends at `index`.
+    /// Asserts that the node is a follower whose latest snapshot ends at `index`.
     pub(crate) fn assert_follows_with_snapshot(&self, index: u64) {
         let status = self.service.node().status();
         assert_eq!((status.role, status.snapshot.index.0), (Role::Follower, index), "{status:?}");

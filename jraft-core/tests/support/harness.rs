@@ -1,7 +1,7 @@
 //! Runs whole-node tests, on virtual time by default. The unit tests include this file, too.
 //!
 //! See "Whole-node tests" in `tests/README.md`.
-#![allow(dead_code, reason = "each test program takes what it needs")]
+#![allow(dead_code, reason = "not every test binary uses every helper")]
 #![allow(clippy::disallowed_methods, reason = "this is the clock of the tests")]
 
 #[path = "lockstep.rs"]
@@ -18,7 +18,7 @@ use jraft_spi::env::{Env, SeededRng};
 use tokio::sync::oneshot;
 
 use super::Runtime;
-#[allow(unused_imports, reason = "each test program takes what it needs")]
+#[allow(unused_imports, reason = "not every test binary uses every helper")]
 pub(crate) use lockstep::block;
 
 /// The time after which a test fails.

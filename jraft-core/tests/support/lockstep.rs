@@ -1,6 +1,6 @@
-//! Lanes that may block on virtual time.
+//! Workers that may block on virtual time.
 //!
-//! Each lane has a thread, but the thread runs only while the executor polls the lane's proxy task
+//! Each worker has a thread, but the thread runs only while the executor polls the worker's proxy task
 //! and waits for it. One thread runs at a time, so the schedule stays deterministic.
 
 use std::cell::RefCell;
@@ -13,7 +13,7 @@ use std::task::{Context, Poll, Waker};
 
 use jraft_spi::env::{BoxFuture, Place, Spawner};
 
-/// Gives each lane a thread, and passes all other tasks to the inner spawner.
+/// Gives each worker a thread, and passes all other tasks to the inner spawner.
 pub(super) struct Lockstep(pub(super) Arc<dyn Spawner>);
 
 impl Spawner for Lockstep {
@@ -26,7 +26,7 @@ impl Spawner for Lockstep {
     }
 }
 
-/// A lane's connection to its proxy task.
+/// A worker's connection to its proxy task.
 struct Worker {
     /// The waker of the current poll.
     waker: Waker,
@@ -54,20 +54,20 @@ async fn proxy(task: BoxFuture<'static, ()>) {
         is_pending.recv().map_or(Poll::Ready(()), |()| Poll::Pending)
     })
     .await;
-    // A panic of the lane is already printed, and the node handles it as in production.
+    // A panic of the worker is already printed, and the node handles it as in production.
     drop(thread.join());
 }
 
-/// Blocks the calling lane until `future` resolves. Other tasks run, and virtual time advances.
+/// Blocks the calling worker until `future` resolves. Other tasks run, and virtual time advances.
 ///
 /// # Panics
-/// If the caller is not a lane of a `blocking_runtime`.
+/// If the caller is not a worker of a `blocking_runtime`.
 pub(crate) fn block<F: Future>(future: F) -> F::Output {
     let mut future = pin!(future);
     loop {
         let waker = with_worker(|worker| worker.waker.clone());
         if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
-            // A nested call may have consumed a wake-up that was meant for the lane's own future.
+            // A nested call may have consumed a wake-up that was meant for the worker's own future.
             waker.wake();
             return output;
         }
@@ -80,5 +80,5 @@ pub(crate) fn block<F: Future>(future: F) -> F::Output {
 }
 
 fn with_worker<T>(action: impl FnOnce(&mut Worker) -> T) -> T {
-    WORKER.with_borrow_mut(|worker| action(worker.as_mut().expect("a lane of a `blocking_runtime`")))
+    WORKER.with_borrow_mut(|worker| action(worker.as_mut().expect("a worker of a `blocking_runtime`")))
 }

@@ -1,6 +1,6 @@
-//! Three nodes in one process, without a file or a socket.
-#![allow(clippy::unwrap_used, reason = "a test ends there, as it should")]
-#![allow(dead_code, reason = "each test program takes what it needs")]
+//! Test support, and a three-node cluster in one process that uses no files or sockets.
+#![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+#![allow(dead_code, reason = "not every test binary uses every helper")]
 
 pub(crate) mod scripted_transport;
 pub(crate) mod cluster;
@@ -31,7 +31,7 @@ pub(crate) use harness::{
     runtime_with_log, tick, until, within,
 };
 
-/// Adds numbers, and writes down what it hears.
+/// Adds numbers and records its other callbacks.
 #[derive(Clone, Default)]
 pub(crate) struct Sum {
     pub(crate) total: i64,
@@ -44,7 +44,7 @@ impl Sum {
     }
 }
 
-/// A payload that panics, fails, and answers with a text instead of a number.
+/// Payloads that make [`Sum`] panic, fail, or reply with a string instead of a number.
 pub(crate) const PANIC: i64 = -1;
 pub(crate) const FAIL: i64 = -2;
 pub(crate) const TEXT: i64 = -3;
@@ -91,7 +91,7 @@ impl StateMachine for Sum {
     }
 }
 
-/// Answers nobody.
+/// A processor that never responds.
 pub(crate) struct Unused;
 
 impl UserProcessor for Unused {
@@ -116,7 +116,7 @@ pub(crate) fn quick() -> NodeOptions {
     let mut options = NodeOptions::default();
     options.election_timeout_ms = 2000;
     options.raft.max_election_delay_ms = 200;
-    // A node fills the first segment of its log before it starts.
+    // A node preallocates its first log segment before it starts.
     options.raft.wal_segment_bytes = 1 << 20;
     options
 }
@@ -150,7 +150,7 @@ impl TestCluster {
         Self { runtime, services, events }
     }
 
-    /// The place of the leader, once the others follow it.
+    /// Waits until all nodes agree on a leader, and returns its index.
     pub(crate) async fn leader(&self) -> usize {
         let mut watches: Vec<_> = self.services.iter().map(|one| one.node().watch()).collect();
         loop {
@@ -160,7 +160,7 @@ impl TestCluster {
                     return place;
                 }
             }
-            // Any of them may be the last to learn who leads.
+            // Any node may be the last to learn of the leader.
             let mut changes: Vec<_> =
                 watches.iter_mut().map(|watch| Box::pin(watch.changed())).collect();
             poll_fn(|context| {
@@ -177,7 +177,7 @@ impl TestCluster {
     }
 }
 
-/// Polls a future that nothing wakes.
+/// Polls a future once with a no-op waker.
 pub(crate) fn poll_once<F: Future>(future: Pin<&mut F>) -> Poll<F::Output> {
     future.poll(&mut Context::from_waker(Waker::noop()))
 }

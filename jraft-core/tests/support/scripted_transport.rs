@@ -1,4 +1,4 @@
-//! A node whose peers are played by the test, which answers the requests of the node and sends it others.
+//! A transport through which a test acts as the peers of one node.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -23,7 +23,7 @@ use super::{PEERS, tick};
 pub(crate) type RpcResult = Result<RaftResponse, RpcError>;
 type Peers = dyn Fn(&Endpoint, RaftRequest) -> BoxFuture<'static, RpcResult> + Send + Sync;
 
-/// The transport of one node. Clones are the same.
+/// The transport of one node. Clones share their state.
 #[derive(Clone)]
 pub(crate) struct ScriptedTransport(Arc<Inner>);
 
@@ -33,13 +33,13 @@ struct Inner {
 }
 
 impl ScriptedTransport {
-    /// At first no peer can be reached.
+    /// Creates a transport on which no peer is reachable.
     pub(crate) fn new() -> Self {
         let peers: Arc<Peers> = Arc::new(|to, _| ready(Err(not_connected(to))));
         Self(Arc::new(Inner { node: Mutex::default(), peers: Mutex::new(peers) }))
     }
 
-    /// From now on `peers` answers what the node asks others.
+    /// Sets the handler for the node's outgoing requests.
     pub(crate) fn play(
         &self,
         peers: impl Fn(&Endpoint, RaftRequest) -> BoxFuture<'static, RpcResult> + Send + Sync + 'static,
@@ -47,7 +47,7 @@ impl ScriptedTransport {
         *self.0.peers.lock().unwrap() = Arc::new(peers);
     }
 
-    /// Asks the node. The request has arrived when this returns.
+    /// Sends a request to the node. It is delivered before this returns.
     pub(crate) fn ask(
         &self,
         request: RaftRequest,
@@ -106,7 +106,7 @@ impl RaftClientService for ScriptedTransport {
     }
 }
 
-/// A snapshot as a leader offers it: its table, and what it sends of each file.
+/// A leader's snapshot: its table, and the bytes served for each file.
 #[derive(Clone, Default)]
 pub(crate) struct RemoteSnapshot {
     pub(crate) table: SnapshotTable,
@@ -114,7 +114,7 @@ pub(crate) struct RemoteSnapshot {
 }
 
 impl RemoteSnapshot {
-    /// A snapshot of a state that is this text, up to entry `index` of term 1.
+    /// Creates a snapshot whose state is `text` and whose last entry is `index` in term 1.
     pub(crate) fn of(index: u64, text: &str) -> Self {
         let id = LogId::new(LogIndex(index), Term(1));
         let conf = PEERS.join(",").parse().unwrap();
@@ -138,7 +138,7 @@ impl RemoteSnapshot {
         self.files.insert(name, bytes.to_vec());
     }
 
-    /// What a node answers that has this snapshot open.
+    /// Responds to a GetFile request like a node that has this snapshot open.
     pub(crate) fn part(&self, get: &GetFileRequest) -> RpcResult {
         let table = self.table.encode();
         let file = if get.name == TABLE_NAME { Some(&table) } else { self.files.get(&get.name) };
@@ -152,7 +152,7 @@ impl RemoteSnapshot {
         Ok(RaftResponse::GetFile(GetFileResponse { data: data.to_vec().into(), eof }))
     }
 
-    /// The request of `leader` to install it.
+    /// Returns the InstallSnapshot request that `leader` would send.
     pub(crate) fn request(&self, leader: &str, term: u64) -> RaftRequest {
         RaftRequest::InstallSnapshot(InstallSnapshotRequest {
             cluster_id: Default::default(),
