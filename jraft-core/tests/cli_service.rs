@@ -30,12 +30,12 @@ impl Fixture {
 
     /// Starts group `g` and waits until its leader accepts membership changes.
     async fn with(members: &str) -> Self {
-        let mut stage = Self::new();
-        stage.start("g", members, members).await;
-        let leader = stage.leader(members).await.to_string();
+        let mut fixture = Self::new();
+        fixture.start("g", members, members).await;
+        let leader = fixture.leader(members).await.to_string();
         // A leader rejects changes until its first entry commits. A read also waits for that entry.
-        stage.node(&leader).read_index().await.unwrap();
-        stage
+        fixture.node(&leader).read_index().await.unwrap();
+        fixture
     }
 
     /// Starts nodes; without `conf` they wait to be added.
@@ -93,7 +93,7 @@ impl Fixture {
     }
 
     /// Sends a raw CLI request and returns the response.
-    async fn ask(
+    async fn send_request(
         &self,
         group: &str,
         peer: Option<&str>,
@@ -133,12 +133,12 @@ const OTHER_GROUP: &str = "Empty nodes in group test; this server hosts group g"
 #[test]
 fn request_is_routed_to_its_node_or_rejected_with_reason() {
     within(async {
-        let mut stage = Fixture::with("a:1").await;
+        let mut fixture = Fixture::with("a:1").await;
         let get = || CliCommand::GetPeers { only_alive: false };
         let members = CliResponse::Members(conf("a:1"));
-        assert_eq!(stage.ask("g", Some("a:1"), get()).await.unwrap(), members);
-        assert_eq!(stage.ask("g", None, get()).await.unwrap(), members, "the only node");
-        stage.start("g", "b:1", "").await;
+        assert_eq!(fixture.send_request("g", Some("a:1"), get()).await.unwrap(), members);
+        assert_eq!(fixture.send_request("g", None, get()).await.unwrap(), members, "the only node");
+        fixture.start("g", "b:1", "").await;
         for (group, node, error, text) in [
             ("test", None, RaftError::ENOENT, OTHER_GROUP),
             ("test", Some("a:1"), RaftError::ENOENT, OTHER_GROUP),
@@ -150,7 +150,7 @@ fn request_is_routed_to_its_node_or_rejected_with_reason() {
                 "Peer must be specified since there're 2 nodes in group g",
             ),
         ] {
-            let refused = stage.ask(group, node, get()).await.unwrap_err();
+            let refused = fixture.send_request(group, node, get()).await.unwrap_err();
             assert_eq!(refused, Status::new(error, text));
         }
     });
@@ -159,9 +159,9 @@ fn request_is_routed_to_its_node_or_rejected_with_reason() {
 #[test]
 fn disable_cli_rejects_every_cli_request() {
     within(async {
-        let stage = Fixture::new();
+        let fixture = Fixture::new();
         let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1");
-        let builder = builder.runtime(&stage.runtime).in_memory(&stage.network);
+        let builder = builder.runtime(&fixture.runtime).in_memory(&fixture.network);
         let builder = builder.configure(|options| options.disable_cli = true);
         let service = builder.start_app(Counter::default()).await.unwrap();
         let peers = || vec![peer("b:1")];
@@ -177,13 +177,13 @@ fn disable_cli_rejects_every_cli_request() {
             CliCommand::ResetPeer(peers()),
             CliCommand::Snapshot,
         ] {
-            let refused = stage.ask("g", None, command).await.unwrap_err();
+            let refused = fixture.send_request("g", None, command).await.unwrap_err();
             let text = "Cli service is not allowed to access node <g/a:1>";
             assert_eq!(refused, Status::new(RaftError::EACCES, text));
         }
-        let refused = stage.cli.node_status(&id("g"), &peer("a:1")).await.unwrap_err();
+        let refused = fixture.cli.node_status(&id("g"), &peer("a:1")).await.unwrap_err();
         assert!(refused.is(RaftError::EACCES), "{refused}");
-        assert_eq!(stage.leader("a:1").await, peer("a:1"), "any client may query the leader");
+        assert_eq!(fixture.leader("a:1").await, peer("a:1"), "any client may query the leader");
         assert_eq!(service.node().status().conf, conf("a:1"));
     });
 }
@@ -191,8 +191,8 @@ fn disable_cli_rejects_every_cli_request() {
 #[test]
 fn invalid_cli_requests_are_rejected_with_reason() {
     within(async {
-        let stage = Fixture::with(ALL).await;
-        let leader = stage.leader(ALL).await.to_string();
+        let fixture = Fixture::with(ALL).await;
+        let leader = fixture.leader(ALL).await.to_string();
         let follower = ALL.split(',').find(|one| *one != leader).unwrap();
         let stranger = || vec![peer("x:1")];
         let already = format!("{follower} already exists in current configuration");
@@ -204,7 +204,7 @@ fn invalid_cli_requests_are_rejected_with_reason() {
             (CliCommand::RemoveLearners(vec![]), "the list of learners is empty"),
             (CliCommand::ResetLearners(vec![]), "the list of learners is empty"),
         ] {
-            let refused = stage.ask("g", Some(&leader), command).await.unwrap_err();
+            let refused = fixture.send_request("g", Some(&leader), command).await.unwrap_err();
             assert_eq!(refused, Status::new(RaftError::EINVAL, text));
         }
         for command in [
@@ -213,10 +213,10 @@ fn invalid_cli_requests_are_rejected_with_reason() {
             CliCommand::AddLearners(stranger()),
             CliCommand::TransferLeader(None),
         ] {
-            let refused = stage.ask("g", Some(follower), command).await.unwrap_err();
+            let refused = fixture.send_request("g", Some(follower), command).await.unwrap_err();
             assert!(refused.is(RaftError::EPERM), "{refused}");
         }
-        let (cli, group) = (&stage.cli, id("g"));
+        let (cli, group) = (&fixture.cli, id("g"));
         let refused = cli.add_peer(&group, &conf(ALL), &peer("x:1")).await.unwrap_err();
         assert!(refused.is_rejected() && refused.status().is(RaftError::ECATCHUP), "{refused}");
         assert_eq!(text(&cli.get_peers(&group, &conf(ALL)).await.unwrap()), ALL);
@@ -226,23 +226,26 @@ fn invalid_cli_requests_are_rejected_with_reason() {
 #[test]
 fn adds_removes_and_promotes_learners() {
     within(async {
-        let mut stage = Fixture::with(ALL).await;
-        stage.start("g", "l:1,m:1", "").await;
-        let (cli, group, all) = (stage.cli.clone(), id("g"), conf(ALL));
+        let mut fixture = Fixture::with(ALL).await;
+        fixture.start("g", "l:1,m:1", "").await;
+        let (cli, group, all) = (fixture.cli.clone(), id("g"), conf(ALL));
         let (l, m) = ([peer("l:1")], [peer("m:1")]);
-        let last = stage.add(ALL, 10).await;
+        let last = fixture.add(ALL, 10).await;
         assert_eq!(cli.add_learners(&group, &all, &l).await.unwrap(), l);
-        stage.reach("l:1", last).await;
+        fixture.reach("l:1", last).await;
         assert_eq!(cli.get_learners(&group, &all).await.unwrap(), l);
         assert_eq!(cli.get_alive_learners(&group, &all).await.unwrap(), l);
         assert_eq!(cli.reset_learners(&group, &all, &m).await.unwrap(), m);
-        let last = stage.add(ALL, 10).await;
-        stage.reach("m:1", last).await;
-        assert!(stage.node("l:1").status().applied.0 < last, "a removed learner receives no entries");
+        let last = fixture.add(ALL, 10).await;
+        fixture.reach("m:1", last).await;
+        assert!(
+            fixture.node("l:1").status().applied.0 < last,
+            "a removed learner receives no entries"
+        );
         let voters = cli.learner_to_follower(&group, &all, &m[0]).await.unwrap();
         assert_eq!(text(&voters), "a:1,b:1,c:1,m:1");
         assert_eq!(cli.add_learners(&group, &all, &l).await.unwrap(), l);
-        stage.stop("l:1").await;
+        fixture.stop("l:1").await;
         while !cli.get_alive_learners(&group, &all).await.unwrap().is_empty() {
             tick(50).await;
         }
@@ -255,24 +258,24 @@ fn adds_removes_and_promotes_learners() {
 #[test]
 fn adds_removes_and_replaces_voters() {
     within(async {
-        let mut stage = Fixture::with(ALL).await;
-        stage.start("g", "d:1,e:1,f:1", "").await;
-        let (cli, group, all) = (stage.cli.clone(), id("g"), conf(ALL));
-        let last = stage.add(ALL, 10).await;
+        let mut fixture = Fixture::with(ALL).await;
+        fixture.start("g", "d:1,e:1,f:1", "").await;
+        let (cli, group, all) = (fixture.cli.clone(), id("g"), conf(ALL));
+        let last = fixture.add(ALL, 10).await;
         let voters = cli.add_peer(&group, &all, &peer("d:1")).await.unwrap();
         assert_eq!(text(&voters), "a:1,b:1,c:1,d:1");
-        stage.reach("a:1,b:1,c:1,d:1", last).await;
+        fixture.reach("a:1,b:1,c:1,d:1", last).await;
         let voters = cli.remove_peer(&group, &all, &peer("d:1")).await.unwrap();
         assert_eq!(text(&voters), ALL);
         let new = conf("d:1,e:1,f:1");
         let voters = cli.change_peers(&group, &all, new.peers()).await.unwrap();
         assert_eq!(voters, new.peers());
         // The old leader transfers leadership first.
-        while !new.contains(&stage.leader("d:1,e:1,f:1").await) {
+        while !new.contains(&fixture.leader("d:1,e:1,f:1").await) {
             tick(20).await;
         }
-        let last = stage.add("d:1,e:1,f:1", 10).await;
-        stage.reach("d:1,e:1,f:1", last).await;
+        let last = fixture.add("d:1,e:1,f:1", 10).await;
+        fixture.reach("d:1,e:1,f:1", last).await;
         assert_eq!(cli.get_members(&group, &new).await.unwrap(), new);
     });
 }
@@ -280,15 +283,15 @@ fn adds_removes_and_replaces_voters() {
 #[test]
 fn saves_snapshot_on_cli_request() {
     within(async {
-        let stage = Fixture::with(ALL).await;
-        let last = stage.add(ALL, 5).await;
-        stage.reach(ALL, last).await;
-        stage.cli.snapshot(&id("g"), &peer("b:1")).await.unwrap();
-        let told = stage.cli.node_status(&id("g"), &peer("b:1::5")).await.unwrap();
-        assert_eq!(told, stage.node("b:1").status());
-        let missing = stage.cli.node_status(&id("g"), &peer("b:1:7")).await.unwrap_err();
+        let fixture = Fixture::with(ALL).await;
+        let last = fixture.add(ALL, 5).await;
+        fixture.reach(ALL, last).await;
+        fixture.cli.snapshot(&id("g"), &peer("b:1")).await.unwrap();
+        let told = fixture.cli.node_status(&id("g"), &peer("b:1::5")).await.unwrap();
+        assert_eq!(told, fixture.node("b:1").status());
+        let missing = fixture.cli.node_status(&id("g"), &peer("b:1:7")).await.unwrap_err();
         assert!(missing.is(RaftError::ENOENT), "{missing}");
-        let saved = ["a:1", "b:1", "c:1"].map(|me| stage.node(me).status().snapshot.index.0);
+        let saved = ["a:1", "b:1", "c:1"].map(|me| fixture.node(me).status().snapshot.index.0);
         assert_eq!(saved, [0, last, 0]);
     });
 }
@@ -296,18 +299,18 @@ fn saves_snapshot_on_cli_request() {
 #[test]
 fn leader_lists_live_peers() {
     within(async {
-        let mut stage = Fixture::with(ALL).await;
-        let (cli, group, all) = (stage.cli.clone(), id("g"), conf(ALL));
+        let mut fixture = Fixture::with(ALL).await;
+        let (cli, group, all) = (fixture.cli.clone(), id("g"), conf(ALL));
         cli.transfer_leader(&group, &all, Some(&peer("b:1"))).await.unwrap();
         assert_eq!(cli.get_leader(&group, &all).await.unwrap(), peer("b:1"));
         assert_eq!(text(&cli.get_alive_peers(&group, &all).await.unwrap()), ALL);
-        stage.stop("a:1").await;
+        fixture.stop("a:1").await;
         while text(&cli.get_alive_peers(&group, &all).await.unwrap()) != "b:1,c:1" {
             tick(50).await;
         }
         assert_eq!(text(&cli.get_peers(&group, &all).await.unwrap()), ALL);
-        stage.stop("c:1").await;
-        stage.stop("b:1").await;
+        fixture.stop("c:1").await;
+        fixture.stop("b:1").await;
         let refused = cli.get_peers(&group, &all).await.unwrap_err();
         assert!(refused.message().contains("Fail to get leader of group g"), "{refused}");
     });
@@ -316,14 +319,14 @@ fn leader_lists_live_peers() {
 #[test]
 fn rebalance_spreads_leaders_over_members() {
     within(async {
-        let mut stage = Fixture::new();
+        let mut fixture = Fixture::new();
         let groups: Vec<GroupId> = (0..8).map(|number| id(&format!("g{number}"))).collect();
         for group in &groups {
-            stage.start(group.as_str(), ALL, ALL).await;
+            fixture.start(group.as_str(), ALL, ALL).await;
         }
-        let (cli, all) = (stage.cli.clone(), conf(ALL));
+        let (cli, all) = (fixture.cli.clone(), conf(ALL));
         for group in &groups {
-            let leader = stage.leader_of(group.as_str(), ALL).await;
+            let leader = fixture.leader_of(group.as_str(), ALL).await;
             if leader != peer("a:1") {
                 cli.transfer_leader(group, &all, Some(&peer("a:1"))).await.unwrap();
             }
@@ -332,7 +335,7 @@ fn rebalance_spreads_leaders_over_members() {
         cli.rebalance(&groups, &all, &mut leaders).await.unwrap();
         let mut led = BTreeMap::new();
         for group in &groups {
-            let leader = stage.leader_of(group.as_str(), ALL).await;
+            let leader = fixture.leader_of(group.as_str(), ALL).await;
             assert_eq!(leaders[group], leader);
             *led.entry(leader).or_insert(0) += 1;
         }
@@ -345,7 +348,7 @@ fn rebalance_spreads_leaders_over_members() {
         // One member leads both groups. The second cannot transfer leadership during a membership
         // change.
         for group in &groups[..2] {
-            if stage.leader_of(group.as_str(), ALL).await != peer("a:1") {
+            if fixture.leader_of(group.as_str(), ALL).await != peer("a:1") {
                 cli.transfer_leader(group, &all, Some(&peer("a:1"))).await.unwrap();
             }
         }
@@ -365,8 +368,8 @@ fn rebalance_spreads_leaders_over_members() {
 #[test]
 fn route_table_finds_leader_and_members() {
     within(async {
-        let mut stage = Fixture::with(ALL).await;
-        let (cli, group, table) = (stage.cli.clone(), id("g"), RouteTable::new());
+        let mut fixture = Fixture::with(ALL).await;
+        let (cli, group, table) = (fixture.cli.clone(), id("g"), RouteTable::new());
         let missing = table.refresh_leader(&cli, &group).await.unwrap_err();
         assert!(missing.is(RaftError::ENOENT), "{missing}");
         table.update_configuration(&group, conf(ALL));
@@ -385,8 +388,8 @@ fn route_table_finds_leader_and_members() {
         assert_eq!(members, conf("a:1,b:1,c:1,l:1/learner"));
         assert_eq!(table.configuration(&group), Some(members.clone()));
         // Stop the leader, which the table may query first.
-        stage.stop(&old.to_string()).await;
-        let new = stage.leader(ALL).await;
+        fixture.stop(&old.to_string()).await;
+        let new = fixture.leader(ALL).await;
         assert_eq!(table.refresh_leader(&cli, &group).await.unwrap(), new);
         assert_ne!(new, old);
         table.update_configuration(&group, conf("x:1"));
@@ -400,13 +403,13 @@ fn route_table_finds_leader_and_members() {
 #[test]
 fn timed_out_change_is_unknown_and_continues() {
     within(async {
-        let mut stage = Fixture::with(ALL).await;
+        let mut fixture = Fixture::with(ALL).await;
         let (group, all) = (id("g"), conf(ALL));
-        let hasty = stage.cli.clone().change_timeout(Duration::from_millis(1));
+        let hasty = fixture.cli.clone().change_timeout(Duration::from_millis(1));
         let unknown = hasty.add_peer(&group, &all, &peer("d:1")).await.unwrap_err();
         assert!(!unknown.is_rejected() && unknown.status().is(RaftError::ETIMEDOUT), "{unknown}");
-        stage.start("g", "d:1", "").await;
-        while stage.cli.get_peers(&group, &all).await.unwrap().len() < 4 {
+        fixture.start("g", "d:1", "").await;
+        while fixture.cli.get_peers(&group, &all).await.unwrap().len() < 4 {
             tick(50).await;
         }
     });
@@ -415,19 +418,20 @@ fn timed_out_change_is_unknown_and_continues() {
 #[test]
 fn change_interrupted_on_the_leader_is_unknown() {
     within(async {
-        let mut stage = Fixture::new();
+        let mut fixture = Fixture::new();
         // Long enough to stop two nodes before the leader detects the loss of quorum.
-        stage.election_timeout_ms = 2500;
-        stage.start("g", ALL, ALL).await;
-        let leader = stage.leader(ALL).await.to_string();
-        let last = stage.add(ALL, 1).await;
-        stage.reach(ALL, last).await;
+        fixture.election_timeout_ms = 2500;
+        fixture.start("g", ALL, ALL).await;
+        let leader = fixture.leader(ALL).await.to_string();
+        let last = fixture.add(ALL, 1).await;
+        fixture.reach(ALL, last).await;
         let others: Vec<&str> = ALL.split(',').filter(|one| *one != leader).collect();
         for other in &others {
-            stage.stop(other).await;
+            fixture.stop(other).await;
         }
         let alone = conf(&leader);
-        let unknown = stage.cli.remove_peer(&id("g"), &alone, &peer(others[0])).await.unwrap_err();
+        let unknown =
+            fixture.cli.remove_peer(&id("g"), &alone, &peer(others[0])).await.unwrap_err();
         assert!(!unknown.is_rejected() && unknown.status().is(RaftError::ETIMEDOUT), "{unknown}");
         assert!(unknown.status().message().contains("may still commit"), "{unknown}");
     });

@@ -18,8 +18,8 @@ use jraft_core::status::Role;
 use jraft_core::storage::{LogId, LogIndex, Term};
 use jraft_core::{Node, PeerId, RaftError, RaftGroupService, Task};
 
-use crate::support::scripted_transport::{RpcResult, ScriptedTransport};
 use crate::support::cluster::{Cluster, Disk, Recorder};
+use crate::support::scripted_transport::{RpcResult, ScriptedTransport};
 use crate::support::{LIMIT, PEERS, quick, runtime, tick, until, within};
 
 fn peer(text: &str) -> PeerId {
@@ -201,7 +201,7 @@ fn node_responds_while_its_requests_are_in_flight() {
         within(async {
             let (runtime, peers) = (runtime(), ScriptedTransport::new());
             let (sender, mut in_flight) = tokio::sync::mpsc::unbounded_channel();
-            peers.play(move |_, request| match follower_response(&request) {
+            peers.set_handler(move |_, request| match follower_response(&request) {
                 (name, Some(response)) if name != held => ready(response),
                 _ => {
                     sender.send(()).ok();
@@ -224,7 +224,7 @@ fn node_responds_while_its_requests_are_in_flight() {
             let clock = runtime.env().clock;
             let asked = clock.now();
             assert_eq!(service.node().status().role, role);
-            let response = peers.ask(vote_request("a:1", 7)).await.unwrap();
+            let response = peers.send_request(vote_request("a:1", 7)).await.unwrap();
             assert!(matches!(response, RaftResponse::RequestVote(vote) if vote.granted), "{held}");
             assert_eq!((service.node().report().status.term.0, clock.now()), (7, asked), "{held}");
         });
@@ -300,8 +300,8 @@ mod copy_session {
     use jraft_core::snapshot::TABLE_NAME;
 
     use super::*;
-    use crate::support::scripted_transport::{RemoteSnapshot, not_connected};
     use crate::support::follower::{Follower, installed};
+    use crate::support::scripted_transport::{RemoteSnapshot, not_connected};
 
     /// The file, offset and count of a GetFile request, and its time in milliseconds.
     type Seen = (String, u64, u64, u128);
@@ -316,7 +316,7 @@ mod copy_session {
         let seen = Arc::<Mutex<Vec<Seen>>>::default();
         let (log, clock) = (Arc::clone(&seen), runtime().env().clock);
         let started = clock.now();
-        follower.leader.play(move |to, request| {
+        follower.leader.set_handler(move |to, request| {
             let RaftRequest::GetFile(get) = request else { return ready(Err(not_connected(to))) };
             let mut log = log.lock().unwrap();
             let error = RpcError::Remote(Status::new(RaftError::EIO, "injected read error"));
@@ -324,7 +324,7 @@ mod copy_session {
             log.push((get.name, get.offset, get.count, clock.now().since(started).as_millis()));
             ready(response)
         });
-        let response = follower.leader.ask(request).await;
+        let response = follower.leader.send_request(request).await;
         (response, seen.lock().unwrap().clone())
     }
 

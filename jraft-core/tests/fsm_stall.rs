@@ -2,8 +2,8 @@
 
 use std::sync::{Arc, Mutex};
 
-use crate::support::{PEERS, block, blocking_runtime_with_log, number, quick, within};
 use crate::status_watch::Lines;
+use crate::support::{PEERS, block, blocking_runtime_with_log, number, quick, within};
 use jraft_core::memory::Network;
 use jraft_core::status::Role;
 use jraft_core::storage::Term;

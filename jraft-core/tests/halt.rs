@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::support::{FAIL, LIMIT, PEERS, Sum, TestCluster, number, quick, runtime, tick, within};
 use crate::status_watch::Lines;
+use crate::support::{FAIL, LIMIT, PEERS, Sum, TestCluster, number, quick, runtime, tick, within};
 use jraft_core::memory::{MemoryLogEngine, MemoryMetaStorage, Network};
 use jraft_core::snapshot::{OpenedSnapshot, SnapshotDraft, SnapshotFiles, SnapshotStorage};
 use jraft_core::status::{NodeStatus, Role};
@@ -142,17 +142,20 @@ async fn until(node: &Node, wanted: impl FnMut(&NodeStatus) -> bool) -> NodeStat
 }
 
 /// Asserts that a member halted on `Double` rejects `call` immediately and reports the halt.
-async fn assert_rejected<T>(call: impl Future<Output = Result<T, impl Into<AdminError>>>, at: LogIndex) {
-    let why = tokio::select! {
+async fn assert_rejected<T>(
+    call: impl Future<Output = Result<T, impl Into<AdminError>>>,
+    at: LogIndex,
+) {
+    let reason = tokio::select! {
         biased;
-        answer = call => answer.err().expect("the call must be rejected"),
+        response = call => response.err().expect("the call must be rejected"),
         () = tick(2000) => panic!("the call was not rejected immediately"),
     };
-    let why: AdminError = why.into();
-    let text = why.to_string();
+    let reason: AdminError = reason.into();
+    let text = reason.to_string();
     assert!(text.contains(&format!("halted at entry {at}: ")), "{text}");
     assert!(text.contains("unknown variant `Double`"), "{text}");
-    assert!(matches!(why, AdminError::Rejected(Rejection::Failed(_))), "{text}");
+    assert!(matches!(reason, AdminError::Rejected(Rejection::Failed(_))), "{text}");
 }
 
 #[test]
@@ -172,7 +175,11 @@ fn outdated_member_halts_until_upgraded() {
         assert_rejected(old.handle().read_local(|state| state.0), at).await;
         assert_rejected(old.node().read_index(), at).await;
         assert_rejected(old.node().snapshot(), at).await;
-        assert_eq!(old.handle().propose(OldCommand::Add(1)).await.unwrap(), 11, "the leader supplies the reply");
+        assert_eq!(
+            old.handle().propose(OldCommand::Add(1)).await.unwrap(),
+            11,
+            "the leader supplies the reply"
+        );
 
         // The remaining member needs the halted member's vote, and then its acknowledgements.
         leader.shutdown().await;
@@ -338,23 +345,23 @@ impl StateMachine for FailsOnOneNode {
 fn halted_leader_transfers_leadership() {
     within(async {
         let places = Places::new();
-        let (mut nodes, mut told) = (Vec::new(), Vec::new());
+        let (mut nodes, mut should_panic) = (Vec::new(), Vec::new());
         for at in 0..3 {
-            told.push(Arc::new(AtomicBool::new(false)));
-            let machine = FailsOnOneNode(Sum::default(), Arc::clone(&told[at]));
+            should_panic.push(Arc::new(AtomicBool::new(false)));
+            let machine = FailsOnOneNode(Sum::default(), Arc::clone(&should_panic[at]));
             nodes.push(places.builder(at).start(machine).await.unwrap());
         }
         let leader = nodes[0].node().wait_for_leader(LIMIT).await.unwrap();
         let at = PEERS.iter().position(|peer| *peer == leader.to_string()).unwrap();
         // The next member halts too, so it cannot become the leader.
-        told[at].store(true, Ordering::SeqCst);
-        told[(at + 1) % 3].store(true, Ordering::SeqCst);
+        should_panic[at].store(true, Ordering::SeqCst);
+        should_panic[(at + 1) % 3].store(true, Ordering::SeqCst);
         let lost = nodes[at].node().propose::<i64>(number(5)).await.unwrap_err();
         let ProposeError::Unknown { status } = lost else { panic!("{lost}") };
         assert!(status.message().contains("told to panic"), "{status}");
-        let heir = nodes[(at + 2) % 3].node();
-        until(heir, |status| status.role == Role::Leader).await;
-        assert_eq!(heir.propose::<i64>(number(1)).await.unwrap(), 6, "it was committed");
+        let successor = nodes[(at + 2) % 3].node();
+        until(successor, |status| status.role == Role::Leader).await;
+        assert_eq!(successor.propose::<i64>(number(1)).await.unwrap(), 6, "it was committed");
         let status = until(nodes[at].node(), |status| status.leader.is_some()).await;
         assert!(status.halted.is_some() && status.role == Role::Follower, "{status:?}");
     });
@@ -495,8 +502,8 @@ fn a_halt_in_a_time_callback_names_the_entry_that_carried_the_time() {
             let halted = status.halted.as_ref().unwrap();
             assert!(halted.index > command && halted.index == before.last_log.index, "{status:?}");
             assert_eq!(status.applied.next(), halted.index);
-            let why = halted.reason.message();
-            assert!(why.contains("the time callback panicked: the timer is broken"), "{why}");
+            let reason = halted.reason.message();
+            assert!(reason.contains("the time callback panicked: the timer is broken"), "{reason}");
         }
     });
 }

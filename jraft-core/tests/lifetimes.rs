@@ -171,15 +171,15 @@ fn blocked_proposal_keeps_one_waker_and_is_cancelled_on_drop() {
         // The node cannot empty the queue until the test awaits something.
         let queued = [propose(), propose()];
 
-        let heard = Arc::new(CountedWaker);
-        let (waker, mut waits) = (Waker::from(Arc::clone(&heard)), Box::pin(propose()));
-        let others = Arc::strong_count(&heard);
+        let counted = Arc::new(CountedWaker);
+        let (waker, mut waits) = (Waker::from(Arc::clone(&counted)), Box::pin(propose()));
+        let others = Arc::strong_count(&counted);
         for _ in 0..5 {
             assert!(waits.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
-            assert_eq!(Arc::strong_count(&heard), others + 1);
+            assert_eq!(Arc::strong_count(&counted), others + 1);
         }
         drop(waits);
-        assert_eq!(Arc::strong_count(&heard), others);
+        assert_eq!(Arc::strong_count(&counted), others);
 
         for (count, proposal) in (1..).zip(queued) {
             assert_eq!(proposal.await.unwrap(), count);

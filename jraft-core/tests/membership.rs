@@ -99,7 +99,10 @@ fn new_member_installs_a_snapshot_then_leads() {
         tick(1000).await;
         group.nodes[0].handle().propose(2000).await.unwrap();
         group.change(ConfigurationChange::add_peers([peer(3)])).await;
-        assert!(group.node(3).status().snapshot.index.0 >= 2000, "the new member must install a snapshot");
+        assert!(
+            group.node(3).status().snapshot.index.0 >= 2000,
+            "the new member must install a snapshot"
+        );
         let moved = group.leader().await.node().transfer_leadership(Some(peer(3)), LIMIT).await;
         assert_eq!(moved.unwrap(), peer(3));
         assert_eq!(group.nodes[3].handle().propose(2001).await.unwrap(), 2002);
@@ -155,24 +158,30 @@ fn non_member_rejects_immediately_and_lists_members() {
             tick(10).await;
         }
         let others: Configuration = "a:1,b:1".parse().unwrap();
-        let says = |why: &Rejection| match why {
+        let listed_members = |reason: &Rejection| match reason {
             Rejection::NotMember { members, .. } => members.clone(),
             other => panic!("{other}"),
         };
         let removed = group.nodes[2].handle();
-        let Err(ProposeError::Rejected(why)) = removed.propose(2).await else { panic!() };
-        assert_eq!(says(&why), others);
-        assert_eq!(says(&removed.read(|history| history.0.len()).await.unwrap_err()), others);
-        assert_eq!(says(&group.node(2).wait_for_leader(LIMIT * 2).await.unwrap_err()), others);
+        let Err(ProposeError::Rejected(reason)) = removed.propose(2).await else { panic!() };
+        assert_eq!(listed_members(&reason), others);
+        assert_eq!(
+            listed_members(&removed.read(|history| history.0.len()).await.unwrap_err()),
+            others
+        );
+        assert_eq!(
+            listed_members(&group.node(2).wait_for_leader(LIMIT * 2).await.unwrap_err()),
+            others
+        );
         let cli = CliService::in_memory(&group.runtime, &group.network);
         let only_removed = "c:1,f:1".parse().unwrap();
-        let why = cli.get_leader(removed.node().group(), &only_removed).await.unwrap_err();
-        assert!(why.is(RaftError::EPERM) && why.message().contains("a:1,b:1"), "{why}");
+        let reason = cli.get_leader(removed.node().group(), &only_removed).await.unwrap_err();
+        assert!(reason.is(RaftError::EPERM) && reason.message().contains("a:1,b:1"), "{reason}");
         // It was never added.
-        let Err(ProposeError::Rejected(why)) = group.nodes[5].handle().propose(2).await else {
+        let Err(ProposeError::Rejected(reason)) = group.nodes[5].handle().propose(2).await else {
             panic!()
         };
-        assert!(says(&why).is_empty());
+        assert!(listed_members(&reason).is_empty());
         group.runtime.shutdown().await;
     });
 }

@@ -65,8 +65,10 @@ fn a_log_and_a_snapshot_of_an_early_version_are_read() {
             // The learner is not reachable.
             let start = || {
                 let builder = RaftGroupService::builder("stock", "127.0.0.1:1").initial_conf("-");
-                let builder =
-                    builder.runtime(&runtime).rpc(Arc::new(ScriptedTransport::new())).options(quick());
+                let builder = builder
+                    .runtime(&runtime)
+                    .rpc(Arc::new(ScriptedTransport::new()))
+                    .options(quick());
                 builder.data_dir(dir.path()).start_app(Stock::default())
             };
             let service = start().await.unwrap();

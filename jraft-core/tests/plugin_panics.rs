@@ -21,7 +21,8 @@ fn transport_panic_stops_the_node() {
         let (runtime, network) = (runtime(), Network::new());
         let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1,b:1");
         let builder = builder.runtime(&runtime).in_memory(&network).options(quick());
-        let service = builder.rpc(Arc::new(FaultyTransport::Panicking)).start(Sum::default()).await.unwrap();
+        let service =
+            builder.rpc(Arc::new(FaultyTransport::Panicking)).start(Sum::default()).await.unwrap();
         let stopped = service.stopped().await;
         assert!(stopped.is(RaftError::EINTERNAL), "{stopped}");
         assert_eq!(service.node().status().role, Role::Error);
@@ -89,7 +90,8 @@ impl LogReader for PanickingReader {
 fn log_write_panic_stops_the_node() {
     within(async {
         let (runtime, network) = (runtime(), Network::new());
-        let engine = SharedLogEngine::new(PanickingEngine { inner: MemoryLogEngine::new(), writes: false });
+        let engine =
+            SharedLogEngine::new(PanickingEngine { inner: MemoryLogEngine::new(), writes: false });
         let start = |me: &str| {
             let builder = RaftGroupService::builder("g", me).initial_conf(me);
             let builder = builder.runtime(&runtime).in_memory(&network).options(quick());
@@ -109,7 +111,8 @@ fn log_write_panic_stops_the_node() {
 fn log_read_panic_stops_the_node() {
     within(async {
         let (runtime, network) = (runtime(), Network::new());
-        let engine = SharedLogEngine::new(PanickingEngine { inner: MemoryLogEngine::new(), writes: true });
+        let engine =
+            SharedLogEngine::new(PanickingEngine { inner: MemoryLogEngine::new(), writes: true });
         let meta = MemoryMetaStorage::new();
         let start = || {
             let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1");
@@ -136,8 +139,8 @@ fn panic_during_start_releases_resources() {
             let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1");
             builder.runtime(&runtime).in_memory(&network).options(quick())
         };
-        let told = |_: &Node| -> Unused { panic!("a processor that was told to panic") };
-        builder().user_processor(told).start(Sum::default()).await.unwrap_err();
+        let panicking = |_: &Node| -> Unused { panic!("a processor that was told to panic") };
+        builder().user_processor(panicking).start(Sum::default()).await.unwrap_err();
         assert!(runtime.node_manager().all().is_empty());
         let service = builder().start(Sum::default()).await.expect("the address was released");
         service.shutdown().await;

@@ -86,8 +86,8 @@ fn quorum_loss_leaves_the_outcome_unknown() {
         let ProposeError::Unknown { status } = error else { panic!("{error}") };
         assert!(status.is(RaftError::EPERM), "{status}");
         assert_eq!(service.node().status().role, Role::Follower);
-        let refused = service.node().propose::<i64>(number(1)).await.unwrap_err();
-        assert!(refused.is_rejected(), "{refused}");
+        let rejected = service.node().propose::<i64>(number(1)).await.unwrap_err();
+        assert!(rejected.is_rejected(), "{rejected}");
         service.shutdown().await;
         let events = events.lock().unwrap().clone();
         let lost = events.iter().position(|what| what == "no leader: ERAFTTIMEDOUT");
@@ -103,12 +103,14 @@ fn rejections_have_a_reason_and_no_effect() {
         let node = cluster.services[leader].node().clone();
         let follower = cluster.services[(leader + 1) % 3].node().clone();
 
-        let refused = follower.propose::<i64>(number(1)).await.unwrap_err();
-        let ProposeError::Rejected(why) = refused else { panic!() };
+        let rejected = follower.propose::<i64>(number(1)).await.unwrap_err();
+        let ProposeError::Rejected(reason) = rejected else { panic!() };
         let sentence =
             format!("{} is not the leader; the leader is {} (EPERM)", follower.id(), node.id());
-        assert_eq!(why.to_string(), sentence);
-        let Rejection::NotLeader { status, leader: Some(known), .. } = why else { panic!("{why}") };
+        assert_eq!(reason.to_string(), sentence);
+        let Rejection::NotLeader { status, leader: Some(known), .. } = reason else {
+            panic!("{reason}")
+        };
         assert!(status.is(RaftError::EPERM) && known == *node.id(), "{status}");
 
         let (sender, mut ends) = mpsc::unbounded_channel();
@@ -179,7 +181,7 @@ fn every_closure_runs_once_under_overload() {
         let cluster = TestCluster::start(options).await;
         let node = cluster.leader_node().await;
         let runs = Arc::new(AtomicUsize::new(0));
-        let mut given_back = 0;
+        let mut returned = 0;
         for task in 0..2000 {
             // Lets the node drain the queue now and then.
             if task % 7 == 0 {
@@ -192,14 +194,14 @@ fn every_closure_runs_once_under_overload() {
             if let Err(rejected) = node.apply(Task::new(number(1)).done(count)) {
                 assert!(matches!(rejected.reason, Rejection::Busy(_)), "{rejected}");
                 rejected.run_callback();
-                given_back += 1;
+                returned += 1;
             }
         }
         while node.propose::<i64>(number(0)).await.is_err() {
             tick(1).await;
         }
-        assert!(given_back > 0 && given_back < 1990, "{given_back} tasks were returned");
-        assert_eq!(runs.load(Ordering::SeqCst), 2000, "{given_back} tasks were returned");
+        assert!(returned > 0 && returned < 1990, "{returned} tasks were returned");
+        assert_eq!(runs.load(Ordering::SeqCst), 2000, "{returned} tasks were returned");
     });
 }
 
@@ -242,11 +244,11 @@ fn proposals_wait_for_capacity_while_progress_is_possible() {
         }
         let waiting: Vec<_> = propose().collect();
         service.shutdown().await;
-        let mut refused = 0;
+        let mut rejected = 0;
         for proposal in waiting {
-            refused += usize::from(proposal.await.is_err_and(|error| error.is_rejected()));
+            rejected += usize::from(proposal.await.is_err_and(|error| error.is_rejected()));
         }
-        assert!(refused > 50, "only {refused} proposals were rejected");
+        assert!(rejected > 50, "only {rejected} proposals were rejected");
     });
 }
 
@@ -296,7 +298,7 @@ impl StateMachine for Stuck {
 fn busy_state_machine_does_not_accumulate_rejections() {
     within(async {
         let (runtime, network) = (blocking_runtime(), Network::new());
-        let (go_on, told) = mpsc::unbounded_channel();
+        let (resume, told) = mpsc::unbounded_channel();
         let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1");
         let builder = builder.runtime(&runtime).in_memory(&network).options(quick());
         let builder = builder.configure(|options| options.raft.disruptor_buffer_size = 8);
@@ -320,7 +322,7 @@ fn busy_state_machine_does_not_accumulate_rejections() {
             tick(1).await;
         }
         // The worker resumes: capacity is freed and every closure runs.
-        drop(go_on);
+        drop(resume);
         node.watch().until(|status| status.applied == status.committed).await;
         while refuse().is_err() {
             tick(1).await;
@@ -467,8 +469,8 @@ fn shutdown_rejects_requests_and_wakes_all_waiters() {
         assert!(open.await.is_ok_and(|total| total == 1) || node.status().role == Role::Shutdown);
         let rejected = node.apply(Task::new(number(1))).unwrap_err();
         assert!(matches!(rejected.reason, Rejection::ShuttingDown(_)), "{rejected}");
-        let refused = node.propose::<i64>(number(1)).await.unwrap_err();
-        assert!(refused.is_rejected(), "{refused}");
+        let rejected = node.propose::<i64>(number(1)).await.unwrap_err();
+        assert!(rejected.is_rejected(), "{rejected}");
         cluster.runtime.shutdown().await;
     });
 }
@@ -476,14 +478,14 @@ fn shutdown_rejects_requests_and_wakes_all_waiters() {
 /// Blocks in its first batch until released, and counts applied entries.
 struct Gated {
     reached: mpsc::UnboundedSender<()>,
-    go_on: mpsc::UnboundedReceiver<()>,
+    resume: mpsc::UnboundedReceiver<()>,
     applied: Arc<AtomicUsize>,
 }
 
 impl StateMachine for Gated {
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
         if self.reached.send(()).is_ok() {
-            block(self.go_on.recv());
+            block(self.resume.recv());
         }
         self.applied.fetch_add(entries.count(), Ordering::SeqCst);
         Ok(())
@@ -511,10 +513,10 @@ fn shutdown_does_not_wait_for_log_replay() {
         }
         service.shutdown().await;
 
-        let ((reached, mut is_there), (go, go_on)) =
+        let ((reached, mut is_there), (go, resume)) =
             (mpsc::unbounded_channel(), mpsc::unbounded_channel());
         let applied = Arc::new(AtomicUsize::new(0));
-        let machine = Gated { reached, go_on, applied: Arc::clone(&applied) };
+        let machine = Gated { reached, resume, applied: Arc::clone(&applied) };
         let service = builder().start(machine).await.unwrap();
         is_there.recv().await.unwrap();
         drop(is_there);

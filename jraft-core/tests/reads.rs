@@ -25,7 +25,7 @@ impl StateMachine for Held {
 
 /// Starts a single-voter group with an entry that is committed but not applied.
 async fn held(max_lag: i64) -> (Runtime, RaftGroupService, UnboundedSender<bool>) {
-    let (runtime, (go_on, held)) = (blocking_runtime(), unbounded_channel());
+    let (runtime, (resume, held)) = (blocking_runtime(), unbounded_channel());
     let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1").runtime(&runtime);
     let builder = builder.in_memory(&Network::new());
     let builder = builder.configure(move |options| options.raft.max_read_index_lag = max_lag);
@@ -33,20 +33,20 @@ async fn held(max_lag: i64) -> (Runtime, RaftGroupService, UnboundedSender<bool>
     service.node().wait_for_leader(LIMIT).await.unwrap();
     drop(service.node().propose::<()>(number(1)));
     service.node().watch().until(|status| status.committed == LogIndex(2)).await;
-    (runtime, service, go_on)
+    (runtime, service, resume)
 }
 
 #[test]
 fn read_waits_until_its_index_is_applied() {
     within(async {
-        let (runtime, service, go_on) = held(-1).await;
+        let (runtime, service, resume) = held(-1).await;
         let mut read = service.node().read_index();
         tokio::select! {
             biased;
             index = &mut read => panic!("{index:?} is not applied"),
             () = tick(100) => {}
         }
-        go_on.send(true).unwrap();
+        resume.send(true).unwrap();
         assert_eq!(read.await.unwrap(), LogIndex(2));
         // Now there is nothing to wait for.
         assert_eq!(service.node().read_index().await.unwrap(), LogIndex(2));
@@ -57,12 +57,12 @@ fn read_waits_until_its_index_is_applied() {
 #[test]
 fn read_times_out_if_apply_stalls() {
     within(async {
-        let (runtime, service, go_on) = held(-1).await;
-        let why = service.node().read_index().await.unwrap_err();
-        assert!(matches!(&why, Rejection::Timeout(_)), "{why}");
+        let (runtime, service, resume) = held(-1).await;
+        let reason = service.node().read_index().await.unwrap_err();
+        assert!(matches!(&reason, Rejection::Timeout(_)), "{reason}");
         let text = "read-index request timeout: applied index 1 has not reached read index 2;";
-        assert!(why.status().message().starts_with(text), "{why}");
-        go_on.send(true).unwrap();
+        assert!(reason.status().message().starts_with(text), "{reason}");
+        resume.send(true).unwrap();
         runtime.shutdown().await;
     });
 }
@@ -70,14 +70,14 @@ fn read_times_out_if_apply_stalls() {
 #[test]
 fn read_fails_when_the_state_machine_fails() {
     within(async {
-        let (runtime, service, go_on) = held(-1).await;
+        let (runtime, service, resume) = held(-1).await;
         let read = service.node().read_index();
         tick(50).await;
-        go_on.send(false).unwrap();
-        let why = read.await.unwrap_err();
-        assert!(why.to_string().contains("told to fail"), "{why}");
-        let why = service.node().read_index().await.unwrap_err();
-        assert!(why.to_string().contains("halted at entry 2: told to fail"), "{why}");
+        resume.send(false).unwrap();
+        let reason = read.await.unwrap_err();
+        assert!(reason.to_string().contains("told to fail"), "{reason}");
+        let reason = service.node().read_index().await.unwrap_err();
+        assert!(reason.to_string().contains("halted at entry 2: told to fail"), "{reason}");
         runtime.shutdown().await;
     });
 }
@@ -85,10 +85,10 @@ fn read_fails_when_the_state_machine_fails() {
 #[test]
 fn lagging_node_rejects_reads() {
     within(async {
-        let (runtime, service, go_on) = held(0).await;
-        let why = service.node().read_index().await.unwrap_err();
-        assert!(why.to_string().contains("over maxReadIndexLag"), "{why}");
-        go_on.send(true).unwrap();
+        let (runtime, service, resume) = held(0).await;
+        let reason = service.node().read_index().await.unwrap_err();
+        assert!(reason.to_string().contains("over maxReadIndexLag"), "{reason}");
+        resume.send(true).unwrap();
         service.node().watch().until(|status| status.applied == LogIndex(2)).await;
         assert_eq!(service.node().read_index().await.unwrap(), LogIndex(2));
         runtime.shutdown().await;

@@ -55,8 +55,8 @@ fn leader_steps_down_and_stops_if_its_files_are_removed() {
         assert_eq!(node.propose::<i64>(number(1)).await.unwrap(), 1);
         removed[at].store(true, Ordering::SeqCst);
         // The node detects the removal without any write or request.
-        let why = services[at].stopped().await;
-        assert!(why.is(RaftError::EIO) && why.message().contains("were removed"), "{why}");
+        let reason = services[at].stopped().await;
+        assert!(reason.is(RaftError::EIO) && reason.message().contains("were removed"), "{reason}");
         let mut watch = services[(at + 1) % PEERS.len()].node().watch();
         let is_new = |next: &PeerId| *next != leader;
         let next = watch.until(|status| status.leader.as_ref().is_some_and(is_new)).await;

@@ -4,8 +4,8 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 
-use crate::support::scripted_transport::{RemoteSnapshot, not_connected};
 use crate::support::follower::{BAD, Follower, answered, installed};
+use crate::support::scripted_transport::{RemoteSnapshot, not_connected};
 use crate::support::{PEERS, tick, within};
 use jraft_core::env::{BoxFuture, ready};
 use jraft_core::rpc::RpcError;
@@ -30,22 +30,22 @@ impl Slow {
         let (parts, tables) = (Arc::new(Semaphore::new(0)), Arc::new(AtomicU32::new(0)));
         let slow = Self { parts: Arc::clone(&parts), tables: Arc::clone(&tables) };
         let offer = offer.clone();
-        follower.leader.play(move |to, request| {
+        follower.leader.set_handler(move |to, request| {
             let RaftRequest::GetFile(get) = request else { return ready(Err(not_connected(to))) };
-            let (parts, answer) = (Arc::clone(&parts), offer.part(&get));
+            let (parts, response) = (Arc::clone(&parts), offer.part(&get));
             if get.name == TABLE_NAME {
                 tables.fetch_add(1, Ordering::SeqCst);
-                return ready(answer);
+                return ready(response);
             }
             Box::pin(async move {
                 parts.acquire().await.unwrap().forget();
-                answer
+                response
             })
         });
         slow
     }
 
-    fn go_on(&self) {
+    fn resume(&self) {
         self.parts.add_permits(1000);
     }
 }
@@ -63,15 +63,15 @@ async fn fetching(
     offer: &RemoteSnapshot,
 ) -> (Slow, BoxFuture<'static, Result<RaftResponse, Status>>) {
     let slow = Slow::new(follower, offer);
-    let answer = follower.leader.ask(offer.request(PEERS[0], 1));
+    let response = follower.leader.send_request(offer.request(PEERS[0], 1));
     while slow.tables.load(Ordering::SeqCst) == 0 {
         tick(1).await;
     }
-    (slow, answer)
+    (slow, response)
 }
 
-fn assert_rejected(answer: Result<RaftResponse, Status>, error: RaftError, text: &str) {
-    let status = answer.expect_err(text);
+fn assert_rejected(response: Result<RaftResponse, Status>, error: RaftError, text: &str) {
+    let status = response.expect_err(text);
     assert_eq!((status.error(), status.message()), (error, text));
 }
 
@@ -102,16 +102,20 @@ fn repeated_install_request_replaces_the_first() {
         let (_dir, follower) = follower().await;
         let offer = RemoteSnapshot::of(10, "ten");
         let (slow, first) = fetching(&follower, &offer).await;
-        let second = follower.leader.ask(offer.request(PEERS[0], 1));
-        assert_rejected(first.await, RaftError::EINTR, "Interrupted by the retry InstallSnapshotRequest");
-        slow.go_on();
+        let second = follower.leader.send_request(offer.request(PEERS[0], 1));
+        assert_rejected(
+            first.await,
+            RaftError::EINTR,
+            "Interrupted by the retry InstallSnapshotRequest",
+        );
+        slow.resume();
         assert_eq!(second.await, installed(1));
         assert_eq!((slow.tables.load(Ordering::SeqCst), &*follower.text()), (1, "ten"));
         follower.assert_follows_with_snapshot(10);
         // The leader retries because the response was lost.
-        assert_eq!(follower.leader.ask(offer.request(PEERS[0], 1)).await, installed(1));
+        assert_eq!(follower.leader.send_request(offer.request(PEERS[0], 1)).await, installed(1));
         let older = RemoteSnapshot::of(5, "five");
-        assert_eq!(follower.leader.ask(older.request(PEERS[0], 1)).await, installed(1));
+        assert_eq!(follower.leader.send_request(older.request(PEERS[0], 1)).await, installed(1));
         assert_eq!(slow.tables.load(Ordering::SeqCst), 1);
     });
 }
@@ -138,8 +142,8 @@ fn newer_snapshot_cancels_older_download() {
         let (_, first) = fetching(&follower, &old).await;
         let older = RemoteSnapshot::of(5, "five").request(PEERS[0], 1);
         let newer = "A newer snapshot is under installing";
-        assert_rejected(follower.leader.ask(older).await, RaftError::EINVAL, newer);
-        let second = follower.leader.ask(new.request(PEERS[0], 1)).await;
+        assert_rejected(follower.leader.send_request(older).await, RaftError::EINVAL, newer);
+        let second = follower.leader.send_request(new.request(PEERS[0], 1)).await;
         assert_rejected(second, RaftError::EBUSY, "Is loading another snapshot.");
         assert_rejected(first.await, RaftError::ECANCELED, "Cancel the copier manually.");
         assert_eq!(follower.install(&new, 1).await, installed(1));
@@ -155,12 +159,15 @@ fn new_leader_cancels_download_from_old_leader() {
         let (_, first) = fetching(&follower, &offer).await;
         let stale = offer.request(PEERS[0], 1);
         let none = LogId::new(LogIndex(0), Term(0));
-        let heard = follower.leader.ask(append(PEERS[2], 2, none, None)).await;
-        assert!(matches!(heard, Ok(RaftResponse::AppendEntries(answer)) if answer.success));
+        let heard = follower.leader.send_request(append(PEERS[2], 2, none, None)).await;
+        assert!(matches!(heard, Ok(RaftResponse::AppendEntries(response)) if response.success));
         assert_rejected(first.await, RaftError::ECANCELED, "Cancel the copier manually.");
-        assert_eq!(follower.leader.ask(stale).await, answered(2, false));
+        assert_eq!(follower.leader.send_request(stale).await, answered(2, false));
         // Two leaders in one term: both must step down.
-        assert_eq!(follower.leader.ask(offer.request(PEERS[0], 2)).await, answered(3, false));
+        assert_eq!(
+            follower.leader.send_request(offer.request(PEERS[0], 2)).await,
+            answered(3, false)
+        );
         assert_eq!(follower.install(&offer, 3).await, installed(3));
         follower.assert_follows_with_snapshot(10);
     });
@@ -173,14 +180,14 @@ fn handles_install_request_during_snapshot_load() {
         let held = follower.machine.loads.close();
         let (old, new) = (RemoteSnapshot::of(10, "ten"), RemoteSnapshot::of(20, "twenty"));
         let slow = Slow::new(&follower, &old);
-        slow.go_on();
-        let first = follower.leader.ask(old.request(PEERS[0], 1));
+        slow.resume();
+        let first = follower.leader.send_request(old.request(PEERS[0], 1));
         while follower.service.node().status().snapshot.index.0 != 10 {
             tick(1).await;
         }
         // The snapshot is already persisted, so the request succeeds.
-        assert_eq!(follower.leader.ask(old.request(PEERS[0], 1)).await, installed(1));
-        let newer = follower.leader.ask(new.request(PEERS[0], 1)).await;
+        assert_eq!(follower.leader.send_request(old.request(PEERS[0], 1)).await, installed(1));
+        let newer = follower.leader.send_request(new.request(PEERS[0], 1)).await;
         assert_rejected(newer, RaftError::EBUSY, "Is loading another snapshot.");
         assert_eq!(follower.text(), "");
         drop(held);
@@ -199,7 +206,7 @@ fn a_node_that_saves_a_snapshot_installs_none() {
         let last = old.table.last.id;
         let next = LogId::new(last.index.next(), Term(1));
         for request in [append(PEERS[0], 1, last, Some("!")), append(PEERS[0], 1, next, None)] {
-            let answer = follower.leader.ask(request).await;
+            let response = follower.leader.send_request(request).await;
             let fits = AppendEntriesResponse {
                 term: Term(1),
                 success: true,
@@ -208,13 +215,15 @@ fn a_node_that_saves_a_snapshot_installs_none() {
                 lease: 0,
                 report: Default::default(),
             };
-            let Ok(RaftResponse::AppendEntries(answer)) = answer else { panic!("{answer:?}") };
+            let Ok(RaftResponse::AppendEntries(response)) = response else {
+                panic!("{response:?}")
+            };
             assert_eq!(
                 AppendEntriesResponse {
                     last_log_index: None,
                     incarnation: 0,
                     report: Default::default(),
-                    ..answer
+                    ..response
                 },
                 fits
             );
@@ -235,7 +244,10 @@ fn a_node_that_saves_a_snapshot_installs_none() {
         let table = format!("snapshot/snapshot_{}/{TABLE_NAME}", next.index);
         let table = std::fs::read(dir.path().join(table)).unwrap();
         let sum = sha256(|to| to.write_all(b"ten!")).unwrap();
-        assert!(table.windows(sum.len()).any(|part| part == sum), "the table contains the file's digest");
+        assert!(
+            table.windows(sum.len()).any(|part| part == sum),
+            "the table contains the file's digest"
+        );
         assert_eq!(follower.install(&new, 1).await, installed(1));
         follower.assert_follows_with_snapshot(20);
     });
@@ -248,8 +260,8 @@ async fn halted(follower: &Follower) -> LogId {
     assert_eq!(follower.install(&old, 1).await, installed(1));
     let mut last = old.table.last.id;
     for text in [Some(BAD), Some("!"), None] {
-        let answer = follower.leader.ask(append(PEERS[0], 1, last, text)).await;
-        assert!(matches!(answer, Ok(RaftResponse::AppendEntries(answer)) if answer.success));
+        let response = follower.leader.send_request(append(PEERS[0], 1, last, text)).await;
+        assert!(matches!(response, Ok(RaftResponse::AppendEntries(response)) if response.success));
         last.index.0 += u64::from(text.is_some());
     }
     let mut watch = follower.service.node().watch();
@@ -264,14 +276,19 @@ fn a_halted_node_stores_a_snapshot_and_replicates_but_loads_it_only_after_a_rest
         let (dir, follower) = follower().await;
         halted(&follower).await;
         let node = follower.service.node();
-        let why = node.snapshot().await.unwrap_err().to_string();
-        assert!(why.contains("halted at entry 11") && why.contains("told to panic"), "{why}");
+        let reason = node.snapshot().await.unwrap_err().to_string();
+        assert!(
+            reason.contains("halted at entry 11") && reason.contains("told to panic"),
+            "{reason}"
+        );
         let before = follower.text();
         assert_eq!(follower.install(&RemoteSnapshot::of(20, "twenty"), 1).await, installed(1));
         for (prev, text) in [(20, Some("!")), (21, None)] {
             let prev = LogId::new(LogIndex(prev), Term(1));
-            let answer = follower.leader.ask(append(PEERS[0], 1, prev, text)).await;
-            assert!(matches!(answer, Ok(RaftResponse::AppendEntries(answer)) if answer.success));
+            let response = follower.leader.send_request(append(PEERS[0], 1, prev, text)).await;
+            assert!(
+                matches!(response, Ok(RaftResponse::AppendEntries(response)) if response.success)
+            );
         }
         let status = node.watch().until(|status| status.committed.0 == 21).await;
         assert_eq!((status.snapshot.index.0, status.applied.0), (20, 10));
@@ -323,12 +340,14 @@ fn local_files_are_reused_unless_corrupt() {
         ] {
             let (offer, names) = (offer(index, text), Arc::clone(&asked));
             let request = offer.request(PEERS[0], 1);
-            follower.leader.play(move |to, request| {
-                let RaftRequest::GetFile(get) = request else { return ready(Err(not_connected(to))) };
+            follower.leader.set_handler(move |to, request| {
+                let RaftRequest::GetFile(get) = request else {
+                    return ready(Err(not_connected(to)));
+                };
                 names.lock().unwrap().push(get.name.clone());
                 ready(offer.part(&get))
             });
-            assert_eq!(follower.leader.ask(request).await, installed(1));
+            assert_eq!(follower.leader.send_request(request).await, installed(1));
             let names = std::mem::take(&mut *asked.lock().unwrap());
             assert_eq!(names, [&[TABLE_NAME], fetched].concat(), "{index}");
             if index == 30 {
@@ -349,7 +368,7 @@ fn sends_all_but(
 ) -> Arc<Mutex<Vec<String>>> {
     let (asked, offer) = (Arc::new(Mutex::new(Vec::new())), offer.clone());
     let names = Arc::clone(&asked);
-    follower.leader.play(move |to, request| {
+    follower.leader.set_handler(move |to, request| {
         let RaftRequest::GetFile(get) = request else { return ready(Err(not_connected(to))) };
         names.lock().unwrap().push(get.name.clone());
         if get.name == never { Box::pin(std::future::pending()) } else { ready(offer.part(&get)) }
@@ -371,7 +390,7 @@ fn files_of_an_interrupted_fetch_are_not_fetched_again() {
             };
             let (older, newer) = (offer(10, "ten"), offer(20, "twenty"));
             let asked = sends_all_but(&follower, "two", &older);
-            let first = follower.leader.ask(older.request(PEERS[0], 1));
+            let first = follower.leader.send_request(older.request(PEERS[0], 1));
             while asked.lock().unwrap().last().is_none_or(|name| name != "two") {
                 tick(1).await;
             }
@@ -381,10 +400,13 @@ fn files_of_an_interrupted_fetch_are_not_fetched_again() {
             }
             // The first request from a new leader cancels any previous download.
             let asked = sends_all_but(&follower, "", &newer);
-            let ended = follower.leader.ask(newer.request(PEERS[2], 2)).await;
+            let ended = follower.leader.send_request(newer.request(PEERS[2], 2)).await;
             assert_eq!(ended.is_ok(), restarts, "{ended:?}");
             first.await.unwrap_err();
-            assert_eq!(follower.leader.ask(newer.request(PEERS[2], 2)).await, installed(2));
+            assert_eq!(
+                follower.leader.send_request(newer.request(PEERS[2], 2)).await,
+                installed(2)
+            );
             assert_eq!(*asked.lock().unwrap(), [TABLE_NAME, "state", "two"]);
             follower.assert_follows_with_snapshot(20);
         });
@@ -398,7 +420,7 @@ fn download_retries_while_leader_is_busy() {
         let (_dir, follower) = follower().await;
         let offer = RemoteSnapshot::of(10, "ten");
         let (files, refusals) = (offer.clone(), AtomicU32::new(0));
-        follower.leader.play(move |to, request| match request {
+        follower.leader.set_handler(move |to, request| match request {
             RaftRequest::GetFile(get) if get.name == TABLE_NAME => ready(files.part(&get)),
             RaftRequest::GetFile(_) if refusals.fetch_add(1, Ordering::SeqCst) < 2 => {
                 let busy = "the server answered with bolt status 4";
@@ -407,7 +429,7 @@ fn download_retries_while_leader_is_busy() {
             RaftRequest::GetFile(get) => ready(files.part(&get)),
             _ => ready(Err(not_connected(to))),
         });
-        assert_eq!(follower.leader.ask(offer.request(PEERS[0], 1)).await, installed(1));
+        assert_eq!(follower.leader.send_request(offer.request(PEERS[0], 1)).await, installed(1));
     });
 }
 
@@ -420,15 +442,20 @@ fn downloads_files_of_unknown_length() {
             let text: String = ('a'..='z').cycle().take(len).collect();
             let mut offer = RemoteSnapshot::of(index, &text);
             offer.table.files[0].size_and_crc = None;
-            let (files, answers) = (offer.clone(), AtomicU32::new(0));
-            follower.leader.play(move |to, request| {
-                let RaftRequest::GetFile(mut get) = request else { return ready(Err(not_connected(to))) };
-                if get.name != TABLE_NAME && answers.fetch_add(1, Ordering::SeqCst) % 7 == 5 {
+            let (files, responses) = (offer.clone(), AtomicU32::new(0));
+            follower.leader.set_handler(move |to, request| {
+                let RaftRequest::GetFile(mut get) = request else {
+                    return ready(Err(not_connected(to)));
+                };
+                if get.name != TABLE_NAME && responses.fetch_add(1, Ordering::SeqCst) % 7 == 5 {
                     get.count /= 3;
                 }
                 ready(files.part(&get))
             });
-            assert_eq!(follower.leader.ask(offer.request(PEERS[0], 1)).await, installed(1));
+            assert_eq!(
+                follower.leader.send_request(offer.request(PEERS[0], 1)).await,
+                installed(1)
+            );
             assert!(follower.text() == text, "{len} bytes");
         }
     });
@@ -443,19 +470,19 @@ fn download_limits_chunks_in_flight() {
         let (files, link) = (offer.clone(), Arc::new(Semaphore::new(1)));
         let (open, most) = (Arc::new(AtomicU32::new(0)), Arc::new(AtomicU32::new(0)));
         let seen = Arc::clone(&most);
-        follower.leader.play(move |to, request| {
+        follower.leader.set_handler(move |to, request| {
             let RaftRequest::GetFile(get) = request else { return ready(Err(not_connected(to))) };
-            let (answer, link, open) = (files.part(&get), Arc::clone(&link), Arc::clone(&open));
+            let (response, link, open) = (files.part(&get), Arc::clone(&link), Arc::clone(&open));
             most.fetch_max(open.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
             Box::pin(async move {
                 let passes = link.acquire().await.unwrap();
                 tick(60).await;
                 drop(passes);
                 open.fetch_sub(1, Ordering::SeqCst);
-                answer
+                response
             })
         });
-        assert_eq!(follower.leader.ask(offer.request(PEERS[0], 1)).await, installed(1));
+        assert_eq!(follower.leader.send_request(offer.request(PEERS[0], 1)).await, installed(1));
         let most = seen.load(Ordering::SeqCst);
         assert!((5..20).contains(&most), "{most} chunks were in flight");
     });

@@ -7,8 +7,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::support::scripted_transport::{RpcResult, ScriptedTransport, RemoteSnapshot, not_connected};
 use crate::support::follower::{Follower, Text, installed};
+use crate::support::scripted_transport::{
+    RemoteSnapshot, RpcResult, ScriptedTransport, not_connected,
+};
 use crate::support::{PEERS, quick, runtime, tick, within};
 use jraft_core::env::{BoxFuture, ready};
 use jraft_core::members::Endpoint;
@@ -56,17 +58,17 @@ impl Fixture {
     }
 
     /// Asserts that the request failed with the given reason and that the node is unchanged.
-    fn assert_unharmed(&self, answer: Result<RaftResponse, Status>, why: &str) {
-        let status = answer.expect_err(why);
-        assert!(status.message().contains(why), "{status}, not {why}");
+    fn assert_rejected_without_effect(&self, response: Result<RaftResponse, Status>, reason: &str) {
+        let status = response.expect_err(reason);
+        assert!(status.message().contains(reason), "{status}, not {reason}");
         assert!(status.message().len() < 400, "{status}");
         self.follower.assert_follows_with_snapshot(10);
         assert_eq!(self.follower.text(), "ten");
-        assert_eq!(files(self.around.path()), self.before, "{why}");
+        assert_eq!(files(self.around.path()), self.before, "{reason}");
     }
 
     /// Asserts that a valid snapshot is installed, also after a restart.
-    async fn assert_goes_on(self) {
+    async fn assert_still_installs(self) {
         let mut honest = RemoteSnapshot::of(20, "twenty");
         honest.add("a/b/more", &[7; 5000]);
         assert_eq!(self.follower.install(&honest, 1).await, installed(1));
@@ -82,10 +84,10 @@ impl Fixture {
 #[test]
 fn rejects_file_names_outside_the_snapshot() {
     within(async {
-        let victim = Fixture::new().await;
-        let precious = victim.around.path().join("precious").display().to_string();
+        let fixture = Fixture::new().await;
+        let precious = fixture.around.path().join("precious").display().to_string();
         let elsewhere = "has a . or .. component";
-        for (name, why) in [
+        for (name, reason) in [
             ("../../../precious", elsewhere),
             ("a/../../../../precious", elsewhere),
             ("..", elsewhere),
@@ -103,24 +105,28 @@ fn rejects_file_names_outside_the_snapshot() {
         ] {
             let mut offer = RemoteSnapshot::of(20, "evil");
             offer.add(name, b"evil");
-            victim.assert_unharmed(victim.follower.install(&offer, 1).await, why);
+            fixture
+                .assert_rejected_without_effect(fixture.follower.install(&offer, 1).await, reason);
         }
         // The temporary snapshot directory is a symlink to another directory.
-        let (outside, drafts) = (victim.around.path().join("outside"), "data/snapshot/temp");
+        let (outside, drafts) = (fixture.around.path().join("outside"), "data/snapshot/temp");
         std::fs::create_dir(&outside).unwrap();
         std::fs::write(outside.join("state"), "mine").unwrap();
-        std::os::unix::fs::symlink(&outside, victim.around.path().join(drafts)).unwrap();
-        assert_eq!(victim.follower.install(&RemoteSnapshot::of(15, "fifteen"), 1).await, installed(1));
+        std::os::unix::fs::symlink(&outside, fixture.around.path().join(drafts)).unwrap();
+        assert_eq!(
+            fixture.follower.install(&RemoteSnapshot::of(15, "fifteen"), 1).await,
+            installed(1)
+        );
         assert_eq!(std::fs::read_to_string(outside.join("state")).unwrap(), "mine");
-        victim.assert_goes_on().await;
+        fixture.assert_still_installs().await;
     });
 }
 
 #[test]
 fn rejects_files_that_do_not_match_the_table() {
     within(async {
-        let victim = Fixture::new().await;
-        let evil = |change: &dyn Fn(&mut RemoteSnapshot)| {
+        let fixture = Fixture::new().await;
+        let invalid = |change: &dyn Fn(&mut RemoteSnapshot)| {
             let mut offer = RemoteSnapshot::of(20, &"evil".repeat(1000));
             change(&mut offer);
             offer
@@ -131,9 +137,9 @@ fn rejects_files_that_do_not_match_the_table() {
             offer
         };
         let sent =
-            |sent: &[u8]| evil(&|offer| drop(offer.files.insert("state".into(), sent.to_vec())));
-        let other = |change: &dyn Fn(&mut RemoteSnapshot)| (evil(change), "it ends at");
-        for (offer, why) in [
+            |sent: &[u8]| invalid(&|offer| drop(offer.files.insert("state".into(), sent.to_vec())));
+        let other = |change: &dyn Fn(&mut RemoteSnapshot)| (invalid(change), "it ends at");
+        for (offer, reason) in [
             (size(3999), "\"state\" has more than 3999 bytes"),
             (size(4001), "\"state\" has 4000 bytes"),
             (size(1 << 62), "\"state\" has 4000 bytes"),
@@ -141,35 +147,42 @@ fn rejects_files_that_do_not_match_the_table() {
             (sent(b"evil"), "\"state\" has 4 bytes and CRC-32"),
             (sent(b""), "\"state\" has 0 bytes and CRC-32"),
             (sent(&b"live".repeat(1000)), "\"state\" has 4000 bytes and CRC-32"),
-            (evil(&|offer| offer.files.clear()), "Fail to read filename=state"),
+            (invalid(&|offer| offer.files.clear()), "Fail to read filename=state"),
         ] {
-            victim.assert_unharmed(victim.follower.install(&offer, 1).await, why);
+            fixture
+                .assert_rejected_without_effect(fixture.follower.install(&offer, 1).await, reason);
         }
         // The request's metadata does not match the table.
-        for (offer, why) in [
+        for (offer, reason) in [
             other(&|offer| offer.table.last.id.index.0 += 1),
             other(&|offer| offer.table.last.id.term.0 = 0),
         ] {
             let files = offer.clone();
-            victim.follower.leader.play(move |_, request| match request {
+            fixture.follower.leader.set_handler(move |_, request| match request {
                 RaftRequest::GetFile(get) => ready(files.part(&get)),
                 other => panic!("{other:?}"),
             });
             let request = RemoteSnapshot::of(20, "evil").request(PEERS[0], 1);
-            victim.assert_unharmed(victim.follower.leader.ask(request).await, why);
+            fixture.assert_rejected_without_effect(
+                fixture.follower.leader.send_request(request).await,
+                reason,
+            );
         }
         // The leader sends the whole file in response to a request for one chunk.
         let offer = RemoteSnapshot::of(20, &"evil".repeat(1000));
         let (files, request) = (offer.clone(), offer.request(PEERS[0], 1));
-        victim.follower.leader.play(move |_, request| match request {
+        fixture.follower.leader.set_handler(move |_, request| match request {
             RaftRequest::GetFile(get) => {
                 ready(files.part(&GetFileRequest { count: 1 << 20, ..get }))
             }
             other => panic!("{other:?}"),
         });
-        let why = "4000 bytes of \"state\" at offset 0, requested 1024";
-        victim.assert_unharmed(victim.follower.leader.ask(request).await, why);
-        victim.assert_goes_on().await;
+        let reason = "4000 bytes of \"state\" at offset 0, requested 1024";
+        fixture.assert_rejected_without_effect(
+            fixture.follower.leader.send_request(request).await,
+            reason,
+        );
+        fixture.assert_still_installs().await;
     });
 }
 
@@ -183,7 +196,7 @@ fn part(data: &'static [u8], eof: bool) -> BoxFuture<'static, RpcResult> {
 #[test]
 fn invalid_file_responses_abort_the_download() {
     within(async {
-        let victim = Fixture::new().await;
+        let fixture = Fixture::new().await;
         let cases: [(Sender, &str); 7] = [
             (|_| part(b"", true), "invalid snapshot table: missing snapshot meta"),
             (|_| part(b"\xff", true), "invalid snapshot table: "),
@@ -207,12 +220,15 @@ fn invalid_file_responses_abort_the_download() {
                 "a:1 did not respond within 10s",
             ),
         ];
-        for (sender, why) in cases {
-            victim.follower.leader.play(move |to, _| sender(to));
+        for (sender, reason) in cases {
+            fixture.follower.leader.set_handler(move |to, _| sender(to));
             let request = RemoteSnapshot::of(20, "evil").request(PEERS[0], 1);
-            victim.assert_unharmed(victim.follower.leader.ask(request).await, why);
+            fixture.assert_rejected_without_effect(
+                fixture.follower.leader.send_request(request).await,
+                reason,
+            );
         }
-        victim.assert_goes_on().await;
+        fixture.assert_still_installs().await;
     });
 }
 
@@ -220,33 +236,35 @@ fn invalid_file_responses_abort_the_download() {
 #[test]
 fn rejects_snapshot_with_higher_term_than_its_leader() {
     within(async {
-        let victim = Fixture::new().await;
+        let fixture = Fixture::new().await;
         let mut offer = RemoteSnapshot::of(20, "evil");
         offer.table.last.id.term = Term(2);
-        let why = "last term 2 exceeds the leader's term 1";
-        victim.assert_unharmed(victim.follower.install(&offer, 1).await, why);
-        victim.assert_goes_on().await;
+        let reason = "last term 2 exceeds the leader's term 1";
+        fixture.assert_rejected_without_effect(fixture.follower.install(&offer, 1).await, reason);
+        fixture.assert_still_installs().await;
     });
 }
 
 #[test]
 fn download_from_own_address_fails() {
     within(async {
-        let victim = Fixture::new().await;
-        let node = victim.follower.leader.clone();
-        victim.follower.leader.play(move |to, request| {
+        let fixture = Fixture::new().await;
+        let node = fixture.follower.leader.clone();
+        fixture.follower.leader.set_handler(move |to, request| {
             assert_eq!(to, &PEERS[1].parse().unwrap());
-            let answer = node.ask(request);
-            Box::pin(async move { answer.await.map_err(RpcError::Remote) })
+            let response = node.send_request(request);
+            Box::pin(async move { response.await.map_err(RpcError::Remote) })
         });
-        let RaftRequest::InstallSnapshot(mut install) = RemoteSnapshot::of(20, "evil").request(PEERS[0], 1)
+        let RaftRequest::InstallSnapshot(mut install) =
+            RemoteSnapshot::of(20, "evil").request(PEERS[0], 1)
         else {
             unreachable!()
         };
         install.uri = format!("remote://{}/5", PEERS[1]).parse().unwrap();
-        let answer = victim.follower.leader.ask(RaftRequest::InstallSnapshot(install)).await;
-        victim.assert_unharmed(answer, "Fail to find reader=5");
-        victim.assert_goes_on().await;
+        let response =
+            fixture.follower.leader.send_request(RaftRequest::InstallSnapshot(install)).await;
+        fixture.assert_rejected_without_effect(response, "Fail to find reader=5");
+        fixture.assert_still_installs().await;
     });
 }
 
@@ -262,21 +280,22 @@ struct LeaderFixture {
 
 impl LeaderFixture {
     async fn start(change: impl FnOnce(&mut NodeOptions)) -> Self {
-        let (dir, runtime, node) = (tempfile::tempdir().unwrap(), runtime(), ScriptedTransport::new());
+        let (dir, runtime, node) =
+            (tempfile::tempdir().unwrap(), runtime(), ScriptedTransport::new());
         let (sender, installs) = mpsc::unbounded_channel();
-        node.play(move |to, request| match request {
+        node.set_handler(move |to, request| match request {
             RaftRequest::InstallSnapshot(install) => {
-                let (answer, answered) = oneshot::channel();
-                sender.send((install, answer)).unwrap();
+                let (response, answered) = oneshot::channel();
+                sender.send((install, response)).unwrap();
                 let to = to.clone();
                 Box::pin(async move { answered.await.unwrap_or_else(|_| Err(not_connected(&to))) })
             }
             request => {
-                let answer = peer_response(to, &request);
+                let response = peer_response(to, &request);
                 // The leader retries a rejected append at once: without latency, time would stop.
                 Box::pin(async move {
                     tick(1).await;
-                    answer
+                    response
                 })
             }
         });
@@ -301,7 +320,7 @@ impl LeaderFixture {
     ) -> Result<(Vec<u8>, bool), Status> {
         let name = name.to_owned();
         let get = GetFileRequest { reader_id, name, offset, count };
-        match self.node.ask(RaftRequest::GetFile(get)).await? {
+        match self.node.send_request(RaftRequest::GetFile(get)).await? {
             RaftResponse::GetFile(part) => Ok((part.data.to_vec(), part.eof)),
             other => panic!("{other:?}"),
         }
@@ -342,7 +361,7 @@ fn peer_response(to: &Endpoint, request: &RaftRequest) -> RpcResult {
 fn follower_reads_the_snapshot_opened_for_it() {
     within(async {
         let mut leader = LeaderFixture::start(|_| {}).await;
-        let (install, answer) = leader.installs.recv().await.unwrap();
+        let (install, response) = leader.installs.recv().await.unwrap();
         let id = install.uri.reader_id;
         assert!(id > 0);
         let whole = (b"secret".to_vec(), true);
@@ -372,12 +391,12 @@ fn follower_reads_the_snapshot_opened_for_it() {
             );
         }
         // The connection was lost while the follower read.
-        drop(answer);
-        let (again, answer) = leader.installs.recv().await.unwrap();
+        drop(response);
+        let (again, response) = leader.installs.recv().await.unwrap();
         assert_eq!(again, install);
         // The follower cancels: its reader is closed, and the next request has a new reader ID.
         let given_up = Status::new(RaftError::ECANCELED, "Cancel the copier manually.");
-        answer.send(Err(RpcError::Remote(given_up))).unwrap();
+        response.send(Err(RpcError::Remote(given_up))).unwrap();
         let (again, _answer) = leader.installs.recv().await.unwrap();
         assert_ne!(again.uri.reader_id, id);
         let closed = leader.get(id, "state", 0, 100).await.unwrap_err();
@@ -394,8 +413,8 @@ fn a_snapshot_stays_open_as_long_as_its_peer_reads_it() {
             options.rpc.rpc_install_snapshot_timeout = 800;
         })
         .await;
-        let (first, answer) = leader.installs.recv().await.unwrap();
-        let (id, mut answers) = (first.uri.reader_id, vec![answer]);
+        let (first, response) = leader.installs.recv().await.unwrap();
+        let (id, mut responses) = (first.uri.reader_id, vec![response]);
         for _ in 0..18 {
             leader.service.node().propose::<()>("more").await.unwrap();
             leader.get(id, "state", 0, 100).await.unwrap();
@@ -404,18 +423,18 @@ fn a_snapshot_stays_open_as_long_as_its_peer_reads_it() {
             tick(50).await;
         }
         let newer = loop {
-            let (again, answer) = leader.installs.recv().await.unwrap();
-            answers.push(answer);
+            let (again, response) = leader.installs.recv().await.unwrap();
+            responses.push(response);
             if again.uri != first.uri {
                 break again;
             }
         };
-        assert!(
-            newer.last.id > first.last.id,
-            "an idle peer gets the latest snapshot"
-        );
+        assert!(newer.last.id > first.last.id, "an idle peer gets the latest snapshot");
         let closed = leader.get(id, "state", 0, 100).await.unwrap_err();
         assert!(closed.is(RaftError::ENOENT), "{closed}");
-        assert!(answers.len() < 20, "too many InstallSnapshot retries for a peer that is reading");
+        assert!(
+            responses.len() < 20,
+            "too many InstallSnapshot retries for a peer that is reading"
+        );
     });
 }

@@ -351,8 +351,9 @@ fn non_utf8_file_name_fails_only_one_snapshot() {
             .initial_conf("a:1")
             .runtime(&runtime())
             .options(crate::support::quick());
-        let builder =
-            builder.rpc(Arc::new(crate::support::scripted_transport::ScriptedTransport::new())).data_dir(dir.path());
+        let builder = builder
+            .rpc(Arc::new(crate::support::scripted_transport::ScriptedTransport::new()))
+            .data_dir(dir.path());
         let service = builder.start(InvalidFileName(false)).await.unwrap();
         leads(&service).await;
         service.node().propose::<()>("x").await.unwrap();

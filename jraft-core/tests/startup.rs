@@ -28,10 +28,10 @@ fn a_node_without_members_waits_to_be_added() {
             first.node().remove_peer(me.parse().unwrap()).await.unwrap();
             waits.shutdown().await;
         }
-        for (conf, why) in [("d:1,-", "peer id \"-\""), ("d:1,e:1,e:1", "e:1 is listed twice")] {
+        for (conf, reason) in [("d:1,-", "peer id \"-\""), ("d:1,e:1,e:1", "e:1 is listed twice")] {
             let error = start("d:1", conf).await.err().unwrap();
             // A `main` that returns the error prints it with `Debug`.
-            assert!(format!("{error:?}").contains(why), "{error:?}");
+            assert!(format!("{error:?}").contains(reason), "{error:?}");
         }
     });
 }

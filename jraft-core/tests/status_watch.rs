@@ -20,9 +20,9 @@ use jraft_core::storage::{LogId, LogIndex, Term};
 use jraft_core::{Node, PeerId, RaftGroupService, memory};
 
 /// Sends a request directly to the node, as a peer would.
-async fn ask(manager: &NodeManager, request: RaftRequest) -> RaftResponse {
-    let answer = manager.handle_async(request);
-    within_millis(500, answer).await.expect("a successful response")
+async fn send_request(manager: &NodeManager, request: RaftRequest) -> RaftResponse {
+    let response = manager.handle_async(request);
+    within_millis(500, response).await.expect("a successful response")
 }
 
 #[allow(clippy::disallowed_methods, reason = "this is the clock of the test")]
@@ -71,7 +71,8 @@ fn node_responds_while_its_rpcs_hang() {
         options.election_timeout_ms = 250;
         options.raft.max_election_delay_ms = 10;
         let builder = RaftGroupService::builder("trio", "a:1").initial_conf(PEERS.join(","));
-        let builder = builder.runtime(&runtime).options(options).rpc(Arc::new(FaultyTransport::Hanging));
+        let builder =
+            builder.runtime(&runtime).options(options).rpc(Arc::new(FaultyTransport::Hanging));
         let builder = builder.in_memory(&memory::Network::new());
         let service = builder.start(Sum::default()).await.expect("a start");
         let node: &Node = service.node();
@@ -80,21 +81,24 @@ fn node_responds_while_its_rpcs_hang() {
         tick(1000).await;
         assert_eq!(node.status().role, Role::Follower);
         // The node rejects pre-votes while it is campaigning.
-        while !matches!(ask(manager, vote(true, 1)).await, RaftResponse::RequestVote(answer) if answer.granted)
+        while !matches!(send_request(manager, vote(true, 1)).await, RaftResponse::RequestVote(response) if response.granted)
         {
             tick(1).await;
         }
         assert_eq!(node.status().term, Term(0));
-        let RaftResponse::RequestVote(answer) = ask(manager, vote(false, 7)).await else {
+        let RaftResponse::RequestVote(response) = send_request(manager, vote(false, 7)).await
+        else {
             panic!()
         };
-        assert!(answer.granted && answer.term == Term(7), "{answer:?}");
-        let RaftResponse::AppendEntries(answer) = ask(manager, heartbeat(7)).await else {
+        assert!(response.granted && response.term == Term(7), "{response:?}");
+        let RaftResponse::AppendEntries(response) = send_request(manager, heartbeat(7)).await
+        else {
             panic!()
         };
-        assert!(answer.success, "{answer:?}");
+        assert!(response.success, "{response:?}");
         let who = GetLeaderRequest { group: node.group().clone(), peer: None };
-        let RaftResponse::GetLeader(leader) = ask(manager, RaftRequest::GetLeader(who)).await
+        let RaftResponse::GetLeader(leader) =
+            send_request(manager, RaftRequest::GetLeader(who)).await
         else {
             panic!()
         };
@@ -119,7 +123,7 @@ fn concurrent_readers_see_consistent_status() {
         let leader = cluster.leader().await;
         let stop = Arc::new(AtomicBool::new(false));
         let nodes: Vec<Node> = cluster.services.iter().map(|one| one.node().clone()).collect();
-        let read = |looks: Arc<AtomicU64>| {
+        let read = |polls: Arc<AtomicU64>| {
             let (nodes, stop) = (nodes.clone(), Arc::clone(&stop));
             move || {
                 let mut terms = vec![Term(0); nodes.len()];
@@ -129,19 +133,19 @@ fn concurrent_readers_see_consistent_status() {
                         check_view(&status);
                         assert!(status.term >= *known, "the term decreased: {status:?}");
                         *known = status.term;
-                        looks.fetch_add(1, Ordering::Relaxed);
+                        polls.fetch_add(1, Ordering::Relaxed);
                     }
                     // Yield the CPU to concurrent tests.
                     std::thread::sleep(Duration::from_micros(50));
                 }
             }
         };
-        let looks = [(); 16].map(|()| Arc::new(AtomicU64::new(0)));
-        let readers = looks.clone().map(|looks| std::thread::spawn(read(looks)));
+        let polls = [(); 16].map(|()| Arc::new(AtomicU64::new(0)));
+        let readers = polls.clone().map(|polls| std::thread::spawn(read(polls)));
         for round in 0..200 {
             // The nodes run on virtual time and the readers do not: keep them in step.
-            for (reader, looks) in readers.iter().zip(&looks) {
-                while looks.load(Ordering::Relaxed) <= round && !reader.is_finished() {
+            for (reader, polls) in readers.iter().zip(&polls) {
+                while polls.load(Ordering::Relaxed) <= round && !reader.is_finished() {
                     std::thread::sleep(Duration::from_micros(50));
                 }
             }
@@ -212,10 +216,10 @@ impl slog::Drain for Lines {
                 Ok(())
             }
         }
-        let mut why = Why(String::new());
+        let mut reason = Why(String::new());
         // This serializer cannot fail.
-        drop(slog::KV::serialize(&record.kv(), record, &mut why));
-        self.0.lock().expect("no panic").push(format!("{}{}", record.msg(), why.0));
+        drop(slog::KV::serialize(&record.kv(), record, &mut reason));
+        self.0.lock().expect("no panic").push(format!("{}{}", record.msg(), reason.0));
         Ok(())
     }
 }

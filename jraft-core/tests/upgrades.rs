@@ -110,16 +110,25 @@ impl ClientEndpoint {
 type ClientEndpoints = Arc<Mutex<Vec<ClientEndpoint>>>;
 
 /// A client that retries each command on the next member until the outcome is known.
-async fn client(doors: ClientEndpoints, first: usize, stop: Arc<AtomicBool>, acked: Arc<AtomicI64>) {
+async fn client(
+    endpoints: ClientEndpoints,
+    first: usize,
+    stop: Arc<AtomicBool>,
+    acked: Arc<AtomicI64>,
+) {
     let mut at = first;
-    let door = |at: usize| doors.lock().unwrap()[at % 3].clone();
+    let endpoint = |at: usize| endpoints.lock().unwrap()[at % 3].clone();
     while !stop.load(Ordering::Relaxed) {
-        let Some(id) = (0..3).find_map(|more| door(at + more).new_request_id()) else { continue };
+        let Some(id) = (0..3).find_map(|more| endpoint(at + more).new_request_id()) else {
+            continue;
+        };
         loop {
-            match door(at).add(id).await {
+            match endpoint(at).add(id).await {
                 Some(Ok(_)) => break,
-                Some(Err(ProposeError::Rejected(why))) if !why.to_string().contains("shut") => {
-                    panic!("{why}")
+                Some(Err(ProposeError::Rejected(reason)))
+                    if !reason.to_string().contains("shut") =>
+                {
+                    panic!("{reason}")
                 }
                 _ => at += 1,
             }
@@ -140,23 +149,29 @@ fn rolling_upgrade_under_load_enables_the_new_command() {
         for at in 0..3 {
             old.push(builder(at).start_app(Old::default()).await.unwrap());
         }
-        let open = old.iter().map(|service| ClientEndpoint::Old(service.handle().clone())).collect();
-        let doors: ClientEndpoints = Arc::new(Mutex::new(open));
+        let open =
+            old.iter().map(|service| ClientEndpoint::Old(service.handle().clone())).collect();
+        let endpoints: ClientEndpoints = Arc::new(Mutex::new(open));
         let stop = Arc::new(AtomicBool::new(false));
         let acked = Arc::new(AtomicI64::new(0));
         #[allow(clippy::disallowed_methods, reason = "clients run beside the test")]
         let clients = (0..6).map(|number| {
-            tokio::spawn(client(Arc::clone(&doors), number, Arc::clone(&stop), Arc::clone(&acked)))
+            tokio::spawn(client(
+                Arc::clone(&endpoints),
+                number,
+                Arc::clone(&stop),
+                Arc::clone(&acked),
+            ))
         });
         let clients: Vec<_> = clients.collect();
 
         let mut new: Vec<RaftGroupService<AppHandle<New>>> = Vec::new();
         for (at, service) in old.into_iter().enumerate() {
             tick(100).await;
-            doors.lock().unwrap()[at] = ClientEndpoint::Closed;
+            endpoints.lock().unwrap()[at] = ClientEndpoint::Closed;
             service.shutdown().await;
             new.push(builder(at).start_app(New::default()).await.unwrap());
-            doors.lock().unwrap()[at] = ClientEndpoint::New(new[at].handle().clone());
+            endpoints.lock().unwrap()[at] = ClientEndpoint::New(new[at].handle().clone());
             if at < 2 {
                 let text = rejected(&new[at]).await;
                 let names = |old: &&str| text.contains(&format!("upgrade {old} first"));
@@ -207,8 +222,8 @@ fn an_old_member_that_is_down_holds_the_version_back_until_it_is_removed() {
         a.handle().propose(NewCommand::Add(5)).await.unwrap();
         c.shutdown().await;
         tick(30_000).await;
-        let why = rejected(&b).await;
-        assert!(why.contains("c:1 runs version 1: upgrade c:1 first, or remove it"), "{why}");
+        let reason = rejected(&b).await;
+        assert!(reason.contains("c:1 runs version 1: upgrade c:1 first, or remove it"), "{reason}");
 
         // The old binary can still run on every member.
         a.shutdown().await;
@@ -223,8 +238,11 @@ fn an_old_member_that_is_down_holds_the_version_back_until_it_is_removed() {
         let b = start_new(&places, 1).await;
         lead(b.node(), &[a.node(), b.node()]).await;
         tick(30_000).await;
-        let why = rejected(&a).await;
-        assert!(why.contains("c:1 has not reported its version: start it, or remove it"), "{why}");
+        let reason = rejected(&a).await;
+        assert!(
+            reason.contains("c:1 has not reported its version: start it, or remove it"),
+            "{reason}"
+        );
         b.node().remove_peer(PEERS[2].parse().unwrap()).await.unwrap();
         assert_eq!(a.handle().propose(NewCommand::Double).await.unwrap(), 12);
     });
@@ -266,7 +284,11 @@ fn a_new_group_rejects_commands_until_its_learner_has_reported() {
         assert!(error.to_string().contains("b:1 has not reported its version"), "{error}");
 
         let _learner = start(1).await;
-        assert_ne!(voter.handle().propose("").await.unwrap()[..], [0; 8], "the command has no timestamp");
+        assert_ne!(
+            voter.handle().propose("").await.unwrap()[..],
+            [0; 8],
+            "the command has no timestamp"
+        );
     });
 }
 

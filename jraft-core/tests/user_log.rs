@@ -186,7 +186,8 @@ fn the_write_ahead_log_is_read_after_a_restart_on_an_executor_without_tokio() {
     for round in 0..2 {
         let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1").runtime(&runtime);
         let builder = builder.options(crate::support::quick()).data_dir(dir.path());
-        let builder = builder.rpc(std::sync::Arc::new(crate::support::faulty_transport::FaultyTransport::Hanging));
+        let builder = builder
+            .rpc(std::sync::Arc::new(crate::support::faulty_transport::FaultyTransport::Hanging));
         let service = block_on(builder.start(Recorder::default())).unwrap();
         let node = service.node();
         block_on(node.wait_for_leader(LIMIT)).unwrap();

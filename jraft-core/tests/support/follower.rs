@@ -13,7 +13,7 @@ use jraft_core::{
 };
 use tokio::sync::oneshot;
 
-use super::scripted_transport::{ScriptedTransport, RemoteSnapshot, not_connected};
+use super::scripted_transport::{RemoteSnapshot, ScriptedTransport, not_connected};
 use super::{PEERS, block, blocking_runtime};
 
 /// A command that makes [`Text`] panic.
@@ -81,7 +81,8 @@ pub(crate) struct Follower {
 impl Follower {
     /// Starts the second of [`PEERS`] in this directory.
     pub(crate) async fn start(dir: &Path) -> Self {
-        let (runtime, leader, machine) = (blocking_runtime(), ScriptedTransport::new(), Text::default());
+        let (runtime, leader, machine) =
+            (blocking_runtime(), ScriptedTransport::new(), Text::default());
         let mut options = NodeOptions::default();
         // The node never campaigns: with this priority it waits for an election timeout even in a
         // new group.
@@ -98,13 +99,17 @@ impl Follower {
     }
 
     /// Installs a snapshot, acting as a correct leader.
-    pub(crate) async fn install(&self, offer: &RemoteSnapshot, term: u64) -> Result<RaftResponse, Status> {
+    pub(crate) async fn install(
+        &self,
+        offer: &RemoteSnapshot,
+        term: u64,
+    ) -> Result<RaftResponse, Status> {
         let files = offer.clone();
-        self.leader.play(move |to, request| match request {
+        self.leader.set_handler(move |to, request| match request {
             RaftRequest::GetFile(get) => ready(files.part(&get)),
             _ => ready(Err(not_connected(to))),
         });
-        self.leader.ask(offer.request(PEERS[0], term)).await
+        self.leader.send_request(offer.request(PEERS[0], term)).await
     }
 
     pub(crate) fn text(&self) -> String {

@@ -71,8 +71,9 @@ pub(crate) fn block<F: Future>(future: F) -> F::Output {
             waker.wake();
             return output;
         }
-        let next =
-            with_worker(|worker| worker.pending.send(()).ok().and_then(|()| worker.polls.recv().ok()));
+        let next = with_worker(|worker| {
+            worker.pending.send(()).ok().and_then(|()| worker.polls.recv().ok())
+        });
         // The test has ended: unwind the thread without a message.
         let next = next.unwrap_or_else(|| resume_unwind(Box::new("the test has ended")));
         with_worker(|worker| worker.waker = next);
@@ -80,5 +81,7 @@ pub(crate) fn block<F: Future>(future: F) -> F::Output {
 }
 
 fn with_worker<T>(action: impl FnOnce(&mut Worker) -> T) -> T {
-    WORKER.with_borrow_mut(|worker| action(worker.as_mut().expect("a worker of a `blocking_runtime`")))
+    WORKER.with_borrow_mut(|worker| {
+        action(worker.as_mut().expect("a worker of a `blocking_runtime`"))
+    })
 }

@@ -2,15 +2,15 @@
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 #![allow(dead_code, reason = "not every test binary uses every helper")]
 
-pub(crate) mod scripted_transport;
 pub(crate) mod cluster;
 #[cfg(feature = "app")]
 pub(crate) mod counter;
+pub(crate) mod faulty_transport;
 #[cfg(feature = "wal")]
 pub(crate) mod follower;
 mod harness;
-pub(crate) mod faulty_transport;
 pub(crate) mod ports;
+pub(crate) mod scripted_transport;
 
 use std::future::{Future, poll_fn};
 use std::pin::Pin;

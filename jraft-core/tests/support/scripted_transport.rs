@@ -40,7 +40,7 @@ impl ScriptedTransport {
     }
 
     /// Sets the handler for the node's outgoing requests.
-    pub(crate) fn play(
+    pub(crate) fn set_handler(
         &self,
         peers: impl Fn(&Endpoint, RaftRequest) -> BoxFuture<'static, RpcResult> + Send + Sync + 'static,
     ) {
@@ -48,7 +48,7 @@ impl ScriptedTransport {
     }
 
     /// Sends a request to the node. It is delivered before this returns.
-    pub(crate) fn ask(
+    pub(crate) fn send_request(
         &self,
         request: RaftRequest,
     ) -> BoxFuture<'static, Result<RaftResponse, Status>> {
@@ -86,11 +86,11 @@ impl RaftClientService for ScriptedTransport {
         timeout: Duration,
     ) -> BoxFuture<'static, RpcResult> {
         let peers = Arc::clone(&self.0.peers.lock().unwrap());
-        let (answer, to) = (peers(to, request), to.clone());
+        let (response, to) = (peers(to, request), to.clone());
         Box::pin(async move {
             tokio::select! {
                 biased;
-                answer = answer => answer,
+                response = response => response,
                 () = tick(timeout.as_millis() as u64) => Err(RpcError::TimedOut { to, after: timeout }),
             }
         })
