@@ -58,5 +58,5 @@ pub(super) fn non_negative<T: TryFrom<i64>>(
     field: &'static str,
     value: i64,
 ) -> Result<T, DecodeEntryError> {
-    T::try_from(value).map_err(|_| DecodeEntryError::Negative { field: field, value })
+    T::try_from(value).map_err(|_| DecodeEntryError::Negative { field, value })
 }

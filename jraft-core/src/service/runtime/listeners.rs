@@ -75,7 +75,7 @@ impl Listeners {
         if let Some(port) = ports.get_mut(at) {
             if !port.transport.is(&transport) {
                 let reason = "another node of this runtime listens on this address with a different transport".to_owned();
-                return Err(RpcError::Listen { endpoint: at.clone(), reason: reason }.into());
+                return Err(RpcError::Listen { endpoint: at.clone(), reason }.into());
             }
             port.registry.add(processors).map_err(duplicate)?;
             port.users += 1;

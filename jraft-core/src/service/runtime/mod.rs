@@ -369,7 +369,7 @@ struct NoTransport;
 impl NoTransport {
     fn error(to: &Endpoint) -> RpcError {
         let reason = "no transport is built in (feature `bolt`)".to_owned();
-        RpcError::NotConnected { to: to.clone(), reason: reason }
+        RpcError::NotConnected { to: to.clone(), reason }
     }
 }
 
