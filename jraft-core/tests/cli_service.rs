@@ -194,7 +194,7 @@ fn invalid_cli_requests_are_rejected_with_reason() {
         let fixture = Fixture::with(ALL).await;
         let leader = fixture.leader(ALL).await.to_string();
         let follower = ALL.split(',').find(|one| *one != leader).unwrap();
-        let stranger = || vec![peer("x:1")];
+        let non_member = || vec![peer("x:1")];
         let already = format!("{follower} already exists in current configuration");
         for (command, text) in [
             (CliCommand::AddPeer(peer(follower)), &already[..]),
@@ -209,8 +209,8 @@ fn invalid_cli_requests_are_rejected_with_reason() {
         }
         for command in [
             CliCommand::GetPeers { only_alive: true },
-            CliCommand::ChangePeers(stranger()),
-            CliCommand::AddLearners(stranger()),
+            CliCommand::ChangePeers(non_member()),
+            CliCommand::AddLearners(non_member()),
             CliCommand::TransferLeader(None),
         ] {
             let refused = fixture.send_request("g", Some(follower), command).await.unwrap_err();

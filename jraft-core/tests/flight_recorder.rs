@@ -25,7 +25,7 @@ fn records_who_requested_a_transfer() {
         let node = cluster.leader_node().await;
         node.propose::<i64>(number(1)).await.unwrap();
         let request = RaftRequest::Cli(CliRequest {
-            group: "trio".parse().unwrap(),
+            group: "test".parse().unwrap(),
             peer: Some(node.id().clone()),
             command: CliCommand::TransferLeader(None),
             caller: "10.0.0.7 (alice)".to_owned(),

@@ -333,7 +333,7 @@ fn busy_state_machine_does_not_accumulate_rejections() {
 }
 
 #[test]
-fn transfer_requires_a_caught_up_state_machine() {
+fn failed_replay_suppresses_on_leader_start() {
     within(async {
         let (runtime, network) = (runtime(), Network::new());
         let (engine, meta) =
@@ -391,7 +391,7 @@ fn following_starts_and_stops_in_pairs() {
 fn start_reports_missing_or_duplicate_settings() {
     within(async {
         let (runtime, network) = (runtime(), Network::new());
-        let builder = |me: &str| RaftGroupService::builder("trio", me).runtime(&runtime);
+        let builder = |me: &str| RaftGroupService::builder("test", me).runtime(&runtime);
         let error = builder("a:1").start(Sum::default()).await.unwrap_err();
         assert!(matches!(error, StartError::Missing { call: "data_dir", .. }), "{error}");
         let error = builder("nonsense").in_memory(&network).start(Sum::default()).await;

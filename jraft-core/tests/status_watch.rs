@@ -37,7 +37,7 @@ fn peer(text: &str) -> PeerId {
 fn vote(pre_vote: bool, term: u64) -> RaftRequest {
     RaftRequest::RequestVote(RequestVoteRequest {
         cluster_id: Default::default(),
-        group: "trio".try_into().expect("a name"),
+        group: "test".try_into().expect("a name"),
         server: peer("b:1"),
         peer: peer("a:1"),
         term: Term(term),
@@ -50,7 +50,7 @@ fn vote(pre_vote: bool, term: u64) -> RaftRequest {
 fn heartbeat(term: u64) -> RaftRequest {
     RaftRequest::AppendEntries(AppendEntriesRequest {
         cluster_id: Default::default(),
-        group: "trio".try_into().expect("a name"),
+        group: "test".try_into().expect("a name"),
         server: peer("b:1"),
         peer: peer("a:1"),
         term: Term(term),
@@ -70,7 +70,7 @@ fn node_responds_while_its_rpcs_hang() {
         let mut options = quick();
         options.election_timeout_ms = 250;
         options.raft.max_election_delay_ms = 10;
-        let builder = RaftGroupService::builder("trio", "a:1").initial_conf(PEERS.join(","));
+        let builder = RaftGroupService::builder("test", "a:1").initial_conf(PEERS.join(","));
         let builder =
             builder.runtime(&runtime).options(options).rpc(Arc::new(FaultyTransport::Hanging));
         let builder = builder.in_memory(&memory::Network::new());

@@ -178,7 +178,7 @@ fn rejects_invalid_arguments() {
 async fn applies_adds_exactly_once_under_random_faults() {
     let mut in_doubt = 0;
     for seed in 0..50 {
-        let mut rng = SeededRng::new(seed).stream("fates");
+        let mut rng = SeededRng::new(seed).stream("outcomes");
         let fake = Fake::new(move |_| match rng() % 8 {
             0 => Behavior::ResponseLost,
             1 => Behavior::Timeout,

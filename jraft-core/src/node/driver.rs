@@ -291,7 +291,7 @@ impl NodeDriver {
         let timeout = Duration::from_millis(self.node.options.rpc.rpc_default_timeout);
         let node = Arc::downgrade(&self.node);
         let expired = self.node.env.sleep(timeout);
-        self.node.env.spawn_on_loop("patience", async move {
+        self.node.env.spawn_on_loop("timeout", async move {
             expired.await;
             if let Some(node) = node.upgrade() {
                 node.fsm.push(FsmCommand::AbandonOrphans(newest, reason));

@@ -143,7 +143,7 @@ impl TestCluster {
         for me in PEERS {
             let machine = Sum::default();
             events.push(Arc::clone(&machine.events));
-            let builder = RaftGroupService::builder("trio", me).initial_conf(PEERS.join(","));
+            let builder = RaftGroupService::builder("test", me).initial_conf(PEERS.join(","));
             let builder = builder.runtime(&runtime).in_memory(&network).options(options.clone());
             services.push(builder.start(machine).await.unwrap());
         }
