@@ -38,7 +38,7 @@ fn strip_entry(mut entry: LogEntry) -> LogEntry {
     entry
 }
 
-/// Removes the extension fields from an inbound request, and sets `needs_all`, because SOFAJRaft
+/// Removes the extension fields from an inbound request, and sets `needs_all_votes`, as SOFAJRaft
 /// votes for any candidate that would bootstrap a group.
 pub fn strip_inbound_request(request: RaftRequest) -> RaftRequest {
     let mut request = strip_request(request);

@@ -19,7 +19,7 @@ public final class Transactions {
 
     public static void main(String[] args) throws InterruptedException {
         int wanted = Integer.parseInt(args[0]);
-        long patience = System.nanoTime() + Integer.parseInt(args[1]) * 1_000_000_000L;
+        long deadline = System.nanoTime() + Integer.parseInt(args[1]) * 1_000_000_000L;
         TMClient.init("jraft", "default_tx_group");
         int committed = 0;
         int tried = 0;
@@ -27,7 +27,7 @@ public final class Transactions {
             if (commits()) {
                 committed++;
                 tried++;
-            } else if (committed > 0 || System.nanoTime() > patience) {
+            } else if (committed > 0 || System.nanoTime() > deadline) {
                 tried++;
             } else {
                 Thread.sleep(200);
