@@ -196,10 +196,11 @@ impl Admin {
             ));
         };
         let status = match self.cli.node_status(&self.group, survivor).await {
-            // Without the status, the safety checks below would be skipped silently.
-            Err(error) if error.is(RaftError::EACCES) => return Err(Failure::rejected(error)),
+            Ok(status) => Some(status),
             // SOFAJRaft nodes have no status.
-            status => status.ok(),
+            Err(error) if error.is(RaftError::ENOENT) => None,
+            // Without the status, the safety checks below would be skipped silently.
+            Err(error) => return Err(Failure::rejected(error)),
         };
         if let Some(leader) = self.leader_with_quorum(status.as_ref()).await {
             if leader.members.is_some_and(|members| same_voters(&members, voters)) {

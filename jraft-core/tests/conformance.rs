@@ -329,7 +329,7 @@ mod copy_session {
     }
 
     #[test]
-    fn t_snp_26_to_30_chunks_follow_each_other_and_a_failed_one_is_retried_after_a_pause() {
+    fn retries_failed_chunk_after_a_delay() {
         within(async {
             let dir = tempfile::tempdir().unwrap();
             let follower = Follower::start(dir.path()).await;
@@ -343,7 +343,7 @@ mod copy_session {
     }
 
     #[test]
-    fn t_snp_16_and_34_a_read_error_on_the_leader_fails_the_copy_and_not_the_follower() {
+    fn leader_read_error_fails_only_the_download() {
         within(async {
             let dir = tempfile::tempdir().unwrap();
             let follower = Follower::start(dir.path()).await;

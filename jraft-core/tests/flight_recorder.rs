@@ -31,7 +31,7 @@ fn records_who_requested_a_transfer() {
             caller: "10.0.0.7 (alice)".to_owned(),
         });
         cluster.runtime.node_manager().handle_async(request).await.unwrap();
-        wait_for_record(&node, "10.0.0.7 (alice) asks: transfer leadership to the best follower")
+        wait_for_record(&node, "transfer leadership to the best follower; from=10.0.0.7 (alice)")
             .await;
         node.watch()
             .until(|status| status.leader.as_ref().is_some_and(|new| new != node.id()))

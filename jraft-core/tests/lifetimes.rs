@@ -101,7 +101,7 @@ fn one_address_of_a_runtime_has_one_transport() {
         for start in refused {
             let error = start.unwrap_err();
             assert!(matches!(error, StartError::Listen(_)), "{error:?}");
-            assert!(error.to_string().contains("a:1: a node of this runtime"), "{error}");
+            assert!(error.to_string().contains("a:1: another node of this runtime"), "{error}");
         }
         let same = other(&network).start(Sum::default()).await.unwrap();
         same.shutdown().await;

@@ -138,7 +138,7 @@ fn rejects_files_that_do_not_match_the_table() {
         };
         let sent =
             |sent: &[u8]| invalid(&|offer| drop(offer.files.insert("state".into(), sent.to_vec())));
-        let other = |change: &dyn Fn(&mut RemoteSnapshot)| (invalid(change), "it ends at");
+        let other = |change: &dyn Fn(&mut RemoteSnapshot)| (invalid(change), "ends at LogId");
         for (offer, reason) in [
             (size(3999), "\"state\" has more than 3999 bytes"),
             (size(4001), "\"state\" has 4000 bytes"),

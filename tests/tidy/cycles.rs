@@ -86,6 +86,8 @@ fn inline_paths(file: &Source) -> Vec<String> {
     let code = file.product_code();
     let starts = words(code).filter(|(at, word)| {
         ["crate", "self", "super"].contains(word) && !code[..*at].ends_with("::")
+            // A visibility is not an import.
+            && !code[..*at].ends_with("pub(in ")
     });
     let in_path = |char: char| char.is_alphanumeric() || char == '_' || char == ':';
     let paths = starts.map(|(at, _)| code[at..].split(|char| !in_path(char)).next().unwrap_or(""));
@@ -130,6 +132,7 @@ fn no_two_files_import_each_other() {
         (1, ["", "use super::b::B;", "use crate::server::{a::A};"]),
         (1, ["", "use super::b::{B, C};", "fn f() -> super::a::A {}"]),
         (1, ["mod a;\nuse a::A;", "use super::Own;", ""]),
+        (0, ["mod a;\nuse a::A;", "pub(in crate::server) struct A;", ""]),
         (1, ["mod a;\nuse self::a::A;", "use super::b::B;", "use super::Own;"]),
         (0, [passes_on, "use super::Own;", "use super::A;"]),
         (1, [passes_on, "use super::B;", "use super::A;"]),

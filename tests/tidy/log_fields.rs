@@ -6,7 +6,9 @@ use super::source::{Source, words};
 use super::{assert_finds, repository};
 
 /// All fields that the library logs. Record any rename or removal in the changelog.
-const FIELDS: &str = "at bytes cause detail dir end error file for from kept_as lane name node offset on panic segment segments suppressed task to what why with";
+const FIELDS: &str = "address addresses blocked_in bytes cause detail dir end entries error file \
+    from kind moved_to name node offset panic policy reason segment segments suppressed task \
+    thread to";
 
 /// Returns the field names used in slog macro calls.
 fn fields(files: &[Source]) -> Vec<String> {

@@ -146,7 +146,7 @@ mod tests {
             "M1: a\n  found by plan",
             "M1: a\n   b",
         ] {
-            let line = format!("{BUGS}:{} ", wrong.lines().count());
+            let line = format!("{BUGS}:{}: ", wrong.lines().count());
             assert!(parse(wrong).unwrap_err().starts_with(&line), "{wrong}");
         }
     }

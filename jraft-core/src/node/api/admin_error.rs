@@ -49,6 +49,11 @@ impl AdminError {
 
     /// Classifies the failure of a request that was sent to a remote node.
     pub(crate) fn from_response(status: Status) -> Self {
+        // A SOFAJRaft leader that steps down during a change uses the same code as a follower that
+        // rejects it. Only the message differs (`NodeImpl.ConfigurationCtx#reset`).
+        if status.is(RaftError::EPERM) && status.message() == SOFAJRAFT_STEPPED_DOWN {
+            return Self::Unknown { status };
+        }
         Self::after_submit(Rejection::remote(status))
     }
 
@@ -87,9 +92,18 @@ impl From<AdminError> for Status {
     }
 }
 
+const SOFAJRAFT_STEPPED_DOWN: &str = "Leader stepped down.";
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn step_down_of_a_sofajraft_leader_leaves_the_outcome_unknown() {
+        let error = |text| AdminError::from_response(Status::new(RaftError::EPERM, text));
+        assert!(!error("Leader stepped down.").is_rejected());
+        assert!(error("Not leader").is_rejected());
+    }
 
     #[test]
     fn remote_errors_are_rejections_unless_the_operation_may_have_run() {

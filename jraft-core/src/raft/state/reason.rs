@@ -14,7 +14,6 @@ use jraft_spi::{
 
 use crate::node_status::Role;
 
-use super::replication::after_persist::MAX_DEFERRED;
 
 /// The error code for a request with another cluster ID. No other rejection of a vote request uses
 /// it, so a candidate can recognize the mismatch.
@@ -131,8 +130,8 @@ pub(crate) enum Reason {
     DiskFull(Status),
     #[error("expected_term={expected} doesn't match current_term={current}")]
     TermMismatch { expected: Term, current: Term },
-    #[error("too many responses waiting for fsync (limit {MAX_DEFERRED})")]
-    TooManyDeferred,
+    #[error("too many responses waiting for fsync (limit {0})")]
+    TooManyDeferred(usize),
     #[error("the node has failed or is shutting down")]
     Stopped,
     #[error("{}", describe_divergence(.0))]
@@ -253,7 +252,7 @@ impl Reason {
             | Self::ChangeInProgress(_)
             | Self::LogFull(_)
             | Self::DiskFull(_)
-            | Self::TooManyDeferred
+            | Self::TooManyDeferred(_)
             | Self::SavingSnapshot
             | Self::InstallingSnapshot
             | Self::RenewingIncarnation

@@ -314,7 +314,7 @@ fn wiped_member_outside_forced_configuration_reports_remedy() {
         group.settle();
     }
     let message = group.state(1).no_leader().expect("the status has a reason").message();
-    assert!(message.contains("and run `jraft-admin .. add`"), "{message}");
+    assert!(message.contains("add this node with `jraft-admin .. add`"), "{message}");
 }
 
 #[test]

@@ -9,7 +9,7 @@ use crate::raft::state::ids::WriteId;
 use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
-use crate::raft::state::replication::after_persist::{Accept, Deferred};
+use crate::raft::state::replication::after_persist::{Accept, Deferred, MAX_DEFERRED};
 
 /// A write is recorded as slow if it takes longer than the election timeout divided by this.
 const SLOW_WRITE_DIVISOR: u32 = 10;
@@ -26,7 +26,7 @@ impl NodeState {
             return self.release_deferred(deferred, step);
         }
         if let Some(oldest) = self.persist.writes.hold(after, deferred) {
-            cancel_deferred(oldest, Reason::TooManyDeferred, step);
+            cancel_deferred(oldest, Reason::TooManyDeferred(MAX_DEFERRED), step);
         }
     }
 
