@@ -167,8 +167,8 @@ impl Admin {
         if !members.is_learner(peer) {
             return Err(Failure::invalid(format!("{peer} is not a learner of {group}: use `add`")));
         }
-        // The learner is removed before it is added as a voter. If it were down, it would end up as
-        // neither.
+        // The learner is removed before it is added as a voter. An unreachable learner would be
+        // removed but not added, so check first that it responds.
         cli.leader_known_to(group, peer).await.map_err(|error| {
             Failure::rejected(error).hint("The learner must be running and following the leader.")
         })?;
@@ -228,8 +228,8 @@ impl Admin {
         Ok(Output::message(format!("forced the voters on {survivor} to {voters}")))
     }
 
-    /// Returns the leader of the survivor's group if a quorum follows it. Forcing a configuration
-    /// would split such a group.
+    /// Returns the current leader if a quorum follows it, in which case forcing a configuration
+    /// would split the group. `survivor` is the status of the member to be reset.
     async fn leader_with_quorum(&self, survivor: Option<&NodeStatus>) -> Option<MemberStatus> {
         let conf = survivor.map_or(&self.peers, |status| &status.conf);
         let statuses = self.cli.get_member_statuses(&self.group, conf).await;

@@ -1,4 +1,5 @@
-//! The `why` command: explains leader changes from the members' flight records.
+//! The `why` command: explains leader changes from the members' flight recorders, which hold each
+//! node's recent protocol events.
 
 use std::fs;
 use std::path::PathBuf;

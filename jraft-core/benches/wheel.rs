@@ -129,7 +129,7 @@ fn insert_and_fire(c: &mut Criterion) {
 /// Returns the longer of the insertion time and the time from the deadline to the last firing.
 fn baseline_fires() -> Duration {
     let delay = Duration::from_millis(100);
-    // About 1% of the baseline's wheels miss their start signal and never fire. Retry then.
+    // About 1% of the baseline's wheels miss their start signal and never fire. Retry in that case.
     loop {
         let mut timer = WheelTimer::new(1, 2_048).expect("valid tick and size");
         let fired = Arc::new(AtomicUsize::new(0));

@@ -1,4 +1,5 @@
-//! All integration tests of this package. One binary links once and lets waiting tests overlap.
+//! All integration tests of this package. They share one binary, so that they are linked only once
+//! and run in parallel.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 mod admin_errors;

@@ -285,7 +285,7 @@ fn writes_each_line_atomically() {
     };
     let mut first = start();
     lines_until(&["ready", "becomes leader"], &written);
-    // The folder is in use.
+    // The data directory is in use.
     let mut second = start();
     lines_until(&["is in use"], &written);
     for server in [&mut first, &mut second] {

@@ -1,5 +1,5 @@
-//! Checks the documentation: the size, example and quick start of the README, links and paths, and
-//! that every option has an effect.
+//! Checks the README's size, example and quick start, and the links and paths in all documents.
+//! Also checks that every option has an effect.
 
 use std::collections::BTreeSet;
 

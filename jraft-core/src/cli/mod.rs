@@ -1,5 +1,5 @@
 //! The client side of group administration: SOFAJRaft's `CliService` and `RouteTable`, plus
-//! member statuses, flight records and the state hash check.
+//! member statuses, flight recorder data and the state hash check.
 
 mod hash_check;
 mod leader;

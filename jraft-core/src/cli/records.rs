@@ -1,4 +1,4 @@
-//! Collects the flight records of all members and converts their timestamps to the local clock.
+//! Collects the flight recorder data of all members and converts its timestamps to the local clock.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ const RECORDS_TIMEOUT: Duration = Duration::from_secs(5);
 const OTHER_GROUP: &str = "it belongs to another group with the same name; \
     see \"Two groups of one name\" in docs/operations.md";
 
-/// The flight records of one member, as returned by [`CliService::get_records`].
+/// The flight recorder data of one member, as returned by [`CliService::get_records`].
 #[non_exhaustive]
 #[derive(Clone, Debug)]
 pub struct MemberRecords {
@@ -36,8 +36,8 @@ pub struct MemberRecords {
 }
 
 impl CliService {
-    /// Returns the flight records of the nodes in `conf` and of every member discovered through
-    /// them, sorted by peer ID. Pass the records to [`explain`](crate::admin::explain).
+    /// Returns the flight recorder data of the nodes in `conf` and of every member discovered
+    /// through them, sorted by peer ID. Pass the records to [`explain`](crate::admin::explain).
     ///
     /// Takes at most 4 seconds if members hang, and up to 5 seconds more over slow links.
     ///

@@ -6,7 +6,7 @@ use jraft_spi::{Cause, PeerId};
 
 use super::record::{Record, RecordKind, StepDown};
 
-/// How long before the end of a leadership an event can still be its cause.
+/// Maximum time between an event and a loss of leadership that it may have caused.
 const CAUSE_WINDOW_MS: u64 = 10_000;
 /// Shorter timer delays are not shown as evidence.
 const MIN_TIMER_DELAY_MS: u64 = 200;
@@ -38,7 +38,7 @@ pub(super) fn known_terms(records: &[Record]) -> Vec<LeaderTerm> {
     terms.into_values().collect()
 }
 
-/// The end of one leadership: the input of each rule.
+/// One loss of leadership: the input of each rule.
 pub(super) struct TermEnd<'a> {
     /// The records of all members, in causal order.
     pub(super) records: &'a [Record],

@@ -39,7 +39,7 @@ pub struct Diagnosis {
     pub facts: Vec<Record>,
 }
 
-/// Returns a diagnosis for each leadership that ended in `records`, oldest first.
+/// Returns a diagnosis for each loss of leadership in `records`, oldest first.
 ///
 /// Get the records from [`Node::recorder`](crate::Node::recorder) or
 /// [`CliService::get_records`](crate::admin::CliService::get_records). They may be in any order.

@@ -1,4 +1,4 @@
-//! Rules that determine why a leadership ended.
+//! Rules that determine why a node lost leadership.
 //!
 //! The rules are tried in order, and the first one whose evidence is complete wins. What a member
 //! reports about itself takes precedence over what other members infer.

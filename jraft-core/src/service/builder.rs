@@ -175,8 +175,8 @@ impl RaftGroupBuilder {
     /// needs the same copy, the same [`Self::initial_conf`] and an empty data directory. The group
     /// starts once all members are up.
     ///
-    /// Remove this call for later starts. It normally has no effect then, but a member that has
-    /// lost its disk would start from the old data.
+    /// Remove this call for later starts. If left in, it normally has no effect, but a member that
+    /// has lost its disk would start from the old data.
     #[cfg(feature = "wal")]
     pub fn recover_from(mut self, snapshot: impl Into<std::path::PathBuf>) -> Self {
         self.recover_from = Some(snapshot.into());

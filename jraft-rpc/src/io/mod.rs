@@ -42,14 +42,14 @@ pub trait Net: Send + Sync + 'static {
     ///
     /// # Errors
     /// Fails if the name cannot be resolved or the connection cannot be established. Return
-    /// `ConnectionRefused` only if no process is listening: followers treat it as the leader's
-    /// exit.
+    /// `ConnectionRefused` only if no process is listening: a follower concludes from this error
+    /// that the leader's process has exited.
     fn connect(&self, to: &Endpoint) -> BoxFuture<'static, io::Result<Box<dyn Stream>>>;
 
     /// Resolves the endpoint's host name.
     ///
     /// Returns an empty list if the host is an IP address or cannot be resolved. The default
-    /// implementation always does.
+    /// implementation always returns an empty list.
     fn addresses(&self, _endpoint: &Endpoint) -> BoxFuture<'static, Vec<SocketAddr>> {
         ready(Vec::new())
     }
@@ -158,8 +158,9 @@ pub struct PeerIdentity {
     /// Checks whether the client may send requests as the member on a given host. `None` disables
     /// the check.
     pub host_check: Option<HostCheck>,
-    /// Whether an explicit list of members names the certificate. Such a connection does not count
-    /// towards `max_connections`, so clients cannot lock a member out.
+    /// Whether the certificate has a name from the configured list of members. Such a connection
+    /// does not count towards `max_connections`, so a member can connect even if clients have
+    /// reached that limit.
     pub is_listed_member: bool,
 }
 

@@ -19,8 +19,9 @@ use super::{Accepted, Stream, host_of};
 /// The connections of one port that have not authenticated yet.
 ///
 /// When the pool is full, it evicts the oldest connection of the most frequent source host in the
-/// most crowded stage (nothing received, data received, response sent). A flood therefore evicts
-/// its own connections, and spares clients that come from another host or get further.
+/// stage with the most connections (nothing received, data received, response sent). A flood
+/// therefore evicts its own connections, and spares clients that come from another host or get
+/// further.
 pub struct PendingConnections {
     table: Arc<Mutex<Table>>,
     permits: Arc<Semaphore>,

@@ -1,10 +1,11 @@
 //! Preallocates and recycles segment files.
 //!
-//! A *spare* is a file that is not part of the log: either newly zero-filled, or a segment retired
-//! after compaction. *Activating* a spare writes its header and renames it to the next segment.
+//! *Retiring* a segment removes it from the log, and either recycles or deletes its file. A *spare*
+//! is a file that is not part of the log: either newly zero-filled, or a segment retired after
+//! compaction. *Activating* a spare writes its header and renames it to the next segment.
 //!
 //! [`Pool::work`] does all this in small steps, on any thread. Normally the writer only takes a
-//! segment that is ready. If there is none, it prepares one itself.
+//! *prepared* segment, which was activated in advance. If there is none, it prepares one itself.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};

@@ -24,7 +24,7 @@ struct TermChange {
     term: Term,
 }
 
-/// Checks I-12. Holds the recent term changes of each node.
+/// Checks that acknowledged entries are durable (I-12). Holds the recent term changes of each node.
 pub struct Acceptance(Vec<VecDeque<TermChange>>);
 
 impl Acceptance {

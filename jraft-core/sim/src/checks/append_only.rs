@@ -5,7 +5,7 @@
 use super::facts::Facts;
 use super::{Check, Observation, Verdict};
 
-/// Checks I-2.
+/// Checks that a leader only appends to its log (I-2).
 pub struct AppendOnly;
 
 impl Check for AppendOnly {

@@ -6,12 +6,12 @@ use super::facts::Facts;
 use super::node_view::NodeView;
 use super::{Check, Observation, Verdict};
 
-/// The combined limit of the two queues of deferred messages.
+/// The combined limit of the two queues of messages that wait for an fsync before they are sent.
 const MAX_DEFERRED: usize = 2 * 8192;
 /// Estimated bytes per entry, excluding its payload.
 const OVERHEAD: usize = 1024;
 
-/// Checks I-30.
+/// Checks that queues and buffers stay within their limits (I-30).
 pub struct Bounds {
     /// Payload size of the largest entry that was written or may be written soon.
     largest: usize,
@@ -61,8 +61,8 @@ fn within(view: &dyn NodeView, options: &NodeOptions, largest: usize) -> Verdict
     verdict
 }
 
-/// Returns the memory budget plus one batch of proposals or replicated entries, by which the budget
-/// may be exceeded.
+/// Returns the maximum bytes of entries in memory. A node may exceed its memory budget by one batch
+/// of proposals or replicated entries.
 fn max_bytes(options: &NodeOptions, largest: usize) -> usize {
     let raft = &options.raft;
     let Ok(budget) = usize::try_from(raft.max_logs_in_memory_bytes) else { return usize::MAX };

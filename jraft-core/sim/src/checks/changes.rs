@@ -1,5 +1,5 @@
 //! I-19: a leader makes one membership change at a time. A change of voters writes a joint
-//! configuration first, and the new configuration after that commits.
+//! configuration first, and writes the new configuration once the joint one is committed.
 //!
 //! A leader's first entry repeats the current configuration and must commit before any change.
 //! [`super::election_safety`] and [`super::commit_rule`] check that a joint configuration needs
@@ -13,7 +13,7 @@ use super::membership::describe_conf;
 use super::node_view::NodeView;
 use super::{Check, Observation, Verdict};
 
-/// Checks I-19.
+/// Checks that a leader makes one membership change at a time (I-19).
 pub struct Changes;
 
 /// Returns the configuration that a leader has just appended, and its predecessor.
@@ -73,8 +73,8 @@ impl Check for Changes {
     }
 }
 
-/// Returns whether a voter is readmitted with a new incarnation: the old half omits exactly that
-/// voter.
+/// Returns whether a voter is readmitted with a new incarnation: the joint configuration's old
+/// voter set omits exactly that voter.
 fn is_readmission(new: &ConfigurationEntry, old: &ConfigurationEntry) -> bool {
     let voters = old.conf.peers();
     let missing = voters.iter().filter(|peer| !new.old_conf.contains(peer)).collect::<Vec<_>>();
@@ -105,7 +105,7 @@ mod tests {
         Fake { conf, ..Fake::new(Role::Leader, 3, log).committed(committed) }
     }
 
-    /// A leader of term 3 whose first entry is entry 2.
+    /// Returns a group whose leader is in term 3 and wrote its first entry at index 2.
     fn world() -> World<Changes> {
         let mut world = World::new(Changes);
         world.inspect(0, &leads(conf(2, 3, &[0, 1, 2], &[]), &[1, 3], 0)).unwrap();

@@ -9,7 +9,7 @@ use super::facts::Facts;
 use super::node_view::NodeView;
 use super::{Check, Observation, Verdict};
 
-/// Checks I-10.
+/// Checks the commit rule (I-10).
 pub struct CommitRule;
 
 impl Check for CommitRule {
@@ -40,8 +40,8 @@ impl Check for CommitRule {
     }
 }
 
-/// Checks the node's committed prefix against the known one. By I-3, comparing the last entry
-/// suffices.
+/// Checks the node's committed prefix against the entries known to be committed. By log matching
+/// (I-3), comparing the last entry suffices.
 fn agrees(node: usize, view: &dyn NodeView, facts: &Facts) -> Verdict {
     let known = (view.committed().0 as usize).min(facts.committed.len());
     let Some(entry) = known.checked_sub(1).map(|position| facts.committed[position].id) else {
@@ -80,7 +80,7 @@ mod tests {
         Fake::new(Role::Leader, term, log).committed(committed)
     }
 
-    /// Two of three hold entries of these terms.
+    /// Returns a three-node group in which nodes 0 and 2 have persisted entries with these terms.
     fn world(terms: &[u64]) -> World<CommitRule> {
         let world = World::new(CommitRule);
         world.durable(0, terms);

@@ -1,14 +1,15 @@
 //! I-4: a leader has every entry that was committed in an earlier term.
 //!
-//! It need not have every committed entry, because a leader of an older term may be elected late.
+//! A leader may lack entries that were committed in a later term, because delayed votes can elect
+//! it after that term has begun.
 
 use jraft_core::storage::Term;
 
 use super::facts::Facts;
 use super::{Check, Observation, Verdict};
 
-/// Checks I-4. Holds, per node, the term it last led and how many committed entries were checked in
-/// it.
+/// Checks leader completeness (I-4). Stores, for each node, the last term in which it was leader
+/// and the number of committed entries checked in that term.
 pub struct Completeness(Vec<(Term, usize)>);
 
 impl Completeness {
@@ -30,7 +31,7 @@ impl Check for Completeness {
         }
         for entry in &facts.committed[*checked..] {
             let (id, commit_term) = (entry.id, entry.commit_term);
-            // Compacted entries are in a snapshot, which I-21 checks.
+            // Compacted entries are in a snapshot, which the `snapshots` module checks (I-21).
             let is_compacted = id.index < view.first_log().prev();
             if commit_term < *term && !is_compacted && view.term_of(id.index) != Some(id.term) {
                 return Err(format!(
@@ -51,7 +52,7 @@ mod tests {
     use super::super::support::{Fake, World, assert_violates};
     use super::*;
 
-    /// Entries 1 and 2 are committed, in term 3.
+    /// Returns a group in which entries 1 and 2 were committed in term 3.
     fn world() -> World<Completeness> {
         let mut world = World::new(Completeness::new(3));
         world.inspect(0, &Fake::new(Role::Leader, 3, &[1, 3]).committed(2)).unwrap();

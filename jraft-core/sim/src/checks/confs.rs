@@ -37,7 +37,7 @@ impl Confs {
         self.logged.entry(id).or_insert_with(|| conf.clone());
     }
 
-    /// Returns the newest configuration up to `upto` among the entries that `holds` accepts.
+    /// Returns the newest configuration at or before index `upto` whose log ID satisfies `holds`.
     pub fn newest(&self, upto: LogIndex, holds: impl Fn(LogId) -> bool) -> &ConfigurationEntry {
         let upto = ..=(upto, Term(u64::MAX));
         let known = self.logged.range(upto).rev().map(|(_, conf)| conf);
@@ -56,12 +56,13 @@ fn is_equal(some: &[PeerId], others: &[PeerId]) -> bool {
 }
 
 /// Returns whether the voters selected by `has` form a quorum, which in a joint configuration means
-/// a majority of both halves. Deliberately independent of the code under test.
+/// a majority of both the old and the new voters. Deliberately independent of the code under test.
 pub fn is_majority(conf: &ConfigurationEntry, has: impl Fn(&PeerId) -> bool) -> bool {
     minority(conf, has).is_none()
 }
 
-/// Returns the half of `conf` in which `has` selects no majority, with the number it selects.
+/// Returns the voter set of `conf` (new or old) in which `has` selects no majority, and the number
+/// of voters that it selects there.
 pub fn minority(
     conf: &ConfigurationEntry,
     has: impl Fn(&PeerId) -> bool,

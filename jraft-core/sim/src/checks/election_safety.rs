@@ -10,7 +10,7 @@ use super::facts::Facts;
 use super::node_view::NodeView;
 use super::{Check, Observation, Verdict};
 
-/// Checks I-1. Holds the leader of each term.
+/// Checks election safety (I-1). Holds the leader of each term.
 #[derive(Default)]
 pub struct ElectionSafety(BTreeMap<Term, usize>);
 

@@ -25,7 +25,7 @@ struct Process {
     inspected_at: u64,
 }
 
-/// Checks I-14.
+/// Checks that a node stops acknowledging and committing after a disk failure (I-14).
 pub struct Failure(Vec<Process>);
 
 impl Failure {

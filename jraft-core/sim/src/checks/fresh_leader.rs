@@ -18,7 +18,7 @@ struct Process {
     hinted_at: Option<u64>,
 }
 
-/// Checks I-32 for candidates.
+/// Checks that a node with recent leader contact does not campaign (I-32).
 pub struct FreshLeader(Vec<Process>);
 
 impl FreshLeader {

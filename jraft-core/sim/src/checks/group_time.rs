@@ -13,7 +13,7 @@ use super::{Check, Observation, Verdict};
 /// A leader's estimate of another clock is off by the message delay, which can be seconds.
 const CLOCK_TOLERANCE: Duration = Duration::from_secs(10);
 
-/// Checks I-41.
+/// Checks that group time is monotonic and the same on all members (I-41).
 pub struct GroupTimes {
     /// The time first delivered at each entry.
     by_index: BTreeMap<LogIndex, GroupTime>,

@@ -22,7 +22,8 @@ struct Install {
     done: bool,
 }
 
-/// Checks I-36. Holds the installs of responsive nodes, keyed by leader and follower.
+/// Checks that a responsive node is not sent a second snapshot (I-36). Holds the installs of
+/// responsive nodes, keyed by leader and follower.
 #[derive(Default)]
 pub struct Installs(BTreeMap<(usize, usize), Install>);
 

@@ -11,7 +11,8 @@ use super::facts::Facts;
 use super::node_view::NodeView;
 use super::{Check, Observation, Verdict};
 
-/// Checks I-20. Holds whether each node was a learner when last inspected.
+/// Checks that a learner never campaigns or leads (I-20). Holds whether each node was a learner
+/// when last inspected.
 pub struct Learners(Vec<bool>);
 
 impl Learners {

@@ -14,7 +14,8 @@ struct Known {
     before: Option<Term>,
 }
 
-/// Checks I-3. Holds every entry ever written or sent, by index. Most indexes have a single term.
+/// Checks log matching (I-3). Holds every entry ever written or sent, by index. Most indexes have a
+/// single term.
 #[derive(Default)]
 pub struct LogMatching(Vec<Vec<Known>>);
 

@@ -7,7 +7,7 @@ use super::facts::Facts;
 use super::record::Fingerprint;
 use super::{Check, Observation, Verdict};
 
-/// Checks I-5.
+/// Checks state machine safety (I-5).
 pub struct MachineSafety;
 
 impl Check for MachineSafety {

@@ -9,7 +9,7 @@ use super::facts::Facts;
 use super::node_view::NodeView;
 use super::{Check, Observation, Verdict};
 
-/// Checks I-18.
+/// Checks that a node uses the newest configuration in its log (I-18).
 pub struct Membership;
 
 impl Check for Membership {

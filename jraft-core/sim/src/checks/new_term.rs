@@ -10,7 +10,7 @@ use jraft_core::storage::Term;
 use super::facts::Facts;
 use super::{Check, Observation, Verdict};
 
-/// Checks I-35.
+/// Checks that a candidate or leader has incremented its term since it started (I-35).
 pub struct NewTerm;
 
 fn is_new(node: usize, term: Term, does: &str, facts: &Facts) -> Verdict {

@@ -19,7 +19,7 @@ struct Process {
     acknowledged: Term,
 }
 
-/// Checks I-6 and I-11.
+/// Checks that the term and commit index never decrease (I-6), and the order of log indexes (I-11).
 pub struct Order(Vec<Process>);
 
 impl Order {

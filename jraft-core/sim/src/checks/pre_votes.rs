@@ -28,7 +28,7 @@ struct Process {
     contact: Option<(u64, Term)>,
 }
 
-/// Checks I-32 for pre-vote grants.
+/// Checks the conditions for granting a pre-vote (I-32).
 pub struct PreVotes(Vec<Process>);
 
 /// Maximum pending requests per node. Some never get a response, so the oldest is evicted.

@@ -42,7 +42,7 @@ struct Window {
     needs_snapshot: bool,
 }
 
-/// Checks I-27 and I-28.
+/// Checks that commits resume (I-27) and elections terminate (I-28) after faults end.
 #[derive(Default)]
 pub struct Progress(Option<Window>);
 
@@ -58,7 +58,7 @@ impl Window {
         }
     }
 
-    /// Checks I-28.
+    /// Checks that elections terminate (I-28).
     fn check_term(&mut self, node: usize, term: Term, is_quiet: bool) -> Verdict {
         if !self.quorum.is_empty() && !self.quorum.contains(&node) {
             return Ok(());
@@ -167,8 +167,8 @@ fn describe_nodes(facts: &Facts) -> String {
     facts.nodes.iter().enumerate().map(node).collect::<Vec<_>>().join("; ")
 }
 
-/// Checks I-27 at the end of a run, after clients have stopped and nodes have caught up: there is
-/// one leader, and every running node has its term, last entry and commit index.
+/// Checks convergence (I-27) at the end of a run, after clients have stopped and nodes have caught
+/// up: there is one leader, and every running node has its term, last entry and commit index.
 ///
 /// # Errors
 ///

@@ -5,7 +5,8 @@
 use super::facts::Facts;
 use super::{Check, Observation, Verdict};
 
-/// Checks I-15 and I-16. Holds whether each node's current process has been inspected.
+/// Checks the state that a node recovers after a crash (I-15, I-16). Holds whether each node's
+/// current process has been inspected.
 pub struct Recovery(Vec<bool>);
 
 impl Recovery {

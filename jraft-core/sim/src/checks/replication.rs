@@ -24,7 +24,7 @@ struct Leadership {
     peers: Vec<PeerState>,
 }
 
-/// Checks I-8. Holds each node's most recent leadership.
+/// Checks a leader's match and next indexes (I-8). Holds each node's most recent leader state.
 pub struct Replication(Vec<Leadership>);
 
 impl Replication {

@@ -13,7 +13,7 @@ use super::membership::describe_conf;
 use super::node_view::NodeView;
 use super::{Check, Observation, Verdict};
 
-/// Checks I-21 and part of I-11.
+/// Checks snapshot contents (I-21) and compaction (part of I-11).
 pub struct Snapshots;
 
 impl Check for Snapshots {

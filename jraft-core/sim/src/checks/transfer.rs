@@ -10,7 +10,7 @@ use jraft_core::status::Role;
 use super::facts::Facts;
 use super::{Check, Observation, Verdict};
 
-/// Checks I-37.
+/// Checks the conditions for sending TimeoutNow (I-37).
 pub struct Transfer;
 
 impl Check for Transfer {

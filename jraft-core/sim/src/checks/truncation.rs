@@ -12,7 +12,7 @@ use super::facts::Facts;
 use super::node_view::NodeView;
 use super::{Check, Observation, Verdict};
 
-/// Checks I-7. Holds the terms of each node's in-memory log.
+/// Checks that no committed entry is truncated (I-7). Holds the terms of each node's in-memory log.
 pub struct Truncation(Vec<Vec<Term>>);
 
 impl Truncation {
@@ -31,7 +31,7 @@ impl Truncation {
         let leader = before.term.max(last.term);
         while let Some(&term) = log.last() {
             let index = LogIndex(log.len() as u64);
-            // Compacted entries are in a snapshot, which I-21 checks.
+            // Compacted entries are in a snapshot, which the `snapshots` module checks (I-21).
             let is_compacted = index < view.first_log().prev();
             if is_compacted || view.term_of(index) == Some(term) {
                 break;

@@ -12,7 +12,8 @@ use super::facts::Facts;
 use super::node_view::NodeView;
 use super::{Check, Observation, Verdict};
 
-/// Checks I-9 and I-13. Holds each node's vote in each term.
+/// Checks that a node casts at most one vote per term (I-9), and persists it first (I-13). Holds
+/// each node's vote in each term.
 #[derive(Default)]
 pub struct Votes(BTreeMap<(usize, Term), PeerId>);
 

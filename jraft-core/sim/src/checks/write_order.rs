@@ -4,7 +4,7 @@
 use super::facts::Facts;
 use super::{Check, Observation, Verdict};
 
-/// Checks the write order that I-15 requires.
+/// Checks the write order that crash recovery requires (I-15).
 pub struct WriteOrder;
 
 impl Check for WriteOrder {

@@ -207,7 +207,8 @@ const FILE_KEY: usize = 2 << 3 | 2;
 const VARINT: usize = 0;
 /// The maximum size of an encoded `SnapshotMeta` message, in bytes.
 pub const MAX_META_BYTES: usize = 1 << 20;
-/// The maximum number of members in a snapshot, counting both halves of a joint configuration.
+/// The maximum number of members in a snapshot, counting the old and the new members of a joint
+/// configuration.
 const MAX_MEMBERS: usize = 4096;
 
 /// Incrementally computes the length and CRC-32 (IEEE) of a file.

@@ -17,12 +17,12 @@ use crate::worker::snapshot::SnapshotCommand;
 
 /// Maximum size of a dump file.
 const MAX_DUMP_BYTES: usize = 128 << 10;
-/// Five minutes of load samples. More would crowd the events out of a dump file.
+/// Five minutes of load samples. More would leave too little space for events in a dump file.
 const MAX_DUMP_SAMPLES: usize = 30;
 
 impl NodeImpl {
-    /// Returns the newest `events` events and `samples` load samples, and all timer delays, sorted
-    /// by time.
+    /// Returns the newest events and load samples, and all timer delays, sorted by time. `events`
+    /// and `samples` are the maximum counts.
     pub(in crate::node) fn records(&self, events: usize, samples: usize) -> Vec<Record> {
         let now = self.env.clock.now();
         let wall = self.env.wall_ms();

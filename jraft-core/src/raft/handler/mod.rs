@@ -1,7 +1,7 @@
 //! Event handlers: the transitions of the Raft protocol, as methods on `NodeState`.
 //!
 //! Together they correspond to SOFAJRaft's `NodeImpl`. `dispatch` routes events, and `role` handles
-//! startup, step down, failure and shutdown. Each folder documents its part of the protocol:
+//! startup, step down, failure and shutdown. Each submodule documents its part of the protocol:
 //!
 //! | module | topics |
 //! | --- | --- |

@@ -56,7 +56,7 @@ pub(crate) struct Leadership {
 }
 
 impl Leadership {
-    /// Creates a leadership whose first entry will follow `last`.
+    /// Creates the state of a leader whose first entry will follow `last`.
     pub(crate) fn new(
         setup: Arc<Setup>,
         term: Term,

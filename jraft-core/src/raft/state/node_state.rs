@@ -227,7 +227,7 @@ impl NodeState {
         self.halted().map(|halted| Reason::Halted(halted.reason.clone()))
     }
 
-    /// Returns the other voters, from both halves of a joint configuration.
+    /// Returns the other voters. In a joint configuration, these are the old and the new ones.
     pub(in crate::raft) fn other_voters(&self) -> Vec<PeerId> {
         self.conf.list_peers().into_iter().filter(|peer| peer != self.me()).collect()
     }

@@ -85,7 +85,8 @@ pub(super) struct InvariantChecker {
 }
 
 impl InvariantChecker {
-    /// Checks I-1, I-2, I-4, I-5, I-6, I-8, I-10 and I-25 after a step of node `i`.
+    /// Checks the safety invariants after a step of node `i` (I-1, I-2, I-4, I-5, I-6, I-8, I-10,
+    /// I-25).
     pub(super) fn after_step(
         &mut self,
         i: usize,
@@ -230,7 +231,8 @@ impl InvariantChecker {
         self.stats.truncations += 1;
     }
 
-    /// Checks an outgoing request: I-13 for a vote request, I-3 for entries, I-37 for TimeoutNow.
+    /// Checks an outgoing request: vote durability (I-13), log matching (I-3), and the conditions
+    /// for TimeoutNow (I-37).
     pub(super) fn sends(&mut self, i: usize, members: &[Member], request: &RaftRequest) {
         let member = &members[i];
         match request {
@@ -262,7 +264,7 @@ impl InvariantChecker {
         assert!(has, "I-37: {to} lacks {last}");
     }
 
-    /// Checks an outgoing response: I-12 for entries, I-13 for votes.
+    /// Checks that the entries (I-12) or the vote (I-13) in an outgoing response are durable.
     pub(super) fn check_response(
         &mut self,
         i: usize,

@@ -49,8 +49,8 @@ impl Group {
         result
     }
 
-    /// Completes reads, and checks I-22: the read index covers everything that was committed before
-    /// the read started.
+    /// Completes reads, and checks linearizability (I-22): the read index covers everything that
+    /// was committed before the read started.
     pub(super) fn respond_reads(
         &mut self,
         i: usize,

@@ -13,7 +13,7 @@ use crate::node::{Node, NodeManager};
 
 /// Returns the node's [`NodeReport`](crate::report::NodeReport).
 pub(crate) const REPORT: &str = "jraft.Report";
-/// Returns the node's flight records, as a `Vec<Record>`.
+/// Returns the node's flight recorder data, as a `Vec<Record>`.
 pub(crate) const RECORDS: &str = "jraft.Records";
 /// Returns the node's wall clock, as a `u64` of milliseconds since the Unix epoch.
 pub(crate) const CLOCK: &str = "jraft.Clock";

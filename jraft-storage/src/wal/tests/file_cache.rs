@@ -76,7 +76,7 @@ impl CountingDisk {
         log
     }
 
-    /// Compacts such a log and waits until its old segments are retired.
+    /// Compacts a log from `log_of_many_segments` and waits until its old segments are retired.
     fn compact(&self, log: &mut Log) {
         log.storage.truncate_prefix(LogIndex(119)).unwrap();
         while self.segments() > 3 {

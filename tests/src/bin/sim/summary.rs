@@ -28,12 +28,12 @@ pub(crate) struct Summary {
     faults: FaultCounts,
     coverage: Coverage,
     points: BTreeMap<&'static str, u64>,
-    /// The seed and the violation.
+    /// The seed and the violation message of each failed run.
     pub(crate) violations: Vec<(u64, String)>,
     digest: Digest,
     /// The CPU time of all threads.
     cpu_time: Duration,
-    /// Real time.
+    /// The elapsed wall-clock time.
     pub(crate) real: Duration,
     pub(crate) threads: usize,
 }

@@ -66,7 +66,8 @@ struct Move<'a> {
 /// operation.
 ///
 /// If every addition is 1, this finds all violations and so cross-checks the search: sorting by
-/// total orders the completed operations, and the earliest unknown additions fill the gaps.
+/// total orders the completed operations, and the earliest additions with unknown outcome fill the
+/// gaps.
 pub(super) fn add_up(history: &[Op]) -> Result<(), Vec<String>> {
     let mut moves = Vec::new();
     for operation in history {

@@ -16,7 +16,7 @@ struct UnknownGroup {
     operations: Vec<usize>,
     /// How many of them are linearized.
     taken: usize,
-    /// The offset of this group in the bit set of unknown operations.
+    /// The offset of this group in the bit set of operations with unknown outcome.
     first: usize,
 }
 
@@ -46,11 +46,12 @@ pub(super) struct Search<'a, M: Model> {
     answered: Vec<usize>,
     events: Events,
     kinds: Vec<UnknownGroup>,
-    /// The linearized completed operations and the linearized unknown operations.
+    /// The linearized operations: the completed ones, and those with unknown outcome.
     taken: (Bits, Bits),
     /// Visited configurations: maps the linearized completed operations and the state to the sets
-    /// of unknown operations used. A visit that uses a superset of one of those sets cannot find
-    /// anything new. Keys are stored in full, since a hash collision could hide a linearization.
+    /// of operations with unknown outcome that were used. A visit that uses a superset of one of
+    /// those sets cannot find anything new. Keys are stored in full, since a hash collision could
+    /// hide a linearization.
     visited: BTreeMap<(Packed, M::State), Vec<Bits>>,
     /// The choices so far, each with the state before it.
     trail: Vec<(Choice, M::State)>,
@@ -156,7 +157,7 @@ impl<'a, M: Model> Search<'a, M> {
         let operation = &history[self.place_of(choice)];
         let Some(after) = self.step(&self.state, operation) else { return false };
         let unknown = operation.answer().is_none();
-        // An unknown operation that changes nothing can be omitted.
+        // An operation with unknown outcome can be omitted if it changes nothing.
         if unknown && after == self.state || !self.depends_on_previous(operation, &after) {
             return false;
         }

@@ -18,7 +18,7 @@ type Sources<'a> = BTreeMap<u64, &'a Op>;
 /// Maps each observed value to a time by which it had been written.
 type Observed = BTreeMap<u64, u64>;
 
-/// Maps the expected value of failed compare-and-sets to the latest return time among them.
+/// Maps each value to the latest time at which a compare-and-set that expected it returned failure.
 type Rejections = BTreeMap<Option<u64>, u64>;
 
 /// Returns an equivalent history with few unknown outcomes, or an explanation of a violation.
@@ -28,9 +28,9 @@ type Rejections = BTreeMap<Option<u64>, u64>;
 ///    is completed at that time.
 /// 3. If its value was not observed, it can matter only by overwriting a value and thereby making a
 ///    compare-and-set fail. It is dropped unless it could explain such a failure.
-/// 4. The remaining operations whose value no later failed compare-and-set expects are
-///    indistinguishable. They are given one shared value, so the search tries them in invocation
-///    order.
+/// 4. The remaining operations are indistinguishable, except those whose value is expected by a
+///    later failed compare-and-set. The indistinguishable ones are given one shared value, so the
+///    search tries them in invocation order.
 ///
 /// Rule 3 is sound. Among the linearizations with the fewest unobserved operations, take one in
 /// which they occur as late as possible. Consider a consecutive run of them, the value `e` before
@@ -87,8 +87,8 @@ fn may_explain(operation: &Op, rejections: &Rejections) -> bool {
     }
 }
 
-/// Checks that no two successful compare-and-sets expect the same value, since a replaced value
-/// never returns.
+/// Checks that no two successful compare-and-sets expect the same value, since a replaced value is
+/// never written again.
 fn is_taken_once(resolved: &[Op]) -> Result<(), Vec<String>> {
     let mut winners = BTreeMap::new();
     for operation in resolved {
@@ -103,8 +103,8 @@ fn is_taken_once(resolved: &[Op]) -> Result<(), Vec<String>> {
     Ok(())
 }
 
-/// Gives one shared, unused value to the remaining unknown operations whose value no later failed
-/// compare-and-set expects.
+/// Gives the remaining operations with unknown outcome one shared, unused value. Skips an operation
+/// if a later failed compare-and-set expects its value.
 fn merge_unobserved(resolved: &mut [Op], rejections: &Rejections) {
     let named: BTreeSet<u64> = resolved
         .iter()

@@ -304,7 +304,8 @@ impl Core {
         })
     }
 
-    /// Runs while I-28 checks that the leader stays, and then checks that it serves clients.
+    /// Runs while the progress check (I-28) verifies that the leader does not change, and then
+    /// checks that it serves clients.
     fn check_leader_serves(&self, world: &Arc<World>, load: Load) -> bool {
         let may_transfer = Self::leader(world).is_none_or(|(leader, _)| world.may_transfer(leader));
         if !may_transfer {

@@ -201,7 +201,8 @@ impl Client {
         (u64::from(self.number) + 1) << 32 | self.written
     }
 
-    /// Retries an operation until it succeeds. Reports I-27 after 200 attempts.
+    /// Retries an operation until it succeeds. Reports a liveness violation (I-27) after 200
+    /// attempts.
     async fn retry_until_success(&mut self, key: u64, call: Call) {
         for _ in 0..200 {
             if self.operate(key, call).await {

@@ -121,7 +121,7 @@ impl World {
         }
         match started {
             Ok(service) => {
-                // The corruption was harmless, or the I-15 check would have failed.
+                // The corruption was harmless, or the recovery check (I-15) would have failed.
                 *sim_node.damaged.lock() = false;
                 *sim_node.start_error.lock() = None;
                 service.open(&self.observer, &self.history, pid, &self.plan);

@@ -1,4 +1,4 @@
-//! The start and end of a leadership, and the work that ends each event loop iteration.
+//! Entering and leaving the leader role, and the work that ends each event loop iteration.
 //!
 //! Corresponds to `NodeImpl#becomeLeader` in SOFAJRaft.
 

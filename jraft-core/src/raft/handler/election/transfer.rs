@@ -5,7 +5,7 @@
 //! 1. `CatchingUp`: the successor catches up, while the leader serves normally.
 //! 2. `Draining`: the role is `Transferring`. The leader releases its lease and rejects proposals
 //!    until all entries are committed and durable on the successor.
-//! 3. `TimeoutNowSent`: the successor campaigns. Its vote request ends this leadership.
+//! 3. `TimeoutNowSent`: the successor campaigns. Its vote request makes the leader step down.
 //!
 //! The last two stages together may take one election timeout, after which the leader resumes. A
 //! TimeoutNow that arrives later costs an election, but is safe. A node that shuts down transfers
@@ -177,8 +177,8 @@ impl NodeState {
         }
     }
 
-    /// Handles the response to TimeoutNow. The successor may still crash, so it is its vote request
-    /// that ends this leadership, not this response.
+    /// Handles the response to TimeoutNow. The successor may still crash, so the leader steps down
+    /// on its vote request, not on this response.
     pub(in crate::raft::handler) fn on_timeout_now_response(
         &mut self,
         sent: &SentRequest,

@@ -46,7 +46,7 @@ impl NodeState {
     }
 
     /// Returns how many more live voters can fail without losing the quorum. In a joint
-    /// configuration this is the minimum over both halves.
+    /// configuration this is the minimum over the old and the new voter set.
     fn failure_tolerance(&self, leadership: &Leadership, now: MonoTime) -> u64 {
         let is_live = |peer: &&PeerId| {
             let limit = self.timing().leader_lease;

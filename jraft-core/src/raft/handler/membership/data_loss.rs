@@ -9,9 +9,9 @@
 //! When a voter responds with a new incarnation, the leader resets its progress and sends it a
 //! recent snapshot, or the log if it cannot save one. The snapshot prevents the voter from
 //! replaying an entry that halted it or made it diverge (`Sender::withheld`). Once it has caught
-//! up, a joint configuration readmits it: the old half omits the voter, and the new half records
-//! its new incarnation. A majority of *n* voters always intersects a majority of the other *n - 1*.
-//! So it does not matter what the lost directory acknowledged or voted for, or whether it
+//! up, a joint configuration readmits it: the old voter set omits the voter, and the new one
+//! records its new incarnation. A majority of *n* voters always intersects a majority of the other
+//! *n - 1*. So it does not matter what the lost directory acknowledged or voted for, or whether it
 //! reappears.
 
 use jraft_spi::env::MonoTime;

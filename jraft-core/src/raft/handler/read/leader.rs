@@ -70,7 +70,8 @@ impl Leadership {
     }
 
     /// Returns the latest time that a quorum has reached, where `time_of` gives each peer's time
-    /// and the leader's is `now`. A joint configuration needs a majority of both halves.
+    /// and the leader's is `now`. A joint configuration needs a majority of both the old and the
+    /// new voters.
     pub(super) fn quorum_time(
         &self,
         conf: &ConfigurationEntry,

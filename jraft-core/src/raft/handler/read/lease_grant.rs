@@ -4,9 +4,10 @@
 //! In SOFAJRaft the leader only assumes a lease, and its followers may vote for another candidate
 //! before it expires. Here the leader requests the lease, and each voter that grants it honors it.
 //!
-//! A restarted voter does not know what it granted, so it waits out the longest lease that it may
-//! have granted. That duration is persisted in `raft_meta` before the voter responds. After a
-//! restart of the whole group, the election is therefore delayed by up to an election timeout.
+//! A restarted voter does not know what it granted, so it waits for the duration of the longest
+//! lease that it may have granted. That duration is persisted in `raft_meta` before the voter
+//! responds. After a restart of the whole group, the election is therefore delayed by up to an
+//! election timeout.
 
 use std::time::Duration;
 

@@ -10,8 +10,8 @@ use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
 
 impl NodeState {
-    /// Appends a batch of tasks in order. They are persisted and replicated at the end of the
-    /// iteration.
+    /// Appends a batch of tasks in order. They are persisted and replicated at the end of the event
+    /// loop iteration.
     pub(crate) fn on_apply(&mut self, tasks: &mut Vec<Task>, step: &mut Step) {
         if let Some(reason) = self.check_proposal() {
             return step.effects.extend(tasks.drain(..).map(|task| rejected(task, reason.clone())));
@@ -51,8 +51,8 @@ impl NodeState {
         }
     }
 
-    /// Returns the reason to reject all proposals at present, if any. A full log applies
-    /// backpressure.
+    /// Returns the reason why the node cannot accept proposals, or `None` if it can. A full log
+    /// applies backpressure.
     fn check_proposal(&self) -> Option<Reason> {
         match self.role {
             Role::Leader if self.health.halt.is_some() => self.halt_reason(),

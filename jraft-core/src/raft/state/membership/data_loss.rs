@@ -12,7 +12,7 @@ use jraft_spi::env::MonoTime;
 /// Maximum number of times that the backoff doubles.
 const MAX_BACKOFF_DOUBLINGS: u32 = 10;
 
-/// The readmissions of each member. Outlives a leadership, but is not persisted.
+/// The readmissions of each member. Kept after stepping down, but not persisted.
 #[derive(Debug, Default)]
 pub(crate) struct DataLossHistory(BTreeMap<PeerId, Loss>);
 

@@ -10,11 +10,12 @@ use jraft_spi::env::MonoTime;
 use granted_lease::GrantedLease;
 use pending_reads::PendingReads;
 
-/// The read state that is independent of a leadership.
+/// The read state that a node keeps in every role.
 #[derive(Debug)]
 pub(in crate::raft) struct ReadState {
     pub(in crate::raft) lease: GrantedLease,
-    /// The maximum lease duration recorded in `RaftMeta`, which a restarted node waits out.
+    /// The maximum lease duration recorded in `RaftMeta`. A restarted node assumes that it has just
+    /// granted a lease of this duration.
     pub(in crate::raft) persisted_lease_ms: u64,
     pub(in crate::raft) pending: PendingReads,
 }

@@ -16,7 +16,7 @@ use crate::raft::state::ids::{JobId, WriteId};
 /// Maximum number of deferred messages. Beyond it the oldest is rejected, and the peer retries.
 pub(crate) const MAX_DEFERRED: usize = 8192;
 
-/// An action that runs once its write is durable, if it is still valid then.
+/// An action that runs once its write is durable, unless it has become invalid in the meantime.
 #[derive(Debug)]
 pub(crate) enum Deferred {
     /// Grants a vote.

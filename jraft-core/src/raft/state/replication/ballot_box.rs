@@ -15,7 +15,7 @@ struct Range {
     conf: Arc<ConfigurationEntry>,
 }
 
-/// Counts the acknowledgements of one leadership.
+/// Counts the acknowledgements that a leader receives in its term.
 #[derive(Debug)]
 pub(crate) struct BallotBox {
     /// The first uncommitted index of this term. Entries of earlier terms commit with it, never by
@@ -71,7 +71,7 @@ impl BallotBox {
     }
 
     /// Returns the highest index persisted by a quorum, which in a joint configuration is a
-    /// majority of each half.
+    /// majority of both the old and the new voters.
     fn quorum_index(&self, conf: &ConfigurationEntry) -> LogIndex {
         let new = self.majority_index(&conf.conf);
         if conf.is_stable() { new } else { new.min(self.majority_index(&conf.old_conf)) }

@@ -12,8 +12,8 @@ const MAX_FAILURE_KINDS: usize = 16;
 /// The times and results of the latest requests to one peer.
 #[derive(Debug)]
 pub(crate) struct Contact {
-    /// When the last response of this term arrived. The peer was alive then, however old the
-    /// request.
+    /// When the last response of this term arrived. The peer was alive at that time, regardless of
+    /// when the request was sent.
     last_response: MonoTime,
     /// Whether the peer was already reported as unresponsive.
     reported_unresponsive: bool,
@@ -111,7 +111,8 @@ impl Contact {
     }
 
     /// Returns whether the peer could campaign once the lease is released. A recently restarted
-    /// peer may still be waiting out an earlier lease; its latest response then confirms none.
+    /// peer may still be waiting for an earlier lease to expire, in which case its latest response
+    /// confirms no lease.
     pub(crate) fn can_campaign(&self) -> bool {
         self.lease_released() >= self.followed
     }

@@ -50,7 +50,7 @@ enum Loss {
     Notified,
 }
 
-/// The progress of one peer in one leadership.
+/// The progress of one peer during the leader's term.
 #[derive(Debug)]
 pub(crate) struct Replicator {
     pub(crate) peer: PeerId,

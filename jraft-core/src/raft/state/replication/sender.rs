@@ -16,7 +16,7 @@ use crate::raft::state::effect::{Effect, RequestKind, SentRequest, Step};
 use crate::raft::state::log::{BatchLimit, Log};
 use crate::raft::state::setup::Setup;
 
-/// The request fields that are common to all peers of one leadership.
+/// The request fields that are common to all peers during the leader's term.
 #[derive(Debug)]
 pub(crate) struct Sender {
     pub(crate) setup: Arc<Setup>,

@@ -118,16 +118,17 @@ fn unobserved_unknown_write_explains_failed_swap() {
     assert!(!is_linearizable(&[write(1, 10, (1, 2)), rejected]));
     assert!(is_linearizable(&[write(1, 10, (1, 2)), lost(3, 99, 3), rejected]));
     assert!(!is_linearizable(&[write(1, 10, (1, 2)), rejected, lost(3, 99, 7)]), "too late");
-    // Each unknown write explains one failed swap.
+    // Each write with unknown outcome explains one failed compare-and-set.
     let twice =
         [write(1, 10, (1, 2)), rejected, write(1, 12, (7, 8)), swap(2, 12, 13, (9, 10), false)];
     assert!(!is_linearizable(&[twice.to_vec(), vec![lost(3, 99, 3)]].concat()));
     assert!(is_linearizable(&[twice.to_vec(), vec![lost(3, 99, 3), lost(4, 98, 4)]].concat()));
     assert!(!is_linearizable(&[twice.to_vec(), vec![lost(3, 99, 3), lost(4, 98, 11)]].concat()));
-    // The latest failed swap counts, not the first.
+    // The latest failed compare-and-set counts, not the first.
     let early = swap(5, 10, 14, (0, 0), false);
     assert!(is_linearizable(&[early, write(1, 10, (1, 2)), lost(3, 99, 3), rejected]));
-    // A failed swap that expects the unknown write's value requires that value to be absent then.
+    // A compare-and-set that expects the value of the write with unknown outcome can fail only
+    // while the register has another value.
     let expects_it = swap(2, 99, 11, (5, 6), false);
     let other = swap(2, 10, 14, (7, 8), false);
     assert!(is_linearizable(&[write(1, 10, (1, 2)), lost(3, 99, 3), expects_it, other]));

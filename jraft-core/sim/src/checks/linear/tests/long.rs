@@ -109,8 +109,8 @@ fn detects_two_successful_swaps() {
 
 #[test]
 fn detects_unexplained_failed_swaps() {
-    // The search's worst case: it tries every assignment of the unknown operations, so use the
-    // lighter loads.
+    // The search's worst case: it tries every assignment of the operations with unknown outcome, so
+    // use the lighter loads.
     let bearable = |load: &Load, swaps| load.clients == 5 && load.unknown + swaps < 50;
     for (kind, load, swaps, seed) in loads().filter(|(_, load, swaps, _)| bearable(load, *swaps)) {
         let mut history = register(load, swaps, &mut SimRng::new(seed));
