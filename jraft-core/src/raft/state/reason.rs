@@ -14,7 +14,6 @@ use jraft_spi::{
 
 use crate::node_status::Role;
 
-
 /// The error code for a request with another cluster ID. No other rejection of a vote request uses
 /// it, so a candidate can recognize the mismatch.
 pub(in crate::raft) const CLUSTER_ID_MISMATCH: RaftError = RaftError::ESTALE;
