@@ -345,7 +345,7 @@ fn commands_work_while_members_hang_and_name_them() {
     assert!(exit == 1 && status.matches("  unreachable; ").count() == 2, "{status}");
     let (exit, _, why) = admin.run(&["leader"]);
     for at in [0, 1] {
-        let silent = format!("{} did not answer", cluster.address(at));
+        let silent = format!("{} did not respond", cluster.address(at));
         assert!(exit == 1 && why.contains(&silent), "{why}");
     }
     drop((first, second));

@@ -123,7 +123,7 @@ impl Groups {
             *refreshed_at = now;
             let groups = Arc::clone(self);
             let group = group.clone();
-            env.spawn_on_loop("stories", async move { groups.refresh_diagnoses(group).await });
+            env.spawn_on_loop("diagnoses", async move { groups.refresh_diagnoses(group).await });
         }
         cached.iter().rev().take(MAX_DIAGNOSES).cloned().collect()
     }

@@ -13,7 +13,7 @@ pub(crate) fn write(applied: u64, mib: u32, out: &mut impl Write) -> io::Result<
     Ok(())
 }
 
-/// Verifies a file written by [`write`].
+/// Verifies a file written by [`write()`].
 ///
 /// # Errors
 /// Returns an error if the file is unreadable, corrupt, or from another snapshot.
