@@ -66,17 +66,17 @@ pub(crate) struct Failure {
 }
 
 impl Failure {
-    /// A failure that changed nothing, such as that of a query.
+    /// Creates a failure that changed nothing, such as that of a query.
     pub(crate) const fn rejected(status: Status) -> Self {
         Self { status, is_unknown: false, hint: None }
     }
 
-    /// The command does not apply to the group in its current state.
+    /// Creates the failure for a command that does not apply to the group in its current state.
     pub(crate) fn invalid(message: impl Into<String>) -> Self {
         Self::rejected(Status::new(RaftError::EINVAL, message))
     }
 
-    /// The failure of a change, which may still have taken effect.
+    /// Creates the failure of a change, which may still have taken effect.
     pub(crate) fn change(error: AdminError) -> Self {
         Self { is_unknown: !error.is_rejected(), status: error.into(), hint: None }
     }

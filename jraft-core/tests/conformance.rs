@@ -30,7 +30,7 @@ fn group() -> GroupId {
     "g".parse().unwrap()
 }
 
-/// The applied, committed and last index.
+/// Returns the applied, committed and last index.
 fn indexes(node: &Node) -> [u64; 3] {
     let status = node.status();
     [status.applied.0, status.committed.0, status.last_log.index.0]

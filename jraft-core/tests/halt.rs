@@ -78,7 +78,7 @@ impl Places {
         self.empty(PEERS[at], &PEERS.join(",")).log_engine(log).meta_storage(meta.clone())
     }
 
-    /// A node with an empty data directory.
+    /// Returns a builder for a node with an empty data directory.
     fn empty(&self, me: &str, conf: &str) -> RaftGroupBuilder {
         let builder = RaftGroupService::builder("g", me).initial_conf(conf);
         builder.runtime(&self.runtime).in_memory(&self.network).options(short())
@@ -223,8 +223,8 @@ async fn start(builder: RaftGroupBuilder, is_fixed: bool) -> Member {
     builder.start_app(Buggy { total: 0, is_fixed }).await.unwrap()
 }
 
-/// The leader, a follower, and a follower that has halted. The total is 18. The only snapshot is
-/// the leader's, and ends before the halt.
+/// Returns the leader, a follower, and a follower that has halted. The total is 18. The only
+/// snapshot is the leader's, and ends before the halt.
 async fn with_one_halted(builder: impl Fn(usize) -> RaftGroupBuilder) -> [Member; 3] {
     let a = start(builder(0), true).await;
     let b = start(builder(1), true).await;
@@ -237,7 +237,7 @@ async fn with_one_halted(builder: impl Fn(usize) -> RaftGroupBuilder) -> [Member
     [a, b, c]
 }
 
-/// The total of a member that is catching up. Panics if it halts.
+/// Returns the total of a member that is catching up. Panics if it halts.
 async fn total(member: &Member) -> i64 {
     loop {
         match member.handle().read(|state| state.total).await {

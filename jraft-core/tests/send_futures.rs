@@ -18,7 +18,7 @@ type AppHandle = jraft_core::AppHandle<Counter>;
 type AppProposal = jraft_core::task::AppProposal<Counter>;
 type RaftGroupService = jraft_core::RaftGroupService<AppHandle>;
 
-/// A placeholder argument. Only its type matters.
+/// Returns a placeholder argument. Only its type matters.
 fn any<T>() -> T {
     unreachable!("the calls below are compiled and never made")
 }

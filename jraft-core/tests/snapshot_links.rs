@@ -18,7 +18,7 @@ struct Database(PathBuf);
 
 const LINKED: &str = "table";
 const NAMED: &str = "names";
-/// Larger than the library deletes in one step.
+/// The size of each file. Exceeds the number of bytes that the library deletes in one step.
 const SIZE: u64 = 18 << 20;
 
 impl Database {

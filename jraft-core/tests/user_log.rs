@@ -121,7 +121,7 @@ fn an_entry_that_is_not_committed_is_not_returned() {
     });
 }
 
-/// A cluster whose leader has entries 2 and 3 only on disk.
+/// Returns a cluster whose leader has entries 2 and 3 only on disk.
 async fn on_disk() -> Cluster {
     let cluster = Cluster::start(|_| {}).await;
     cluster.commit(0..2).await;

@@ -120,8 +120,8 @@ pub struct DataDirEngine {
     options: WalOptions,
     log: Logger,
     worker_env: Option<Env>,
-    /// The order matters: the log is dropped before the directory lock, so that no other process
-    /// can open files that are still in use.
+    /// The tuple order matters: the log is dropped before the directory lock, so that no other
+    /// process can open files that are still in use.
     opened: Option<(WalEngine, DataDir)>,
 }
 

@@ -24,13 +24,13 @@ use crate::setting;
 const LIMIT: Duration = Duration::from_secs(60);
 /// How often [`World::until`] checks its condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// The virtual wall clock at the start of a test, since 1970: 2026-01-01.
+/// The virtual wall clock at the start of a test (2026-01-01), as time since the Unix epoch.
 const WALL_AT_START: Duration = Duration::from_secs(1_767_225_600);
 
-/// A clock, a network and one thread for all nodes of a test. Clones are the same world.
+/// A clock, a network and one thread for all nodes of a test. Clones share them.
 ///
-/// On both kinds of clock, no time passes while the nodes wait for the CPU or the disk. So the load
-/// of the machine causes neither timeouts nor elections.
+/// With virtual time and with TCP, the clock stops while the nodes wait for the CPU or the disk, so
+/// machine load causes neither timeouts nor elections.
 #[derive(Clone)]
 pub struct World(Arc<Inner>);
 
@@ -44,7 +44,7 @@ struct Inner {
 enum Executor {
     /// Runs only inside [`World::block_on`].
     Virtual { runtime: tokio::runtime::Runtime, next_port: AtomicU16 },
-    /// Runs in the background until the sender is dropped.
+    /// Runs in the background until the stop sender is dropped.
     Paced(Option<(oneshot::Sender<()>, JoinHandle<()>)>),
 }
 
@@ -52,7 +52,7 @@ impl World {
     /// Creates a world with virtual time, in which nodes are connected by in-memory pipes.
     ///
     /// The nodes run only while the test waits in a method of this world, and the clock jumps to
-    /// the next timer whenever no task can run. `JRAFT_TEST_SEED` selects the random numbers.
+    /// the next timer whenever no task can run. `JRAFT_TEST_SEED` sets the random seed.
     pub fn with_virtual_time() -> Self {
         let seed = setting("JRAFT_TEST_SEED")
             .map_or(1, |seed| seed.parse().expect("JRAFT_TEST_SEED is an unsigned integer"));
@@ -89,29 +89,29 @@ impl World {
         Self(Arc::new(Inner { env, net, seeds, executor }))
     }
 
-    /// Whether this world was created by [`Self::with_virtual_time`].
+    /// Returns whether this world was created by [`Self::with_virtual_time`].
     pub fn has_virtual_time(&self) -> bool {
         matches!(self.0.executor, Executor::Virtual { .. })
     }
 
-    /// The clock and the spawner, for tasks of the test.
+    /// Returns the clock and the spawner for the test's own tasks.
     pub fn env(&self) -> &Env {
         &self.0.env
     }
 
-    /// The network, without TLS.
+    /// Returns the network, without TLS.
     pub fn net(&self) -> Arc<dyn Net> {
         Arc::clone(&self.0.net)
     }
 
-    /// Prepares the runtime of one simulated process. It has its own random numbers.
+    /// Returns a runtime builder for one simulated process, with its own random seed.
     pub fn runtime(&self) -> RuntimeBuilder {
         let mut env = self.0.env.clone();
         env.rng = Arc::new(SeededRng::new(self.0.seeds.lock().unwrap()()));
         Runtime::builder().env(env).net(self.net())
     }
 
-    /// Returns addresses of 127.0.0.1 that nothing else in this world uses.
+    /// Returns loopback addresses that nothing else in this world uses.
     pub fn addresses<const N: usize>(&self) -> [String; N] {
         match &self.0.executor {
             Executor::Virtual { next_port, .. } => {
@@ -121,7 +121,7 @@ impl World {
         }
     }
 
-    /// The current time of the nodes.
+    /// Returns the current time on the nodes' clock.
     pub fn now(&self) -> MonoTime {
         self.0.env.clock.now()
     }
@@ -178,7 +178,7 @@ impl Drop for Executor {
             && let Some((stop, thread)) = running.take()
         {
             drop(stop);
-            // A panic of the thread has been printed already.
+            // If the thread panicked, the panic has already been printed.
             drop(thread.join());
         }
     }
@@ -192,7 +192,7 @@ fn new_env(seed: u64, wall: SystemTime) -> Env {
     tokio_env::tokio_env(seed, wall, slog::Logger::root(slog::Discard, slog::o!()))
 }
 
-/// Keeps the wall clock of the machine, which other processes compare with their own.
+/// Uses the system wall clock, which other processes compare with their own.
 struct RealWallClock(Arc<dyn Clock>);
 
 impl Clock for RealWallClock {

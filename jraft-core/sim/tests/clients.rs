@@ -164,7 +164,7 @@ fn clients_can_use_tokio_time_and_tasks() {
     client.seeds(1..4).run();
 }
 
-/// Such a run would never end: a busy task blocks its whole simulated process.
+/// Without this check, the run would never end: a busy task blocks its whole simulated process.
 #[test]
 #[ignore = "takes several seconds"]
 fn detects_client_that_never_yields() {

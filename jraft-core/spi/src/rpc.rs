@@ -123,7 +123,7 @@ pub trait RpcListener: Send + Sync {
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, the listener still closes when it is dropped itself.
+    /// If the future is dropped, the listener still closes when the listener itself is dropped.
     fn close(&self) -> BoxFuture<'static, ()>;
 
     /// Returns the listener's statistics. The default implementation returns zeros.

@@ -85,8 +85,8 @@ pub trait App: Serialize + DeserializeOwned + Send + 'static {
     /// Receives the group time and log position before each command, and when the time from
     /// [`Self::wake_at`] is reached.
     ///
-    /// Store here whatever `apply` needs from the context. The calls are identical on every member,
-    /// so this method may modify the state.
+    /// Use this method to store the parts of the context that `apply` needs. The calls are
+    /// identical on every member, so this method may modify the state.
     ///
     /// ```
     /// # use jraft_core::{App, GroupTime, ApplyContext};
@@ -142,9 +142,9 @@ pub trait App: Serialize + DeserializeOwned + Send + 'static {
 
     /// The application version of this binary. Default: 1.
     ///
-    /// Increase it when you add a command, and return it from [`Self::required_version`] for that
-    /// command. Until every member runs the new version, the group rejects the command with an
-    /// error that names a member to upgrade.
+    /// Increase the version when you add a command, and return the new version from
+    /// [`Self::required_version`] for that command. Until every member runs the new version, the
+    /// group rejects the command with an error that names a member to upgrade.
     const VERSION: u32 = 1;
 
     /// Returns the lowest [`VERSION`](Self::VERSION) that can apply the command. Default: 1.

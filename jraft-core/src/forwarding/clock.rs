@@ -57,7 +57,8 @@ impl LeaderClock {
         self.is_protocol_recorded.store(true, Ordering::Relaxed);
     }
 
-    /// Whether the applied log records that the group has reached [`envelope::PROTOCOL_VERSION`].
+    /// Returns whether the applied log records that the group has reached
+    /// [`envelope::PROTOCOL_VERSION`].
     pub(super) fn is_protocol_recorded(&self) -> bool {
         self.is_protocol_recorded.load(Ordering::Relaxed)
     }

@@ -20,8 +20,8 @@ use crate::fsm::GroupTime;
 
 /// The encoding version: the first byte of every envelope, result and metadata file.
 pub(super) const VERSION: u8 = 1;
-/// The protocol version that supports all fields. Older members decode only fences and commands
-/// that have no request ID and no time.
+/// The protocol version that supports all fields. Older members decode only fences, and commands
+/// that have neither a request ID nor a time.
 pub(super) const PROTOCOL_VERSION: u32 = 2;
 const FORWARDED: u8 = 0x01;
 const REQUEST_ID: u8 = 0x02;
@@ -116,7 +116,7 @@ impl Envelope {
     }
 }
 
-/// Returns the command in an entry's payload, or `None` if the library wrote the entry for itself.
+/// Returns the command in an entry's payload, or `None` for a fence or a control entry.
 pub(super) fn command_of(payload: Bytes) -> Result<Option<Bytes>, String> {
     match Envelope::read(&payload).map_err(|error| error.to_string())?.content {
         Content::Command(start) => Ok(Some(payload.slice(start..))),

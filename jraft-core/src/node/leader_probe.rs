@@ -1,8 +1,8 @@
 //! Fast failover after the leader's process exits.
 //!
-//! When a process exits, its host closes its connections and refuses new ones. So when a connection
-//! from the leader closes, a follower tries to connect to the leader. If that is refused and no
-//! request from the leader has arrived since, the follower campaigns within milliseconds.
+//! When a process exits, its host closes its connections and refuses new ones. Therefore, when a
+//! connection from the leader closes, a follower tries to connect to the leader. If that is refused
+//! and no request from the leader has arrived since, the follower campaigns within milliseconds.
 //!
 //! A false positive cannot depose the leader or break its lease, because the other members still
 //! receive heartbeats and reject the vote. Failures that refuse no connections, such as a power

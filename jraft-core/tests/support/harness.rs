@@ -24,7 +24,7 @@ pub(crate) use lockstep::block;
 /// The time after which a test fails.
 pub(crate) const LIMIT: Duration = Duration::from_secs(120);
 
-/// The virtual wall clock at the start of a test, since 1970: 2026-01-01.
+/// The virtual wall clock at the start of a test (2026-01-01), as time since the Unix epoch.
 const WALL_AT_START: Duration = Duration::from_secs(1_767_225_600);
 
 /// The clock of the test that runs on this thread.
@@ -41,7 +41,7 @@ thread_local! {
 /// Runs a test on virtual time, which advances only when no task can run.
 ///
 /// The test and all nodes on a [`runtime`] share the calling thread, so nothing may block it or
-/// wait for another thread or a socket. `JRAFT_TEST_SEED` selects the random numbers.
+/// wait for another thread or a socket. `JRAFT_TEST_SEED` sets the random seed.
 pub(crate) fn within<T>(test: impl Future<Output = T>) -> T {
     let seed = std::env::var("JRAFT_TEST_SEED")
         .map_or(1, |seed| seed.parse().expect("JRAFT_TEST_SEED is an unsigned integer"));

@@ -43,7 +43,7 @@ pub fn env_with_log(log: slog::Logger) -> Env {
 }
 
 /// Runs a test that may use sockets, on one thread. Its clock stops while that thread is
-/// descheduled or blocked, so the load of the machine causes no timeouts.
+/// descheduled or blocked, so machine load causes no timeouts.
 pub fn run<T>(test: impl Future<Output = T>) -> T {
     run_for(Duration::from_secs(10), async {
         paced_clock::pace_clock();

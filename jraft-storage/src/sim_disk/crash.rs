@@ -14,7 +14,7 @@ pub enum Crash {
     /// A power loss that drops all unsynced changes.
     Lose,
     /// A power loss that keeps a random subset, determined by this seed, of the unsynced sectors,
-    /// length changes and name changes. The subset may be empty or complete.
+    /// file length changes and directory entry changes. The subset may be empty or complete.
     Tear(u64),
 }
 

@@ -1,5 +1,5 @@
 //! I-41: the time of a forwarding group never decreases, is the same on all state machines at the
-//! same entry, and is not ahead of every correct clock.
+//! same entry, and does not exceed the most advanced correct clock.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -9,29 +9,29 @@ use jraft_core::storage::{LogId, LogIndex, Term};
 
 /// Read access to a node's in-memory state.
 pub trait NodeView {
-    /// The role.
+    /// Returns the role.
     fn role(&self) -> Role;
-    /// The current term.
+    /// Returns the current term.
     fn term(&self) -> Term;
-    /// The vote in the current term.
+    /// Returns the vote in the current term.
     fn voted_for(&self) -> Option<&PeerId>;
-    /// The known leader.
+    /// Returns the known leader.
     fn leader(&self) -> Option<&PeerId>;
-    /// The first index of the log.
+    /// Returns the first index of the log.
     fn first_log(&self) -> LogIndex;
-    /// The last entry, durable or not.
+    /// Returns the last entry, durable or not.
     fn last_log(&self) -> LogId;
-    /// The term of an entry, durable or not.
+    /// Returns the term of an entry, durable or not.
     fn term_of(&self, index: LogIndex) -> Option<Term>;
-    /// The commit index.
+    /// Returns the commit index.
     fn committed(&self) -> LogIndex;
-    /// The last entry included in the newest snapshot.
+    /// Returns the last entry included in the newest snapshot.
     fn snapshot(&self) -> LogId;
-    /// The configuration in effect.
+    /// Returns the configuration in effect.
     fn conf(&self) -> &ConfigurationEntry;
-    /// Estimated bytes of entries in memory.
+    /// Returns the estimated size of the entries in memory, in bytes.
     fn bytes_in_memory(&self) -> usize;
-    /// The number of messages waiting for an fsync.
+    /// Returns the number of messages waiting for an fsync.
     fn deferred_messages(&self) -> usize;
     /// Calls `show` for each peer that a leader replicates to, in a stable order.
     fn each_peer(&self, show: &mut dyn FnMut(PeerProgress<'_>));

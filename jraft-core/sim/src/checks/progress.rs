@@ -5,9 +5,9 @@
 //! it. Then faults end for all nodes.
 //!
 //! No commit is required while the leader has committed its whole log, since clients may be idle,
-//! or while no quorum is running. The first entry requires all voters. Terms are counted from the
-//! arrival of the last message sent during the faults, because until then that message can block
-//! its connection and cut a node off from the leader.
+//! or while no quorum is running. Committing the first entry (bootstrap) requires all voters. Terms
+//! are counted from the arrival of the last message sent during the faults, because until then that
+//! message can block its connection and cut a node off from the leader.
 
 use jraft_core::PeerId;
 use jraft_core::storage::{LogId, LogIndex, Term};
@@ -18,10 +18,11 @@ use super::{Check, Observation, Verdict};
 
 /// Maximum number of new terms after faults end.
 const MAX_NEW_TERMS: u64 = 10;
-/// Maximum election timeouts until the next commit, if all members have the same priority.
+/// Maximum number of election timeouts until the next commit, if all members have the same
+/// priority.
 const MAX_TIMEOUTS: u64 = 10;
-/// Additional election timeouts that a member with priority 0 waits after all others had their
-/// turn.
+/// Additional election timeouts that a member with priority 0 waits after all others have had a
+/// chance to campaign.
 const PRIORITY_0_TIMEOUTS: usize = 5;
 /// How long a lost snapshot chunk delays an install, in nanoseconds: its request times out after
 /// 10 s and is retried 1 s later, as in SOFAJRaft. The quorum may depend on that install.
@@ -30,7 +31,7 @@ const CHUNK_RETRY: u64 = 11_000_000_000;
 /// The period since the last commit.
 struct Window {
     at: u64,
-    /// The number of committed entries at its start.
+    /// The number of committed entries at the start of the period.
     committed: usize,
     /// The highest term when the last message from the fault phase arrived.
     term: Term,
@@ -144,8 +145,8 @@ fn commit_timeout(facts: &Facts) -> u64 {
     (timeouts(&facts.peers) * timeout + request) * 1_000_000
 }
 
-/// Returns the maximum election timeouts until a healthy quorum commits. Each priority gets two
-/// chances to campaign.
+/// Returns the maximum number of election timeouts until a healthy quorum commits. Each priority
+/// gets two chances to campaign.
 pub fn timeouts(peers: &[PeerId]) -> u64 {
     let mut priorities: Vec<i32> = peers.iter().map(PeerId::priority).collect();
     priorities.sort_unstable();

@@ -20,7 +20,7 @@ struct PeerState {
 #[derive(Default)]
 struct Leadership {
     term: Term,
-    /// In the order of `each_peer`.
+    /// The peers, in the order of `each_peer`.
     peers: Vec<PeerState>,
 }
 
@@ -106,7 +106,7 @@ fn check_progress(
     if newer || !facts.guarantees_durability() {
         return Ok(());
     }
-    // The leader may have compacted it.
+    // The leader may have compacted the entry at the match index.
     let here = view.term_of(matched).or_else(|| Some(facts.committed_at(matched)?.id.term));
     if here.is_some_and(|term| facts.holds(peer, LogId::new(matched, term))) {
         return Ok(());

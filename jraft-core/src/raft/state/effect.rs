@@ -191,7 +191,7 @@ pub(crate) enum LogChange {
 impl Write {
     /// Returns whether this write supersedes `earlier`, which directly precedes it.
     ///
-    /// Only the last of consecutive metadata writes matters. So the queue does not grow if the term
+    /// Only the last of consecutive metadata writes matters, so the queue does not grow if the term
     /// keeps rising while the disk is stalled or full.
     pub(crate) const fn replaces(&self, earlier: &Self) -> bool {
         matches!((earlier, self), (Self::Meta(_), Self::Meta(_)))

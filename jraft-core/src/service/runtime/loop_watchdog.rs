@@ -53,8 +53,8 @@ mod tests {
         let thread = LoopThread::start(0, &log).unwrap();
         let (_running, ended) = channel();
         let (go, waits) = channel::<()>();
-        // Block before the watchdog starts: a loop that is merely slow would cause an extra first
-        // line.
+        // Block before the watchdog starts: a loop that is merely slow would cause an extra warning
+        // first.
         thread.env.spawn_on_loop("blocks", async move { waits.recv().unwrap_or_default() });
         start_loop_watchdog(thread.env.clone(), Duration::from_millis(50), ended).unwrap();
         for part in ["for 50ms,", "for 100ms,", "for 200ms,"] {

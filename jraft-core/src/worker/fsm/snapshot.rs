@@ -38,10 +38,11 @@ impl FsmWorker {
         self.node.offer(Event::Snapshot(job_id, event));
     }
 
-    /// Replaces the state with the latest snapshot. Entries after it are queued after this command.
+    /// Replaces the state with the latest snapshot. Later entries are queued behind this command.
     ///
-    /// A halted state machine does not load it, because that would hide the halt. The installation
-    /// still succeeds, so that the node keeps replicating and counts for the quorum.
+    /// A halted state machine does not load the snapshot, because that would hide the halt. The
+    /// installation still succeeds, so that the node keeps replicating and counts toward the
+    /// quorum.
     pub(super) fn load_snapshot(&mut self, job_id: JobId) {
         let newest = self.snapshots.as_ref().and_then(|handle| handle.newest());
         if self.error.is_some() {

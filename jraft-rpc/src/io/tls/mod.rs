@@ -2,8 +2,8 @@
 //!
 //! [`TlsFiles`] configures the certificates and the roles of peers. [`TlsNet`] applies that
 //! configuration, reloads the files when they change, and closes connections that are no longer
-//! authorized. Handshakes are limited to a fifth of the event loop per port, so that a flood of
-//! them does not delay heartbeats.
+//! authorized. Each port's handshakes may use at most a fifth of the event loop's time, so that a
+//! flood of them does not delay heartbeats.
 
 mod acceptor;
 mod configs;

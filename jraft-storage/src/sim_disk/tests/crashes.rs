@@ -69,7 +69,8 @@ fn tear_keeps_any_subset_of_metadata_changes() {
     assert_eq!(seen.len(), 8);
 }
 
-/// The old content must never appear under the new name, whichever name changes are lost.
+/// The old content must never appear under the new name, whichever directory entry changes are
+/// lost.
 #[test]
 fn recreated_file_is_distinct_from_old_file() {
     let disk = SimDisk::new(1);

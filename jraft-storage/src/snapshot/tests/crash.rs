@@ -89,7 +89,7 @@ pub(super) fn crash_while_clearing_install_marker_keeps_snapshot() {
 
 #[test]
 pub(super) fn crash_during_cleanup_keeps_newest_snapshot() {
-    // Opening removes all but the newest.
+    // Opening the storage removes all but the newest snapshot.
     crash_everywhere(
         &disk_with(&[5, 10, 20], 3),
         &|storage| storage.prune(&|_| Ok(())),

@@ -36,10 +36,10 @@ type Rejections = BTreeMap<Option<u64>, u64>;
 /// which they occur as late as possible. Consider a consecutive run of them, the value `e` before
 /// it, and the operation after it. That operation is not a read or a successful compare-and-set,
 /// which would have observed one of their values. It is not a write or the end of the history, or
-/// the run could be omitted. So it is a failed compare-and-set. It expects `e`, or it could precede
-/// the run. And it directly follows the run's first operation, which suffices to make it fail. So
-/// each unobserved operation is followed by a failed compare-and-set that expects the value it
-/// overwrote.
+/// the run could be omitted. It is therefore a failed compare-and-set. It expects `e`, or it could
+/// precede the run. It also directly follows the run's first operation, which suffices to make it
+/// fail. Hence each unobserved operation is followed by a failed compare-and-set that expects the
+/// value it overwrote.
 pub(super) fn resolve_unknown(history: &[Op]) -> Result<Vec<Op>, Vec<String>> {
     let observed = observed(history, &sources(history))?;
     let rejections = rejections(history);

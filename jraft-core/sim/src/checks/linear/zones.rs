@@ -1,8 +1,8 @@
 //! Narrows operation intervals using the order of values: the zones of Gibbons and Korach.
 //!
 //! With unique values, the operations that write or read one value are contiguous in every
-//! linearization. So if an operation on value `a` returned before one on value `b` was invoked, all
-//! operations on `a` precede all on `b`. If the reverse also holds, the history is not
+//! linearization. Therefore, if an operation on value `a` returned before one on value `b` was
+//! invoked, all operations on `a` precede all on `b`. If the reverse also holds, the history is not
 //! linearizable. For histories of only reads and writes, that is the only kind of violation.
 //! Otherwise, the order of values shortens the intervals of long operations, which reduces the
 //! search.

@@ -9,7 +9,7 @@ use std::fmt;
 pub struct AppStats {
     /// The number of simulated groups.
     pub groups: u64,
-    /// The number of wakeups by the group time.
+    /// The number of times that an application was woken at the group time it requested.
     pub woken: u64,
     /// The number of completed client sessions, if the application has its own clients.
     pub sessions: Option<u64>,

@@ -143,7 +143,7 @@ fn add_all_members(world: &Arc<World>, all: &Configuration) {
     let timeout = MAX_ELECTION_TIMEOUTS * world.election_timeout().as_nanos() as u64;
     let (done, mut requested_at) = (Arc::default(), 0);
     // With some options the leader sends one small entry at a time, and new members cannot catch up
-    // under load. So clients pause after a quarter of the limit.
+    // under load, so clients pause after a quarter of the limit.
     let pause_at = world.executor.now() + timeout / 4;
     let is_done = |world: &Arc<World>| {
         world.history.set_paused(world.executor.now() >= pause_at);

@@ -1,9 +1,9 @@
 //! Restores a data directory from a stale backup after the fault phase.
 //!
 //! The data loss is detectable only while the leader remembers acknowledgements for entries that
-//! the node now lacks. A new leader does not. So the backup is restored only when no fault can
-//! depose the leader. It must also contain the current configuration, since with an older one the
-//! node could elect itself.
+//! the node now lacks. A new leader does not. The backup is therefore restored only when no fault
+//! can depose the leader. It must also contain the current configuration, since with an older one
+//! the node could elect itself.
 
 use std::sync::Arc;
 

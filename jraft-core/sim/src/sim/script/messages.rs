@@ -9,7 +9,8 @@ use crate::sim::plan::Action;
 const NO_OUTPUT: CommandResult = Ok(String::new());
 
 impl Scenario {
-    /// `cut a b from c d`: cuts both directions, or only that from the second list to the first.
+    /// `cut a b from c d`: cuts both directions, or only the direction from the second list to the
+    /// first.
     pub(super) fn cut(&mut self, words: &mut Words<'_>, both_ways: bool) -> CommandResult {
         let here = self.nodes(words)?;
         words.expect("from")?;
@@ -67,7 +68,7 @@ impl Scenario {
     }
 
     /// `release 1 vote to b`: delivers held messages, all of them by default. `reverse` starts with
-    /// the newest, and `copy` also keeps them.
+    /// the newest, and `copy` delivers copies and keeps the originals held.
     pub(super) fn release(&mut self, words: &mut Words<'_>) -> CommandResult {
         let expected = words.number();
         let (reverse, copy) = (words.take("reverse"), words.take("copy"));

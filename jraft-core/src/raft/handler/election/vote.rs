@@ -90,7 +90,7 @@ impl NodeState {
         })
     }
 
-    /// Grants a pre-vote, and abandons this node's own.
+    /// Grants a pre-vote, and abandons this node's own pre-vote round.
     fn grant_pre_vote(&mut self, candidate: &PeerId, now: MonoTime) {
         self.election.pre_vote_grant.grant(candidate, now);
         self.election.pre_vote = None;
@@ -110,8 +110,9 @@ impl NodeState {
 
     /// Returns `None` if the candidate's log is at least as up to date as the local one.
     ///
-    /// A vote for an empty log bootstraps a group. It is only granted to a candidate that requires
-    /// all votes, which proves that no voter has data that the new group would lose.
+    /// A vote for an empty log bootstraps a group. It is only granted to a candidate that needs a
+    /// unanimous vote, because unanimity proves that no voter has data that the new group would
+    /// lose.
     fn check_candidate_log(
         &self,
         request: &RequestVoteRequest,

@@ -10,10 +10,10 @@
 //!
 //! # Disks
 //!
-//! Followers can commit without the leader's disk, and heartbeats need no disk. So a leader watches
-//! its own: if no write completes for an election timeout while the quorum makes progress, it steps
-//! down and sends TimeoutNow to the most up-to-date follower. If all disks stall, nothing commits
-//! and the leader stays. A full disk does not stop a node (`full_disk`).
+//! Followers can commit without the leader's disk, and heartbeats need no disk. A leader therefore
+//! monitors its own disk: if no write completes for an election timeout while the quorum makes
+//! progress, it steps down and sends TimeoutNow to the most up-to-date follower. If all disks
+//! stall, nothing commits and the leader stays. A full disk does not stop a node (`full_disk`).
 //!
 //! # State machines
 //!

@@ -6,8 +6,8 @@
 //! `ESTALE` before terms are compared.
 //!
 //! SOFAJRaft members send no ID, and are accepted by everyone. As leaders, they strip the ID from
-//! the entries that they replicate. So a leader whose log has entries but no ID does not generate
-//! one, because other members may know it. A group bootstrapped by SOFAJRaft has no ID.
+//! the entries that they replicate. Therefore, a leader whose log has entries but no ID does not
+//! generate one, because other members may know it. A group bootstrapped by SOFAJRaft has no ID.
 //!
 //! A forced configuration forks the group's history, because the survivors lack entries that only
 //! the lost members had. The next leader generates a new ID and records the old one as its parent.

@@ -11,8 +11,8 @@
 //! replaying an entry that halted it or made it diverge (`Sender::withheld`). Once it has caught
 //! up, a joint configuration readmits it: the old voter set omits the voter, and the new one
 //! records its new incarnation. A majority of *n* voters always intersects a majority of the other
-//! *n - 1*. So it does not matter what the lost directory acknowledged or voted for, or whether it
-//! reappears.
+//! *n - 1*. It therefore does not matter what the lost directory acknowledged or voted for, or
+//! whether it reappears.
 
 use jraft_spi::env::MonoTime;
 use jraft_spi::{Configuration, ConfigurationEntry, LogId, LogIndex, PeerId};

@@ -1,10 +1,11 @@
 //! The cluster version and the group time. Both travel in heartbeats, and need no log entries.
 //!
-//! During a rolling upgrade, the leader may only write what every member can read. So each member
-//! reports its protocol version, its application version and its wall clock in vote and heartbeat
-//! responses. The leader takes the minimum versions over all members, including learners, and
-//! announces them in its heartbeats. A new leader assumes the last announcement for members that
-//! have not responded yet. A member that reports nothing, such as SOFAJRaft, counts as version 1.
+//! During a rolling upgrade, the leader may only write what every member can read. Each member
+//! therefore reports its protocol version, its application version and its wall clock in vote and
+//! heartbeat responses. The leader takes the minimum versions over all members, including learners,
+//! and announces them in its heartbeats. A new leader assumes the last announcement for members
+//! that have not responded yet. A member that reports nothing, such as SOFAJRaft, counts as
+//! version 1.
 //!
 //! An unresponsive member counts indefinitely, because raising a version cannot be undone; the
 //! operator must remove a dead one. Forwarding groups record each version that they reach in the

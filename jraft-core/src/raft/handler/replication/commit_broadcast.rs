@@ -1,7 +1,7 @@
 //! Heartbeats, and the broadcast of the commit index to idle followers.
 //!
 //! Followers normally learn the commit index from the next entries or heartbeat. That can take 100
-//! ms by default, and delays follower reads. So the leader broadcasts it once everything is
+//! ms by default, and delays follower reads. The leader therefore broadcasts it once everything is
 //! committed and no new entries have arrived for a short time. It does not do so under load: one
 //! message per commit would cost a third of the throughput of sequential writes.
 

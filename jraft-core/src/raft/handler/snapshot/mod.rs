@@ -11,7 +11,7 @@
 //!
 //! **A saved snapshot is published only once the log is durable up to its last index.** Entries can
 //! be applied before they are durable locally, and a snapshot ahead of the log would leave a gap
-//! after a crash. So publishing is deferred like a response.
+//! after a crash. Publishing is therefore deferred like a response.
 //!
 //! An installed snapshot is ahead of the log by design. Its marker is removed once the durable log
 //! continues the snapshot. At startup (`node/recovery.rs`), a log that does not continue the latest

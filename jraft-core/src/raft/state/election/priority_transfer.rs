@@ -1,7 +1,7 @@
 //! Backoff for leadership transfers to a member with a higher priority.
 //!
 //! That member may be unable to lead, for example because it can only reach this node. Each attempt
-//! then costs an election. So the backoff grows exponentially, and outlives the leadership.
+//! then costs an election. The backoff therefore grows exponentially, and outlives the leadership.
 
 use std::time::Duration;
 

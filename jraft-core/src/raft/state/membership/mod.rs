@@ -22,11 +22,12 @@ use data_loss::DataLossHistory;
 pub(in crate::raft) struct MembershipState {
     /// The configuration to use while the log contains none.
     pub(in crate::raft) initial_conf: Configuration,
-    /// A configuration set by `reset_peers`, until a later leader commits one.
+    /// A configuration set by `reset_peers`. Kept until a later leader commits a configuration.
     pub(in crate::raft) forced_conf: Option<ForcedConfiguration>,
     /// The random ID of the data directory, or 0 if the node has none.
     pub(in crate::raft) directory_id: u64,
-    /// Equals `directory_id`, unless the directory turned out to be a stale copy.
+    /// The node's incarnation. Equals `directory_id`, unless the directory was detected as a stale
+    /// copy.
     pub(in crate::raft) incarnation: u64,
     /// The write that persists a renewed incarnation. Requests are rejected until it is durable.
     pub(in crate::raft) incarnation_write: WriteId,

@@ -25,7 +25,7 @@ impl Calls {
         self.0.lock().push(call.into());
     }
 
-    /// The recorded calls that start with `prefix`, without it.
+    /// Returns the recorded calls that start with `prefix`, with the prefix removed.
     fn of(&self, prefix: &str) -> Vec<String> {
         self.0.lock().iter().filter_map(|call| call.strip_prefix(prefix)).map(Into::into).collect()
     }
