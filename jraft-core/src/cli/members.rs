@@ -23,13 +23,14 @@ pub struct MemberStatus {
     pub peer: PeerId,
     /// The leader known to the node, or one of the errors of [`CliService::leader_known_to`].
     pub leader: Result<PeerId, Status>,
-    /// The node's report. `None` if the node is unreachable, denied access or runs SOFAJRaft.
+    /// The node's report. `None` if the node is unreachable or runs SOFAJRaft, or if
+    /// [`report_error`](Self::report_error) is set.
     pub report: Option<Box<NodeReport>>,
     /// The group's configuration, if the node is the leader.
     pub members: Option<Configuration>,
-    /// The `EACCES` error, if the caller may not read the report. The node's health is then
-    /// unknown.
-    pub denied: Option<Status>,
+    /// The reason why a node that responded provided no report: `EACCES` if the caller may not
+    /// read it, or `EINVAL` if this version cannot decode it. The node's health is then unknown.
+    pub report_error: Option<Status>,
 }
 
 /// A node's relation to its group, derived from its [`MemberStatus`].
@@ -57,7 +58,17 @@ impl MemberStatus {
             Rejection::not_member(status).map_or_else(|| no_leader_known(&peer), Status::from)
         });
         let members = report.is_leader().then(|| status.conf.clone());
-        Self { peer, leader, report: Some(Box::new(report)), members, denied: None }
+        Self { peer, leader, report: Some(Box::new(report)), members, report_error: None }
+    }
+
+    /// Creates the status of a node whose report request failed with `error`.
+    pub(super) fn without_report(peer: PeerId, leader: Result<PeerId, Status>, error: Status) -> Self {
+        let mut member = Self { peer, leader, report: None, members: None, report_error: None };
+        // SOFAJRaft has no report, and responds with `ENOENT`.
+        let is_expected =
+            error.is(RaftError::ENOENT) || matches!(member.state(), MemberState::Unreachable(_));
+        member.report_error = (!is_expected).then_some(error);
+        member
     }
 
     /// Returns the node's relation to its group.
@@ -166,14 +177,13 @@ impl CliService {
             Ok(report) => return MemberStatus::from_report(peer, report),
             Err(error) => error,
         };
-        let denied = error.is(RaftError::EACCES).then(|| error.clone());
-        // SOFAJRaft nodes, and nodes that deny the report, still serve `GetLeader` and `GetPeers`.
+        // A node that provides no report may still serve `GetLeader` and `GetPeers`.
         let leader = if error.is(RaftError::EHOSTDOWN) || remaining().is_zero() {
-            Err(error)
+            Err(error.clone())
         } else {
             self.request_leader(group, &peer, remaining()).await
         };
-        let mut member = MemberStatus { peer, leader, report: None, members: None, denied };
+        let mut member = MemberStatus::without_report(peer, leader, error);
         if member.is_leader() {
             let members = self.request_members(group, &member.peer, false, remaining()).await;
             member.members = members.ok();

@@ -253,8 +253,9 @@ fn warnings(
     {
         warnings.push(error.message().to_owned());
     }
-    warnings
-        .extend(member.denied.iter().map(|error| format!("status denied: {}", error.message())));
+    if let Some(error) = &member.report_error {
+        warnings.push(format!("status unavailable: {}", error.message()));
+    }
     let leader = leader.and_then(MemberStatus::status);
     if leader.is_some_and(|leader| leader.awaiting_readmission.contains(&member.peer)) {
         warnings.push("lost its data; excluded from the quorum until readmitted".to_owned());
@@ -411,6 +412,22 @@ mod tests {
         statuses[0].members = Some("a:1,b:1".parse().unwrap());
         assert!(unhealthy(&statuses).is_empty());
         assert_eq!(assess(&statuses).members.len(), 2);
+    }
+
+    #[test]
+    fn missing_report_is_unhealthy_except_for_sofajraft() {
+        let with_error = |code| {
+            let mut statuses = healthy();
+            let (peer, leader) = (statuses[1].peer.clone(), statuses[1].leader.clone());
+            statuses[1] = MemberStatus::without_report(peer, leader, Status::new(code, "reason"));
+            statuses
+        };
+        assert!(unhealthy(&with_error(RaftError::ENOENT)).is_empty());
+        for code in [RaftError::EACCES, RaftError::EINVAL, RaftError::EBUSY] {
+            let statuses = with_error(code);
+            assert_eq!(unhealthy(&statuses), ["b:1"], "{code:?}");
+            assert_eq!(assess(&statuses).members[1].warnings, ["status unavailable: reason"]);
+        }
     }
 
     #[test]
