@@ -317,7 +317,11 @@ fn the_tool_fails_if_it_is_denied_or_the_server_is_not_listed() {
     drop(certificates.files("client"));
     let voters = [0, 1, 2].map(|at| cluster.address(at)).join(",");
     for (name, arguments, expected) in [
-        ("client", &["status"][..], "status unavailable: only members and admins may send this request"),
+        (
+            "client",
+            &["status"][..],
+            "status unavailable: only members and admins may send this request",
+        ),
         ("client", &["reset-peers", &voters], "only members and admins may send this request"),
         ("m0", &["leader", "--member", "other"], "is not listed in `members`"),
     ] {

@@ -62,7 +62,11 @@ impl MemberStatus {
     }
 
     /// Creates the status of a node whose report request failed with `error`.
-    pub(super) fn without_report(peer: PeerId, leader: Result<PeerId, Status>, error: Status) -> Self {
+    pub(super) fn without_report(
+        peer: PeerId,
+        leader: Result<PeerId, Status>,
+        error: Status,
+    ) -> Self {
         let mut member = Self { peer, leader, report: None, members: None, report_error: None };
         // SOFAJRaft has no report, and responds with `ENOENT`.
         let is_expected =
