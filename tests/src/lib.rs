@@ -1,5 +1,6 @@
 //! Shared test support: an in-process cluster, raw connections to its nodes, and child processes.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+#![allow(clippy::missing_errors_doc, clippy::missing_panics_doc, reason = "only tests call this")]
 
 #[path = "../../jraft-rpc/tests/support/certificates.rs"]
 pub mod certificates;

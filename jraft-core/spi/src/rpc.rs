@@ -320,6 +320,7 @@ impl<T: Send + 'static> Replier<T> {
     /// # Cancel safety
     ///
     /// If the future is dropped, the response is discarded.
+    #[expect(clippy::missing_panics_doc, reason = "a dropped replier still responds")]
     pub fn channel() -> (Self, BoxFuture<'static, Result<T, Status>>) {
         let (sender, response) = oneshot::channel();
         // The receiver may have been dropped.

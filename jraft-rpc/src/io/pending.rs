@@ -76,6 +76,7 @@ impl PendingConnections {
     /// Adds a new connection, and returns it with a stream that reports its progress to the pool.
     ///
     /// If the pool is full, evicts another connection and waits until its task has closed it.
+    #[expect(clippy::missing_panics_doc, reason = "the semaphore is never closed")]
     pub async fn add(&self, Accepted { stream, from }: Accepted) -> (Accepted, PendingSlot) {
         if self.is_full() {
             self.evict();

@@ -3,8 +3,8 @@
 //! `tests/generated.rs` fails if this code is out of date, and prints the command to regenerate it.
 
 #[rustfmt::skip]
-// Generated code is exempt from the workspace lints.
-#[allow(missing_docs, unreachable_pub, unused_qualifications, clippy::all, clippy::use_self)]
+#[allow(missing_docs, unreachable_pub, unused_qualifications, reason = "generated code")]
+#[allow(clippy::all, clippy::use_self, reason = "generated code")]
 mod jraft;
 
 pub use jraft::*;

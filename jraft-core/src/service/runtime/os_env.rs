@@ -1,7 +1,5 @@
 //! The production `Env`: the system clock, tokio tasks, OS threads and a randomly seeded generator.
-//!
-//! This module implements the replacements for the calls that `clippy.toml` bans, so it is exempt.
-#![allow(clippy::disallowed_methods)]
+#![allow(clippy::disallowed_methods, reason = "implements the replacements for the banned calls")]
 
 use std::future::Future;
 use std::hash::{BuildHasher, Hasher, RandomState};
