@@ -23,7 +23,7 @@ fn delays() -> impl Iterator<Item = Duration> {
     (0..TIMERS).map(|n| Duration::from_micros(1_000_000 + n * 7_919 * 100 % 1_000_000))
 }
 
-fn wheel() -> Wheel<u64> {
+fn new_wheel() -> Wheel<u64> {
     Wheel::new(MonoTime::ZERO, Wheel::<u64>::DEFAULT_TICK, Wheel::<u64>::DEFAULT_SLOTS)
 }
 
@@ -32,7 +32,7 @@ fn insert_and_cancel(c: &mut Criterion) {
     group.throughput(Throughput::Elements(TIMERS));
     // Models a process with 10,000 groups, each of which resets its timer once.
     group.bench_function("wheel", |b| {
-        let mut wheel = wheel();
+        let mut wheel = new_wheel();
         let mut keys: Vec<_> = delays().map(|d| wheel.insert(MonoTime::ZERO + d, 0)).collect();
         b.iter(|| {
             for (key, delay) in keys.iter_mut().zip(delays()) {
@@ -66,20 +66,20 @@ fn insert(c: &mut Criterion) {
             });
             wheel
         };
-        b.iter_batched(wheel, insert, BatchSize::LargeInput);
+        b.iter_batched(new_wheel, insert, BatchSize::LargeInput);
     });
     group.bench_function("hashed_wheel_timer", |b| {
         b.iter_custom(|rounds| {
-            let mut took = Duration::ZERO;
+            let mut elapsed = Duration::ZERO;
             for _ in 0..rounds {
                 let mut timer = WheelTimer::new(1, 2_048).expect("valid tick and size");
                 let fired = Arc::default();
-                let begin = Instant::now();
-                delays().for_each(|delay| timer.new_timeout(count(&fired), delay));
-                took += begin.elapsed();
+                let start = Instant::now();
+                delays().for_each(|delay| timer.new_timeout(counting_task(&fired), delay));
+                elapsed += start.elapsed();
                 timer.stop();
             }
-            took
+            elapsed
         });
     });
     group.finish();
@@ -91,7 +91,7 @@ fn insert_and_fire(c: &mut Criterion) {
     group.sample_size(10);
     group.bench_function("wheel, all in one tick", |b| {
         let mut fired = Vec::new();
-        let mut wheel = wheel();
+        let mut wheel = new_wheel();
         let mut now = MonoTime::ZERO;
         b.iter(|| {
             let deadline = now + Duration::from_millis(100);
@@ -106,7 +106,7 @@ fn insert_and_fire(c: &mut Criterion) {
     });
     group.bench_function("wheel, over a second, tick by tick", |b| {
         let mut fired = Vec::new();
-        let mut wheel = wheel();
+        let mut wheel = new_wheel();
         let mut now = MonoTime::ZERO;
         b.iter(|| {
             delays().for_each(|delay| {
@@ -121,42 +121,42 @@ fn insert_and_fire(c: &mut Criterion) {
         });
     });
     group.bench_function("hashed_wheel_timer, all in one tick", |b| {
-        b.iter_custom(|rounds| (0..rounds).map(|_| baseline_fires()).sum());
+        b.iter_custom(|rounds| (0..rounds).map(|_| measure_baseline_firing()).sum());
     });
     group.finish();
 }
 
 /// Returns the longer of the insertion time and the time from the deadline to the last firing.
-fn baseline_fires() -> Duration {
+fn measure_baseline_firing() -> Duration {
     let delay = Duration::from_millis(100);
     // About 1% of the baseline's wheels miss their start signal and never fire. Retry in that case.
     loop {
         let mut timer = WheelTimer::new(1, 2_048).expect("valid tick and size");
         let fired = Arc::new(AtomicUsize::new(0));
-        let begin = Instant::now();
-        (0..TIMERS).for_each(|_| timer.new_timeout(count(&fired), delay));
-        let inserted = begin.elapsed();
-        while fired.load(Ordering::Relaxed) < TIMERS as usize && begin.elapsed() < delay * 10 {
+        let start = Instant::now();
+        (0..TIMERS).for_each(|_| timer.new_timeout(counting_task(&fired), delay));
+        let insert_time = start.elapsed();
+        while fired.load(Ordering::Relaxed) < TIMERS as usize && start.elapsed() < delay * 10 {
             std::thread::sleep(Duration::from_micros(20));
         }
-        let took = begin.elapsed().saturating_sub(delay);
+        let elapsed = start.elapsed().saturating_sub(delay);
         timer.stop();
         if fired.load(Ordering::Relaxed) == TIMERS as usize {
-            return took.max(inserted);
+            return elapsed.max(insert_time);
         }
     }
 }
 
-struct Count(Arc<AtomicUsize>);
+struct CountingTask(Arc<AtomicUsize>);
 
-impl TimerTask for Count {
+impl TimerTask for CountingTask {
     fn run(&mut self) {
         self.0.fetch_add(1, Ordering::Relaxed);
     }
 }
 
-fn count(fired: &Arc<AtomicUsize>) -> Box<dyn TimerTask + Send> {
-    Box::new(Count(fired.clone()))
+fn counting_task(fired: &Arc<AtomicUsize>) -> Box<dyn TimerTask + Send> {
+    Box::new(CountingTask(fired.clone()))
 }
 
 /// Returns an environment that never polls its tasks, so the timer driver does not run.

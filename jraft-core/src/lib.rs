@@ -56,8 +56,6 @@
 //! - The [guide] covers retries, time, reads, upgrades, membership changes, operations, and
 //!   migration from SOFAJRaft.
 //!
-//! # Feature flags
-//!
 //! # Configuration
 //!
 //! [`NodeOptions`] and [`RaftOptions`] use SOFAJRaft's option names in snake case.
@@ -74,6 +72,8 @@
 //! options.raft = raft;
 //! let builder = RaftGroupService::builder("counter", "127.0.0.1:8081").options(options);
 //! ```
+//!
+//! # Feature flags
 //!
 //! | feature | default | enables |
 //! | ------- | ------- | ------- |

@@ -98,7 +98,8 @@ pub struct NodeStatus {
     /// accepts no entries, and resumes automatically once there is space.
     pub disk_full: Option<Status>,
     /// Voters that lost their data directory and do not count toward the quorum until the leader
-    /// readmits them. Set only on the leader. Wait until it is empty before replacing another disk.
+    /// readmits them. Set only on the leader. Wait until this list is empty before replacing
+    /// another disk.
     pub awaiting_readmission: Vec<PeerId>,
     /// Set after several election timeouts without a leader. The message lists each voter's
     /// response and anything that prevents this node from campaigning.
@@ -133,20 +134,20 @@ impl NodeStatus {
 
 /// Describes a state machine that failed to apply a committed entry.
 ///
-/// It applies nothing more until its node is restarted, either with a fixed binary or, if the
-/// leader runs the same binary, has applied the entry and has not halted, with an empty data
-/// directory.
+/// It applies no more entries until its node is restarted with a fixed binary. If the leader runs
+/// the same binary, has applied the entry and has not halted, the node can instead be restarted
+/// with an empty data directory.
 #[non_exhaustive]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Halted {
     /// The index of the entry.
     pub index: LogIndex,
-    /// Why it cannot be applied. The message also names the entry and the ways to recover.
+    /// Why the entry cannot be applied. The message also names the entry and the ways to recover.
     pub reason: Status,
 }
 
 impl Halted {
-    /// Creates a halt at `index`.
+    /// Creates the description of a halt at `index`.
     pub const fn new(index: LogIndex, reason: Status) -> Self {
         Self { index, reason }
     }

@@ -19,7 +19,7 @@ pub fn in_millis(duration: Duration) -> u64 {
 }
 
 /// A node's status, health and metrics, as returned by [`Node::report`](crate::Node::report).
-// Reports travel between versions: give each new field `#[serde(default)]`.
+// Reports are exchanged between library versions, so give each new field `#[serde(default)]`.
 #[non_exhaustive]
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct NodeReport {
@@ -153,7 +153,7 @@ pub struct LogReport {
     pub fsync: HistogramSnapshot,
     /// The latency of persisting the term and vote.
     pub meta_fsync: HistogramSnapshot,
-    /// The age of the oldest write in flight. A stalled disk shows here but in no histogram.
+    /// The age of the oldest write in flight. A stalled disk is visible here, but in no histogram.
     pub disk_stall_ms: u64,
 }
 
@@ -217,11 +217,11 @@ pub struct PeerReport {
     pub peer: String,
     /// The state of its replicator.
     pub state: ReplicationState,
-    /// The number of entries by which it lags the leader's log.
+    /// The number of entries by which the member lags the leader's log.
     pub lag: u64,
-    /// Time since its last response.
+    /// Time since the member's last response.
     pub last_contact_ms: u64,
-    /// Whether it has responded within the election timeout.
+    /// Whether the member has responded within the election timeout.
     pub reachable: bool,
     /// The minimum recent heartbeat round-trip time.
     pub round_trip_us: Option<u64>,
@@ -229,9 +229,9 @@ pub struct PeerReport {
     pub inflight_bytes: u64,
     /// The flow control limit on `inflight_bytes`.
     pub window_bytes: u64,
-    /// The number of failed requests since it last accepted entries.
+    /// The number of failed requests since the member last accepted entries.
     pub errors: u64,
-    /// The error of the last request, if that failed.
+    /// The error of the last request, if it failed.
     pub error: Option<String>,
 }
 

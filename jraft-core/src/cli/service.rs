@@ -70,7 +70,7 @@ impl CliService {
 
     /// Creates a client for the nodes of an in-memory network.
     pub fn in_memory(runtime: &Runtime, network: &Network) -> Self {
-        Self::with_client(runtime, runtime.client_in(network))
+        Self::with_client(runtime, runtime.in_memory_client(network))
     }
 
     fn with_client(runtime: &Runtime, client: UserClient) -> Self {

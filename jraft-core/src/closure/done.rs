@@ -85,7 +85,7 @@ impl fmt::Debug for Reply {
     }
 }
 
-/// Runs the callbacks of tasks that were dropped without an outcome.
+/// Runs the callbacks of tasks that were dropped before they had an outcome.
 pub(crate) trait DoneQueue: Send + Sync {
     /// Queues `callback` on the FSM worker, after the work that is already queued.
     fn enqueue(&self, callback: Callback, outcome: Outcome);
@@ -94,17 +94,17 @@ pub(crate) trait DoneQueue: Send + Sync {
 /// The receiver of an outcome.
 pub(crate) enum Callback {
     /// A closure passed to `Task::done`.
-    Call(Box<dyn FnOnce(Outcome) + Send>),
+    Closure(Box<dyn FnOnce(Outcome) + Send>),
     /// The channel of a `Proposal` future.
-    Wake(oneshot::Sender<Outcome>),
+    Channel(oneshot::Sender<Outcome>),
 }
 
 impl Callback {
     pub(crate) fn run(self, outcome: Outcome) {
         match self {
-            Self::Call(call) => call(outcome),
+            Self::Closure(callback) => callback(outcome),
             // The caller may have dropped its future, which does not cancel the task.
-            Self::Wake(sender) => drop(sender.send(outcome)),
+            Self::Channel(sender) => drop(sender.send(outcome)),
         }
     }
 }
@@ -119,15 +119,15 @@ pub(crate) struct Done {
 }
 
 impl Done {
-    pub(crate) fn new(call: impl FnOnce(Outcome) + Send + 'static) -> Self {
-        Self { callback: Some(Callback::Call(Box::new(call))), queue: None }
+    pub(crate) fn new(callback: impl FnOnce(Outcome) + Send + 'static) -> Self {
+        Self { callback: Some(Callback::Closure(Box::new(callback))), queue: None }
     }
 
     pub(crate) fn wake(sender: oneshot::Sender<Outcome>) -> Self {
-        Self { callback: Some(Callback::Wake(sender)), queue: None }
+        Self { callback: Some(Callback::Channel(sender)), queue: None }
     }
 
-    /// Marks the task as accepted. From now on the callback runs even if it is dropped.
+    /// Marks the task as accepted. From now on, the callback runs even if `self` is dropped.
     pub(crate) fn mark_accepted(&mut self, queue: &Arc<dyn DoneQueue>) {
         self.queue = Some(Arc::clone(queue));
     }

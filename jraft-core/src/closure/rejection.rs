@@ -8,7 +8,7 @@ use crate::node_status::NodeStatus;
 
 /// The reason why a request was rejected.
 ///
-/// A rejected request had no effect. The variant says whether, and where, a retry can succeed;
+/// A rejected request had no effect. The variant indicates whether, and where, a retry can succeed;
 /// [`status`](Self::status) returns the SOFAJRaft error code.
 ///
 /// `Debug` prints the same text as `Display`, so the error is readable when `main` returns it.
@@ -53,7 +53,7 @@ pub(crate) const NODE_SHUT_DOWN: &str =
     "the node has shut down; was its `RaftGroupService` dropped?";
 
 impl Rejection {
-    /// Classifies an error of the local node, using its status to name the leader or the members.
+    /// Classifies an error of the local node. Uses `node` to name the leader or the members.
     pub(crate) fn new(status: Status, node: &NodeStatus) -> Self {
         match status.error() {
             RaftError::EPERM => {

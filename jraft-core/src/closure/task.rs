@@ -9,7 +9,7 @@ use jraft_spi::{LogId, Term};
 use super::done::{Done, Outcome};
 use super::rejection::Rejection;
 
-/// See [`Task::context`].
+/// A value that is attached to a task and not replicated. See [`Task::context`].
 pub(crate) type Context = Box<dyn Any + Send>;
 
 /// A command to replicate with [`Node::apply`](crate::Node::apply), and its completion callback.
@@ -41,8 +41,8 @@ impl Task {
     /// Sets the callback that receives the [`Outcome`], exactly once.
     ///
     /// The callback runs on the state machine's thread and delays later entries, so keep it short.
-    pub fn done(mut self, call: impl FnOnce(Outcome) + Send + 'static) -> Self {
-        self.done = Some(Done::new(call));
+    pub fn done(mut self, callback: impl FnOnce(Outcome) + Send + 'static) -> Self {
+        self.done = Some(Done::new(callback));
         self
     }
 

@@ -18,7 +18,8 @@ const MAX_EVIDENCE_RECORDS: usize = 16;
 pub(super) struct LeaderTerm {
     pub(super) leader: PeerId,
     pub(super) term: u64,
-    pub(super) since: u64,
+    /// When the leader was elected, in milliseconds since the Unix epoch.
+    pub(super) started_at: u64,
 }
 
 /// Returns all terms that have a known leader, in ascending order. `records` must be sorted.
@@ -32,7 +33,7 @@ pub(super) fn known_terms(records: &[Record]) -> Vec<LeaderTerm> {
             _ => continue,
         };
         // The earliest record is closest to the election.
-        let leader_term = LeaderTerm { leader: leader.clone(), term, since: record.at };
+        let leader_term = LeaderTerm { leader: leader.clone(), term, started_at: record.at };
         terms.entry(term).or_insert(leader_term);
     }
     terms.into_values().collect()
@@ -42,13 +43,15 @@ pub(super) fn known_terms(records: &[Record]) -> Vec<LeaderTerm> {
 pub(super) struct TermEnd<'a> {
     /// The records of all members, in causal order.
     pub(super) records: &'a [Record],
+    /// The term whose leader lost leadership.
     pub(super) old: &'a LeaderTerm,
+    /// The next term that has a known leader.
     pub(super) next: Option<&'a LeaderTerm>,
 }
 
 /// A follower's record of losing its leader.
 pub(super) struct FollowerView<'a> {
-    pub(super) by: &'a PeerId,
+    pub(super) member: &'a PeerId,
     /// When the follower last received a message from the leader.
     pub(super) last_contact: u64,
     /// Why the follower stopped following.
@@ -67,10 +70,10 @@ impl<'a> TermEnd<'a> {
     }
 
     pub(super) fn leader_records(&self) -> impl Iterator<Item = &'a Record> {
-        self.records_of(&self.old.leader)
+        self.member_records(&self.old.leader)
     }
 
-    pub(super) fn records_of(&self, member: &PeerId) -> impl Iterator<Item = &'a Record> {
+    pub(super) fn member_records(&self, member: &PeerId) -> impl Iterator<Item = &'a Record> {
         self.records.iter().filter(move |record| record.by == *member)
     }
 
@@ -89,36 +92,38 @@ impl<'a> TermEnd<'a> {
 
     /// Returns the caller of the admin request that ended the leadership with `cause`.
     pub(super) fn requested_by(&self, cause: Cause) -> Option<&'a str> {
-        let until = self.ended_at();
-        let mut requested = None;
-        for record in self.leader_records().take_while(|record| record.at <= until) {
+        let end_time = self.ended_at();
+        let mut request = None;
+        for record in self.leader_records().take_while(|record| record.at <= end_time) {
             match &record.kind {
-                RecordKind::AdminRequest { by, ends } if *ends == Some(cause) => {
-                    requested = Some((record.at, by))
+                RecordKind::AdminRequest { caller, step_down_cause }
+                    if *step_down_cause == Some(cause) =>
+                {
+                    request = Some((record.at, caller))
                 }
                 // The leader was elected again, or resumed after a failed transfer.
-                RecordKind::BecameLeader { .. } => requested = None,
+                RecordKind::BecameLeader { .. } => request = None,
                 _ => {}
             }
         }
         // A removal can take arbitrarily long, because new members catch up first.
-        let is_recent = |at: u64| cause == Cause::Removed || at + CAUSE_WINDOW_MS >= until;
-        requested.filter(|(at, _)| is_recent(*at)).map(|(_, by)| by.as_str())
+        let is_recent = |time: u64| cause == Cause::Removed || time + CAUSE_WINDOW_MS >= end_time;
+        request.filter(|(time, _)| is_recent(*time)).map(|(_, caller)| caller.as_str())
     }
 
     /// Returns the cause in a TimeoutNow request that made a member campaign. That member need not
     /// have won the election.
     fn cause_from_timeout_now(&self) -> Option<Cause> {
-        let newest = self.next.map_or(u64::MAX, |next| next.term);
-        let mut requested = BTreeMap::new();
+        let max_term = self.next.map_or(u64::MAX, |next| next.term);
+        let mut pending_causes = BTreeMap::new();
         for record in self.records {
             match &record.kind {
                 RecordKind::TimeoutNowReceived { leader, cause } if *leader == self.old.leader => {
-                    requested.insert(&record.by, *cause);
+                    pending_causes.insert(&record.by, *cause);
                 }
                 RecordKind::Campaigned { term } => {
-                    let cause = requested.remove(&record.by);
-                    if *term > self.old.term && *term <= newest && cause.is_some() {
+                    let cause = pending_causes.remove(&record.by);
+                    if *term > self.old.term && *term <= max_term && cause.is_some() {
                         return cause;
                     }
                 }
@@ -136,7 +141,7 @@ impl<'a> TermEnd<'a> {
                 if *leader == old.leader && *term == old.term =>
             {
                 let last_contact = record.at.saturating_sub(*last_contact_ms);
-                Some(FollowerView { by: &record.by, last_contact, cause: *cause })
+                Some(FollowerView { member: &record.by, last_contact, cause: *cause })
             }
             _ => None,
         })
@@ -145,17 +150,22 @@ impl<'a> TermEnd<'a> {
     /// Returns the best estimate of when the leadership ended.
     pub(super) fn ended_at(&self) -> u64 {
         let last_contact = self.follower_views().map(|follower| follower.last_contact).max();
-        let next = self.next.map_or(self.old.since, |next| next.since);
-        self.step_down().map(|(at, _)| at).or(last_contact).unwrap_or(next)
+        let next = self.next.map_or(self.old.started_at, |next| next.started_at);
+        self.step_down().map(|(time, _)| time).or(last_contact).unwrap_or(next)
     }
 
     /// Returns when the leadership ended from the followers' point of view. A paused leader steps
     /// down only when it resumes, possibly after a successor was elected.
     pub(super) fn effective_end(&self) -> u64 {
-        let until = self.ended_at();
-        let Some(next) = self.next.filter(|next| next.since < until) else { return until };
+        let end_time = self.ended_at();
+        let Some(next) = self.next.filter(|next| next.started_at < end_time) else {
+            return end_time;
+        };
         let last_contact = self.follower_views().map(|follower| follower.last_contact);
-        last_contact.filter(|last_contact| *last_contact < next.since).max().unwrap_or(next.since)
+        last_contact
+            .filter(|last_contact| *last_contact < next.started_at)
+            .max()
+            .unwrap_or(next.started_at)
     }
 
     /// Returns whether the records show that the leadership has ended.
@@ -163,8 +173,8 @@ impl<'a> TermEnd<'a> {
         if self.next.is_some() || self.step_down().is_some() {
             return true;
         }
-        let leads = RecordKind::BecameLeader { term: self.old.term };
-        if self.leader_records().any(|record| record.kind == leads) {
+        let became_leader = RecordKind::BecameLeader { term: self.old.term };
+        if self.leader_records().any(|record| record.kind == became_leader) {
             return false;
         }
         // A follower that lost the leader may follow it again, so only its last record counts.
@@ -180,14 +190,14 @@ impl<'a> TermEnd<'a> {
                 _ => {}
             }
         }
-        !followers.values().any(|follows| *follows)
+        !followers.values().any(|is_following| *is_following)
     }
 
-    /// Returns the last records that are relevant to the leader change, from `CAUSE_WINDOW_MS`
-    /// before `end` until the next leader is elected.
+    /// Returns the last records that are relevant to the leader change. They range from
+    /// `CAUSE_WINDOW_MS` before `end` to the election of the next leader.
     pub(super) fn evidence(&self, end: u64) -> Vec<Record> {
-        let until = self.next.map_or(u64::MAX, |next| next.since.max(end));
-        let window = end.saturating_sub(CAUSE_WINDOW_MS)..=until;
+        let window_end = self.next.map_or(u64::MAX, |next| next.started_at.max(end));
+        let window = end.saturating_sub(CAUSE_WINDOW_MS)..=window_end;
         let is_relevant = |record: &&Record| {
             let is_new = |term: u64| term > self.old.term;
             window.contains(&record.at)
@@ -211,23 +221,23 @@ impl<'a> TermEnd<'a> {
                     _ => true,
                 }
         };
-        let mut facts: Vec<Record> = self.records.iter().filter(is_relevant).cloned().collect();
-        facts.drain(..facts.len().saturating_sub(MAX_EVIDENCE_RECORDS));
-        facts
+        let mut evidence: Vec<Record> = self.records.iter().filter(is_relevant).cloned().collect();
+        evidence.drain(..evidence.len().saturating_sub(MAX_EVIDENCE_RECORDS));
+        evidence
     }
 
-    /// Returns whether the records of `member` show that its process ran from `from` to `to`: it
+    /// Returns whether the records of `member` show that its process ran from `start` to `end`: it
     /// did not restart, and no stall covered more than half of the interval.
-    pub(super) fn was_running(&self, member: &PeerId, from: u64, to: u64) -> bool {
+    pub(super) fn was_running(&self, member: &PeerId, start: u64, end: u64) -> bool {
         let is_interruption = |record: &Record| match record.kind {
-            RecordKind::Started => (from..=to).contains(&record.at),
+            RecordKind::Started => (start..=end).contains(&record.at),
             RecordKind::TimersLate { delay_ms, .. } => {
-                let stall = record.at.saturating_sub(delay_ms).max(from)..record.at.min(to);
-                2 * stall.end.saturating_sub(stall.start) > to - from
+                let stall = record.at.saturating_sub(delay_ms).max(start)..record.at.min(end);
+                2 * stall.end.saturating_sub(stall.start) > end - start
             }
             _ => false,
         };
-        let has_records = self.records_of(member).any(|record| record.at <= to);
-        has_records && !self.records_of(member).any(is_interruption)
+        let has_records = self.member_records(member).any(|record| record.at <= end);
+        has_records && !self.member_records(member).any(is_interruption)
     }
 }

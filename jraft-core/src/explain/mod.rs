@@ -57,12 +57,12 @@ pub struct Diagnosis {
 pub fn explain(records: &[Record]) -> Vec<Diagnosis> {
     let records = order::causal_order(records);
     let terms = known_terms(&records);
-    let cases = terms.iter().enumerate().map(|(index, old)| TermEnd {
+    let term_ends = terms.iter().enumerate().map(|(index, old)| TermEnd {
         records: &records,
         old,
         next: terms.get(index + 1),
     });
-    cases.filter_map(|case| diagnose(&case)).collect()
+    term_ends.filter_map(|term_end| diagnose(&term_end)).collect()
 }
 
 /// Merges the records of several members into one timeline.
@@ -73,31 +73,35 @@ pub fn timeline(records: &[Record]) -> Vec<Record> {
     order::causal_order(records)
 }
 
-/// Returns `None` if the records do not show that the leadership has ended.
-fn diagnose(case: &TermEnd<'_>) -> Option<Diagnosis> {
-    if !case.has_ended() {
+/// Diagnoses one loss of leadership. Returns `None` if the records do not show that it happened.
+fn diagnose(term_end: &TermEnd<'_>) -> Option<Diagnosis> {
+    if !term_end.has_ended() {
         return None;
     }
-    let at = case.effective_end();
-    let (code, reason) = rules::cause(case);
-    let old = case.old;
-    let mut text =
-        format!("{} was leader in term {} until {}: {reason}.", old.leader, old.term, Date(at));
-    text += &match case.next {
+    let end_time = term_end.effective_end();
+    let (code, reason) = rules::find_cause(term_end);
+    let old = term_end.old;
+    let mut text = format!(
+        "{} was leader in term {} until {}: {reason}.",
+        old.leader,
+        old.term,
+        Date(end_time)
+    );
+    text += &match term_end.next {
         Some(next) => {
-            let gap = next.since.saturating_sub(at);
+            let gap = next.started_at.saturating_sub(end_time);
             let gap =
                 if gap > 0 { format!("; no leader for {}", Millis(gap)) } else { String::new() };
             format!(
                 " {} became leader in term {} at {}{gap}.",
                 next.leader,
                 next.term,
-                TimeOfDay(next.since)
+                TimeOfDay(next.started_at)
             )
         }
         None => " No leader has been elected since.".to_owned(),
     };
-    Some(Diagnosis { at, code, text, facts: case.evidence(case.ended_at()) })
+    Some(Diagnosis { at: end_time, code, text, facts: term_end.evidence(term_end.ended_at()) })
 }
 
 #[cfg(test)]

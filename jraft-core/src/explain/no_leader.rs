@@ -13,7 +13,7 @@ use super::{Diagnosis, order};
 /// Returns why the group currently has no leader.
 ///
 /// Returns `None` if the group has a leader, or if no member has been without one for three
-/// election timeouts. Pass the records of as many members as possible, as for
+/// election timeouts. Records from more members give a more precise diagnosis; see
 /// [`explain`](super::explain).
 pub fn explain_no_leader(records: &[Record]) -> Option<Diagnosis> {
     let records = order::causal_order(records);
@@ -23,34 +23,35 @@ pub fn explain_no_leader(records: &[Record]) -> Option<Diagnosis> {
         return None;
     }
     let end = last.map(|last| last.ended_at());
-    let mut reported = BTreeMap::new();
+    let mut reports = BTreeMap::new();
     for record in records.iter().filter(|record| record.at >= end.unwrap_or_default()) {
         match record.kind {
             RecordKind::NoLeader { code } => {
-                reported.insert(&record.by, (rank(code), code, record));
+                reports.insert(&record.by, (rank(code), code, record));
             }
             // A restart may have fixed the problem.
             RecordKind::Started => {
-                reported.remove(&record.by);
+                reports.remove(&record.by);
             }
             _ => {}
         }
     }
-    // A member's start can invalidate earlier reports, so prefer the reports after it.
+    // A member that starts can invalidate earlier reports, so prefer those after the last start.
     let starts = records.iter().filter(|record| record.kind == RecordKind::Started);
     let newest_start = starts.map(|record| record.at).max().unwrap_or_default();
-    if reported.values().any(|(.., record)| record.at >= newest_start) {
-        reported.retain(|_, (.., record)| record.at >= newest_start);
+    if reports.values().any(|(.., record)| record.at >= newest_start) {
+        reports.retain(|_, (.., record)| record.at >= newest_start);
     }
-    let (_, code, record) = *reported.values().min_by_key(|(rank, ..)| rank)?;
-    let since = end.map_or_else(String::new, |end| format!(" since {}", Date(end)));
-    let text = format!("No leader{since}: {}.", describe(code, record));
-    let facts = reported.values().map(|(.., record)| (*record).clone()).collect();
+    let (_, code, record) = *reports.values().min_by_key(|(rank, ..)| rank)?;
+    let since_text = end.map_or_else(String::new, |end| format!(" since {}", Date(end)));
+    let text = format!("No leader{since_text}: {}.", describe(code, record));
+    let facts = reports.values().map(|(.., record)| (*record).clone()).collect();
     Some(Diagnosis { at: end.unwrap_or(record.at), code, text, facts })
 }
 
-/// Returns the precedence of a cause; the lowest wins. Members can report different causes. Local
-/// disk failures come first, then the causes that an operator can best act on.
+/// Returns the precedence of a cause when members report different ones; lower values come first.
+/// Local disk failures have the highest precedence, then the causes that an operator can best act
+/// on.
 fn rank(code: Cause) -> usize {
     const ORDER: [Cause; 8] = [
         Cause::DiskHung,
@@ -62,19 +63,19 @@ fn rank(code: Cause) -> usize {
         Cause::WaitingForLease,
         Cause::SplitVote,
     ];
-    ORDER.iter().position(|known| *known == code).unwrap_or(ORDER.len())
+    ORDER.iter().position(|cause| *cause == code).unwrap_or(ORDER.len())
 }
 
 fn describe(code: Cause, record: &Record) -> String {
-    let by = &record.by;
+    let member = &record.by;
     match code {
-        Cause::DiskHung => format!("{by} cannot campaign because its disk is stalled"),
-        Cause::DiskFull => format!("{by} cannot campaign because its disk is full"),
-        Cause::NoQuorum => format!("{by} cannot reach a quorum"),
+        Cause::DiskHung => format!("{member} cannot campaign because its disk is stalled"),
+        Cause::DiskFull => format!("{member} cannot campaign because its disk is full"),
+        Cause::NoQuorum => format!("{member} cannot reach a quorum"),
         Cause::DataLoss => "a voter that the quorum needs has lost its data".to_owned(),
-        Cause::StateMachineFailed => format!("the state machine of {by} has halted"),
+        Cause::StateMachineFailed => format!("the state machine of {member} has halted"),
         Cause::StaleLog => {
-            format!("{by} has a stale log, and the voters with newer logs are not campaigning")
+            format!("{member} has a stale log, and the voters with newer logs are not campaigning")
         }
         Cause::WaitingForLease => {
             "voters have just started or have granted a leader lease, and are waiting for \
@@ -82,6 +83,6 @@ fn describe(code: Cause, record: &Record) -> String {
                 .to_owned()
         }
         Cause::SplitVote => "the vote is split between candidates".to_owned(),
-        _ => format!("see the log of {by}"),
+        _ => format!("see the log of {member}"),
     }
 }

@@ -14,8 +14,8 @@ pub(super) fn causal_order(records: &[Record]) -> Vec<Record> {
     let mut records = records.to_vec();
     let members: BTreeMap<PeerId, u64> =
         records.iter().map(|record| (record.by.clone(), 0)).collect();
-    // A shift can require another member to shift in the next round. The rounds are bounded because
-    // contradictory records would never converge.
+    // Shifting one member's records can require shifting another's in the next round. The rounds
+    // are bounded because contradictory records would never converge.
     for _ in 0..members.len() {
         let shifts = clock_shifts(&records);
         if shifts.is_empty() {
@@ -38,8 +38,8 @@ fn clock_shifts(records: &[Record]) -> BTreeMap<PeerId, u64> {
             RecordKind::BecameLeader { term } => (&record.by, CausalEvent::BecomeLeader, term),
             _ => continue,
         };
-        let first = causes.entry(key).or_insert(record.at);
-        *first = record.at.min(*first);
+        let earliest_time = causes.entry(key).or_insert(record.at);
+        *earliest_time = record.at.min(*earliest_time);
     }
     let mut shifts = BTreeMap::new();
     for effect in records {
@@ -69,14 +69,16 @@ enum CausalEvent {
 }
 
 /// Returns the possible error of a record's timestamp, in milliseconds. A forward clock jump makes
-/// the member's earlier records appear older, by at most the timer delays recorded since.
+/// the member's earlier records appear older. The error is at most the sum of the timer delays that
+/// the member recorded afterwards.
 fn clock_uncertainty(records: &[Record], record: &Record) -> u64 {
-    let later = records.iter().filter(|later| later.by == record.by && later.at >= record.at);
-    let late = |later: &Record| match later.kind {
+    let later_records =
+        records.iter().filter(|other| other.by == record.by && other.at >= record.at);
+    let timer_delay = |other: &Record| match other.kind {
         RecordKind::TimersLate { delay_ms, .. } => delay_ms,
         _ => 0,
     };
-    later.map(late).sum()
+    later_records.map(timer_delay).sum()
 }
 
 #[cfg(test)]

@@ -43,7 +43,7 @@ impl fmt::Display for Record {
     }
 }
 
-/// The structured content of a record, as far as it is relevant to leader changes.
+/// The structured content of a record. Includes only what is relevant to leader changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 pub(crate) enum RecordKind {
@@ -95,17 +95,22 @@ pub(crate) enum RecordKind {
         #[serde(default)]
         code: Cause,
     },
-    /// The node received an admin request from `by`. If the request can end the leadership, `ends`
-    /// is the resulting cause.
+    /// The node received an admin request from `caller`. If the request can make the leader step
+    /// down, `step_down_cause` is the resulting cause.
     #[serde(rename = "asked")]
-    AdminRequest { by: String, ends: Option<Cause> },
-    /// The state machine halted, or a call into it is not returning.
+    AdminRequest {
+        #[serde(rename = "by")]
+        caller: String,
+        #[serde(rename = "ends")]
+        step_down_cause: Option<Cause>,
+    },
+    /// The state machine halted, or a call into it is blocked.
     #[serde(rename = "machine_fails")]
     StateMachineFailed {
         #[serde(rename = "why")]
         reason: String,
     },
-    /// Another event that an operator should see.
+    /// Any other event that needs the operator's attention.
     #[serde(rename = "trouble")]
     Warning,
     /// Timers fired `delay_ms` late. `suspended` is set if the machine was suspended.

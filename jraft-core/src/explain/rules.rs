@@ -1,7 +1,7 @@
 //! Rules that determine why a node lost leadership.
 //!
-//! The rules are tried in order, and the first one whose evidence is complete wins. What a member
-//! reports about itself takes precedence over what other members infer.
+//! The rules are tried in order, and the first one whose evidence is complete determines the cause.
+//! What a member reports about itself takes precedence over what other members infer.
 
 use jraft_spi::{Cause, PeerId};
 
@@ -14,24 +14,25 @@ pub(super) type Finding = (Cause, String);
 
 type Rule = fn(&TermEnd<'_>) -> Option<Finding>;
 
-pub(super) fn cause(case: &TermEnd<'_>) -> Finding {
+/// Returns the finding of the first rule that matches.
+pub(super) fn find_cause(term_end: &TermEnd<'_>) -> Finding {
     let rules: [Rule; 9] = [
-        failed,
-        stalled,
-        transferred,
+        local_failure,
+        process_stall,
+        leadership_transfer,
         self_reported_cause,
-        killed,
+        process_exit,
         certificate_rejected,
         asymmetric_partition,
         quorum_lost,
         leader_unresponsive,
     ];
-    rules.iter().find_map(|rule| rule(case)).unwrap_or_else(|| unknown(case))
+    rules.iter().find_map(|rule| rule(term_end)).unwrap_or_else(|| unknown_cause(term_end))
 }
 
-/// The leader, its disk or its state machine failed, according to its own records or its TimeoutNow
-/// request.
-fn failed(case: &TermEnd<'_>) -> Option<Finding> {
+/// Matches if the leader, its disk or its state machine failed, according to its own records or its
+/// TimeoutNow request.
+fn local_failure(term_end: &TermEnd<'_>) -> Option<Finding> {
     const FAILURES: [Cause; 5] = [
         Cause::InternalError,
         Cause::StorageFailed,
@@ -39,9 +40,10 @@ fn failed(case: &TermEnd<'_>) -> Option<Finding> {
         Cause::DiskFull,
         Cause::DiskHung,
     ];
-    let step_down = case.step_down().map(|(_, step_down)| step_down);
+    let step_down = term_end.step_down().map(|(_, step_down)| step_down);
     let self_reported = step_down.filter(|step_down| FAILURES.contains(&step_down.cause));
-    let cause = self_reported.map(|step_down| step_down.cause).or_else(|| case.transfer_cause())?;
+    let cause =
+        self_reported.map(|step_down| step_down.cause).or_else(|| term_end.transfer_cause())?;
     let summary = match cause {
         Cause::InternalError => "an internal invariant was violated",
         Cause::StorageFailed => "its disk failed",
@@ -51,7 +53,7 @@ fn failed(case: &TermEnd<'_>) -> Option<Finding> {
         _ => return None,
     };
     let reason = match cause {
-        Cause::StateMachineFailed => state_machine_error(case),
+        Cause::StateMachineFailed => state_machine_error(term_end),
         _ => self_reported.map(|step_down| step_down.reason.clone()),
     };
     let text = match (cause, reason) {
@@ -63,72 +65,76 @@ fn failed(case: &TermEnd<'_>) -> Option<Finding> {
     Some((cause, text))
 }
 
-fn state_machine_error(case: &TermEnd<'_>) -> Option<String> {
-    let until = case.ended_at();
+fn state_machine_error(term_end: &TermEnd<'_>) -> Option<String> {
+    let end_time = term_end.ended_at();
     let reason =
-        case.leader_records().filter(|record| record.at <= until).filter_map(
-            |record| match &record.kind {
+        term_end.leader_records().filter(|record| record.at <= end_time).filter_map(|record| {
+            match &record.kind {
                 RecordKind::StateMachineFailed { reason } => Some(reason.clone()),
                 _ => None,
-            },
-        );
+            }
+        });
     reason.last()
 }
 
-/// The leader's timers fired late: its process was paused, its machine was suspended, or its clock
-/// jumped. The followers' last contact distinguishes a pause from a clock jump.
-fn stalled(case: &TermEnd<'_>) -> Option<Finding> {
-    let (at, step_down) = case.step_down()?;
-    let silence = longest_silence(step_down);
-    let late = case.leader_records().filter_map(|record| match record.kind {
+/// Matches if the leader's timers fired late: its process was paused, its machine was suspended, or
+/// its clock jumped. The followers' last contact distinguishes a pause from a clock jump.
+fn process_stall(term_end: &TermEnd<'_>) -> Option<Finding> {
+    let (at, step_down) = term_end.step_down()?;
+    let silence_ms = longest_silence(step_down);
+    let timer_delays = term_end.leader_records().filter_map(|record| match record.kind {
         RecordKind::TimersLate { delay_ms, suspended } if record.at <= at + CLOCK_TOLERANCE_MS => {
             Some((record.at, delay_ms, suspended))
         }
         _ => None,
     });
-    let (woke, delay_ms, suspended) = late.last()?;
+    let (woke_at, delay_ms, suspended) = timer_delays.last()?;
     // Ignore a delay that is too old or too short to explain the step-down.
-    if woke + step_down.timeout_ms < at || 2 * delay_ms < silence.max(step_down.timeout_ms) {
+    if woke_at + step_down.timeout_ms < at || 2 * delay_ms < silence_ms.max(step_down.timeout_ms) {
         return None;
     }
-    let span = Millis(delay_ms);
+    let duration = Millis(delay_ms);
     if suspended {
-        return Some((Cause::Suspended, format!("its machine was suspended for {span}")));
+        return Some((Cause::Suspended, format!("its machine was suspended for {duration}")));
     }
-    let last_contact = case.follower_views().map(|follower| follower.last_contact).max()?;
-    if last_contact + delay_ms / 2 > woke {
-        return Some((Cause::ClockJumped, format!("its clock jumped forward by {span}")));
+    let last_contact = term_end.follower_views().map(|follower| follower.last_contact).max()?;
+    if last_contact + delay_ms / 2 > woke_at {
+        return Some((Cause::ClockJumped, format!("its clock jumped forward by {duration}")));
     }
     let text =
-        format!("its process was paused for {span} (stopped, swapped out or starved of CPU)");
+        format!("its process was paused for {duration} (stopped, swapped out or starved of CPU)");
     Some((Cause::Paused, text))
 }
 
-/// The leader transferred its leadership.
-fn transferred(case: &TermEnd<'_>) -> Option<Finding> {
-    let cause = case.transfer_cause()?;
-    let to = case.next.map_or_else(String::new, |next| format!(" to {}", next.leader));
+/// Matches if the leader transferred its leadership.
+fn leadership_transfer(term_end: &TermEnd<'_>) -> Option<Finding> {
+    let cause = term_end.transfer_cause()?;
+    let target = term_end.next.map_or_else(String::new, |next| format!(" to {}", next.leader));
     let text = match cause {
-        Cause::Transfer => match case.requested_by(cause) {
-            Some(by) => format!("{by} requested a leadership transfer{to}"),
-            None => format!("it was asked to transfer leadership{to}"),
+        Cause::Transfer => match term_end.requested_by(cause) {
+            Some(caller) => format!("{caller} requested a leadership transfer{target}"),
+            None => format!("it was asked to transfer leadership{target}"),
         },
-        Cause::Priority => format!("it transferred leadership{to}, which has a higher priority"),
-        Cause::ShutDown => format!("it was shut down and transferred leadership{to}"),
-        Cause::Removed => format!("{} and transferred leadership{to}", removed(case)),
+        Cause::Priority => {
+            format!("it transferred leadership{target}, which has a higher priority")
+        }
+        Cause::ShutDown => format!("it was shut down and transferred leadership{target}"),
+        Cause::Removed => {
+            format!("{} and transferred leadership{target}", describe_removal(term_end))
+        }
         _ => return None,
     };
     Some((cause, text))
 }
 
-/// The leader recorded a cause that needs no further evidence.
-fn self_reported_cause(case: &TermEnd<'_>) -> Option<Finding> {
-    let (_, step_down) = case.step_down()?;
+/// Matches if the leader recorded a cause that needs no further evidence.
+fn self_reported_cause(term_end: &TermEnd<'_>) -> Option<Finding> {
+    let (_, step_down) = term_end.step_down()?;
     let text = match step_down.cause {
         Cause::ShutDown => "it was shut down".to_owned(),
-        Cause::Removed => removed(case),
-        Cause::ResetPeers => match case.requested_by(step_down.cause) {
-            Some(by) => format!("{by} forced a new configuration"),
+        Cause::Removed => describe_removal(term_end),
+        Cause::ResetPeers => match term_end.requested_by(step_down.cause) {
+            Some(caller) => format!("{caller} forced a new configuration"),
             None => "a new configuration was forced".to_owned(),
         },
         Cause::TwoLeaders => format!(
@@ -141,50 +147,54 @@ fn self_reported_cause(case: &TermEnd<'_>) -> Option<Finding> {
     Some((step_down.cause, text))
 }
 
-fn removed(case: &TermEnd<'_>) -> String {
-    let by = case.requested_by(Cause::Removed).map_or_else(String::new, |by| format!(" by {by}"));
-    format!("it was removed from the group{by}")
+fn describe_removal(term_end: &TermEnd<'_>) -> String {
+    let caller_suffix = term_end
+        .requested_by(Cause::Removed)
+        .map_or_else(String::new, |caller| format!(" by {caller}"));
+    format!("it was removed from the group{caller_suffix}")
 }
 
-/// The leader has no step-down record, and its host refuses connections.
-fn killed(case: &TermEnd<'_>) -> Option<Finding> {
+/// Matches if the leader has no step-down record, and its host refuses connections.
+fn process_exit(term_end: &TermEnd<'_>) -> Option<Finding> {
     let saw_closed_port = |follower: &FollowerView<'_>| follower.cause == Cause::Killed;
-    (case.step_down().is_none() && case.follower_views().any(|follower| saw_closed_port(&follower)))
-        .then(|| {
-            let text =
-                "its process exited without shutting down (killed, crashed or out of memory)";
-            (Cause::Killed, text.to_owned())
-        })
+    (term_end.step_down().is_none()
+        && term_end.follower_views().any(|follower| saw_closed_port(&follower)))
+    .then(|| {
+        let text = "its process exited without shutting down (killed, crashed or out of memory)";
+        (Cause::Killed, text.to_owned())
+    })
 }
 
-/// The last request to an unresponsive peer failed because a certificate was rejected.
-fn certificate_rejected(case: &TermEnd<'_>) -> Option<Finding> {
-    let (_, step_down) = case.step_down()?;
+/// Matches if the last request to an unresponsive peer failed because a certificate was rejected.
+fn certificate_rejected(term_end: &TermEnd<'_>) -> Option<Finding> {
+    let (_, step_down) = term_end.step_down()?;
     let error = step_down.certificate_error.as_ref()?;
     Some((Cause::Tls, format!("a TLS certificate was rejected: {error}")))
 }
 
-/// Messages between the leader and its peers arrived in one direction only.
-fn asymmetric_partition(case: &TermEnd<'_>) -> Option<Finding> {
-    let (at, step_down) = case.step_down()?;
-    let unresponsive = unresponsive_peers(step_down)?;
-    let span = Millis(longest_silence(step_down));
-    // Allow for gaps: a leader retries only occasionally when it gets no responses.
+/// Matches if messages between the leader and its peers arrived in one direction only.
+fn asymmetric_partition(term_end: &TermEnd<'_>) -> Option<Finding> {
+    let (at, step_down) = term_end.step_down()?;
+    let unresponsive_peers = find_unresponsive_peers(step_down)?;
+    let duration = Millis(longest_silence(step_down));
+    // Allow for gaps between messages, since a leader that gets no responses retries infrequently.
     let received_from_leader = |peer: &&PeerId| {
-        let mut follower_views = case.follower_views().filter(|follower| follower.by == *peer);
+        let mut follower_views =
+            term_end.follower_views().filter(|follower| follower.member == *peer);
         follower_views.any(|follower| {
             follower.last_contact + longest_silence(step_down) > at + step_down.timeout_ms / 2
         })
     };
-    if unresponsive.iter().all(received_from_leader) {
-        let peers = join_peers(unresponsive);
+    if unresponsive_peers.iter().all(received_from_leader) {
+        let peers = join_peers(unresponsive_peers);
         let text = format!(
-            "it received nothing from {peers} for {span}, although its own messages \
+            "it received nothing from {peers} for {duration}, although its own messages \
              arrived: the inbound link is down or slow"
         );
         return Some((Cause::AsymmetricPartition, text));
     }
-    let peer = unresponsive.iter().find(|peer| is_inbound_only(case, peer, at, step_down))?;
+    let peer =
+        unresponsive_peers.iter().find(|peer| is_inbound_only(term_end, peer, at, step_down))?;
     let text = format!(
         "its messages did not reach {peer}, although messages from {peer} arrived: the \
          outbound link is down or slow"
@@ -194,13 +204,13 @@ fn asymmetric_partition(case: &TermEnd<'_>) -> Option<Finding> {
 
 /// Returns whether messages from `peer` reached the old leader while none arrived in the other
 /// direction, either before the step-down or later, when `peer` was leader.
-fn is_inbound_only(case: &TermEnd<'_>, peer: &PeerId, end: u64, step_down: &StepDown) -> bool {
-    let silences = case.records_of(peer).filter_map(|record| match &record.kind {
+fn is_inbound_only(term_end: &TermEnd<'_>, peer: &PeerId, end: u64, step_down: &StepDown) -> bool {
+    let silences = term_end.member_records(peer).filter_map(|record| match &record.kind {
         RecordKind::PeerUnresponsive { peer, last_contact_ms }
-            if *peer == case.old.leader && record.at > end =>
+            if *peer == term_end.old.leader && record.at > end =>
         {
-            // A new leader measures from its election, which is also when the others start
-            // following it. Exclude that moment.
+            // A new leader counts a peer's silence from its election, which is also when the other
+            // members start following it. Exclude that moment.
             Some(
                 record.at.saturating_sub(last_contact_ms + CLOCK_TOLERANCE_MS)
                     ..record.at.saturating_sub(CLOCK_TOLERANCE_MS),
@@ -208,11 +218,12 @@ fn is_inbound_only(case: &TermEnd<'_>, peer: &PeerId, end: u64, step_down: &Step
         }
         _ => None,
     });
-    let before = end.saturating_sub(longest_silence(step_down)) + CLOCK_TOLERANCE_MS
+    let silence_before_step_down = end.saturating_sub(longest_silence(step_down))
+        + CLOCK_TOLERANCE_MS
         ..end.saturating_sub(CLOCK_TOLERANCE_MS);
     let mut silences: Vec<_> = silences.collect();
-    silences.push(before);
-    case.leader_records().any(|record| {
+    silences.push(silence_before_step_down);
+    term_end.leader_records().any(|record| {
         let is_from_peer = match &record.kind {
             RecordKind::VoteRejected { candidate } | RecordKind::VoteGranted { candidate, .. } => {
                 candidate == peer
@@ -224,45 +235,51 @@ fn is_inbound_only(case: &TermEnd<'_>, peer: &PeerId, end: u64, step_down: &Step
     })
 }
 
-/// The leader lost contact with a quorum, or saw a higher term.
-fn quorum_lost(case: &TermEnd<'_>) -> Option<Finding> {
-    let (at, step_down) = case.step_down()?;
+/// Matches if the leader lost contact with a quorum, or saw a higher term.
+fn quorum_lost(term_end: &TermEnd<'_>) -> Option<Finding> {
+    let (at, step_down) = term_end.step_down()?;
     if !matches!(step_down.cause, Cause::QuorumLost | Cause::HigherTerm) {
         return None;
     }
-    let Some(unresponsive) = unresponsive_peers(step_down) else {
+    let Some(unresponsive_peers) = find_unresponsive_peers(step_down) else {
         return (step_down.cause == Cause::HigherTerm)
             .then(|| (step_down.cause, step_down.reason.clone()));
     };
-    let silence = longest_silence(step_down);
-    let peers = join_peers(unresponsive.iter().copied());
+    let silence_ms = longest_silence(step_down);
+    let peers = join_peers(unresponsive_peers.iter().copied());
     let text = format!(
         "no response from {peers} for {} (timeout {})",
-        Millis(silence),
+        Millis(silence_ms),
         Millis(step_down.timeout_ms)
     );
-    if unresponsive.iter().all(|peer| case.was_running(peer, at.saturating_sub(silence), at)) {
+    if unresponsive_peers
+        .iter()
+        .all(|peer| term_end.was_running(peer, at.saturating_sub(silence_ms), at))
+    {
         let text = format!("{text}, although they were running: the network was partitioned");
         return Some((Cause::Partitioned, text));
     }
     Some((Cause::QuorumLost, text))
 }
 
-/// The followers lost contact with the leader, and it has no step-down record.
-fn leader_unresponsive(case: &TermEnd<'_>) -> Option<Finding> {
+/// Matches if the followers lost contact with the leader, and it has no step-down record.
+fn leader_unresponsive(term_end: &TermEnd<'_>) -> Option<Finding> {
     let is_lost = |follower: FollowerView<'_>| follower.cause == Cause::Unresponsive;
-    (case.step_down().is_none() && case.follower_views().any(is_lost)).then(|| {
+    (term_end.step_down().is_none() && term_end.follower_views().any(is_lost)).then(|| {
         let text = "it stopped responding and has not reported a cause: its process, machine or \
          network link is down";
         (Cause::Unresponsive, text.to_owned())
     })
 }
 
-fn unknown(case: &TermEnd<'_>) -> Finding {
-    let leader = &case.old.leader;
-    let text = match case.leader_records().next() {
-        Some(first) => {
-            format!("the cause is unknown; {leader} has no records before {}", TimeOfDay(first.at))
+fn unknown_cause(term_end: &TermEnd<'_>) -> Finding {
+    let leader = &term_end.old.leader;
+    let text = match term_end.leader_records().next() {
+        Some(first_record) => {
+            format!(
+                "the cause is unknown; {leader} has no records before {}",
+                TimeOfDay(first_record.at)
+            )
         }
         None => format!("the cause is unknown; {leader} provided no records"),
     };
@@ -270,11 +287,11 @@ fn unknown(case: &TermEnd<'_>) -> Finding {
 }
 
 /// Returns the peers that exceeded the timeout, or `None` if there are none.
-fn unresponsive_peers(step_down: &StepDown) -> Option<Vec<&PeerId>> {
-    let unresponsive =
+fn find_unresponsive_peers(step_down: &StepDown) -> Option<Vec<&PeerId>> {
+    let unresponsive_peers =
         step_down.peers.iter().filter(|(_, elapsed, _)| *elapsed > step_down.timeout_ms);
-    let unresponsive: Vec<&PeerId> = unresponsive.map(|(peer, ..)| peer).collect();
-    (!unresponsive.is_empty()).then_some(unresponsive)
+    let unresponsive_peers: Vec<&PeerId> = unresponsive_peers.map(|(peer, ..)| peer).collect();
+    (!unresponsive_peers.is_empty()).then_some(unresponsive_peers)
 }
 
 /// Returns the longest time since any peer's last response, in milliseconds.

@@ -2,6 +2,6 @@
 
 use super::{Record, RecordKind};
 
-pub(crate) fn record(by: &str, at: u64, kind: RecordKind) -> Record {
-    Record { at, by: by.parse().unwrap(), text: format!("{kind:?}"), kind }
+pub(crate) fn record(member: &str, time: u64, kind: RecordKind) -> Record {
+    Record { at: time, by: member.parse().unwrap(), text: format!("{kind:?}"), kind }
 }

@@ -81,8 +81,8 @@ mod tests {
             assert_eq!(Date(millis).to_string(), text);
         }
         assert_eq!(Date(0).file_name(), "1970-01-01T00-00-00.000");
-        let spans = [930, 5_230, 72_000].map(|millis| Millis(millis).to_string());
-        assert_eq!(spans, ["930 ms", "5.2 s", "72 s"]);
+        let durations = [930, 5_230, 72_000].map(|millis| Millis(millis).to_string());
+        assert_eq!(durations, ["930 ms", "5.2 s", "72 s"]);
     }
 
     #[test]

@@ -154,7 +154,7 @@ impl EnvelopeMachine {
     /// Passes the gathered batch to `inner`.
     fn apply(&mut self, run: &[LogEntry], entries: &mut Entries<'_>) -> Result<(), ApplyError> {
         let commands = Commands { starts: &self.starts, time: self.time, version: self.version };
-        let mut unwrapped = entries.unwrapped(commands);
+        let mut unwrapped = entries.without_envelopes(commands);
         let result =
             guard("on_apply", || self.inner.on_apply(&mut unwrapped)).and_then(|done| done);
         let handed_out = self.starts.len() - unwrapped.len();

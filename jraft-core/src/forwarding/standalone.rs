@@ -27,7 +27,7 @@ pub fn apply_standalone(
     let mut slots = [Slot::default()];
     let commands = Commands { starts: &[(0, true)], time: now.time, version: now.version };
     machine.on_apply(
-        &mut Entries::new(&entry, &mut slots, &mut |_| {}, &|| false).unwrapped(commands),
+        &mut Entries::new(&entry, &mut slots, &mut |_| {}, &|| false).without_envelopes(commands),
     )?;
     Ok(reply_bytes(Reply::new(slots[0].reply.take()))?)
 }

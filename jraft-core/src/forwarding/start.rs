@@ -43,7 +43,7 @@ impl RaftGroupBuilder {
         let machine = EnvelopeMachine::new(machine, Arc::clone(&forwarding));
         let member = |node: &Node, forwarding| Member { node: node.clone(), forwarding };
         let for_forwarding = Arc::clone(&forwarding);
-        let builder = self.app_version(app_info.version).enveloped(command_of).user_processor(
+        let builder = self.app_version(app_info.version).with_envelope(command_of).user_processor(
             move |node: &Node| {
                 for_forwarding.begin(node);
                 ForwardProcessor::new(member(node, for_forwarding))

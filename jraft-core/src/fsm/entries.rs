@@ -27,17 +27,18 @@ pub struct Entries<'a> {
     entries: &'a [LogEntry],
     slots: &'a mut [Slot],
     last_yielded: Option<LogId>,
-    committed: &'a mut dyn FnMut(LogIndex),
+    on_commit: &'a mut dyn FnMut(LogIndex),
     deadline_passed: &'a dyn Fn() -> bool,
-    /// In a forwarding group, the position of the command in each envelope.
+    /// In a forwarding group, each command is wrapped in an envelope (a header). Locates the
+    /// commands.
     commands: Option<Commands<'a>>,
 }
 
-/// Describes a run of commands in a forwarding group, all with the same group time and version.
+/// Describes consecutive commands in a forwarding group that have the same group time and version.
 #[derive(Clone, Copy)]
 pub(crate) struct Commands<'a> {
-    /// For each entry, the offset of the command in the payload, and whether a forwarding member or
-    /// the dedup table needs the reply.
+    /// For each entry, the offset of the command in the payload, and whether the reply is needed by
+    /// the member that forwarded the command or by the deduplication table.
     pub(crate) starts: &'a [(usize, bool)],
     pub(crate) time: GroupTime,
     pub(crate) version: u32,
@@ -47,10 +48,10 @@ impl<'a> Entries<'a> {
     pub(crate) fn new(
         entries: &'a [LogEntry],
         slots: &'a mut [Slot],
-        committed: &'a mut dyn FnMut(LogIndex),
+        on_commit: &'a mut dyn FnMut(LogIndex),
         deadline_passed: &'a dyn Fn() -> bool,
     ) -> Self {
-        Self { entries, slots, last_yielded: None, committed, deadline_passed, commands: None }
+        Self { entries, slots, last_yielded: None, on_commit, deadline_passed, commands: None }
     }
 
     /// Marks the entries yielded so far as applied, so that [`Node::status`](crate::Node::status)
@@ -60,7 +61,7 @@ impl<'a> Entries<'a> {
     /// callbacks and waiting reads still run after the whole batch.
     pub fn commit(&mut self) {
         if let Some(id) = self.last_yielded {
-            (self.committed)(id.index);
+            (self.on_commit)(id.index);
         }
     }
 
@@ -73,14 +74,15 @@ impl<'a> Entries<'a> {
         if (self.deadline_passed)() { &[] } else { self.entries }
     }
 
-    /// Returns an iterator over the commands inside the next envelopes. Does not advance `self`.
-    pub(crate) fn unwrapped<'b>(&'b mut self, commands: Commands<'b>) -> Entries<'b> {
+    /// Returns an iterator over the next commands, without their envelopes. Does not advance
+    /// `self`.
+    pub(crate) fn without_envelopes<'b>(&'b mut self, commands: Commands<'b>) -> Entries<'b> {
         let count = commands.starts.len();
         Entries {
             entries: &self.entries[..count],
             slots: &mut self.slots[..count],
             last_yielded: None,
-            committed: &mut *self.committed,
+            on_commit: &mut *self.on_commit,
             deadline_passed: self.deadline_passed,
             commands: Some(commands),
         }
@@ -94,10 +96,10 @@ impl<'a> Entries<'a> {
 
     /// Advances past `count` entries as if they had been yielded.
     pub(crate) fn skip(&mut self, count: usize) {
-        let (done, rest) = self.entries.split_at(count);
+        let (skipped, rest) = self.entries.split_at(count);
         self.entries = rest;
         self.slots = &mut mem::take(&mut self.slots)[count..];
-        self.last_yielded = done.last().map(|entry| entry.id).or(self.last_yielded);
+        self.last_yielded = skipped.last().map(|entry| entry.id).or(self.last_yielded);
     }
 }
 
@@ -111,14 +113,14 @@ impl<'a> Iterator for Entries<'a> {
         self.slots = slots;
         self.last_yielded = Some(entry.id);
         let Some(commands) = &mut self.commands else {
-            let now = ApplyContext::new(entry.id, GroupTime(0), 1);
-            return Some(Entry { entry, slot, command: None, now, reply_needed: false });
+            let apply_context = ApplyContext::new(entry.id, GroupTime(0), 1);
+            return Some(Entry { entry, slot, command: None, apply_context, reply_needed: false });
         };
         let ((start, reply_needed), starts) = commands.starts.split_first()?;
         commands.starts = starts;
         let command = Some(entry.data.slice(*start..));
-        let now = ApplyContext::new(entry.id, commands.time, commands.version);
-        Some(Entry { entry, slot, command, now, reply_needed: *reply_needed })
+        let apply_context = ApplyContext::new(entry.id, commands.time, commands.version);
+        Some(Entry { entry, slot, command, apply_context, reply_needed: *reply_needed })
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
@@ -134,7 +136,7 @@ pub struct Entry<'a> {
     slot: &'a mut Slot,
     /// The payload without its envelope, in a forwarding group.
     command: Option<Bytes>,
-    now: ApplyContext,
+    apply_context: ApplyContext,
     reply_needed: bool,
 }
 
@@ -153,12 +155,12 @@ impl Entry<'_> {
     ///
     /// The time is zero in a group started with [`start`](crate::RaftGroupBuilder::start).
     pub const fn time(&self) -> GroupTime {
-        self.now.time
+        self.apply_context.time
     }
 
     /// Returns the log position, the group time and the application version of this entry.
     pub const fn apply_context(&self) -> ApplyContext {
-        self.now
+        self.apply_context
     }
 
     /// Returns `true` if the entry was submitted to this node, as the leader, since its last start.
@@ -166,7 +168,8 @@ impl Entry<'_> {
         self.slot.task.is_some()
     }
 
-    /// Returns `true` if a reply would be used.
+    /// Returns `true` if a callback, a forwarding member or the deduplication table needs the
+    /// reply.
     pub(crate) fn needs_reply(&self) -> bool {
         self.reply_needed || self.slot.task.as_ref().is_some_and(|task| task.done.is_some())
     }

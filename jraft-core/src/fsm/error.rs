@@ -26,7 +26,7 @@ impl ApplyError {
         self
     }
 
-    /// Converts a panic in `method` of the state machine.
+    /// Creates the error for a panic in `method` of the state machine.
     pub(crate) fn from_panic(method: &str, panic: &(dyn Any + Send)) -> Self {
         let message = panic_text(panic);
         Self::new(format!("{method} panicked: {message} (see stderr for the location)"))

@@ -54,7 +54,7 @@ pub trait StateMachine: Send + 'static {
     /// snapshot are passed again.
     ///
     /// # Examples
-    /// An expected failure is a reply, because all replicas must handle it the same way:
+    /// Report an expected failure as a reply, because all replicas must handle it the same way:
     ///
     /// ```
     /// # use jraft_core::{ApplyError, Entries, StateMachine};
@@ -93,8 +93,9 @@ pub trait StateMachine: Send + 'static {
     /// Called when this node stops following a leader.
     fn on_stop_following(&mut self, _change: &LeaderChange) {}
 
-    /// Called when a configuration that is not joint has been committed, with the ID of its entry.
-    fn on_configuration_committed(&mut self, _conf: &Configuration, _at: LogId) {}
+    /// Called when a configuration other than a joint one is committed. Receives the ID of its
+    /// entry.
+    fn on_configuration_committed(&mut self, _conf: &Configuration, _id: LogId) {}
 
     /// Captures the current state for a snapshot up to the last applied entry.
     ///
@@ -146,8 +147,8 @@ pub trait StateMachine: Send + 'static {
     /// ```
     ///
     /// # Errors
-    /// Return an [`ApplyError`] if the snapshot cannot be loaded; the default always does. At
-    /// startup this fails the node, and later it halts the state machine.
+    /// Return an [`ApplyError`] if the snapshot cannot be loaded. The default implementation always
+    /// returns an error. At startup an error fails the node; later it halts the state machine.
     fn on_snapshot_load(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
         let last = snapshot.last();
         Err(ApplyError::new(format!(
@@ -186,8 +187,8 @@ impl<S: StateMachine + ?Sized> StateMachine for Box<S> {
         (**self).on_stop_following(change);
     }
 
-    fn on_configuration_committed(&mut self, conf: &Configuration, at: LogId) {
-        (**self).on_configuration_committed(conf, at);
+    fn on_configuration_committed(&mut self, conf: &Configuration, id: LogId) {
+        (**self).on_configuration_committed(conf, id);
     }
 
     fn on_snapshot_save(&mut self) -> Option<SaveSnapshot> {
@@ -210,7 +211,7 @@ impl<S: StateMachine + ?Sized> StateMachine for Box<S> {
 /// A state machine for [`start_forwarding`](crate::RaftGroupBuilder::start_forwarding), with hooks
 /// for the [group time](GroupTime).
 ///
-/// Only forwarding groups record the time in their log, so
+/// Only forwarding groups record the time in their log, so a node started with
 /// [`start`](crate::RaftGroupBuilder::start) never calls these hooks. If the state does not depend
 /// on time, an empty `impl` is enough.
 ///
@@ -256,8 +257,9 @@ pub trait ForwardingStateMachine: StateMachine {
 
     /// Returns the next time at which the state changes without a command, such as a lock expiry.
     ///
-    /// Called after each batch. If no command advances the group time by then, the leader appends
-    /// an entry that does, which triggers [`on_time`](Self::on_time). The default is `None`.
+    /// Called after each batch. If no command advances the group time to the returned value, the
+    /// leader appends an entry for that purpose, which triggers [`on_time`](Self::on_time). The
+    /// default is `None`.
     fn wake_at(&self) -> Option<GroupTime> {
         None
     }

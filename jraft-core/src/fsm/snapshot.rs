@@ -95,7 +95,7 @@ impl<'a> SnapshotWriter<'a> {
     /// Returns [`io::ErrorKind::InvalidInput`] if `name` is not a valid path inside the snapshot.
     /// Also fails if the name is already used or the file cannot be created.
     pub fn create(&mut self, name: &str) -> io::Result<FileWriter<'_>> {
-        check_names([name].into_iter()).map_err(invalid)?;
+        check_names([name].into_iter()).map_err(invalid_input)?;
         let file = ChecksumWriter {
             file: self.draft.create(name)?,
             on_write: self.on_write,
@@ -128,11 +128,11 @@ impl<'a> SnapshotWriter<'a> {
     /// Returns [`io::ErrorKind::InvalidInput`] if `name` is not a valid path inside the snapshot.
     /// Also fails if the file does not exist or cannot be read.
     pub fn add(&mut self, name: &str) -> io::Result<()> {
-        check_names([name].into_iter()).map_err(invalid)?;
-        let content = Some(FileChecksum::from_reader(self.draft.read(name)?)?);
+        check_names([name].into_iter()).map_err(invalid_input)?;
+        let size_and_crc = Some(FileChecksum::from_reader(self.draft.read(name)?)?);
         self.files.push(SnapshotFile {
             name: name.to_owned(),
-            size_and_crc: content,
+            size_and_crc,
             ..SnapshotFile::default()
         });
         Ok(())
@@ -143,12 +143,12 @@ impl<'a> SnapshotWriter<'a> {
         if let Some(error) = self.flush_error {
             return Err(error);
         }
-        check_names(self.files.iter().map(|file| file.name.as_str())).map_err(invalid)?;
+        check_names(self.files.iter().map(|file| file.name.as_str())).map_err(invalid_input)?;
         Ok(self.files)
     }
 }
 
-fn invalid(reason: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Error {
+fn invalid_input(reason: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidInput, reason)
 }
 
@@ -160,7 +160,7 @@ pub struct FileWriter<'a> {
     flush_error: &'a mut Option<io::Error>,
 }
 
-/// Computes the checksum of the written bytes and reports their number.
+/// A writer that computes a checksum and reports the size of each write.
 struct ChecksumWriter<'a> {
     file: Box<dyn Write + Send>,
     on_write: &'a (dyn Fn(usize) -> io::Result<()> + Sync),
@@ -195,9 +195,9 @@ impl Drop for FileWriter<'_> {
         if let Err(error) = self.file.flush() {
             self.flush_error.get_or_insert(error);
         }
-        let content = Some(self.file.get_ref().checksum.size_and_crc());
+        let size_and_crc = Some(self.file.get_ref().checksum.size_and_crc());
         let name = std::mem::take(&mut self.name);
-        self.files.push(SnapshotFile { name, size_and_crc: content, ..SnapshotFile::default() });
+        self.files.push(SnapshotFile { name, size_and_crc, ..SnapshotFile::default() });
     }
 }
 
@@ -274,9 +274,9 @@ struct FileCursor {
 
 impl io::Read for FileCursor {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
-        let read = self.files.read_at(&self.name, self.offset, buf)?;
-        self.offset += read as u64;
-        Ok(read)
+        let len = self.files.read_at(&self.name, self.offset, buf)?;
+        self.offset += len as u64;
+        Ok(len)
     }
 }
 

@@ -11,9 +11,9 @@ use crate::report::in_millis;
 
 /// A timestamp that all members of a group agree on, in milliseconds since the Unix epoch.
 ///
-/// The leader writes it to the log, at most every 100 ms. It is the median of the voters' clocks,
-/// so a single wrong clock does not affect it. It never decreases, and does not advance without a
-/// leader.
+/// The leader writes the group time to the log, at most every 100 ms. It is the median of the
+/// voters' clocks, so a single wrong clock does not affect it. It never decreases, and does not
+/// advance without a leader.
 ///
 /// It is always zero in a group started with [`start`](crate::RaftGroupBuilder::start).
 #[derive(
@@ -42,8 +42,8 @@ impl Sub for GroupTime {
 
 impl From<SystemTime> for GroupTime {
     fn from(time: SystemTime) -> Self {
-        let since = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-        Self(in_millis(since))
+        let since_epoch = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        Self(in_millis(since_epoch))
     }
 }
 
@@ -67,7 +67,7 @@ pub struct ApplyContext {
     /// The [`App::VERSION`](crate::App::VERSION) that all members support at this point in the log.
     ///
     /// An upgraded binary replays older commands after its restart, so it must check this version
-    /// wherever its behaviour differs from that of the previous one.
+    /// wherever its behaviour differs from that of the previous binary.
     pub version: u32,
 }
 

@@ -79,11 +79,11 @@ impl LogStorage for Writer {
     fn append(&mut self, entries: &[LogEntry]) -> Result<(), StorageError> {
         let mut log = self.0.0.lock();
         for entry in entries {
-            let next = LogIndex(log.first.0 + log.entries.len() as u64);
-            if entry.id.index != next {
-                let found = entry.id.index;
+            let next_index = LogIndex(log.first.0 + log.entries.len() as u64);
+            if entry.id.index != next_index {
+                let actual = entry.id.index;
                 return Err(StorageError::Other(format!(
-                    "non-contiguous entries: expected index {next}, got {found}"
+                    "non-contiguous entries: expected index {next_index}, got {actual}"
                 )));
             }
             log.entries.push_back(entry.clone());
@@ -106,8 +106,8 @@ impl LogStorage for Writer {
         Ok(())
     }
 
-    fn reset(&mut self, next: LogIndex) -> Result<(), StorageError> {
-        *self.0.0.lock() = Entries { first: next, entries: VecDeque::new() };
+    fn reset(&mut self, next_index: LogIndex) -> Result<(), StorageError> {
+        *self.0.0.lock() = Entries { first: next_index, entries: VecDeque::new() };
         Ok(())
     }
 }
@@ -152,10 +152,10 @@ mod tests {
         opened.storage.append(&[entry(1), entry(2), entry(3)]).unwrap();
         opened.storage.truncate_suffix(LogIndex(2)).unwrap();
         assert!(opened.storage.append(&[entry(4)]).is_err(), "a gap must be rejected");
-        let again = engine.open(&group).unwrap();
-        assert_eq!((again.recovered.first, again.recovered.last), (LogIndex(1), LogIndex(2)));
+        let reopened = engine.open(&group).unwrap();
+        assert_eq!((reopened.recovered.first, reopened.recovered.last), (LogIndex(1), LogIndex(2)));
         let mut out = Vec::new();
-        again.reader.read(LogIndex(2), ReadLimit { entries: 9, bytes: 99 }, &mut out).unwrap();
+        reopened.reader.read(LogIndex(2), ReadLimit { entries: 9, bytes: 99 }, &mut out).unwrap();
         assert_eq!(out, [entry(2)]);
     }
 }

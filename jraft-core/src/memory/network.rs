@@ -48,7 +48,7 @@ impl Network {
         Arc::new(Factory { network: self.clone(), env: env.clone() })
     }
 
-    fn find(&self, to: &Endpoint) -> Result<Server, RpcError> {
+    fn find_server(&self, to: &Endpoint) -> Result<Server, RpcError> {
         let not_connected =
             || RpcError::NotConnected { to: to.clone(), reason: "no server is listening".into() };
         self.0.read().get(to).cloned().ok_or_else(not_connected)
@@ -67,46 +67,43 @@ impl RaftRpcFactory for Factory {
 
     fn listen(
         &self,
-        at: &Endpoint,
+        endpoint: &Endpoint,
         raft: Arc<dyn RaftServerService>,
         user: Arc<dyn UserProcessors>,
     ) -> BoxFuture<'static, Result<Box<dyn RpcListener>, RpcError>> {
         let network = self.network.clone();
-        let at = at.clone();
+        let endpoint = endpoint.clone();
         Box::pin(async move {
             let mut servers = network.0.write();
-            if servers.contains_key(&at) {
-                return Err(RpcError::Listen {
-                    endpoint: at,
-                    reason: "address already in use".into(),
-                });
+            if servers.contains_key(&endpoint) {
+                return Err(RpcError::Listen { endpoint, reason: "address already in use".into() });
             }
-            servers.insert(at.clone(), Server { raft, user });
+            servers.insert(endpoint.clone(), Server { raft, user });
             drop(servers);
-            Ok(Box::new(Listener { network, at }) as Box<dyn RpcListener>)
+            Ok(Box::new(Listener { network, endpoint }) as Box<dyn RpcListener>)
         })
     }
 }
 
 struct Listener {
     network: Network,
-    at: Endpoint,
+    endpoint: Endpoint,
 }
 
 impl RpcListener for Listener {
     fn endpoint(&self) -> &Endpoint {
-        &self.at
+        &self.endpoint
     }
 
     fn close(&self) -> BoxFuture<'static, ()> {
-        self.network.0.write().remove(&self.at);
+        self.network.0.write().remove(&self.endpoint);
         ready(())
     }
 }
 
 impl Drop for Listener {
     fn drop(&mut self) {
-        self.network.0.write().remove(&self.at);
+        self.network.0.write().remove(&self.endpoint);
     }
 }
 
@@ -123,12 +120,12 @@ impl Client {
         timeout: Duration,
         response: BoxFuture<'static, Result<T, Status>>,
     ) -> BoxFuture<'static, Result<T, RpcError>> {
-        let expired = self.env.sleep(timeout);
+        let timer = self.env.sleep(timeout);
         Box::pin(async move {
             tokio::select! {
                 biased;
                 response = response => response.map_err(RpcError::Remote),
-                () = expired => Err(RpcError::TimedOut { to, after: timeout }),
+                () = timer => Err(RpcError::TimedOut { to, after: timeout }),
             }
         })
     }
@@ -141,7 +138,7 @@ impl RaftClientService for Client {
         request: RaftRequest,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<RaftResponse, RpcError>> {
-        match self.network.find(to) {
+        match self.network.find_server(to) {
             Ok(server) => self.with_timeout(to.clone(), timeout, server.raft.handle_async(request)),
             Err(error) => ready(Err(error)),
         }
@@ -153,7 +150,7 @@ impl RaftClientService for Client {
         request: UserMessage,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<UserMessage, RpcError>> {
-        let server = match self.network.find(to) {
+        let server = match self.network.find_server(to) {
             Ok(server) => server,
             Err(error) => return ready(Err(error)),
         };

@@ -64,9 +64,9 @@ impl SnapshotStorage for MemorySnapshotStorage {
         if let Some(newest) = &published.newest
             && index <= newest.table.last.id.index
         {
-            let newest = newest.table.last.id.index;
+            let latest_index = newest.table.last.id.index;
             return Err(StorageError::Other(format!(
-                "the new snapshot ends at entry {index}, but the current one ends at entry {newest}"
+                "the new snapshot ends at entry {index}, but the current one ends at entry {latest_index}"
             )));
         }
         let snapshot = Arc::new(Snapshot { files, table });
@@ -148,11 +148,11 @@ impl SnapshotFiles for Snapshot {
         &self.table
     }
 
-    fn read_at(&self, name: &str, at: u64, into: &mut [u8]) -> io::Result<usize> {
+    fn read_at(&self, name: &str, offset: u64, buf: &mut [u8]) -> io::Result<usize> {
         let file = self.files.get(name).ok_or(io::ErrorKind::NotFound)?;
-        let rest = &file[file.len().min(usize::try_from(at).unwrap_or(usize::MAX))..];
-        let count = rest.len().min(into.len());
-        into[..count].copy_from_slice(&rest[..count]);
+        let rest = &file[file.len().min(usize::try_from(offset).unwrap_or(usize::MAX))..];
+        let count = rest.len().min(buf.len());
+        buf[..count].copy_from_slice(&rest[..count]);
         Ok(count)
     }
 
@@ -170,7 +170,7 @@ mod tests {
     use super::{MemorySnapshotStorage, contract};
 
     #[test]
-    fn clones_share_state_and_satisfy_the_contract() {
+    fn clones_share_state_and_satisfy_contract() {
         for case in contract::CASES {
             let storage = MemorySnapshotStorage::new();
             case(&|| Box::new(storage.clone()));

@@ -20,8 +20,9 @@ const BACKOFF_FACTOR: u32 = 50;
 
 /// Polls the proposal queue for as long as it grows.
 ///
-/// After a batch completes, other threads submit their next tasks one by one. Handling them in one
-/// iteration is cheaper than one iteration each. A lone task is never delayed.
+/// After a batch completes, other threads submit their next tasks one by one. Handling all of them
+/// in one event loop iteration is cheaper than one iteration per task. A single task is never
+/// delayed.
 #[derive(Default)]
 pub(crate) struct Batching {
     /// Polling is suspended until this time. On a busy machine a yield can take milliseconds, and
@@ -32,30 +33,30 @@ pub(crate) struct Batching {
 impl Batching {
     /// Polls until the queue stops growing or a limit is reached, and returns its length.
     pub(crate) fn wait(&mut self, clock: &dyn Clock, len: impl Fn() -> usize) -> usize {
-        let mut seen = len();
+        let mut last_len = len();
         let mut idle_polls = 0;
-        if seen == 0 {
+        if last_len == 0 {
             return 0;
         }
         let start = clock.now();
         if start < self.not_before {
-            return seen;
+            return last_len;
         }
         for _ in 0..MAX_POLLS {
             thread::yield_now();
-            let now = len();
-            idle_polls = if now > seen { 0 } else { idle_polls + 1 };
-            seen = now;
-            let time = clock.now();
-            if time.since(start) > POLL_TIMEOUT {
-                self.not_before = time + time.since(start) * BACKOFF_FACTOR;
+            let current_len = len();
+            idle_polls = if current_len > last_len { 0 } else { idle_polls + 1 };
+            last_len = current_len;
+            let now = clock.now();
+            if now.since(start) > POLL_TIMEOUT {
+                self.not_before = now + now.since(start) * BACKOFF_FACTOR;
                 break;
             }
-            if idle_polls >= IDLE_POLLS || now >= TARGET_BATCH_LEN {
+            if idle_polls >= IDLE_POLLS || current_len >= TARGET_BATCH_LEN {
                 break;
             }
         }
-        seen
+        last_len
     }
 }
 
@@ -87,38 +88,47 @@ mod tests {
         }
     }
 
-    /// Calls `wait` `times` times on a queue that grows by `growth` per poll. Returns the last
-    /// length and the number of polls.
-    fn polls(step: Duration, first: usize, growth: usize, times: usize) -> (usize, usize) {
+    /// Calls `wait` repeatedly on a queue that grows by `growth` per poll. Returns the last length
+    /// and the number of polls.
+    fn count_polls(
+        step: Duration,
+        initial_len: usize,
+        growth: usize,
+        calls: usize,
+    ) -> (usize, usize) {
         let clock = SteppingClock(AtomicU64::new(0), step);
         let mut batching = Batching::default();
-        let len = Cell::new(first);
+        let len = Cell::new(initial_len);
         let polls = Cell::new(0);
         let poll = || {
             polls.set(polls.get() + 1);
             len.replace(len.get() + growth)
         };
-        let seen = (0..times).fold(0, |_, _| batching.wait(&clock, poll));
-        (seen, polls.get())
+        let last_len = (0..calls).fold(0, |_, _| batching.wait(&clock, poll));
+        (last_len, polls.get())
     }
 
     const FAST: Duration = Duration::from_micros(1);
 
     #[test]
-    fn polls_while_the_queue_grows() {
-        assert_eq!(polls(FAST, 0, 1, 1), (0, 1));
-        assert_eq!(polls(FAST, 7, 0, 1), (7, 1 + IDLE_POLLS));
-        assert_eq!(polls(FAST, 7, 1, 1), (7 + MAX_POLLS, 1 + MAX_POLLS));
-        assert_eq!(polls(FAST, 24, 500, 1), (1024, 3));
+    fn polls_while_queue_grows() {
+        assert_eq!(count_polls(FAST, 0, 1, 1), (0, 1));
+        assert_eq!(count_polls(FAST, 7, 0, 1), (7, 1 + IDLE_POLLS));
+        assert_eq!(count_polls(FAST, 7, 1, 1), (7 + MAX_POLLS, 1 + MAX_POLLS));
+        assert_eq!(count_polls(FAST, 24, 500, 1), (1024, 3));
     }
 
     #[test]
-    fn backs_off_after_a_slow_poll() {
+    fn backs_off_after_slow_poll() {
         // A poll that takes 4 ms suspends polling for 50 times as long.
-        let slice = Duration::from_millis(4);
-        assert_eq!(polls(slice, 7, 0, 1), (7, 2));
-        assert_eq!(polls(slice, 7, 0, 50), (7, 51));
-        assert_eq!(polls(slice, 7, 0, 100), (7, 102));
-        assert_eq!(polls(FAST, 7, 0, 50), (7, 50 * (1 + IDLE_POLLS)), "no backoff");
+        let slow_poll = Duration::from_millis(4);
+        assert_eq!(count_polls(slow_poll, 7, 0, 1), (7, 2));
+        assert_eq!(count_polls(slow_poll, 7, 0, 50), (7, 51));
+        assert_eq!(count_polls(slow_poll, 7, 0, 100), (7, 102));
+        assert_eq!(
+            count_polls(FAST, 7, 0, 50),
+            (7, 50 * (1 + IDLE_POLLS)),
+            "fast polls must not back off"
+        );
     }
 }

@@ -13,8 +13,8 @@ use crate::raft::state::health::fsm_watchdog::LONG_CALL;
 /// Interval between checks.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Timeout for each step of a shutdown. Acknowledged writes are in the log, so a timeout loses none
-/// of them.
+/// Timeout for each step of a shutdown. Acknowledged writes are already in the log, so a timeout
+/// does not lose them.
 const SHUTDOWN_STEP_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl NodeImpl {
@@ -22,7 +22,7 @@ impl NodeImpl {
     pub(super) fn spawn_callback_watchdog(self: &Arc<Self>) {
         let env = self.env.clone();
         let node = Arc::downgrade(self);
-        let watch = async move {
+        let watchdog = async move {
             let mut was_long = false;
             let mut leader_change = LeaderChangeLogger::default();
             let mut load_sampler = LoadSampler::default();
@@ -38,23 +38,25 @@ impl NodeImpl {
                 }
             }
         };
-        self.env.spawn_on_loop("long calls", watch);
+        self.env.spawn_on_loop("callback watchdog", watchdog);
     }
 
     /// Returns the application method that the FSM worker is running, and its elapsed time.
     pub(super) fn current_call(&self) -> Option<(&'static str, Duration)> {
         let now = self.env.clock.now();
-        self.lifecycle.call.lock().map(|(method, since)| (method, now.since(since)))
+        self.lifecycle.call.lock().map(|(method, started_at)| (method, now.since(started_at)))
     }
 
+    /// Notifies the driver while a call is slow, and once more after it returns. Returns whether
+    /// the current call is slow.
     fn check_current_call(&self, was_long: bool) -> bool {
-        let long = self.current_call().filter(|(_, elapsed)| *elapsed >= LONG_CALL);
-        if long.is_none() && !was_long {
+        let long_call = self.current_call().filter(|(_, elapsed)| *elapsed >= LONG_CALL);
+        if long_call.is_none() && !was_long {
             return false;
         }
-        let (method, elapsed) = long.unwrap_or_default();
-        self.inbox.offer(Event::LongCall(method, elapsed));
-        long.is_some()
+        let (method, elapsed) = long_call.unwrap_or_default();
+        self.inbox.send(Event::LongCall(method, elapsed));
+        long_call.is_some()
     }
 
     /// Waits for a shutdown step that the application or the disk may block indefinitely. Logs a
@@ -62,15 +64,15 @@ impl NodeImpl {
     pub(crate) async fn wait_during_shutdown(
         &self,
         component: &str,
-        end: impl Future<Output = ()>,
+        step: impl Future<Output = ()>,
     ) {
         tokio::select! {
             biased;
-            () = end => {}
+            () = step => {}
             () = self.env.sleep(SHUTDOWN_STEP_TIMEOUT) => {
-                let stuck = self.current_call().map_or("none", |(method, _)| method);
+                let blocked_method = self.current_call().map_or("none", |(method, _)| method);
                 slog::warn!(self.env.log, "shutdown timed out waiting for {}", component;
-                    "blocked_in" => stuck);
+                    "blocked_in" => blocked_method);
             }
         }
     }

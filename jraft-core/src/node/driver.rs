@@ -49,14 +49,14 @@ pub(crate) struct NodeDriver {
     writes: Writes,
     /// Tasks whose entries are appended but not yet committed, in log order.
     pending: VecDeque<AcceptedTask>,
-    /// Whether several tasks are in flight, in which case adaptive batching pays off.
-    concurrent: bool,
+    /// Whether several tasks are in flight, in which case adaptive batching is beneficial.
+    is_concurrent: bool,
     batching: Batching,
-    /// For latency metrics: when the handlers last ran, and when the first task of that batch was
-    /// queued.
-    decided: MonoTime,
-    queued: MonoTime,
-    proposed: ProposalTracker,
+    /// When the handlers last ran. Used for latency metrics.
+    last_step_at: MonoTime,
+    /// When the first task of the current batch was queued. Used for latency metrics.
+    batch_queued_at: MonoTime,
+    proposal_tracker: ProposalTracker,
 }
 
 /// Delay before a write to a full disk is retried.
@@ -71,11 +71,11 @@ impl NodeDriver {
             tasks: Vec::new(),
             writes: Vec::new(),
             pending: VecDeque::new(),
-            concurrent: false,
+            is_concurrent: false,
             batching: Batching::default(),
-            decided: MonoTime::ZERO,
-            queued: MonoTime::ZERO,
-            proposed: ProposalTracker::default(),
+            last_step_at: MonoTime::ZERO,
+            batch_queued_at: MonoTime::ZERO,
+            proposal_tracker: ProposalTracker::default(),
         }
     }
 
@@ -93,7 +93,7 @@ impl NodeDriver {
         self.events.push(Event::Shutdown);
         self.iterate(true);
         node.close().await;
-        self.decide(|state, _| state.on_closed());
+        self.update_state(|state, _| state.on_closed());
         sim_point!("node closed");
     }
 
@@ -102,22 +102,22 @@ impl NodeDriver {
         let mut events = mem::take(&mut self.events);
         let mut tasks = mem::take(&mut self.tasks);
         let applied = self.node.view.applied();
-        self.decide(|state, step| {
+        self.update_state(|state, step| {
             for event in events.drain(..) {
-                decide(state, step, |state, step| state.on(event, step));
+                run_handler(state, step, |state, step| state.on(event, step));
             }
             if !tasks.is_empty() {
-                decide(state, step, |state, step| state.on_apply(&mut tasks, step));
+                run_handler(state, step, |state, step| state.on_apply(&mut tasks, step));
             }
-            decide(state, step, |state, step| state.on_iteration_end(applied, step));
+            run_handler(state, step, |state, step| state.on_iteration_end(applied, step));
         });
-        // Tasks remain only if a handler panicked. Dropping them completes their closures.
+        // Tasks remain only if a handler panicked. Dropping them runs their callbacks.
         tasks.clear();
         (self.events, self.tasks) = (events, tasks);
         while let Err(panic) = catch_unwind(AssertUnwindSafe(|| self.execute_effects())) {
             // The remaining effects are lost, so the state no longer matches what was executed. The
             // node must stop.
-            self.decide(|state, step| {
+            self.update_state(|state, step| {
                 if state.role().is_active() {
                     state.on_invariant_violation(&panic_text(&*panic), step);
                 }
@@ -126,19 +126,19 @@ impl NodeDriver {
     }
 
     /// Runs `change` under the state lock and publishes the resulting view.
-    fn decide(&mut self, change: impl FnOnce(&mut NodeState, &mut Step)) {
+    fn update_state(&mut self, change: impl FnOnce(&mut NodeState, &mut Step)) {
         let mut state = self.node.state.write();
         // Read the clock under the lock, so that time is monotonic across steps.
         let mut step =
             Step { now: self.node.env.clock.now(), effects: mem::take(&mut self.effects) };
-        self.decided = step.now;
+        self.last_step_at = step.now;
         change(&mut state, &mut step);
         self.effects = step.effects;
         #[cfg(feature = "sim")]
         self.node.iterations.fetch_add(1, crate::sync::atomic::Ordering::Relaxed);
-        let woken = self.node.view.publish(&state, self.decided);
+        let wakers = self.node.view.publish(&state, self.last_step_at);
         drop(state);
-        woken.wake();
+        wakers.wake();
     }
 
     fn execute_effects(&mut self) {
@@ -154,26 +154,26 @@ impl NodeDriver {
         }
         self.effects = effects;
         if !self.writes.is_empty() {
-            let disks = &self.node.disks;
-            disks.log.write(disks.slot, mem::take(&mut self.writes));
+            let storage = &self.node.storage;
+            storage.log.write(storage.slot, mem::take(&mut self.writes));
         }
     }
 
     /// Takes all queued tasks as one batch, unless the FSM worker applies backpressure.
     fn take_tasks(&mut self, is_last: bool) {
         let proposals = &self.node.proposals;
-        let waiting = if self.concurrent {
+        let queue_len = if self.is_concurrent {
             self.batching.wait(&*self.node.env.clock, || proposals.len())
         } else {
             proposals.len()
         };
-        if waiting == 0 {
+        if queue_len == 0 {
             return;
         }
-        self.concurrent = waiting > 1 || !self.pending.is_empty();
+        self.is_concurrent = queue_len > 1 || !self.pending.is_empty();
         // The last iteration ignores backpressure, since no later one could take the tasks.
         if is_last || !self.node.fsm.is_saturated() {
-            self.queued = proposals.take(&mut self.tasks);
+            self.batch_queued_at = proposals.take(&mut self.tasks);
         }
     }
 
@@ -181,17 +181,17 @@ impl NodeDriver {
         match effect {
             Effect::Write { write, write_id } => self.writes.push((write, write_id)),
             Effect::ReadLog { peer, version, from, limit } => {
-                let disks = &self.node.disks;
-                let node = Arc::clone(&self.node.inbox);
-                let reader = Arc::clone(&disks.reader);
-                let job = ReadJob { reader, node, peer, version, from, limit };
-                disks.read_thread.push(Job::Entries(job));
+                let storage = &self.node.storage;
+                let inbox = Arc::clone(&self.node.inbox);
+                let reader = Arc::clone(&storage.reader);
+                let job = ReadJob { reader, inbox, peer, version, from, limit };
+                storage.read_thread.push(Job::Entries(job));
             }
             Effect::Send { to, request, timeout, sent } => {
                 let response = self.node.client.call(to.endpoint(), request, timeout);
-                let node = Arc::clone(&self.node.inbox);
-                let task = async move { node.offer(Event::Response(sent, response.await)) };
-                self.node.env.spawn_on_loop("rpc answer", task);
+                let inbox = Arc::clone(&self.node.inbox);
+                let task = async move { inbox.send(Event::Response(sent, response.await)) };
+                self.node.env.spawn_on_loop("rpc response", task);
             }
             Effect::SendSnapshot { to, timeout, sent, cluster_id } => {
                 self.send_snapshot(&to, timeout, sent, cluster_id);
@@ -210,9 +210,9 @@ impl NodeDriver {
                 drop(to.0.send(result.map_err(|reason| reason.status())));
             }
             Effect::RespondChange { to, result } => drop(to.0.send(result)),
-            Effect::RespondReads { to, result } => self.node.answer_reads(to, result),
+            Effect::RespondReads { to, result } => self.node.respond_to_reads(to, result),
             Effect::Compact { first_kept } => {
-                self.node.disks.log.compact(self.node.disks.slot, first_kept);
+                self.node.storage.log.compact(self.node.storage.slot, first_kept);
             }
             Effect::Reply { to, mut result } => {
                 if let Ok(RaftResponse::RequestVote(vote)) = &mut result {
@@ -226,7 +226,7 @@ impl NodeDriver {
             }
             Effect::Commit { from_disk, slices, upto } => {
                 let tasks = self.take_pending(upto);
-                self.proposed.commit(upto, self.decided, &self.node.metrics);
+                self.proposal_tracker.commit(upto, self.last_step_at, &self.node.metrics);
                 self.send_to_fsm(FsmCommand::Apply(ApplyRange { from_disk, slices, upto, tasks }));
             }
             Effect::Fsm(notice) => self.send_to_fsm(FsmCommand::Notice(notice)),
@@ -249,26 +249,26 @@ impl NodeDriver {
     }
 
     fn snapshots(&self) -> &SnapshotThread {
-        let snapshots = self.node.disks.snapshots.as_ref();
+        let snapshots = self.node.storage.snapshots.as_ref();
         snapshots.expect("snapshot effects require snapshot storage")
     }
 
     /// Schedules a retry of the writes that failed on a full disk.
     fn schedule_disk_retry(&self) {
-        let log = Arc::clone(&self.node.disks.log);
+        let log = Arc::clone(&self.node.storage.log);
         let delay = self.node.env.sleep(FULL_DISK_RETRY_INTERVAL);
         let task = async move {
             delay.await;
             log.retry();
         };
-        self.node.env.spawn_on_loop("full disk", task);
+        self.node.env.spawn_on_loop("full disk retry", task);
     }
 
     fn accept(&mut self, tasks: Vec<AcceptedTask>) {
         if let Some(last) = tasks.last() {
-            let times = (self.queued, self.decided);
+            let times = (self.batch_queued_at, self.last_step_at);
             let metrics = &self.node.metrics.iteration;
-            self.proposed.accept(last.id.index, tasks.len() as u64, times, metrics);
+            self.proposal_tracker.accept(last.id.index, tasks.len() as u64, times, metrics);
         }
         self.pending.extend(tasks);
     }
@@ -279,22 +279,22 @@ impl NodeDriver {
         self.pending.drain(..count).collect()
     }
 
-    /// Passes the pending tasks to the FSM worker after a step-down.
+    /// Passes the pending tasks to the FSM worker after a step-down (see `worker::fsm::orphans`).
     ///
-    /// The entries applied next determine their outcomes. Without a quorum nothing more may be
-    /// applied, so the outcomes become unknown after `rpc_default_timeout`.
+    /// The entries applied next determine the outcomes of these tasks. Without a quorum, no further
+    /// entry may ever be applied, so the outcomes become unknown after `rpc_default_timeout`.
     fn orphan_pending(&mut self, reason: Status) {
-        self.proposed.clear();
+        self.proposal_tracker.clear();
         let tasks = Vec::from(mem::take(&mut self.pending));
-        let Some(newest) = tasks.last().map(|task| task.id.term) else { return };
+        let Some(last_term) = tasks.last().map(|task| task.id.term) else { return };
         self.send_to_fsm(FsmCommand::Orphans(tasks));
         let timeout = Duration::from_millis(self.node.options.rpc.rpc_default_timeout);
         let node = Arc::downgrade(&self.node);
-        let expired = self.node.env.sleep(timeout);
-        self.node.env.spawn_on_loop("timeout", async move {
-            expired.await;
+        let timer = self.node.env.sleep(timeout);
+        self.node.env.spawn_on_loop("orphan timeout", async move {
+            timer.await;
             if let Some(node) = node.upgrade() {
-                node.fsm.push(FsmCommand::AbandonOrphans(newest, reason));
+                node.fsm.push(FsmCommand::AbandonOrphans(last_term, reason));
             }
         });
     }
@@ -305,11 +305,11 @@ impl NodeDriver {
         }
     }
 
-    /// Completes a task on the FSM worker, since its closure and the destructor of its context may
+    /// Completes a task on the FSM worker, since its callback and the destructor of its context may
     /// block or panic.
     fn complete(&self, done: Option<Done>, context: Option<Context>, outcome: Outcome) {
         if done.is_some() || context.is_some() {
-            self.send_to_fsm(FsmCommand::End { done, context, outcome });
+            self.send_to_fsm(FsmCommand::Complete { done, context, outcome });
         }
     }
 
@@ -333,16 +333,16 @@ impl NodeDriver {
 }
 
 /// Runs one handler and checks the invariants. A panic stops the node.
-fn decide(
+fn run_handler(
     state: &mut NodeState,
     step: &mut Step,
-    decision: impl FnOnce(&mut NodeState, &mut Step),
+    handler: impl FnOnce(&mut NodeState, &mut Step),
 ) {
-    let decided = catch_unwind(AssertUnwindSafe(|| {
-        decision(state, step);
+    let result = catch_unwind(AssertUnwindSafe(|| {
+        handler(state, step);
         state.finish_step(step);
     }));
-    if let Err(panic) = decided {
+    if let Err(panic) = result {
         state.on_invariant_violation(&panic_text(&*panic), step);
     }
 }

@@ -1,7 +1,7 @@
 //! Serves snapshot files to peers. Corresponds to SOFAJRaft's `FileService`.
 //!
-//! A peer addresses a snapshot by a random reader ID that only it receives. The snapshot stays on
-//! disk while a reader is open.
+//! A peer addresses a snapshot by a random reader ID that no other peer knows. The snapshot stays
+//! on disk while a reader is open.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -86,7 +86,11 @@ impl OpenReader {
     /// Returns when the peer last requested a chunk, or else when the reader was opened.
     pub(crate) fn last_read(&self) -> MonoTime {
         let readers = self.service.0.lock();
-        readers.open.get(&self.id).expect("the reader is registered until dropped").last_read
+        readers
+            .open
+            .get(&self.id)
+            .expect("a reader must stay registered until it is dropped")
+            .last_read
     }
 }
 

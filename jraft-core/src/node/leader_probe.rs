@@ -1,12 +1,13 @@
 //! Fast failover after the leader's process exits.
 //!
 //! When a process exits, its host closes its connections and refuses new ones. Therefore, when a
-//! connection from the leader closes, a follower tries to connect to the leader. If that is refused
-//! and no request from the leader has arrived since, the follower campaigns within milliseconds.
+//! connection from the leader closes, a follower tries to connect to the leader. If the connection
+//! is refused and no request from the leader has arrived since, the follower campaigns within
+//! milliseconds.
 //!
 //! A false positive cannot depose the leader or break its lease, because the other members still
-//! receive heartbeats and reject the vote. Failures that refuse no connections, such as a power
-//! loss, are detected by the election timeout.
+//! receive heartbeats and reject the vote request. Failures that do not cause refused connections,
+//! such as a power loss, are detected by the election timeout.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -23,7 +24,8 @@ use crate::timer::random_in;
 
 /// Random part of the delay before a campaign. Doubles with each attempt.
 const JITTER: Duration = Duration::from_millis(10);
-/// Additional delay for each rank of members with a higher priority.
+/// Additional delay per rank. A node's rank is the number of campaign rounds that it leaves to
+/// members with a higher priority.
 const RANK_DELAY: Duration = Duration::from_millis(50);
 /// Number of early campaigns before the node falls back to the election timeout.
 const MAX_ATTEMPTS: u32 = 7;
@@ -36,33 +38,34 @@ pub(super) struct LeaderProbes(Mutex<BTreeMap<Endpoint, bool>>);
 impl LeaderProbes {
     /// Probes `leader` after one of its connections closed, and notifies `followers` if it has
     /// exited.
-    pub(super) fn begin(self: &Arc<Self>, leader: &Endpoint, followers: Vec<Node>) {
-        let Some(first) = followers.first().map(Node::inner) else { return };
+    pub(super) fn start_probe(self: &Arc<Self>, leader: &Endpoint, followers: Vec<Node>) {
+        let Some(first_follower) = followers.first().map(Node::inner) else { return };
         if self.0.lock().insert(leader.clone(), true).is_some() {
             return;
         }
         let probes = Arc::clone(self);
         let leader = leader.clone();
-        let env = first.env.clone();
-        let client = Arc::clone(&first.client);
-        env.spawn_on_loop("inquiry about a leader", async move {
-            while probes.is_due(&leader) {
+        let env = first_follower.env.clone();
+        let client = Arc::clone(&first_follower.client);
+        env.spawn_on_loop("leader probe", async move {
+            while probes.take_probe_request(&leader) {
                 if let Some(probed_at) = client.probe_port_closed(&leader).await {
                     for node in &followers {
-                        node.inner().inbox.offer(Event::LeaderExited(leader.clone(), probed_at));
+                        node.inner().inbox.send(Event::LeaderExited(leader.clone(), probed_at));
                     }
                 }
             }
         });
     }
 
-    fn is_due(&self, leader: &Endpoint) -> bool {
-        let mut open = self.0.lock();
-        let due = open.get_mut(leader).is_some_and(mem::take);
-        if !due {
-            open.remove(leader);
+    /// Returns whether another probe of `leader` is needed. Unregisters the probe if not.
+    fn take_probe_request(&self, leader: &Endpoint) -> bool {
+        let mut probes = self.0.lock();
+        let is_due = probes.get_mut(leader).is_some_and(mem::take);
+        if !is_due {
+            probes.remove(leader);
         }
-        due
+        is_due
     }
 }
 
@@ -72,8 +75,8 @@ impl NodeImpl {
         let env = self.env.clone();
         let view = Arc::clone(&self.view);
         let inbox = Arc::clone(&self.inbox);
-        let since = env.clock.now();
-        let purpose = format!("early election of {} at {}", self.id, since.as_nanos());
+        let started_at = env.clock.now();
+        let purpose = format!("early election of {} at {}", self.id, started_at.as_nanos());
         let mut rng = env.rng.stream(&purpose);
         self.env.spawn_on_loop("early election", async move {
             let mut delay = random_in(RANK_DELAY * rank, JITTER, &mut rng);
@@ -82,7 +85,7 @@ impl NodeImpl {
                 if view.leader().is_some() || !view.role().is_active() {
                     return;
                 }
-                inbox.offer(Event::EarlyCampaign(since));
+                inbox.send(Event::EarlyCampaign(started_at));
                 delay = random_in(JITTER, JITTER * (1 << attempt), &mut rng);
             }
         });

@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 
 use super::driver::NodeDriver;
 use super::file_service::FileService;
-use super::node_impl::{CommandOf, NodeImpl, NodeStorage};
+use super::node_impl::{ExtractCommand, NodeImpl, NodeStorage};
 use super::recovery::checked_meta;
 use super::view::StatusWatch;
 use crate::closure::Rejection;
@@ -42,7 +42,7 @@ pub(crate) struct NodeParts {
     /// Highest application version whose commands this member can apply.
     pub(crate) app_version: u32,
     /// See [`NodeImpl::envelope`].
-    pub(crate) envelope: Option<CommandOf>,
+    pub(crate) envelope: Option<ExtractCommand>,
     pub(crate) initial_conf: Configuration,
     pub(crate) env: Env,
     pub(crate) timer: Timer,
@@ -60,26 +60,27 @@ impl NodeImpl {
     /// Opens the storage and builds the node, without starting it.
     pub(crate) async fn open(parts: NodeParts) -> Result<Arc<Self>, StorageError> {
         let NodeParts { id, options, initial_conf, env, timer, client, log, .. } = parts;
-        let open = OpenGroup { group: id.group.clone(), meta: parts.meta, sync: options.raft.sync };
-        let opened = log.open(open).await?;
+        let request =
+            OpenGroup { group: id.group.clone(), meta: parts.meta, sync: options.raft.sync };
+        let opened = log.open(request).await?;
         // Open snapshots after the log, which locks the directory.
-        let start = |storage| SnapshotThread::start(&env, id.group.as_str(), storage);
-        let snapshots = parts.snapshots.map(start);
-        let found = match &snapshots {
+        let start_worker = |storage| SnapshotThread::start(&env, id.group.as_str(), storage);
+        let snapshots = parts.snapshots.map(start_worker);
+        let snapshot = match &snapshots {
             Some(snapshots) => snapshots.open().await.map(OpenedSnapshot::from),
             None => Ok(OpenedSnapshot::default()),
         };
-        let found = found.and_then(|mut found| {
+        let checked = snapshot.and_then(|mut snapshot| {
             // Snapshots are always fsynced. With `sync` off, a power loss can leave a log that ends
             // before the snapshot. The snapshot then replaces the log, as after an interrupted
             // install.
-            let covers_snapshot_end = opened.recovered.first <= found.last.id.index;
-            found.installed |= !options.raft.sync && covers_snapshot_end;
-            let meta = checked_meta(&id, opened.meta.as_ref(), &opened.recovered, &found)?;
-            Ok((meta, found))
+            let covers_snapshot_end = opened.recovered.first <= snapshot.last.id.index;
+            snapshot.installed |= !options.raft.sync && covers_snapshot_end;
+            let meta = checked_meta(&id, opened.meta.as_ref(), &opened.recovered, &snapshot)?;
+            Ok((meta, snapshot))
         });
-        let (meta, snapshot) = match found {
-            Ok(found) => found,
+        let (meta, snapshot) = match checked {
+            Ok(meta_and_snapshot) => meta_and_snapshot,
             Err(error) => {
                 snapshots.iter().for_each(|snapshots| snapshots.close());
                 log.close_group(opened.slot).await;
@@ -91,7 +92,7 @@ impl NodeImpl {
         env.log = env.log.new(slog::o!("node" => id.to_string()));
         let slot = opened.slot;
         let reader = opened.reader;
-        let disks = NodeStorage {
+        let storage = NodeStorage {
             log,
             slot,
             reader: Arc::clone(&reader),
@@ -104,11 +105,11 @@ impl NodeImpl {
         let app_version = parts.app_version;
         let setup = Setup { app_version, ..Setup::new(id, Arc::clone(&options)) };
         let state = NodeState::new(setup, state, env.clock.now());
-        let node = Self::new(state, options, env, &timer, client, disks, parts.envelope);
-        node.disks.log.attach(slot, Arc::clone(&node.inbox));
-        node.attach_snapshots();
+        let node = Self::new(state, options, env, &timer, client, storage, parts.envelope);
+        node.storage.log.attach(slot, Arc::clone(&node.inbox));
+        node.attach_snapshot_worker();
         node.start_fsm(parts.machine, reader);
-        if has_snapshot && let Err(status) = node.load_first_snapshot().await {
+        if has_snapshot && let Err(status) = node.load_initial_snapshot().await {
             node.shutdown().await;
             return Err(StorageError::Other(status.message().to_owned()));
         }
@@ -116,11 +117,11 @@ impl NodeImpl {
         Ok(node)
     }
 
-    fn attach_snapshots(self: &Arc<Self>) {
-        if let Some(snapshots) = &self.disks.snapshots {
+    fn attach_snapshot_worker(self: &Arc<Self>) {
+        if let Some(snapshots) = &self.storage.snapshots {
             let fetcher = Fetcher {
                 env: self.env.clone(),
-                log: Arc::clone(&self.disks.log),
+                log: Arc::clone(&self.storage.log),
                 client: Arc::clone(&self.client),
                 chunk: self.options.raft.max_byte_count_per_rpc.into(),
                 rate: self.options.raft.snapshot_bytes_per_sec,
@@ -131,33 +132,34 @@ impl NodeImpl {
     }
 
     /// Loads the latest snapshot into the state machine. This must precede applying entries.
-    async fn load_first_snapshot(&self) -> Result<(), Status> {
+    async fn load_initial_snapshot(&self) -> Result<(), Status> {
         self.fsm.push(FsmCommand::LoadSnapshot(JobId::default()));
-        let (sender, loaded) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         // The receiver is dropped if the start is cancelled.
         let notify = move |result| drop(sender.send(result));
         self.fsm.push(FsmCommand::WhenApplied(LogIndex(1), Box::new(notify)));
-        let stopped = |_| Err(Status::new(RaftError::ESTATEMACHINE, "the FSM worker has stopped"));
-        loaded.await.unwrap_or_else(stopped)
+        let stopped_error =
+            |_| Err(Status::new(RaftError::ESTATEMACHINE, "the FSM worker has stopped"));
+        receiver.await.unwrap_or_else(stopped_error)
     }
 
     fn start_fsm(self: &Arc<Self>, machine: Box<dyn StateMachine>, reader: Arc<dyn LogReader>) {
         let host = Arc::clone(self) as Arc<dyn FsmHost>;
-        let snapshots = self.disks.snapshots.clone();
-        let node = Arc::clone(&self.inbox);
+        let snapshots = self.storage.snapshots.clone();
+        let inbox = Arc::clone(&self.inbox);
         let handle = Arc::clone(&self.fsm);
-        let worker = FsmWorker::new(machine, host, node, handle, reader, snapshots);
-        let work = self.fsm.thread.run(worker);
+        let worker = FsmWorker::new(machine, host, inbox, handle, reader, snapshots);
+        let worker_task = self.fsm.thread.run(worker);
         let place = match self.options.apply_mode {
             ApplyMode::Inline => Place::Loop,
             _ => Place::Thread(format!("fsm {}", self.id.group)),
         };
         let threads = Arc::clone(&self.lifecycle.own_threads);
-        let run = async move {
+        let task = async move {
             threads.lock().push(thread::current().id());
-            work.await;
+            worker_task.await;
         };
-        self.env.spawn.spawn("fsm", &place, Box::pin(run));
+        self.env.spawn.spawn("fsm", &place, Box::pin(task));
         self.spawn_callback_watchdog();
     }
 
@@ -166,7 +168,7 @@ impl NodeImpl {
         if self.lifecycle.driver_started.swap(true, Ordering::SeqCst) {
             return;
         }
-        self.inbox.offer(Event::Start);
+        self.inbox.send(Event::Start);
         let driver = NodeDriver::new(Arc::clone(self));
         let threads = Arc::clone(&self.lifecycle.own_threads);
         self.env.spawn_on_loop("node", async move {
@@ -192,37 +194,38 @@ impl NodeImpl {
     pub(crate) fn start_shutdown(self: &Arc<Self>) {
         if !self.lifecycle.stopping.swap(true, Ordering::SeqCst) {
             let node = Arc::clone(self);
-            self.env.spawn_on_loop("shutdown", async move { node.shut_down().await });
+            self.env.spawn_on_loop("shutdown", async move { node.run_shutdown().await });
         }
     }
 
-    async fn shut_down(self: &Arc<Self>) {
+    async fn run_shutdown(self: &Arc<Self>) {
         self.prepare_shutdown().await;
         self.proposals.close();
         let timeout = Duration::from_millis(self.options.shutdown_timeout_ms);
-        let until = self.env.clock.now() + timeout;
-        self.lifecycle.apply_deadline.store(until.as_nanos(), Ordering::Release);
+        let deadline = self.env.clock.now() + timeout;
+        self.lifecycle.apply_deadline.store(deadline.as_nanos(), Ordering::Release);
         self.inbox.close();
         if !self.lifecycle.driver_started.swap(true, Ordering::SeqCst) {
-            // The node never started. Run one iteration to complete the tasks that were queued
-            // anyway.
+            // The node never started. Run one iteration to complete any tasks that are already
+            // queued.
             NodeDriver::new(Arc::clone(self)).run().await;
         }
     }
 
     /// Stops the timers and workers after the last iteration.
     pub(super) async fn close(&self) {
-        sim_point!("turn ended");
+        sim_point!("driver stopped");
         self.timers.destroy();
-        if let Some(snapshots) = &self.disks.snapshots {
+        if let Some(snapshots) = &self.storage.snapshots {
             snapshots.close();
             self.wait_during_shutdown("a snapshot", snapshots.thread.ended()).await;
         }
-        self.wait_during_shutdown("the disk", self.disks.log.close_group(self.disks.slot)).await;
+        self.wait_during_shutdown("the disk", self.storage.log.close_group(self.storage.slot))
+            .await;
         sim_point!("log closed");
-        let (sender, done) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         self.fsm.push(FsmCommand::Shutdown(sender));
-        self.wait_during_shutdown("the state machine", async { drop(done.await) }).await;
+        self.wait_during_shutdown("the state machine", async { drop(receiver.await) }).await;
         sim_point!("machine stopped");
         self.warn_if_unapplied();
         self.fsm.thread.close();
@@ -247,16 +250,16 @@ impl NodeImpl {
         self.watch_leader().until(has_ended).await.error.unwrap_or_else(Status::ok)
     }
 
-    /// See `Node::watch_leader`.
+    /// Implements `Node::watch_leader`.
     pub(super) fn watch_leader(&self) -> StatusWatch {
         StatusWatch::leadership(Arc::clone(&self.view))
     }
 }
 
 impl FsmHost for NodeImpl {
-    fn applied(&self, index: LogIndex) {
+    fn set_applied(&self, index: LogIndex) {
         self.view.set_applied(index);
-        self.metrics.fsm.applied(index, || self.env.clock.now());
+        self.metrics.fsm.record_applied(index, || self.env.clock.now());
     }
 
     fn is_shutting_down(&self) -> bool {
@@ -269,25 +272,27 @@ impl FsmHost for NodeImpl {
 
     fn is_past_deadline(&self) -> bool {
         // Called for every entry, so read the clock only during shutdown.
-        let until = self.lifecycle.apply_deadline.load(Ordering::Acquire);
-        until > 0 && self.env.clock.now().as_nanos() >= until
+        let deadline = self.lifecycle.apply_deadline.load(Ordering::Acquire);
+        deadline > 0 && self.env.clock.now().as_nanos() >= deadline
     }
 
     fn warn(&self, text: &str) {
         slog::warn!(self.env.log, "{}", text);
     }
 
-    fn outcome_unknown(&self) {
+    fn record_unknown_outcome(&self) {
         self.metrics.fsm.record_unknown_outcome();
     }
 
-    fn in_call(&self, method: Option<&'static str>) {
+    fn set_current_call(&self, method: Option<&'static str>) {
         let now = self.env.clock.now();
         let call = method.map(|method| (method, now));
-        let before = std::mem::replace(&mut *self.lifecycle.call.lock(), call);
-        self.metrics.fsm.enter(method, before, now);
-        let slow = Duration::from_millis(self.options.election_timeout_ms / 10);
-        if let Some((method, since)) = before.filter(|(_, since)| now.since(*since) > slow) {
+        let previous_call = std::mem::replace(&mut *self.lifecycle.call.lock(), call);
+        self.metrics.fsm.record_call_change(method, previous_call, now);
+        let slow_threshold = Duration::from_millis(self.options.election_timeout_ms / 10);
+        if let Some((method, since)) =
+            previous_call.filter(|(_, since)| now.since(*since) > slow_threshold)
+        {
             self.recorder.add(now, LogEvent::SlowCall(method, now.since(since)));
         }
     }

@@ -34,7 +34,7 @@ pub use self::api::proposal::{Proposal, ProposeError};
 pub use self::api::reads::ReadIndex;
 pub use self::api::user_log::{UserLog, UserLogError};
 pub(crate) use self::lifecycle::NodeParts;
-pub(crate) use self::node_impl::{CommandOf, NodeImpl};
+pub(crate) use self::node_impl::{ExtractCommand, NodeImpl};
 pub use self::view::StatusWatch;
 #[cfg(feature = "sim")]
 pub use crate::raft::handler::inspect::{Inspector, PeerProgress};

@@ -35,14 +35,16 @@ use crate::worker::snapshot::SnapshotThread;
 
 /// Extracts the application's command from the payload of a data entry. Returns `None` for an
 /// internal entry, and an error message for a payload that cannot be decoded.
-pub(crate) type CommandOf = fn(Bytes) -> Result<Option<Bytes>, String>;
+pub(crate) type ExtractCommand = fn(Bytes) -> Result<Option<Bytes>, String>;
 
-/// Maximum number of application log reads queued at the read worker, which replication shares.
+/// Maximum number of application log reads queued at the read worker, which also serves
+/// replication.
 const MAX_ENTRY_READS: usize = 4;
 
 /// Handles to a node's storage and the workers that access it.
 pub(crate) struct NodeStorage {
     pub(crate) log: Arc<LogThread>,
+    /// Identifies this group within the log worker.
     pub(crate) slot: u64,
     pub(crate) reader: Arc<dyn LogReader>,
     pub(crate) read_thread: Arc<ReadThread>,
@@ -56,11 +58,12 @@ pub(crate) struct NodeStorage {
 pub(crate) struct NodeImpl {
     pub(crate) id: NodeId,
     pub(crate) options: Arc<NodeOptions>,
-    /// Removes the envelope of a command. Only `App` and `start_forwarding` groups have envelopes.
-    pub(crate) envelope: Option<CommandOf>,
+    /// Extracts a command from its envelope, the header that forwarding adds. `None` unless the
+    /// group was started with `start_app` or `start_forwarding`.
+    pub(crate) envelope: Option<ExtractCommand>,
     pub(crate) env: Env,
     pub(crate) client: Arc<dyn RaftClientService>,
-    pub(crate) disks: NodeStorage,
+    pub(crate) storage: NodeStorage,
     pub(crate) fsm: Arc<FsmThread>,
     pub(crate) proposals: ProposalQueue,
     pub(crate) view: Arc<ViewCell>,
@@ -87,31 +90,32 @@ impl NodeImpl {
         env: Env,
         timer: &Timer,
         client: Arc<dyn RaftClientService>,
-        disks: NodeStorage,
-        envelope: Option<CommandOf>,
+        storage: NodeStorage,
+        envelope: Option<ExtractCommand>,
     ) -> Arc<Self> {
         let id = state.id().clone();
-        let queue = options.raft.disruptor_buffer_size as usize;
-        let fsm = Arc::new(FsmThread::new(queue));
+        let capacity = options.raft.disruptor_buffer_size as usize;
+        let fsm = Arc::new(FsmThread::new(capacity));
         let done_queue = Arc::clone(&fsm) as Arc<dyn DoneQueue>;
         let status = NodeStatus::new(id.group.clone(), id.peer.clone());
-        let written = disks.snapshots.as_ref().map(|snapshots| Arc::clone(&snapshots.written));
+        let snapshot_bytes =
+            storage.snapshots.as_ref().map(|snapshots| Arc::clone(&snapshots.written));
         let inbox = Arc::new(Inbox::default());
         Arc::new(Self {
             timers: NodeTimers::new(&inbox, &id, &options, &env, timer),
-            proposals: ProposalQueue::new(queue, done_queue, Arc::clone(&env.clock)),
+            proposals: ProposalQueue::new(capacity, done_queue, Arc::clone(&env.clock)),
             metrics: NodeMetrics::new(env.clock.now()),
             id,
             options,
             envelope,
             env,
             client,
-            disks,
+            storage,
             fsm,
-            readers: Readers::new(queue),
+            readers: Readers::new(capacity),
             entry_reads: Arc::new(Semaphore::new(MAX_ENTRY_READS)),
             recorder: Recorder::default(),
-            view: Arc::new(ViewCell::new(status, written.unwrap_or_default())),
+            view: Arc::new(ViewCell::new(status, snapshot_bytes.unwrap_or_default())),
             inbox,
             lifecycle: Lifecycle::default(),
             state: RwLock::new(state),
@@ -133,7 +137,7 @@ impl NodeImpl {
             task.data_checksum = Some(LogEntry::data_checksum(&task.data));
         }
         match self.proposals.push(task, when_full) {
-            Ok(true) => self.inbox.offer(Event::Tasks),
+            Ok(true) => self.inbox.send(Event::Tasks),
             Ok(false) => {}
             Err(rejected) => {
                 self.metrics.callers.busy.add(1);
@@ -175,12 +179,12 @@ impl NodeImpl {
     /// Sends a request to the node driver and waits for its result.
     pub(super) async fn request(
         &self,
-        event: impl FnOnce(Responder) -> Event,
+        make_event: impl FnOnce(Responder) -> Event,
     ) -> Result<(), Rejection> {
-        let (sender, result) = oneshot::channel();
-        self.inbox.offer(event(Responder(sender)));
-        let shut_down = |_| Err(Status::new(RaftError::ENODESHUTDOWN, NODE_SHUT_DOWN));
-        result.await.unwrap_or_else(shut_down).map_err(|status| self.rejection(status))
+        let (sender, receiver) = oneshot::channel();
+        self.inbox.send(make_event(Responder(sender)));
+        let shutdown_error = |_| Err(Status::new(RaftError::ENODESHUTDOWN, NODE_SHUT_DOWN));
+        receiver.await.unwrap_or_else(shutdown_error).map_err(|status| self.rejection(status))
     }
 
     /// Reads the state, or returns `None` if the driver holds the lock.

@@ -29,10 +29,10 @@ pub(crate) struct ProposalQueue {
 struct Queue {
     tasks: Vec<Task>,
     /// When the oldest task was queued.
-    since: MonoTime,
+    oldest_queued_at: MonoTime,
     /// Wakers of the futures that wait for capacity, by waiter ID. Repeated polls replace the
     /// waker.
-    waiting: BTreeMap<u64, Waker>,
+    wakers: BTreeMap<u64, Waker>,
     blocked_threads: usize,
     closed: bool,
 }
@@ -65,7 +65,7 @@ impl ProposalQueue {
         }
     }
 
-    /// Queues a task. Once queued, its closure runs exactly once.
+    /// Queues a task. Once it is queued, its callback runs exactly once.
     ///
     /// Returns `true` if the queue was empty, in which case the caller must wake the node driver.
     pub(crate) fn push(&self, task: Task, when_full: &WhenFull<'_>) -> Result<bool, RejectedTask> {
@@ -78,13 +78,13 @@ impl ProposalQueue {
                     queue.blocked_threads -= 1;
                 }
                 WhenFull::Wake(waiter_id, waker) => {
-                    let before = queue.waiting.insert(*waiter_id, (*waker).clone());
+                    let old_waker = queue.wakers.insert(*waiter_id, (*waker).clone());
                     drop(queue);
                     // Drop outside the lock: dropping a waker can run arbitrary code.
-                    drop(before);
-                    return Err(full(task));
+                    drop(old_waker);
+                    return Err(queue_full_rejection(task));
                 }
-                WhenFull::Reject => return Err(full(task)),
+                WhenFull::Reject => return Err(queue_full_rejection(task)),
             }
         }
         if queue.closed {
@@ -94,7 +94,7 @@ impl ProposalQueue {
         self.len.store(queue.tasks.len(), Ordering::Release);
         let is_first = queue.tasks.len() == 1;
         if is_first {
-            queue.since = self.clock.now();
+            queue.oldest_queued_at = self.clock.now();
         }
         Ok(is_first)
     }
@@ -106,38 +106,39 @@ impl ProposalQueue {
 
     /// Removes the waker of a future that no longer waits.
     pub(crate) fn remove_waiter(&self, waiter_id: u64) {
-        let waker = self.state.lock().waiting.remove(&waiter_id);
+        let waker = self.state.lock().wakers.remove(&waiter_id);
         drop(waker);
     }
 
-    /// Swaps all tasks into `out`, which must be empty. Returns when the oldest one was queued.
+    /// Swaps all tasks into `out`, which must be empty. Returns the time at which the oldest task
+    /// was queued.
     pub(crate) fn take(&self, out: &mut Vec<Task>) -> MonoTime {
         let mut queue = self.state.lock();
-        let since = queue.since;
+        let oldest_queued_at = queue.oldest_queued_at;
         if queue.tasks.is_empty() {
-            return since;
+            return oldest_queued_at;
         }
         std::mem::swap(&mut queue.tasks, out);
         self.len.store(0, Ordering::Release);
-        let waiting = self.notify_waiters(&mut queue);
+        let wakers = self.notify_waiters(&mut queue);
         drop(queue);
-        waiting.into_values().for_each(Waker::wake);
-        // Use one reference count per batch. A single shared one would cause a cache miss per task
-        // on the proposing threads, the event loop and the FSM worker.
+        wakers.into_values().for_each(Waker::wake);
+        // Give each batch its own `Arc`. A single shared reference count would cause a cache miss
+        // per task on the proposing threads, the event loop and the FSM worker.
         let done_queue: Arc<dyn DoneQueue> = Arc::new(BatchDoneQueue(Arc::clone(&self.done_queue)));
         out.iter_mut()
             .filter_map(|task| task.done.as_mut())
             .for_each(|done| done.mark_accepted(&done_queue));
-        since
+        oldest_queued_at
     }
 
     /// Rejects further tasks and wakes all waiters.
     pub(crate) fn close(&self) {
         let mut queue = self.state.lock();
         queue.closed = true;
-        let waiting = self.notify_waiters(&mut queue);
+        let wakers = self.notify_waiters(&mut queue);
         drop(queue);
-        waiting.into_values().for_each(Waker::wake);
+        wakers.into_values().for_each(Waker::wake);
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -151,12 +152,12 @@ impl ProposalQueue {
         if queue.blocked_threads > 0 {
             self.not_full.notify_all();
         }
-        std::mem::take(&mut queue.waiting)
+        std::mem::take(&mut queue.wakers)
     }
 }
 
 impl Drop for ProposalQueue {
-    /// Marks the remaining tasks as accepted and drops them, which runs their closures.
+    /// Marks the remaining tasks as accepted and drops them, which runs their callbacks.
     fn drop(&mut self) {
         self.take(&mut Vec::new());
     }
@@ -170,7 +171,7 @@ impl DoneQueue for BatchDoneQueue {
     }
 }
 
-fn full(task: Task) -> RejectedTask {
+fn queue_full_rejection(task: Task) -> RejectedTask {
     let status = Status::new(
         RaftError::EBUSY,
         "Node is busy, has too many tasks (option `disruptor_buffer_size`).",

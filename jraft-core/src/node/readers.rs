@@ -15,7 +15,7 @@ pub(super) struct Readers {
     pub(super) max_waiting: usize,
     pub(super) waiting: Arc<AtomicUsize>,
     /// Reads that wait for their read index to be applied, ordered by deadline. The FSM worker owns
-    /// the batches, so they fail if it stops.
+    /// the batches, so the reads fail if the worker stops.
     pub(super) parked: Mutex<VecDeque<(MonoTime, LogIndex, Weak<Batch>)>>,
 }
 

@@ -1,9 +1,9 @@
 //! Startup checks that the metadata, log and snapshot are consistent with each other.
 //!
-//! The log worker never lets the log get ahead of the persisted term, and a snapshot is published
-//! only when the log is durable up to its end (or with an install marker). An inconsistency
-//! therefore means data loss. The node could vote twice or lack committed entries, so it fails to
-//! start.
+//! The log worker never writes an entry whose term is higher than the persisted term. A snapshot is
+//! published only when the log is durable up to the snapshot's end, or together with a marker that
+//! its installation is in progress. An inconsistency therefore means data loss. The node could then
+//! vote twice or lack committed entries, so it fails to start.
 
 use jraft_spi::storage::{DATA_LOSS_REMEDY, RaftMeta, Recovered, StorageError};
 use jraft_spi::{LogIndex, NodeId};

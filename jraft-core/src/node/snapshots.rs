@@ -23,18 +23,18 @@ use crate::worker::snapshot::SnapshotCommand;
 impl NodeImpl {
     /// Saves a snapshot of the applied state. See `Node::snapshot`.
     pub(super) async fn snapshot(&self) -> Result<LogId, Status> {
-        let (sender, result) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         let applied = self.view.applied();
-        self.inbox.offer(Event::SaveSnapshot(SnapshotResponder(sender), applied));
-        let shut_down = |_| Err(Status::new(RaftError::ESHUTDOWN, NODE_SHUT_DOWN));
-        result.await.unwrap_or_else(shut_down)
+        self.inbox.send(Event::SaveSnapshot(SnapshotResponder(sender), applied));
+        let shutdown_error = |_| Err(Status::new(RaftError::ESHUTDOWN, NODE_SHUT_DOWN));
+        receiver.await.unwrap_or_else(shutdown_error)
     }
 
     /// Saves a snapshot before shutdown if `snapshot_at_shutdown` is set, to speed up the next
     /// start.
-    pub(super) async fn save_last_snapshot(&self) {
-        let is_stuck = self.current_call().is_some_and(|(_, elapsed)| elapsed >= LONG_CALL);
-        if !self.options.raft.snapshot_at_shutdown || !self.view.role().is_active() || is_stuck {
+    pub(super) async fn save_final_snapshot(&self) {
+        let is_blocked = self.current_call().is_some_and(|(_, elapsed)| elapsed >= LONG_CALL);
+        if !self.options.raft.snapshot_at_shutdown || !self.view.role().is_active() || is_blocked {
             return;
         }
         if let Err(reason) = self.snapshot().await {
@@ -44,8 +44,8 @@ impl NodeImpl {
 }
 
 impl NodeDriver {
-    /// Sends InstallSnapshot for the latest snapshot. The peer can read its files until it responds
-    /// or goes idle.
+    /// Sends InstallSnapshot for the latest snapshot. The snapshot's files stay readable until the
+    /// peer responds or stops reading.
     pub(super) fn send_snapshot(
         &self,
         to: &PeerId,
@@ -54,16 +54,17 @@ impl NodeDriver {
         cluster_id: ClusterId,
     ) {
         let node = Arc::clone(&self.node);
-        let Some(snapshots) = node.disks.snapshots.clone() else { return };
+        let Some(snapshots) = node.storage.snapshots.clone() else { return };
         let Some(files) = snapshots.newest() else {
             let status = Status::new(RaftError::ENOENT, "there is no snapshot");
-            return node.inbox.offer(Event::Response(sent, Err(RpcError::Remote(status))));
+            return node.inbox.send(Event::Response(sent, Err(RpcError::Remote(status))));
         };
         let last = files.table().last.clone();
         if let RequestKind::Snapshot { last: end, .. } = &mut sent.kind {
             *end = last.id.index;
         }
-        let reader = node.disks.files.open(files, Arc::clone(&node.disks.read_thread), &node.env);
+        let reader =
+            node.storage.files.open(files, Arc::clone(&node.storage.read_thread), &node.env);
         let uri = SnapshotUri { endpoint: node.id.peer.endpoint().clone(), reader_id: reader.id };
         let request = InstallSnapshotRequest {
             group: node.id.group.clone(),
@@ -80,16 +81,16 @@ impl NodeDriver {
             let result = install_with_retries(&node, &to, (request, &sent), &reader, timeout).await;
             drop(reader);
             snapshots.thread.push(SnapshotCommand::Prune);
-            node.inbox.offer(Event::Response(sent, result));
+            node.inbox.send(Event::Response(sent, result));
         };
-        env.spawn_on_loop("install answer", task);
+        env.spawn_on_loop("install response", task);
     }
 }
 
 /// Retries InstallSnapshot until the peer responds or has read nothing for `timeout`.
 ///
-/// Retries use the same snapshot even if a newer one exists. On a slow link, a peer that restarted
-/// with every new snapshot would never complete one.
+/// Retries use the same snapshot even if a newer one exists. On a slow link, a download that
+/// started over with every new snapshot would never complete.
 async fn install_with_retries(
     node: &NodeImpl,
     to: &Endpoint,
@@ -107,15 +108,15 @@ async fn install_with_retries(
                 Err(RpcError::TimedOut { to: to.clone(), after: idle_timeout })
             }
         };
-        let idle = node.env.clock.now().since(reader.last_read());
+        let idle_time = node.env.clock.now().since(reader.last_read());
         match result {
-            Err(RpcError::TimedOut { .. }) if idle < timeout => {}
+            Err(RpcError::TimedOut { .. }) if idle_time < timeout => {}
             // The peer resumes the download after it reconnects.
             Err(
                 RpcError::ConnectionLost { .. }
                 | RpcError::NotConnected { .. }
                 | RpcError::Certificate { .. },
-            ) if idle < idle_timeout => {
+            ) if idle_time < idle_timeout => {
                 node.env.sleep(RECONNECT_INTERVAL).await;
             }
             _ => return result,
@@ -128,8 +129,8 @@ async fn install_with_retries(
 
 /// Resolves once the peer has read nothing for `idle_timeout`.
 ///
-/// The peer may have restarted and lost the request. A peer that is still reading gets no retry,
-/// because SOFAJRaft blocks one thread per request until the download completes.
+/// The peer may have restarted and lost the request. The request is not retried while the peer is
+/// still reading, because SOFAJRaft blocks one thread per request until the download completes.
 async fn wait_until_idle(env: &Env, reader: &OpenReader, idle_timeout: Duration) {
     let sent_at = env.clock.now();
     loop {

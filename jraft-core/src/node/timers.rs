@@ -21,14 +21,14 @@ pub(crate) struct NodeTimers {
 
 impl NodeTimers {
     pub(crate) fn new(
-        node: &Arc<Inbox>,
+        inbox: &Arc<Inbox>,
         id: &NodeId,
         options: &NodeOptions,
         env: &Env,
         timer: &Timer,
     ) -> Self {
         let timing = Timing::new(options);
-        let make = |kind| {
+        let make_timer = |kind| {
             let (name, period) = match kind {
                 TimerKind::Election => ("election", timing.election_timeout),
                 TimerKind::Vote => ("vote", timing.election_timeout),
@@ -36,13 +36,13 @@ impl NodeTimers {
                 TimerKind::Heartbeat => ("heartbeat", timing.heartbeat),
                 TimerKind::CommitBroadcast => ("commit broadcast", timing.commit_broadcast),
             };
-            let node = Arc::clone(node);
+            let inbox = Arc::clone(inbox);
             let name = format!("{name} {id}");
-            let fire = Arc::new(move || node.offer(Event::Timer(kind)));
-            let adjust = adjust(kind, id, options, env);
+            let fire = Arc::new(move || inbox.send(Event::Timer(kind)));
+            let adjust = delay_adjuster(kind, id, options, env);
             (kind, RepeatedTimer::new(name, timer.clone(), period, adjust, fire))
         };
-        Self { timers: TimerKind::ALL.into_iter().map(make).collect(), timer: timer.clone() }
+        Self { timers: TimerKind::ALL.into_iter().map(make_timer).collect(), timer: timer.clone() }
     }
 
     pub(crate) fn apply(&self, kind: TimerKind, action: TimerAction) {
@@ -66,7 +66,7 @@ impl NodeTimers {
 
 /// Returns the delay function for `kind`. Election and vote timeouts are randomized on every firing
 /// to avoid repeated split votes.
-fn adjust(kind: TimerKind, id: &NodeId, options: &NodeOptions, env: &Env) -> Adjust {
+fn delay_adjuster(kind: TimerKind, id: &NodeId, options: &NodeOptions, env: &Env) -> Adjust {
     let purpose = match kind {
         TimerKind::Election => "election timeout",
         TimerKind::Vote => "vote timeout",

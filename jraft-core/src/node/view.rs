@@ -1,6 +1,6 @@
 //! The view: a copy of a node's status that other threads read without the state lock.
 //!
-//! It wakes watchers in FIFO order. `tokio::sync::watch` wakes them in random order, which would
+//! Watchers are woken in FIFO order. `tokio::sync::watch` wakes them in random order, which would
 //! make simulations nondeterministic.
 
 use std::future::Future;
@@ -26,9 +26,9 @@ pub(crate) struct ViewCell {
     cluster_protocol_version: AtomicU32,
     cluster_app_version: AtomicU32,
     /// Bytes written for the snapshot in progress.
-    written: Arc<AtomicU64>,
+    snapshot_bytes: Arc<AtomicU64>,
     /// Whether a watch for all changes was ever created.
-    watched: AtomicBool,
+    is_watched: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -37,12 +37,13 @@ struct Cell {
     /// The configuration last copied into `status`.
     conf: Arc<ConfigurationEntry>,
     group_info: Arc<GroupInfo>,
-    /// The most recent known leader, kept while there is none. `leader_changes` counts its changes;
-    /// `leader_since` is when `status.leader` last changed.
+    /// The most recent known leader. It is retained while the group has no leader.
     last_leader: Option<PeerId>,
+    /// Number of times that `last_leader` has changed.
     leader_changes: u64,
+    /// When `status.leader` last changed.
     leader_since: MonoTime,
-    all: Changes,
+    all_changes: Changes,
     /// Role and leader changes only, so that their watchers are not woken by every batch.
     leadership: Changes,
     next_watch_id: u64,
@@ -53,23 +54,23 @@ struct Cell {
 struct Changes {
     version: u64,
     /// At most one waker per watch, in arrival order.
-    waiting: Vec<(u64, Waker)>,
+    wakers: Vec<(u64, Waker)>,
 }
 
 /// Wakers to notify of a change. Wake them outside any lock, since they can run arbitrary code.
 #[must_use]
 #[derive(Debug)]
-pub(crate) struct Woken(Vec<(u64, Waker)>);
+pub(crate) struct Wakers(Vec<(u64, Waker)>);
 
-impl Woken {
+impl Wakers {
     pub(crate) fn wake(self) {
         self.0.into_iter().for_each(|(_, waker)| waker.wake());
     }
 }
 
 impl ViewCell {
-    /// Creates a view. `written` counts the bytes of the snapshot in progress.
-    pub(crate) fn new(status: NodeStatus, written: Arc<AtomicU64>) -> Self {
+    /// Creates a view. `snapshot_bytes` counts the bytes written for the snapshot in progress.
+    pub(crate) fn new(status: NodeStatus, snapshot_bytes: Arc<AtomicU64>) -> Self {
         let cell = Cell {
             status,
             conf: Arc::default(),
@@ -77,7 +78,7 @@ impl ViewCell {
             last_leader: None,
             leader_changes: 0,
             leader_since: MonoTime::ZERO,
-            all: Changes::default(),
+            all_changes: Changes::default(),
             leadership: Changes::default(),
             next_watch_id: 0,
         };
@@ -86,35 +87,35 @@ impl ViewCell {
             cluster_app_version: AtomicU32::new(cell.group_info.common.app_version),
             cell: Mutex::new(cell),
             applied: AtomicU64::new(0),
-            written,
-            watched: AtomicBool::new(false),
+            snapshot_bytes,
+            is_watched: AtomicBool::new(false),
         }
     }
 
     /// Copies the changed fields from `state`. Called after every state update.
-    pub(crate) fn publish(&self, state: &NodeState, now: MonoTime) -> Woken {
+    pub(crate) fn publish(&self, state: &NodeState, now: MonoTime) -> Wakers {
         let mut cell = self.cell.lock();
         let view = &mut cell.status;
-        let leader_changed = copy(&mut view.leader, state.leader());
-        let new_leader = set(&mut view.role, state.role()) | leader_changed;
-        let mut changed = new_leader
-            | set(&mut view.term, state.term())
-            | set(&mut view.last_log, state.last_log())
-            | set(&mut view.committed, state.committed())
-            | set(&mut view.snapshot, state.snapshot())
-            | set(&mut view.target_priority, state.target_priority())
-            | set(&mut view.snapshot_progress, state.snapshot_progress())
-            | copy(&mut view.error, state.error())
-            | copy(&mut view.halted, state.halted())
-            | copy(&mut view.disk_full, state.disk_full_status())
-            | copy(&mut view.no_leader, state.no_leader());
+        let leader_changed = clone_if_changed(&mut view.leader, state.leader());
+        let leadership_changed = set_if_changed(&mut view.role, state.role()) | leader_changed;
+        let mut changed = leadership_changed
+            | set_if_changed(&mut view.term, state.term())
+            | set_if_changed(&mut view.last_log, state.last_log())
+            | set_if_changed(&mut view.committed, state.committed())
+            | set_if_changed(&mut view.snapshot, state.snapshot())
+            | set_if_changed(&mut view.target_priority, state.target_priority())
+            | set_if_changed(&mut view.snapshot_progress, state.snapshot_progress())
+            | clone_if_changed(&mut view.error, state.error())
+            | clone_if_changed(&mut view.halted, state.halted())
+            | clone_if_changed(&mut view.disk_full, state.disk_full_status())
+            | clone_if_changed(&mut view.no_leader, state.no_leader());
         if view.awaiting_readmission != state.restoring() {
             view.awaiting_readmission = state.restoring().to_vec();
             changed = true;
         }
         if leader_changed {
             cell.leader_since = now;
-            if state.leader().is_some() && copy(&mut cell.last_leader, state.leader()) {
+            if state.leader().is_some() && clone_if_changed(&mut cell.last_leader, state.leader()) {
                 cell.leader_changes += 1;
             }
         }
@@ -126,28 +127,28 @@ impl ViewCell {
         }
         if !Arc::ptr_eq(&cell.group_info, state.group_info()) {
             cell.group_info = Arc::clone(state.group_info());
-            let common = &cell.group_info.common;
-            self.cluster_protocol_version.store(common.level, Ordering::Relaxed);
-            self.cluster_app_version.store(common.app_version, Ordering::Relaxed);
+            let versions = &cell.group_info.common;
+            self.cluster_protocol_version.store(versions.level, Ordering::Relaxed);
+            self.cluster_app_version.store(versions.app_version, Ordering::Relaxed);
         }
         if !changed {
-            return Woken(Vec::new());
+            return Wakers(Vec::new());
         }
-        let mut woken = cell.all.notify();
-        if new_leader {
-            woken.0.extend(cell.leadership.notify().0);
+        let mut wakers = cell.all_changes.notify();
+        if leadership_changed {
+            wakers.0.extend(cell.leadership.notify().0);
         }
-        woken
+        wakers
     }
 
     /// Publishes the applied index.
     pub(crate) fn set_applied(&self, index: LogIndex) {
-        // Stores `applied`, then loads `watched`; a new watch does the reverse. With SeqCst
-        // at least one of them sees the other, so no wake-up is lost.
+        // This stores `applied`, then loads `is_watched`; a new watch does the reverse. With
+        // SeqCst, at least one side sees the other's store, so no wake-up is lost.
         self.applied.store(index.0, Ordering::SeqCst);
-        if self.watched.load(Ordering::SeqCst) {
-            let woken = self.cell.lock().all.notify();
-            woken.wake();
+        if self.is_watched.load(Ordering::SeqCst) {
+            let wakers = self.cell.lock().all_changes.notify();
+            wakers.wake();
         }
     }
 
@@ -168,14 +169,15 @@ impl ViewCell {
     }
 
     pub(crate) fn status(&self) -> NodeStatus {
-        self.fill(&self.cell.lock())
+        self.complete_status(&self.cell.lock())
     }
 
-    fn fill(&self, cell: &Cell) -> NodeStatus {
+    /// Returns the cell's status, with the fields that are published through atomics filled in.
+    fn complete_status(&self, cell: &Cell) -> NodeStatus {
         let mut status = cell.status.clone();
         status.applied = self.applied();
-        if let Some(work) = &mut status.snapshot_progress {
-            work.bytes = self.written.load(Ordering::Relaxed);
+        if let Some(progress) = &mut status.snapshot_progress {
+            progress.bytes = self.snapshot_bytes.load(Ordering::Relaxed);
         }
         status
     }
@@ -205,23 +207,24 @@ impl ViewCell {
 }
 
 impl Changes {
-    fn notify(&mut self) -> Woken {
+    fn notify(&mut self) -> Wakers {
         self.version += 1;
-        Woken(std::mem::take(&mut self.waiting))
+        Wakers(std::mem::take(&mut self.wakers))
     }
 
     /// Registers or replaces the waker of a watch.
-    fn wait(&mut self, watch_id: u64, context: &Context<'_>) {
-        match self.waiting.iter_mut().find(|(known, _)| *known == watch_id) {
+    fn register(&mut self, watch_id: u64, context: &Context<'_>) {
+        match self.wakers.iter_mut().find(|(id, _)| *id == watch_id) {
             Some((_, waker)) => waker.clone_from(context.waker()),
-            None => self.waiting.push((watch_id, context.waker().clone())),
+            None => self.wakers.push((watch_id, context.waker().clone())),
         }
     }
 
-    /// Removes the waker of a watch. Drop it outside the lock, since that can run arbitrary code.
+    /// Removes and returns the waker of a watch. Drop the waker outside the lock, since dropping it
+    /// can run arbitrary code.
     fn deregister(&mut self, watch_id: u64) -> Option<(u64, Waker)> {
-        let place = self.waiting.iter().position(|(known, _)| *known == watch_id)?;
-        Some(self.waiting.remove(place))
+        let position = self.wakers.iter().position(|(id, _)| *id == watch_id)?;
+        Some(self.wakers.remove(position))
     }
 }
 
@@ -233,7 +236,7 @@ impl Changes {
 pub struct StatusWatch {
     cell: Arc<ViewCell>,
     watch_id: u64,
-    seen: u64,
+    seen_version: u64,
     /// Selects the kind of change to watch.
     select: fn(&mut Cell) -> &mut Changes,
 }
@@ -241,8 +244,8 @@ pub struct StatusWatch {
 impl StatusWatch {
     /// Creates a watch for all changes.
     pub(crate) fn new(cell: Arc<ViewCell>) -> Self {
-        cell.watched.store(true, Ordering::SeqCst);
-        Self::subscribe(cell, |cell| &mut cell.all)
+        cell.is_watched.store(true, Ordering::SeqCst);
+        Self::subscribe(cell, |cell| &mut cell.all_changes)
     }
 
     /// Creates a watch for role and leader changes.
@@ -254,9 +257,9 @@ impl StatusWatch {
         let mut inner = cell.cell.lock();
         inner.next_watch_id += 1;
         let watch_id = inner.next_watch_id;
-        let seen = select(&mut inner).version;
+        let seen_version = select(&mut inner).version;
         drop(inner);
-        Self { cell, watch_id, seen, select }
+        Self { cell, watch_id, seen_version, select }
     }
 
     /// Returns the current status without marking it as seen.
@@ -311,11 +314,11 @@ impl Future for Changed<'_> {
         let watch = &mut self.0;
         let mut cell = watch.cell.cell.lock();
         let changes = (watch.select)(&mut cell);
-        if changes.version != watch.seen {
-            watch.seen = changes.version;
-            return Poll::Ready(watch.cell.fill(&cell));
+        if changes.version != watch.seen_version {
+            watch.seen_version = changes.version;
+            return Poll::Ready(watch.cell.complete_status(&cell));
         }
-        changes.wait(watch.watch_id, context);
+        changes.register(watch.watch_id, context);
         Poll::Pending
     }
 }
@@ -329,16 +332,16 @@ impl Drop for Changed<'_> {
     }
 }
 
-fn set<T: PartialEq>(known: &mut T, new: T) -> bool {
-    let changed = *known != new;
-    *known = new;
+fn set_if_changed<T: PartialEq>(field: &mut T, new: T) -> bool {
+    let changed = *field != new;
+    *field = new;
     changed
 }
 
-fn copy<T: Clone + PartialEq>(known: &mut Option<T>, new: Option<&T>) -> bool {
-    let changed = known.as_ref() != new;
+fn clone_if_changed<T: Clone + PartialEq>(field: &mut Option<T>, new: Option<&T>) -> bool {
+    let changed = field.as_ref() != new;
     if changed {
-        *known = new.cloned();
+        *field = new.cloned();
     }
     changed
 }
@@ -355,7 +358,7 @@ mod tests {
         let (mut first, mut second) =
             (StatusWatch::new(Arc::clone(&cell)), StatusWatch::new(Arc::clone(&cell)));
         let mut context = Context::from_waker(Waker::noop());
-        let waiting = || cell.cell.lock().all.waiting.len();
+        let waiting = || cell.cell.lock().all_changes.wakers.len();
         for _ in 0..3 {
             let mut change = Box::pin(first.changed());
             assert!(change.as_mut().poll(&mut context).is_pending());

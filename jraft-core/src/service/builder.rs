@@ -22,7 +22,7 @@ use super::runtime::listeners::Transport;
 use super::storages::Storages;
 use crate::fsm::StateMachine;
 use crate::memory::Network;
-use crate::node::{CommandOf, Node};
+use crate::node::{ExtractCommand, Node};
 
 type ChangeOptions = Box<dyn FnOnce(&mut NodeOptions) + Send>;
 
@@ -84,8 +84,8 @@ pub struct RaftGroupBuilder {
     listen: Option<Result<Endpoint, ParseError>>,
     options: NodeOptions,
     app_version: u32,
-    envelope: Option<CommandOf>,
-    changes: Vec<ChangeOptions>,
+    envelope: Option<ExtractCommand>,
+    option_changes: Vec<ChangeOptions>,
     runtime: Option<Runtime>,
     logger: Option<slog::Logger>,
     #[cfg(feature = "wal")]
@@ -108,7 +108,7 @@ impl RaftGroupBuilder {
             options: NodeOptions::default(),
             app_version: 1,
             envelope: None,
-            changes: Vec::new(),
+            option_changes: Vec::new(),
             runtime: None,
             logger: None,
             #[cfg(feature = "wal")]
@@ -146,12 +146,13 @@ impl RaftGroupBuilder {
     ///
     /// Needed behind NAT and in containers, where the advertised address is not a local one.
     /// In-memory networks ignore it.
-    pub fn listen<E>(mut self, at: E) -> Self
+    pub fn listen<E>(mut self, address: E) -> Self
     where
         E: TryInto<Endpoint>,
         E::Error: Into<ParseError>,
     {
-        self.listen = Some(at.try_into().map_err(Into::into).and_then(Endpoint::validate_port));
+        self.listen =
+            Some(address.try_into().map_err(Into::into).and_then(Endpoint::validate_port));
         self
     }
 
@@ -210,7 +211,7 @@ impl RaftGroupBuilder {
     /// # drop(builder);
     /// ```
     pub fn configure(mut self, change: impl FnOnce(&mut NodeOptions) + Send + 'static) -> Self {
-        self.changes.push(Box::new(change));
+        self.option_changes.push(Box::new(change));
         self
     }
 
@@ -221,8 +222,8 @@ impl RaftGroupBuilder {
     }
 
     /// Declares that every command in the log has an envelope, so raw tasks must be rejected.
-    pub(crate) const fn enveloped(mut self, command_of: CommandOf) -> Self {
-        self.envelope = Some(command_of);
+    pub(crate) const fn with_envelope(mut self, extract_command: ExtractCommand) -> Self {
+        self.envelope = Some(extract_command);
         self
     }
 
@@ -259,13 +260,13 @@ impl RaftGroupBuilder {
         self
     }
 
-    /// Registers a processor for application requests. `make` runs before the listener opens, so no
-    /// request is missed.
+    /// Registers a processor for application requests. `factory` runs before the listener opens, so
+    /// no request is missed.
     pub fn user_processor<P: UserProcessor>(
         mut self,
-        make: impl FnOnce(&Node) -> P + Send + 'static,
+        factory: impl FnOnce(&Node) -> P + Send + 'static,
     ) -> Self {
-        self.processors.push(Box::new(move |node| Arc::new(make(node))));
+        self.processors.push(Box::new(move |node| Arc::new(factory(node))));
         self
     }
 
@@ -274,7 +275,7 @@ impl RaftGroupBuilder {
     /// `access` declares who may send the request when TLS is on; other senders get `EACCES`. For
     /// finer rules, check [`UserRequest::identity`] in the handler. The returned future is polled on
     /// the event loop and must not block.
-    pub fn on_request<F, A>(self, name: impl Into<String>, access: Access, call: F) -> Self
+    pub fn on_request<F, A>(self, name: impl Into<String>, access: Access, handler: F) -> Self
     where
         F: Fn(Node, UserRequest) -> A + Send + Sync + 'static,
         A: Future<Output = Result<UserMessage, Status>> + Send + 'static,
@@ -283,7 +284,7 @@ impl RaftGroupBuilder {
         self.user_processor(move |node: &Node| {
             let env = node.inner().env.clone();
             let node = node.clone();
-            FnProcessor::new(name, access, env, move |request| call(node.clone(), request))
+            FnProcessor::new(name, access, env, move |request| handler(node.clone(), request))
         })
     }
 
@@ -340,20 +341,21 @@ impl RaftGroupBuilder {
             },
         };
         let plan = self.plan(runtime.clone())?;
-        let (sender, started) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         let env = plan.env.clone();
         env.spawn_on_loop("start", async move {
             let started = plan.execute(machine).await.map(|member| Unclaimed(Some(member)));
             // If the caller has dropped its future, dropping the result stops the node.
             drop(sender.send(started));
         });
-        let stopped = || StartError::Threads(std::io::Error::other("the event loop has stopped"));
-        let started = started.await.map_err(|_| stopped())?;
+        let stopped_error =
+            || StartError::Threads(std::io::Error::other("the event loop has stopped"));
+        let started = receiver.await.map_err(|_| stopped_error())?;
         if started.is_err() {
-            // The process may exit now, and the log has more detail than the error.
+            // Flush the log: it has more detail than the error, and the process may exit next.
             runtime.flush_log().await;
         }
-        started?.claim().map(RaftGroupService::new).ok_or_else(stopped)
+        started?.claim().map(RaftGroupService::new).ok_or_else(stopped_error)
     }
 
     /// Validates everything that needs no I/O, and resolves the defaults.
@@ -365,7 +367,7 @@ impl RaftGroupBuilder {
         }
         let listen = self.listen.transpose()?;
         let mut options = self.options;
-        self.changes.into_iter().for_each(|change| change(&mut options));
+        self.option_changes.into_iter().for_each(|change| change(&mut options));
         options.validate()?;
         let event_loop = runtime.next_loop();
         let mut env = event_loop.env.clone();
@@ -377,7 +379,7 @@ impl RaftGroupBuilder {
         let mut storages = self.storages;
         let mut rpc = self.rpc;
         let transport = match (&rpc, &self.network) {
-            (Some(given), _) => Transport::Custom(Arc::clone(given)),
+            (Some(factory), _) => Transport::Custom(Arc::clone(factory)),
             (None, Some(network)) => Transport::Memory(network.clone()),
             (None, None) => Transport::BuiltIn,
         };
@@ -423,11 +425,11 @@ impl RaftGroupBuilder {
     }
 }
 
-const ANY_ADDRESS: [&str; 3] = ["", "0.0.0.0", "[::]"];
+const WILDCARD_HOSTS: [&str; 3] = ["", "0.0.0.0", "[::]"];
 
 /// Checks that `me` is a usable address and is consistent with the initial configuration.
 fn check_identity(me: &PeerId, initial_conf: &Configuration) -> Result<(), String> {
-    if ANY_ADDRESS.contains(&me.endpoint().host()) {
+    if WILDCARD_HOSTS.contains(&me.endpoint().host()) {
         let text = "its address is a wildcard. Use an address that the other members can reach, and \
          `.listen(..)` (`--listen`) to bind to all interfaces";
         return Err(text.to_owned());
@@ -460,12 +462,12 @@ mod tests {
 
     #[test]
     fn configure_runs_after_options_in_any_call_order() {
-        let mut given = NodeOptions::default();
-        given.snapshot_interval_secs = 5;
+        let mut base_options = NodeOptions::default();
+        base_options.snapshot_interval_secs = 5;
         let builder = RaftGroupService::builder("g", "a:1")
             .configure(|options| options.election_timeout_ms = 700)
             .configure(|options| options.election_timeout_ms += 1)
-            .options(given)
+            .options(base_options)
             .in_memory(&Network::new());
         let plan = builder.plan(Runtime::new().unwrap()).unwrap();
         let timeout = plan.options.election_timeout_ms;

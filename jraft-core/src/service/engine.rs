@@ -45,13 +45,14 @@ impl SharedLogEngine {
     {
         let workers = self.0.workers.get_or_init(|| {
             let engine = self.0.engine.lock().take();
-            let mut engine = engine.expect("the engine is taken only once, when its workers start");
-            let blocks = engine.may_block();
-            if !blocks {
+            let mut engine =
+                engine.expect("the engine must be taken only once, when its workers start");
+            let may_block = engine.may_block();
+            if !may_block {
                 engine = Box::new(OnLoop { engine, _runtime: runtime.clone() });
             }
             let log = LogThread::start(env, name, engine);
-            let read = reader::start(env, name, blocks.then(|| Arc::clone(&log)));
+            let read = reader::start(env, name, may_block.then(|| Arc::clone(&log)));
             Workers { log, read }
         });
         workers.clone()
@@ -61,10 +62,10 @@ impl SharedLogEngine {
     /// unlocked.
     pub(super) async fn release(self) {
         let workers = self.0.workers.get().cloned();
-        let last = Arc::into_inner(self.0);
-        let was_last = last.is_some();
+        let inner = Arc::into_inner(self.0);
+        let was_last = inner.is_some();
         // Closes the workers' queues.
-        drop(last);
+        drop(inner);
         if let Some(workers) = workers.filter(|_| was_last) {
             workers.log.thread.ended().await;
         }
@@ -76,7 +77,7 @@ impl SharedLogEngine {
     }
 }
 
-/// An engine that runs on an event loop. Keeps that loop's runtime alive, because groups of other
+/// An engine that runs on an event loop. Keeps that loop's runtime alive, because groups in other
 /// runtimes may use the engine later.
 struct OnLoop<R> {
     engine: Box<dyn LogEngine>,

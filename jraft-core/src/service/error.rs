@@ -8,8 +8,8 @@ use jraft_spi::{NodeId, OptionError, ParseError};
 
 /// An error from starting a node or a runtime.
 ///
-/// A failed start leaves no thread, listener, lock file or registration. `Debug` prints the same
-/// text as `Display`, so the error is readable when `main` returns it.
+/// A failed start leaves behind no thread, listener, lock file or registration. `Debug` prints the
+/// same text as `Display`, so the error is readable when `main` returns it.
 #[non_exhaustive]
 #[derive(thiserror::Error)]
 pub enum StartError {

@@ -29,11 +29,11 @@ use crate::sync::Mutex;
 #[must_use = "dropping the service stops the node"]
 pub struct RaftGroupService<H = Node> {
     handle: H,
-    member: Owner,
+    member: StopOnDrop,
 }
 
 /// Stops the member on drop.
-struct Owner(Arc<Member>);
+struct StopOnDrop(Arc<Member>);
 
 /// A node and the resources to release when it stops.
 pub(super) struct Member {
@@ -41,17 +41,17 @@ pub(super) struct Member {
     pub(super) runtime: Runtime,
     /// Keeps the log workers alive until the group is closed.
     pub(super) engine: Mutex<Option<SharedLogEngine>>,
-    pub(super) port: Mutex<Option<ListenerLease>>,
+    pub(super) listener: Mutex<Option<ListenerLease>>,
     /// Whether the resources have been released. Locked during the release, so concurrent callers
-    /// all wait for it. Only the first may act, because a node with the same ID may have started
-    /// since.
+    /// all wait for it. Only the first caller may release them, because another node with the same
+    /// ID may have started since.
     pub(super) released: tokio::sync::Mutex<bool>,
 }
 
 impl<H> RaftGroupService<H> {
     /// Replaces the handle.
-    pub(crate) fn map<J>(self, make: impl FnOnce(H) -> J) -> RaftGroupService<J> {
-        RaftGroupService { handle: make(self.handle), member: self.member }
+    pub(crate) fn map<J>(self, convert: impl FnOnce(H) -> J) -> RaftGroupService<J> {
+        RaftGroupService { handle: convert(self.handle), member: self.member }
     }
 
     /// Returns the handle, whose type depends on the start method.
@@ -106,13 +106,13 @@ impl<H> RaftGroupService<H> {
 
 impl RaftGroupService {
     pub(super) fn new(member: Arc<Member>) -> Self {
-        Self { handle: member.node.clone(), member: Owner(member) }
+        Self { handle: member.node.clone(), member: StopOnDrop(member) }
     }
 }
 
-impl Drop for Owner {
+impl Drop for StopOnDrop {
     fn drop(&mut self) {
-        self.0.start_stop();
+        self.0.spawn_stop();
     }
 }
 
@@ -124,8 +124,8 @@ impl<H> std::fmt::Debug for RaftGroupService<H> {
 
 impl Member {
     /// Stops the node in a task on the event loop, so cancellation cannot leave it half stopped.
-    pub(super) fn start_stop(self: &Arc<Self>) -> oneshot::Receiver<()> {
-        let (sender, done) = oneshot::channel();
+    pub(super) fn spawn_stop(self: &Arc<Self>) -> oneshot::Receiver<()> {
+        let (sender, receiver) = oneshot::channel();
         let member = Arc::clone(self);
         let env = self.node.inner().env.clone();
         env.spawn_on_loop("stop", async move {
@@ -133,19 +133,19 @@ impl Member {
             // The caller may not be waiting.
             let _ = sender.send(());
         });
-        done
+        receiver
     }
 
     /// Registers the member to be stopped by [`Runtime::shutdown`].
     pub(super) fn stop_with_runtime(self: &Arc<Self>) {
         let member = Arc::clone(self);
-        let stop = Arc::new(move || member.start_stop());
+        let stop = Arc::new(move || member.spawn_stop());
         self.runtime.inner().members.lock().push((Arc::as_ptr(self).addr(), stop));
     }
 
     pub(super) async fn stop(self: &Arc<Self>) {
-        // An error means that the event loop, and so the node, has already stopped.
-        drop(self.start_stop().await);
+        // An error means that the event loop, and therefore the node, has already stopped.
+        drop(self.spawn_stop().await);
     }
 
     /// Releases the log engine, and waits for it to close if this was its last user.
@@ -166,12 +166,12 @@ impl Member {
         self.node.inner().prepare_shutdown().await;
         inner.manager.remove(&self.node);
         self.node.inner().shutdown().await;
-        let port = self.port.lock().take();
-        if let Some(port) = port {
-            inner.listeners.leave(port).await;
+        let listener = self.listener.lock().take();
+        if let Some(listener) = listener {
+            inner.listeners.leave(listener).await;
         }
         self.release_engine().await;
-        inner.members.lock().retain(|(at, _)| *at != std::ptr::from_ref(self).addr());
+        inner.members.lock().retain(|(address, _)| *address != std::ptr::from_ref(self).addr());
         self.runtime.flush_log().await;
     }
 }

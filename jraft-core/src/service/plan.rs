@@ -17,13 +17,13 @@ use super::group_service::Member;
 use super::runtime::Runtime;
 use super::runtime::listeners::Transport;
 use crate::fsm::StateMachine;
-use crate::node::{CommandOf, Node, NodeImpl, NodeParts};
+use crate::node::{ExtractCommand, Node, NodeImpl, NodeParts};
 use crate::sync::Mutex;
 
 pub(super) type MakeProcessor = Box<dyn FnOnce(&Node) -> Arc<dyn UserProcessor> + Send>;
 
-/// A started member that the caller of `start` has not received yet. The caller can cancel at any
-/// time, even after the member was sent. Dropping this then stops the member.
+/// A started member that the caller of `start` has not received yet. Stops the member on drop,
+/// because the caller can cancel at any time, even after the member was sent.
 pub(super) struct Unclaimed(pub(super) Option<Arc<Member>>);
 
 impl Unclaimed {
@@ -35,7 +35,7 @@ impl Unclaimed {
 impl Drop for Unclaimed {
     fn drop(&mut self) {
         if let Some(member) = self.0.take() {
-            drop(member.start_stop());
+            drop(member.spawn_stop());
         }
     }
 }
@@ -48,7 +48,7 @@ pub(super) struct StartPlan {
     pub(super) listen: Option<Endpoint>,
     pub(super) options: NodeOptions,
     pub(super) app_version: u32,
-    pub(super) envelope: Option<CommandOf>,
+    pub(super) envelope: Option<ExtractCommand>,
     pub(super) runtime: Runtime,
     pub(super) env: Env,
     pub(super) timer: crate::timer::Timer,
@@ -69,13 +69,13 @@ impl StartPlan {
         machine: Box<dyn StateMachine>,
     ) -> Result<Arc<Member>, StartError> {
         #[cfg(feature = "wal")]
-        if let Some((path, from)) = self.recovery {
+        if let Some((path, snapshot_dir)) = self.recovery {
             let group = (self.id.group.clone(), self.initial_conf.clone());
-            super::storages::Storages::recover(path, from, group, &self.env).await?;
+            super::storages::Storages::recover(path, snapshot_dir, group, &self.env).await?;
         }
         let workers = self.engine.workers(&self.env, self.id.group.as_str(), &self.runtime);
         let id = self.id.clone();
-        let at = self.listen.unwrap_or_else(|| id.peer.endpoint().clone());
+        let listen_address = self.listen.unwrap_or_else(|| id.peer.endpoint().clone());
         let parts = NodeParts {
             id: self.id,
             options: self.options,
@@ -113,7 +113,7 @@ impl StartPlan {
             node: node.clone(),
             runtime: self.runtime,
             engine: Mutex::new(Some(self.engine)),
-            port: Mutex::new(None),
+            listener: Mutex::new(None),
             released: tokio::sync::Mutex::new(false),
         });
         let inner = Arc::clone(member.runtime.inner());
@@ -122,8 +122,9 @@ impl StartPlan {
             member.release_engine().await;
             return Err(StartError::Duplicate(format!("the node {id}")));
         }
-        match inner.listeners.join((self.transport, &*self.rpc), &at, &processors).await {
-            Ok(port) => *member.port.lock() = Some(port),
+        match inner.listeners.join((self.transport, &*self.rpc), &listen_address, &processors).await
+        {
+            Ok(listener) => *member.listener.lock() = Some(listener),
             Err(error) => {
                 member.stop().await;
                 return Err(error);
@@ -140,5 +141,5 @@ fn make_processors(
     factories: Vec<MakeProcessor>,
     node: &Node,
 ) -> std::thread::Result<Vec<Arc<dyn UserProcessor>>> {
-    catch_unwind(AssertUnwindSafe(|| factories.into_iter().map(|make| make(node)).collect()))
+    catch_unwind(AssertUnwindSafe(|| factories.into_iter().map(|factory| factory(node)).collect()))
 }

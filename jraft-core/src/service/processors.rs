@@ -20,11 +20,12 @@ impl Registry {
     /// Registers all processors or none. Fails with the first duplicate name.
     pub(super) fn add(&self, processors: &[Arc<dyn UserProcessor>]) -> Result<(), String> {
         let mut registered = self.0.write();
-        let mut names: Vec<&str> = processors.iter().map(|one| one.request_name()).collect();
+        let mut names: Vec<&str> =
+            processors.iter().map(|processor| processor.request_name()).collect();
         names.sort_unstable();
-        let twice = names.windows(2).find(|pair| pair[0] == pair[1]).map(|pair| pair[0]);
-        let taken = names.iter().find(|name| registered.contains_key(**name)).copied();
-        if let Some(name) = twice.or(taken) {
+        let repeated_name = names.windows(2).find(|pair| pair[0] == pair[1]).map(|pair| pair[0]);
+        let registered_name = names.iter().find(|name| registered.contains_key(**name)).copied();
+        if let Some(name) = repeated_name.or(registered_name) {
             return Err(name.to_owned());
         }
         for processor in processors {
@@ -56,15 +57,16 @@ pub(super) struct FnProcessor<F> {
     name: Arc<str>,
     access: Access,
     env: Env,
-    call: Arc<F>,
+    handler: Arc<F>,
 }
 
-/// A single poll of a handler that takes this long is logged, because it delays heartbeats.
+/// A single poll of a handler that takes at least this long is logged, because it delays
+/// heartbeats.
 const SLOW_POLL_THRESHOLD: Duration = Duration::from_secs(1);
 
 impl<F> FnProcessor<F> {
-    pub(super) fn new(name: String, access: Access, env: Env, call: F) -> Self {
-        Self { name: name.into(), access, env, call: Arc::new(call) }
+    pub(super) fn new(name: String, access: Access, env: Env, handler: F) -> Self {
+        Self { name: name.into(), access, env, handler: Arc::new(handler) }
     }
 }
 
@@ -82,13 +84,13 @@ where
     }
 
     fn handle(&self, request: UserRequest, reply: Replier) {
-        let call = Arc::clone(&self.call);
+        let handler = Arc::clone(&self.handler);
         let name = Arc::clone(&self.name);
         let env = self.env.clone();
-        let mut response = Box::pin(async move { reply.send(call(request).await) });
-        let watched = poll_fn(move |context| {
+        let mut response = Box::pin(async move { reply.send(handler(request).await) });
+        let timed_task = poll_fn(move |context| {
             let start = env.clock.now();
-            let polled = response.as_mut().poll(context);
+            let poll_result = response.as_mut().poll(context);
             let elapsed = env.clock.now().since(start);
             if elapsed >= SLOW_POLL_THRESHOLD {
                 slog::warn!(
@@ -99,9 +101,9 @@ where
                     elapsed
                 );
             }
-            polled
+            poll_result
         });
-        self.env.spawn_on_loop("user request", watched);
+        self.env.spawn_on_loop("user request", timed_task);
     }
 }
 
@@ -114,7 +116,7 @@ mod tests {
     use jraft_spi::env::{BoxFuture, Clock, MonoTime, ready};
 
     use super::*;
-    use crate::service::logging::logger::tests::calling;
+    use crate::service::logging::logger::tests::callback_logger;
     use crate::service::runtime::os_env::LoopThread;
     use crate::sync::Mutex;
 
@@ -140,12 +142,12 @@ mod tests {
     fn logs_handler_that_blocks_event_loop() {
         let (sender, lines) = channel();
         let sender = Mutex::new(sender);
-        let log = calling(move |line| sender.lock().send(line).unwrap_or_default());
+        let log = callback_logger(move |line| sender.lock().send(line).unwrap_or_default());
         let thread = LoopThread::start(0, &log).unwrap();
         let mut env = thread.env.clone();
         env.clock = Arc::new(JumpingClock::default());
-        let slow = |_| ready(Ok(UserMessage::new("slow", "")));
-        let processor = FnProcessor::new("slow".to_owned(), Access::Anyone, env, slow);
+        let slow_handler = |_| ready(Ok(UserMessage::new("slow", "")));
+        let processor = FnProcessor::new("slow".to_owned(), Access::Anyone, env, slow_handler);
         let (sender, response) = channel();
         let reply = Replier::new(move |response| sender.send(response).unwrap());
         processor.handle(UserRequest::new("".into()), reply);

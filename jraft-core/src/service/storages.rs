@@ -6,7 +6,8 @@ use jraft_spi::storage::RaftMetaStorage;
 use super::engine::SharedLogEngine;
 use crate::memory::{MemoryLogEngine, MemoryMetaStorage, MemorySnapshotStorage};
 
-/// The storage set on the builder. The rest defaults to the data directory or to memory.
+/// The storages that were set on the builder. Unset ones default to the data directory or to
+/// memory.
 #[derive(Default)]
 pub(super) struct Storages {
     pub(super) engine: Option<SharedLogEngine>,
@@ -30,23 +31,29 @@ impl Storages {
     #[cfg(feature = "wal")]
     pub(super) async fn recover(
         path: std::path::PathBuf,
-        from: std::path::PathBuf,
+        snapshot_dir: std::path::PathBuf,
         (group, members): (jraft_spi::GroupId, jraft_spi::Configuration),
         env: &jraft_spi::env::Env,
     ) -> Result<(), jraft_spi::storage::StorageError> {
         use jraft_spi::storage::StorageError;
-        let (sender, done) = tokio::sync::oneshot::channel();
+        let (sender, receiver) = tokio::sync::oneshot::channel();
         let log = env.log.clone();
         let task = async move {
             let disk = std::sync::Arc::new(jraft_storage::RealDisk::new()) as _;
             let group = (&group, &members);
             // The caller may have dropped its future.
-            drop(sender.send(jraft_storage::DataDir::recover(&disk, &path, group, &from, &log)));
+            drop(sender.send(jraft_storage::DataDir::recover(
+                &disk,
+                &path,
+                group,
+                &snapshot_dir,
+                &log,
+            )));
         };
         env.spawn_on_thread("recover", "recover", task);
-        let stopped =
+        let stopped_error =
             |_| Err(StorageError::Other("the snapshot recovery thread has stopped".into()));
-        done.await.unwrap_or_else(stopped)
+        receiver.await.unwrap_or_else(stopped_error)
     }
 
     /// Fills unset storage with implementations in the data directory.
@@ -64,15 +71,15 @@ impl Storages {
         let mut wal =
             WalOptions { segment_bytes: options.wal_segment_bytes, ..WalOptions::default() };
         if options.snapshot_log_bytes > 0 {
-            // The leader lets its log grow twice as much as the first member before it takes a
-            // snapshot.
-            let grown = options.snapshot_log_bytes.saturating_mul(2);
-            wal.target_bytes = grown.saturating_add(options.log_retention_bytes);
+            // Members stagger their snapshots. The leader takes its snapshot last, after twice
+            // `snapshot_log_bytes` of log growth.
+            let max_growth = options.snapshot_log_bytes.saturating_mul(2);
+            wal.target_bytes = max_growth.saturating_add(options.log_retention_bytes);
         }
         let max_snapshots = options.max_snapshots as usize;
         let Self { engine, meta, snapshots } = self;
         Self {
-            engine: engine.or_else(|| Some(runtime.directory(path, wal, log))),
+            engine: engine.or_else(|| Some(runtime.directory_engine(path, wal, log))),
             meta: meta.or_else(|| Some(Box::new(DataDir::meta(disk.clone(), path, group)))),
             snapshots: snapshots.or_else(|| {
                 Some(Box::new(DataDir::snapshots(disk, path, group, max_snapshots, log.clone())))
@@ -93,13 +100,13 @@ mod tests {
     #[test]
     fn recovery_from_snapshot_forces_configuration() {
         let dirs = tempfile::tempdir().unwrap();
-        let old = dirs.path().join("old");
-        let new = dirs.path().join("new");
+        let old_dir = dirs.path().join("old");
+        let new_dir = dirs.path().join("new");
         let disk = Arc::new(RealDisk::new());
         let log = slog::Logger::root(slog::Discard, slog::o!());
         let group: GroupId = "g".parse().unwrap();
         let members: Configuration = "a:1,b:1".parse().unwrap();
-        let mut snapshots = DataDir::snapshots(disk.clone(), &old, &group, 1, log.clone());
+        let mut snapshots = DataDir::snapshots(disk.clone(), &old_dir, &group, 1, log.clone());
         snapshots.open().unwrap();
         let mut draft = snapshots.create().unwrap();
         let id = LogId::new(LogIndex(5), Term(2));
@@ -107,21 +114,25 @@ mod tests {
         draft.seal(&SnapshotTable { last, files: Vec::new() }).unwrap();
         snapshots.publish(draft, false).unwrap();
 
-        let copy = old.join("snapshot/snapshot_5");
-        let any = disk.clone() as Arc<_>;
-        DataDir::recover(&any, &new, (&group, &members), &copy, &log).unwrap();
-        let meta = DataDir::meta(disk, &new, &group).load().unwrap().expect("it was saved");
+        let copy = old_dir.join("snapshot/snapshot_5");
+        let dyn_disk = disk.clone() as Arc<_>;
+        DataDir::recover(&dyn_disk, &new_dir, (&group, &members), &copy, &log).unwrap();
+        let meta = DataDir::meta(disk, &new_dir, &group)
+            .load()
+            .unwrap()
+            .expect("recovery must save the metadata");
         assert_eq!(
             meta.forced_conf,
             Some(ForcedConfiguration { members: members.clone(), up_to_term: Term(2) })
         );
 
         // An operator has copied a newer snapshot into the directory of the old one.
-        let newer = copy.join("snapshot_9");
-        std::fs::create_dir(&newer).unwrap();
-        std::fs::copy(copy.join(TABLE_NAME), newer.join(TABLE_NAME)).unwrap();
-        let third = dirs.path().join("third");
-        let rejected = DataDir::recover(&any, &third, (&group, &members), &copy, &log).unwrap_err();
-        assert!(rejected.to_string().ends_with("snapshot_5/snapshot_9"), "{rejected}");
+        let nested_snapshot = copy.join("snapshot_9");
+        std::fs::create_dir(&nested_snapshot).unwrap();
+        std::fs::copy(copy.join(TABLE_NAME), nested_snapshot.join(TABLE_NAME)).unwrap();
+        let third_dir = dirs.path().join("third");
+        let error =
+            DataDir::recover(&dyn_disk, &third_dir, (&group, &members), &copy, &log).unwrap_err();
+        assert!(error.to_string().ends_with("snapshot_5/snapshot_9"), "{error}");
     }
 }

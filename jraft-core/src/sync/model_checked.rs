@@ -43,13 +43,13 @@ impl<T> Deref for MutexGuard<'_, T> {
     type Target = T;
 
     fn deref(&self) -> &T {
-        self.0.as_ref().expect("the guard is not in a wait")
+        self.0.as_ref().expect("the guard must not be used during a condvar wait")
     }
 }
 
 impl<T> DerefMut for MutexGuard<'_, T> {
     fn deref_mut(&mut self) -> &mut T {
-        self.0.as_mut().expect("the guard is not in a wait")
+        self.0.as_mut().expect("the guard must not be used during a condvar wait")
     }
 }
 
@@ -85,8 +85,8 @@ impl Condvar {
     }
 
     pub(crate) fn wait<T>(&self, guard: &mut MutexGuard<'_, T>) {
-        let held = guard.0.take().expect("the guard is not in a wait");
-        guard.0 = Some(self.0.wait(held).unwrap_or_else(PoisonError::into_inner));
+        let inner_guard = guard.0.take().expect("the guard must not be used during a condvar wait");
+        guard.0 = Some(self.0.wait(inner_guard).unwrap_or_else(PoisonError::into_inner));
     }
 
     pub(crate) fn notify_all(&self) {

@@ -48,7 +48,8 @@ impl<T> RwLock<T> {
         self.0.try_read()
     }
 
-    /// Also panics on a recursive read, which deadlocks if a writer arrives between the two.
+    /// Acquires a read lock. Also panics on a recursive read, which would deadlock if a writer
+    /// arrived between the two reads.
     #[track_caller]
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, T> {
         assert_unlocked::<T>(self.0.is_locked());
@@ -87,10 +88,10 @@ impl Condvar {
 }
 
 #[track_caller]
-fn assert_unlocked<T>(locked: bool) {
+fn assert_unlocked<T>(is_locked: bool) {
     // Include the location in the message, since `catch_unwind` only yields the payload.
     assert!(
-        !(locked && is_strict()),
+        !(is_locked && is_strict()),
         "lock of {} requested at {} is already held: was a guard kept across an await?",
         type_name::<T>(),
         Location::caller()
@@ -128,19 +129,19 @@ mod tests {
     #[test]
     fn contended_lock_panics_in_simulation() {
         let mutex = Mutex::new(1_u8);
-        let held = mutex.lock();
+        let guard = mutex.lock();
         let text = panic_in_sim(|| drop(mutex.lock())).unwrap();
         assert!(text.contains("u8") && text.contains("strict.rs"), "{text}");
-        drop(held);
+        drop(guard);
         assert_eq!(panic_in_sim(|| drop(mutex.lock())), None);
         let lock = RwLock::new(1_u8);
-        let held = lock.read();
+        let guard = lock.read();
         assert!(panic_in_sim(|| drop(lock.read())).is_some());
         assert!(panic_in_sim(|| drop(lock.write())).is_some());
-        drop(held);
-        let held = lock.write();
+        drop(guard);
+        let guard = lock.write();
         assert!(panic_in_sim(|| drop(lock.read())).is_some());
-        drop(held);
+        drop(guard);
         assert_eq!(panic_in_sim(|| drop(lock.write())), None);
     }
 
@@ -153,13 +154,13 @@ mod tests {
     #[test]
     fn locks_block_outside_simulation() {
         let (mutex, lock) = (Mutex::new(0), RwLock::new(0));
-        let (held, read) = (mutex.lock(), lock.read());
+        let (guard, read_guard) = (mutex.lock(), lock.read());
         // Readers do not block each other.
         assert_eq!(*lock.read(), 0);
         std::thread::scope(|scope| {
             scope.spawn(|| *mutex.lock() += 1);
             scope.spawn(|| *lock.write() += 1);
-            drop((held, read));
+            drop((guard, read_guard));
         });
         assert_eq!((*mutex.lock(), *lock.read()), (1, 1));
     }

@@ -7,7 +7,7 @@ use super::Mutex;
 
 /// A multi-producer, single-consumer FIFO queue that is drained in batches.
 ///
-/// It has no capacity limit, because queued work is already decided and cannot be rejected.
+/// It has no capacity limit, because queued work has already been accepted and cannot be rejected.
 /// Admission control at the node's entry points bounds its length.
 #[derive(Debug)]
 pub(crate) struct WorkQueue<T> {
@@ -17,13 +17,15 @@ pub(crate) struct WorkQueue<T> {
 #[derive(Debug)]
 struct QueueState<T> {
     work: Vec<T>,
-    waiting: Option<Waker>,
+    consumer_waker: Option<Waker>,
     closed: bool,
 }
 
 impl<T> Default for WorkQueue<T> {
     fn default() -> Self {
-        Self { state: Mutex::new(QueueState { work: Vec::new(), waiting: None, closed: false }) }
+        Self {
+            state: Mutex::new(QueueState { work: Vec::new(), consumer_waker: None, closed: false }),
+        }
     }
 }
 
@@ -33,8 +35,9 @@ impl<T> WorkQueue<T> {
         self.push_or_join(work, |_, work| Some(work))
     }
 
-    /// Queues `work`, or drops it if the queue is closed, which closes its reply channel, if any.
-    pub(crate) fn offer(&self, work: T) {
+    /// Queues `work`. If the queue is closed, drops `work` instead, which closes its reply channel,
+    /// if any.
+    pub(crate) fn send(&self, work: T) {
         drop(self.push(work));
     }
 
@@ -53,7 +56,7 @@ impl<T> WorkQueue<T> {
             None => Some(work),
         };
         state.work.extend(work);
-        let waker = state.waiting.take();
+        let waker = state.consumer_waker.take();
         drop(state);
         if let Some(waker) = waker {
             waker.wake();
@@ -73,7 +76,7 @@ impl<T> WorkQueue<T> {
             if state.closed {
                 return Poll::Ready(false);
             }
-            state.waiting = Some(context.waker().clone());
+            state.consumer_waker = Some(context.waker().clone());
             Poll::Pending
         })
         .await
@@ -104,7 +107,7 @@ impl<T> WorkQueue<T> {
     pub(crate) fn close(&self) {
         let mut state = self.state.lock();
         state.closed = true;
-        let waker = state.waiting.take();
+        let waker = state.consumer_waker.take();
         drop(state);
         if let Some(waker) = waker {
             waker.wake();

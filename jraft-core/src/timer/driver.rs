@@ -40,7 +40,7 @@ impl Timer {
                 ),
                 due: Vec::new(),
                 sleeping_until: None,
-                late: LateRuns::new(&*env.clock),
+                late_runs: LateRuns::new(&*env.clock),
                 stopped: false,
             }),
         });
@@ -48,23 +48,23 @@ impl Timer {
         Self { owner: Arc::new(Owner(shared)) }
     }
 
-    /// Schedules `job` to run on the event loop once `after` has elapsed.
+    /// Schedules `job` to run on the event loop once `delay` has elapsed.
     ///
     /// Can be called from any thread. Returns `None` if the timer was stopped.
-    pub fn schedule(&self, after: Duration, job: Job) -> Option<Timeout> {
+    pub fn schedule(&self, delay: Duration, job: Job) -> Option<Timeout> {
         let shared = &self.owner.0;
-        let deadline = shared.clock.now() + after;
-        let (key, earlier) = {
+        let deadline = shared.clock.now() + delay;
+        let (key, is_earlier) = {
             let mut state = shared.state.lock();
             if state.stopped {
                 return None;
             }
             let fires_at = state.wheel.fires_at(deadline);
             // One wake-up suffices until the driver has computed its next deadline.
-            let earlier = state.sleeping_until.take_if(|until| fires_at < *until).is_some();
-            (state.wheel.insert(deadline, job), earlier)
+            let is_earlier = state.sleeping_until.take_if(|until| fires_at < *until).is_some();
+            (state.wheel.insert(deadline, job), is_earlier)
         };
-        if earlier {
+        if is_earlier {
             shared.wake.notify_one();
         }
         Some(Timeout { shared: shared.clone(), key })
@@ -73,12 +73,12 @@ impl Timer {
     /// Returns the event loop lag: how late the driver woke up, for example because the loop was
     /// busy or the process was paused.
     pub fn lag(&self) -> HistogramSnapshot {
-        self.owner.0.state.lock().late.all()
+        self.owner.0.state.lock().late_runs.histogram()
     }
 
     /// Returns the most recent wake-ups whose lag reached the threshold.
     pub(crate) fn late_runs(&self) -> Vec<LateRun> {
-        self.owner.0.state.lock().late.runs()
+        self.owner.0.state.lock().late_runs.runs()
     }
 
     /// Returns the number of pending jobs.
@@ -89,7 +89,8 @@ impl Timer {
     /// Stops the timer, drops the pending jobs and returns their number.
     ///
     /// No job starts afterwards, except one that the driver has already dequeued when another
-    /// thread calls this. Unlike in SOFAJRaft, a job may call it, since there is no thread to join.
+    /// thread calls this method. Unlike in SOFAJRaft, a job may stop the timer, since there is no
+    /// thread to join.
     pub fn stop(&self) -> usize {
         self.owner.0.stop()
     }
@@ -127,9 +128,13 @@ impl fmt::Debug for Timeout {
     }
 }
 
-/// Runs a callback. Logs a panic and returns `None` for it.
-pub(super) fn guarded<R>(log: &slog::Logger, name: &str, code: impl FnOnce() -> R) -> Option<R> {
-    catch_unwind(AssertUnwindSafe(code))
+/// Runs a callback. If it panics, logs the panic and returns `None`.
+pub(super) fn catch_callback_panic<R>(
+    log: &slog::Logger,
+    name: &str,
+    callback: impl FnOnce() -> R,
+) -> Option<R> {
+    catch_unwind(AssertUnwindSafe(callback))
         .inspect_err(|panic| {
             slog::error!(log, "timer callback panicked"; "name" => name, "panic" => panic_text(&**panic));
         })
@@ -159,7 +164,7 @@ struct State {
     due: Vec<Job>,
     /// The driver's wake-up time. `None` once a new job has woken it.
     sleeping_until: Option<MonoTime>,
-    late: LateRuns,
+    late_runs: LateRuns,
     stopped: bool,
 }
 
@@ -171,70 +176,70 @@ impl State {
 
 impl Shared {
     fn stop(&self) -> usize {
-        let (waiting, due) = {
+        let (scheduled_jobs, due) = {
             let mut state = self.state.lock();
             state.stopped = true;
             (state.wheel.drain(), std::mem::take(&mut state.due))
         };
         self.wake.notify_one();
-        waiting.len() + due.len()
+        scheduled_jobs.len() + due.len()
     }
 
-    fn next(&self) -> Step {
+    fn next_step(&self) -> Step {
         let mut state = self.state.lock();
         let state = &mut *state;
         if state.stopped {
-            return Step::End;
+            return Step::Stop;
         }
         if state.due.is_empty() {
             let now = self.clock.now();
-            state.late.record(now, &*self.clock);
+            state.late_runs.record(now, &*self.clock);
             state.wheel.advance(now, &mut state.due);
             state.due.reverse();
         }
         if let Some(job) = state.due.pop() {
             return Step::Run(job);
         }
-        let until = state.wheel.next_deadline();
-        state.late.expect(until);
-        state.sleeping_until = Some(until.unwrap_or(MonoTime::from_nanos(u64::MAX)));
-        Step::Sleep(until)
+        let deadline = state.wheel.next_deadline();
+        state.late_runs.set_deadline(deadline);
+        state.sleeping_until = Some(deadline.unwrap_or(MonoTime::from_nanos(u64::MAX)));
+        Step::Sleep(deadline)
     }
 }
 
 enum Step {
     Run(Job),
     Sleep(Option<MonoTime>),
-    End,
+    Stop,
 }
 
 async fn drive(shared: Arc<Shared>) {
-    let mut consecutive = 0;
+    let mut consecutive_jobs = 0;
     loop {
-        match shared.next() {
-            Step::End => return,
+        match shared.next_step() {
+            Step::Stop => return,
             Step::Run(job) => {
-                guarded(&shared.log, "job", job);
-                consecutive += 1;
-                if consecutive == JOBS_PER_YIELD {
-                    consecutive = 0;
+                catch_callback_panic(&shared.log, "job", job);
+                consecutive_jobs += 1;
+                if consecutive_jobs == JOBS_PER_YIELD {
+                    consecutive_jobs = 0;
                     tokio::task::yield_now().await;
                 }
             }
-            Step::Sleep(until) => {
-                consecutive = 0;
-                sleep(&shared, until).await;
+            Step::Sleep(deadline) => {
+                consecutive_jobs = 0;
+                sleep(&shared, deadline).await;
             }
         }
     }
 }
 
-async fn sleep(shared: &Shared, until: Option<MonoTime>) {
-    let Some(until) = until else { return shared.wake.notified().await };
+async fn sleep(shared: &Shared, deadline: Option<MonoTime>) {
+    let Some(deadline) = deadline else { return shared.wake.notified().await };
     tokio::select! {
         biased;
         () = shared.wake.notified() => {}
-        () = shared.clock.sleep_until(until) => {}
+        () = shared.clock.sleep_until(deadline) => {}
     }
 }
 

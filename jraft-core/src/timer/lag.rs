@@ -14,12 +14,12 @@ const LAG_THRESHOLD: Duration = Duration::from_millis(50);
 /// Number of late runs retained.
 const MAX_RUNS: usize = 32;
 
-/// A wake-up that was `by` later than its deadline.
+/// A wake-up that occurred `lag` after its deadline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LateRun {
     /// Time of the wake-up.
     pub(crate) at: MonoTime,
-    pub(crate) by: Duration,
+    pub(crate) lag: Duration,
     /// Whether the machine was suspended for more than half of the lag.
     pub(crate) suspended: bool,
 }
@@ -27,47 +27,52 @@ pub(crate) struct LateRun {
 /// A lag histogram and the most recent late runs.
 pub(super) struct LateRuns {
     /// The driver's next deadline.
-    expected: Option<MonoTime>,
+    deadline: Option<MonoTime>,
     /// Total suspend time of the machine as of the last late run.
-    suspended: Duration,
+    suspend_time: Duration,
     runs: VecDeque<LateRun>,
     /// Lag of all wake-ups.
-    all: Histogram,
+    histogram: Histogram,
 }
 
 impl LateRuns {
     pub(super) fn new(clock: &dyn Clock) -> Self {
-        let suspended = clock.suspended();
-        Self { expected: None, suspended, runs: VecDeque::new(), all: Histogram::default() }
+        let suspend_time = clock.suspended();
+        Self {
+            deadline: None,
+            suspend_time,
+            runs: VecDeque::new(),
+            histogram: Histogram::default(),
+        }
     }
 
     /// Sets the driver's next deadline.
-    pub(super) const fn expect(&mut self, next: Option<MonoTime>) {
-        self.expected = next;
+    pub(super) const fn set_deadline(&mut self, next: Option<MonoTime>) {
+        self.deadline = next;
     }
 
     /// Records a wake-up of the driver.
     pub(super) fn record(&mut self, now: MonoTime, clock: &dyn Clock) {
         // A newly scheduled job can wake the driver before its deadline.
-        let Some(expected) = self.expected.take().filter(|expected| *expected <= now) else {
+        let Some(deadline) = self.deadline.take().filter(|deadline| *deadline <= now) else {
             return;
         };
-        let by = now.since(expected);
-        self.all.record(by, 1);
-        if by < LAG_THRESHOLD {
+        let lag = now.since(deadline);
+        self.histogram.record(lag, 1);
+        if lag < LAG_THRESHOLD {
             return;
         }
-        let before = std::mem::replace(&mut self.suspended, clock.suspended());
-        let suspended = self.suspended.saturating_sub(before) > by / 2;
+        let previous_suspend_time = std::mem::replace(&mut self.suspend_time, clock.suspended());
+        let suspended = self.suspend_time.saturating_sub(previous_suspend_time) > lag / 2;
         if self.runs.len() == MAX_RUNS {
             self.runs.pop_front();
         }
-        self.runs.push_back(LateRun { at: now, by, suspended });
+        self.runs.push_back(LateRun { at: now, lag, suspended });
     }
 
     /// Returns the lag histogram.
-    pub(super) fn all(&self) -> HistogramSnapshot {
-        self.all.snapshot()
+    pub(super) fn histogram(&self) -> HistogramSnapshot {
+        self.histogram.snapshot()
     }
 
     pub(super) fn runs(&self) -> Vec<LateRun> {
@@ -84,9 +89,9 @@ mod tests {
     use super::*;
 
     /// A clock that reports a fixed suspend time.
-    struct Suspended(Duration);
+    struct SuspendedClock(Duration);
 
-    impl Clock for Suspended {
+    impl Clock for SuspendedClock {
         fn now(&self) -> MonoTime {
             MonoTime::ZERO
         }
@@ -105,21 +110,21 @@ mod tests {
     }
 
     #[test]
-    fn records_runs_above_the_lag_threshold() {
+    fn records_runs_above_lag_threshold() {
         let at = |millis: u64| MonoTime::from_nanos(millis * 1_000_000);
-        let mut late = LateRuns::new(&Suspended(Duration::from_secs(7)));
+        let mut late_runs = LateRuns::new(&SuspendedClock(Duration::from_secs(7)));
         let mut run = |due: u64, now: u64, suspended: u64| {
-            late.expect(Some(at(due)));
-            late.record(at(now), &Suspended(Duration::from_secs(suspended)));
-            late.runs()
+            late_runs.set_deadline(Some(at(due)));
+            late_runs.record(at(now), &SuspendedClock(Duration::from_secs(suspended)));
+            late_runs.runs()
         };
-        assert_eq!(run(100, 149, 7), [], "below the threshold");
-        let by = Duration::from_millis(5000);
-        let paused = LateRun { at: at(5200), by, suspended: false };
+        assert_eq!(run(100, 149, 7), [], "lag below the threshold must not be recorded");
+        let lag = Duration::from_millis(5000);
+        let paused = LateRun { at: at(5200), lag, suspended: false };
         assert_eq!(run(200, 5200, 7), [paused]);
-        let suspended = LateRun { at: at(11_000), by, suspended: true };
+        let suspended = LateRun { at: at(11_000), lag, suspended: true };
         assert_eq!(run(6000, 11_000, 12), [paused, suspended]);
-        let many = (0..100).map(|round| run(round * 1000, round * 1000 + 60, 12).len()).max();
-        assert_eq!(many, Some(MAX_RUNS));
+        let max_len = (0..100).map(|round| run(round * 1000, round * 1000 + 60, 12).len()).max();
+        assert_eq!(max_len, Some(MAX_RUNS));
     }
 }

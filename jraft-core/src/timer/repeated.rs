@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use super::driver::{Timeout, Timer, guarded};
+use super::driver::{Timeout, Timer, catch_callback_panic};
 use crate::sync::Mutex;
 
 /// Computes each delay from the period, like SOFAJRaft's `adjustTimeout`.
@@ -83,8 +83,8 @@ impl fmt::Debug for RepeatedTimer {
 pub fn random_in(base: Duration, extra: Duration, mut stream: impl FnMut() -> u64) -> Duration {
     let extra = u64::try_from(extra.as_nanos()).unwrap_or(u64::MAX);
     // Scale `extra` by a random fraction of 2^64. The error is below one nanosecond.
-    let part = (u128::from(stream()) * u128::from(extra)) >> u64::BITS;
-    base.saturating_add(Duration::from_nanos(part as u64))
+    let jitter = (u128::from(stream()) * u128::from(extra)) >> u64::BITS;
+    base.saturating_add(Duration::from_nanos(jitter as u64))
 }
 
 struct Inner {
@@ -123,8 +123,10 @@ impl Inner {
         let State { period, adjust, generation, .. } = state;
         let period = *period;
         let generation = *generation;
-        // Fall back to the period if `adjust` panics, or the node would never campaign again.
-        let delay = guarded(self.timer.log(), &self.name, || adjust(period)).unwrap_or(period);
+        // Fall back to the period if `adjust` panics. Otherwise the node would never campaign
+        // again.
+        let delay =
+            catch_callback_panic(self.timer.log(), &self.name, || adjust(period)).unwrap_or(period);
         let timer: Weak<Self> = Arc::downgrade(self);
         let fire = move || {
             if let Some(timer) = timer.upgrade() {
@@ -142,7 +144,7 @@ impl Inner {
             }
             state.pending = None;
         }
-        guarded(self.timer.log(), &self.name, || (self.on_trigger)());
+        catch_callback_panic(self.timer.log(), &self.name, || (self.on_trigger)());
         let mut state = self.state.lock();
         if state.generation == generation {
             self.schedule(&mut state, Duration::ZERO);

@@ -56,7 +56,7 @@ impl<T> Wheel<T> {
             tick_nanos: u64::try_from(tick.as_nanos()).unwrap_or(u64::MAX),
             tick: 0,
             slots: vec![Slot::EMPTY; slots],
-            occupied: vec![0; slots.div_ceil(WORD)],
+            occupied: vec![0; slots.div_ceil(WORD_BITS)],
             entries: Vec::new(),
             free: NIL,
             next_id: 0,
@@ -77,13 +77,13 @@ impl<T> Wheel<T> {
     /// Returns when an entry with this deadline would fire: at the end of the first uncompleted
     /// tick that ends at or after `deadline`.
     pub fn fires_at(&self, deadline: MonoTime) -> MonoTime {
-        self.end_of(self.due_tick(deadline))
+        self.tick_end(self.due_tick(deadline))
     }
 
     /// Inserts `value` with a deadline. A past deadline fires in the next tick.
     pub fn insert(&mut self, deadline: MonoTime, value: T) -> Key {
         let due = self.due_tick(deadline);
-        let slot = self.slot_of(due);
+        let slot = self.slot_index(due);
         let id = self.next_id;
         self.next_id += 1;
         self.len += 1;
@@ -95,7 +95,7 @@ impl<T> Wheel<T> {
         }
         self.slots[slot].last = index;
         self.slots[slot].earliest = self.slots[slot].earliest.min(due);
-        self.occupied[slot / WORD] |= 1 << (slot % WORD);
+        self.occupied[slot / WORD_BITS] |= 1 << (slot % WORD_BITS);
         Key { index, id }
     }
 
@@ -112,14 +112,15 @@ impl<T> Wheel<T> {
     ///
     /// Values are ordered by tick, then by insertion. A `now` in the past fires nothing.
     pub fn advance(&mut self, now: MonoTime, fired: &mut Vec<T>) {
-        let over = now.as_nanos().saturating_sub(self.start.as_nanos()) / self.tick_nanos;
+        let last_completed_tick =
+            now.as_nanos().saturating_sub(self.start.as_nanos()) / self.tick_nanos;
         while let Some(due) = self.next_due()
-            && due <= over
+            && due <= last_completed_tick
         {
             self.tick = due;
             self.fire(due, fired);
         }
-        self.tick = self.tick.max(over);
+        self.tick = self.tick.max(last_completed_tick);
     }
 
     /// Returns when to call [`advance`](Self::advance) next, or `None` if the wheel is empty.
@@ -127,7 +128,7 @@ impl<T> Wheel<T> {
     /// The result is never later than the first entry's firing time. It can be earlier, once for
     /// each slot whose earliest entry was cancelled.
     pub fn next_deadline(&self) -> Option<MonoTime> {
-        self.next_due().map(|due| self.end_of(due))
+        self.next_due().map(|due| self.tick_end(due))
     }
 
     /// Removes and returns all values, in no particular order.
@@ -140,54 +141,54 @@ impl<T> Wheel<T> {
         nanos.div_ceil(self.tick_nanos).max(self.tick.saturating_add(1))
     }
 
-    fn end_of(&self, tick: u64) -> MonoTime {
+    fn tick_end(&self, tick: u64) -> MonoTime {
         let nanos = tick.saturating_mul(self.tick_nanos);
         MonoTime::from_nanos(self.start.as_nanos().saturating_add(nanos))
     }
 
-    fn slot_of(&self, tick: u64) -> usize {
+    fn slot_index(&self, tick: u64) -> usize {
         (tick & (self.slots.len() as u64 - 1)) as usize
     }
 
-    /// Returns the first tick that may have entries, visiting only slots and not their entries.
+    /// Returns the first tick that may have entries. Visits only slots, not their entries.
     fn next_due(&self) -> Option<u64> {
-        let from = self.tick.saturating_add(1);
-        let mut soonest = None;
-        for slot in self.occupied_from(self.slot_of(from)) {
+        let next_tick = self.tick.saturating_add(1);
+        let mut min_tick = None;
+        for slot in self.occupied_from(self.slot_index(next_tick)) {
             let earliest = self.slots[slot].earliest;
-            if earliest - from < self.slots.len() as u64 {
+            if earliest - next_tick < self.slots.len() as u64 {
                 // Slots are visited in tick order for this round, and later rounds come after all
                 // of them.
                 return Some(earliest);
             }
-            soonest = Some(soonest.map_or(earliest, |soonest| earliest.min(soonest)));
+            min_tick = Some(min_tick.map_or(earliest, |min_tick| earliest.min(min_tick)));
         }
-        soonest
+        min_tick
     }
 
     /// Iterates over the occupied slots, once around the wheel from `start`.
     fn occupied_from(&self, start: usize) -> impl Iterator<Item = usize> {
         let words = self.occupied.len();
-        let before = (1_u64 << (start % WORD)) - 1;
+        let low_bits = (1_u64 << (start % WORD_BITS)) - 1;
         (0..=words).flat_map(move |round| {
-            let word = (start / WORD + round) % words;
+            let word = (start / WORD_BITS + round) % words;
             // The first word is visited twice: its high bits first and its low bits last.
             let mask = match round {
-                0 => !before,
-                round if round == words => before,
+                0 => !low_bits,
+                round if round == words => low_bits,
                 _ => u64::MAX,
             };
             let mut bits = self.occupied[word] & mask;
             iter::from_fn(move || {
                 let bit = (bits != 0).then_some(bits.trailing_zeros() as usize)?;
                 bits &= bits - 1;
-                Some(word * WORD + bit)
+                Some(word * WORD_BITS + bit)
             })
         })
     }
 
     fn fire(&mut self, due: u64, fired: &mut Vec<T>) {
-        let slot = self.slot_of(due);
+        let slot = self.slot_index(due);
         let mut index = self.slots[slot].first;
         let mut earliest = u64::MAX;
         while index != NIL {
@@ -223,7 +224,7 @@ impl<T> Wheel<T> {
         entry.next = self.free;
         self.free = index;
         self.len -= 1;
-        let slot = self.slot_of(due);
+        let slot = self.slot_index(due);
         match prev {
             NIL => self.slots[slot].first = next,
             prev => self.entries[prev].next = next,
@@ -234,7 +235,7 @@ impl<T> Wheel<T> {
         }
         if self.slots[slot].first == NIL {
             self.slots[slot] = Slot::EMPTY;
-            self.occupied[slot / WORD] &= !(1 << (slot % WORD));
+            self.occupied[slot / WORD_BITS] &= !(1 << (slot % WORD_BITS));
         }
         Some(value)
     }
@@ -244,8 +245,8 @@ impl<T> Wheel<T> {
 struct Slot {
     first: usize,
     last: usize,
-    /// Lower bound of the entries' ticks. Exact until an entry is cancelled, and again after the
-    /// slot fires.
+    /// Lower bound of the entries' due ticks. Cancelling an entry can make it too low; it is exact
+    /// again after the slot fires.
     earliest: u64,
 }
 
@@ -266,4 +267,4 @@ struct Entry<T> {
 const NIL: usize = usize::MAX;
 
 /// Bits in a word of the occupancy map.
-const WORD: usize = u64::BITS as usize;
+const WORD_BITS: usize = u64::BITS as usize;

@@ -1,4 +1,4 @@
-//! A worker thread with a queue, common to all workers.
+//! The queue and the run loop that all workers share.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -64,8 +64,9 @@ impl<W: Work> WorkerThread<W> {
         worker: T,
     ) -> impl Future<Output = ()> + Send + use<T, W> {
         let queue = Arc::clone(&self.queue);
-        let present = self.workers.subscribe();
-        Running { queue, batch: Vec::new(), worker, is_done: false, _present: present }.run()
+        let alive_guard = self.workers.subscribe();
+        Running { queue, batch: Vec::new(), worker, is_done: false, _alive_guard: alive_guard }
+            .run()
     }
 
     pub(crate) fn push(&self, work: W) {
@@ -97,7 +98,7 @@ struct Running<T: Worker> {
     worker: T,
     is_done: bool,
     /// Declared last, so that it is dropped after the worker.
-    _present: watch::Receiver<()>,
+    _alive_guard: watch::Receiver<()>,
 }
 
 impl<T: Worker> Running<T> {
@@ -117,9 +118,9 @@ impl<T: Worker> Running<T> {
 impl<T: Worker> Drop for Running<T> {
     fn drop(&mut self) {
         if !self.is_done {
-            let left = self.queue.abandon();
+            let remaining_work = self.queue.abandon();
             self.worker.fail();
-            self.batch.drain(..).rev().chain(left).for_each(Work::abandon);
+            self.batch.drain(..).rev().chain(remaining_work).for_each(Work::abandon);
         }
     }
 }
@@ -142,9 +143,9 @@ mod tests {
         }
     }
 
-    struct Fragile;
+    struct PanickingWorker;
 
-    impl Worker for Fragile {
+    impl Worker for PanickingWorker {
         type Work = Item;
 
         async fn execute(&mut self, item: Item) {
@@ -157,15 +158,15 @@ mod tests {
     #[test]
     fn abandons_remaining_work_in_order_after_panic() {
         let handle = WorkerThread::default();
-        let left = Arc::<Mutex<Vec<u32>>>::default();
-        let push = |number| handle.push(Item(number, Arc::clone(&left)));
+        let abandoned = Arc::<Mutex<Vec<u32>>>::default();
+        let push = |number| handle.push(Item(number, Arc::clone(&abandoned)));
         (1..=4).for_each(push);
         let mut context = Context::from_waker(Waker::noop());
-        let mut run = Box::pin(handle.run(Fragile));
+        let mut run = Box::pin(handle.run(PanickingWorker));
         let panic = catch_unwind(AssertUnwindSafe(|| run.as_mut().poll(&mut context)));
         assert!(panic.is_err());
         push(5);
-        assert_eq!(*left.lock(), [3, 4, 5]);
+        assert_eq!(*abandoned.lock(), [3, 4, 5]);
         assert!(pin!(handle.ended()).poll(&mut context).is_ready());
     }
 }

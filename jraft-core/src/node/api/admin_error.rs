@@ -8,8 +8,8 @@ use crate::closure::Rejection;
 
 /// An error of a membership change, a leadership transfer, a snapshot or a forced configuration.
 ///
-/// The variant says whether the operation may have taken effect. `Debug` prints the same text as
-/// `Display`, so the error is readable when `main` returns it.
+/// The variant indicates whether the operation may have taken effect. `Debug` prints the same text
+/// as `Display`, so the error is readable when `main` returns it.
 #[non_exhaustive]
 #[derive(Clone, PartialEq, thiserror::Error)]
 pub enum AdminError {
@@ -34,10 +34,10 @@ pub enum AdminError {
 }
 
 impl AdminError {
-    /// Classifies the failure of an operation that has already been handed to a node.
+    /// Classifies the failure of an operation that has already been submitted to a node.
     ///
-    /// A timeout or a shutdown may have interrupted it at any point. After any other error it had
-    /// no effect.
+    /// A timeout or a shutdown may have interrupted the operation at any point. Any other error
+    /// means that it had no effect.
     pub(crate) fn after_submit(rejection: Rejection) -> Self {
         match rejection {
             Rejection::Timeout(status) | Rejection::ShuttingDown(status) => {
@@ -59,7 +59,8 @@ impl AdminError {
 
     /// Classifies the failure of a transfer request that was sent to a remote node.
     pub(crate) fn from_transfer_response(status: Status) -> Self {
-        // `ECANCELED` is `OtherLeader` on the remote node, but the response has no leader field.
+        // The remote node encodes `OtherLeader` as `ECANCELED`, but the response does not name the
+        // leader.
         if status.is(RaftError::ECANCELED) {
             return Self::Unknown { status };
         }
@@ -99,14 +100,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn step_down_of_a_sofajraft_leader_leaves_the_outcome_unknown() {
+    fn sofajraft_step_down_leaves_outcome_unknown() {
         let error = |text| AdminError::from_response(Status::new(RaftError::EPERM, text));
         assert!(!error("Leader stepped down.").is_rejected());
         assert!(error("Not leader").is_rejected());
     }
 
     #[test]
-    fn remote_errors_are_rejections_unless_the_operation_may_have_run() {
+    fn classifies_remote_errors_as_rejected_or_unknown() {
         use RaftError::{EBUSY, ECANCELED, EHOSTDOWN, ENODESHUTDOWN, EPERM, ETIMEDOUT};
         let statuses = [EPERM, EBUSY, EHOSTDOWN, ECANCELED, ETIMEDOUT, ENODESHUTDOWN]
             .map(|code| Status::new(code, "text"));

@@ -14,11 +14,11 @@ impl Node {
     pub(super) async fn serve_cli(
         self,
         command: CliCommand,
-        by: String,
+        caller: String,
     ) -> Result<CliResponse, Status> {
         self.check_cli_enabled()?;
         if let Some(action) = describe(&command) {
-            self.record_command(by, action, self.step_down_cause(&command));
+            self.record_command(caller, action, self.step_down_cause(&command));
         }
         type Change = ConfigurationChange;
         match command {
@@ -60,10 +60,10 @@ impl Node {
     }
 
     /// Logs who requested a change, and records it for diagnosing a later leader change.
-    fn record_command(&self, by: String, action: String, step_down: Option<Cause>) {
+    fn record_command(&self, caller: String, action: String, step_down: Option<Cause>) {
         let node = self.inner();
-        let by = if by.is_empty() { "an admin client".to_owned() } else { by };
-        let event = LogEvent::AdminRequest { by, request: action, ends: step_down };
+        let caller = if caller.is_empty() { "an admin client".to_owned() } else { caller };
+        let event = LogEvent::AdminRequest { by: caller, request: action, ends: step_down };
         slog::info!(node.env.log, "{}", event);
         node.recorder.add(node.env.clock.now(), event);
     }
@@ -122,14 +122,14 @@ impl Node {
                 let text = format!("the membership change may still commit: {}", status.message());
                 Err(Status::new(RaftError::ETIMEDOUT, text))
             }
-            Err(rejected) => Err(rejected.into()),
+            Err(error) => Err(error.into()),
         }
     }
 }
 
 /// Describes `command` for the log. Returns `None` if it is read-only.
 fn describe(command: &CliCommand) -> Option<String> {
-    let list = |peers: &[PeerId]| {
+    let join_peers = |peers: &[PeerId]| {
         let names: Vec<String> = peers.iter().map(PeerId::to_string).collect();
         names.join(",")
     };
@@ -137,13 +137,13 @@ fn describe(command: &CliCommand) -> Option<String> {
         CliCommand::GetPeers { .. } => return None,
         CliCommand::AddPeer(peer) => format!("add {peer}"),
         CliCommand::RemovePeer(peer) => format!("remove {peer}"),
-        CliCommand::ChangePeers(peers) => format!("set the voters to {}", list(peers)),
-        CliCommand::AddLearners(peers) => format!("add learners {}", list(peers)),
-        CliCommand::RemoveLearners(peers) => format!("remove learners {}", list(peers)),
-        CliCommand::ResetLearners(peers) => format!("set the learners to {}", list(peers)),
+        CliCommand::ChangePeers(peers) => format!("set the voters to {}", join_peers(peers)),
+        CliCommand::AddLearners(peers) => format!("add learners {}", join_peers(peers)),
+        CliCommand::RemoveLearners(peers) => format!("remove learners {}", join_peers(peers)),
+        CliCommand::ResetLearners(peers) => format!("set the learners to {}", join_peers(peers)),
         CliCommand::TransferLeader(Some(peer)) => format!("transfer leadership to {peer}"),
         CliCommand::TransferLeader(None) => "transfer leadership to the best follower".to_owned(),
-        CliCommand::ResetPeer(peers) => format!("force the configuration {}", list(peers)),
+        CliCommand::ResetPeer(peers) => format!("force the configuration {}", join_peers(peers)),
         CliCommand::Snapshot => "save a snapshot".to_owned(),
     })
 }

@@ -85,9 +85,9 @@ impl Node {
 
     /// Queues a task like [`apply`](Self::apply), but is also allowed in a forwarding group.
     pub(crate) fn enqueue(&self, task: Task) -> Result<(), RejectedTask> {
-        let blocking = self.inner.options.apply_task_mode == ApplyTaskMode::Blocking;
+        let is_blocking = self.inner.options.apply_task_mode == ApplyTaskMode::Blocking;
         // Blocking the event loop or a worker thread could deadlock.
-        if blocking && !self.inner.is_own_thread() {
+        if is_blocking && !self.inner.is_own_thread() {
             return self.inner.push(task, &WhenFull::Wait);
         }
         self.inner.push(task, &WhenFull::Reject)
@@ -137,8 +137,8 @@ impl Node {
         match self.inner.push(task, &WhenFull::Reject) {
             Ok(()) => Submitted::queued(Arc::clone(&self.inner), receiver),
             Err(RejectedTask { task, reason }) => {
-                let waits = self.inner.options.apply_task_mode == ApplyTaskMode::Blocking;
-                if waits && matches!(reason, Rejection::Busy(_)) {
+                let is_blocking = self.inner.options.apply_task_mode == ApplyTaskMode::Blocking;
+                if is_blocking && matches!(reason, Rejection::Busy(_)) {
                     return Submitted::waiting(Arc::clone(&self.inner), *task, receiver);
                 }
                 Submitted::rejected(Arc::clone(&self.inner), reason)
@@ -163,7 +163,7 @@ impl Node {
 
     /// Returns `true` if this node considers itself the leader.
     ///
-    /// A partitioned node may already have been replaced. For linearizable reads, use
+    /// A partitioned leader may already have been replaced. For linearizable reads, use
     /// [`read_index`](Self::read_index).
     pub fn is_leader(&self) -> bool {
         self.inner.view.role() == Role::Leader
@@ -219,8 +219,9 @@ impl Node {
 
     /// Saves a snapshot of the applied state, and returns the ID of its last entry.
     ///
-    /// Entries continue to be applied meanwhile. If a snapshot is already being saved, this waits
-    /// for that one. If nothing was applied since the latest snapshot, this returns its ID.
+    /// Entries continue to be applied meanwhile. If a snapshot is already being saved, the call
+    /// waits for that snapshot. If nothing was applied since the latest snapshot, the call returns
+    /// the ID of that snapshot's last entry.
     ///
     /// # Examples
     /// ```
@@ -241,8 +242,8 @@ impl Node {
     /// Dropping the future does not cancel a snapshot that has been requested.
     pub async fn snapshot(&self) -> Result<LogId, AdminError> {
         self.check_running()?;
-        let saved = self.inner.snapshot().await;
-        saved.map_err(|status| AdminError::after_submit(self.inner.rejection(status)))
+        let result = self.inner.snapshot().await;
+        result.map_err(|status| AdminError::after_submit(self.inner.rejection(status)))
     }
 
     /// Waits until this node knows a leader that accepts proposals, and returns its ID.
@@ -297,9 +298,9 @@ impl Node {
 
     /// Performs a [`read_index`](Self::read_index) with an explicit way to confirm leadership.
     ///
-    /// [`ReadOnlyOption::LeaseBased`] requires the members to have the same value in
-    /// [`RaftOptions::read_only_options`](crate::RaftOptions). While the leader holds no lease, the
-    /// read falls back to a quorum check.
+    /// [`ReadOnlyOption::LeaseBased`] requires
+    /// [`RaftOptions::read_only_options`](crate::RaftOptions) to be `LeaseBased` on the members.
+    /// While the leader holds no lease, the read falls back to a quorum check.
     ///
     /// # Errors
     /// Returns [`Rejection::NotLeader`] if no leader is known, and otherwise the same
@@ -313,8 +314,8 @@ impl Node {
     ///
     /// This node keeps serving while the target catches up. It then rejects proposals with
     /// [`Rejection::Busy`], for at most one election timeout, until the target has the last entries
-    /// and is elected. If this node is still the leader after `timeout`, it resumes serving. After
-    /// it steps down, it waits up to `timeout` again to learn the new leader.
+    /// and is elected. If this node is still the leader after `timeout`, it resumes serving. If it
+    /// steps down, it waits up to another `timeout` to learn the new leader.
     ///
     /// # Examples
     /// ```
@@ -348,7 +349,8 @@ impl Node {
         self.inner.wait_on_loop(transfer).await.map_err(AdminError::after_submit)?
     }
 
-    /// Rejects an operation after shutdown. Once submitted, its outcome would be unknown instead.
+    /// Returns a rejection if the node has shut down. Submitting an operation to such a node would
+    /// yield an unknown outcome instead.
     pub(super) fn check_running(&self) -> Result<(), Rejection> {
         if self.inner.view.role() == Role::Shutdown {
             return Err(Rejection::shutting_down());
@@ -371,7 +373,7 @@ impl Node {
         self.inner.with_state(|state| f(&Inspector(state)))
     }
 
-    /// Returns the number of event loop iterations. The state changes only when it increases.
+    /// Returns the number of event loop iterations. The state cannot change unless this increases.
     #[cfg(feature = "sim")]
     #[doc(hidden)]
     pub fn iterations(&self) -> u64 {
@@ -381,7 +383,7 @@ impl Node {
     /// Returns the number of fsyncs of the log and the Raft metadata. Groups that share a log
     /// engine share this count.
     pub fn fsyncs(&self) -> u64 {
-        self.inner.disks.log.syncs()
+        self.inner.storage.log.syncs()
     }
 
     /// Returns the applied index.
@@ -390,51 +392,51 @@ impl Node {
         self.inner.view.applied()
     }
 
-    /// Runs `call` on the FSM worker once this node has applied `index`.
+    /// Runs `callback` on the FSM worker once this node has applied `index`.
     #[cfg_attr(not(feature = "app"), allow(dead_code))]
     pub(crate) fn when_applied(
         &self,
         index: LogIndex,
-        call: impl FnOnce(Result<(), Status>) + Send + 'static,
+        callback: impl FnOnce(Result<(), Status>) + Send + 'static,
     ) {
-        self.inner.fsm.push(FsmCommand::WhenApplied(index, Box::new(call)));
+        self.inner.fsm.push(FsmCommand::WhenApplied(index, Box::new(callback)));
     }
 
     /// Validates an incoming RPC, and either serves it or queues it for the event loop.
     pub(crate) fn handle(&self, request: RaftRequest, reply: ReplyTo) {
         let node = &self.inner;
         let arrived = node.env.clock.now();
-        let checked = match &request {
+        let validation = match &request {
             RaftRequest::AppendEntries(request) => {
                 check_request(request, node.options.raft.enable_log_entry_checksum)
             }
             RaftRequest::InstallSnapshot(request) => check_install(request),
             _ => Ok(()),
         };
-        if let Err(status) = checked {
+        if let Err(status) = validation {
             return reply.send(Err(status));
         }
         match request {
             RaftRequest::Ping => reply.send(Ok(RaftResponse::Ping)),
             RaftRequest::GetLeader(_) => reply.send(self.get_leader()),
-            RaftRequest::GetFile(request) => node.disks.files.get_file(request, reply),
+            RaftRequest::GetFile(request) => node.storage.files.get_file(request, reply),
             RaftRequest::Cli(request) => {
-                let served = self.clone().serve_cli(request.command, request.caller);
-                let task = async move { reply.send(served.await.map(RaftResponse::Cli)) };
-                node.env.spawn_on_loop("tool", task);
+                let response = self.clone().serve_cli(request.command, request.caller);
+                let task = async move { reply.send(response.await.map(RaftResponse::Cli)) };
+                node.env.spawn_on_loop("admin request", task);
             }
-            request => node.inbox.offer(Event::Request { request, reply, arrived }),
+            request => node.inbox.send(Event::Request { request, reply, arrived }),
         }
     }
 
     fn get_leader(&self) -> Result<RaftResponse, Status> {
         let status = self.status();
         let not_member = Rejection::not_member(&status);
-        let unknown = || match not_member {
+        let no_leader_error = || match not_member {
             Some(reason) => reason.into(),
             None => Status::new(RaftError::EAGAIN, "Unknown leader"),
         };
-        status.leader.map(RaftResponse::GetLeader).ok_or_else(unknown)
+        status.leader.map(RaftResponse::GetLeader).ok_or_else(no_leader_error)
     }
 }
 

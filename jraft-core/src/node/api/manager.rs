@@ -65,12 +65,12 @@ impl NodeManager {
         }
     }
 
-    /// Returns SOFAJRaft's message for an unknown peer. It adds the local node's ID, because mixing
-    /// up `localhost` and `127.0.0.1` is a common mistake.
+    /// Returns SOFAJRaft's message for an unknown peer, followed by the local node's ID, because
+    /// confusing `localhost` with `127.0.0.1` is a common mistake.
     fn unknown_peer_message(&self, group: &GroupId, peer: &PeerId) -> String {
         let text = format!("Peer id not found: {peer}, group: {group}");
         match &self.nodes_of(group)[..] {
-            [one] => format!("{text}; the local node is {}", one.id()),
+            [node] => format!("{text}; the local node is {}", node.id()),
             _ => text,
         }
     }
@@ -86,17 +86,18 @@ impl NodeManager {
         }
         match &names[..] {
             [] => "; this server hosts no groups".to_owned(),
-            [one] => format!("; this server hosts group {one}"),
-            several => format!("; this server hosts groups {}", several.join(", ")),
+            [name] => format!("; this server hosts group {name}"),
+            names => format!("; this server hosts groups {}", names.join(", ")),
         }
     }
 
-    fn find(&self, request: &RaftRequest) -> Result<Option<Node>, Status> {
+    /// Returns the node that `request` is addressed to, or `None` if it has no target (a ping).
+    fn find_target(&self, request: &RaftRequest) -> Result<Option<Node>, Status> {
         let Some((group, peer)) = request.target() else { return Ok(None) };
-        let missing = |text: String| Status::new(RaftError::ENOENT, text);
+        let not_found = |text: String| Status::new(RaftError::ENOENT, text);
         if let Some(peer) = peer {
-            let unknown = || {
-                missing(match request {
+            let unknown_peer_error = || {
+                not_found(match request {
                     RaftRequest::Cli(_) if self.nodes_of(group).is_empty() => {
                         format!("Empty nodes in group {group}{}", self.local_groups_hint())
                     }
@@ -107,16 +108,17 @@ impl NodeManager {
                     _ => self.unknown_peer_message(group, peer),
                 })
             };
-            return self.get(group, peer).map(Some).ok_or_else(unknown);
+            return self.get(group, peer).map(Some).ok_or_else(unknown_peer_error);
         }
         let mut nodes = self.nodes_of(group);
         match nodes.len() {
-            0 => Err(missing(format!("Empty nodes in group {group}{}", self.local_groups_hint()))),
+            0 => {
+                Err(not_found(format!("Empty nodes in group {group}{}", self.local_groups_hint())))
+            }
             1 => Ok(nodes.pop()),
-            several => {
-                let text = format!(
-                    "Peer must be specified since there're {several} nodes in group {group}"
-                );
+            count => {
+                let text =
+                    format!("Peer must be specified since there're {count} nodes in group {group}");
                 Err(Status::new(RaftError::EINVAL, text))
             }
         }
@@ -128,7 +130,7 @@ impl RaftServerService for NodeManager {
         if let RaftRequest::GetFile(request) = request {
             return self.files.get_file(request, reply);
         }
-        match self.find(&request) {
+        match self.find_target(&request) {
             Ok(Some(node)) => node.handle(request, reply),
             Ok(None) => reply.send(Ok(RaftResponse::Ping)),
             Err(status) => reply.send(Err(status)),
@@ -139,6 +141,6 @@ impl RaftServerService for NodeManager {
         // Include nodes without a leader: a request from this leader may still be queued, and would
         // make them follow it.
         let may_follow = |node: &Node| node.leader().is_none_or(|peer| peer.endpoint() == leader);
-        self.probes.begin(leader, self.all().into_iter().filter(may_follow).collect());
+        self.probes.start_probe(leader, self.all().into_iter().filter(may_follow).collect());
     }
 }

@@ -48,7 +48,7 @@ impl Node {
     /// - [`AdminError::Rejected`] if the configuration is unchanged: this node is not the leader,
     ///   another change is in progress, the change is invalid, or a new voter did not catch up.
     /// - [`AdminError::Unknown`] if this node lost leadership or shut down. The next leader
-    ///   completes the change if it is in its log.
+    ///   completes the change if its log contains the change.
     ///
     /// # Cancel safety
     /// Dropping the future does not cancel a change that has started. Use
@@ -60,7 +60,7 @@ impl Node {
         self.check_running()?;
         self.wait_until_settled().await;
         let (sender, receiver) = oneshot::channel();
-        self.inner().inbox.offer(Event::ChangeMembers(change, ChangeResponder(sender)));
+        self.inner().inbox.send(Event::ChangeMembers(change, ChangeResponder(sender)));
         match receiver.await {
             Ok(Ok(conf)) => Ok(conf),
             Ok(Err(ChangeError::Rejected(reason))) => {
@@ -76,15 +76,15 @@ impl Node {
         }
     }
 
-    /// Waits up to one election timeout for a new leader to commit its first entry. Before that, it
-    /// would reject a membership change, for example right after a leadership transfer.
+    /// Waits up to one election timeout for a new leader to commit its first entry. Until then, for
+    /// example right after a leadership transfer, the leader would reject a membership change.
     async fn wait_until_settled(&self) {
         if !self.inner().with_state(NodeState::is_conf_settling) {
             return;
         }
         let node = Arc::clone(self.inner());
         let timeout = Duration::from_millis(node.options.election_timeout_ms);
-        let settled = self.inner().wait_on_loop(async move {
+        let wait = self.inner().wait_on_loop(async move {
             let deadline = node.env.clock.now() + timeout;
             while node.env.clock.now() < deadline && node.with_state(NodeState::is_conf_settling) {
                 node.env.sleep(SETTLE_POLL_INTERVAL).await;
@@ -92,7 +92,7 @@ impl Node {
             Ok(())
         });
         // After a timeout or a shutdown, the change itself fails with a more specific error.
-        drop(settled.await);
+        drop(wait.await);
     }
 
     /// Adds a voter with [`change_members`](Self::change_members), and returns the new

@@ -15,7 +15,7 @@ use crate::closure::{Outcome, Rejection, Task};
 use crate::node::node_impl::NodeImpl;
 use crate::node::proposal_queue::WhenFull;
 
-/// An error of a proposal. The variant says whether the command was applied.
+/// An error of a proposal. The variant indicates whether the command was applied.
 ///
 /// `Debug` prints the same text as `Display`, so the error is readable when `main` returns it.
 #[non_exhaustive]
@@ -28,8 +28,8 @@ pub enum ProposeError {
     /// ID, or if the command is idempotent.
     #[error("outcome unknown: {status}")]
     Unknown {
-        /// Why the outcome is unknown. `ESTALE` means that the request ID is too old for the dedup
-        /// table.
+        /// Why the outcome is unknown. `ESTALE` means that the request ID is too old for the
+        /// deduplication table.
         status: Status,
     },
     /// The command was applied, but the state machine set no reply of the expected type.
@@ -63,7 +63,7 @@ pub enum ProposeError {
     InvalidReply {
         /// The index of the command.
         at: LogIndex,
-        /// `EINTERNAL`, with a message that says what is wrong with the reply.
+        /// `EINTERNAL`, with a message that describes the encoding or decoding error.
         status: Status,
     },
 }
@@ -144,10 +144,10 @@ impl<R: Send + 'static> Future for Proposal<R> {
         let outcome = ready!(Pin::new(&mut self.submitted).poll(context));
         Poll::Ready(match outcome {
             Outcome::Committed(mut committed) => {
-                let at = committed.id;
+                let id = committed.id;
                 let expected = std::any::type_name::<R>();
-                let reply = committed.reply.take::<R>().or_else(unit);
-                reply.ok_or(ProposeError::NoReply { at, expected })
+                let reply = committed.reply.take::<R>().or_else(unit_reply);
+                reply.ok_or(ProposeError::NoReply { at: id, expected })
             }
             Outcome::Rejected(reason) => Err(ProposeError::Rejected(reason)),
             Outcome::Unknown(status) => Err(ProposeError::Unknown { status }),
@@ -156,7 +156,7 @@ impl<R: Send + 'static> Future for Proposal<R> {
 }
 
 /// Returns `Some(())` if `R` is `()`, which accepts any reply or none.
-fn unit<R: 'static>() -> Option<R> {
+fn unit_reply<R: 'static>() -> Option<R> {
     if TypeId::of::<R>() != TypeId::of::<()>() {
         return None;
     }
@@ -223,8 +223,9 @@ impl Future for Submitted {
                     }));
                 }
                 SubmitState::Waiting { task, receiver, waiter_id } => {
-                    let Some(waiting) = task.take() else { return Poll::Pending };
-                    match this.node.push(waiting, &WhenFull::Wake(*waiter_id, context.waker())) {
+                    let Some(retried_task) = task.take() else { return Poll::Pending };
+                    match this.node.push(retried_task, &WhenFull::Wake(*waiter_id, context.waker()))
+                    {
                         Ok(()) => {
                             let (_, unused) = oneshot::channel();
                             this.state = SubmitState::Queued(std::mem::replace(receiver, unused));

@@ -42,8 +42,9 @@ enum ReadState {
 
 impl ReadIndex {
     pub(in crate::node) fn new(node: &Arc<NodeImpl>, option: ReadOnlyOption) -> Self {
-        let leased = if option == ReadOnlyOption::LeaseBased { node.leased_index() } else { None };
-        if let Some(index) = leased {
+        let leased_index =
+            if option == ReadOnlyOption::LeaseBased { node.leased_index() } else { None };
+        if let Some(index) = leased_index {
             node.metrics.callers.leased_reads.add(1);
             return Self { state: ReadState::Ready(index), node: Arc::clone(node) };
         }
@@ -55,11 +56,11 @@ impl ReadIndex {
                 drop(node.inbox.push_or_join(reads, Event::join));
             }
             Err(sender) => {
-                let busy = Status::new(
+                let status = Status::new(
                     RaftError::EBUSY,
                     "Node is busy, has too many read-index requests (option `disruptor_buffer_size`).",
                 );
-                drop(sender.send(Err(busy)));
+                drop(sender.send(Err(status)));
             }
         }
         Self { state: ReadState::Pending(receiver), node: Arc::clone(node) }
@@ -84,8 +85,8 @@ impl Future for ReadIndex {
             ReadState::Ready(index) => return Poll::Ready(Ok(*index)),
             ReadState::Pending(receiver) => std::task::ready!(Pin::new(receiver).poll(context)),
         };
-        let shut_down = |_| Err(Status::new(RaftError::ENODESHUTDOWN, NODE_SHUT_DOWN));
-        Poll::Ready(result.unwrap_or_else(shut_down).map_err(|status| self.rejection(status)))
+        let shutdown_error = |_| Err(Status::new(RaftError::ENODESHUTDOWN, NODE_SHUT_DOWN));
+        Poll::Ready(result.unwrap_or_else(shutdown_error).map_err(|status| self.rejection(status)))
     }
 }
 
@@ -95,24 +96,24 @@ impl NodeImpl {
     /// Returns `None` if the state is locked. The next iteration then batches this read with
     /// others.
     fn leased_index(&self) -> Option<LogIndex> {
-        let leased = |state: &NodeState| {
+        let read_leased_index = |state: &NodeState| {
             state.leased_index(self.env.clock.now()).filter(|_| state.halted().is_none())
         };
-        let index = self.try_with_state(leased)??;
+        let index = self.try_with_state(read_leased_index)??;
         (index <= self.view.applied()).then_some(index)
     }
 
     /// Delivers a read index or an error. Local readers first wait until the index is applied.
-    pub(in crate::node) fn answer_reads(
+    pub(in crate::node) fn respond_to_reads(
         self: &Arc<Self>,
-        to: Vec<ReadResponder>,
+        responders: Vec<ReadResponder>,
         result: Result<LogIndex, Reason>,
     ) {
         let result = result.map_err(|reason| reason.status());
-        let mut local = Vec::with_capacity(to.len());
-        for caller in to {
-            match caller {
-                ReadResponder::Local(reader) => local.push(reader),
+        let mut local_readers = Vec::with_capacity(responders.len());
+        for responder in responders {
+            match responder {
+                ReadResponder::Local(reader) => local_readers.push(reader),
                 ReadResponder::Remote(reply) => {
                     let result = result.clone().map(|index| {
                         RaftResponse::ReadIndex(ReadIndexResponse { index, success: true })
@@ -122,20 +123,20 @@ impl NodeImpl {
             }
         }
         let metrics = &self.metrics.callers;
-        let counted = if result.is_ok() { &metrics.reads } else { &metrics.failed_reads };
-        counted.add(local.len() as u64);
+        let counter = if result.is_ok() { &metrics.reads } else { &metrics.failed_reads };
+        counter.add(local_readers.len() as u64);
         let applied = self.view.applied();
         // A halted state machine may contain a partially applied entry, which must not be visible.
         let result = self.view.halt_reason().map_or(result, Err);
         match result {
-            Ok(index) if index > applied && !local.is_empty() => {
+            Ok(index) if index > applied && !local_readers.is_empty() => {
                 if NodeState::exceeds_read_lag(self.options.raft.max_read_index_lag, index, applied)
                 {
-                    return complete_all(local, &Err(Reason::ReadLagExceeded.status()));
+                    return complete_all(local_readers, &Err(Reason::ReadLagExceeded.status()));
                 }
-                self.park(index, local);
+                self.park(index, local_readers);
             }
-            result => complete_all(local, &result),
+            result => complete_all(local_readers, &result),
         }
     }
 
@@ -143,9 +144,9 @@ impl NodeImpl {
     fn park(self: &Arc<Self>, index: LogIndex, readers: Vec<Reader>) {
         let batch = Arc::new(Batch::new(readers));
         let deadline = (self.env.clock.now() + APPLY_TIMEOUT, index, Arc::downgrade(&batch));
-        let applied =
+        let on_applied =
             move |result: Result<(), Status>| complete_parked(&batch, &result.map(|()| index));
-        self.fsm.push(FsmCommand::WhenApplied(index, Box::new(applied)));
+        self.fsm.push(FsmCommand::WhenApplied(index, Box::new(on_applied)));
         let mut parked = self.readers.parked.lock();
         parked.push_back(deadline);
         let is_first = parked.len() == 1;
@@ -153,7 +154,7 @@ impl NodeImpl {
         if is_first {
             let node = Arc::downgrade(self);
             let env = self.env.clone();
-            self.env.spawn_on_loop("late reads", async move {
+            self.env.spawn_on_loop("read timeouts", async move {
                 loop {
                     env.sleep(APPLY_TIMEOUT / 4).await;
                     if !node.upgrade().is_some_and(|node| node.expire_parked_reads()) {
@@ -169,22 +170,23 @@ impl NodeImpl {
         let now = self.env.clock.now();
         let mut expired = Vec::new();
         let mut parked = self.readers.parked.lock();
-        while let Some((_, needed, batch)) =
-            parked.pop_front_if(|(until, _, batch)| *until <= now || batch.strong_count() == 0)
+        while let Some((_, read_index, batch)) = parked
+            .pop_front_if(|(deadline, _, batch)| *deadline <= now || batch.strong_count() == 0)
         {
-            expired.extend(batch.upgrade().map(|batch| (batch, needed)));
+            expired.extend(batch.upgrade().map(|batch| (batch, read_index)));
         }
         let any_parked = !parked.is_empty();
         drop(parked);
         let applied = self.view.applied();
-        for (batch, needed) in expired {
-            complete_parked(&batch, &Err(Reason::ApplyTimedOut(needed, applied).status()));
+        for (batch, read_index) in expired {
+            complete_parked(&batch, &Err(Reason::ApplyTimedOut(read_index, applied).status()));
         }
         any_parked
     }
 }
 
-/// Completes a parked batch outside its lock, because this wakes application tasks.
+/// Completes a parked batch. Releases the batch's lock first, since completion wakes application
+/// tasks.
 fn complete_parked(batch: &Batch, result: &ReadResult) {
     let readers = std::mem::take(&mut *batch.lock());
     complete_all(readers, result);

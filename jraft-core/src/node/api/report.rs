@@ -8,10 +8,11 @@ use crate::raft::state::event::Event;
 use crate::report::{NodeReport, in_millis};
 
 impl NodeImpl {
-    /// Records the result of a state hash check: the index and a description of a mismatch, if any.
+    /// Records the result of a state hash check. `difference` is the index and description of a
+    /// mismatch, if there is one.
     pub(crate) fn record_hash_check(&self, difference: Option<(LogIndex, String)>) {
-        if let Some((at, _)) = difference {
-            self.inbox.offer(Event::StateDiverged(at));
+        if let Some((index, _)) = difference {
+            self.inbox.send(Event::StateDiverged(index));
         }
         self.metrics.set_state_divergence(difference.map(|(_, text)| text));
     }
@@ -29,14 +30,15 @@ impl Node {
         report.uptime_ms = in_millis(now.since(node.metrics.started_at));
         let applied = node.view.applied();
         node.with_state(|state| state.add_to_report(now, applied, &mut report));
-        let (leader_known, changes) = node.view.leader_changes();
-        report.leader_age_ms = in_millis(now.since(leader_known));
+        let (leader_since, changes) = node.view.leader_changes();
+        report.leader_age_ms = in_millis(now.since(leader_since));
         report.leader_changes = changes;
         report.proposals.queued = node.proposals.len() as u64;
         node.metrics.add_to_report(&mut report);
-        node.disks.log.metrics.add_to_report(now, &mut report.log);
-        let changed = node.options.rows().into_iter().filter(|row| row.value != row.default);
-        report.options = changed.map(|row| (row.name.to_owned(), row.value)).collect();
+        node.storage.log.metrics.add_to_report(now, &mut report.log);
+        let non_default_rows =
+            node.options.rows().into_iter().filter(|row| row.value != row.default);
+        report.options = non_default_rows.map(|row| (row.name.to_owned(), row.value)).collect();
         report
     }
 }

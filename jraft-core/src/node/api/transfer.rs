@@ -17,8 +17,8 @@ use crate::raft::state::event::Event;
 const MAX_SHUTDOWN_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl NodeImpl {
-    /// Runs `work` on the event loop, because it needs timers that the caller's executor may lack.
-    /// Dropping the returned future cancels `work`.
+    /// Runs `work` on the event loop, because `work` needs timers that the caller's executor may
+    /// lack. Dropping the returned future cancels `work`.
     pub(crate) async fn wait_on_loop<T: Send + 'static>(
         &self,
         work: impl Future<Output = Result<T, Rejection>> + Send + 'static,
@@ -27,15 +27,15 @@ impl NodeImpl {
         self.env.spawn_on_loop("caller", async move {
             tokio::select! {
                 biased;
-                done = work => drop(sender.send(done)),
+                result = work => drop(sender.send(result)),
                 () = sender.closed() => {}
             }
         });
-        let shut_down = |_| {
+        let shutdown_error = |_| {
             let status = Status::new(RaftError::ENODESHUTDOWN, "the event loop has stopped");
             Err(Rejection::ShuttingDown(status))
         };
-        receiver.await.unwrap_or_else(shut_down)
+        receiver.await.unwrap_or_else(shutdown_error)
     }
 
     /// Implements `Node::transfer_leadership`.
@@ -46,16 +46,11 @@ impl NodeImpl {
         cause: Cause,
     ) -> Result<PeerId, AdminError> {
         let target = to.clone();
-        self.request(|caller| Event::Transfer {
-            to: target,
-            within: timeout,
-            cause,
-            responder: caller,
-        })
-        .await
-        .map_err(AdminError::after_submit)?;
-        // Unless the target is this node, it has now stepped down, so an error is no longer a
-        // rejection.
+        self.request(|responder| Event::Transfer { to: target, within: timeout, cause, responder })
+            .await
+            .map_err(AdminError::after_submit)?;
+        // This node has now stepped down, unless it is the target itself. An error is therefore no
+        // longer a rejection.
         let leader = self.wait_for_leader(timeout).await;
         let leader = leader.map_err(|error| AdminError::Unknown { status: error.into() })?;
         match to.filter(|to| *to != leader) {
@@ -73,14 +68,16 @@ impl NodeImpl {
     /// Implements `Node::wait_for_leader`.
     pub(super) async fn wait_for_leader(&self, timeout: Duration) -> Result<PeerId, Rejection> {
         let mut watch = self.watch_leader();
-        let found = watch.until(|status| match status.role {
+        let leader_status = watch.until(|status| match status.role {
             Role::Transferring | Role::Uninitialized => false,
-            role => status.leader.is_some() || !role.is_active() || was_removed(status).is_some(),
+            role => {
+                status.leader.is_some() || !role.is_active() || removal_rejection(status).is_some()
+            }
         });
         tokio::select! {
             biased;
-            status = found => {
-                if let Some(reason) = was_removed(&status) {
+            status = leader_status => {
+                if let Some(reason) = removal_rejection(&status) {
                     return Err(reason);
                 }
                 status.leader.filter(|_| status.role.is_active()).ok_or_else(|| {
@@ -101,18 +98,18 @@ impl NodeImpl {
     /// Starts a graceful shutdown: saves a final snapshot if configured, and transfers leadership.
     ///
     /// The node stays active meanwhile, so it can vote for its successor and redirect clients.
-    /// Concurrent callers all wait for the first one.
+    /// Concurrent callers wait until the first call completes.
     pub(crate) async fn prepare_shutdown(&self) {
         let mut is_done = self.lifecycle.transfer_done.lock().await;
         if std::mem::replace(&mut *is_done, true) {
             return;
         }
-        self.save_last_snapshot().await;
+        self.save_final_snapshot().await;
         let status = self.view.status();
-        let has_others = status.conf.peers().len() > 1;
+        let has_other_voters = status.conf.peers().len() > 1;
         let timeout = self.election_timeout().min(MAX_SHUTDOWN_TRANSFER_TIMEOUT);
         if status.role == Role::Leader
-            && has_others
+            && has_other_voters
             && let Err(reason) = self.transfer_leadership(None, timeout, Cause::ShutDown).await
         {
             slog::info!(self.env.log, "leadership transfer before shutdown failed"; "error" => %reason);
@@ -126,6 +123,6 @@ impl NodeImpl {
 
 /// Returns `NotMember` if the node was removed. A node that was never added keeps waiting for a
 /// leader, because it may be added at any time.
-fn was_removed(node: &NodeStatus) -> Option<Rejection> {
+fn removal_rejection(node: &NodeStatus) -> Option<Rejection> {
     Rejection::not_member(node).filter(|_| !node.conf.is_empty())
 }

@@ -1,4 +1,5 @@
-//! Reading applied commands back from the log (`NodeImpl#readCommittedUserLog`, `entity.UserLog`).
+//! Reads applied commands back from the log. Corresponds to SOFAJRaft's
+//! `NodeImpl#readCommittedUserLog` and `UserLog`.
 
 use std::sync::Arc;
 
@@ -70,10 +71,9 @@ impl Node {
     /// read on a background thread, so the future never blocks and runs on any executor.
     ///
     /// In a group started with `start_app` or [`start_forwarding`], the envelope around the command
-    /// is removed, and the entries that the library writes for itself are skipped. The command of
-    /// an `App` is returned as MessagePack; decode it with `rmp_serde::from_slice`. A request that
-    /// was retried with `propose_once` is applied once, but each attempt that reached the log is
-    /// returned.
+    /// is removed, and the library's own control entries are skipped. The command of an `App` is
+    /// returned as MessagePack; decode it with `rmp_serde::from_slice`. A request that was retried
+    /// with `propose_once` is applied once, but each attempt that reached the log is returned.
     ///
     /// Follows SOFAJRaft's `Node.readCommittedUserLog`.
     ///
@@ -104,8 +104,8 @@ impl Node {
                 continue;
             }
             let command = match node.envelope {
-                Some(command_of) => {
-                    command_of(entry.data).map_err(|reason| unreadable(index, &reason))?
+                Some(extract_command) => {
+                    extract_command(entry.data).map_err(|reason| read_error(index, &reason))?
                 }
                 None => Some(entry.data),
             };
@@ -118,23 +118,24 @@ impl Node {
 }
 
 impl NodeImpl {
-    /// Checks memory first: a leader can apply an entry before it has persisted the entry itself.
+    /// Returns an applied entry. Checks memory first, because a leader can apply an entry before it
+    /// has persisted its own copy.
     async fn applied_entry(&self, index: LogIndex) -> Result<LogEntry, UserLogError> {
         self.check_readable(index)?;
         if let Some(entry) = self.with_state(|state| state.entry_in_memory(index)) {
             return Ok(entry);
         }
-        let read = self.read_from_disk(index).await;
-        if read.is_err() {
+        let result = self.read_from_disk(index).await;
+        if result.is_err() {
             // Compaction or a shutdown may have raced with the read.
             self.check_readable(index)?;
         }
-        read
+        result
     }
 
     fn check_readable(&self, index: LogIndex) -> Result<(), UserLogError> {
         if self.view.role() >= Role::Shutting {
-            return Err(shut_down());
+            return Err(shutdown_error());
         }
         if index < self.with_state(|state| state.first_log_index()) {
             return Err(UserLogError::Compacted { index });
@@ -144,22 +145,27 @@ impl NodeImpl {
 
     async fn read_from_disk(&self, index: LogIndex) -> Result<LogEntry, UserLogError> {
         let permit = Arc::clone(&self.entry_reads).acquire_owned().await;
-        let permit = Box::new(permit.map_err(|_| shut_down())?);
+        let permit = Box::new(permit.map_err(|_| shutdown_error())?);
         let (reply, response) = oneshot::channel();
-        let reader = Arc::clone(&self.disks.reader);
-        self.disks.read_thread.push(Job::Entry(EntryJob { reader, index, reply, _permit: permit }));
-        let entries = response.await.map_err(|_| shut_down())?;
-        let entries = entries.map_err(|error| unreadable(index, disk_status(&error).message()))?;
+        let reader = Arc::clone(&self.storage.reader);
+        self.storage.read_thread.push(Job::Entry(EntryJob {
+            reader,
+            index,
+            reply,
+            _permit: permit,
+        }));
+        let entries = response.await.map_err(|_| shutdown_error())?;
+        let entries = entries.map_err(|error| read_error(index, disk_status(&error).message()))?;
         let entry = entries.into_iter().find(|entry| entry.id.index == index);
-        entry.ok_or_else(|| unreadable(index, "entry not found in the log storage"))
+        entry.ok_or_else(|| read_error(index, "entry not found in the log storage"))
     }
 }
 
-fn shut_down() -> UserLogError {
+fn shutdown_error() -> UserLogError {
     UserLogError::Failed(Status::new(RaftError::ENODESHUTDOWN, NODE_SHUT_DOWN))
 }
 
-fn unreadable(index: LogIndex, reason: &str) -> UserLogError {
+fn read_error(index: LogIndex, reason: &str) -> UserLogError {
     UserLogError::Failed(Status::new(
         RaftError::EIO,
         format!("cannot read entry {index}: {reason}"),

@@ -7,7 +7,7 @@ use crate::explain::explain;
 use crate::node::node_impl::NodeImpl;
 use crate::node_status::Role;
 
-/// Number of recent events that are searched for the end of the previous leadership.
+/// Number of recent events that are searched for the cause of the leader change.
 const RECENT_EVENTS: usize = 128;
 
 /// Logs one diagnosis for each term in which this node is leader.

@@ -11,8 +11,8 @@ use crate::report::{LogReport, in_millis};
 /// The metric values at the previous sample.
 #[derive(Default)]
 pub(in crate::node) struct LoadSampler {
-    next: MonoTime,
-    written: u64,
+    next_sample_at: MonoTime,
+    written_entries: u64,
     fsync: HistogramSnapshot,
     apply: HistogramSnapshot,
 }
@@ -21,25 +21,27 @@ impl LoadSampler {
     /// Called once per second. Records a sample when one is due, unless the node was idle.
     pub(in crate::node) fn poll(&mut self, node: &NodeImpl) {
         let now = node.env.clock.now();
-        if now < self.next {
+        if now < self.next_sample_at {
             return;
         }
-        let is_first = self.next == MonoTime::ZERO;
-        self.next = now + SAMPLE_INTERVAL;
+        let is_first = self.next_sample_at == MonoTime::ZERO;
+        self.next_sample_at = now + SAMPLE_INTERVAL;
         let mut log = LogReport::default();
-        node.disks.log.metrics.add_to_report(now, &mut log);
-        let apply = node.metrics.fsm.apply();
-        let max_since = |now: &HistogramSnapshot, before: &HistogramSnapshot| {
-            now.since(before).quantile(1.0).map_or(0, in_millis)
+        node.storage.log.metrics.add_to_report(now, &mut log);
+        let apply = node.metrics.fsm.apply_durations();
+        let max_since = |current: &HistogramSnapshot, previous: &HistogramSnapshot| {
+            current.since(previous).quantile(1.0).map_or(0, in_millis)
         };
         let sample = LoadSample {
-            written: log.written_entries - self.written,
-            fsync: max_since(&log.fsync, &self.fsync).max(log.disk_stall_ms),
-            apply: max_since(&apply, &self.apply),
-            queued: node.proposals.len() as u64,
+            written_entries: log.written_entries - self.written_entries,
+            max_fsync_ms: max_since(&log.fsync, &self.fsync).max(log.disk_stall_ms),
+            max_apply_ms: max_since(&apply, &self.apply),
+            queued_proposals: node.proposals.len() as u64,
         };
-        (self.written, self.fsync, self.apply) = (log.written_entries, log.fsync, apply);
-        if !is_first && (sample.written + sample.queued > 0 || sample.fsync > 0) {
+        (self.written_entries, self.fsync, self.apply) = (log.written_entries, log.fsync, apply);
+        if !is_first
+            && (sample.written_entries + sample.queued_proposals > 0 || sample.max_fsync_ms > 0)
+        {
             node.recorder.add_sample(now, sample);
         }
     }

@@ -31,11 +31,11 @@ pub(crate) struct NodeMetrics {
 #[repr(align(128))]
 #[derive(Default)]
 pub(in crate::node) struct IterationMetrics {
-    queue: Histogram,
-    commit: Histogram,
+    queue_latency: Histogram,
+    commit_latency: Histogram,
     rejected: Mutex<BTreeMap<&'static str, u64>>,
-    won: Counter,
-    lost: Counter,
+    elections_won: Counter,
+    elections_lost: Counter,
     step_downs: Mutex<BTreeMap<&'static str, u64>>,
     snapshots: Counter,
     snapshots_failed: Counter,
@@ -47,13 +47,14 @@ pub(in crate::node) struct IterationMetrics {
 pub(in crate::node) struct FsmMetrics {
     /// Batches that are committed but not yet applied.
     committed: Mutex<VecDeque<CommittedBatch>>,
-    /// The last index of the first batch, so that the worker can check it without the lock.
-    next: AtomicU64,
+    /// The last index of the first batch in `committed`, which the worker can check without the
+    /// lock.
+    next_batch_end: AtomicU64,
     apply_wait: Histogram,
     apply: Histogram,
-    total: Histogram,
+    total_latency: Histogram,
     proposals: Counter,
-    unknown: Counter,
+    unknown_outcomes: Counter,
 }
 
 /// Metrics written by application threads.
@@ -69,12 +70,12 @@ pub(in crate::node) struct CallerMetrics {
 }
 
 struct CommittedBatch {
-    upto: LogIndex,
-    at: MonoTime,
-    /// Number of commands in the batch that were proposed on this node. `queued` is when the first
-    /// of them was proposed.
+    last_index: LogIndex,
+    committed_at: MonoTime,
+    /// Number of commands in the batch that were proposed on this node. `queued_at` is when the
+    /// first of them was proposed.
     local_count: u64,
-    queued: MonoTime,
+    queued_at: MonoTime,
 }
 
 /// Bounds the queue of committed batches while the state machine is stalled.
@@ -89,38 +90,53 @@ pub(in crate::node) struct ProposalTracker {
 struct ProposedBatch {
     last: LogIndex,
     count: u64,
-    queued: MonoTime,
-    accepted: MonoTime,
+    queued_at: MonoTime,
+    accepted_at: MonoTime,
 }
 
 impl ProposalTracker {
-    /// Records that `count` commands were appended. The first of them was proposed at `queued`.
+    /// Records that `count` commands were appended. The first of them was proposed at `queued_at`.
     pub(in crate::node) fn accept(
         &mut self,
         last: LogIndex,
         count: u64,
-        (queued, accepted): (MonoTime, MonoTime),
+        (queued_at, accepted_at): (MonoTime, MonoTime),
         metrics: &IterationMetrics,
     ) {
-        metrics.queue.record(accepted.since(queued), count);
-        self.batches.push_back(ProposedBatch { last, count, queued, accepted });
+        metrics.queue_latency.record(accepted_at.since(queued_at), count);
+        self.batches.push_back(ProposedBatch { last, count, queued_at, accepted_at });
     }
 
-    /// Records that all entries up to `upto` are committed and passed to the state machine.
-    pub(in crate::node) fn commit(&mut self, upto: LogIndex, now: MonoTime, metrics: &NodeMetrics) {
+    /// Records that all entries up to `last_index` are committed and passed to the state machine.
+    pub(in crate::node) fn commit(
+        &mut self,
+        last_index: LogIndex,
+        now: MonoTime,
+        metrics: &NodeMetrics,
+    ) {
         let mut committed = metrics.fsm.committed.lock();
-        while let Some(batch) = self.batches.pop_front_if(|batch| batch.last <= upto) {
-            let ProposedBatch { last, count: local_count, queued, accepted } = batch;
-            metrics.iteration.commit.record(now.since(accepted), local_count);
-            committed.push_back(CommittedBatch { upto: last, at: now, local_count, queued });
+        while let Some(batch) = self.batches.pop_front_if(|batch| batch.last <= last_index) {
+            let ProposedBatch { last, count: local_count, queued_at, accepted_at } = batch;
+            metrics.iteration.commit_latency.record(now.since(accepted_at), local_count);
+            committed.push_back(CommittedBatch {
+                last_index: last,
+                committed_at: now,
+                local_count,
+                queued_at,
+            });
         }
-        if committed.back().is_none_or(|last| last.upto < upto) {
-            committed.push_back(CommittedBatch { upto, at: now, local_count: 0, queued: now });
+        if committed.back().is_none_or(|last| last.last_index < last_index) {
+            committed.push_back(CommittedBatch {
+                last_index,
+                committed_at: now,
+                local_count: 0,
+                queued_at: now,
+            });
         }
         while committed.len() > MAX_BATCHES {
             committed.pop_front();
         }
-        metrics.fsm.publish_next(&committed);
+        metrics.fsm.publish_next_batch_end(&committed);
     }
 
     /// Drops all batches after a step-down, when their outcome is unknown.
@@ -130,58 +146,58 @@ impl ProposalTracker {
 }
 
 impl FsmMetrics {
-    fn publish_next(&self, committed: &VecDeque<CommittedBatch>) {
-        let next = committed.front().map_or(u64::MAX, |batch| batch.upto.0);
-        self.next.store(next, Ordering::Relaxed);
+    fn publish_next_batch_end(&self, committed: &VecDeque<CommittedBatch>) {
+        let next_batch_end = committed.front().map_or(u64::MAX, |batch| batch.last_index.0);
+        self.next_batch_end.store(next_batch_end, Ordering::Relaxed);
     }
 
-    /// Records that the worker left the state machine method `before` and entered `method`. `None`
-    /// means that no call is in progress.
-    pub(in crate::node) fn enter(
+    /// Records that the worker returned from `previous_call` and entered the state machine's
+    /// `method`. `None` means that no call is in progress.
+    pub(in crate::node) fn record_call_change(
         &self,
         method: Option<&'static str>,
-        before: Option<(&'static str, MonoTime)>,
+        previous_call: Option<(&'static str, MonoTime)>,
         now: MonoTime,
     ) {
-        if let Some((APPLY, since)) = before {
+        if let Some((ON_APPLY, since)) = previous_call {
             self.apply.record(now.since(since), 1);
         }
-        if method == Some(APPLY)
+        if method == Some(ON_APPLY)
             && let Some(batch) = self.committed.lock().front()
         {
-            self.apply_wait.record(now.since(batch.at), 1);
+            self.apply_wait.record(now.since(batch.committed_at), 1);
         }
     }
 
     /// Records that all entries up to `index` are applied. May be called for every entry, so the
     /// common path takes no lock and reads no clock.
-    pub(in crate::node) fn applied(&self, index: LogIndex, now: impl FnOnce() -> MonoTime) {
-        if index.0 < self.next.load(Ordering::Relaxed) {
+    pub(in crate::node) fn record_applied(&self, index: LogIndex, now: impl FnOnce() -> MonoTime) {
+        if index.0 < self.next_batch_end.load(Ordering::Relaxed) {
             return;
         }
         let now = now();
         let mut committed = self.committed.lock();
-        while let Some(batch) = committed.pop_front_if(|batch| batch.upto <= index) {
+        while let Some(batch) = committed.pop_front_if(|batch| batch.last_index <= index) {
             if batch.local_count > 0 {
-                self.total.record(now.since(batch.queued), batch.local_count);
+                self.total_latency.record(now.since(batch.queued_at), batch.local_count);
                 self.proposals.add(batch.local_count);
             }
         }
-        self.publish_next(&committed);
+        self.publish_next_batch_end(&committed);
     }
 
     /// Returns the durations of `on_apply` calls.
-    pub(in crate::node) fn apply(&self) -> HistogramSnapshot {
+    pub(in crate::node) fn apply_durations(&self) -> HistogramSnapshot {
         self.apply.snapshot()
     }
 
     /// Counts a proposal whose outcome is unknown.
     pub(in crate::node) fn record_unknown_outcome(&self) {
-        self.unknown.add(1);
+        self.unknown_outcomes.add(1);
     }
 }
 
-const APPLY: &str = "on_apply";
+const ON_APPLY: &str = "on_apply";
 
 impl IterationMetrics {
     pub(in crate::node) fn record_rejection(&self, reason: &Reason) {
@@ -191,8 +207,8 @@ impl IterationMetrics {
     /// Updates the election, step-down and snapshot counters from a log event.
     pub(in crate::node) fn record_event(&self, event: &LogEvent) {
         match event {
-            LogEvent::Role { from: (_, _), to: (Role::Leader, _), .. } => self.won.add(1),
-            LogEvent::Role { from: (Role::Candidate, _), .. } => self.lost.add(1),
+            LogEvent::Role { from: (_, _), to: (Role::Leader, _), .. } => self.elections_won.add(1),
+            LogEvent::Role { from: (Role::Candidate, _), .. } => self.elections_lost.add(1),
             LogEvent::Role { from, to, reason, .. }
                 if from.0.is_leader_like() && !to.0.is_leader_like() =>
             {
@@ -241,16 +257,16 @@ impl NodeMetrics {
         report.reads.by_index = callers.reads.get();
         report.reads.by_lease = callers.leased_reads.get();
         report.reads.failed = callers.failed_reads.get();
-        report.elections.won = iteration.won.get();
-        report.elections.lost = iteration.lost.get();
-        report.elections.step_downs = named(&iteration.step_downs);
+        report.elections.won = iteration.elections_won.get();
+        report.elections.lost = iteration.elections_lost.get();
+        report.elections.step_downs = copy_counts(&iteration.step_downs);
         report.log.snapshots = iteration.snapshots.get();
         report.log.snapshots_failed = iteration.snapshots_failed.get();
-        report.proposals.unknown = fsm.unknown.get();
+        report.proposals.unknown = fsm.unknown_outcomes.get();
         // Every member has the result, but only the leader reports it.
-        let leads = report.is_leader();
-        if let Some(found) = self.state_divergence.lock().as_ref().filter(|_| leads) {
-            report.state_divergence = Some(found.clone());
+        let is_leader = report.is_leader();
+        if let Some(difference) = self.state_divergence.lock().as_ref().filter(|_| is_leader) {
+            report.state_divergence = Some(difference.clone());
         }
         report.warnings.extend(report.state_divergence.clone());
     }
@@ -258,17 +274,17 @@ impl NodeMetrics {
     fn add_proposals(&self, report: &mut ProposalReport) {
         let Self { iteration, fsm, callers, .. } = self;
         report.committed = fsm.proposals.get();
-        report.rejected = named(&iteration.rejected);
+        report.rejected = copy_counts(&iteration.rejected);
         report.rejected.insert("busy".to_owned(), callers.busy.get());
-        report.queue = iteration.queue.snapshot();
-        report.commit = iteration.commit.snapshot();
+        report.queue = iteration.queue_latency.snapshot();
+        report.commit = iteration.commit_latency.snapshot();
         report.apply_wait = fsm.apply_wait.snapshot();
         report.apply = fsm.apply.snapshot();
-        report.total = fsm.total.snapshot();
+        report.total = fsm.total_latency.snapshot();
     }
 }
 
-fn named(counts: &Mutex<BTreeMap<&'static str, u64>>) -> BTreeMap<String, u64> {
+fn copy_counts(counts: &Mutex<BTreeMap<&'static str, u64>>) -> BTreeMap<String, u64> {
     counts.lock().iter().map(|(name, count)| ((*name).to_owned(), *count)).collect()
 }
 
@@ -278,26 +294,26 @@ mod tests {
 
     use super::*;
 
-    const fn at(millis: u64) -> MonoTime {
+    const fn at_ms(millis: u64) -> MonoTime {
         MonoTime::from_nanos(millis * 1_000_000)
     }
 
     #[test]
     fn times_each_stage_once_per_batch() {
-        let metrics = NodeMetrics::new(at(0));
-        let mut proposed = ProposalTracker::default();
-        proposed.accept(LogIndex(10), 10, (at(1), at(2)), &metrics.iteration);
-        proposed.accept(LogIndex(12), 2, (at(3), at(5)), &metrics.iteration);
-        proposed.commit(LogIndex(11), at(10), &metrics);
-        metrics.fsm.enter(Some(APPLY), None, at(14));
-        metrics.fsm.enter(None, Some((APPLY, at(14))), at(16));
-        metrics.fsm.applied(LogIndex(9), || unreachable!("no batch ends at index 9"));
-        metrics.fsm.applied(LogIndex(11), || at(17));
+        let metrics = NodeMetrics::new(at_ms(0));
+        let mut tracker = ProposalTracker::default();
+        tracker.accept(LogIndex(10), 10, (at_ms(1), at_ms(2)), &metrics.iteration);
+        tracker.accept(LogIndex(12), 2, (at_ms(3), at_ms(5)), &metrics.iteration);
+        tracker.commit(LogIndex(11), at_ms(10), &metrics);
+        metrics.fsm.record_call_change(Some(ON_APPLY), None, at_ms(14));
+        metrics.fsm.record_call_change(None, Some((ON_APPLY, at_ms(14))), at_ms(16));
+        metrics.fsm.record_applied(LogIndex(9), || unreachable!("no batch ends at index 9"));
+        metrics.fsm.record_applied(LogIndex(11), || at_ms(17));
         let mut report = NodeReport::for_test("a:1");
         metrics.add_to_report(&mut report);
         let ProposalReport { committed, queue, commit, apply_wait, apply, total, .. } =
             report.proposals;
-        assert_eq!(committed, 10, "the second batch is only partly committed");
+        assert_eq!(committed, 10, "a partly committed batch must not be counted");
         let millis = Duration::from_millis;
         assert_eq!((queue.count(), queue.sum()), (12, millis(10 + 2 * 2)));
         assert_eq!((commit.count(), commit.sum()), (10, millis(80)));
@@ -308,10 +324,10 @@ mod tests {
 
     #[test]
     fn stalled_state_machine_does_not_grow_batch_queue() {
-        let metrics = NodeMetrics::new(at(0));
-        let mut proposed = ProposalTracker::default();
+        let metrics = NodeMetrics::new(at_ms(0));
+        let mut tracker = ProposalTracker::default();
         for index in 1..5000 {
-            proposed.commit(LogIndex(index), at(index), &metrics);
+            tracker.commit(LogIndex(index), at_ms(index), &metrics);
         }
         assert_eq!(metrics.fsm.committed.lock().len(), MAX_BATCHES);
     }

@@ -41,23 +41,23 @@ pub(in crate::node) struct Recorder {
 }
 
 impl Recorder {
-    pub(in crate::node) fn add(&self, at: MonoTime, event: LogEvent) {
+    pub(in crate::node) fn add(&self, time: MonoTime, event: LogEvent) {
         let mut events = self.events.lock();
-        if is_repeated(&events, at, &event) {
+        if is_repeated(&events, time, &event) {
             return;
         }
         if events.len() == MAX_EVENTS {
             events.pop_front();
         }
-        events.push_back(Arc::new((at, event)));
+        events.push_back(Arc::new((time, event)));
     }
 
-    pub(super) fn add_sample(&self, at: MonoTime, sample: LoadSample) {
+    pub(super) fn add_sample(&self, time: MonoTime, sample: LoadSample) {
         let mut samples = self.samples.lock();
         if samples.len() == MAX_SAMPLES {
             samples.pop_front();
         }
-        samples.push_back((at, sample));
+        samples.push_back((time, sample));
     }
 
     /// Returns the newest `limit` load samples, oldest first.
@@ -67,7 +67,7 @@ impl Recorder {
     }
 
     /// Returns the newest `limit` events, oldest first.
-    pub(in crate::node) fn newest(&self, limit: usize) -> Vec<TimedEvent> {
+    pub(in crate::node) fn newest_events(&self, limit: usize) -> Vec<TimedEvent> {
         let events = self.events.lock();
         events.range(events.len().saturating_sub(limit)..).cloned().collect()
     }
@@ -90,8 +90,9 @@ fn is_repeated(events: &VecDeque<TimedEvent>, now: MonoTime, event: &LogEvent) -
     ) {
         return false;
     }
-    let recent = events.iter().rev().take_while(|recorded| now.since(recorded.0) < DEDUP_WINDOW);
-    recent.map(|recorded| &recorded.1).any(|recorded| match (recorded, event) {
+    let recent_events =
+        events.iter().rev().take_while(|recorded| now.since(recorded.0) < DEDUP_WINDOW);
+    recent_events.map(|recorded| &recorded.1).any(|recorded| match (recorded, event) {
         (
             LogEvent::VoteRejected { candidate, reason, .. },
             LogEvent::VoteRejected { candidate: other, reason: other_reason, .. },
@@ -102,6 +103,7 @@ fn is_repeated(events: &VecDeque<TimedEvent>, now: MonoTime, event: &LogEvent) -
     })
 }
 
+/// Truncates `text` to `MAX_TEXT_BYTES`.
 pub(super) fn shorten(mut text: String) -> String {
     if text.len() > MAX_TEXT_BYTES {
         text.truncate(text.floor_char_boundary(MAX_TEXT_BYTES));
@@ -111,16 +113,16 @@ pub(super) fn shorten(mut text: String) -> String {
 }
 
 /// Returns the human-readable text of an event.
-pub(super) fn text(event: &LogEvent) -> String {
+pub(super) fn event_text(event: &LogEvent) -> String {
     match event {
         LogEvent::Role { reason, peer_health, .. } => {
             let peers = peer_health.iter().flat_map(|peer_health| peer_health.silent());
-            let silent = peers.map(|peer| {
+            let silent_peers = peers.map(|peer| {
                 let PeerHealth { peer, silent, lag, .. } = peer;
                 let lag_text = lag.map(|lag| format!(" (lag {lag} entries)")).unwrap_or_default();
                 format!("; no response from {peer} for {} ms{lag_text}", in_millis(*silent))
             });
-            format!("{event}: {reason}{}", silent.collect::<String>())
+            format!("{event}: {reason}{}", silent_peers.collect::<String>())
         }
         event => event.to_string(),
     }
@@ -171,7 +173,7 @@ pub(super) fn record_kind(event: &LogEvent) -> RecordKind {
         LogEvent::NoLeader(_, code) => RecordKind::NoLeader { code: *code },
         LogEvent::LongCall(..) => RecordKind::StateMachineFailed { reason: event.to_string() },
         LogEvent::AdminRequest { by, ends, .. } => {
-            RecordKind::AdminRequest { by: shorten(by.clone()), ends: *ends }
+            RecordKind::AdminRequest { caller: shorten(by.clone()), step_down_cause: *ends }
         }
         LogEvent::SlowDisk(_) | LogEvent::DiskStalled(_) | LogEvent::SlowCall(..) => {
             RecordKind::Warning
@@ -187,8 +189,8 @@ fn step_down(term: u64, reason: &Reason, peer_health: Option<&PeerHealthSummary>
         let error = peer.error.as_ref().map(|error| shorten(error.to_string()));
         (peer.peer.clone(), in_millis(peer.silent), error)
     });
-    let unresponsive = peer_health.iter().flat_map(|peer_health| peer_health.silent());
-    let certificate_error = unresponsive
+    let unresponsive_peers = peer_health.iter().flat_map(|peer_health| peer_health.silent());
+    let certificate_error = unresponsive_peers
         .filter_map(|peer| peer.error.as_ref())
         .find(|error| matches!(error, RpcError::Certificate { .. }));
     StepDown {
@@ -208,21 +210,21 @@ mod tests {
 
     use super::*;
 
-    fn at(seconds: u64) -> MonoTime {
+    fn at_secs(seconds: u64) -> MonoTime {
         MonoTime::from_nanos(seconds * 1_000_000_000)
     }
 
     #[test]
     fn keeps_newest_events_and_rate_limits_dumps() {
         let recorder = Recorder::default();
-        let mut files = 0;
+        let mut dumps = 0;
         for number in 0..10_000 {
-            recorder.add(at(number / 100), LogEvent::DiskSpaceAvailable);
-            files += u32::from(recorder.try_start_dump(at(number / 100)));
+            recorder.add(at_secs(number / 100), LogEvent::DiskSpaceAvailable);
+            dumps += u32::from(recorder.try_start_dump(at_secs(number / 100)));
         }
-        let events = recorder.newest(usize::MAX);
-        assert_eq!((events.len(), events[0].0, files), (MAX_EVENTS, at(89), 2));
-        assert_eq!(recorder.newest(3).len(), 3);
+        let events = recorder.newest_events(usize::MAX);
+        assert_eq!((events.len(), events[0].0, dumps), (MAX_EVENTS, at_secs(89), 2));
+        assert_eq!(recorder.newest_events(3).len(), 3);
     }
 
     #[test]
@@ -230,8 +232,9 @@ mod tests {
         let recorder = Recorder::default();
         let reject = |second: u64, name: &str, reason| {
             let candidate = name.parse().unwrap();
-            recorder.add(at(second), LogEvent::VoteRejected { candidate, term: Term(1), reason });
-            recorder.newest(usize::MAX).len()
+            recorder
+                .add(at_secs(second), LogEvent::VoteRejected { candidate, term: Term(1), reason });
+            recorder.newest_events(usize::MAX).len()
         };
         assert_eq!(reject(0, "a:1", VoteRejection::HasLeader), 1);
         assert_eq!(reject(9, "a:1", VoteRejection::HasLeader), 1);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use jraft_spi::Cause;
 use jraft_spi::env::MonoTime;
 
-use super::recorder::{MAX_EVENTS, record_kind, shorten, text};
+use super::recorder::{MAX_EVENTS, event_text, record_kind, shorten};
 use crate::explain::{Date, Record, RecordKind};
 use crate::node::node_impl::NodeImpl;
 use crate::node_status::Role;
@@ -25,23 +25,23 @@ impl NodeImpl {
     /// and `samples` are the maximum counts.
     pub(in crate::node) fn records(&self, events: usize, samples: usize) -> Vec<Record> {
         let now = self.env.clock.now();
-        let wall = self.env.wall_ms();
+        let wall_ms = self.env.wall_ms();
         let record = |at: MonoTime, text: String, kind: RecordKind| {
-            let at = wall.saturating_sub(in_millis(now.since(at)));
+            let at = wall_ms.saturating_sub(in_millis(now.since(at)));
             Record { at, by: self.id.peer.clone(), text: shorten(text), kind }
         };
-        let late = |run: LateRun| {
+        let late_run_record = |run: LateRun| {
             let kind =
-                RecordKind::TimersLate { delay_ms: in_millis(run.by), suspended: run.suspended };
+                RecordKind::TimersLate { delay_ms: in_millis(run.lag), suspended: run.suspended };
             let cause = if run.suspended { "the machine was suspended: " } else { "" };
-            record(run.at, format!("{cause}timers fired {} ms late", in_millis(run.by)), kind)
+            record(run.at, format!("{cause}timers fired {} ms late", in_millis(run.lag)), kind)
         };
-        let events = self.recorder.newest(events);
+        let events = self.recorder.newest_events(events);
         let event_records = events
             .iter()
-            .map(|recorded| record(recorded.0, text(&recorded.1), record_kind(&recorded.1)));
+            .map(|recorded| record(recorded.0, event_text(&recorded.1), record_kind(&recorded.1)));
         let mut records: Vec<Record> = event_records.collect();
-        records.extend(self.timers.late_runs().into_iter().map(late));
+        records.extend(self.timers.late_runs().into_iter().map(late_run_record));
         let samples = self.recorder.samples(samples).into_iter();
         records.extend(
             samples.map(|(at, sample)| record(at, sample.to_string(), RecordKind::LoadSample)),
@@ -59,15 +59,15 @@ impl NodeImpl {
     }
 
     /// Requests a dump file, unless the disk is full or the last dump is too recent. The snapshot
-    /// worker renders it, because that can be slow.
+    /// worker renders the file, because rendering can be slow.
     fn save_records(self: &Arc<Self>, now: MonoTime, cause: Cause) {
-        let Some(snapshots) = &self.disks.snapshots else { return };
+        let Some(snapshots) = &self.storage.snapshots else { return };
         if self.view.status().disk_full.is_some() || !self.recorder.try_start_dump(now) {
             return;
         }
         let node = Arc::clone(self);
-        let file = Box::new(move || node.render_dump(cause));
-        snapshots.thread.push(SnapshotCommand::SaveRecords(file));
+        let render = Box::new(move || node.render_dump(cause));
+        snapshots.thread.push(SnapshotCommand::SaveRecords(render));
     }
 
     /// Returns the name and content of a dump file: a header record that identifies the node, then
@@ -75,9 +75,9 @@ impl NodeImpl {
     fn render_dump(&self, cause: Cause) -> (String, String) {
         let at = self.env.wall_ms();
         let version = env!("CARGO_PKG_VERSION");
-        let clock = self.env.clock.now().as_nanos() / 1_000_000;
-        let text = format!("jraft {version}, node {}, monotonic clock {clock} ms", self.id);
-        let first = Record { at, by: self.id.peer.clone(), text, kind: RecordKind::Other };
+        let clock_ms = self.env.clock.now().as_nanos() / 1_000_000;
+        let text = format!("jraft {version}, node {}, monotonic clock {clock_ms} ms", self.id);
+        let header = Record { at, by: self.id.peer.clone(), text, kind: RecordKind::Other };
         let mut remaining = MAX_DUMP_BYTES;
         let newest_first = self
             .records(MAX_EVENTS, MAX_DUMP_SAMPLES)
@@ -90,7 +90,7 @@ impl NodeImpl {
                 remaining > 0
             })
             .collect();
-        lines.push(first.to_json());
+        lines.push(header.to_json());
         lines.reverse();
         let name = format!("{}-{cause}.jsonl", Date(at).file_name());
         (name, lines.join("\n") + "\n")

@@ -60,10 +60,10 @@ mod tests {
     #[test]
     fn rejects_malformed_and_oversized_bodies() {
         let body = encode("x", &NodeReport::for_test("a:1")).unwrap().body;
-        for bad in [&b""[..], b"role leader", &body[..body.len() - 1]] {
-            assert!(decode::<NodeReport>(bad).unwrap_err().is(RaftError::EINVAL));
+        for malformed_body in [&b""[..], b"role leader", &body[..body.len() - 1]] {
+            assert!(decode::<NodeReport>(malformed_body).unwrap_err().is(RaftError::EINVAL));
         }
-        let large = encode("x", &"x".repeat(MAX_BODY_BYTES)).unwrap().body;
-        assert!(decode::<String>(&large).unwrap_err().message().contains("too large"));
+        let oversized_body = encode("x", &"x".repeat(MAX_BODY_BYTES)).unwrap().body;
+        assert!(decode::<String>(&oversized_body).unwrap_err().message().contains("too large"));
     }
 }

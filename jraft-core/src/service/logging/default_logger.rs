@@ -24,30 +24,31 @@ impl Drain for DefaultLogger {
     type Err = Never;
 
     fn log(&self, record: &Record<'_>, values: &OwnedKVList) -> Result<(), Never> {
-        // Installing a logger raises this level. To silence the library, install one that discards
-        // everything.
+        // Installing a `log` logger raises the maximum level. To silence the library, install a
+        // logger that discards everything.
         if log::max_level() != LevelFilter::Off {
             drop(StdLog.log(record, values));
         } else if !IS_SIMULATED && record.level().is_at_least(Level::Warning) {
-            // If standard error is closed, there is nowhere to report that.
-            drop(std::io::stderr().write_all(line(record, values).as_bytes()));
+            // A failed write to standard error cannot be reported anywhere.
+            drop(std::io::stderr().write_all(format_line(record, values).as_bytes()));
         }
         Ok(())
     }
 }
 
 /// Formats a record like `StdLog`.
-fn line(record: &Record<'_>, values: &OwnedKVList) -> String {
-    let mut text = Text(format!("jraft {}: {}", record.level().as_short_str(), record.msg()));
+fn format_line(record: &Record<'_>, values: &OwnedKVList) -> String {
+    let mut text =
+        LineSerializer(format!("jraft {}: {}", record.level().as_short_str(), record.msg()));
     // Writing to a string never fails.
     drop(record.kv().serialize(record, &mut text));
     drop(values.serialize(record, &mut text));
     text.0 + "\n"
 }
 
-struct Text(String);
+struct LineSerializer(String);
 
-impl Serializer for Text {
+impl Serializer for LineSerializer {
     fn emit_arguments(&mut self, key: Key, value: &Arguments<'_>) -> slog::Result {
         write!(self.0, ", {key}: {value}")?;
         Ok(())
@@ -60,23 +61,23 @@ mod tests {
 
     use super::*;
 
-    struct Lines(Sender<String>);
+    struct ChannelDrain(Sender<String>);
 
-    impl Drain for Lines {
+    impl Drain for ChannelDrain {
         type Ok = ();
         type Err = Never;
 
         fn log(&self, record: &Record<'_>, values: &OwnedKVList) -> Result<(), Never> {
-            self.0.send(line(record, values)).expect("the receiver is alive");
+            self.0.send(format_line(record, values)).expect("the receiver must be alive");
             Ok(())
         }
     }
 
     #[test]
     fn line_includes_level_and_fields() {
-        let (lines, logged) = channel();
-        let log = Logger::root(Lines(lines), o!("node" => "a:1"));
+        let (sender, receiver) = channel();
+        let log = Logger::root(ChannelDrain(sender), o!("node" => "a:1"));
         slog::warn!(log, "no leader"; "term" => 5);
-        assert_eq!(logged.recv().unwrap(), "jraft WARN: no leader, term: 5, node: a:1\n");
+        assert_eq!(receiver.recv().unwrap(), "jraft WARN: no leader, term: 5, node: a:1\n");
     }
 }

@@ -1,7 +1,7 @@
 //! Isolates nodes from the application's logger.
 //!
-//! A logger that panics loses only that line. One that blocks, for example on a full pipe or a
-//! stalled disk, blocks only a dedicated logging thread.
+//! A logger that panics loses only the current line. A logger that blocks, for example on a full
+//! pipe or a stalled disk, blocks only a dedicated logging thread.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -61,19 +61,19 @@ impl LogTask {
 #[derive(Default)]
 struct Inbox {
     queue: WorkQueue<LogTask>,
-    lines: AtomicUsize,
+    queued_lines: AtomicUsize,
 }
 
 impl Inbox {
     fn add(&self, logger: &Logger, record: &Record<'_>, values: &OwnedKVList) {
-        if self.lines.fetch_add(1, Ordering::Relaxed) < MAX_QUEUED_LINES {
+        if self.queued_lines.fetch_add(1, Ordering::Relaxed) < MAX_QUEUED_LINES {
             let line = LogTask::Line(logger.clone(), AsyncRecord::from(record, values));
             return self.push(line);
         }
-        self.lines.fetch_sub(1, Ordering::Relaxed);
-        // Consecutive drops are reported together, to the logger of the first.
+        self.queued_lines.fetch_sub(1, Ordering::Relaxed);
+        // Consecutive dropped lines are reported together, to the logger of the first one.
         let dropped = LogTask::Dropped(logger.clone(), 1);
-        let joined = self.queue.push_or_join(dropped, |last, dropped| match last {
+        let result = self.queue.push_or_join(dropped, |last, dropped| match last {
             LogTask::Dropped(_, lines) => {
                 *lines += 1;
                 None
@@ -81,18 +81,18 @@ impl Inbox {
             _ => Some(dropped),
         });
         // This fails only after the thread has stopped.
-        drop(joined);
+        drop(result);
     }
 
-    fn push(&self, work: LogTask) {
-        drop(self.queue.push(work));
+    fn push(&self, task: LogTask) {
+        drop(self.queue.push(task));
     }
 
     async fn write_all(self: Arc<Self>) {
         let mut work = Vec::new();
         while self.queue.take(&mut work).await {
             let lines = work.iter().filter(|work| matches!(work, LogTask::Line(..))).count();
-            self.lines.fetch_sub(lines, Ordering::Relaxed);
+            self.queued_lines.fetch_sub(lines, Ordering::Relaxed);
             work.drain(..).for_each(LogTask::execute);
         }
     }
@@ -111,8 +111,8 @@ impl LogThread {
         Ok(Arc::new(Self { inbox }))
     }
 
-    /// Wraps `logger` so that it is called on this thread and can neither block nor panic the
-    /// caller.
+    /// Wraps `logger` so that it is called on this thread, where its blocking and panics cannot
+    /// affect the caller.
     pub(in crate::service) fn relay(self: &Arc<Self>, logger: Logger) -> Logger {
         let thread = AssertUnwindSafe(Arc::clone(self));
         Logger::root(Relay { logger: guarded(logger), thread }, o!())
@@ -120,9 +120,9 @@ impl LogThread {
 
     /// Returns a receiver that completes when all lines logged so far are written.
     pub(in crate::service) fn flush(&self) -> oneshot::Receiver<()> {
-        let (sender, written) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         self.inbox.push(LogTask::Flush(sender));
-        written
+        receiver
     }
 }
 

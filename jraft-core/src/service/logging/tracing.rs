@@ -12,12 +12,12 @@ use tracing::{enabled, event};
 /// joined in the field `more`, as in `to: 10.0.0.2:8081, kind: entries`. Events are emitted on the
 /// runtime's logging thread, so they have no span and reach only the global subscriber.
 pub fn tracing_logger() -> Logger {
-    Logger::root(Events, o!())
+    Logger::root(TracingDrain, o!())
 }
 
-struct Events;
+struct TracingDrain;
 
-impl Drain for Events {
+impl Drain for TracingDrain {
     type Ok = ();
     type Err = Never;
 
@@ -26,7 +26,7 @@ impl Drain for Events {
         macro_rules! emit {
             ($level:ident) => {
                 if enabled!(target: "jraft", tracing::Level::$level) {
-                    let Fields { node, reason, error, more } = Fields::of(record, values);
+                    let Fields { node, reason, error, more } = Fields::from_record(record, values);
                     event!(target: "jraft", tracing::Level::$level, node, reason, error, more, "{}", record.msg());
                 }
             };
@@ -52,7 +52,7 @@ struct Fields {
 }
 
 impl Fields {
-    fn of(record: &Record<'_>, values: &OwnedKVList) -> Self {
+    fn from_record(record: &Record<'_>, values: &OwnedKVList) -> Self {
         let mut fields = Self::default();
         // Skip a value that fails to format, and keep the line.
         let _ = slog::KV::serialize(&record.kv(), record, &mut fields);
@@ -69,9 +69,9 @@ impl Serializer for Fields {
             "error" => self.error = Some(value.to_string()),
             _ => {
                 let more = self.more.get_or_insert_default();
-                let comma = if more.is_empty() { "" } else { ", " };
+                let separator = if more.is_empty() { "" } else { ", " };
                 // slog serializes the last key first.
-                *more = format!("{key}: {value}{comma}{more}");
+                *more = format!("{key}: {value}{separator}{more}");
             }
         }
         Ok(())

@@ -29,9 +29,9 @@ struct Port {
     listener: Box<dyn RpcListener>,
 }
 
-/// Identifies a node's transport. Nodes that share a listener must use the same one.
+/// Identifies a node's transport. Nodes that share a listener must use the same transport.
 ///
-/// Transports are compared by pointer. Holding a reference prevents the address from being reused.
+/// Transports are compared by pointer. Holding a reference prevents that pointer from being reused.
 pub(in crate::service) enum Transport {
     /// The bolt transport.
     BuiltIn,
@@ -40,11 +40,11 @@ pub(in crate::service) enum Transport {
 }
 
 impl Transport {
-    fn is(&self, other: &Self) -> bool {
+    fn is_same(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::BuiltIn, Self::BuiltIn) => true,
-            (Self::Memory(one), Self::Memory(other)) => one.ptr_eq(other),
-            (Self::Custom(one), Self::Custom(other)) => Arc::ptr_eq(one, other),
+            (Self::Memory(a), Self::Memory(b)) => a.ptr_eq(b),
+            (Self::Custom(a), Self::Custom(b)) => Arc::ptr_eq(a, b),
             _ => false,
         }
     }
@@ -52,7 +52,7 @@ impl Transport {
 
 /// A node's reference to a shared listener, with the request names that it registered.
 pub(in crate::service) struct ListenerLease {
-    pub(in crate::service) at: Endpoint,
+    pub(in crate::service) endpoint: Endpoint,
     names: Vec<String>,
 }
 
@@ -66,45 +66,47 @@ impl Listeners {
     pub(in crate::service) async fn join(
         &self,
         (transport, factory): (Transport, &dyn RaftRpcFactory),
-        at: &Endpoint,
+        endpoint: &Endpoint,
         processors: &[Arc<dyn UserProcessor>],
     ) -> Result<ListenerLease, StartError> {
-        let names = processors.iter().map(|one| one.request_name().to_owned()).collect();
-        let duplicate = |name| StartError::Duplicate(format!("the request name {name}"));
+        let names =
+            processors.iter().map(|processor| processor.request_name().to_owned()).collect();
+        let duplicate_error = |name| StartError::Duplicate(format!("the request name {name}"));
         let mut ports = self.ports.lock().await;
-        if let Some(port) = ports.get_mut(at) {
-            if !port.transport.is(&transport) {
+        if let Some(port) = ports.get_mut(endpoint) {
+            if !port.transport.is_same(&transport) {
                 let reason = "another node of this runtime listens on this address with a different transport".to_owned();
-                return Err(RpcError::Listen { endpoint: at.clone(), reason }.into());
+                return Err(RpcError::Listen { endpoint: endpoint.clone(), reason }.into());
             }
-            port.registry.add(processors).map_err(duplicate)?;
+            port.registry.add(processors).map_err(duplicate_error)?;
             port.users += 1;
         } else {
             let registry = Arc::new(Registry::default());
             let admin = admin_processors(&self.manager);
-            registry.add(&[&admin, processors].concat()).map_err(duplicate)?;
+            registry.add(&[&admin, processors].concat()).map_err(duplicate_error)?;
             let raft = Arc::clone(&self.manager) as Arc<dyn RaftServerService>;
-            let users = Arc::clone(&registry) as Arc<dyn UserProcessors>;
-            let listener = factory.listen(at, raft, users).await?;
-            ports.insert(at.clone(), Port { transport, users: 1, registry, listener });
+            let user_processors = Arc::clone(&registry) as Arc<dyn UserProcessors>;
+            let listener = factory.listen(endpoint, raft, user_processors).await?;
+            ports.insert(endpoint.clone(), Port { transport, users: 1, registry, listener });
         }
-        Ok(ListenerLease { at: at.clone(), names })
+        Ok(ListenerLease { endpoint: endpoint.clone(), names })
     }
 
-    /// Returns the statistics of each listener. Empty while one is being opened or closed.
+    /// Returns the statistics of each listener, or an empty list while a listener is opening or
+    /// closing.
     pub(super) fn stats(&self) -> Vec<(Endpoint, PortStats)> {
         let Ok(ports) = self.ports.try_lock() else { return Vec::new() };
-        ports.iter().map(|(at, port)| (at.clone(), port.listener.stats())).collect()
+        ports.iter().map(|(endpoint, port)| (endpoint.clone(), port.listener.stats())).collect()
     }
 
-    /// Unregisters a node's processors, and closes the listener if it was the last user.
-    pub(in crate::service) async fn leave(&self, share: ListenerLease) {
+    /// Unregisters a node's processors, and closes the listener if no other node uses it.
+    pub(in crate::service) async fn leave(&self, lease: ListenerLease) {
         let mut ports = self.ports.lock().await;
-        let Some(port) = ports.get_mut(&share.at) else { return };
-        port.registry.remove(&share.names);
+        let Some(port) = ports.get_mut(&lease.endpoint) else { return };
+        port.registry.remove(&lease.names);
         port.users -= 1;
         if port.users == 0
-            && let Some(port) = ports.remove(&share.at)
+            && let Some(port) = ports.remove(&lease.endpoint)
         {
             port.listener.close().await;
         }

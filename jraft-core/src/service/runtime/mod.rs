@@ -48,23 +48,24 @@ pub struct Runtime {
 
 pub(super) struct Inner {
     loops: Vec<Loop>,
-    next: AtomicUsize,
+    next_loop_index: AtomicUsize,
     pub(super) manager: Arc<NodeManager>,
     pub(super) listeners: Listeners,
     pub(super) net: SharedNet,
     #[cfg(feature = "wal")]
     directories: Mutex<std::collections::BTreeMap<std::path::PathBuf, super::engine::WeakEngine>>,
     user_client: Mutex<Option<Arc<dyn RaftClientService>>>,
-    /// Keyed by pointer rather than node ID: a stopping member has released its ID, and may still
-    /// be listed when its successor starts.
-    pub(super) members: Mutex<Vec<(usize, Stop)>>,
-    /// `None` with a custom `Env`: a simulator has no threads, and its logger neither blocks nor
-    /// needs flushing.
+    /// The running members and the functions that stop them. Keyed by pointer rather than node ID:
+    /// a stopping member has released its ID, and may still be listed when a new member with that
+    /// ID starts.
+    pub(super) members: Mutex<Vec<(usize, StopMember)>>,
+    /// The logging thread. `None` with a custom `Env`: a simulator has no threads, and its logger
+    /// neither blocks nor needs flushing.
     log: Option<Arc<LogThread>>,
 }
 
 /// Stops a member. The receiver completes when its resources are released.
-pub(super) type Stop = Arc<dyn Fn() -> oneshot::Receiver<()> + Send + Sync>;
+pub(super) type StopMember = Arc<dyn Fn() -> oneshot::Receiver<()> + Send + Sync>;
 
 /// How long a stopping node waits for its last log lines to be written.
 const LOG_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
@@ -77,7 +78,7 @@ pub(super) struct Loop {
     _thread: Option<(LoopThread, Sender<()>)>,
 }
 
-/// An event loop stall of this length is logged.
+/// An event loop stall of at least this duration is logged.
 const LOOP_STALL_THRESHOLD: Duration = Duration::from_secs(5);
 
 /// Configures and builds a [`Runtime`].
@@ -91,7 +92,7 @@ pub struct RuntimeBuilder {
 
 impl RuntimeBuilder {
     /// Sets the number of event loop threads, to which groups are assigned round-robin. Default: 1.
-    /// More help only with many groups.
+    /// Additional threads help only with many groups.
     pub const fn loops(mut self, loops: usize) -> Self {
         self.loops = loops;
         self
@@ -113,7 +114,7 @@ impl RuntimeBuilder {
         self
     }
 
-    /// Runs the built-in transport, including TLS, over this network instead of TCP: for tests on
+    /// Runs the built-in transport, including TLS, over `net` instead of TCP. Intended for tests on
     /// virtual time.
     #[cfg(all(feature = "sim", feature = "bolt"))]
     pub fn net(mut self, net: Arc<dyn jraft_rpc::io::Net>) -> Self {
@@ -140,7 +141,7 @@ impl RuntimeBuilder {
         let inner = Inner {
             net: self.net.build(&loops[0].env)?,
             loops,
-            next: AtomicUsize::new(0),
+            next_loop_index: AtomicUsize::new(0),
             listeners: Listeners::new(Arc::clone(&manager)),
             manager,
             #[cfg(feature = "wal")]
@@ -161,10 +162,10 @@ impl Loop {
     /// Starts an event loop on its own thread.
     fn start(number: usize, log: &slog::Logger) -> std::io::Result<Self> {
         let thread = LoopThread::start(number, log)?;
-        let (running, ended) = channel();
-        start_loop_watchdog(thread.env.clone(), LOOP_STALL_THRESHOLD, ended)?;
+        let (stop_sender, stop_signal) = channel();
+        start_loop_watchdog(thread.env.clone(), LOOP_STALL_THRESHOLD, stop_signal)?;
         let event_loop = Self::new(thread.env.clone());
-        Ok(Self { _thread: Some((thread, running)), ..event_loop })
+        Ok(Self { _thread: Some((thread, stop_sender)), ..event_loop })
     }
 }
 
@@ -223,7 +224,7 @@ impl Runtime {
     }
 
     /// Returns a client for an in-memory network.
-    pub(crate) fn client_in(&self, network: &Network) -> UserClient {
+    pub(crate) fn in_memory_client(&self, network: &Network) -> UserClient {
         let client = network.factory(&self.inner.loops[0].env).client();
         UserClient { client, _runtime: self.clone() }
     }
@@ -235,13 +236,13 @@ impl Runtime {
     pub async fn shutdown(&self) {
         let members = self.inner.members.lock().clone();
         for (_, stop) in members {
-            // An error means that the event loop, and so the member, has already stopped.
+            // An error means that the event loop, and therefore the member, has already stopped.
             drop(stop().await);
         }
     }
 
-    /// Wraps `logger` so that its panics, and its blocking if there is a logging thread, do not
-    /// affect nodes.
+    /// Wraps `logger` so that its panics do not affect nodes. If there is a logging thread,
+    /// `logger` is called there, so it cannot block nodes either.
     pub(super) fn isolate_logger(&self, logger: slog::Logger) -> slog::Logger {
         match &self.inner.log {
             Some(thread) => thread.relay(logger),
@@ -254,24 +255,24 @@ impl Runtime {
     pub(super) async fn flush_log(&self) {
         let Some(thread) = &self.inner.log else { return };
         let env = self.env();
-        let written = thread.flush();
-        let (sender, done) = oneshot::channel::<()>();
+        let flushed = thread.flush();
+        let (sender, receiver) = oneshot::channel::<()>();
         let timer_env = env.clone();
-        env.spawn_on_loop("log lines", async move {
+        env.spawn_on_loop("log flush", async move {
             tokio::select! {
                 biased;
-                _ = written => {}
+                _ = flushed => {}
                 () = timer_env.sleep(LOG_FLUSH_TIMEOUT) => {}
             }
             drop(sender);
         });
-        drop(done.await);
+        drop(receiver.await);
     }
 
     /// Selects the event loop for a new group, round-robin.
     pub(super) fn next_loop(&self) -> &Loop {
-        let next = self.inner.next.fetch_add(1, Ordering::Relaxed);
-        &self.inner.loops[next % self.inner.loops.len()]
+        let next_loop_index = self.inner.next_loop_index.fetch_add(1, Ordering::Relaxed);
+        &self.inner.loops[next_loop_index % self.inner.loops.len()]
     }
 
     pub(super) fn inner(&self) -> &Arc<Inner> {
@@ -281,7 +282,7 @@ impl Runtime {
     /// Returns the engine of a data directory. An open engine is reused, so that it rejects a
     /// second group with an error that names the first.
     #[cfg(feature = "wal")]
-    pub(super) fn directory(
+    pub(super) fn directory_engine(
         &self,
         path: &std::path::Path,
         options: jraft_storage::WalOptions,

@@ -1,4 +1,5 @@
 //! The production `Env`: the system clock, tokio tasks, OS threads and a randomly seeded generator.
+
 #![allow(clippy::disallowed_methods, reason = "implements the replacements for the banned calls")]
 
 use std::future::Future;
@@ -43,8 +44,8 @@ impl LoopThread {
 }
 
 impl Drop for LoopThread {
-    /// Only signals the thread, which drops the tokio runtime itself. That is not allowed in async
-    /// code.
+    /// Signals the thread to stop. The thread drops the tokio runtime itself, because a runtime
+    /// must not be dropped in async code.
     fn drop(&mut self) {
         self.stop.notify_one();
     }
@@ -96,19 +97,25 @@ impl Clock for OsClock {
         SystemTime::now()
     }
 
-    fn sleep_until(&self, at: MonoTime) -> BoxFuture<'static, ()> {
+    fn sleep_until(&self, deadline: MonoTime) -> BoxFuture<'static, ()> {
         let clock = *self;
         // The timer is created on the first poll, which happens on an event loop.
-        Box::pin(async move { tokio::time::sleep(at.since(clock.now())).await })
+        Box::pin(async move { tokio::time::sleep(deadline.since(clock.now())).await })
     }
 
     #[cfg(any(target_os = "linux", target_os = "android"))]
     fn suspended(&self) -> Duration {
-        let awake = rustix::time::clock_gettime(rustix::time::ClockId::Monotonic);
-        uptime().saturating_sub(Duration::new(awake.tv_sec.unsigned_abs(), awake.tv_nsec as u32))
+        let awake_time = rustix::time::clock_gettime(rustix::time::ClockId::Monotonic);
+        uptime().saturating_sub(Duration::new(
+            awake_time.tv_sec.unsigned_abs(),
+            awake_time.tv_nsec as u32,
+        ))
     }
 
-    #[expect(clippy::disallowed_methods, reason = "this is the clock")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "this is the production implementation of `Clock`"
+    )]
     fn sleep_blocking(&self, time: Duration) {
         std::thread::sleep(time);
     }

@@ -22,9 +22,9 @@ impl RuntimeBuilder {
 impl Runtime {
     /// Replaces the TLS settings without a restart.
     ///
-    /// Closes connections that the new settings would reject or grant different access. This reads
-    /// files, so do not call it on an event loop. It is not needed when only the contents of the
-    /// files change: the runtime checks them every 10 s.
+    /// Closes the connections that the new settings would reject, or to which they would grant
+    /// different access. The call reads files, so do not make it on an event loop. It is not needed
+    /// when only the contents of the files change: the runtime checks them every 10 s.
     ///
     /// # Errors
     /// Returns [`StartError::Tls`] if the files are invalid or do not match, or if the runtime was
@@ -45,7 +45,7 @@ impl Runtime {
     }
 
     fn tls(&self) -> Result<&TlsNet, StartError> {
-        let without = || StartError::Tls("this runtime was started without TLS".to_owned());
-        self.inner().net.tls.as_ref().ok_or_else(without)
+        let no_tls_error = || StartError::Tls("this runtime was started without TLS".to_owned());
+        self.inner().net.tls.as_ref().ok_or_else(no_tls_error)
     }
 }

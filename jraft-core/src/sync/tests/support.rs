@@ -16,27 +16,27 @@ use crate::sync::{Mutex, thread};
 const MULTIPLIER_VAR: &str = "JRAFT_SCHEDULES";
 /// Fixed for reproducibility. `SHUTTLE_RANDOM_SEED` overrides it.
 const SEED: u64 = 7;
-/// Bug depth of the PCT scheduler. Most races need two or three priority changes.
-const DEPTH: usize = 3;
+/// Bug depth of the PCT (probabilistic concurrency testing) scheduler. Most races need two or three
+/// priority changes.
+const PCT_DEPTH: usize = 3;
 /// Stack size in bytes. A node's handlers overflow the default.
-const STACK: usize = 1 << 18;
+const STACK_BYTES: usize = 1 << 18;
 
 /// Runs `test` under `schedules` random schedules and as many PCT schedules.
 ///
-/// A deadlock fails the test. So does a thread that outlives the test, unless it is an event loop
-/// task.
+/// The test fails on a deadlock, or if a thread other than an event loop task outlives it.
 pub(crate) fn explore(schedules: usize, test: impl Fn() + Send + Sync + 'static) {
-    let more =
+    let multiplier =
         std::env::vars().find(|(name, _)| name == MULTIPLIER_VAR).and_then(|(_, n)| n.parse().ok());
-    let schedules = schedules * more.unwrap_or(1);
+    let schedules = schedules * multiplier.unwrap_or(1);
     let test = Arc::new(test);
     run(RandomScheduler::new_from_seed(SEED, schedules), &test);
-    run(PctScheduler::new_from_seed(SEED, DEPTH, schedules), &test);
+    run(PctScheduler::new_from_seed(SEED, PCT_DEPTH, schedules), &test);
 }
 
 fn run(scheduler: impl Scheduler + 'static, test: &Arc<impl Fn() + Send + Sync + 'static>) {
     let mut config = Config::new();
-    config.stack_size = STACK;
+    config.stack_size = STACK_BYTES;
     let test = Arc::clone(test);
     Runner::new(scheduler, config).run(move || test());
 }
@@ -45,17 +45,17 @@ fn run(scheduler: impl Scheduler + 'static, test: &Arc<impl Fn() + Send + Sync +
 pub(crate) type Call<R = ()> = Box<dyn FnOnce() -> R + Send>;
 
 /// Runs each call on its own thread and returns the results.
-pub(crate) fn at_once<R: Send + 'static, const N: usize>(calls: [Call<R>; N]) -> [R; N] {
+pub(crate) fn run_concurrently<R: Send + 'static, const N: usize>(calls: [Call<R>; N]) -> [R; N] {
     calls.map(thread::spawn).map(|thread| thread.join().unwrap())
 }
 
 /// A counter shared between threads.
 #[derive(Clone, Default)]
-pub(crate) struct Count(Arc<AtomicUsize>);
+pub(crate) struct SharedCounter(Arc<AtomicUsize>);
 
-impl Count {
-    pub(crate) fn add(&self, more: usize) {
-        self.0.fetch_add(more, Ordering::SeqCst);
+impl SharedCounter {
+    pub(crate) fn add(&self, n: usize) {
+        self.0.fetch_add(n, Ordering::SeqCst);
     }
 
     pub(crate) fn get(&self) -> usize {
@@ -68,11 +68,11 @@ impl Count {
 pub(crate) fn env() -> (Env, Arc<ManualClock>) {
     let clock = Arc::new(ManualClock::default());
     let log = slog::Logger::root(slog::Discard, slog::o!());
-    let env = Env::new(clock.clone(), Arc::new(SeededRng::new(1)), Arc::new(Threads), log);
+    let env = Env::new(clock.clone(), Arc::new(SeededRng::new(1)), Arc::new(ThreadSpawner), log);
     (env, clock)
 }
 
-/// A clock that only advances when the test calls `pass`.
+/// A clock that advances only when the test calls `advance`.
 #[derive(Default)]
 pub(crate) struct ManualClock(Arc<Mutex<Time>>);
 
@@ -83,11 +83,11 @@ struct Time {
 }
 
 impl ManualClock {
-    pub(crate) fn pass(&self, time: Duration) {
-        let mut all = self.0.lock();
-        all.now = all.now + time;
-        let sleepers = std::mem::take(&mut all.sleepers);
-        drop(all);
+    pub(crate) fn advance(&self, duration: Duration) {
+        let mut time = self.0.lock();
+        time.now = time.now + duration;
+        let sleepers = std::mem::take(&mut time.sleepers);
+        drop(time);
         sleepers.into_iter().for_each(Waker::wake);
     }
 }
@@ -101,11 +101,11 @@ impl Clock for ManualClock {
         SystemTime::UNIX_EPOCH
     }
 
-    fn sleep_until(&self, at: MonoTime) -> BoxFuture<'static, ()> {
+    fn sleep_until(&self, deadline: MonoTime) -> BoxFuture<'static, ()> {
         let time = Arc::clone(&self.0);
         Box::pin(poll_fn(move |context| {
             let mut time = time.lock();
-            if time.now >= at {
+            if time.now >= deadline {
                 return Poll::Ready(());
             }
             time.sleepers.push(context.waker().clone());
@@ -114,9 +114,9 @@ impl Clock for ManualClock {
     }
 }
 
-struct Threads;
+struct ThreadSpawner;
 
-impl Spawner for Threads {
+impl Spawner for ThreadSpawner {
     fn spawn(&self, _: &'static str, place: &Place, task: BoxFuture<'static, ()>) {
         match place {
             Place::Loop => drop(future::spawn(task)),

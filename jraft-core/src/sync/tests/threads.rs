@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use shuttle::future::block_on;
 
-use super::support::{Call, at_once, explore};
+use super::support::{Call, explore, run_concurrently};
 use crate::sync::{WorkQueue, thread};
 
 /// Each item is either taken once, in order, or rejected.
@@ -14,15 +14,15 @@ fn worker_drains_accepted_work_and_stops() {
         let queue = Arc::new(WorkQueue::default());
         let worker = Arc::clone(&queue);
         let worker = thread::spawn(move || {
-            let (mut all, mut some) = (Vec::new(), Vec::new());
-            while block_on(worker.take(&mut some)) {
-                all.append(&mut some);
+            let (mut taken_items, mut batch) = (Vec::new(), Vec::new());
+            while block_on(worker.take(&mut batch)) {
+                taken_items.append(&mut batch);
             }
-            all
+            taken_items
         });
-        let push = |from: u32| -> Call<Vec<u32>> {
+        let push = |first: u32| -> Call<Vec<u32>> {
             let queue = Arc::clone(&queue);
-            Box::new(move || (from..from + 3).filter(|work| queue.push(*work).is_ok()).collect())
+            Box::new(move || (first..first + 3).filter(|work| queue.push(*work).is_ok()).collect())
         };
         let close = {
             let queue = Arc::clone(&queue);
@@ -31,12 +31,12 @@ fn worker_drains_accepted_work_and_stops() {
                 Vec::new()
             })
         };
-        let accepted = at_once([push(0), push(10), close]);
+        let accepted = run_concurrently([push(0), push(10), close]);
         let taken = worker.join().unwrap();
         for accepted in &accepted[..2] {
-            let mine: Vec<u32> =
+            let taken_from_producer: Vec<u32> =
                 taken.iter().copied().filter(|work| accepted.contains(work)).collect();
-            assert_eq!(mine, *accepted);
+            assert_eq!(taken_from_producer, *accepted);
         }
         assert_eq!(taken.len(), accepted.iter().map(Vec::len).sum::<usize>());
     });

@@ -33,33 +33,33 @@ impl Runs {
 }
 
 /// Schedules a job per delay, and asserts that each runs within one tick after its deadline.
-fn check_punctual(late: Duration, delays: impl IntoIterator<Item = Duration>) {
+fn assert_jobs_fire_on_time(start_offset: Duration, delays: impl IntoIterator<Item = Duration>) {
     let test_env = TestEnv::new();
     let timer = test_env.timer();
     let runs = Runs::new(&test_env);
-    test_env.pass(late);
+    test_env.advance(start_offset);
     let delays: Vec<Duration> = delays.into_iter().collect();
     let now = test_env.now();
     for (id, delay) in delays.iter().enumerate() {
         timer.schedule(*delay, runs.job(id)).unwrap();
     }
-    test_env.pass(*delays.iter().max().unwrap() + Duration::from_millis(1));
+    test_env.advance(*delays.iter().max().unwrap() + Duration::from_millis(1));
     let runs = runs.runs.lock();
     assert_eq!(runs.len(), delays.len());
-    for &(id, at) in &*runs {
+    for &(id, fired_at) in &*runs {
         let delay = delays[id];
-        assert!(at >= now + delay, "{delay:?} fired early");
-        assert!(at <= now + delay + Duration::from_millis(1), "{delay:?} fired late");
+        assert!(fired_at >= now + delay, "{delay:?} fired early");
+        assert!(fired_at <= now + delay + Duration::from_millis(1), "{delay:?} fired late");
     }
     assert!(runs.is_sorted_by_key(|run| run.1));
     assert_eq!(timer.pending(), 0);
 }
 
 #[test]
-fn never_fires_before_the_deadline() {
-    for late in [0, 1, 499_999, 1_000_000, 77_777_777] {
-        check_punctual(
-            Duration::from_nanos(late),
+fn never_fires_before_deadline() {
+    for start_offset in [0, 1, 499_999, 1_000_000, 77_777_777] {
+        assert_jobs_fire_on_time(
+            Duration::from_nanos(start_offset),
             (0..3_000).map(|n| Duration::from_nanos(n * 1_337)),
         );
     }
@@ -67,7 +67,7 @@ fn never_fires_before_the_deadline() {
 
 #[test]
 fn fires_within_one_tick() {
-    check_punctual(
+    assert_jobs_fire_on_time(
         Duration::from_nanos(123_456),
         (0..3_000).map(|n| Duration::from_micros(n * 333)),
     );
@@ -77,8 +77,11 @@ fn fires_within_one_tick() {
 fn fires_after_several_wheel_rounds() {
     let round = 2_048;
     let ticks = (1..6).flat_map(|n| [n * round - 1, n * round, n * round + 1]);
-    let far = [3_600_000, 86_400_000, 86_400_001];
-    check_punctual(Duration::from_millis(700), ticks.chain(far).map(Duration::from_millis));
+    let distant_delays = [3_600_000, 86_400_000, 86_400_001];
+    assert_jobs_fire_on_time(
+        Duration::from_millis(700),
+        ticks.chain(distant_delays).map(Duration::from_millis),
+    );
 }
 
 #[test]
@@ -88,18 +91,18 @@ fn cancel_succeeds_only_before_expiry() {
     let runs = Runs::new(&test_env);
     let retained = timer.schedule(Duration::from_millis(10), runs.job(0)).unwrap();
     let cancelled = timer.schedule(Duration::from_millis(10), runs.job(1)).unwrap();
-    test_env.pass_ms(9);
+    test_env.advance_ms(9);
     assert!(cancelled.cancel());
     assert!(!cancelled.cancel());
     assert_eq!(timer.pending(), 1);
-    test_env.pass_ms(1);
+    test_env.advance_ms(1);
     assert!(!retained.cancel());
     assert_eq!(runs.ids(), [0]);
     // Both slab entries are reused. The old handles must not cancel the new jobs.
     timer.schedule(Duration::from_millis(10), runs.job(2)).unwrap();
     timer.schedule(Duration::from_millis(10), runs.job(3)).unwrap();
     assert!(!retained.cancel() && !cancelled.cancel());
-    test_env.pass_ms(10);
+    test_env.advance_ms(10);
     assert_eq!(runs.ids(), [0, 2, 3]);
 }
 
@@ -111,30 +114,30 @@ fn stop_returns_number_of_pending_jobs() {
     for id in 1..=5 {
         timer.schedule(Duration::from_millis(id as u64), runs.job(id)).unwrap();
     }
-    test_env.pass_ms(2);
+    test_env.advance_ms(2);
     assert_eq!(timer.stop(), 3);
     assert_eq!(timer.stop(), 0);
     assert!(timer.schedule(Duration::ZERO, runs.job(6)).is_none());
     assert_eq!(test_env.live_tasks(), 0, "the driver must exit");
-    test_env.pass_ms(100);
+    test_env.advance_ms(100);
     assert_eq!(runs.ids(), [1, 2]);
 }
 
 #[test]
-fn job_can_stop_the_timer() {
+fn job_can_stop_timer() {
     let test_env = TestEnv::new();
     let timer = test_env.timer();
     let runs = Runs::new(&test_env);
-    let never = Arc::new(AtomicUsize::new(0));
-    let (stop, count) = (timer.clone(), never.clone());
+    let dropped_jobs = Arc::new(AtomicUsize::new(0));
+    let (stop, count) = (timer.clone(), dropped_jobs.clone());
     let stop = Box::new(move || count.store(stop.stop(), Ordering::Relaxed));
     timer.schedule(Duration::from_millis(1), runs.job(1)).unwrap();
     timer.schedule(Duration::from_millis(1), stop).unwrap();
     // Expires in the same tick as the stopping job, and still counts as pending.
     timer.schedule(Duration::from_millis(1), runs.job(2)).unwrap();
     timer.schedule(Duration::from_millis(9), runs.job(3)).unwrap();
-    test_env.pass_ms(100);
-    assert_eq!((runs.ids(), never.load(Ordering::Relaxed)), (vec![1], 2));
+    test_env.advance_ms(100);
+    assert_eq!((runs.ids(), dropped_jobs.load(Ordering::Relaxed)), (vec![1], 2));
 }
 
 #[test]
@@ -145,7 +148,7 @@ fn accepts_maximum_delay() {
     let longest = timer.schedule(Duration::MAX, runs.job(0)).unwrap();
     timer.schedule(Duration::from_nanos(u64::MAX), runs.job(1)).unwrap();
     timer.schedule(Duration::from_millis(1), runs.job(2)).unwrap();
-    test_env.pass(Duration::from_secs(500 * 365 * 86_400));
+    test_env.advance(Duration::from_secs(500 * 365 * 86_400));
     assert_eq!(runs.ids(), [2]);
     assert!(longest.cancel());
     assert_eq!(timer.stop(), 1);
@@ -155,44 +158,47 @@ fn accepts_maximum_delay() {
 fn yields_while_running_many_due_jobs() {
     let test_env = TestEnv::new();
     let timer = test_env.timer();
-    let ran = Arc::new(AtomicUsize::new(0));
+    let run_count = Arc::new(AtomicUsize::new(0));
     for _ in 0..100_001 {
-        let ran = ran.clone();
+        let run_count = run_count.clone();
         let job = move || {
-            ran.fetch_add(1, Ordering::Relaxed);
+            run_count.fetch_add(1, Ordering::Relaxed);
         };
         timer.schedule(Duration::from_millis(3), Box::new(job)).unwrap();
     }
     // Another task on the event loop must get to run between the jobs.
-    let (clock, seen) = (test_env.env.clock.clone(), ran.clone());
-    let in_between = Arc::new(AtomicUsize::new(0));
-    let recorded = in_between.clone();
-    let wake = clock.now() + Duration::from_millis(3);
+    let (clock, observed_runs) = (test_env.env.clock.clone(), run_count.clone());
+    let runs_at_yield = Arc::new(AtomicUsize::new(0));
+    let recorded = runs_at_yield.clone();
+    let deadline = clock.now() + Duration::from_millis(3);
     test_env.env.spawn_on_loop("other", async move {
-        clock.sleep_until(wake).await;
-        while seen.load(Ordering::Relaxed) == 0 {
+        clock.sleep_until(deadline).await;
+        while observed_runs.load(Ordering::Relaxed) == 0 {
             tokio::task::yield_now().await;
         }
-        recorded.store(seen.load(Ordering::Relaxed), Ordering::Relaxed);
+        recorded.store(observed_runs.load(Ordering::Relaxed), Ordering::Relaxed);
     });
-    test_env.pass_ms(2);
-    assert_eq!(ran.load(Ordering::Relaxed), 0);
-    test_env.pass_ms(1);
-    assert_eq!((ran.load(Ordering::Relaxed), timer.pending()), (100_001, 0));
-    let in_between = in_between.load(Ordering::Relaxed);
-    assert!((1..100_001).contains(&in_between), "{in_between} jobs had run");
+    test_env.advance_ms(2);
+    assert_eq!(run_count.load(Ordering::Relaxed), 0);
+    test_env.advance_ms(1);
+    assert_eq!((run_count.load(Ordering::Relaxed), timer.pending()), (100_001, 0));
+    let runs_at_yield = runs_at_yield.load(Ordering::Relaxed);
+    assert!(
+        (1..100_001).contains(&runs_at_yield),
+        "the other task must run between jobs, but ran after {runs_at_yield}"
+    );
 }
 
 #[test]
-fn job_panic_does_not_stop_the_driver() {
+fn job_panic_does_not_stop_driver() {
     let test_env = TestEnv::new();
     let timer = test_env.timer();
     let runs = Runs::new(&test_env);
-    timer.schedule(Duration::from_millis(1), Box::new(|| panic!("a text"))).unwrap();
+    timer.schedule(Duration::from_millis(1), Box::new(|| panic!("injected panic"))).unwrap();
     timer.schedule(Duration::from_millis(1), runs.job(0)).unwrap();
     timer.schedule(Duration::from_millis(2), Box::new(|| panic!("{}", "formatted"))).unwrap();
     timer.schedule(Duration::from_millis(3), runs.job(1)).unwrap();
-    test_env.pass_ms(3);
+    test_env.advance_ms(3);
     assert_eq!((runs.ids(), test_env.log_lines()), (vec![0, 1], 2));
 }
 
@@ -231,54 +237,58 @@ fn threads_schedule_and_cancel_concurrently() {
             .map(|(timer, thread)| scope.spawn(move || add_and_cancel(thread, &timer)))
             .collect();
         while !threads.iter().all(|thread| thread.is_finished()) {
-            test_env.pass_ms(1);
+            test_env.advance_ms(1);
         }
         threads.into_iter().flat_map(|thread| thread.join().unwrap()).collect()
     });
-    test_env.pass_ms(50);
+    test_env.advance_ms(50);
     let mut expected = vec![1; THREADS * JOBS];
-    for (job, prevented) in cancelled {
-        expected[job] = usize::from(!prevented);
+    for (job, was_cancelled) in cancelled {
+        expected[job] = usize::from(!was_cancelled);
     }
-    let ran: Vec<usize> = runs.iter().map(|runs| runs.load(Ordering::SeqCst)).collect();
-    assert_eq!(ran, expected);
+    let run_count: Vec<usize> = runs.iter().map(|runs| runs.load(Ordering::SeqCst)).collect();
+    assert_eq!(run_count, expected);
     assert_eq!(timer.pending(), 0);
 }
 
 #[test]
-fn only_an_earlier_deadline_wakes_the_driver() {
+fn only_earlier_deadline_wakes_driver() {
     let test_env = TestEnv::new();
     let timer = test_env.timer();
     let runs = Runs::new(&test_env);
     timer.schedule(Duration::from_secs(3_600), runs.job(0)).unwrap();
-    test_env.pass_ms(10);
+    test_env.advance_ms(10);
     assert_eq!(test_env.sleeps(), 1);
     timer.schedule(Duration::from_secs(7_200), runs.job(1)).unwrap();
-    test_env.pass_ms(10);
+    test_env.advance_ms(10);
     assert_eq!(test_env.sleeps(), 1);
     timer.schedule(Duration::from_millis(5), runs.job(2)).unwrap();
-    test_env.pass_ms(5);
+    test_env.advance_ms(5);
     assert_eq!((runs.ids(), test_env.sleeps()), (vec![2], 3));
-    test_env.pass(Duration::from_secs(7_200));
-    assert_eq!((runs.ids(), test_env.sleeps()), (vec![2, 0, 1], 4), "unexpected wake-up");
+    test_env.advance(Duration::from_secs(7_200));
+    assert_eq!(
+        (runs.ids(), test_env.sleeps()),
+        (vec![2, 0, 1], 4),
+        "a later deadline must not wake the driver"
+    );
 }
 
 #[test]
-fn self_rescheduling_job_does_not_starve_the_loop() {
-    fn again(timer: Timer, ran: Arc<AtomicUsize>) {
-        ran.fetch_add(1, Ordering::Relaxed);
+fn self_rescheduling_job_does_not_starve_loop() {
+    fn reschedule(timer: Timer, run_count: Arc<AtomicUsize>) {
+        run_count.fetch_add(1, Ordering::Relaxed);
         let next = timer.clone();
-        timer.schedule(Duration::ZERO, Box::new(move || again(next, ran))).unwrap();
+        timer.schedule(Duration::ZERO, Box::new(move || reschedule(next, run_count))).unwrap();
     }
     let test_env = TestEnv::new();
-    let ran = Arc::new(AtomicUsize::new(0));
-    again(test_env.timer(), ran.clone());
-    test_env.pass_ms(10);
-    assert_eq!(ran.load(Ordering::Relaxed), 11);
+    let run_count = Arc::new(AtomicUsize::new(0));
+    reschedule(test_env.timer(), run_count.clone());
+    test_env.advance_ms(10);
+    assert_eq!(run_count.load(Ordering::Relaxed), 11);
 }
 
 #[test]
-fn dropping_last_handle_stops_the_timer() {
+fn dropping_last_handle_stops_timer() {
     let test_env = TestEnv::new();
     let timer = test_env.timer();
     let runs = Runs::new(&test_env);
@@ -286,6 +296,6 @@ fn dropping_last_handle_stops_the_timer() {
     assert_eq!(test_env.live_tasks(), 1);
     drop(timer);
     assert_eq!((test_env.live_tasks(), timeout.cancel()), (0, false));
-    test_env.pass_ms(10);
+    test_env.advance_ms(10);
     assert!(runs.ids().is_empty());
 }

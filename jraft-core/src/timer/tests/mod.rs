@@ -1,8 +1,8 @@
 //! Timer tests on a manual clock.
 //!
 //! SOFAJRaft's tests of `runOnceNow` and of the pending-timeout limit have no counterpart, since
-//! nodes need neither. Stopping a timer from a job fails in SOFAJRaft, which would join its own
-//! thread, and is allowed here.
+//! nodes need neither feature. Stopping a timer from a job is allowed here. It fails in SOFAJRaft,
+//! where the timer thread would join itself.
 
 mod driver;
 mod repeated;

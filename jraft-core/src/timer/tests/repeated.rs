@@ -22,47 +22,50 @@ type Hook = Box<dyn Fn(&RepeatedTimer) + Send + Sync>;
 
 impl Fixture {
     fn new() -> Self {
-        Self::with(Box::new(|period| period), Box::new(|_| {}))
+        Self::with_adjust(Box::new(|period| period), Box::new(|_| {}))
     }
 
-    /// Creates a fixture that runs `during` in each call, after counting it.
-    fn during(during: impl Fn(&RepeatedTimer) + Send + Sync + 'static) -> Self {
-        Self::with(Box::new(|period| period), Box::new(during))
+    /// Creates a fixture that runs `hook` in each call, after counting the call.
+    fn with_hook(hook: impl Fn(&RepeatedTimer) + Send + Sync + 'static) -> Self {
+        Self::with_adjust(Box::new(|period| period), Box::new(hook))
     }
 
-    fn with(adjust: Adjust, during: Hook) -> Self {
+    fn with_adjust(adjust: Adjust, hook: Hook) -> Self {
         let test_env = TestEnv::new();
         let timer = test_env.timer();
-        Self::on(test_env, timer, adjust, during)
+        Self::with_driver(test_env, timer, adjust, hook)
     }
 
-    fn on(test_env: TestEnv, timer: Timer, adjust: Adjust, during: Hook) -> Self {
+    fn with_driver(test_env: TestEnv, timer: Timer, adjust: Adjust, hook: Hook) -> Self {
         let calls = Arc::new(AtomicUsize::new(0));
-        let itself: Arc<Mutex<Option<RepeatedTimer>>> = Arc::default();
-        let (count, me) = (calls.clone(), itself.clone());
+        let timer_slot: Arc<Mutex<Option<RepeatedTimer>>> = Arc::default();
+        let (count, hook_timer_slot) = (calls.clone(), timer_slot.clone());
         let on_trigger = move || {
             count.fetch_add(1, Ordering::SeqCst);
-            let timer = me.lock().clone().expect("set before the timer starts");
-            during(&timer);
+            let timer = hook_timer_slot
+                .lock()
+                .clone()
+                .expect("the slot must be set before the timer starts");
+            hook(&timer);
         };
         let period = Duration::from_millis(50);
         let timer = RepeatedTimer::new("test", timer, period, adjust, Arc::new(on_trigger));
-        *itself.lock() = Some(timer.clone());
+        *timer_slot.lock() = Some(timer.clone());
         Self { test_env, timer, calls }
     }
 
     /// Advances the clock by `ms` milliseconds and returns the number of calls in that time.
     fn calls_in(&self, ms: u64) -> usize {
-        let before = self.calls.load(Ordering::SeqCst);
-        self.test_env.pass_ms(ms);
-        self.calls.load(Ordering::SeqCst) - before
+        let calls_before = self.calls.load(Ordering::SeqCst);
+        self.test_env.advance_ms(ms);
+        self.calls.load(Ordering::SeqCst) - calls_before
     }
 }
 
 #[test]
 fn fires_periodically_once_started() {
     let fixture = Fixture::new();
-    assert_eq!(fixture.calls_in(1_000), 0, "a new timer is stopped");
+    assert_eq!(fixture.calls_in(1_000), 0, "a new timer must not fire");
     fixture.timer.restart();
     assert_eq!(fixture.calls_in(49), 0);
     assert_eq!(fixture.calls_in(951), 20);
@@ -81,11 +84,11 @@ fn resumes_after_stop_and_restart() {
 }
 
 #[test]
-fn restart_since_shortens_the_first_delay() {
+fn restart_since_shortens_first_delay() {
     let fixture = Fixture::new();
     fixture.timer.restart_since(Duration::from_millis(30));
     assert_eq!(fixture.calls_in(25), 1);
-    assert_eq!(fixture.calls_in(40), 0, "only the first delay is shortened");
+    assert_eq!(fixture.calls_in(40), 0, "only the first delay must be shortened");
     fixture.timer.restart_since(Duration::from_secs(9));
     assert_eq!(fixture.calls_in(5), 1);
 }
@@ -101,7 +104,7 @@ fn destroyed_timer_ignores_restart() {
 
 #[test]
 fn destroy_in_callback_is_final() {
-    let fixture = Fixture::during(|timer| {
+    let fixture = Fixture::with_hook(|timer| {
         timer.destroy();
         timer.restart();
     });
@@ -117,24 +120,28 @@ fn adjust_sets_each_delay() {
         recorded.lock().push(period);
         Duration::from_millis(100)
     };
-    let fixture = Fixture::with(Box::new(adjust), Box::new(|_| {}));
+    let fixture = Fixture::with_adjust(Box::new(adjust), Box::new(|_| {}));
     fixture.timer.restart();
     assert_eq!(fixture.calls_in(1_000), 10);
-    assert_eq!(*periods.lock(), [Duration::from_millis(50); 11], "adjust runs before every delay");
+    assert_eq!(
+        *periods.lock(),
+        [Duration::from_millis(50); 11],
+        "`adjust` must run before every delay"
+    );
 }
 
 #[test]
-fn restart_resets_the_delay() {
+fn restart_resets_delay() {
     let fixture = Fixture::new();
     let step = |_| {
         fixture.timer.restart();
         fixture.calls_in(80)
     };
-    assert_eq!((0..10).map(step).sum::<usize>(), 10, "each restart begins a full delay");
+    assert_eq!((0..10).map(step).sum::<usize>(), 10, "each restart must begin a full delay");
 }
 
 /// Operations that leave two pending firings in SOFAJRaft when they run during a call.
-const RENEWALS: [fn(&RepeatedTimer); 3] = [
+const RESTART_SEQUENCES: [fn(&RepeatedTimer); 3] = [
     |timer| timer.restart(),
     |timer| {
         timer.stop();
@@ -147,22 +154,23 @@ const RENEWALS: [fn(&RepeatedTimer); 3] = [
     },
 ];
 
-/// Runs `check` for each renewal, applied in every call and in every seventh. The next renewal
-/// would cancel a duplicate firing, so it only shows in the calls without one.
-fn check_renewals(check: impl Fn(fn(&RepeatedTimer), usize)) {
-    for renew in RENEWALS {
-        check(renew, 1);
-        check(renew, 7);
+/// Runs `check` for each restart sequence, applied first in every call and then in every seventh
+/// call. The next restart would cancel a duplicate firing, so a duplicate is visible only in calls
+/// without a restart.
+fn check_restart_sequences(check: impl Fn(fn(&RepeatedTimer), usize)) {
+    for restart_sequence in RESTART_SEQUENCES {
+        check(restart_sequence, 1);
+        check(restart_sequence, 7);
     }
 }
 
 #[test]
-fn restart_in_callback_keeps_the_rate() {
-    check_renewals(|renew, every| {
+fn restart_in_callback_keeps_rate() {
+    check_restart_sequences(|restart_sequence, interval| {
         let calls = AtomicUsize::new(0);
-        let fixture = Fixture::during(move |timer| {
-            if (calls.fetch_add(1, Ordering::SeqCst) + 1).is_multiple_of(every) {
-                renew(timer);
+        let fixture = Fixture::with_hook(move |timer| {
+            if (calls.fetch_add(1, Ordering::SeqCst) + 1).is_multiple_of(interval) {
+                restart_sequence(timer);
             }
         });
         fixture.timer.restart();
@@ -171,30 +179,30 @@ fn restart_in_callback_keeps_the_rate() {
 }
 
 #[test]
-fn concurrent_restart_during_callback_keeps_the_rate() {
-    check_renewals(|renew, every| {
-        let (called, call) = mpsc::channel();
-        let (release, released) = mpsc::channel();
-        let (end, released) = (called.clone(), Mutex::new(released));
-        let fixture = Fixture::during(move |_| {
-            called.send(true).unwrap();
-            released.lock().recv().unwrap();
+fn concurrent_restart_during_callback_keeps_rate() {
+    check_restart_sequences(|restart_sequence, interval| {
+        let (call_sender, call_receiver) = mpsc::channel();
+        let (release_sender, release_receiver) = mpsc::channel();
+        let (end_sender, release_receiver) = (call_sender.clone(), Mutex::new(release_receiver));
+        let fixture = Fixture::with_hook(move |_| {
+            call_sender.send(true).unwrap();
+            release_receiver.lock().recv().unwrap();
         });
         fixture.timer.restart();
         let timer = fixture.timer.clone();
         let calls = std::thread::scope(|scope| {
             scope.spawn(move || {
                 let mut calls = 0_usize;
-                while call.recv().unwrap() {
+                while call_receiver.recv().unwrap() {
                     calls += 1;
-                    if calls.is_multiple_of(every) {
-                        renew(&timer);
+                    if calls.is_multiple_of(interval) {
+                        restart_sequence(&timer);
                     }
-                    release.send(()).unwrap();
+                    release_sender.send(()).unwrap();
                 }
             });
             let calls = fixture.calls_in(1_000);
-            end.send(false).unwrap();
+            end_sender.send(false).unwrap();
             calls
         });
         assert_eq!(calls, 20);
@@ -202,30 +210,32 @@ fn concurrent_restart_during_callback_keeps_the_rate() {
 }
 
 #[test]
-fn callback_panic_does_not_stop_the_timer() {
-    let fixture = Fixture::during(|_| panic!("in a call"));
+fn callback_panic_does_not_stop_timer() {
+    let fixture = Fixture::with_hook(|_| panic!("injected panic"));
     fixture.timer.restart();
     assert_eq!((fixture.calls_in(500), fixture.test_env.log_lines()), (10, 10));
 }
 
 #[test]
-fn adjust_panic_falls_back_to_the_period() {
-    let fixture = Fixture::with(Box::new(|_| panic!("in adjust")), Box::new(|_| {}));
+fn adjust_panic_falls_back_to_period() {
+    let fixture = Fixture::with_adjust(Box::new(|_| panic!("injected panic")), Box::new(|_| {}));
     fixture.timer.restart();
     assert_eq!(fixture.calls_in(500), 10);
 }
 
 #[test]
-fn a_stopped_timer_does_not_fire_late() {
+fn stopped_timer_does_not_fire_late() {
     // Both timers expire in the same tick, and the first one's callback stops the second.
     let test_env = TestEnv::new();
     let driver = test_env.timer();
-    let later: Arc<Mutex<Option<RepeatedTimer>>> = Arc::default();
-    let stop = later.clone();
+    let second_slot: Arc<Mutex<Option<RepeatedTimer>>> = Arc::default();
+    let stop = second_slot.clone();
     let stop = move |_: &RepeatedTimer| stop.lock().as_ref().unwrap().stop();
-    let first = Fixture::on(test_env, driver.clone(), Box::new(|period| period), Box::new(stop));
-    let second = Fixture::on(TestEnv::new(), driver, Box::new(|period| period), Box::new(|_| {}));
-    *later.lock() = Some(second.timer.clone());
+    let first =
+        Fixture::with_driver(test_env, driver.clone(), Box::new(|period| period), Box::new(stop));
+    let second =
+        Fixture::with_driver(TestEnv::new(), driver, Box::new(|period| period), Box::new(|_| {}));
+    *second_slot.lock() = Some(second.timer.clone());
     first.timer.restart();
     second.timer.restart();
     assert_eq!(first.calls_in(1_000), 20);
@@ -233,8 +243,8 @@ fn a_stopped_timer_does_not_fire_late() {
 }
 
 #[test]
-fn stop_in_callback_prevents_the_next_firing() {
-    let fixture = Fixture::during(RepeatedTimer::stop);
+fn stop_in_callback_prevents_next_firing() {
+    let fixture = Fixture::with_hook(RepeatedTimer::stop);
     fixture.timer.restart();
     assert_eq!(fixture.calls_in(1_000), 1);
     fixture.timer.restart();
@@ -242,11 +252,11 @@ fn stop_in_callback_prevents_the_next_firing() {
 }
 
 #[test]
-fn dropping_last_handle_cancels_the_firing() {
+fn dropping_last_handle_cancels_firing() {
     let test_env = TestEnv::new();
     let driver = test_env.timer();
-    let trigger = Arc::new(AtomicUsize::new(0));
-    let count = trigger.clone();
+    let calls = Arc::new(AtomicUsize::new(0));
+    let count = calls.clone();
     let on_trigger = move || {
         count.fetch_add(1, Ordering::SeqCst);
     };
@@ -257,8 +267,8 @@ fn dropping_last_handle_cancels_the_firing() {
     assert_eq!(driver.pending(), 1);
     drop(timer);
     assert_eq!(driver.pending(), 0);
-    test_env.pass_ms(1_000);
-    assert_eq!(trigger.load(Ordering::SeqCst), 0);
+    test_env.advance_ms(1_000);
+    assert_eq!(calls.load(Ordering::SeqCst), 0);
 }
 
 #[test]
@@ -276,13 +286,16 @@ fn random_delays_are_uniform() {
         recorded.lock().push((clock.now(), delay));
         delay
     };
-    let fixture = Fixture::on(test_env, timer, Box::new(adjust), Box::new(|_| {}));
+    let fixture = Fixture::with_driver(test_env, timer, Box::new(adjust), Box::new(|_| {}));
     fixture.timer.restart();
     while fixture.calls_in(1_000_000) > 0 && fixture.calls.load(Ordering::SeqCst) < ROUNDS {}
     let rounds = rounds.lock();
     for round in rounds.windows(2) {
-        let (delay, took) = (round[0].1, round[1].0.since(round[0].0));
-        assert!(took >= delay && took <= delay + Duration::from_millis(1), "{delay:?}: {took:?}");
+        let (delay, elapsed) = (round[0].1, round[1].0.since(round[0].0));
+        assert!(
+            elapsed >= delay && elapsed <= delay + Duration::from_millis(1),
+            "{delay:?}: {elapsed:?}"
+        );
     }
     let delays: Vec<Duration> = rounds[..ROUNDS].iter().map(|round| round.1).collect();
     let mut buckets = [0_u32; 20];

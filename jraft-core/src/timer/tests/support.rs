@@ -28,7 +28,7 @@ impl TestEnv {
         let clock = Arc::new(VirtualClock { time: Arc::new(Mutex::new(time)) });
         let tasks = Arc::new(Tasks::default());
         let log_lines = Arc::new(AtomicUsize::new(0));
-        let log = slog::Logger::root(CountLines(log_lines.clone()), slog::o!());
+        let log = slog::Logger::root(LineCounter(log_lines.clone()), slog::o!());
         let env = Env::new(clock.clone(), Arc::new(SeededRng::new(1)), tasks.clone(), log);
         Self { env, clock, tasks, log_lines }
     }
@@ -41,17 +41,17 @@ impl TestEnv {
         self.clock.now()
     }
 
-    /// Advances the clock by `time`, running all tasks that become ready.
-    pub(super) fn pass(&self, time: Duration) {
-        let end = self.now() + time;
+    /// Advances the clock by `duration`, running all tasks that become ready.
+    pub(super) fn advance(&self, duration: Duration) {
+        let end = self.now() + duration;
         self.tasks.run();
         while self.clock.step(end) {
             self.tasks.run();
         }
     }
 
-    pub(super) fn pass_ms(&self, ms: u64) {
-        self.pass(Duration::from_millis(ms));
+    pub(super) fn advance_ms(&self, ms: u64) {
+        self.advance(Duration::from_millis(ms));
     }
 
     /// Returns the number of sleeps started so far.
@@ -86,16 +86,16 @@ impl VirtualClock {
     /// to `end` and returns `false`.
     fn step(&self, end: MonoTime) -> bool {
         let mut time = self.time.lock();
-        let next = time.sleepers.keys().next().map(|key| key.0).filter(|at| *at <= end);
-        let Some(at) = next else {
+        let next = time.sleepers.keys().next().map(|key| key.0).filter(|deadline| *deadline <= end);
+        let Some(deadline) = next else {
             time.now = end;
             return false;
         };
-        time.now = time.now.max(at);
-        let later = time.sleepers.split_off(&(at, u64::MAX));
-        let awake = std::mem::replace(&mut time.sleepers, later);
+        time.now = time.now.max(deadline);
+        let later_sleepers = time.sleepers.split_off(&(deadline, u64::MAX));
+        let due_sleepers = std::mem::replace(&mut time.sleepers, later_sleepers);
         drop(time);
-        awake.into_values().for_each(Waker::wake);
+        due_sleepers.into_values().for_each(Waker::wake);
         true
     }
 }
@@ -109,10 +109,10 @@ impl Clock for VirtualClock {
         SystemTime::UNIX_EPOCH
     }
 
-    fn sleep_until(&self, at: MonoTime) -> BoxFuture<'static, ()> {
+    fn sleep_until(&self, deadline: MonoTime) -> BoxFuture<'static, ()> {
         let mut time = self.time.lock();
         time.sleeps += 1;
-        Box::pin(Sleep { time: self.time.clone(), key: (at, time.sleeps) })
+        Box::pin(Sleep { time: self.time.clone(), key: (deadline, time.sleeps) })
     }
 }
 
@@ -181,9 +181,9 @@ impl Tasks {
     }
 }
 
-struct CountLines(Arc<AtomicUsize>);
+struct LineCounter(Arc<AtomicUsize>);
 
-impl slog::Drain for CountLines {
+impl slog::Drain for LineCounter {
     type Ok = ();
     type Err = slog::Never;
 

@@ -6,27 +6,29 @@ use std::time::Duration;
 use shuttle::future::block_on;
 use tokio::sync::oneshot;
 
-use crate::sync::tests::support::{Call, Count, ManualClock, at_once, env, explore};
+use crate::sync::tests::support::{
+    Call, ManualClock, SharedCounter, env, explore, run_concurrently,
+};
 use crate::sync::thread;
 use crate::timer::{RepeatedTimer, Timer};
 
 const PERIOD: Duration = Duration::from_millis(50);
 /// Margin for deadlines that are rounded up to a tick.
-const TICKS: Duration = Duration::from_millis(2);
+const TICK_MARGIN: Duration = Duration::from_millis(2);
 
 /// A repeated timer that counts its calls.
 struct Fixture {
     clock: Arc<ManualClock>,
     driver: Timer,
     timer: RepeatedTimer,
-    calls: Count,
+    calls: SharedCounter,
 }
 
 impl Fixture {
     fn new() -> Self {
         let (env, clock) = env();
         let driver = Timer::start(&env);
-        let calls = Count::default();
+        let calls = SharedCounter::default();
         let count = calls.clone();
         let on_trigger = Arc::new(move || count.add(1));
         let adjust = Box::new(|period| period);
@@ -34,14 +36,14 @@ impl Fixture {
         Self { clock, driver, timer, calls }
     }
 
-    fn of(&self, call: impl FnOnce(&RepeatedTimer) + Send + 'static) -> Call {
+    fn timer_call(&self, call: impl FnOnce(&RepeatedTimer) + Send + 'static) -> Call {
         let timer = self.timer.clone();
         Box::new(move || call(&timer))
     }
 
-    fn pass(&self, times: u32) -> Call {
+    fn advance(&self, times: u32) -> Call {
         let clock = Arc::clone(&self.clock);
-        Box::new(move || (0..times).for_each(|_| clock.pass(PERIOD + TICKS)))
+        Box::new(move || (0..times).for_each(|_| clock.advance(PERIOD + TICK_MARGIN)))
     }
 
     fn calls(&self) -> usize {
@@ -49,12 +51,12 @@ impl Fixture {
     }
 
     /// Advances the clock and waits until all due jobs have run.
-    fn settle(&self, time: Duration) {
-        let (sender, ran) = oneshot::channel();
+    fn advance_and_wait(&self, time: Duration) {
+        let (sender, receiver) = oneshot::channel();
         let job = Box::new(move || sender.send(()).unwrap());
         self.driver.schedule(time, job).unwrap();
-        self.clock.pass(time + TICKS);
-        block_on(ran).unwrap();
+        self.clock.advance(time + TICK_MARGIN);
+        block_on(receiver).unwrap();
     }
 }
 
@@ -63,18 +65,18 @@ fn at_most_one_callback_runs_after_stop() {
     explore(1_000, || {
         let fixture = Fixture::new();
         fixture.timer.restart();
-        let (calls, stopped) = (fixture.calls.clone(), Count::default());
-        let recorded = stopped.clone();
-        let stop = fixture.of(move |timer| {
+        let (calls, calls_at_stop) = (fixture.calls.clone(), SharedCounter::default());
+        let recorded = calls_at_stop.clone();
+        let stop = fixture.timer_call(move |timer| {
             timer.stop();
             recorded.add(calls.get());
         });
-        at_once([fixture.pass(2), stop]);
-        fixture.settle(Duration::ZERO);
+        run_concurrently([fixture.advance(2), stop]);
+        fixture.advance_and_wait(Duration::ZERO);
         let calls = fixture.calls();
-        assert!(calls <= stopped.get() + 1);
+        assert!(calls <= calls_at_stop.get() + 1);
         assert_eq!(fixture.driver.pending(), 0);
-        fixture.settle(10 * PERIOD);
+        fixture.advance_and_wait(10 * PERIOD);
         assert_eq!(fixture.calls(), calls);
     });
 }
@@ -84,60 +86,60 @@ fn concurrent_restarts_leave_one_pending_firing() {
     explore(1_000, || {
         let fixture = Fixture::new();
         fixture.timer.restart();
-        at_once([
-            fixture.pass(2),
-            fixture.of(RepeatedTimer::restart),
-            fixture.of(|timer| {
+        run_concurrently([
+            fixture.advance(2),
+            fixture.timer_call(RepeatedTimer::restart),
+            fixture.timer_call(|timer| {
                 timer.stop();
                 timer.restart();
             }),
         ]);
-        fixture.settle(Duration::ZERO);
+        fixture.advance_and_wait(Duration::ZERO);
         for _ in 0..2 {
             assert_eq!(fixture.driver.pending(), 1);
-            let before = fixture.calls();
-            fixture.settle(PERIOD + TICKS);
-            assert_eq!(fixture.calls(), before + 1);
+            let calls_before = fixture.calls();
+            fixture.advance_and_wait(PERIOD + TICK_MARGIN);
+            assert_eq!(fixture.calls(), calls_before + 1);
         }
     });
 }
 
 #[test]
-fn a_destroyed_timer_never_fires_again() {
+fn destroyed_timer_never_fires_again() {
     explore(1_000, || {
         let fixture = Fixture::new();
         fixture.timer.restart();
-        at_once([
-            fixture.pass(2),
-            fixture.of(RepeatedTimer::destroy),
-            fixture.of(RepeatedTimer::restart),
-            fixture.of(RepeatedTimer::destroy),
+        run_concurrently([
+            fixture.advance(2),
+            fixture.timer_call(RepeatedTimer::destroy),
+            fixture.timer_call(RepeatedTimer::restart),
+            fixture.timer_call(RepeatedTimer::destroy),
         ]);
-        fixture.settle(PERIOD + TICKS);
+        fixture.advance_and_wait(PERIOD + TICK_MARGIN);
         assert_eq!(fixture.driver.pending(), 0);
         let calls = fixture.calls();
-        fixture.settle(10 * PERIOD);
+        fixture.advance_and_wait(10 * PERIOD);
         assert_eq!(fixture.calls(), calls);
     });
 }
 
 #[test]
-fn earlier_job_wakes_the_driver() {
+fn earlier_job_wakes_driver() {
     explore(1_000, || {
         let (env, clock) = env();
         let driver = Timer::start(&env);
-        let job = |after: Duration| -> Call {
+        let job = |delay: Duration| -> Call {
             let (driver, clock) = (driver.clone(), Arc::clone(&clock));
-            let (sender, ran) = oneshot::channel();
+            let (sender, receiver) = oneshot::channel();
             Box::new(move || {
-                driver.schedule(after, Box::new(move || sender.send(()).unwrap())).unwrap();
-                clock.pass(after + TICKS);
-                block_on(ran).unwrap();
+                driver.schedule(delay, Box::new(move || sender.send(()).unwrap())).unwrap();
+                clock.advance(delay + TICK_MARGIN);
+                block_on(receiver).unwrap();
             })
         };
-        let far = driver.schedule(Duration::from_secs(3600), Box::new(|| {})).unwrap();
-        at_once([job(PERIOD), job(2 * PERIOD), job(Duration::ZERO)]);
-        assert!(far.cancel());
+        let distant_job = driver.schedule(Duration::from_secs(3600), Box::new(|| {})).unwrap();
+        run_concurrently([job(PERIOD), job(2 * PERIOD), job(Duration::ZERO)]);
+        assert!(distant_job.cancel());
     });
 }
 
@@ -146,31 +148,31 @@ fn concurrent_stop_counts_pending_jobs() {
     explore(1_000, || {
         let (env, clock) = env();
         let driver = Timer::start(&env);
-        let (runs, never) = (Count::default(), Count::default());
-        let (accepted, ran) = (Count::default(), Count::default());
-        let job = |after: Duration| -> Call {
+        let (runs, dropped_jobs) = (SharedCounter::default(), SharedCounter::default());
+        let (accepted, runs_at_stop) = (SharedCounter::default(), SharedCounter::default());
+        let job = |delay: Duration| -> Call {
             let (driver, clock) = (driver.clone(), Arc::clone(&clock));
             let (runs, accepted) = (runs.clone(), accepted.clone());
             Box::new(move || {
                 let job = Box::new(move || runs.add(1));
-                accepted.add(usize::from(driver.schedule(after, job).is_some()));
-                clock.pass(after + TICKS);
+                accepted.add(usize::from(driver.schedule(delay, job).is_some()));
+                clock.advance(delay + TICK_MARGIN);
             })
         };
         let stop = {
-            let (driver, never) = (driver.clone(), never.clone());
-            let (ran, runs) = (ran.clone(), runs.clone());
+            let (driver, dropped_jobs) = (driver.clone(), dropped_jobs.clone());
+            let (runs_at_stop, runs) = (runs_at_stop.clone(), runs.clone());
             Box::new(move || {
-                never.add(driver.stop());
-                ran.add(runs.get());
+                dropped_jobs.add(driver.stop());
+                runs_at_stop.add(runs.get());
             })
         };
-        at_once([job(PERIOD), job(Duration::ZERO), stop]);
+        run_concurrently([job(PERIOD), job(Duration::ZERO), stop]);
         // A job that the driver had already dequeued may still be running.
-        while runs.get() + never.get() < accepted.get() {
+        while runs.get() + dropped_jobs.get() < accepted.get() {
             thread::yield_now();
         }
-        assert_eq!(runs.get() + never.get(), accepted.get());
-        assert!(runs.get() <= ran.get() + 1);
+        assert_eq!(runs.get() + dropped_jobs.get(), accepted.get());
+        assert!(runs.get() <= runs_at_stop.get() + 1);
     });
 }

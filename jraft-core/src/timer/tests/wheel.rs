@@ -46,13 +46,13 @@ struct Model {
     now: u64,
     tick: u64,
     waiting: BTreeMap<(u64, usize), usize>,
-    /// Each issued key and its key in `waiting`.
+    /// Each key that the wheel has issued, and the corresponding key in `waiting`.
     keys: Vec<(Key, (u64, usize))>,
-    cancelled: bool,
+    has_cancelled: bool,
 }
 
 impl Model {
-    fn end_of(&self, tick: u64) -> u64 {
+    fn tick_end(&self, tick: u64) -> u64 {
         u64::try_from(u128::from(tick) * u128::from(self.tick_nanos) + u128::from(START))
             .unwrap_or(u64::MAX)
     }
@@ -60,28 +60,29 @@ impl Model {
     fn insert(&mut self, wheel: &mut Wheel<usize>, deadline: u64) {
         let value = self.keys.len();
         let mut due = self.tick + 1;
-        if deadline > self.end_of(due) {
+        if deadline > self.tick_end(due) {
             due = (deadline - START).div_ceil(self.tick_nanos);
         }
         let deadline = MonoTime::from_nanos(deadline);
-        assert_eq!(wheel.fires_at(deadline).as_nanos(), self.end_of(due));
+        assert_eq!(wheel.fires_at(deadline).as_nanos(), self.tick_end(due));
         self.keys.push((wheel.insert(deadline, value), (due, value)));
         self.waiting.insert((due, value), value);
     }
 
     fn cancel(&mut self, wheel: &mut Wheel<usize>, id: prop::sample::Index) {
         if !self.keys.is_empty() {
-            let (key, place) = self.keys[id.index(self.keys.len())];
-            assert_eq!(wheel.cancel(key), self.waiting.remove(&place));
-            self.cancelled = true;
+            let (key, model_key) = self.keys[id.index(self.keys.len())];
+            assert_eq!(wheel.cancel(key), self.waiting.remove(&model_key));
+            self.has_cancelled = true;
         }
     }
 
     fn advance(&mut self, wheel: &mut Wheel<usize>, now: u64) -> usize {
         self.now = self.now.max(now);
         self.tick = self.tick.max(now.saturating_sub(START) / self.tick_nanos);
-        let later = self.waiting.split_off(&(self.tick + 1, 0));
-        let due: Vec<usize> = std::mem::replace(&mut self.waiting, later).into_values().collect();
+        let later_entries = self.waiting.split_off(&(self.tick + 1, 0));
+        let due: Vec<usize> =
+            std::mem::replace(&mut self.waiting, later_entries).into_values().collect();
         let mut fired = Vec::new();
         wheel.advance(MonoTime::from_nanos(now), &mut fired);
         assert_eq!(fired, due);
@@ -90,14 +91,14 @@ impl Model {
 
     fn advance_to_next(&mut self, wheel: &mut Wheel<usize>) {
         let Some((&(due, _), _)) = self.waiting.first_key_value() else { return };
-        if self.end_of(due) == u64::MAX {
+        if self.tick_end(due) == u64::MAX {
             return;
         }
         // Allow one spurious wake-up per slot whose earliest entry was cancelled.
         for _ in 0..=self.slots {
-            let next = wheel.next_deadline().expect("the wheel is not empty").as_nanos();
+            let next = wheel.next_deadline().expect("the wheel must not be empty").as_nanos();
             if self.advance(wheel, next) > 0 {
-                assert_eq!(next, self.end_of(due));
+                assert_eq!(next, self.tick_end(due));
                 return;
             }
         }
@@ -107,11 +108,14 @@ impl Model {
     fn check(&self, wheel: &Wheel<usize>) {
         assert_eq!(wheel.len(), self.waiting.len());
         assert_eq!(wheel.is_empty(), self.waiting.is_empty());
-        let first = self.waiting.first_key_value().map(|(&(due, _), _)| self.end_of(due));
+        let first = self.waiting.first_key_value().map(|(&(due, _), _)| self.tick_end(due));
         let next = wheel.next_deadline().map(MonoTime::as_nanos);
         assert_eq!(next.is_some(), first.is_some());
         assert!(next <= first, "next deadline is late: got {next:?}, expected {first:?}");
-        assert!(self.cancelled || next == first, "{next:?} instead of {first:?}");
+        assert!(
+            self.has_cancelled || next == first,
+            "the next deadline must be exact: got {next:?}, expected {first:?}"
+        );
     }
 }
 
@@ -125,7 +129,7 @@ fn check(tick_nanos: u64, slots: usize, ops: Vec<Op>) {
         tick: 0,
         waiting: BTreeMap::new(),
         keys: Vec::new(),
-        cancelled: false,
+        has_cancelled: false,
     };
     for op in ops {
         match op {
@@ -148,11 +152,11 @@ fn check(tick_nanos: u64, slots: usize, ops: Vec<Op>) {
         }
         model.check(&wheel);
     }
-    let mut left = wheel.drain();
-    left.sort_unstable();
+    let mut drained = wheel.drain();
+    drained.sort_unstable();
     let mut waiting: Vec<usize> = model.waiting.into_values().collect();
     waiting.sort_unstable();
-    assert_eq!(left, waiting);
+    assert_eq!(drained, waiting);
     assert_eq!((wheel.len(), wheel.next_deadline()), (0, None));
 }
 
@@ -173,10 +177,10 @@ proptest! {
 #[test]
 fn stale_key_does_not_cancel_another_entry() {
     let mut wheel = Wheel::new(MonoTime::ZERO, Duration::from_millis(1), 8);
-    let at = MonoTime::from_nanos(5_000_000);
-    let first = wheel.insert(at, "first");
+    let deadline = MonoTime::from_nanos(5_000_000);
+    let first = wheel.insert(deadline, "first");
     assert_eq!(wheel.cancel(first), Some("first"));
-    let second = wheel.insert(at, "second");
+    let second = wheel.insert(deadline, "second");
     assert_eq!(wheel.cancel(first), None);
     assert_eq!(wheel.cancel(second), Some("second"));
 }
@@ -184,12 +188,12 @@ fn stale_key_does_not_cancel_another_entry() {
 #[test]
 fn reuses_free_slab_entries() {
     let mut wheel = Wheel::new(MonoTime::ZERO, Duration::from_millis(1), 8);
-    let place = |key: Key| format!("{key:?}").split("id").next().unwrap().to_owned();
+    let slab_index = |key: Key| format!("{key:?}").split("id").next().unwrap().to_owned();
     let first = wheel.insert(MonoTime::ZERO, ());
     wheel.cancel(first);
     for _ in 0..10 {
         let key = wheel.insert(MonoTime::ZERO, ());
-        assert_eq!(place(key), place(first));
+        assert_eq!(slab_index(key), slab_index(first));
         wheel.advance(MonoTime::from_nanos(u64::from(u32::MAX)), &mut Vec::new());
         wheel.cancel(key);
         wheel.drain();

@@ -1,5 +1,5 @@
-//! Applies committed entries: runs of data entries as batches, and configuration entries between
-//! them.
+//! Applies committed entries. Consecutive data entries form one batch, and configuration entries
+//! are applied between batches.
 
 use std::iter::Peekable;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use jraft_spi::storage::ReadLimit;
 use jraft_spi::{ConfigurationEntry, EntryType, LogEntry, LogIndex, RaftError, Status, sim_point};
 
 use super::queue::ApplyRange;
-use super::{FsmWorker, halted, shut_down, superseded};
+use super::{FsmWorker, halt_at, shutdown_status, superseded_status};
 use crate::closure::{AcceptedTask, Committed, Outcome, Reply};
 use crate::fsm::{ApplyError, Entries, Slot};
 use crate::raft::state::event::Event;
@@ -34,7 +34,7 @@ impl FsmWorker {
                 self.fail(status);
             }
         }
-        let superseded = self.superseded.then(superseded);
+        let superseded = self.superseded.then(superseded_status);
         if let Some(status) = self.stop_reason().or(superseded) {
             waiters.for_each(|task| {
                 self.complete(task.done, task.context, Outcome::Unknown(status.clone()));
@@ -55,7 +55,7 @@ impl FsmWorker {
             let mut entries = Vec::new();
             while next <= last {
                 if self.host.is_shutting_down() {
-                    return Err(shut_down());
+                    return Err(shutdown_status());
                 }
                 entries.clear();
                 if let Err(status) = self.read(next, &mut entries) {
@@ -73,33 +73,33 @@ impl FsmWorker {
     }
 
     fn read(&self, from: LogIndex, entries: &mut Vec<LogEntry>) -> Result<(), Status> {
-        let io = |text: String| Status::new(RaftError::EIO, text);
-        self.reader.read(from, READ_LIMIT, entries).map_err(|error| io(error.to_string()))?;
+        let io_error = |text: String| Status::new(RaftError::EIO, text);
+        self.reader.read(from, READ_LIMIT, entries).map_err(|error| io_error(error.to_string()))?;
         match entries.first() {
             Some(first) if first.id.index == from => Ok(()),
-            _ => Err(io(format!("Corrupted entry at index={from}, not found"))),
+            _ => Err(io_error(format!("Corrupted entry at index={from}, not found"))),
         }
     }
 
-    /// Applies each run of data entries as one batch, and other entries one by one.
+    /// Applies each run of consecutive data entries as one batch, and other entries one by one.
     fn apply_entries(&mut self, entries: &[LogEntry], waiters: &mut Waiters) -> Result<(), Status> {
         let mut rest = entries;
         while let Some(first) = rest.first() {
-            assert_eq!(first.id.index, self.applied.next(), "entries are applied in order");
+            assert_eq!(first.id.index, self.applied.next(), "entries must be applied in order");
             if first.kind != EntryType::Data {
                 self.apply_configuration_entry(first);
                 self.term = first.id.term;
-                self.publish(first.id.index);
+                self.publish_applied(first.id.index);
                 rest = &rest[1..];
                 continue;
             }
             let is_data = |entry: &&LogEntry| entry.kind == EntryType::Data;
-            let (run, after) = rest.split_at(rest.iter().take_while(is_data).count());
+            let (run, remainder) = rest.split_at(rest.iter().take_while(is_data).count());
             self.apply_run(run, waiters)?;
             self.term = run.last().map_or(self.term, |last| last.id.term);
-            rest = after;
+            rest = remainder;
         }
-        self.hasher.add(entries, |sum| self.node.offer(Event::Applied(sum)));
+        self.hasher.add(entries, |hash| self.inbox.send(Event::Applied(hash)));
         Ok(())
     }
 
@@ -130,20 +130,20 @@ impl FsmWorker {
             })
             .collect();
         let host = Arc::clone(&self.host);
-        let before = self.applied;
-        let mut published = before;
+        let applied_before = self.applied;
+        let mut published = applied_before;
         let mut publish = |index: LogIndex| {
             published = published.max(index);
-            host.applied(index);
+            host.set_applied(index);
         };
-        let is_late = || host.is_past_deadline();
-        let mut entries = Entries::new(run, &mut slots, &mut publish, &is_late);
+        let is_past_deadline = || host.is_past_deadline();
+        let mut entries = Entries::new(run, &mut slots, &mut publish, &is_past_deadline);
         sim_point!("before batch");
         let result = self.call("on_apply", |machine| machine.on_apply(&mut entries));
         sim_point!("after batch");
         let yielded = entries.last_yielded();
         let remaining = entries.len();
-        let yielded = yielded.map_or(before, |id| id.index);
+        let yielded = yielded.map_or(applied_before, |id| id.index);
         let result =
             result.unwrap_or_else(|panic| Err(ApplyError::from_panic("on_apply", &*panic)));
         let failure = match result {
@@ -154,11 +154,11 @@ impl FsmWorker {
         let applied = failure.as_ref().map_or(yielded, |(rolled_back, _)| {
             LogIndex(yielded.0.saturating_sub(*rolled_back as u64)).max(published)
         });
-        self.publish(applied);
+        self.publish_applied(applied);
         let is_interrupted = remaining > 0 && failure.is_none();
-        let failure = failure.map(|(_, cause)| halted(applied.next(), &cause));
+        let failure = failure.map(|(_, cause)| halt_at(applied.next(), &cause));
         let status = failure.as_ref().map(|halted| halted.reason.clone());
-        let status = status.or_else(|| is_interrupted.then(shut_down));
+        let status = status.or_else(|| is_interrupted.then(shutdown_status));
         self.run_closures(|worker| worker.complete_run(run, slots, applied, status.as_ref()));
         if let Some(halted) = failure {
             self.halt(halted);
@@ -166,8 +166,8 @@ impl FsmWorker {
         status.map_or(Ok(()), Err)
     }
 
-    /// Completes the tasks of a batch. Those after `applied` get an unknown outcome if `error` is
-    /// set.
+    /// Completes the tasks of a batch. If `error` is set, the tasks after index `applied` get an
+    /// unknown outcome.
     fn complete_run(
         &self,
         run: &[LogEntry],
@@ -187,9 +187,9 @@ impl FsmWorker {
         }
     }
 
-    pub(in crate::worker) fn publish(&mut self, index: LogIndex) {
+    pub(in crate::worker) fn publish_applied(&mut self, index: LogIndex) {
         self.applied = index;
-        self.host.applied(index);
+        self.host.set_applied(index);
         sim_point!("applied published");
     }
 }

@@ -1,7 +1,7 @@
 //! The FSM worker, which owns the state machine. Corresponds to SOFAJRaft's `FSMCallerImpl`.
 //!
-//! Batches, leadership callbacks and task closures all run here, in one order and under no lock. A
-//! panic in a closure is logged.
+//! Batches, leadership callbacks and task closures all run on this worker, sequentially and without
+//! holding a lock. A panic in a closure is logged.
 //!
 //! If applying an entry fails or panics, the state machine halts until the node restarts, and the
 //! worker drops all later entries. The node keeps replicating and voting, since the quorum may need
@@ -31,29 +31,29 @@ use crate::sync::panic_text;
 /// The node as seen by the FSM worker. All methods are called on the worker.
 pub(crate) trait FsmHost: Send + Sync {
     /// Reports that all entries up to `index` are applied.
-    fn applied(&self, index: LogIndex);
+    fn set_applied(&self, index: LogIndex);
     /// Returns whether the node is shutting down. Entries that must be read from disk are then left
     /// for the next start.
     fn is_shutting_down(&self) -> bool;
     /// Builds the rejection for a task that was not committed.
     fn rejection(&self, status: Status) -> Rejection;
-    /// Returns whether the shutdown timeout has expired, which interrupts the current batch too.
+    /// Returns whether the shutdown timeout has expired. Expiry also interrupts the current batch.
     fn is_past_deadline(&self) -> bool {
         false
     }
     /// Logs a warning.
     fn warn(&self, text: &str);
     /// Counts a task that completed with an unknown outcome.
-    fn outcome_unknown(&self) {}
+    fn record_unknown_outcome(&self) {}
     /// Reports the application method that the worker enters, or `None` when it returns.
-    fn in_call(&self, _method: Option<&'static str>) {}
+    fn set_current_call(&self, _method: Option<&'static str>) {}
 }
 
 /// The worker that calls the state machine and completes tasks.
 pub(crate) struct FsmWorker {
     pub(super) machine: Box<dyn StateMachine>,
     pub(super) host: Arc<dyn FsmHost>,
-    pub(super) node: Arc<Inbox>,
+    pub(super) inbox: Arc<Inbox>,
     handle: Arc<FsmThread>,
     pub(super) reader: Arc<dyn LogReader>,
     pub(super) snapshots: Option<Arc<SnapshotThread>>,
@@ -62,7 +62,8 @@ pub(crate) struct FsmWorker {
     pub(super) term: Term,
     /// The newest configuration among the applied entries.
     pub(super) members: ConfigurationEntry,
-    /// Whether the next entries were removed by an installed snapshot that is yet to be loaded.
+    /// Whether an installed snapshot, which is not loaded yet, has replaced the next entries to
+    /// apply.
     pub(super) superseded: bool,
     pub(super) error: Option<Status>,
     /// Set after a failed apply. The failed entry may be partially applied.
@@ -80,39 +81,41 @@ impl Worker for FsmWorker {
     async fn execute(&mut self, command: FsmCommand) {
         match command {
             FsmCommand::Apply(range) => self.apply(range).await,
-            FsmCommand::Notice(notice) => self.notice(&notice),
-            FsmCommand::End { done, context, outcome } => {
+            FsmCommand::Notice(notice) => self.handle_notice(&notice),
+            FsmCommand::Complete { done, context, outcome } => {
                 self.run_closures(|worker| worker.complete(done, context, outcome));
                 if self.handle.on_completion() {
-                    self.node.offer(Event::Tasks);
+                    self.inbox.send(Event::Tasks);
                 }
             }
             FsmCommand::Dropped(callback, outcome) => {
-                self.run_closures(|worker| worker.guard(|| callback.run(outcome)));
+                self.run_closures(|worker| worker.catch_panic(|| callback.run(outcome)));
             }
             FsmCommand::Orphans(tasks) => {
                 self.orphans.add(tasks);
                 self.run_closures(Self::resolve_orphans);
             }
-            FsmCommand::AbandonOrphans(upto, reason) => {
-                self.run_closures(|worker| worker.abandon_orphans(&reason, |id| id.term <= upto));
+            FsmCommand::AbandonOrphans(max_term, reason) => {
+                self.run_closures(|worker| {
+                    worker.abandon_orphans(&reason, |id| id.term <= max_term)
+                });
             }
-            FsmCommand::WhenApplied(index, call) => self.when_applied(index, call),
+            FsmCommand::WhenApplied(index, callback) => self.when_applied(index, callback),
             FsmCommand::SaveSnapshot(job_id) => self.save_snapshot(job_id),
             FsmCommand::LoadSnapshot(job_id) => self.load_snapshot(job_id),
-            FsmCommand::Shutdown(done) => {
+            FsmCommand::Shutdown(sender) => {
                 self.shut_down();
                 // The shutdown may have timed out.
-                let _ = done.send(());
+                let _ = sender.send(());
             }
         }
     }
 
-    /// Fails the node after the worker stopped early, for example on a panic in a destructor of the
-    /// application.
+    /// Fails the node after the worker stopped early, for example on a panic in one of the
+    /// application's destructors.
     fn fail(&mut self) {
         let text = "the FSM worker has stopped or failed to start";
-        self.node.offer(Event::Failed(Status::new(RaftError::ESTATEMACHINE, text)));
+        self.inbox.send(Event::Failed(Status::new(RaftError::ESTATEMACHINE, text)));
     }
 }
 
@@ -120,7 +123,7 @@ impl FsmWorker {
     pub(crate) fn new(
         machine: Box<dyn StateMachine>,
         host: Arc<dyn FsmHost>,
-        node: Arc<Inbox>,
+        inbox: Arc<Inbox>,
         handle: Arc<FsmThread>,
         reader: Arc<dyn LogReader>,
         snapshots: Option<Arc<SnapshotThread>>,
@@ -128,7 +131,7 @@ impl FsmWorker {
         Self {
             machine,
             host,
-            node,
+            inbox,
             handle,
             reader,
             snapshots,
@@ -148,12 +151,12 @@ impl FsmWorker {
     pub(super) fn complete(&self, done: Option<Done>, context: Option<Context>, outcome: Outcome) {
         sim_point!("before closure");
         if matches!(outcome, Outcome::Unknown(_)) {
-            self.host.outcome_unknown();
+            self.host.record_unknown_outcome();
         }
         if let Some(done) = done {
-            self.guard(|| done.run(outcome));
+            self.catch_panic(|| done.run(outcome));
         }
-        self.guard(|| drop(context));
+        self.catch_panic(|| drop(context));
     }
 
     /// Calls the state machine and catches panics. Reports the call to the callback watchdog.
@@ -162,23 +165,22 @@ impl FsmWorker {
         method: &'static str,
         call: impl FnOnce(&mut dyn StateMachine) -> R,
     ) -> std::thread::Result<R> {
-        self.host.in_call(Some(method));
+        self.host.set_current_call(Some(method));
         let result = catch_unwind(AssertUnwindSafe(|| call(&mut *self.machine)));
-        self.host.in_call(None);
+        self.host.set_current_call(None);
         result
     }
 
-    /// Runs task closures and reports them to the watchdog as one call, since they are many and
-    /// short.
-    pub(super) fn run_closures(&mut self, call: impl FnOnce(&mut Self)) {
-        self.host.in_call(Some("task closures"));
-        call(self);
-        self.host.in_call(None);
+    /// Runs task closures. The watchdog sees them as one call, since they are numerous and short.
+    pub(super) fn run_closures(&mut self, callback: impl FnOnce(&mut Self)) {
+        self.host.set_current_call(Some("task closures"));
+        callback(self);
+        self.host.set_current_call(None);
     }
 
     /// Runs application code and logs a panic instead of propagating it.
-    fn guard(&self, call: impl FnOnce()) {
-        let result = catch_unwind(AssertUnwindSafe(call));
+    fn catch_panic(&self, callback: impl FnOnce()) {
+        let result = catch_unwind(AssertUnwindSafe(callback));
         self.log_if_panicked(result, "a task closure");
     }
 
@@ -188,24 +190,24 @@ impl FsmWorker {
         }
     }
 
-    fn notice(&mut self, notice: &FsmNotice) {
+    fn handle_notice(&mut self, notice: &FsmNotice) {
         if let FsmNotice::Error(status) = notice {
             self.error.get_or_insert_with(|| status.clone());
             self.release_waiting();
         }
         if self.halted.is_none() {
-            self.notify(notice);
+            self.deliver_notice(notice);
         }
     }
 
-    fn notify(&mut self, notice: &FsmNotice) {
+    fn deliver_notice(&mut self, notice: &FsmNotice) {
         if let FsmNotice::Error(status) = notice {
-            // End the leadership first: no leadership callback follows `on_error`.
-            self.notify(&FsmNotice::LeaderStop(Reason::Failed(status.clone())));
+            // Call `on_leader_stop` first, because no leadership callback may follow `on_error`.
+            self.deliver_notice(&FsmNotice::LeaderStop(Reason::Failed(status.clone())));
         }
         match notice {
-            // `on_leader_start` guarantees that all earlier entries are applied, which no longer
-            // holds.
+            // `on_leader_start` guarantees that all earlier entries are applied, which is not true
+            // after an error.
             FsmNotice::LeaderStart(_) if self.error.is_some() => return,
             FsmNotice::LeaderStart(_) => self.is_leader = true,
             // The leader stepped down before its first commit, so `on_leader_start` was not called.
@@ -235,7 +237,7 @@ impl FsmWorker {
     }
 
     pub(super) fn fail(&mut self, status: Status) {
-        self.node.offer(Event::Failed(status.clone()));
+        self.inbox.send(Event::Failed(status.clone()));
         self.error = Some(status);
     }
 
@@ -243,8 +245,8 @@ impl FsmWorker {
     /// called. The node keeps replicating and voting.
     pub(super) fn halt(&mut self, halted: Halted) {
         self.halted = Some(halted.clone());
-        self.notify(&FsmNotice::Error(halted.reason.clone()));
-        self.node.offer(Event::Halted(halted));
+        self.deliver_notice(&FsmNotice::Error(halted.reason.clone()));
+        self.inbox.send(Event::Halted(halted));
     }
 
     /// Returns the error or halt that prevents further applies, if any.
@@ -252,8 +254,8 @@ impl FsmWorker {
         self.error.clone().or_else(|| self.halted.as_ref().map(|halted| halted.reason.clone()))
     }
 
-    fn when_applied(&mut self, index: LogIndex, call: WhenApplied) {
-        self.waiting.entry(index).or_default().push(call);
+    fn when_applied(&mut self, index: LogIndex, callback: WhenApplied) {
+        self.waiting.entry(index).or_default().push(callback);
         self.release_waiting();
     }
 
@@ -261,20 +263,20 @@ impl FsmWorker {
     pub(super) fn release_waiting(&mut self) {
         self.resolve_orphans();
         let result = self.stop_reason().map_or(Ok(()), Err);
-        while let Some(first) = self.waiting.first_entry() {
-            if *first.key() > self.applied && result.is_ok() {
+        while let Some(entry) = self.waiting.first_entry() {
+            if *entry.key() > self.applied && result.is_ok() {
                 return;
             }
-            for call in first.remove() {
+            for callback in entry.remove() {
                 sim_point!("before waiter");
                 let result = result.clone();
-                self.guard(|| call(result));
+                self.catch_panic(|| callback(result));
             }
         }
     }
 
-    /// Rejects the orphans that can no longer commit. If applying has stopped, completes all of
-    /// them with an unknown outcome.
+    /// Rejects the orphans that can no longer commit. If the worker has stopped applying entries,
+    /// completes all orphans with an unknown outcome.
     fn resolve_orphans(&mut self) {
         if let Some(error) = self.stop_reason() {
             return self.abandon_orphans(&error, |_| true);
@@ -289,34 +291,34 @@ impl FsmWorker {
     }
 
     /// Completes the selected orphans with an unknown outcome.
-    pub(super) fn abandon_orphans(&mut self, reason: &Status, which: impl Fn(LogId) -> bool) {
-        for task in self.orphans.take_if(which) {
+    pub(super) fn abandon_orphans(&mut self, reason: &Status, predicate: impl Fn(LogId) -> bool) {
+        for task in self.orphans.take_if(predicate) {
             self.complete(task.done, task.context, Outcome::Unknown(reason.clone()));
         }
     }
 
     fn shut_down(&mut self) {
-        self.error.get_or_insert_with(shut_down);
+        self.error.get_or_insert_with(shutdown_status);
         self.release_waiting();
         let result = self.call("on_shutdown", |machine| machine.on_shutdown());
         self.log_if_panicked(result, "on_shutdown");
     }
 }
 
-pub(super) fn halted(at: LogIndex, cause: &str) -> Halted {
+pub(super) fn halt_at(index: LogIndex, cause: &str) -> Halted {
     let text = format!(
-        "the state machine has halted at entry {at}: {cause}. Restart this member with a fixed \
+        "the state machine has halted at entry {index}: {cause}. Restart this member with a fixed \
          binary or, if the leader runs the same binary, has applied the entry and has not halted, \
          with an empty data directory"
     );
-    Halted::new(at, Status::new(RaftError::ESTATEMACHINE, text))
+    Halted::new(index, Status::new(RaftError::ESTATEMACHINE, text))
 }
 
-pub(super) fn shut_down() -> Status {
+pub(super) fn shutdown_status() -> Status {
     Status::new(RaftError::ESHUTDOWN, "the node has shut down")
 }
 
-pub(super) fn superseded() -> Status {
+pub(super) fn superseded_status() -> Status {
     let text = "the entry was replaced by an installed snapshot, so its reply is unavailable";
     Status::new(RaftError::ESTALE, text)
 }

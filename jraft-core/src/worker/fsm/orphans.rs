@@ -25,7 +25,10 @@ impl Orphans {
         if self.0.is_empty() { None } else { self.0.remove(&(id.index, id.term)) }
     }
 
-    pub(in crate::worker) fn take_if(&mut self, ends: impl Fn(LogId) -> bool) -> Vec<AcceptedTask> {
-        self.0.extract_if(.., |_, task| ends(task.id)).map(|(_, task)| task).collect()
+    pub(in crate::worker) fn take_if(
+        &mut self,
+        predicate: impl Fn(LogId) -> bool,
+    ) -> Vec<AcceptedTask> {
+        self.0.extract_if(.., |_, task| predicate(task.id)).map(|(_, task)| task).collect()
     }
 }

@@ -30,14 +30,14 @@ pub(crate) enum FsmCommand {
     Apply(ApplyRange),
     Notice(FsmNotice),
     /// Complete a task that was not applied.
-    End {
+    Complete {
         done: Option<Done>,
         context: Option<Context>,
         outcome: Outcome,
     },
     /// Track the tasks that were pending when this node stepped down.
     Orphans(Vec<AcceptedTask>),
-    /// Complete the orphans up to this term with an unknown outcome, after a timeout.
+    /// Complete the orphans of this term and earlier ones with an unknown outcome, after a timeout.
     AbandonOrphans(Term, Status),
     /// Run the callback of a task that was dropped.
     Dropped(Callback, Outcome),
@@ -55,15 +55,15 @@ impl Work for FsmCommand {
     /// closures still run; the panic hook has already reported it.
     fn abandon(self) {
         let run = || match self {
-            Self::End { done, context, outcome } => {
-                // Dropped last, since it may panic.
+            Self::Complete { done, context, outcome } => {
+                // The context is dropped last, since its destructor may panic.
                 let _context = context;
                 if let Some(done) = done {
                     done.run(outcome);
                 }
             }
             Self::Dropped(callback, outcome) => callback.run(outcome),
-            // Dropping these queues any closures in them as `Dropped`.
+            // Dropping one of these commands queues the closures that it contains as `Dropped`.
             Self::Apply(_)
             | Self::Orphans(_)
             | Self::AbandonOrphans(..)
@@ -80,7 +80,7 @@ impl Work for FsmCommand {
 /// A handle to the FSM worker.
 pub(crate) struct FsmThread {
     pub(crate) thread: WorkerThread<FsmCommand>,
-    /// Number of `End` commands that are queued or running.
+    /// Number of `Complete` commands that are queued or running.
     completions: AtomicUsize,
     /// Number of completions at which backpressure applies.
     max_completions: usize,
@@ -93,8 +93,8 @@ impl FsmThread {
     }
 
     pub(crate) fn push(&self, command: FsmCommand) {
-        let callback = usize::from(matches!(command, FsmCommand::End { .. }));
-        self.completions.fetch_add(callback, Ordering::SeqCst);
+        let added_completions = usize::from(matches!(command, FsmCommand::Complete { .. }));
+        self.completions.fetch_add(added_completions, Ordering::SeqCst);
         self.thread.push(command);
     }
 
@@ -138,47 +138,51 @@ mod tests {
         fn fail(&mut self) {}
     }
 
-    fn end(call: impl FnOnce(Outcome) + Send + 'static) -> FsmCommand {
-        let done = Task::new(Vec::new()).done(call).done.expect("set above");
-        let outcome = Outcome::Rejected(Rejection::Busy(Status::new(RaftError::EBUSY, "no")));
-        FsmCommand::End { done: Some(done), context: None, outcome }
+    fn complete_command(callback: impl FnOnce(Outcome) + Send + 'static) -> FsmCommand {
+        let done =
+            Task::new(Vec::new()).done(callback).done.expect("the task must have a callback");
+        let outcome = Outcome::Rejected(Rejection::Busy(Status::new(RaftError::EBUSY, "busy")));
+        FsmCommand::Complete { done: Some(done), context: None, outcome }
     }
 
     #[test]
-    fn all_closures_run_after_worker_stops_despite_panics() {
+    fn closures_run_after_worker_stops_despite_panics() {
         let queue = FsmThread::new(8);
         let calls = std::sync::Arc::new(AtomicUsize::new(0));
-        let failing = || {
+        let panicking_command = || {
             let calls = std::sync::Arc::clone(&calls);
-            end(move |_| {
+            complete_command(move |_| {
                 calls.fetch_add(1, Ordering::SeqCst);
-                panic!("closure panic");
+                panic!("injected panic");
             })
         };
-        (0..3).for_each(|_| queue.push(failing()));
+        (0..3).for_each(|_| queue.push(panicking_command()));
         drop(queue.thread.run(NoopWorker));
-        (0..2).for_each(|_| queue.push(failing()));
+        (0..2).for_each(|_| queue.push(panicking_command()));
         assert_eq!(calls.load(Ordering::SeqCst), 5);
     }
 
     #[test]
     fn saturated_until_completions_drop_below_limit() {
         let queue = FsmThread::new(2);
-        queue.push(end(drop));
+        queue.push(complete_command(drop));
         assert!(!queue.is_saturated());
-        queue.push(end(drop));
-        queue.push(end(drop));
+        queue.push(complete_command(drop));
+        queue.push(complete_command(drop));
         assert!(queue.is_saturated() && !queue.on_completion());
-        assert!(queue.is_saturated() && queue.on_completion(), "signals once, at the limit");
+        assert!(
+            queue.is_saturated() && queue.on_completion(),
+            "only the completion at the limit must signal"
+        );
         assert!(!queue.is_saturated() && !queue.on_completion());
     }
 
     #[test]
     fn closed_queue_is_never_saturated() {
         let queue = FsmThread::new(2);
-        (0..3).for_each(|_| queue.push(end(drop)));
+        (0..3).for_each(|_| queue.push(complete_command(drop)));
         assert!(queue.is_saturated());
         queue.thread.close();
-        assert!(!queue.is_saturated(), "tasks would never be rejected");
+        assert!(!queue.is_saturated(), "a closed queue must not apply backpressure");
     }
 }

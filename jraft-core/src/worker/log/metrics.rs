@@ -14,11 +14,11 @@ pub(crate) struct LogMetrics {
     pub(in crate::worker) meta_fsync: Histogram,
     pub(in crate::worker) entries: Counter,
     pub(in crate::worker) bytes: Counter,
-    /// Start, in nanoseconds, of the oldest write that no fsync covers yet (`writing`) and of the
-    /// oldest that the fsync in flight covers (`syncing`); 0 if none. A stalled disk completes no
-    /// fsync, so only these reveal it.
-    writing: Gauge,
-    syncing: Gauge,
+    /// Start time of the oldest write that no fsync covers yet, in nanoseconds; 0 if there is none.
+    /// A stalled disk completes no fsync, so only this gauge and the next one reveal it.
+    unsynced_since: Gauge,
+    /// Start time of the oldest write that the fsync in flight covers; 0 if there is none.
+    syncing_since: Gauge,
 }
 
 /// The start time of an fsync.
@@ -27,28 +27,28 @@ pub(in crate::worker) struct SyncStart(MonoTime);
 
 impl LogMetrics {
     /// Records the start of a write.
-    pub(super) fn write(&self, clock: &dyn Clock) {
-        if self.writing.get() == 0 {
-            self.writing.set(clock.now().as_nanos().max(1));
+    pub(super) fn start_write(&self, clock: &dyn Clock) {
+        if self.unsynced_since.get() == 0 {
+            self.unsynced_since.set(clock.now().as_nanos().max(1));
         }
     }
 
     /// Records the start of an fsync that covers all writes so far.
     pub(super) fn start_sync(&self, clock: &dyn Clock) -> SyncStart {
         let now = clock.now();
-        let since = self.writing.get();
-        self.writing.set(0);
-        self.syncing.set(if since == 0 { now.as_nanos().max(1) } else { since });
+        let since = self.unsynced_since.get();
+        self.unsynced_since.set(0);
+        self.syncing_since.set(if since == 0 { now.as_nanos().max(1) } else { since });
         SyncStart(now)
     }
 
     /// Records that no write is waiting for an fsync.
     pub(super) fn set_idle(&self) {
-        self.writing.set(0);
+        self.unsynced_since.set(0);
     }
 
     pub(super) fn end_sync(&self, start: SyncStart, clock: &dyn Clock) {
-        self.syncing.set(0);
+        self.syncing_since.set(0);
         self.sync.record(clock.now().since(start.0), 1);
     }
 
@@ -59,10 +59,10 @@ impl LogMetrics {
     }
 
     pub(crate) fn add_to_report(&self, now: MonoTime, report: &mut LogReport) {
-        let since = [&self.writing, &self.syncing].map(Gauge::get).into_iter();
+        let since = [&self.unsynced_since, &self.syncing_since].map(Gauge::get).into_iter();
         let oldest = since.filter(|since| *since > 0).min().map(MonoTime::from_nanos);
-        let waits = oldest.map_or(Duration::ZERO, |oldest| now.since(oldest));
-        report.disk_stall_ms = in_millis(waits);
+        let stall_time = oldest.map_or(Duration::ZERO, |oldest| now.since(oldest));
+        report.disk_stall_ms = in_millis(stall_time);
         report.fsync = self.sync.snapshot();
         report.meta_fsync = self.meta_fsync.snapshot();
         report.written_entries = self.entries.get();

@@ -4,8 +4,8 @@
 //! order, fsyncs once for all groups of the engine, and reports the durable write IDs to the nodes.
 //! A data directory has one engine and one group.
 //!
-//! Appends, truncations and metadata saves (term and vote) share one order: the order in which the
-//! node decided them. A metadata save starts after all earlier writes are durable, and finishes
+//! Appends, truncations and metadata saves (term and vote) are executed in the order in which the
+//! node issued them. A metadata save starts after all earlier writes are durable, and finishes
 //! before any later write starts. A crash therefore leaves a prefix of the node's writes, and the
 //! log never has a higher term than the metadata.
 
@@ -35,6 +35,7 @@ pub(crate) struct OpenGroup {
 
 /// An opened group and its recovered state.
 pub(crate) struct OpenedGroup {
+    /// Identifies the group in later commands.
     pub(crate) slot: u64,
     pub(crate) reader: Arc<dyn LogReader>,
     pub(crate) recovered: Recovered,
@@ -49,7 +50,7 @@ pub(crate) enum Command {
     /// Report the group's durable writes and errors to this node.
     Attach {
         slot: u64,
-        node: Arc<Inbox>,
+        inbox: Arc<Inbox>,
     },
     Write {
         slot: u64,
@@ -60,6 +61,7 @@ pub(crate) enum Command {
         slot: u64,
         first_kept: LogIndex,
     },
+    /// Retry the writes that are waiting for disk space.
     Retry,
     /// Check that the engine's files still exist, then respond.
     CheckFiles(oneshot::Sender<()>),
@@ -84,21 +86,21 @@ pub(crate) struct LogThread {
 impl LogThread {
     /// Opens a group's log and metadata.
     pub(crate) async fn open(&self, group: OpenGroup) -> Result<OpenedGroup, StorageError> {
-        let (sender, opened) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         self.thread.push(Command::Open(group, sender));
-        opened.await.map_err(|_| closed_error())?
+        receiver.await.map_err(|_| closed_error())?
     }
 
     /// Registers `node` to receive the group's durable writes and errors.
     ///
     /// [`Event::DiskFull`] is not fatal. The write and all later ones stay queued until
     /// [`Self::retry`] succeeds.
-    pub(crate) fn attach(&self, slot: u64, node: Arc<Inbox>) {
-        self.thread.push(Command::Attach { slot, node });
+    pub(crate) fn attach(&self, slot: u64, inbox: Arc<Inbox>) {
+        self.thread.push(Command::Attach { slot, inbox });
     }
 
     /// Queues `writes`. Their IDs are reported once they are durable. Callers must submit writes in
-    /// the order in which they were decided.
+    /// the order in which the protocol issued them.
     pub(crate) fn write(&self, slot: u64, writes: Writes) {
         self.thread.push_or_join(Command::Write { slot, writes }, Command::join);
     }
@@ -118,21 +120,21 @@ impl LogThread {
     pub(super) async fn check_files_periodically(handle: Weak<Self>, env: Env) {
         loop {
             env.sleep(CHECK_FILES_INTERVAL).await;
-            let (sender, checked) = oneshot::channel();
+            let (sender, receiver) = oneshot::channel();
             let Some(handle) = handle.upgrade() else { return };
             handle.thread.push(Command::CheckFiles(sender));
             drop(handle);
             // An error means that the worker has stopped.
-            let Ok(()) = checked.await else { return };
+            let Ok(()) = receiver.await else { return };
         }
     }
 
-    /// Closes a group after its queued writes are issued, and waits for that.
+    /// Closes a group after its queued writes are issued, and waits until it is closed.
     pub(crate) async fn close_group(&self, slot: u64) {
-        let (closed, done) = oneshot::channel();
+        let (closed, receiver) = oneshot::channel();
         self.thread.push(Command::CloseGroup { slot, closed });
         // An error means that the worker has stopped, which also closes the group.
-        drop(done.await);
+        drop(receiver.await);
     }
 
     /// Returns the number of log fsyncs plus metadata saves so far.
@@ -149,10 +151,11 @@ impl Command {
     /// Merges `next` into this command if both are writes of the same group, or else returns it.
     pub(super) fn join(&mut self, next: Self) -> Option<Self> {
         match (self, next) {
-            (Self::Write { slot, writes }, Self::Write { slot: of, writes: more })
-                if *slot == of =>
-            {
-                for (write, write_id) in more {
+            (
+                Self::Write { slot, writes },
+                Self::Write { slot: next_slot, writes: next_writes },
+            ) if *slot == next_slot => {
+                for (write, write_id) in next_writes {
                     if writes.last().is_some_and(|(last, _)| write.replaces(last)) {
                         writes.pop();
                     }
@@ -166,10 +169,11 @@ impl Command {
 }
 
 impl Work for Command {
-    /// Fails a node that attaches too late. The worker itself fails those already attached.
+    /// Fails a node that attaches after the worker has stopped. The worker itself fails the nodes
+    /// that were already attached.
     fn abandon(self) {
-        if let Self::Attach { node, .. } = self {
-            node.offer(Event::Failed(disk_status(&closed_error())));
+        if let Self::Attach { inbox, .. } = self {
+            inbox.send(Event::Failed(disk_status(&closed_error())));
         }
     }
 }

@@ -25,7 +25,7 @@ use crate::worker::{Inbox, disk_status};
 /// A read of entries for replication.
 pub(crate) struct ReadJob {
     pub(crate) reader: Arc<dyn LogReader>,
-    pub(crate) node: Arc<Inbox>,
+    pub(crate) inbox: Arc<Inbox>,
     pub(crate) peer: PeerId,
     /// The version of the peer's replicator, returned with the entries.
     pub(crate) version: Version,
@@ -38,8 +38,8 @@ pub(crate) struct EntryJob {
     pub(crate) reader: Arc<dyn LogReader>,
     pub(crate) index: LogIndex,
     pub(crate) reply: oneshot::Sender<Result<Vec<LogEntry>, StorageError>>,
-    /// Held by the job and not by its caller, so that cancelled reads cannot pile up in the queue.
-    /// The type is erased, or clippy would treat every `Node` as a lock guard.
+    /// Held by the job and not by its caller, so that cancelled reads cannot accumulate in the
+    /// queue. The type is erased because clippy would otherwise treat every `Node` as a lock guard.
     pub(crate) _permit: Box<dyn Send>,
 }
 
@@ -60,8 +60,8 @@ pub(crate) enum Job {
 /// A handle to the read worker. There is one per log engine.
 pub(crate) type ReadThread = WorkerThread<Job>;
 
-/// Starts the read worker. With `log`, it runs on a thread and is throttled in favor of that log.
-/// Without, reads must not block, and it runs on the event loop.
+/// Starts the read worker. If `log` is given, the worker runs on a thread and is throttled while
+/// that log is busy. Otherwise it runs on the event loop, and reads must not block.
 pub(crate) fn start(env: &Env, name: &str, log: Option<Arc<LogThread>>) -> Arc<ReadThread> {
     let place = if log.is_some() { Place::Thread(format!("read {name}")) } else { Place::Loop };
     let throttle = log.map(|log| Throttle::for_reads(Arc::clone(&env.clock), log));
@@ -107,7 +107,7 @@ impl Work for Job {
 }
 
 impl FileJob {
-    /// Returns how many bytes were read.
+    /// Executes the job and returns the number of bytes read.
     fn run(self) -> usize {
         // A custom snapshot storage may panic.
         let read = catch_unwind(AssertUnwindSafe(|| self.read()));
@@ -117,7 +117,7 @@ impl FileJob {
             let text = format!("Fail to read from snapshot filename={name:?}: {reason}");
             Status::new(RaftError::EIO, text)
         });
-        let bytes = response.as_ref().map_or(0, |part| part.data.len());
+        let bytes = response.as_ref().map_or(0, |chunk| chunk.data.len());
         self.reply.send(response.map(RaftResponse::GetFile));
         bytes
     }
@@ -144,25 +144,26 @@ const ENTRY_OVERHEAD_BYTES: usize = 64;
 const MAX_CHUNK_BYTES: usize = 1 << 20;
 
 impl ReadJob {
-    /// Returns how many bytes were read.
+    /// Executes the job and returns the number of bytes read.
     fn run(self) -> usize {
-        let (read, bytes) = read_log(&*self.reader, self.from, self.limit);
-        self.notify(read);
+        let (result, bytes) = read_log(&*self.reader, self.from, self.limit);
+        self.notify(result);
         bytes
     }
 
     fn notify(self, entries: Result<Vec<LogEntry>, StorageError>) {
         let entries = entries.map_err(|error| disk_status(&error));
-        self.node.offer(Event::LogRead { peer: self.peer, version: self.version, entries });
+        self.inbox.send(Event::LogRead { peer: self.peer, version: self.version, entries });
     }
 }
 
 impl EntryJob {
-    /// Returns how many bytes were read.
+    /// Executes the job and returns the number of bytes read.
     fn run(self) -> usize {
-        let (read, bytes) = read_log(&*self.reader, self.index, ReadLimit { entries: 1, bytes: 0 });
+        let (result, bytes) =
+            read_log(&*self.reader, self.index, ReadLimit { entries: 1, bytes: 0 });
         // The caller may have cancelled the read.
-        drop(self.reply.send(read));
+        drop(self.reply.send(result));
         bytes
     }
 }

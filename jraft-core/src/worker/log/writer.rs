@@ -42,7 +42,7 @@ impl LogThread {
         );
         if place != Place::Loop {
             let check = Self::check_files_periodically(Arc::downgrade(&handle), env.clone());
-            env.spawn_on_loop("files", check);
+            env.spawn_on_loop("file check", check);
         }
         handle
     }
@@ -51,10 +51,10 @@ impl LogThread {
 struct Group {
     storage: Box<dyn LogStorage>,
     meta: Box<dyn RaftMetaStorage>,
-    node: Option<Arc<Inbox>>,
+    inbox: Option<Arc<Inbox>>,
     sync: bool,
-    /// The last write that no fsync or flush has been started for.
-    written: Option<WriteId>,
+    /// The last write for which no fsync or flush has been started.
+    last_unsynced_write: Option<WriteId>,
 }
 
 struct LogWorker {
@@ -63,16 +63,17 @@ struct LogWorker {
     clock: Arc<dyn Clock>,
     groups: BTreeMap<u64, Group>,
     next_slot: u64,
-    /// A write that hit a full disk, and all later ones. Bounded by the nodes' in-memory logs.
-    waiting: Vec<(u64, Write, WriteId)>,
+    /// The write that failed on a full disk, and all later writes. Bounded by the nodes' in-memory
+    /// logs.
+    deferred_writes: Vec<(u64, Write, WriteId)>,
     /// Payload bytes written since the last fsync.
-    unsynced: usize,
+    unsynced_bytes: usize,
     /// Resolves when the latest fsync completes.
-    syncing: Option<oneshot::Receiver<()>>,
-    /// The first fatal error, after which the engine is only closed. Shared with the completion
-    /// callbacks of asynchronous fsyncs.
-    failed: Arc<Mutex<Option<StorageError>>>,
-    /// Whether the nodes were notified of `failed`.
+    sync_in_flight: Option<oneshot::Receiver<()>>,
+    /// The first fatal error. Afterwards, the only call to the engine is `close`. Shared with the
+    /// completion callbacks of asynchronous fsyncs.
+    fatal_error: Arc<Mutex<Option<StorageError>>>,
+    /// Whether the nodes were notified of `fatal_error`.
     failure_reported: bool,
 }
 
@@ -82,7 +83,7 @@ impl Worker for LogWorker {
     async fn execute(&mut self, command: Command) {
         match command {
             Command::Open(group, reply) => drop(reply.send(self.open(group))),
-            Command::Attach { slot, node } => self.attach(slot, node),
+            Command::Attach { slot, inbox } => self.attach(slot, inbox),
             Command::Write { slot, writes } => {
                 for (write, write_id) in writes {
                     self.write(slot, write, write_id).await;
@@ -90,17 +91,17 @@ impl Worker for LogWorker {
             }
             Command::Compact { slot, first_kept } => self.compact(slot, first_kept),
             Command::Retry => self.retry().await,
-            Command::CheckFiles(done) => {
+            Command::CheckFiles(sender) => {
                 self.check_files();
                 // The event loop may have stopped.
-                let _ = done.send(());
+                let _ = sender.send(());
             }
             Command::CloseGroup { slot, closed } => {
                 self.sync();
                 self.groups.remove(&slot);
-                self.waiting.retain(|(of, ..)| *of != slot);
-                // Other groups' writes may be queued after this group's, and its node no longer
-                // triggers retries.
+                self.deferred_writes.retain(|(write_slot, ..)| *write_slot != slot);
+                // Other groups' writes may be queued behind this group's writes, and this group's
+                // node no longer triggers retries.
                 self.retry().await;
                 sim_point!("group closed");
                 let _ = closed.send(());
@@ -118,8 +119,8 @@ impl Worker for LogWorker {
 
     /// Fails all groups.
     fn fail(&mut self) {
-        self.failed.lock().get_or_insert_with(closed_error);
-        self.has_failed();
+        self.fatal_error.lock().get_or_insert_with(closed_error);
+        self.check_failure();
     }
 }
 
@@ -131,35 +132,35 @@ impl LogWorker {
             clock,
             groups: BTreeMap::new(),
             next_slot: 0,
-            waiting: Vec::new(),
-            unsynced: 0,
-            syncing: None,
-            failed: Arc::default(),
+            deferred_writes: Vec::new(),
+            unsynced_bytes: 0,
+            sync_in_flight: None,
+            fatal_error: Arc::default(),
             failure_reported: false,
         }
     }
 
     fn check_files(&mut self) {
-        if !self.has_failed()
+        if !self.check_failure()
             && let Err(error) = self.engine.check_files()
         {
-            self.failed.lock().get_or_insert(error);
-            self.has_failed();
+            self.fatal_error.lock().get_or_insert(error);
+            self.check_failure();
         }
     }
 
     async fn retry(&mut self) {
-        for (slot, write, write_id) in std::mem::take(&mut self.waiting) {
+        for (slot, write, write_id) in std::mem::take(&mut self.deferred_writes) {
             self.write(slot, write, write_id).await;
         }
     }
 
     /// Removes a log prefix, ahead of any writes that wait for disk space.
     ///
-    /// That is safe because it affects only committed entries, and it frees space. A disk-full
-    /// error is ignored, since the next compaction covers the same entries.
+    /// Reordering is safe because compaction affects only committed entries, and it frees space. A
+    /// disk-full error is ignored, since the next compaction covers the same entries.
     fn compact(&mut self, slot: u64, first_kept: LogIndex) {
-        if self.has_failed() {
+        if self.check_failure() {
             return;
         }
         let Some(group) = self.groups.get_mut(&slot) else { return };
@@ -167,25 +168,25 @@ impl LogWorker {
         if let Err(error) = group.storage.truncate_prefix(first_kept)
             && !error.is_full()
         {
-            self.failed.lock().get_or_insert(error);
-            self.has_failed();
+            self.fatal_error.lock().get_or_insert(error);
+            self.check_failure();
         }
     }
 
-    fn attach(&mut self, slot: u64, node: Arc<Inbox>) {
-        let failed = self.failed.lock().clone();
-        if let Some(error) = failed {
-            node.offer(Event::Failed(disk_status(&error)));
+    fn attach(&mut self, slot: u64, inbox: Arc<Inbox>) {
+        let fatal_error = self.fatal_error.lock().clone();
+        if let Some(error) = fatal_error {
+            inbox.send(Event::Failed(disk_status(&error)));
         }
         if let Some(group) = self.groups.get_mut(&slot) {
-            group.node = Some(node);
+            group.inbox = Some(inbox);
         }
     }
 
     fn open(&mut self, open: OpenGroup) -> Result<OpenedGroup, StorageError> {
-        let failed = self.failed.lock().clone();
-        if let Some(failed) = failed {
-            return Err(failed);
+        let fatal_error = self.fatal_error.lock().clone();
+        if let Some(fatal_error) = fatal_error {
+            return Err(fatal_error);
         }
         let OpenedLog { storage, reader, recovered, .. } = self.engine.open(&open.group)?;
         let mut meta_storage = open.meta;
@@ -193,24 +194,31 @@ impl LogWorker {
         sim_point!("group opened");
         let slot = self.next_slot;
         self.next_slot += 1;
-        let group =
-            Group { storage, meta: meta_storage, node: None, sync: open.sync, written: None };
+        let group = Group {
+            storage,
+            meta: meta_storage,
+            inbox: None,
+            sync: open.sync,
+            last_unsynced_write: None,
+        };
         self.groups.insert(slot, group);
         Ok(OpenedGroup { slot, reader, recovered, meta })
     }
 
     async fn write(&mut self, slot: u64, mut write: Write, write_id: WriteId) {
-        if self.has_failed() {
+        if self.check_failure() {
             return;
         }
         if matches!(write, Write::Log(LogChange::Reset(_))) {
             // The reset would discard this log's waiting writes anyway.
-            self.waiting.retain(|(of, write, _)| *of != slot || matches!(write, Write::Meta(_)));
+            self.deferred_writes.retain(|(write_slot, write, _)| {
+                *write_slot != slot || matches!(write, Write::Meta(_))
+            });
         }
-        if !self.waiting.is_empty() {
+        if !self.deferred_writes.is_empty() {
             return self.defer_until_space(slot, write, write_id);
         }
-        self.handle.metrics.write(&*self.clock);
+        self.handle.metrics.start_write(&*self.clock);
         let result = match &write {
             Write::Meta(meta) => self.save_meta(slot, meta, write_id).await,
             Write::Log(change) => self.write_log(slot, change, write_id),
@@ -225,17 +233,21 @@ impl LogWorker {
                 self.notify(slot, Event::DiskFull(write_id, error.to_string()));
             }
             Err(error) => {
-                self.failed.lock().get_or_insert(error);
-                self.has_failed();
+                self.fatal_error.lock().get_or_insert(error);
+                self.check_failure();
             }
         }
     }
 
     fn defer_until_space(&mut self, slot: u64, write: Write, write_id: WriteId) {
-        if self.waiting.last().is_some_and(|(of, last, _)| *of == slot && write.replaces(last)) {
-            self.waiting.pop();
+        if self
+            .deferred_writes
+            .last()
+            .is_some_and(|(write_slot, last, _)| *write_slot == slot && write.replaces(last))
+        {
+            self.deferred_writes.pop();
         }
-        self.waiting.push((slot, write, write_id));
+        self.deferred_writes.push((slot, write, write_id));
     }
 
     fn write_log(
@@ -250,7 +262,7 @@ impl LogWorker {
             LogChange::Append(slice) => {
                 group.storage.append(slice.entries())?;
                 let bytes = slice.entries().iter().map(|entry| entry.data.len()).sum::<usize>();
-                self.unsynced += bytes;
+                self.unsynced_bytes += bytes;
                 self.handle.metrics.entries.add(slice.entries().len() as u64);
                 self.handle.metrics.bytes.add(bytes as u64);
             }
@@ -258,8 +270,8 @@ impl LogWorker {
             LogChange::Reset(next) => group.storage.reset(*next)?,
         }
         sim_point!("after log write");
-        group.written = Some(write_id);
-        if self.unsynced >= SYNC_BYTES {
+        group.last_unsynced_write = Some(write_id);
+        if self.unsynced_bytes >= SYNC_BYTES {
             self.sync();
         }
         Ok(())
@@ -274,19 +286,19 @@ impl LogWorker {
         write_id: WriteId,
     ) -> Result<(), StorageError> {
         self.sync();
-        if let Some(syncing) = self.syncing.take() {
+        if let Some(sync_in_flight) = self.sync_in_flight.take() {
             // An error means that the fsync was abandoned, which its callback has already reported.
-            drop(syncing.await);
+            drop(sync_in_flight.await);
         }
-        if self.has_failed() {
+        if self.check_failure() {
             return Ok(());
         }
         let Some(group) = self.groups.get_mut(&slot) else { return Ok(()) };
         sim_point!("before meta save");
         let start = self.clock.now();
-        let (sender, saved) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         group.meta.save(meta, Durable::new(|result| drop(sender.send(result))));
-        let result = saved.await.unwrap_or_else(|_| Err(closed_error()));
+        let result = receiver.await.unwrap_or_else(|_| Err(closed_error()));
         sim_point!("after meta save");
         self.handle.metrics.end_meta_fsync(start, &*self.clock);
         self.handle.meta_saves.fetch_add(1, Ordering::Relaxed);
@@ -294,7 +306,8 @@ impl LogWorker {
             Err(error) if error.is_full() => return Err(error),
             Err(error) => {
                 self.notify(slot, Event::Failed(disk_status(&error)));
-                // Stop writing this group, or its log could get ahead of its persisted term.
+                // Stop writing this group. Otherwise its log could have a higher term than its
+                // metadata.
                 self.groups.remove(&slot);
             }
             Ok(()) => self.notify(slot, Event::Durable(write_id)),
@@ -303,62 +316,62 @@ impl LogWorker {
     }
 
     fn notify(&self, slot: u64, event: Event) {
-        if let Some(node) = self.groups.get(&slot).and_then(|group| group.node.as_ref()) {
-            node.offer(event);
+        if let Some(inbox) = self.groups.get(&slot).and_then(|group| group.inbox.as_ref()) {
+            inbox.send(event);
         }
     }
 
     /// Starts one fsync for the writes of all groups, or flushes if none of them has `sync`
     /// enabled.
     fn sync(&mut self) {
-        self.unsynced = 0;
-        let mut written = self.groups.values().filter(|group| group.written.is_some());
+        self.unsynced_bytes = 0;
+        let mut written = self.groups.values().filter(|group| group.last_unsynced_write.is_some());
         let needs_fsync = written.any(|group| group.sync);
-        let to_notify: Vec<(WriteId, Arc<Inbox>)> = (self.groups.values_mut())
-            .filter_map(|group| group.written.take().zip(group.node.clone()))
+        let notifications: Vec<(WriteId, Arc<Inbox>)> = (self.groups.values_mut())
+            .filter_map(|group| group.last_unsynced_write.take().zip(group.inbox.clone()))
             .collect();
-        if to_notify.is_empty() || self.has_failed() {
+        if notifications.is_empty() || self.check_failure() {
             return self.handle.metrics.set_idle();
         }
         sim_point!("before log sync");
         let metrics = Arc::clone(&self.handle.metrics);
         let clock = Arc::clone(&self.clock);
         let start = metrics.start_sync(&*clock);
-        let failed = Arc::clone(&self.failed);
-        let (ended, syncing) = oneshot::channel();
+        let fatal_error = Arc::clone(&self.fatal_error);
+        let (sync_sender, sync_in_flight) = oneshot::channel();
         let done = Durable::new(move |result| {
             metrics.end_sync(start, &*clock);
             let result = result.map_err(into_fatal);
-            for (write_id, node) in to_notify {
-                node.offer(match &result {
+            for (write_id, inbox) in notifications {
+                inbox.send(match &result {
                     Ok(()) => Event::Durable(write_id),
                     Err(error) => Event::Failed(disk_status(error)),
                 });
             }
             if let Err(error) = result {
-                failed.lock().get_or_insert(error);
+                fatal_error.lock().get_or_insert(error);
             }
             // The worker may have stopped.
-            let _ = ended.send(());
+            let _ = sync_sender.send(());
         });
         if needs_fsync {
             self.engine.sync(done);
-            self.syncing = Some(syncing);
+            self.sync_in_flight = Some(sync_in_flight);
         } else {
             done.finish(self.engine.flush());
         }
         sim_point!("after log sync");
         self.handle.syncs.store(self.engine.sync_count(), Ordering::Relaxed);
-        self.has_failed();
+        self.check_failure();
     }
 
-    /// Returns whether the engine has failed, and notifies all nodes the first time. All groups
-    /// fail together, because the contents of the disk are unknown after an error.
-    fn has_failed(&mut self) -> bool {
-        let Some(error) = self.failed.lock().clone() else { return false };
+    /// Returns whether the engine has failed. The first call after a failure notifies all nodes.
+    /// All groups fail together, because the contents of the disk are unknown after an error.
+    fn check_failure(&mut self) -> bool {
+        let Some(error) = self.fatal_error.lock().clone() else { return false };
         if !std::mem::replace(&mut self.failure_reported, true) {
-            for node in self.groups.values().filter_map(|group| group.node.as_ref()) {
-                node.offer(Event::Failed(disk_status(&error)));
+            for inbox in self.groups.values().filter_map(|group| group.inbox.as_ref()) {
+                inbox.send(Event::Failed(disk_status(&error)));
             }
         }
         true

@@ -28,7 +28,7 @@ type PendingChunk = BoxFuture<'static, Option<Result<RaftResponse, RpcError>>>;
 /// A chunk request. `position` is the number of requests in flight when it was sent, itself
 /// included.
 struct InFlight {
-    at: MonoTime,
+    sent_at: MonoTime,
     position: u64,
     chunk: PendingChunk,
 }
@@ -38,8 +38,8 @@ struct Session<'a> {
     fetcher: &'a Fetcher,
     handle: &'a SnapshotThread,
     job_id: JobId,
-    from: SnapshotUri,
-    since: MonoTime,
+    source: SnapshotUri,
+    started_at: MonoTime,
 }
 
 impl Fetcher {
@@ -48,15 +48,16 @@ impl Fetcher {
         &self,
         handle: &SnapshotThread,
         job_id: JobId,
-        (last, from): (ConfigurationEntry, SnapshotUri),
+        (last, source): (ConfigurationEntry, SnapshotUri),
         storage: &mut dyn SnapshotStorage,
     ) -> Result<Draft, Status> {
-        let session = Session { fetcher: self, handle, job_id, from, since: self.env.clock.now() };
-        let mut table = session.table(&last).await?;
+        let session =
+            Session { fetcher: self, handle, job_id, source, started_at: self.env.clock.now() };
+        let mut table = session.fetch_table(&last).await?;
         let draft = if self.reuse_files { storage.resume(&table.files) } else { storage.create() };
         let mut draft = draft.map_err(|error| disk_status(&error))?;
         for file in &mut table.files {
-            session.file(file, &mut *draft).await?;
+            session.fetch_file(file, &mut *draft).await?;
             sim_point!("snapshot file fetched");
         }
         draft.seal(&table).map_err(|error| disk_status(&error))?;
@@ -65,21 +66,24 @@ impl Fetcher {
 }
 
 impl Session<'_> {
-    async fn table(&self, last: &ConfigurationEntry) -> Result<SnapshotTable, Status> {
+    /// Downloads the snapshot's table of files, and checks that the snapshot ends at `last`.
+    async fn fetch_table(&self, last: &ConfigurationEntry) -> Result<SnapshotTable, Status> {
         // SOFAJRaft returns the whole table, regardless of its size.
         let count = i32::MAX as u64;
         let in_flight = self.request_chunk(TABLE_NAME, 0, count);
         let bytes = self.await_chunk(in_flight, TABLE_NAME, 0, count).await?.data;
-        let invalid = |reason: String| self.failed(&format!("invalid snapshot table: {reason}"));
-        let table = SnapshotTable::decode(&bytes).map_err(|error| invalid(error.to_string()))?;
+        let invalid_table =
+            |reason: String| self.copy_error(&format!("invalid snapshot table: {reason}"));
+        let table =
+            SnapshotTable::decode(&bytes).map_err(|error| invalid_table(error.to_string()))?;
         if table.last.id != last.id {
-            return Err(invalid(format!("ends at {}, expected {}", table.last.id, last.id)));
+            return Err(invalid_table(format!("ends at {}, expected {}", table.last.id, last.id)));
         }
         Ok(table)
     }
 
     /// Adds one file to the draft, reusing a local copy if possible, and verifies its checksum.
-    async fn file(
+    async fn fetch_file(
         &self,
         file: &mut SnapshotFile,
         draft: &mut dyn SnapshotDraft,
@@ -88,28 +92,33 @@ impl Session<'_> {
         if self.fetcher.reuse_files && draft.read(&name).is_ok() {
             return Ok(());
         }
-        let disk = |error| Status::new(RaftError::EIO, format!("cannot write {name:?}: {error}"));
-        let mut to = draft.create(&name).map_err(disk)?;
-        let mut sum = FileChecksum::default();
-        if let Some(own) = self.find_local_copy(file) {
-            copy(&*own, &name, &mut *to, &mut sum).map_err(disk)?;
+        let write_error =
+            |error| Status::new(RaftError::EIO, format!("cannot write {name:?}: {error}"));
+        let mut writer = draft.create(&name).map_err(write_error)?;
+        let mut checksum = FileChecksum::default();
+        if let Some(local_snapshot) = self.find_local_copy(file) {
+            copy_local_file(&*local_snapshot, &name, &mut *writer, &mut checksum)
+                .map_err(write_error)?;
         } else {
             let size = file.size_and_crc.map(|(size, _)| size);
             self.fetch_chunks(&name, size, |data| {
-                sum.update(data);
-                self.handle.account(data.len()).and_then(|()| to.write_all(data)).map_err(disk)
+                checksum.update(data);
+                self.handle
+                    .record_write(data.len())
+                    .and_then(|()| writer.write_all(data))
+                    .map_err(write_error)
             })
             .await?;
         }
-        to.flush().map_err(disk)?;
-        let found = sum.size_and_crc();
+        writer.flush().map_err(write_error)?;
+        let actual = checksum.size_and_crc();
         if let Some(expected) =
-            file.size_and_crc.replace(found).filter(|expected| *expected != found)
+            file.size_and_crc.replace(actual).filter(|expected| *expected != actual)
         {
             let (size, crc) = expected;
-            let (found_size, found_crc) = found;
-            return Err(self.failed(&format!(
-                "{name:?} has {found_size} bytes and CRC-32 {found_crc:08x}, expected \
+            let (actual_size, actual_crc) = actual;
+            return Err(self.copy_error(&format!(
+                "{name:?} has {actual_size} bytes and CRC-32 {actual_crc:08x}, expected \
                  {size} and {crc:08x}"
             )));
         }
@@ -119,58 +128,62 @@ impl Session<'_> {
     /// Returns this node's latest snapshot if it contains an identical file.
     ///
     /// Files are compared by SHA-256. CRC-32 is not enough: all files that end with their own CRC
-    /// have the same one. SOFAJRaft's tables have neither, but may carry a checksum from the state
-    /// machine.
+    /// have the same CRC. SOFAJRaft's snapshot tables contain neither, but may contain a checksum
+    /// from the state machine.
     fn find_local_copy(&self, file: &SnapshotFile) -> Option<Arc<dyn SnapshotFiles>> {
-        let own = self.handle.newest().filter(|_| self.fetcher.reuse_files)?;
-        let known = own.table().find(&file.name)?;
+        let local_snapshot = self.handle.newest().filter(|_| self.fetcher.reuse_files)?;
+        let local_file = local_snapshot.table().find(&file.name)?;
         // Verify the contents, in case the local file is corrupt.
-        let mut sum = FileChecksum::default();
-        let is_same = if let Some(theirs) = &file.sha256 {
-            known.sha256.as_ref().is_none_or(|ours| ours == theirs)
-                && sha256(|to| copy(&*own, &file.name, to, &mut sum))
-                    .is_ok_and(|ours| ours == theirs)
+        let mut checksum = FileChecksum::default();
+        let is_same = if let Some(remote_hash) = &file.sha256 {
+            local_file.sha256.as_ref().is_none_or(|local_hash| local_hash == remote_hash)
+                && sha256(|writer| {
+                    copy_local_file(&*local_snapshot, &file.name, writer, &mut checksum)
+                })
+                .is_ok_and(|local_hash| local_hash == remote_hash)
         } else {
-            let is_known = file.size_and_crc.is_none() && file.checksum.is_some();
-            is_known
-                && file.checksum == known.checksum
-                && copy(&*own, &file.name, &mut io::sink(), &mut sum).is_ok()
-                && known.size_and_crc.is_none_or(|content| content == sum.size_and_crc())
+            let has_only_app_checksum = file.size_and_crc.is_none() && file.checksum.is_some();
+            has_only_app_checksum
+                && file.checksum == local_file.checksum
+                && copy_local_file(&*local_snapshot, &file.name, &mut io::sink(), &mut checksum)
+                    .is_ok()
+                && local_file.size_and_crc.is_none_or(|content| content == checksum.size_and_crc())
         };
-        is_same.then_some(own)
+        is_same.then_some(local_snapshot)
     }
 
-    /// Downloads a file with pipelined requests, and passes its chunks to `take` in order.
+    /// Downloads a file with pipelined requests, and passes its chunks to `on_chunk` in order.
     async fn fetch_chunks(
         &self,
         name: &str,
         size: Option<u64>,
-        mut take: impl FnMut(&[u8]) -> Result<(), Status>,
+        mut on_chunk: impl FnMut(&[u8]) -> Result<(), Status>,
     ) -> Result<(), Status> {
         let mut in_flight = VecDeque::new();
-        let mut done = 0;
+        let mut received_bytes = 0;
         let mut eof = size == Some(0);
         let mut window = 1;
         let clock = &self.fetcher.env.clock;
         while !eof {
-            self.fill_window(name, (done, size), window, &mut in_flight);
-            let InFlight { at, position, chunk: first } =
-                in_flight.pop_front().expect("the window has at least one request");
-            let chunk = self.await_chunk(first, name, done, self.fetcher.chunk).await?;
-            // Size the window to what arrives within the target latency. On a slow link, a request
-            // queued after many others would time out.
-            let took = clock.now().since(at).as_micros().max(1) as u64;
-            window = (position * TARGET_LATENCY.as_micros() as u64 / took)
+            self.fill_window(name, (received_bytes, size), window, &mut in_flight);
+            let InFlight { sent_at, position, chunk: first_attempt } =
+                in_flight.pop_front().expect("the window must have at least one request");
+            let chunk =
+                self.await_chunk(first_attempt, name, received_bytes, self.fetcher.chunk).await?;
+            // Limit the window to the number of chunks that arrive within the target latency. On a
+            // slow link, a request queued behind many others would time out.
+            let latency_us = clock.now().since(sent_at).as_micros().max(1) as u64;
+            window = (position * TARGET_LATENCY.as_micros() as u64 / latency_us)
                 .clamp(1, self.max_window(size));
             if !chunk.eof && chunk.data.len() as u64 != self.fetcher.chunk {
                 // After a short chunk, the requests in flight have the wrong offsets.
                 in_flight.clear();
             }
-            done += chunk.data.len() as u64;
-            if let Some(size) = size.filter(|size| done > *size) {
-                return Err(self.failed(&format!("{name:?} has more than {size} bytes")));
+            received_bytes += chunk.data.len() as u64;
+            if let Some(size) = size.filter(|size| received_bytes > *size) {
+                return Err(self.copy_error(&format!("{name:?} has more than {size} bytes")));
             }
-            take(&chunk.data)?;
+            on_chunk(&chunk.data)?;
             eof = chunk.eof;
             self.throttle().await?;
         }
@@ -184,12 +197,13 @@ impl Session<'_> {
         if rate == 0 {
             return Ok(());
         }
-        let due = Duration::from_millis(self.handle.written.load(Ordering::Relaxed) * 1000 / rate);
-        let early = due.saturating_sub(env.clock.now().since(self.since));
-        if early.is_zero() {
+        let min_elapsed =
+            Duration::from_millis(self.handle.written.load(Ordering::Relaxed) * 1000 / rate);
+        let delay = min_elapsed.saturating_sub(env.clock.now().since(self.started_at));
+        if delay.is_zero() {
             return Ok(());
         }
-        self.unless_stopped(self.on_loop(async move { env.sleep(early).await })).await
+        self.await_unless_cancelled(self.run_on_loop(async move { env.sleep(delay).await })).await
     }
 
     /// Returns the maximum number of requests in flight for a file.
@@ -204,20 +218,20 @@ impl Session<'_> {
     fn fill_window(
         &self,
         name: &str,
-        (done, size): (u64, Option<u64>),
+        (received_bytes, size): (u64, Option<u64>),
         window: u64,
         in_flight: &mut VecDeque<InFlight>,
     ) {
         let chunk = self.fetcher.chunk;
-        let at = self.fetcher.env.clock.now();
+        let sent_at = self.fetcher.env.clock.now();
         while (in_flight.len() as u64) < window {
-            let offset = done + in_flight.len() as u64 * chunk;
-            if offset > done && size.is_none_or(|size| offset >= size) {
+            let offset = received_bytes + in_flight.len() as u64 * chunk;
+            if offset > received_bytes && size.is_none_or(|size| offset >= size) {
                 return;
             }
             let position = in_flight.len() as u64 + 1;
             in_flight.push_back(InFlight {
-                at,
+                sent_at,
                 position,
                 chunk: self.request_chunk(name, offset, chunk),
             });
@@ -225,43 +239,43 @@ impl Session<'_> {
     }
 
     fn request_chunk(&self, name: &str, offset: u64, count: u64) -> PendingChunk {
-        let reader_id = self.from.reader_id;
+        let reader_id = self.source.reader_id;
         let request = GetFileRequest { reader_id, name: name.to_owned(), offset, count };
         let client = Arc::clone(&self.fetcher.client);
-        let at = self.from.endpoint.clone();
-        self.on_loop(async move {
-            client.call(&at, RaftRequest::GetFile(request), REQUEST_TIMEOUT).await
+        let endpoint = self.source.endpoint.clone();
+        self.run_on_loop(async move {
+            client.call(&endpoint, RaftRequest::GetFile(request), REQUEST_TIMEOUT).await
         })
     }
 
     /// Runs `task` on the event loop, which owns RPCs and timers, and returns its result.
-    fn on_loop<T: Send + 'static>(
+    fn run_on_loop<T: Send + 'static>(
         &self,
         task: impl Future<Output = T> + Send + 'static,
     ) -> BoxFuture<'static, Option<T>> {
         let (sender, result) = oneshot::channel();
         // The download may have been cancelled.
         let task = async move { drop(sender.send(task.await)) };
-        self.fetcher.env.spawn_on_loop("fetch", task);
+        self.fetcher.env.spawn_on_loop("snapshot download", task);
         Box::pin(async move { result.await.ok() })
     }
 
     /// Waits for a chunk and validates it. Retries a failed request at the same offset.
     async fn await_chunk(
         &self,
-        first: PendingChunk,
+        first_attempt: PendingChunk,
         name: &str,
         offset: u64,
         count: u64,
     ) -> Result<GetFileResponse, Status> {
-        let mut in_flight = first;
+        let mut in_flight = first_attempt;
         let mut failures = 0;
         loop {
-            let error = match self.unless_stopped(in_flight).await? {
+            let error = match self.await_unless_cancelled(in_flight).await? {
                 Ok(RaftResponse::GetFile(chunk)) => {
                     if chunk.data.is_empty() && !chunk.eof {
                         return Err(
-                            self.failed(&format!("empty chunk of {name:?} at offset {offset}"))
+                            self.copy_error(&format!("empty chunk of {name:?} at offset {offset}"))
                         );
                     }
                     let len = chunk.data.len() as u64;
@@ -269,11 +283,11 @@ impl Session<'_> {
                         let text = format!(
                             "received {len} bytes of {name:?} at offset {offset}, requested {count}"
                         );
-                        return Err(self.failed(&text));
+                        return Err(self.copy_error(&text));
                     }
                     return Ok(chunk);
                 }
-                Ok(_) => return Err(self.failed("unexpected response type")),
+                Ok(_) => return Err(self.copy_error("unexpected response type")),
                 Err(error) => error,
             };
             // Throttling by the sender does not count against the retry limit.
@@ -282,21 +296,26 @@ impl Session<'_> {
             failures += u32::from(!is_throttled);
             // ENOENT means that the sender closed the snapshot. Other errors may be transient: a
             // busy SOFAJRaft server rejects requests.
-            let is_final =
+            let is_permanent =
                 matches!(&error, RpcError::Remote(status) if status.is(RaftError::ENOENT));
-            if is_final || failures > MAX_RETRIES {
-                return Err(self.failed(&format!("{name:?} at offset {offset}: {error}")));
+            if is_permanent || failures > MAX_RETRIES {
+                return Err(self.copy_error(&format!("{name:?} at offset {offset}: {error}")));
             }
             let env = self.fetcher.env.clone();
             slog::info!(env.log, "snapshot chunk request failed, retrying";
                 "file" => name, "offset" => offset, "reason" => %error);
-            self.unless_stopped(self.on_loop(async move { env.sleep(RETRY_INTERVAL).await }))
-                .await?;
+            self.await_unless_cancelled(
+                self.run_on_loop(async move { env.sleep(RETRY_INTERVAL).await }),
+            )
+            .await?;
             in_flight = self.request_chunk(name, offset, count);
         }
     }
 
-    async fn unless_stopped<T>(&self, wait: BoxFuture<'static, Option<T>>) -> Result<T, Status> {
+    async fn await_unless_cancelled<T>(
+        &self,
+        future: BoxFuture<'static, Option<T>>,
+    ) -> Result<T, Status> {
         let stopped = async {
             while !self.handle.is_interrupted(self.job_id) {
                 self.handle.stop.notified().await;
@@ -308,26 +327,26 @@ impl Session<'_> {
                 let text = "Cancel the copier manually.";
                 Err(Status::new(RaftError::ECANCELED, text))
             }
-            result = wait => result.ok_or_else(|| self.failed("the node has stopped")),
+            result = future => result.ok_or_else(|| self.copy_error("the node has stopped")),
         }
     }
 
-    fn failed(&self, reason: &str) -> Status {
-        let text = format!("Fail to copy snapshot from {}: {reason}", self.from);
+    fn copy_error(&self, reason: &str) -> Status {
+        let text = format!("Fail to copy snapshot from {}: {reason}", self.source);
         Status::new(RaftError::EINTERNAL, text)
     }
 }
 
-/// Copies a file from a local snapshot and updates `sum`.
-fn copy(
-    from: &dyn SnapshotFiles,
+/// Copies a file from a local snapshot and updates `checksum`.
+fn copy_local_file(
+    snapshot: &dyn SnapshotFiles,
     name: &str,
-    to: &mut dyn Write,
-    sum: &mut FileChecksum,
+    writer: &mut dyn Write,
+    checksum: &mut FileChecksum,
 ) -> io::Result<()> {
-    from.read_chunks(name, &mut |chunk| {
-        sum.update(chunk);
-        to.write_all(chunk)
+    snapshot.read_chunks(name, &mut |chunk| {
+        checksum.update(chunk);
+        writer.write_all(chunk)
     })
 }
 

@@ -1,8 +1,9 @@
 //! The snapshot worker, which owns a node's snapshot storage.
 //!
 //! It writes the state that the state machine captured, or downloads the leader's snapshot, into a
-//! draft. The node then has it publish or discard the draft. The node runs one job at a time, and
-//! requests each step after the previous one is reported (`raft/handler/snapshot/job.rs`).
+//! draft (an unpublished snapshot). The node then requests that the draft be published or
+//! discarded. The node runs one job at a time, and requests each step after the previous one is
+//! reported (`raft/handler/snapshot/job.rs`).
 //!
 //! Snapshot writes are throttled while the log is busy, so that a large snapshot does not delay log
 //! fsyncs.
@@ -57,7 +58,7 @@ pub(crate) struct SnapshotThread {
     pub(crate) thread: WorkerThread<SnapshotCommand>,
     newest: Mutex<Option<Arc<dyn SnapshotFiles>>>,
     /// The download that was cancelled.
-    interrupted: Mutex<Option<JobId>>,
+    interrupted_job: Mutex<Option<JobId>>,
     /// Notified when a download is cancelled or the worker is closed.
     pub(super) stop: Notify,
     /// Bytes written for the current or most recent snapshot.
@@ -78,15 +79,15 @@ impl SnapshotThread {
 
     /// Opens the storage.
     pub(crate) async fn open(&self) -> Result<OpenedSnapshot, StorageError> {
-        let (sender, opened) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         self.thread.push(SnapshotCommand::Open(sender));
-        let stopped = || StorageError::Other("the snapshot worker has stopped".into());
-        opened.await.unwrap_or_else(|_| Err(stopped()))
+        let stopped_error = || StorageError::Other("the snapshot worker has stopped".into());
+        receiver.await.unwrap_or_else(|_| Err(stopped_error()))
     }
 
     /// Cancels a download.
     pub(crate) fn interrupt(&self, job_id: JobId) {
-        *self.interrupted.lock() = Some(job_id);
+        *self.interrupted_job.lock() = Some(job_id);
         self.stop.notify_one();
     }
 
@@ -97,7 +98,7 @@ impl SnapshotThread {
 
     /// Returns whether this download was cancelled or the worker is closed.
     pub(super) fn is_interrupted(&self, job_id: JobId) -> bool {
-        self.is_closed() || *self.interrupted.lock() == Some(job_id)
+        self.is_closed() || *self.interrupted_job.lock() == Some(job_id)
     }
 
     pub(super) fn is_closed(&self) -> bool {
@@ -105,7 +106,7 @@ impl SnapshotThread {
     }
 
     /// Counts written bytes and throttles. Fails during shutdown, which aborts the writer.
-    pub(super) fn account(&self, bytes: usize) -> io::Result<()> {
+    pub(super) fn record_write(&self, bytes: usize) -> io::Result<()> {
         self.written.fetch_add(bytes as u64, Ordering::Relaxed);
         self.pause_after(bytes)
     }
@@ -139,7 +140,7 @@ pub(crate) struct Fetcher {
     pub(crate) reuse_files: bool,
 }
 
-/// A sealed draft and its table.
+/// A draft that is sealed (complete, but not published), and its table of files.
 pub(super) type Draft = (SnapshotTable, Box<dyn SnapshotDraft>);
 
 struct SnapshotWorker {
@@ -155,32 +156,32 @@ impl Worker for SnapshotWorker {
     async fn execute(&mut self, command: SnapshotCommand) {
         match command {
             SnapshotCommand::Open(reply) => drop(reply.send(self.open())),
-            SnapshotCommand::Attach(node, fetcher) => {
-                self.attached = Some((node, fetcher));
+            SnapshotCommand::Attach(inbox, fetcher) => {
+                self.attached = Some((inbox, fetcher));
             }
-            SnapshotCommand::SaveRecords(make) => self.save_records(make),
+            SnapshotCommand::SaveRecords(render) => self.save_records(render),
             // Skip the remaining work during shutdown.
             _ if self.handle.is_closed() => {}
             SnapshotCommand::Save(job_id, last, save) => {
                 let draft = self.save(last, save);
                 self.store_draft(job_id, draft);
             }
-            SnapshotCommand::Work(job_id, work) => self.work(job_id, work).await,
+            SnapshotCommand::Work(job_id, work) => self.run_step(job_id, work).await,
             SnapshotCommand::Prune => self.prune(),
         }
     }
 
     fn fail(&mut self) {
-        if let Some((node, _)) = &self.attached {
+        if let Some((inbox, _)) = &self.attached {
             let text = "the snapshot worker has stopped";
-            node.offer(Event::Failed(Status::new(RaftError::EINTERNAL, text)));
+            inbox.send(Event::Failed(Status::new(RaftError::EINTERNAL, text)));
         }
     }
 }
 
 impl SnapshotWorker {
-    fn save_records(&mut self, make: RenderRecords) {
-        let (name, lines) = make();
+    fn save_records(&mut self, render: RenderRecords) {
+        let (name, lines) = render();
         if let Err(error) = self.storage.save_records(&name, &lines)
             && let Some((_, fetcher)) = &self.attached
         {
@@ -188,7 +189,7 @@ impl SnapshotWorker {
         }
     }
 
-    async fn work(&mut self, job_id: JobId, work: SnapshotWork) {
+    async fn run_step(&mut self, job_id: JobId, work: SnapshotWork) {
         match work {
             SnapshotWork::Fetch { last, uri } => {
                 let draft = self.fetch(job_id, last, uri).await;
@@ -211,17 +212,17 @@ impl SnapshotWorker {
     }
 
     fn notify(&self, job_id: JobId, event: SnapshotEvent) {
-        if let Some((node, _)) = &self.attached {
-            node.offer(Event::Snapshot(job_id, event));
+        if let Some((inbox, _)) = &self.attached {
+            inbox.send(Event::Snapshot(job_id, event));
         }
     }
 
     /// Runs a cleanup step. A failure is harmless, and the step is retried on the next start.
     fn warn_on_error(
         &mut self,
-        call: impl FnOnce(&mut dyn SnapshotStorage) -> Result<(), StorageError>,
+        cleanup: impl FnOnce(&mut dyn SnapshotStorage) -> Result<(), StorageError>,
     ) {
-        if let (Err(error), Some((_, fetcher))) = (call(&mut *self.storage), &self.attached) {
+        if let (Err(error), Some((_, fetcher))) = (cleanup(&mut *self.storage), &self.attached) {
             slog::warn!(fetcher.env.log, "failed to clean up old snapshots"; "error" => %error);
         }
     }
@@ -239,7 +240,7 @@ impl SnapshotWorker {
         self.notify(job_id, event);
     }
 
-    fn begin(&mut self) {
+    fn begin_job(&mut self) {
         self.draft = None;
         self.handle.written.store(0, Ordering::Relaxed);
         if let Some((_, fetcher)) = &self.attached {
@@ -251,24 +252,25 @@ impl SnapshotWorker {
 
     /// Writes the captured state into a new draft and seals it.
     fn save(&mut self, last: ConfigurationEntry, save: SaveSnapshot) -> Result<Draft, Status> {
-        self.begin();
+        self.begin_job();
         let mut draft = self.storage.create().map_err(|error| disk_status(&error))?;
-        let failed = |text: String| {
+        let save_error = |text: String| {
             let text = format!("the state machine failed to write a snapshot: {text}");
             Status::new(RaftError::ESTATEMACHINE, text)
         };
         let handle = Arc::clone(&self.handle);
-        let account = |bytes| handle.account(bytes);
-        let mut writer = SnapshotWriter::new(&mut *draft, &account);
-        let saved = catch_unwind(AssertUnwindSafe(|| save.run(&mut writer)));
-        saved
-            .map_err(|panic| failed(panic_text(&*panic)))?
-            .map_err(|error| failed(error.to_string()))?;
-        let mut files = writer.finish().map_err(|error| failed(error.to_string()))?;
+        let on_write = |bytes| handle.record_write(bytes);
+        let mut writer = SnapshotWriter::new(&mut *draft, &on_write);
+        let result = catch_unwind(AssertUnwindSafe(|| save.run(&mut writer)));
+        result
+            .map_err(|panic| save_error(panic_text(&*panic)))?
+            .map_err(|error| save_error(error.to_string()))?;
+        let mut files = writer.finish().map_err(|error| save_error(error.to_string()))?;
         if self.attached.as_ref().is_some_and(|(_, fetcher)| fetcher.reuse_files) {
             for file in &mut files {
-                let sum = sha256(|to| io::copy(&mut draft.read(&file.name)?, to).map(drop));
-                file.sha256 = Some(sum.map_err(|error| failed(error.to_string()))?);
+                let hash =
+                    sha256(|hasher| io::copy(&mut draft.read(&file.name)?, hasher).map(drop));
+                file.sha256 = Some(hash.map_err(|error| save_error(error.to_string()))?);
             }
         }
         sim_point!("snapshot files written");
@@ -283,19 +285,24 @@ impl SnapshotWorker {
         last: ConfigurationEntry,
         uri: SnapshotUri,
     ) -> Result<Draft, Status> {
-        self.begin();
-        let (_, fetcher) = self.attached.as_ref().expect("attached before the first fetch");
-        let fetched = fetcher.fetch(&self.handle, job_id, (last, uri), &mut *self.storage).await;
-        if fetched.as_ref().is_err_and(|status| status.is(RaftError::EIO)) {
-            // The disk is full or faulty. Discard the partial download instead of keeping it to
-            // resume.
+        self.begin_job();
+        let (_, fetcher) =
+            self.attached.as_ref().expect("the node must be attached before the first download");
+        let result = fetcher.fetch(&self.handle, job_id, (last, uri), &mut *self.storage).await;
+        if result.as_ref().is_err_and(|status| status.is(RaftError::EIO)) {
+            // The disk is full or faulty. Creating a new draft discards the partial download, which
+            // would otherwise be kept for resuming.
             drop(self.storage.create());
         }
-        fetched
+        result
     }
 
     fn publish(&mut self, job_id: JobId, installed: bool) {
-        let Some((_, (table, draft))) = self.draft.take_if(|(of, _)| *of == job_id) else { return };
+        let Some((_, (table, draft))) =
+            self.draft.take_if(|(draft_job_id, _)| *draft_job_id == job_id)
+        else {
+            return;
+        };
         sim_point!("before snapshot publish");
         let event = match self.storage.publish(draft, installed) {
             Ok(files) => {

@@ -14,7 +14,7 @@ pub(in crate::worker) struct Throttle {
     /// Ratio of a pause to the work that preceded it.
     pause_factor: u32,
     /// The end of the last pause, and the log's fsync count at that time.
-    since: MonoTime,
+    last_pause_end: MonoTime,
     syncs: u64,
     bytes: usize,
 }
@@ -32,9 +32,9 @@ impl Throttle {
     }
 
     fn new(clock: Arc<dyn Clock>, log: Arc<LogThread>, pause_factor: u32) -> Self {
-        let since = clock.now();
+        let last_pause_end = clock.now();
         let syncs = log.syncs();
-        Self { clock, log, pause_factor, since, syncs, bytes: 0 }
+        Self { clock, log, pause_factor, last_pause_end, syncs, bytes: 0 }
     }
 
     /// Records `bytes` of I/O, and blocks the thread if a pause is due.
@@ -45,10 +45,10 @@ impl Throttle {
         }
         let syncs = self.log.syncs();
         if syncs > self.syncs {
-            let taken = self.clock.now().since(self.since);
-            self.clock.sleep_blocking((taken * self.pause_factor).min(MAX_PAUSE));
+            let work_time = self.clock.now().since(self.last_pause_end);
+            self.clock.sleep_blocking((work_time * self.pause_factor).min(MAX_PAUSE));
         }
-        (self.since, self.syncs, self.bytes) = (self.clock.now(), self.log.syncs(), 0);
+        (self.last_pause_end, self.syncs, self.bytes) = (self.clock.now(), self.log.syncs(), 0);
     }
 }
 

@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 use crate::closure::{AcceptedTask, Done, DoneQueue, Outcome, Rejection};
 use crate::fsm::{ApplyError, Entries, StateMachine};
 use crate::memory::MemoryLogEngine;
-use crate::sync::tests::support::{Call, Count, at_once, explore};
+use crate::sync::tests::support::{Call, SharedCounter, explore, run_concurrently};
 use crate::sync::thread;
 use crate::worker::fsm::queue::{ApplyRange, FsmCommand, FsmThread};
 use crate::worker::fsm::{FsmHost, FsmWorker};
@@ -25,7 +25,7 @@ impl StateMachine for NoopMachine {
 }
 
 impl FsmHost for NoopMachine {
-    fn applied(&self, _: LogIndex) {}
+    fn set_applied(&self, _: LogIndex) {}
 
     fn is_shutting_down(&self) -> bool {
         false
@@ -62,11 +62,11 @@ fn range(done: Done) -> ApplyRange {
 }
 
 fn rejected() -> Outcome {
-    Outcome::Rejected(Rejection::Busy(Status::new(RaftError::EBUSY, "no")))
+    Outcome::Rejected(Rejection::Busy(Status::new(RaftError::EBUSY, "busy")))
 }
 
 /// Shuts the worker down as a node does.
-fn end(queue: &FsmThread) {
+fn shut_down_worker(queue: &FsmThread) {
     let (sender, done) = oneshot::channel();
     queue.push(FsmCommand::Shutdown(sender));
     block_on(done).unwrap();
@@ -77,44 +77,44 @@ fn end(queue: &FsmThread) {
 fn done_runs_exactly_once_during_worker_shutdown() {
     explore(1_500, || {
         let queue = Arc::new(FsmThread::new(1));
-        let runs: [Count; 3] = Default::default();
-        let home = Arc::clone(&queue) as Arc<dyn DoneQueue>;
+        let runs: [SharedCounter; 3] = Default::default();
+        let done_queue = Arc::clone(&queue) as Arc<dyn DoneQueue>;
         let done = |i: usize| {
             let count = runs[i].clone();
             let mut done = Done::new(move |_| count.add(1));
-            done.mark_accepted(&home);
+            done.mark_accepted(&done_queue);
             done
         };
         let (sender, outcome) = oneshot::channel();
         let mut waiting = Done::wake(sender);
-        waiting.mark_accepted(&home);
-        let (dropped, ended, applied) = (done(0), done(1), done(2));
+        waiting.mark_accepted(&done_queue);
+        let (dropped, completed, applied) = (done(0), done(1), done(2));
         let handle = thread::spawn({
             let run = queue.thread.run(worker(&queue));
             move || block_on(run)
         });
-        let of = |call: fn(&FsmThread, Done), done: Done| -> Call {
+        let call_with = |call: fn(&FsmThread, Done), done: Done| -> Call {
             let queue = Arc::clone(&queue);
             Box::new(move || call(&queue, done))
         };
-        at_once([
-            of(|_, done| drop(done), dropped),
-            of(
+        run_concurrently([
+            call_with(|_, done| drop(done), dropped),
+            call_with(
                 |queue, done| {
-                    queue.push(FsmCommand::End {
+                    queue.push(FsmCommand::Complete {
                         done: Some(done),
                         context: None,
                         outcome: rejected(),
                     })
                 },
-                ended,
+                completed,
             ),
-            of(|queue, done| queue.push(FsmCommand::Apply(range(done))), applied),
-            of(|_, done| drop(done), waiting),
+            call_with(|queue, done| queue.push(FsmCommand::Apply(range(done))), applied),
+            call_with(|_, done| drop(done), waiting),
             Box::new(move || assert!(matches!(block_on(outcome), Ok(Outcome::Unknown(_))))),
             Box::new({
                 let queue = Arc::clone(&queue);
-                move || end(&queue)
+                move || shut_down_worker(&queue)
             }),
         ]);
         handle.join().unwrap();

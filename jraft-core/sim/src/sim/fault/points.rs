@@ -67,7 +67,7 @@ pub const POINTS: [&str; 66] = [
     "snapshot file fetched",
     "snapshot files written",
     "snapshot written",
-    "turn ended",
+    "driver stopped",
 ];
 
 /// The crash points of snapshots. They are selected separately, since they are rarely reached.

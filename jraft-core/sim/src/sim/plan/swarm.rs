@@ -57,7 +57,7 @@ fn learners(seed: u64, nodes: usize) -> usize {
 
 fn policy(rng: &mut SimRng, nodes: usize) -> Policy {
     const TASKS: [&str; 8] =
-        ["node", "fsm", "log", "log disk", "meta disk", "timer", "rpc answer", "port"];
+        ["node", "fsm", "log", "log disk", "meta disk", "timer", "rpc response", "port"];
     match rng.below(10) {
         0 | 1 => Policy::Fair,
         2..=4 => Policy::Uniform,

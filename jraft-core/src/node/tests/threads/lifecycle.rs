@@ -13,13 +13,13 @@ use crate::fsm::{ApplyError, Entries, StateMachine};
 use crate::memory::{MemoryLogEngine, MemoryMetaStorage};
 use crate::node::{Node, NodeImpl, NodeParts};
 use crate::node_status::Role;
-use crate::sync::tests::support::{Call, Count, at_once, env, explore};
+use crate::sync::tests::support::{Call, SharedCounter, env, explore, run_concurrently};
 use crate::timer::Timer;
 use crate::worker::log::LogThread;
 use crate::worker::log::reader::{self, ReadThread};
 
 struct Machine {
-    shutdowns: Count,
+    shutdowns: SharedCounter,
 }
 
 impl StateMachine for Machine {
@@ -37,19 +37,19 @@ impl StateMachine for Machine {
 struct Fixture {
     node: Node,
     log: Arc<LogThread>,
-    read: Arc<ReadThread>,
-    shutdowns: Count,
-    /// Numbers of accepted tasks and of completed closures.
-    accepted: Count,
-    completed: Count,
+    read_thread: Arc<ReadThread>,
+    shutdowns: SharedCounter,
+    /// Numbers of accepted tasks and of callbacks that ran.
+    accepted: SharedCounter,
+    completed: SharedCounter,
 }
 
 impl Fixture {
     fn open() -> Self {
         let (env, _) = env();
         let log = LogThread::start(&env, "test", Box::new(MemoryLogEngine::new()));
-        let read = reader::start(&env, "test", None);
-        let shutdowns = Count::default();
+        let read_thread = reader::start(&env, "test", None);
+        let shutdowns = SharedCounter::default();
         let parts = NodeParts {
             app_version: 1,
             envelope: None,
@@ -60,14 +60,21 @@ impl Fixture {
             env,
             client: unreachable_client(),
             log: Arc::clone(&log),
-            reader: Arc::clone(&read),
+            reader: Arc::clone(&read_thread),
             meta: Box::new(MemoryMetaStorage::new()),
             machine: Box::new(Machine { shutdowns: shutdowns.clone() }),
             snapshots: None,
             files: Arc::default(),
         };
         let node = Node::new(block_on(NodeImpl::open(parts)).unwrap());
-        Self { node, log, read, shutdowns, accepted: Count::default(), completed: Count::default() }
+        Self {
+            node,
+            log,
+            read_thread,
+            shutdowns,
+            accepted: SharedCounter::default(),
+            completed: SharedCounter::default(),
+        }
     }
 
     fn start(&self) -> Call {
@@ -90,7 +97,7 @@ impl Fixture {
             let task = Task::new("x").done(move |_| completed.add(1));
             match node.apply(task) {
                 Ok(()) => accepted.add(1),
-                // The closure of a task that `apply` returns does not run.
+                // The callback of a task that `apply` rejects does not run.
                 Err(rejected) => drop(rejected),
             }
         })
@@ -122,7 +129,7 @@ impl Fixture {
     }
 
     /// Checks the final state after all threads, including a shutdown, have finished.
-    fn check(self) {
+    fn assert_shut_down(self) {
         assert_eq!(self.node.status().role, Role::Shutdown);
         assert_eq!(self.shutdowns.get(), 1);
         assert_eq!(
@@ -131,7 +138,7 @@ impl Fixture {
             "each accepted task must complete exactly once"
         );
         assert!(self.node.apply(Task::new("late")).is_err());
-        self.read.close();
+        self.read_thread.close();
         self.log.thread.close();
         block_on(self.log.thread.ended());
     }
@@ -142,7 +149,7 @@ fn concurrent_shutdowns_all_wait_for_completion() {
     explore(300, || {
         let fixture = Fixture::open();
         fixture.start()();
-        at_once([
+        run_concurrently([
             fixture.apply(),
             fixture.propose(),
             fixture.request_vote(),
@@ -150,7 +157,7 @@ fn concurrent_shutdowns_all_wait_for_completion() {
             fixture.apply(),
             fixture.shutdown(),
         ]);
-        fixture.check();
+        fixture.assert_shut_down();
     });
 }
 
@@ -158,8 +165,8 @@ fn concurrent_shutdowns_all_wait_for_completion() {
 fn shutdown_during_start_leaves_node_down() {
     explore(300, || {
         let fixture = Fixture::open();
-        at_once([fixture.start(), fixture.shutdown(), fixture.apply(), fixture.propose()]);
-        fixture.check();
+        run_concurrently([fixture.start(), fixture.shutdown(), fixture.apply(), fixture.propose()]);
+        fixture.assert_shut_down();
     });
 }
 
@@ -167,7 +174,12 @@ fn shutdown_during_start_leaves_node_down() {
 fn shutdown_before_start_completes_accepted_tasks() {
     explore(300, || {
         let fixture = Fixture::open();
-        at_once([fixture.apply(), fixture.shutdown(), fixture.propose(), fixture.shutdown()]);
-        fixture.check();
+        run_concurrently([
+            fixture.apply(),
+            fixture.shutdown(),
+            fixture.propose(),
+            fixture.shutdown(),
+        ]);
+        fixture.assert_shut_down();
     });
 }

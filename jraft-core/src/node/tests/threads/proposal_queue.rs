@@ -9,7 +9,7 @@ use shuttle::future::block_on;
 use crate::closure::{RejectedTask, Rejection, Task};
 use crate::node::batching::Batching;
 use crate::node::proposal_queue::{ProposalQueue, WhenFull};
-use crate::sync::tests::support::{Call, ManualClock, at_once, explore};
+use crate::sync::tests::support::{Call, ManualClock, explore, run_concurrently};
 use crate::sync::{WorkQueue, thread};
 use crate::worker::fsm::queue::FsmThread;
 
@@ -25,7 +25,7 @@ const CAPACITY: usize = 1;
 #[derive(Clone, Copy)]
 enum PushMode {
     Reject,
-    Sleep,
+    Block,
     Await,
 }
 
@@ -44,16 +44,19 @@ impl Fixture {
         let task = Task::new(vec![number]);
         let result = match mode {
             PushMode::Reject => self.proposals.push(task, &WhenFull::Reject),
-            PushMode::Sleep => self.proposals.push(task, &WhenFull::Wait),
+            PushMode::Block => self.proposals.push(task, &WhenFull::Wait),
             PushMode::Await => self.push_async(task),
         };
         match result {
-            Ok(true) => self.inbox.offer(()),
+            Ok(true) => self.inbox.send(()),
             Ok(false) => {}
             Err(ref rejected) => {
-                let full = matches!(rejected.reason, Rejection::Busy(_));
-                assert!(full != matches!(rejected.reason, Rejection::ShuttingDown(_)));
-                assert!(!full || matches!(mode, PushMode::Reject), "a waiter got `Busy`");
+                let is_full = matches!(rejected.reason, Rejection::Busy(_));
+                assert!(is_full != matches!(rejected.reason, Rejection::ShuttingDown(_)));
+                assert!(
+                    !is_full || matches!(mode, PushMode::Reject),
+                    "a waiting caller must not get `Busy`"
+                );
                 assert_eq!(*rejected.task.data, [number]);
             }
         }
@@ -62,10 +65,10 @@ impl Fixture {
 
     /// Waits for capacity as `Proposal` does.
     fn push_async(&self, task: Task) -> Result<bool, RejectedTask> {
-        let (mut task, number) = (Some(task), self.proposals.new_waiter_id());
+        let (mut task, waiter_id) = (Some(task), self.proposals.new_waiter_id());
         block_on(poll_fn(|context| {
-            let pushed = task.take().unwrap();
-            match self.proposals.push(pushed, &WhenFull::Wake(number, context.waker())) {
+            let next_task = task.take().unwrap();
+            match self.proposals.push(next_task, &WhenFull::Wake(waiter_id, context.waker())) {
                 Err(rejected) if matches!(rejected.reason, Rejection::Busy(_)) => {
                     task = Some(*rejected.task);
                     Poll::Pending
@@ -77,11 +80,11 @@ impl Fixture {
 
     /// Drains the queue as the node driver does, until it is closed.
     fn take_all(&self) -> Vec<u8> {
-        let (mut taken, mut batching, clock) =
+        let (mut taken_tasks, mut batching, clock) =
             (Vec::new(), Batching::default(), ManualClock::default());
         let mut events = Vec::new();
         loop {
-            let ended = !block_on(self.inbox.take(&mut events));
+            let is_closed = !block_on(self.inbox.take(&mut events));
             events.clear();
             batching.wait(&clock, || self.proposals.len());
             loop {
@@ -91,10 +94,10 @@ impl Fixture {
                 if tasks.is_empty() {
                     break;
                 }
-                taken.extend(tasks.iter().map(|task| task.data[0]));
+                taken_tasks.extend(tasks.iter().map(|task| task.data[0]));
             }
-            if ended {
-                return taken;
+            if is_closed {
+                return taken_tasks;
             }
         }
     }
@@ -124,18 +127,22 @@ fn each_task_is_taken_once_or_rejected_on_close() {
                 Vec::new()
             })
         };
-        let accepted = at_once([
+        let accepted = run_concurrently([
             push(&fixture, [1, 2], PushMode::Reject),
-            push(&fixture, [3, 4], PushMode::Sleep),
+            push(&fixture, [3, 4], PushMode::Block),
             push(&fixture, [5, 6], PushMode::Await),
             close,
         ]);
-        let taken = driver.join().unwrap();
+        let taken_tasks = driver.join().unwrap();
         for accepted in &accepted {
-            let own: Vec<u8> = taken.iter().copied().filter(|n| accepted.contains(n)).collect();
-            assert_eq!(own, *accepted, "each accepted task is taken once, in order");
+            let taken_from_caller: Vec<u8> =
+                taken_tasks.iter().copied().filter(|n| accepted.contains(n)).collect();
+            assert_eq!(
+                taken_from_caller, *accepted,
+                "each accepted task must be taken once, in order"
+            );
         }
-        assert_eq!(taken.len(), accepted.iter().map(Vec::len).sum::<usize>());
+        assert_eq!(taken_tasks.len(), accepted.iter().map(Vec::len).sum::<usize>());
     });
 }
 
@@ -145,9 +152,9 @@ fn blocked_callers_resume_when_queue_drains() {
         let fixture = Fixture::new();
         let driver = Arc::clone(&fixture);
         let driver = thread::spawn(move || driver.take_all());
-        let accepted = at_once([
-            push(&fixture, [1, 2], PushMode::Sleep),
-            push(&fixture, [3, 4], PushMode::Sleep),
+        let accepted = run_concurrently([
+            push(&fixture, [1, 2], PushMode::Block),
+            push(&fixture, [3, 4], PushMode::Block),
             push(&fixture, [5, 6], PushMode::Await),
         ]);
         assert!(accepted.iter().all(|accepted| accepted.len() == 2));
@@ -161,13 +168,13 @@ fn blocked_callers_are_rejected_on_close() {
     explore(1_000, || {
         let fixture = Fixture::new();
         assert!(fixture.push(0, PushMode::Reject));
-        let closing = Arc::clone(&fixture);
-        let closing = thread::spawn(move || closing.close());
-        let accepted = at_once([
-            push(&fixture, [1, 2], PushMode::Sleep),
+        let closer = Arc::clone(&fixture);
+        let closer = thread::spawn(move || closer.close());
+        let accepted = run_concurrently([
+            push(&fixture, [1, 2], PushMode::Block),
             push(&fixture, [3, 4], PushMode::Await),
         ]);
         assert!(accepted.iter().all(Vec::is_empty));
-        closing.join().unwrap();
+        closer.join().unwrap();
     });
 }

@@ -13,47 +13,51 @@ use crate::node::view::ViewCell;
 use crate::node_status::NodeStatus;
 use crate::raft::state::node_state::{NodeState, RecoveredState};
 use crate::raft::state::setup::Setup;
-use crate::sync::tests::support::{Call, at_once, explore};
+use crate::sync::tests::support::{Call, explore, run_concurrently};
 
-fn state(term: u64) -> NodeState {
-    let opened = RecoveredState {
+fn state_at_term(term: u64) -> NodeState {
+    let recovered_state = RecoveredState {
         meta: RaftMeta::new(Term(term), None),
         recovered: Recovered::empty(),
         initial_conf: Default::default(),
         snapshot: Default::default(),
     };
     let setup = Setup::new(id(), Arc::new(NodeOptions::default()));
-    NodeState::new(setup, opened, MonoTime::ZERO)
+    NodeState::new(setup, recovered_state, MonoTime::ZERO)
 }
 
-fn cell() -> Arc<ViewCell> {
+fn new_view() -> Arc<ViewCell> {
     Arc::new(ViewCell::new(NodeStatus::new(id().group, id().peer), Arc::default()))
 }
 
 #[test]
 fn watch_sees_last_change_of_both_publishers() {
     explore(2_000, || {
-        let view = cell();
-        let follow = || -> Call {
+        let view = new_view();
+        let watcher = || -> Call {
             let view = Arc::clone(&view);
             Box::new(move || {
                 let mut watch = StatusWatch::new(view);
-                let mut before = (Term(0), LogIndex(0));
+                let mut previous = (Term(0), LogIndex(0));
                 let last = block_on(watch.until(|status| {
-                    let now = (status.term, status.applied);
-                    assert!(before.0 <= now.0 && before.1 <= now.1, "{before:?}, then {now:?}");
-                    before = now;
-                    now == (Term(2), LogIndex(2))
+                    let current = (status.term, status.applied);
+                    assert!(
+                        previous.0 <= current.0 && previous.1 <= current.1,
+                        "{previous:?}, then {current:?}"
+                    );
+                    previous = current;
+                    current == (Term(2), LogIndex(2))
                 }));
                 assert_eq!(last.term, Term(2));
             })
         };
         let (publisher, applier) = (Arc::clone(&view), Arc::clone(&view));
-        at_once([
-            follow(),
-            follow(),
+        run_concurrently([
+            watcher(),
+            watcher(),
             Box::new(move || {
-                (1..=2).for_each(|term| publisher.publish(&state(term), MonoTime::ZERO).wake())
+                (1..=2)
+                    .for_each(|term| publisher.publish(&state_at_term(term), MonoTime::ZERO).wake())
             }),
             Box::new(move || (1..=2).for_each(|index| applier.set_applied(LogIndex(index)))),
         ]);
@@ -63,20 +67,20 @@ fn watch_sees_last_change_of_both_publishers() {
 #[test]
 fn watch_reports_changes_since_its_creation() {
     explore(2_000, || {
-        let view = cell();
+        let view = new_view();
         let mut watch = StatusWatch::new(Arc::clone(&view));
         let mut other = StatusWatch::new(Arc::clone(&view));
         let (publisher, applier) = (Arc::clone(&view), Arc::clone(&view));
-        at_once([
-            Box::new(move || publisher.publish(&state(1), MonoTime::ZERO).wake()),
+        run_concurrently([
+            Box::new(move || publisher.publish(&state_at_term(1), MonoTime::ZERO).wake()),
             Box::new(move || applier.set_applied(LogIndex(1))),
             Box::new(move || drop(block_on(other.changed()))),
             Box::new(move || {
                 // The changes may arrive separately or together.
-                let seen = block_on(watch.changed());
-                if (seen.term, seen.applied) != (Term(1), LogIndex(1)) {
-                    let seen = block_on(watch.changed());
-                    assert_eq!((seen.term, seen.applied), (Term(1), LogIndex(1)));
+                let status = block_on(watch.changed());
+                if (status.term, status.applied) != (Term(1), LogIndex(1)) {
+                    let status = block_on(watch.changed());
+                    assert_eq!((status.term, status.applied), (Term(1), LogIndex(1)));
                 }
             }),
         ]);

@@ -8,9 +8,9 @@ use super::*;
 use crate::service::block_on;
 use crate::sync::Mutex;
 
-struct Calls<F>(AssertUnwindSafe<F>);
+struct CallbackDrain<F>(AssertUnwindSafe<F>);
 
-impl<F: Fn(String)> Drain for Calls<F> {
+impl<F: Fn(String)> Drain for CallbackDrain<F> {
     type Ok = ();
     type Err = Never;
 
@@ -20,34 +20,36 @@ impl<F: Fn(String)> Drain for Calls<F> {
     }
 
     fn is_enabled(&self, _: slog::Level) -> bool {
-        panic!("must not be called: it may block on the logger's lock")
+        panic!("`is_enabled` must not be called: it may block on the logger's lock")
     }
 }
 
-/// Returns a logger that passes each message to `call`.
-pub(in crate::service) fn calling(call: impl Fn(String) + Send + Sync + 'static) -> Logger {
-    Logger::root(Calls(AssertUnwindSafe(call)), o!())
+/// Returns a logger that passes each message to `callback`.
+pub(in crate::service) fn callback_logger(
+    callback: impl Fn(String) + Send + Sync + 'static,
+) -> Logger {
+    Logger::root(CallbackDrain(AssertUnwindSafe(callback)), o!())
 }
 
-/// Returns a logger that blocks on each line, a sender that unblocks it, and the lines that it
-/// wrote.
-fn waiting() -> (Logger, Sender<()>, Receiver<String>) {
-    let ((go, gate), (sender, lines)) = (channel(), channel());
+/// Returns a logger that blocks on each line, a sender that unblocks it, and a receiver for the
+/// lines that it writes.
+fn blocking_logger() -> (Logger, Sender<()>, Receiver<String>) {
+    let ((unblock, gate), (sender, lines)) = (channel(), channel());
     let (gate, sender) = (Mutex::new(gate), Mutex::new(sender));
-    let logger = calling(move |line| {
+    let logger = callback_logger(move |line| {
         // Dropping the sender unblocks the logger permanently.
         let _ = gate.lock().recv();
         let _ = sender.lock().send(line);
     });
-    (logger, go, lines)
+    (logger, unblock, lines)
 }
 
 #[test]
 fn panicking_logger_loses_only_that_line() {
     let (sender, lines) = channel();
     let sender = Mutex::new(sender);
-    let logger = calling(move |line| {
-        assert_ne!(line, "bad", "the disk is full");
+    let logger = callback_logger(move |line| {
+        assert_ne!(line, "bad", "injected panic");
         sender.lock().send(line).unwrap();
     });
     let thread = LogThread::start().unwrap();
@@ -60,35 +62,38 @@ fn panicking_logger_loses_only_that_line() {
 
 #[test]
 fn blocked_logger_drops_and_counts_lines() {
-    let (logger, go, lines) = waiting();
+    let (logger, unblock, lines) = blocking_logger();
     let thread = LogThread::start().unwrap();
     let log = thread.relay(logger);
     info!(log, "0");
-    while thread.inbox.lines.load(Ordering::Relaxed) > 0 {
+    while thread.inbox.queued_lines.load(Ordering::Relaxed) > 0 {
         std::thread::yield_now();
     }
     (1..3 * MAX_QUEUED_LINES).for_each(|number| info!(log, "{}", number));
-    drop(go);
+    drop(unblock);
     block_on(thread.flush()).unwrap();
     info!(log, "the last one");
     drop((log, thread));
     let lines: Vec<String> = lines.iter().collect();
-    let (kept, rest) = lines.split_at(MAX_QUEUED_LINES + 1);
-    assert!(kept.iter().enumerate().all(|(at, line)| *line == at.to_string()), "{kept:?}");
-    let dropped = format!("{} log lines were dropped", 2 * MAX_QUEUED_LINES - 1);
-    assert!(rest[0].starts_with(&dropped), "{}", rest[0]);
+    let (written_lines, rest) = lines.split_at(MAX_QUEUED_LINES + 1);
+    assert!(
+        written_lines.iter().enumerate().all(|(i, line)| *line == i.to_string()),
+        "{written_lines:?}"
+    );
+    let drop_warning = format!("{} log lines were dropped", 2 * MAX_QUEUED_LINES - 1);
+    assert!(rest[0].starts_with(&drop_warning), "{}", rest[0]);
     assert_eq!(rest[1..], ["the last one"]);
 }
 
 #[test]
 fn flush_waits_for_queued_lines() {
-    let (logger, go, lines) = waiting();
+    let (logger, unblock, lines) = blocking_logger();
     let thread = LogThread::start().unwrap();
     let log = thread.relay(logger);
     info!(log, "one");
-    let mut written = thread.flush();
-    assert!(written.try_recv().is_err(), "the line is not written yet");
-    go.send(()).unwrap();
-    block_on(written).unwrap();
+    let mut flushed = thread.flush();
+    assert!(flushed.try_recv().is_err(), "the flush must wait for the blocked line");
+    unblock.send(()).unwrap();
+    block_on(flushed).unwrap();
     assert_eq!(lines.try_recv().unwrap(), "one");
 }

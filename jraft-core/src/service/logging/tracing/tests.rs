@@ -12,24 +12,25 @@ use super::*;
 use crate::sync::Mutex;
 
 /// The fields of each recorded event.
-type Seen = Arc<Mutex<Vec<BTreeMap<&'static str, String>>>>;
+type RecordedEvents = Arc<Mutex<Vec<BTreeMap<&'static str, String>>>>;
 
 /// Records events at level INFO and above.
-struct Collector(Seen);
+struct Collector(RecordedEvents);
 
 impl Subscriber for Collector {
-    fn enabled(&self, about: &Metadata<'_>) -> bool {
-        about.target() == "jraft" && *about.level() <= tracing::Level::INFO
+    fn enabled(&self, metadata: &Metadata<'_>) -> bool {
+        metadata.target() == "jraft" && *metadata.level() <= tracing::Level::INFO
     }
 
     fn event(&self, event: &Event<'_>) {
-        let mut line = Line(BTreeMap::from([("level", event.metadata().level().to_string())]));
+        let mut line =
+            FieldVisitor(BTreeMap::from([("level", event.metadata().level().to_string())]));
         event.record(&mut line);
         self.0.lock().push(line.0);
     }
 
     fn new_span(&self, _: &span::Attributes<'_>) -> span::Id {
-        panic!("the library creates no spans")
+        panic!("the library must not create spans")
     }
     fn record(&self, _: &span::Id, _: &span::Record<'_>) {}
     fn record_follows_from(&self, _: &span::Id, _: &span::Id) {}
@@ -37,9 +38,9 @@ impl Subscriber for Collector {
     fn exit(&self, _: &span::Id) {}
 }
 
-struct Line(BTreeMap<&'static str, String>);
+struct FieldVisitor(BTreeMap<&'static str, String>);
 
-impl Visit for Line {
+impl Visit for FieldVisitor {
     fn record_str(&mut self, field: &Field, value: &str) {
         self.0.insert(field.name(), value.to_owned());
     }
@@ -51,11 +52,11 @@ impl Visit for Line {
 
 /// Returns the events produced by the lines that `emit` logs.
 fn capture_events(emit: impl FnOnce(&Logger)) -> Vec<BTreeMap<&'static str, String>> {
-    let seen = Seen::default();
-    tracing::subscriber::with_default(Collector(Arc::clone(&seen)), || {
+    let events = RecordedEvents::default();
+    tracing::subscriber::with_default(Collector(Arc::clone(&events)), || {
         emit(&tracing_logger().new(o!("node" => "<orders/a:1>")));
     });
-    seen.lock().clone()
+    events.lock().clone()
 }
 
 #[test]
@@ -65,7 +66,7 @@ fn line_becomes_event_with_fields() {
         warn!(log, "cannot connect"; "error" => %"refused");
     });
     let node = ("node", "<orders/a:1>");
-    let wanted: [&[(&str, &str)]; 2] = [
+    let expected: [&[(&str, &str)]; 2] = [
         &[
             ("level", "INFO"),
             ("message", "leader of term 3"),
@@ -75,17 +76,20 @@ fn line_becomes_event_with_fields() {
         ],
         &[("level", "WARN"), ("message", "cannot connect"), node, ("error", "refused")],
     ];
-    let wanted = wanted.map(|line| line.iter().map(|(key, value)| (*key, (*value).to_owned())));
-    assert_eq!(lines, wanted.map(Iterator::collect));
+    let expected = expected.map(|line| line.iter().map(|(key, value)| (*key, (*value).to_owned())));
+    assert_eq!(lines, expected.map(Iterator::collect));
 }
 
 #[test]
 fn disabled_events_are_not_formatted() {
-    struct Costly;
-    impl fmt::Display for Costly {
+    struct PanicOnFormat;
+    impl fmt::Display for PanicOnFormat {
         fn fmt(&self, _: &mut fmt::Formatter<'_>) -> fmt::Result {
-            panic!("it was formatted")
+            panic!("a disabled event must not be formatted")
         }
     }
-    assert!(capture_events(|log| debug!(log, "{}", Costly; "reason" => %Costly)).is_empty());
+    assert!(
+        capture_events(|log| debug!(log, "{}", PanicOnFormat; "reason" => %PanicOnFormat))
+            .is_empty()
+    );
 }

@@ -26,13 +26,13 @@ impl Calls {
     }
 
     /// Returns the recorded calls that start with `prefix`, with the prefix removed.
-    fn of(&self, prefix: &str) -> Vec<String> {
+    fn with_prefix(&self, prefix: &str) -> Vec<String> {
         self.0.lock().iter().filter_map(|call| call.strip_prefix(prefix)).map(Into::into).collect()
     }
 }
 
 impl FsmHost for Calls {
-    fn applied(&self, index: LogIndex) {
+    fn set_applied(&self, index: LogIndex) {
         self.push(format!("applied {index}"));
     }
 
@@ -124,12 +124,15 @@ impl Fixture {
         assert_eq!(self.worker.halted.as_ref().map(|halted| halted.index.0), Some(applied + 1));
         let committed: Vec<_> = (1..=applied).map(|index| index.to_string()).collect();
         let failed: Vec<_> = (applied + 1..=10).map(|i| format!("{i} ESTATEMACHINE")).collect();
-        assert_eq!((self.calls.of("committed "), self.calls.of("failed ")), (committed, failed));
+        assert_eq!(
+            (self.calls.with_prefix("committed "), self.calls.with_prefix("failed ")),
+            (committed, failed)
+        );
     }
 }
 
 #[test]
-fn batch_visits_each_entry_once_and_advances_applied_index() {
+fn batch_visits_each_entry_once_and_advances_index() {
     let mut fixture = Fixture::new(|entries, calls| {
         for entry in entries.by_ref() {
             assert!(entry.is_local() && entry.id().term == Term(1));
@@ -141,62 +144,69 @@ fn batch_visits_each_entry_once_and_advances_applied_index() {
     });
     fixture.commit(1..=10);
     fixture.commit(11..=11);
-    let all: Vec<_> = (1..=11).map(|index| index.to_string()).collect();
-    assert_eq!(fixture.calls.of("batch "), ["10", "1"]);
-    assert_eq!(fixture.calls.of("applied "), ["10", "11"]);
-    assert_eq!((fixture.calls.of("entry "), fixture.calls.of("committed ")), (all.clone(), all));
+    let indexes: Vec<_> = (1..=11).map(|index| index.to_string()).collect();
+    assert_eq!(fixture.calls.with_prefix("batch "), ["10", "1"]);
+    assert_eq!(fixture.calls.with_prefix("applied "), ["10", "11"]);
+    assert_eq!(
+        (fixture.calls.with_prefix("entry "), fixture.calls.with_prefix("committed ")),
+        (indexes.clone(), indexes)
+    );
 }
 
 #[test]
-fn missing_committed_entry_fails_the_node() {
+fn missing_committed_entry_fails_node() {
     let mut fixture = Fixture::new(|_, _| Ok(()));
     fixture.worker.applied = LogIndex(10);
     let (upto, from_disk) = (LogIndex(11), Some((LogIndex(11), LogIndex(11))));
     fixture.run(FsmCommand::Apply(ApplyRange { from_disk, slices: vec![], upto, tasks: vec![] }));
     let expected = Status::new(RaftError::EIO, "Corrupted entry at index=11, not found");
-    let events = fixture.worker.node.abandon();
+    let events = fixture.worker.inbox.abandon();
     assert!(matches!(&events[..], [Event::Failed(status)] if *status == expected));
-    assert_eq!((fixture.worker.applied, fixture.calls.of("batch ")), (LogIndex(10), vec![]));
+    assert_eq!(
+        (fixture.worker.applied, fixture.calls.with_prefix("batch ")),
+        (LogIndex(10), vec![])
+    );
 }
 
 #[test]
 fn callbacks_receive_notice_arguments() {
     let mut fixture = Fixture::new(|_, _| Ok(()));
     let leader: jraft_spi::PeerId = "b:1".parse().unwrap();
-    let (found, lost) = (Reason::NewLeader(leader.clone()), Reason::LeaderLost(leader.clone()));
+    let (new_leader, leader_lost) =
+        (Reason::NewLeader(leader.clone()), Reason::LeaderLost(leader.clone()));
     let error = Status::new(RaftError::EIO, "log failure");
     let expected = [
         "leader of 11".to_owned(),
-        format!("not leader: {}", found.status()),
-        format!("follows b:1 in 12: {}", found.status()),
-        format!("left b:1 in 12: {}", lost.status()),
+        format!("not leader: {}", new_leader.status()),
+        format!("follows b:1 in 12: {}", new_leader.status()),
+        format!("left b:1 in 12: {}", leader_lost.status()),
     ];
     for notice in [
         FsmNotice::LeaderStart(Term(11)),
-        FsmNotice::LeaderStop(found.clone()),
-        FsmNotice::StartFollowing { leader: leader.clone(), term: Term(12), reason: found },
-        FsmNotice::StopFollowing { leader, term: Term(12), reason: lost },
+        FsmNotice::LeaderStop(new_leader.clone()),
+        FsmNotice::StartFollowing { leader: leader.clone(), term: Term(12), reason: new_leader },
+        FsmNotice::StopFollowing { leader, term: Term(12), reason: leader_lost },
         FsmNotice::Error(error.clone()),
     ] {
         fixture.run(FsmCommand::Notice(notice));
     }
-    assert_eq!(fixture.calls.of("role "), expected);
-    assert_eq!(fixture.calls.of("error "), [error.to_string()]);
+    assert_eq!(fixture.calls.with_prefix("role "), expected);
+    assert_eq!(fixture.calls.with_prefix("error "), [error.to_string()]);
 }
 
 #[test]
 fn apply_panic_is_not_retried_and_allows_shutdown() {
     let mut fixture = Fixture::new(|entries, _| {
-        entries.for_each(|entry| assert_ne!(entry.data(), "4", "bad payload"));
+        entries.for_each(|entry| assert_ne!(entry.data(), "4", "injected panic"));
         Ok(())
     });
     fixture.commit(1..=5);
     fixture.commit(6..=10);
     fixture.assert_halted_after(3);
-    assert_eq!(fixture.calls.of("batch "), ["5"]);
-    let (sender, mut joined) = tokio::sync::oneshot::channel();
+    assert_eq!(fixture.calls.with_prefix("batch "), ["5"]);
+    let (sender, mut receiver) = tokio::sync::oneshot::channel();
     fixture.run(FsmCommand::Shutdown(sender));
-    assert_eq!((joined.try_recv(), fixture.calls.of("shutdown").len()), (Ok(()), 1));
+    assert_eq!((receiver.try_recv(), fixture.calls.with_prefix("shutdown").len()), (Ok(()), 1));
 }
 
 #[test]
@@ -210,15 +220,15 @@ fn rollback_fails_closures_of_rolled_back_entries() {
     let error = "the state machine has halted at entry 6: test. Restart this member with a fixed \
                  binary or, if the leader runs the same binary, has applied the entry and has not \
                  halted, with an empty data directory (ESTATEMACHINE)";
-    assert_eq!(fixture.calls.of("error "), [error]);
+    assert_eq!(fixture.calls.with_prefix("error "), [error]);
 }
 
 #[test]
-fn rollback_stops_at_the_last_commit() {
+fn rollback_stops_at_last_commit() {
     let mut fixture = Fixture::new(|entries, calls| {
         entries.take(5).for_each(drop);
         entries.commit();
-        assert_eq!(calls.of("applied "), ["5"]);
+        assert_eq!(calls.with_prefix("applied "), ["5"]);
         entries.for_each(drop);
         Err(ApplyError::new("test").roll_back(10))
     });

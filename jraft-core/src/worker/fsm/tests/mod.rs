@@ -15,17 +15,17 @@ use crate::raft::state::log::EntrySlice;
 use crate::sync::Mutex;
 use crate::worker::fsm::queue::ApplyRange;
 
-/// A state machine that records its callbacks and fails on the entry `BAD`.
+/// A state machine that records its callbacks and fails on `FAILING_ENTRY`.
 #[derive(Clone, Default)]
 struct Recorder(Arc<Mutex<Vec<&'static str>>>);
 
 impl StateMachine for Recorder {
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
         for entry in entries {
-            if entry.id() == BAD {
-                return Err(ApplyError::new("too new"));
+            if entry.id() == FAILING_ENTRY {
+                return Err(ApplyError::new("bad command"));
             }
-            if entry.id().term == BAD.term {
+            if entry.id().term == FAILING_ENTRY.term {
                 self.0.lock().push("entry");
             }
         }
@@ -59,7 +59,7 @@ impl StateMachine for Recorder {
 }
 
 impl FsmHost for Recorder {
-    fn applied(&self, _: LogIndex) {}
+    fn set_applied(&self, _: LogIndex) {}
 
     fn is_shutting_down(&self) -> bool {
         false
@@ -81,7 +81,7 @@ fn fsm_worker(recorder: &Recorder) -> FsmWorker {
 fn callbacks_for(notices: &[FsmNotice]) -> Vec<&'static str> {
     let recorder = Recorder::default();
     let mut fsm_worker = fsm_worker(&recorder);
-    notices.iter().for_each(|notice| fsm_worker.notice(notice));
+    notices.iter().for_each(|notice| fsm_worker.handle_notice(notice));
     recorder.0.lock().clone()
 }
 
@@ -89,24 +89,32 @@ fn callbacks_for(notices: &[FsmNotice]) -> Vec<&'static str> {
 fn leader_start_and_stop_callbacks_are_paired() {
     let start = || FsmNotice::LeaderStart(Term(1));
     let stop = || FsmNotice::LeaderStop(Reason::Shutdown);
-    let error = || FsmNotice::Error(shut_down());
+    let error = || FsmNotice::Error(shutdown_status());
     assert_eq!(
         callbacks_for(&[start(), stop(), start(), stop()]),
         ["start", "stop", "start", "stop"]
     );
-    assert_eq!(callbacks_for(&[stop(), start()]), ["start"], "no stop without a start");
+    assert_eq!(
+        callbacks_for(&[stop(), start()]),
+        ["start"],
+        "a stop without a start must be ignored"
+    );
     assert_eq!(callbacks_for(&[start(), stop(), error()]), ["start", "stop", "error"]);
     assert_eq!(
         callbacks_for(&[start(), error(), stop()]),
         ["start", "stop", "error"],
-        "an error ends the leadership"
+        "an error must be preceded by a stop"
     );
-    assert_eq!(callbacks_for(&[error(), start(), stop()]), ["error"], "no start after an error");
+    assert_eq!(
+        callbacks_for(&[error(), start(), stop()]),
+        ["error"],
+        "a start after an error must be ignored"
+    );
 }
 
 /// Creates orphans at indexes 1 to 3 of term 1, runs `commands`, and returns their outcomes.
-fn outcomes(commands: Vec<FsmCommand>) -> [&'static str; 3] {
-    let result = Arc::new(Mutex::new(["open"; 3]));
+fn orphan_outcomes(commands: Vec<FsmCommand>) -> [&'static str; 3] {
+    let result = Arc::new(Mutex::new(["pending"; 3]));
     let task = |index: usize| {
         let result = Arc::clone(&result);
         let done = Done::new(move |outcome| {
@@ -134,21 +142,21 @@ fn execute(fsm_worker: &mut FsmWorker, commands: impl IntoIterator<Item = FsmCom
 }
 
 /// The entry that the state machine fails to apply.
-const BAD: LogId = LogId::new(LogIndex(3), Term(7));
+const FAILING_ENTRY: LogId = LogId::new(LogIndex(3), Term(7));
 
 #[test]
 fn halted_state_machine_only_receives_shutdown() {
     let recorder = Recorder::default();
     let mut fsm_worker = fsm_worker(&recorder);
-    let (sender, mut down) = tokio::sync::oneshot::channel();
+    let (sender, mut receiver) = tokio::sync::oneshot::channel();
     let reads = Arc::new(Mutex::new(Vec::new()));
     let read = |index| {
         let reads = Arc::clone(&reads);
         let result = move |result: Result<(), Status>| reads.lock().push((index, result));
         FsmCommand::WhenApplied(LogIndex(index), Box::new(result))
     };
-    let members = LogEntry::configuration(id(5, 7), EntryPeers::default());
-    let slices = vec![EntrySlice::new(EntryBatch::new(vec![members]))];
+    let conf_entry = LogEntry::configuration(id(5, 7), EntryPeers::default());
+    let slices = vec![EntrySlice::new(EntryBatch::new(vec![conf_entry]))];
     let range = ApplyRange { from_disk: None, slices, upto: LogIndex(5), tasks: Vec::new() };
     let notice = |term| FsmCommand::Notice(FsmNotice::LeaderStart(Term(term)));
     let commands = [
@@ -160,15 +168,15 @@ fn halted_state_machine_only_receives_shutdown() {
         apply(6, &[7; 3]),
         notice(8),
         FsmCommand::SaveSnapshot(JobId(1)),
-        FsmCommand::Notice(FsmNotice::Error(shut_down())),
+        FsmCommand::Notice(FsmNotice::Error(shutdown_status())),
         FsmCommand::Shutdown(sender),
     ];
     execute(&mut fsm_worker, commands);
-    down.try_recv().unwrap();
+    receiver.try_recv().unwrap();
     let calls = recorder.0.lock().clone();
     assert_eq!(calls, ["start", "entry", "entry", "stop", "error", "shutdown"]);
     assert_eq!(fsm_worker.applied, LogIndex(2));
-    let text = "the state machine has halted at entry 3: too new. Restart this member with a fixed \
+    let text = "the state machine has halted at entry 3: bad command. Restart this member with a fixed \
                 binary or, if the leader runs the same binary, has applied the entry and has not \
                 halted, with an empty data directory";
     let reason = Status::new(RaftError::ESTATEMACHINE, text);
@@ -177,7 +185,7 @@ fn halted_state_machine_only_receives_shutdown() {
 
 #[test]
 fn task_at_halting_entry_has_unknown_outcome() {
-    let results = outcomes(vec![apply(1, &[1, 1]), apply(3, &[BAD.term.0])]);
+    let results = orphan_outcomes(vec![apply(1, &[1, 1]), apply(3, &[FAILING_ENTRY.term.0])]);
     assert_eq!(results, ["committed", "committed", "unknown"]);
 }
 
@@ -196,18 +204,32 @@ fn apply(first: u64, terms: &[u64]) -> FsmCommand {
 
 #[test]
 fn applied_entries_resolve_orphans() {
-    assert_eq!(outcomes(vec![apply(1, &[1])]), ["committed", "open", "open"]);
-    assert_eq!(outcomes(vec![apply(1, &[1, 2])]), ["committed", "rejected", "rejected"]);
-    assert_eq!(outcomes(vec![apply(1, &[1, 1]), apply(3, &[1])]), ["committed"; 3]);
-    assert_eq!(outcomes(vec![apply(1, &[0])]), ["open"; 3], "an older term resolves nothing");
+    assert_eq!(orphan_outcomes(vec![apply(1, &[1])]), ["committed", "pending", "pending"]);
+    assert_eq!(orphan_outcomes(vec![apply(1, &[1, 2])]), ["committed", "rejected", "rejected"]);
+    assert_eq!(orphan_outcomes(vec![apply(1, &[1, 1]), apply(3, &[1])]), ["committed"; 3]);
+    assert_eq!(
+        orphan_outcomes(vec![apply(1, &[0])]),
+        ["pending"; 3],
+        "an entry of an older term must not resolve orphans"
+    );
 }
 
 #[test]
 fn orphans_become_unknown_on_timeout_or_error() {
-    let late = || Status::new(RaftError::ETIMEDOUT, "late");
-    let give_up = |term| FsmCommand::AbandonOrphans(Term(term), late());
-    assert_eq!(outcomes(vec![apply(1, &[1]), give_up(1)]), ["committed", "unknown", "unknown"]);
-    assert_eq!(outcomes(vec![give_up(0)]), ["open"; 3], "the orphans are of a later term");
-    let fails = FsmCommand::Notice(FsmNotice::Error(late()));
-    assert_eq!(outcomes(vec![apply(1, &[1]), fails]), ["committed", "unknown", "unknown"]);
+    let timeout_status = || Status::new(RaftError::ETIMEDOUT, "late");
+    let abandon_orphans = |term| FsmCommand::AbandonOrphans(Term(term), timeout_status());
+    assert_eq!(
+        orphan_outcomes(vec![apply(1, &[1]), abandon_orphans(1)]),
+        ["committed", "unknown", "unknown"]
+    );
+    assert_eq!(
+        orphan_outcomes(vec![abandon_orphans(0)]),
+        ["pending"; 3],
+        "orphans of a later term must stay pending"
+    );
+    let error_notice = FsmCommand::Notice(FsmNotice::Error(timeout_status()));
+    assert_eq!(
+        orphan_outcomes(vec![apply(1, &[1]), error_notice]),
+        ["committed", "unknown", "unknown"]
+    );
 }

@@ -16,7 +16,10 @@ fn compaction_bypasses_writes_waiting_for_space() {
     engine.0.lock().capacity = Some(0);
     execute(&mut worker, append_command(0, 7, 1));
     execute(&mut worker, Command::Compact { slot: 0, first_kept: LogIndex(5) });
-    assert_eq!((worker.waiting.len(), &*engine.0.lock().compacted), (1, &[LogIndex(5)][..]));
+    assert_eq!(
+        (worker.deferred_writes.len(), &*engine.0.lock().compacted),
+        (1, &[LogIndex(5)][..])
+    );
 }
 
 #[test]
@@ -28,11 +31,14 @@ fn reset_discards_appends_waiting_for_space() {
     execute(&mut worker, append_command(0, 2, 1));
     execute(&mut worker, reset(3, 100));
     worker.sync();
-    assert_eq!((worker.waiting.len(), &*engine.0.lock().compacted), (0, &[LogIndex(100)][..]));
+    assert_eq!(
+        (worker.deferred_writes.len(), &*engine.0.lock().compacted),
+        (0, &[LogIndex(100)][..])
+    );
     // A reset keeps a waiting metadata save, and is queued after it.
     execute(&mut worker, append_command(0, 4, 1));
     execute(&mut worker, meta_command(0, 5));
     execute(&mut worker, reset(6, 200));
-    assert_eq!(worker.waiting.len(), 2);
-    assert_eq!(reported(&inbox).2, [WriteId(1), WriteId(4)]);
+    assert_eq!(worker.deferred_writes.len(), 2);
+    assert_eq!(reported_events(&inbox).disk_full, [WriteId(1), WriteId(4)]);
 }

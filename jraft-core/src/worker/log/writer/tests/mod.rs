@@ -1,4 +1,5 @@
-//! Tests of the log worker with an engine whose fsyncs the test completes.
+//! Tests of the log worker, using an engine whose fsyncs complete only when the test completes
+//! them.
 
 mod full_disk;
 
@@ -11,6 +12,7 @@ use jraft_spi::env::{BoxFuture, MonoTime, ready};
 use jraft_spi::message::EntryBatch;
 use jraft_spi::storage::{LogReader, LogStorage, ReadLimit, Recovered};
 use jraft_spi::{GroupId, LogEntry, LogId, LogIndex, Term};
+use tokio::sync::oneshot::error::TryRecvError;
 
 use super::*;
 use crate::memory::MemoryMetaStorage;
@@ -39,9 +41,9 @@ pub(super) struct EngineState {
     written: usize,
     /// The indexes passed to `truncate_prefix` and `reset`.
     pub(super) compacted: Vec<LogIndex>,
-    syncs: Vec<Durable>,
+    pending_syncs: Vec<Durable>,
     /// Total number of fsyncs.
-    synced: u64,
+    sync_count: u64,
     closed: bool,
     flushes: usize,
     flush_fails: bool,
@@ -56,7 +58,7 @@ impl SlowEngine {
     /// Returns the numbers of flushes and of fsyncs in flight.
     fn counts(&self) -> (usize, usize) {
         let state = self.0.lock();
-        (state.flushes, state.syncs.len())
+        (state.flushes, state.pending_syncs.len())
     }
 }
 
@@ -68,12 +70,12 @@ impl LogEngine for SlowEngine {
 
     fn sync(&mut self, done: Durable) {
         let mut state = self.0.lock();
-        state.synced += 1;
-        state.syncs.push(done);
+        state.sync_count += 1;
+        state.pending_syncs.push(done);
     }
 
     fn sync_count(&self) -> u64 {
-        self.0.lock().synced
+        self.0.lock().sync_count
     }
 
     fn close(&mut self) -> Result<(), StorageError> {
@@ -95,12 +97,12 @@ impl LogEngine for SlowEngine {
 impl LogStorage for SlowEngine {
     fn append(&mut self, entries: &[LogEntry]) -> Result<(), StorageError> {
         let mut state = self.0.lock();
-        let taken = state.capacity.map_or(entries.len(), |capacity| capacity.min(entries.len()));
-        state.written += taken;
-        state.capacity = state.capacity.map(|capacity| capacity - taken);
-        if taken < entries.len() {
+        let appended = state.capacity.map_or(entries.len(), |capacity| capacity.min(entries.len()));
+        state.written += appended;
+        state.capacity = state.capacity.map(|capacity| capacity - appended);
+        if appended < entries.len() {
             let source = Arc::new(std::io::ErrorKind::StorageFull.into());
-            return Err(StorageError::Full { dir: "/data".into(), source, appended: taken });
+            return Err(StorageError::Full { dir: "/data".into(), source, appended });
         }
         Ok(())
     }
@@ -126,32 +128,39 @@ impl LogReader for SlowEngine {
     }
 }
 
-/// Returns the durable write IDs, the number of failures, and the write IDs that hit a full disk.
-pub(super) fn reported(node: &Inbox) -> (Vec<WriteId>, usize, Vec<WriteId>) {
-    let (mut durable, mut failures, mut full) = (Vec::new(), 0, Vec::new());
-    node.inspect(|events| {
+/// The events that the worker has sent to a node, by kind.
+#[derive(Debug, Default, PartialEq)]
+pub(super) struct ReportedEvents {
+    durable: Vec<WriteId>,
+    failures: usize,
+    pub(super) disk_full: Vec<WriteId>,
+}
+
+pub(super) fn reported_events(inbox: &Inbox) -> ReportedEvents {
+    let mut reported = ReportedEvents::default();
+    inbox.inspect(|events| {
         for event in events {
             match event {
-                Event::Durable(write_id) => durable.push(*write_id),
-                Event::DiskFull(write_id, _) => full.push(*write_id),
-                Event::Failed(_) => failures += 1,
+                Event::Durable(write_id) => reported.durable.push(*write_id),
+                Event::DiskFull(write_id, _) => reported.disk_full.push(*write_id),
+                Event::Failed(_) => reported.failures += 1,
                 event => panic!("unexpected event: {event:?}"),
             }
         }
     });
-    (durable, failures, full)
+    reported
 }
 
 /// Returns a worker with two groups that have these `sync` settings, and their inboxes.
-fn worker_with_sync(engine: &SlowEngine, synced: [bool; 2]) -> (LogWorker, [Arc<Inbox>; 2]) {
+fn worker_with_sync(engine: &SlowEngine, sync_settings: [bool; 2]) -> (LogWorker, [Arc<Inbox>; 2]) {
     let mut worker =
         LogWorker::new(Arc::default(), Box::new(engine.clone()), Arc::new(FrozenClock));
     let inboxes = [Arc::<Inbox>::default(), Arc::default()];
     for (slot, inbox) in inboxes.iter().enumerate() {
         let group = format!("g{slot}").parse().unwrap();
         let meta = Box::new(MemoryMetaStorage::new());
-        worker.open(OpenGroup { group, meta, sync: synced[slot] }).unwrap();
-        execute(&mut worker, Command::Attach { slot: slot as u64, node: Arc::clone(inbox) });
+        worker.open(OpenGroup { group, meta, sync: sync_settings[slot] }).unwrap();
+        execute(&mut worker, Command::Attach { slot: slot as u64, inbox: Arc::clone(inbox) });
     }
     (worker, inboxes)
 }
@@ -177,10 +186,10 @@ fn reports_durable_only_after_fsync_completes() {
     let (mut worker, [first, _]) = worker(&engine);
     write(&mut worker, 0, 1);
     write(&mut worker, 0, 2);
-    assert_eq!(reported(&first).0, []);
-    let syncs = std::mem::take(&mut engine.0.lock().syncs);
-    syncs.into_iter().for_each(Durable::ok);
-    assert_eq!(reported(&first).0, [WriteId(1), WriteId(2)]);
+    assert_eq!(reported_events(&first).durable, []);
+    let pending_syncs = std::mem::take(&mut engine.0.lock().pending_syncs);
+    pending_syncs.into_iter().for_each(Durable::ok);
+    assert_eq!(reported_events(&first).durable, [WriteId(1), WriteId(2)]);
 }
 
 #[test]
@@ -188,19 +197,22 @@ fn async_fsync_failure_fails_all_groups() {
     let engine = SlowEngine::default();
     let (mut worker, [first, second]) = worker(&engine);
     write(&mut worker, 0, 1);
-    let sync = engine.0.lock().syncs.remove(0);
+    let sync = engine.0.lock().pending_syncs.remove(0);
     sync.fail(StorageError::Other("injected failure".to_owned()));
-    assert_eq!((reported(&first).1, reported(&second).1), (1, 0));
+    assert_eq!((reported_events(&first).failures, reported_events(&second).failures), (1, 0));
     write(&mut worker, 1, 1);
-    assert_eq!(engine.0.lock().written, 1, "no write after a failure");
-    assert!(engine.0.lock().syncs.is_empty(), "no fsync after a failure");
-    assert!(reported(&first).1 >= 1 && reported(&second).1 == 1, "all nodes must fail");
-    let again = OpenGroup {
+    assert_eq!(engine.0.lock().written, 1, "nothing must be written after a failure");
+    assert!(engine.0.lock().pending_syncs.is_empty(), "no fsync must start after a failure");
+    assert!(
+        reported_events(&first).failures >= 1 && reported_events(&second).failures == 1,
+        "all nodes must fail"
+    );
+    let request = OpenGroup {
         group: "late".parse().unwrap(),
         meta: Box::new(MemoryMetaStorage::new()),
         sync: true,
     };
-    assert!(worker.open(again).is_err());
+    assert!(worker.open(request).is_err());
 }
 
 /// Only a write can be retried after a disk-full error.
@@ -209,30 +221,37 @@ fn full_disk_during_fsync_is_fatal() {
     let engine = SlowEngine::default();
     let (mut worker, [first, second]) = worker(&engine);
     write(&mut worker, 0, 1);
-    let sync = engine.0.lock().syncs.remove(0);
+    let sync = engine.0.lock().pending_syncs.remove(0);
     let source = Arc::new(std::io::ErrorKind::StorageFull.into());
     sync.fail(StorageError::Full { dir: "/data".into(), source, appended: 0 });
     write(&mut worker, 1, 1);
-    assert!(reported(&first).1 >= 1 && reported(&second).1 >= 1, "all nodes must fail");
-    assert!(reported(&first).2.is_empty() && reported(&second).2.is_empty(), "no retry");
+    assert!(
+        reported_events(&first).failures >= 1 && reported_events(&second).failures >= 1,
+        "all nodes must fail"
+    );
+    assert!(
+        reported_events(&first).disk_full.is_empty()
+            && reported_events(&second).disk_full.is_empty(),
+        "a failed fsync must not be retried"
+    );
 }
 
 /// Even without fsync, data must leave the process before it is acknowledged.
 #[test]
 fn flush_suffices_when_sync_is_disabled() {
     let engine = SlowEngine::default();
-    let (mut worker, [synced, flushed]) = worker_with_sync(&engine, [true, false]);
+    let (mut worker, [synced_inbox, flushed_inbox]) = worker_with_sync(&engine, [true, false]);
     write(&mut worker, 1, 1);
     assert_eq!(engine.counts(), (1, 0));
-    assert_eq!(reported(&flushed).0, [WriteId(1)]);
+    assert_eq!(reported_events(&flushed_inbox).durable, [WriteId(1)]);
     // An fsync covers all groups and replaces the flush.
     execute(&mut worker, append_command(1, 2, 1));
     write(&mut worker, 0, 1);
     assert_eq!(engine.counts(), (1, 1));
-    let sync = engine.0.lock().syncs.remove(0);
+    let sync = engine.0.lock().pending_syncs.remove(0);
     sync.ok();
-    assert_eq!(reported(&synced).0, [WriteId(1)]);
-    assert_eq!(reported(&flushed).0, [WriteId(1), WriteId(2)]);
+    assert_eq!(reported_events(&synced_inbox).durable, [WriteId(1)]);
+    assert_eq!(reported_events(&flushed_inbox).durable, [WriteId(1), WriteId(2)]);
 }
 
 #[test]
@@ -241,8 +260,11 @@ fn flush_failure_fails_all_groups() {
     let (mut worker, [first, second]) = worker_with_sync(&engine, [false, false]);
     engine.0.lock().flush_fails = true;
     write(&mut worker, 1, 1);
-    assert!(reported(&second).0.is_empty());
-    assert!(reported(&first).1 >= 1 && reported(&second).1 >= 1, "all nodes must fail");
+    assert!(reported_events(&second).durable.is_empty());
+    assert!(
+        reported_events(&first).failures >= 1 && reported_events(&second).failures >= 1,
+        "all nodes must fail"
+    );
 }
 
 #[test]
@@ -250,23 +272,30 @@ fn dropped_worker_fails_nodes_and_releases_waiters() {
     let engine = SlowEngine::default();
     let (worker, [first, second]) = worker(&engine);
     let handle = Arc::clone(&worker.handle);
-    let late = Arc::<Inbox>::default();
-    handle.attach(7, Arc::clone(&late));
+    let late_inbox = Arc::<Inbox>::default();
+    handle.attach(7, Arc::clone(&late_inbox));
     let (closed, mut done) = oneshot::channel();
     handle.thread.push(Command::CloseGroup { slot: 0, closed });
     drop(handle.thread.run(worker));
-    assert_eq!((reported(&first).1, reported(&second).1, reported(&late).1), (1, 1, 1));
-    assert!(done.try_recv().is_err(), "the request must be dropped");
-    let later = Arc::<Inbox>::default();
-    handle.attach(8, Arc::clone(&later));
-    assert_eq!(reported(&later).1, 1);
+    assert_eq!(
+        (
+            reported_events(&first).failures,
+            reported_events(&second).failures,
+            reported_events(&late_inbox).failures
+        ),
+        (1, 1, 1)
+    );
+    assert_eq!(done.try_recv(), Err(TryRecvError::Closed), "the request must be dropped");
+    let later_inbox = Arc::<Inbox>::default();
+    handle.attach(8, Arc::clone(&later_inbox));
+    assert_eq!(reported_events(&later_inbox).failures, 1);
 }
 
 /// Submits writes as the node driver does, so that queued commands are merged.
 fn submit(handle: &LogThread, command: Command) {
     match command {
         Command::Write { slot, writes } => handle.write(slot, writes),
-        _ => unreachable!("only writes"),
+        _ => unreachable!("the command must be a write"),
     }
 }
 
@@ -277,7 +306,7 @@ pub(super) fn append_command(slot: u64, index: u64, bytes: usize) -> Command {
 }
 
 /// Closes the worker's queue and runs the worker to completion.
-fn finish(worker: LogWorker) {
+fn run_to_completion(worker: LogWorker) {
     let handle = Arc::clone(&worker.handle);
     handle.thread.close();
     let mut context = Context::from_waker(Waker::noop());
@@ -285,19 +314,23 @@ fn finish(worker: LogWorker) {
 }
 
 #[test]
-fn queued_writes_share_one_fsync_up_to_four_mib() {
+fn queued_writes_share_fsync_up_to_limit() {
     let count_syncs = |sizes: &[usize]| {
         let engine = SlowEngine::default();
         let (worker, _) = worker(&engine);
         for (index, &bytes) in (1..).zip(sizes) {
             submit(&worker.handle, append_command(0, index, bytes));
         }
-        finish(worker);
+        run_to_completion(worker);
         engine.sync_count()
     };
-    assert_eq!(count_syncs(&[]), 0, "no fsync without a write");
+    assert_eq!(count_syncs(&[]), 0, "an fsync must not start without a write");
     assert_eq!(count_syncs(&[1, 1, 1]), 1);
-    assert_eq!(count_syncs(&[2 << 20, 2 << 20]), 1, "exactly at the limit");
+    assert_eq!(
+        count_syncs(&[2 << 20, 2 << 20]),
+        1,
+        "writes that exactly reach the limit must share one fsync"
+    );
     assert_eq!(count_syncs(&[2 << 20, 2 << 20, 1]), 2);
     assert_eq!(count_syncs(&[4 << 20, (4 << 20) - 1, 1, 1]), 3);
 }
@@ -328,7 +361,7 @@ fn sync_count_includes_meta_saves() {
     write(&mut worker, 0, 1);
     write(&mut worker, 0, 2);
     assert_eq!(worker.handle.syncs(), 2);
-    engine.0.lock().syncs.drain(..).for_each(Durable::ok);
+    engine.0.lock().pending_syncs.drain(..).for_each(Durable::ok);
     (3..=5).for_each(|write_id| execute(&mut worker, meta_command(0, write_id)));
     assert_eq!(worker.handle.syncs(), 5);
 }
@@ -338,20 +371,21 @@ fn failed_engine_is_not_synced() {
     let engine = SlowEngine::default();
     let (mut worker, _) = worker(&engine);
     execute(&mut worker, append_command(0, 1, 1));
-    worker.failed.lock().replace(closed_error());
+    worker.fatal_error.lock().replace(closed_error());
     worker.sync();
     assert_eq!(engine.sync_count(), 0);
 }
 
-/// Returns a truncation with write ID `from`, and an append of `from..=to` with write ID `to`.
-fn batch(from: u64, to: u64) -> Command {
+/// Returns a truncation with write ID `first`, and an append of `first..=last` with write ID
+/// `last`.
+fn truncate_and_append(first: u64, last: u64) -> Command {
     let entry = |index| LogEntry::data(LogId::new(LogIndex(index), Term(1)), vec![1].into());
-    let slice = EntrySlice::new(EntryBatch::new((from..=to).map(entry).collect()));
+    let slice = EntrySlice::new(EntryBatch::new((first..=last).map(entry).collect()));
     let writes =
-        [LogChange::TruncateSuffix(LogIndex(from - 1)), LogChange::Append(slice)].map(Write::Log);
+        [LogChange::TruncateSuffix(LogIndex(first - 1)), LogChange::Append(slice)].map(Write::Log);
     Command::Write {
         slot: 0,
-        writes: writes.into_iter().zip([WriteId(from), WriteId(to)]).collect(),
+        writes: writes.into_iter().zip([WriteId(first), WriteId(last)]).collect(),
     }
 }
 
@@ -360,20 +394,24 @@ fn writes_resume_in_order_after_full_disk() {
     let engine = SlowEngine::default();
     let (mut worker, [inbox, _]) = worker_with_sync(&engine, [false, false]);
     engine.0.lock().capacity = Some(5);
-    for command in [batch(1, 3), batch(4, 9), batch(10, 12)] {
+    for command in
+        [truncate_and_append(1, 3), truncate_and_append(4, 9), truncate_and_append(10, 12)]
+    {
         execute(&mut worker, command);
         worker.sync();
     }
-    let check = |write_ids: &[u64], full: &[u64]| {
-        let of = |write_ids: &[u64]| write_ids.iter().copied().map(WriteId).collect::<Vec<_>>();
-        assert_eq!(reported(&inbox), (of(write_ids), 0, of(full)));
+    let check = |durable: &[u64], disk_full: &[u64]| {
+        let to_ids = |write_ids: &[u64]| write_ids.iter().copied().map(WriteId).collect::<Vec<_>>();
+        let expected =
+            ReportedEvents { durable: to_ids(durable), failures: 0, disk_full: to_ids(disk_full) };
+        assert_eq!(reported_events(&inbox), expected);
     };
     check(&[3, 4], &[9]);
     engine.0.lock().capacity = Some(1);
     execute(&mut worker, Command::Retry);
     worker.sync();
     check(&[3, 4], &[9, 9]);
-    assert_eq!(engine.0.lock().written, 6, "no entry is written twice");
+    assert_eq!(engine.0.lock().written, 6, "no entry must be written twice");
     engine.0.lock().capacity = None;
     execute(&mut worker, Command::Retry);
     worker.sync();
@@ -389,11 +427,11 @@ fn full_disk_does_not_block_shutdown() {
     let (mut worker, [inbox, _]) = worker(&engine);
     engine.0.lock().capacity = Some(0);
     write(&mut worker, 0, 1);
-    assert_eq!(reported(&inbox).2, [WriteId(1)]);
+    assert_eq!(reported_events(&inbox).disk_full, [WriteId(1)]);
     let (closed, mut done) = oneshot::channel();
     execute(&mut worker, Command::CloseGroup { slot: 0, closed });
-    assert!(done.try_recv().is_ok() && worker.waiting.is_empty());
-    finish(worker);
+    assert!(done.try_recv().is_ok() && worker.deferred_writes.is_empty());
+    run_to_completion(worker);
     assert!(engine.0.lock().closed);
 }
 
@@ -425,7 +463,7 @@ fn worker_with_slow_meta() -> (SlowEngine, SlowMeta, LogWorker, Arc<Inbox>) {
         LogWorker::new(Arc::default(), Box::new(engine.clone()), Arc::new(FrozenClock));
     let open = OpenGroup { group: "g".parse().unwrap(), meta: Box::new(meta.clone()), sync: true };
     worker.open(open).unwrap();
-    execute(&mut worker, Command::Attach { slot: 0, node: Arc::clone(&inbox) });
+    execute(&mut worker, Command::Attach { slot: 0, inbox: Arc::clone(&inbox) });
     (engine, meta, worker, inbox)
 }
 
@@ -439,16 +477,21 @@ fn meta_save_is_ordered_with_log_writes() {
         .for_each(|command| handle.thread.push(command));
     let mut context = Context::from_waker(Waker::noop());
     let mut run = pin!(handle.thread.run(worker));
-    let seen = || (engine.0.lock().written, meta.0.lock().len(), reported(&inbox).0);
+    let progress =
+        || (engine.0.lock().written, meta.0.lock().len(), reported_events(&inbox).durable);
     assert!(run.as_mut().poll(&mut context).is_pending());
-    assert_eq!(seen(), (1, 0, vec![]), "the save waits for the fsync");
-    engine.0.lock().syncs.remove(0).ok();
+    assert_eq!(progress(), (1, 0, vec![]), "the metadata save must wait for the fsync");
+    engine.0.lock().pending_syncs.remove(0).ok();
     assert!(run.as_mut().poll(&mut context).is_pending());
-    assert_eq!(seen(), (1, 1, vec![WriteId(1)]), "the next write waits for the save");
-    let (_, saved) = meta.0.lock().remove(0);
-    saved.ok();
+    assert_eq!(
+        progress(),
+        (1, 1, vec![WriteId(1)]),
+        "the next write must wait for the metadata save"
+    );
+    let (_, done) = meta.0.lock().remove(0);
+    done.ok();
     assert!(run.as_mut().poll(&mut context).is_pending());
-    assert_eq!(seen(), (2, 0, vec![WriteId(1), WriteId(2)]));
+    assert_eq!(progress(), (2, 0, vec![WriteId(1), WriteId(2)]));
 }
 
 #[test]
@@ -458,12 +501,12 @@ fn no_writes_after_failed_meta_save() {
     {
         let mut save = pin!(worker.execute(meta_command(0, 1)));
         assert!(save.as_mut().poll(&mut context).is_pending());
-        let (_, saving) = meta.0.lock().remove(0);
-        saving.fail(StorageError::Other("injected failure".to_owned()));
+        let (_, done) = meta.0.lock().remove(0);
+        done.fail(StorageError::Other("injected failure".to_owned()));
         assert!(save.poll(&mut context).is_ready());
     }
     write(&mut worker, 0, 2);
-    assert_eq!((reported(&inbox).1, engine.0.lock().written), (1, 0));
+    assert_eq!((reported_events(&inbox).failures, engine.0.lock().written), (1, 0));
 }
 
 #[test]
@@ -477,31 +520,34 @@ fn coalesces_meta_saves_while_disk_is_stalled() {
         Command::Write { slot, writes } => {
             (*slot, writes.iter().map(|(_, write_id)| write_id.0).collect::<Vec<_>>())
         }
-        _ => unreachable!("only writes"),
+        _ => unreachable!("the command must be a write"),
     };
-    let left: Vec<_> =
+    let queued_writes: Vec<_> =
         handle.thread.queue.inspect(|commands| commands.iter().map(write_ids).collect());
-    assert_eq!(left, [(0, vec![100, 101, 200]), (1, vec![1])]);
+    assert_eq!(queued_writes, [(0, vec![100, 101, 200]), (1, vec![1])]);
 }
 
 #[test]
 fn meta_save_waits_for_fsync_despite_later_flush() {
     let engine = SlowEngine::default();
-    let (mut worker, [synced, flushed]) = worker_with_sync(&engine, [true, false]);
+    let (mut worker, [synced_inbox, flushed_inbox]) = worker_with_sync(&engine, [true, false]);
     write(&mut worker, 0, 1);
     write(&mut worker, 1, 1);
-    assert_eq!((engine.counts(), reported(&flushed).0.len()), ((1, 1), 1));
+    assert_eq!((engine.counts(), reported_events(&flushed_inbox).durable.len()), ((1, 1), 1));
     let mut context = Context::from_waker(Waker::noop());
     let mut save = pin!(worker.execute(meta_command(0, 2)));
-    assert!(save.as_mut().poll(&mut context).is_pending(), "entry 1 is not durable");
-    let sync = engine.0.lock().syncs.remove(0);
+    assert!(
+        save.as_mut().poll(&mut context).is_pending(),
+        "the metadata save must wait for entry 1"
+    );
+    let sync = engine.0.lock().pending_syncs.remove(0);
     sync.ok();
     assert!(save.poll(&mut context).is_ready());
-    assert_eq!(reported(&synced).0, [WriteId(1), WriteId(2)]);
+    assert_eq!(reported_events(&synced_inbox).durable, [WriteId(1), WriteId(2)]);
 }
 
 #[test]
-fn closing_a_group_retries_writes_of_other_groups() {
+fn closing_group_retries_writes_of_other_groups() {
     let engine = SlowEngine::default();
     let (mut worker, [_, other]) = worker_with_sync(&engine, [false, false]);
     engine.0.lock().capacity = Some(0);
@@ -511,7 +557,7 @@ fn closing_a_group_retries_writes_of_other_groups() {
     let (closed, _done) = oneshot::channel();
     execute(&mut worker, Command::CloseGroup { slot: 0, closed });
     worker.sync();
-    assert_eq!((reported(&other).0.clone(), engine.0.lock().written), (vec![WriteId(1)], 1));
+    assert_eq!((reported_events(&other).durable, engine.0.lock().written), (vec![WriteId(1)], 1));
 }
 
 #[test]
@@ -521,6 +567,7 @@ fn coalesces_meta_saves_while_disk_is_full() {
     engine.0.lock().capacity = Some(0);
     write(&mut worker, 0, 1);
     (2..=100).for_each(|write_id| execute(&mut worker, meta_command(0, write_id)));
-    let write_ids: Vec<u64> = worker.waiting.iter().map(|(_, _, write_id)| write_id.0).collect();
+    let write_ids: Vec<u64> =
+        worker.deferred_writes.iter().map(|(_, _, write_id)| write_id.0).collect();
     assert_eq!(write_ids, [1, 100]);
 }
