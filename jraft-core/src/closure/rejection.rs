@@ -84,17 +84,17 @@ impl Rejection {
     }
 
     fn not_leader(status: Status, node: &NodeStatus) -> Self {
-        let me = &node.id;
+        let local_id = &node.id;
         let leader = node.leader.clone();
         let message = match (&leader, node.error.as_ref().or(node.no_leader.as_ref())) {
             // A leader can also return `EPERM`; its own message is then more specific.
-            (Some(leader), _) if leader == me => status.message().to_owned(),
-            (Some(leader), _) => format!("{me} is not the leader; the leader is {leader}"),
+            (Some(leader), _) if leader == local_id => status.message().to_owned(),
+            (Some(leader), _) => format!("{local_id} is not the leader; the leader is {leader}"),
             (None, Some(reason)) if node.error.is_some() => {
-                format!("{me} has failed: {}", reason.message())
+                format!("{local_id} has failed: {}", reason.message())
             }
-            (None, Some(reason)) => format!("{me} has had {}", reason.message()),
-            (None, None) => format!("{me} is not the leader, and no leader is known"),
+            (None, Some(reason)) => format!("{local_id} has had {}", reason.message()),
+            (None, None) => format!("{local_id} is not the leader, and no leader is known"),
         };
         Self::NotLeader { leader, status, message: message.into() }
     }
@@ -102,16 +102,17 @@ impl Rejection {
     /// Returns `NotMember` if the node is not in its configuration and has no leader, so that
     /// callers fail immediately instead of waiting for an election.
     pub(crate) fn not_member(node: &NodeStatus) -> Option<Self> {
-        let me = &node.id;
+        let local_id = &node.id;
         let conf = &node.conf;
-        let is_member = node.leader.is_some() || conf.contains(me) || conf.is_learner(me);
+        let is_member =
+            node.leader.is_some() || conf.contains(local_id) || conf.is_learner(local_id);
         if is_member || !node.role.is_active() {
             return None;
         }
         let message = if conf.is_empty() {
-            format!("{me} is not a member of any group yet; a leader must add it")
+            format!("{local_id} is not a member of any group yet; a leader must add it")
         } else {
-            format!("{me} is not a member of group {}; the members are {conf}", node.group)
+            format!("{local_id} is not a member of group {}; the members are {conf}", node.group)
         };
         let status = Status::new(RaftError::EPERM, message);
         Some(Self::NotMember { members: conf.clone(), status })

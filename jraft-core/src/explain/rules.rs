@@ -80,17 +80,21 @@ fn state_machine_error(term_end: &TermEnd<'_>) -> Option<String> {
 /// Matches if the leader's timers fired late: its process was paused, its machine was suspended, or
 /// its clock jumped. The followers' last contact distinguishes a pause from a clock jump.
 fn process_stall(term_end: &TermEnd<'_>) -> Option<Finding> {
-    let (at, step_down) = term_end.step_down()?;
+    let (step_down_at, step_down) = term_end.step_down()?;
     let silence_ms = longest_silence(step_down);
     let timer_delays = term_end.leader_records().filter_map(|record| match record.kind {
-        RecordKind::TimersLate { delay_ms, suspended } if record.at <= at + CLOCK_TOLERANCE_MS => {
+        RecordKind::TimersLate { delay_ms, suspended }
+            if record.at <= step_down_at + CLOCK_TOLERANCE_MS =>
+        {
             Some((record.at, delay_ms, suspended))
         }
         _ => None,
     });
     let (woke_at, delay_ms, suspended) = timer_delays.last()?;
     // Ignore a delay that is too old or too short to explain the step-down.
-    if woke_at + step_down.timeout_ms < at || 2 * delay_ms < silence_ms.max(step_down.timeout_ms) {
+    if woke_at + step_down.timeout_ms < step_down_at
+        || 2 * delay_ms < silence_ms.max(step_down.timeout_ms)
+    {
         return None;
     }
     let duration = Millis(delay_ms);
@@ -174,7 +178,7 @@ fn certificate_rejected(term_end: &TermEnd<'_>) -> Option<Finding> {
 
 /// Matches if messages between the leader and its peers arrived in one direction only.
 fn asymmetric_partition(term_end: &TermEnd<'_>) -> Option<Finding> {
-    let (at, step_down) = term_end.step_down()?;
+    let (step_down_at, step_down) = term_end.step_down()?;
     let unresponsive_peers = find_unresponsive_peers(step_down)?;
     let duration = Millis(longest_silence(step_down));
     // Allow for gaps between messages, since a leader that gets no responses retries infrequently.
@@ -182,7 +186,8 @@ fn asymmetric_partition(term_end: &TermEnd<'_>) -> Option<Finding> {
         let mut follower_views =
             term_end.follower_views().filter(|follower| follower.member == *peer);
         follower_views.any(|follower| {
-            follower.last_contact + longest_silence(step_down) > at + step_down.timeout_ms / 2
+            follower.last_contact + longest_silence(step_down)
+                > step_down_at + step_down.timeout_ms / 2
         })
     };
     if unresponsive_peers.iter().all(received_from_leader) {
@@ -193,8 +198,9 @@ fn asymmetric_partition(term_end: &TermEnd<'_>) -> Option<Finding> {
         );
         return Some((Cause::AsymmetricPartition, text));
     }
-    let peer =
-        unresponsive_peers.iter().find(|peer| is_inbound_only(term_end, peer, at, step_down))?;
+    let peer = unresponsive_peers
+        .iter()
+        .find(|peer| is_inbound_only(term_end, peer, step_down_at, step_down))?;
     let text = format!(
         "its messages did not reach {peer}, although messages from {peer} arrived: the \
          outbound link is down or slow"
@@ -237,7 +243,7 @@ fn is_inbound_only(term_end: &TermEnd<'_>, peer: &PeerId, end: u64, step_down: &
 
 /// Matches if the leader lost contact with a quorum, or saw a higher term.
 fn quorum_lost(term_end: &TermEnd<'_>) -> Option<Finding> {
-    let (at, step_down) = term_end.step_down()?;
+    let (step_down_at, step_down) = term_end.step_down()?;
     if !matches!(step_down.cause, Cause::QuorumLost | Cause::HigherTerm) {
         return None;
     }
@@ -252,10 +258,9 @@ fn quorum_lost(term_end: &TermEnd<'_>) -> Option<Finding> {
         Millis(silence_ms),
         Millis(step_down.timeout_ms)
     );
-    if unresponsive_peers
-        .iter()
-        .all(|peer| term_end.was_running(peer, at.saturating_sub(silence_ms), at))
-    {
+    if unresponsive_peers.iter().all(|peer| {
+        term_end.was_running(peer, step_down_at.saturating_sub(silence_ms), step_down_at)
+    }) {
         let text = format!("{text}, although they were running: the network was partitioned");
         return Some((Cause::Partitioned, text));
     }

@@ -241,9 +241,9 @@ impl NodeDriver {
             Effect::CampaignEarly { rank } => self.node.campaign_early(rank),
             Effect::RetryDisk => self.schedule_disk_retry(),
             Effect::Timer(kind, action) => self.node.timers.apply(kind, action),
-            Effect::LogEvent(at, event) => {
+            Effect::LogEvent(time, event) => {
                 self.log_event(&event);
-                self.node.record_event(at, event);
+                self.node.record_event(time, event);
             }
         }
     }

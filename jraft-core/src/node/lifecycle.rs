@@ -123,8 +123,8 @@ impl NodeImpl {
                 env: self.env.clone(),
                 log: Arc::clone(&self.storage.log),
                 client: Arc::clone(&self.client),
-                chunk: self.options.raft.max_byte_count_per_rpc.into(),
-                rate: self.options.raft.snapshot_bytes_per_sec,
+                chunk_bytes: self.options.raft.max_byte_count_per_rpc.into(),
+                bytes_per_sec: self.options.raft.snapshot_bytes_per_sec,
                 reuse_files: self.options.filter_before_copy_remote,
             };
             snapshots.thread.push(SnapshotCommand::Attach(Arc::clone(&self.inbox), fetcher));
@@ -192,7 +192,7 @@ impl NodeImpl {
 
     /// Starts the shutdown without waiting for it. Idempotent.
     pub(crate) fn start_shutdown(self: &Arc<Self>) {
-        if !self.lifecycle.stopping.swap(true, Ordering::SeqCst) {
+        if !self.lifecycle.is_stopping.swap(true, Ordering::SeqCst) {
             let node = Arc::clone(self);
             self.env.spawn_on_loop("shutdown", async move { node.run_shutdown().await });
         }
@@ -218,7 +218,7 @@ impl NodeImpl {
         self.timers.destroy();
         if let Some(snapshots) = &self.storage.snapshots {
             snapshots.close();
-            self.wait_during_shutdown("a snapshot", snapshots.thread.ended()).await;
+            self.wait_during_shutdown("a snapshot", snapshots.thread.wait_stopped()).await;
         }
         self.wait_during_shutdown("the disk", self.storage.log.close_group(self.storage.slot))
             .await;

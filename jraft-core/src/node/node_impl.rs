@@ -99,7 +99,7 @@ impl NodeImpl {
         let done_queue = Arc::clone(&fsm) as Arc<dyn DoneQueue>;
         let status = NodeStatus::new(id.group.clone(), id.peer.clone());
         let snapshot_bytes =
-            storage.snapshots.as_ref().map(|snapshots| Arc::clone(&snapshots.written));
+            storage.snapshots.as_ref().map(|snapshots| Arc::clone(&snapshots.written_bytes));
         let inbox = Arc::new(Inbox::default());
         Arc::new(Self {
             timers: NodeTimers::new(&inbox, &id, &options, &env, timer),

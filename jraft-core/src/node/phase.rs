@@ -15,7 +15,7 @@ pub(super) struct Lifecycle {
     pub(super) driver_started: AtomicBool,
     /// Whether the leadership transfer before shutdown is done. Locked during the transfer.
     pub(super) transfer_done: tokio::sync::Mutex<bool>,
-    pub(super) stopping: AtomicBool,
+    pub(super) is_stopping: AtomicBool,
     /// Monotonic time in nanoseconds after which no more entries are applied. 0 until shutdown.
     pub(super) apply_deadline: AtomicU64,
     pub(super) own_threads: Arc<Mutex<Vec<ThreadId>>>,

@@ -12,8 +12,8 @@ use crate::sync::atomic::AtomicUsize;
 
 /// The reads that are pending at a node.
 pub(super) struct Readers {
-    pub(super) max_waiting: usize,
-    pub(super) waiting: Arc<AtomicUsize>,
+    pub(super) max_pending: usize,
+    pub(super) pending: Arc<AtomicUsize>,
     /// Reads that wait for their read index to be applied, ordered by deadline. The FSM worker owns
     /// the batches, so the reads fail if the worker stops.
     pub(super) parked: Mutex<VecDeque<(MonoTime, LogIndex, Weak<Batch>)>>,
@@ -23,7 +23,7 @@ pub(super) struct Readers {
 pub(super) type Batch = Mutex<Vec<Reader>>;
 
 impl Readers {
-    pub(super) fn new(max_waiting: usize) -> Self {
-        Self { max_waiting, waiting: Arc::default(), parked: Mutex::default() }
+    pub(super) fn new(max_pending: usize) -> Self {
+        Self { max_pending, pending: Arc::default(), parked: Mutex::default() }
     }
 }

@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 use super::engine::SharedLogEngine;
 use super::error::StartError;
 use super::group_service::RaftGroupService;
-use super::plan::{MakeProcessor, StartPlan, Unclaimed};
+use super::plan::{MakeProcessor, StartPlan, UnclaimedMember};
 use super::processors::FnProcessor;
 use super::runtime::Runtime;
 use super::runtime::listeners::Transport;
@@ -273,8 +273,8 @@ impl RaftGroupBuilder {
     /// Registers an async handler for the application request `name`.
     ///
     /// `access` declares who may send the request when TLS is on; other senders get `EACCES`. For
-    /// finer rules, check [`UserRequest::identity`] in the handler. The returned future is polled on
-    /// the event loop and must not block.
+    /// finer rules, check [`UserRequest::identity`] in the handler. The returned future is polled
+    /// on the event loop and must not block.
     pub fn on_request<F, A>(self, name: impl Into<String>, access: Access, handler: F) -> Self
     where
         F: Fn(Node, UserRequest) -> A + Send + Sync + 'static,
@@ -344,7 +344,7 @@ impl RaftGroupBuilder {
         let (sender, receiver) = oneshot::channel();
         let env = plan.env.clone();
         env.spawn_on_loop("start", async move {
-            let started = plan.execute(machine).await.map(|member| Unclaimed(Some(member)));
+            let started = plan.execute(machine).await.map(|member| UnclaimedMember(Some(member)));
             // If the caller has dropped its future, dropping the result stops the node.
             drop(sender.send(started));
         });

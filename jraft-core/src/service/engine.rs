@@ -49,7 +49,7 @@ impl SharedLogEngine {
                 engine.expect("the engine must be taken only once, when its workers start");
             let may_block = engine.may_block();
             if !may_block {
-                engine = Box::new(OnLoop { engine, _runtime: runtime.clone() });
+                engine = Box::new(EventLoopEngine { engine, _runtime: runtime.clone() });
             }
             let log = LogThread::start(env, name, engine);
             let read = reader::start(env, name, may_block.then(|| Arc::clone(&log)));
@@ -67,7 +67,7 @@ impl SharedLogEngine {
         // Closes the workers' queues.
         drop(inner);
         if let Some(workers) = workers.filter(|_| was_last) {
-            workers.log.thread.ended().await;
+            workers.log.thread.wait_stopped().await;
         }
     }
 
@@ -79,13 +79,13 @@ impl SharedLogEngine {
 
 /// An engine that runs on an event loop. Keeps that loop's runtime alive, because groups in other
 /// runtimes may use the engine later.
-struct OnLoop<R> {
+struct EventLoopEngine<R> {
     engine: Box<dyn LogEngine>,
     /// Dropped last, because this may stop the event loop on which the engine is closed.
     _runtime: R,
 }
 
-impl<R: Send + 'static> LogEngine for OnLoop<R> {
+impl<R: Send + 'static> LogEngine for EventLoopEngine<R> {
     fn open(&mut self, group: &GroupId) -> Result<OpenedLog, StorageError> {
         self.engine.open(group)
     }

@@ -24,15 +24,15 @@ pub(super) type MakeProcessor = Box<dyn FnOnce(&Node) -> Arc<dyn UserProcessor> 
 
 /// A started member that the caller of `start` has not received yet. Stops the member on drop,
 /// because the caller can cancel at any time, even after the member was sent.
-pub(super) struct Unclaimed(pub(super) Option<Arc<Member>>);
+pub(super) struct UnclaimedMember(pub(super) Option<Arc<Member>>);
 
-impl Unclaimed {
+impl UnclaimedMember {
     pub(super) fn claim(mut self) -> Option<Arc<Member>> {
         self.0.take()
     }
 }
 
-impl Drop for Unclaimed {
+impl Drop for UnclaimedMember {
     fn drop(&mut self) {
         if let Some(member) = self.0.take() {
             drop(member.spawn_stop());

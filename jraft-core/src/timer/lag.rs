@@ -113,8 +113,8 @@ mod tests {
     fn records_runs_above_lag_threshold() {
         let at = |millis: u64| MonoTime::from_nanos(millis * 1_000_000);
         let mut late_runs = LateRuns::new(&SuspendedClock(Duration::from_secs(7)));
-        let mut run = |due: u64, now: u64, suspended: u64| {
-            late_runs.set_deadline(Some(at(due)));
+        let mut run = |deadline_ms: u64, now: u64, suspended: u64| {
+            late_runs.set_deadline(Some(at(deadline_ms)));
             late_runs.record(at(now), &SuspendedClock(Duration::from_secs(suspended)));
             late_runs.runs()
         };

@@ -65,7 +65,7 @@ impl<W: Work> WorkerThread<W> {
     ) -> impl Future<Output = ()> + Send + use<T, W> {
         let queue = Arc::clone(&self.queue);
         let alive_guard = self.workers.subscribe();
-        Running { queue, batch: Vec::new(), worker, is_done: false, _alive_guard: alive_guard }
+        RunLoop { queue, batch: Vec::new(), worker, is_done: false, _alive_guard: alive_guard }
             .run()
     }
 
@@ -86,12 +86,12 @@ impl<W: Work> WorkerThread<W> {
     }
 
     /// Waits until the worker and its resources have been dropped.
-    pub(crate) async fn ended(&self) {
+    pub(crate) async fn wait_stopped(&self) {
         self.workers.closed().await;
     }
 }
 
-struct Running<T: Worker> {
+struct RunLoop<T: Worker> {
     queue: Arc<WorkQueue<T::Work>>,
     /// The rest of the current batch, in reverse order.
     batch: Vec<T::Work>,
@@ -101,7 +101,7 @@ struct Running<T: Worker> {
     _alive_guard: watch::Receiver<()>,
 }
 
-impl<T: Worker> Running<T> {
+impl<T: Worker> RunLoop<T> {
     async fn run(mut self) {
         while self.queue.take(&mut self.batch).await {
             self.batch.reverse();
@@ -115,7 +115,7 @@ impl<T: Worker> Running<T> {
     }
 }
 
-impl<T: Worker> Drop for Running<T> {
+impl<T: Worker> Drop for RunLoop<T> {
     fn drop(&mut self) {
         if !self.is_done {
             let remaining_work = self.queue.abandon();
@@ -167,6 +167,6 @@ mod tests {
         assert!(panic.is_err());
         push(5);
         assert_eq!(*abandoned.lock(), [3, 4, 5]);
-        assert!(pin!(handle.ended()).poll(&mut context).is_ready());
+        assert!(pin!(handle.wait_stopped()).poll(&mut context).is_ready());
     }
 }

@@ -70,12 +70,12 @@ impl Node {
 
     /// Returns why this node would step down if `command` succeeded, or `None` if it would not.
     fn step_down_cause(&self, command: &CliCommand) -> Option<Cause> {
-        let me = &self.inner().id.peer;
+        let local_id = &self.inner().id.peer;
         match command {
             CliCommand::TransferLeader(_) => Some(Cause::Transfer),
             CliCommand::ResetPeer(_) => Some(Cause::ResetPeers),
-            CliCommand::RemovePeer(peer) if peer == me => Some(Cause::Removed),
-            CliCommand::ChangePeers(peers) if !peers.contains(me) => Some(Cause::Removed),
+            CliCommand::RemovePeer(peer) if peer == local_id => Some(Cause::Removed),
+            CliCommand::ChangePeers(peers) if !peers.contains(local_id) => Some(Cause::Removed),
             _ => None,
         }
     }

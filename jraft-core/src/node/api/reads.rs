@@ -49,7 +49,7 @@ impl ReadIndex {
             return Self { state: ReadState::Ready(index), node: Arc::clone(node) };
         }
         let (sender, receiver) = oneshot::channel();
-        match Reader::new(sender, option, &node.readers.waiting, node.readers.max_waiting) {
+        match Reader::new(sender, option, &node.readers.pending, node.readers.max_pending) {
             Ok(reader) => {
                 let reads = Event::Reads(vec![ReadResponder::Local(reader)]);
                 // Concurrent reads are batched into one event, so they share one quorum check.

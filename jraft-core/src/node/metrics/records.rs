@@ -26,9 +26,9 @@ impl NodeImpl {
     pub(in crate::node) fn records(&self, events: usize, samples: usize) -> Vec<Record> {
         let now = self.env.clock.now();
         let wall_ms = self.env.wall_ms();
-        let record = |at: MonoTime, text: String, kind: RecordKind| {
-            let at = wall_ms.saturating_sub(in_millis(now.since(at)));
-            Record { at, by: self.id.peer.clone(), text: shorten(text), kind }
+        let record = |time: MonoTime, text: String, kind: RecordKind| {
+            let timestamp = wall_ms.saturating_sub(in_millis(now.since(time)));
+            Record { at: timestamp, by: self.id.peer.clone(), text: shorten(text), kind }
         };
         let late_run_record = |run: LateRun| {
             let kind =
@@ -44,17 +44,17 @@ impl NodeImpl {
         records.extend(self.timers.late_runs().into_iter().map(late_run_record));
         let samples = self.recorder.samples(samples).into_iter();
         records.extend(
-            samples.map(|(at, sample)| record(at, sample.to_string(), RecordKind::LoadSample)),
+            samples.map(|(time, sample)| record(time, sample.to_string(), RecordKind::LoadSample)),
         );
         records.sort_by_key(|record| record.at);
         records
     }
 
-    pub(in crate::node) fn record_event(self: &Arc<Self>, at: MonoTime, event: LogEvent) {
+    pub(in crate::node) fn record_event(self: &Arc<Self>, time: MonoTime, event: LogEvent) {
         let cause = dump_cause(&event);
-        self.recorder.add(at, event);
+        self.recorder.add(time, event);
         if let Some(cause) = cause {
-            self.save_records(at, cause);
+            self.save_records(time, cause);
         }
     }
 
@@ -73,11 +73,12 @@ impl NodeImpl {
     /// Returns the name and content of a dump file: a header record that identifies the node, then
     /// the newest records that fit.
     fn render_dump(&self, cause: Cause) -> (String, String) {
-        let at = self.env.wall_ms();
+        let wall_ms = self.env.wall_ms();
         let version = env!("CARGO_PKG_VERSION");
         let clock_ms = self.env.clock.now().as_nanos() / 1_000_000;
         let text = format!("jraft {version}, node {}, monotonic clock {clock_ms} ms", self.id);
-        let header = Record { at, by: self.id.peer.clone(), text, kind: RecordKind::Other };
+        let header =
+            Record { at: wall_ms, by: self.id.peer.clone(), text, kind: RecordKind::Other };
         let mut remaining = MAX_DUMP_BYTES;
         let newest_first = self
             .records(MAX_EVENTS, MAX_DUMP_SAMPLES)
@@ -92,7 +93,7 @@ impl NodeImpl {
             .collect();
         lines.push(header.to_json());
         lines.reverse();
-        let name = format!("{}-{cause}.jsonl", Date(at).file_name());
+        let name = format!("{}-{cause}.jsonl", Date(wall_ms).file_name());
         (name, lines.join("\n") + "\n")
     }
 }

@@ -17,15 +17,15 @@ use crate::sync::atomic::{AtomicUsize, Ordering};
 /// The maximum number of queued lines. Further lines are dropped and counted.
 const MAX_QUEUED_LINES: usize = 4096;
 
-struct Guarded(Logger);
+struct PanicCatcher(Logger);
 
 /// Wraps `logger` to catch its panics. A full disk or closed pipe would otherwise stop a node's
 /// event loop.
-pub(in crate::service) fn guarded(logger: Logger) -> Logger {
-    Logger::root(Guarded(logger), o!())
+pub(in crate::service) fn catch_logger_panics(logger: Logger) -> Logger {
+    Logger::root(PanicCatcher(logger), o!())
 }
 
-impl Drain for Guarded {
+impl Drain for PanicCatcher {
     type Ok = ();
     type Err = Never;
 
@@ -115,7 +115,7 @@ impl LogThread {
     /// affect the caller.
     pub(in crate::service) fn relay(self: &Arc<Self>, logger: Logger) -> Logger {
         let thread = AssertUnwindSafe(Arc::clone(self));
-        Logger::root(Relay { logger: guarded(logger), thread }, o!())
+        Logger::root(Relay { logger: catch_logger_panics(logger), thread }, o!())
     }
 
     /// Returns a receiver that completes when all lines logged so far are written.

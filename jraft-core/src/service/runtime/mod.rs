@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 
 use super::error::StartError;
 use super::logging::default_logger::default_logger;
-use super::logging::logger::{LogThread, guarded};
+use super::logging::logger::{LogThread, catch_logger_panics};
 use super::runtime::listeners::Listeners;
 use super::runtime::loop_watchdog::start_loop_watchdog;
 use super::runtime::net::{NetSettings, SharedNet};
@@ -246,7 +246,7 @@ impl Runtime {
     pub(super) fn isolate_logger(&self, logger: slog::Logger) -> slog::Logger {
         match &self.inner.log {
             Some(thread) => thread.relay(logger),
-            None => guarded(logger),
+            None => catch_logger_panics(logger),
         }
     }
 

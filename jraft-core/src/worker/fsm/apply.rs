@@ -42,7 +42,7 @@ impl FsmWorker {
         } else {
             assert_eq!(self.applied, range.upto, "all committed entries must be applied");
         }
-        self.release_waiting();
+        self.resolve_waiters();
     }
 
     async fn apply_all(

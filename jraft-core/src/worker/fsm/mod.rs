@@ -70,7 +70,7 @@ pub(crate) struct FsmWorker {
     pub(super) halted: Option<Halted>,
     /// Whether `on_leader_start` was called without a matching `on_leader_stop`.
     is_leader: bool,
-    waiting: BTreeMap<LogIndex, Vec<WhenApplied>>,
+    applied_callbacks: BTreeMap<LogIndex, Vec<WhenApplied>>,
     pub(super) orphans: Orphans,
     pub(super) hasher: AppliedHasher,
 }
@@ -142,7 +142,7 @@ impl FsmWorker {
             error: None,
             halted: None,
             is_leader: false,
-            waiting: BTreeMap::new(),
+            applied_callbacks: BTreeMap::new(),
             orphans: Orphans::default(),
             hasher: AppliedHasher::default(),
         }
@@ -193,7 +193,7 @@ impl FsmWorker {
     fn handle_notice(&mut self, notice: &FsmNotice) {
         if let FsmNotice::Error(status) = notice {
             self.error.get_or_insert_with(|| status.clone());
-            self.release_waiting();
+            self.resolve_waiters();
         }
         if self.halted.is_none() {
             self.deliver_notice(notice);
@@ -255,15 +255,15 @@ impl FsmWorker {
     }
 
     fn when_applied(&mut self, index: LogIndex, callback: WhenApplied) {
-        self.waiting.entry(index).or_default().push(callback);
-        self.release_waiting();
+        self.applied_callbacks.entry(index).or_default().push(callback);
+        self.resolve_waiters();
     }
 
     /// Resolves orphans, and runs the callbacks whose index is applied or never will be.
-    pub(super) fn release_waiting(&mut self) {
+    pub(super) fn resolve_waiters(&mut self) {
         self.resolve_orphans();
         let result = self.stop_reason().map_or(Ok(()), Err);
-        while let Some(entry) = self.waiting.first_entry() {
+        while let Some(entry) = self.applied_callbacks.first_entry() {
             if *entry.key() > self.applied && result.is_ok() {
                 return;
             }
@@ -299,7 +299,7 @@ impl FsmWorker {
 
     fn shut_down(&mut self) {
         self.error.get_or_insert_with(shutdown_status);
-        self.release_waiting();
+        self.resolve_waiters();
         let result = self.call("on_shutdown", |machine| machine.on_shutdown());
         self.log_if_panicked(result, "on_shutdown");
     }

@@ -72,7 +72,7 @@ impl FsmWorker {
                 self.halt(halt_at(last.id.index, &cause));
                 self.inbox.send(Event::Snapshot(job_id, SnapshotEvent::Loaded));
             }
-            return self.release_waiting();
+            return self.resolve_waiters();
         }
         self.abandon_orphans(&superseded_status(), |id| id.index <= last.id.index);
         self.term = last.id.term;
@@ -82,7 +82,7 @@ impl FsmWorker {
         self.publish_applied(id.index);
         sim_point!("after snapshot load");
         self.inbox.send(Event::Snapshot(job_id, SnapshotEvent::Loaded));
-        self.release_waiting();
+        self.resolve_waiters();
     }
 
     /// Returns whether the latest snapshot covers the next entry to apply.

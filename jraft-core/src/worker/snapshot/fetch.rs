@@ -34,7 +34,7 @@ struct InFlight {
 }
 
 /// The state of one download.
-struct Session<'a> {
+struct Download<'a> {
     fetcher: &'a Fetcher,
     handle: &'a SnapshotThread,
     job_id: JobId,
@@ -51,13 +51,13 @@ impl Fetcher {
         (last, source): (ConfigurationEntry, SnapshotUri),
         storage: &mut dyn SnapshotStorage,
     ) -> Result<Draft, Status> {
-        let session =
-            Session { fetcher: self, handle, job_id, source, started_at: self.env.clock.now() };
-        let mut table = session.fetch_table(&last).await?;
+        let download =
+            Download { fetcher: self, handle, job_id, source, started_at: self.env.clock.now() };
+        let mut table = download.fetch_table(&last).await?;
         let draft = if self.reuse_files { storage.resume(&table.files) } else { storage.create() };
         let mut draft = draft.map_err(|error| disk_status(&error))?;
         for file in &mut table.files {
-            session.fetch_file(file, &mut *draft).await?;
+            download.fetch_file(file, &mut *draft).await?;
             sim_point!("snapshot file fetched");
         }
         draft.seal(&table).map_err(|error| disk_status(&error))?;
@@ -65,7 +65,7 @@ impl Fetcher {
     }
 }
 
-impl Session<'_> {
+impl Download<'_> {
     /// Downloads the snapshot's table of files, and checks that the snapshot ends at `last`.
     async fn fetch_table(&self, last: &ConfigurationEntry) -> Result<SnapshotTable, Status> {
         // SOFAJRaft returns the whole table, regardless of its size.
@@ -168,14 +168,15 @@ impl Session<'_> {
             self.fill_window(name, (received_bytes, size), window, &mut in_flight);
             let InFlight { sent_at, position, chunk: first_attempt } =
                 in_flight.pop_front().expect("the window must have at least one request");
-            let chunk =
-                self.await_chunk(first_attempt, name, received_bytes, self.fetcher.chunk).await?;
+            let chunk = self
+                .await_chunk(first_attempt, name, received_bytes, self.fetcher.chunk_bytes)
+                .await?;
             // Limit the window to the number of chunks that arrive within the target latency. On a
             // slow link, a request queued behind many others would time out.
             let latency_us = clock.now().since(sent_at).as_micros().max(1) as u64;
             window = (position * TARGET_LATENCY.as_micros() as u64 / latency_us)
                 .clamp(1, self.max_window(size));
-            if !chunk.eof && chunk.data.len() as u64 != self.fetcher.chunk {
+            if !chunk.eof && chunk.data.len() as u64 != self.fetcher.chunk_bytes {
                 // After a short chunk, the requests in flight have the wrong offsets.
                 in_flight.clear();
             }
@@ -193,12 +194,13 @@ impl Session<'_> {
     /// Sleeps to enforce the rate limit, like SOFAJRaft's `ThroughputSnapshotThrottle`.
     async fn throttle(&self) -> Result<(), Status> {
         let env = self.fetcher.env.clone();
-        let rate = self.fetcher.rate;
-        if rate == 0 {
+        let bytes_per_sec = self.fetcher.bytes_per_sec;
+        if bytes_per_sec == 0 {
             return Ok(());
         }
-        let min_elapsed =
-            Duration::from_millis(self.handle.written.load(Ordering::Relaxed) * 1000 / rate);
+        let min_elapsed = Duration::from_millis(
+            self.handle.written_bytes.load(Ordering::Relaxed) * 1000 / bytes_per_sec,
+        );
         let delay = min_elapsed.saturating_sub(env.clock.now().since(self.started_at));
         if delay.is_zero() {
             return Ok(());
@@ -211,7 +213,7 @@ impl Session<'_> {
     /// SOFAJRaft sends no file sizes and rejects most concurrent requests under load, so a file of
     /// unknown size is fetched one chunk at a time.
     fn max_window(&self, size: Option<u64>) -> u64 {
-        size.map_or(1, |_| (MAX_WINDOW_BYTES / self.fetcher.chunk).clamp(1, MAX_IN_FLIGHT))
+        size.map_or(1, |_| (MAX_WINDOW_BYTES / self.fetcher.chunk_bytes).clamp(1, MAX_IN_FLIGHT))
     }
 
     /// Requests further chunks until `window` requests are in flight.
@@ -222,7 +224,7 @@ impl Session<'_> {
         window: u64,
         in_flight: &mut VecDeque<InFlight>,
     ) {
-        let chunk = self.fetcher.chunk;
+        let chunk = self.fetcher.chunk_bytes;
         let sent_at = self.fetcher.env.clock.now();
         while (in_flight.len() as u64) < window {
             let offset = received_bytes + in_flight.len() as u64 * chunk;

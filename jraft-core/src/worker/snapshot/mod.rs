@@ -62,7 +62,7 @@ pub(crate) struct SnapshotThread {
     /// Notified when a download is cancelled or the worker is closed.
     pub(super) stop: Notify,
     /// Bytes written for the current or most recent snapshot.
-    pub(crate) written: Arc<AtomicU64>,
+    pub(crate) written_bytes: Arc<AtomicU64>,
     /// Slows snapshot I/O while the log is busy.
     throttle: Mutex<Option<Throttle>>,
 }
@@ -107,7 +107,7 @@ impl SnapshotThread {
 
     /// Counts written bytes and throttles. Fails during shutdown, which aborts the writer.
     pub(super) fn record_write(&self, bytes: usize) -> io::Result<()> {
-        self.written.fetch_add(bytes as u64, Ordering::Relaxed);
+        self.written_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         self.pause_after(bytes)
     }
 
@@ -133,9 +133,9 @@ pub(crate) struct Fetcher {
     pub(crate) log: Arc<LogThread>,
     pub(crate) client: Arc<dyn RaftClientService>,
     /// Bytes per GetFile request.
-    pub(crate) chunk: u64,
+    pub(crate) chunk_bytes: u64,
     /// Rate limit in bytes per second; 0 is unlimited.
-    pub(crate) rate: u64,
+    pub(crate) bytes_per_sec: u64,
     /// Whether to copy unchanged files from the latest local snapshot instead of downloading them.
     pub(crate) reuse_files: bool,
 }
@@ -242,7 +242,7 @@ impl SnapshotWorker {
 
     fn begin_job(&mut self) {
         self.draft = None;
-        self.handle.written.store(0, Ordering::Relaxed);
+        self.handle.written_bytes.store(0, Ordering::Relaxed);
         if let Some((_, fetcher)) = &self.attached {
             let clock = Arc::clone(&fetcher.env.clock);
             *self.handle.throttle.lock() =

@@ -140,7 +140,7 @@ impl Fixture {
         assert!(self.node.apply(Task::new("late")).is_err());
         self.read_thread.close();
         self.log.thread.close();
-        block_on(self.log.thread.ended());
+        block_on(self.log.thread.wait_stopped());
     }
 }
 

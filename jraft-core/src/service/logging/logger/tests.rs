@@ -34,11 +34,11 @@ pub(in crate::service) fn callback_logger(
 /// Returns a logger that blocks on each line, a sender that unblocks it, and a receiver for the
 /// lines that it writes.
 fn blocking_logger() -> (Logger, Sender<()>, Receiver<String>) {
-    let ((unblock, gate), (sender, lines)) = (channel(), channel());
-    let (gate, sender) = (Mutex::new(gate), Mutex::new(sender));
+    let ((unblock, unblock_signal), (sender, lines)) = (channel(), channel());
+    let (unblock_signal, sender) = (Mutex::new(unblock_signal), Mutex::new(sender));
     let logger = callback_logger(move |line| {
         // Dropping the sender unblocks the logger permanently.
-        let _ = gate.lock().recv();
+        let _ = unblock_signal.lock().recv();
         let _ = sender.lock().send(line);
     });
     (logger, unblock, lines)
@@ -53,7 +53,7 @@ fn panicking_logger_loses_only_that_line() {
         sender.lock().send(line).unwrap();
     });
     let thread = LogThread::start().unwrap();
-    for log in [guarded(logger.clone()), thread.relay(logger)] {
+    for log in [catch_logger_panics(logger.clone()), thread.relay(logger)] {
         info!(log, "bad"; "with" => "a value");
         info!(log, "good");
         assert_eq!(lines.recv().unwrap(), "good");

@@ -347,11 +347,11 @@ fn close_waits_for_last_write_and_engine() {
     let mut run = Box::pin(handle.thread.run(worker));
     assert!(run.as_mut().poll(&mut context).is_pending());
     assert!(closed.poll(&mut context).is_ready() && engine.sync_count() == 1);
-    let mut ended = pin!(handle.thread.ended());
-    assert!(ended.as_mut().poll(&mut context).is_pending() && !engine.0.lock().closed);
+    let mut stopped = pin!(handle.thread.wait_stopped());
+    assert!(stopped.as_mut().poll(&mut context).is_pending() && !engine.0.lock().closed);
     handle.thread.close();
     assert!(run.as_mut().poll(&mut context).is_ready());
-    assert!(ended.poll(&mut context).is_ready() && engine.0.lock().closed);
+    assert!(stopped.poll(&mut context).is_ready() && engine.0.lock().closed);
 }
 
 #[test]
