@@ -21,14 +21,14 @@ use support::*;
 use tokio::time::Instant;
 
 fn main() {
-    encode_and_decode();
-    over_tcp_on_one_loop();
+    bench_codec();
+    bench_tcp_calls();
 }
 
-fn encode_and_decode() {
+fn bench_codec() {
     for (count, size) in [(1_u64, 16), (64, 16), (1024, 16), (64, 1024)] {
         let payloads: Vec<Bytes> = (0..count).map(|_| Bytes::from(vec![7; size])).collect();
-        let RaftRequest::AppendEntries(mut request) = append_of(1_000_000, payloads) else {
+        let RaftRequest::AppendEntries(mut request) = append_with_payloads(1_000_000, payloads) else {
             panic!()
         };
         let entries = request.entries.entries().iter().cloned().map(LogEntry::with_checksum);
@@ -39,7 +39,7 @@ fn encode_and_decode() {
         for _ in 0..rounds {
             std::hint::black_box(encode_batch(std::hint::black_box(entries)));
         }
-        let encode = started.elapsed();
+        let encode_time = started.elapsed();
         let request = RaftRequest::AppendEntries(request);
         let frame = encode_request(&request, 0).to_frame(7, 5000);
         let started = Instant::now();
@@ -47,7 +47,7 @@ fn encode_and_decode() {
             // The batch is cached, as it is for every peer after the first.
             std::hint::black_box(encode_request(&request, 0).to_frame(7, 5000));
         }
-        let again = started.elapsed();
+        let frame_time = started.elapsed();
         let started = Instant::now();
         for _ in 0..rounds {
             let decoded = decode(Accepts::Requests, 64 << 20, &frame);
@@ -55,20 +55,20 @@ fn encode_and_decode() {
             let class = Class::find(&frame.class).unwrap();
             std::hint::black_box(decode_request(class, &frame.header, &frame.content).unwrap());
         }
-        let decode = started.elapsed();
+        let decode_time = started.elapsed();
         let per_entry = |time: Duration| time.as_nanos() as u64 / (rounds * count);
         println!(
             "{count:5} x {size:4} B: encode {:4} ns/entry, frame from cached batch {:5} ns, \
              decode {:4} ns/entry",
-            per_entry(encode),
-            again.as_nanos() as u64 / rounds,
-            per_entry(decode)
+            per_entry(encode_time),
+            frame_time.as_nanos() as u64 / rounds,
+            per_entry(decode_time)
         );
     }
 }
 
-fn over_tcp_on_one_loop() {
-    for (count, size, open) in [
+fn bench_tcp_calls() {
+    for (count, size, in_flight) in [
         (0, 0, 1),
         (1_u64, 16, 1),
         (1, 16, 64),
@@ -82,24 +82,24 @@ fn over_tcp_on_one_loop() {
             let node: Arc<FakeNode> = Arc::default();
             let server = Server::start(net, Arc::clone(&node), RpcOptions::default()).await;
             let client = server.factory.client();
-            let mut waiting = std::collections::VecDeque::new();
+            let mut pending_calls = std::collections::VecDeque::new();
             let started = Instant::now();
-            let before = cpu_time();
+            let cpu_time_before = cpu_time();
             let mut calls = 0_u64;
             while started.elapsed() < Duration::from_millis(800) {
-                while waiting.len() < open {
+                while pending_calls.len() < in_flight {
                     let payloads = (0..count).map(|_| Bytes::from(vec![7; size])).collect();
-                    waiting.push_back(client.call(&server.at, append_of(1, payloads), TIMEOUT));
+                    pending_calls.push_back(client.call(&server.endpoint, append_with_payloads(1, payloads), TIMEOUT));
                 }
-                let result: Result<RaftResponse, RpcError> = waiting.pop_front().unwrap().await;
+                let result: Result<RaftResponse, RpcError> = pending_calls.pop_front().unwrap().await;
                 result.unwrap();
                 calls += 1;
-                node.seen.lock().clear();
+                node.requests.lock().clear();
             }
             let seconds = started.elapsed().as_secs_f64();
-            let micros = (cpu_time() - before).as_secs_f64() * 1e6 / calls as f64;
+            let micros = (cpu_time() - cpu_time_before).as_secs_f64() * 1e6 / calls as f64;
             println!(
-                "{count:4} x {size:4} B, {open:2} in flight: {:8.0} calls/s, {:9.0} \
+                "{count:4} x {size:4} B, {in_flight:2} in flight: {:8.0} calls/s, {:9.0} \
                  entries/s, {micros:6.1} us CPU/call",
                 calls as f64 / seconds,
                 (calls * count) as f64 / seconds

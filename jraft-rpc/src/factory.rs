@@ -65,53 +65,53 @@ impl RaftRpcFactory for BoltRpcFactory {
 
     fn listen(
         &self,
-        at: &Endpoint,
+        endpoint: &Endpoint,
         raft: Arc<dyn RaftServerService>,
-        user: Arc<dyn UserProcessors>,
+        processors: Arc<dyn UserProcessors>,
     ) -> BoxFuture<'static, Result<Box<dyn RpcListener>, RpcError>> {
         let env = self.env.clone();
         let options = self.options.clone();
-        let at = at.clone();
+        let endpoint = endpoint.clone();
         let observed_addrs = self.observed_addrs.clone();
-        let opened = self.net.listen(&at);
+        let listen_future = self.net.listen(&endpoint);
         Box::pin(async move {
-            let accept = opened.await.map_err(|error| listen_error(&at, &error))?;
-            log_listen_addresses(&env.log, &at, &*accept);
-            let limits = PortLimits::new(&options, accept.connection_limit());
+            let socket = listen_future.await.map_err(|error| listen_error(&endpoint, &error))?;
+            log_listen_addresses(&env.log, &endpoint, &*socket);
+            let limits = PortLimits::new(&options, socket.connection_limit());
             let context = Context {
                 env,
                 options,
                 raft,
-                user,
-                acceptor: accept.acceptor(),
+                processors,
+                acceptor: socket.acceptor(),
                 observed_addrs,
                 limits,
                 metrics: PortMetrics::default(),
                 log_limit: LogLimit::default(),
             };
-            Ok(Box::new(Listener::start(&at, accept, context)) as Box<dyn RpcListener>)
+            Ok(Box::new(Listener::start(&endpoint, socket, context)) as Box<dyn RpcListener>)
         })
     }
 }
 
 /// Logs the listening addresses, and warns about those that are likely to be unsafe or unreachable.
-fn log_listen_addresses(log: &Logger, at: &Endpoint, accept: &dyn Accept) {
-    let addresses = accept.addresses();
-    let on: Vec<String> = addresses.iter().map(ToString::to_string).collect();
-    let on = on.join(", ");
-    if let Some(acceptor) = accept.acceptor() {
-        return info!(log, "listening"; "addresses" => on, "policy" => acceptor.describe_policy());
+fn log_listen_addresses(log: &Logger, endpoint: &Endpoint, socket: &dyn Accept) {
+    let addresses = socket.addresses();
+    let address_list: Vec<String> = addresses.iter().map(ToString::to_string).collect();
+    let address_list = address_list.join(", ");
+    if let Some(acceptor) = socket.acceptor() {
+        return info!(log, "listening"; "addresses" => address_list, "policy" => acceptor.describe_policy());
     }
-    let Some(first) = addresses.first() else { return };
-    let is_named = at.host().parse::<IpAddr>().is_err() && at.host() != "localhost";
-    if first.ip().is_unspecified() {
+    let Some(first_address) = addresses.first() else { return };
+    let has_host_name = endpoint.host().parse::<IpAddr>().is_err() && endpoint.host() != "localhost";
+    if first_address.ip().is_unspecified() {
         warn!(log, "listening on all interfaces without TLS; anyone who can reach the port can read \
-         and modify the group"; "addresses" => on);
-    } else if is_named && addresses.iter().all(|address| address.ip().is_loopback()) {
+         and modify the group"; "addresses" => address_list);
+    } else if has_host_name && addresses.iter().all(|address| address.ip().is_loopback()) {
         warn!(log, "listening on loopback only, so other hosts cannot connect; check the host name in \
-         /etc/hosts, or set `RaftGroupBuilder::listen`"; "name" => at.host(), "addresses" => on);
+         /etc/hosts, or set `RaftGroupBuilder::listen`"; "name" => endpoint.host(), "addresses" => address_list);
     } else {
-        info!(log, "listening"; "addresses" => on);
+        info!(log, "listening"; "addresses" => address_list);
     }
 }
 

@@ -14,7 +14,7 @@ pub(crate) struct LogLimit(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
-    next: MonoTime,
+    next_allowed_at: MonoTime,
     /// The time between the last message and `next`.
     interval: Duration,
     suppressed: u64,
@@ -24,14 +24,14 @@ impl LogLimit {
     /// If a message may be logged now, returns the number suppressed since the last one.
     pub(crate) fn try_acquire(&self, now: MonoTime) -> Option<u64> {
         let mut state = self.0.lock();
-        if now < state.next {
+        if now < state.next_allowed_at {
             state.suppressed += 1;
             return None;
         }
-        let is_continuous = now < state.next + state.interval;
+        let is_continuous = now < state.next_allowed_at + state.interval;
         state.interval =
             if is_continuous { (state.interval * 2).min(MAX_INTERVAL) } else { MIN_INTERVAL };
-        state.next = now + state.interval;
+        state.next_allowed_at = now + state.interval;
         Some(std::mem::take(&mut state.suppressed))
     }
 }

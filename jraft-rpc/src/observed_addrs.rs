@@ -21,27 +21,27 @@ pub struct ObservedAddrs(Arc<Mutex<BTreeMap<Endpoint, Observation>>>);
 
 #[derive(Clone, Copy, Debug)]
 struct Observation {
-    from: IpAddr,
-    at: MonoTime,
+    ip: IpAddr,
+    observed_at: MonoTime,
     /// When a client first tried this address.
-    first_tried: Option<MonoTime>,
+    first_tried_at: Option<MonoTime>,
 }
 
 impl ObservedAddrs {
     /// Records a vote request. Members identified by an IP address are ignored, since another
     /// address cannot be theirs.
-    pub(crate) fn record(&self, member: &Endpoint, from: &str, now: MonoTime) {
-        let Ok(from) = from.parse::<SocketAddr>().map(|from| from.ip()) else { return };
+    pub(crate) fn record(&self, member: &Endpoint, ip: &str, now: MonoTime) {
+        let Ok(ip) = ip.parse::<SocketAddr>().map(|ip| ip.ip()) else { return };
         if has_ip_host(member) {
             return;
         }
-        let mut observed = self.0.lock();
-        if observed.len() >= MAX_MEMBERS && !observed.contains_key(member) {
-            observed.clear();
+        let mut observations = self.0.lock();
+        if observations.len() >= MAX_MEMBERS && !observations.contains_key(member) {
+            observations.clear();
         }
-        let old = observed.get(member).filter(|old| old.from == from);
-        let first_tried = old.and_then(|old| old.first_tried);
-        observed.insert(member.clone(), Observation { from, at: now, first_tried });
+        let previous = observations.get(member).filter(|previous| previous.ip == ip);
+        let first_tried_at = previous.and_then(|previous| previous.first_tried_at);
+        observations.insert(member.clone(), Observation { ip, observed_at: now, first_tried_at });
     }
 
     /// Returns an address to try in addition to those of the member's host name.
@@ -49,16 +49,16 @@ impl ObservedAddrs {
     /// Behind NAT the address belongs to another machine, so it is offered only for
     /// [`TRIAL_PERIOD`] in each [`TRIAL_INTERVAL`].
     pub(crate) fn candidate(&self, member: &Endpoint, now: MonoTime) -> Option<SocketAddr> {
-        let mut observed = self.0.lock();
+        let mut observations = self.0.lock();
         let observation =
-            observed.get_mut(member).filter(|observed| now.since(observed.at) < OBSERVATION_TTL)?;
-        let first_tried =
-            observation.first_tried.filter(|first_tried| now.since(*first_tried) < TRIAL_INTERVAL);
-        if first_tried.is_some_and(|first_tried| now.since(first_tried) >= TRIAL_PERIOD) {
+            observations.get_mut(member).filter(|observations| now.since(observations.observed_at) < OBSERVATION_TTL)?;
+        let first_tried_at =
+            observation.first_tried_at.filter(|first_tried_at| now.since(*first_tried_at) < TRIAL_INTERVAL);
+        if first_tried_at.is_some_and(|first_tried_at| now.since(first_tried_at) >= TRIAL_PERIOD) {
             return None;
         }
-        observation.first_tried = Some(first_tried.unwrap_or(now));
-        Some(SocketAddr::new(observation.from, u16::try_from(member.port()).ok()?))
+        observation.first_tried_at = Some(first_tried_at.unwrap_or(now));
+        Some(SocketAddr::new(observation.ip, u16::try_from(member.port()).ok()?))
     }
 }
 
@@ -84,33 +84,33 @@ mod tests {
 
     #[test]
     fn fresh_address_is_tried_once_per_interval() {
-        let (observed, member) = (ObservedAddrs::default(), "b.group:8081".parse().unwrap());
-        assert_eq!(observed.candidate(&member, at(100)), None);
-        observed.record(&member, "10.0.0.7:43210", at(100));
-        let found = Some("10.0.0.7:8081".parse().unwrap());
+        let (observations, member) = (ObservedAddrs::default(), "b.group:8081".parse().unwrap());
+        assert_eq!(observations.candidate(&member, at(100)), None);
+        observations.record(&member, "10.0.0.7:43210", at(100));
+        let expected = Some("10.0.0.7:8081".parse().unwrap());
         assert_eq!(
-            [observed.candidate(&member, at(101)), observed.candidate(&member, at(103))],
-            [found, found]
+            [observations.candidate(&member, at(101)), observations.candidate(&member, at(103))],
+            [expected, expected]
         );
         for secs in 104..161 {
-            observed.record(&member, "10.0.0.7:43210", at(secs));
-            assert_eq!(observed.candidate(&member, at(secs)), None, "{secs}");
+            observations.record(&member, "10.0.0.7:43210", at(secs));
+            assert_eq!(observations.candidate(&member, at(secs)), None, "{secs}");
         }
-        assert_eq!(observed.candidate(&member, at(161)), found);
-        observed.record(&member, "[fd00::8]:43210", at(165));
-        assert_eq!(observed.candidate(&member, at(165)), Some("[fd00::8]:8081".parse().unwrap()));
-        assert_eq!(observed.candidate(&member, at(175)), None, "the observation has expired");
+        assert_eq!(observations.candidate(&member, at(161)), expected);
+        observations.record(&member, "[fd00::8]:43210", at(165));
+        assert_eq!(observations.candidate(&member, at(165)), Some("[fd00::8]:8081".parse().unwrap()));
+        assert_eq!(observations.candidate(&member, at(175)), None, "the observation has expired");
     }
 
     #[test]
     fn ignores_ip_members_and_non_ip_sources() {
-        let observed = ObservedAddrs::default();
+        let observations = ObservedAddrs::default();
         for (member, from) in
             [("10.0.0.1:8081", "10.0.0.7:1"), ("[::1]:8081", "10.0.0.7:1"), ("b:8081", "pipe")]
         {
             let member = member.parse().unwrap();
-            observed.record(&member, from, at(1));
-            assert_eq!(observed.candidate(&member, at(1)), None);
+            observations.record(&member, from, at(1));
+            assert_eq!(observations.candidate(&member, at(1)), None);
         }
     }
 }

@@ -11,10 +11,10 @@ use tokio::io::{AsyncWrite, AsyncWriteExt};
 pub(crate) struct OutQueue {
     chunks: VecDeque<Bytes>,
     /// Bytes in `chunks`.
-    chunked: usize,
+    chunk_bytes: usize,
     tail: BytesMut,
     /// Bytes taken by the writer and not yet written.
-    in_flight: usize,
+    in_flight_bytes: usize,
 }
 
 impl OutQueue {
@@ -25,18 +25,18 @@ impl OutQueue {
 
     /// Appends `bytes`, without copying them if they are large.
     pub(crate) fn put_bytes(&mut self, bytes: Bytes) {
-        if bytes.len() < MIN_CHUNK {
+        if bytes.len() < MIN_CHUNK_BYTES {
             self.tail.extend_from_slice(&bytes);
             return;
         }
         self.close_tail();
-        self.chunked += bytes.len();
+        self.chunk_bytes += bytes.len();
         self.chunks.push_back(bytes);
     }
 
     /// Returns the number of bytes not yet written to the socket.
-    pub(crate) fn unsent(&self) -> usize {
-        self.chunked + self.tail.len() + self.in_flight
+    pub(crate) fn unsent_bytes(&self) -> usize {
+        self.chunk_bytes + self.tail.len() + self.in_flight_bytes
     }
 
     /// Returns whether [`Self::take`] would return any data.
@@ -47,26 +47,26 @@ impl OutQueue {
     /// Removes all queued data. It counts as unsent until [`Self::mark_written`] is called.
     pub(crate) fn take(&mut self) -> VecDeque<Bytes> {
         self.close_tail();
-        self.in_flight += self.chunked;
-        self.chunked = 0;
+        self.in_flight_bytes += self.chunk_bytes;
+        self.chunk_bytes = 0;
         std::mem::take(&mut self.chunks)
     }
 
     /// Records that `bytes` bytes from [`Self::take`] were written.
     pub(crate) const fn mark_written(&mut self, bytes: usize) {
-        self.in_flight = self.in_flight.saturating_sub(bytes);
+        self.in_flight_bytes = self.in_flight_bytes.saturating_sub(bytes);
     }
 
     /// Removes all queued data and returns it as one buffer.
     pub(crate) fn concat(&mut self) -> Bytes {
-        let mut all = BytesMut::with_capacity(self.unsent());
-        self.take().iter().for_each(|chunk| all.extend_from_slice(chunk));
-        all.freeze()
+        let mut buffer = BytesMut::with_capacity(self.unsent_bytes());
+        self.take().iter().for_each(|chunk| buffer.extend_from_slice(chunk));
+        buffer.freeze()
     }
 
     fn close_tail(&mut self) {
         if !self.tail.is_empty() {
-            self.chunked += self.tail.len();
+            self.chunk_bytes += self.tail.len();
             self.chunks.push_back(self.tail.split().freeze());
         }
     }
@@ -74,33 +74,33 @@ impl OutQueue {
 
 /// Performs one vectored write, removes the written bytes from `chunks`, and returns their number.
 pub(crate) async fn write_some(
-    to: &mut (impl AsyncWrite + Unpin),
+    writer: &mut (impl AsyncWrite + Unpin),
     chunks: &mut VecDeque<Bytes>,
 ) -> io::Result<usize> {
     let mut slices = [IoSlice::new(&[]); MAX_SLICES];
-    let mut used = 0;
+    let mut slice_count = 0;
     for (slice, chunk) in slices.iter_mut().zip(chunks.iter()) {
         *slice = IoSlice::new(chunk);
-        used += 1;
+        slice_count += 1;
     }
-    let written = to.write_vectored(&slices[..used]).await?;
+    let written = writer.write_vectored(&slices[..slice_count]).await?;
     if written == 0 {
         return Err(io::ErrorKind::WriteZero.into());
     }
-    let mut left = written;
+    let mut remaining = written;
     while let Some(chunk) = chunks.front_mut() {
-        if chunk.len() > left {
-            chunk.advance(left);
+        if chunk.len() > remaining {
+            chunk.advance(remaining);
             break;
         }
-        left -= chunk.len();
+        remaining -= chunk.len();
         chunks.pop_front();
     }
     Ok(written)
 }
 
 /// Below this size, copying is cheaper than a separate slice.
-const MIN_CHUNK: usize = 4096;
+const MIN_CHUNK_BYTES: usize = 4096;
 /// Maximum number of slices per vectored write.
 const MAX_SLICES: usize = 32;
 
@@ -109,20 +109,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keeps_order_and_does_not_copy_large_pieces() {
-        let large = Bytes::from(vec![7_u8; MIN_CHUNK]);
+    fn keeps_order_without_copying_large_chunks() {
+        let large_chunk = Bytes::from(vec![7_u8; MIN_CHUNK_BYTES]);
         let mut queue = OutQueue::default();
         queue.tail().extend_from_slice(b"ab");
         queue.put_bytes(Bytes::from_static(b"cd"));
-        queue.put_bytes(large.clone());
+        queue.put_bytes(large_chunk.clone());
         queue.tail().extend_from_slice(b"ef");
-        assert_eq!(queue.unsent(), 6 + MIN_CHUNK);
-        let taken = queue.take();
-        assert_eq!(taken.iter().map(Bytes::len).collect::<Vec<_>>(), [4, MIN_CHUNK, 2]);
-        assert_eq!(taken[1].as_ptr(), large.as_ptr());
-        assert_eq!(queue.unsent(), 6 + MIN_CHUNK);
-        queue.mark_written(6 + MIN_CHUNK);
-        assert_eq!(queue.unsent(), 0);
+        assert_eq!(queue.unsent_bytes(), 6 + MIN_CHUNK_BYTES);
+        let chunks = queue.take();
+        assert_eq!(chunks.iter().map(Bytes::len).collect::<Vec<_>>(), [4, MIN_CHUNK_BYTES, 2]);
+        assert_eq!(chunks[1].as_ptr(), large_chunk.as_ptr());
+        assert_eq!(queue.unsent_bytes(), 6 + MIN_CHUNK_BYTES);
+        queue.mark_written(6 + MIN_CHUNK_BYTES);
+        assert_eq!(queue.unsent_bytes(), 0);
         assert!(queue.take().is_empty());
     }
 }

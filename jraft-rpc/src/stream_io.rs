@@ -12,10 +12,10 @@ use tokio::sync::Notify;
 
 use crate::out_queue::{OutQueue, write_some};
 
-/// The outgoing side of a connection, as used by [`write_all`].
+/// The outgoing side of a connection, as used by [`write_loop`].
 pub(crate) trait Outbound: Sync {
     /// Calls `f` with the locked queue.
-    fn with_out<R>(&self, f: impl FnOnce(&mut OutQueue) -> R) -> R;
+    fn with_out_queue<R>(&self, f: impl FnOnce(&mut OutQueue) -> R) -> R;
     /// Notified when the queue is no longer empty.
     fn wake_writer(&self) -> &Notify;
     /// Records that `bytes` bytes were written.
@@ -23,26 +23,26 @@ pub(crate) trait Outbound: Sync {
 }
 
 /// Writes queued data until an error occurs. Frames that were queued together share one write.
-pub(crate) async fn write_all(
+pub(crate) async fn write_loop(
     outbound: &impl Outbound,
-    mut to: impl AsyncWrite + Unpin,
+    mut writer: impl AsyncWrite + Unpin,
 ) -> io::Error {
     loop {
-        let mut chunks = outbound.with_out(OutQueue::take);
+        let mut chunks = outbound.with_out_queue(OutQueue::take);
         if chunks.is_empty() {
             outbound.wake_writer().notified().await;
             continue;
         }
         while !chunks.is_empty() {
-            match write_some(&mut to, &mut chunks).await {
+            match write_some(&mut writer, &mut chunks).await {
                 Ok(written) => {
-                    outbound.with_out(|out| out.mark_written(written));
+                    outbound.with_out_queue(|out| out.mark_written(written));
                     outbound.record_written(written);
                 }
                 Err(error) => return error,
             }
         }
-        if let Err(error) = to.flush().await {
+        if let Err(error) = writer.flush().await {
             return error;
         }
     }
@@ -50,10 +50,10 @@ pub(crate) async fn write_all(
 
 /// Reads once and returns the number of bytes. End of stream is an error.
 pub(crate) async fn read_some(
-    from: &mut (impl AsyncRead + Unpin),
+    reader: &mut (impl AsyncRead + Unpin),
     buffer: &mut BytesMut,
 ) -> io::Result<usize> {
-    match from.read_buf(buffer).await? {
+    match reader.read_buf(buffer).await? {
         0 => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "connection closed by peer")),
         bytes => Ok(bytes),
     }

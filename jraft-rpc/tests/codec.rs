@@ -1,6 +1,6 @@
 //! Frame decoding. Malformed input is rejected as early as possible and never causes a panic.
 
-use crate::support::mock_server::success;
+use crate::support::mock_server::success_frame;
 use crate::support::*;
 use bytes::{Bytes, BytesMut};
 use jraft_rpc::bolt::{Accepts, BoltCodec, Class, Frame, FrameError, RequestFrame};
@@ -9,47 +9,47 @@ use jraft_spi::message::*;
 use proptest::prelude::*;
 use tokio_util::codec::{Decoder, Encoder};
 
-const LIMIT: usize = 1000;
+const MAX_CONTENT: usize = 1000;
 
 fn decode(bytes: &[u8]) -> Result<Option<Frame>, FrameError> {
-    crate::support::decode(Accepts::Requests, LIMIT, bytes)
+    crate::support::decode(Accepts::Requests, MAX_CONTENT, bytes)
 }
 
-fn frame_of(request: &RaftRequest) -> Bytes {
+fn encode_frame(request: &RaftRequest) -> Bytes {
     encode_request(request, 1).to_frame(7, 5000)
 }
 
 #[test]
 fn decodes_frame_split_at_any_byte() {
-    let frame = frame_of(&append(5, 3));
+    let frame = encode_frame(&append(5, 3));
     let expected = decode(&frame).unwrap();
     assert!(expected.is_some() && frame.len() > 200);
-    for at in 1..frame.len() {
-        let mut codec = BoltCodec::new(Accepts::Requests, LIMIT);
-        let mut buffer = BytesMut::from(&frame[..at]);
-        assert_eq!(codec.decode(&mut buffer).unwrap(), None, "{at}");
-        assert_eq!(buffer, frame[..at]);
-        buffer.extend_from_slice(&frame[at..]);
-        assert_eq!(codec.decode(&mut buffer).unwrap(), expected, "{at}");
+    for offset in 1..frame.len() {
+        let mut codec = BoltCodec::new(Accepts::Requests, MAX_CONTENT);
+        let mut buffer = BytesMut::from(&frame[..offset]);
+        assert_eq!(codec.decode(&mut buffer).unwrap(), None, "{offset}");
+        assert_eq!(buffer, frame[..offset]);
+        buffer.extend_from_slice(&frame[offset..]);
+        assert_eq!(codec.decode(&mut buffer).unwrap(), expected, "{offset}");
         assert!(buffer.is_empty());
     }
 }
 
 #[test]
 fn decodes_concatenated_frames() {
-    let frame = frame_of(&append(5, 3));
+    let frame = encode_frame(&append(5, 3));
     let heartbeat = encode(Frame::Heartbeat { id: 9 });
     let mut buffer = BytesMut::from(&[&frame[..], &frame, &heartbeat].concat()[..]);
-    let mut codec = BoltCodec::new(Accepts::Requests, LIMIT);
+    let mut codec = BoltCodec::new(Accepts::Requests, MAX_CONTENT);
     let frames = std::iter::from_fn(|| codec.decode(&mut buffer).unwrap());
-    let same = decode(&frame).unwrap().unwrap();
-    assert_eq!(frames.collect::<Vec<_>>(), [same.clone(), same, Frame::Heartbeat { id: 9 }]);
+    let expected = decode(&frame).unwrap().unwrap();
+    assert_eq!(frames.collect::<Vec<_>>(), [expected.clone(), expected, Frame::Heartbeat { id: 9 }]);
 }
 
 #[test]
-fn a_flipped_bit_never_panics() {
+fn flipped_bit_never_panics() {
     for request in [append(5, 3), append(5, 0), vote("counter", 3), RaftRequest::Ping] {
-        let frame = frame_of(&request);
+        let frame = encode_frame(&request);
         for bit in 0..frame.len() * 8 {
             let mut bytes = frame.to_vec();
             bytes[bit / 8] ^= 1 << (bit % 8);
@@ -63,11 +63,11 @@ fn a_flipped_bit_never_panics() {
 
 #[test]
 fn rejects_invalid_fixed_header_early() {
-    let start = [1, 1, 0, 1, 1, 0, 0, 0, 7, 1, 0, 0, 19, 0x88];
-    let with = |tail: &[u8]| [&start[..], tail].concat();
-    let not_bolt = |text: &str| FrameError::NotBolt { looks_like: text.to_owned() };
+    let header_prefix = [1, 1, 0, 1, 1, 0, 0, 0, 7, 1, 0, 0, 19, 0x88];
+    let with_lengths = |tail: &[u8]| [&header_prefix[..], tail].concat();
+    let not_bolt = |message: &str| FrameError::NotBolt { looks_like: message.to_owned() };
     let negative = |part, len| FrameError::NegativeLength { part, len };
-    let too_long = |len| FrameError::TooLong { part: "content", len, limit: LIMIT };
+    let too_long = |len| FrameError::TooLong { part: "content", len, limit: MAX_CONTENT };
     let cases: Vec<(Vec<u8>, FrameError)> = vec![
         (vec![0], not_bolt("an unknown protocol (first byte 0x00)")),
         (vec![0xff], not_bolt("an unknown protocol (first byte 0xff)")),
@@ -81,35 +81,35 @@ fn rejects_invalid_fixed_header_early() {
         (vec![1, 0], FrameError::UnexpectedType(0)),
         (vec![1, 1, 0, 2], FrameError::UnknownCommand { kind: 1, command: 2 }),
         (vec![1, 2, 1, 0], FrameError::UnknownCommand { kind: 2, command: 256 }),
-        (with(&[0xff, 0xff, 0, 0, 0, 0, 0, 0]), negative("class name", -1)),
-        (with(&[0, 0, 0x80, 0, 0, 0, 0, 0]), negative("header", -32768)),
-        (with(&[0, 0, 0, 0, 0xff, 0xff, 0xff, 0xff]), negative("content", -1)),
-        (with(&[0, 0, 0, 0, 0x7f, 0xff, 0xff, 0xff]), too_long(i32::MAX as usize)),
-        (with(&[0, 0, 0, 0, 0, 0, 3, 0xe9]), too_long(1001)),
+        (with_lengths(&[0xff, 0xff, 0, 0, 0, 0, 0, 0]), negative("class name", -1)),
+        (with_lengths(&[0, 0, 0x80, 0, 0, 0, 0, 0]), negative("header", -32768)),
+        (with_lengths(&[0, 0, 0, 0, 0xff, 0xff, 0xff, 0xff]), negative("content", -1)),
+        (with_lengths(&[0, 0, 0, 0, 0x7f, 0xff, 0xff, 0xff]), too_long(i32::MAX as usize)),
+        (with_lengths(&[0, 0, 0, 0, 0, 0, 3, 0xe9]), too_long(1001)),
     ];
     for (bytes, error) in cases {
         let mut buffer = BytesMut::from(&bytes[..]);
         for _ in 0..2 {
-            let rejected = BoltCodec::new(Accepts::Requests, LIMIT).decode(&mut buffer);
-            assert_eq!(rejected.unwrap_err().downcast::<FrameError>().unwrap(), error);
+            let result = BoltCodec::new(Accepts::Requests, MAX_CONTENT).decode(&mut buffer);
+            assert_eq!(result.unwrap_err().downcast::<FrameError>().unwrap(), error);
             assert_eq!(buffer, bytes[..], "an error must not consume input");
             assert!(buffer.capacity() < 100, "{error}");
         }
     }
     // Content of exactly the maximum length is accepted.
-    assert_eq!(decode(&with(&[0, 0, 0, 0, 0, 0, 3, 0xe8])), Ok(None));
+    assert_eq!(decode(&with_lengths(&[0, 0, 0, 0, 0, 0, 3, 0xe8])), Ok(None));
     // The command version, the serializer code and the timeout are not validated.
-    let odd = [1, 1, 0, 1, 77, 0, 0, 0, 7, 0xff, 0x80, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
-    let Ok(Some(Frame::Request(frame))) = decode(&odd) else { panic!() };
+    let unusual_header = [1, 1, 0, 1, 77, 0, 0, 0, 7, 0xff, 0x80, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
+    let Ok(Some(Frame::Request(frame))) = decode(&unusual_header) else { panic!() };
     assert_eq!((frame.codec, frame.timeout_ms), (0xff, i32::MIN));
 }
 
 #[test]
 fn declared_length_does_not_allocate() {
     let mut codec = BoltCodec::new(Accepts::Requests, 64 << 20);
-    let mut start = vec![1, 1, 0, 1, 1, 0, 0, 0, 7, 1, 0, 0, 19, 0x88, 0, 0, 0, 0];
-    start.extend_from_slice(&(64_u32 << 20).to_be_bytes());
-    let mut buffer = BytesMut::from(&start[..]);
+    let mut header_prefix = vec![1, 1, 0, 1, 1, 0, 0, 0, 7, 1, 0, 0, 19, 0x88, 0, 0, 0, 0];
+    header_prefix.extend_from_slice(&(64_u32 << 20).to_be_bytes());
+    let mut buffer = BytesMut::from(&header_prefix[..]);
     assert_eq!(codec.decode(&mut buffer).unwrap(), None);
     assert!(buffer.capacity() < 100_000);
     buffer.extend_from_slice(&vec![0; 1 << 20]);
@@ -119,10 +119,10 @@ fn declared_length_does_not_allocate() {
 
 #[test]
 fn rejects_unknown_response_status() {
-    let mut bytes = encode(success(7, "", b""));
+    let mut bytes = encode(success_frame(7, "", b""));
     bytes[11] = 0x20;
-    let rejected = crate::support::decode(Accepts::Responses, LIMIT, &bytes);
-    assert_eq!(rejected, Err(FrameError::UnknownStatus(0x20)));
+    let result = crate::support::decode(Accepts::Responses, MAX_CONTENT, &bytes);
+    assert_eq!(result, Err(FrameError::UnknownStatus(0x20)));
 }
 
 proptest! {
@@ -137,11 +137,11 @@ proptest! {
 
     #[test]
     fn corrupt_content_never_panics(
-        at in 0..200_usize, patch in proptest::collection::vec(any::<u8>(), 1..6),
+        offset in 0..200_usize, patch in proptest::collection::vec(any::<u8>(), 1..6),
     ) {
-        let mut bytes = frame_of(&append(5, 3)).to_vec();
-        for (place, byte) in bytes.iter_mut().skip(60 + at).zip(patch) {
-            *place = byte;
+        let mut bytes = encode_frame(&append(5, 3)).to_vec();
+        for (target, byte) in bytes.iter_mut().skip(60 + offset).zip(patch) {
+            *target = byte;
         }
         if let Ok(Some(Frame::Request(frame))) = decode(&bytes) {
             drop(decode_request(Class::AppendEntriesRequest, &frame.header, &frame.content));
@@ -156,19 +156,19 @@ fn encodes_fixed_header_and_enforces_part_limits() {
         let (id, one_way, codec, timeout_ms) = (1, true, 1, -1);
         Frame::Request(RequestFrame { id, one_way, codec, timeout_ms, class, header, content })
     };
-    let head = [1, 2, 0, 1, 1, 0, 0, 0, 1, 1, 255, 255, 255, 255, 0, 1, 0, 1, 0, 0, 0, 1];
-    assert_eq!(encode(frame(b"a", b"b", b"c")), [&head[..], b"abc"].concat());
-    let long = vec![0; 40_000];
-    for (frame, text) in [
-        (frame(&long, b"", b""), "class name of 40000 bytes exceeds the limit of 32767"),
-        (frame(b"", &long, b""), "header of 40000 bytes exceeds the limit of 32767"),
+    let expected_header = [1, 2, 0, 1, 1, 0, 0, 0, 1, 1, 255, 255, 255, 255, 0, 1, 0, 1, 0, 0, 0, 1];
+    assert_eq!(encode(frame(b"a", b"b", b"c")), [&expected_header[..], b"abc"].concat());
+    let oversized_part = vec![0; 40_000];
+    for (frame, message) in [
+        (frame(&oversized_part, b"", b""), "class name of 40000 bytes exceeds the limit of 32767"),
+        (frame(b"", &oversized_part, b""), "header of 40000 bytes exceeds the limit of 32767"),
         (
-            frame(b"", b"", &long),
+            frame(b"", b"", &oversized_part),
             "content of 40000 bytes exceeds the limit of 1000 (option `max_frame_bytes`)",
         ),
     ] {
         let mut out = BytesMut::new();
-        let rejected = BoltCodec::new(Accepts::Responses, LIMIT).encode(frame, &mut out);
-        assert_eq!((rejected.unwrap_err().to_string().as_str(), out.len()), (text, 0));
+        let result = BoltCodec::new(Accepts::Responses, MAX_CONTENT).encode(frame, &mut out);
+        assert_eq!((result.unwrap_err().to_string().as_str(), out.len()), (message, 0));
     }
 }

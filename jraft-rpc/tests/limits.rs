@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use tokio::io::AsyncWriteExt;
 use tokio::time::Instant;
 
-fn ping(id: i32) -> Vec<u8> {
+fn ping_frame(id: i32) -> Vec<u8> {
     encode_request(&RaftRequest::Ping, 1).to_frame(id, 1000).to_vec()
 }
 
@@ -28,14 +28,14 @@ fn expired_user_requests_free_capacity() {
         let mut options = RpcOptions::default();
         options.max_open_requests_per_connection = 2;
         let server = Server::start(Arc::new(PipeNet::new()), Arc::default(), options).await;
-        let mut raw = server.raw().await;
+        let mut raw_client = server.connect_raw().await;
         for id in 1..=4 {
-            let held_request = encode_user_request(UserMessage::new("test.Echo", "keep"));
-            raw.send(&held_request.to_frame(id, 500)).await;
+            let request = encode_user_request(UserMessage::new("test.Echo", "keep"));
+            raw_client.send(&request.to_frame(id, 500)).await;
         }
         let started = Instant::test_now();
-        raw.send(&ping(5)).await;
-        assert_eq!(raw.response().await.id, 5, "expired requests must get no response");
+        raw_client.send(&ping_frame(5)).await;
+        assert_eq!(raw_client.response().await.id, 5, "expired requests must get no response");
         assert!((5..=15).contains(&started.elapsed().as_secs()), "{:?}", started.elapsed());
     });
 }
@@ -45,13 +45,13 @@ fn connection_awaiting_responses_is_not_idle() {
     run_paused(async {
         let mut options = RpcOptions::default();
         options.max_open_requests_per_connection = 1;
-        let server = Server::start(Arc::new(PipeNet::new()), FakeNode::holding(), options).await;
-        let mut raw = server.raw().await;
-        raw.send(&encode_request(&append(1, 1), 1).to_frame(1, 300_000)).await;
-        raw.send(&ping(2)).await;
+        let server = Server::start(Arc::new(PipeNet::new()), FakeNode::holding_entries(), options).await;
+        let mut raw_client = server.connect_raw().await;
+        raw_client.send(&encode_request(&append(1, 1), 1).to_frame(1, 300_000)).await;
+        raw_client.send(&ping_frame(2)).await;
         wait_ms(120_000).await;
         server.node.release(1);
-        assert_eq!((raw.response().await.id, raw.response().await.id), (1, 2));
+        assert_eq!((raw_client.response().await.id, raw_client.response().await.id), (1, 2));
     });
 }
 
@@ -72,28 +72,28 @@ impl UserProcessor for DeferredProcessor {
 }
 
 #[test]
-fn backpressured_frame_is_not_stuck() {
+fn backpressured_frame_is_not_stalled() {
     run_paused(async {
-        let (deferred, net, node) =
+        let (deferred_processor, net, node) =
             (Arc::<DeferredProcessor>::default(), PipeNet::new(), Arc::<FakeNode>::default());
-        let shared: Arc<dyn Net> = Arc::new(net.clone());
-        let factory = jraft_rpc::BoltRpcFactory::new(env(), shared, RpcOptions::default());
-        let processor = Arc::clone(&deferred) as Arc<dyn UserProcessor>;
-        let users = Arc::new(Processors([("test.Later".to_owned(), processor)].into()));
-        let listening = factory.listen(&"a:1".parse().unwrap(), node, users).await.unwrap();
-        let mut raw = RawClient::new(net.connect(listening.endpoint()).await.unwrap());
+        let dyn_net: Arc<dyn Net> = Arc::new(net.clone());
+        let factory = jraft_rpc::BoltRpcFactory::new(env(), dyn_net, RpcOptions::default());
+        let processor = Arc::clone(&deferred_processor) as Arc<dyn UserProcessor>;
+        let processors = Arc::new(Processors([("test.Later".to_owned(), processor)].into()));
+        let listener = factory.listen(&"a:1".parse().unwrap(), node, processors).await.unwrap();
+        let mut raw_client = RawClient::new(net.connect(listener.endpoint()).await.unwrap());
         let request = encode_user_request(UserMessage::new("test.Later", ""));
-        raw.send(&request.to_frame(1, 300_000)).await;
+        raw_client.send(&request.to_frame(1, 300_000)).await;
         // The server reads the start of a request, then pauses reading because a large response is
         // unsent.
-        let second = ping(2);
-        raw.send(&second[..30]).await;
+        let second_frame = ping_frame(2);
+        raw_client.send(&second_frame[..30]).await;
         wait_ms(10).await;
-        let reply = deferred.0.lock().take().unwrap();
+        let reply = deferred_processor.0.lock().take().unwrap();
         reply.send(Ok(UserMessage::new("x", vec![0; 6 << 20])));
-        raw.send(&second[30..]).await;
+        raw_client.send(&second_frame[30..]).await;
         wait_ms(60_000).await;
-        assert_eq!((raw.response().await.id, raw.response().await.id), (1, 2));
+        assert_eq!((raw_client.response().await.id, raw_client.response().await.id), (1, 2));
     });
 }
 
@@ -104,40 +104,40 @@ fn limits_memory_across_connections() {
         options.max_frame_bytes = 1 << 20;
         let server = Server::start(Arc::new(PipeNet::new()), Arc::default(), options).await;
         let content_len = 1 << 20;
-        let large = encode_user_request(UserMessage::new("test.Echo", vec![0; content_len]));
-        let large = large.to_frame(7, 1);
-        let head = large.slice(..large.len() - content_len);
-        let taken = Arc::new(Mutex::new(0));
+        let large_frame = encode_user_request(UserMessage::new("test.Echo", vec![0; content_len]));
+        let large_frame = large_frame.to_frame(7, 1);
+        let frame_header = large_frame.slice(..large_frame.len() - content_len);
+        let written_bytes = Arc::new(Mutex::new(0));
         let started = Instant::test_now();
         let mut senders = Vec::new();
         for _ in 0..40 {
-            let (mut raw, head, taken) = (server.raw().await, head.clone(), Arc::clone(&taken));
+            let (mut raw_client, frame_header, written_bytes) = (server.connect_raw().await, frame_header.clone(), Arc::clone(&written_bytes));
             senders.push(spawn(async move {
-                raw.send(&head).await;
+                raw_client.send(&frame_header).await;
                 // All but the last byte.
-                let mut left = content_len - 1;
-                while left > 0 {
-                    let piece = vec![0; left.min(10_000)];
-                    let Ok(sent) = raw.frames.get_mut().write(&piece).await else { return };
-                    left -= sent;
-                    *taken.lock() += sent;
+                let mut remaining = content_len - 1;
+                while remaining > 0 {
+                    let chunk = vec![0; remaining.min(10_000)];
+                    let Ok(sent) = raw_client.frames.get_mut().write(&chunk).await else { return };
+                    remaining -= sent;
+                    *written_bytes.lock() += sent;
                 }
-                assert_eq!(raw.frame().await, None);
+                assert_eq!(raw_client.frame().await, None);
             }));
         }
         wait_ms(1000).await;
         // In addition to the limit, each pipe buffers 64 KiB and each reader holds one read.
-        let (limit, pipes) = (8 << 20, 40 * (64 << 10));
-        let taken = *taken.lock();
-        assert!((limit..limit + 2 * pipes).contains(&taken), "{taken}");
+        let (limit, pipe_bytes) = (8 << 20, 40 * (64 << 10));
+        let written_bytes = *written_bytes.lock();
+        assert!((limit..limit + 2 * pipe_bytes).contains(&written_bytes), "{written_bytes}");
         // Small requests and requests from members are still accepted.
         let client = server.factory.client();
         let echo =
-            |len| client.invoke(&server.at, UserMessage::new("test.Echo", vec![0; len]), TIMEOUT);
+            |len| client.invoke(&server.endpoint, UserMessage::new("test.Echo", vec![0; len]), TIMEOUT);
         assert!(echo(1000).await.is_ok());
-        assert_eq!(client.call(&server.at, append(1, 1), TIMEOUT).await, Ok(appended(1)));
-        let entry = append_of(2, vec![vec![0; 1 << 19].into()]);
-        assert_eq!(client.call(&server.at, entry, TIMEOUT).await, Ok(appended(2)));
+        assert_eq!(client.call(&server.endpoint, append(1, 1), TIMEOUT).await, Ok(append_response(1)));
+        let entry = append_with_payloads(2, vec![vec![0; 1 << 19].into()]);
+        assert_eq!(client.call(&server.endpoint, entry, TIMEOUT).await, Ok(append_response(2)));
         // Stuck frames close their connections, which frees the memory.
         for sender in senders {
             sender.await.unwrap();
@@ -147,7 +147,7 @@ fn limits_memory_across_connections() {
             server
                 .factory
                 .client()
-                .invoke(&server.at, UserMessage::new("test.Echo", vec![0; 1 << 19]), TIMEOUT)
+                .invoke(&server.endpoint, UserMessage::new("test.Echo", vec![0; 1 << 19]), TIMEOUT)
                 .await
                 .is_ok()
         );
@@ -162,9 +162,9 @@ impl Net for FailingNet {
     fn connect(&self, to: &Endpoint) -> BoxFuture<'static, io::Result<Box<dyn Stream>>> {
         self.0.connect(to)
     }
-    fn listen(&self, at: &Endpoint) -> BoxFuture<'static, io::Result<Box<dyn Accept>>> {
-        let (opened, errors) = (self.0.listen(at), Arc::clone(&self.1));
-        Box::pin(async move { Ok(Box::new(FailingAccept(opened.await?, errors)) as _) })
+    fn listen(&self, endpoint: &Endpoint) -> BoxFuture<'static, io::Result<Box<dyn Accept>>> {
+        let (listen_future, errors) = (self.0.listen(endpoint), Arc::clone(&self.1));
+        Box::pin(async move { Ok(Box::new(FailingAccept(listen_future.await?, errors)) as _) })
     }
 }
 
@@ -175,8 +175,8 @@ impl Accept for FailingAccept {
         self.0.port()
     }
     fn accept(&mut self) -> BoxFuture<'_, io::Result<Accepted>> {
-        let next = self.1.lock().pop_front();
-        match next {
+        let next_error = self.1.lock().pop_front();
+        match next_error {
             Some(error) => Box::pin(std::future::ready(Err(error))),
             None => self.0.accept(),
         }
@@ -187,16 +187,16 @@ impl Accept for FailingAccept {
 fn aborted_connection_does_not_delay_accept() {
     run_paused(async {
         // Error 24 is EMFILE, after which the server pauses.
-        let out_of_files = || io::Error::from_raw_os_error(24);
-        let aborted = || io::Error::from(io::ErrorKind::ConnectionAborted);
-        for (error, pause_ms) in [(aborted as fn() -> io::Error, 0), (out_of_files, 300)] {
+        let descriptor_error = || io::Error::from_raw_os_error(24);
+        let aborted_error = || io::Error::from(io::ErrorKind::ConnectionAborted);
+        for (error, pause_ms) in [(aborted_error as fn() -> io::Error, 0), (descriptor_error, 300)] {
             let net =
                 FailingNet(PipeNet::new(), Arc::new(Mutex::new((0..3).map(|_| error()).collect())));
             let server = Server::start(Arc::new(net), Arc::default(), RpcOptions::default()).await;
             let started = Instant::test_now();
-            let mut raw = server.raw().await;
-            raw.send(&ping(1)).await;
-            assert_eq!(raw.response().await.id, 1);
+            let mut raw_client = server.connect_raw().await;
+            raw_client.send(&ping_frame(1)).await;
+            assert_eq!(raw_client.response().await.id, 1);
             assert_eq!(started.elapsed(), Duration::from_millis(pause_ms));
         }
     });
@@ -208,17 +208,17 @@ fn evicts_silent_connection_when_out_of_descriptors() {
         let net = FailingNet(PipeNet::new(), Arc::default());
         let server =
             Server::start(Arc::new(net.clone()), Arc::default(), RpcOptions::default()).await;
-        let (mut silent, mut busy) = (server.raw().await, server.raw().await);
+        let (mut silent_client, mut busy_client) = (server.connect_raw().await, server.connect_raw().await);
         wait_ms(2000).await;
-        busy.send(&ping(1)).await;
-        assert_eq!(busy.response().await.id, 1);
+        busy_client.send(&ping_frame(1)).await;
+        assert_eq!(busy_client.response().await.id, 1);
         // The pending `accept` has already polled the queue, so the next one returns this error.
         net.1.lock().push_back(io::Error::from_raw_os_error(24));
         let started = Instant::test_now();
-        drop(server.raw().await);
-        assert_eq!(silent.frame().await, None);
+        drop(server.connect_raw().await);
+        assert_eq!(silent_client.frame().await, None);
         assert!(started.elapsed().as_secs() < 1, "{:?}", started.elapsed());
-        busy.send(&ping(2)).await;
-        assert_eq!(busy.response().await.id, 2);
+        busy_client.send(&ping_frame(2)).await;
+        assert_eq!(busy_client.response().await.id, 2);
     });
 }

@@ -14,10 +14,10 @@ use tokio_util::codec::Decoder;
 #[test]
 fn closes_idle_connection_after_missed_heartbeats() {
     run_paused(async {
-        let setup = Setup::new();
-        let mut accept = setup.listen().await;
-        let call = setup.ping();
-        let mut server = MockServer::accept(&mut *accept).await;
+        let fixture = ClientFixture::new();
+        let mut listener = fixture.listen().await;
+        let call = fixture.ping();
+        let mut server = MockServer::accept(&mut *listener).await;
         let id = server.request_id().await;
         server.pong(id).await;
         call.await.unwrap();
@@ -56,24 +56,24 @@ fn replaces_unresponsive_connection() {
             (CallKind::User, 1100, 4300),
             (CallKind::User, 5000, 6000),
         ] {
-            let setup = Setup::new();
-            let mut accept = setup.listen().await;
-            let call = setup.send(kind, TIMEOUT);
-            let mut silent = MockServer::accept(&mut *accept).await;
-            let id = silent.request_id().await;
-            silent.respond(kind, id).await;
+            let fixture = ClientFixture::new();
+            let mut listener = fixture.listen().await;
+            let call = fixture.send(kind, TIMEOUT);
+            let mut unresponsive_server = MockServer::accept(&mut *listener).await;
+            let id = unresponsive_server.request_id().await;
+            unresponsive_server.respond(kind, id).await;
             call.await.unwrap();
             let timeout = Duration::from_millis(timeout_ms);
             for _ in 0..60 {
                 // The last call fails with the connection.
-                assert!(!setup.send(kind, timeout).await.unwrap_err().is_not_sent());
-                if setup.attempts_ms().len() == 2 {
+                assert!(!fixture.send(kind, timeout).await.unwrap_err().is_not_sent());
+                if fixture.attempts_ms().len() == 2 {
                     break;
                 }
             }
-            assert_eq!(setup.attempts_ms(), [0, ends_after_ms], "{kind:?}");
-            let call = setup.send(kind, TIMEOUT);
-            let mut server = MockServer::accept(&mut *accept).await;
+            assert_eq!(fixture.attempts_ms(), [0, ends_after_ms], "{kind:?}");
+            let call = fixture.send(kind, TIMEOUT);
+            let mut server = MockServer::accept(&mut *listener).await;
             let id = server.request_id().await;
             server.respond(kind, id).await;
             assert_eq!(call.await, Ok(()));
@@ -84,21 +84,21 @@ fn replaces_unresponsive_connection() {
 #[test]
 fn slow_peer_keeps_its_connection() {
     run_paused(async {
-        let setup = Setup::new();
-        let mut accept = setup.listen().await;
-        let call = |ms| setup.send(CallKind::User, Duration::from_millis(ms));
-        let slow = call(60_000);
-        let mut server = MockServer::accept(&mut *accept).await;
+        let fixture = ClientFixture::new();
+        let mut listener = fixture.listen().await;
+        let call = |ms| fixture.send(CallKind::User, Duration::from_millis(ms));
+        let slow_call = call(60_000);
+        let mut server = MockServer::accept(&mut *listener).await;
         let slow_id = server.request_id().await;
         // While other calls get responses, no heartbeat is sent.
         for _ in 0..4 {
-            let (long, short) = (call(5000), call(2000));
+            let (long_call, short_call) = (call(5000), call(2000));
             assert!(matches!(server.frame().await, Some(Frame::Request(_))));
             let Some(Frame::Request(request)) = server.frame().await else { panic!() };
             wait_ms(1000).await;
             server.pong(request.id).await;
-            assert_eq!(short.await, Ok(()));
-            assert!(matches!(long.await, Err(RpcError::TimedOut { .. })));
+            assert_eq!(short_call.await, Ok(()));
+            assert!(matches!(long_call.await, Err(RpcError::TimedOut { .. })));
             wait_ms(100).await;
         }
         // The server now responds only to heartbeats.
@@ -111,14 +111,14 @@ fn slow_peer_keeps_its_connection() {
             wait_ms(100).await;
         }
         server.pong(slow_id).await;
-        assert_eq!(slow.await, Ok(()));
-        assert_eq!(setup.attempts_ms(), [0]);
+        assert_eq!(slow_call.await, Ok(()));
+        assert_eq!(fixture.attempts_ms(), [0]);
     });
 }
 
 /// Reads at the given rate until a request is complete, and returns its ID.
 async fn read_slowly(server: &mut MockServer, bytes_per_ms: usize) -> i32 {
-    let mut piece = vec![0; 100 * bytes_per_ms];
+    let mut chunk = vec![0; 100 * bytes_per_ms];
     loop {
         let mut codec = server.frames.codec().clone();
         while let Some(frame) = codec.decode(server.frames.read_buffer_mut()).unwrap() {
@@ -128,48 +128,48 @@ async fn read_slowly(server: &mut MockServer, bytes_per_ms: usize) -> i32 {
                 _ => panic!("{frame:?}"),
             }
         }
-        let read = server.frames.get_mut().read(&mut piece).await.unwrap();
-        assert_ne!(read, 0, "the client closed the connection");
-        wait_ms((read / bytes_per_ms) as u64).await;
-        server.frames.read_buffer_mut().extend_from_slice(&piece[..read]);
+        let bytes_read = server.frames.get_mut().read(&mut chunk).await.unwrap();
+        assert_ne!(bytes_read, 0, "the client closed the connection");
+        wait_ms((bytes_read / bytes_per_ms) as u64).await;
+        server.frames.read_buffer_mut().extend_from_slice(&chunk[..bytes_read]);
     }
 }
 
 #[test]
-fn large_request_on_slow_link_keeps_its_connection() {
+fn large_request_on_slow_link_keeps_connection() {
     run_paused(async {
         // 10 Mbit/s, without and with a large socket buffer.
-        for buffer in [0, 4 << 20] {
-            let setup = Setup::new();
-            setup.net.state.lock().buffer = buffer;
-            let mut accept = setup.listen().await;
+        for send_buffer_bytes in [0, 4 << 20] {
+            let fixture = ClientFixture::new();
+            fixture.net.state.lock().send_buffer_bytes = send_buffer_bytes;
+            let mut listener = fixture.listen().await;
             let call = |mib: usize, secs| {
                 let entry = Bytes::from(vec![7; mib << 20]);
-                let request = append_of(1, vec![entry]);
-                setup.client.call(&setup.at, request, Duration::from_secs(secs))
+                let request = append_with_payloads(1, vec![entry]);
+                fixture.client.call(&fixture.endpoint, request, Duration::from_secs(secs))
             };
-            let first = setup.send(CallKind::Entries, TIMEOUT);
-            let mut server = MockServer::accept(&mut *accept).await;
+            let first_call = fixture.send(CallKind::Entries, TIMEOUT);
+            let mut server = MockServer::accept(&mut *listener).await;
             let id = server.request_id().await;
             server.respond(CallKind::Entries, id).await;
-            assert_eq!(first.await, Ok(()));
+            assert_eq!(first_call.await, Ok(()));
             // 8 MiB take over 6 s, but with the buffer the client finishes writing after about 3 s.
             for mib in [8, 32] {
-                let (started, large) = (Instant::test_now(), call(mib, 60));
+                let (started, large_call) = (Instant::test_now(), call(mib, 60));
                 let id = read_slowly(&mut server, 1250).await;
                 server.respond(CallKind::Entries, id).await;
-                assert_eq!(large.await, Ok(appended(1)));
-                let took = started.elapsed().as_millis() as usize;
-                assert!((800..=900).contains(&(took / mib)), "{took} ms for {mib} MiB");
+                assert_eq!(large_call.await, Ok(append_response(1)));
+                let elapsed_ms = started.elapsed().as_millis() as usize;
+                assert!((800..=900).contains(&(elapsed_ms / mib)), "{elapsed_ms} ms for {mib} MiB");
             }
-            let expires = call(8, 4);
+            let expiring_call = call(8, 4);
             read_slowly(&mut server, 1250).await;
-            assert!(matches!(expires.await, Err(RpcError::TimedOut { .. })));
-            let call = setup.send(CallKind::Entries, TIMEOUT);
+            assert!(matches!(expiring_call.await, Err(RpcError::TimedOut { .. })));
+            let call = fixture.send(CallKind::Entries, TIMEOUT);
             let id = read_slowly(&mut server, 1250).await;
             server.respond(CallKind::Entries, id).await;
             assert_eq!(call.await, Ok(()));
-            assert_eq!(setup.attempts_ms(), [0]);
+            assert_eq!(fixture.attempts_ms(), [0]);
         }
     });
 }

@@ -15,15 +15,15 @@ use jraft_spi::rpc::*;
 use tokio::sync::mpsc;
 
 /// Runs `test` over a pipe and over TCP, and checks a healthy client before and after.
-fn check<F: Future<Output = ()>>(options: RpcOptions, test: impl Fn(Arc<Server>) -> F) {
+fn run_with_healthy_client<F: Future<Output = ()>>(options: RpcOptions, test: impl Fn(Arc<Server>) -> F) {
     let nets: [Arc<dyn Net>; 2] = [Arc::new(PipeNet::new()), Arc::new(TcpNet)];
     for net in nets {
         run(async {
             let server = Arc::new(Server::start(net, Arc::default(), options.clone()).await);
             let (client, net) = server.counted_client();
-            assert_eq!(client.call(&server.at, append(1, 1), TIMEOUT).await, Ok(appended(1)));
+            assert_eq!(client.call(&server.endpoint, append(1, 1), TIMEOUT).await, Ok(append_response(1)));
             test(Arc::clone(&server)).await;
-            assert_eq!(client.call(&server.at, append(2, 1), TIMEOUT).await, Ok(appended(2)));
+            assert_eq!(client.call(&server.endpoint, append(2, 1), TIMEOUT).await, Ok(append_response(2)));
             assert_eq!(
                 net.connections.load(Ordering::Relaxed),
                 1,
@@ -44,9 +44,9 @@ fn ping(id: i32) -> Vec<u8> {
 }
 
 /// Asserts that the server responds to a ping on this connection.
-async fn assert_alive(raw: &mut RawClient) {
-    raw.send(&ping(4711)).await;
-    let pong = raw.response().await;
+async fn assert_alive(raw_client: &mut RawClient) {
+    raw_client.send(&ping(4711)).await;
+    let pong = raw_client.response().await;
     assert_eq!((pong.id, &pong.content[..]), (4711, &b"\x08\0\x12\x02OK"[..]));
 }
 
@@ -67,16 +67,16 @@ fn garbage_closes_only_its_own_connection() {
         frame(b"x", b"", b"", 1)[..18].iter().copied().chain([4, 0, 0, 1]).collect(),
         [ping(1), b"garbage after a valid frame".to_vec()].concat(),
     ];
-    check(RpcOptions::default(), |server| {
+    run_with_healthy_client(RpcOptions::default(), |server| {
         let cases = cases.clone();
         async move {
             for bytes in cases {
-                let mut raw = server.raw().await;
-                raw.send(&bytes).await;
+                let mut raw_client = server.connect_raw().await;
+                raw_client.send(&bytes).await;
                 // The valid frame before the garbage still gets a response.
-                let response = raw.frame().await;
+                let response = raw_client.frame().await;
                 assert_eq!(response.is_some(), bytes.starts_with(&ping(1)), "{bytes:02x?}");
-                assert_eq!(raw.frame().await, None, "{bytes:02x?}");
+                assert_eq!(raw_client.frame().await, None, "{bytes:02x?}");
             }
         }
     });
@@ -97,26 +97,26 @@ fn unknown_class_returns_server_exception() {
         Class::ErrorResponse.name().into(),
         Class::LearnersOpResponse.name().into(),
     ];
-    check(RpcOptions::default(), |server| {
+    run_with_healthy_client(RpcOptions::default(), |server| {
         let names = names.clone();
         async move {
-            let mut raw = server.raw().await;
+            let mut raw_client = server.connect_raw().await;
             for name in names {
-                raw.send(&frame(&name, b"", b"body", 1000)).await;
-                let response = raw.response().await;
+                raw_client.send(&frame(&name, b"", b"body", 1000)).await;
+                let response = raw_client.response().await;
                 assert_eq!(response.status, ResponseStatus::SERVER_EXCEPTION);
                 assert!(response.class.is_empty() && response.content.is_empty());
                 assert_eq!(response.id, 7);
             }
-            assert_alive(&mut raw).await;
+            assert_alive(&mut raw_client).await;
         }
     });
 }
 
 #[test]
 fn unparsable_content_returns_deserial_exception() {
-    check(RpcOptions::default(), |server| async move {
-        let mut raw = server.raw().await;
+    run_with_healthy_client(RpcOptions::default(), |server| async move {
+        let mut raw_client = server.connect_raw().await;
         for (class, content) in [
             (Class::PingRequest, &b""[..]),
             (Class::PingRequest, b"\xff\xff\xff"),
@@ -128,12 +128,12 @@ fn unparsable_content_returns_deserial_exception() {
             // Trailing bytes after a valid message.
             (Class::PingRequest, b"\x08\x01\x00"),
         ] {
-            raw.send(&frame(class.name().as_bytes(), b"h", content, 1000)).await;
-            let response = raw.response().await;
+            raw_client.send(&frame(class.name().as_bytes(), b"h", content, 1000)).await;
+            let response = raw_client.response().await;
             assert_eq!(response.status, ResponseStatus::SERVER_DESERIAL_EXCEPTION, "{class:?}");
             assert!(response.class.is_empty() && response.content.is_empty());
         }
-        assert_alive(&mut raw).await;
+        assert_alive(&mut raw_client).await;
     });
 }
 
@@ -163,12 +163,12 @@ const CLI_REQUESTS: [(Class, &str, bool); 10] = [
 
 #[test]
 fn rejects_invalid_cli_requests() {
-    check(RpcOptions::default(), |server| async move {
-        let mut raw = server.raw().await;
-        for (class, node, is_needed) in CLI_REQUESTS {
+    run_with_healthy_client(RpcOptions::default(), |server| async move {
+        let mut raw_client = server.connect_raw().await;
+        for (class, target_field, is_target_required) in CLI_REQUESTS {
             let mut request = async |content: &[u8]| {
-                raw.send(&frame(class.name().as_bytes(), b"", content, 1000)).await;
-                raw.response().await
+                raw_client.send(&frame(class.name().as_bytes(), b"", content, 1000)).await;
+                raw_client.response().await
             };
             for garbage in [&b"\xff\xff\xff"[..], b"\x0a\x05g", b"\x12\x01\xff"] {
                 let response = request(garbage).await;
@@ -176,93 +176,93 @@ fn rejects_invalid_cli_requests() {
             }
             // A request with only a group ID.
             let response = request(b"\x0a\x01g").await;
-            if is_needed {
+            if is_target_required {
                 assert_eq!(response.status, ResponseStatus::SERVER_DESERIAL_EXCEPTION, "{class:?}");
             } else {
                 assert_eq!(response.status, ResponseStatus::SUCCESS, "{class:?}");
             }
             // An invalid target node, and a valid peer in field 3 where the request has one.
-            let bad = [
+            let invalid_target = [
                 &b"\x0a\x01g\x12\x03bad"[..],
                 if class == Class::GetPeersRequest { b"" } else { b"\x1a\x03a:1" },
             ]
             .concat();
             assert_einval(
-                &request(&bad).await,
-                &format!("{node}: peer id \"bad\": no port, expected host:port"),
+                &request(&invalid_target).await,
+                &format!("{target_field}: peer id \"bad\": no port, expected host:port"),
             );
             // Each empty name takes 24 bytes in memory.
-            let many = [&b"\x0a\x01g"[..], &b"\x22\x00".repeat(1 << 20)].concat();
-            assert_einval(&request(&many).await, "CLI message is too large: 2097155 bytes");
+            let oversized_content = [&b"\x0a\x01g"[..], &b"\x22\x00".repeat(1 << 20)].concat();
+            assert_einval(&request(&oversized_content).await, "CLI message is too large: 2097155 bytes");
         }
-        let seen =
-            server.node.seen.lock().iter().filter(|one| matches!(one, RaftRequest::Cli(_))).count();
-        assert_eq!(seen, 2, "only requests with an optional target reach the node");
-        assert_alive(&mut raw).await;
+        let cli_request_count =
+            server.node.requests.lock().iter().filter(|request| matches!(request, RaftRequest::Cli(_))).count();
+        assert_eq!(cli_request_count, 2, "only requests with an optional target reach the node");
+        assert_alive(&mut raw_client).await;
     });
 }
 
 #[test]
-fn no_response_to_one_way_request_or_append_without_header() {
-    check(RpcOptions::default(), |server| async move {
-        let mut raw = server.raw().await;
+fn one_way_and_headerless_requests_get_no_response() {
+    run_with_healthy_client(RpcOptions::default(), |server| async move {
+        let mut raw_client = server.connect_raw().await;
         let request = encode_request(&append(50, 0), 1).to_frame(1, 1);
         let content = &request[22 + 58 + 41..];
         let class = Class::AppendEntriesRequest.name().as_bytes();
-        raw.send(&frame(class, b"", content, 1000)).await;
-        let mut one_way = ping(3);
-        one_way[1] = 2;
-        raw.send(&one_way).await;
-        let mut one_way = encode_request(&vote("counter", 9), 1).to_frame(1, 1).to_vec();
-        one_way[1] = 2;
-        raw.send(&one_way).await;
-        assert_alive(&mut raw).await;
-        let seen = server.node.seen.lock();
-        assert!(seen.contains(&vote("counter", 9)), "a one-way request is handled");
-        assert!(!seen.contains(&append(50, 0)));
+        raw_client.send(&frame(class, b"", content, 1000)).await;
+        let mut one_way_frame = ping(3);
+        one_way_frame[1] = 2;
+        raw_client.send(&one_way_frame).await;
+        let mut one_way_frame = encode_request(&vote("counter", 9), 1).to_frame(1, 1).to_vec();
+        one_way_frame[1] = 2;
+        raw_client.send(&one_way_frame).await;
+        assert_alive(&mut raw_client).await;
+        let requests = server.node.requests.lock();
+        assert!(requests.contains(&vote("counter", 9)), "a one-way request is handled");
+        assert!(!requests.contains(&append(50, 0)));
     });
 }
 
 #[test]
 fn tolerates_unusual_header_fields() {
-    check(RpcOptions::default(), |server| async move {
-        let mut raw = server.raw().await;
+    run_with_healthy_client(RpcOptions::default(), |server| async move {
+        let mut raw_client = server.connect_raw().await;
         for timeout in [0, -1, i32::MAX, i32::MIN] {
             let request = encode_request(&vote("counter", 3), 1).to_frame(9, timeout);
-            raw.send(&request).await;
-            assert_eq!(raw.response().await.class, Class::RequestVoteResponse.name());
+            raw_client.send(&request).await;
+            assert_eq!(raw_client.response().await.class, Class::RequestVoteResponse.name());
         }
         for codec in [0, 1, 11, 0xff] {
             let mut request = ping(5);
             request[9] = codec;
-            raw.send(&request).await;
-            assert_eq!(raw.response().await.codec, codec);
+            raw_client.send(&request).await;
+            assert_eq!(raw_client.response().await.codec, codec);
         }
-        raw.send(&encode(Frame::Heartbeat { id: 12 })).await;
-        assert_eq!(raw.frame().await, Some(Frame::HeartbeatAck { id: 12 }));
+        raw_client.send(&encode(Frame::Heartbeat { id: 12 })).await;
+        assert_eq!(raw_client.frame().await, Some(Frame::HeartbeatAck { id: 12 }));
         // A heartbeat with a body.
         let mut heartbeat = frame(b"class", b"header", b"content", 0);
         heartbeat[3] = 0;
-        raw.send(&heartbeat).await;
-        assert_eq!(raw.frame().await, Some(Frame::HeartbeatAck { id: 7 }));
-        assert_alive(&mut raw).await;
+        raw_client.send(&heartbeat).await;
+        assert_eq!(raw_client.frame().await, Some(Frame::HeartbeatAck { id: 7 }));
+        assert_alive(&mut raw_client).await;
     });
 }
 
 #[test]
 fn responds_to_ten_thousand_pipelined_pings() {
-    check(RpcOptions::default(), |server| async move {
-        let mut raw = server.raw().await;
-        let all: Vec<u8> = (0..10_000).flat_map(ping).collect();
-        let (read_half, mut write_half) = tokio::io::split(raw.frames.into_inner());
-        let sent = spawn(async move {
-            tokio::io::AsyncWriteExt::write_all(&mut write_half, &all).await.unwrap();
+    run_with_healthy_client(RpcOptions::default(), |server| async move {
+        let mut raw_client = server.connect_raw().await;
+        let pings: Vec<u8> = (0..10_000).flat_map(ping).collect();
+        let (read_half, mut write_half) = tokio::io::split(raw_client.frames.into_inner());
+        let writer_task = spawn(async move {
+            tokio::io::AsyncWriteExt::write_all(&mut write_half, &pings).await.unwrap();
         });
-        raw = RawClient::new(Box::new(tokio::io::join(read_half, tokio::io::sink())));
+        raw_client = RawClient::new(Box::new(tokio::io::join(read_half, tokio::io::sink())));
         for id in 0..10_000 {
-            assert_eq!(raw.response().await.id, id);
+            assert_eq!(raw_client.response().await.id, id);
         }
-        sent.await.unwrap();
+        writer_task.await.unwrap();
     });
 }
 
@@ -270,21 +270,21 @@ fn responds_to_ten_thousand_pipelined_pings() {
 fn stops_reading_at_in_flight_limit() {
     let mut options = RpcOptions::default();
     options.max_open_requests_per_connection = 4;
-    check(options, |server| async move {
+    run_with_healthy_client(options, |server| async move {
         *server.node.holds_entries.lock() = true;
-        let mut raw = server.raw().await;
-        for first in 11..=30 {
-            let request = encode_request(&append(first, 1), 1).to_frame(first as i32, 60_000);
-            raw.send(&request).await;
+        let mut raw_client = server.connect_raw().await;
+        for first_index in 11..=30 {
+            let request = encode_request(&append(first_index, 1), 1).to_frame(first_index as i32, 60_000);
+            raw_client.send(&request).await;
         }
-        wait_until("four requests arrive", || server.node.held.lock().len() == 4).await;
+        wait_until("four requests arrive", || server.node.held_replies.lock().len() == 4).await;
         wait_ms(50).await;
-        assert_eq!(server.node.held.lock().len(), 4);
-        for first in 11..=30 {
-            wait_until("the next request arrives", || !server.node.held.lock().is_empty()).await;
-            assert!(server.node.held.lock().len() <= 4);
-            server.node.release(first);
-            assert_eq!(raw.response().await.id, first as i32);
+        assert_eq!(server.node.held_replies.lock().len(), 4);
+        for first_index in 11..=30 {
+            wait_until("the next request arrives", || !server.node.held_replies.lock().is_empty()).await;
+            assert!(server.node.held_replies.lock().len() <= 4);
+            server.node.release(first_index);
+            assert_eq!(raw_client.response().await.id, first_index as i32);
         }
         *server.node.holds_entries.lock() = false;
     });
@@ -296,43 +296,43 @@ fn closes_stalled_and_idle_connections() {
         let net: Arc<dyn Net> = Arc::new(PipeNet::new());
         let server = Server::start(net, Arc::default(), RpcOptions::default()).await;
         let started = tokio::time::Instant::now();
-        let mut silent = server.raw().await;
-        assert_eq!(silent.frame().await, None);
+        let mut idle_client = server.connect_raw().await;
+        assert_eq!(idle_client.frame().await, None);
         assert!((90..=100).contains(&started.elapsed().as_secs()), "{:?}", started.elapsed());
 
         let started = tokio::time::Instant::now();
-        let mut slow = server.raw().await;
+        let mut slow_client = server.connect_raw().await;
         let bytes = ping(1);
-        let mut sent = 0;
+        let mut offset = 0;
         // At one byte per second, the frame would take more than a minute.
-        while tokio::io::AsyncWriteExt::write_all(slow.frames.get_mut(), &bytes[sent..=sent])
+        while tokio::io::AsyncWriteExt::write_all(slow_client.frames.get_mut(), &bytes[offset..=offset])
             .await
             .is_ok()
         {
-            sent += 1;
+            offset += 1;
             wait_ms(1000).await;
         }
         assert!((30..=40).contains(&started.elapsed().as_secs()), "{:?}", started.elapsed());
 
         // A connection with traffic stays open.
-        let mut busy = server.raw().await;
+        let mut active_client = server.connect_raw().await;
         for _ in 0..10 {
             wait_ms(60_000).await;
-            assert_alive(&mut busy).await;
+            assert_alive(&mut active_client).await;
         }
     });
 }
 
 #[test]
 fn stalled_frames_do_not_affect_other_connections() {
-    check(RpcOptions::default(), |server| async move {
-        let mut stalled = Vec::new();
+    run_with_healthy_client(RpcOptions::default(), |server| async move {
+        let mut stalled_clients = Vec::new();
         for _ in 0..500 {
-            let mut raw = server.raw().await;
-            let start = frame(b"x", b"", b"", 1);
-            raw.send(&start[..18]).await;
-            raw.send(&(64_u32 << 20).to_be_bytes()).await;
-            stalled.push(raw);
+            let mut raw_client = server.connect_raw().await;
+            let frame_bytes = frame(b"x", b"", b"", 1);
+            raw_client.send(&frame_bytes[..18]).await;
+            raw_client.send(&(64_u32 << 20).to_be_bytes()).await;
+            stalled_clients.push(raw_client);
         }
         wait_ms(20).await;
     });
@@ -344,46 +344,46 @@ fn expired_raft_request_frees_capacity() {
         let mut options = RpcOptions::default();
         options.max_open_requests_per_connection = 2;
         let net: Arc<dyn Net> = Arc::new(PipeNet::new());
-        let server = Server::start(net, FakeNode::holding(), options).await;
-        let mut raw = server.raw().await;
-        for first in 1..=2 {
-            raw.send(&encode_request(&append(first, 1), 1).to_frame(first as i32, 500)).await;
+        let server = Server::start(net, FakeNode::holding_entries(), options).await;
+        let mut raw_client = server.connect_raw().await;
+        for first_index in 1..=2 {
+            raw_client.send(&encode_request(&append(first_index, 1), 1).to_frame(first_index as i32, 500)).await;
         }
-        wait_until("both requests arrive", || server.node.held.lock().len() == 2).await;
+        wait_until("both requests arrive", || server.node.held_replies.lock().len() == 2).await;
         *server.node.holds_entries.lock() = false;
-        raw.send(&encode_request(&append(3, 1), 1).to_frame(3, 500)).await;
+        raw_client.send(&encode_request(&append(3, 1), 1).to_frame(3, 500)).await;
         // The expired requests get no response and do not block the third.
-        assert_eq!(raw.response().await.id, 3);
+        assert_eq!(raw_client.response().await.id, 3);
     });
 }
 
 #[test]
 fn logs_foreign_protocols_with_rate_limit() {
     run_paused(async {
-        let (lines, mut logged) = mpsc::unbounded_channel();
-        let log = slog::Logger::root(slog::Drain::fuse(Lines(lines)), slog::o!());
+        let (sender, mut log_lines) = mpsc::unbounded_channel();
+        let log = slog::Logger::root(slog::Drain::fuse(ChannelDrain(sender)), slog::o!());
         let net: Arc<dyn Net> = Arc::new(PipeNet::new());
-        let at = "a:1".parse().unwrap();
+        let endpoint = "a:1".parse().unwrap();
         let options = RpcOptions::default();
         let factory = jraft_rpc::BoltRpcFactory::new(env_with_log(log), Arc::clone(&net), options);
         let node: Arc<FakeNode> = Arc::default();
-        let _listening = factory.listen(&at, node, users()).await.unwrap();
+        let _listener = factory.listen(&endpoint, node, echo_processors()).await.unwrap();
         for _ in 0..100 {
-            let mut raw = RawClient::new(net.connect(&at).await.unwrap());
-            raw.send(b"GET / HTTP/1.1\r\n\r\n").await;
-            assert_eq!(raw.frame().await, None);
+            let mut raw_client = RawClient::new(net.connect(&endpoint).await.unwrap());
+            raw_client.send(b"GET / HTTP/1.1\r\n\r\n").await;
+            assert_eq!(raw_client.frame().await, None);
         }
         wait_ms(1500).await;
-        let mut raw = RawClient::new(net.connect(&at).await.unwrap());
-        raw.send(&[0x16, 3, 1]).await;
-        assert_eq!(raw.frame().await, None);
-        let mut texts = Vec::new();
-        while let Ok(line) = logged.try_recv() {
-            texts.extend(Some(line).filter(|line| line.contains("closed a connection")));
+        let mut raw_client = RawClient::new(net.connect(&endpoint).await.unwrap());
+        raw_client.send(&[0x16, 3, 1]).await;
+        assert_eq!(raw_client.frame().await, None);
+        let mut warnings = Vec::new();
+        while let Ok(line) = log_lines.try_recv() {
+            warnings.extend(Some(line).filter(|line| line.contains("closed a connection")));
         }
-        assert_eq!(texts.len(), 2, "{texts:?}");
-        assert!(texts[0].contains("an HTTP request"), "{texts:?}");
-        assert!(texts[1].contains("a TLS handshake"), "{texts:?}");
-        assert!(texts[1].contains("suppressed=99"), "{texts:?}");
+        assert_eq!(warnings.len(), 2, "{warnings:?}");
+        assert!(warnings[0].contains("an HTTP request"), "{warnings:?}");
+        assert!(warnings[1].contains("a TLS handshake"), "{warnings:?}");
+        assert!(warnings[1].contains("suppressed=99"), "{warnings:?}");
     });
 }

@@ -1,6 +1,6 @@
 //! Message round trips, and the errors for invalid messages.
 
-use crate::support::mock_server::success;
+use crate::support::mock_server::success_frame;
 use crate::support::*;
 use bytes::Bytes;
 use jraft_rpc::bolt::{Accepts, Class, Frame, ResponseFrame, ResponseStatus};
@@ -12,16 +12,16 @@ use jraft_spi::message::*;
 use jraft_spi::{EntryPeers, EntryType, LogEntry, LogId, LogIndex, RaftError, Status, Term};
 use proptest::prelude::*;
 
-const LIMIT: usize = 1000;
+const MAX_CONTENT: usize = 1000;
 
-fn response_of(bytes: &[u8]) -> ResponseFrame {
-    match decode(Accepts::Responses, LIMIT, bytes) {
+fn decode_response_frame(bytes: &[u8]) -> ResponseFrame {
+    match decode(Accepts::Responses, MAX_CONTENT, bytes) {
         Ok(Some(Frame::Response(frame))) => frame,
         other => panic!("no response: {other:?}"),
     }
 }
 
-fn request_of(bytes: &[u8]) -> Result<RaftRequest, DecodeError> {
+fn decode_request_frame(bytes: &[u8]) -> Result<RaftRequest, DecodeError> {
     let decoded = decode(Accepts::Requests, 1 << 20, bytes);
     let Ok(Some(Frame::Request(frame))) = decoded else { panic!("no frame") };
     let class = Class::find(&frame.class).unwrap();
@@ -30,9 +30,9 @@ fn request_of(bytes: &[u8]) -> Result<RaftRequest, DecodeError> {
 
 /// A raw protobuf builder, for messages that the encoder never produces.
 #[derive(Clone, Default)]
-struct Proto(Vec<u8>);
+struct ProtoBuilder(Vec<u8>);
 
-impl Proto {
+impl ProtoBuilder {
     fn number(mut self, field: u8, mut value: u64) -> Self {
         self.0.push(field << 3);
         while value >= 0x80 {
@@ -55,12 +55,12 @@ impl Proto {
         self.bytes(1, "counter").bytes(2, "a:1").bytes(3, "b:2")
     }
     fn append(self, prev: u64, metas: &[Self], data: Option<&[u8]>) -> Self {
-        let mut all = self.ids().number(4, 1).number(5, 1).number(6, prev);
+        let mut message = self.ids().number(4, 1).number(5, 1).number(6, prev);
         for meta in metas {
-            all = all.bytes(7, &meta.0);
+            message = message.bytes(7, &meta.0);
         }
-        let all = all.number(8, 0);
-        data.map_or_else(|| all.clone(), |data| all.clone().bytes(9, data))
+        let message = message.number(8, 0);
+        data.map_or_else(|| message.clone(), |data| message.clone().bytes(9, data))
     }
     fn meta(kind: u64, len: u64) -> Self {
         Self::default().number(1, 1).number(2, kind).number(4, len)
@@ -69,8 +69,8 @@ impl Proto {
 
 const MINUS_ONE: u64 = u64::MAX;
 
-fn decode_append(content: Proto) -> Result<AppendEntriesRequest, String> {
-    let header = Proto::default().ids();
+fn decode_append(content: ProtoBuilder) -> Result<AppendEntriesRequest, String> {
+    let header = ProtoBuilder::default().ids();
     match decode_request(Class::AppendEntriesRequest, &header.0, &content.0.into()) {
         Ok(RaftRequest::AppendEntries(append)) => Ok(append),
         Ok(other) => panic!("{other:?}"),
@@ -84,101 +84,101 @@ fn decode_append(content: Proto) -> Result<AppendEntriesRequest, String> {
 
 #[test]
 fn rejects_invalid_entries() {
-    let (data, meta) = (Some(&b"hello"[..]), Proto::meta);
+    let (data, meta) = (Some(&b"hello"[..]), ProtoBuilder::meta);
     let conf = |kind| meta(kind, 0).bytes(3, "a:1");
-    let case = |metas: &[Proto], data| decode_append(Proto::default().append(4, metas, data));
+    let try_decode = |metas: &[ProtoBuilder], data| decode_append(ProtoBuilder::default().append(4, metas, data));
     let cases = [
-        (case(&[meta(2, 6)], data), "data is shorter than the sum of data_len"),
-        (case(&[meta(2, 4)], data), "data is longer than the sum of data_len"),
-        (case(&[], data), "data is longer than the sum of data_len"),
-        (case(&[meta(2, 5)], None), "data is shorter than the sum of data_len"),
+        (try_decode(&[meta(2, 6)], data), "data is shorter than the sum of data_len"),
+        (try_decode(&[meta(2, 4)], data), "data is longer than the sum of data_len"),
+        (try_decode(&[], data), "data is longer than the sum of data_len"),
+        (try_decode(&[meta(2, 5)], None), "data is shorter than the sum of data_len"),
         (
-            case(&[meta(2, 5), meta(2, i64::MAX as u64)], data),
+            try_decode(&[meta(2, 5), meta(2, i64::MAX as u64)], data),
             "data is shorter than the sum of data_len",
         ),
-        (case(&[meta(2, MINUS_ONE)], data), "data_len is negative: -1"),
-        (case(&[meta(0, 5)], data), "entry has type UNKNOWN"),
+        (try_decode(&[meta(2, MINUS_ONE)], data), "data_len is negative: -1"),
+        (try_decode(&[meta(0, 5)], data), "entry has type UNKNOWN"),
         (
-            case(&[meta(4, 5)], data),
+            try_decode(&[meta(4, 5)], data),
             "unparsable: AppendEntriesRequest: missing required field entry type",
         ),
         (
-            case(&[Proto::default().number(2, 2)], None),
+            try_decode(&[ProtoBuilder::default().number(2, 2)], None),
             "unparsable: AppendEntriesRequest: missing required field entry term",
         ),
         (
-            case(&[Proto::default()], None),
+            try_decode(&[ProtoBuilder::default()], None),
             "unparsable: AppendEntriesRequest: missing required field entry term",
         ),
-        (case(&[meta(3, 0)], None), "configuration entry has no peers"),
-        (case(&[meta(3, 0).bytes(5, "a:1")], None), "configuration entry has no peers"),
-        (case(&[conf(2)], None), "non-configuration entry has peers"),
-        (case(&[conf(1)], None), "non-configuration entry has peers"),
+        (try_decode(&[meta(3, 0)], None), "configuration entry has no peers"),
+        (try_decode(&[meta(3, 0).bytes(5, "a:1")], None), "configuration entry has no peers"),
+        (try_decode(&[conf(2)], None), "non-configuration entry has peers"),
+        (try_decode(&[conf(1)], None), "non-configuration entry has peers"),
         (
-            case(&[conf(3).bytes(7, "invalid")], None),
+            try_decode(&[conf(3).bytes(7, "invalid")], None),
             "entry peer: peer id \"invalid\": no port, expected host:port",
         ),
         (
-            case(&[Proto::default().number(1, MINUS_ONE).number(2, 2)], None),
+            try_decode(&[ProtoBuilder::default().number(1, MINUS_ONE).number(2, 2)], None),
             "entry term is negative: -1",
         ),
     ];
     for (result, reason) in cases {
         assert_eq!(result.unwrap_err(), reason);
     }
-    assert_eq!(case(&[meta(2, 5)], data).unwrap().kind, AppendKind::Entries);
-    assert_eq!(case(&[conf(3)], None).unwrap().entries.len(), 1);
-    assert_eq!(case(&[], Some(&[])).unwrap().kind, AppendKind::Probe);
-    assert_eq!(case(&[], None).unwrap().kind, AppendKind::Heartbeat);
+    assert_eq!(try_decode(&[meta(2, 5)], data).unwrap().kind, AppendKind::Entries);
+    assert_eq!(try_decode(&[conf(3)], None).unwrap().entries.len(), 1);
+    assert_eq!(try_decode(&[], Some(&[])).unwrap().kind, AppendKind::Probe);
+    assert_eq!(try_decode(&[], None).unwrap().kind, AppendKind::Heartbeat);
 }
 
 #[test]
 fn decodes_entry_fields_in_any_order() {
-    let usual = Proto::meta(2, 5).number(6, u64::MAX);
-    let others = [
-        Proto::default().number(6, u64::MAX).number(4, 5).number(2, 2).number(1, 1),
-        Proto::default().number(1, 9).number(2, 2).number(4, 5).number(6, u64::MAX).number(1, 1),
-        usual.clone().number(15, 7),
-        Proto::default().number(15, 7).number(1, 1).number(2, 2).number(4, 5).number(6, u64::MAX),
+    let canonical_meta = ProtoBuilder::meta(2, 5).number(6, u64::MAX);
+    let reordered_metas = [
+        ProtoBuilder::default().number(6, u64::MAX).number(4, 5).number(2, 2).number(1, 1),
+        ProtoBuilder::default().number(1, 9).number(2, 2).number(4, 5).number(6, u64::MAX).number(1, 1),
+        canonical_meta.clone().number(15, 7),
+        ProtoBuilder::default().number(15, 7).number(1, 1).number(2, 2).number(4, 5).number(6, u64::MAX),
     ];
-    let entry = |meta: &Proto| {
-        let append = Proto::default().append(4, std::slice::from_ref(meta), Some(b"hello"));
+    let entry = |meta: &ProtoBuilder| {
+        let append = ProtoBuilder::default().append(4, std::slice::from_ref(meta), Some(b"hello"));
         decode_append(append).unwrap().entries.entries()[0].clone()
     };
-    let expected = entry(&usual);
+    let expected = entry(&canonical_meta);
     assert_eq!(
         (expected.id, expected.checksum),
         (LogId::new(LogIndex(5), Term(1)), Some(u64::MAX))
     );
     assert_eq!((expected.kind, &expected.data[..]), (EntryType::Data, &b"hello"[..]));
-    for other in &others {
-        assert_eq!(entry(other), expected, "{:?}", other.0);
+    for meta in &reordered_metas {
+        assert_eq!(entry(meta), expected, "{:?}", meta.0);
     }
 }
 
 #[test]
 fn rejects_invalid_append_fields() {
-    let case = |prev, metas: &[Proto]| decode_append(Proto::default().append(prev, metas, None));
-    let last = i64::MAX as u64;
-    assert_eq!(case(last - 1, &[Proto::meta(2, 0)]).unwrap().entries.entries()[0].id.index.0, last);
-    let reason = case(last, &[Proto::meta(2, 0)]).unwrap_err();
+    let try_decode = |prev, metas: &[ProtoBuilder]| decode_append(ProtoBuilder::default().append(prev, metas, None));
+    let max_index = i64::MAX as u64;
+    assert_eq!(try_decode(max_index - 1, &[ProtoBuilder::meta(2, 0)]).unwrap().entries.entries()[0].id.index.0, max_index);
+    let reason = try_decode(max_index, &[ProtoBuilder::meta(2, 0)]).unwrap_err();
     assert_eq!(reason, "entry indexes exceed the maximum log index");
-    assert_eq!(case(MINUS_ONE, &[]).unwrap_err(), "prev_log_index is negative: -1");
-    assert!(case(last, &[]).is_ok());
-    let with = |change: fn(Proto) -> Proto| {
-        decode_append(change(Proto::default().append(4, &[], None))).unwrap_err()
+    assert_eq!(try_decode(MINUS_ONE, &[]).unwrap_err(), "prev_log_index is negative: -1");
+    assert!(try_decode(max_index, &[]).is_ok());
+    let error_after = |change: fn(ProtoBuilder) -> ProtoBuilder| {
+        decode_append(change(ProtoBuilder::default().append(4, &[], None))).unwrap_err()
     };
     // The last occurrence of a field wins, so the body no longer matches the header.
-    let other = "group, server or peer ID differs between bolt header and request";
-    assert_eq!(with(|body| body.bytes(1, "else")), other);
-    assert_eq!(with(|body| body.number(4, MINUS_ONE)), "term is negative: -1");
-    assert_eq!(with(|body| body.number(5, MINUS_ONE)), "prev_log_term is negative: -1");
-    assert_eq!(with(|body| body.number(8, MINUS_ONE)), "committed_index is negative: -1");
+    let mismatch_error = "group, server or peer ID differs between bolt header and request";
+    assert_eq!(error_after(|body| body.bytes(1, "else")), mismatch_error);
+    assert_eq!(error_after(|body| body.number(4, MINUS_ONE)), "term is negative: -1");
+    assert_eq!(error_after(|body| body.number(5, MINUS_ONE)), "prev_log_term is negative: -1");
+    assert_eq!(error_after(|body| body.number(8, MINUS_ONE)), "committed_index is negative: -1");
     assert_eq!(
-        with(|body| body.bytes(4, "x")),
+        error_after(|body| body.bytes(4, "x")),
         "unparsable: AppendEntriesRequest: wire type 2 in field 4"
     );
-    let ids = Proto::default().ids();
+    let ids = ProtoBuilder::default().ids();
     assert_eq!(
         decode_append(ids).unwrap_err(),
         "unparsable: AppendEntriesRequest: missing required field term"
@@ -188,18 +188,18 @@ fn rejects_invalid_append_fields() {
 /// A node that adopted such a term would persist it and could never campaign again.
 #[test]
 fn rejects_terms_above_maximum() {
-    let last = Term::MAX.0;
-    let ids = || Proto::default().ids();
-    let vote = |term, of_log| ids().number(4, term).number(5, of_log).number(6, 0).number(7, 0);
-    let entry = |term| Proto::default().number(1, term).number(2, 1);
-    let append = |term, prev, of_entry| {
+    let max_term = Term::MAX.0;
+    let ids = || ProtoBuilder::default().ids();
+    let vote = |term, log_term| ids().number(4, term).number(5, log_term).number(6, 0).number(7, 0);
+    let entry = |term| ProtoBuilder::default().number(1, term).number(2, 1);
+    let append = |term, prev, entry_term| {
         let body = ids().number(4, term).number(5, prev).number(6, 0);
-        body.bytes(7, entry(of_entry).0).number(8, 0)
+        body.bytes(7, entry(entry_term).0).number(8, 0)
     };
-    let request = |class, body: &Proto| decode_request(class, &ids().0, &body.0.clone().into());
+    let request = |class, body: &ProtoBuilder| decode_request(class, &ids().0, &body.0.clone().into());
     let decode = |class: Class, expected, term| {
-        let content = Proto::default().number(1, term).number(2, 1).0;
-        let frame = response_of(&encode(success(1, class.name(), &content)));
+        let content = ProtoBuilder::default().number(1, term).number(2, 1).0;
+        let frame = decode_response_frame(&encode(success_frame(1, class.name(), &content)));
         decode_response(expected, &frame)
     };
     let responses = [
@@ -207,7 +207,7 @@ fn rejects_terms_above_maximum() {
         (Class::AppendEntriesResponse, Expected::AppendEntries),
         (Class::TimeoutNowResponse, Expected::TimeoutNow),
     ];
-    for term in [last + 1, i64::MAX as u64] {
+    for term in [max_term + 1, i64::MAX as u64] {
         for (class, body, field) in [
             (Class::RequestVoteRequest, vote(term, 1), "term"),
             (Class::RequestVoteRequest, vote(1, term), "last_log_term"),
@@ -216,46 +216,46 @@ fn rejects_terms_above_maximum() {
             (Class::AppendEntriesRequest, append(1, 1, term), "entry term"),
             (Class::TimeoutNowRequest, ids().number(4, term), "term"),
         ] {
-            let reason = format!("{field} exceeds the maximum term {last}: {term}");
-            let invalid = Err(DecodeError::Invalid(Status::new(RaftError::EINVAL, reason)));
-            assert_eq!(request(class, &body), invalid, "{class:?}");
+            let reason = format!("{field} exceeds the maximum term {max_term}: {term}");
+            let expected_error = Err(DecodeError::Invalid(Status::new(RaftError::EINVAL, reason)));
+            assert_eq!(request(class, &body), expected_error, "{class:?}");
         }
         for (class, expected) in responses {
             assert!(matches!(decode(class, expected, term), Err(ResponseError::Unexpected(_))));
         }
     }
-    assert!(request(Class::RequestVoteRequest, &vote(last, last)).is_ok());
-    assert!(request(Class::AppendEntriesRequest, &append(last, last, last)).is_ok());
-    assert!(request(Class::TimeoutNowRequest, &ids().number(4, last)).is_ok());
+    assert!(request(Class::RequestVoteRequest, &vote(max_term, max_term)).is_ok());
+    assert!(request(Class::AppendEntriesRequest, &append(max_term, max_term, max_term)).is_ok());
+    assert!(request(Class::TimeoutNowRequest, &ids().number(4, max_term)).is_ok());
     for (class, expected) in responses {
-        assert!(decode(class, expected, last).is_ok());
+        assert!(decode(class, expected, max_term).is_ok());
     }
 }
 
 #[test]
 fn rejects_too_many_entries_or_peers() {
-    let metas = vec![Proto::meta(1, 0); MAX_ENTRIES];
+    let metas = vec![ProtoBuilder::meta(1, 0); MAX_ENTRIES];
     assert_eq!(
-        decode_append(Proto::default().append(0, &metas, None)).unwrap().entries.len(),
+        decode_append(ProtoBuilder::default().append(0, &metas, None)).unwrap().entries.len(),
         MAX_ENTRIES
     );
-    let metas = vec![Proto::meta(1, 0); MAX_ENTRIES + 1];
-    let reason = decode_append(Proto::default().append(0, &metas, None)).unwrap_err();
+    let metas = vec![ProtoBuilder::meta(1, 0); MAX_ENTRIES + 1];
+    let reason = decode_append(ProtoBuilder::default().append(0, &metas, None)).unwrap_err();
     assert_eq!(reason, "more than 65536 entries");
-    let mut meta = Proto::meta(3, 0);
+    let mut meta = ProtoBuilder::meta(3, 0);
     for _ in 0..10_000 {
         meta = meta.bytes(3, "a:1");
     }
-    let reason = decode_append(Proto::default().append(0, &[meta], None)).unwrap_err();
+    let reason = decode_append(ProtoBuilder::default().append(0, &[meta], None)).unwrap_err();
     assert_eq!(reason, "more than 4096 peers in an entry");
 }
 
 #[test]
 fn rejects_invalid_group_and_peer_ids() {
     let vote = |group: &str, server: &str, peer: &str| {
-        let ids = Proto::default().bytes(1, group).bytes(2, server).bytes(3, peer);
-        let rest = ids.number(4, 1).number(5, 0).number(6, 0).number(7, 1);
-        match decode_request(Class::RequestVoteRequest, &[], &rest.0.into()) {
+        let ids = ProtoBuilder::default().bytes(1, group).bytes(2, server).bytes(3, peer);
+        let message = ids.number(4, 1).number(5, 0).number(6, 0).number(7, 1);
+        match decode_request(Class::RequestVoteRequest, &[], &message.0.into()) {
             Err(DecodeError::Invalid(status)) => status.message().to_owned(),
             other => format!("{other:?}"),
         }
@@ -267,71 +267,71 @@ fn rejects_invalid_group_and_peer_ids() {
         assert!(vote("g", peer, "b:1").starts_with("server_id: peer id"), "{peer}");
         assert!(vote("g", "a:1", peer).starts_with("peer_id: peer id"), "{peer}");
     }
-    let long = "x".repeat(16_000);
-    assert!(vote(&format!("1{long}"), "a:1", "b:1").len() < 200);
-    assert!(vote("g", &long, "b:1").len() < 200);
+    let long_id = "x".repeat(16_000);
+    assert!(vote(&format!("1{long_id}"), "a:1", "b:1").len() < 200);
+    assert!(vote("g", &long_id, "b:1").len() < 200);
 }
 
 #[test]
 fn only_empty_server_exception_means_no_processor() {
-    let error_of = |status, class: &'static [u8], content: &'static [u8]| {
+    let error_code = |status, class: &'static [u8], content: &'static [u8]| {
         let (class, content) = (Bytes::from_static(class), Bytes::from_static(content));
         let frame = ResponseFrame { id: 1, codec: 1, status, class, header: Bytes::new(), content };
         let Err(ResponseError::Remote(status)) = decode_user_response(&frame) else { panic!() };
         status.error()
     };
-    assert_eq!(error_of(ResponseStatus::SERVER_EXCEPTION, b"", b""), RaftError::ENOENT);
-    assert_eq!(error_of(ResponseStatus::NO_PROCESSOR, b"", b""), RaftError::ENOENT);
+    assert_eq!(error_code(ResponseStatus::SERVER_EXCEPTION, b"", b""), RaftError::ENOENT);
+    assert_eq!(error_code(ResponseStatus::NO_PROCESSOR, b"", b""), RaftError::ENOENT);
     // A Java server also sends this if a processor throws.
-    let java = b"com.alipay.remoting.rpc.exception.RpcServerException";
-    assert_eq!(error_of(ResponseStatus::SERVER_EXCEPTION, java, b"O"), RaftError::EINTERNAL);
-    assert_eq!(error_of(ResponseStatus::SERVER_EXCEPTION, java, b""), RaftError::EINTERNAL);
-    let busy = ResponseStatus::from_number(4).unwrap();
-    assert_eq!(error_of(busy, b"", b""), RaftError::EINTERNAL);
+    let java_exception = b"com.alipay.remoting.rpc.exception.RpcServerException";
+    assert_eq!(error_code(ResponseStatus::SERVER_EXCEPTION, java_exception, b"O"), RaftError::EINTERNAL);
+    assert_eq!(error_code(ResponseStatus::SERVER_EXCEPTION, java_exception, b""), RaftError::EINTERNAL);
+    let busy_status = ResponseStatus::from_number(4).unwrap();
+    assert_eq!(error_code(busy_status, b"", b""), RaftError::EINTERNAL);
 }
 
 #[test]
-fn error_responses_reach_the_caller() {
-    let of_class = |class, content: Vec<u8>| response_of(&encode(success(1, class, &content)));
-    let busy = Status::new(RaftError::EBUSY, "later");
+fn error_responses_reach_caller() {
+    let frame_with_class = |class, content: Vec<u8>| decode_response_frame(&encode(success_frame(1, class, &content)));
+    let busy_status = Status::new(RaftError::EBUSY, "later");
     let error_frame = |status: &Status| {
         let mut bytes = Vec::new();
         encode_error(&mut bytes, 1, 1, status);
-        response_of(&bytes)
+        decode_response_frame(&bytes)
     };
-    let error = error_frame(&busy);
-    let remote = Err(ResponseError::Remote(busy.clone()));
-    assert_eq!(decode_response(Expected::AppendEntries, &error), remote);
-    assert_eq!(decode_response(Expected::Ping, &error), remote);
-    assert_eq!(decode_user_response(&error), Err(ResponseError::Remote(busy)));
+    let error = error_frame(&busy_status);
+    let expected = Err(ResponseError::Remote(busy_status.clone()));
+    assert_eq!(decode_response(Expected::AppendEntries, &error), expected);
+    assert_eq!(decode_response(Expected::Ping, &error), expected);
+    assert_eq!(decode_user_response(&error), Err(ResponseError::Remote(busy_status)));
     // An error with code 0 must not be read as success.
-    let ok = error_frame(&Status::ok());
-    assert!(matches!(decode_response(Expected::Ping, &ok), Err(ResponseError::Remote(_))));
+    let code_0_frame = error_frame(&Status::ok());
+    assert!(matches!(decode_response(Expected::Ping, &code_0_frame), Err(ResponseError::Remote(_))));
     // An error embedded as field 99, as SOFAJRaft sends it over gRPC.
-    let error = Proto::default().number(1, 1002).bytes(2, "again");
-    let mut inner = Proto::default().number(1, 1).number(2, 0);
-    inner.0.extend_from_slice(&[0x9a, 0x06, error.0.len() as u8]);
-    inner.0.extend_from_slice(&error.0);
-    let frame_99 = of_class(Class::RequestVoteResponse.name(), inner.0);
-    let again = Status::new(RaftError::EAGAIN, "again");
-    let remote = Err(ResponseError::Remote(again));
-    assert_eq!(decode_response(Expected::RequestVote, &frame_99), remote);
+    let error = ProtoBuilder::default().number(1, 1002).bytes(2, "again");
+    let mut response = ProtoBuilder::default().number(1, 1).number(2, 0);
+    response.0.extend_from_slice(&[0x9a, 0x06, error.0.len() as u8]);
+    response.0.extend_from_slice(&error.0);
+    let embedded_error_frame = frame_with_class(Class::RequestVoteResponse.name(), response.0);
+    let embedded_status = Status::new(RaftError::EAGAIN, "again");
+    let expected = Err(ResponseError::Remote(embedded_status));
+    assert_eq!(decode_response(Expected::RequestVote, &embedded_error_frame), expected);
     for (frame, reason) in [
-        (of_class("", vec![]), "class \"\" of 0 bytes"),
-        (of_class("com.example.X", vec![1]), "class \"com.example.X\" of 1 bytes"),
-        (of_class(Class::RequestVoteResponse.name(), vec![8, 1]), "missing required field granted"),
-        (of_class(Class::RequestVoteResponse.name(), vec![]), "missing required field term"),
+        (frame_with_class("", vec![]), "class \"\" of 0 bytes"),
+        (frame_with_class("com.example.X", vec![1]), "class \"com.example.X\" of 1 bytes"),
+        (frame_with_class(Class::RequestVoteResponse.name(), vec![8, 1]), "missing required field granted"),
+        (frame_with_class(Class::RequestVoteResponse.name(), vec![]), "missing required field term"),
         (
-            of_class(Class::ErrorResponse.name(), vec![8, 0]),
+            frame_with_class(Class::ErrorResponse.name(), vec![8, 0]),
             "class \"com.alipay.sofa.jraft.rpc.RpcRequests$ErrorResponse\" of 2 bytes",
         ),
     ] {
-        let unexpected = Err(ResponseError::Unexpected(reason.to_owned()));
-        assert_eq!(decode_response(Expected::RequestVote, &frame), unexpected);
+        let expected = Err(ResponseError::Unexpected(reason.to_owned()));
+        assert_eq!(decode_response(Expected::RequestVote, &frame), expected);
     }
 }
 
-fn entry() -> impl Strategy<Value = LogEntry> {
+fn any_entry() -> impl Strategy<Value = LogEntry> {
     let peers = || {
         proptest::collection::vec(
             (1..9_i32).prop_map(|n| format!("h{n}:{n}::{n}").parse().unwrap()),
@@ -362,36 +362,36 @@ fn entry() -> impl Strategy<Value = LogEntry> {
 proptest! {
     #[test]
     fn append_requests_round_trip(
-        mut entries in proptest::collection::vec(entry(), 0..20),
-        prev in 0..u64::from(u32::MAX), term in 0..=Term::MAX.0, probe in any::<bool>(),
+        mut entries in proptest::collection::vec(any_entry(), 0..20),
+        prev in 0..u64::from(u32::MAX), term in 0..=Term::MAX.0, is_probe in any::<bool>(),
     ) {
         let RaftRequest::AppendEntries(mut append) = append(5, 0) else { unreachable!() };
-        for (at, entry) in entries.iter_mut().enumerate() {
-            entry.id.index = LogIndex(prev + 1 + at as u64);
+        for (i, entry) in entries.iter_mut().enumerate() {
+            entry.id.index = LogIndex(prev + 1 + i as u64);
         }
         append.prev = LogId::new(LogIndex(prev), Term(term));
-        append.kind = match (entries.is_empty(), probe) {
+        append.kind = match (entries.is_empty(), is_probe) {
             (false, _) => AppendKind::Entries,
             (true, true) => AppendKind::Probe,
             (true, false) => AppendKind::Heartbeat,
         };
         append.entries = EntryBatch::new(entries);
         let request = RaftRequest::AppendEntries(append);
-        prop_assert_eq!(request_of(&encode_request(&request, 0).to_frame(1, 1)).unwrap(), request);
+        prop_assert_eq!(decode_request_frame(&encode_request(&request, 0).to_frame(1, 1)).unwrap(), request);
     }
 
     #[test]
-    fn responses_round_trip(term in 0..=Term::MAX.0, yes: bool, incarnation: u64, lease: u64, last in proptest::option::of(0..u64::MAX / 2)) {
-        let last = last.map(LogIndex);
+    fn responses_round_trip(term in 0..=Term::MAX.0, is_success: bool, incarnation: u64, lease: u64, last_log_index in proptest::option::of(0..u64::MAX / 2)) {
+        let last_log_index = last_log_index.map(LogIndex);
         let term = Term(term);
         for response in [
-            RaftResponse::RequestVote(RequestVoteResponse { term, granted: yes, incarnation, rejection: None, report: Default::default() }),
-            RaftResponse::AppendEntries(AppendEntriesResponse { term, success: yes, last_log_index: last, incarnation, lease, report: Default::default() }),
-            RaftResponse::TimeoutNow(TimeoutNowResponse { term, success: yes }),
+            RaftResponse::RequestVote(RequestVoteResponse { term, granted: is_success, incarnation, rejection: None, report: Default::default() }),
+            RaftResponse::AppendEntries(AppendEntriesResponse { term, success: is_success, last_log_index, incarnation, lease, report: Default::default() }),
+            RaftResponse::TimeoutNow(TimeoutNowResponse { term, success: is_success }),
         ] {
             let mut bytes = Vec::new();
             encode_response(&mut bytes, 3, 1, &response);
-            let frame = response_of(&bytes);
+            let frame = decode_response_frame(&bytes);
             prop_assert!(!frame.content.is_empty());
             let expected = match response {
                 RaftResponse::RequestVote(_) => Expected::RequestVote,

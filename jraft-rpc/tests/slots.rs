@@ -22,53 +22,53 @@ fn ping() -> Vec<u8> {
 }
 
 /// Returns a request to which the application never responds.
-fn held_request() -> Vec<u8> {
+fn unanswered_request() -> Vec<u8> {
     encode_user_request(UserMessage::new("test.Echo", "keep")).to_frame(2, 60_000).to_vec()
 }
 
 /// Sends a request. Returns the class of the response, or `None` if the connection is closed.
-async fn call(raw: &mut RawClient, request: &[u8]) -> Option<String> {
-    tokio::io::AsyncWriteExt::write_all(raw.frames.get_mut(), request).await.ok()?;
-    match raw.frame().await? {
+async fn call(raw_client: &mut RawClient, request: &[u8]) -> Option<String> {
+    tokio::io::AsyncWriteExt::write_all(raw_client.frames.get_mut(), request).await.ok()?;
+    match raw_client.frame().await? {
         Frame::Response(response) => Some(String::from_utf8(response.class.to_vec()).unwrap()),
         other => panic!("{other:?}"),
     }
 }
 
-async fn is_open(raw: &mut RawClient) -> bool {
-    call(raw, &ping()).await.is_some()
+async fn is_open(raw_client: &mut RawClient) -> bool {
+    call(raw_client, &ping()).await.is_some()
 }
 
 #[test]
-fn evicts_idle_clients_and_gives_silent_connections_no_slot() {
+fn evicts_idle_clients_not_counting_silent_connections() {
     run_paused(async {
         let server = server(7, Arc::new(PipeNet::new())).await;
-        let mut member = server.raw().await;
+        let mut member = server.connect_raw().await;
         let heartbeat = encode_request(&append(1, 0), 1).to_frame(1, 1000);
         assert!(call(&mut member, &heartbeat).await.is_some());
-        let mut busy = server.raw().await;
-        busy.send(&held_request()).await;
-        let mut clients = [server.raw().await, server.raw().await, server.raw().await];
+        let mut busy_client = server.connect_raw().await;
+        busy_client.send(&unanswered_request()).await;
+        let mut clients = [server.connect_raw().await, server.connect_raw().await, server.connect_raw().await];
         for client in &mut clients {
             wait_ms(10).await;
             assert!(is_open(client).await);
         }
-        let _silent = [server.raw().await, server.raw().await, server.raw().await];
+        let _silent_clients = [server.connect_raw().await, server.connect_raw().await, server.connect_raw().await];
         wait_ms(2000).await;
         // Each new client is served immediately.
         for _ in 0..4 {
-            let mut newcomer = server.raw().await;
-            assert!(is_open(&mut newcomer).await);
-            assert!(is_open(&mut newcomer).await);
-            std::mem::forget(newcomer);
+            let mut new_client = server.connect_raw().await;
+            assert!(is_open(&mut new_client).await);
+            assert!(is_open(&mut new_client).await);
+            std::mem::forget(new_client);
         }
-        assert_eq!(server.listening.stats().connections.unidentified, 3);
-        let [oldest, others @ ..] = &mut clients;
-        assert!(!is_open(oldest).await);
-        for client in others {
+        assert_eq!(server.listener.stats().connections.unidentified, 3);
+        let [oldest_client, other_clients @ ..] = &mut clients;
+        assert!(!is_open(oldest_client).await);
+        for client in other_clients {
             assert!(is_open(client).await);
         }
-        assert!(is_open(&mut member).await && is_open(&mut busy).await);
+        assert!(is_open(&mut member).await && is_open(&mut busy_client).await);
     });
 }
 
@@ -77,22 +77,22 @@ fn new_client_waits_while_all_slots_are_busy() {
     run_paused(async {
         let server = server(2, Arc::new(PipeNet::new())).await;
         *server.node.holds_entries.lock() = true;
-        let mut busy = [server.raw().await, server.raw().await];
-        for (first, busy) in (1..).zip(&mut busy) {
-            busy.send(&encode_request(&append(first, 1), 1).to_frame(1, 60_000)).await;
+        let mut busy_client = [server.connect_raw().await, server.connect_raw().await];
+        for (first_index, busy_client) in (1..).zip(&mut busy_client) {
+            busy_client.send(&encode_request(&append(first_index, 1), 1).to_frame(1, 60_000)).await;
         }
-        let mut queued = server.raw().await;
-        queued.send(&ping()).await;
-        let queued = spawn(async move {
-            assert!(queued.frame().await.is_some());
+        let mut waiting_client = server.connect_raw().await;
+        waiting_client.send(&ping()).await;
+        let waiting_client = spawn(async move {
+            assert!(waiting_client.frame().await.is_some());
         });
         wait_ms(30_000).await;
-        assert!(!queued.is_finished(), "the connection must be neither served nor closed");
-        for busy in &mut busy {
-            assert!(is_open(busy).await);
+        assert!(!waiting_client.is_finished(), "the connection must be neither served nor closed");
+        for busy_client in &mut busy_client {
+            assert!(is_open(busy_client).await);
         }
-        drop(busy);
-        queued.await.unwrap();
+        drop(busy_client);
+        waiting_client.await.unwrap();
     });
 }
 
@@ -100,22 +100,22 @@ fn new_client_waits_while_all_slots_are_busy() {
 fn waiting_clients_are_admitted_in_order() {
     run_paused(async {
         let server = server(1, Arc::new(PipeNet::new())).await;
-        let mut busy = server.raw().await;
-        busy.send(&held_request()).await;
-        let mut waiting = Vec::new();
+        let mut busy_client = server.connect_raw().await;
+        busy_client.send(&unanswered_request()).await;
+        let mut waiting_clients = Vec::new();
         // The port polls for a slot every 100 ms. If each client polled separately, the second
         // would get it.
         for _ in 0..2 {
             wait_ms(60).await;
-            let mut raw = server.raw().await;
-            raw.send(&ping()).await;
-            waiting.push(raw);
+            let mut raw_client = server.connect_raw().await;
+            raw_client.send(&ping()).await;
+            waiting_clients.push(raw_client);
         }
         wait_ms(60).await;
-        drop(busy);
-        let soon = std::time::Duration::from_millis(500);
-        assert!(within(soon, waiting[0].frame()).await.is_ok());
-        assert!(within(soon, waiting[1].frame()).await.is_err());
+        drop(busy_client);
+        let timeout = std::time::Duration::from_millis(500);
+        assert!(with_timeout(timeout, waiting_clients[0].frame()).await.is_ok());
+        assert!(with_timeout(timeout, waiting_clients[1].frame()).await.is_err());
     });
 }
 
@@ -126,16 +126,16 @@ fn members_do_not_count_towards_max_connections() {
         let heartbeat = encode_request(&append(1, 0), 1).to_frame(1, 1000);
         let mut members = Vec::new();
         for _ in 0..50 {
-            let mut member = server.raw().await;
+            let mut member = server.connect_raw().await;
             assert!(call(&mut member, &heartbeat).await.is_some());
             members.push(member);
         }
-        let mut clients = [server.raw().await, server.raw().await];
+        let mut clients = [server.connect_raw().await, server.connect_raw().await];
         for client in &mut clients {
             assert!(is_open(client).await);
         }
         wait_ms(2000).await;
-        assert!(is_open(&mut server.raw().await).await);
+        assert!(is_open(&mut server.connect_raw().await).await);
         assert!(!is_open(&mut clients[0]).await);
         for member in &mut members {
             assert!(is_open(member).await);
@@ -147,28 +147,28 @@ fn members_do_not_count_towards_max_connections() {
 fn busy_clients_leave_slots_for_members() {
     run_paused(async {
         let server = server(8, Arc::new(PipeNet::new())).await;
-        let mut waiting = Vec::new();
+        let mut busy_clients = Vec::new();
         for _ in 0..7 {
-            let mut raw = server.raw().await;
-            raw.send(&held_request()).await;
-            waiting.push(raw);
+            let mut raw_client = server.connect_raw().await;
+            raw_client.send(&unanswered_request()).await;
+            busy_clients.push(raw_client);
         }
         wait_ms(2000).await;
         for _ in 0..3 {
-            let mut client = server.raw().await;
-            let rejected = call(&mut client, &held_request()).await;
-            assert_eq!(rejected.as_deref(), Some(Class::ErrorResponse.name()));
+            let mut client = server.connect_raw().await;
+            let response_class = call(&mut client, &unanswered_request()).await;
+            assert_eq!(response_class.as_deref(), Some(Class::ErrorResponse.name()));
             wait_ms(2000).await;
-            let mut member = server.raw().await;
+            let mut member = server.connect_raw().await;
             let vote = encode_request(&vote("counter", 7), 1).to_frame(1, 1000);
             assert!(call(&mut member, &vote).await.is_some());
             assert_eq!(client.frame().await, None, "the idle client must be evicted");
         }
         // Closing a busy connection lets another one send an application request.
-        drop(waiting.pop());
+        drop(busy_clients.pop());
         wait_ms(100).await;
-        let mut client = server.raw().await;
-        client.send(&held_request()).await;
+        let mut client = server.connect_raw().await;
+        client.send(&unanswered_request()).await;
         wait_ms(100).await;
         assert!(is_open(&mut client).await);
     });
@@ -179,26 +179,26 @@ fn silent_connections_do_not_delay_calls() {
     run_paused(async {
         let server = server(1024, Arc::new(PipeNet::new())).await;
         let (member, net) = server.counted_client();
-        assert_eq!(member.call(&server.at, append(1, 1), TIMEOUT).await, Ok(appended(1)));
+        assert_eq!(member.call(&server.endpoint, append(1, 1), TIMEOUT).await, Ok(append_response(1)));
         let started = tokio::time::Instant::now();
-        let mut silent = Vec::new();
+        let mut silent_clients = Vec::new();
         for round in 2..=30 {
             for _ in 0..100 {
-                silent.push(server.raw().await);
+                silent_clients.push(server.connect_raw().await);
             }
             let client = server.factory.client();
             let result =
-                client.invoke(&server.at, UserMessage::new("test.Echo", "x"), TIMEOUT).await;
+                client.invoke(&server.endpoint, UserMessage::new("test.Echo", "x"), TIMEOUT).await;
             assert!(result.is_ok(), "{result:?}");
-            let vote = client.call(&server.at, vote("counter", round), TIMEOUT).await;
+            let vote = client.call(&server.endpoint, vote("counter", round), TIMEOUT).await;
             assert!(vote.is_ok(), "{vote:?}");
             assert_eq!(
-                member.call(&server.at, append(round, 1), TIMEOUT).await,
-                Ok(appended(round))
+                member.call(&server.endpoint, append(round, 1), TIMEOUT).await,
+                Ok(append_response(round))
             );
         }
         assert_eq!(started.elapsed(), std::time::Duration::ZERO);
-        assert_eq!(silent[0].frame().await, None, "the oldest one is evicted");
+        assert_eq!(silent_clients[0].frame().await, None, "the oldest one is evicted");
         assert_eq!(
             net.connections.load(Ordering::Relaxed),
             1,

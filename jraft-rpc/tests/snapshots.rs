@@ -1,6 +1,6 @@
 //! Round trips and validation of InstallSnapshot and GetFile messages.
 
-use crate::support::mock_server::success;
+use crate::support::mock_server::success_frame;
 use crate::support::{decode, encode};
 use bytes::Bytes;
 use jraft_rpc::bolt::{Accepts, Class, Frame, ResponseFrame};
@@ -12,7 +12,7 @@ use jraft_spi::message::*;
 use jraft_spi::{Configuration, ConfigurationEntry, LogId, LogIndex, RaftError, Status, Term, pb};
 use prost::Message;
 
-fn install() -> InstallSnapshotRequest {
+fn install_request() -> InstallSnapshotRequest {
     let conf = |text: &str| text.parse::<Configuration>().unwrap();
     InstallSnapshotRequest {
         cluster_id: Default::default(),
@@ -30,19 +30,19 @@ fn install() -> InstallSnapshotRequest {
     }
 }
 
-fn get_file() -> GetFileRequest {
+fn get_file_request() -> GetFileRequest {
     let name = "dir/Größe".to_owned();
     GetFileRequest { reader_id: i64::MAX, name, offset: i64::MAX as u64, count: 1 << 17 }
 }
 
 /// Returns the encoded content of `request` after applying `change`.
-fn changed<M: Message + Default>(request: &RaftRequest, change: impl FnOnce(&mut M)) -> Bytes {
+fn encode_modified<M: Message + Default>(request: &RaftRequest, modify: impl FnOnce(&mut M)) -> Bytes {
     let frame = encode_request(request, 0).to_frame(1, 1);
     let Ok(Some(Frame::Request(frame))) = decode(Accepts::Requests, 1 << 20, &frame) else {
         panic!("no request")
     };
     let mut message = M::decode(frame.content).unwrap();
-    change(&mut message);
+    modify(&mut message);
     message.encode_to_vec().into()
 }
 
@@ -54,17 +54,17 @@ fn decode_error(class: Class, content: &Bytes) -> String {
     }
 }
 
-fn install_error(change: impl FnOnce(&mut pb::InstallSnapshotRequest)) -> String {
-    let content = changed(&RaftRequest::InstallSnapshot(install()), change);
+fn install_error(modify: impl FnOnce(&mut pb::InstallSnapshotRequest)) -> String {
+    let content = encode_modified(&RaftRequest::InstallSnapshot(install_request()), modify);
     decode_error(Class::InstallSnapshotRequest, &content)
 }
 
-fn get_file_error(change: impl FnOnce(&mut pb::GetFileRequest)) -> String {
-    let content = changed(&RaftRequest::GetFile(get_file()), change);
+fn get_file_error(modify: impl FnOnce(&mut pb::GetFileRequest)) -> String {
+    let content = encode_modified(&RaftRequest::GetFile(get_file_request()), modify);
     decode_error(Class::GetFileRequest, &content)
 }
 
-fn response_of(bytes: &[u8]) -> ResponseFrame {
+fn decode_response_frame(bytes: &[u8]) -> ResponseFrame {
     match decode(Accepts::Responses, 1 << 20, bytes) {
         Ok(Some(Frame::Response(frame))) => frame,
         other => panic!("no response: {other:?}"),
@@ -72,17 +72,17 @@ fn response_of(bytes: &[u8]) -> ResponseFrame {
 }
 
 fn response_frame(class: Class, message: &impl Message) -> ResponseFrame {
-    response_of(&encode(success(1, class.name(), &message.encode_to_vec())))
+    decode_response_frame(&encode(success_frame(1, class.name(), &message.encode_to_vec())))
 }
 
 #[test]
 fn requests_round_trip() {
-    let mut empty = get_file();
-    (empty.reader_id, empty.offset, empty.count) = (0, 0, i64::MAX as u64);
+    let mut boundary_request = get_file_request();
+    (boundary_request.reader_id, boundary_request.offset, boundary_request.count) = (0, 0, i64::MAX as u64);
     for (class, request) in [
-        (Class::InstallSnapshotRequest, RaftRequest::InstallSnapshot(install())),
-        (Class::GetFileRequest, RaftRequest::GetFile(get_file())),
-        (Class::GetFileRequest, RaftRequest::GetFile(empty)),
+        (Class::InstallSnapshotRequest, RaftRequest::InstallSnapshot(install_request())),
+        (Class::GetFileRequest, RaftRequest::GetFile(get_file_request())),
+        (Class::GetFileRequest, RaftRequest::GetFile(boundary_request)),
     ] {
         let frame = encode_request(&request, 0).to_frame(1, 1);
         let Ok(Some(Frame::Request(frame))) = decode(Accepts::Requests, 1 << 20, &frame) else {
@@ -97,11 +97,11 @@ fn requests_round_trip() {
 /// at the end of a file.
 #[test]
 fn responses_round_trip_and_set_read_size() {
-    let part = |data: &'static [u8], eof| GetFileResponse { data: Bytes::from_static(data), eof };
+    let chunk = |data: &'static [u8], eof| GetFileResponse { data: Bytes::from_static(data), eof };
     for (response, expected, read_size) in [
-        (RaftResponse::GetFile(part(b"hello", false)), Expected::GetFile, Some(5)),
-        (RaftResponse::GetFile(part(b"hello", true)), Expected::GetFile, Some(-1)),
-        (RaftResponse::GetFile(part(b"", true)), Expected::GetFile, Some(-1)),
+        (RaftResponse::GetFile(chunk(b"hello", false)), Expected::GetFile, Some(5)),
+        (RaftResponse::GetFile(chunk(b"hello", true)), Expected::GetFile, Some(-1)),
+        (RaftResponse::GetFile(chunk(b"", true)), Expected::GetFile, Some(-1)),
         (
             RaftResponse::InstallSnapshot(InstallSnapshotResponse {
                 term: Term(0),
@@ -113,7 +113,7 @@ fn responses_round_trip_and_set_read_size() {
     ] {
         let mut bytes = Vec::new();
         encode_response(&mut bytes, 3, 1, &response);
-        let frame = response_of(&bytes);
+        let frame = decode_response_frame(&bytes);
         if read_size.is_some() {
             let message = pb::GetFileResponse::decode(frame.content.clone()).unwrap();
             assert_eq!(message.read_size, read_size);
@@ -133,32 +133,32 @@ fn rejects_invalid_install_snapshot_request() {
     assert_eq!(install_error(|install| install.term = None), missing("term"));
     assert_eq!(install_error(|install| install.group_id = None), missing("group_id"));
     assert_eq!(install_error(|install| install.term = Some(-1)), invalid("term is negative: -1"));
-    let meta = |change: fn(&mut pb::SnapshotMeta)| {
-        install_error(|install| change(install.meta.as_mut().unwrap()))
+    let meta = |modify: fn(&mut pb::SnapshotMeta)| {
+        install_error(|install| modify(install.meta.as_mut().unwrap()))
     };
-    let snapshot = |reason: &str| invalid(&format!("invalid snapshot metadata: {reason}"));
-    let index = "negative last included index -1";
-    assert_eq!(meta(|meta| meta.last_included_index = Some(-1)), snapshot(index));
-    let first = "last included index 0 or term 6 is out of range";
-    assert_eq!(meta(|meta| meta.last_included_index = Some(0)), snapshot(first));
-    let no_term = "missing last included term";
-    assert_eq!(meta(|meta| meta.last_included_term = None), snapshot(no_term));
-    assert_eq!(meta(|meta| meta.peers.clear()), snapshot("invalid configuration"));
+    let invalid_meta = |reason: &str| invalid(&format!("invalid snapshot metadata: {reason}"));
+    let negative_index = "negative last included index -1";
+    assert_eq!(meta(|meta| meta.last_included_index = Some(-1)), invalid_meta(negative_index));
+    let zero_index = "last included index 0 or term 6 is out of range";
+    assert_eq!(meta(|meta| meta.last_included_index = Some(0)), invalid_meta(zero_index));
+    let missing_term = "missing last included term";
+    assert_eq!(meta(|meta| meta.last_included_term = None), invalid_meta(missing_term));
+    assert_eq!(meta(|meta| meta.peers.clear()), invalid_meta("invalid configuration"));
     assert!(
         meta(|meta| meta.peers[0] = "a".into()).contains("invalid member: peer id \"a\": no port")
     );
-    let many = snapshot("more than 4096 members");
-    assert_eq!(meta(|meta| meta.learners = vec!["a:1".into(); 5000]), many);
-    let bomb = install_error(|install| {
+    let too_many_members = invalid_meta("more than 4096 members");
+    assert_eq!(meta(|meta| meta.learners = vec!["a:1".into(); 5000]), too_many_members);
+    let oversized_error = install_error(|install| {
         install.meta.as_mut().unwrap().peers = vec![String::new(); 1 << 19];
     });
-    assert!(bomb.contains("InstallSnapshot request is too large: 10"), "{bomb}");
+    assert!(oversized_error.contains("InstallSnapshot request is too large: 10"), "{oversized_error}");
     for uri in ["", "file:///etc/passwd", "remote://a:1", "remote://a:1/-5", "remote://:/5"] {
         let reason = install_error(|install| install.uri = Some(uri.to_owned()));
         assert!(reason.contains(&format!("snapshot uri {uri:?}: ")), "{reason}");
     }
-    let long = install_error(|install| install.uri = Some("remote://".repeat(10_000)));
-    assert!(long.len() < 300, "{long}");
+    let long_uri_error = install_error(|install| install.uri = Some("remote://".repeat(10_000)));
+    assert!(long_uri_error.len() < 300, "{long_uri_error}");
 }
 
 #[test]
@@ -166,43 +166,43 @@ fn rejects_invalid_get_file_request() {
     let invalid = |reason: &str| format!("Invalid request: {reason} (EREQUEST)");
     let missing =
         |field: &str| format!("unparsable: GetFileRequest: missing required field {field}");
-    assert_eq!(get_file_error(|get| get.reader_id = None), missing("reader_id"));
-    assert_eq!(get_file_error(|get| get.filename = None), missing("filename"));
-    assert_eq!(get_file_error(|get| get.offset = None), missing("offset"));
-    assert_eq!(get_file_error(|get| get.count = None), missing("count"));
-    (0..2).for_each(|less| {
-        let reason = get_file_error(|get| (get.offset, get.count) = (Some(3), Some(-less)));
-        assert_eq!(reason, invalid(&format!("count is not positive, offset=3, count={}", -less)));
+    assert_eq!(get_file_error(|request| request.reader_id = None), missing("reader_id"));
+    assert_eq!(get_file_error(|request| request.filename = None), missing("filename"));
+    assert_eq!(get_file_error(|request| request.offset = None), missing("offset"));
+    assert_eq!(get_file_error(|request| request.count = None), missing("count"));
+    (0..2).for_each(|magnitude| {
+        let reason = get_file_error(|request| (request.offset, request.count) = (Some(3), Some(-magnitude)));
+        assert_eq!(reason, invalid(&format!("count is not positive, offset=3, count={}", -magnitude)));
     });
-    let reason = get_file_error(|get| get.offset = Some(-1));
+    let reason = get_file_error(|request| request.offset = Some(-1));
     assert_eq!(reason, invalid("negative offset, offset=-1, count=131072"));
-    let reason = get_file_error(|get| get.filename = Some("x".repeat(70_000)));
+    let reason = get_file_error(|request| request.filename = Some("x".repeat(70_000)));
     let offset = i64::MAX;
-    let long = format!("file name of 70000 bytes, offset={offset}, count=131072");
-    assert_eq!(reason, invalid(&long));
+    let expected = format!("file name of 70000 bytes, offset={offset}, count=131072");
+    assert_eq!(reason, invalid(&expected));
 }
 
 #[test]
 fn rejects_invalid_responses() {
     let error = pb::ErrorResponse { error_code: Some(1002), error_msg: Some("throttled".into()) };
     let error_response = Some(error);
-    let part = pb::GetFileResponse {
+    let chunk = pb::GetFileResponse {
         eof: Some(true),
         data: Some(Bytes::new()),
         read_size: Some(-1),
         error_response,
     };
-    let remote = Status::new(RaftError::EAGAIN, "throttled");
-    let remote = Err(ResponseError::Remote(remote));
-    let get = |part: &pb::GetFileResponse| {
-        decode_response(Expected::GetFile, &response_frame(Class::GetFileResponse, part))
+    let remote_error = Status::new(RaftError::EAGAIN, "throttled");
+    let remote_error = Err(ResponseError::Remote(remote_error));
+    let decode_chunk = |chunk: &pb::GetFileResponse| {
+        decode_response(Expected::GetFile, &response_frame(Class::GetFileResponse, chunk))
     };
-    assert_eq!(get(&part), remote, "field 99 holds an error");
-    let part = pb::GetFileResponse { error_response: None, ..part };
+    assert_eq!(decode_chunk(&chunk), remote_error, "field 99 holds an error");
+    let chunk = pb::GetFileResponse { error_response: None, ..chunk };
     let missing =
         |field: &str| Err(ResponseError::Unexpected(format!("missing required field {field}")));
-    assert_eq!(get(&pb::GetFileResponse { data: None, ..part.clone() }), missing("data"));
-    assert_eq!(get(&pb::GetFileResponse { eof: None, ..part.clone() }), missing("eof"));
+    assert_eq!(decode_chunk(&pb::GetFileResponse { data: None, ..chunk.clone() }), missing("data"));
+    assert_eq!(decode_chunk(&pb::GetFileResponse { eof: None, ..chunk.clone() }), missing("eof"));
 
     let install = |install: &pb::InstallSnapshotResponse| {
         decode_response(
@@ -210,7 +210,7 @@ fn rejects_invalid_responses() {
             &response_frame(Class::InstallSnapshotResponse, install),
         )
     };
-    let done = pb::InstallSnapshotResponse {
+    let response = pb::InstallSnapshotResponse {
         term: Some(1),
         success: Some(true),
         error_response: Some(pb::ErrorResponse {
@@ -218,13 +218,13 @@ fn rejects_invalid_responses() {
             error_msg: Some("throttled".into()),
         }),
     };
-    assert_eq!(install(&done), remote);
-    let done = pb::InstallSnapshotResponse { error_response: None, ..done };
-    assert!(install(&done).is_ok());
-    let negative = install(&pb::InstallSnapshotResponse { term: Some(-1), ..done.clone() });
-    assert_eq!(negative, Err(ResponseError::Unexpected("term is negative: -1".into())));
-    assert_eq!(install(&pb::InstallSnapshotResponse { success: None, ..done }), missing("success"));
-    let other =
-        decode_response(Expected::InstallSnapshot, &response_frame(Class::GetFileResponse, &part));
-    assert!(matches!(other, Err(ResponseError::Unexpected(_))));
+    assert_eq!(decode_install(&response), remote_error);
+    let response = pb::InstallSnapshotResponse { error_response: None, ..response };
+    assert!(decode_install(&response).is_ok());
+    let negative_term_result = decode_install(&pb::InstallSnapshotResponse { term: Some(-1), ..response.clone() });
+    assert_eq!(negative_term_result, Err(ResponseError::Unexpected("term is negative: -1".into())));
+    assert_eq!(decode_install(&pb::InstallSnapshotResponse { success: None, ..response }), missing("success"));
+    let wrong_class_result =
+        decode_response(Expected::InstallSnapshot, &response_frame(Class::GetFileResponse, &chunk));
+    assert!(matches!(wrong_class_result, Err(ResponseError::Unexpected(_))));
 }

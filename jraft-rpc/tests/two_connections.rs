@@ -11,54 +11,54 @@ use jraft_spi::rpc::*;
 use tokio::time::Instant;
 
 /// Opens both connections. Returns the listener, the bulk connection and the urgent one.
-async fn connect(setup: &Setup) -> (Box<dyn jraft_rpc::io::Accept>, MockServer, MockServer) {
-    let mut accept = setup.listen().await;
-    let mut both = Vec::new();
+async fn connect(fixture: &ClientFixture) -> (Box<dyn jraft_rpc::io::Accept>, MockServer, MockServer) {
+    let mut listener = fixture.listen().await;
+    let mut connections = Vec::new();
     for kind in [CallKind::Entries, CallKind::Ping] {
-        let call = setup.send(kind, TIMEOUT);
-        let mut server = MockServer::accept(&mut *accept).await;
+        let call = fixture.send(kind, TIMEOUT);
+        let mut server = MockServer::accept(&mut *listener).await;
         let id = server.request_id().await;
         server.respond(kind, id).await;
         assert_eq!(call.await, Ok(()));
-        both.push(server);
+        connections.push(server);
     }
-    let [entries, heartbeats] = <[MockServer; 2]>::try_from(both).ok().unwrap();
-    (accept, entries, heartbeats)
+    let [bulk_connection, urgent_connection] = <[MockServer; 2]>::try_from(connections).ok().unwrap();
+    (listener, bulk_connection, urgent_connection)
 }
 
 #[test]
-fn heartbeats_and_votes_do_not_wait_behind_entries() {
+fn heartbeats_and_votes_bypass_entries() {
     run_paused(async {
-        let setup = Setup::new();
-        let (_accept, mut entries, mut heartbeats) = connect(&setup).await;
-        let call = |request| setup.client.call(&setup.at, request, TIMEOUT);
+        let fixture = ClientFixture::new();
+        let (_listener, mut bulk_connection, mut urgent_connection) = connect(&fixture).await;
+        let call = |request| fixture.client.call(&fixture.endpoint, request, TIMEOUT);
         // The server does not read this yet, so it fills the bulk connection.
-        let large = call(append_of(1, vec![Bytes::from(vec![7; 8 << 20])]));
+        let large_call = call(append_with_payloads(1, vec![Bytes::from(vec![7; 8 << 20])]));
         let RaftRequest::AppendEntries(mut probe) = append(3, 0) else { unreachable!() };
         probe.kind = AppendKind::Probe;
         let probe = call(RaftRequest::AppendEntries(probe));
-        let user = setup.client.invoke(&setup.at, UserMessage::new("x", ""), TIMEOUT);
+        let user_call = fixture.client.invoke(&fixture.endpoint, UserMessage::new("x", ""), TIMEOUT);
         let started = Instant::test_now();
         let heartbeat = append(9, 0);
         let get_leader = GetLeaderRequest { group: "counter".parse().unwrap(), peer: None };
         for request in [heartbeat, vote("counter", 7), RaftRequest::GetLeader(get_leader)] {
             let name = request.name();
             let response = call(request);
-            let id = heartbeats.request_id().await;
-            heartbeats.pong(id).await;
+            let id = urgent_connection.request_id().await;
+            urgent_connection.pong(id).await;
             // The response has the wrong class, but it shows that the request arrived.
             assert!(matches!(response.await, Err(RpcError::Unexpected { .. })), "{name}");
         }
         assert_eq!(started.elapsed(), Duration::ZERO);
-        for response in [large, probe] {
-            let id = entries.request_id().await;
-            entries.respond(CallKind::Entries, id).await;
-            assert_eq!(response.await, Ok(appended(1)));
+        for response in [large_call, probe] {
+            let id = bulk_connection.request_id().await;
+            bulk_connection.respond(CallKind::Entries, id).await;
+            assert_eq!(response.await, Ok(append_response(1)));
         }
-        let id = entries.request_id().await;
-        entries.pong(id).await;
-        assert!(user.await.is_ok());
-        assert_eq!(setup.attempts_ms(), [0, 0]);
+        let id = bulk_connection.request_id().await;
+        bulk_connection.pong(id).await;
+        assert!(user_call.await.is_ok());
+        assert_eq!(fixture.attempts_ms(), [0, 0]);
     });
 }
 
@@ -66,53 +66,53 @@ fn heartbeats_and_votes_do_not_wait_behind_entries() {
 fn opens_each_connection_lazily() {
     run_paused(async {
         for kind in [CallKind::User, CallKind::Ping] {
-            let setup = Setup::new();
-            let mut accept = setup.listen().await;
-            let call = setup.send(kind, TIMEOUT);
-            let mut server = MockServer::accept(&mut *accept).await;
+            let fixture = ClientFixture::new();
+            let mut listener = fixture.listen().await;
+            let call = fixture.send(kind, TIMEOUT);
+            let mut server = MockServer::accept(&mut *listener).await;
             let id = server.request_id().await;
             server.respond(kind, id).await;
             assert_eq!(call.await, Ok(()));
             wait_ms(10_000).await;
-            assert_eq!(setup.attempts_ms(), [0]);
+            assert_eq!(fixture.attempts_ms(), [0]);
         }
     });
 }
 
 #[test]
-fn silence_on_one_connection_triggers_heartbeat_on_the_other() {
+fn silent_connection_triggers_heartbeat_on_sibling() {
     run_paused(async {
-        for (silent, dies) in
+        for (stalled_kind, is_other_dead) in
             [(CallKind::Ping, true), (CallKind::Entries, true), (CallKind::Ping, false)]
         {
-            let setup = Setup::new();
-            let (_accept, mut entries, mut heartbeats) = connect(&setup).await;
-            let (stalled, other) = match silent {
-                CallKind::Entries => (&mut entries, &mut heartbeats),
-                _ => (&mut heartbeats, &mut entries),
+            let fixture = ClientFixture::new();
+            let (_listener, mut bulk_connection, mut urgent_connection) = connect(&fixture).await;
+            let (stalled_connection, other_connection) = match stalled_kind {
+                CallKind::Entries => (&mut bulk_connection, &mut urgent_connection),
+                _ => (&mut urgent_connection, &mut bulk_connection),
             };
             let started = Instant::test_now();
-            let call = setup.send(silent, Duration::from_secs(60));
-            stalled.request_id().await;
-            let Some(Frame::Heartbeat { id }) = other.frame().await else { panic!() };
+            let call = fixture.send(stalled_kind, Duration::from_secs(60));
+            stalled_connection.request_id().await;
+            let Some(Frame::Heartbeat { id }) = other_connection.frame().await else { panic!() };
             assert_eq!(started.elapsed().as_millis(), 3000);
-            if !dies {
-                other.ack(id).await;
+            if !is_other_dead {
+                other_connection.ack(id).await;
             }
             assert!(matches!(call.await, Err(RpcError::ConnectionLost { .. })));
             assert_eq!(started.elapsed().as_millis(), 4000);
             wait_ms(1).await;
             // The idle connection reconnects only on its next call.
-            assert_eq!(setup.attempts_ms(), [0, 0, 4000]);
-            if dies {
-                assert_eq!(other.frame().await, None);
+            assert_eq!(fixture.attempts_ms(), [0, 0, 4000]);
+            if is_other_dead {
+                assert_eq!(other_connection.frame().await, None);
             }
-            drop(setup.send(
-                if silent == CallKind::Ping { CallKind::Entries } else { CallKind::Ping },
+            drop(fixture.send(
+                if stalled_kind == CallKind::Ping { CallKind::Entries } else { CallKind::Ping },
                 TIMEOUT,
             ));
             wait_ms(1).await;
-            assert_eq!(setup.attempts_ms().len(), if dies { 4 } else { 3 });
+            assert_eq!(fixture.attempts_ms().len(), if is_other_dead { 4 } else { 3 });
         }
     });
 }
@@ -120,21 +120,21 @@ fn silence_on_one_connection_triggers_heartbeat_on_the_other() {
 /// A member's host died, and the member restarted at a new address. An idle connection would not
 /// detect this.
 #[test]
-fn response_on_new_connection_triggers_check_of_old_one() {
+fn response_on_new_connection_triggers_sibling_check() {
     run_paused(async {
-        let setup = Setup::new();
-        let (mut accept, mut entries, heartbeats) = connect(&setup).await;
+        let fixture = ClientFixture::new();
+        let (mut listener, mut bulk_connection, urgent_connection) = connect(&fixture).await;
         wait_ms(5000).await;
-        drop(heartbeats);
+        drop(urgent_connection);
         wait_ms(1).await;
-        let call = setup.send(CallKind::Ping, TIMEOUT);
-        let mut heartbeats = MockServer::accept(&mut *accept).await;
-        let id = heartbeats.request_id().await;
+        let call = fixture.send(CallKind::Ping, TIMEOUT);
+        let mut urgent_connection = MockServer::accept(&mut *listener).await;
+        let id = urgent_connection.request_id().await;
         let started = Instant::test_now();
-        heartbeats.pong(id).await;
+        urgent_connection.pong(id).await;
         assert_eq!(call.await, Ok(()));
-        assert!(matches!(entries.frame().await, Some(Frame::Heartbeat { .. })));
-        assert_eq!(entries.frame().await, None);
+        assert!(matches!(bulk_connection.frame().await, Some(Frame::Heartbeat { .. })));
+        assert_eq!(bulk_connection.frame().await, None);
         assert_eq!(started.elapsed().as_millis(), 1000);
     });
 }
@@ -143,71 +143,71 @@ fn response_on_new_connection_triggers_check_of_old_one() {
 fn partition_closes_both_connections_despite_data_in_flight() {
     run_paused(async {
         for sibling_responds in [false, true] {
-            let setup = Setup::new();
-            setup.net.state.lock().buffer = 4 << 20;
-            let (_accept, _entries, mut heartbeats) = connect(&setup).await;
+            let fixture = ClientFixture::new();
+            fixture.net.state.lock().send_buffer_bytes = 4 << 20;
+            let (_listener, _bulk_connection, mut urgent_connection) = connect(&fixture).await;
             let started = Instant::test_now();
             let entry = vec![Bytes::from(vec![7; 16 << 20])];
-            let entries =
-                setup.client.call(&setup.at, append_of(1, entry), Duration::from_secs(60));
-            let acks = spawn(async move {
-                while let Some(Frame::Heartbeat { id }) = heartbeats.frame().await {
+            let append_call =
+                fixture.client.call(&fixture.endpoint, append_with_payloads(1, entry), Duration::from_secs(60));
+            let ack_task = spawn(async move {
+                while let Some(Frame::Heartbeat { id }) = urgent_connection.frame().await {
                     if sibling_responds {
-                        heartbeats.ack(id).await;
+                        urgent_connection.ack(id).await;
                     }
                 }
             });
-            assert!(matches!(entries.await, Err(RpcError::ConnectionLost { .. })));
+            assert!(matches!(append_call.await, Err(RpcError::ConnectionLost { .. })));
             // If the sibling responds, the link may only be slow.
             let expected = if sibling_responds { 8000..=10_000 } else { 4000..=4000 };
             assert!(expected.contains(&started.elapsed().as_millis()), "{:?}", started.elapsed());
-            acks.abort();
+            ack_task.abort();
         }
     });
 }
 
 #[test]
-fn response_on_one_connection_ends_backoff_of_the_other() {
+fn response_ends_backoff_of_sibling() {
     run_paused(async {
-        let setup = Setup::new();
+        let fixture = ClientFixture::new();
         // Let both connections reach a long backoff.
-        assert!(setup.send(CallKind::Entries, TIMEOUT).await.is_err());
+        assert!(fixture.send(CallKind::Entries, TIMEOUT).await.is_err());
         wait_ms(500).await;
-        assert!(setup.send(CallKind::Ping, TIMEOUT).await.is_err());
+        assert!(fixture.send(CallKind::Ping, TIMEOUT).await.is_err());
         wait_ms(4000).await;
-        let before = setup.attempts_ms().len();
-        let mut accept = setup.listen().await;
-        let mut first = MockServer::accept(&mut *accept).await;
-        assert_eq!(setup.attempts_ms().len(), before + 1);
+        let attempts_before = fixture.attempts_ms().len();
+        let mut listener = fixture.listen().await;
+        let mut first_connection = MockServer::accept(&mut *listener).await;
+        assert_eq!(fixture.attempts_ms().len(), attempts_before + 1);
         // One of these calls fails, because its connection is still down.
-        drop((setup.send(CallKind::Ping, TIMEOUT), setup.send(CallKind::Entries, TIMEOUT)));
-        let id = first.request_id().await;
-        first.pong(id).await;
+        drop((fixture.send(CallKind::Ping, TIMEOUT), fixture.send(CallKind::Entries, TIMEOUT)));
+        let id = first_connection.request_id().await;
+        first_connection.pong(id).await;
         let started = Instant::test_now();
-        MockServer::accept(&mut *accept).await;
+        MockServer::accept(&mut *listener).await;
         assert_eq!(started.elapsed(), Duration::ZERO);
     });
 }
 
 /// A leader sends TimeoutNow as soon as a restarted member has acknowledged its entries.
 #[test]
-fn after_a_response_on_one_connection_calls_wait_for_the_other_to_reconnect() {
+fn response_makes_calls_wait_for_sibling_reconnect() {
     run_paused(async {
-        let setup = Setup::new();
+        let fixture = ClientFixture::new();
         // The second connection is in its backoff when the first one connects.
-        assert!(setup.send(CallKind::Ping, TIMEOUT).await.is_err());
-        let mut accept = setup.listen().await;
-        let call = setup.send(CallKind::Entries, TIMEOUT);
-        let mut entries = MockServer::accept(&mut *accept).await;
-        let id = entries.request_id().await;
-        entries.respond(CallKind::Entries, id).await;
+        assert!(fixture.send(CallKind::Ping, TIMEOUT).await.is_err());
+        let mut listener = fixture.listen().await;
+        let call = fixture.send(CallKind::Entries, TIMEOUT);
+        let mut bulk_connection = MockServer::accept(&mut *listener).await;
+        let id = bulk_connection.request_id().await;
+        bulk_connection.respond(CallKind::Entries, id).await;
         assert_eq!(call.await, Ok(()));
 
-        let call = setup.send(CallKind::Ping, TIMEOUT);
+        let call = fixture.send(CallKind::Ping, TIMEOUT);
         let server = spawn(async move {
-            let mut heartbeats = MockServer::accept(&mut *accept).await;
-            let id = heartbeats.request_id().await;
-            heartbeats.pong(id).await;
+            let mut urgent_connection = MockServer::accept(&mut *listener).await;
+            let id = urgent_connection.request_id().await;
+            urgent_connection.pong(id).await;
         });
         assert_eq!(call.await, Ok(()));
 
@@ -215,7 +215,7 @@ fn after_a_response_on_one_connection_calls_wait_for_the_other_to_reconnect() {
         server.await.unwrap();
         wait_ms(100).await;
         let started = Instant::test_now();
-        assert!(setup.send(CallKind::Ping, TIMEOUT).await.unwrap_err().is_not_sent());
+        assert!(fixture.send(CallKind::Ping, TIMEOUT).await.unwrap_err().is_not_sent());
         assert_eq!(started.elapsed(), Duration::ZERO);
     });
 }

@@ -23,13 +23,13 @@ use tokio_util::codec::Decoder;
 type Values = BTreeMap<String, String>;
 
 /// A recorded frame and its expected field values.
-struct Recorded {
+struct RecordedFrame {
     name: String,
     values: Values,
     bytes: Vec<u8>,
 }
 
-impl Recorded {
+impl RecordedFrame {
     fn parse(name: String, text: &str) -> Self {
         let (mut values, mut bytes) = (Values::new(), Vec::new());
         for line in text.lines() {
@@ -48,8 +48,8 @@ impl Recorded {
     }
 
     fn with_prefix(&self, prefix: &str) -> Values {
-        let own = self.values.iter().filter(|(key, _)| key.starts_with(prefix));
-        own.map(|(key, value)| (key.clone(), value.clone())).collect()
+        let matching_values = self.values.iter().filter(|(key, _)| key.starts_with(prefix));
+        matching_values.map(|(key, value)| (key.clone(), value.clone())).collect()
     }
 
     fn is_response(&self) -> bool {
@@ -66,39 +66,39 @@ impl Recorded {
 }
 
 /// Loads all recorded frames of one protocol version, `v1` or `v2`.
-fn recorded(protocol: &str) -> Vec<Recorded> {
-    let mut all = Vec::new();
+fn load_recordings(protocol: &str) -> Vec<RecordedFrame> {
+    let mut recordings = Vec::new();
     for version in ["1.3.14", "1.4.1"] {
-        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/vectors").join(version);
-        for file in std::fs::read_dir(folder).unwrap() {
+        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/vectors").join(version);
+        for file in std::fs::read_dir(dir).unwrap() {
             let path = file.unwrap().path();
             let name = format!("{version}/{}", path.file_name().unwrap().to_str().unwrap());
-            all.push(Recorded::parse(name, &std::fs::read_to_string(&path).unwrap()));
+            recordings.push(RecordedFrame::parse(name, &std::fs::read_to_string(&path).unwrap()));
         }
     }
-    all.retain(|file| file.values["frame"].starts_with(&format!("bolt {protocol}")));
-    all
+    recordings.retain(|file| file.values["frame"].starts_with(&format!("bolt {protocol}")));
+    recordings
 }
 
 #[test]
-fn every_frame_has_the_recorded_fixed_header() {
-    let mut seen = 0;
-    for file in recorded("v1") {
+fn fixed_headers_match_recordings() {
+    let mut frame_count = 0;
+    for file in load_recordings("v1") {
         let values = match file.decode().unwrap().unwrap() {
             Frame::Request(frame) => describe_request_frame(&frame),
             Frame::Response(frame) => describe_response_frame(&frame),
-            Frame::Heartbeat { id } => heartbeat(id, 1, "timeout", "-1"),
-            Frame::HeartbeatAck { id } => heartbeat(id, 0, "status", "0"),
+            Frame::Heartbeat { id } => describe_heartbeat(id, 1, "timeout", "-1"),
+            Frame::HeartbeatAck { id } => describe_heartbeat(id, 0, "status", "0"),
         };
         assert_eq!(values, file.with_prefix("bolt."), "{}", file.name);
-        seen += 1;
+        frame_count += 1;
     }
-    assert_eq!(seen, 2 * 180);
+    assert_eq!(frame_count, 2 * 180);
 }
 
 #[test]
 fn rejects_protocol_v2_frames() {
-    let files = recorded("v2");
+    let files = load_recordings("v2");
     assert_eq!(files.len(), 2 * 11);
     for file in files {
         assert_eq!(file.decode(), Err(FrameError::UnsupportedV2), "{}", file.name);
@@ -106,16 +106,16 @@ fn rejects_protocol_v2_frames() {
 }
 
 #[test]
-fn every_frame_encodes_to_the_recorded_bytes() {
-    for file in recorded("v1") {
+fn frames_encode_to_recorded_bytes() {
+    for file in load_recordings("v1") {
         assert_eq!(encode(file.decode().unwrap().unwrap()), file.bytes, "{}", file.name);
     }
 }
 
 #[test]
-fn requests_decode_to_the_recorded_values_and_encode_to_the_same_bytes() {
-    let (mut ours, mut rejected) = (0, Vec::new());
-    for file in recorded("v1") {
+fn requests_decode_and_encode_as_recorded() {
+    let (mut decoded_count, mut rejections) = (0, Vec::new());
+    for file in load_recordings("v1") {
         let Ok(Some(Frame::Request(frame))) = file.decode() else { continue };
         let Some(class) = Class::find(&frame.class) else { continue };
         let header = match frame.header.len() {
@@ -126,7 +126,7 @@ fn requests_decode_to_the_recorded_values_and_encode_to_the_same_bytes() {
         let request = match decode_request(class, header, &frame.content) {
             Ok(request) => request,
             Err(error) => {
-                rejected.push((file.name.split_once('/').unwrap().1.to_owned(), error));
+                rejections.push((file.name.split_once('/').unwrap().1.to_owned(), error));
                 continue;
             }
         };
@@ -136,60 +136,60 @@ fn requests_decode_to_the_recorded_values_and_encode_to_the_same_bytes() {
         // `CliService` does.
         let mut is_complete = file.values.contains_key("content.only_alive")
             || values.remove("content.only_alive").is_none();
-        let mut recorded = file.with_prefix("content.");
+        let mut recorded_values = file.with_prefix("content.");
         if let RaftRequest::ReadIndex(_) = &request {
             // Leaders ignore the reader context. We send an empty one, and always set the option.
-            let context = recorded.remove("content.entries[0]");
+            let context = recorded_values.remove("content.entries[0]");
             is_complete &= context.is_some_and(|context| context.trim() == "hex(0)");
-            let option = recorded.entry("content.readOnlyOptions".to_owned());
+            let option = recorded_values.entry("content.readOnlyOptions".to_owned());
             option.or_insert_with(|| "0 READ_ONLY_SAFE".to_owned());
         }
         if let Some(timestamp) = timestamp {
             values.insert("content.send_timestamp".to_owned(), timestamp.clone());
         }
-        assert_eq!(values, recorded, "{}", file.name);
+        assert_eq!(values, recorded_values, "{}", file.name);
         let timestamp = timestamp.map_or(0, |text| text.parse().unwrap());
-        let again = encode_request(&request, timestamp).to_frame(frame.id, frame.timeout_ms);
+        let encoded = encode_request(&request, timestamp).to_frame(frame.id, frame.timeout_ms);
         if is_complete
             && !frame.one_way
             && !file.name.ends_with("append_without_header.request.txt")
         {
-            assert_eq!(again, file.bytes, "{}", file.name);
+            assert_eq!(encoded, file.bytes, "{}", file.name);
         }
-        ours += 1;
+        decoded_count += 1;
     }
-    assert_eq!(ours, 77 + 76);
-    check_rejected(rejected);
+    assert_eq!(decoded_count, 77 + 76);
+    check_rejections(rejections);
 }
 
-fn check_rejected(rejected: Vec<(String, DecodeError)>) {
-    let mut texts = rejected
+fn check_rejections(rejections: Vec<(String, DecodeError)>) {
+    let mut messages = rejections
         .into_iter()
         .map(|(name, error)| match error {
             DecodeError::Unparsable(reason) => format!("{name}: unparsable: {reason}"),
             DecodeError::Invalid(status) => format!("{name}: {status}"),
         })
         .collect::<Vec<_>>();
-    texts.sort();
+    messages.sort();
     // The frames of both SOFAJRaft versions produce the same errors.
-    let (first, second): (Vec<_>, Vec<_>) = texts.chunks(2).map(|two| (&two[0], &two[1])).unzip();
-    assert_eq!(first, second);
+    let (first_version, second_version): (Vec<_>, Vec<_>) = messages.chunks(2).map(|pair| (&pair[0], &pair[1])).unzip();
+    assert_eq!(first_version, second_version);
     let expected = include_str!("vectors/rejected.txt");
-    let texts: Vec<&str> = first.into_iter().map(String::as_str).collect();
-    assert_eq!(texts, expected.lines().collect::<Vec<_>>());
+    let messages: Vec<&str> = first_version.into_iter().map(String::as_str).collect();
+    assert_eq!(messages, expected.lines().collect::<Vec<_>>());
 }
 
 #[test]
-fn responses_decode_to_the_recorded_values_and_encode_to_the_same_bytes() {
-    let (mut ours, mut errors, mut failures) = (0, 0, 0);
-    for file in recorded("v1") {
+fn responses_decode_and_encode_as_recorded() {
+    let (mut decoded_count, mut errors, mut bolt_failures) = (0, 0, 0);
+    for file in load_recordings("v1") {
         let Ok(Some(Frame::Response(frame))) = file.decode() else { continue };
         let mut out = Vec::new();
-        match decode_response(expected_of(&file, &frame), &frame) {
+        match decode_response(expected_response(&file, &frame), &frame) {
             Ok(response) => {
                 assert_eq!(describe_response(&response), file.with_prefix("content."));
                 encode_response(&mut out, frame.id, frame.codec, &response);
-                ours += 1;
+                decoded_count += 1;
             }
             Err(ResponseError::Remote(status)) if frame.status == ResponseStatus::SUCCESS => {
                 assert_eq!(file.values["content.errorCode"], status.code().to_string());
@@ -200,7 +200,7 @@ fn responses_decode_to_the_recorded_values_and_encode_to_the_same_bytes() {
             }
             Err(ResponseError::Remote(status)) => {
                 assert_eq!(status.code(), 1004, "{}", file.name);
-                failures += 1;
+                bolt_failures += 1;
                 continue;
             }
             Err(ResponseError::Unexpected(description)) => {
@@ -214,10 +214,10 @@ fn responses_decode_to_the_recorded_values_and_encode_to_the_same_bytes() {
         }
         assert_eq!(out, file.bytes, "{}", file.name);
     }
-    assert_eq!((ours, errors, failures), (121, 36, 15));
+    assert_eq!((decoded_count, errors, bolt_failures), (121, 36, 15));
 }
 
-fn expected_of(file: &Recorded, frame: &ResponseFrame) -> Expected {
+fn expected_response(file: &RecordedFrame, frame: &ResponseFrame) -> Expected {
     match Class::find(&frame.class) {
         Some(Class::RequestVoteResponse) => Expected::RequestVote,
         Some(Class::AppendEntriesResponse) => Expected::AppendEntries,
@@ -237,9 +237,9 @@ fn expected_of(file: &Recorded, frame: &ResponseFrame) -> Expected {
 
 /// Collects key-value pairs in the recorder's format.
 #[derive(Default)]
-struct Lines(Values);
+struct FieldWriter(Values);
 
-impl Lines {
+impl FieldWriter {
     fn add(&mut self, key: &str, value: impl std::fmt::Display) {
         self.0.insert(key.to_owned(), value.to_string());
     }
@@ -247,55 +247,55 @@ impl Lines {
         self.add(key, format!("\"{value}\""));
     }
     fn peers(&mut self, key: &str, peers: &[PeerId]) {
-        for (at, peer) in peers.iter().enumerate() {
-            self.text(&format!("{key}[{at}]"), peer);
+        for (i, peer) in peers.iter().enumerate() {
+            self.text(&format!("{key}[{i}]"), peer);
         }
     }
 }
 
 fn describe_request_frame(frame: &RequestFrame) -> Values {
-    let mut lines = Lines::default();
-    lines.add("bolt.type", if frame.one_way { 2 } else { 1 });
-    lines.add("bolt.cmdcode", 1);
-    lines.add("bolt.timeout", frame.timeout_ms);
+    let mut fields = FieldWriter::default();
+    fields.add("bolt.type", if frame.one_way { 2 } else { 1 });
+    fields.add("bolt.cmdcode", 1);
+    fields.add("bolt.timeout", frame.timeout_ms);
     let parts = [&frame.class[..], &frame.header, &frame.content];
-    describe_parts(&mut lines, frame.id, frame.codec, parts);
-    lines.0
+    describe_parts(&mut fields, frame.id, frame.codec, parts);
+    fields.0
 }
 
 fn describe_response_frame(frame: &ResponseFrame) -> Values {
-    let mut lines = Lines::default();
-    lines.add("bolt.type", 0);
-    lines.add("bolt.cmdcode", 2);
-    lines.add("bolt.status", frame.status.number());
+    let mut fields = FieldWriter::default();
+    fields.add("bolt.type", 0);
+    fields.add("bolt.cmdcode", 2);
+    fields.add("bolt.status", frame.status.number());
     let parts = [&frame.class[..], &frame.header, &frame.content];
-    describe_parts(&mut lines, frame.id, frame.codec, parts);
-    lines.0
+    describe_parts(&mut fields, frame.id, frame.codec, parts);
+    fields.0
 }
 
-fn heartbeat(id: i32, kind: u8, last: &str, value: &str) -> Values {
-    let mut lines = Lines::default();
-    lines.add("bolt.type", kind);
-    lines.add("bolt.cmdcode", 0);
-    lines.add(&format!("bolt.{last}"), value);
-    describe_parts(&mut lines, id, 1, [&[], &[], &[]]);
-    lines.0
+fn describe_heartbeat(id: i32, kind: u8, field_name: &str, value: &str) -> Values {
+    let mut fields = FieldWriter::default();
+    fields.add("bolt.type", kind);
+    fields.add("bolt.cmdcode", 0);
+    fields.add(&format!("bolt.{field_name}"), value);
+    describe_parts(&mut fields, id, 1, [&[], &[], &[]]);
+    fields.0
 }
 
-fn describe_parts(lines: &mut Lines, id: i32, codec: u8, [class, header, content]: [&[u8]; 3]) {
-    lines.add("bolt.ver2", 1);
-    lines.add("bolt.request_id", id);
-    lines.add("bolt.codec", codec);
-    lines.add("bolt.class", std::str::from_utf8(class).unwrap());
-    lines.add("bolt.class_len", class.len());
-    lines.add("bolt.header_len", header.len());
-    lines.add("bolt.content_len", content.len());
+fn describe_parts(fields: &mut FieldWriter, id: i32, codec: u8, [class, header, content]: [&[u8]; 3]) {
+    fields.add("bolt.ver2", 1);
+    fields.add("bolt.request_id", id);
+    fields.add("bolt.codec", codec);
+    fields.add("bolt.class", std::str::from_utf8(class).unwrap());
+    fields.add("bolt.class_len", class.len());
+    fields.add("bolt.header_len", header.len());
+    fields.add("bolt.content_len", content.len());
 }
 
 fn describe_request(request: &RaftRequest) -> Values {
-    let mut lines = Lines::default();
+    let mut fields = FieldWriter::default();
     if let Some((group, peer)) = request.target() {
-        lines.text("content.group_id", group);
+        fields.text("content.group_id", group);
         let is_for_leader = |request: &CliRequest| {
             !matches!(request.command, CliCommand::ResetPeer(_) | CliCommand::Snapshot)
         };
@@ -304,174 +304,174 @@ fn describe_request(request: &RaftRequest) -> Values {
             _ => "content.peer_id",
         };
         if let Some(peer) = peer {
-            lines.text(key, peer);
+            fields.text(key, peer);
         }
     }
     match request {
         RaftRequest::Ping | RaftRequest::GetLeader(_) => {}
-        RaftRequest::Cli(request) => describe_command(&mut lines, &request.command),
+        RaftRequest::Cli(request) => describe_command(&mut fields, &request.command),
         RaftRequest::RequestVote(vote) => {
-            lines.text("content.server_id", &vote.server);
-            lines.add("content.term", vote.term);
-            lines.add("content.last_log_term", vote.last_log.term);
-            lines.add("content.last_log_index", vote.last_log.index);
-            lines.add("content.pre_vote", vote.pre_vote);
+            fields.text("content.server_id", &vote.server);
+            fields.add("content.term", vote.term);
+            fields.add("content.last_log_term", vote.last_log.term);
+            fields.add("content.last_log_index", vote.last_log.index);
+            fields.add("content.pre_vote", vote.pre_vote);
         }
         RaftRequest::ReadIndex(read) => {
-            lines.text("content.server_id", &read.server);
+            fields.text("content.server_id", &read.server);
             let option = match read.option {
                 ReadOnlyOption::Safe => "0 READ_ONLY_SAFE",
                 ReadOnlyOption::LeaseBased => "1 READ_ONLY_LEASE_BASED",
             };
-            lines.add("content.readOnlyOptions", option);
+            fields.add("content.readOnlyOptions", option);
         }
-        RaftRequest::TimeoutNow(now) => {
-            lines.text("content.server_id", &now.server);
-            lines.add("content.term", now.term);
+        RaftRequest::TimeoutNow(timeout_now) => {
+            fields.text("content.server_id", &timeout_now.server);
+            fields.add("content.term", timeout_now.term);
         }
-        RaftRequest::AppendEntries(append) => describe_append(&mut lines, append),
+        RaftRequest::AppendEntries(append) => describe_append(&mut fields, append),
         RaftRequest::InstallSnapshot(install) => {
-            lines.text("content.server_id", &install.server);
-            lines.add("content.term", install.term);
-            lines.add("content.meta", "{");
-            lines.add("content.meta.last_included_index", install.last.id.index);
-            lines.add("content.meta.last_included_term", install.last.id.term);
+            fields.text("content.server_id", &install.server);
+            fields.add("content.term", install.term);
+            fields.add("content.meta", "{");
+            fields.add("content.meta.last_included_index", install.last.id.index);
+            fields.add("content.meta.last_included_term", install.last.id.term);
             let (conf, old_conf) = (&install.last.conf, &install.last.old_conf);
-            lines.peers("content.meta.peers", conf.peers());
-            lines.peers("content.meta.learners", conf.learners());
-            lines.peers("content.meta.old_peers", old_conf.peers());
-            lines.peers("content.meta.old_learners", old_conf.learners());
-            lines.text("content.uri", &install.uri);
+            fields.peers("content.meta.peers", conf.peers());
+            fields.peers("content.meta.learners", conf.learners());
+            fields.peers("content.meta.old_peers", old_conf.peers());
+            fields.peers("content.meta.old_learners", old_conf.learners());
+            fields.text("content.uri", &install.uri);
         }
-        RaftRequest::GetFile(get) => {
-            lines.add("content.reader_id", get.reader_id);
-            lines.text("content.filename", &get.name);
-            lines.add("content.count", get.count);
-            lines.add("content.offset", get.offset);
+        RaftRequest::GetFile(get_file) => {
+            fields.add("content.reader_id", get_file.reader_id);
+            fields.text("content.filename", &get_file.name);
+            fields.add("content.count", get_file.count);
+            fields.add("content.offset", get_file.offset);
             // SOFAJRaft always sends this field and never reads it.
-            lines.add("content.read_partly", true);
+            fields.add("content.read_partly", true);
         }
     }
-    lines.0
+    fields.0
 }
 
-fn describe_command(lines: &mut Lines, command: &CliCommand) {
+fn describe_command(fields: &mut FieldWriter, command: &CliCommand) {
     match command {
-        CliCommand::GetPeers { only_alive } => lines.add("content.only_alive", only_alive),
+        CliCommand::GetPeers { only_alive } => fields.add("content.only_alive", only_alive),
         CliCommand::AddPeer(peer)
         | CliCommand::RemovePeer(peer)
-        | CliCommand::TransferLeader(Some(peer)) => lines.text("content.peer_id", peer),
+        | CliCommand::TransferLeader(Some(peer)) => fields.text("content.peer_id", peer),
         CliCommand::ChangePeers(peers) | CliCommand::ResetPeer(peers) => {
-            lines.peers("content.new_peers", peers);
+            fields.peers("content.new_peers", peers);
         }
         CliCommand::AddLearners(learners)
         | CliCommand::RemoveLearners(learners)
-        | CliCommand::ResetLearners(learners) => lines.peers("content.learners", learners),
+        | CliCommand::ResetLearners(learners) => fields.peers("content.learners", learners),
         CliCommand::TransferLeader(None) | CliCommand::Snapshot => {}
     }
 }
 
-fn describe_append(lines: &mut Lines, append: &AppendEntriesRequest) {
-    lines.text("content.server_id", &append.server);
-    lines.add("content.term", append.term);
-    lines.add("content.prev_log_term", append.prev.term);
-    lines.add("content.prev_log_index", append.prev.index);
-    lines.add("content.committed_index", append.committed);
+fn describe_append(fields: &mut FieldWriter, append: &AppendEntriesRequest) {
+    fields.text("content.server_id", &append.server);
+    fields.add("content.term", append.term);
+    fields.add("content.prev_log_term", append.prev.term);
+    fields.add("content.prev_log_index", append.prev.index);
+    fields.add("content.committed_index", append.committed);
     let mut data = Vec::new();
-    for (at, entry) in append.entries.entries().iter().enumerate() {
-        let key = format!("content.entries[{at}]");
-        lines.add(&key, "{");
-        assert_eq!(entry.id.index.0, append.prev.index.0 + 1 + at as u64);
-        lines.add(&format!("{key}.term"), entry.id.term);
+    for (i, entry) in append.entries.entries().iter().enumerate() {
+        let key = format!("content.entries[{i}]");
+        fields.add(&key, "{");
+        assert_eq!(entry.id.index.0, append.prev.index.0 + 1 + i as u64);
+        fields.add(&format!("{key}.term"), entry.id.term);
         let kind = match entry.kind {
             EntryType::Data => "2 ENTRY_TYPE_DATA",
             EntryType::Configuration => "3 ENTRY_TYPE_CONFIGURATION",
             other => panic!("{other:?} was not recorded"),
         };
-        lines.add(&format!("{key}.type"), kind);
-        lines.add(&format!("{key}.data_len"), entry.data.len());
+        fields.add(&format!("{key}.type"), kind);
+        fields.add(&format!("{key}.data_len"), entry.data.len());
         if let Some(checksum) = entry.checksum {
-            lines.add(&format!("{key}.checksum"), checksum.cast_signed());
+            fields.add(&format!("{key}.checksum"), checksum.cast_signed());
         }
         if let Some(conf) = &entry.conf {
-            describe_conf(lines, &key, conf);
+            describe_conf(fields, &key, conf);
         }
         data.extend_from_slice(&entry.data);
     }
     if append.kind == AppendKind::Probe || !data.is_empty() {
-        lines.add("content.data", hex(&data));
+        fields.add("content.data", hex(&data));
     }
 }
 
-fn describe_conf(lines: &mut Lines, key: &str, conf: &EntryPeers) {
-    lines.peers(&format!("{key}.peers"), &conf.peers);
-    lines.peers(&format!("{key}.old_peers"), &conf.old_peers);
-    lines.peers(&format!("{key}.learners"), &conf.learners);
-    lines.peers(&format!("{key}.old_learners"), &conf.old_learners);
+fn describe_conf(fields: &mut FieldWriter, key: &str, conf: &EntryPeers) {
+    fields.peers(&format!("{key}.peers"), &conf.peers);
+    fields.peers(&format!("{key}.old_peers"), &conf.old_peers);
+    fields.peers(&format!("{key}.learners"), &conf.learners);
+    fields.peers(&format!("{key}.old_learners"), &conf.old_learners);
 }
 
 /// Formats bytes as the recorder does: only the first 32 if there are more than 256.
 fn hex(data: &[u8]) -> String {
-    let shown = if data.len() > 256 { &data[..32] } else { data };
+    let shown_bytes = if data.len() > 256 { &data[..32] } else { data };
     let mut text = format!("hex({}) ", data.len());
-    shown.iter().for_each(|byte| write!(text, "{byte:02x}").unwrap());
-    if shown.len() < data.len() {
+    shown_bytes.iter().for_each(|byte| write!(text, "{byte:02x}").unwrap());
+    if shown_bytes.len() < data.len() {
         text += "...";
     }
     text
 }
 
 fn describe_response(response: &RaftResponse) -> Values {
-    let mut lines = Lines::default();
+    let mut fields = FieldWriter::default();
     match response {
-        RaftResponse::Cli(response) => describe_cli_response(&mut lines, response),
+        RaftResponse::Cli(response) => describe_cli_response(&mut fields, response),
         RaftResponse::Ping => {
-            lines.add("content.errorCode", 0);
-            lines.text("content.errorMsg", "OK");
+            fields.add("content.errorCode", 0);
+            fields.text("content.errorMsg", "OK");
         }
         RaftResponse::RequestVote(vote) => {
-            lines.add("content.term", vote.term);
-            lines.add("content.granted", vote.granted);
+            fields.add("content.term", vote.term);
+            fields.add("content.granted", vote.granted);
         }
         RaftResponse::AppendEntries(append) => {
-            lines.add("content.term", append.term);
-            lines.add("content.success", append.success);
-            if let Some(last) = append.last_log_index {
-                lines.add("content.last_log_index", last);
+            fields.add("content.term", append.term);
+            fields.add("content.success", append.success);
+            if let Some(last_log_index) = append.last_log_index {
+                fields.add("content.last_log_index", last_log_index);
             }
         }
-        RaftResponse::TimeoutNow(now) => {
-            lines.add("content.term", now.term);
-            lines.add("content.success", now.success);
+        RaftResponse::TimeoutNow(timeout_now) => {
+            fields.add("content.term", timeout_now.term);
+            fields.add("content.success", timeout_now.success);
         }
         RaftResponse::ReadIndex(read) => {
-            lines.add("content.index", read.index);
-            lines.add("content.success", read.success);
+            fields.add("content.index", read.index);
+            fields.add("content.success", read.success);
         }
-        RaftResponse::GetLeader(leader) => lines.text("content.leader_id", leader),
+        RaftResponse::GetLeader(leader) => fields.text("content.leader_id", leader),
         RaftResponse::InstallSnapshot(install) => {
-            lines.add("content.term", install.term);
-            lines.add("content.success", install.success);
+            fields.add("content.term", install.term);
+            fields.add("content.success", install.success);
         }
-        RaftResponse::GetFile(part) => {
-            lines.add("content.eof", part.eof);
-            lines.add("content.data", hex(&part.data));
-            let read_size = if part.eof { -1 } else { part.data.len() as i64 };
-            lines.add("content.read_size", read_size);
+        RaftResponse::GetFile(chunk) => {
+            fields.add("content.eof", chunk.eof);
+            fields.add("content.data", hex(&chunk.data));
+            let read_size = if chunk.eof { -1 } else { chunk.data.len() as i64 };
+            fields.add("content.read_size", read_size);
         }
     }
-    lines.0
+    fields.0
 }
 
-fn describe_cli_response(lines: &mut Lines, response: &CliResponse) {
-    let (names, [first, second]) = match response {
-        CliResponse::Done => return lines.add("content.errorCode", 0),
+fn describe_cli_response(fields: &mut FieldWriter, response: &CliResponse) {
+    let (names, [first_list, second_list]) = match response {
+        CliResponse::Done => return fields.add("content.errorCode", 0),
         CliResponse::Members(conf) => (["peers", "learners"], [conf.peers(), conf.learners()]),
         CliResponse::AddPeer(voters)
         | CliResponse::RemovePeer(voters)
         | CliResponse::ChangePeers(voters) => (["old_peers", "new_peers"], voters.lists()),
         CliResponse::Learners(learners) => (["old_learners", "new_learners"], learners.lists()),
     };
-    lines.peers(&format!("content.{}", names[0]), first);
-    lines.peers(&format!("content.{}", names[1]), second);
+    fields.peers(&format!("content.{}", names[0]), first_list);
+    fields.peers(&format!("content.{}", names[1]), second_list);
 }

@@ -21,7 +21,7 @@ use jraft_rpc::BoltRpcFactory;
 use jraft_rpc::bolt::Class;
 use jraft_rpc::io::tls::TlsNet;
 use jraft_rpc::io::{Net, PipeNet};
-use jraft_tests::certificates::{Authority, request, write};
+use jraft_tests::certificates::{Authority, certificate_params, write_tls_files};
 use jraft_tests::programs::root;
 use tempfile::TempDir;
 
@@ -44,8 +44,8 @@ fn access_control_matches_security_md() {
         assert_eq!(Vec::from_iter(requests.keys()), Vec::from_iter(table.keys()));
 
         let other_ca = Authority::new("foreign");
-        let (pair, trusted) = (other_ca.sign(&request(&[NAMES[1], ADMIN])), other_ca.pem());
-        let foreign = write(&world.directory("foreign"), &pair, &(trusted + &world.ca.pem()));
+        let (pair, trusted) = (other_ca.sign(&certificate_params(&[NAMES[1], ADMIN])), other_ca.pem());
+        let foreign = write_tls_files(&world.directory("foreign"), &pair, &(trusted + &world.ca.pem()));
         // Each sender, with the columns of the table that apply to it.
         let senders: [(&str, TlsFiles, &[usize]); 8] = [
             ("member", world.files(&[NAMES[1]]), &[0]),

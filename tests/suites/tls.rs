@@ -20,7 +20,7 @@ use jraft_core::status::StatusPort;
 use jraft_core::{Runtime, TlsFiles, block_on};
 use jraft_rpc::io::tls::TlsNet;
 use jraft_rpc::io::{Net, TcpNet};
-use jraft_tests::certificates::{Authority, request, write};
+use jraft_tests::certificates::{Authority, certificate_params, write_tls_files};
 use jraft_tests::cluster::{self, TestCluster};
 use jraft_tests::programs::{admin, free_addresses, program, root};
 use jraft_tests::until;
@@ -122,8 +122,8 @@ fn certificates_and_cas_rotate_under_load() {
         (&second, second.pem()),
     ] {
         for (at, runtime) in runtimes.iter().enumerate() {
-            let pair = signs.sign(&request(&[HOST, &name(at)]));
-            let files = write(&certificates.path(&name(at)), &pair, &trusted);
+            let pair = signs.sign(&certificate_params(&[HOST, &name(at)]));
+            let files = write_tls_files(&certificates.path(&name(at)), &pair, &trusted);
             // The runtime would reload the files within 10 s.
             runtime.change_tls(files).unwrap();
             for _ in 0..5 {
@@ -257,7 +257,7 @@ fn flood(
 ) -> Arc<AtomicU64> {
     let untrusted = Authority::new("untrusted");
     let both = untrusted.pem() + &certificates.authority.pem();
-    let files = write(&certificates.path("untrusted"), &untrusted.sign(&request(&["x"])), &both);
+    let files = write_tls_files(&certificates.path("untrusted"), &untrusted.sign(&certificate_params(&["x"])), &both);
     let net = TlsNet::new(env, cluster.world().net(), files).unwrap();
     let handshakes = Arc::new(AtomicU64::new(0));
     for (at, client) in (0..3).flat_map(|at| (0..320).map(move |client| (at, client))) {

@@ -87,13 +87,13 @@ mod tests {
     }
 
     #[test]
-    fn other_names_are_not_found() {
+    fn unknown_names_are_not_found() {
         let ping = Class::PingRequest.name();
         for name in ["", PACKAGE, &ping.to_lowercase(), &format!("{ping}\0"), &ping[1..], "x"] {
             assert_eq!(Class::find(name.as_bytes()), None, "{name}");
         }
-        let mut invalid = ping.as_bytes().to_vec();
-        invalid.push(0xff);
-        assert_eq!(Class::find(&invalid), None);
+        let mut invalid_utf8 = ping.as_bytes().to_vec();
+        invalid_utf8.push(0xff);
+        assert_eq!(Class::find(&invalid_utf8), None);
     }
 }

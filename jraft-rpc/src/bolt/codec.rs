@@ -37,12 +37,12 @@ impl Decoder for BoltCodec {
 
     /// Decodes the next frame. If it is incomplete, reserves buffer space and returns `None`.
     fn decode(&mut self, buffer: &mut BytesMut) -> io::Result<Option<Frame>> {
-        let fixed = FixedHeader::read(buffer, self.accepts, self.max_content)?;
-        let missing = fixed.map_or(0, |fixed| fixed.frame_len().saturating_sub(buffer.len()));
-        match fixed {
-            Some(fixed) if missing == 0 => Ok(Some(split_frame(buffer, fixed))),
+        let fixed_header = FixedHeader::read(buffer, self.accepts, self.max_content)?;
+        let missing_bytes = fixed_header.map_or(0, |fixed_header| fixed_header.frame_len().saturating_sub(buffer.len()));
+        match fixed_header {
+            Some(fixed_header) if missing_bytes == 0 => Ok(Some(split_frame(buffer, fixed_header))),
             _ => {
-                reserve_for_read(buffer, missing);
+                reserve_for_read(buffer, missing_bytes);
                 Ok(None)
             }
         }
@@ -71,20 +71,20 @@ impl Encoder<Frame> for BoltCodec {
         };
         let lens = parts.each_ref().map(Bytes::len);
         check_limits(lens, self.max_content)?;
-        let fixed = FixedHeader { kind, id, codec, lens };
-        out.reserve(fixed.frame_len());
-        fixed.put(out);
+        let fixed_header = FixedHeader { kind, id, codec, lens };
+        out.reserve(fixed_header.frame_len());
+        fixed_header.put(out);
         parts.iter().for_each(|part| out.extend_from_slice(part));
         Ok(())
     }
 }
 
 /// Removes a complete frame from `buffer`, without copying its parts.
-fn split_frame(buffer: &mut BytesMut, fixed: FixedHeader) -> Frame {
-    let mut rest = buffer.split_to(fixed.frame_len()).freeze();
-    rest.advance(fixed.len());
-    let [class, header, content] = fixed.lens.map(|len| rest.split_to(len));
-    let FixedHeader { kind, id, codec, .. } = fixed;
+fn split_frame(buffer: &mut BytesMut, fixed_header: FixedHeader) -> Frame {
+    let mut rest = buffer.split_to(fixed_header.frame_len()).freeze();
+    rest.advance(fixed_header.len());
+    let [class, header, content] = fixed_header.lens.map(|len| rest.split_to(len));
+    let FixedHeader { kind, id, codec, .. } = fixed_header;
     match kind {
         FrameKind::Request { one_way, timeout_ms } => {
             Frame::Request(RequestFrame { id, one_way, codec, timeout_ms, class, header, content })
@@ -101,14 +101,14 @@ fn split_frame(buffer: &mut BytesMut, fixed: FixedHeader) -> Frame {
 ///
 /// The buffer at most doubles, so a peer cannot force a large allocation by declaring a large
 /// frame. For a 512 KiB frame, this is also a third faster than reserving everything at once.
-fn reserve_for_read(buffer: &mut BytesMut, missing: usize) {
-    let wanted = missing.min(buffer.len().max(READ_BYTES));
-    if buffer.capacity() - buffer.len() < wanted.max(MIN_SPARE) {
-        buffer.reserve(wanted.max(READ_BYTES));
+fn reserve_for_read(buffer: &mut BytesMut, missing_bytes: usize) {
+    let wanted_bytes = missing_bytes.min(buffer.len().max(MIN_RESERVE_BYTES));
+    if buffer.capacity() - buffer.len() < wanted_bytes.max(MIN_SPARE_BYTES) {
+        buffer.reserve(wanted_bytes.max(MIN_RESERVE_BYTES));
     }
 }
 
 /// Minimum number of bytes to reserve at a time.
-const READ_BYTES: usize = 32 << 10;
+const MIN_RESERVE_BYTES: usize = 32 << 10;
 /// Minimum spare capacity that justifies a `read` system call.
-const MIN_SPARE: usize = 4 << 10;
+const MIN_SPARE_BYTES: usize = 4 << 10;

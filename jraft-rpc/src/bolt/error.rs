@@ -73,10 +73,10 @@ impl From<FrameError> for io::Error {
 }
 
 /// Guesses the protocol of `bytes`, so that an operator can identify a misdirected client.
-pub(crate) fn looks_like(bytes: &[u8]) -> String {
-    const HTTP: [&[u8]; 7] =
+pub(crate) fn guess_protocol(bytes: &[u8]) -> String {
+    const HTTP_METHODS: [&[u8]; 7] =
         [b"GET ", b"POST ", b"PUT ", b"HEAD ", b"DELETE ", b"OPTIONS ", b"CONNECT "];
-    if HTTP.iter().any(|method| bytes.starts_with(method)) {
+    if HTTP_METHODS.iter().any(|method| bytes.starts_with(method)) {
         "an HTTP request".to_owned()
     } else if bytes.starts_with(b"HTTP/1") {
         "an HTTP response (check that this is the node's RPC port)".to_owned()

@@ -2,7 +2,7 @@
 
 use bytes::{Buf, BufMut};
 
-use super::error::{CONTENT, FrameError, looks_like};
+use super::error::{CONTENT, FrameError, guess_protocol};
 use super::frame::Accepts;
 use super::status::ResponseStatus;
 
@@ -126,33 +126,33 @@ fn read_prefix(bytes: &[u8], accepts: Accepts) -> Result<Option<(u8, u16)>, Fram
         PROTOCOL_V1 => {}
         PROTOCOL_V2 => return Err(FrameError::UnsupportedV2),
         0x15 if bytes.get(1) == Some(&3) => return Err(FrameError::TlsRequired),
-        _ => return Err(FrameError::NotBolt { looks_like: looks_like(bytes) }),
+        _ => return Err(FrameError::NotBolt { looks_like: guess_protocol(bytes) }),
     }
     let Some(kind) = bytes.get(1).copied() else { return Ok(None) };
-    let (accepted, expected) = match kind {
+    let (required_accepts, expected_command) = match kind {
         TYPE_RESPONSE => (Accepts::Responses, COMMAND_RESPONSE),
         TYPE_REQUEST | TYPE_ONE_WAY => (Accepts::Requests, COMMAND_REQUEST),
         _ => return Err(FrameError::UnknownType(kind)),
     };
-    if accepted != accepts {
+    if required_accepts != accepts {
         return Err(FrameError::UnexpectedType(kind));
     }
     let Some(command) = bytes.get(2..4) else { return Ok(None) };
     let command = u16::from_be_bytes([command[0], command[1]]);
-    if command != expected && command != COMMAND_HEARTBEAT {
+    if command != expected_command && command != COMMAND_HEARTBEAT {
         return Err(FrameError::UnknownCommand { kind, command });
     }
     Ok(Some((kind, command)))
 }
 
 fn check_lengths(lens: [i32; 3], max_content: usize) -> Result<[usize; 3], FrameError> {
-    let mut checked = [0; 3];
+    let mut checked_lens = [0; 3];
     for (index, len) in lens.into_iter().enumerate() {
-        let negative = |_| FrameError::NegativeLength { part: PARTS[index], len };
-        checked[index] = usize::try_from(len).map_err(negative)?;
+        let negative_error = |_| FrameError::NegativeLength { part: PART_NAMES[index], len };
+        checked_lens[index] = usize::try_from(len).map_err(negative_error)?;
     }
-    check_limits(checked, max_content)?;
-    Ok(checked)
+    check_limits(checked_lens, max_content)?;
+    Ok(checked_lens)
 }
 
 /// Checks the lengths of the three parts against their limits.
@@ -160,7 +160,7 @@ pub(crate) fn check_limits(lens: [usize; 3], max_content: usize) -> Result<(), F
     let limits = [MAX_PART_LEN, MAX_PART_LEN, max_content];
     match (0..3).find(|&index| lens[index] > limits[index]) {
         Some(index) => {
-            Err(FrameError::TooLong { part: PARTS[index], len: lens[index], limit: limits[index] })
+            Err(FrameError::TooLong { part: PART_NAMES[index], len: lens[index], limit: limits[index] })
         }
         None => Ok(()),
     }
@@ -171,7 +171,7 @@ const fn fixed_len(is_response: bool) -> usize {
 }
 
 /// The names of the variable-length parts, in wire order.
-const PARTS: [&str; 3] = ["class name", "header", CONTENT];
+const PART_NAMES: [&str; 3] = ["class name", "header", CONTENT];
 /// Maximum length of a class name or bolt header, whose length fields are `i16`.
 pub(crate) const MAX_PART_LEN: usize = i16::MAX as usize;
 /// The serializer code of Hessian2, which SOFAJRaft also sends with protobuf content.

@@ -39,5 +39,5 @@ pub use frame::{Accepts, Frame, RequestFrame, ResponseFrame};
 pub use status::ResponseStatus;
 
 #[cfg(feature = "tls")]
-pub(crate) use error::looks_like;
+pub(crate) use error::guess_protocol;
 pub(crate) use fixed_header::{CODEC_HESSIAN, FixedHeader, FrameKind, MAX_PART_LEN};

@@ -10,7 +10,7 @@ use std::fmt;
 pub struct ResponseStatus(u16);
 
 /// The status codes that bolt defines.
-const NAMES: [(u16, &str); 13] = [
+const STATUS_NAMES: [(u16, &str); 13] = [
     (0x00, "SUCCESS"),
     (0x01, "ERROR"),
     (0x02, "SERVER_EXCEPTION"),
@@ -38,7 +38,7 @@ impl ResponseStatus {
 
     /// Returns the status with this code, or `None` if bolt does not define it.
     pub fn from_number(number: u16) -> Option<Self> {
-        NAMES.iter().any(|(known, _)| *known == number).then_some(Self(number))
+        STATUS_NAMES.iter().any(|(code, _)| *code == number).then_some(Self(number))
     }
 
     /// Returns the status code, as sent on the wire.
@@ -49,7 +49,7 @@ impl ResponseStatus {
 
 impl fmt::Display for ResponseStatus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let name = NAMES.iter().find(|(number, _)| *number == self.0).map_or("", |(_, name)| name);
+        let name = STATUS_NAMES.iter().find(|(number, _)| *number == self.0).map_or("", |(_, name)| name);
         f.write_str(name)
     }
 }
@@ -59,10 +59,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_known_numbers_have_a_status_and_a_name() {
-        let known = (0..=u16::MAX).filter_map(ResponseStatus::from_number);
-        let known: Vec<_> = known.map(|status| (status.number(), status.to_string())).collect();
-        assert_eq!(known, NAMES.map(|(number, name)| (number, name.to_owned())));
+    fn only_defined_codes_have_status_and_name() {
+        let statuses = (0..=u16::MAX).filter_map(ResponseStatus::from_number);
+        let statuses: Vec<_> = statuses.map(|status| (status.number(), status.to_string())).collect();
+        assert_eq!(statuses, STATUS_NAMES.map(|(number, name)| (number, name.to_owned())));
         assert_eq!(
             ResponseStatus::SERVER_DESERIAL_EXCEPTION.to_string(),
             "SERVER_DESERIAL_EXCEPTION"

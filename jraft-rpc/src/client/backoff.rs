@@ -18,9 +18,9 @@ impl Backoff {
 
     /// Records a failure and returns the delay before the next attempt.
     pub(super) fn next_delay(&mut self) -> Duration {
-        let wait = MIN_DELAY.saturating_mul(1 << self.failures.min(10)).min(MAX_DELAY);
+        let delay = MIN_DELAY.saturating_mul(1 << self.failures.min(10)).min(MAX_DELAY);
         self.failures += 1;
-        self.jitter(wait)
+        self.add_jitter(delay)
     }
 
     pub(super) const fn reset(&mut self) {
@@ -29,12 +29,12 @@ impl Backoff {
 
     /// Returns the minimum interval between the starts of two attempts.
     pub(super) fn min_delay(&mut self) -> Duration {
-        self.jitter(MIN_DELAY)
+        self.add_jitter(MIN_DELAY)
     }
 
-    fn jitter(&mut self, wait: Duration) -> Duration {
+    fn add_jitter(&mut self, delay: Duration) -> Duration {
         let percent = (self.random)() % 25;
-        wait + wait * u32::try_from(percent).unwrap_or_default() / 100
+        delay + delay * u32::try_from(percent).unwrap_or_default() / 100
     }
 }
 
@@ -48,21 +48,21 @@ mod tests {
     #[test]
     fn doubles_up_to_one_second_and_resets() {
         let mut backoff = Backoff::new(Box::new(|| 0));
-        let waits: Vec<_> = (0..7).map(|_| backoff.next_delay().as_millis()).collect();
-        assert_eq!(waits, [50, 100, 200, 400, 800, 1000, 1000]);
+        let delays: Vec<_> = (0..7).map(|_| backoff.next_delay().as_millis()).collect();
+        assert_eq!(delays, [50, 100, 200, 400, 800, 1000, 1000]);
         backoff.reset();
         assert_eq!(backoff.next_delay().as_millis(), 50);
     }
 
     #[test]
-    fn jitter_adds_at_most_a_quarter() {
-        let mut next = 0;
+    fn jitter_adds_at_most_25_percent() {
+        let mut counter = 0;
         let mut backoff = Backoff::new(Box::new(move || {
-            next += 1;
-            next
+            counter += 1;
+            counter
         }));
-        let waits: Vec<_> = (0..25).map(|_| backoff.min_delay()).collect();
-        assert_eq!(waits.iter().min(), Some(&MIN_DELAY));
-        assert_eq!(waits.iter().max(), Some(&Duration::from_millis(62)));
+        let delays: Vec<_> = (0..25).map(|_| backoff.min_delay()).collect();
+        assert_eq!(delays.iter().min(), Some(&MIN_DELAY));
+        assert_eq!(delays.iter().max(), Some(&Duration::from_millis(62)));
     }
 }

@@ -48,22 +48,22 @@ pub(super) struct Connection {
     wake_writer: Notify,
     /// Notified when a new call needs the timer to fire earlier.
     pub(super) wake_timer: Notify,
-    pub(super) close: Notify,
+    pub(super) close_signal: Notify,
     /// Notified when the server responds that it has no such node.
     pub(super) node_not_found: Notify,
     /// The time of the last read, in [`MonoTime`] nanoseconds.
-    pub(super) last_read: AtomicU64,
+    pub(super) last_read_at: AtomicU64,
     /// Whether a frame has been received in the current session.
     pub(super) has_response: AtomicBool,
     /// Total bytes written.
-    written: AtomicU64,
+    written_bytes: AtomicU64,
     /// Total bytes received.
-    pub(super) received: Counter,
-    pub(super) failed: FailureCounters,
+    pub(super) received_bytes: Counter,
+    pub(super) failures: FailureCounters,
     written_at_last_read: AtomicU64,
-    pub(super) signals: Arc<Signals>,
+    pub(super) signals: Arc<LivenessSignals>,
     /// The signals of the other connection to the same endpoint.
-    pub(super) sibling: Arc<Signals>,
+    pub(super) sibling: Arc<LivenessSignals>,
 }
 
 /// Counts of calls that ended without a response.
@@ -76,7 +76,7 @@ pub(super) struct FailureCounters {
 
 /// Liveness information that the two connections to an endpoint exchange.
 #[derive(Debug, Default)]
-pub(super) struct Signals {
+pub(super) struct LivenessSignals {
     /// The endpoint may be unreachable, so this connection should send a heartbeat.
     pub(super) suspect: Notify,
     /// The sibling connection was closed because it was unresponsive.
@@ -90,9 +90,9 @@ pub(super) struct Signals {
 
 pub(super) struct State {
     phase: Phase,
-    pub(super) out: OutQueue,
+    pub(super) out_queue: OutQueue,
     pub(super) calls: PendingCalls,
-    last_used: MonoTime,
+    last_used_at: MonoTime,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -113,7 +113,7 @@ impl Connection {
         shared: Arc<Shared>,
         to: Endpoint,
         traffic_class: &'static str,
-        [signals, sibling]: [&Arc<Signals>; 2],
+        [signals, sibling]: [&Arc<LivenessSignals>; 2],
     ) -> Arc<Self> {
         Arc::new(Self {
             to,
@@ -121,19 +121,19 @@ impl Connection {
             shared,
             state: Mutex::new(State {
                 phase: Phase::Idle,
-                out: OutQueue::default(),
+                out_queue: OutQueue::default(),
                 calls: PendingCalls::default(),
-                last_used: MonoTime::ZERO,
+                last_used_at: MonoTime::ZERO,
             }),
             wake_writer: Notify::new(),
             wake_timer: Notify::new(),
-            close: Notify::new(),
+            close_signal: Notify::new(),
             node_not_found: Notify::new(),
-            last_read: AtomicU64::new(0),
+            last_read_at: AtomicU64::new(0),
             has_response: AtomicBool::new(false),
-            written: AtomicU64::new(0),
-            received: Counter::default(),
-            failed: FailureCounters::default(),
+            written_bytes: AtomicU64::new(0),
+            received_bytes: Counter::default(),
+            failures: FailureCounters::default(),
             written_at_last_read: AtomicU64::new(0),
             signals: Arc::clone(signals),
             sibling: Arc::clone(sibling),
@@ -149,7 +149,7 @@ impl Connection {
     ) {
         let now = self.now();
         let mut state = self.state.lock();
-        state.last_used = now;
+        state.last_used_at = now;
         let starts_task = state.phase == Phase::Idle;
         if starts_task {
             state.phase = Phase::Connecting;
@@ -161,9 +161,9 @@ impl Connection {
             drop(state);
             return self.fail(waiter, reason.into_rpc_error(self.to.clone(), false));
         }
-        let id = self.free_id(&state.calls);
+        let id = self.unused_id(&state.calls);
         let timeout_ms = i32::try_from(timeout.as_millis()).unwrap_or(i32::MAX).max(1);
-        request.put(&mut state.out, id, timeout_ms);
+        request.put(&mut state.out_queue, id, timeout_ms);
         let is_earliest = state.calls.insert(id, now, timeout, waiter);
         drop(state);
         if starts_task {
@@ -179,12 +179,12 @@ impl Connection {
 
     /// Fails a call and counts the failure.
     pub(super) fn fail(&self, waiter: Waiter, error: RpcError) {
-        let count = match error {
-            _ if error.is_not_sent() => &self.failed.not_connected,
-            RpcError::TimedOut { .. } => &self.failed.timed_out,
-            _ => &self.failed.lost,
+        let counter = match error {
+            _ if error.is_not_sent() => &self.failures.not_connected,
+            RpcError::TimedOut { .. } => &self.failures.timed_out,
+            _ => &self.failures.lost,
         };
-        count.add(1);
+        counter.add(1);
         waiter.fail(error);
     }
 
@@ -195,21 +195,21 @@ impl Connection {
     /// Closes the connection permanently.
     pub(super) fn close(&self) {
         self.fail_all(Phase::Closed, "the client is closed");
-        self.close.notify_one();
+        self.close_signal.notify_one();
     }
 
     pub(super) fn record_read(&self, now: MonoTime) {
-        self.last_read.store(now.as_nanos(), Ordering::Relaxed);
-        self.written_at_last_read.store(self.written(), Ordering::Relaxed);
+        self.last_read_at.store(now.as_nanos(), Ordering::Relaxed);
+        self.written_at_last_read.store(self.written_bytes(), Ordering::Relaxed);
     }
 
     /// Returns the total number of bytes written, over all sessions.
-    pub(super) fn written(&self) -> u64 {
-        self.written.load(Ordering::Relaxed)
+    pub(super) fn written_bytes(&self) -> u64 {
+        self.written_bytes.load(Ordering::Relaxed)
     }
 
     pub(super) fn written_since_last_read(&self) -> u64 {
-        self.written() - self.written_at_last_read.load(Ordering::Relaxed)
+        self.written_bytes() - self.written_at_last_read.load(Ordering::Relaxed)
     }
 
     pub(super) fn now(&self) -> MonoTime {
@@ -220,7 +220,7 @@ impl Connection {
         self.shared.next_id.fetch_add(1, Ordering::Relaxed)
     }
 
-    fn free_id(&self, calls: &PendingCalls) -> i32 {
+    fn unused_id(&self, calls: &PendingCalls) -> i32 {
         loop {
             let id = self.next_id();
             if !calls.contains(id) {
@@ -232,16 +232,16 @@ impl Connection {
     /// Checks that a call can be queued.
     fn check_send(&self, state: &State, request: &EncodedRequest) -> Result<(), Failure> {
         let limit = match &state.phase {
-            Phase::Up => MAX_UNSENT,
-            Phase::Connecting => MAX_UNSENT_CONNECTING,
+            Phase::Up => MAX_UNSENT_BYTES,
+            Phase::Connecting => MAX_UNSENT_BYTES_CONNECTING,
             Phase::Down(_) if self.signals.reachable_again.load(Ordering::Relaxed) => {
-                MAX_UNSENT_CONNECTING
+                MAX_UNSENT_BYTES_CONNECTING
             }
             Phase::Down(reason) => return Err(reason.clone()),
             Phase::Idle | Phase::Closed => return Err("the client is closed".into()),
         };
-        if state.out.unsent() > limit {
-            return Err(format!("write queue is full: {} bytes unsent", state.out.unsent()).into());
+        if state.out_queue.unsent_bytes() > limit {
+            return Err(format!("write queue is full: {} bytes unsent", state.out_queue.unsent_bytes()).into());
         }
         if state.calls.len() >= MAX_CALLS {
             return Err(format!("too many calls in flight (limit {MAX_CALLS})").into());
@@ -259,16 +259,16 @@ impl Connection {
 
     /// Connects and reconnects until the connection is closed or no longer used.
     async fn keep_connected(&self) {
-        let purpose = format!("connections for {} to {}", self.traffic_class, self.to);
-        let mut backoff = Backoff::new(self.shared.env.rng.stream(&purpose));
+        let rng_stream_name = format!("connections for {} to {}", self.traffic_class, self.to);
+        let mut backoff = Backoff::new(self.shared.env.rng.stream(&rng_stream_name));
         let mut not_before = MonoTime::ZERO;
         loop {
             let session = tokio::select! {
                 biased;
-                () = self.close.notified() => return,
+                () = self.close_signal.notified() => return,
                 session = self.run_session(not_before) => session,
             };
-            not_before = session.started + backoff.min_delay();
+            not_before = session.started_at + backoff.min_delay();
             let idle_timeout = if session.was_healthy {
                 backoff.reset();
                 // Reconnect without backoff, and queue calls in the meantime.
@@ -278,7 +278,7 @@ impl Connection {
                 self.fail_all(Phase::Down(session.reason), "");
                 tokio::select! {
                     biased;
-                    () = self.close.notified() => return,
+                    () = self.close_signal.notified() => return,
                     () = self.signals.reachable.notified() => {}
                     () = self.shared.env.sleep(backoff.next_delay()) => {}
                 }
@@ -313,25 +313,25 @@ impl Connection {
     /// Enters phase `next`, discards unsent data and fails all pending calls.
     ///
     /// Returns whether any call was pending.
-    fn fail_all(&self, next: Phase, reason: impl Into<Failure>) -> bool {
+    fn fail_all(&self, next_phase: Phase, reason: impl Into<Failure>) -> bool {
         let mut state = self.state.lock();
         if state.phase == Phase::Closed {
             return false;
         }
-        let reason = match &next {
+        let reason = match &next_phase {
             Phase::Down(reason) => reason.clone(),
             _ => reason.into(),
         };
         // Client shutdown is not logged, because the logger may already have stopped.
-        let should_log = matches!(next, Phase::Connecting | Phase::Down(_));
-        let before = std::mem::replace(&mut state.phase, next);
+        let should_log = matches!(next_phase, Phase::Connecting | Phase::Down(_));
+        let previous_phase = std::mem::replace(&mut state.phase, next_phase);
         self.signals.reachable_again.store(false, Ordering::Relaxed);
-        state.out = OutQueue::default();
+        state.out_queue = OutQueue::default();
         let waiters = state.calls.drain();
         drop(state);
         let to = &self.to;
         let log = &self.shared.env.log;
-        match before {
+        match previous_phase {
             Phase::Up if should_log => {
                 slog::info!(log, "connection lost"; "to" => %to, "kind" => self.traffic_class, "reason" => %reason);
             }
@@ -342,7 +342,7 @@ impl Connection {
         }
         let had_calls = !waiters.is_empty();
         for waiter in waiters {
-            self.fail(waiter, reason.clone().into_rpc_error(to.clone(), before == Phase::Up));
+            self.fail(waiter, reason.clone().into_rpc_error(to.clone(), previous_phase == Phase::Up));
         }
         had_calls
     }
@@ -356,7 +356,7 @@ impl Connection {
         if state.phase == Phase::Closed {
             return true;
         }
-        let is_unused = now.since(state.last_used) >= idle_timeout && state.calls.len() == 0;
+        let is_unused = now.since(state.last_used_at) >= idle_timeout && state.calls.len() == 0;
         if is_unused {
             state.phase = Phase::Idle;
         }
@@ -390,8 +390,8 @@ impl Drop for ConnectionTask {
 }
 
 impl Outbound for Connection {
-    fn with_out<R>(&self, f: impl FnOnce(&mut OutQueue) -> R) -> R {
-        f(&mut self.state.lock().out)
+    fn with_out_queue<R>(&self, f: impl FnOnce(&mut OutQueue) -> R) -> R {
+        f(&mut self.state.lock().out_queue)
     }
 
     fn wake_writer(&self) -> &Notify {
@@ -399,14 +399,14 @@ impl Outbound for Connection {
     }
 
     fn record_written(&self, bytes: usize) {
-        self.written.fetch_add(bytes as u64, Ordering::Relaxed);
+        self.written_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 }
 
 /// Maximum unsent bytes before new calls fail.
-const MAX_UNSENT: usize = 64 << 20;
+const MAX_UNSENT_BYTES: usize = 64 << 20;
 /// Maximum unsent bytes while connecting.
-const MAX_UNSENT_CONNECTING: usize = 4 << 20;
+const MAX_UNSENT_BYTES_CONNECTING: usize = 4 << 20;
 /// Maximum number of calls in flight.
 const MAX_CALLS: usize = 65_536;
 /// A connection that is lost with no call in flight reconnects only if it was used this recently. A

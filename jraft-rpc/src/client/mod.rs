@@ -69,12 +69,12 @@ impl RaftClientService for BoltClient {
         request: RaftRequest,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<RaftResponse, RpcError>> {
-        let class = TrafficClass::of(&request);
+        let class = TrafficClass::for_request(&request);
         let encoded = encode_request(&request, self.shared.env.wall_ms().cast_signed());
         let (sender, receiver) = oneshot::channel();
-        let waiter = Waiter::Raft(Expected::of(&request), sender);
+        let waiter = Waiter::Raft(Expected::for_request(&request), sender);
         self.peer(to).send(class, encoded, waiter, timeout);
-        wait(to.clone(), receiver)
+        await_response(to.clone(), receiver)
     }
 
     fn invoke(
@@ -86,7 +86,7 @@ impl RaftClientService for BoltClient {
         let (sender, receiver) = oneshot::channel();
         let encoded = encode_user_request(request);
         self.peer(to).send(TrafficClass::Bulk, encoded, Waiter::User(sender), timeout);
-        wait(to.clone(), receiver)
+        await_response(to.clone(), receiver)
     }
 
     fn probe_port_closed(&self, to: &Endpoint) -> BoxFuture<'static, Option<MonoTime>> {
@@ -104,7 +104,7 @@ impl Drop for BoltClient {
     }
 }
 
-fn wait<T: Send + 'static>(
+fn await_response<T: Send + 'static>(
     to: Endpoint,
     receiver: oneshot::Receiver<Result<T, RpcError>>,
 ) -> BoxFuture<'static, Result<T, RpcError>> {

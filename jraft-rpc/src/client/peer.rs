@@ -12,7 +12,7 @@ use jraft_spi::Endpoint;
 use jraft_spi::message::{AppendKind, RaftRequest};
 use jraft_spi::stats::PeerStats;
 
-use super::connection::{Connection, Shared, Signals};
+use super::connection::{Connection, Shared, LivenessSignals};
 use super::pending_calls::Waiter;
 use crate::convert::EncodedRequest;
 
@@ -32,7 +32,7 @@ pub(super) enum TrafficClass {
 }
 
 impl TrafficClass {
-    pub(super) const fn of(request: &RaftRequest) -> Self {
+    pub(super) const fn for_request(request: &RaftRequest) -> Self {
         match request {
             RaftRequest::AppendEntries(append) => match append.kind {
                 AppendKind::Heartbeat => Self::Urgent,
@@ -51,7 +51,7 @@ impl TrafficClass {
 
 impl Peer {
     pub(super) fn new(shared: &Arc<Shared>, to: &Endpoint) -> Self {
-        let signals = [Arc::<Signals>::default(), Arc::default()];
+        let signals = [Arc::<LivenessSignals>::default(), Arc::default()];
         let connection = |traffic_class, signals| {
             Connection::new(Arc::clone(shared), to.clone(), traffic_class, signals)
         };
@@ -77,28 +77,28 @@ impl Peer {
     }
 
     pub(super) fn is_idle(&self) -> bool {
-        self.both().all(|connection| connection.is_idle())
+        self.connections().all(|connection| connection.is_idle())
     }
 
     /// Closes both connections permanently.
     pub(super) fn close(&self) {
-        self.both().for_each(|connection| connection.close());
+        self.connections().for_each(|connection| connection.close());
     }
 
     /// Returns the combined statistics of both connections.
     pub(super) fn stats(&self) -> PeerStats {
         let mut stats = PeerStats::new(self.bulk.to.clone());
-        for connection in self.both() {
-            stats.received_bytes += connection.received.get();
-            stats.sent_bytes += connection.written();
-            stats.not_connected += connection.failed.not_connected.get();
-            stats.timed_out += connection.failed.timed_out.get();
-            stats.lost += connection.failed.lost.get();
+        for connection in self.connections() {
+            stats.received_bytes += connection.received_bytes.get();
+            stats.sent_bytes += connection.written_bytes();
+            stats.not_connected += connection.failures.not_connected.get();
+            stats.timed_out += connection.failures.timed_out.get();
+            stats.lost += connection.failures.lost.get();
         }
         stats
     }
 
-    fn both(&self) -> impl Iterator<Item = &Arc<Connection>> {
+    fn connections(&self) -> impl Iterator<Item = &Arc<Connection>> {
         [&self.bulk, &self.urgent].into_iter()
     }
 }

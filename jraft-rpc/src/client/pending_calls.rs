@@ -27,48 +27,48 @@ impl Waiter {
     /// Fails the call. Does nothing if the caller has stopped waiting.
     pub(super) fn fail(self, error: RpcError) {
         match self {
-            Self::Raft(_, to) => drop(to.send(Err(error))),
-            Self::User(to) => drop(to.send(Err(error))),
+            Self::Raft(_, sender) => drop(sender.send(Err(error))),
+            Self::User(sender) => drop(sender.send(Err(error))),
         }
     }
 
     /// Decodes and delivers the response. Returns whether the server has no node or processor for
     /// the request.
-    pub(super) fn complete(self, from: &Endpoint, frame: &ResponseFrame) -> bool {
+    pub(super) fn complete(self, server: &Endpoint, frame: &ResponseFrame) -> bool {
         let to_rpc_error = |error| match error {
             ResponseError::Remote(status) => RpcError::Remote(status),
             ResponseError::Unexpected(response) => {
-                RpcError::Unexpected { to: from.clone(), response }
+                RpcError::Unexpected { to: server.clone(), response }
             }
         };
         match self {
-            Self::Raft(expected, to) => {
-                deliver(to, decode_response(expected, frame).map_err(to_rpc_error))
+            Self::Raft(expected, sender) => {
+                deliver(sender, decode_response(expected, frame).map_err(to_rpc_error))
             }
-            Self::User(to) => deliver(to, decode_user_response(frame).map_err(to_rpc_error)),
+            Self::User(sender) => deliver(sender, decode_user_response(frame).map_err(to_rpc_error)),
         }
     }
 }
 
 /// Sends the result to the caller. Returns whether it is a remote `ENOENT`.
-fn deliver<T>(to: Sender<Result<T, RpcError>>, result: Result<T, RpcError>) -> bool {
-    let is_unknown =
+fn deliver<T>(sender: Sender<Result<T, RpcError>>, result: Result<T, RpcError>) -> bool {
+    let is_not_found =
         matches!(&result, Err(RpcError::Remote(reason)) if reason.is(RaftError::ENOENT));
     // The caller may have stopped waiting.
-    drop(to.send(result));
-    is_unknown
+    drop(sender.send(result));
+    is_not_found
 }
 
 #[derive(Debug)]
 pub(super) struct Call {
-    pub(super) sent: MonoTime,
+    pub(super) sent_at: MonoTime,
     pub(super) timeout: Duration,
     pub(super) waiter: Waiter,
 }
 
 impl Call {
     fn deadline(&self) -> MonoTime {
-        self.sent + self.timeout
+        self.sent_at + self.timeout
     }
 }
 
@@ -81,7 +81,7 @@ pub(super) struct PendingCalls {
     raft_calls: usize,
     /// Since when a Raft call has been waiting with nothing read. Expiry of the call does not reset
     /// it.
-    awaiting_since: Option<MonoTime>,
+    wait_start: Option<MonoTime>,
 }
 
 impl PendingCalls {
@@ -93,7 +93,7 @@ impl PendingCalls {
         self.calls.contains_key(&id)
     }
 
-    /// Adds a call. Returns whether [`Self::next_times`] now has an earlier time.
+    /// Adds a call. Returns whether [`Self::deadline_and_wait_start`] now has an earlier time.
     pub(super) fn insert(
         &mut self,
         id: i32,
@@ -101,17 +101,17 @@ impl PendingCalls {
         timeout: Duration,
         waiter: Waiter,
     ) -> bool {
-        let is_first = waiter.is_raft() && self.awaiting_since.is_none();
-        if is_first {
-            self.awaiting_since = Some(now);
+        let starts_wait = waiter.is_raft() && self.wait_start.is_none();
+        if starts_wait {
+            self.wait_start = Some(now);
         }
         self.raft_calls += usize::from(waiter.is_raft());
-        let call = Call { sent: now, timeout, waiter };
+        let call = Call { sent_at: now, timeout, waiter };
         let deadline = call.deadline();
-        let replaced = self.calls.insert(id, call);
-        assert!(replaced.is_none(), "request ID is already in use");
+        let previous_call = self.calls.insert(id, call);
+        assert!(previous_call.is_none(), "request ID is already in use");
         self.deadlines.insert((deadline, id));
-        is_first || self.deadlines.first() == Some(&(deadline, id))
+        starts_wait || self.deadlines.first() == Some(&(deadline, id))
     }
 
     /// Removes the call with this ID. Returns `None` if it has expired or is unknown.
@@ -124,17 +124,17 @@ impl PendingCalls {
 
     /// Records a read. Call it after removing the calls whose responses were read.
     pub(super) fn record_read(&mut self, now: MonoTime) {
-        self.awaiting_since = (self.raft_calls > 0).then_some(now);
+        self.wait_start = (self.raft_calls > 0).then_some(now);
     }
 
     /// Returns the earliest deadline, and since when Raft calls have been waiting with nothing
     /// read.
-    pub(super) fn next_times(&self) -> (Option<MonoTime>, Option<MonoTime>) {
-        (self.deadlines.first().map(|(deadline, _)| *deadline), self.awaiting_since)
+    pub(super) fn deadline_and_wait_start(&self) -> (Option<MonoTime>, Option<MonoTime>) {
+        (self.deadlines.first().map(|(deadline, _)| *deadline), self.wait_start)
     }
 
     /// Removes and returns one expired call.
-    pub(super) fn expire(&mut self, now: MonoTime) -> Option<Call> {
+    pub(super) fn pop_expired(&mut self, now: MonoTime) -> Option<Call> {
         let (deadline, id) = *self.deadlines.first()?;
         if deadline > now {
             return None;
@@ -156,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn removes_completed_calls_and_expires_others_by_deadline() {
+    fn removes_completed_calls_and_expires_overdue_ones() {
         let mut pending = PendingCalls::default();
         let at = |secs: u64| MonoTime::from_nanos(secs * 1_000_000_000);
         let insert = |pending: &mut PendingCalls, id, secs| {
@@ -167,16 +167,16 @@ mod tests {
         assert!(!insert(&mut pending, 2, 7));
         assert!(insert(&mut pending, -3, 2));
         assert!(pending.remove(-3).is_some() && pending.remove(-3).is_none());
-        assert_eq!(pending.next_times(), (Some(at(5)), None));
-        assert!(pending.expire(at(4)).is_none());
-        assert_eq!(pending.expire(at(9)).map(|call| call.timeout.as_secs()), Some(5));
+        assert_eq!(pending.deadline_and_wait_start(), (Some(at(5)), None));
+        assert!(pending.pop_expired(at(4)).is_none());
+        assert_eq!(pending.pop_expired(at(9)).map(|call| call.timeout.as_secs()), Some(5));
         assert_eq!(pending.len(), 1);
         assert_eq!(pending.drain().len(), 1);
-        assert_eq!((pending.len(), pending.next_times()), (0, (None, None)));
+        assert_eq!((pending.len(), pending.deadline_and_wait_start()), (0, (None, None)));
     }
 
     #[test]
-    fn tracks_time_of_first_raft_call_since_last_read() {
+    fn tracks_first_raft_call_since_last_read() {
         let mut pending = PendingCalls::default();
         let at = |secs: u64| MonoTime::from_nanos(secs * 1_000_000_000);
         let send = |pending: &mut PendingCalls, id, secs, timeout| {
@@ -185,12 +185,12 @@ mod tests {
         };
         assert!(send(&mut pending, 1, 1, 5));
         assert!(!send(&mut pending, 2, 2, 60));
-        assert_eq!(pending.next_times().1, Some(at(1)));
+        assert_eq!(pending.deadline_and_wait_start().1, Some(at(1)));
         pending.record_read(at(3));
-        assert_eq!(pending.next_times().1, Some(at(3)), "two calls are still pending");
-        assert!(pending.expire(at(6)).is_some() && pending.remove(2).is_some());
-        assert_eq!(pending.next_times(), (None, Some(at(3))), "expiry must not reset the wait");
+        assert_eq!(pending.deadline_and_wait_start().1, Some(at(3)), "two calls are still pending");
+        assert!(pending.pop_expired(at(6)).is_some() && pending.remove(2).is_some());
+        assert_eq!(pending.deadline_and_wait_start(), (None, Some(at(3))), "expiry must not reset the wait");
         pending.record_read(at(7));
-        assert_eq!(pending.next_times(), (None, None));
+        assert_eq!(pending.deadline_and_wait_start(), (None, None));
     }
 }

@@ -19,7 +19,7 @@ use super::connection::Shared;
 /// inconclusive, and the probe retries. One that stays open was accepted by a live process.
 pub(super) async fn detect_closed_port(shared: Arc<Shared>, to: Endpoint) -> Option<MonoTime> {
     let timeout = shared.env.sleep(PROBE_TIMEOUT);
-    let refused = async {
+    let probe = async {
         let mut delay = MIN_RETRY_DELAY;
         loop {
             let attempted_at = shared.env.clock.now();
@@ -35,7 +35,7 @@ pub(super) async fn detect_closed_port(shared: Arc<Shared>, to: Endpoint) -> Opt
     };
     tokio::select! {
         biased;
-        refused = refused => refused,
+        probe = probe => probe,
         () = timeout => None,
     }
 }

@@ -22,12 +22,12 @@ use super::failure::Failure;
 use super::pending_calls::Call;
 use crate::bolt::{Accepts, BoltCodec, FixedHeader, Frame, FrameError, FrameKind};
 use crate::io::Stream;
-use crate::stream_io::{Outbound, read_some, write_all};
+use crate::stream_io::{Outbound, read_some, write_loop};
 
 /// The outcome of a session.
-pub(super) struct Session {
+pub(super) struct SessionOutcome {
     /// When the connection attempt started.
-    pub(super) started: MonoTime,
+    pub(super) started_at: MonoTime,
     /// Whether it received a frame or lasted long enough. If so, the next attempt skips the
     /// backoff.
     pub(super) was_healthy: bool,
@@ -42,7 +42,7 @@ fn is_tls_required(error: &io::Error) -> bool {
 
 impl Connection {
     /// Connects no earlier than `not_before`, and serves the connection until it ends.
-    pub(super) async fn run_session(&self, not_before: MonoTime) -> Session {
+    pub(super) async fn run_session(&self, not_before: MonoTime) -> SessionOutcome {
         tokio::select! {
             biased;
             // Calls must also time out while connecting.
@@ -51,23 +51,23 @@ impl Connection {
         }
     }
 
-    async fn connect_and_serve(&self, not_before: MonoTime) -> Session {
+    async fn connect_and_serve(&self, not_before: MonoTime) -> SessionOutcome {
         if self.now() < not_before {
             self.shared.env.clock.sleep_until(not_before).await;
         }
-        let started = self.now();
+        let started_at = self.now();
         let (stream, addresses) = match self.connect().await {
-            Ok(connected) => connected,
-            Err(reason) => return Session { started, was_healthy: false, reason },
+            Ok(connection) => connection,
+            Err(reason) => return SessionOutcome { started_at, was_healthy: false, reason },
         };
         self.mark_up();
-        let up = self.now();
+        let connected_at = self.now();
         let reason = self.serve(stream, &addresses).await;
         // Only a valid frame counts. Another service on the port may send a banner or an error.
         let has_response = self.has_response.load(Ordering::Relaxed);
-        Session {
-            started,
-            was_healthy: has_response || self.now().since(up) >= MIN_HEALTHY_DURATION,
+        SessionOutcome {
+            started_at,
+            was_healthy: has_response || self.now().since(connected_at) >= MIN_HEALTHY_DURATION,
             reason,
         }
     }
@@ -75,10 +75,10 @@ impl Connection {
     /// Connects, and also returns the addresses that were used for the endpoint.
     async fn connect(&self) -> Result<(Box<dyn Stream>, Vec<SocketAddr>), Failure> {
         let Shared { net, options, observed_addrs, .. } = &*self.shared;
-        let limit = Duration::from_millis(options.rpc_connect_timeout_ms);
+        let timeout = Duration::from_millis(options.rpc_connect_timeout_ms);
         let (stream, addresses) = match observed_addrs.candidate(&self.to, self.now()) {
-            Some(observed) => self.with_timeout(limit, self.connect_to_observed(observed)).await?,
-            None => self.with_timeout(limit, self.connect_by_name()).await?,
+            Some(observed_addr) => self.with_timeout(timeout, self.connect_to_observed(observed_addr)).await?,
+            None => self.with_timeout(timeout, self.connect_by_name()).await?,
         };
         let stream =
             self.with_timeout(HANDSHAKE_TIMEOUT, net.client_handshake(stream, &self.to)).await?;
@@ -95,30 +95,30 @@ impl Connection {
     /// name, which may still resolve to an old address.
     async fn connect_to_observed(
         &self,
-        observed: SocketAddr,
+        observed_addr: SocketAddr,
     ) -> io::Result<(Box<dyn Stream>, Vec<SocketAddr>)> {
-        let at = observed.to_string().parse().map_err(io::Error::other)?;
-        let by_name = async {
+        let endpoint = observed_addr.to_string().parse().map_err(io::Error::other)?;
+        let attempt_by_name = async {
             self.shared.env.sleep(OBSERVED_ADDR_HEAD_START).await;
             self.connect_by_name().await
         };
         tokio::select! {
             biased;
-            Ok(stream) = self.shared.net.connect(&at) => Ok((stream, vec![observed])),
-            Ok(connected) = by_name => Ok(connected),
-            else => Err(io::Error::other(format!("unreachable by host name and at its observed address {observed}"))),
+            Ok(stream) = self.shared.net.connect(&endpoint) => Ok((stream, vec![observed_addr])),
+            Ok(connection) = attempt_by_name => Ok(connection),
+            else => Err(io::Error::other(format!("unreachable by host name and at its observed address {observed_addr}"))),
         }
     }
 
     async fn with_timeout<T>(
         &self,
-        limit: Duration,
-        connected: impl Future<Output = io::Result<T>>,
+        timeout: Duration,
+        attempt: impl Future<Output = io::Result<T>>,
     ) -> Result<T, Failure> {
         tokio::select! {
             biased;
-            connected = connected => connected.map_err(Failure::from),
-            () = self.shared.env.sleep(limit) => Err(format!("connect timed out after {limit:?}").into()),
+            attempt = attempt => attempt.map_err(Failure::from),
+            () = self.shared.env.sleep(timeout) => Err(format!("connect timed out after {timeout:?}").into()),
         }
     }
 
@@ -126,8 +126,8 @@ impl Connection {
         let (read_half, write_half) = split(stream);
         tokio::select! {
             biased;
-            reason = self.read(read_half) => reason,
-            error = write_all(self, write_half) => error.into(),
+            reason = self.read_responses(read_half) => reason,
+            error = write_loop(self, write_half) => error.into(),
             reason = self.send_heartbeats() => reason.into(),
             reason = self.check_when_suspected() => reason.into(),
             reason = self.close_with_sibling() => reason.into(),
@@ -135,13 +135,13 @@ impl Connection {
         }
     }
 
-    fn last_read(&self) -> MonoTime {
-        MonoTime::from_nanos(self.last_read.load(Ordering::Relaxed))
+    fn last_read_at(&self) -> MonoTime {
+        MonoTime::from_nanos(self.last_read_at.load(Ordering::Relaxed))
     }
 
-    async fn read(&self, mut from: impl AsyncRead + Unpin) -> Failure {
-        let limit = self.shared.options.max_frame_bytes as usize;
-        let mut codec = BoltCodec::new(Accepts::Responses, limit);
+    async fn read_responses(&self, mut reader: impl AsyncRead + Unpin) -> Failure {
+        let max_content = self.shared.options.max_frame_bytes as usize;
+        let mut codec = BoltCodec::new(Accepts::Responses, max_content);
         let mut buffer = BytesMut::new();
         loop {
             loop {
@@ -166,8 +166,8 @@ impl Connection {
                 }
             }
             self.state.lock().calls.record_read(self.now());
-            match read_some(&mut from, &mut buffer).await {
-                Ok(bytes) => self.received.add(bytes as u64),
+            match read_some(&mut reader, &mut buffer).await {
+                Ok(bytes) => self.received_bytes.add(bytes as u64),
                 Err(error) => return error.into(),
             }
             self.record_read(self.now());
@@ -186,34 +186,34 @@ impl Connection {
 
     /// Expires calls, and suspects the endpoint if calls are pending and nothing is received.
     async fn run_timers(&self) -> std::convert::Infallible {
-        let mut last_suspected = MonoTime::ZERO;
+        let mut last_suspected_at = MonoTime::ZERO;
         loop {
             let now = self.now();
             self.expire_calls(now);
-            let (deadline, awaiting_since) = self.state.lock().calls.next_times();
-            let mut suspect_at = awaiting_since
-                .map(|awaiting_since| awaiting_since.max(last_suspected) + SUSPECT_TIMEOUT);
-            if suspect_at.is_some_and(|at| at <= now) {
+            let (deadline, wait_start) = self.state.lock().calls.deadline_and_wait_start();
+            let mut suspect_at = wait_start
+                .map(|wait_start| wait_start.max(last_suspected_at) + SUSPECT_TIMEOUT);
+            if suspect_at.is_some_and(|time| time <= now) {
                 self.mark_suspect();
-                last_suspected = now;
+                last_suspected_at = now;
                 suspect_at = Some(now + SUSPECT_TIMEOUT);
             }
-            let next = deadline.into_iter().chain(suspect_at).min().unwrap_or(now + IDLE_SLEEP);
+            let wake_at = deadline.into_iter().chain(suspect_at).min().unwrap_or(now + IDLE_SLEEP);
             tokio::select! {
                 biased;
                 () = self.wake_timer.notified() => {}
-                () = self.shared.env.clock.sleep_until(next) => {}
+                () = self.shared.env.clock.sleep_until(wake_at) => {}
             }
         }
     }
 
     fn expire_calls(&self, now: MonoTime) {
         loop {
-            let expired = self.state.lock().calls.expire(now);
-            let Some(Call { sent, timeout, waiter }) = expired else { return };
+            let expired_call = self.state.lock().calls.pop_expired(now);
+            let Some(Call { sent_at, timeout, waiter }) = expired_call else { return };
             self.fail(waiter, RpcError::TimedOut { to: self.to.clone(), after: timeout });
             // A read at the same instant as the call counts as preceding it.
-            if self.last_read() <= sent && now.since(self.last_read()) >= SUSPECT_TIMEOUT {
+            if self.last_read_at() <= sent_at && now.since(self.last_read_at()) >= SUSPECT_TIMEOUT {
                 self.mark_suspect();
             }
         }
@@ -231,14 +231,14 @@ impl Connection {
         let env = &self.shared.env;
         let mut misses = 0;
         loop {
-            let last_read = self.last_read();
-            let silent = self.now().since(last_read);
-            if silent < HEARTBEAT_INTERVAL {
+            let last_read_at = self.last_read_at();
+            let idle_time = self.now().since(last_read_at);
+            if idle_time < HEARTBEAT_INTERVAL {
                 misses = 0;
-                env.clock.sleep_until(last_read + HEARTBEAT_INTERVAL).await;
+                env.clock.sleep_until(last_read_at + HEARTBEAT_INTERVAL).await;
                 continue;
             }
-            if self.is_alive().await {
+            if self.check_liveness().await {
                 continue;
             }
             misses += 1;
@@ -257,9 +257,9 @@ impl Connection {
         loop {
             self.signals.suspect.notified().await;
             // Data may have been received since the signal was sent.
-            let is_fresh = self.now().since(self.last_read()) < ACK_TIMEOUT;
+            let has_recent_read = self.now().since(self.last_read_at()) < ACK_TIMEOUT;
             // A peer that is merely slow to handle a request still acknowledges heartbeats.
-            if !is_fresh && !self.is_alive().await {
+            if !has_recent_read && !self.check_liveness().await {
                 self.sibling.sibling_dead.notify_one();
                 return "no response to calls or heartbeats".to_owned();
             }
@@ -271,7 +271,7 @@ impl Connection {
     async fn close_with_sibling(&self) -> String {
         loop {
             self.signals.sibling_dead.notified().await;
-            if self.now().since(self.last_read()) >= SUSPECT_TIMEOUT {
+            if self.now().since(self.last_read_at()) >= SUSPECT_TIMEOUT {
                 return "no response on either connection".to_owned();
             }
         }
@@ -283,8 +283,8 @@ impl Connection {
     async fn detect_address_change(&self, addresses: &[SocketAddr]) -> String {
         loop {
             self.node_not_found.notified().await;
-            let resolved = self.shared.net.addresses(&self.to).await;
-            if !resolved.is_empty() && resolved.iter().all(|address| !addresses.contains(address)) {
+            let resolved_addrs = self.shared.net.addresses(&self.to).await;
+            if !resolved_addrs.is_empty() && resolved_addrs.iter().all(|address| !addresses.contains(address)) {
                 return "connected to the wrong process: the host name resolves to a new address"
                     .to_owned();
             }
@@ -293,33 +293,33 @@ impl Connection {
     }
 
     /// Sends a heartbeat, and returns whether anything is received before it times out.
-    async fn is_alive(&self) -> bool {
-        let last_read = self.last_read();
-        let (mut is_queued, heartbeat_end) = self.with_out(|out| {
-            let is_queued = out.unsent() > 0;
+    async fn check_liveness(&self) -> bool {
+        let last_read_at = self.last_read_at();
+        let (mut has_data_ahead, heartbeat_end) = self.with_out_queue(|out| {
+            let has_data_ahead = out.unsent_bytes() > 0;
             FixedHeader::without_body(FrameKind::Heartbeat, self.next_id()).put(out.tail());
-            (is_queued, self.written() + out.unsent() as u64)
+            (has_data_ahead, self.written_bytes() + out.unsent_bytes() as u64)
         });
         self.wake_writer().notify_one();
         loop {
-            let written = self.written();
+            let written_bytes = self.written_bytes();
             self.shared.env.sleep(self.ack_timeout()).await;
-            if self.last_read() != last_read {
+            if self.last_read_at() != last_read_at {
                 return true;
             }
             // Keep waiting while a large request ahead of the heartbeat is making progress.
-            if !is_queued || self.written() == written {
+            if !has_data_ahead || self.written_bytes() == written_bytes {
                 return false;
             }
-            is_queued = self.written() < heartbeat_end;
+            has_data_ahead = self.written_bytes() < heartbeat_end;
         }
     }
 
     /// Returns the timeout for a heartbeat ack. It allows for the bytes that may be ahead of the
     /// heartbeat in the socket buffer, whose exact number is unknown.
     fn ack_timeout(&self) -> Duration {
-        let ahead = self.written_since_last_read().min(MAX_SOCKET_BUFFER);
-        ACK_TIMEOUT + Duration::from_millis(ahead / MIN_BYTES_PER_MS)
+        let bytes_ahead = self.written_since_last_read().min(MAX_SOCKET_BUFFER);
+        ACK_TIMEOUT + Duration::from_millis(bytes_ahead / MIN_BYTES_PER_MS)
     }
 }
 

@@ -12,7 +12,7 @@ use jraft_spi::{ClusterId, EntryPeers, EntryType, LogEntry, LogId, LogIndex, Pee
 
 use super::DecodeError;
 use super::encoded::EncodedRequest;
-use super::fields::{group, index, negative, peer, required, term};
+use super::fields::{parse_group, parse_index, negative_error, parse_peer, required, parse_term};
 use super::wire::{
     Reader, put_string, put_varint, put_varint_field, strip_varint_field, varint_len,
 };
@@ -34,7 +34,7 @@ pub(super) fn encode(request: &AppendEntriesRequest) -> EncodedRequest {
     put_varint_field(&mut fields, 0x20, request.term.0);
     put_varint_field(&mut fields, 0x28, request.prev.term.0);
     put_varint_field(&mut fields, 0x30, request.prev.index.0);
-    let split = fields.len();
+    let metas_offset = fields.len();
     put_varint_field(&mut fields, 0x40, request.committed.0);
     if let Some(lease) = request.lease {
         put_extension(&mut fields, LEASE_NUMBER_KEY, lease.number);
@@ -62,23 +62,23 @@ pub(super) fn encode(request: &AppendEntriesRequest) -> EncodedRequest {
         }
     };
     let class = Class::AppendEntriesRequest.name().into();
-    EncodedRequest { class, header_len, fields, split, metas, data }
+    EncodedRequest { class, header_len, fields, metas_offset, metas, data }
 }
 
 /// Encodes the entry metadata and payloads, which are the same for every peer.
 pub fn encode_batch(entries: &[LogEntry]) -> EncodedBatch {
     let mut metas = Vec::with_capacity(24 * entries.len());
-    let mut total = 0;
-    let mut with_data = entries.iter().filter(|entry| !entry.data.is_empty());
+    let mut total_len = 0;
+    let mut entries_with_data = entries.iter().filter(|entry| !entry.data.is_empty());
     for entry in entries {
-        total += entry.data.len();
+        total_len += entry.data.len();
         put_meta(&mut metas, entry);
     }
-    let data = match (with_data.next(), with_data.next()) {
+    let data = match (entries_with_data.next(), entries_with_data.next()) {
         (None, _) => Bytes::new(),
-        (Some(only), None) => only.data.clone(),
+        (Some(entry), None) => entry.data.clone(),
         _ => {
-            let mut data = Vec::with_capacity(total);
+            let mut data = Vec::with_capacity(total_len);
             entries.iter().for_each(|entry| data.extend_from_slice(&entry.data));
             data.into()
         }
@@ -104,20 +104,20 @@ fn put_meta(out: &mut Vec<u8>, entry: &LogEntry) {
 }
 
 fn put_meta_fields(out: &mut Vec<u8>, entry: &LogEntry) {
-    let list = |out: &mut Vec<u8>, tag, pick: fn(&EntryPeers) -> &[PeerId]| {
-        let peers = entry.conf.as_deref().map_or(&[][..], pick);
-        peers.iter().for_each(|peer| put_string(out, tag, &peer.to_string()));
+    let put_peers = |out: &mut Vec<u8>, key, select_list: fn(&EntryPeers) -> &[PeerId]| {
+        let peers = entry.conf.as_deref().map_or(&[][..], select_list);
+        peers.iter().for_each(|peer| put_string(out, key, &peer.to_string()));
     };
     put_varint_field(out, 0x08, entry.id.term.0);
     put_varint_field(out, 0x10, entry.kind as u64);
-    list(out, 0x1a, |conf| &conf.peers);
+    put_peers(out, 0x1a, |conf| &conf.peers);
     put_varint_field(out, 0x20, entry.data.len() as u64);
-    list(out, 0x2a, |conf| &conf.old_peers);
+    put_peers(out, 0x2a, |conf| &conf.old_peers);
     if let Some(checksum) = entry.checksum {
         put_varint_field(out, 0x30, checksum);
     }
-    list(out, 0x3a, |conf| &conf.learners);
-    list(out, 0x42, |conf| &conf.old_learners);
+    put_peers(out, 0x3a, |conf| &conf.learners);
+    put_peers(out, 0x42, |conf| &conf.old_learners);
     for incarnation in entry.conf.iter().flat_map(|conf| &conf.incarnations) {
         put_extension(out, INCARNATION_KEY, *incarnation);
     }
@@ -126,9 +126,9 @@ fn put_meta_fields(out: &mut Vec<u8>, entry: &LogEntry) {
 /// Appends the version fields, omitting those with the default value 1.
 fn put_supported_versions(
     out: &mut Vec<u8>,
-    SupportedVersions { protocol_version: level, app_version }: SupportedVersions,
+    SupportedVersions { protocol_version, app_version }: SupportedVersions,
 ) {
-    for (key, number) in [(LEVEL_KEY, level), (APP_VERSION_KEY, app_version)] {
+    for (key, number) in [(PROTOCOL_VERSION_KEY, protocol_version), (APP_VERSION_KEY, app_version)] {
         if number > 1 {
             put_extension(out, key, number.into());
         }
@@ -143,24 +143,24 @@ fn put_extension(out: &mut Vec<u8>, key: [u8; 2], number: u64) {
 
 /// Decodes a request and checks it against its bolt header. Payloads are slices of `content`.
 pub(super) fn decode(header: &[u8], content: &Bytes) -> Result<AppendEntriesRequest, DecodeError> {
-    let body = Body::read(content)?;
-    let [group_id, server_id, peer_id] = body.ids;
-    let group = group(group_id)?;
-    let server = peer("server_id", server_id)?;
-    let peer = peer("peer_id", peer_id)?;
-    let message_term = term("term", body.term)?;
-    let prev_term = term("prev_log_term", body.prev_term)?;
-    let prev = LogId::new(index("prev_log_index", body.prev_index)?, prev_term);
-    let committed = index("committed_index", body.committed)?;
-    body.check_header(header)?;
-    let kind = match (body.entries.is_empty(), &body.data) {
+    let raw_request = RawRequest::read(content)?;
+    let [group_id, server_id, peer_id] = raw_request.ids;
+    let group = parse_group(group_id)?;
+    let server = parse_peer("server_id", server_id)?;
+    let peer = parse_peer("peer_id", peer_id)?;
+    let message_term = parse_term("term", raw_request.term)?;
+    let prev_term = parse_term("prev_log_term", raw_request.prev_term)?;
+    let prev = LogId::new(parse_index("prev_log_index", raw_request.prev_index)?, prev_term);
+    let committed = parse_index("committed_index", raw_request.committed)?;
+    raw_request.check_header(header)?;
+    let kind = match (raw_request.entries.is_empty(), &raw_request.data) {
         (false, _) => AppendKind::Entries,
         (true, Some(_)) => AppendKind::Probe,
         (true, None) => AppendKind::Heartbeat,
     };
-    let data = body.data.map_or_else(Bytes::new, |range| content.slice(range));
-    let mut entries = body.entries;
-    assign_indexes_and_data(&mut entries, &body.lens, prev, &data)?;
+    let data = raw_request.data.map_or_else(Bytes::new, |range| content.slice(range));
+    let mut entries = raw_request.entries;
+    assign_indexes_and_data(&mut entries, &raw_request.data_lens, prev, &data)?;
     Ok(AppendEntriesRequest {
         group,
         server,
@@ -170,16 +170,16 @@ pub(super) fn decode(header: &[u8], content: &Bytes) -> Result<AppendEntriesRequ
         committed,
         kind,
         entries: EntryBatch::new(entries),
-        lease: body.lease,
-        cluster_id: body.cluster_id,
-        versions: SupportedVersions::from_numbers(body.level, body.app_version),
+        lease: raw_request.lease,
+        cluster_id: raw_request.cluster_id,
+        versions: SupportedVersions::from_numbers(raw_request.protocol_version, raw_request.app_version),
     })
 }
 
 /// Assigns each entry its log index and its slice of `data`.
 fn assign_indexes_and_data(
     entries: &mut [LogEntry],
-    lens: &[usize],
+    data_lens: &[usize],
     prev: LogId,
     data: &Bytes,
 ) -> Result<(), DecodeError> {
@@ -187,10 +187,10 @@ fn assign_indexes_and_data(
         return Err(DecodeError::invalid("entry indexes exceed the maximum log index"));
     }
     let mut offset = 0_usize;
-    let mut next = prev.index;
-    for (entry, len) in entries.iter_mut().zip(lens) {
-        next = next.next();
-        entry.id.index = next;
+    let mut index = prev.index;
+    for (entry, len) in entries.iter_mut().zip(data_lens) {
+        index = index.next();
+        entry.id.index = index;
         if *len > 0 {
             let end = offset.checked_add(*len).filter(|end| *end <= data.len());
             let end = end
@@ -207,7 +207,7 @@ fn assign_indexes_and_data(
 
 /// The fields of a request, before validation.
 #[derive(Default)]
-struct Body<'a> {
+struct RawRequest<'a> {
     ids: [Option<&'a str>; 3],
     term: Option<i64>,
     prev_term: Option<i64>,
@@ -216,40 +216,40 @@ struct Body<'a> {
     /// The entries, still without their indexes and payloads.
     entries: Vec<LogEntry>,
     /// The `data_len` of each entry.
-    lens: Vec<usize>,
+    data_lens: Vec<usize>,
     data: Option<Range<usize>>,
     lease: Option<LeaseRequest>,
     cluster_id: ClusterId,
     /// This field and `app_version` are 0 if absent.
-    level: u32,
+    protocol_version: u32,
     app_version: u32,
 }
 
-impl<'a> Body<'a> {
+impl<'a> RawRequest<'a> {
     fn read(content: &'a [u8]) -> Result<Self, DecodeError> {
-        let mut body = Self::default();
+        let mut raw_request = Self::default();
         let mut lease_number = None;
         let mut lease_ms = None;
         let mut cluster_id = Vec::new();
         let mut reader = Reader::new(content);
         while let Some(key) = reader.key()? {
             match key.field {
-                1 => body.ids[0] = Some(reader.string(key)?),
-                2 => body.ids[1] = Some(reader.string(key)?),
-                3 => body.ids[2] = Some(reader.string(key)?),
-                4 => body.term = Some(reader.int64(key)?),
-                5 => body.prev_term = Some(reader.int64(key)?),
-                6 => body.prev_index = Some(reader.int64(key)?),
+                1 => raw_request.ids[0] = Some(reader.string(key)?),
+                2 => raw_request.ids[1] = Some(reader.string(key)?),
+                3 => raw_request.ids[2] = Some(reader.string(key)?),
+                4 => raw_request.term = Some(reader.int64(key)?),
+                5 => raw_request.prev_term = Some(reader.int64(key)?),
+                6 => raw_request.prev_index = Some(reader.int64(key)?),
                 7 => {
                     let range = reader.range(key)?;
-                    body.add_meta(reader.inner(&range), reader.remaining())?;
+                    raw_request.add_meta(reader.nested(&range), reader.remaining())?;
                 }
-                8 => body.committed = Some(reader.int64(key)?),
-                9 => body.data = Some(reader.range(key)?),
+                8 => raw_request.committed = Some(reader.int64(key)?),
+                9 => raw_request.data = Some(reader.range(key)?),
                 LEASE_NUMBER => lease_number = Some(reader.int64(key)?.cast_unsigned()),
                 LEASE_MS => lease_ms = Some(reader.int64(key)?.cast_unsigned()),
-                LEVEL => body.level = reader.int64(key)? as u32,
-                APP_VERSION => body.app_version = reader.int64(key)? as u32,
+                PROTOCOL_VERSION => raw_request.protocol_version = reader.int64(key)? as u32,
+                APP_VERSION => raw_request.app_version = reader.int64(key)? as u32,
                 CLUSTER_ID => {
                     let id = reader.int64(key)?.cast_unsigned();
                     cluster_id.extend((cluster_id.len() < 2).then_some(id));
@@ -257,9 +257,9 @@ impl<'a> Body<'a> {
                 _ => reader.skip(key)?,
             }
         }
-        body.cluster_id = ClusterId::from_wire(&cluster_id);
-        body.lease = lease_number.zip(lease_ms).map(|(number, ms)| LeaseRequest { number, ms });
-        Ok(body)
+        raw_request.cluster_id = ClusterId::from_wire(&cluster_id);
+        raw_request.lease = lease_number.zip(lease_ms).map(|(number, ms)| LeaseRequest { number, ms });
+        Ok(raw_request)
     }
 
     fn add_meta(&mut self, meta: Reader<'_>, remaining: usize) -> Result<(), DecodeError> {
@@ -269,16 +269,16 @@ impl<'a> Body<'a> {
         if self.entries.is_empty() {
             // Assume that all entries are about as long as the first. The estimate is bounded by
             // the received bytes, so a peer cannot force a large allocation.
-            let guess = (remaining / (meta.remaining() + 2) + 1).min(1024);
-            self.entries.reserve(guess);
-            self.lens.reserve(guess);
+            let estimated_count = (remaining / (meta.remaining() + 2) + 1).min(1024);
+            self.entries.reserve(estimated_count);
+            self.data_lens.reserve(estimated_count);
         }
         let (entry, len) = match read_data_meta(meta.rest()) {
             Some(decoded) => decoded,
             None => read_meta(meta)?,
         };
         self.entries.push(entry);
-        self.lens.push(len);
+        self.data_lens.push(len);
         Ok(())
     }
 
@@ -309,8 +309,8 @@ const LEASE_NUMBER: u64 = 101;
 const LEASE_NUMBER_KEY: [u8; 2] = [0xa8, 0x06];
 const LEASE_MS: u64 = 102;
 const LEASE_MS_KEY: [u8; 2] = [0xb0, 0x06];
-const LEVEL: u64 = 103;
-const LEVEL_KEY: [u8; 2] = [0xb8, 0x06];
+const PROTOCOL_VERSION: u64 = 103;
+const PROTOCOL_VERSION_KEY: [u8; 2] = [0xb8, 0x06];
 const APP_VERSION: u64 = 104;
 const APP_VERSION_KEY: [u8; 2] = [0xc0, 0x06];
 const CLUSTER_ID: u64 = 105;
@@ -343,17 +343,17 @@ fn read_meta(mut reader: Reader<'_>) -> Result<(LogEntry, usize), DecodeError> {
     let mut data_len = 0;
     let mut checksum = None;
     let mut conf: Option<EntryPeers> = None;
-    let mut peers = 0;
+    let mut peer_count = 0;
     while let Some(key) = reader.key()? {
         match key.field {
             1 => entry_term = Some(reader.int64(key)?),
             // As in Java, an unknown value of a required enum field counts as missing.
-            2 => kind = known_kind(reader.int64(key)?).or(kind),
+            2 => kind = known_entry_type(reader.int64(key)?).or(kind),
             4 => data_len = reader.int64(key)?,
             6 => checksum = Some(reader.int64(key)?.cast_unsigned()),
             field @ (3 | 5 | 7 | 8) => {
-                peers += 1;
-                if peers > MAX_PEERS {
+                peer_count += 1;
+                if peer_count > MAX_PEERS {
                     return Err(DecodeError::invalid(format!(
                         "more than {MAX_PEERS} peers in an entry"
                     )));
@@ -373,9 +373,9 @@ fn read_meta(mut reader: Reader<'_>) -> Result<(LogEntry, usize), DecodeError> {
             _ => reader.skip(key)?,
         }
     }
-    let id = LogId::new(LogIndex::ZERO, term("entry term", entry_term)?);
+    let id = LogId::new(LogIndex::ZERO, parse_term("entry term", entry_term)?);
     let kind = required("entry type", kind)?;
-    let data_len = usize::try_from(data_len).map_err(|_| negative("data_len", data_len))?;
+    let data_len = usize::try_from(data_len).map_err(|_| negative_error("data_len", data_len))?;
     let mut entry = build_entry(kind, id, conf)?;
     entry.checksum = checksum;
     Ok((entry, data_len))
@@ -402,7 +402,7 @@ fn build_entry(
     }
 }
 
-fn known_kind(number: i64) -> Option<EntryType> {
+fn known_entry_type(number: i64) -> Option<EntryType> {
     // Protobuf truncates an enum value to 32 bits.
     EntryType::try_from(number as i32).ok()
 }
@@ -414,7 +414,7 @@ fn add_peer(conf: &mut EntryPeers, field: u64, text: &str) -> Result<(), DecodeE
         7 => &mut conf.learners,
         _ => &mut conf.old_learners,
     };
-    list.push(peer("entry peer", Some(text))?);
+    list.push(parse_peer("entry peer", Some(text))?);
     Ok(())
 }
 
@@ -436,7 +436,7 @@ mod tests {
 
     #[test]
     fn rejects_varint_above_64_bits() {
-        let lease_number = |last| [&LEASE_NUMBER_KEY[..], &[0x80; 9], &[last]].concat();
+        let lease_number = |last_byte| [&LEASE_NUMBER_KEY[..], &[0x80; 9], &[last_byte]].concat();
         assert!(decode_with(&lease_number(1)).is_ok());
         assert!(decode_with(&lease_number(2)).is_err());
     }

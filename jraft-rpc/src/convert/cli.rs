@@ -9,7 +9,7 @@ use prost::Message;
 use super::DecodeError;
 use super::append::MAX_PEERS;
 use super::encoded::EncodedRequest;
-use super::fields::{group, optional_peer, parse, peer};
+use super::fields::{parse_group, parse_optional_peer, parse_message, parse_peer};
 use crate::bolt::Class;
 
 pub(super) fn encode(request: &CliRequest) -> EncodedRequest {
@@ -45,10 +45,10 @@ pub(super) fn encode(request: &CliRequest) -> EncodedRequest {
             Class::ResetLearnersRequest,
             &pb::ResetLearnersRequest { group_id, leader_id, learners: to_strings(learners) },
         ),
-        CliCommand::TransferLeader(to) => {
-            let peer_id = to.as_ref().map(PeerId::to_string);
-            let transfer = pb::TransferLeaderRequest { group_id, leader_id, peer_id };
-            EncodedRequest::from_message(Class::TransferLeaderRequest, &transfer)
+        CliCommand::TransferLeader(transferee) => {
+            let peer_id = transferee.as_ref().map(PeerId::to_string);
+            let message = pb::TransferLeaderRequest { group_id, leader_id, peer_id };
+            EncodedRequest::from_message(Class::TransferLeaderRequest, &message)
         }
         CliCommand::ResetPeer(peers) => EncodedRequest::from_message(
             Class::ResetPeerRequest,
@@ -68,65 +68,65 @@ pub(super) fn encode(request: &CliRequest) -> EncodedRequest {
 
 pub(super) fn decode(class: Class, content: &Bytes) -> Result<CliRequest, DecodeError> {
     check_size(content)?;
-    let (group_id, to, command) = match class {
+    let (group_id, target, command) = match class {
         Class::GetPeersRequest => {
-            let get: pb::GetPeersRequest = parse(content)?;
-            let only_alive = get.only_alive.unwrap_or_default();
-            let to = optional_peer("leader_id", get.leader_id.as_deref())?;
-            (get.group_id, to, CliCommand::GetPeers { only_alive })
+            let message: pb::GetPeersRequest = parse_message(content)?;
+            let only_alive = message.only_alive.unwrap_or_default();
+            let target = parse_optional_peer("leader_id", message.leader_id.as_deref())?;
+            (message.group_id, target, CliCommand::GetPeers { only_alive })
         }
         Class::AddPeerRequest => {
-            let add: pb::AddPeerRequest = parse(content)?;
-            let new = peer("peer_id", add.peer_id.as_deref())?;
-            (add.group_id, leader(add.leader_id)?, CliCommand::AddPeer(new))
+            let message: pb::AddPeerRequest = parse_message(content)?;
+            let new_peer = parse_peer("peer_id", message.peer_id.as_deref())?;
+            (message.group_id, parse_leader(message.leader_id)?, CliCommand::AddPeer(new_peer))
         }
         Class::RemovePeerRequest => {
-            let remove: pb::RemovePeerRequest = parse(content)?;
-            let old = peer("peer_id", remove.peer_id.as_deref())?;
-            (remove.group_id, leader(remove.leader_id)?, CliCommand::RemovePeer(old))
+            let message: pb::RemovePeerRequest = parse_message(content)?;
+            let removed_peer = parse_peer("peer_id", message.peer_id.as_deref())?;
+            (message.group_id, parse_leader(message.leader_id)?, CliCommand::RemovePeer(removed_peer))
         }
         Class::ChangePeersRequest => {
-            let change: pb::ChangePeersRequest = parse(content)?;
-            let new = peers("new_peers", &change.new_peers)?;
-            (change.group_id, leader(change.leader_id)?, CliCommand::ChangePeers(new))
+            let message: pb::ChangePeersRequest = parse_message(content)?;
+            let new_peers = parse_peers("new_peers", &message.new_peers)?;
+            (message.group_id, parse_leader(message.leader_id)?, CliCommand::ChangePeers(new_peers))
         }
         Class::AddLearnersRequest => {
-            let add: pb::AddLearnersRequest = parse(content)?;
-            let new = peers("learners", &add.learners)?;
-            (add.group_id, leader(add.leader_id)?, CliCommand::AddLearners(new))
+            let message: pb::AddLearnersRequest = parse_message(content)?;
+            let learners = parse_peers("learners", &message.learners)?;
+            (message.group_id, parse_leader(message.leader_id)?, CliCommand::AddLearners(learners))
         }
         Class::RemoveLearnersRequest => {
-            let remove: pb::RemoveLearnersRequest = parse(content)?;
-            let old = peers("learners", &remove.learners)?;
-            (remove.group_id, leader(remove.leader_id)?, CliCommand::RemoveLearners(old))
+            let message: pb::RemoveLearnersRequest = parse_message(content)?;
+            let learners = parse_peers("learners", &message.learners)?;
+            (message.group_id, parse_leader(message.leader_id)?, CliCommand::RemoveLearners(learners))
         }
         Class::ResetLearnersRequest => {
-            let reset: pb::ResetLearnersRequest = parse(content)?;
-            let new = peers("learners", &reset.learners)?;
-            (reset.group_id, leader(reset.leader_id)?, CliCommand::ResetLearners(new))
+            let message: pb::ResetLearnersRequest = parse_message(content)?;
+            let learners = parse_peers("learners", &message.learners)?;
+            (message.group_id, parse_leader(message.leader_id)?, CliCommand::ResetLearners(learners))
         }
         Class::TransferLeaderRequest => {
-            let transfer: pb::TransferLeaderRequest = parse(content)?;
-            let to = optional_peer("peer_id", transfer.peer_id.as_deref())?;
-            (transfer.group_id, leader(transfer.leader_id)?, CliCommand::TransferLeader(to))
+            let message: pb::TransferLeaderRequest = parse_message(content)?;
+            let transferee = parse_optional_peer("peer_id", message.peer_id.as_deref())?;
+            (message.group_id, parse_leader(message.leader_id)?, CliCommand::TransferLeader(transferee))
         }
         Class::ResetPeerRequest => {
-            let reset: pb::ResetPeerRequest = parse(content)?;
-            let new = peers("new_peers", &reset.new_peers)?;
-            let to = peer("peer_id", reset.peer_id.as_deref())?;
-            (reset.group_id, Some(to), CliCommand::ResetPeer(new))
+            let message: pb::ResetPeerRequest = parse_message(content)?;
+            let new_peers = parse_peers("new_peers", &message.new_peers)?;
+            let target = parse_peer("peer_id", message.peer_id.as_deref())?;
+            (message.group_id, Some(target), CliCommand::ResetPeer(new_peers))
         }
         Class::SnapshotRequest => {
-            let save: pb::SnapshotRequest = parse(content)?;
+            let message: pb::SnapshotRequest = parse_message(content)?;
             (
-                save.group_id,
-                optional_peer("peer_id", save.peer_id.as_deref())?,
+                message.group_id,
+                parse_optional_peer("peer_id", message.peer_id.as_deref())?,
                 CliCommand::Snapshot,
             )
         }
         _ => return Err(DecodeError::invalid("not a CLI request")),
     };
-    Ok(CliRequest { group: group(group_id.as_deref())?, peer: to, command, caller: String::new() })
+    Ok(CliRequest { group: parse_group(group_id.as_deref())?, peer: target, command, caller: String::new() })
 }
 
 /// Returns the class of the response to `command`.
@@ -145,8 +145,8 @@ pub(super) const fn response_class(command: &CliCommand) -> Class {
     }
 }
 
-fn leader(text: Option<String>) -> Result<Option<PeerId>, DecodeError> {
-    peer("leader_id", text.as_deref()).map(Some)
+fn parse_leader(text: Option<String>) -> Result<Option<PeerId>, DecodeError> {
+    parse_peer("leader_id", text.as_deref()).map(Some)
 }
 
 /// Limits the message size, because an empty string takes 2 bytes on the wire but 24 in memory.
@@ -160,12 +160,12 @@ fn check_size(content: &Bytes) -> Result<(), DecodeError> {
     Ok(())
 }
 
-fn peers(field: &str, ids: &[String]) -> Result<Vec<PeerId>, DecodeError> {
+fn parse_peers(field: &str, ids: &[String]) -> Result<Vec<PeerId>, DecodeError> {
     if ids.len() > MAX_PEERS {
-        let text = format!("{field} has {} peers, the maximum is {MAX_PEERS}", ids.len());
-        return Err(DecodeError::invalid(text));
+        let reason = format!("{field} has {} peers, the maximum is {MAX_PEERS}", ids.len());
+        return Err(DecodeError::invalid(reason));
     }
-    ids.iter().map(|text| peer(field, Some(text))).collect()
+    ids.iter().map(|text| parse_peer(field, Some(text))).collect()
 }
 
 fn to_strings(peers: &[PeerId]) -> Vec<String> {
@@ -174,8 +174,8 @@ fn to_strings(peers: &[PeerId]) -> Vec<String> {
 
 /// Encodes a response, and returns its class and content.
 pub(super) fn encode_response(response: &CliResponse) -> (Class, Vec<u8>) {
-    let (class, [first, second]) = match response {
-        CliResponse::Done => return (Class::ErrorResponse, done().encode_to_vec()),
+    let (class, [first_list, second_list]) = match response {
+        CliResponse::Done => return (Class::ErrorResponse, success_response().encode_to_vec()),
         CliResponse::Members(conf) => (Class::GetPeersResponse, [conf.peers(), conf.learners()]),
         CliResponse::AddPeer(voters) => (Class::AddPeerResponse, voters.lists()),
         CliResponse::RemovePeer(voters) => (Class::RemovePeerResponse, voters.lists()),
@@ -183,9 +183,9 @@ pub(super) fn encode_response(response: &CliResponse) -> (Class, Vec<u8>) {
         CliResponse::Learners(learners) => (Class::LearnersOpResponse, learners.lists()),
     };
     // A Java client never completes a call whose response is empty, so add error code 0 (success).
-    let error_response = (first.is_empty() && second.is_empty()).then(done);
+    let error_response = (first_list.is_empty() && second_list.is_empty()).then(success_response);
     let lists =
-        Lists { old_learners: to_strings(first), new_learners: to_strings(second), error_response };
+        PeerLists { old_learners: to_strings(first_list), new_learners: to_strings(second_list), error_response };
     (class, lists.encode_to_vec())
 }
 
@@ -198,9 +198,9 @@ pub(super) fn decode_response(
         return Ok((CliResponse::Done, None));
     }
     check_size(content)?;
-    let lists: Lists = parse(content)?;
-    let old = peers("field 1", &lists.old_learners)?;
-    let new = peers("field 2", &lists.new_learners)?;
+    let lists: PeerLists = parse_message(content)?;
+    let old = parse_peers("field 1", &lists.old_learners)?;
+    let new = parse_peers("field 2", &lists.new_learners)?;
     let response = match class {
         Class::GetPeersResponse => CliResponse::Members(Configuration::new(old, new)),
         Class::AddPeerResponse => CliResponse::AddPeer(PeerListChange { old, new }),
@@ -213,8 +213,8 @@ pub(super) fn decode_response(
 
 /// Every response except `Done` has this layout: peer lists in fields 1 and 2, and an optional
 /// error.
-type Lists = pb::LearnersOpResponse;
+type PeerLists = pb::LearnersOpResponse;
 
-const fn done() -> pb::ErrorResponse {
+const fn success_response() -> pb::ErrorResponse {
     pb::ErrorResponse { error_code: Some(0), error_msg: None }
 }

@@ -16,7 +16,7 @@ pub struct EncodedRequest {
     pub(super) header_len: usize,
     /// The content other than `metas` and `data`. `metas` is inserted at offset `split`.
     pub(super) fields: Vec<u8>,
-    pub(super) split: usize,
+    pub(super) metas_offset: usize,
     pub(super) metas: Bytes,
     pub(super) data: Bytes,
 }
@@ -36,14 +36,14 @@ impl EncodedRequest {
     pub(crate) fn put(self, out: &mut OutQueue, id: i32, timeout_ms: i32) {
         let kind = FrameKind::Request { one_way: false, timeout_ms };
         let lens = [self.class.len(), self.header_len, self.content_len()];
-        let (before, after) = self.fields.split_at(self.split);
+        let (fields_before_metas, fields_after_metas) = self.fields.split_at(self.metas_offset);
         let tail = out.tail();
         FixedHeader { kind, id, codec: CODEC_HESSIAN, lens }.put(tail);
         tail.extend_from_slice(self.class.as_bytes());
         tail.extend_from_slice(&self.fields[..self.header_len]);
-        tail.extend_from_slice(before);
+        tail.extend_from_slice(fields_before_metas);
         out.put_bytes(self.metas);
-        out.tail().extend_from_slice(after);
+        out.tail().extend_from_slice(fields_after_metas);
         out.put_bytes(self.data);
     }
 
@@ -59,6 +59,6 @@ impl EncodedRequest {
     }
 
     pub(super) const fn from_content(class: Cow<'static, str>, data: Bytes) -> Self {
-        Self { class, header_len: 0, fields: Vec::new(), split: 0, metas: Bytes::new(), data }
+        Self { class, header_len: 0, fields: Vec::new(), metas_offset: 0, metas: Bytes::new(), data }
     }
 }

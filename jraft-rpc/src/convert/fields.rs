@@ -6,7 +6,7 @@ use prost::Message;
 
 use super::DecodeError;
 
-pub(super) fn parse<M: Message + Default>(content: &Bytes) -> Result<M, DecodeError> {
+pub(super) fn parse_message<M: Message + Default>(content: &Bytes) -> Result<M, DecodeError> {
     M::decode(content.clone()).map_err(|error| DecodeError::Unparsable(error.to_string()))
 }
 
@@ -15,46 +15,46 @@ pub(super) fn required<T>(field: &str, value: Option<T>) -> Result<T, DecodeErro
     value.ok_or_else(|| DecodeError::Unparsable(format!("missing required field {field}")))
 }
 
-pub(super) fn group(text: Option<&str>) -> Result<GroupId, DecodeError> {
+pub(super) fn parse_group(text: Option<&str>) -> Result<GroupId, DecodeError> {
     required("group_id", text)?
         .parse()
         .map_err(|error| DecodeError::invalid(format!("group_id: {error}")))
 }
 
-pub(super) fn peer(field: &str, text: Option<&str>) -> Result<PeerId, DecodeError> {
+pub(super) fn parse_peer(field: &str, text: Option<&str>) -> Result<PeerId, DecodeError> {
     required(field, text)?
         .parse()
         .map_err(|error| DecodeError::invalid(format!("{field}: {error}")))
 }
 
 /// Parses an optional peer ID. An empty string counts as absent.
-pub(super) fn optional_peer(
+pub(super) fn parse_optional_peer(
     field: &str,
     text: Option<&str>,
 ) -> Result<Option<PeerId>, DecodeError> {
     let text = text.filter(|text| !text.is_empty());
-    text.map(|text| peer(field, Some(text))).transpose()
+    text.map(|text| parse_peer(field, Some(text))).transpose()
 }
 
 /// Parses a term, rejecting values that no election can reach. A node that adopted such a term
 /// would persist it and could never campaign again.
-pub(super) fn term(field: &str, value: Option<i64>) -> Result<Term, DecodeError> {
+pub(super) fn parse_term(field: &str, value: Option<i64>) -> Result<Term, DecodeError> {
     let value = required(field, value)?;
-    let term = u64::try_from(value).map(Term).map_err(|_| negative(field, value))?;
+    let term = u64::try_from(value).map(Term).map_err(|_| negative_error(field, value))?;
     if term > Term::MAX {
-        let last = Term::MAX;
+        let max_term = Term::MAX;
         return Err(DecodeError::invalid(format!(
-            "{field} exceeds the maximum term {last}: {value}"
+            "{field} exceeds the maximum term {max_term}: {value}"
         )));
     }
     Ok(term)
 }
 
-pub(super) fn index(field: &str, value: Option<i64>) -> Result<LogIndex, DecodeError> {
+pub(super) fn parse_index(field: &str, value: Option<i64>) -> Result<LogIndex, DecodeError> {
     let value = required(field, value)?;
-    u64::try_from(value).map(LogIndex).map_err(|_| negative(field, value))
+    u64::try_from(value).map(LogIndex).map_err(|_| negative_error(field, value))
 }
 
-pub(super) fn negative(field: &str, value: i64) -> DecodeError {
+pub(super) fn negative_error(field: &str, value: i64) -> DecodeError {
     DecodeError::invalid(format!("{field} is negative: {value}"))
 }

@@ -6,7 +6,7 @@ use jraft_spi::rpc::UserMessage;
 use jraft_spi::{Cause, ClusterId, LogId, PeerId, pb};
 
 use super::encoded::EncodedRequest;
-use super::fields::{group, index, optional_peer, parse, peer, required, term};
+use super::fields::{parse_group, parse_index, parse_optional_peer, parse_message, parse_peer, required, parse_term};
 use super::{DecodeError, append, cli, read_index, snapshot};
 use crate::bolt::Class;
 
@@ -32,27 +32,27 @@ pub fn encode_request(request: &RaftRequest, wall_ms: i64) -> EncodedRequest {
             },
         ),
         RaftRequest::AppendEntries(append) => append::encode(append),
-        RaftRequest::TimeoutNow(now) => EncodedRequest::from_message(
+        RaftRequest::TimeoutNow(timeout_now) => EncodedRequest::from_message(
             Class::TimeoutNowRequest,
             &pb::TimeoutNowRequest {
-                group_id: Some(now.group.to_string()),
-                server_id: Some(now.server.to_string()),
-                peer_id: Some(now.peer.to_string()),
-                term: Some(now.term.0.cast_signed()),
-                cluster_id: now.cluster_id.to_wire().collect(),
-                cause: (now.cause != Cause::Unknown).then(|| now.cause.to_string()),
+                group_id: Some(timeout_now.group.to_string()),
+                server_id: Some(timeout_now.server.to_string()),
+                peer_id: Some(timeout_now.peer.to_string()),
+                term: Some(timeout_now.term.0.cast_signed()),
+                cluster_id: timeout_now.cluster_id.to_wire().collect(),
+                cause: (timeout_now.cause != Cause::Unknown).then(|| timeout_now.cause.to_string()),
             },
         ),
-        RaftRequest::GetLeader(get) => EncodedRequest::from_message(
+        RaftRequest::GetLeader(message) => EncodedRequest::from_message(
             Class::GetLeaderRequest,
             &pb::GetLeaderRequest {
-                group_id: Some(get.group.to_string()),
-                peer_id: get.peer.as_ref().map(PeerId::to_string),
+                group_id: Some(message.group.to_string()),
+                peer_id: message.peer.as_ref().map(PeerId::to_string),
             },
         ),
         RaftRequest::ReadIndex(read) => read_index::encode(read),
         RaftRequest::InstallSnapshot(install) => snapshot::encode_install(install),
-        RaftRequest::GetFile(get) => snapshot::encode_get_file(get),
+        RaftRequest::GetFile(message) => snapshot::encode_get_file(message),
         RaftRequest::Cli(request) => cli::encode(request),
     }
 }
@@ -96,20 +96,20 @@ pub fn decode_request(
 }
 
 fn decode_ping(content: &Bytes) -> Result<(), DecodeError> {
-    let ping: pb::PingRequest = parse(content)?;
+    let ping: pb::PingRequest = parse_message(content)?;
     required("send_timestamp", ping.send_timestamp).map(drop)
 }
 
 fn decode_vote(content: &Bytes) -> Result<RequestVoteRequest, DecodeError> {
-    let vote: pb::RequestVoteRequest = parse(content)?;
+    let vote: pb::RequestVoteRequest = parse_message(content)?;
     Ok(RequestVoteRequest {
-        peer: peer("peer_id", vote.peer_id.as_deref())?,
-        group: group(vote.group_id.as_deref())?,
-        server: peer("server_id", vote.server_id.as_deref())?,
-        term: term("term", vote.term)?,
+        peer: parse_peer("peer_id", vote.peer_id.as_deref())?,
+        group: parse_group(vote.group_id.as_deref())?,
+        server: parse_peer("server_id", vote.server_id.as_deref())?,
+        term: parse_term("term", vote.term)?,
         last_log: LogId::new(
-            index("last_log_index", vote.last_log_index)?,
-            term("last_log_term", vote.last_log_term)?,
+            parse_index("last_log_index", vote.last_log_index)?,
+            parse_term("last_log_term", vote.last_log_term)?,
         ),
         pre_vote: required("pre_vote", vote.pre_vote)?,
         needs_all_votes: vote.needs_all_votes.unwrap_or_default(),
@@ -118,19 +118,19 @@ fn decode_vote(content: &Bytes) -> Result<RequestVoteRequest, DecodeError> {
 }
 
 fn decode_timeout_now(content: &Bytes) -> Result<TimeoutNowRequest, DecodeError> {
-    let now: pb::TimeoutNowRequest = parse(content)?;
+    let timeout_now: pb::TimeoutNowRequest = parse_message(content)?;
     Ok(TimeoutNowRequest {
-        peer: peer("peer_id", now.peer_id.as_deref())?,
-        group: group(now.group_id.as_deref())?,
-        server: peer("server_id", now.server_id.as_deref())?,
-        term: term("term", now.term)?,
-        cluster_id: ClusterId::from_wire(&now.cluster_id),
-        cause: now.cause.map(Cause::from).unwrap_or_default(),
+        peer: parse_peer("peer_id", timeout_now.peer_id.as_deref())?,
+        group: parse_group(timeout_now.group_id.as_deref())?,
+        server: parse_peer("server_id", timeout_now.server_id.as_deref())?,
+        term: parse_term("term", timeout_now.term)?,
+        cluster_id: ClusterId::from_wire(&timeout_now.cluster_id),
+        cause: timeout_now.cause.map(Cause::from).unwrap_or_default(),
     })
 }
 
 fn decode_get_leader(content: &Bytes) -> Result<GetLeaderRequest, DecodeError> {
-    let get: pb::GetLeaderRequest = parse(content)?;
-    let peer = optional_peer("peer_id", get.peer_id.as_deref())?;
-    Ok(GetLeaderRequest { peer, group: group(get.group_id.as_deref())? })
+    let message: pb::GetLeaderRequest = parse_message(content)?;
+    let peer = parse_optional_peer("peer_id", message.peer_id.as_deref())?;
+    Ok(GetLeaderRequest { peer, group: parse_group(message.group_id.as_deref())? })
 }

@@ -10,7 +10,7 @@ use jraft_spi::rpc::UserMessage;
 use jraft_spi::{LogIndex, RaftError, Status, pb};
 use prost::Message;
 
-use super::fields::{index, parse, peer, required, term};
+use super::fields::{parse_index, parse_message, parse_peer, required, parse_term};
 use super::{DecodeError, cli, read_index, snapshot};
 use crate::bolt::{Class, FixedHeader, ResponseFrame, ResponseStatus};
 
@@ -18,65 +18,65 @@ use crate::bolt::{Class, FixedHeader, ResponseFrame, ResponseStatus};
 pub fn encode_response(out: &mut impl BufMut, id: i32, codec: u8, response: &RaftResponse) {
     match response {
         RaftResponse::Ping => {
-            let ok = pb::ErrorResponse { error_code: Some(0), error_msg: Some("OK".to_owned()) };
-            put(out, id, codec, Class::ErrorResponse, &ok);
+            let success_response = pb::ErrorResponse { error_code: Some(0), error_msg: Some("OK".to_owned()) };
+            put_response(out, id, codec, Class::ErrorResponse, &success_response);
         }
         RaftResponse::RequestVote(vote) => {
             let term = Some(vote.term.0.cast_signed());
             let granted = Some(vote.granted);
-            let incarnation = Some(vote.incarnation).filter(|known| *known != 0);
+            let incarnation = Some(vote.incarnation).filter(|incarnation| *incarnation != 0);
             let rejection = vote.rejection.map(|rejection| rejection as u32);
-            let report = ReportFields::of(vote.report);
+            let report = ReportFields::from_report(vote.report);
             let vote = pb::RequestVoteResponse {
                 term,
                 granted,
                 error_response: None,
                 incarnation,
                 rejection,
-                protocol_version: report.level,
+                protocol_version: report.protocol_version,
                 app_version: report.app_version,
                 wall_ms: report.wall_ms,
                 halted_at: report.halted_at,
             };
-            put(out, id, codec, Class::RequestVoteResponse, &vote);
+            put_response(out, id, codec, Class::RequestVoteResponse, &vote);
         }
         RaftResponse::AppendEntries(append) => {
-            let report = ReportFields::of(append.report);
+            let report = ReportFields::from_report(append.report);
             let append = pb::AppendEntriesResponse {
                 term: Some(append.term.0.cast_signed()),
                 success: Some(append.success),
                 last_log_index: append.last_log_index.map(|index| index.0.cast_signed()),
                 error_response: None,
-                incarnation: Some(append.incarnation).filter(|known| *known != 0),
+                incarnation: Some(append.incarnation).filter(|incarnation| *incarnation != 0),
                 lease_number: Some(append.lease).filter(|lease| *lease != 0),
-                protocol_version: report.level,
+                protocol_version: report.protocol_version,
                 app_version: report.app_version,
                 wall_ms: report.wall_ms,
                 halted_at: report.halted_at,
-                applied: append.report.applied.map_or_else(Vec::new, write_applied),
+                applied: append.report.applied.map_or_else(Vec::new, encode_applied_hash),
             };
-            put(out, id, codec, Class::AppendEntriesResponse, &append);
+            put_response(out, id, codec, Class::AppendEntriesResponse, &append);
         }
-        RaftResponse::TimeoutNow(now) => {
-            let term = Some(now.term.0.cast_signed());
-            let success = Some(now.success);
-            let now = pb::TimeoutNowResponse { term, success, error_response: None };
-            put(out, id, codec, Class::TimeoutNowResponse, &now);
+        RaftResponse::TimeoutNow(timeout_now) => {
+            let term = Some(timeout_now.term.0.cast_signed());
+            let success = Some(timeout_now.success);
+            let timeout_now = pb::TimeoutNowResponse { term, success, error_response: None };
+            put_response(out, id, codec, Class::TimeoutNowResponse, &timeout_now);
         }
         RaftResponse::GetLeader(leader) => {
             let leader_id = Some(leader.to_string());
             let leader = pb::GetLeaderResponse { leader_id, error_response: None };
-            put(out, id, codec, Class::GetLeaderResponse, &leader);
+            put_response(out, id, codec, Class::GetLeaderResponse, &leader);
         }
         RaftResponse::ReadIndex(read) => {
-            put(out, id, codec, Class::ReadIndexResponse, &read_index::response(*read));
+            put_response(out, id, codec, Class::ReadIndexResponse, &read_index::to_pb_response(*read));
         }
         RaftResponse::InstallSnapshot(install) => {
-            let install = snapshot::install_response(*install);
-            put(out, id, codec, Class::InstallSnapshotResponse, &install);
+            let install = snapshot::to_pb_install_response(*install);
+            put_response(out, id, codec, Class::InstallSnapshotResponse, &install);
         }
-        RaftResponse::GetFile(part) => {
-            put(out, id, codec, Class::GetFileResponse, &snapshot::file_response(part));
+        RaftResponse::GetFile(chunk) => {
+            put_response(out, id, codec, Class::GetFileResponse, &snapshot::to_pb_file_response(chunk));
         }
         RaftResponse::Cli(response) => {
             let (class, content) = cli::encode_response(response);
@@ -94,12 +94,12 @@ pub fn encode_error(out: &mut impl BufMut, id: i32, codec: u8, status: &Status) 
     if error_code == 0 {
         error_code = RaftError::EINTERNAL.number();
     }
-    let error_msg = Some(status.message()).filter(|text| !text.is_empty()).map(str::to_owned);
+    let error_msg = Some(status.message()).filter(|message| !message.is_empty()).map(str::to_owned);
     let error = pb::ErrorResponse { error_code: Some(error_code), error_msg };
-    put(out, id, codec, Class::ErrorResponse, &error);
+    put_response(out, id, codec, Class::ErrorResponse, &error);
 }
 
-fn put(out: &mut impl BufMut, id: i32, codec: u8, class: Class, message: &impl Message) {
+fn put_response(out: &mut impl BufMut, id: i32, codec: u8, class: Class, message: &impl Message) {
     let len = message.encoded_len();
     debug_assert!(len > 0, "a Java client never completes a call whose response is empty");
     FixedHeader::put_success(out, id, codec, class.name(), len);
@@ -131,7 +131,7 @@ pub enum Expected {
 
 impl Expected {
     /// Returns the type of response that `request` expects.
-    pub const fn of(request: &RaftRequest) -> Self {
+    pub const fn for_request(request: &RaftRequest) -> Self {
         match request {
             RaftRequest::Ping => Self::Ping,
             RaftRequest::RequestVote(_) => Self::RequestVote,
@@ -200,112 +200,112 @@ pub fn decode_response(
             Ok(RaftResponse::Cli(response))
         }
         Expected::RequestVote => {
-            let vote: pb::RequestVoteResponse = parse(content)?;
+            let vote: pb::RequestVoteResponse = parse_message(content)?;
             check_error_response(vote.error_response)?;
             Ok(RaftResponse::RequestVote(RequestVoteResponse {
-                term: term("term", vote.term)?,
+                term: parse_term("term", vote.term)?,
                 granted: required("granted", vote.granted)?,
                 incarnation: vote.incarnation.unwrap_or_default(),
                 rejection: vote.rejection.and_then(VoteRejection::from_number),
                 report: ReportFields {
-                    level: vote.protocol_version,
+                    protocol_version: vote.protocol_version,
                     app_version: vote.app_version,
                     wall_ms: vote.wall_ms,
                     halted_at: vote.halted_at,
                 }
-                .read(),
+                .into_report(),
             }))
         }
         Expected::AppendEntries => decode_append(content),
         Expected::TimeoutNow => {
-            let now: pb::TimeoutNowResponse = parse(content)?;
-            check_error_response(now.error_response)?;
-            let term = term("term", now.term)?;
-            let success = required("success", now.success)?;
+            let timeout_now: pb::TimeoutNowResponse = parse_message(content)?;
+            check_error_response(timeout_now.error_response)?;
+            let term = parse_term("term", timeout_now.term)?;
+            let success = required("success", timeout_now.success)?;
             Ok(RaftResponse::TimeoutNow(TimeoutNowResponse { term, success }))
         }
         Expected::GetLeader => {
-            let leader: pb::GetLeaderResponse = parse(content)?;
+            let leader: pb::GetLeaderResponse = parse_message(content)?;
             check_error_response(leader.error_response)?;
-            Ok(RaftResponse::GetLeader(peer("leader_id", leader.leader_id.as_deref())?))
+            Ok(RaftResponse::GetLeader(parse_peer("leader_id", leader.leader_id.as_deref())?))
         }
         Expected::ReadIndex => {
-            let read: pb::ReadIndexResponse = parse(content)?;
+            let read: pb::ReadIndexResponse = parse_message(content)?;
             check_error_response(read.error_response)?;
-            let index = index("index", read.index)?;
+            let index = parse_index("index", read.index)?;
             let success = required("success", read.success)?;
             Ok(RaftResponse::ReadIndex(ReadIndexResponse { index, success }))
         }
         Expected::InstallSnapshot => {
-            let install: pb::InstallSnapshotResponse = parse(content)?;
+            let install: pb::InstallSnapshotResponse = parse_message(content)?;
             check_error_response(install.error_response)?;
-            let term = term("term", install.term)?;
+            let term = parse_term("term", install.term)?;
             let success = required("success", install.success)?;
             Ok(RaftResponse::InstallSnapshot(InstallSnapshotResponse { term, success }))
         }
         Expected::GetFile => {
-            let part: pb::GetFileResponse = parse(content)?;
-            check_error_response(part.error_response)?;
-            let eof = required("eof", part.eof)?;
-            let data = required("data", part.data)?;
+            let chunk: pb::GetFileResponse = parse_message(content)?;
+            check_error_response(chunk.error_response)?;
+            let eof = required("eof", chunk.eof)?;
+            let data = required("data", chunk.data)?;
             Ok(RaftResponse::GetFile(GetFileResponse { data, eof }))
         }
     }
 }
 
 fn decode_append(content: &Bytes) -> Result<RaftResponse, ResponseError> {
-    let append: pb::AppendEntriesResponse = parse(content)?;
+    let append: pb::AppendEntriesResponse = parse_message(content)?;
     check_error_response(append.error_response)?;
-    let last = append.last_log_index.map(|last| index("last_log_index", Some(last))).transpose()?;
+    let last_log_index = append.last_log_index.map(|last_log_index| parse_index("last_log_index", Some(last_log_index))).transpose()?;
     let fields = ReportFields {
-        level: append.protocol_version,
+        protocol_version: append.protocol_version,
         app_version: append.app_version,
         wall_ms: append.wall_ms,
         halted_at: append.halted_at,
     };
     Ok(RaftResponse::AppendEntries(AppendEntriesResponse {
-        term: term("term", append.term)?,
+        term: parse_term("term", append.term)?,
         success: required("success", append.success)?,
-        last_log_index: last,
+        last_log_index,
         incarnation: append.incarnation.unwrap_or_default(),
         lease: append.lease_number.unwrap_or_default(),
-        report: MemberReport { applied: read_applied(&append.applied), ..fields.read() },
+        report: MemberReport { applied: decode_applied_hash(&append.applied), ..fields.into_report() },
     }))
 }
 
-fn write_applied(AppliedHash { after, last: upto, hash: sum }: AppliedHash) -> Vec<u64> {
-    vec![after.0, upto.0, sum]
+fn encode_applied_hash(AppliedHash { after, last, hash }: AppliedHash) -> Vec<u64> {
+    vec![after.0, last.0, hash]
 }
 
 /// Returns `None` if the field is absent, or has a layout from a newer version.
-fn read_applied(numbers: &[u64]) -> Option<AppliedHash> {
-    let [after, upto, sum] = *numbers else { return None };
-    Some(AppliedHash { after: LogIndex(after), last: LogIndex(upto), hash: sum })
+fn decode_applied_hash(numbers: &[u64]) -> Option<AppliedHash> {
+    let [after, last, hash] = *numbers else { return None };
+    Some(AppliedHash { after: LogIndex(after), last: LogIndex(last), hash })
 }
 
 /// The [`MemberReport`] fields common to vote and append responses. Default values are omitted.
 struct ReportFields {
-    level: Option<u32>,
+    protocol_version: Option<u32>,
     app_version: Option<u32>,
     wall_ms: Option<u64>,
     halted_at: Option<u64>,
 }
 
 impl ReportFields {
-    fn of(MemberReport { versions: readable, wall_ms, halted_at, .. }: MemberReport) -> Self {
+    fn from_report(MemberReport { versions, wall_ms, halted_at, .. }: MemberReport) -> Self {
         Self {
-            level: Some(readable.protocol_version).filter(|level| *level > 1),
-            app_version: Some(readable.app_version).filter(|version| *version > 1),
-            wall_ms: Some(wall_ms).filter(|wall| *wall != 0),
+            protocol_version: Some(versions.protocol_version).filter(|protocol_version| *protocol_version > 1),
+            app_version: Some(versions.app_version).filter(|version| *version > 1),
+            wall_ms: Some(wall_ms).filter(|ms| *ms != 0),
             halted_at: halted_at.map(|index| index.0),
         }
     }
 
-    fn read(self) -> MemberReport {
-        let level = self.level.unwrap_or_default();
+    fn into_report(self) -> MemberReport {
+        let protocol_version = self.protocol_version.unwrap_or_default();
         let app_version = self.app_version.unwrap_or_default();
         MemberReport {
-            versions: SupportedVersions::from_numbers(level, app_version),
+            versions: SupportedVersions::from_numbers(protocol_version, app_version),
             wall_ms: self.wall_ms.unwrap_or_default(),
             halted_at: self.halted_at.map(|index| LogIndex(index.min(MAX_INDEX))),
             applied: None,
@@ -323,12 +323,12 @@ const MAX_INDEX: u64 = i64::MAX as u64;
 /// processor), and [`ResponseError::Unexpected`] if the class name is empty or not UTF-8.
 pub fn decode_user_response(frame: &ResponseFrame) -> Result<UserMessage, ResponseError> {
     if is_no_processor(frame) {
-        let text = format!(
+        let message = format!(
             "the server has no processor for this request; check that it runs the expected \
              application (bolt status {})",
             frame.status
         );
-        return Err(ResponseError::Remote(Status::new(RaftError::ENOENT, text)));
+        return Err(ResponseError::Remote(Status::new(RaftError::ENOENT, message)));
     }
     check_failure(frame)?;
     match std::str::from_utf8(&frame.class) {
@@ -342,10 +342,10 @@ pub fn decode_user_response(frame: &ResponseFrame) -> Result<UserMessage, Respon
 /// Our servers send an empty `SERVER_EXCEPTION` only in this case. A Java server attaches an
 /// exception both when the processor is missing and when it throws, which is inconclusive.
 fn is_no_processor(frame: &ResponseFrame) -> bool {
-    let bare = frame.class.is_empty() && frame.content.is_empty();
+    let is_empty = frame.class.is_empty() && frame.content.is_empty();
     match frame.status {
         ResponseStatus::NO_PROCESSOR => true,
-        ResponseStatus::SERVER_EXCEPTION => bare,
+        ResponseStatus::SERVER_EXCEPTION => is_empty,
         _ => false,
     }
 }
@@ -355,12 +355,12 @@ fn is_no_processor(frame: &ResponseFrame) -> bool {
 fn check_failure(frame: &ResponseFrame) -> Result<Option<Class>, ResponseError> {
     if frame.status != ResponseStatus::SUCCESS {
         // The content is empty or a serialized Java exception, which is ignored.
-        let text = format!("the server responded with bolt status {}", frame.status);
-        return Err(ResponseError::Remote(Status::new(RaftError::EINTERNAL, text)));
+        let message = format!("the server responded with bolt status {}", frame.status);
+        return Err(ResponseError::Remote(Status::new(RaftError::EINTERNAL, message)));
     }
     let class = Class::find(&frame.class);
     if class == Some(Class::ErrorResponse) {
-        check_error_response(Some(parse(&frame.content)?))?;
+        check_error_response(Some(parse_message(&frame.content)?))?;
     }
     Ok(class)
 }
@@ -371,17 +371,17 @@ fn check_error_response(error: Option<pb::ErrorResponse>) -> Result<(), Response
     match required("error_code", error.error_code)? {
         0 => Ok(()),
         code => {
-            let text = error.error_msg.unwrap_or_default();
-            Err(ResponseError::Remote(Status::from_wire(code, text)))
+            let message = error.error_msg.unwrap_or_default();
+            Err(ResponseError::Remote(Status::from_wire(code, message)))
         }
     }
 }
 
 /// Builds an error with the class name, truncated and escaped.
 fn unexpected_class(frame: &ResponseFrame) -> ResponseError {
-    let shown = &frame.class[..frame.class.len().min(MAX_LOGGED_NAME_LEN)];
-    let shown = String::from_utf8_lossy(shown).escape_debug().to_string();
-    ResponseError::Unexpected(format!("class \"{shown}\" of {} bytes", frame.content.len()))
+    let name = &frame.class[..frame.class.len().min(MAX_LOGGED_NAME_LEN)];
+    let name = String::from_utf8_lossy(name).escape_debug().to_string();
+    ResponseError::Unexpected(format!("class \"{name}\" of {} bytes", frame.content.len()))
 }
 
 const MAX_LOGGED_NAME_LEN: usize = 100;

@@ -9,7 +9,7 @@ use jraft_spi::{ClusterId, RaftError, Status, pb};
 
 use super::DecodeError;
 use super::encoded::EncodedRequest;
-use super::fields::{group, parse, peer, required, term};
+use super::fields::{parse_group, parse_message, parse_peer, required, parse_term};
 use crate::bolt::Class;
 
 pub(super) fn encode_install(install: &InstallSnapshotRequest) -> EncodedRequest {
@@ -35,14 +35,14 @@ pub(super) fn decode_install(content: &Bytes) -> Result<InstallSnapshotRequest, 
             content.len()
         )));
     }
-    let install: pb::InstallSnapshotRequest = parse(content)?;
+    let install: pb::InstallSnapshotRequest = parse_message(content)?;
     let meta = required("meta", install.meta)?;
     let uri = required("uri", install.uri)?;
     Ok(InstallSnapshotRequest {
-        peer: peer("peer_id", install.peer_id.as_deref())?,
-        group: group(install.group_id.as_deref())?,
-        server: peer("server_id", install.server_id.as_deref())?,
-        term: term("term", install.term)?,
+        peer: parse_peer("peer_id", install.peer_id.as_deref())?,
+        group: parse_group(install.group_id.as_deref())?,
+        server: parse_peer("server_id", install.server_id.as_deref())?,
+        term: parse_term("term", install.term)?,
         cluster_id: ClusterId::from_wire(&install.cluster_id),
         last: read_snapshot_meta(&meta)
             .map_err(|reason| DecodeError::invalid(format!("invalid snapshot metadata: {reason}")))?
@@ -53,44 +53,44 @@ pub(super) fn decode_install(content: &Bytes) -> Result<InstallSnapshotRequest, 
     })
 }
 
-pub(super) fn encode_get_file(get: &GetFileRequest) -> EncodedRequest {
+pub(super) fn encode_get_file(message: &GetFileRequest) -> EncodedRequest {
     EncodedRequest::from_message(
         Class::GetFileRequest,
         &pb::GetFileRequest {
-            reader_id: Some(get.reader_id),
-            filename: Some(get.name.clone()),
-            count: Some(get.count.cast_signed()),
-            offset: Some(get.offset.cast_signed()),
+            reader_id: Some(message.reader_id),
+            filename: Some(message.name.clone()),
+            count: Some(message.count.cast_signed()),
+            offset: Some(message.offset.cast_signed()),
             read_partly: Some(true),
         },
     )
 }
 
 pub(super) fn decode_get_file(content: &Bytes) -> Result<GetFileRequest, DecodeError> {
-    let get: pb::GetFileRequest = parse(content)?;
-    let offset = required("offset", get.offset)?;
-    let count = required("count", get.count)?;
-    let reader_id = required("reader_id", get.reader_id)?;
-    let name = required("filename", get.filename)?;
-    let bad = |problem: &str| {
+    let message: pb::GetFileRequest = parse_message(content)?;
+    let offset = required("offset", message.offset)?;
+    let count = required("count", message.count)?;
+    let reader_id = required("reader_id", message.reader_id)?;
+    let name = required("filename", message.filename)?;
+    let invalid_request = |problem: &str| {
         let text = format!("Invalid request: {problem}, offset={offset}, count={count}");
         DecodeError::Invalid(Status::new(RaftError::EREQUEST, text))
     };
     if name.len() > MAX_NAME_BYTES {
-        return Err(bad(&format!("file name of {} bytes", name.len())));
+        return Err(invalid_request(&format!("file name of {} bytes", name.len())));
     }
     Ok(GetFileRequest {
         reader_id,
         name,
-        offset: u64::try_from(offset).map_err(|_| bad("negative offset"))?,
+        offset: u64::try_from(offset).map_err(|_| invalid_request("negative offset"))?,
         count: u64::try_from(count)
             .ok()
             .filter(|n| *n > 0)
-            .ok_or_else(|| bad("count is not positive"))?,
+            .ok_or_else(|| invalid_request("count is not positive"))?,
     })
 }
 
-pub(super) fn install_response(install: InstallSnapshotResponse) -> pb::InstallSnapshotResponse {
+pub(super) fn to_pb_install_response(install: InstallSnapshotResponse) -> pb::InstallSnapshotResponse {
     let term = Some(install.term.0.cast_signed());
     let success = Some(install.success);
     pb::InstallSnapshotResponse { term, success, error_response: None }
@@ -98,11 +98,11 @@ pub(super) fn install_response(install: InstallSnapshotResponse) -> pb::InstallS
 
 /// Builds the response. A SOFAJRaft follower advances its offset by `read_size`, and expects -1 at
 /// the end of the file.
-pub(super) fn file_response(part: &GetFileResponse) -> pb::GetFileResponse {
-    let read_size = if part.eof { -1 } else { part.data.len() as i64 };
+pub(super) fn to_pb_file_response(chunk: &GetFileResponse) -> pb::GetFileResponse {
+    let read_size = if chunk.eof { -1 } else { chunk.data.len() as i64 };
     pb::GetFileResponse {
-        eof: Some(part.eof),
-        data: Some(part.data.clone()),
+        eof: Some(chunk.eof),
+        data: Some(chunk.data.clone()),
         read_size: Some(read_size),
         error_response: None,
     }

@@ -29,7 +29,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Returns a reader for a nested message. Its ranges remain relative to the outer message.
-    pub(crate) const fn inner(&self, range: &Range<usize>) -> Self {
+    pub(crate) const fn nested(&self, range: &Range<usize>) -> Self {
         Self { bytes: self.bytes, offset: range.start, end: range.end }
     }
 
@@ -169,14 +169,14 @@ pub(crate) const fn varint_len(value: u64) -> usize {
 
 /// Appends a varint field. `tag` is the one-byte key.
 #[inline]
-pub(crate) fn put_varint_field(out: &mut Vec<u8>, tag: u8, value: u64) {
-    out.push(tag);
+pub(crate) fn put_varint_field(out: &mut Vec<u8>, key: u8, value: u64) {
+    out.push(key);
     put_varint(out, value);
 }
 
 /// Appends a string field. `tag` is `field_number << 3 | 2`.
-pub(crate) fn put_string(out: &mut Vec<u8>, tag: u8, text: &str) {
-    put_varint_field(out, tag, text.len() as u64);
+pub(crate) fn put_string(out: &mut Vec<u8>, key: u8, text: &str) {
+    put_varint_field(out, key, text.len() as u64);
     out.extend_from_slice(text.as_bytes());
 }
 
@@ -205,8 +205,8 @@ mod tests {
         let key = Key { field: 1, wire_type: LENGTH_DELIMITED };
         assert!(Reader::new(&[3, 1, 2]).range(key).is_err());
         assert!(Reader::new(&[0xff; 10]).range(key).is_err());
-        let huge = [0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 1];
-        assert!(Reader::new(&huge).range(key).is_err());
+        let max_varint = [0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 1];
+        assert!(Reader::new(&max_varint).range(key).is_err());
         assert!(Reader::new(&[1, 2, 3]).skip(Key { field: 1, wire_type: 5 }).is_err());
         assert!(Reader::new(&[1, 2, 3]).skip(Key { field: 1, wire_type: 3 }).is_err());
         assert!(Reader::new(&[0]).key().is_err());

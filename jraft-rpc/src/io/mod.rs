@@ -74,7 +74,7 @@ pub trait Net: Send + Sync + 'static {
     /// # Errors
     /// Returns `AddrInUse` if the port is taken, `InvalidInput` if its number is out of range, and
     /// `AddrNotAvailable` if the address is not local.
-    fn listen(&self, at: &Endpoint) -> BoxFuture<'static, io::Result<Box<dyn Accept>>>;
+    fn listen(&self, endpoint: &Endpoint) -> BoxFuture<'static, io::Result<Box<dyn Accept>>>;
 }
 
 /// A listening port. Dropping it closes the port.
@@ -136,7 +136,7 @@ pub trait Acceptor: Send + Sync {
     fn handshake<'a>(
         &'a self,
         stream: Box<dyn Stream>,
-        from: &'a str,
+        client_addr: &'a str,
     ) -> BoxFuture<'a, io::Result<Authenticated>>;
 
     /// Returns the handshake and certificate statistics.
@@ -168,12 +168,12 @@ pub struct PeerIdentity {
 pub type HostCheck = Box<dyn Fn(&str) -> bool + Send + Sync>;
 
 /// Returns the host part of [`Accepted::from`].
-pub(crate) fn host_of(from: &str) -> &str {
-    from.rsplit_once(':').map_or(from, |(host, _)| host)
+pub(crate) fn address_host(client_addr: &str) -> &str {
+    client_addr.rsplit_once(':').map_or(client_addr, |(host, _)| host)
 }
 
 /// Validates the endpoint's port number.
-fn port_number(at: &Endpoint) -> io::Result<u16> {
-    let invalid = |_| io::Error::new(io::ErrorKind::InvalidInput, format!("{at}: invalid port"));
-    u16::try_from(at.port()).map_err(invalid)
+fn port_number(endpoint: &Endpoint) -> io::Result<u16> {
+    let invalid_port = |_| io::Error::new(io::ErrorKind::InvalidInput, format!("{endpoint}: invalid port"));
+    u16::try_from(endpoint.port()).map_err(invalid_port)
 }

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
-use super::{Accepted, Stream, host_of};
+use super::{Accepted, Stream, address_host};
 
 /// The connections of one port that have not authenticated yet.
 ///
@@ -47,13 +47,13 @@ enum Stage {
 }
 
 /// Connections by ID, which is their order of arrival.
-type ByAge = BTreeMap<u64, Arc<Entry>>;
+type ConnectionsById = BTreeMap<u64, Arc<Entry>>;
 
 #[derive(Default)]
 struct Table {
     next_id: u64,
     /// For each stage, the connections by source host. No host has an empty map.
-    stages: [BTreeMap<String, ByAge>; 3],
+    stages: [BTreeMap<String, ConnectionsById>; 3],
 }
 
 impl PendingConnections {
@@ -86,13 +86,13 @@ impl PendingConnections {
         table.next_id += 1;
         let entry = Arc::new(Entry {
             id: table.next_id,
-            host: host_of(&from).to_owned(),
+            host: address_host(&from).to_owned(),
             table: Arc::clone(&self.table),
             evicted: Notify::new(),
             permit: Mutex::new(Some(permit.expect("the semaphore is never closed"))),
         });
         table.insert(Stage::Silent, Arc::clone(&entry));
-        let stream = Box::new(Tracked { stream, stage: Stage::Silent, entry: Arc::clone(&entry) });
+        let stream = Box::new(TrackedStream { stream, stage: Stage::Silent, entry: Arc::clone(&entry) });
         (Accepted { stream, from }, PendingSlot(entry))
     }
 
@@ -133,31 +133,31 @@ impl Table {
     fn remove(&mut self, entry: &Entry) -> Option<Arc<Entry>> {
         self.stages.iter_mut().find_map(|hosts| {
             let connections = hosts.get_mut(&entry.host)?;
-            let removed = connections.remove(&entry.id);
+            let removed_entry = connections.remove(&entry.id);
             if connections.is_empty() {
                 hosts.remove(&entry.host);
             }
-            removed
+            removed_entry
         })
     }
 
     fn victim(&self) -> Option<Arc<Entry>> {
         // `max_by_key` returns the last maximum, so a tie goes against the earlier stage.
         let stages = self.stages.iter().rev();
-        let hosts = stages.max_by_key(|hosts| hosts.values().map(ByAge::len).sum::<usize>())?;
-        let host = hosts.values().max_by_key(|host| (host.len(), Reverse(host.keys().next())))?;
-        host.values().next().cloned()
+        let hosts = stages.max_by_key(|hosts| hosts.values().map(ConnectionsById::len).sum::<usize>())?;
+        let connections = hosts.values().max_by_key(|connections| (connections.len(), Reverse(connections.keys().next())))?;
+        connections.values().next().cloned()
     }
 }
 
 /// A stream that advances the stage of its connection on the first read and the first write.
-struct Tracked {
+struct TrackedStream {
     stream: Box<dyn Stream>,
     stage: Stage,
     entry: Arc<Entry>,
 }
 
-impl Tracked {
+impl TrackedStream {
     fn advance(&mut self, stage: Stage) {
         if self.stage < stage {
             self.stage = stage;
@@ -169,19 +169,19 @@ impl Tracked {
     }
 }
 
-impl AsyncRead for Tracked {
+impl AsyncRead for TrackedStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let read = ready!(Pin::new(&mut self.stream).poll_read(context, buffer));
+        let result = ready!(Pin::new(&mut self.stream).poll_read(context, buffer));
         self.advance(Stage::Received);
-        Poll::Ready(read)
+        Poll::Ready(result)
     }
 }
 
-impl AsyncWrite for Tracked {
+impl AsyncWrite for TrackedStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -224,13 +224,13 @@ mod tests {
 
     use super::*;
 
-    fn accepted(from: &str) -> Accepted {
+    fn fake_connection(from: &str) -> Accepted {
         let stream = tokio::io::join(tokio::io::repeat(0), tokio::io::sink());
         Accepted { stream: Box::new(stream), from: from.to_owned() }
     }
 
     fn add(pool: &PendingConnections, from: &str, stage: Stage) -> PendingSlot {
-        let (mut connection, slot) = pool.add(accepted(from)).now_or_never().unwrap();
+        let (mut connection, slot) = pool.add(fake_connection(from)).now_or_never().unwrap();
         if stage >= Stage::Received {
             connection.stream.read_u8().now_or_never().unwrap().unwrap();
         }
@@ -243,7 +243,7 @@ mod tests {
     /// Returns the indexes of the first `count` connections that are evicted.
     fn eviction_order(connections: &[(&str, Stage)], count: usize) -> Vec<usize> {
         let pool = PendingConnections::new(connections.len());
-        let slots: Vec<_> = connections.iter().map(|(from, to)| add(&pool, from, *to)).collect();
+        let slots: Vec<_> = connections.iter().map(|(from, stage)| add(&pool, from, *stage)).collect();
         let evict = |_| {
             assert!(pool.evict());
             slots.iter().position(|slot| slot.evicted().now_or_never().is_some()).unwrap()
@@ -252,22 +252,22 @@ mod tests {
     }
 
     #[test]
-    fn a_flood_from_one_host_spares_other_hosts() {
+    fn single_host_flood_does_not_evict_other_hosts() {
         let hosts = ["member:1", "flood:1", "flood:2", "flood:3"];
         assert_eq!(eviction_order(&hosts.map(|from| (from, Stage::Silent)), 3), [1, 2, 0]);
     }
 
     #[test]
-    fn a_flood_in_one_stage_spares_other_stages() {
+    fn single_stage_flood_does_not_evict_other_stages() {
         let stages = [Stage::Silent, Stage::Received, Stage::Responded];
-        for flood in stages {
-            for other in stages.into_iter().filter(|other| *other != flood) {
+        for flood_stage in stages {
+            for other_stage in stages.into_iter().filter(|other_stage| *other_stage != flood_stage) {
                 let connections = [
-                    ("a:1", other),
-                    ("a:2", other),
-                    ("a:3", flood),
-                    ("b:1", flood),
-                    ("c:1", flood),
+                    ("a:1", other_stage),
+                    ("a:2", other_stage),
+                    ("a:3", flood_stage),
+                    ("b:1", flood_stage),
+                    ("c:1", flood_stage),
                 ];
                 assert_eq!(eviction_order(&connections, 1), [2]);
             }
@@ -275,10 +275,10 @@ mod tests {
     }
 
     #[test]
-    fn a_full_pool_waits_until_the_evicted_connection_is_closed() {
+    fn full_pool_waits_for_evicted_connection_to_close() {
         let pool = PendingConnections::new(1);
         let first = add(&pool, "a:1", Stage::Silent);
-        let mut second = pin!(pool.add(accepted("a:2")));
+        let mut second = pin!(pool.add(fake_connection("a:2")));
         assert!(second.as_mut().now_or_never().is_none());
         assert!(first.evicted().now_or_never().is_some());
         drop(first);
@@ -286,9 +286,9 @@ mod tests {
     }
 
     #[test]
-    fn a_released_connection_is_not_evicted() {
+    fn released_connection_is_not_evicted() {
         let pool = PendingConnections::new(1);
-        let (mut connection, slot) = pool.add(accepted("a:1")).now_or_never().unwrap();
+        let (mut connection, slot) = pool.add(fake_connection("a:1")).now_or_never().unwrap();
         slot.release();
         connection.stream.read_u8().now_or_never().unwrap().unwrap();
         assert!(!pool.is_full() && !pool.evict());

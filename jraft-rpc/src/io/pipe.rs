@@ -25,28 +25,28 @@ impl PipeNet {
     }
 
     fn open(&self, to: &Endpoint) -> io::Result<DuplexStream> {
-        let (ours, theirs) = tokio::io::duplex(PIPE_BYTES);
-        let refused = || io::Error::from(io::ErrorKind::ConnectionRefused);
+        let (client_end, server_end) = tokio::io::duplex(PIPE_BYTES);
+        let connection_refused = || io::Error::from(io::ErrorKind::ConnectionRefused);
         let ports = self.0.lock();
-        ports.get(to).ok_or_else(refused)?.try_send(theirs).map_err(|_| refused())?;
-        Ok(ours)
+        ports.get(to).ok_or_else(connection_refused)?.try_send(server_end).map_err(|_| connection_refused())?;
+        Ok(client_end)
     }
 
-    fn bind(&self, at: &Endpoint) -> io::Result<PipeAccept> {
+    fn bind(&self, endpoint: &Endpoint) -> io::Result<PipeAccept> {
         let mut ports = self.0.lock();
-        let mut at = at.clone();
-        if port_number(&at)? == 0 {
-            let is_free = |port: &i32| !ports.contains_key(&Endpoint::new(at.host(), *port));
-            let free = (FIRST_PORT..=i32::from(u16::MAX)).find(is_free);
-            let free = free.ok_or_else(|| io::Error::from(io::ErrorKind::AddrInUse))?;
-            at = Endpoint::new(at.host(), free);
+        let mut endpoint = endpoint.clone();
+        if port_number(&endpoint)? == 0 {
+            let is_free = |port: &i32| !ports.contains_key(&Endpoint::new(endpoint.host(), *port));
+            let free_port = (FIRST_EPHEMERAL_PORT..=i32::from(u16::MAX)).find(is_free);
+            let free_port = free_port.ok_or_else(|| io::Error::from(io::ErrorKind::AddrInUse))?;
+            endpoint = Endpoint::new(endpoint.host(), free_port);
         }
-        if ports.get(&at).is_some_and(|port| !port.is_closed()) {
+        if ports.get(&endpoint).is_some_and(|port| !port.is_closed()) {
             return Err(io::ErrorKind::AddrInUse.into());
         }
-        let (sender, accepted) = mpsc::channel(BACKLOG);
-        ports.insert(at.clone(), sender);
-        Ok(PipeAccept { port: at.port(), accepted })
+        let (sender, backlog) = mpsc::channel(BACKLOG);
+        ports.insert(endpoint.clone(), sender);
+        Ok(PipeAccept { port: endpoint.port(), backlog })
     }
 }
 
@@ -57,16 +57,16 @@ impl Net for PipeNet {
         Box::pin(async move { Ok(Box::new(net.open(&to)?) as Box<dyn Stream>) })
     }
 
-    fn listen(&self, at: &Endpoint) -> BoxFuture<'static, io::Result<Box<dyn Accept>>> {
+    fn listen(&self, endpoint: &Endpoint) -> BoxFuture<'static, io::Result<Box<dyn Accept>>> {
         let net = self.clone();
-        let at = at.clone();
-        Box::pin(async move { Ok(Box::new(net.bind(&at)?) as Box<dyn Accept>) })
+        let endpoint = endpoint.clone();
+        Box::pin(async move { Ok(Box::new(net.bind(&endpoint)?) as Box<dyn Accept>) })
     }
 }
 
 struct PipeAccept {
     port: i32,
-    accepted: mpsc::Receiver<DuplexStream>,
+    backlog: mpsc::Receiver<DuplexStream>,
 }
 
 impl Accept for PipeAccept {
@@ -76,7 +76,7 @@ impl Accept for PipeAccept {
 
     fn accept(&mut self) -> BoxFuture<'_, io::Result<Accepted>> {
         Box::pin(async move {
-            match self.accepted.recv().await {
+            match self.backlog.recv().await {
                 Some(stream) => Ok(Accepted { stream: Box::new(stream), from: "pipe".to_owned() }),
                 None => Err(io::ErrorKind::AddrInUse.into()),
             }
@@ -89,4 +89,4 @@ const PIPE_BYTES: usize = 64 << 10;
 /// Maximum number of connections waiting to be accepted.
 const BACKLOG: usize = 128;
 /// The lowest port that is assigned for port 0.
-const FIRST_PORT: i32 = 40_000;
+const FIRST_EPHEMERAL_PORT: i32 = 40_000;

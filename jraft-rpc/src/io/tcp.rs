@@ -34,16 +34,16 @@ impl Net for TcpNet {
     fn addresses(&self, endpoint: &Endpoint) -> BoxFuture<'static, Vec<SocketAddr>> {
         let endpoint = endpoint.clone();
         Box::pin(async move {
-            let is_name =
-                port_number(&endpoint).is_ok_and(|port| literal(&endpoint, port).is_none());
-            if is_name { resolve(&endpoint).await.unwrap_or_default() } else { Vec::new() }
+            let has_host_name =
+                port_number(&endpoint).is_ok_and(|port| literal_address(&endpoint, port).is_none());
+            if has_host_name { resolve(&endpoint).await.unwrap_or_default() } else { Vec::new() }
         })
     }
 
-    fn listen(&self, at: &Endpoint) -> BoxFuture<'static, io::Result<Box<dyn Accept>>> {
-        let at = at.clone();
+    fn listen(&self, endpoint: &Endpoint) -> BoxFuture<'static, io::Result<Box<dyn Accept>>> {
+        let endpoint = endpoint.clone();
         Box::pin(async move {
-            let listeners = open_port(&at).await?;
+            let listeners = open_port(&endpoint).await?;
             let addresses: io::Result<_> = listeners.iter().map(TcpListener::local_addr).collect();
             Ok(Box::new(TcpAccept { listeners, addresses: addresses? }) as Box<dyn Accept>)
         })
@@ -52,14 +52,14 @@ impl Net for TcpNet {
 
 async fn resolve(to: &Endpoint) -> io::Result<Vec<SocketAddr>> {
     let port = port_number(to)?;
-    match literal(to, port) {
+    match literal_address(to, port) {
         Some(address) => Ok(vec![address]),
         None => Ok(lookup_host((to.host(), port)).await?.collect()),
     }
 }
 
 /// Returns the socket address if the host is an IP literal.
-fn literal(endpoint: &Endpoint, port: u16) -> Option<SocketAddr> {
+fn literal_address(endpoint: &Endpoint, port: u16) -> Option<SocketAddr> {
     format!("{}:{port}", endpoint.host()).parse().ok()
 }
 
@@ -72,15 +72,15 @@ async fn connect_any(addresses: Vec<SocketAddr>) -> io::Result<Box<dyn Stream>> 
     let mut attempts: Vec<_> = attempts.map(|address| Box::pin(connect(address))).collect();
     let mut failure = None;
     poll_fn(|context| {
-        let mut at = 0;
-        while at < attempts.len() {
-            match attempts[at].as_mut().poll(context) {
-                Poll::Pending => at += 1,
+        let mut i = 0;
+        while i < attempts.len() {
+            match attempts[i].as_mut().poll(context) {
+                Poll::Pending => i += 1,
                 Poll::Ready(Ok(stream)) => return Poll::Ready(Ok(stream)),
                 Poll::Ready(Err(error)) => {
-                    drop(attempts.remove(at));
-                    let other = error.kind() != io::ErrorKind::ConnectionRefused;
-                    let error = failure.take().filter(|_| !other).unwrap_or(error);
+                    drop(attempts.remove(i));
+                    let is_other_error = error.kind() != io::ErrorKind::ConnectionRefused;
+                    let error = failure.take().filter(|_| !is_other_error).unwrap_or(error);
                     if attempts.is_empty() {
                         return Poll::Ready(Err(error));
                     }
@@ -102,16 +102,16 @@ async fn connect(address: SocketAddr) -> io::Result<Box<dyn Stream>> {
 }
 
 /// Binds every local address of the host, since clients try all addresses of a name.
-async fn open_port(at: &Endpoint) -> io::Result<Vec<TcpListener>> {
-    let mut port = port_number(at)?;
-    if at.host().is_empty() {
+async fn open_port(endpoint: &Endpoint) -> io::Result<Vec<TcpListener>> {
+    let mut port = port_number(endpoint)?;
+    if endpoint.host().is_empty() {
         return bind_all(port).map(|listener| vec![listener]);
     }
-    let addresses = resolve(at)
+    let addresses = resolve(endpoint)
         .await
-        .map_err(|error| with_listen_hint(&format!("cannot resolve host name: {error}")))?;
+        .map_err(|error| listen_hint_error(&format!("cannot resolve host name: {error}")))?;
     let mut listeners = Vec::new();
-    let mut unavailable = Vec::new();
+    let mut unavailable_ips = Vec::new();
     for mut address in addresses {
         address.set_port(port);
         match bind(address) {
@@ -121,19 +121,19 @@ async fn open_port(at: &Endpoint) -> io::Result<Vec<TcpListener>> {
                 listeners.push(listener);
             }
             Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => {
-                unavailable.push(address.ip().to_string());
+                unavailable_ips.push(address.ip().to_string());
             }
             Err(error) => return Err(error),
         }
     }
     if listeners.is_empty() {
-        return Err(with_listen_hint(&format!("not a local address: {}", unavailable.join(", "))));
+        return Err(listen_hint_error(&format!("not a local address: {}", unavailable_ips.join(", "))));
     }
     Ok(listeners)
 }
 
 /// Builds an error that explains how to listen behind NAT or in a container.
-fn with_listen_hint(problem: &str) -> io::Error {
+fn listen_hint_error(problem: &str) -> io::Error {
     io::Error::new(
         io::ErrorKind::AddrNotAvailable,
         format!(
@@ -194,9 +194,9 @@ impl Accept for TcpAccept {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<Accepted>> {
         Box::pin(async move {
             let accepted = poll_fn(|context| {
-                let mut polled =
+                let mut polls =
                     self.listeners.iter().map(|listener| listener.poll_accept(context));
-                polled.find(Poll::is_ready).unwrap_or(Poll::Pending)
+                polls.find(Poll::is_ready).unwrap_or(Poll::Pending)
             });
             let (stream, from) = accepted.await?;
             // If this fails, the connection is broken, and the next read reports it.
@@ -229,17 +229,17 @@ mod tests {
             // Linux ignores new connections while the backlog is full.
             let socket = TcpSocket::new_v4().unwrap();
             socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
-            let full = socket.listen(0).unwrap();
-            let silent = full.local_addr().unwrap();
-            let _queued = connect(silent).await.unwrap();
-            let refusing = "127.0.0.1:1".parse().unwrap();
-            let alive = TcpListener::bind("127.0.0.1:0").await.unwrap();
-            let addresses = vec![refusing, silent, alive.local_addr().unwrap(), refusing];
-            let limit = std::time::Duration::from_secs(1);
+            let full_listener = socket.listen(0).unwrap();
+            let unresponsive_addr = full_listener.local_addr().unwrap();
+            let _backlog_filler = connect(unresponsive_addr).await.unwrap();
+            let closed_addr = "127.0.0.1:1".parse().unwrap();
+            let live_listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let addresses = vec![closed_addr, unresponsive_addr, live_listener.local_addr().unwrap(), closed_addr];
+            let timeout = std::time::Duration::from_secs(1);
             #[allow(clippy::disallowed_methods, reason = "test timeout")]
-            let connected = tokio::time::timeout(limit, connect_any(addresses)).await;
-            assert!(connected.expect("blocked on the unresponsive address").is_ok());
-            assert!(connect_any(vec![refusing, refusing]).await.is_err());
+            let result = tokio::time::timeout(timeout, connect_any(addresses)).await;
+            assert!(result.expect("blocked on the unresponsive address").is_ok());
+            assert!(connect_any(vec![closed_addr, closed_addr]).await.is_err());
         });
     }
 

@@ -50,12 +50,12 @@ pub(super) const fn required_access(class: Class) -> Option<Access> {
 }
 
 /// Returns a reason if the client lacks the access `needs`. A plaintext client has full access.
-pub(super) fn denial_reason(peer: Option<&PeerIdentity>, needs: Access) -> Option<String> {
+pub(super) fn denial_reason(peer: Option<&PeerIdentity>, access: Access) -> Option<String> {
     let identity = &peer?.identity;
     let hint = "see `members` and `admins` in the server's TLS settings";
     let reason =
-        || format!("only {needs} may send this request, but the sender is {identity}; {hint}");
-    (!identity.has_access(needs)).then(reason)
+        || format!("only {access} may send this request, but the sender is {identity}; {hint}");
+    (!identity.has_access(access)).then(reason)
 }
 
 /// Returns a reason if the client's certificate is not valid for the request's claimed sender.
@@ -65,16 +65,16 @@ pub(super) fn impersonation_reason(
 ) -> Option<String> {
     let peer = peer?;
     let host_check = peer.host_check.as_ref()?;
-    let sender = sender(request)?;
+    let sender = claimed_sender(request)?;
     let reason = || format!("{} has no certificate for {sender}", peer.identity);
     (!host_check(sender.endpoint().host())).then(reason)
 }
 
-const fn sender(request: &RaftRequest) -> Option<&PeerId> {
+const fn claimed_sender(request: &RaftRequest) -> Option<&PeerId> {
     match request {
         RaftRequest::RequestVote(vote) => Some(&vote.server),
         RaftRequest::AppendEntries(append) => Some(&append.server),
-        RaftRequest::TimeoutNow(now) => Some(&now.server),
+        RaftRequest::TimeoutNow(timeout_now) => Some(&timeout_now.server),
         RaftRequest::InstallSnapshot(install) => Some(&install.server),
         RaftRequest::ReadIndex(read) => Some(&read.server),
         _ => None,

@@ -27,7 +27,7 @@ use crate::stream_io::Outbound;
 pub(super) struct Connection {
     pub(super) context: Arc<Context>,
     /// The client's address.
-    pub(super) from: String,
+    pub(super) client_addr: String,
     /// The client's identity, set by the TLS handshake.
     pub(super) peer: OnceLock<PeerIdentity>,
     pub(super) state: Mutex<State>,
@@ -36,13 +36,13 @@ pub(super) struct Connection {
     pub(super) has_capacity: AtomicBool,
     /// Wakes the reader when `has_capacity` becomes `true`.
     pub(super) capacity_available: Notify,
-    pub(super) stop: Notify,
+    pub(super) stop_signal: Notify,
     /// The time of the last read or write, in [`MonoTime`] nanoseconds.
-    last_traffic: AtomicU64,
+    last_traffic_at: AtomicU64,
 }
 
 pub(super) struct State {
-    pub(super) out: OutQueue,
+    pub(super) out_queue: OutQueue,
     pub(super) order: ResponseOrder<Response>,
     /// The leaders that send heartbeats on this connection. There is more than one only if their
     /// process has several addresses.
@@ -50,43 +50,43 @@ pub(super) struct State {
     pub(super) in_flight: InFlight,
     pub(super) kind: ConnectionKind,
     /// When the last request completed, or else when the connection was admitted or accepted.
-    last_active: MonoTime,
+    last_active_at: MonoTime,
     /// Bytes received of an incomplete frame.
-    pub(super) buffered: usize,
+    pub(super) buffered_bytes: usize,
     pub(super) progress: FrameProgress,
     /// Bytes that this connection has charged to the port's memory budget.
-    pub(super) held: usize,
+    pub(super) held_bytes: usize,
     /// Whether it is being closed to free its slot.
     pub(super) is_evicted: bool,
     /// Whether it has closed, so that responses are discarded.
-    ended: bool,
+    has_ended: bool,
 }
 
 impl Connection {
-    pub(super) fn new(context: Arc<Context>, from: String) -> Arc<Self> {
+    pub(super) fn new(context: Arc<Context>, client_addr: String) -> Arc<Self> {
         let now = context.env.clock.now();
         Arc::new(Self {
             context,
-            from,
+            client_addr,
             peer: OnceLock::new(),
             state: Mutex::new(State {
-                out: OutQueue::default(),
+                out_queue: OutQueue::default(),
                 order: ResponseOrder::new(),
                 leaders: BTreeSet::new(),
                 in_flight: InFlight::default(),
                 kind: ConnectionKind::Unidentified,
-                last_active: now,
-                buffered: 0,
+                last_active_at: now,
+                buffered_bytes: 0,
                 progress: FrameProgress::default(),
-                held: 0,
+                held_bytes: 0,
                 is_evicted: false,
-                ended: false,
+                has_ended: false,
             }),
             wake_writer: Notify::new(),
             has_capacity: AtomicBool::new(true),
             capacity_available: Notify::new(),
-            stop: Notify::new(),
-            last_traffic: AtomicU64::new(now.as_nanos()),
+            stop_signal: Notify::new(),
+            last_traffic_at: AtomicU64::new(now.as_nanos()),
         })
     }
 
@@ -94,12 +94,12 @@ impl Connection {
     pub(super) fn admit(&self, kind: ConnectionKind) {
         let mut state = self.state.lock();
         state.kind = kind;
-        state.last_active = self.context.env.clock.now();
+        state.last_active_at = self.context.env.clock.now();
     }
 
     /// Signals the connection's task to close it.
     pub(super) fn stop(&self) {
-        self.stop.notify_one();
+        self.stop_signal.notify_one();
     }
 
     /// Closes the connection to free its slot for another one.
@@ -111,8 +111,8 @@ impl Connection {
     /// Returns its slot, or `None` if it is being evicted.
     pub(super) fn slot(&self) -> Option<Slot> {
         let state = self.state.lock();
-        let State { kind, last_active, .. } = *state;
-        (!state.is_evicted).then(|| Slot { kind, last_active, is_busy: state.in_flight.len() > 0 })
+        let State { kind, last_active_at, .. } = *state;
+        (!state.is_evicted).then(|| Slot { kind, last_active_at, is_busy: state.in_flight.len() > 0 })
     }
 
     /// Records that `leader` sends heartbeats on this connection.
@@ -125,12 +125,12 @@ impl Connection {
 
     /// Releases the state of a closed connection, and notifies the nodes that its leaders may have
     /// exited. Later responses are discarded.
-    pub(super) fn end(&self) {
+    pub(super) fn on_closed(&self) {
         self.expire_requests(MonoTime::from_nanos(u64::MAX));
         let leaders = self.with_state(|state| {
-            state.ended = true;
+            state.has_ended = true;
             state.order = ResponseOrder::new();
-            state.buffered = 0;
+            state.buffered_bytes = 0;
             std::mem::take(&mut state.leaders)
         });
         leaders.iter().for_each(|leader| self.context.raft.on_leader_disconnected(leader));
@@ -142,21 +142,21 @@ impl Connection {
         let Context { options, limits, .. } = &*self.context;
         let mut state = self.state.lock();
         let result = f(&mut state);
-        if state.ended {
-            state.out = OutQueue::default();
-        } else if state.out.has_queued() {
+        if state.has_ended {
+            state.out_queue = OutQueue::default();
+        } else if state.out_queue.has_queued() {
             self.wake_writer.notify_one();
         }
-        let unsent = state.out.unsent();
-        if unsent > MAX_UNSENT {
+        let unsent_bytes = state.out_queue.unsent_bytes();
+        if unsent_bytes > MAX_UNSENT_BYTES {
             self.stop();
         }
-        let held = state.buffered + state.in_flight.bytes + unsent;
-        limits.update_held(std::mem::replace(&mut state.held, held), held);
+        let held_bytes = state.buffered_bytes + state.in_flight.bytes + unsent_bytes;
+        limits.update_held_bytes(std::mem::replace(&mut state.held_bytes, held_bytes), held_bytes);
         let has_capacity = state.in_flight.len()
             < options.max_open_requests_per_connection as usize
             && state.in_flight.bytes <= options.max_frame_bytes as usize
-            && unsent <= MAX_UNSENT_TO_READ;
+            && unsent_bytes <= PAUSE_READING_UNSENT_BYTES;
         if !self.has_capacity.swap(has_capacity, Ordering::AcqRel) && has_capacity {
             self.capacity_available.notify_one();
         }
@@ -166,47 +166,47 @@ impl Connection {
     /// Tracks a request until it completes or times out, and returns its sequence number.
     ///
     /// Returns `None` if too many connections are waiting for the application.
-    pub(super) fn track(&self, request: &RequestFrame, handler: Handler) -> Option<u64> {
+    pub(super) fn track_request(&self, request: &RequestFrame, handler: Handler) -> Option<u64> {
         let Context { env, limits, .. } = &*self.context;
         // A request that never gets a response must not use up capacity forever.
         let deadline = env.clock.now() + request_timeout(request);
-        let to = ReplyTo::of(request);
+        let reply_to = ReplyTo::for_request(request);
         let bytes = request.size();
-        let for_application = handler == Handler::Application;
+        let is_for_application = handler == Handler::Application;
         self.with_state(|state| {
-            if for_application && state.in_flight.for_application == 0 && !limits.try_begin_busy() {
+            if is_for_application && state.in_flight.application_requests == 0 && !limits.try_begin_busy() {
                 return None;
             }
-            let in_order = handler == Handler::NodeInOrder;
-            let position = in_order.then(|| state.order.reserve(&request.header));
-            Some(state.in_flight.add(Request { to, position, bytes, for_application, deadline }))
+            let is_ordered = handler == Handler::NodeInOrder;
+            let position = is_ordered.then(|| state.order.reserve(&request.header));
+            Some(state.in_flight.add(Request { reply_to, position, bytes, is_for_application, deadline }))
         })
     }
 
     /// Sends the response to a request, unless the request has expired.
-    pub(super) fn respond(&self, number: u64, content: Content) {
-        self.with_state(|state| self.finish(state, number, content));
+    pub(super) fn respond(&self, sequence: u64, content: Content) {
+        self.with_state(|state| self.finish_request(state, sequence, content));
     }
 
     pub(super) fn expire_requests(&self, now: MonoTime) {
         self.with_state(|state| {
-            for number in state.in_flight.expired(now) {
-                self.finish(state, number, Content::Expired);
+            for sequence in state.in_flight.expired(now) {
+                self.finish_request(state, sequence, Content::Expired);
             }
         });
     }
 
-    fn finish(&self, state: &mut State, number: u64, content: Content) {
+    fn finish_request(&self, state: &mut State, sequence: u64, content: Content) {
         let Context { env, options, limits, .. } = &*self.context;
-        let Some(request) = state.in_flight.remove(number) else { return };
-        if request.for_application && state.in_flight.for_application == 0 {
+        let Some(request) = state.in_flight.remove(sequence) else { return };
+        if request.is_for_application && state.in_flight.application_requests == 0 {
             limits.end_busy();
         }
-        state.last_active = env.clock.now();
+        state.last_active_at = env.clock.now();
         state.kind = state.kind.max(content.connection_kind());
         let mut put =
-            |response: Response| response.put(&mut state.out, options.max_frame_bytes as usize);
-        let response = Response { to: request.to, content };
+            |response: Response| response.put(&mut state.out_queue, options.max_frame_bytes as usize);
+        let response = Response { reply_to: request.reply_to, content };
         match request.position {
             Some(position) => state.order.fill(&position, response, put),
             None => put(response),
@@ -216,11 +216,11 @@ impl Connection {
     /// Records a read or a write.
     pub(super) fn record_traffic(&self) {
         let now = self.context.env.clock.now().as_nanos();
-        self.last_traffic.store(now, Ordering::Relaxed);
+        self.last_traffic_at.store(now, Ordering::Relaxed);
     }
 
-    pub(super) fn last_traffic(&self) -> MonoTime {
-        MonoTime::from_nanos(self.last_traffic.load(Ordering::Relaxed))
+    pub(super) fn last_traffic_at(&self) -> MonoTime {
+        MonoTime::from_nanos(self.last_traffic_at.load(Ordering::Relaxed))
     }
 
     /// Counts and logs a bad request or frame.
@@ -234,14 +234,14 @@ impl Connection {
         let Context { env, log_limit, .. } = &*self.context;
         if let Some(suppressed) = log_limit.try_acquire(env.clock.now()) {
             slog::warn!(env.log, "{}", message;
-                "from" => &self.from, "detail" => detail, "suppressed" => suppressed);
+                "from" => &self.client_addr, "detail" => detail, "suppressed" => suppressed);
         }
     }
 }
 
 impl Outbound for Connection {
-    fn with_out<R>(&self, f: impl FnOnce(&mut OutQueue) -> R) -> R {
-        self.with_state(|state| f(&mut state.out))
+    fn with_out_queue<R>(&self, f: impl FnOnce(&mut OutQueue) -> R) -> R {
+        self.with_state(|state| f(&mut state.out_queue))
     }
 
     fn wake_writer(&self) -> &Notify {
@@ -265,6 +265,6 @@ const DEFAULT_REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
 /// Maximum number of leader addresses recorded per connection.
 const MAX_LEADERS: usize = 8;
 /// Unsent bytes above which no more requests are read.
-const MAX_UNSENT_TO_READ: usize = 4 << 20;
+const PAUSE_READING_UNSENT_BYTES: usize = 4 << 20;
 /// Unsent bytes above which the connection is closed, because the client is not reading.
-pub(super) const MAX_UNSENT: usize = 256 << 20;
+pub(super) const MAX_UNSENT_BYTES: usize = 256 << 20;

@@ -17,7 +17,7 @@ pub(crate) struct Context {
     pub(crate) env: Env,
     pub(crate) options: RpcOptions,
     pub(crate) raft: Arc<dyn RaftServerService>,
-    pub(crate) user: Arc<dyn UserProcessors>,
+    pub(crate) processors: Arc<dyn UserProcessors>,
     /// Authenticates new connections. `None` without TLS.
     pub(crate) acceptor: Option<Arc<dyn Acceptor>>,
     pub(crate) observed_addrs: ObservedAddrs,

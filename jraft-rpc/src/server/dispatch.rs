@@ -14,19 +14,19 @@ use super::metrics::BadRequest;
 use super::response::{Content, ReplyTo, Response};
 use crate::bolt::{Class, RequestFrame, ResponseStatus};
 use crate::convert::{DecodeError, decode_request};
-use crate::io::host_of;
+use crate::io::address_host;
 
 /// Handles one request. Requests of a connection are dispatched in the order of arrival.
 pub(super) fn dispatch(connection: &Arc<Connection>, request: RequestFrame) {
     match Class::find(&request.class).map(|class| (class, required_access(class))) {
         Some((class, Some(access))) => match denial_reason(connection.peer.get(), access) {
             Some(reason) => deny(connection, &request, &reason),
-            None => raft_request(connection, class, &request),
+            None => handle_raft_request(connection, class, &request),
         },
-        Some((_, None)) => no_processor(connection, &request),
+        Some((_, None)) => respond_no_processor(connection, &request),
         None => match find_processor(connection, &request) {
-            Some(processor) => user_request(connection, &*processor, request),
-            None => no_processor(connection, &request),
+            Some(processor) => handle_user_request(connection, &*processor, request),
+            None => respond_no_processor(connection, &request),
         },
     }
 }
@@ -38,11 +38,11 @@ fn deny(connection: &Arc<Connection>, request: &RequestFrame, reason: &str) {
     respond_now(connection, request, Content::Error(Status::new(RaftError::EACCES, reason)));
 }
 
-fn raft_request(connection: &Arc<Connection>, class: Class, request: &RequestFrame) {
+fn handle_raft_request(connection: &Arc<Connection>, class: Class, request: &RequestFrame) {
     if class == Class::AppendEntriesRequest && request.header.is_empty() {
         // SOFAJRaft drops such a request too, so the sender expects no response.
         let reason = "AppendEntriesRequest without a bolt header";
-        connection.report_bad_request(BadRequest::Frame, "ignored a request", reason);
+        connection.report_bad_request(BadRequest::Malformed, "ignored a request", reason);
         return;
     }
     match decode_request(class, &request.header, &request.content) {
@@ -51,13 +51,13 @@ fn raft_request(connection: &Arc<Connection>, class: Class, request: &RequestFra
             None => forward_to_node(connection, request, message),
         },
         Err(DecodeError::Unparsable(reason)) => {
-            connection.report_bad_request(BadRequest::Frame, "rejected a request", &reason);
+            connection.report_bad_request(BadRequest::Malformed, "rejected a request", &reason);
             let status = ResponseStatus::SERVER_DESERIAL_EXCEPTION;
             respond_now(connection, request, Content::BoltStatus(status));
         }
         Err(DecodeError::Invalid(status)) => {
             connection.report_bad_request(
-                BadRequest::Frame,
+                BadRequest::Malformed,
                 "rejected a request",
                 status.message(),
             );
@@ -72,9 +72,9 @@ fn forward_to_node(connection: &Arc<Connection>, request: &RequestFrame, mut mes
     }
     if let RaftRequest::RequestVote(vote) = &message {
         let Context { env, observed_addrs, .. } = &*connection.context;
-        observed_addrs.record(vote.server.endpoint(), &connection.from, env.clock.now());
+        observed_addrs.record(vote.server.endpoint(), &connection.client_addr, env.clock.now());
     }
-    let in_order = match &message {
+    let is_ordered = match &message {
         RaftRequest::AppendEntries(append) => {
             if append.kind != AppendKind::Entries {
                 connection.record_leader(append.server.endpoint());
@@ -83,15 +83,15 @@ fn forward_to_node(connection: &Arc<Connection>, request: &RequestFrame, mut mes
         }
         _ => false,
     };
-    let handler = if in_order { Handler::NodeInOrder } else { Handler::Node };
-    if let Some(reply) = track(connection, request, handler, Content::Raft) {
+    let handler = if is_ordered { Handler::NodeInOrder } else { Handler::Node };
+    if let Some(reply) = track_request(connection, request, handler, Content::Raft) {
         connection.context.raft.handle(message, reply);
     }
 }
 
 /// Returns the client's host, and the names in its certificate if it has one.
 fn describe_client(connection: &Connection) -> String {
-    let host = host_of(&connection.from);
+    let host = address_host(&connection.client_addr);
     match connection.peer.get() {
         Some(peer) => format!("{host} ({})", peer.identity),
         None => host.to_owned(),
@@ -100,18 +100,18 @@ fn describe_client(connection: &Connection) -> String {
 
 /// Tracks a request and returns its replier, or `None` if too many connections are waiting for the
 /// application.
-fn track<T: 'static>(
+fn track_request<T: 'static>(
     connection: &Arc<Connection>,
     request: &RequestFrame,
     handler: Handler,
-    content: fn(T) -> Content,
+    to_content: fn(T) -> Content,
 ) -> Option<Replier<T>> {
-    let number = connection.track(request, handler)?;
+    let sequence = connection.track_request(request, handler)?;
     // A strong reference would form a cycle: node, replier, port, node.
     let connection = Arc::downgrade(connection);
     Some(Replier::new(move |result| {
         if let Some(connection) = connection.upgrade() {
-            connection.respond(number, result.map_or_else(Content::Error, content));
+            connection.respond(sequence, result.map_or_else(Content::Error, to_content));
         }
     }))
 }
@@ -121,10 +121,10 @@ fn find_processor(
     request: &RequestFrame,
 ) -> Option<Arc<dyn UserProcessor>> {
     let name = std::str::from_utf8(&request.class).ok().filter(|name| !name.is_empty())?;
-    connection.context.user.find(name)
+    connection.context.processors.find(name)
 }
 
-fn user_request(
+fn handle_user_request(
     connection: &Arc<Connection>,
     processor: &dyn UserProcessor,
     request: RequestFrame,
@@ -134,10 +134,10 @@ fn user_request(
         return deny(connection, &request, &reason);
     }
     let identity = peer.map(|peer| Arc::clone(&peer.identity));
-    let Some(reply) = track(connection, &request, Handler::Application, Content::User) else {
-        let text = "too many connections have requests in flight; retry later";
-        let status = Status::new(RaftError::EBUSY, text);
-        connection.report_bad_request(BadRequest::Busy, "rejected a request", text);
+    let Some(reply) = track_request(connection, &request, Handler::Application, Content::User) else {
+        let reason = "too many connections have requests in flight; retry later";
+        let status = Status::new(RaftError::EBUSY, reason);
+        connection.report_bad_request(BadRequest::Busy, "rejected a request", reason);
         return respond_now(connection, &request, Content::Error(status));
     };
     processor.handle(UserRequest::new(request.content).with_identity(identity), reply);
@@ -145,9 +145,9 @@ fn user_request(
 
 /// Responds with an empty `SERVER_EXCEPTION`. No other case may use it, because clients treat it as
 /// proof that the request was not handled.
-fn no_processor(connection: &Arc<Connection>, request: &RequestFrame) {
+fn respond_no_processor(connection: &Arc<Connection>, request: &RequestFrame) {
     connection.report_bad_request(
-        BadRequest::Unknown,
+        BadRequest::NoProcessor,
         "no processor for a request",
         &printable_class(request),
     );
@@ -162,8 +162,8 @@ fn printable_class(request: &RequestFrame) -> String {
 
 fn respond_now(connection: &Arc<Connection>, request: &RequestFrame, content: Content) {
     let max_content = connection.context.options.max_frame_bytes as usize;
-    let response = Response { to: ReplyTo::of(request), content };
-    connection.with_state(|state| response.put(&mut state.out, max_content));
+    let response = Response { reply_to: ReplyTo::for_request(request), content };
+    connection.with_state(|state| response.put(&mut state.out_queue, max_content));
 }
 
 const MAX_LOGGED_NAME_LEN: usize = 100;

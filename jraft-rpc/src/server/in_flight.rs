@@ -10,12 +10,12 @@ use super::response::ReplyTo;
 /// The requests in flight on one connection, by sequence number.
 #[derive(Debug, Default)]
 pub(super) struct InFlight {
-    next: u64,
+    last_sequence: u64,
     requests: BTreeMap<u64, Request>,
     /// Their total size in bytes.
     pub(super) bytes: usize,
     /// The number of application requests among them.
-    pub(super) for_application: usize,
+    pub(super) application_requests: usize,
 }
 
 /// The component that responds to a request.
@@ -30,11 +30,11 @@ pub(super) enum Handler {
 
 #[derive(Debug)]
 pub(super) struct Request {
-    pub(super) to: ReplyTo,
+    pub(super) reply_to: ReplyTo,
     /// The position of its response, if that is ordered.
     pub(super) position: Option<Position>,
     pub(super) bytes: usize,
-    pub(super) for_application: bool,
+    pub(super) is_for_application: bool,
     /// When the sender's timeout expires.
     pub(super) deadline: MonoTime,
 }
@@ -46,24 +46,24 @@ impl InFlight {
 
     /// Adds a request and returns its sequence number.
     pub(super) fn add(&mut self, request: Request) -> u64 {
-        self.next += 1;
+        self.last_sequence += 1;
         self.bytes += request.bytes;
-        self.for_application += usize::from(request.for_application);
-        self.requests.insert(self.next, request);
-        self.next
+        self.application_requests += usize::from(request.is_for_application);
+        self.requests.insert(self.last_sequence, request);
+        self.last_sequence
     }
 
     /// Removes a request. Returns `None` if it has already expired.
-    pub(super) fn remove(&mut self, number: u64) -> Option<Request> {
-        let request = self.requests.remove(&number)?;
+    pub(super) fn remove(&mut self, sequence: u64) -> Option<Request> {
+        let request = self.requests.remove(&sequence)?;
         self.bytes -= request.bytes;
-        self.for_application -= usize::from(request.for_application);
+        self.application_requests -= usize::from(request.is_for_application);
         Some(request)
     }
 
     /// Returns the sequence numbers of the requests whose deadline has passed.
     pub(super) fn expired(&self, now: MonoTime) -> Vec<u64> {
         let expired = self.requests.iter().filter(|(_, request)| request.deadline <= now);
-        expired.map(|(number, _)| *number).collect()
+        expired.map(|(sequence, _)| *sequence).collect()
     }
 }

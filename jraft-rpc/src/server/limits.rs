@@ -14,60 +14,60 @@ pub(crate) struct PortLimits {
     /// Maximum number of admitted connections, including those of members.
     pub(super) max_admitted: usize,
     /// Maximum number of connections that are not admitted yet.
-    pub(super) pending: usize,
+    pub(super) max_pending: usize,
     /// Maximum number of connections with an application request in flight. The others soon become
     /// idle and evictable, so a new connection, which may be a member's, can get a slot.
-    max_busy: usize,
-    busy: AtomicUsize,
-    max_held: usize,
-    held: AtomicUsize,
+    max_busy_connections: usize,
+    busy_connections: AtomicUsize,
+    max_held_bytes: usize,
+    held_bytes: AtomicUsize,
 }
 
 impl PortLimits {
     /// Derives the limits from the options and from the system's limit on connections.
     pub(crate) fn new(options: &RpcOptions, max_admitted: usize) -> Self {
-        let pending = PendingConnections::capacity_for(max_admitted);
-        let max_admitted = max_admitted.saturating_sub(pending);
+        let max_pending = PendingConnections::capacity_for(max_admitted);
+        let max_admitted = max_admitted.saturating_sub(max_pending);
         let max_clients = max_admitted.min(options.max_connections as usize).max(1);
         Self {
             max_clients,
             max_admitted: max_admitted.max(1),
-            pending,
-            max_busy: (max_clients - max_clients.div_ceil(8)).max(1),
-            busy: AtomicUsize::new(0),
-            max_held: MAX_HELD_FRAMES * options.max_frame_bytes as usize,
-            held: AtomicUsize::new(0),
+            max_pending,
+            max_busy_connections: (max_clients - max_clients.div_ceil(8)).max(1),
+            busy_connections: AtomicUsize::new(0),
+            max_held_bytes: MEMORY_BUDGET_FRAMES * options.max_frame_bytes as usize,
+            held_bytes: AtomicUsize::new(0),
         }
     }
 
     /// Counts one more connection with application requests in flight. Returns `false` at the
     /// limit.
     pub(super) fn try_begin_busy(&self) -> bool {
-        let more = |busy| (busy < self.max_busy).then_some(busy + 1);
-        self.busy.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).is_ok()
+        let increment = |busy_connections| (busy_connections < self.max_busy_connections).then_some(busy_connections + 1);
+        self.busy_connections.fetch_update(Ordering::Relaxed, Ordering::Relaxed, increment).is_ok()
     }
 
     /// Reverts [`Self::try_begin_busy`].
     pub(super) fn end_busy(&self) {
-        self.busy.fetch_sub(1, Ordering::Relaxed);
+        self.busy_connections.fetch_sub(1, Ordering::Relaxed);
     }
 
     /// Records that a connection's memory usage changed from `before` to `after` bytes.
-    pub(super) fn update_held(&self, before: usize, after: usize) {
-        if after >= before {
-            self.held.fetch_add(after - before, Ordering::Relaxed);
+    pub(super) fn update_held_bytes(&self, old_bytes: usize, new_bytes: usize) {
+        if new_bytes >= old_bytes {
+            self.held_bytes.fetch_add(new_bytes - old_bytes, Ordering::Relaxed);
         } else {
-            self.held.fetch_sub(before - after, Ordering::Relaxed);
+            self.held_bytes.fetch_sub(old_bytes - new_bytes, Ordering::Relaxed);
         }
     }
 
     /// Returns whether a connection that holds `held` bytes must pause reading. Each connection may
     /// always use its equal share of the budget.
-    pub(super) fn is_over_budget(&self, held: usize) -> bool {
-        let share = self.max_held / (self.max_clients + self.pending);
-        held > share && self.held.load(Ordering::Relaxed) > self.max_held
+    pub(super) fn is_over_budget(&self, held_bytes: usize) -> bool {
+        let share = self.max_held_bytes / (self.max_clients + self.max_pending);
+        held_bytes > share && self.held_bytes.load(Ordering::Relaxed) > self.max_held_bytes
     }
 }
 
 /// The memory budget of a port, in multiples of `max_frame_bytes`.
-const MAX_HELD_FRAMES: usize = 8;
+const MEMORY_BUDGET_FRAMES: usize = 8;

@@ -19,7 +19,7 @@ use tokio::sync::{Notify, Semaphore};
 
 use super::connection::Connection;
 use super::context::Context;
-use super::slots::{ConnectionKind, Slot, usage};
+use super::slots::{ConnectionKind, Slot, slot_usage};
 use crate::io::{Accept, Accepted, PendingConnections, PendingSlot};
 
 /// The handle of a listening port. Dropping it closes the port and its connections.
@@ -35,15 +35,15 @@ struct Shared {
     client_queue: Semaphore,
     state: Mutex<State>,
     /// Stops the accept loop.
-    stop: Notify,
+    stop_signal: Notify,
     /// Notified when the accept loop or a connection has ended.
-    ended: Notify,
+    task_ended: Notify,
 }
 
 #[derive(Default)]
 struct State {
-    closing: bool,
-    accept_ended: bool,
+    is_closing: bool,
+    has_accept_loop_ended: bool,
     next_id: u64,
     connections: BTreeMap<u64, Arc<Connection>>,
 }
@@ -57,19 +57,19 @@ impl State {
 
 impl Listener {
     /// Starts the accept loop. `at` is the requested endpoint, whose port may be 0.
-    pub(crate) fn start(at: &Endpoint, accept: Box<dyn Accept>, context: Context) -> Self {
-        let endpoint = Endpoint::new(at.host(), accept.port());
+    pub(crate) fn start(endpoint: &Endpoint, socket: Box<dyn Accept>, context: Context) -> Self {
+        let endpoint = Endpoint::new(endpoint.host(), socket.port());
         let shared = Arc::new(Shared {
-            pending: PendingConnections::new(context.limits.pending),
+            pending: PendingConnections::new(context.limits.max_pending),
             client_queue: Semaphore::new(1),
             context: Arc::new(context),
             state: Mutex::default(),
-            stop: Notify::new(),
-            ended: Notify::new(),
+            stop_signal: Notify::new(),
+            task_ended: Notify::new(),
         });
-        let task = Arc::clone(&shared);
+        let shared_for_task = Arc::clone(&shared);
         let env = &shared.context.env;
-        env.spawn_on_loop("rpc-accept", async move { task.accept(accept).await });
+        env.spawn_on_loop("rpc-accept", async move { shared_for_task.accept_loop(socket).await });
         Self { endpoint, shared }
     }
 }
@@ -84,11 +84,11 @@ impl RpcListener for Listener {
         Box::pin(async move {
             shared.close();
             loop {
-                let ended = shared.ended.notified();
+                let task_ended = shared.task_ended.notified();
                 if shared.is_closed() {
                     return;
                 }
-                ended.await;
+                task_ended.await;
             }
         })
     }
@@ -117,17 +117,17 @@ impl fmt::Debug for Listener {
 }
 
 impl Shared {
-    async fn accept(self: Arc<Self>, mut accept: Box<dyn Accept>) {
+    async fn accept_loop(self: Arc<Self>, mut socket: Box<dyn Accept>) {
         // The guard also runs if the task is dropped.
-        let _ended = OnDrop(|| self.on_accept_ended());
+        let _guard = OnDrop(|| self.on_accept_ended());
         loop {
             let accepted = tokio::select! {
                 biased;
-                () = self.stop.notified() => break,
-                accepted = self.accept_one(&mut *accept) => accepted,
+                () = self.stop_signal.notified() => break,
+                accepted = self.accept_one(&mut *socket) => accepted,
             };
             match accepted {
-                Ok((accepted, slot)) => self.spawn(accepted, slot),
+                Ok((accepted, slot)) => self.spawn_connection(accepted, slot),
                 Err(error) if is_connection_error(&error) => {}
                 Err(error) => {
                     self.warn("cannot accept a connection", &error.to_string());
@@ -135,13 +135,13 @@ impl Shared {
                     // and pause so that the retries do not spin.
                     let now = self.context.env.clock.now();
                     if !self.pending.evict()
-                        && let Some(connection) = usage(now, self.state.lock().slots()).longest_idle
+                        && let Some(connection) = slot_usage(now, self.state.lock().slots()).longest_idle
                     {
                         connection.evict();
                     }
                     tokio::select! {
                         biased;
-                        () = self.stop.notified() => break,
+                        () = self.stop_signal.notified() => break,
                         () = self.context.env.sleep(RETRY_INTERVAL) => {}
                     }
                 }
@@ -149,14 +149,14 @@ impl Shared {
         }
     }
 
-    async fn accept_one(&self, accept: &mut dyn Accept) -> io::Result<(Accepted, PendingSlot)> {
-        Ok(self.pending.add(accept.accept().await?).await)
+    async fn accept_one(&self, socket: &mut dyn Accept) -> io::Result<(Accepted, PendingSlot)> {
+        Ok(self.pending.add(socket.accept().await?).await)
     }
 
-    fn spawn(self: &Arc<Self>, Accepted { stream, from }: Accepted, slot: PendingSlot) {
+    fn spawn_connection(self: &Arc<Self>, Accepted { stream, from }: Accepted, slot: PendingSlot) {
         let (id, connection) = {
             let mut state = self.state.lock();
-            if state.closing {
+            if state.is_closing {
                 return;
             }
             let id = state.next_id;
@@ -167,7 +167,7 @@ impl Shared {
         };
         let shared = Arc::clone(self);
         self.context.env.spawn_on_loop("rpc-connection", async move {
-            let _ended = OnDrop(|| shared.on_connection_ended(id));
+            let _guard = OnDrop(|| shared.on_connection_ended(id));
             tokio::select! {
                 biased;
                 () = slot.evicted() => connection.warn(
@@ -183,7 +183,7 @@ impl Shared {
     async fn admit(&self, connection: &Connection, slot: &PendingSlot) {
         let is_member = connection.peer.get().is_some_and(|peer| peer.is_listed_member);
         let kind = if is_member { ConnectionKind::Member } else { ConnectionKind::Client };
-        let _first = if is_member { None } else { self.client_queue.acquire().await.ok() };
+        let _queue_permit = if is_member { None } else { self.client_queue.acquire().await.ok() };
         while !self.try_admit(connection, kind) {
             self.warn("delaying new connections", "`max_connections` reached, and none is idle");
             self.context.env.sleep(RETRY_INTERVAL).await;
@@ -199,12 +199,12 @@ impl Shared {
         let Context { env, limits, .. } = &*self.context;
         let state = self.state.lock();
         if state.connections.len() > limits.max_clients {
-            let usage = usage(env.clock.now(), state.slots());
+            let usage = slot_usage(env.clock.now(), state.slots());
             let fits = usage.clients + usage.members < limits.max_admitted
                 && (kind == ConnectionKind::Member || usage.clients < limits.max_clients);
             if !fits {
-                let Some(idle) = usage.longest_idle else { return false };
-                idle.evict();
+                let Some(idle_connection) = usage.longest_idle else { return false };
+                idle_connection.evict();
             }
         }
         connection.admit(kind);
@@ -213,27 +213,27 @@ impl Shared {
 
     fn close(&self) {
         let mut state = self.state.lock();
-        state.closing = true;
-        self.stop.notify_one();
+        state.is_closing = true;
+        self.stop_signal.notify_one();
         state.connections.values().for_each(|connection| connection.stop());
     }
 
     fn is_closed(&self) -> bool {
         let state = self.state.lock();
-        state.accept_ended && state.connections.is_empty()
+        state.has_accept_loop_ended && state.connections.is_empty()
     }
 
     fn on_accept_ended(&self) {
-        self.state.lock().accept_ended = true;
-        self.ended.notify_waiters();
+        self.state.lock().has_accept_loop_ended = true;
+        self.task_ended.notify_waiters();
     }
 
     fn on_connection_ended(&self, id: u64) {
-        let ended = self.state.lock().connections.remove(&id);
-        if let Some(connection) = ended {
-            connection.end();
+        let removed_connection = self.state.lock().connections.remove(&id);
+        if let Some(connection) = removed_connection {
+            connection.on_closed();
         }
-        self.ended.notify_waiters();
+        self.task_ended.notify_waiters();
     }
 
     fn warn(&self, message: &str, detail: &str) {
@@ -264,16 +264,16 @@ fn is_connection_error(error: &io::Error) -> bool {
     )
 }
 
-const IN_USE: &str = "address is in use by another process or another `Runtime`; groups can share a port only if \
+const ADDRESS_IN_USE_MESSAGE: &str = "address is in use by another process or another `Runtime`; groups can share a port only if \
  they share a `Runtime`";
 
 /// Converts a bind error into an [`RpcError::Listen`].
-pub(crate) fn listen_error(at: &Endpoint, error: &io::Error) -> RpcError {
+pub(crate) fn listen_error(endpoint: &Endpoint, error: &io::Error) -> RpcError {
     let reason = match error.kind() {
-        io::ErrorKind::AddrInUse => IN_USE.to_owned(),
+        io::ErrorKind::AddrInUse => ADDRESS_IN_USE_MESSAGE.to_owned(),
         _ => error.to_string(),
     };
-    RpcError::Listen { endpoint: at.clone(), reason }
+    RpcError::Listen { endpoint: endpoint.clone(), reason }
 }
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);

@@ -21,21 +21,21 @@ pub(crate) struct PortMetrics {
 /// The reason that the transport rejected a request or frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum BadRequest {
-    Frame,
-    Unknown,
+    Malformed,
+    NoProcessor,
     TooLarge,
-    Stuck,
+    Stalled,
     Forbidden,
     Busy,
 }
 
 impl BadRequest {
     /// Classifies a codec error.
-    pub(super) fn of(error: &io::Error) -> Self {
+    pub(super) fn from_codec_error(error: &io::Error) -> Self {
         let frame = error.get_ref().and_then(|error| error.downcast_ref());
         match frame {
             Some(FrameError::TooLong { .. }) => Self::TooLarge,
-            _ => Self::Frame,
+            _ => Self::Malformed,
         }
     }
 }
@@ -46,9 +46,9 @@ impl PortMetrics {
     }
 
     /// Returns a snapshot of the counters, together with the counts of `open` connections.
-    pub(super) fn stats(&self, open: impl Iterator<Item = ConnectionKind>) -> PortStats {
+    pub(super) fn stats(&self, connection_kinds: impl Iterator<Item = ConnectionKind>) -> PortStats {
         let mut stats = PortStats::default();
-        stats.connections = by_kind(open);
+        stats.connections = count_by_kind(connection_kinds);
         stats.received_bytes = self.received_bytes.get();
         stats.sent_bytes = self.sent_bytes.get();
         stats.bad_requests = self.bad_requests();
@@ -57,20 +57,20 @@ impl PortMetrics {
 
     fn bad_requests(&self) -> BadRequests {
         let count = |kind: BadRequest| self.bad_requests[kind as usize].get();
-        let mut bad = BadRequests::default();
-        bad.frame = count(BadRequest::Frame);
-        bad.unknown = count(BadRequest::Unknown);
-        bad.too_large = count(BadRequest::TooLarge);
-        bad.stalled = count(BadRequest::Stuck);
-        bad.forbidden = count(BadRequest::Forbidden);
-        bad.busy = count(BadRequest::Busy);
-        bad
+        let mut bad_requests = BadRequests::default();
+        bad_requests.frame = count(BadRequest::Malformed);
+        bad_requests.unknown = count(BadRequest::NoProcessor);
+        bad_requests.too_large = count(BadRequest::TooLarge);
+        bad_requests.stalled = count(BadRequest::Stalled);
+        bad_requests.forbidden = count(BadRequest::Forbidden);
+        bad_requests.busy = count(BadRequest::Busy);
+        bad_requests
     }
 }
 
-fn by_kind(open: impl Iterator<Item = ConnectionKind>) -> Connections {
+fn count_by_kind(connection_kinds: impl Iterator<Item = ConnectionKind>) -> Connections {
     let mut connections = Connections::default();
-    for kind in open {
+    for kind in connection_kinds {
         *match kind {
             ConnectionKind::Member => &mut connections.members,
             ConnectionKind::Client => &mut connections.clients,

@@ -13,7 +13,7 @@ pub(super) struct ResponseOrder<T>(BTreeMap<Bytes, PairQueue<T>>);
 #[derive(Debug)]
 struct PairQueue<T> {
     /// The sequence number of the first element of `responses`.
-    first: u64,
+    first_sequence: u64,
     responses: VecDeque<Option<T>>,
 }
 
@@ -21,7 +21,7 @@ struct PairQueue<T> {
 #[derive(Clone, Debug)]
 pub(super) struct Position {
     pair: Bytes,
-    number: u64,
+    sequence: u64,
 }
 
 impl<T> ResponseOrder<T> {
@@ -33,26 +33,26 @@ impl<T> ResponseOrder<T> {
     pub(super) fn reserve(&mut self, header: &Bytes) -> Position {
         if let Some(pair) = self.0.get_mut(header) {
             pair.responses.push_back(None);
-            let number = pair.first + pair.responses.len() as u64 - 1;
-            return Position { pair: header.clone(), number };
+            let sequence = pair.first_sequence + pair.responses.len() as u64 - 1;
+            return Position { pair: header.clone(), sequence };
         }
         if self.0.len() >= MAX_IDLE_PAIRS {
             self.0.retain(|_, pair| !pair.responses.is_empty());
         }
         // Copy the key, so that it does not keep the entire frame in memory.
-        let name = Bytes::copy_from_slice(header);
-        self.0.insert(name.clone(), PairQueue { first: 0, responses: VecDeque::from([None]) });
-        Position { pair: name, number: 0 }
+        let key = Bytes::copy_from_slice(header);
+        self.0.insert(key.clone(), PairQueue { first_sequence: 0, responses: VecDeque::from([None]) });
+        Position { pair: key, sequence: 0 }
     }
 
     /// Stores a response, and passes to `send` all responses that are now in order.
     pub(super) fn fill(&mut self, position: &Position, response: T, mut send: impl FnMut(T)) {
         let Some(pair) = self.0.get_mut(&position.pair) else { return };
-        let cell = position.number.checked_sub(pair.first).and_then(|at| usize::try_from(at).ok());
-        let Some(cell) = cell.and_then(|at| pair.responses.get_mut(at)) else { return };
+        let cell = position.sequence.checked_sub(pair.first_sequence).and_then(|offset| usize::try_from(offset).ok());
+        let Some(cell) = cell.and_then(|offset| pair.responses.get_mut(offset)) else { return };
         *cell = Some(response);
         while let Some(Some(_)) = pair.responses.front() {
-            pair.first += 1;
+            pair.first_sequence += 1;
             if let Some(response) = pair.responses.pop_front().flatten() {
                 send(response);
             }
@@ -72,7 +72,7 @@ mod tests {
         let mut order = ResponseOrder::new();
         let (a, b) = (Bytes::from_static(b"a"), Bytes::from_static(b"b"));
         let positions = [order.reserve(&a), order.reserve(&a), order.reserve(&b)];
-        let more = order.reserve(&a);
+        let last_position = order.reserve(&a);
         let mut sent = Vec::new();
         order.fill(&positions[1], 1, |response| sent.push(response));
         assert!(sent.is_empty());
@@ -80,21 +80,21 @@ mod tests {
         assert_eq!(sent, [2]);
         order.fill(&positions[0], 0, |response| sent.push(response));
         assert_eq!(sent, [2, 0, 1]);
-        order.fill(&more, 3, |response| sent.push(response));
+        order.fill(&last_position, 3, |response| sent.push(response));
         assert_eq!(sent, [2, 0, 1, 3]);
     }
 
     #[test]
     fn drops_idle_pairs() {
         let mut order = ResponseOrder::new();
-        let open = order.reserve(&Bytes::from_static(b"open"));
-        for number in 0..10_000_u32 {
-            let position = order.reserve(&Bytes::copy_from_slice(&number.to_be_bytes()));
+        let pending_position = order.reserve(&Bytes::from_static(b"open"));
+        for i in 0..10_000_u32 {
+            let position = order.reserve(&Bytes::copy_from_slice(&i.to_be_bytes()));
             order.fill(&position, 0, drop);
         }
         assert!(order.0.len() <= MAX_IDLE_PAIRS + 1, "{}", order.0.len());
         let mut sent = 0;
-        order.fill(&open, 7, |response| sent = response);
+        order.fill(&pending_position, 7, |response| sent = response);
         assert_eq!(sent, 7);
     }
 }

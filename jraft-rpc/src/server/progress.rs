@@ -8,29 +8,29 @@ use jraft_spi::env::MonoTime;
 #[derive(Debug, Default)]
 pub(super) struct FrameProgress {
     /// Bytes received of the current frame. 0 between frames.
-    received: usize,
+    received_bytes: usize,
     /// The start time of the current window, and the value of `received` at that time.
     window_start: (MonoTime, usize),
 }
 
 impl FrameProgress {
     /// Records that `received` bytes of the frame have arrived in total.
-    pub(super) const fn record(&mut self, now: MonoTime, received: usize) {
-        if self.received == 0 {
+    pub(super) const fn record(&mut self, now: MonoTime, received_bytes: usize) {
+        if self.received_bytes == 0 {
             self.window_start = (now, 0);
         }
-        self.received = received;
+        self.received_bytes = received_bytes;
     }
 
     /// Returns whether the frame grew too little in a full [`PROGRESS_WINDOW`]. Starts the next
     /// window if one has elapsed.
-    pub(super) fn is_stuck(&mut self, now: MonoTime) -> bool {
-        let (since, received_before) = self.window_start;
-        if self.received == 0 || now.since(since) < PROGRESS_WINDOW {
+    pub(super) fn is_stalled(&mut self, now: MonoTime) -> bool {
+        let (window_started_at, received_before) = self.window_start;
+        if self.received_bytes == 0 || now.since(window_started_at) < PROGRESS_WINDOW {
             return false;
         }
-        self.window_start = (now, self.received);
-        self.received - received_before < MIN_BYTES_PER_WINDOW
+        self.window_start = (now, self.received_bytes);
+        self.received_bytes - received_before < MIN_BYTES_PER_WINDOW
     }
 }
 
@@ -47,28 +47,28 @@ mod tests {
     #[test]
     fn accepts_slow_link_but_not_trickle() {
         let at = |secs: u64| MonoTime::from_nanos(secs * 1_000_000_000);
-        for (bytes_per_sec, stuck_at) in [(10_000, None), (100, Some(30)), (0, Some(30))] {
+        for (bytes_per_sec, expected_secs) in [(10_000, None), (100, Some(30)), (0, Some(30))] {
             let mut progress = FrameProgress::default();
-            let stuck = (0..6000_u64).find(|&secs| {
+            let stalled_at = (0..6000_u64).find(|&secs| {
                 progress.record(at(secs), 22 + bytes_per_sec * secs as usize);
-                progress.is_stuck(at(secs))
+                progress.is_stalled(at(secs))
             });
-            assert_eq!(stuck, stuck_at, "{bytes_per_sec}");
+            assert_eq!(stalled_at, expected_secs, "{bytes_per_sec}");
         }
     }
 
     #[test]
-    fn a_frame_that_stops_in_the_middle_is_stuck() {
+    fn frame_that_stops_midway_is_stalled() {
         let at = |secs: u64| MonoTime::from_nanos(secs * 1_000_000_000);
         let mut progress = FrameProgress::default();
         progress.record(at(0), 10 << 20);
-        assert!(!progress.is_stuck(at(30)));
-        assert!(progress.is_stuck(at(60)));
+        assert!(!progress.is_stalled(at(30)));
+        assert!(progress.is_stalled(at(60)));
         // No progress is required between frames.
         progress.record(at(61), 0);
-        assert!(!progress.is_stuck(at(1000)));
+        assert!(!progress.is_stalled(at(1000)));
         progress.record(at(1000), 1);
-        assert!(!progress.is_stuck(at(1029)));
-        assert!(progress.is_stuck(at(1030)));
+        assert!(!progress.is_stalled(at(1029)));
+        assert!(progress.is_stalled(at(1030)));
     }
 }

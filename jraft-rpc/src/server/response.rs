@@ -18,14 +18,14 @@ pub(super) struct ReplyTo {
 }
 
 impl ReplyTo {
-    pub(super) const fn of(request: &RequestFrame) -> Self {
+    pub(super) const fn for_request(request: &RequestFrame) -> Self {
         Self { id: request.id, codec: request.codec, one_way: request.one_way }
     }
 }
 
 #[derive(Debug)]
 pub(super) struct Response {
-    pub(super) to: ReplyTo,
+    pub(super) reply_to: ReplyTo,
     pub(super) content: Content,
 }
 
@@ -43,18 +43,18 @@ pub(super) enum Content {
 impl Response {
     /// Appends the response frame to `out`, unless the request was one-way or has expired.
     pub(super) fn put(self, out: &mut OutQueue, max_content: usize) {
-        let ReplyTo { id, codec, one_way } = self.to;
+        let ReplyTo { id, codec, one_way } = self.reply_to;
         if one_way {
             return;
         }
         match self.content {
             Content::Raft(response) => encode_response(out.tail(), id, codec, &response),
             Content::User(message) if is_too_long(&message, max_content) => {
-                let text = format!(
+                let reason = format!(
                     "response of {} bytes exceeds `max_frame_bytes` ({max_content})",
                     message.body.len()
                 );
-                let status = Status::new(RaftError::EINTERNAL, text);
+                let status = Status::new(RaftError::EINTERNAL, reason);
                 encode_error(out.tail(), id, codec, &status);
             }
             Content::User(message) => {
@@ -77,7 +77,7 @@ impl Content {
         let is_to_member = match self {
             Self::Raft(RaftResponse::RequestVote(vote)) => vote.granted,
             Self::Raft(RaftResponse::AppendEntries(append)) => append.success,
-            Self::Raft(RaftResponse::TimeoutNow(now)) => now.success,
+            Self::Raft(RaftResponse::TimeoutNow(timeout_now)) => timeout_now.success,
             _ => false,
         };
         if is_to_member { ConnectionKind::Member } else { ConnectionKind::Client }

@@ -11,14 +11,14 @@ use bytes::BytesMut;
 use tokio::io::{AsyncRead, split};
 use tokio_util::codec::Decoder;
 
-use super::connection::{Connection, MAX_UNSENT};
+use super::connection::{Connection, MAX_UNSENT_BYTES};
 use super::dispatch::dispatch;
 use super::metrics::BadRequest;
 use super::progress::{FrameProgress, PROGRESS_WINDOW};
 use super::slots::ConnectionKind;
 use crate::bolt::{Accepts, BoltCodec, FixedHeader, Frame, FrameKind};
 use crate::io::{Authenticated, Stream};
-use crate::stream_io::{read_some, write_all};
+use crate::stream_io::{read_some, write_loop};
 
 impl Connection {
     /// Serves the connection until it ends.
@@ -32,19 +32,19 @@ impl Connection {
     ) {
         let result = tokio::select! {
             biased;
-            () = self.stop.notified() => Err(io::Error::other(self.stop_reason())),
+            () = self.stop_signal.notified() => Err(io::Error::other(self.stop_reason())),
             result = self.handshake(stream) => result,
         };
         match result {
             Ok(stream) => self.serve_frames(stream, admission).await,
-            Err(error) => self.log_end(&error.to_string()),
+            Err(error) => self.log_close(&error.to_string()),
         }
     }
 
     /// Authenticates the client, if the port has an acceptor.
     async fn handshake(&self, stream: Box<dyn Stream>) -> io::Result<Box<dyn Stream>> {
         let Some(acceptor) = &self.context.acceptor else { return Ok(stream) };
-        let result = acceptor.handshake(stream, &self.from).await;
+        let result = acceptor.handshake(stream, &self.client_addr).await;
         let Authenticated { stream, peer } = result.inspect_err(|error| {
             if error.kind() != io::ErrorKind::UnexpectedEof {
                 self.warn("rejected a connection", &error.to_string());
@@ -62,12 +62,12 @@ impl Connection {
         admission: impl Future<Output = ()>,
     ) {
         let (read_half, write_half) = split(stream);
-        let mut writer = std::pin::pin!(write_all(&**self, write_half));
+        let mut writer = std::pin::pin!(write_loop(&**self, write_half));
         let reason = tokio::select! {
             biased;
-            () = self.stop.notified() => self.stop_reason().to_owned(),
-            error = self.read(read_half, admission) => error,
-            error = &mut writer => return self.log_end(&error.to_string()),
+            () = self.stop_signal.notified() => self.stop_reason().to_owned(),
+            error = self.read_requests(read_half, admission) => error,
+            error = &mut writer => return self.log_close(&error.to_string()),
             reason = self.enforce_timeouts() => reason,
         };
         // Flush the queued responses if that does not block.
@@ -76,36 +76,36 @@ impl Connection {
             Poll::Ready(())
         })
         .await;
-        self.log_end(&reason);
+        self.log_close(&reason);
     }
 
-    fn log_end(&self, reason: &str) {
-        slog::debug!(self.context.env.log, "connection closed"; "from" => &self.from, "reason" => reason);
+    fn log_close(&self, reason: &str) {
+        slog::debug!(self.context.env.log, "connection closed"; "from" => &self.client_addr, "reason" => reason);
     }
 
     fn stop_reason(&self) -> &'static str {
         let state = self.state.lock();
-        match (state.is_evicted, state.out.unsent() > MAX_UNSENT) {
+        match (state.is_evicted, state.out_queue.unsent_bytes() > MAX_UNSENT_BYTES) {
             (true, _) => "evicted for a new connection",
             (false, true) => "client is not reading its responses",
             (false, false) => "the port is closed",
         }
     }
 
-    async fn read(
+    async fn read_requests(
         self: &Arc<Self>,
-        mut from: impl AsyncRead + Unpin,
+        mut reader: impl AsyncRead + Unpin,
         admission: impl Future<Output = ()>,
     ) -> String {
         let mut admission = Some(admission);
         if let Some(admission) = admission.take_if(|_| self.peer.get().is_some()) {
             admission.await;
         }
-        let limit = self.context.options.max_frame_bytes as usize;
-        let mut codec = BoltCodec::new(Accepts::Requests, limit);
+        let max_content = self.context.options.max_frame_bytes as usize;
+        let mut codec = BoltCodec::new(Accepts::Requests, max_content);
         let mut buffer = BytesMut::new();
         loop {
-            let mut frame_completed = false;
+            let mut has_completed_frame = false;
             loop {
                 self.wait_for_capacity().await;
                 match codec.decode(&mut buffer) {
@@ -113,24 +113,24 @@ impl Connection {
                         if let Some(admission) = admission.take() {
                             admission.await;
                         }
-                        frame_completed = true;
+                        has_completed_frame = true;
                         self.handle_frame(frame);
                     }
                     Ok(None) => break,
                     Err(error) => {
-                        let text = error.to_string();
+                        let reason = error.to_string();
                         self.report_bad_request(
-                            BadRequest::of(&error),
+                            BadRequest::from_codec_error(&error),
                             "closed a connection",
-                            &text,
+                            &reason,
                         );
-                        return text;
+                        return reason;
                     }
                 }
             }
-            self.record_buffered(buffer.len(), frame_completed);
+            self.record_buffered(buffer.len(), has_completed_frame);
             self.wait_for_memory().await;
-            match read_some(&mut from, &mut buffer).await {
+            match read_some(&mut reader, &mut buffer).await {
                 Ok(bytes) => self.context.metrics.received_bytes.add(bytes as u64),
                 Err(error)
                     if error.kind() == io::ErrorKind::UnexpectedEof && !buffer.is_empty() =>
@@ -146,7 +146,7 @@ impl Connection {
     fn handle_frame(self: &Arc<Self>, frame: Frame) {
         match frame {
             Frame::Heartbeat { id } => self.with_state(|state| {
-                FixedHeader::without_body(FrameKind::HeartbeatAck, id).put(state.out.tail())
+                FixedHeader::without_body(FrameKind::HeartbeatAck, id).put(state.out_queue.tail())
             }),
             Frame::Request(request) => dispatch(self, request),
             // The server's codec rejects these.
@@ -172,17 +172,17 @@ impl Connection {
         let limits = &self.context.limits;
         let must_wait = || {
             let state = self.state.lock();
-            state.kind != ConnectionKind::Member && limits.is_over_budget(state.held)
+            state.kind != ConnectionKind::Member && limits.is_over_budget(state.held_bytes)
         };
         while must_wait() {
             self.context.env.sleep(MEMORY_POLL_INTERVAL).await;
         }
     }
 
-    fn record_buffered(&self, bytes: usize, frame_completed: bool) {
+    fn record_buffered(&self, bytes: usize, has_completed_frame: bool) {
         self.with_state(|state| {
-            state.buffered = bytes;
-            if frame_completed {
+            state.buffered_bytes = bytes;
+            if has_completed_frame {
                 state.progress = FrameProgress::default();
             }
             if bytes > 0 {
@@ -197,12 +197,12 @@ impl Connection {
         loop {
             env.sleep(TIMEOUT_CHECK_INTERVAL).await;
             let now = env.clock.now();
-            if now.since(self.last_traffic()) >= IDLE_TIMEOUT && !self.is_blocked_on_responses() {
+            if now.since(self.last_traffic_at()) >= IDLE_TIMEOUT && !self.is_blocked_on_responses() {
                 return "idle for 90 s".to_owned();
             }
-            if self.state.lock().progress.is_stuck(now) {
+            if self.state.lock().progress.is_stalled(now) {
                 let reason = format!("a frame made no progress for {PROGRESS_WINDOW:?}");
-                self.report_bad_request(BadRequest::Stuck, "closed a connection", &reason);
+                self.report_bad_request(BadRequest::Stalled, "closed a connection", &reason);
                 return reason;
             }
             self.expire_requests(now);
@@ -215,7 +215,7 @@ impl Connection {
         let state = self.state.lock();
         !self.has_capacity.load(Ordering::Relaxed)
             && state.in_flight.len() > 0
-            && state.out.unsent() == 0
+            && state.out_queue.unsent_bytes() == 0
     }
 }
 

@@ -21,11 +21,11 @@ pub(super) struct Slot {
     /// Whether a request is in flight.
     pub(super) is_busy: bool,
     /// When the last request was completed, or else when the connection was admitted.
-    pub(super) last_active: MonoTime,
+    pub(super) last_active_at: MonoTime,
 }
 
 /// The occupancy of a port's slots.
-pub(super) struct Usage<T> {
+pub(super) struct SlotUsage<T> {
     pub(super) clients: usize,
     pub(super) members: usize,
     /// The connection to evict: the client that has been idle longest. Connections of members and
@@ -34,23 +34,23 @@ pub(super) struct Usage<T> {
 }
 
 /// Counts the connections and selects the eviction candidate, in one pass.
-pub(super) fn usage<T>(now: MonoTime, slots: impl Iterator<Item = (T, Slot)>) -> Usage<T> {
+pub(super) fn slot_usage<T>(now: MonoTime, slots: impl Iterator<Item = (T, Slot)>) -> SlotUsage<T> {
     let (mut clients, mut members) = (0, 0);
     let mut longest_idle: Option<(T, MonoTime)> = None;
-    for (connection, Slot { kind, is_busy, last_active }) in slots {
+    for (connection, Slot { kind, is_busy, last_active_at }) in slots {
         match kind {
             ConnectionKind::Unidentified => {}
             ConnectionKind::Member => members += 1,
             ConnectionKind::Client => {
                 clients += 1;
-                let is_idle = !is_busy && now.since(last_active) >= MIN_IDLE_TIME;
-                if is_idle && longest_idle.as_ref().is_none_or(|(_, since)| last_active < *since) {
-                    longest_idle = Some((connection, last_active));
+                let is_idle = !is_busy && now.since(last_active_at) >= MIN_IDLE_TIME;
+                if is_idle && longest_idle.as_ref().is_none_or(|(_, idle_since)| last_active_at < *idle_since) {
+                    longest_idle = Some((connection, last_active_at));
                 }
             }
         }
     }
-    Usage { clients, members, longest_idle: longest_idle.map(|(connection, _)| connection) }
+    SlotUsage { clients, members, longest_idle: longest_idle.map(|(connection, _)| connection) }
 }
 
 /// Minimum idle time before eviction. An earlier close could lose a request in transit, and a
@@ -62,9 +62,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_client_that_has_been_idle_longest_is_closed_first() {
+    fn longest_idle_client_is_evicted_first() {
         let at = |ms: u64| MonoTime::from_nanos(ms * 1_000_000);
-        let slot = |kind, is_busy, ms| Slot { kind, is_busy, last_active: at(ms) };
+        let slot = |kind, is_busy, ms| Slot { kind, is_busy, last_active_at: at(ms) };
         let mut slots = vec![
             ("member", slot(ConnectionKind::Member, false, 1)),
             ("busy", slot(ConnectionKind::Client, true, 2)),
@@ -73,10 +73,10 @@ mod tests {
             ("new client", slot(ConnectionKind::Client, false, 1000)),
         ];
         for expected in ["old client", "client"] {
-            assert_eq!(usage(at(1010), slots.iter().copied()).longest_idle, Some(expected));
+            assert_eq!(slot_usage(at(1010), slots.iter().copied()).longest_idle, Some(expected));
             slots.retain(|(name, _)| *name != expected);
         }
-        assert_eq!(usage(at(1010), slots.iter().copied()).longest_idle, None);
-        assert_eq!(usage(at(2000), slots.iter().copied()).longest_idle, Some("new client"));
+        assert_eq!(slot_usage(at(1010), slots.iter().copied()).longest_idle, None);
+        assert_eq!(slot_usage(at(2000), slots.iter().copied()).longest_idle, Some("new client"));
     }
 }

@@ -14,17 +14,17 @@ use rcgen::{
 struct Key {
     key: SigningKey<P256>,
     /// The public key, as encoded in a certificate.
-    public: Vec<u8>,
+    public_key: Vec<u8>,
 }
 
 impl Key {
     fn new() -> Self {
         let key = SigningKey::generate().unwrap();
         let mut buffer = [0; 256];
-        let info = key.to_spki_der(&mut buffer).unwrap();
+        let spki = key.to_spki_der(&mut buffer).unwrap();
         // The last 65 bytes are the uncompressed curve point.
-        let public = info[info.len() - 65..].to_vec();
-        Self { key, public }
+        let public_key = spki[spki.len() - 65..].to_vec();
+        Self { key, public_key }
     }
 
     fn pem(&self) -> String {
@@ -36,7 +36,7 @@ impl Key {
 
 impl PublicKeyData for Key {
     fn der_bytes(&self) -> &[u8] {
-        &self.public
+        &self.public_key
     }
 
     fn algorithm(&self) -> &'static SignatureAlgorithm {
@@ -61,7 +61,7 @@ pub struct Authority {
 impl Authority {
     /// Creates a self-signed CA with this common name.
     pub fn new(name: &str) -> Self {
-        let mut params = request(&[]);
+        let mut params = certificate_params(&[]);
         params.distinguished_name.push(DnType::CommonName, name);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let key = Key::new();
@@ -75,24 +75,24 @@ impl Authority {
     }
 
     /// Issues a certificate for a new key. Returns both in PEM format.
-    pub fn sign(&self, request: &CertificateParams) -> [String; 2] {
+    pub fn sign(&self, params: &CertificateParams) -> [String; 2] {
         let key = Key::new();
-        [request.signed_by(&key, &self.issuer).unwrap().pem(), key.pem()]
+        [params.signed_by(&key, &self.issuer).unwrap().pem(), key.pem()]
     }
 
     /// Issues a certificate for `names`, and writes it with its key and the CA certificate to
     /// `folder`, replacing existing files.
-    pub fn issue_files(&self, folder: &Path, names: &[&str]) -> TlsFiles {
-        write(folder, &self.sign(&request(names)), &self.pem())
+    pub fn issue_files(&self, dir: &Path, names: &[&str]) -> TlsFiles {
+        write_tls_files(dir, &self.sign(&certificate_params(names)), &self.pem())
     }
 }
 
 /// Returns certificate parameters with these DNS names, IP addresses and URIs.
-pub fn request(names: &[&str]) -> CertificateParams {
-    let (uris, others): (Vec<&str>, Vec<&str>) =
+pub fn certificate_params(names: &[&str]) -> CertificateParams {
+    let (uris, hosts): (Vec<&str>, Vec<&str>) =
         names.iter().partition(|name| name.contains("://"));
-    let others: Vec<String> = others.into_iter().map(str::to_owned).collect();
-    let mut params = CertificateParams::new(others).unwrap();
+    let hosts: Vec<String> = hosts.into_iter().map(str::to_owned).collect();
+    let mut params = CertificateParams::new(hosts).unwrap();
     params
         .subject_alt_names
         .extend(uris.into_iter().map(|uri| SanType::URI(uri.try_into().unwrap())));
@@ -101,11 +101,11 @@ pub fn request(names: &[&str]) -> CertificateParams {
 }
 
 /// Writes a certificate, its key and the trusted CAs to `folder`.
-pub fn write(folder: &Path, [certificate, key]: &[String; 2], authorities: &str) -> TlsFiles {
-    let files = [("own.pem", certificate.as_str()), ("own.key", key), ("ca.pem", authorities)];
+pub fn write_tls_files(dir: &Path, [certificate, key]: &[String; 2], ca_certs: &str) -> TlsFiles {
+    let files = [("own.pem", certificate.as_str()), ("own.key", key), ("ca.pem", ca_certs)];
     for (name, text) in files {
-        std::fs::write(folder.join(name), text).unwrap();
+        std::fs::write(dir.join(name), text).unwrap();
     }
-    let [certificate, key, authorities] = files.map(|(name, _)| folder.join(name));
-    TlsFiles::new(certificate, key, authorities)
+    let [certificate, key, ca_certs] = files.map(|(name, _)| dir.join(name));
+    TlsFiles::new(certificate, key, ca_certs)
 }

@@ -17,76 +17,76 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_util::codec::Framed;
 
-use super::{TIMEOUT, append, appended, encode, env, next_frame, spawn, wait_ms};
+use super::{TIMEOUT, append, append_response, encode, env, next_frame, spawn, wait_ms};
 
 /// A network whose connection attempts are recorded, and can be slow or hang.
 #[derive(Clone, Default)]
 pub struct UnreliableNet {
     pipes: PipeNet,
-    pub state: Arc<Mutex<State>>,
+    pub state: Arc<Mutex<NetState>>,
 }
 
 #[derive(Default)]
-pub struct State {
+pub struct NetState {
     attempts: Vec<Duration>,
-    started: Option<Instant>,
-    pub hangs: bool,
-    pub slow: bool,
+    first_attempt_at: Option<Instant>,
+    pub should_hang: bool,
+    pub is_slow: bool,
     /// The size of a simulated socket send buffer in bytes. 0 disables it.
-    pub buffer: usize,
+    pub send_buffer_bytes: usize,
 }
 
 impl Net for UnreliableNet {
     #[allow(clippy::disallowed_methods, reason = "this is the clock of the tests")]
     fn connect(&self, to: &Endpoint) -> BoxFuture<'static, io::Result<Box<dyn Stream>>> {
         let mut state = self.state.lock();
-        let started = *state.started.get_or_insert_with(Instant::now);
-        state.attempts.push(started.elapsed());
-        if state.hangs {
+        let first_attempt_at = *state.first_attempt_at.get_or_insert_with(Instant::now);
+        state.attempts.push(first_attempt_at.elapsed());
+        if state.should_hang {
             return Box::pin(std::future::pending());
         }
-        let (connected, slow, buffer) = (self.pipes.connect(to), state.slow, state.buffer);
+        let (connect_future, is_slow, send_buffer_bytes) = (self.pipes.connect(to), state.is_slow, state.send_buffer_bytes);
         Box::pin(async move {
-            if slow {
+            if is_slow {
                 wait_ms(100).await;
             }
-            let mut stream = connected.await?;
-            if buffer == 0 {
+            let mut stream = connect_future.await?;
+            if send_buffer_bytes == 0 {
                 return Ok(stream);
             }
-            let (ours, mut theirs) = tokio::io::duplex(buffer);
+            let (client_end, mut relay_end) = tokio::io::duplex(send_buffer_bytes);
             drop(spawn(async move {
-                drop(tokio::io::copy_bidirectional(&mut theirs, &mut stream).await);
+                drop(tokio::io::copy_bidirectional(&mut relay_end, &mut stream).await);
             }));
-            Ok(Box::new(ours) as Box<dyn Stream>)
+            Ok(Box::new(client_end) as Box<dyn Stream>)
         })
     }
-    fn listen(&self, at: &Endpoint) -> BoxFuture<'static, io::Result<Box<dyn Accept>>> {
-        self.pipes.listen(at)
+    fn listen(&self, endpoint: &Endpoint) -> BoxFuture<'static, io::Result<Box<dyn Accept>>> {
+        self.pipes.listen(endpoint)
     }
 }
 
 /// A client, and the endpoint on which a test may listen.
-pub struct Setup {
+pub struct ClientFixture {
     pub net: UnreliableNet,
     pub client: Arc<dyn RaftClientService>,
-    pub at: Endpoint,
+    pub endpoint: Endpoint,
 }
 
-impl Setup {
+impl ClientFixture {
     pub fn new() -> Self {
         let net = UnreliableNet::default();
-        let shared: Arc<dyn Net> = Arc::new(net.clone());
-        let client = BoltRpcFactory::new(env(), shared, RpcOptions::default()).client();
-        Self { net, client, at: "a:1".parse().unwrap() }
+        let dyn_net: Arc<dyn Net> = Arc::new(net.clone());
+        let client = BoltRpcFactory::new(env(), dyn_net, RpcOptions::default()).client();
+        Self { net, client, endpoint: "a:1".parse().unwrap() }
     }
 
     pub async fn listen(&self) -> Box<dyn Accept> {
-        self.net.listen(&self.at).await.unwrap()
+        self.net.listen(&self.endpoint).await.unwrap()
     }
 
     pub fn ping(&self) -> BoxFuture<'static, Result<RaftResponse, RpcError>> {
-        self.client.call(&self.at, RaftRequest::Ping, TIMEOUT)
+        self.client.call(&self.endpoint, RaftRequest::Ping, TIMEOUT)
     }
 
     /// Sends a small request of the given kind.
@@ -99,11 +99,11 @@ impl Setup {
             CallKind::Ping => RaftRequest::Ping,
             CallKind::Entries => append(1, 1),
             CallKind::User => {
-                let result = self.client.invoke(&self.at, UserMessage::new("x", ""), timeout);
+                let result = self.client.invoke(&self.endpoint, UserMessage::new("x", ""), timeout);
                 return Box::pin(async move { result.await.map(drop) });
             }
         };
-        let result = self.client.call(&self.at, request, timeout);
+        let result = self.client.call(&self.endpoint, request, timeout);
         Box::pin(async move { result.await.map(drop) })
     }
 
@@ -112,8 +112,8 @@ impl Setup {
         let attempts = self.attempts_ms();
         assert!(attempts.len() > expected_ms.len(), "{attempts:?}");
         for (pair, expected) in attempts.windows(2).zip(expected_ms) {
-            let pause = pair[1] - pair[0];
-            assert!((*expected..=expected * 5 / 4 + 1).contains(&pause), "{attempts:?}");
+            let delay = pair[1] - pair[0];
+            assert!((*expected..=expected * 5 / 4 + 1).contains(&delay), "{attempts:?}");
         }
     }
 
@@ -136,8 +136,8 @@ pub struct MockServer {
 }
 
 impl MockServer {
-    pub async fn accept(accept: &mut dyn Accept) -> Self {
-        let stream = accept.accept().await.unwrap().stream;
+    pub async fn accept(listener: &mut dyn Accept) -> Self {
+        let stream = listener.accept().await.unwrap().stream;
         Self { frames: Framed::new(stream, BoltCodec::new(Accepts::Requests, 64 << 20)) }
     }
 
@@ -164,23 +164,23 @@ impl MockServer {
         tokio::io::AsyncWriteExt::write_all(self.frames.get_mut(), bytes).await.unwrap();
     }
 
-    /// Responds to a request from [`Setup::send`].
+    /// Responds to a request from [`ClientFixture::send`].
     pub async fn respond(&mut self, kind: CallKind, id: i32) {
         if kind != CallKind::Entries {
             return self.pong(id).await;
         }
         let mut out = BytesMut::new();
-        encode_response(&mut out, id, 1, &appended(1));
+        encode_response(&mut out, id, 1, &append_response(1));
         self.send(&out).await;
     }
 
     pub async fn pong(&mut self, id: i32) {
-        self.send(&encode(success(id, Class::ErrorResponse.name(), &[8, 0]))).await;
+        self.send(&encode(success_frame(id, Class::ErrorResponse.name(), &[8, 0]))).await;
     }
 }
 
 /// Builds a successful response frame.
-pub fn success(id: i32, class: &'static str, content: &[u8]) -> Frame {
+pub fn success_frame(id: i32, class: &'static str, content: &[u8]) -> Frame {
     let (class, content) = (Bytes::from_static(class.as_bytes()), Bytes::copy_from_slice(content));
     let (status, header) = (ResponseStatus::SUCCESS, Bytes::new());
     Frame::Response(ResponseFrame { id, codec: 1, status, class, header, content })

@@ -45,7 +45,7 @@ pub fn env_with_log(log: slog::Logger) -> Env {
 /// Runs a test that may use sockets, on one thread. Its clock stops while that thread is
 /// descheduled or blocked, so machine load causes no timeouts.
 pub fn run<T>(test: impl Future<Output = T>) -> T {
-    run_for(Duration::from_secs(10), async {
+    run_with_timeout(Duration::from_secs(10), async {
         paced_clock::pace_clock();
         test.await
     })
@@ -53,14 +53,14 @@ pub fn run<T>(test: impl Future<Output = T>) -> T {
 
 /// Runs a test on virtual time, which passes only when no task can run.
 pub fn run_paused<T>(test: impl Future<Output = T>) -> T {
-    run_for(Duration::from_secs(86_400), test)
+    run_with_timeout(Duration::from_secs(86_400), test)
 }
 
 /// Fails a test that would wait forever after `limit`.
-fn run_for<T>(limit: Duration, test: impl Future<Output = T>) -> T {
+fn run_with_timeout<T>(timeout: Duration, test: impl Future<Output = T>) -> T {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = builder.enable_all().start_paused(true).build().unwrap();
-    runtime.block_on(async { within(limit, test).await }).expect("the test timed out")
+    runtime.block_on(async { with_timeout(timeout, test).await }).expect("the test timed out")
 }
 
 pub fn wait_ms(ms: u64) -> impl Future<Output = ()> {
@@ -69,18 +69,18 @@ pub fn wait_ms(ms: u64) -> impl Future<Output = ()> {
 }
 
 /// Awaits a future with a timeout.
-pub fn within<T>(
-    limit: Duration,
+pub fn with_timeout<T>(
+    timeout: Duration,
     future: impl Future<Output = T>,
 ) -> impl Future<Output = Result<T, tokio::time::error::Elapsed>> {
     #[allow(clippy::disallowed_methods, reason = "this is the clock of the tests")]
-    tokio::time::timeout(limit, future)
+    tokio::time::timeout(timeout, future)
 }
 
 /// Polls until `done` returns `true`. Panics after ten seconds.
-pub async fn wait_until(description: &str, mut done: impl FnMut() -> bool) {
+pub async fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
     for _ in 0..10_000 {
-        if done() {
+        if condition() {
             return;
         }
         wait_ms(1).await;
@@ -91,30 +91,30 @@ pub async fn wait_until(description: &str, mut done: impl FnMut() -> bool) {
 /// A node that records all requests and responds to them, optionally after a delay.
 #[derive(Default)]
 pub struct FakeNode {
-    pub seen: Mutex<Vec<RaftRequest>>,
+    pub requests: Mutex<Vec<RaftRequest>>,
     /// Whether responses to requests with entries are held until [`Self::release`].
     pub holds_entries: Mutex<bool>,
-    pub held: Mutex<Vec<(u64, Replier<RaftResponse>)>>,
+    pub held_replies: Mutex<Vec<(u64, Replier<RaftResponse>)>>,
 }
 
 impl FakeNode {
-    pub fn holding() -> Arc<Self> {
+    pub fn holding_entries() -> Arc<Self> {
         let node = Self::default();
         *node.holds_entries.lock() = true;
         Arc::new(node)
     }
 
     /// Responds to the held request whose first entry has this index.
-    pub fn release(&self, first: u64) {
-        let mut held = self.held.lock();
-        let at = held.iter().position(|(index, _)| *index == first).unwrap();
-        let (index, to) = held.remove(at);
-        to.send(Ok(appended(index)));
+    pub fn release(&self, first_index: u64) {
+        let mut held_replies = self.held_replies.lock();
+        let position = held_replies.iter().position(|(index, _)| *index == first_index).unwrap();
+        let (index, reply) = held_replies.remove(position);
+        reply.send(Ok(append_response(index)));
     }
 
-    pub fn seen_indexes(&self) -> Vec<u64> {
-        let seen = self.seen.lock();
-        seen.iter()
+    pub fn first_indexes(&self) -> Vec<u64> {
+        let requests = self.requests.lock();
+        requests.iter()
             .filter_map(|request| match request {
                 RaftRequest::AppendEntries(append) => Some(append.prev.index.0 + 1),
                 _ => None,
@@ -124,11 +124,11 @@ impl FakeNode {
 }
 
 /// Returns a successful append response. Unlike a real one, it identifies its request by index.
-pub fn appended(first: u64) -> RaftResponse {
+pub fn append_response(first_index: u64) -> RaftResponse {
     RaftResponse::AppendEntries(AppendEntriesResponse {
         term: Term(1),
         success: true,
-        last_log_index: Some(LogIndex(first)),
+        last_log_index: Some(LogIndex(first_index)),
         incarnation: 0,
         lease: 0,
         report: Default::default(),
@@ -137,7 +137,7 @@ pub fn appended(first: u64) -> RaftResponse {
 
 impl RaftServerService for FakeNode {
     fn handle(&self, request: RaftRequest, reply: Replier<RaftResponse>) {
-        self.seen.lock().push(request.clone());
+        self.requests.lock().push(request.clone());
         let result = match request {
             RaftRequest::Ping => Ok(RaftResponse::Ping),
             RaftRequest::RequestVote(vote) if vote.group.as_str() == "unknown" => {
@@ -151,14 +151,14 @@ impl RaftServerService for FakeNode {
                 report: Default::default(),
             })),
             RaftRequest::AppendEntries(append) => {
-                let first = append.prev.index.0 + 1;
+                let first_index = append.prev.index.0 + 1;
                 if append.kind == AppendKind::Entries && *self.holds_entries.lock() {
-                    return self.held.lock().push((first, reply));
+                    return self.held_replies.lock().push((first_index, reply));
                 }
-                Ok(appended(first))
+                Ok(append_response(first_index))
             }
-            RaftRequest::TimeoutNow(now) => Ok(RaftResponse::TimeoutNow(TimeoutNowResponse {
-                term: now.term.next(),
+            RaftRequest::TimeoutNow(timeout_now) => Ok(RaftResponse::TimeoutNow(TimeoutNowResponse {
+                term: timeout_now.term.next(),
                 success: true,
             })),
             RaftRequest::ReadIndex(_) => {
@@ -169,12 +169,12 @@ impl RaftServerService for FakeNode {
                 let (term, success) = (install.term, true);
                 Ok(RaftResponse::InstallSnapshot(InstallSnapshotResponse { term, success }))
             }
-            RaftRequest::GetFile(get) => {
-                let data = Bytes::from(get.name.repeat(get.count as usize));
-                Ok(RaftResponse::GetFile(GetFileResponse { data, eof: get.offset > 0 }))
+            RaftRequest::GetFile(message) => {
+                let data = Bytes::from(message.name.repeat(message.count as usize));
+                Ok(RaftResponse::GetFile(GetFileResponse { data, eof: message.offset > 0 }))
             }
             RaftRequest::Cli(_) => Ok(RaftResponse::Cli(CliResponse::Done)),
-            RaftRequest::GetLeader(get) => get
+            RaftRequest::GetLeader(message) => message
                 .peer
                 .map(RaftResponse::GetLeader)
                 .ok_or_else(|| Status::new(RaftError::EAGAIN, "Unknown leader")),
@@ -222,15 +222,15 @@ impl UserProcessor for Echo {
     }
 }
 
-pub fn users() -> Arc<Processors> {
+pub fn echo_processors() -> Arc<Processors> {
     let echo: Arc<dyn UserProcessor> = Arc::new(Echo);
     Arc::new(Processors(BTreeMap::from([(echo.request_name().to_owned(), echo)])))
 }
 
 pub struct Server {
     pub node: Arc<FakeNode>,
-    pub at: Endpoint,
-    pub listening: Box<dyn RpcListener>,
+    pub endpoint: Endpoint,
+    pub listener: Box<dyn RpcListener>,
     pub net: Arc<dyn Net>,
     pub factory: BoltRpcFactory,
 }
@@ -241,21 +241,21 @@ impl Server {
     }
 
     pub async fn start_at(
-        at: &str,
+        endpoint: &str,
         net: Arc<dyn Net>,
         node: Arc<FakeNode>,
         options: RpcOptions,
     ) -> Self {
         let factory = BoltRpcFactory::new(env(), Arc::clone(&net), options);
-        let at: Endpoint = at.parse().unwrap();
+        let endpoint: Endpoint = endpoint.parse().unwrap();
         let raft = Arc::clone(&node) as Arc<dyn RaftServerService>;
-        let listening = factory.listen(&at, raft, users()).await.unwrap();
-        let at = listening.endpoint().clone();
-        Self { node, at, listening, net, factory }
+        let listener = factory.listen(&endpoint, raft, echo_processors()).await.unwrap();
+        let endpoint = listener.endpoint().clone();
+        Self { node, endpoint, listener, net, factory }
     }
 
-    pub async fn raw(&self) -> RawClient {
-        RawClient::new(self.net.connect(&self.at).await.unwrap())
+    pub async fn connect_raw(&self) -> RawClient {
+        RawClient::new(self.net.connect(&self.endpoint).await.unwrap())
     }
 
     /// Returns a client, and a network that counts its connections.
@@ -282,8 +282,8 @@ impl Net for CountingNet {
         self.inner.connect(to)
     }
 
-    fn listen(&self, at: &Endpoint) -> BoxFuture<'static, std::io::Result<Box<dyn Accept>>> {
-        self.inner.listen(at)
+    fn listen(&self, endpoint: &Endpoint) -> BoxFuture<'static, std::io::Result<Box<dyn Accept>>> {
+        self.inner.listen(endpoint)
     }
 }
 
@@ -296,8 +296,8 @@ pub async fn next_frame(frames: &mut Framed<Box<dyn Stream>, BoltCodec>) -> Opti
 }
 
 /// Decodes the first frame in `bytes`.
-pub fn decode(accepts: Accepts, limit: usize, bytes: &[u8]) -> Result<Option<Frame>, FrameError> {
-    let decoded = BoltCodec::new(accepts, limit).decode(&mut BytesMut::from(bytes));
+pub fn decode(accepts: Accepts, max_content: usize, bytes: &[u8]) -> Result<Option<Frame>, FrameError> {
+    let decoded = BoltCodec::new(accepts, max_content).decode(&mut BytesMut::from(bytes));
     decoded.map_err(|error| error.downcast().unwrap())
 }
 
@@ -350,21 +350,21 @@ pub fn vote(group: &str, term: u64) -> RaftRequest {
 }
 
 /// Returns a request with `count` entries starting at `first`, or a heartbeat if `count` is 0.
-pub fn append(first: u64, count: u64) -> RaftRequest {
-    append_of(first, (0..count).map(|_| Bytes::from_static(b"0123456789abcdef")).collect())
+pub fn append(first_index: u64, count: u64) -> RaftRequest {
+    append_with_payloads(first_index, (0..count).map(|_| Bytes::from_static(b"0123456789abcdef")).collect())
 }
 
-pub fn append_of(first: u64, payloads: Vec<Bytes>) -> RaftRequest {
+pub fn append_with_payloads(first_index: u64, payloads: Vec<Bytes>) -> RaftRequest {
     let kind = if payloads.is_empty() { AppendKind::Heartbeat } else { AppendKind::Entries };
-    let entry = |(at, data)| LogEntry::data(LogId::new(LogIndex(first + at as u64), Term(1)), data);
+    let entry = |(i, data)| LogEntry::data(LogId::new(LogIndex(first_index + i as u64), Term(1)), data);
     RaftRequest::AppendEntries(AppendEntriesRequest {
         cluster_id: Default::default(),
         group: "counter".parse().unwrap(),
         server: "127.0.0.1:8081".parse().unwrap(),
         peer: "127.0.0.1:8082".parse().unwrap(),
         term: Term(1),
-        prev: LogId::new(LogIndex(first - 1), Term(1)),
-        committed: LogIndex(first - 1),
+        prev: LogId::new(LogIndex(first_index - 1), Term(1)),
+        committed: LogIndex(first_index - 1),
         kind,
         entries: EntryBatch::new(payloads.into_iter().enumerate().map(entry).collect()),
         lease: None,
@@ -373,9 +373,9 @@ pub fn append_of(first: u64, payloads: Vec<Bytes>) -> RaftRequest {
 }
 
 /// A log drain that sends each record to a channel.
-pub struct Lines(pub mpsc::UnboundedSender<String>);
+pub struct ChannelDrain(pub mpsc::UnboundedSender<String>);
 
-impl slog::Drain for Lines {
+impl slog::Drain for ChannelDrain {
     type Ok = ();
     type Err = slog::Never;
     fn log(
@@ -383,8 +383,8 @@ impl slog::Drain for Lines {
         record: &slog::Record<'_>,
         values: &slog::OwnedKVList,
     ) -> Result<(), slog::Never> {
-        struct Text(String);
-        impl slog::Serializer for Text {
+        struct LineSerializer(String);
+        impl slog::Serializer for LineSerializer {
             fn emit_arguments(
                 &mut self,
                 key: slog::Key,
@@ -395,7 +395,7 @@ impl slog::Drain for Lines {
             }
         }
         use slog::KV;
-        let mut text = Text(record.msg().to_string());
+        let mut text = LineSerializer(record.msg().to_string());
         record.kv().serialize(record, &mut text).ok();
         values.serialize(record, &mut text).ok();
         drop(self.0.send(text.0));

@@ -5,26 +5,26 @@ use jraft_rpc::io::tls::PlainRule;
 use jraft_spi::RaftError;
 
 /// Returns the requests that are for members, for admins and for anyone.
-fn requests() -> [Vec<RaftRequest>; 3] {
+fn requests_by_access() -> [Vec<RaftRequest>; 3] {
     let peer = || "server:1".parse().unwrap();
     let cli = |command| {
-        let (group, by) = ("g".parse().unwrap(), String::new());
-        RaftRequest::Cli(CliRequest { group, peer: Some(peer()), command, caller: by })
+        let (group, caller) = ("g".parse().unwrap(), String::new());
+        RaftRequest::Cli(CliRequest { group, peer: Some(peer()), command, caller })
     };
-    let file = GetFileRequest { reader_id: 7, name: "x".to_owned(), offset: 0, count: 1 };
-    let read = ReadIndexRequest {
+    let get_file = GetFileRequest { reader_id: 7, name: "x".to_owned(), offset: 0, count: 1 };
+    let read_index = ReadIndexRequest {
         group: "g".parse().unwrap(),
         server: peer(),
         peer: None,
         option: Default::default(),
     };
-    let leader = GetLeaderRequest { group: "g".parse().unwrap(), peer: Some(peer()) };
+    let get_leader = GetLeaderRequest { group: "g".parse().unwrap(), peer: Some(peer()) };
     let member_requests = vec![
         vote("g", 5),
         append(1, 0),
         append(1, 1),
-        RaftRequest::GetFile(file),
-        RaftRequest::ReadIndex(read),
+        RaftRequest::GetFile(get_file),
+        RaftRequest::ReadIndex(read_index),
     ];
     let admin_requests = vec![
         cli(CliCommand::AddPeer(peer())),
@@ -39,40 +39,40 @@ fn requests() -> [Vec<RaftRequest>; 3] {
     ];
     let public_requests = vec![
         RaftRequest::Ping,
-        RaftRequest::GetLeader(leader),
+        RaftRequest::GetLeader(get_leader),
         cli(CliCommand::GetPeers { only_alive: false }),
     ];
     [member_requests, admin_requests, public_requests]
 }
 
 /// Sends each request, and returns whether it passed authorization. Other errors are ignored.
-async fn accepted(
+async fn authorization_results(
     client: &Arc<dyn RaftClientService>,
     port: &Port,
     requests: &[RaftRequest],
 ) -> Vec<bool> {
-    let mut passed = Vec::new();
+    let mut results = Vec::new();
     for request in requests {
-        let before = port.node.seen.lock().len();
-        let result = client.call(&port.at, request.clone(), TIMEOUT).await;
-        let forbidden =
+        let request_count = port.node.requests.lock().len();
+        let result = client.call(&port.endpoint, request.clone(), TIMEOUT).await;
+        let is_forbidden =
             matches!(&result, Err(RpcError::Remote(reason)) if reason.error() == RaftError::EACCES);
-        let arrived = port.node.seen.lock().len() > before || *request == RaftRequest::Ping;
-        assert_ne!(arrived, forbidden, "{request:?}: {result:?}");
-        passed.push(arrived);
+        let has_arrived = port.node.requests.lock().len() > request_count || *request == RaftRequest::Ping;
+        assert_ne!(has_arrived, is_forbidden, "{request:?}: {result:?}");
+        results.push(has_arrived);
     }
-    passed
+    results
 }
 
 #[test]
 fn certificate_names_determine_access() {
     run(async {
         let fixture = TlsFixture::new();
-        let files = fixture.files(&["server"]);
+        let files = fixture.issue_files(&["server"]);
         let files = files.members(["spiffe://prod/orders/*", "c"]).admins(["root", "boss"]);
-        let mut port = fixture.port(files).await;
+        let mut port = fixture.open_port(files).await;
         port.expect_log("members: spiffe://prod/orders/*, c; admins: root, boss").await;
-        for (names, member, admin) in [
+        for (names, is_member, is_admin) in [
             (&["spiffe://prod/orders/a"][..], true, false),
             (&["c"], true, false),
             (&["root"], false, true),
@@ -81,19 +81,19 @@ fn certificate_names_determine_access() {
             (&["spiffe://prod/order", "d.c"], false, false),
             (&[], false, false),
         ] {
-            let client = fixture.client(fixture.files(names));
-            let [member_requests, admin_requests, public_requests] = requests();
+            let client = fixture.client(fixture.issue_files(names));
+            let [member_requests, admin_requests, public_requests] = requests_by_access();
             let counts = [&member_requests, &admin_requests, &public_requests].map(Vec::len);
-            let expected = [vec![member; counts[0]], vec![admin; counts[1]], vec![true; counts[2]]];
-            assert_eq!(accepted(&client, &port, &member_requests).await, expected[0], "{names:?}");
-            assert_eq!(accepted(&client, &port, &admin_requests).await, expected[1], "{names:?}");
-            assert_eq!(accepted(&client, &port, &public_requests).await, expected[2], "{names:?}");
+            let expected = [vec![is_member; counts[0]], vec![is_admin; counts[1]], vec![true; counts[2]]];
+            assert_eq!(authorization_results(&client, &port, &member_requests).await, expected[0], "{names:?}");
+            assert_eq!(authorization_results(&client, &port, &admin_requests).await, expected[1], "{names:?}");
+            assert_eq!(authorization_results(&client, &port, &public_requests).await, expected[2], "{names:?}");
         }
         port.expect_log(
             "only admins may send this request, but the sender is spiffe://prod/orders/a",
         )
         .await;
-        assert!(port.listening.stats().bad_requests.forbidden > 20);
+        assert!(port.listener.stats().bad_requests.forbidden > 20);
     });
 }
 
@@ -101,10 +101,10 @@ fn certificate_names_determine_access() {
 fn every_certificate_has_full_access_by_default() {
     run(async {
         let fixture = TlsFixture::new();
-        let port = fixture.port(fixture.files(&["server"])).await;
-        let client = fixture.client(fixture.files(&["b"]));
-        for requests in requests() {
-            assert!(accepted(&client, &port, &requests).await.iter().all(|passed| *passed));
+        let port = fixture.open_port(fixture.issue_files(&["server"])).await;
+        let client = fixture.client(fixture.issue_files(&["b"]));
+        for requests in requests_by_access() {
+            assert!(authorization_results(&client, &port, &requests).await.iter().all(|is_authorized| *is_authorized));
         }
     });
 }
@@ -113,23 +113,23 @@ fn every_certificate_has_full_access_by_default() {
 fn bind_names_prevents_impersonation() {
     run(async {
         let fixture = TlsFixture::new();
-        let port = fixture.port(fixture.files(&["server"]).bind_names(true)).await;
+        let port = fixture.open_port(fixture.issue_files(&["server"]).bind_names(true)).await;
         // The requests below claim to come from 127.0.0.1.
-        let own = fixture.client(fixture.files(&["a", "127.0.0.1"]));
-        let other = fixture.client(fixture.files(&["a", "127.0.0.2"]));
+        let genuine_client = fixture.client(fixture.issue_files(&["a", "127.0.0.1"]));
+        let impostor_client = fixture.client(fixture.issue_files(&["a", "127.0.0.2"]));
         for request in [vote("g", 5), append(1, 0), append(1, 1)] {
-            own.call(&port.at, request.clone(), TIMEOUT).await.unwrap();
-            let rejected = other.call(&port.at, request, TIMEOUT).await.unwrap_err().to_string();
-            assert!(rejected.contains("has no certificate for 127.0.0.1:8081"), "{rejected}");
+            genuine_client.call(&port.endpoint, request.clone(), TIMEOUT).await.unwrap();
+            let error = impostor_client.call(&port.endpoint, request, TIMEOUT).await.unwrap_err().to_string();
+            assert!(error.contains("has no certificate for 127.0.0.1:8081"), "{error}");
         }
-        assert_eq!(ping(&other, &port.at).await, Ok(RaftResponse::Ping));
+        assert_eq!(ping(&impostor_client, &port.endpoint).await, Ok(RaftResponse::Ping));
     });
 }
 
 #[test]
 fn names_are_compared_literally() {
     run_paused(async {
-        for (listed, name, is_admin) in [
+        for (listed_name, name, is_admin) in [
             ("admin.corp.test", "*.corp.test", false),
             ("*.corp.test", "admin.corp.test", false),
             ("*.corp.test", "*.corp.test", true),
@@ -138,54 +138,54 @@ fn names_are_compared_literally() {
             ("10.0.0.1", "10.0.0.2", false),
         ] {
             let fixture = TlsFixture::new();
-            let port = fixture.port(fixture.files(&["server"]).admins([listed])).await;
-            let [_, admin_requests, _] = requests();
-            let passed =
-                accepted(&fixture.client(fixture.files(&[name])), &port, &admin_requests[..1])
+            let port = fixture.open_port(fixture.issue_files(&["server"]).admins([listed_name])).await;
+            let [_, admin_requests, _] = requests_by_access();
+            let results =
+                authorization_results(&fixture.client(fixture.issue_files(&[name])), &port, &admin_requests[..1])
                     .await;
-            assert_eq!(passed, [is_admin], "{name} for {listed}");
+            assert_eq!(results, [is_admin], "{name} for {listed_name}");
         }
     });
 }
 
 #[test]
-fn nothing_is_sent_to_a_server_that_is_not_a_member() {
+fn sends_nothing_to_non_member_server() {
     run_paused(async {
         let fixture = TlsFixture::new();
-        let port = fixture.port(fixture.files(&["server"])).await;
-        let client = fixture.client(fixture.files(&["a"]).members(["a", "b"]));
-        let error = client.call(&port.at, append(1, 1), TIMEOUT).await.unwrap_err();
+        let port = fixture.open_port(fixture.issue_files(&["server"])).await;
+        let client = fixture.client(fixture.issue_files(&["a"]).members(["a", "b"]));
+        let error = client.call(&port.endpoint, append(1, 1), TIMEOUT).await.unwrap_err();
         assert!(error.is_not_sent(), "{error}");
         assert!(error.to_string().contains("(server) is not listed in `members`"), "{error}");
-        assert_eq!(*port.node.seen.lock(), []);
+        assert_eq!(*port.node.requests.lock(), []);
     });
 }
 
 #[test]
-fn bind_names_checks_the_host_of_a_server_despite_a_shared_server_name() {
+fn bind_names_checks_host_despite_server_name() {
     run_paused(async {
         for (host, is_accepted) in [("server", true), ("other", false)] {
             let fixture = TlsFixture::new();
-            let port = fixture.port(fixture.files(&["orders", host])).await;
+            let port = fixture.open_port(fixture.issue_files(&["orders", host])).await;
             let client =
-                fixture.client(fixture.files(&["a"]).server_name("orders").bind_names(true));
-            assert_eq!(ping(&client, &port.at).await.is_ok(), is_accepted, "{host}");
+                fixture.client(fixture.issue_files(&["a"]).server_name("orders").bind_names(true));
+            assert_eq!(ping(&client, &port.endpoint).await.is_ok(), is_accepted, "{host}");
         }
     });
 }
 
 #[test]
-fn outgoing_plaintext_connections_close_when_connect_plain_is_turned_off() {
+fn disabling_connect_plain_closes_plaintext_connections() {
     run_paused(async {
         let fixture = TlsFixture::new();
-        let port = fixture.port(fixture.files(&["server"]).plain(PlainRule::Accept)).await;
-        let files = fixture.files(&["a"]).members(["a"]);
+        let port = fixture.open_port(fixture.issue_files(&["server"]).plain(PlainRule::Accept)).await;
+        let files = fixture.issue_files(&["a"]).members(["a"]);
         let net = fixture.net(&env(), files.clone().connect_plain(true));
         let client = client(&env(), Arc::clone(&net) as _);
-        ping(&client, &port.at).await.unwrap();
+        ping(&client, &port.endpoint).await.unwrap();
         net.change(files).unwrap();
         wait_ms(100).await;
-        let error = ping(&client, &port.at).await.unwrap_err();
+        let error = ping(&client, &port.endpoint).await.unwrap_err();
         assert!(error.contains("is not listed in `members`"), "{error}");
     });
 }

@@ -7,36 +7,36 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 const PARTIAL_HELLO: [u8; 9] = [0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc];
 
 #[test]
-fn silent_connections_delay_no_new_client_and_displace_no_idle_one() {
+fn silent_connection_flood_does_not_affect_clients() {
     check_flood(&[]);
 }
 
 #[test]
-fn stalled_handshakes_delay_no_new_client_and_displace_no_idle_one() {
+fn stalled_handshake_flood_does_not_affect_clients() {
     check_flood(&PARTIAL_HELLO);
 }
 
 fn check_flood(first_bytes: &'static [u8]) {
     run_paused(async {
         let fixture = TlsFixture::new();
-        let port = fixture.port(fixture.files(&["server"])).await;
-        let idle = fixture.client(fixture.files(&["idle"]));
-        ping(&idle, &port.at).await.unwrap();
+        let port = fixture.open_port(fixture.issue_files(&["server"])).await;
+        let idle_client = fixture.client(fixture.issue_files(&["idle"]));
+        ping(&idle_client, &port.endpoint).await.unwrap();
         for _ in 0..2000 {
-            spawn(keep_open(fixture.pipes.clone(), port.at.clone(), first_bytes));
+            spawn(keep_open(fixture.pipes.clone(), port.endpoint.clone(), first_bytes));
         }
-        let files = fixture.files(&["new"]);
+        let files = fixture.issue_files(&["new"]);
         for _ in 0..5 {
             wait_ms(430).await;
             // The previous client may have left one slot free.
-            let pending = port.listening.stats().connections.unidentified;
-            assert!((1023..=1024).contains(&pending), "{pending}");
+            let pending_count = port.listener.stats().connections.unidentified;
+            assert!((1023..=1024).contains(&pending_count), "{pending_count}");
             let started = tokio::time::Instant::now();
-            ping(&fixture.client(files.clone()), &port.at).await.unwrap();
+            ping(&fixture.client(files.clone()), &port.endpoint).await.unwrap();
             assert!(started.elapsed() < Duration::from_millis(10), "{:?}", started.elapsed());
         }
-        ping(&idle, &port.at).await.unwrap();
-        assert_eq!(port.listening.stats().tls.unwrap().handshakes, 6, "a client reconnected");
+        ping(&idle_client, &port.endpoint).await.unwrap();
+        assert_eq!(port.listener.stats().tls.unwrap().handshakes, 6, "a client reconnected");
     });
 }
 
@@ -55,21 +55,21 @@ async fn keep_open(net: PipeNet, to: Endpoint, first_bytes: &[u8]) {
 }
 
 #[test]
-fn busy_clients_cannot_lock_out_a_listed_member() {
+fn listed_member_connects_despite_busy_clients() {
     run_paused(async {
         let fixture = TlsFixture::new();
-        let net = fixture.net(&env(), fixture.files(&["server"]).members(["member"]));
+        let net = fixture.net(&env(), fixture.issue_files(&["server"]).members(["member"]));
         let mut options = RpcOptions::default();
         options.max_connections = 1;
         let server = Server::start_at("server:1", net, Arc::default(), options).await;
-        let (busy, to) = (fixture.client(fixture.files(&["busy"])), server.at.clone());
-        ping(&busy, &to).await.unwrap();
+        let (busy_client, to) = (fixture.client(fixture.issue_files(&["busy"])), server.endpoint.clone());
+        ping(&busy_client, &to).await.unwrap();
         spawn(async move {
-            while ping(&busy, &to).await.is_ok() {
+            while ping(&busy_client, &to).await.is_ok() {
                 wait_ms(100).await;
             }
         });
-        ping(&fixture.client(fixture.files(&["other"])), &server.at).await.unwrap_err();
-        ping(&fixture.client(fixture.files(&["member"])), &server.at).await.unwrap();
+        ping(&fixture.client(fixture.issue_files(&["other"])), &server.endpoint).await.unwrap_err();
+        ping(&fixture.client(fixture.issue_files(&["member"])), &server.endpoint).await.unwrap();
     });
 }

@@ -4,16 +4,16 @@ use super::*;
 use tokio::io::AsyncWriteExt;
 
 /// The start of a `ClientHello` that is never completed.
-const HELLO: [u8; 9] = [0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc];
+const PARTIAL_HELLO: [u8; 9] = [0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc];
 
 #[test]
 fn slow_handshake_times_out() {
     run_paused(async {
         let fixture = TlsFixture::new();
-        let mut port = fixture.port(fixture.files(&["server"])).await;
+        let mut port = fixture.open_port(fixture.issue_files(&["server"])).await;
         let started = tokio::time::Instant::now();
-        let mut stream = fixture.pipes.connect(&port.at).await.unwrap();
-        for byte in HELLO {
+        let mut stream = fixture.pipes.connect(&port.endpoint).await.unwrap();
+        for byte in PARTIAL_HELLO {
             if stream.write_all(&[byte]).await.is_err() {
                 break;
             }
@@ -25,16 +25,16 @@ fn slow_handshake_times_out() {
 }
 
 #[test]
-fn port_probe_is_not_a_failed_handshake() {
+fn port_probe_is_not_counted_as_failure() {
     run(async {
         let fixture = TlsFixture::new();
-        let port = fixture.port(fixture.files(&["server"])).await;
-        let client = fixture.client(fixture.files(&["b"]));
-        assert_eq!(client.probe_port_closed(&port.at).await, None, "the port is open");
-        drop(fixture.pipes.connect(&port.at).await.unwrap());
+        let port = fixture.open_port(fixture.issue_files(&["server"])).await;
+        let client = fixture.client(fixture.issue_files(&["b"]));
+        assert_eq!(client.probe_port_closed(&port.endpoint).await, None, "the port is open");
+        drop(fixture.pipes.connect(&port.endpoint).await.unwrap());
         wait_ms(20).await;
-        assert_eq!(port.listening.stats().tls.unwrap().failed_handshakes, 0);
-        port.listening.close().await;
-        assert!(client.probe_port_closed(&port.at).await.is_some(), "the port is closed");
+        assert_eq!(port.listener.stats().tls.unwrap().failed_handshakes, 0);
+        port.listener.close().await;
+        assert!(client.probe_port_closed(&port.endpoint).await.is_some(), "the port is closed");
     });
 }

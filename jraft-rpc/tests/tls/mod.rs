@@ -28,24 +28,24 @@ use tokio::sync::mpsc;
 struct TlsFixture {
     pipes: PipeNet,
     authority: Authority,
-    folder: TempDir,
+    dir: TempDir,
 }
 
 impl TlsFixture {
     fn new() -> Self {
         let authority = Authority::new("first");
-        Self { pipes: PipeNet::new(), authority, folder: tempfile::tempdir().unwrap() }
+        Self { pipes: PipeNet::new(), authority, dir: tempfile::tempdir().unwrap() }
     }
 
-    fn path(&self, name: &str) -> PathBuf {
-        let path = self.folder.path().join(name);
+    fn create_dir(&self, name: &str) -> PathBuf {
+        let path = self.dir.path().join(name);
         std::fs::create_dir_all(&path).unwrap();
         path
     }
 
     /// Issues a certificate for these names, and returns its configuration.
-    fn files(&self, names: &[&str]) -> TlsFiles {
-        self.authority.issue_files(&self.path(&names.join("").replace('/', "_")), names)
+    fn issue_files(&self, names: &[&str]) -> TlsFiles {
+        self.authority.issue_files(&self.create_dir(&names.join("").replace('/', "_")), names)
     }
 
     fn net(&self, env: &Env, files: TlsFiles) -> Arc<TlsNet> {
@@ -53,7 +53,7 @@ impl TlsFixture {
     }
 
     /// Opens a port on the host `server`.
-    async fn port(&self, files: TlsFiles) -> Port {
+    async fn open_port(&self, files: TlsFiles) -> Port {
         Port::open(|env| self.net(env, files)).await
     }
 
@@ -72,35 +72,35 @@ fn client(env: &Env, net: Arc<dyn Net>) -> Arc<dyn RaftClientService> {
 
 /// A listening port and its log output.
 struct Port {
-    at: Endpoint,
+    endpoint: Endpoint,
     node: Arc<FakeNode>,
-    listening: Box<dyn RpcListener>,
-    lines: mpsc::UnboundedReceiver<String>,
+    listener: Box<dyn RpcListener>,
+    log_lines: mpsc::UnboundedReceiver<String>,
 }
 
 impl Port {
     async fn open<N: Net>(net: impl FnOnce(&mut Env) -> Arc<N>) -> Self {
-        let (sender, lines) = mpsc::unbounded_channel();
+        let (sender, log_lines) = mpsc::unbounded_channel();
         let mut env =
-            env_with_log(slog::Logger::root(slog::Drain::fuse(Lines(sender)), slog::o!()));
+            env_with_log(slog::Logger::root(slog::Drain::fuse(ChannelDrain(sender)), slog::o!()));
         let net = net(&mut env);
         let factory = BoltRpcFactory::new(env, net, RpcOptions::default());
-        let (at, node): (Endpoint, Arc<FakeNode>) = ("server:1".parse().unwrap(), Arc::default());
+        let (endpoint, node): (Endpoint, Arc<FakeNode>) = ("server:1".parse().unwrap(), Arc::default());
         let raft = Arc::clone(&node) as Arc<dyn RaftServerService>;
-        let listening = factory.listen(&at, raft, users()).await.unwrap();
-        Self { at, node, listening, lines }
+        let listener = factory.listen(&endpoint, raft, echo_processors()).await.unwrap();
+        Self { endpoint, node, listener, log_lines }
     }
 
     /// Waits for a log line that contains the given text.
     async fn expect_log(&mut self, text: &str) {
-        let mut seen = Vec::new();
-        while let Ok(Some(line)) = within(TIMEOUT, self.lines.recv()).await {
+        let mut skipped_lines = Vec::new();
+        while let Ok(Some(line)) = with_timeout(TIMEOUT, self.log_lines.recv()).await {
             if line.contains(text) {
                 return;
             }
-            seen.push(line);
+            skipped_lines.push(line);
         }
-        panic!("no line with {text:?} in {seen:?}");
+        panic!("no line with {text:?} in {skipped_lines:?}");
     }
 }
 
@@ -139,7 +139,7 @@ impl Clock for FakeWallClock {
         SystemTime::UNIX_EPOCH + Duration::from_secs(half_years * 15_778_476)
     }
 
-    fn sleep_until(&self, at: MonoTime) -> BoxFuture<'static, ()> {
-        self.clock.sleep_until(at)
+    fn sleep_until(&self, deadline: MonoTime) -> BoxFuture<'static, ()> {
+        self.clock.sleep_until(deadline)
     }
 }

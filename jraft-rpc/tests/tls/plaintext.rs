@@ -7,24 +7,24 @@ use jraft_rpc::io::tls::PlainRule;
 fn both_sides_report_tls_mismatch() {
     run(async {
         let fixture = TlsFixture::new();
-        let mut port = fixture.port(fixture.files(&["server"])).await;
-        let error = ping(&fixture.plain_client(), &port.at).await.unwrap_err();
+        let mut port = fixture.open_port(fixture.issue_files(&["server"])).await;
+        let error = ping(&fixture.plain_client(), &port.endpoint).await.unwrap_err();
         assert!(error.contains("the server requires TLS"), "{error}");
         port.expect_log("this port requires TLS, but received plaintext bolt").await;
-        let call = fixture.plain_client().call(&port.at, append(1, 3), TIMEOUT).await;
+        let call = fixture.plain_client().call(&port.endpoint, append(1, 3), TIMEOUT).await;
         assert!(matches!(call, Err(RpcError::NotConnected { .. })), "not handled: {call:?}");
 
         // Use a new port, because each one rate-limits its warnings.
         let fixture = TlsFixture::new();
-        let mut port = fixture.port(fixture.files(&["server"])).await;
-        let mut browser = RawClient::new(fixture.pipes.connect(&port.at).await.unwrap());
+        let mut port = fixture.open_port(fixture.issue_files(&["server"])).await;
+        let mut browser = RawClient::new(fixture.pipes.connect(&port.endpoint).await.unwrap());
         browser.send(b"GET / HTTP/1.1\r\n\r\n").await;
         port.expect_log("this port requires TLS, but received an HTTP request").await;
 
         let fixture = TlsFixture::new();
         let pipes = Arc::new(fixture.pipes.clone());
         let mut port = Port::open(|_| pipes).await;
-        let error = ping(&fixture.client(fixture.files(&["b"])), &port.at).await.unwrap_err();
+        let error = ping(&fixture.client(fixture.issue_files(&["b"])), &port.endpoint).await.unwrap_err();
         assert!(error.contains("check that the peer has TLS enabled"), "{error}");
         port.expect_log("a TLS handshake, but TLS is not enabled on this port").await;
     });
@@ -34,28 +34,28 @@ fn both_sides_report_tls_mismatch() {
 fn accepts_tls_and_plaintext_during_migration() {
     run(async {
         let fixture = TlsFixture::new();
-        let files = fixture.files(&["server"]);
+        let files = fixture.issue_files(&["server"]);
         let net = fixture.net(&env(), files.clone().plain(PlainRule::Accept));
-        let shared = Arc::clone(&net);
-        let mut port = Port::open(|_| shared).await;
+        let port_net = Arc::clone(&net);
+        let mut port = Port::open(|_| port_net).await;
         port.expect_log("PLAINTEXT CONNECTIONS HAVE FULL ACCESS").await;
         let clients = [
-            fixture.client(fixture.files(&["b"])),
-            fixture.client(fixture.files(&["b"]).connect_plain(true)),
+            fixture.client(fixture.issue_files(&["b"])),
+            fixture.client(fixture.issue_files(&["b"]).connect_plain(true)),
             fixture.plain_client(),
         ];
         for client in &clients {
-            assert_eq!(client.call(&port.at, append(1, 3), TIMEOUT).await, Ok(appended(1)));
+            assert_eq!(client.call(&port.endpoint, append(1, 3), TIMEOUT).await, Ok(append_response(1)));
         }
-        let tls = port.listening.stats().tls.unwrap();
+        let tls = port.listener.stats().tls.unwrap();
         assert_eq!((tls.handshakes, tls.plaintext, tls.failed_handshakes), (1, 2, 0));
 
         net.change(files).unwrap();
         wait_until("plaintext connections are closed", || {
-            port.listening.stats().connections.members == 1
+            port.listener.stats().connections.members == 1
         })
         .await;
-        ping(&clients[0], &port.at).await.unwrap();
-        ping(&clients[2], &port.at).await.unwrap_err();
+        ping(&clients[0], &port.endpoint).await.unwrap();
+        ping(&clients[2], &port.endpoint).await.unwrap_err();
     });
 }

@@ -16,10 +16,10 @@ use super::describe::describe_error;
 use super::files::PlainRule;
 use super::limiter::HandshakeLimiter;
 use super::names::{CertifiedHosts, identify};
-use super::revocable::Peer;
-use super::shared::{Current, Shared};
+use super::revocable::PeerCredentials;
+use super::shared::{ActiveConfig, Shared};
 use super::trust::Side;
-use crate::bolt::looks_like;
+use crate::bolt::guess_protocol;
 use crate::io::{Acceptor, Authenticated, HostCheck, PeerIdentity, Stream};
 
 /// Authenticates the connections of one port.
@@ -28,9 +28,9 @@ pub(super) struct TlsAcceptor {
     /// Whether clients may connect without a certificate.
     allows_anonymous: bool,
     limiter: HandshakeLimiter,
-    succeeded: Counter,
-    failed: Counter,
-    plain: Counter,
+    successful_handshakes: Counter,
+    failed_handshakes: Counter,
+    plaintext_connections: Counter,
 }
 
 impl TlsAcceptor {
@@ -39,9 +39,9 @@ impl TlsAcceptor {
             limiter: HandshakeLimiter::new(shared.env.clone()),
             shared,
             allows_anonymous,
-            succeeded: Counter::default(),
-            failed: Counter::default(),
-            plain: Counter::default(),
+            successful_handshakes: Counter::default(),
+            failed_handshakes: Counter::default(),
+            plaintext_connections: Counter::default(),
         }
     }
 
@@ -49,23 +49,23 @@ impl TlsAcceptor {
     async fn detect_and_accept(
         &self,
         mut stream: Box<dyn Stream>,
-        from: &str,
+        client_addr: &str,
     ) -> io::Result<Authenticated> {
-        let mut first = [0; SNIFF_BYTES];
-        let len = stream.read(&mut first).await?;
-        let first = &first[..len];
+        let mut first_bytes = [0; SNIFF_BYTES];
+        let len = stream.read(&mut first_bytes).await?;
+        let first_bytes = &first_bytes[..len];
         let current = self.shared.current();
-        match first {
+        match first_bytes {
             [] => Err(io::ErrorKind::UnexpectedEof.into()),
-            [TLS_HANDSHAKE, ..] => self.authenticate(stream, first, from, &current).await,
-            [BOLT_1 | BOLT_2, ..] if current.files.plain == PlainRule::Accept => {
-                self.plain.add(1);
+            [TLS_HANDSHAKE, ..] => self.authenticate(stream, first_bytes, client_addr, &current).await,
+            [BOLT_V1 | BOLT_V2, ..] if current.files.plain == PlainRule::Accept => {
+                self.plaintext_connections.add(1);
                 let (rest, write_half) = tokio::io::split(stream);
-                let all = io::Cursor::new(first.to_vec()).chain(rest);
-                let stream = Box::new(tokio::io::join(all, write_half));
-                let tracked = Peer::new(Vec::new(), Side::Client, None, u64::MAX);
+                let reader = io::Cursor::new(first_bytes.to_vec()).chain(rest);
+                let stream = Box::new(tokio::io::join(reader, write_half));
+                let credentials = PeerCredentials::new(Vec::new(), Side::Client, None, u64::MAX);
                 Ok(Authenticated {
-                    stream: self.shared.track(&current, tracked, stream),
+                    stream: self.shared.track(&current, credentials, stream),
                     peer: None,
                 })
             }
@@ -75,9 +75,9 @@ impl TlsAcceptor {
                     () = reject_plaintext(stream) => {}
                     () = self.shared.env.sleep(REJECT_LINGER) => {}
                 }
-                let protocol = match first[0] {
-                    BOLT_1 | BOLT_2 => "plaintext bolt".to_owned(),
-                    _ => looks_like(first),
+                let protocol = match first_bytes[0] {
+                    BOLT_V1 | BOLT_V2 => "plaintext bolt".to_owned(),
+                    _ => guess_protocol(first_bytes),
                 };
                 Err(io::Error::other(format!("this port requires TLS, but received {protocol}")))
             }
@@ -88,20 +88,20 @@ impl TlsAcceptor {
     async fn authenticate(
         &self,
         stream: Box<dyn Stream>,
-        first: &[u8],
-        from: &str,
-        current: &Arc<Current>,
+        first_bytes: &[u8],
+        client_addr: &str,
+        current: &Arc<ActiveConfig>,
     ) -> io::Result<Authenticated> {
-        let keys = &current.keys;
-        let config = if self.allows_anonymous { &keys.anonymous_server } else { &keys.server };
-        let stream = self.accept_tls(stream, first, from, Arc::clone(config)).await;
+        let configs = &current.configs;
+        let config = if self.allows_anonymous { &configs.anonymous_server } else { &configs.server };
+        let stream = self.accept_tls(stream, first_bytes, client_addr, Arc::clone(config)).await;
         let stream = stream.map_err(|error| io::Error::other(describe_error(&error)))?;
         let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
         let Some(leaf) = certificates.first().cloned() else {
             if !self.allows_anonymous {
                 return Err(io::Error::other("peer presented no certificate"));
             }
-            self.succeeded.add(1);
+            self.successful_handshakes.add(1);
             let peer = PeerIdentity {
                 identity: Arc::default(),
                 host_check: None,
@@ -111,12 +111,12 @@ impl TlsAcceptor {
         };
         let identity = Arc::new(identify(&leaf, &current.files));
         if identity.is_member {
-            self.limiter.record_member_host(from);
+            self.limiter.record_member_host(client_addr);
         }
-        self.succeeded.add(1);
-        let expires = current.keys.trust.expires(&leaf);
-        let tracked = Peer::new(certificates, Side::Client, Some(Arc::clone(&identity)), expires);
-        let stream = self.shared.track(current, tracked, Box::new(stream));
+        self.successful_handshakes.add(1);
+        let expiry_secs = current.configs.trust_store.expiry_secs(&leaf);
+        let credentials = PeerCredentials::new(certificates, Side::Client, Some(Arc::clone(&identity)), expiry_secs);
+        let stream = self.shared.track(current, credentials, Box::new(stream));
         let hosts = current.files.bind_names.then(|| CertifiedHosts::new(leaf));
         let host_check =
             hosts.map(|hosts| Box::new(move |host: &str| hosts.contains(host)) as HostCheck);
@@ -131,49 +131,49 @@ impl TlsAcceptor {
     async fn accept_tls(
         &self,
         stream: Box<dyn Stream>,
-        mut first: &[u8],
-        from: &str,
+        mut first_bytes: &[u8],
+        client_addr: &str,
         config: Arc<ServerConfig>,
     ) -> io::Result<TlsStream<Box<dyn Stream>>> {
         let mut acceptor = server::Acceptor::default();
-        acceptor.read_tls(&mut first)?;
+        acceptor.read_tls(&mut first_bytes)?;
         // Reading the `ClientHello` needs no cryptography, so it happens outside the limiter, where
         // a slow sender cannot delay others.
         let hello = LazyConfigAcceptor::new(acceptor, stream).await?;
-        self.limiter.run(from, async { hello.into_stream(config).await }).await
+        self.limiter.run(client_addr, async { hello.into_stream(config).await }).await
     }
 }
 
 impl Acceptor for TlsAcceptor {
     fn describe_policy(&self) -> String {
-        let Current { files, keys, .. } = &*self.shared.current();
-        let list_or = |names: &[String], default: &str| match names {
+        let ActiveConfig { files, configs, .. } = &*self.shared.current();
+        let join_or_default = |names: &[String], default: &str| match names {
             [] => default.to_owned(),
             names => names.join(", "),
         };
-        let members = list_or(&files.members, "every certificate of the trusted CAs");
-        let admins = list_or(&files.admins, "every member");
+        let members = join_or_default(&files.members, "every certificate of the trusted CAs");
+        let admins = join_or_default(&files.admins, "every member");
         let plain = match files.plain {
             PlainRule::Reject => "",
             PlainRule::Accept => "; PLAINTEXT CONNECTIONS HAVE FULL ACCESS",
         };
-        format!("TLS ({}); members: {members}; admins: {admins}{plain}", keys.provider)
+        format!("TLS ({}); members: {members}; admins: {admins}{plain}", configs.provider)
     }
 
     fn handshake<'a>(
         &'a self,
         stream: Box<dyn Stream>,
-        from: &'a str,
+        client_addr: &'a str,
     ) -> BoxFuture<'a, io::Result<Authenticated>> {
         Box::pin(async move {
             let result = tokio::select! {
                 biased;
-                result = self.detect_and_accept(stream, from) => result,
+                result = self.detect_and_accept(stream, client_addr) => result,
                 () = self.shared.env.sleep(HANDSHAKE_TIMEOUT) => Err(io::Error::other(format!("TLS handshake timed out after {HANDSHAKE_TIMEOUT:?}"))),
             };
             // A client that disconnects without sending anything is a port probe, not a failure.
             if result.as_ref().is_err_and(|error| error.kind() != io::ErrorKind::UnexpectedEof) {
-                self.failed.add(1);
+                self.failed_handshakes.add(1);
             }
             result
         })
@@ -181,9 +181,9 @@ impl Acceptor for TlsAcceptor {
 
     fn stats(&self) -> TlsStats {
         let mut stats = TlsStats::default();
-        stats.handshakes = self.succeeded.get();
-        stats.failed_handshakes = self.failed.get();
-        stats.plaintext = self.plain.get();
+        stats.handshakes = self.successful_handshakes.get();
+        stats.failed_handshakes = self.failed_handshakes.get();
+        stats.plaintext = self.plaintext_connections.get();
         self.shared.fill_stats(&mut stats);
         stats
     }
@@ -201,8 +201,8 @@ async fn reject_plaintext(mut stream: Box<dyn Stream>) {
 const SNIFF_BYTES: usize = 16;
 /// The first byte of a TLS handshake record.
 const TLS_HANDSHAKE: u8 = 0x16;
-const BOLT_1: u8 = 1;
-const BOLT_2: u8 = 2;
+const BOLT_V1: u8 = 1;
+const BOLT_V2: u8 = 2;
 /// A fatal `protocol_version` alert.
 const PROTOCOL_VERSION_ALERT: [u8; 7] = [0x15, 3, 3, 0, 2, 2, 70];
 /// Maximum bytes to drain from a rejected client.

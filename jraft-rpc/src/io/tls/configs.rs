@@ -16,7 +16,7 @@ use tokio_rustls::rustls::{ClientConfig, Error, InconsistentKeys, ServerConfig};
 use super::files::{TlsError, TlsFiles};
 use super::pem::PemFiles;
 use super::provider::provider;
-use super::trust::{Side, Trust, unix_time};
+use super::trust::{Side, TrustStore, unix_time};
 
 /// The rustls configurations for one version of the certificate files.
 pub(super) struct TlsConfigs {
@@ -24,9 +24,9 @@ pub(super) struct TlsConfigs {
     pub(super) server: Arc<ServerConfig>,
     /// For ports that also accept clients without a certificate.
     pub(super) anonymous_server: Arc<ServerConfig>,
-    pub(super) trust: Trust,
+    pub(super) trust_store: TrustStore,
     /// The certificate of this process.
-    pub(super) own: CertificateDer<'static>,
+    pub(super) own_certificate: CertificateDer<'static>,
     /// The name of the cryptography provider.
     pub(super) provider: &'static str,
     /// The expiry of `own`, in seconds since the Unix epoch.
@@ -40,22 +40,22 @@ impl TlsConfigs {
     pub(super) fn new(files: &TlsFiles, pem: &PemFiles, env: &Env) -> Result<Self, TlsError> {
         let (provider, name) = provider()?;
         let provider = Arc::new(provider);
-        let chain = certificates(&pem.certificate)
+        let chain = parse_certificates(&pem.certificate)
             .map_err(|error| TlsError::file(&files.certificate, error))?;
         let ca_certs =
-            certificates(&pem.ca_certs).map_err(|error| TlsError::file(&files.ca_certs, error))?;
-        let trust = Trust::new(&ca_certs, &provider)
+            parse_certificates(&pem.ca_certs).map_err(|error| TlsError::file(&files.ca_certs, error))?;
+        let trust_store = TrustStore::new(&ca_certs, &provider)
             .map_err(|error| TlsError::file(&files.ca_certs, error))?;
-        trust.check(&chain, Side::Client, &*env.clock).map_err(|reason| {
+        trust_store.check(&chain, Side::Client, &*env.clock).map_err(|reason| {
             let (path, ca_path) = (files.certificate.clone(), files.ca_certs.clone());
             TlsError::InvalidCertificate { path, ca_path, reason }
         })?;
-        let key = private_key(&pem.key).map_err(|error| TlsError::file(&files.key, error))?;
-        let time: Arc<dyn TimeProvider> = Arc::new(WallTime(Arc::clone(&env.clock)));
-        let providers = (provider, time);
-        let configs = client_config(&chain, &key, &trust, providers.clone()).and_then(|client| {
-            let server = server_config(&chain, &key, &trust.clients, providers.clone())?;
-            Ok((client, server, server_config(&chain, &key, &trust.optional_clients, providers)?))
+        let key = parse_private_key(&pem.key).map_err(|error| TlsError::file(&files.key, error))?;
+        let time_provider: Arc<dyn TimeProvider> = Arc::new(WallClockProvider(Arc::clone(&env.clock)));
+        let providers = (provider, time_provider);
+        let configs = client_config(&chain, &key, &trust_store, providers.clone()).and_then(|client| {
+            let server = server_config(&chain, &key, &trust_store.client_verifier, providers.clone())?;
+            Ok((client, server, server_config(&chain, &key, &trust_store.optional_client_verifier, providers)?))
         });
         let (client, server, anonymous_server) = configs.map_err(|error| match error {
             Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => TlsError::file(
@@ -69,25 +69,25 @@ impl TlsConfigs {
             server: Arc::new(server),
             anonymous_server: Arc::new(anonymous_server),
             provider: name,
-            cert_expires: trust.expires(&chain[0]),
-            own: chain[0].clone(),
-            ca_expires: ca_certs.iter().map(|one| trust.expires(one)).min().unwrap_or(u64::MAX),
-            trust,
+            cert_expires: trust_store.expiry_secs(&chain[0]),
+            own_certificate: chain[0].clone(),
+            ca_expires: ca_certs.iter().map(|ca_cert| trust_store.expiry_secs(ca_cert)).min().unwrap_or(u64::MAX),
+            trust_store,
         })
     }
 }
 
-fn certificates(text: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text).collect();
-    let found = found.map_err(|error| error.to_string())?;
-    if found.is_empty() {
+fn parse_certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
+    let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
+    let certificates = certificates.map_err(|error| error.to_string())?;
+    if certificates.is_empty() {
         return Err(format!("no PEM certificate found; {PKCS12_HINT}"));
     }
-    Ok(found)
+    Ok(certificates)
 }
 
-fn private_key(text: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
-    PrivateKeyDer::from_pem_slice(text)
+fn parse_private_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
+    PrivateKeyDer::from_pem_slice(pem)
         .map_err(|_| format!("no unencrypted PEM private key found; {PKCS12_HINT}"))
 }
 
@@ -98,12 +98,12 @@ type Providers = (Arc<CryptoProvider>, Arc<dyn TimeProvider>);
 fn client_config(
     chain: &[CertificateDer<'static>],
     key: &PrivateKeyDer<'static>,
-    trust: &Trust,
-    (provider, time): Providers,
+    trust_store: &TrustStore,
+    (provider, time_provider): Providers,
 ) -> Result<ClientConfig, Error> {
-    let mut client = ClientConfig::builder_with_details(provider, time)
+    let mut client = ClientConfig::builder_with_details(provider, time_provider)
         .with_safe_default_protocol_versions()?
-        .with_webpki_verifier(Arc::clone(&trust.servers))
+        .with_webpki_verifier(Arc::clone(&trust_store.server_verifier))
         .with_client_auth_cert(chain.to_vec(), key.clone_key())?;
     // A resumed session skips certificate verification, which would readmit a revoked peer.
     client.resumption = Resumption::disabled();
@@ -113,12 +113,12 @@ fn client_config(
 fn server_config(
     chain: &[CertificateDer<'static>],
     key: &PrivateKeyDer<'static>,
-    clients: &Arc<dyn ClientCertVerifier>,
-    (provider, time): Providers,
+    client_verifier: &Arc<dyn ClientCertVerifier>,
+    (provider, time_provider): Providers,
 ) -> Result<ServerConfig, Error> {
-    let mut server = ServerConfig::builder_with_details(provider, time)
+    let mut server = ServerConfig::builder_with_details(provider, time_provider)
         .with_safe_default_protocol_versions()?
-        .with_client_cert_verifier(Arc::clone(clients))
+        .with_client_cert_verifier(Arc::clone(client_verifier))
         .with_single_cert(chain.to_vec(), key.clone_key())?;
     server.session_storage = Arc::new(NoServerSessionStorage {});
     server.send_tls13_tickets = 0;
@@ -126,15 +126,15 @@ fn server_config(
 }
 
 /// Provides rustls with the wall clock of the [`Env`].
-struct WallTime(Arc<dyn Clock>);
+struct WallClockProvider(Arc<dyn Clock>);
 
-impl TimeProvider for WallTime {
+impl TimeProvider for WallClockProvider {
     fn current_time(&self) -> Option<UnixTime> {
         Some(unix_time(&*self.0))
     }
 }
 
-impl fmt::Debug for WallTime {
+impl fmt::Debug for WallClockProvider {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("WallTime")
     }

@@ -37,7 +37,7 @@ pub(super) fn certificate_error(reason: String) -> io::Error {
 
 /// Describes an error from the handshake or from an established connection.
 pub(super) fn describe_error(error: &io::Error) -> String {
-    let Some(tls) = error.get_ref().and_then(|error| error.downcast_ref::<Error>()) else {
+    let Some(tls_error) = error.get_ref().and_then(|error| error.downcast_ref::<Error>()) else {
         return match error.kind() {
             io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset => {
                 "connection closed during the TLS handshake; check that the peer has TLS enabled"
@@ -46,7 +46,7 @@ pub(super) fn describe_error(error: &io::Error) -> String {
             _ => error.to_string(),
         };
     };
-    match tls {
+    match tls_error {
         Error::InvalidCertificate(error) => {
             format!("peer certificate {}", describe_certificate_error(error))
         }
@@ -55,7 +55,7 @@ pub(super) fn describe_error(error: &io::Error) -> String {
         Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
             "peer does not use TLS".to_owned()
         }
-        _ => format!("TLS error: {tls}"),
+        _ => format!("TLS error: {tls_error}"),
     }
 }
 
@@ -79,10 +79,10 @@ pub(super) fn describe_certificate_error(error: &CertificateError) -> String {
         }
         CertificateError::NotValidForNameContext { expected, presented } => {
             let expected = expected.to_str();
-            let has = if presented.is_empty() { "none".to_owned() } else { presented.join(", ") };
+            let presented_names = if presented.is_empty() { "none".to_owned() } else { presented.join(", ") };
             format!(
                 "is not valid for {expected}; it needs that name as a subjectAltName (has: \
-                 {has}; the common name is ignored)"
+                 {presented_names}; the common name is ignored)"
             )
         }
         CertificateError::Other(other)

@@ -16,7 +16,7 @@ use jraft_spi::env::{Env, MonoTime};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-use crate::io::host_of;
+use crate::io::address_host;
 
 /// Schedules the handshake steps of one port.
 pub(super) struct HandshakeLimiter {
@@ -53,38 +53,38 @@ impl HandshakeLimiter {
     }
 
     /// Drives the `handshake` with the client at address `from` to completion.
-    pub(super) async fn run<T>(&self, from: &str, handshake: impl Future<Output = T>) -> T {
+    pub(super) async fn run<T>(&self, client_addr: &str, handshake: impl Future<Output = T>) -> T {
         let mut handshake = pin!(handshake);
-        let is_known = self.member_hosts.lock().contains(host_of(from));
-        let queues = self.queues_of(host_of(from));
+        let is_member_host = self.member_hosts.lock().contains(address_host(client_addr));
+        let queues = self.host_queues(address_host(client_addr));
         let mut queue = &queues.new;
         loop {
             let host_permit = queue.acquire().await;
             let unknown_permit =
-                if is_known { None } else { self.unknown_hosts.acquire().await.ok() };
+                if is_member_host { None } else { self.unknown_hosts.acquire().await.ok() };
             let step_permit = self.step_permit.acquire().await;
             self.wait_for_next_step().await;
-            let started = self.env.clock.now();
+            let started_at = self.env.clock.now();
             let step = poll_fn(|context| Poll::Ready(handshake.as_mut().poll(context))).await;
-            self.delay_next_step(started);
+            self.delay_next_step(started_at);
             drop((step_permit, unknown_permit, host_permit));
-            if let Poll::Ready(done) = step {
-                return done;
+            if let Poll::Ready(output) = step {
+                return output;
             }
             queue = &queues.started;
-            woken().await;
+            next_wakeup().await;
         }
     }
 
     /// Gives future handshakes from this host priority over those from unknown hosts.
-    pub(super) fn record_member_host(&self, from: &str) {
+    pub(super) fn record_member_host(&self, client_addr: &str) {
         let mut member_hosts = self.member_hosts.lock();
-        if member_hosts.len() < MAX_MEMBER_HOSTS && !member_hosts.contains(host_of(from)) {
-            member_hosts.insert(host_of(from).to_owned());
+        if member_hosts.len() < MAX_MEMBER_HOSTS && !member_hosts.contains(address_host(client_addr)) {
+            member_hosts.insert(address_host(client_addr).to_owned());
         }
     }
 
-    fn queues_of(&self, host: &str) -> Arc<HostQueues> {
+    fn host_queues(&self, host: &str) -> Arc<HostQueues> {
         let mut hosts = self.hosts.lock();
         if let Some(queues) = hosts.get(host).and_then(Weak::upgrade) {
             return queues;
@@ -103,17 +103,17 @@ impl HandshakeLimiter {
         }
     }
 
-    fn delay_next_step(&self, started: MonoTime) {
+    fn delay_next_step(&self, started_at: MonoTime) {
         let now = self.env.clock.now();
         let next_step_at = MonoTime::from_nanos(self.next_step_at.load(Ordering::Relaxed)).max(now);
         // Cap the pause, because a step appears long if the thread was descheduled during it.
-        let pause = (now.since(started) * PAUSE_FACTOR).min(MAX_PAUSE);
+        let pause = (now.since(started_at) * PAUSE_FACTOR).min(MAX_PAUSE);
         self.next_step_at.store((next_step_at + pause).as_nanos(), Ordering::Relaxed);
     }
 }
 
 /// Resolves the next time the task is woken, for example by incoming data.
-async fn woken() {
+async fn next_wakeup() {
     let mut is_woken = false;
     poll_fn(
         |_| if std::mem::replace(&mut is_woken, true) { Poll::Ready(()) } else { Poll::Pending },
@@ -151,8 +151,8 @@ mod tests {
             SystemTime::UNIX_EPOCH
         }
 
-        fn sleep_until(&self, at: MonoTime) -> BoxFuture<'static, ()> {
-            self.0.fetch_max(at.as_nanos(), Ordering::Relaxed);
+        fn sleep_until(&self, deadline: MonoTime) -> BoxFuture<'static, ()> {
+            self.0.fetch_max(deadline.as_nanos(), Ordering::Relaxed);
             // Let other tasks run.
             Box::pin(tokio::task::yield_now())
         }
@@ -182,46 +182,46 @@ mod tests {
     }
 
     #[test]
-    fn handshakes_take_a_fifth_of_the_time() {
+    fn handshakes_use_20_percent_of_time() {
         let (limiter, clock) = limiter();
         block_on(join_all((0..100).map(|_| limiter.run("a:1", fake_handshake(&clock)))));
-        let took = clock.now().since(MonoTime::ZERO).as_millis();
-        assert!((490..=510).contains(&took), "{took}");
+        let elapsed_ms = clock.now().since(MonoTime::ZERO).as_millis();
+        assert!((490..=510).contains(&elapsed_ms), "{elapsed_ms}");
     }
 
     /// Starts one handshake per address, in order. Returns how many finish before the last one.
-    fn finished_before_last(
+    fn count_finished_before_last(
         limiter: &HandshakeLimiter,
         clock: &ManualClock,
         addresses: &[String],
     ) -> usize {
         let order = &Mutex::new(Vec::new());
-        let pass =
-            |from| limiter.run(from, fake_handshake(clock)).map(move |()| order.lock().push(from));
-        block_on(join_all(addresses.iter().map(String::as_str).map(pass)));
+        let run_handshake =
+            |address| limiter.run(address, fake_handshake(clock)).map(move |()| order.lock().push(address));
+        block_on(join_all(addresses.iter().map(String::as_str).map(run_handshake)));
         let order = order.lock();
-        order.iter().position(|from| *from == addresses[addresses.len() - 1]).unwrap()
+        order.iter().position(|address| *address == addresses[addresses.len() - 1]).unwrap()
     }
 
     #[test]
-    fn a_flood_from_many_hosts_does_not_delay_a_known_member() {
+    fn multi_host_flood_does_not_delay_known_member() {
         let (limiter, clock) = limiter();
         limiter.record_member_host("member:1");
         let mut addresses: Vec<_> = (0..9).map(|host| format!("flood{host}:1")).collect();
         addresses.push("member:2".to_owned());
-        assert!(finished_before_last(&limiter, &clock, &addresses) <= 2);
+        assert!(count_finished_before_last(&limiter, &clock, &addresses) <= 2);
     }
 
     #[test]
-    fn a_flood_from_one_host_does_not_delay_an_unknown_client() {
+    fn single_host_flood_does_not_delay_other_host() {
         let (limiter, clock) = limiter();
         let mut addresses: Vec<_> = (0..9).map(|port| format!("flood:{port}")).collect();
         addresses.push("probe:1".to_owned());
-        assert!(finished_before_last(&limiter, &clock, &addresses) <= 2);
+        assert!(count_finished_before_last(&limiter, &clock, &addresses) <= 2);
     }
 
     #[test]
-    fn a_started_handshake_does_not_wait_behind_new_ones() {
+    fn started_handshake_does_not_wait_behind_new_ones() {
         let (limiter, clock) = limiter();
         let order = &Mutex::new(Vec::new());
         let (limiter, clock) = (&limiter, &clock);

@@ -40,7 +40,7 @@ pub(super) fn identify(certificate: &CertificateDer<'_>, files: &TlsFiles) -> Id
     let names = certificate.valid_uri_names().chain(certificate.valid_dns_names());
     identity.names = names.map(str::to_owned).collect();
     let is_listed =
-        |names: &[String]| names.iter().any(|listed| matches_entry(&certificate, listed));
+        |names: &[String]| names.iter().any(|entry| matches_entry(&certificate, entry));
     identity.is_member = files.members.is_empty() || is_listed(&files.members);
     identity.is_admin = match &files.admins[..] {
         [] => identity.is_member,
@@ -67,18 +67,18 @@ pub(super) fn check_server(
 ///
 /// DNS names are compared literally. Host name verification would let a certificate for
 /// `*.example.com` act as `admin.example.com`.
-fn matches_entry(certificate: &EndEntityCert<'_>, listed: &str) -> bool {
-    if is_uri(listed) {
-        return certificate.valid_uri_names().any(|name| match listed.strip_suffix('*') {
-            Some(start) => name.starts_with(start),
-            None => name == listed,
+fn matches_entry(certificate: &EndEntityCert<'_>, entry: &str) -> bool {
+    if is_uri(entry) {
+        return certificate.valid_uri_names().any(|name| match entry.strip_suffix('*') {
+            Some(prefix) => name.starts_with(prefix),
+            None => name == entry,
         });
     }
-    if listed.parse::<IpAddr>().is_ok() {
-        return is_valid_for(certificate, listed);
+    if entry.parse::<IpAddr>().is_ok() {
+        return is_valid_for(certificate, entry);
     }
-    let listed = listed.trim_end_matches('.');
-    certificate.valid_dns_names().any(|name| name.eq_ignore_ascii_case(listed))
+    let entry = entry.trim_end_matches('.');
+    certificate.valid_dns_names().any(|name| name.eq_ignore_ascii_case(entry))
 }
 
 fn is_valid_for(certificate: &EndEntityCert<'_>, host: &str) -> bool {
@@ -95,23 +95,23 @@ pub(super) fn server_name(host: &str) -> Option<ServerName<'_>> {
 /// checked and the host rarely changes.
 pub(super) struct CertifiedHosts {
     certificate: CertificateDer<'static>,
-    last: Mutex<String>,
+    last_match: Mutex<String>,
 }
 
 impl CertifiedHosts {
     pub(super) const fn new(certificate: CertificateDer<'static>) -> Self {
-        Self { certificate, last: Mutex::new(String::new()) }
+        Self { certificate, last_match: Mutex::new(String::new()) }
     }
 
     pub(super) fn contains(&self, host: &str) -> bool {
-        let mut last = self.last.lock();
-        if *last == host {
+        let mut last_match = self.last_match.lock();
+        if *last_match == host {
             return true;
         }
         let certificate = EndEntityCert::try_from(&self.certificate);
         let is_valid = certificate.is_ok_and(|certificate| is_valid_for(&certificate, host));
         if is_valid {
-            host.clone_into(&mut last);
+            host.clone_into(&mut last_match);
         }
         is_valid
     }

@@ -12,7 +12,7 @@ use super::acceptor::TlsAcceptor;
 use super::describe::{certificate_error, translate_error};
 use super::files::{TlsError, TlsFiles};
 use super::names::{CertifiedHosts, check_server, server_name};
-use super::revocable::Peer;
+use super::revocable::PeerCredentials;
 use super::shared::Shared;
 use super::trust::Side;
 use crate::io::{Accept, Accepted, Acceptor, Net, Stream};
@@ -69,7 +69,7 @@ impl TlsNet {
     pub fn missing_name(&self, host: &str) -> Option<String> {
         let current = self.shared.current();
         let name = current.files.server_name.as_deref().unwrap_or(host);
-        (!CertifiedHosts::new(current.keys.own.clone()).contains(name)).then(|| name.to_owned())
+        (!CertifiedHosts::new(current.configs.own_certificate.clone()).contains(name)).then(|| name.to_owned())
     }
 }
 
@@ -89,7 +89,7 @@ impl Net for TlsNet {
     ) -> BoxFuture<'static, io::Result<Box<dyn Stream>>> {
         let current = self.shared.current();
         if current.files.connect_plain {
-            let peer = Peer::new(Vec::new(), Side::Server, None, u64::MAX);
+            let peer = PeerCredentials::new(Vec::new(), Side::Server, None, u64::MAX);
             return ready(Ok(self.shared.track(&current, peer, stream)));
         }
         let shared = Arc::clone(&self.shared);
@@ -99,7 +99,7 @@ impl Net for TlsNet {
             let name = server_name(&host).ok_or_else(|| {
                 io::Error::other(format!("{host:?} is not a valid TLS server name"))
             })?;
-            let connector = TlsConnector::from(Arc::clone(&current.keys.client));
+            let connector = TlsConnector::from(Arc::clone(&current.configs.client));
             let stream = connector.connect(name.to_owned(), stream).await;
             let stream = stream.map_err(|error| translate_error(io::ErrorKind::Other, &error))?;
             let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
@@ -111,38 +111,38 @@ impl Net for TlsNet {
                     format!("`bind_names` is set, and the server has no certificate for {to}");
                 return Err(certificate_error(reason));
             }
-            let expires = current.keys.trust.expires(leaf);
-            let peer = Peer::new(certificates, Side::Server, None, expires);
+            let expiry_secs = current.configs.trust_store.expiry_secs(leaf);
+            let peer = PeerCredentials::new(certificates, Side::Server, None, expiry_secs);
             Ok(shared.track(&current, peer, Box::new(stream)))
         })
     }
 
-    fn listen(&self, at: &Endpoint) -> BoxFuture<'static, io::Result<Box<dyn Accept>>> {
-        let opened = self.net.listen(at);
+    fn listen(&self, endpoint: &Endpoint) -> BoxFuture<'static, io::Result<Box<dyn Accept>>> {
+        let listen_future = self.net.listen(endpoint);
         let acceptor = Arc::new(TlsAcceptor::new(Arc::clone(&self.shared), self.allows_anonymous));
         Box::pin(async move {
-            let accept = opened.await?;
-            Ok(Box::new(TlsAccept { accept, acceptor }) as Box<dyn Accept>)
+            let socket = listen_future.await?;
+            Ok(Box::new(TlsAccept { socket, acceptor }) as Box<dyn Accept>)
         })
     }
 }
 
 struct TlsAccept {
-    accept: Box<dyn Accept>,
+    socket: Box<dyn Accept>,
     acceptor: Arc<TlsAcceptor>,
 }
 
 impl Accept for TlsAccept {
     fn port(&self) -> i32 {
-        self.accept.port()
+        self.socket.port()
     }
 
     fn addresses(&self) -> &[SocketAddr] {
-        self.accept.addresses()
+        self.socket.addresses()
     }
 
     fn connection_limit(&self) -> usize {
-        self.accept.connection_limit()
+        self.socket.connection_limit()
     }
 
     fn acceptor(&self) -> Option<Arc<dyn Acceptor>> {
@@ -150,6 +150,6 @@ impl Accept for TlsAccept {
     }
 
     fn accept(&mut self) -> BoxFuture<'_, io::Result<Accepted>> {
-        self.accept.accept()
+        self.socket.accept()
     }
 }

@@ -17,14 +17,14 @@ pub(super) struct PemFiles {
 impl PemFiles {
     pub(super) fn read(files: &TlsFiles) -> Result<Self, TlsError> {
         Ok(Self {
-            certificate: read(&files.certificate)?,
-            key: read(&files.key)?,
-            ca_certs: read(&files.ca_certs)?,
+            certificate: read_file(&files.certificate)?,
+            key: read_file(&files.key)?,
+            ca_certs: read_file(&files.ca_certs)?,
         })
     }
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
+fn read_file(path: &Path) -> Result<Vec<u8>, TlsError> {
     let io_error = |error| TlsError::file(path, error);
     // Opening a FIFO could block forever.
     if !path.metadata().map_err(io_error)?.is_file() {

@@ -15,14 +15,14 @@ use super::trust::Side;
 use crate::io::Stream;
 
 /// The credentials of a connection's peer, kept so that they can be verified again.
-pub(super) struct Peer {
+pub(super) struct PeerCredentials {
     /// The peer's certificate chain, leaf first. Empty for a plaintext connection.
     pub(super) certificates: Vec<CertificateDer<'static>>,
     pub(super) side: Side,
     /// The roles of a client, as determined at the handshake.
     pub(super) identity: Option<Arc<Identity>>,
     /// The expiry of its certificate, in seconds since the Unix epoch.
-    pub(super) expires: u64,
+    pub(super) expiry_secs: u64,
     close_state: Mutex<CloseState>,
 }
 
@@ -32,14 +32,14 @@ struct CloseState {
     reader: Option<Waker>,
 }
 
-impl Peer {
+impl PeerCredentials {
     pub(super) fn new(
         certificates: Vec<CertificateDer<'static>>,
         side: Side,
         identity: Option<Arc<Identity>>,
-        expires: u64,
+        expiry_secs: u64,
     ) -> Self {
-        Self { certificates, side, identity, expires, close_state: Mutex::default() }
+        Self { certificates, side, identity, expiry_secs, close_state: Mutex::default() }
     }
 
     /// Makes all further reads fail, which closes the connection.
@@ -56,21 +56,21 @@ impl Peer {
     /// revocation.
     fn poll_revoked(&self, reader: &Waker) -> Option<String> {
         let mut close_state = self.close_state.lock();
-        if !close_state.reader.as_ref().is_some_and(|known| known.will_wake(reader)) {
+        if !close_state.reader.as_ref().is_some_and(|waker| waker.will_wake(reader)) {
             close_state.reader = Some(reader.clone());
         }
         close_state.reason.clone()
     }
 }
 
-/// A stream whose reads fail once its [`Peer`] is revoked.
+/// A stream whose reads fail once its [`PeerCredentials`] is revoked.
 pub(super) struct RevocableStream {
     stream: Box<dyn Stream>,
-    peer: Arc<Peer>,
+    peer: Arc<PeerCredentials>,
 }
 
 impl RevocableStream {
-    pub(super) fn new(stream: Box<dyn Stream>, peer: Arc<Peer>) -> Self {
+    pub(super) fn new(stream: Box<dyn Stream>, peer: Arc<PeerCredentials>) -> Self {
         Self { stream, peer }
     }
 }
@@ -88,7 +88,7 @@ impl AsyncRead for RevocableStream {
             // Many peers exit without `close_notify`. Frames are length-prefixed, so truncation is
             // still detected.
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Poll::Ready(Ok(())),
-            read => Poll::Ready(read.map_err(|error| translate_error(error.kind(), &error))),
+            result => Poll::Ready(result.map_err(|error| translate_error(error.kind(), &error))),
         }
     }
 }

@@ -15,15 +15,15 @@ use super::configs::TlsConfigs;
 use super::files::{PlainRule, TlsError, TlsFiles};
 use super::names::{check_names, check_server, identify};
 use super::pem::PemFiles;
-use super::revocable::{Peer, RevocableStream};
+use super::revocable::{PeerCredentials, RevocableStream};
 use super::trust::{Side, unix_time};
 use crate::io::Stream;
 
 /// State shared by all ports and clients of a `TlsNet`.
 pub(super) struct Shared {
     pub(super) env: Env,
-    current: Mutex<Arc<Current>>,
-    peers: Mutex<Vec<Weak<Peer>>>,
+    current: Mutex<Arc<ActiveConfig>>,
+    peers: Mutex<Vec<Weak<PeerCredentials>>>,
     reloads: Counter,
     failed_reloads: Counter,
     /// The error of the last reload, kept so that it is logged only once.
@@ -31,22 +31,22 @@ pub(super) struct Shared {
 }
 
 /// The configuration for new connections.
-pub(super) struct Current {
+pub(super) struct ActiveConfig {
     pub(super) files: TlsFiles,
-    pub(super) keys: TlsConfigs,
+    pub(super) configs: TlsConfigs,
     pem: PemFiles,
 }
 
-impl Current {
+impl ActiveConfig {
     fn load(files: TlsFiles, env: &Env) -> Result<Arc<Self>, TlsError> {
         check_names(&files)?;
         let pem = PemFiles::read(&files)?;
-        let keys = TlsConfigs::new(&files, &pem, env)?;
-        Ok(Arc::new(Self { files, keys, pem }))
+        let configs = TlsConfigs::new(&files, &pem, env)?;
+        Ok(Arc::new(Self { files, configs, pem }))
     }
 
     /// Returns a reason if this configuration would reject `peer` or give it different roles.
-    fn revocation_reason(&self, peer: &Peer, env: &Env) -> Option<String> {
+    fn revocation_reason(&self, peer: &PeerCredentials, env: &Env) -> Option<String> {
         let Some(certificate) = peer.certificates.first() else {
             let is_allowed = match peer.side {
                 Side::Client => self.files.plain == PlainRule::Accept,
@@ -54,22 +54,22 @@ impl Current {
             };
             return (!is_allowed).then(|| "plaintext connections are no longer allowed".to_owned());
         };
-        if let Err(reason) = self.keys.trust.check(&peer.certificates, peer.side, &*env.clock) {
+        if let Err(reason) = self.configs.trust_store.check(&peer.certificates, peer.side, &*env.clock) {
             return Some(format!("peer certificate {reason}"));
         }
         if peer.side == Side::Server {
             return check_server(certificate, &self.files).err();
         }
         let identity = peer.identity.as_ref()?;
-        let now = identify(certificate, &self.files);
-        (now != **identity).then(|| format!("the roles of {identity} have changed"))
+        let new_identity = identify(certificate, &self.files);
+        (new_identity != **identity).then(|| format!("the roles of {identity} have changed"))
     }
 }
 
 impl Shared {
     /// Loads the files, and spawns a task that polls them for changes.
     pub(super) fn start(env: &Env, files: TlsFiles) -> Result<Arc<Self>, TlsError> {
-        let current = Current::load(files, env)?;
+        let current = ActiveConfig::load(files, env)?;
         let shared = Arc::new(Self {
             env: env.clone(),
             current: Mutex::new(current),
@@ -79,31 +79,31 @@ impl Shared {
             last_error: Mutex::default(),
         });
         let weak = Arc::downgrade(&shared);
-        let timer = env.clone();
+        let task_env = env.clone();
         env.spawn_on_loop("certificates", async move {
             loop {
-                timer.sleep(RELOAD_INTERVAL).await;
+                task_env.sleep(RELOAD_INTERVAL).await;
                 let Some(shared) = weak.upgrade() else { return };
-                let (guard, done) = oneshot::channel::<()>();
+                let (guard, completion) = oneshot::channel::<()>();
                 // File I/O and verifying thousands of certificates would block the event loop.
-                timer.spawn_on_thread("certificates", "jraft-tls", async move {
+                task_env.spawn_on_thread("certificates", "jraft-tls", async move {
                     shared.poll_files();
                     drop(guard);
                 });
-                drop(done.await);
+                drop(completion.await);
             }
         });
         Ok(shared)
     }
 
-    pub(super) fn current(&self) -> Arc<Current> {
+    pub(super) fn current(&self) -> Arc<ActiveConfig> {
         Arc::clone(&self.current.lock())
     }
 
     /// Replaces the configuration. On error, the old one stays in use.
     pub(super) fn change(self: &Arc<Self>, files: TlsFiles) -> Result<(), TlsError> {
-        let next = Current::load(files, &self.env)?;
-        *self.current.lock() = next;
+        let new_config = ActiveConfig::load(files, &self.env)?;
+        *self.current.lock() = new_config;
         let shared = Arc::clone(self);
         self.env.spawn_on_thread("certificates", "jraft-tls", async move {
             shared.recheck_peers(|_| true)
@@ -112,9 +112,9 @@ impl Shared {
     }
 
     fn poll_files(&self) {
-        let is_new = self.reload();
+        let was_reloaded = self.reload();
         let now = unix_time(&*self.env.clock).as_secs();
-        self.recheck_peers(|peer| is_new || peer.expires < now);
+        self.recheck_peers(|peer| was_reloaded || peer.expiry_secs < now);
     }
 
     /// Reloads the files if they have changed and are valid. Returns whether it did.
@@ -125,12 +125,12 @@ impl Shared {
             return false;
         }
         let log = &self.env.log;
-        match Current::load(current.files.clone(), &self.env) {
-            Ok(next) => {
-                if !self.replace(&current, &next) {
+        match ActiveConfig::load(current.files.clone(), &self.env) {
+            Ok(new_config) => {
+                if !self.replace_if_unchanged(&current, &new_config) {
                     return false;
                 }
-                info!(log, "reloaded TLS certificates"; "file" => next.files.certificate.display());
+                info!(log, "reloaded TLS certificates"; "file" => new_config.files.certificate.display());
                 self.reloads.add(1);
                 *self.last_error.lock() = None;
                 true
@@ -148,7 +148,7 @@ impl Shared {
     }
 
     /// Installs reloaded files, unless [`Self::change`] ran meanwhile: its lists must not be undone.
-    fn replace(&self, old: &Arc<Current>, new: &Arc<Current>) -> bool {
+    fn replace_if_unchanged(&self, old: &Arc<ActiveConfig>, new: &Arc<ActiveConfig>) -> bool {
         let mut current = self.current.lock();
         let is_unchanged = Arc::ptr_eq(&current, old);
         if is_unchanged {
@@ -159,7 +159,7 @@ impl Shared {
 
     /// Revokes the connections that are no longer authorized. Blocks, so it runs on a worker
     /// thread.
-    fn recheck_peers(&self, needs_check: impl Fn(&Peer) -> bool) {
+    fn recheck_peers(&self, needs_check: impl Fn(&PeerCredentials) -> bool) {
         let current = self.current();
         let peers: Vec<_> = self.peers.lock().iter().filter_map(Weak::upgrade).collect();
         // Spread out the revocations, because each client reconnects at once and needs a handshake.
@@ -177,8 +177,8 @@ impl Shared {
     /// changed during its handshake.
     pub(super) fn track(
         &self,
-        created_with: &Arc<Current>,
-        peer: Peer,
+        handshake_config: &Arc<ActiveConfig>,
+        peer: PeerCredentials,
         stream: Box<dyn Stream>,
     ) -> Box<dyn Stream> {
         let peer = Arc::new(peer);
@@ -190,7 +190,7 @@ impl Shared {
             peers.push(Arc::downgrade(&peer));
         }
         let current = self.current();
-        if !Arc::ptr_eq(created_with, &current)
+        if !Arc::ptr_eq(handshake_config, &current)
             && let Some(reason) = current.revocation_reason(&peer, &self.env)
         {
             peer.revoke(reason);
@@ -200,11 +200,11 @@ impl Shared {
 
     /// Sets the reload counters and the expiry times.
     pub(super) fn fill_stats(&self, stats: &mut TlsStats) {
-        let keys = &self.current().keys;
+        let configs = &self.current().configs;
         stats.reloads = self.reloads.get();
         stats.failed_reloads = self.failed_reloads.get();
-        stats.cert_expires = keys.cert_expires;
-        stats.ca_expires = keys.ca_expires;
+        stats.cert_expires = configs.cert_expires;
+        stats.ca_expires = configs.ca_expires;
     }
 }
 

@@ -23,16 +23,16 @@ pub(super) enum Side {
 }
 
 /// The trusted CAs, and verifiers that use them.
-pub(super) struct Trust {
+pub(super) struct TrustStore {
     roots: Arc<RootCertStore>,
     algorithms: WebPkiSupportedAlgorithms,
-    pub(super) clients: Arc<dyn ClientCertVerifier>,
+    pub(super) client_verifier: Arc<dyn ClientCertVerifier>,
     /// Like `clients`, but also accepts a client without a certificate.
-    pub(super) optional_clients: Arc<dyn ClientCertVerifier>,
-    pub(super) servers: Arc<WebPkiServerVerifier>,
+    pub(super) optional_client_verifier: Arc<dyn ClientCertVerifier>,
+    pub(super) server_verifier: Arc<WebPkiServerVerifier>,
 }
 
-impl Trust {
+impl TrustStore {
     pub(super) fn new(
         ca_certs: &[CertificateDer<'static>],
         provider: &Arc<CryptoProvider>,
@@ -42,20 +42,20 @@ impl Trust {
             roots.add(ca_cert.clone()).map_err(|error| error.to_string())?;
         }
         let roots = Arc::new(roots);
-        let clients =
+        let client_verifier =
             WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(provider));
-        let servers =
+        let server_verifier =
             WebPkiServerVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(provider));
         Ok(Self {
             roots,
             algorithms: provider.signature_verification_algorithms,
-            optional_clients: clients
+            optional_client_verifier: client_verifier
                 .clone()
                 .allow_unauthenticated()
                 .build()
                 .map_err(|error| error.to_string())?,
-            clients: clients.build().map_err(|error| error.to_string())?,
-            servers: servers.build().map_err(|error| error.to_string())?,
+            client_verifier: client_verifier.build().map_err(|error| error.to_string())?,
+            server_verifier: server_verifier.build().map_err(|error| error.to_string())?,
         })
     }
 
@@ -73,15 +73,15 @@ impl Trust {
         })
     }
 
-    fn verify(&self, chain: &[CertificateDer<'_>], side: Side, at: UnixTime) -> Result<(), Error> {
-        let (first, others) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
+    fn verify(&self, chain: &[CertificateDer<'_>], side: Side, time: UnixTime) -> Result<(), Error> {
+        let (leaf, intermediates) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
         match side {
-            Side::Client => self.clients.verify_client_cert(first, others, at).map(drop),
+            Side::Client => self.client_verifier.verify_client_cert(leaf, intermediates, time).map(drop),
             Side::Server => verify_server_cert_signed_by_trust_anchor(
-                &ParsedCertificate::try_from(first)?,
+                &ParsedCertificate::try_from(leaf)?,
                 &self.roots,
-                others,
-                at,
+                intermediates,
+                time,
                 self.algorithms.all,
             ),
         }
@@ -90,9 +90,9 @@ impl Trust {
     /// Returns the expiry of a certificate, in seconds since the Unix epoch.
     ///
     /// webpki exposes it only in an error, so this verifies the certificate at the maximum time.
-    pub(super) fn expires(&self, certificate: &CertificateDer<'_>) -> u64 {
-        let at = UnixTime::since_unix_epoch(Duration::from_secs(u64::MAX));
-        match self.verify(std::slice::from_ref(certificate), Side::Client, at) {
+    pub(super) fn expiry_secs(&self, certificate: &CertificateDer<'_>) -> u64 {
+        let time = UnixTime::since_unix_epoch(Duration::from_secs(u64::MAX));
+        match self.verify(std::slice::from_ref(certificate), Side::Client, time) {
             Err(Error::InvalidCertificate(CertificateError::ExpiredContext {
                 not_after, ..
             })) => not_after.as_secs(),
@@ -103,6 +103,6 @@ impl Trust {
 
 /// Returns the wall clock time in rustls's format.
 pub(super) fn unix_time(clock: &dyn Clock) -> UnixTime {
-    let since = clock.wall().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    UnixTime::since_unix_epoch(since)
+    let since_epoch = clock.wall().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    UnixTime::since_unix_epoch(since_epoch)
 }
