@@ -28,8 +28,9 @@ fn main() {
 fn bench_codec() {
     for (count, size) in [(1_u64, 16), (64, 16), (1024, 16), (64, 1024)] {
         let payloads: Vec<Bytes> = (0..count).map(|_| Bytes::from(vec![7; size])).collect();
-        let RaftRequest::AppendEntries(mut request) = append_with_payloads(1_000_000, payloads) else {
-            panic!()
+        let RaftRequest::AppendEntries(mut request) = append_with_payloads(1_000_000, payloads)
+        else {
+            unreachable!()
         };
         let entries = request.entries.entries().iter().cloned().map(LogEntry::with_checksum);
         request.entries = EntryBatch::new(entries.collect());
@@ -51,7 +52,7 @@ fn bench_codec() {
         let started = Instant::now();
         for _ in 0..rounds {
             let decoded = decode(Accepts::Requests, 64 << 20, &frame);
-            let Ok(Some(Frame::Request(frame))) = decoded else { panic!() };
+            let Ok(Some(Frame::Request(frame))) = decoded else { unreachable!() };
             let class = Class::find(&frame.class).unwrap();
             std::hint::black_box(decode_request(class, &frame.header, &frame.content).unwrap());
         }
@@ -89,9 +90,14 @@ fn bench_tcp_calls() {
             while started.elapsed() < Duration::from_millis(800) {
                 while pending_calls.len() < in_flight {
                     let payloads = (0..count).map(|_| Bytes::from(vec![7; size])).collect();
-                    pending_calls.push_back(client.call(&server.endpoint, append_with_payloads(1, payloads), TIMEOUT));
+                    pending_calls.push_back(client.call(
+                        &server.endpoint,
+                        append_with_payloads(1, payloads),
+                        TIMEOUT,
+                    ));
                 }
-                let result: Result<RaftResponse, RpcError> = pending_calls.pop_front().unwrap().await;
+                let result: Result<RaftResponse, RpcError> =
+                    pending_calls.pop_front().unwrap().await;
                 result.unwrap();
                 calls += 1;
                 node.requests.lock().clear();

@@ -47,7 +47,8 @@ impl BoltRpcFactory {
         Self { env, net, options, observed_addrs: ObservedAddrs::default() }
     }
 
-    /// Shares the observed addresses of members with other factories in this process.
+    /// Makes the factory use `observed_addrs`, so that the factories of one process share the
+    /// source addresses of vote requests.
     #[doc(hidden)]
     #[must_use]
     pub fn with_observed_addrs(mut self, observed_addrs: &ObservedAddrs) -> Self {
@@ -103,7 +104,8 @@ fn log_listen_addresses(log: &Logger, endpoint: &Endpoint, socket: &dyn Accept) 
         return info!(log, "listening"; "addresses" => address_list, "policy" => acceptor.describe_policy());
     }
     let Some(first_address) = addresses.first() else { return };
-    let has_host_name = endpoint.host().parse::<IpAddr>().is_err() && endpoint.host() != "localhost";
+    let has_host_name =
+        endpoint.host().parse::<IpAddr>().is_err() && endpoint.host() != "localhost";
     if first_address.ip().is_unspecified() {
         warn!(log, "listening on all interfaces without TLS; anyone who can reach the port can read \
          and modify the group"; "addresses" => address_list);

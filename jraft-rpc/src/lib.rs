@@ -12,14 +12,14 @@
 //! - A server binds only the address of its endpoint, not all interfaces.
 //! - A client opens two connections per endpoint, so that heartbeats and votes do not queue behind
 //!   entries.
-//! - If a member's DNS record is stale, it is also tried at the source address of its vote
-//!   requests.
+//! - If a member's DNS record is stale, the client also tries the source address of that member's
+//!   vote requests.
 //! - Only protocol V1 is supported, which all SOFAJRaft nodes use. A V2 frame closes the
 //!   connection.
 //! - Frames, queues, connections and requests in flight are bounded. See
 //!   [`RpcOptions`](jraft_spi::RpcOptions).
 //! - Transport errors carry a status code, but no serialized Java exception.
-//! - Invalid entries are rejected with `EINVAL`, where a SOFAJRaft follower sends no response.
+//! - Invalid entries are rejected with `EINVAL`, whereas a SOFAJRaft follower sends no response.
 
 #![forbid(unsafe_code)]
 

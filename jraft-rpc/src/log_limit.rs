@@ -7,15 +7,15 @@ use parking_lot::Mutex;
 
 /// Allows one message per second, and counts the suppressed ones.
 ///
-/// While messages keep coming, the interval grows to ten seconds: a forgotten client may retry for
-/// months.
+/// While messages keep arriving, the interval grows to ten seconds, because a misconfigured client
+/// may retry for months.
 #[derive(Debug, Default)]
 pub(crate) struct LogLimit(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
     next_allowed_at: MonoTime,
-    /// The time between the last message and `next`.
+    /// The time between the last logged message and `next_allowed_at`.
     interval: Duration,
     suppressed: u64,
 }
@@ -58,8 +58,12 @@ mod tests {
         let log_limit = LogLimit::default();
         let at = |seconds: u64| MonoTime::from_nanos(seconds * 1_000_000_000);
         let lines = (1..=100).filter(|&second| log_limit.try_acquire(at(second)).is_some()).count();
-        assert_eq!(lines, 13, "expected intervals of 1, 2, 4, 8 and then 10 s");
+        assert_eq!(lines, 13, "the intervals must be 1, 2, 4, 8 and then 10 s");
         assert_eq!(log_limit.try_acquire(at(200)), Some(4));
-        assert_eq!(log_limit.try_acquire(at(201)), Some(0), "a quiet period resets the interval");
+        assert_eq!(
+            log_limit.try_acquire(at(201)),
+            Some(0),
+            "a quiet period must reset the interval"
+        );
     }
 }

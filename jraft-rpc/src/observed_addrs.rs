@@ -1,8 +1,8 @@
 //! Tracks the source addresses of vote requests, to reach members whose DNS records are stale.
 //!
 //! A restarted container has a new address, but its name may resolve to the old one for up to 30 s.
-//! Until the leader reaches it, it has no leader and campaigns. Its vote requests reveal the new
-//! address to the leader.
+//! Until the leader reaches the restarted member, that member knows no leader and campaigns. Its
+//! vote requests reveal the new address to the leader.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -28,10 +28,10 @@ struct Observation {
 }
 
 impl ObservedAddrs {
-    /// Records a vote request. Members identified by an IP address are ignored, since another
-    /// address cannot be theirs.
-    pub(crate) fn record(&self, member: &Endpoint, ip: &str, now: MonoTime) {
-        let Ok(ip) = ip.parse::<SocketAddr>().map(|ip| ip.ip()) else { return };
+    /// Records a vote request that `member` sent from `client_addr`. A member whose endpoint is an
+    /// IP address is ignored, because it cannot have another address.
+    pub(crate) fn record(&self, member: &Endpoint, client_addr: &str, now: MonoTime) {
+        let Ok(ip) = client_addr.parse::<SocketAddr>().map(|addr| addr.ip()) else { return };
         if has_ip_host(member) {
             return;
         }
@@ -46,14 +46,16 @@ impl ObservedAddrs {
 
     /// Returns an address to try in addition to those of the member's host name.
     ///
-    /// Behind NAT the address belongs to another machine, so it is offered only for
+    /// Behind NAT the address belongs to another machine, so it is returned only for
     /// [`TRIAL_PERIOD`] in each [`TRIAL_INTERVAL`].
     pub(crate) fn candidate(&self, member: &Endpoint, now: MonoTime) -> Option<SocketAddr> {
         let mut observations = self.0.lock();
-        let observation =
-            observations.get_mut(member).filter(|observations| now.since(observations.observed_at) < OBSERVATION_TTL)?;
-        let first_tried_at =
-            observation.first_tried_at.filter(|first_tried_at| now.since(*first_tried_at) < TRIAL_INTERVAL);
+        let observation = observations
+            .get_mut(member)
+            .filter(|entry| now.since(entry.observed_at) < OBSERVATION_TTL)?;
+        let first_tried_at = observation
+            .first_tried_at
+            .filter(|first_tried_at| now.since(*first_tried_at) < TRIAL_INTERVAL);
         if first_tried_at.is_some_and(|first_tried_at| now.since(first_tried_at) >= TRIAL_PERIOD) {
             return None;
         }
@@ -67,9 +69,9 @@ fn has_ip_host(member: &Endpoint) -> bool {
 }
 
 const MAX_MEMBERS: usize = 256;
-/// How long an observation is valid. A member without a leader campaigns again sooner than this.
+/// How long an observation is valid. A member without a leader campaigns again within this time.
 const OBSERVATION_TTL: Duration = Duration::from_secs(10);
-/// How long an address is offered. Both connections to the member need it.
+/// How long an observed address is tried. Both connections to the member must have time to use it.
 const TRIAL_PERIOD: Duration = Duration::from_secs(3);
 /// Minimum time between the starts of two trial periods.
 const TRIAL_INTERVAL: Duration = Duration::from_secs(60);
@@ -98,8 +100,11 @@ mod tests {
         }
         assert_eq!(observations.candidate(&member, at(161)), expected);
         observations.record(&member, "[fd00::8]:43210", at(165));
-        assert_eq!(observations.candidate(&member, at(165)), Some("[fd00::8]:8081".parse().unwrap()));
-        assert_eq!(observations.candidate(&member, at(175)), None, "the observation has expired");
+        assert_eq!(
+            observations.candidate(&member, at(165)),
+            Some("[fd00::8]:8081".parse().unwrap())
+        );
+        assert_eq!(observations.candidate(&member, at(175)), None, "the observation must expire");
     }
 
     #[test]

@@ -10,7 +10,7 @@ use tokio::io::{AsyncWrite, AsyncWriteExt};
 #[derive(Debug, Default)]
 pub(crate) struct OutQueue {
     chunks: VecDeque<Bytes>,
-    /// Bytes in `chunks`.
+    /// The total length of `chunks`.
     chunk_bytes: usize,
     tail: BytesMut,
     /// Bytes taken by the writer and not yet written.

@@ -87,7 +87,8 @@ fn dispatches_user_requests_by_name() {
 fn append_responses_are_ordered_except_heartbeats() {
     for net in networks() {
         run(async {
-            let server = Server::start(net, FakeNode::holding_entries(), RpcOptions::default()).await;
+            let server =
+                Server::start(net, FakeNode::holding_entries(), RpcOptions::default()).await;
             let client = server.factory.client();
             let order = Arc::new(parking_lot::Mutex::new(Vec::new()));
             let mut tasks = Vec::new();
@@ -101,7 +102,10 @@ fn append_responses_are_ordered_except_heartbeats() {
             }
             wait_until("all requests arrive", || server.node.held_replies.lock().len() == 3).await;
             assert_eq!(server.node.first_indexes(), [1, 2, 3]);
-            assert_eq!(client.call(&server.endpoint, append(9, 0), TIMEOUT).await, Ok(append_response(9)));
+            assert_eq!(
+                client.call(&server.endpoint, append(9, 0), TIMEOUT).await,
+                Ok(append_response(9))
+            );
             server.node.release(3);
             server.node.release(2);
             wait_ms(20).await;

@@ -28,7 +28,10 @@ fn first_calls_wait_for_connection() {
             let id = server.request_id().await;
             server.pong(id).await;
         }
-        assert_eq!((first_call.await, second_call.await), (Ok(RaftResponse::Ping), Ok(RaftResponse::Ping)));
+        assert_eq!(
+            (first_call.await, second_call.await),
+            (Ok(RaftResponse::Ping), Ok(RaftResponse::Ping))
+        );
     });
 }
 
@@ -43,7 +46,7 @@ fn calls_fail_fast_while_reconnecting_in_background() {
         for _ in 0..100 {
             assert!(fixture.ping().await.unwrap_err().is_not_sent());
         }
-        assert_eq!(started.elapsed(), Duration::ZERO, "calls do not wait for the next attempt");
+        assert_eq!(started.elapsed(), Duration::ZERO, "calls must not wait for the next attempt");
         wait_ms(4000).await;
         fixture.assert_retry_delays(&[50, 100, 200, 400, 800, 1000]);
         // Once the server starts, the client connects within a second, without a call.
@@ -68,7 +71,10 @@ fn lost_connection_fails_calls_and_reconnects() {
         assert_eq!(first_call.await, Ok(RaftResponse::Ping));
         drop(server);
         let error = second_call.await.unwrap_err();
-        assert!(matches!(error, RpcError::ConnectionLost { .. }) && !error.is_not_sent(), "{error}");
+        assert!(
+            matches!(error, RpcError::ConnectionLost { .. }) && !error.is_not_sent(),
+            "{error}"
+        );
         // Calls wait for the new connection.
         let third_call = fixture.ping();
         let mut server = MockServer::accept(&mut *listener).await;
@@ -91,7 +97,7 @@ fn calls_wait_only_for_first_reconnect_attempt() {
         server.pong(id).await;
         first_call.await.unwrap();
         drop(server);
-        // On virtual time, the client has detected the loss by the time this returns.
+        // With virtual time, the client has detected the lost connection when this sleep ends.
         wait_ms(1).await;
         let second_call = fixture.ping();
         let mut server = MockServer::accept(&mut *listener).await;
@@ -179,7 +185,8 @@ fn connect_times_out_and_bounds_queued_calls() {
         let fixture = ClientFixture::new();
         fixture.net.state.lock().should_hang = true;
         let started = Instant::test_now();
-        let short_call = fixture.client.call(&fixture.endpoint, RaftRequest::Ping, Duration::from_millis(300));
+        let short_call =
+            fixture.client.call(&fixture.endpoint, RaftRequest::Ping, Duration::from_millis(300));
         let long_call = fixture.ping();
         assert!(matches!(short_call.await, Err(RpcError::TimedOut { .. })));
         assert_eq!(started.elapsed().as_millis(), 300);
@@ -191,7 +198,13 @@ fn connect_times_out_and_bounds_queued_calls() {
         fixture.net.state.lock().should_hang = true;
         let body = Bytes::from(vec![0; 1 << 20]);
         let calls: Vec<_> = (0..10)
-            .map(|_| fixture.client.invoke(&fixture.endpoint, UserMessage::new("x", body.clone()), TIMEOUT))
+            .map(|_| {
+                fixture.client.invoke(
+                    &fixture.endpoint,
+                    UserMessage::new("x", body.clone()),
+                    TIMEOUT,
+                )
+            })
             .collect();
         let mut overflows = 0;
         for call in calls {
@@ -209,7 +222,9 @@ fn calls_time_out_individually_ignoring_late_responses() {
         let fixture = ClientFixture::new();
         let mut listener = fixture.listen().await;
         let started = Instant::test_now();
-        let call = |ms| fixture.client.call(&fixture.endpoint, RaftRequest::Ping, Duration::from_millis(ms));
+        let call = |ms| {
+            fixture.client.call(&fixture.endpoint, RaftRequest::Ping, Duration::from_millis(ms))
+        };
         let calls = [call(5000), call(500), call(1500), call(70_000)];
         let mut server = MockServer::accept(&mut *listener).await;
         let mut ids = Vec::new();
@@ -230,7 +245,7 @@ fn calls_time_out_individually_ignoring_late_responses() {
         assert_eq!(started.elapsed().as_millis(), 5000);
         server.pong(ids[3]).await;
         assert_eq!(longest_call.await, Ok(RaftResponse::Ping));
-        // A later call with an earlier deadline.
+        // A later call with an earlier deadline still times out on time.
         let (_slow_call, started) = (call(5000), Instant::test_now());
         wait_ms(10).await;
         assert_eq!(call(300).await, Err(timed_out(300)));
@@ -246,7 +261,11 @@ fn preserves_call_order_from_any_thread() {
         let client = server.factory.client();
         let mut calls = Vec::new();
         for first_index in 1..=2000 {
-            calls.push(client.call(&server.endpoint, append(first_index, 1 + first_index % 3), TIMEOUT));
+            calls.push(client.call(
+                &server.endpoint,
+                append(first_index, 1 + first_index % 3),
+                TIMEOUT,
+            ));
             if first_index % 500 == 0 {
                 wait_ms(1).await;
             }
@@ -285,14 +304,21 @@ fn stalled_server_causes_backpressure() {
     run_paused(async {
         let fixture = ClientFixture::new();
         let mut listener = fixture.listen().await;
-        let first_call = fixture.client.invoke(&fixture.endpoint, UserMessage::new("x", ""), TIMEOUT);
+        let first_call =
+            fixture.client.invoke(&fixture.endpoint, UserMessage::new("x", ""), TIMEOUT);
         let mut server = MockServer::accept(&mut *listener).await;
         let id = server.request_id().await;
         server.pong(id).await;
         first_call.await.unwrap();
         let body = Bytes::from(vec![0; 1 << 20]);
         let calls: Vec<_> = (0..200)
-            .map(|_| fixture.client.invoke(&fixture.endpoint, UserMessage::new("x", body.clone()), TIMEOUT))
+            .map(|_| {
+                fixture.client.invoke(
+                    &fixture.endpoint,
+                    UserMessage::new("x", body.clone()),
+                    TIMEOUT,
+                )
+            })
             .collect();
         let (mut overflows, mut timeouts) = (0, 0);
         for call in calls {
@@ -324,8 +350,9 @@ fn oversized_request_is_not_sent() {
         let net: Arc<dyn Net> = Arc::new(PipeNet::new());
         let server = Server::start(net, Arc::default(), options).await;
         let client = server.factory.client();
-        let send =
-            |len| client.invoke(&server.endpoint, UserMessage::new("test.Echo", vec![7; len]), TIMEOUT);
+        let send = |len| {
+            client.invoke(&server.endpoint, UserMessage::new("test.Echo", vec![7; len]), TIMEOUT)
+        };
         assert!(send(2000).await.is_ok());
         let error = send(2001).await.unwrap_err();
         assert!(error.is_not_sent() && error.to_string().contains("max_frame_bytes"), "{error}");
@@ -374,7 +401,8 @@ fn shutdown_is_not_logged() {
     let clients = event_loop.block_on(async {
         let log = slog::Logger::root(slog::Drain::fuse(ChannelDrain(sender)), slog::o!());
         let net = PipeNet::new();
-        let (endpoint, dyn_net): (_, Arc<dyn Net>) = ("a:1".parse().unwrap(), Arc::new(net.clone()));
+        let (endpoint, dyn_net): (_, Arc<dyn Net>) =
+            ("a:1".parse().unwrap(), Arc::new(net.clone()));
         let factory = BoltRpcFactory::new(env_with_log(log), dyn_net, RpcOptions::default());
         let node: Arc<FakeNode> = Arc::default();
         let _listener = factory.listen(&endpoint, node, echo_processors()).await.unwrap();
@@ -422,26 +450,33 @@ fn stopping_event_loop_fails_calls() {
 fn closed_port_drops_connections_and_can_reopen() {
     for net in [Arc::new(PipeNet::new()) as Arc<dyn Net>, Arc::new(TcpNet)] {
         run(async {
-            // Bound but not listening, so that no other process gets the port while it is closed.
+            // This socket is bound but not listening, so that no other process gets the port while
+            // the server is closed.
             let port_reservation = tokio::net::TcpSocket::new_v4().unwrap();
             port_reservation.set_reuseaddr(true).unwrap();
             port_reservation.bind(([0, 0, 0, 0], 0).into()).unwrap();
             let endpoint = format!("127.0.0.1:{}", port_reservation.local_addr().unwrap().port());
             let node = FakeNode::holding_entries();
-            let server = Server::start_at(&endpoint, Arc::clone(&net), node, RpcOptions::default()).await;
+            let server =
+                Server::start_at(&endpoint, Arc::clone(&net), node, RpcOptions::default()).await;
             let client = server.factory.client();
             let call = client.call(&server.endpoint, append(1, 1), TIMEOUT);
             wait_until("the request arrives", || server.node.held_replies.lock().len() == 1).await;
             let node: Arc<FakeNode> = Arc::default();
-            let second_listen = server.factory.listen(&server.endpoint, node, echo_processors()).await;
+            let second_listen =
+                server.factory.listen(&server.endpoint, node, echo_processors()).await;
             let error = second_listen.err().unwrap().to_string();
-            let expected = format!("cannot listen on {endpoint}: address is in use by another process");
+            let expected =
+                format!("cannot listen on {endpoint}: address is in use by another process");
             assert!(error.starts_with(&expected), "{error}");
             server.listener.close().await;
             assert!(matches!(call.await, Err(RpcError::ConnectionLost { .. })));
             assert!(client.call(&server.endpoint, RaftRequest::Ping, TIMEOUT).await.is_err());
-            let reopened_server = Server::start_at(&endpoint, net, Arc::default(), RpcOptions::default()).await;
-            while let Err(error) = client.call(&reopened_server.endpoint, RaftRequest::Ping, TIMEOUT).await {
+            let reopened_server =
+                Server::start_at(&endpoint, net, Arc::default(), RpcOptions::default()).await;
+            while let Err(error) =
+                client.call(&reopened_server.endpoint, RaftRequest::Ping, TIMEOUT).await
+            {
                 assert!(error.is_not_sent(), "{error}");
                 wait_ms(10).await;
             }
@@ -497,14 +532,15 @@ fn reconnects_after_enoent_and_dns_change() {
 }
 
 /// A restarted container has a new address, while its name still resolves to the old, unreachable
-/// one.
+/// address.
 #[test]
 fn reaches_candidate_at_its_observed_address() {
     run(async {
         let net: Arc<dyn Net> = Arc::new(TcpNet);
         let server = Server::start(net, Arc::default(), RpcOptions::default()).await;
         let client = server.factory.client();
-        let member: Endpoint = format!("member.invalid:{}", server.endpoint.port()).parse().unwrap();
+        let member: Endpoint =
+            format!("member.invalid:{}", server.endpoint.port()).parse().unwrap();
         let ping = || client.call(&member, RaftRequest::Ping, TIMEOUT);
         assert!(ping().await.unwrap_err().is_not_sent());
         let RaftRequest::RequestVote(mut request) = vote("counter", 7) else { unreachable!() };

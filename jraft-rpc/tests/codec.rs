@@ -43,7 +43,10 @@ fn decodes_concatenated_frames() {
     let mut codec = BoltCodec::new(Accepts::Requests, MAX_CONTENT);
     let frames = std::iter::from_fn(|| codec.decode(&mut buffer).unwrap());
     let expected = decode(&frame).unwrap().unwrap();
-    assert_eq!(frames.collect::<Vec<_>>(), [expected.clone(), expected, Frame::Heartbeat { id: 9 }]);
+    assert_eq!(
+        frames.collect::<Vec<_>>(),
+        [expected.clone(), expected, Frame::Heartbeat { id: 9 }]
+    );
 }
 
 #[test]
@@ -100,7 +103,9 @@ fn rejects_invalid_fixed_header_early() {
     assert_eq!(decode(&with_lengths(&[0, 0, 0, 0, 0, 0, 3, 0xe8])), Ok(None));
     // The command version, the serializer code and the timeout are not validated.
     let unusual_header = [1, 1, 0, 1, 77, 0, 0, 0, 7, 0xff, 0x80, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
-    let Ok(Some(Frame::Request(frame))) = decode(&unusual_header) else { panic!() };
+    let Ok(Some(Frame::Request(frame))) = decode(&unusual_header) else {
+        panic!("expected a request")
+    };
     assert_eq!((frame.codec, frame.timeout_ms), (0xff, i32::MIN));
 }
 
@@ -156,7 +161,8 @@ fn encodes_fixed_header_and_enforces_part_limits() {
         let (id, one_way, codec, timeout_ms) = (1, true, 1, -1);
         Frame::Request(RequestFrame { id, one_way, codec, timeout_ms, class, header, content })
     };
-    let expected_header = [1, 2, 0, 1, 1, 0, 0, 0, 1, 1, 255, 255, 255, 255, 0, 1, 0, 1, 0, 0, 0, 1];
+    let expected_header =
+        [1, 2, 0, 1, 1, 0, 0, 0, 1, 1, 255, 255, 255, 255, 0, 1, 0, 1, 0, 0, 0, 1];
     assert_eq!(encode(frame(b"a", b"b", b"c")), [&expected_header[..], b"abc"].concat());
     let oversized_part = vec![0; 40_000];
     for (frame, message) in [

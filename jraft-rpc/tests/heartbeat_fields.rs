@@ -1,4 +1,5 @@
-//! The extension fields of heartbeats and their responses, which SOFAJRaft and older versions skip.
+//! The extension fields of heartbeats and their responses. SOFAJRaft and older jraft versions
+//! ignore these fields.
 
 use crate::support::{append, decode};
 use jraft_rpc::bolt::{Accepts, Class, Frame};
@@ -28,12 +29,15 @@ const REPORT: MemberReport = MemberReport {
 };
 
 /// Returns the encoded content of a request with these versions, and the versions decoded from it.
-fn round_trip_request(entry_count: u64, versions: SupportedVersions) -> (Vec<u8>, SupportedVersions) {
+fn round_trip_request(
+    entry_count: u64,
+    versions: SupportedVersions,
+) -> (Vec<u8>, SupportedVersions) {
     let RaftRequest::AppendEntries(mut request) = append(5, entry_count) else { unreachable!() };
     request.versions = versions;
     let bytes = encode_request(&RaftRequest::AppendEntries(request), 0).to_frame(1, 1);
     let Ok(Some(Frame::Request(frame))) = decode(Accepts::Requests, 1000, &bytes) else {
-        panic!("no request")
+        panic!("expected a request")
     };
     let decoded = decode_request(Class::AppendEntriesRequest, &frame.header, &frame.content);
     let Ok(RaftRequest::AppendEntries(decoded)) = decoded else { panic!("{decoded:?}") };
@@ -53,7 +57,7 @@ fn round_trip_response(report: MemberReport) -> (Vec<u8>, MemberReport) {
     let mut bytes = Vec::new();
     encode_response(&mut bytes, 3, 1, &RaftResponse::AppendEntries(response));
     let Ok(Some(Frame::Response(frame))) = decode(Accepts::Responses, 1000, &bytes) else {
-        panic!("no response")
+        panic!("expected a response")
     };
     match decode_response(Expected::AppendEntries, &frame) {
         Ok(RaftResponse::AppendEntries(decoded)) => (frame.content.to_vec(), decoded.report),

@@ -45,7 +45,8 @@ fn connection_awaiting_responses_is_not_idle() {
     run_paused(async {
         let mut options = RpcOptions::default();
         options.max_open_requests_per_connection = 1;
-        let server = Server::start(Arc::new(PipeNet::new()), FakeNode::holding_entries(), options).await;
+        let server =
+            Server::start(Arc::new(PipeNet::new()), FakeNode::holding_entries(), options).await;
         let mut raw_client = server.connect_raw().await;
         raw_client.send(&encode_request(&append(1, 1), 1).to_frame(1, 300_000)).await;
         raw_client.send(&ping_frame(2)).await;
@@ -111,10 +112,11 @@ fn limits_memory_across_connections() {
         let started = Instant::test_now();
         let mut senders = Vec::new();
         for _ in 0..40 {
-            let (mut raw_client, frame_header, written_bytes) = (server.connect_raw().await, frame_header.clone(), Arc::clone(&written_bytes));
+            let (mut raw_client, frame_header, written_bytes) =
+                (server.connect_raw().await, frame_header.clone(), Arc::clone(&written_bytes));
             senders.push(spawn(async move {
                 raw_client.send(&frame_header).await;
-                // All but the last byte.
+                // Send all but the last byte.
                 let mut remaining = content_len - 1;
                 while remaining > 0 {
                     let chunk = vec![0; remaining.min(10_000)];
@@ -132,13 +134,17 @@ fn limits_memory_across_connections() {
         assert!((limit..limit + 2 * pipe_bytes).contains(&written_bytes), "{written_bytes}");
         // Small requests and requests from members are still accepted.
         let client = server.factory.client();
-        let echo =
-            |len| client.invoke(&server.endpoint, UserMessage::new("test.Echo", vec![0; len]), TIMEOUT);
+        let echo = |len| {
+            client.invoke(&server.endpoint, UserMessage::new("test.Echo", vec![0; len]), TIMEOUT)
+        };
         assert!(echo(1000).await.is_ok());
-        assert_eq!(client.call(&server.endpoint, append(1, 1), TIMEOUT).await, Ok(append_response(1)));
+        assert_eq!(
+            client.call(&server.endpoint, append(1, 1), TIMEOUT).await,
+            Ok(append_response(1))
+        );
         let entry = append_with_payloads(2, vec![vec![0; 1 << 19].into()]);
         assert_eq!(client.call(&server.endpoint, entry, TIMEOUT).await, Ok(append_response(2)));
-        // Stuck frames close their connections, which frees the memory.
+        // The server closes the connections with stalled frames, which frees the memory.
         for sender in senders {
             sender.await.unwrap();
         }
@@ -189,7 +195,8 @@ fn aborted_connection_does_not_delay_accept() {
         // Error 24 is EMFILE, after which the server pauses.
         let descriptor_error = || io::Error::from_raw_os_error(24);
         let aborted_error = || io::Error::from(io::ErrorKind::ConnectionAborted);
-        for (error, pause_ms) in [(aborted_error as fn() -> io::Error, 0), (descriptor_error, 300)] {
+        for (error, pause_ms) in [(aborted_error as fn() -> io::Error, 0), (descriptor_error, 300)]
+        {
             let net =
                 FailingNet(PipeNet::new(), Arc::new(Mutex::new((0..3).map(|_| error()).collect())));
             let server = Server::start(Arc::new(net), Arc::default(), RpcOptions::default()).await;
@@ -208,11 +215,13 @@ fn evicts_silent_connection_when_out_of_descriptors() {
         let net = FailingNet(PipeNet::new(), Arc::default());
         let server =
             Server::start(Arc::new(net.clone()), Arc::default(), RpcOptions::default()).await;
-        let (mut silent_client, mut busy_client) = (server.connect_raw().await, server.connect_raw().await);
+        let (mut silent_client, mut busy_client) =
+            (server.connect_raw().await, server.connect_raw().await);
         wait_ms(2000).await;
         busy_client.send(&ping_frame(1)).await;
         assert_eq!(busy_client.response().await.id, 1);
-        // The pending `accept` has already polled the queue, so the next one returns this error.
+        // The pending `accept` call has already checked the error queue, so the next call returns
+        // this error.
         net.1.lock().push_back(io::Error::from_raw_os_error(24));
         let started = Instant::test_now();
         drop(server.connect_raw().await);

@@ -61,9 +61,16 @@ fn unavailable_address_fails_with_hint() {
             ("node.invalid:0", "cannot resolve host name"),
         ] {
             let node: Arc<FakeNode> = Arc::default();
-            let error = factory.listen(&endpoint.parse().unwrap(), node, echo_processors()).await.err().unwrap();
+            let error = factory
+                .listen(&endpoint.parse().unwrap(), node, echo_processors())
+                .await
+                .err()
+                .unwrap();
             let message = error.to_string();
-            assert!(message.contains(reason) && message.contains("`RaftGroupBuilder::listen`"), "{message}");
+            assert!(
+                message.contains(reason) && message.contains("`RaftGroupBuilder::listen`"),
+                "{message}"
+            );
         }
     });
 }
@@ -75,7 +82,8 @@ fn rejects_out_of_range_ports() {
         for endpoint in ["127.0.0.1:65536", "127.0.0.1:-1"] {
             let endpoint: Endpoint = endpoint.parse().unwrap();
             let node: Arc<FakeNode> = Arc::default();
-            let error = server.factory.listen(&endpoint, node, echo_processors()).await.err().unwrap();
+            let error =
+                server.factory.listen(&endpoint, node, echo_processors()).await.err().unwrap();
             assert!(error.to_string().contains("invalid port"), "{error}");
             let client = server.factory.client();
             let error = client.call(&endpoint, RaftRequest::Ping, TIMEOUT).await.unwrap_err();

@@ -24,13 +24,17 @@ fn closes_idle_connection_after_missed_heartbeats() {
         let started = Instant::test_now();
         // Acknowledged heartbeats keep the connection open.
         for round in 1..=8 {
-            let Some(Frame::Heartbeat { id }) = server.frame().await else { panic!() };
+            let Some(Frame::Heartbeat { id }) = server.frame().await else {
+                panic!("unexpected frame")
+            };
             assert_eq!(started.elapsed().as_secs(), 15 * round);
             server.ack(id).await;
         }
-        // So does an ack after two missed ones.
+        // One ack after every two missed heartbeats also keeps it open.
         for round in 1..=9 {
-            let Some(Frame::Heartbeat { id }) = server.frame().await else { panic!() };
+            let Some(Frame::Heartbeat { id }) = server.frame().await else {
+                panic!("unexpected frame")
+            };
             if round % 3 == 0 {
                 server.ack(id).await;
             }
@@ -44,7 +48,7 @@ fn closes_idle_connection_after_missed_heartbeats() {
     });
 }
 
-/// After a partition, queued data would otherwise wait for TCP's retransmission backoff.
+/// Without a reconnect, queued data would wait for TCP's retransmission backoff after a partition.
 #[test]
 fn replaces_unresponsive_connection() {
     run_paused(async {
@@ -65,7 +69,7 @@ fn replaces_unresponsive_connection() {
             call.await.unwrap();
             let timeout = Duration::from_millis(timeout_ms);
             for _ in 0..60 {
-                // The last call fails with the connection.
+                // Each call times out, except the last one, which fails when the connection closes.
                 assert!(!fixture.send(kind, timeout).await.unwrap_err().is_not_sent());
                 if fixture.attempts_ms().len() == 2 {
                     break;
@@ -94,7 +98,9 @@ fn slow_peer_keeps_its_connection() {
         for _ in 0..4 {
             let (long_call, short_call) = (call(5000), call(2000));
             assert!(matches!(server.frame().await, Some(Frame::Request(_))));
-            let Some(Frame::Request(request)) = server.frame().await else { panic!() };
+            let Some(Frame::Request(request)) = server.frame().await else {
+                panic!("unexpected frame")
+            };
             wait_ms(1000).await;
             server.pong(request.id).await;
             assert_eq!(short_call.await, Ok(()));
@@ -105,7 +111,9 @@ fn slow_peer_keeps_its_connection() {
         for _ in 0..4 {
             let call = call(4000);
             assert!(matches!(server.frame().await, Some(Frame::Request(_))));
-            let Some(Frame::Heartbeat { id }) = server.frame().await else { panic!() };
+            let Some(Frame::Heartbeat { id }) = server.frame().await else {
+                panic!("unexpected frame")
+            };
             server.ack(id).await;
             assert!(matches!(call.await, Err(RpcError::TimedOut { .. })));
             wait_ms(100).await;
@@ -129,7 +137,7 @@ async fn read_slowly(server: &mut MockServer, bytes_per_ms: usize) -> i32 {
             }
         }
         let bytes_read = server.frames.get_mut().read(&mut chunk).await.unwrap();
-        assert_ne!(bytes_read, 0, "the client closed the connection");
+        assert_ne!(bytes_read, 0, "the client must keep the connection open");
         wait_ms((bytes_read / bytes_per_ms) as u64).await;
         server.frames.read_buffer_mut().extend_from_slice(&chunk[..bytes_read]);
     }
@@ -138,7 +146,7 @@ async fn read_slowly(server: &mut MockServer, bytes_per_ms: usize) -> i32 {
 #[test]
 fn large_request_on_slow_link_keeps_connection() {
     run_paused(async {
-        // 10 Mbit/s, without and with a large socket buffer.
+        // The link transfers 10 Mbit/s. Test it without and with a large socket buffer.
         for send_buffer_bytes in [0, 4 << 20] {
             let fixture = ClientFixture::new();
             fixture.net.state.lock().send_buffer_bytes = send_buffer_bytes;
@@ -153,7 +161,8 @@ fn large_request_on_slow_link_keeps_connection() {
             let id = server.request_id().await;
             server.respond(CallKind::Entries, id).await;
             assert_eq!(first_call.await, Ok(()));
-            // 8 MiB take over 6 s, but with the buffer the client finishes writing after about 3 s.
+            // The transfer of 8 MiB takes over 6 s, but with the buffer the client finishes writing
+            // after about 3 s.
             for mib in [8, 32] {
                 let (started, large_call) = (Instant::test_now(), call(mib, 60));
                 let id = read_slowly(&mut server, 1250).await;

@@ -14,20 +14,30 @@ use jraft_spi::message::*;
 use jraft_spi::rpc::*;
 use tokio::sync::mpsc;
 
-/// Runs `test` over a pipe and over TCP, and checks a healthy client before and after.
-fn run_with_healthy_client<F: Future<Output = ()>>(options: RpcOptions, test: impl Fn(Arc<Server>) -> F) {
+/// Runs `test` over a pipe and over TCP. Checks that a well-behaved client keeps its connection and
+/// can make calls before and after the test.
+fn run_with_healthy_client<F: Future<Output = ()>>(
+    options: RpcOptions,
+    test: impl Fn(Arc<Server>) -> F,
+) {
     let nets: [Arc<dyn Net>; 2] = [Arc::new(PipeNet::new()), Arc::new(TcpNet)];
     for net in nets {
         run(async {
             let server = Arc::new(Server::start(net, Arc::default(), options.clone()).await);
             let (client, net) = server.counted_client();
-            assert_eq!(client.call(&server.endpoint, append(1, 1), TIMEOUT).await, Ok(append_response(1)));
+            assert_eq!(
+                client.call(&server.endpoint, append(1, 1), TIMEOUT).await,
+                Ok(append_response(1))
+            );
             test(Arc::clone(&server)).await;
-            assert_eq!(client.call(&server.endpoint, append(2, 1), TIMEOUT).await, Ok(append_response(2)));
+            assert_eq!(
+                client.call(&server.endpoint, append(2, 1), TIMEOUT).await,
+                Ok(append_response(2))
+            );
             assert_eq!(
                 net.connections.load(Ordering::Relaxed),
                 1,
-                "the healthy connection was closed"
+                "the healthy client must keep its connection"
             );
         });
     }
@@ -144,10 +154,11 @@ fn assert_einval(response: &ResponseFrame, text: &str) {
         (ResponseStatus::SUCCESS, Class::ErrorResponse.name().as_bytes())
     );
     assert!(response.content.ends_with(text.as_bytes()), "{response:?}");
-    assert_eq!(response.content[..3], [8, 0xf7, 7], "EINVAL");
+    assert_eq!(response.content[..3], [8, 0xf7, 7], "the error code must be EINVAL");
 }
 
-/// The CLI requests: class, the field that names the target node, and whether it is required.
+/// For each CLI request: its class, the field that names the target node, and whether that field is
+/// required.
 const CLI_REQUESTS: [(Class, &str, bool); 10] = [
     (Class::GetPeersRequest, "leader_id", false),
     (Class::AddPeerRequest, "leader_id", true),
@@ -193,11 +204,22 @@ fn rejects_invalid_cli_requests() {
             );
             // Each empty name takes 24 bytes in memory.
             let oversized_content = [&b"\x0a\x01g"[..], &b"\x22\x00".repeat(1 << 20)].concat();
-            assert_einval(&request(&oversized_content).await, "CLI message is too large: 2097155 bytes");
+            assert_einval(
+                &request(&oversized_content).await,
+                "CLI message is too large: 2097155 bytes",
+            );
         }
-        let cli_request_count =
-            server.node.requests.lock().iter().filter(|request| matches!(request, RaftRequest::Cli(_))).count();
-        assert_eq!(cli_request_count, 2, "only requests with an optional target reach the node");
+        let cli_request_count = server
+            .node
+            .requests
+            .lock()
+            .iter()
+            .filter(|request| matches!(request, RaftRequest::Cli(_)))
+            .count();
+        assert_eq!(
+            cli_request_count, 2,
+            "only requests with an optional target may reach the node"
+        );
         assert_alive(&mut raw_client).await;
     });
 }
@@ -218,7 +240,7 @@ fn one_way_and_headerless_requests_get_no_response() {
         raw_client.send(&one_way_frame).await;
         assert_alive(&mut raw_client).await;
         let requests = server.node.requests.lock();
-        assert!(requests.contains(&vote("counter", 9)), "a one-way request is handled");
+        assert!(requests.contains(&vote("counter", 9)), "a one-way request must be handled");
         assert!(!requests.contains(&append(50, 0)));
     });
 }
@@ -274,14 +296,16 @@ fn stops_reading_at_in_flight_limit() {
         *server.node.holds_entries.lock() = true;
         let mut raw_client = server.connect_raw().await;
         for first_index in 11..=30 {
-            let request = encode_request(&append(first_index, 1), 1).to_frame(first_index as i32, 60_000);
+            let request =
+                encode_request(&append(first_index, 1), 1).to_frame(first_index as i32, 60_000);
             raw_client.send(&request).await;
         }
         wait_until("four requests arrive", || server.node.held_replies.lock().len() == 4).await;
         wait_ms(50).await;
         assert_eq!(server.node.held_replies.lock().len(), 4);
         for first_index in 11..=30 {
-            wait_until("the next request arrives", || !server.node.held_replies.lock().is_empty()).await;
+            wait_until("the next request arrives", || !server.node.held_replies.lock().is_empty())
+                .await;
             assert!(server.node.held_replies.lock().len() <= 4);
             server.node.release(first_index);
             assert_eq!(raw_client.response().await.id, first_index as i32);
@@ -305,9 +329,12 @@ fn closes_stalled_and_idle_connections() {
         let bytes = ping(1);
         let mut offset = 0;
         // At one byte per second, the frame would take more than a minute.
-        while tokio::io::AsyncWriteExt::write_all(slow_client.frames.get_mut(), &bytes[offset..=offset])
-            .await
-            .is_ok()
+        while tokio::io::AsyncWriteExt::write_all(
+            slow_client.frames.get_mut(),
+            &bytes[offset..=offset],
+        )
+        .await
+        .is_ok()
         {
             offset += 1;
             wait_ms(1000).await;
@@ -335,6 +362,7 @@ fn stalled_frames_do_not_affect_other_connections() {
             stalled_clients.push(raw_client);
         }
         wait_ms(20).await;
+        assert_alive(&mut server.connect_raw().await).await;
     });
 }
 
@@ -347,7 +375,9 @@ fn expired_raft_request_frees_capacity() {
         let server = Server::start(net, FakeNode::holding_entries(), options).await;
         let mut raw_client = server.connect_raw().await;
         for first_index in 1..=2 {
-            raw_client.send(&encode_request(&append(first_index, 1), 1).to_frame(first_index as i32, 500)).await;
+            raw_client
+                .send(&encode_request(&append(first_index, 1), 1).to_frame(first_index as i32, 500))
+                .await;
         }
         wait_until("both requests arrive", || server.node.held_replies.lock().len() == 2).await;
         *server.node.holds_entries.lock() = false;

@@ -17,13 +17,13 @@ const MAX_CONTENT: usize = 1000;
 fn decode_response_frame(bytes: &[u8]) -> ResponseFrame {
     match decode(Accepts::Responses, MAX_CONTENT, bytes) {
         Ok(Some(Frame::Response(frame))) => frame,
-        other => panic!("no response: {other:?}"),
+        other => panic!("expected a response, got {other:?}"),
     }
 }
 
 fn decode_request_frame(bytes: &[u8]) -> Result<RaftRequest, DecodeError> {
     let decoded = decode(Accepts::Requests, 1 << 20, bytes);
-    let Ok(Some(Frame::Request(frame))) = decoded else { panic!("no frame") };
+    let Ok(Some(Frame::Request(frame))) = decoded else { panic!("expected a request") };
     let class = Class::find(&frame.class).unwrap();
     decode_request(class, &frame.header, &frame.content)
 }
@@ -86,7 +86,9 @@ fn decode_append(content: ProtoBuilder) -> Result<AppendEntriesRequest, String> 
 fn rejects_invalid_entries() {
     let (data, meta) = (Some(&b"hello"[..]), ProtoBuilder::meta);
     let conf = |kind| meta(kind, 0).bytes(3, "a:1");
-    let try_decode = |metas: &[ProtoBuilder], data| decode_append(ProtoBuilder::default().append(4, metas, data));
+    let try_decode = |metas: &[ProtoBuilder], data| {
+        decode_append(ProtoBuilder::default().append(4, metas, data))
+    };
     let cases = [
         (try_decode(&[meta(2, 6)], data), "data is shorter than the sum of data_len"),
         (try_decode(&[meta(2, 4)], data), "data is longer than the sum of data_len"),
@@ -137,9 +139,19 @@ fn decodes_entry_fields_in_any_order() {
     let canonical_meta = ProtoBuilder::meta(2, 5).number(6, u64::MAX);
     let reordered_metas = [
         ProtoBuilder::default().number(6, u64::MAX).number(4, 5).number(2, 2).number(1, 1),
-        ProtoBuilder::default().number(1, 9).number(2, 2).number(4, 5).number(6, u64::MAX).number(1, 1),
+        ProtoBuilder::default()
+            .number(1, 9)
+            .number(2, 2)
+            .number(4, 5)
+            .number(6, u64::MAX)
+            .number(1, 1),
         canonical_meta.clone().number(15, 7),
-        ProtoBuilder::default().number(15, 7).number(1, 1).number(2, 2).number(4, 5).number(6, u64::MAX),
+        ProtoBuilder::default()
+            .number(15, 7)
+            .number(1, 1)
+            .number(2, 2)
+            .number(4, 5)
+            .number(6, u64::MAX),
     ];
     let entry = |meta: &ProtoBuilder| {
         let append = ProtoBuilder::default().append(4, std::slice::from_ref(meta), Some(b"hello"));
@@ -158,9 +170,17 @@ fn decodes_entry_fields_in_any_order() {
 
 #[test]
 fn rejects_invalid_append_fields() {
-    let try_decode = |prev, metas: &[ProtoBuilder]| decode_append(ProtoBuilder::default().append(prev, metas, None));
+    let try_decode = |prev, metas: &[ProtoBuilder]| {
+        decode_append(ProtoBuilder::default().append(prev, metas, None))
+    };
     let max_index = i64::MAX as u64;
-    assert_eq!(try_decode(max_index - 1, &[ProtoBuilder::meta(2, 0)]).unwrap().entries.entries()[0].id.index.0, max_index);
+    assert_eq!(
+        try_decode(max_index - 1, &[ProtoBuilder::meta(2, 0)]).unwrap().entries.entries()[0]
+            .id
+            .index
+            .0,
+        max_index
+    );
     let reason = try_decode(max_index, &[ProtoBuilder::meta(2, 0)]).unwrap_err();
     assert_eq!(reason, "entry indexes exceed the maximum log index");
     assert_eq!(try_decode(MINUS_ONE, &[]).unwrap_err(), "prev_log_index is negative: -1");
@@ -176,7 +196,7 @@ fn rejects_invalid_append_fields() {
     assert_eq!(error_after(|body| body.number(8, MINUS_ONE)), "committed_index is negative: -1");
     assert_eq!(
         error_after(|body| body.bytes(4, "x")),
-        "unparsable: AppendEntriesRequest: wire type 2 in field 4"
+        "unparsable: AppendEntriesRequest: unexpected wire type 2 in field 4"
     );
     let ids = ProtoBuilder::default().ids();
     assert_eq!(
@@ -185,7 +205,7 @@ fn rejects_invalid_append_fields() {
     );
 }
 
-/// A node that adopted such a term would persist it and could never campaign again.
+/// A node that adopted a term above the maximum would persist it and could never campaign again.
 #[test]
 fn rejects_terms_above_maximum() {
     let max_term = Term::MAX.0;
@@ -196,7 +216,8 @@ fn rejects_terms_above_maximum() {
         let body = ids().number(4, term).number(5, prev).number(6, 0);
         body.bytes(7, entry(entry_term).0).number(8, 0)
     };
-    let request = |class, body: &ProtoBuilder| decode_request(class, &ids().0, &body.0.clone().into());
+    let request =
+        |class, body: &ProtoBuilder| decode_request(class, &ids().0, &body.0.clone().into());
     let decode = |class: Class, expected, term| {
         let content = ProtoBuilder::default().number(1, term).number(2, 1).0;
         let frame = decode_response_frame(&encode(success_frame(1, class.name(), &content)));
@@ -277,22 +298,31 @@ fn only_empty_server_exception_means_no_processor() {
     let error_code = |status, class: &'static [u8], content: &'static [u8]| {
         let (class, content) = (Bytes::from_static(class), Bytes::from_static(content));
         let frame = ResponseFrame { id: 1, codec: 1, status, class, header: Bytes::new(), content };
-        let Err(ResponseError::Remote(status)) = decode_user_response(&frame) else { panic!() };
+        let Err(ResponseError::Remote(status)) = decode_user_response(&frame) else {
+            panic!("expected a remote error")
+        };
         status.error()
     };
     assert_eq!(error_code(ResponseStatus::SERVER_EXCEPTION, b"", b""), RaftError::ENOENT);
     assert_eq!(error_code(ResponseStatus::NO_PROCESSOR, b"", b""), RaftError::ENOENT);
-    // A Java server also sends this if a processor throws.
+    // A SOFAJRaft server also sends this exception if a processor throws.
     let java_exception = b"com.alipay.remoting.rpc.exception.RpcServerException";
-    assert_eq!(error_code(ResponseStatus::SERVER_EXCEPTION, java_exception, b"O"), RaftError::EINTERNAL);
-    assert_eq!(error_code(ResponseStatus::SERVER_EXCEPTION, java_exception, b""), RaftError::EINTERNAL);
+    assert_eq!(
+        error_code(ResponseStatus::SERVER_EXCEPTION, java_exception, b"O"),
+        RaftError::EINTERNAL
+    );
+    assert_eq!(
+        error_code(ResponseStatus::SERVER_EXCEPTION, java_exception, b""),
+        RaftError::EINTERNAL
+    );
     let busy_status = ResponseStatus::from_number(4).unwrap();
     assert_eq!(error_code(busy_status, b"", b""), RaftError::EINTERNAL);
 }
 
 #[test]
 fn error_responses_reach_caller() {
-    let frame_with_class = |class, content: Vec<u8>| decode_response_frame(&encode(success_frame(1, class, &content)));
+    let frame_with_class =
+        |class, content: Vec<u8>| decode_response_frame(&encode(success_frame(1, class, &content)));
     let busy_status = Status::new(RaftError::EBUSY, "later");
     let error_frame = |status: &Status| {
         let mut bytes = Vec::new();
@@ -306,8 +336,11 @@ fn error_responses_reach_caller() {
     assert_eq!(decode_user_response(&error), Err(ResponseError::Remote(busy_status)));
     // An error with code 0 must not be read as success.
     let code_0_frame = error_frame(&Status::ok());
-    assert!(matches!(decode_response(Expected::Ping, &code_0_frame), Err(ResponseError::Remote(_))));
-    // An error embedded as field 99, as SOFAJRaft sends it over gRPC.
+    assert!(matches!(
+        decode_response(Expected::Ping, &code_0_frame),
+        Err(ResponseError::Remote(_))
+    ));
+    // An error can be embedded as field 99, as SOFAJRaft does over gRPC.
     let error = ProtoBuilder::default().number(1, 1002).bytes(2, "again");
     let mut response = ProtoBuilder::default().number(1, 1).number(2, 0);
     response.0.extend_from_slice(&[0x9a, 0x06, error.0.len() as u8]);
@@ -319,8 +352,14 @@ fn error_responses_reach_caller() {
     for (frame, reason) in [
         (frame_with_class("", vec![]), "class \"\" of 0 bytes"),
         (frame_with_class("com.example.X", vec![1]), "class \"com.example.X\" of 1 bytes"),
-        (frame_with_class(Class::RequestVoteResponse.name(), vec![8, 1]), "missing required field granted"),
-        (frame_with_class(Class::RequestVoteResponse.name(), vec![]), "missing required field term"),
+        (
+            frame_with_class(Class::RequestVoteResponse.name(), vec![8, 1]),
+            "missing required field granted",
+        ),
+        (
+            frame_with_class(Class::RequestVoteResponse.name(), vec![]),
+            "missing required field term",
+        ),
         (
             frame_with_class(Class::ErrorResponse.name(), vec![8, 0]),
             "class \"com.alipay.sofa.jraft.rpc.RpcRequests$ErrorResponse\" of 2 bytes",

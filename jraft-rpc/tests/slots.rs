@@ -48,12 +48,14 @@ fn evicts_idle_clients_not_counting_silent_connections() {
         assert!(call(&mut member, &heartbeat).await.is_some());
         let mut busy_client = server.connect_raw().await;
         busy_client.send(&unanswered_request()).await;
-        let mut clients = [server.connect_raw().await, server.connect_raw().await, server.connect_raw().await];
+        let mut clients =
+            [server.connect_raw().await, server.connect_raw().await, server.connect_raw().await];
         for client in &mut clients {
             wait_ms(10).await;
             assert!(is_open(client).await);
         }
-        let _silent_clients = [server.connect_raw().await, server.connect_raw().await, server.connect_raw().await];
+        let _silent_clients =
+            [server.connect_raw().await, server.connect_raw().await, server.connect_raw().await];
         wait_ms(2000).await;
         // Each new client is served immediately.
         for _ in 0..4 {
@@ -77,8 +79,8 @@ fn new_client_waits_while_all_slots_are_busy() {
     run_paused(async {
         let server = server(2, Arc::new(PipeNet::new())).await;
         *server.node.holds_entries.lock() = true;
-        let mut busy_client = [server.connect_raw().await, server.connect_raw().await];
-        for (first_index, busy_client) in (1..).zip(&mut busy_client) {
+        let mut busy_clients = [server.connect_raw().await, server.connect_raw().await];
+        for (first_index, busy_client) in (1..).zip(&mut busy_clients) {
             busy_client.send(&encode_request(&append(first_index, 1), 1).to_frame(1, 60_000)).await;
         }
         let mut waiting_client = server.connect_raw().await;
@@ -88,10 +90,10 @@ fn new_client_waits_while_all_slots_are_busy() {
         });
         wait_ms(30_000).await;
         assert!(!waiting_client.is_finished(), "the connection must be neither served nor closed");
-        for busy_client in &mut busy_client {
+        for busy_client in &mut busy_clients {
             assert!(is_open(busy_client).await);
         }
-        drop(busy_client);
+        drop(busy_clients);
         waiting_client.await.unwrap();
     });
 }
@@ -103,8 +105,8 @@ fn waiting_clients_are_admitted_in_order() {
         let mut busy_client = server.connect_raw().await;
         busy_client.send(&unanswered_request()).await;
         let mut waiting_clients = Vec::new();
-        // The port polls for a slot every 100 ms. If each client polled separately, the second
-        // would get it.
+        // The port polls for a free slot every 100 ms. If each client polled separately, the second
+        // client would get the slot.
         for _ in 0..2 {
             wait_ms(60).await;
             let mut raw_client = server.connect_raw().await;
@@ -179,7 +181,10 @@ fn silent_connections_do_not_delay_calls() {
     run_paused(async {
         let server = server(1024, Arc::new(PipeNet::new())).await;
         let (member, net) = server.counted_client();
-        assert_eq!(member.call(&server.endpoint, append(1, 1), TIMEOUT).await, Ok(append_response(1)));
+        assert_eq!(
+            member.call(&server.endpoint, append(1, 1), TIMEOUT).await,
+            Ok(append_response(1))
+        );
         let started = tokio::time::Instant::now();
         let mut silent_clients = Vec::new();
         for round in 2..=30 {
@@ -198,11 +203,11 @@ fn silent_connections_do_not_delay_calls() {
             );
         }
         assert_eq!(started.elapsed(), std::time::Duration::ZERO);
-        assert_eq!(silent_clients[0].frame().await, None, "the oldest one is evicted");
+        assert_eq!(silent_clients[0].frame().await, None, "the oldest connection must be evicted");
         assert_eq!(
             net.connections.load(Ordering::Relaxed),
             1,
-            "the connection of a member was closed"
+            "the member must keep its connection"
         );
     });
 }

@@ -35,11 +35,14 @@ fn get_file_request() -> GetFileRequest {
     GetFileRequest { reader_id: i64::MAX, name, offset: i64::MAX as u64, count: 1 << 17 }
 }
 
-/// Returns the encoded content of `request` after applying `change`.
-fn encode_modified<M: Message + Default>(request: &RaftRequest, modify: impl FnOnce(&mut M)) -> Bytes {
+/// Returns the encoded content of `request` after applying `modify`.
+fn encode_modified<M: Message + Default>(
+    request: &RaftRequest,
+    modify: impl FnOnce(&mut M),
+) -> Bytes {
     let frame = encode_request(request, 0).to_frame(1, 1);
     let Ok(Some(Frame::Request(frame))) = decode(Accepts::Requests, 1 << 20, &frame) else {
-        panic!("no request")
+        panic!("expected a request")
     };
     let mut message = M::decode(frame.content).unwrap();
     modify(&mut message);
@@ -50,7 +53,7 @@ fn decode_error(class: Class, content: &Bytes) -> String {
     match decode_request(class, &[], content) {
         Err(DecodeError::Unparsable(reason)) => format!("unparsable: {reason}"),
         Err(DecodeError::Invalid(status)) => status.to_string(),
-        other => panic!("not rejected: {other:?}"),
+        other => panic!("expected a decode error, got {other:?}"),
     }
 }
 
@@ -67,7 +70,7 @@ fn get_file_error(modify: impl FnOnce(&mut pb::GetFileRequest)) -> String {
 fn decode_response_frame(bytes: &[u8]) -> ResponseFrame {
     match decode(Accepts::Responses, 1 << 20, bytes) {
         Ok(Some(Frame::Response(frame))) => frame,
-        other => panic!("no response: {other:?}"),
+        other => panic!("expected a response, got {other:?}"),
     }
 }
 
@@ -78,7 +81,8 @@ fn response_frame(class: Class, message: &impl Message) -> ResponseFrame {
 #[test]
 fn requests_round_trip() {
     let mut boundary_request = get_file_request();
-    (boundary_request.reader_id, boundary_request.offset, boundary_request.count) = (0, 0, i64::MAX as u64);
+    (boundary_request.reader_id, boundary_request.offset, boundary_request.count) =
+        (0, 0, i64::MAX as u64);
     for (class, request) in [
         (Class::InstallSnapshotRequest, RaftRequest::InstallSnapshot(install_request())),
         (Class::GetFileRequest, RaftRequest::GetFile(get_file_request())),
@@ -86,15 +90,15 @@ fn requests_round_trip() {
     ] {
         let frame = encode_request(&request, 0).to_frame(1, 1);
         let Ok(Some(Frame::Request(frame))) = decode(Accepts::Requests, 1 << 20, &frame) else {
-            panic!("no request")
+            panic!("expected a request")
         };
         assert_eq!(Class::find(&frame.class), Some(class));
         assert_eq!(decode_request(class, &frame.header, &frame.content), Ok(request));
     }
 }
 
-/// A SOFAJRaft follower adds `read_size` to its offset, and loops forever if it is 0. It expects -1
-/// at the end of a file.
+/// A SOFAJRaft follower adds `read_size` to its offset, and loops forever if `read_size` is 0. It
+/// expects -1 at the end of a file.
 #[test]
 fn responses_round_trip_and_set_read_size() {
     let chunk = |data: &'static [u8], eof| GetFileResponse { data: Bytes::from_static(data), eof };
@@ -152,7 +156,10 @@ fn rejects_invalid_install_snapshot_request() {
     let oversized_error = install_error(|install| {
         install.meta.as_mut().unwrap().peers = vec![String::new(); 1 << 19];
     });
-    assert!(oversized_error.contains("InstallSnapshot request is too large: 10"), "{oversized_error}");
+    assert!(
+        oversized_error.contains("InstallSnapshot request is too large: 10"),
+        "{oversized_error}"
+    );
     for uri in ["", "file:///etc/passwd", "remote://a:1", "remote://a:1/-5", "remote://:/5"] {
         let reason = install_error(|install| install.uri = Some(uri.to_owned()));
         assert!(reason.contains(&format!("snapshot uri {uri:?}: ")), "{reason}");
@@ -171,8 +178,12 @@ fn rejects_invalid_get_file_request() {
     assert_eq!(get_file_error(|request| request.offset = None), missing("offset"));
     assert_eq!(get_file_error(|request| request.count = None), missing("count"));
     (0..2).for_each(|magnitude| {
-        let reason = get_file_error(|request| (request.offset, request.count) = (Some(3), Some(-magnitude)));
-        assert_eq!(reason, invalid(&format!("count is not positive, offset=3, count={}", -magnitude)));
+        let reason =
+            get_file_error(|request| (request.offset, request.count) = (Some(3), Some(-magnitude)));
+        assert_eq!(
+            reason,
+            invalid(&format!("count is not positive, offset=3, count={}", -magnitude))
+        );
     });
     let reason = get_file_error(|request| request.offset = Some(-1));
     assert_eq!(reason, invalid("negative offset, offset=-1, count=131072"));
@@ -197,14 +208,14 @@ fn rejects_invalid_responses() {
     let decode_chunk = |chunk: &pb::GetFileResponse| {
         decode_response(Expected::GetFile, &response_frame(Class::GetFileResponse, chunk))
     };
-    assert_eq!(decode_chunk(&chunk), remote_error, "field 99 holds an error");
+    assert_eq!(decode_chunk(&chunk), remote_error, "the error in field 99 must be returned");
     let chunk = pb::GetFileResponse { error_response: None, ..chunk };
     let missing =
         |field: &str| Err(ResponseError::Unexpected(format!("missing required field {field}")));
     assert_eq!(decode_chunk(&pb::GetFileResponse { data: None, ..chunk.clone() }), missing("data"));
     assert_eq!(decode_chunk(&pb::GetFileResponse { eof: None, ..chunk.clone() }), missing("eof"));
 
-    let install = |install: &pb::InstallSnapshotResponse| {
+    let decode_install = |install: &pb::InstallSnapshotResponse| {
         decode_response(
             Expected::InstallSnapshot,
             &response_frame(Class::InstallSnapshotResponse, install),
@@ -221,9 +232,13 @@ fn rejects_invalid_responses() {
     assert_eq!(decode_install(&response), remote_error);
     let response = pb::InstallSnapshotResponse { error_response: None, ..response };
     assert!(decode_install(&response).is_ok());
-    let negative_term_result = decode_install(&pb::InstallSnapshotResponse { term: Some(-1), ..response.clone() });
+    let negative_term_result =
+        decode_install(&pb::InstallSnapshotResponse { term: Some(-1), ..response.clone() });
     assert_eq!(negative_term_result, Err(ResponseError::Unexpected("term is negative: -1".into())));
-    assert_eq!(decode_install(&pb::InstallSnapshotResponse { success: None, ..response }), missing("success"));
+    assert_eq!(
+        decode_install(&pb::InstallSnapshotResponse { success: None, ..response }),
+        missing("success")
+    );
     let wrong_class_result =
         decode_response(Expected::InstallSnapshot, &response_frame(Class::GetFileResponse, &chunk));
     assert!(matches!(wrong_class_result, Err(ResponseError::Unexpected(_))));

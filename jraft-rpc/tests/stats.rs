@@ -27,7 +27,10 @@ fn counts_bytes_and_bad_requests() {
         let port_stats = server.listener.stats();
         let peer_stats = client.stats().remove(0);
         assert!(port_stats.received_bytes > 100 && port_stats.sent_bytes > 50, "{port_stats:?}");
-        assert_eq!((peer_stats.sent_bytes, peer_stats.received_bytes), (port_stats.received_bytes, port_stats.sent_bytes));
+        assert_eq!(
+            (peer_stats.sent_bytes, peer_stats.received_bytes),
+            (port_stats.received_bytes, port_stats.sent_bytes)
+        );
         assert_eq!((port_stats.connections.members, port_stats.connections.unidentified), (1, 0));
 
         let mut raw_client = server.connect_raw().await;
@@ -39,7 +42,15 @@ fn counts_bytes_and_bad_requests() {
         http_client.send(b"GET / HTTP/1.1\r\n\r\n").await;
         assert_eq!(http_client.frame().await, None);
         let bad_requests = server.listener.stats().bad_requests;
-        assert_eq!((bad_requests.unknown, bad_requests.too_large, bad_requests.frame, bad_requests.stalled), (1, 1, 1, 0));
+        assert_eq!(
+            (
+                bad_requests.unknown,
+                bad_requests.too_large,
+                bad_requests.frame,
+                bad_requests.stalled
+            ),
+            (1, 1, 1, 0)
+        );
     });
 }
 
@@ -57,6 +68,10 @@ fn counts_failed_calls_by_reason() {
         assert!(matches!(lost_call.await, Err(RpcError::ConnectionLost { .. })));
         client.call(&server.endpoint, append(3, 1), TIMEOUT).await.unwrap_err();
         let peer_stats = client.stats().remove(0);
-        assert_eq!((peer_stats.timed_out, peer_stats.lost, peer_stats.not_connected), (1, 1, 1), "{peer_stats:?}");
+        assert_eq!(
+            (peer_stats.timed_out, peer_stats.lost, peer_stats.not_connected),
+            (1, 1, 1),
+            "{peer_stats:?}"
+        );
     });
 }

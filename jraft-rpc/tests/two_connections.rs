@@ -1,4 +1,5 @@
-//! How a client routes requests over its two connections, and shares liveness between them.
+//! How a client routes requests over its two connections (the bulk and the urgent one, each the
+//! *sibling* of the other), and how they share liveness information.
 
 use std::time::Duration;
 
@@ -11,7 +12,9 @@ use jraft_spi::rpc::*;
 use tokio::time::Instant;
 
 /// Opens both connections. Returns the listener, the bulk connection and the urgent one.
-async fn connect(fixture: &ClientFixture) -> (Box<dyn jraft_rpc::io::Accept>, MockServer, MockServer) {
+async fn connect(
+    fixture: &ClientFixture,
+) -> (Box<dyn jraft_rpc::io::Accept>, MockServer, MockServer) {
     let mut listener = fixture.listen().await;
     let mut connections = Vec::new();
     for kind in [CallKind::Entries, CallKind::Ping] {
@@ -22,7 +25,8 @@ async fn connect(fixture: &ClientFixture) -> (Box<dyn jraft_rpc::io::Accept>, Mo
         assert_eq!(call.await, Ok(()));
         connections.push(server);
     }
-    let [bulk_connection, urgent_connection] = <[MockServer; 2]>::try_from(connections).ok().unwrap();
+    let [bulk_connection, urgent_connection] =
+        <[MockServer; 2]>::try_from(connections).ok().unwrap();
     (listener, bulk_connection, urgent_connection)
 }
 
@@ -32,12 +36,13 @@ fn heartbeats_and_votes_bypass_entries() {
         let fixture = ClientFixture::new();
         let (_listener, mut bulk_connection, mut urgent_connection) = connect(&fixture).await;
         let call = |request| fixture.client.call(&fixture.endpoint, request, TIMEOUT);
-        // The server does not read this yet, so it fills the bulk connection.
+        // The server does not read this request yet, so it fills the bulk connection.
         let large_call = call(append_with_payloads(1, vec![Bytes::from(vec![7; 8 << 20])]));
         let RaftRequest::AppendEntries(mut probe) = append(3, 0) else { unreachable!() };
         probe.kind = AppendKind::Probe;
         let probe = call(RaftRequest::AppendEntries(probe));
-        let user_call = fixture.client.invoke(&fixture.endpoint, UserMessage::new("x", ""), TIMEOUT);
+        let user_call =
+            fixture.client.invoke(&fixture.endpoint, UserMessage::new("x", ""), TIMEOUT);
         let started = Instant::test_now();
         let heartbeat = append(9, 0);
         let get_leader = GetLeaderRequest { group: "counter".parse().unwrap(), peer: None };
@@ -94,7 +99,9 @@ fn silent_connection_triggers_heartbeat_on_sibling() {
             let started = Instant::test_now();
             let call = fixture.send(stalled_kind, Duration::from_secs(60));
             stalled_connection.request_id().await;
-            let Some(Frame::Heartbeat { id }) = other_connection.frame().await else { panic!() };
+            let Some(Frame::Heartbeat { id }) = other_connection.frame().await else {
+                panic!("unexpected frame")
+            };
             assert_eq!(started.elapsed().as_millis(), 3000);
             if !is_other_dead {
                 other_connection.ack(id).await;
@@ -117,8 +124,8 @@ fn silent_connection_triggers_heartbeat_on_sibling() {
     });
 }
 
-/// A member's host died, and the member restarted at a new address. An idle connection would not
-/// detect this.
+/// Scenario: a member's host fails, and the member restarts at a new address. An idle connection to
+/// the old host would not detect this by itself.
 #[test]
 fn response_on_new_connection_triggers_sibling_check() {
     run_paused(async {
@@ -148,8 +155,11 @@ fn partition_closes_both_connections_despite_data_in_flight() {
             let (_listener, _bulk_connection, mut urgent_connection) = connect(&fixture).await;
             let started = Instant::test_now();
             let entry = vec![Bytes::from(vec![7; 16 << 20])];
-            let append_call =
-                fixture.client.call(&fixture.endpoint, append_with_payloads(1, entry), Duration::from_secs(60));
+            let append_call = fixture.client.call(
+                &fixture.endpoint,
+                append_with_payloads(1, entry),
+                Duration::from_secs(60),
+            );
             let ack_task = spawn(async move {
                 while let Some(Frame::Heartbeat { id }) = urgent_connection.frame().await {
                     if sibling_responds {

@@ -132,13 +132,14 @@ fn requests_decode_and_encode_as_recorded() {
         };
         let timestamp = file.values.get("content.send_timestamp");
         let mut values = describe_request(&request);
-        // Some recordings omit this field, which means false. We always set it, as SOFAJRaft's
-        // `CliService` does.
+        // Some recordings omit this field, which means false. The encoder always sets it, as
+        // SOFAJRaft's `CliService` does.
         let mut is_complete = file.values.contains_key("content.only_alive")
             || values.remove("content.only_alive").is_none();
         let mut recorded_values = file.with_prefix("content.");
         if let RaftRequest::ReadIndex(_) = &request {
-            // Leaders ignore the reader context. We send an empty one, and always set the option.
+            // Leaders ignore the context of a read. The encoder sends an empty one, and always sets
+            // the read option.
             let context = recorded_values.remove("content.entries[0]");
             is_complete &= context.is_some_and(|context| context.trim() == "hex(0)");
             let option = recorded_values.entry("content.readOnlyOptions".to_owned());
@@ -172,7 +173,8 @@ fn check_rejections(rejections: Vec<(String, DecodeError)>) {
         .collect::<Vec<_>>();
     messages.sort();
     // The frames of both SOFAJRaft versions produce the same errors.
-    let (first_version, second_version): (Vec<_>, Vec<_>) = messages.chunks(2).map(|pair| (&pair[0], &pair[1])).unzip();
+    let (first_version, second_version): (Vec<_>, Vec<_>) =
+        messages.chunks(2).map(|pair| (&pair[0], &pair[1])).unzip();
     assert_eq!(first_version, second_version);
     let expected = include_str!("vectors/rejected.txt");
     let messages: Vec<&str> = first_version.into_iter().map(String::as_str).collect();
@@ -226,7 +228,7 @@ fn expected_response(file: &RecordedFrame, frame: &ResponseFrame) -> Expected {
         Some(Class::ReadIndexResponse) => Expected::ReadIndex,
         Some(Class::InstallSnapshotResponse) => Expected::InstallSnapshot,
         Some(Class::GetFileResponse) => Expected::GetFile,
-        // Only a ping response has a message along with code 0.
+        // Of the responses with code 0, only the response to a ping has a message.
         Some(Class::ErrorResponse) if file.values.contains_key("content.errorMsg") => {
             Expected::Ping
         }
@@ -235,7 +237,7 @@ fn expected_response(file: &RecordedFrame, frame: &ResponseFrame) -> Expected {
     }
 }
 
-/// Collects key-value pairs in the recorder's format.
+/// Collects fields as key-value pairs, in the format of the recording files.
 #[derive(Default)]
 struct FieldWriter(Values);
 
@@ -282,7 +284,12 @@ fn describe_heartbeat(id: i32, kind: u8, field_name: &str, value: &str) -> Value
     fields.0
 }
 
-fn describe_parts(fields: &mut FieldWriter, id: i32, codec: u8, [class, header, content]: [&[u8]; 3]) {
+fn describe_parts(
+    fields: &mut FieldWriter,
+    id: i32,
+    codec: u8,
+    [class, header, content]: [&[u8]; 3],
+) {
     fields.add("bolt.ver2", 1);
     fields.add("bolt.request_id", id);
     fields.add("bolt.codec", codec);
@@ -410,7 +417,7 @@ fn describe_conf(fields: &mut FieldWriter, key: &str, conf: &EntryPeers) {
     fields.peers(&format!("{key}.old_learners"), &conf.old_learners);
 }
 
-/// Formats bytes as the recorder does: only the first 32 if there are more than 256.
+/// Formats bytes as the recording files do: only the first 32 if there are more than 256.
 fn hex(data: &[u8]) -> String {
     let shown_bytes = if data.len() > 256 { &data[..32] } else { data };
     let mut text = format!("hex({}) ", data.len());

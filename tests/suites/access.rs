@@ -44,8 +44,10 @@ fn access_control_matches_security_md() {
         assert_eq!(Vec::from_iter(requests.keys()), Vec::from_iter(table.keys()));
 
         let other_ca = Authority::new("foreign");
-        let (pair, trusted) = (other_ca.sign(&certificate_params(&[NAMES[1], ADMIN])), other_ca.pem());
-        let foreign = write_tls_files(&world.directory("foreign"), &pair, &(trusted + &world.ca.pem()));
+        let (pair, trusted) =
+            (other_ca.sign(&certificate_params(&[NAMES[1], ADMIN])), other_ca.pem());
+        let foreign =
+            write_tls_files(&world.directory("foreign"), &pair, &(trusted + &world.ca.pem()));
         // Each sender, with the columns of the table that apply to it.
         let senders: [(&str, TlsFiles, &[usize]); 8] = [
             ("member", world.files(&[NAMES[1]]), &[0]),

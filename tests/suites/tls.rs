@@ -257,7 +257,11 @@ fn flood(
 ) -> Arc<AtomicU64> {
     let untrusted = Authority::new("untrusted");
     let both = untrusted.pem() + &certificates.authority.pem();
-    let files = write_tls_files(&certificates.path("untrusted"), &untrusted.sign(&certificate_params(&["x"])), &both);
+    let files = write_tls_files(
+        &certificates.path("untrusted"),
+        &untrusted.sign(&certificate_params(&["x"])),
+        &both,
+    );
     let net = TlsNet::new(env, cluster.world().net(), files).unwrap();
     let handshakes = Arc::new(AtomicU64::new(0));
     for (at, client) in (0..3).flat_map(|at| (0..320).map(move |client| (at, client))) {

@@ -1,4 +1,4 @@
-//! The class names of SOFAJRaft's messages. Any other name belongs to the application.
+//! The Java class names of SOFAJRaft's messages. Any other name denotes an application message.
 
 /// The Java package of all SOFAJRaft message classes.
 const PACKAGE: &str = "com.alipay.sofa.jraft.rpc.";
@@ -78,7 +78,7 @@ mod tests {
         for class in Class::ALL {
             assert_eq!(Class::find(class.name().as_bytes()), Some(*class));
         }
-        // The lengths that SOFAJRaft sends.
+        // These are the name lengths in frames sent by SOFAJRaft.
         assert_eq!(Class::PingRequest.name().len(), 49);
         assert_eq!(Class::AppendEntriesResponse.name().len(), 59);
         assert_eq!(Class::GetLeaderRequest.name().len(), 54);

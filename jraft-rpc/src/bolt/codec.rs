@@ -38,7 +38,8 @@ impl Decoder for BoltCodec {
     /// Decodes the next frame. If it is incomplete, reserves buffer space and returns `None`.
     fn decode(&mut self, buffer: &mut BytesMut) -> io::Result<Option<Frame>> {
         let fixed_header = FixedHeader::read(buffer, self.accepts, self.max_content)?;
-        let missing_bytes = fixed_header.map_or(0, |fixed_header| fixed_header.frame_len().saturating_sub(buffer.len()));
+        let missing_bytes = fixed_header
+            .map_or(0, |fixed_header| fixed_header.frame_len().saturating_sub(buffer.len()));
         match fixed_header {
             Some(fixed_header) if missing_bytes == 0 => Ok(Some(split_frame(buffer, fixed_header))),
             _ => {
@@ -100,7 +101,7 @@ fn split_frame(buffer: &mut BytesMut, fixed_header: FixedHeader) -> Frame {
 /// Reserves space for the next read.
 ///
 /// The buffer at most doubles, so a peer cannot force a large allocation by declaring a large
-/// frame. For a 512 KiB frame, this is also a third faster than reserving everything at once.
+/// frame. For a 512 KiB frame, this is also a third faster than reserving the full length at once.
 fn reserve_for_read(buffer: &mut BytesMut, missing_bytes: usize) {
     let wanted_bytes = missing_bytes.min(buffer.len().max(MIN_RESERVE_BYTES));
     if buffer.capacity() - buffer.len() < wanted_bytes.max(MIN_SPARE_BYTES) {

@@ -58,7 +58,8 @@ pub enum FrameError {
     UnknownStatus(u16),
 }
 
-/// Names the option that sets the limit. Only the content limit is configurable.
+/// Returns a hint that names the option for the limit of `part`. Only the content limit is
+/// configurable.
 fn option_hint(part: &str) -> &'static str {
     if part == CONTENT { " (option `max_frame_bytes`)" } else { "" }
 }

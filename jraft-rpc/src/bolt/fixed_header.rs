@@ -71,9 +71,9 @@ impl FixedHeader {
             FrameKind::HeartbeatAck => out.put_u16(ResponseStatus::SUCCESS.number()),
         }
         let [class, header, content] = self.lens;
-        out.put_i16(i16::try_from(class).expect("the class name length was checked"));
-        out.put_i16(i16::try_from(header).expect("the bolt header length was checked"));
-        out.put_i32(i32::try_from(content).expect("the content length was checked"));
+        out.put_i16(i16::try_from(class).expect("the class name length must fit in an i16"));
+        out.put_i16(i16::try_from(header).expect("the bolt header length must fit in an i16"));
+        out.put_i32(i32::try_from(content).expect("the content length must fit in an i32"));
     }
 
     /// Parses the header at the start of `bytes`, or returns `None` if it is incomplete.
@@ -119,12 +119,14 @@ impl FixedHeader {
     }
 }
 
-/// Validates the first four bytes, and returns the frame type and the command code.
+/// Validates the first four bytes. Returns the frame type and the command code, or `None` if more
+/// bytes are needed.
 fn read_prefix(bytes: &[u8], accepts: Accepts) -> Result<Option<(u8, u16)>, FrameError> {
     let Some(protocol) = bytes.first() else { return Ok(None) };
     match *protocol {
         PROTOCOL_V1 => {}
         PROTOCOL_V2 => return Err(FrameError::UnsupportedV2),
+        // The start of a TLS alert record.
         0x15 if bytes.get(1) == Some(&3) => return Err(FrameError::TlsRequired),
         _ => return Err(FrameError::NotBolt { looks_like: guess_protocol(bytes) }),
     }
@@ -145,6 +147,7 @@ fn read_prefix(bytes: &[u8], accepts: Accepts) -> Result<Option<(u8, u16)>, Fram
     Ok(Some((kind, command)))
 }
 
+/// Converts the three length fields to `usize`, and checks them against their limits.
 fn check_lengths(lens: [i32; 3], max_content: usize) -> Result<[usize; 3], FrameError> {
     let mut checked_lens = [0; 3];
     for (index, len) in lens.into_iter().enumerate() {
@@ -159,9 +162,11 @@ fn check_lengths(lens: [i32; 3], max_content: usize) -> Result<[usize; 3], Frame
 pub(crate) fn check_limits(lens: [usize; 3], max_content: usize) -> Result<(), FrameError> {
     let limits = [MAX_PART_LEN, MAX_PART_LEN, max_content];
     match (0..3).find(|&index| lens[index] > limits[index]) {
-        Some(index) => {
-            Err(FrameError::TooLong { part: PART_NAMES[index], len: lens[index], limit: limits[index] })
-        }
+        Some(index) => Err(FrameError::TooLong {
+            part: PART_NAMES[index],
+            len: lens[index],
+            limit: limits[index],
+        }),
         None => Ok(()),
     }
 }
@@ -195,5 +200,5 @@ const COMMAND_REQUEST: u16 = 1;
 const COMMAND_RESPONSE: u16 = 2;
 /// The command version. It is always sent, and ignored when received.
 const COMMAND_VERSION: u8 = 1;
-/// The timeout field of heartbeats.
+/// The value of the timeout field in heartbeats.
 const NO_TIMEOUT: i32 = -1;

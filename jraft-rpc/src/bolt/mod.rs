@@ -10,10 +10,10 @@
 //!
 //! # #[tokio::main(flavor = "current_thread")]
 //! # async fn main() -> std::io::Result<()> {
-//! // To talk to a node, use a `TcpStream` instead.
-//! let (near, far) = tokio::io::duplex(1024);
-//! let mut client = Framed::new(near, BoltCodec::new(Accepts::Responses, 64 << 20));
-//! let mut server = Framed::new(far, BoltCodec::new(Accepts::Requests, 64 << 20));
+//! // To connect to a node, use a `TcpStream` instead.
+//! let (client_io, server_io) = tokio::io::duplex(1024);
+//! let mut client = Framed::new(client_io, BoltCodec::new(Accepts::Responses, 64 << 20));
+//! let mut server = Framed::new(server_io, BoltCodec::new(Accepts::Requests, 64 << 20));
 //!
 //! client.send(Frame::Heartbeat { id: 7 }).await?;
 //! while let Some(Ok(Frame::Heartbeat { id })) = server.next().await {

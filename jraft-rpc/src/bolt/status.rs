@@ -4,8 +4,8 @@ use std::fmt;
 
 /// The transport-level status of a response.
 ///
-/// Only a response with [`SUCCESS`](Self::SUCCESS) carries a message. Raft errors are sent as an
-/// `ErrorResponse` message with that status.
+/// Only a response with [`SUCCESS`](Self::SUCCESS) carries a message. A Raft error is sent as an
+/// `ErrorResponse` message with the status `SUCCESS`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ResponseStatus(u16);
 
@@ -29,7 +29,7 @@ const STATUS_NAMES: [(u16, &str); 13] = [
 impl ResponseStatus {
     /// The content holds the response message.
     pub const SUCCESS: Self = Self(0x00);
-    /// The processor threw an exception, or no processor is registered for the request.
+    /// The processor (request handler) threw an exception, or none is registered for the request.
     pub const SERVER_EXCEPTION: Self = Self(0x02);
     /// No processor is registered. SOFAJRaft sends `SERVER_EXCEPTION` instead.
     pub const NO_PROCESSOR: Self = Self(0x06);
@@ -49,7 +49,8 @@ impl ResponseStatus {
 
 impl fmt::Display for ResponseStatus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let name = STATUS_NAMES.iter().find(|(number, _)| *number == self.0).map_or("", |(_, name)| name);
+        let name =
+            STATUS_NAMES.iter().find(|(number, _)| *number == self.0).map_or("", |(_, name)| name);
         f.write_str(name)
     }
 }
@@ -61,7 +62,8 @@ mod tests {
     #[test]
     fn only_defined_codes_have_status_and_name() {
         let statuses = (0..=u16::MAX).filter_map(ResponseStatus::from_number);
-        let statuses: Vec<_> = statuses.map(|status| (status.number(), status.to_string())).collect();
+        let statuses: Vec<_> =
+            statuses.map(|status| (status.number(), status.to_string())).collect();
         assert_eq!(statuses, STATUS_NAMES.map(|(number, name)| (number, name.to_owned())));
         assert_eq!(
             ResponseStatus::SERVER_DESERIAL_EXCEPTION.to_string(),

@@ -1,9 +1,11 @@
 //! A client connection that reconnects on its own (bolt's `ConnectionPool` and `ReconnectManager`).
 //!
+//! A *session* is one connection attempt and, if it succeeds, the lifetime of its socket. The
+//! *sibling* of a connection is the client's other connection to the same endpoint.
+//!
 //! Calls are queued while the connection is up, and during the first attempt after it was idle or
-//! lost. This saves the first vote requests after startup from needing a retry. If that attempt
-//! fails, the queued calls and all later ones fail immediately, as in SOFAJRaft, until a background
-//! attempt succeeds.
+//! lost, so the first vote requests after startup need no retry. If that attempt fails, the queued
+//! calls and all later ones fail immediately, as in SOFAJRaft, until a background attempt succeeds.
 //!
 //! The queue is bounded: a server that stops reading causes calls to fail (backpressure).
 
@@ -41,7 +43,7 @@ pub(super) struct Shared {
 /// A connection that opens on first use and reconnects for as long as it is used.
 pub(super) struct Connection {
     pub(super) to: Endpoint,
-    /// The name of its traffic class, for logging.
+    /// The name of this connection's traffic class, for logging.
     traffic_class: &'static str,
     pub(super) shared: Arc<Shared>,
     pub(super) state: Mutex<State>,
@@ -49,20 +51,18 @@ pub(super) struct Connection {
     /// Notified when a new call needs the timer to fire earlier.
     pub(super) wake_timer: Notify,
     pub(super) close_signal: Notify,
-    /// Notified when the server responds that it has no such node.
+    /// Notified when the server responds with `ENOENT`: it has no such node or processor.
     pub(super) node_not_found: Notify,
     /// The time of the last read, in [`MonoTime`] nanoseconds.
     pub(super) last_read_at: AtomicU64,
     /// Whether a frame has been received in the current session.
     pub(super) has_response: AtomicBool,
-    /// Total bytes written.
     written_bytes: AtomicU64,
-    /// Total bytes received.
     pub(super) received_bytes: Counter,
     pub(super) failures: FailureCounters,
     written_at_last_read: AtomicU64,
     pub(super) signals: Arc<LivenessSignals>,
-    /// The signals of the other connection to the same endpoint.
+    /// The signals of the sibling, which is the other connection to the same endpoint.
     pub(super) sibling: Arc<LivenessSignals>,
 }
 
@@ -77,14 +77,15 @@ pub(super) struct FailureCounters {
 /// Liveness information that the two connections to an endpoint exchange.
 #[derive(Debug, Default)]
 pub(super) struct LivenessSignals {
-    /// The endpoint may be unreachable, so this connection should send a heartbeat.
+    /// Notified when the endpoint may be unreachable, so that this connection sends a heartbeat.
     pub(super) suspect: Notify,
-    /// The sibling connection was closed because it was unresponsive.
+    /// Notified when the sibling was closed because it was unresponsive.
     pub(super) sibling_dead: Notify,
-    /// The sibling received a response, so this connection can skip its backoff.
+    /// Notified when the sibling receives a response, so that this connection skips its backoff.
     pub(super) reachable: Notify,
     /// Set when the sibling gets its first response, and cleared when an attempt of this connection
-    /// ends. The last connect error is then out of date, so calls wait for the next attempt.
+    /// ends. While it is set, the last connect error is out of date, so calls wait for the next
+    /// attempt.
     pub(super) reachable_again: AtomicBool,
 }
 
@@ -97,12 +98,12 @@ pub(super) struct State {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Phase {
-    /// Unused. No task is running.
+    /// The connection is unused, and no task is running.
     Idle,
     /// The first attempt is in progress, and calls are queued.
     Connecting,
     Up,
-    /// Retrying in the background. Calls fail with this error from the last attempt.
+    /// The connection is retried in the background. Calls fail with the error of the last attempt.
     Down(Failure),
     /// The client was dropped.
     Closed,
@@ -241,7 +242,11 @@ impl Connection {
             Phase::Idle | Phase::Closed => return Err("the client is closed".into()),
         };
         if state.out_queue.unsent_bytes() > limit {
-            return Err(format!("write queue is full: {} bytes unsent", state.out_queue.unsent_bytes()).into());
+            return Err(format!(
+                "write queue is full: {} bytes unsent",
+                state.out_queue.unsent_bytes()
+            )
+            .into());
         }
         if state.calls.len() >= MAX_CALLS {
             return Err(format!("too many calls in flight (limit {MAX_CALLS})").into());
@@ -302,7 +307,7 @@ impl Connection {
         slog::info!(self.shared.env.log, "connected"; "to" => %self.to, "kind" => self.traffic_class);
     }
 
-    /// Records that the server processed no call, so that they all fail as not sent.
+    /// Records that the server processed none of the pending calls, so that they fail as not sent.
     pub(super) fn mark_nothing_delivered(&self) {
         let mut state = self.state.lock();
         if state.phase == Phase::Up {
@@ -310,7 +315,7 @@ impl Connection {
         }
     }
 
-    /// Enters phase `next`, discards unsent data and fails all pending calls.
+    /// Enters `next_phase`, discards unsent data and fails all pending calls.
     ///
     /// Returns whether any call was pending.
     fn fail_all(&self, next_phase: Phase, reason: impl Into<Failure>) -> bool {
@@ -342,7 +347,10 @@ impl Connection {
         }
         let had_calls = !waiters.is_empty();
         for waiter in waiters {
-            self.fail(waiter, reason.clone().into_rpc_error(to.clone(), previous_phase == Phase::Up));
+            self.fail(
+                waiter,
+                reason.clone().into_rpc_error(to.clone(), previous_phase == Phase::Up),
+            );
         }
         had_calls
     }
@@ -366,8 +374,8 @@ impl Connection {
 
 /// The background task of a connection.
 ///
-/// Calls cannot time out without it, so it fails them if it is dropped early, for example when the
-/// event loop stops.
+/// Calls cannot time out without this task, so it fails the pending calls if it is dropped early,
+/// for example when the event loop stops.
 struct ConnectionTask(Option<Arc<Connection>>);
 
 impl ConnectionTask {
@@ -383,7 +391,8 @@ impl ConnectionTask {
 impl Drop for ConnectionTask {
     fn drop(&mut self) {
         if let Some(connection) = self.0.take() {
-            // Not `Closed`: after a panic, for example, the next call should reconnect.
+            // The phase is `Idle` rather than `Closed`, so that the next call reconnects, for
+            // example after a panic.
             connection.fail_all(Phase::Idle, "the client's event loop has stopped");
         }
     }
@@ -409,9 +418,9 @@ const MAX_UNSENT_BYTES: usize = 64 << 20;
 const MAX_UNSENT_BYTES_CONNECTING: usize = 4 << 20;
 /// Maximum number of calls in flight.
 const MAX_CALLS: usize = 65_536;
-/// A connection that is lost with no call in flight reconnects only if it was used this recently. A
-/// full server evicts connections that are idle for this long, and they must not come straight
-/// back.
+/// A connection that is lost with no call in flight reconnects only if it was used within this
+/// period. A server at its connection limit evicts connections that are idle for this long, and
+/// they must not reconnect immediately.
 const RECONNECT_WINDOW: Duration = Duration::from_secs(1);
 /// How long after the last call to keep retrying a failed connection.
 const RETRY_WINDOW: Duration = Duration::from_secs(60);

@@ -1,4 +1,4 @@
-//! Why a client connection failed or ended.
+//! The reason that a client connection failed or ended.
 
 use std::{fmt, io};
 
@@ -7,8 +7,8 @@ use jraft_spi::rpc::RpcError;
 
 use crate::io::RejectedCertificate;
 
-/// The reason for a failed call. Certificate errors are kept apart, so that nodes can diagnose them
-/// without parsing the message.
+/// The reason for a failed call. Certificate errors have their own variant, so that nodes can
+/// diagnose them without parsing the message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Failure {
     Certificate(String),

@@ -119,5 +119,5 @@ fn await_response<T: Send + 'static>(
     })
 }
 
-/// Number of endpoints at which idle ones are removed.
+/// When the client knows this many endpoints, it removes the idle ones before it adds another.
 const MAX_IDLE_PEERS: usize = 256;

@@ -1,9 +1,10 @@
 //! The two connections to one endpoint.
 //!
 //! Heartbeats and votes must not queue behind megabytes of entries: on a slow link they would time
-//! out, and a healthy leader would lose its leadership. They therefore use a separate connection.
-//! All entries and probes share the other one, because a SOFAJRaft follower orders them per
-//! connection, and discards its pending responses when a connection closes.
+//! out, and a healthy leader would step down. They therefore use the *urgent* connection. All
+//! entries and probes (empty AppendEntries requests that find the match index) share the *bulk*
+//! connection, because a SOFAJRaft follower orders them per connection, and discards its pending
+//! responses when a connection closes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +13,7 @@ use jraft_spi::Endpoint;
 use jraft_spi::message::{AppendKind, RaftRequest};
 use jraft_spi::stats::PeerStats;
 
-use super::connection::{Connection, Shared, LivenessSignals};
+use super::connection::{Connection, LivenessSignals, Shared};
 use super::pending_calls::Waiter;
 use crate::convert::EncodedRequest;
 

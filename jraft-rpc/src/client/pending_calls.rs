@@ -32,7 +32,7 @@ impl Waiter {
         }
     }
 
-    /// Decodes and delivers the response. Returns whether the server has no node or processor for
+    /// Decodes and delivers the response. Returns `true` if the server has no node or processor for
     /// the request.
     pub(super) fn complete(self, server: &Endpoint, frame: &ResponseFrame) -> bool {
         let to_rpc_error = |error| match error {
@@ -45,7 +45,9 @@ impl Waiter {
             Self::Raft(expected, sender) => {
                 deliver(sender, decode_response(expected, frame).map_err(to_rpc_error))
             }
-            Self::User(sender) => deliver(sender, decode_user_response(frame).map_err(to_rpc_error)),
+            Self::User(sender) => {
+                deliver(sender, decode_user_response(frame).map_err(to_rpc_error))
+            }
         }
     }
 }
@@ -77,10 +79,11 @@ impl Call {
 pub(super) struct PendingCalls {
     calls: BTreeMap<i32, Call>,
     deadlines: BTreeSet<(MonoTime, i32)>,
-    /// The number of Raft calls, to which a live peer responds promptly.
+    /// The number of Raft calls. Unlike application calls, they get a prompt response from a live
+    /// peer.
     raft_calls: usize,
-    /// Since when a Raft call has been waiting with nothing read. Expiry of the call does not reset
-    /// it.
+    /// The time since which a Raft call has been pending and no data has been received. It is not
+    /// reset when the call expires.
     wait_start: Option<MonoTime>,
 }
 
@@ -93,7 +96,8 @@ impl PendingCalls {
         self.calls.contains_key(&id)
     }
 
-    /// Adds a call. Returns whether [`Self::deadline_and_wait_start`] now has an earlier time.
+    /// Adds a call. Returns whether the timer must be rescheduled, because the call has the
+    /// earliest deadline or sets `wait_start`.
     pub(super) fn insert(
         &mut self,
         id: i32,
@@ -122,13 +126,13 @@ impl PendingCalls {
         Some(call.waiter)
     }
 
-    /// Records a read. Call it after removing the calls whose responses were read.
+    /// Records that data was received. Must be called after removing the calls whose responses were
+    /// in that data.
     pub(super) fn record_read(&mut self, now: MonoTime) {
         self.wait_start = (self.raft_calls > 0).then_some(now);
     }
 
-    /// Returns the earliest deadline, and since when Raft calls have been waiting with nothing
-    /// read.
+    /// Returns the earliest deadline and `wait_start`.
     pub(super) fn deadline_and_wait_start(&self) -> (Option<MonoTime>, Option<MonoTime>) {
         (self.deadlines.first().map(|(deadline, _)| *deadline), self.wait_start)
     }
@@ -187,9 +191,17 @@ mod tests {
         assert!(!send(&mut pending, 2, 2, 60));
         assert_eq!(pending.deadline_and_wait_start().1, Some(at(1)));
         pending.record_read(at(3));
-        assert_eq!(pending.deadline_and_wait_start().1, Some(at(3)), "two calls are still pending");
+        assert_eq!(
+            pending.deadline_and_wait_start().1,
+            Some(at(3)),
+            "the wait must restart while calls are pending"
+        );
         assert!(pending.pop_expired(at(6)).is_some() && pending.remove(2).is_some());
-        assert_eq!(pending.deadline_and_wait_start(), (None, Some(at(3))), "expiry must not reset the wait");
+        assert_eq!(
+            pending.deadline_and_wait_start(),
+            (None, Some(at(3))),
+            "expiry must not reset the wait"
+        );
         pending.record_read(at(7));
         assert_eq!(pending.deadline_and_wait_start(), (None, None));
     }

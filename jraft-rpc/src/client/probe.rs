@@ -1,4 +1,4 @@
-//! Detects that a process has exited, from its host refusing new connections.
+//! Detects that a process has exited, by checking whether its host refuses new connections.
 
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -16,7 +16,8 @@ use super::connection::Shared;
 ///
 /// An exiting process closes its connections before its listening socket. In between, the kernel
 /// still accepts connections and then resets them. A connection that closes is therefore
-/// inconclusive, and the probe retries. One that stays open was accepted by a live process.
+/// inconclusive, and the probe retries. A connection that stays open was accepted by a live
+/// process.
 pub(super) async fn detect_closed_port(shared: Arc<Shared>, to: Endpoint) -> Option<MonoTime> {
     let timeout = shared.env.sleep(PROBE_TIMEOUT);
     let probe = async {
@@ -35,7 +36,7 @@ pub(super) async fn detect_closed_port(shared: Arc<Shared>, to: Endpoint) -> Opt
     };
     tokio::select! {
         biased;
-        probe = probe => probe,
+        refused_at = probe => refused_at,
         () = timeout => None,
     }
 }

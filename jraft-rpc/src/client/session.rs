@@ -2,8 +2,9 @@
 //! `HeartbeatHandler`).
 //!
 //! A session ends on an I/O error, after [`MAX_MISSED_ACKS`] missed heartbeats on an idle
-//! connection, or after a single missed heartbeat once the endpoint is suspected. It is suspected
-//! when calls get no response for [`SUSPECT_TIMEOUT`].
+//! connection, or after a single missed heartbeat once the endpoint is *suspected* of being
+//! unreachable. An endpoint is suspected when calls get no response for [`SUSPECT_TIMEOUT`]. In
+//! this module, heartbeats are bolt heartbeats, not Raft heartbeats.
 
 use std::future::Future;
 use std::io;
@@ -28,8 +29,8 @@ use crate::stream_io::{Outbound, read_some, write_loop};
 pub(super) struct SessionOutcome {
     /// When the connection attempt started.
     pub(super) started_at: MonoTime,
-    /// Whether it received a frame or lasted long enough. If so, the next attempt skips the
-    /// backoff.
+    /// Whether the session received a frame or lasted for [`MIN_HEALTHY_DURATION`]. If so, the next
+    /// attempt skips the backoff.
     pub(super) was_healthy: bool,
     pub(super) reason: Failure,
 }
@@ -63,7 +64,8 @@ impl Connection {
         self.mark_up();
         let connected_at = self.now();
         let reason = self.serve(stream, &addresses).await;
-        // Only a valid frame counts. Another service on the port may send a banner or an error.
+        // Only a valid frame counts as a response, because another service on the port may send a
+        // banner or an error.
         let has_response = self.has_response.load(Ordering::Relaxed);
         SessionOutcome {
             started_at,
@@ -72,12 +74,15 @@ impl Connection {
         }
     }
 
-    /// Connects, and also returns the addresses that were used for the endpoint.
+    /// Opens a connection and performs the handshake. Returns the stream and the socket addresses
+    /// that were tried.
     async fn connect(&self) -> Result<(Box<dyn Stream>, Vec<SocketAddr>), Failure> {
         let Shared { net, options, observed_addrs, .. } = &*self.shared;
         let timeout = Duration::from_millis(options.rpc_connect_timeout_ms);
         let (stream, addresses) = match observed_addrs.candidate(&self.to, self.now()) {
-            Some(observed_addr) => self.with_timeout(timeout, self.connect_to_observed(observed_addr)).await?,
+            Some(observed_addr) => {
+                self.with_timeout(timeout, self.connect_to_observed(observed_addr)).await?
+            }
             None => self.with_timeout(timeout, self.connect_by_name()).await?,
         };
         let stream =
@@ -91,8 +96,8 @@ impl Connection {
         Ok((net.connect(&self.to).await?, addresses))
     }
 
-    /// Tries the address from which the member recently connected, and shortly afterwards its host
-    /// name, which may still resolve to an old address.
+    /// Connects to the address from which the member recently sent a vote request. Shortly
+    /// afterwards, also tries the member's host name, which may still resolve to an old address.
     async fn connect_to_observed(
         &self,
         observed_addr: SocketAddr,
@@ -117,7 +122,7 @@ impl Connection {
     ) -> Result<T, Failure> {
         tokio::select! {
             biased;
-            attempt = attempt => attempt.map_err(Failure::from),
+            result = attempt => result.map_err(Failure::from),
             () = self.shared.env.sleep(timeout) => Err(format!("connect timed out after {timeout:?}").into()),
         }
     }
@@ -147,11 +152,13 @@ impl Connection {
             loop {
                 match codec.decode(&mut buffer) {
                     Ok(Some(frame)) => {
-                        // Signal first: the caller may use the sibling right after this response.
+                        // Signal the sibling before delivering the response, because the caller may
+                        // use the sibling right afterwards.
                         if !self.has_response.swap(true, Ordering::Relaxed) {
                             self.sibling.reachable_again.store(true, Ordering::Relaxed);
                             self.sibling.reachable.notify_one();
-                            // If the sibling is older, it may be connected to a host that is gone.
+                            // If the sibling is older, it may be connected to a host that no longer
+                            // exists.
                             self.sibling.suspect.notify_one();
                         }
                         self.handle_frame(&frame);
@@ -175,7 +182,8 @@ impl Connection {
     }
 
     fn handle_frame(&self, frame: &Frame) {
-        // For a heartbeat ack, the time of the read suffices. Late responses are dropped.
+        // A heartbeat ack needs no handling, because the time of every read is recorded. Late
+        // responses are dropped.
         if let Frame::Response(response) = frame {
             let waiter = self.state.lock().calls.remove(response.id);
             if waiter.is_some_and(|waiter| waiter.complete(&self.to, response)) {
@@ -191,8 +199,8 @@ impl Connection {
             let now = self.now();
             self.expire_calls(now);
             let (deadline, wait_start) = self.state.lock().calls.deadline_and_wait_start();
-            let mut suspect_at = wait_start
-                .map(|wait_start| wait_start.max(last_suspected_at) + SUSPECT_TIMEOUT);
+            let mut suspect_at =
+                wait_start.map(|wait_start| wait_start.max(last_suspected_at) + SUSPECT_TIMEOUT);
             if suspect_at.is_some_and(|time| time <= now) {
                 self.mark_suspect();
                 last_suspected_at = now;
@@ -212,7 +220,7 @@ impl Connection {
             let expired_call = self.state.lock().calls.pop_expired(now);
             let Some(Call { sent_at, timeout, waiter }) = expired_call else { return };
             self.fail(waiter, RpcError::TimedOut { to: self.to.clone(), after: timeout });
-            // A read at the same instant as the call counts as preceding it.
+            // A read at the same instant as the call is treated as having happened before the call.
             if self.last_read_at() <= sent_at && now.since(self.last_read_at()) >= SUSPECT_TIMEOUT {
                 self.mark_suspect();
             }
@@ -226,7 +234,8 @@ impl Connection {
         self.sibling.suspect.notify_one();
     }
 
-    /// Sends heartbeats while nothing is received. Returns when too many are missed.
+    /// Sends heartbeats while nothing is received. Returns the reason for closing the connection
+    /// once too many are missed.
     async fn send_heartbeats(&self) -> String {
         let env = &self.shared.env;
         let mut misses = 0;
@@ -249,10 +258,11 @@ impl Connection {
         }
     }
 
-    /// Sends a heartbeat whenever the endpoint is suspected. Returns if it is not acknowledged.
+    /// Sends a heartbeat whenever the endpoint is suspected. Returns the reason for closing the
+    /// connection once a heartbeat is not acknowledged.
     ///
-    /// After a partition, TCP retransmits with exponential backoff and all queued data waits for
-    /// it. Reconnecting recovers faster.
+    /// After a partition, TCP retransmits with exponential backoff, which delays all queued data.
+    /// Reconnecting recovers faster.
     async fn check_when_suspected(&self) -> String {
         loop {
             self.signals.suspect.notified().await;
@@ -266,8 +276,9 @@ impl Connection {
         }
     }
 
-    /// Returns if the sibling was unresponsive and this connection is silent too. With megabytes in
-    /// flight, its own heartbeat would take much longer to time out.
+    /// Resolves once the sibling was closed as unresponsive and this connection has received
+    /// nothing either. With megabytes in flight, a heartbeat on this connection would take much
+    /// longer to time out.
     async fn close_with_sibling(&self) -> String {
         loop {
             self.signals.sibling_dead.notified().await;
@@ -277,14 +288,17 @@ impl Connection {
         }
     }
 
-    /// Returns if the server has no such node and the host name now resolves to other addresses.
+    /// Resolves once the server responds that it has no such node, and the host name no longer
+    /// resolves to any of `addresses`.
     ///
     /// Restarted containers can swap addresses, while DNS returns the old ones for some time.
     async fn detect_address_change(&self, addresses: &[SocketAddr]) -> String {
         loop {
             self.node_not_found.notified().await;
             let resolved_addrs = self.shared.net.addresses(&self.to).await;
-            if !resolved_addrs.is_empty() && resolved_addrs.iter().all(|address| !addresses.contains(address)) {
+            if !resolved_addrs.is_empty()
+                && resolved_addrs.iter().all(|address| !addresses.contains(address))
+            {
                 return "connected to the wrong process: the host name resolves to a new address"
                     .to_owned();
             }
@@ -334,8 +348,8 @@ const MIN_HEALTHY_DURATION: Duration = Duration::from_secs(1);
 /// Idle time after which a heartbeat is sent (Java: `bolt.tcp.heartbeat.interval`).
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(15);
 /// Time without a read after which a pending Raft call, or any call that times out, makes the
-/// endpoint suspect. It outlasts a scheduling pause or a few lost packets, but is short enough that
-/// an election does not wait for three missed heartbeats.
+/// endpoint suspect. It is longer than a scheduling pause or the retransmission of a few lost
+/// packets, but short enough that an election does not wait for three missed heartbeats.
 const SUSPECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout for a heartbeat ack, if no data is ahead of the heartbeat.
 const ACK_TIMEOUT: Duration = Duration::from_secs(1);

@@ -1,6 +1,8 @@
-//! A hand-written codec for AppendEntries, whose cost determines the throughput of a group.
+//! A hand-written codec for AppendEntries, because its cost determines the throughput of a group.
 //!
-//! It avoids the copies and allocations of generated protobuf code.
+//! It avoids the copies and allocations of generated protobuf code. Hexadecimal literals such as
+//! `0x20` are protobuf keys: `field_number << 3 | wire_type`. A *meta* is SOFAJRaft's `EntryMeta`:
+//! all fields of an entry except its index and its payload.
 
 use std::ops::Range;
 
@@ -12,7 +14,7 @@ use jraft_spi::{ClusterId, EntryPeers, EntryType, LogEntry, LogId, LogIndex, Pee
 
 use super::DecodeError;
 use super::encoded::EncodedRequest;
-use super::fields::{parse_group, parse_index, negative_error, parse_peer, required, parse_term};
+use super::fields::{negative_error, parse_group, parse_index, parse_peer, parse_term, required};
 use super::wire::{
     Reader, put_string, put_varint, put_varint_field, strip_varint_field, varint_len,
 };
@@ -20,7 +22,7 @@ use crate::bolt::Class;
 
 /// Maximum number of entries per request. A SOFAJRaft leader sends at most 1,024.
 pub const MAX_ENTRIES: usize = 65_536;
-/// Maximum number of peers per entry, over all four lists.
+/// Maximum number of peers per entry, counting old and new voters and learners.
 pub const MAX_PEERS: usize = 4096;
 
 /// Encodes a request. Entry metadata and payloads are encoded once and shared by all peers.
@@ -128,14 +130,15 @@ fn put_supported_versions(
     out: &mut Vec<u8>,
     SupportedVersions { protocol_version, app_version }: SupportedVersions,
 ) {
-    for (key, number) in [(PROTOCOL_VERSION_KEY, protocol_version), (APP_VERSION_KEY, app_version)] {
+    for (key, number) in [(PROTOCOL_VERSION_KEY, protocol_version), (APP_VERSION_KEY, app_version)]
+    {
         if number > 1 {
             put_extension(out, key, number.into());
         }
     }
 }
 
-/// Appends a varint in one of this library's extension fields.
+/// Appends a varint as an extension field, which SOFAJRaft ignores.
 fn put_extension(out: &mut Vec<u8>, key: [u8; 2], number: u64) {
     out.extend_from_slice(&key);
     put_varint(out, number);
@@ -172,7 +175,10 @@ pub(super) fn decode(header: &[u8], content: &Bytes) -> Result<AppendEntriesRequ
         entries: EntryBatch::new(entries),
         lease: raw_request.lease,
         cluster_id: raw_request.cluster_id,
-        versions: SupportedVersions::from_numbers(raw_request.protocol_version, raw_request.app_version),
+        versions: SupportedVersions::from_numbers(
+            raw_request.protocol_version,
+            raw_request.app_version,
+        ),
     })
 }
 
@@ -220,7 +226,7 @@ struct RawRequest<'a> {
     data: Option<Range<usize>>,
     lease: Option<LeaseRequest>,
     cluster_id: ClusterId,
-    /// This field and `app_version` are 0 if absent.
+    /// The protocol version. Like `app_version`, it is 0 if the field is absent.
     protocol_version: u32,
     app_version: u32,
 }
@@ -258,7 +264,8 @@ impl<'a> RawRequest<'a> {
             }
         }
         raw_request.cluster_id = ClusterId::from_wire(&cluster_id);
-        raw_request.lease = lease_number.zip(lease_ms).map(|(number, ms)| LeaseRequest { number, ms });
+        raw_request.lease =
+            lease_number.zip(lease_ms).map(|(number, ms)| LeaseRequest { number, ms });
         Ok(raw_request)
     }
 
@@ -316,8 +323,9 @@ const APP_VERSION_KEY: [u8; 2] = [0xc0, 0x06];
 const CLUSTER_ID: u64 = 105;
 const CLUSTER_ID_KEY: [u8; 2] = [0xc8, 0x06];
 
-/// Fast path for the metadata of a data entry whose fields are in the order that leaders write. It
-/// covers nearly all entries, and is twice as fast as [`read_meta`].
+/// Decodes the metadata of a data entry whose fields are in the order in which leaders write them.
+/// Returns `None` for any other input. This fast path covers nearly all entries, and is twice as
+/// fast as [`read_meta`].
 #[inline]
 fn read_data_meta(meta: &[u8]) -> Option<(LogEntry, usize)> {
     let (term, meta) = strip_varint_field(0x08, meta)?;
@@ -337,6 +345,8 @@ fn read_data_meta(meta: &[u8]) -> Option<(LogEntry, usize)> {
     Some((entry, data_len))
 }
 
+/// Decodes the metadata of any entry. Returns the entry, without index and payload, and the length
+/// of its payload.
 fn read_meta(mut reader: Reader<'_>) -> Result<(LogEntry, usize), DecodeError> {
     let mut entry_term = None;
     let mut kind = None;

@@ -9,7 +9,7 @@ use prost::Message;
 use super::DecodeError;
 use super::append::MAX_PEERS;
 use super::encoded::EncodedRequest;
-use super::fields::{parse_group, parse_optional_peer, parse_message, parse_peer};
+use super::fields::{parse_group, parse_message, parse_optional_peer, parse_peer};
 use crate::bolt::Class;
 
 pub(super) fn encode(request: &CliRequest) -> EncodedRequest {
@@ -83,7 +83,11 @@ pub(super) fn decode(class: Class, content: &Bytes) -> Result<CliRequest, Decode
         Class::RemovePeerRequest => {
             let message: pb::RemovePeerRequest = parse_message(content)?;
             let removed_peer = parse_peer("peer_id", message.peer_id.as_deref())?;
-            (message.group_id, parse_leader(message.leader_id)?, CliCommand::RemovePeer(removed_peer))
+            (
+                message.group_id,
+                parse_leader(message.leader_id)?,
+                CliCommand::RemovePeer(removed_peer),
+            )
         }
         Class::ChangePeersRequest => {
             let message: pb::ChangePeersRequest = parse_message(content)?;
@@ -98,17 +102,29 @@ pub(super) fn decode(class: Class, content: &Bytes) -> Result<CliRequest, Decode
         Class::RemoveLearnersRequest => {
             let message: pb::RemoveLearnersRequest = parse_message(content)?;
             let learners = parse_peers("learners", &message.learners)?;
-            (message.group_id, parse_leader(message.leader_id)?, CliCommand::RemoveLearners(learners))
+            (
+                message.group_id,
+                parse_leader(message.leader_id)?,
+                CliCommand::RemoveLearners(learners),
+            )
         }
         Class::ResetLearnersRequest => {
             let message: pb::ResetLearnersRequest = parse_message(content)?;
             let learners = parse_peers("learners", &message.learners)?;
-            (message.group_id, parse_leader(message.leader_id)?, CliCommand::ResetLearners(learners))
+            (
+                message.group_id,
+                parse_leader(message.leader_id)?,
+                CliCommand::ResetLearners(learners),
+            )
         }
         Class::TransferLeaderRequest => {
             let message: pb::TransferLeaderRequest = parse_message(content)?;
             let transferee = parse_optional_peer("peer_id", message.peer_id.as_deref())?;
-            (message.group_id, parse_leader(message.leader_id)?, CliCommand::TransferLeader(transferee))
+            (
+                message.group_id,
+                parse_leader(message.leader_id)?,
+                CliCommand::TransferLeader(transferee),
+            )
         }
         Class::ResetPeerRequest => {
             let message: pb::ResetPeerRequest = parse_message(content)?;
@@ -126,7 +142,12 @@ pub(super) fn decode(class: Class, content: &Bytes) -> Result<CliRequest, Decode
         }
         _ => return Err(DecodeError::invalid("not a CLI request")),
     };
-    Ok(CliRequest { group: parse_group(group_id.as_deref())?, peer: target, command, caller: String::new() })
+    Ok(CliRequest {
+        group: parse_group(group_id.as_deref())?,
+        peer: target,
+        command,
+        caller: String::new(),
+    })
 }
 
 /// Returns the class of the response to `command`.
@@ -149,7 +170,8 @@ fn parse_leader(text: Option<String>) -> Result<Option<PeerId>, DecodeError> {
     parse_peer("leader_id", text.as_deref()).map(Some)
 }
 
-/// Limits the message size, because an empty string takes 2 bytes on the wire but 24 in memory.
+/// Rejects an oversized message before parsing it, because an empty string takes 2 bytes on the
+/// wire but 24 in memory.
 fn check_size(content: &Bytes) -> Result<(), DecodeError> {
     if content.len() > MAX_META_BYTES {
         return Err(DecodeError::invalid(format!(
@@ -184,8 +206,11 @@ pub(super) fn encode_response(response: &CliResponse) -> (Class, Vec<u8>) {
     };
     // A Java client never completes a call whose response is empty, so add error code 0 (success).
     let error_response = (first_list.is_empty() && second_list.is_empty()).then(success_response);
-    let lists =
-        PeerLists { old_learners: to_strings(first_list), new_learners: to_strings(second_list), error_response };
+    let lists = PeerLists {
+        old_learners: to_strings(first_list),
+        new_learners: to_strings(second_list),
+        error_response,
+    };
     (class, lists.encode_to_vec())
 }
 

@@ -14,10 +14,13 @@ pub struct EncodedRequest {
     pub(super) class: Cow<'static, str>,
     /// The length of the bolt header, which is a prefix of the content.
     pub(super) header_len: usize,
-    /// The content other than `metas` and `data`. `metas` is inserted at offset `split`.
+    /// The content other than `metas` and `data`.
     pub(super) fields: Vec<u8>,
+    /// The offset in `fields` at which `metas` is inserted.
     pub(super) metas_offset: usize,
+    /// The entry metadata of an AppendEntries request. Empty for other requests.
     pub(super) metas: Bytes,
+    /// The end of the content: the entry payloads, or the whole message for other requests.
     pub(super) data: Bytes,
 }
 
@@ -59,6 +62,13 @@ impl EncodedRequest {
     }
 
     pub(super) const fn from_content(class: Cow<'static, str>, data: Bytes) -> Self {
-        Self { class, header_len: 0, fields: Vec::new(), metas_offset: 0, metas: Bytes::new(), data }
+        Self {
+            class,
+            header_len: 0,
+            fields: Vec::new(),
+            metas_offset: 0,
+            metas: Bytes::new(),
+            data,
+        }
     }
 }

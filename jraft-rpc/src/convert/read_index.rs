@@ -6,7 +6,7 @@ use jraft_spi::{ReadOnlyOption, pb};
 
 use super::DecodeError;
 use super::encoded::EncodedRequest;
-use super::fields::{parse_group, parse_optional_peer, parse_message, parse_peer};
+use super::fields::{parse_group, parse_message, parse_optional_peer, parse_peer};
 use crate::bolt::Class;
 
 pub(super) fn encode(message: &ReadIndexRequest) -> EncodedRequest {
@@ -19,7 +19,8 @@ pub(super) fn encode(message: &ReadIndexRequest) -> EncodedRequest {
         &pb::ReadIndexRequest {
             group_id: Some(message.group.to_string()),
             server_id: Some(message.server.to_string()),
-            // Reader contexts. Leaders ignore their content, but there is always at least one.
+            // SOFAJRaft sends one context per read, and always at least one. Leaders ignore their
+            // content.
             entries: vec![Bytes::new()],
             peer_id: message.peer.as_ref().map(ToString::to_string),
             read_only_options: Some(option.into()),
@@ -29,7 +30,7 @@ pub(super) fn encode(message: &ReadIndexRequest) -> EncodedRequest {
 
 pub(super) fn decode(content: &Bytes) -> Result<ReadIndexRequest, DecodeError> {
     let message: pb::ReadIndexRequest = parse_message(content)?;
-    // Older versions omit this field, which means `Safe`.
+    // Older SOFAJRaft versions omit this field, which means `Safe`.
     let option = match message.read_only_options() {
         pb::ReadOnlyType::ReadOnlySafe => ReadOnlyOption::Safe,
         pb::ReadOnlyType::ReadOnlyLeaseBased => ReadOnlyOption::LeaseBased,

@@ -6,7 +6,9 @@ use jraft_spi::rpc::UserMessage;
 use jraft_spi::{Cause, ClusterId, LogId, PeerId, pb};
 
 use super::encoded::EncodedRequest;
-use super::fields::{parse_group, parse_index, parse_optional_peer, parse_message, parse_peer, required, parse_term};
+use super::fields::{
+    parse_group, parse_index, parse_message, parse_optional_peer, parse_peer, parse_term, required,
+};
 use super::{DecodeError, append, cli, read_index, snapshot};
 use crate::bolt::Class;
 

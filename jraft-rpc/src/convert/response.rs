@@ -10,7 +10,7 @@ use jraft_spi::rpc::UserMessage;
 use jraft_spi::{LogIndex, RaftError, Status, pb};
 use prost::Message;
 
-use super::fields::{parse_index, parse_message, parse_peer, required, parse_term};
+use super::fields::{parse_index, parse_message, parse_peer, parse_term, required};
 use super::{DecodeError, cli, read_index, snapshot};
 use crate::bolt::{Class, FixedHeader, ResponseFrame, ResponseStatus};
 
@@ -18,7 +18,8 @@ use crate::bolt::{Class, FixedHeader, ResponseFrame, ResponseStatus};
 pub fn encode_response(out: &mut impl BufMut, id: i32, codec: u8, response: &RaftResponse) {
     match response {
         RaftResponse::Ping => {
-            let success_response = pb::ErrorResponse { error_code: Some(0), error_msg: Some("OK".to_owned()) };
+            let success_response =
+                pb::ErrorResponse { error_code: Some(0), error_msg: Some("OK".to_owned()) };
             put_response(out, id, codec, Class::ErrorResponse, &success_response);
         }
         RaftResponse::RequestVote(vote) => {
@@ -69,14 +70,26 @@ pub fn encode_response(out: &mut impl BufMut, id: i32, codec: u8, response: &Raf
             put_response(out, id, codec, Class::GetLeaderResponse, &leader);
         }
         RaftResponse::ReadIndex(read) => {
-            put_response(out, id, codec, Class::ReadIndexResponse, &read_index::to_pb_response(*read));
+            put_response(
+                out,
+                id,
+                codec,
+                Class::ReadIndexResponse,
+                &read_index::to_pb_response(*read),
+            );
         }
         RaftResponse::InstallSnapshot(install) => {
             let install = snapshot::to_pb_install_response(*install);
             put_response(out, id, codec, Class::InstallSnapshotResponse, &install);
         }
         RaftResponse::GetFile(chunk) => {
-            put_response(out, id, codec, Class::GetFileResponse, &snapshot::to_pb_file_response(chunk));
+            put_response(
+                out,
+                id,
+                codec,
+                Class::GetFileResponse,
+                &snapshot::to_pb_file_response(chunk),
+            );
         }
         RaftResponse::Cli(response) => {
             let (class, content) = cli::encode_response(response);
@@ -256,7 +269,10 @@ pub fn decode_response(
 fn decode_append(content: &Bytes) -> Result<RaftResponse, ResponseError> {
     let append: pb::AppendEntriesResponse = parse_message(content)?;
     check_error_response(append.error_response)?;
-    let last_log_index = append.last_log_index.map(|last_log_index| parse_index("last_log_index", Some(last_log_index))).transpose()?;
+    let last_log_index = append
+        .last_log_index
+        .map(|last_log_index| parse_index("last_log_index", Some(last_log_index)))
+        .transpose()?;
     let fields = ReportFields {
         protocol_version: append.protocol_version,
         app_version: append.app_version,
@@ -269,7 +285,10 @@ fn decode_append(content: &Bytes) -> Result<RaftResponse, ResponseError> {
         last_log_index,
         incarnation: append.incarnation.unwrap_or_default(),
         lease: append.lease_number.unwrap_or_default(),
-        report: MemberReport { applied: decode_applied_hash(&append.applied), ..fields.into_report() },
+        report: MemberReport {
+            applied: decode_applied_hash(&append.applied),
+            ..fields.into_report()
+        },
     }))
 }
 
@@ -277,7 +296,8 @@ fn encode_applied_hash(AppliedHash { after, last, hash }: AppliedHash) -> Vec<u6
     vec![after.0, last.0, hash]
 }
 
-/// Returns `None` if the field is absent, or has a layout from a newer version.
+/// Decodes the applied hash. Returns `None` if the field is absent, or has a layout from a newer
+/// version.
 fn decode_applied_hash(numbers: &[u64]) -> Option<AppliedHash> {
     let [after, last, hash] = *numbers else { return None };
     Some(AppliedHash { after: LogIndex(after), last: LogIndex(last), hash })
@@ -294,7 +314,8 @@ struct ReportFields {
 impl ReportFields {
     fn from_report(MemberReport { versions, wall_ms, halted_at, .. }: MemberReport) -> Self {
         Self {
-            protocol_version: Some(versions.protocol_version).filter(|protocol_version| *protocol_version > 1),
+            protocol_version: Some(versions.protocol_version)
+                .filter(|protocol_version| *protocol_version > 1),
             app_version: Some(versions.app_version).filter(|version| *version > 1),
             wall_ms: Some(wall_ms).filter(|ms| *ms != 0),
             halted_at: halted_at.map(|index| index.0),
@@ -339,8 +360,9 @@ pub fn decode_user_response(frame: &ResponseFrame) -> Result<UserMessage, Respon
 
 /// Returns whether the server has no processor for the request, and so certainly did not handle it.
 ///
-/// Our servers send an empty `SERVER_EXCEPTION` only in this case. A Java server attaches an
-/// exception both when the processor is missing and when it throws, which is inconclusive.
+/// A jraft server sends an empty `SERVER_EXCEPTION` only in this case. A SOFAJRaft server attaches
+/// an exception both when the processor is missing and when it throws, so its response is
+/// inconclusive.
 fn is_no_processor(frame: &ResponseFrame) -> bool {
     let is_empty = frame.class.is_empty() && frame.content.is_empty();
     match frame.status {

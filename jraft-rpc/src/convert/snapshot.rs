@@ -9,7 +9,7 @@ use jraft_spi::{ClusterId, RaftError, Status, pb};
 
 use super::DecodeError;
 use super::encoded::EncodedRequest;
-use super::fields::{parse_group, parse_message, parse_peer, required, parse_term};
+use super::fields::{parse_group, parse_message, parse_peer, parse_term, required};
 use crate::bolt::Class;
 
 pub(super) fn encode_install(install: &InstallSnapshotRequest) -> EncodedRequest {
@@ -90,7 +90,9 @@ pub(super) fn decode_get_file(content: &Bytes) -> Result<GetFileRequest, DecodeE
     })
 }
 
-pub(super) fn to_pb_install_response(install: InstallSnapshotResponse) -> pb::InstallSnapshotResponse {
+pub(super) fn to_pb_install_response(
+    install: InstallSnapshotResponse,
+) -> pb::InstallSnapshotResponse {
     let term = Some(install.term.0.cast_signed());
     let success = Some(install.success);
     pb::InstallSnapshotResponse { term, success, error_response: None }

@@ -148,7 +148,10 @@ pub(crate) fn strip_varint_field(key: u8, message: &[u8]) -> Option<(u64, &[u8])
 }
 
 fn wrong_wire_type(key: Key) -> DecodeError {
-    DecodeError::unparsable(format!("wire type {} in field {}", key.wire_type, key.field))
+    DecodeError::unparsable(format!(
+        "unexpected wire type {} in field {}",
+        key.wire_type, key.field
+    ))
 }
 
 /// Appends a varint.
@@ -167,14 +170,14 @@ pub(crate) const fn varint_len(value: u64) -> usize {
     (((value | 1).ilog2() + 7) / 7) as usize
 }
 
-/// Appends a varint field. `tag` is the one-byte key.
+/// Appends a varint field with a one-byte `key`.
 #[inline]
 pub(crate) fn put_varint_field(out: &mut Vec<u8>, key: u8, value: u64) {
     out.push(key);
     put_varint(out, value);
 }
 
-/// Appends a string field. `tag` is `field_number << 3 | 2`.
+/// Appends a string field. `key` is `field_number << 3 | 2`.
 pub(crate) fn put_string(out: &mut Vec<u8>, key: u8, text: &str) {
     put_varint_field(out, key, text.len() as u64);
     out.extend_from_slice(text.as_bytes());

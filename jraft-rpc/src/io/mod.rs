@@ -54,7 +54,7 @@ pub trait Net: Send + Sync + 'static {
         ready(Vec::new())
     }
 
-    /// Performs the client side of the handshake on a new connection to the endpoint.
+    /// Performs the client side of the handshake, such as a TLS handshake, on a new connection.
     ///
     /// This can be slow, because servers rate-limit handshakes. The default implementation returns
     /// the stream unchanged.
@@ -123,9 +123,9 @@ pub trait Acceptor: Send + Sync {
     /// Describes the access policy, for logging.
     fn describe_policy(&self) -> String;
 
-    /// Performs the server side of the handshake with the client at address `from`.
+    /// Performs the server side of the handshake with the client at `client_addr`.
     ///
-    /// It runs in the connection's own task, so a slow client does not block others.
+    /// The handshake runs in the connection's own task, so a slow client does not block others.
     ///
     /// # Errors
     /// Returns `UnexpectedEof` if the client disconnects without sending anything, which is not
@@ -153,7 +153,7 @@ pub struct Authenticated {
 
 /// The authenticated identity of a client.
 pub struct PeerIdentity {
-    /// The names in its certificate, and the roles that they grant.
+    /// The names in the client's certificate, and the roles that they grant.
     pub identity: Arc<Identity>,
     /// Checks whether the client may send requests as the member on a given host. `None` disables
     /// the check.
@@ -164,7 +164,7 @@ pub struct PeerIdentity {
     pub is_listed_member: bool,
 }
 
-/// Returns whether a certificate is valid for the given host.
+/// A function that returns whether a certificate is valid for the given host.
 pub type HostCheck = Box<dyn Fn(&str) -> bool + Send + Sync>;
 
 /// Returns the host part of [`Accepted::from`].
@@ -174,6 +174,7 @@ pub(crate) fn address_host(client_addr: &str) -> &str {
 
 /// Validates the endpoint's port number.
 fn port_number(endpoint: &Endpoint) -> io::Result<u16> {
-    let invalid_port = |_| io::Error::new(io::ErrorKind::InvalidInput, format!("{endpoint}: invalid port"));
+    let invalid_port =
+        |_| io::Error::new(io::ErrorKind::InvalidInput, format!("{endpoint}: invalid port"));
     u16::try_from(endpoint.port()).map_err(invalid_port)
 }

@@ -1,7 +1,8 @@
 //! A bounded pool for connections that have not authenticated yet.
 //!
-//! A port always accepts. If it stopped while the pool is full, legitimate clients would queue
-//! behind the attacker in the kernel's backlog. Instead, each new connection evicts an old one.
+//! A port never stops accepting connections. If it stopped while the pool is full, legitimate
+//! clients would queue behind an attacker in the kernel's backlog. Instead, each new connection
+//! evicts an old one.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -18,16 +19,16 @@ use super::{Accepted, Stream, address_host};
 
 /// The connections of one port that have not authenticated yet.
 ///
-/// When the pool is full, it evicts the oldest connection of the most frequent source host in the
-/// stage with the most connections (nothing received, data received, response sent). A flood
-/// therefore evicts its own connections, and spares clients that come from another host or get
-/// further.
+/// Each connection is in one of three stages: nothing received, data received, or response sent.
+/// When the pool is full, it selects the stage with the most connections, then the source host with
+/// the most connections in that stage, and evicts that host's oldest connection. A flood therefore
+/// evicts its own connections, but not those of clients on another host or in another stage.
 pub struct PendingConnections {
     table: Arc<Mutex<Table>>,
     permits: Arc<Semaphore>,
 }
 
-/// One connection's share of a [`PendingConnections`] pool. Released on drop.
+/// A connection's slot in a [`PendingConnections`] pool. The slot is released on drop.
 pub struct PendingSlot(Arc<Entry>);
 
 struct Entry {
@@ -81,7 +82,8 @@ impl PendingConnections {
         if self.is_full() {
             self.evict();
         }
-        let permit = Arc::clone(&self.permits).acquire_owned().await;
+        // This cannot fail, because the semaphore is never closed.
+        let permit = Arc::clone(&self.permits).acquire_owned().await.ok();
         let mut table = self.table.lock();
         table.next_id += 1;
         let entry = Arc::new(Entry {
@@ -89,10 +91,11 @@ impl PendingConnections {
             host: address_host(&from).to_owned(),
             table: Arc::clone(&self.table),
             evicted: Notify::new(),
-            permit: Mutex::new(Some(permit.expect("the semaphore is never closed"))),
+            permit: Mutex::new(permit),
         });
         table.insert(Stage::Silent, Arc::clone(&entry));
-        let stream = Box::new(TrackedStream { stream, stage: Stage::Silent, entry: Arc::clone(&entry) });
+        let stream =
+            Box::new(TrackedStream { stream, stage: Stage::Silent, entry: Arc::clone(&entry) });
         (Accepted { stream, from }, PendingSlot(entry))
     }
 
@@ -142,10 +145,13 @@ impl Table {
     }
 
     fn victim(&self) -> Option<Arc<Entry>> {
-        // `max_by_key` returns the last maximum, so a tie goes against the earlier stage.
+        // `max_by_key` returns the last maximum, so the earlier stage is selected in a tie.
         let stages = self.stages.iter().rev();
-        let hosts = stages.max_by_key(|hosts| hosts.values().map(ConnectionsById::len).sum::<usize>())?;
-        let connections = hosts.values().max_by_key(|connections| (connections.len(), Reverse(connections.keys().next())))?;
+        let hosts =
+            stages.max_by_key(|hosts| hosts.values().map(ConnectionsById::len).sum::<usize>())?;
+        let connections = hosts
+            .values()
+            .max_by_key(|connections| (connections.len(), Reverse(connections.keys().next())))?;
         connections.values().next().cloned()
     }
 }
@@ -243,7 +249,8 @@ mod tests {
     /// Returns the indexes of the first `count` connections that are evicted.
     fn eviction_order(connections: &[(&str, Stage)], count: usize) -> Vec<usize> {
         let pool = PendingConnections::new(connections.len());
-        let slots: Vec<_> = connections.iter().map(|(from, stage)| add(&pool, from, *stage)).collect();
+        let slots: Vec<_> =
+            connections.iter().map(|(from, stage)| add(&pool, from, *stage)).collect();
         let evict = |_| {
             assert!(pool.evict());
             slots.iter().position(|slot| slot.evicted().now_or_never().is_some()).unwrap()
@@ -261,7 +268,8 @@ mod tests {
     fn single_stage_flood_does_not_evict_other_stages() {
         let stages = [Stage::Silent, Stage::Received, Stage::Responded];
         for flood_stage in stages {
-            for other_stage in stages.into_iter().filter(|other_stage| *other_stage != flood_stage) {
+            for other_stage in stages.into_iter().filter(|other_stage| *other_stage != flood_stage)
+            {
                 let connections = [
                     ("a:1", other_stage),
                     ("a:2", other_stage),

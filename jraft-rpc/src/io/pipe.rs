@@ -28,7 +28,11 @@ impl PipeNet {
         let (client_end, server_end) = tokio::io::duplex(PIPE_BYTES);
         let connection_refused = || io::Error::from(io::ErrorKind::ConnectionRefused);
         let ports = self.0.lock();
-        ports.get(to).ok_or_else(connection_refused)?.try_send(server_end).map_err(|_| connection_refused())?;
+        ports
+            .get(to)
+            .ok_or_else(connection_refused)?
+            .try_send(server_end)
+            .map_err(|_| connection_refused())?;
         Ok(client_end)
     }
 

@@ -63,10 +63,10 @@ fn literal_address(endpoint: &Endpoint, port: u16) -> Option<SocketAddr> {
     format!("{}:{port}", endpoint.host()).parse().ok()
 }
 
-/// Connects to all addresses concurrently, and returns the first connection.
+/// Connects to all addresses concurrently, and returns the first connection that is established.
 ///
 /// Sequential attempts would time out on an unresponsive address, such as a stale one or an IPv6
-/// address without a route. Returns `ConnectionRefused` only if every address refuses.
+/// address without a route. Returns `ConnectionRefused` only if every attempt fails with it.
 async fn connect_any(addresses: Vec<SocketAddr>) -> io::Result<Box<dyn Stream>> {
     let attempts = addresses.into_iter().take(MAX_ADDRESSES);
     let mut attempts: Vec<_> = attempts.map(|address| Box::pin(connect(address))).collect();
@@ -127,7 +127,10 @@ async fn open_port(endpoint: &Endpoint) -> io::Result<Vec<TcpListener>> {
         }
     }
     if listeners.is_empty() {
-        return Err(listen_hint_error(&format!("not a local address: {}", unavailable_ips.join(", "))));
+        return Err(listen_hint_error(&format!(
+            "not a local address: {}",
+            unavailable_ips.join(", ")
+        )));
     }
     Ok(listeners)
 }
@@ -157,7 +160,7 @@ fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = socket_for(&address)?;
     // Lets a restarted node bind its port while old connections are in TIME_WAIT.
     socket.set_reuseaddr(true)?;
-    // Accepted connections inherit it.
+    // Accepted connections inherit this option.
     socket.set_keepalive(true)?;
     socket.bind(address)?;
     socket.listen(BACKLOG)
@@ -182,8 +185,8 @@ impl Accept for TcpAccept {
         &self.addresses
     }
 
-    /// Returns half of the file descriptor limit. The rest is reserved, because a node that cannot
-    /// open a log file stops.
+    /// Returns half of the file descriptor limit. The other half is reserved for files, because a
+    /// node stops if it cannot open a log file.
     fn connection_limit(&self) -> usize {
         std::fs::read_to_string("/proc/self/limits")
             .ok()
@@ -194,8 +197,7 @@ impl Accept for TcpAccept {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<Accepted>> {
         Box::pin(async move {
             let accepted = poll_fn(|context| {
-                let mut polls =
-                    self.listeners.iter().map(|listener| listener.poll_accept(context));
+                let mut polls = self.listeners.iter().map(|listener| listener.poll_accept(context));
                 polls.find(Poll::is_ready).unwrap_or(Poll::Pending)
             });
             let (stream, from) = accepted.await?;
@@ -234,11 +236,16 @@ mod tests {
             let _backlog_filler = connect(unresponsive_addr).await.unwrap();
             let closed_addr = "127.0.0.1:1".parse().unwrap();
             let live_listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-            let addresses = vec![closed_addr, unresponsive_addr, live_listener.local_addr().unwrap(), closed_addr];
+            let addresses = vec![
+                closed_addr,
+                unresponsive_addr,
+                live_listener.local_addr().unwrap(),
+                closed_addr,
+            ];
             let timeout = std::time::Duration::from_secs(1);
             #[allow(clippy::disallowed_methods, reason = "test timeout")]
             let result = tokio::time::timeout(timeout, connect_any(addresses)).await;
-            assert!(result.expect("blocked on the unresponsive address").is_ok());
+            assert!(result.expect("an unresponsive address must not block the others").is_ok());
             assert!(connect_any(vec![closed_addr, closed_addr]).await.is_err());
         });
     }

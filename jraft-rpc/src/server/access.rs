@@ -1,7 +1,7 @@
 //! Authorizes requests, based on the client's certificate.
 //!
-//! Every request type declares its [`Access`], here or in `UserProcessor::access`. It is checked
-//! before the request is decoded. SECURITY.md has the resulting table.
+//! Every request type declares its required [`Access`], here or in `UserProcessor::access`. Access
+//! is checked before the request is decoded. SECURITY.md lists who may send each request.
 
 use jraft_spi::PeerId;
 use jraft_spi::identity::Access;
@@ -10,7 +10,7 @@ use jraft_spi::message::RaftRequest;
 use crate::bolt::Class;
 use crate::io::PeerIdentity;
 
-/// Returns who may send a SOFAJRaft message, or `None` if it is a response.
+/// Returns the access that a SOFAJRaft request requires, or `None` if `class` is a response.
 ///
 /// There is no wildcard arm, so a new request does not compile until its access is declared here.
 pub(super) const fn required_access(class: Class) -> Option<Access> {
@@ -49,7 +49,8 @@ pub(super) const fn required_access(class: Class) -> Option<Access> {
     }
 }
 
-/// Returns a reason if the client lacks the access `needs`. A plaintext client has full access.
+/// Returns the reason for denying a request if the client lacks `access`. A plaintext client has
+/// full access.
 pub(super) fn denial_reason(peer: Option<&PeerIdentity>, access: Access) -> Option<String> {
     let identity = &peer?.identity;
     let hint = "see `members` and `admins` in the server's TLS settings";
@@ -58,7 +59,8 @@ pub(super) fn denial_reason(peer: Option<&PeerIdentity>, access: Access) -> Opti
     (!identity.has_access(access)).then(reason)
 }
 
-/// Returns a reason if the client's certificate is not valid for the request's claimed sender.
+/// Returns the reason for denying a request if the client's certificate is not valid for the sender
+/// that the request names.
 pub(super) fn impersonation_reason(
     peer: Option<&PeerIdentity>,
     request: &RaftRequest,

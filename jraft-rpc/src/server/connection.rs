@@ -44,21 +44,22 @@ pub(super) struct Connection {
 pub(super) struct State {
     pub(super) out_queue: OutQueue,
     pub(super) order: ResponseOrder<Response>,
-    /// The leaders that send heartbeats on this connection. There is more than one only if their
-    /// process has several addresses.
+    /// The leaders that send heartbeats on this connection. There is more than one only if the
+    /// sending process has several addresses.
     leaders: BTreeSet<Endpoint>,
     pub(super) in_flight: InFlight,
     pub(super) kind: ConnectionKind,
-    /// When the last request completed, or else when the connection was admitted or accepted.
+    /// When the last request completed. Before the first request, when the connection was admitted
+    /// or accepted.
     last_active_at: MonoTime,
-    /// Bytes received of an incomplete frame.
+    /// The number of bytes received of an incomplete frame.
     pub(super) buffered_bytes: usize,
     pub(super) progress: FrameProgress,
     /// Bytes that this connection has charged to the port's memory budget.
     pub(super) held_bytes: usize,
-    /// Whether it is being closed to free its slot.
+    /// Whether the connection is being closed to free its slot.
     pub(super) is_evicted: bool,
-    /// Whether it has closed, so that responses are discarded.
+    /// Whether the connection has closed. Later responses are discarded.
     has_ended: bool,
 }
 
@@ -108,11 +109,15 @@ impl Connection {
         self.stop();
     }
 
-    /// Returns its slot, or `None` if it is being evicted.
+    /// Returns the state of the connection's slot, or `None` if the connection is being evicted.
     pub(super) fn slot(&self) -> Option<Slot> {
         let state = self.state.lock();
         let State { kind, last_active_at, .. } = *state;
-        (!state.is_evicted).then(|| Slot { kind, last_active_at, is_busy: state.in_flight.len() > 0 })
+        (!state.is_evicted).then(|| Slot {
+            kind,
+            last_active_at,
+            is_busy: state.in_flight.len() > 0,
+        })
     }
 
     /// Records that `leader` sends heartbeats on this connection.
@@ -123,8 +128,8 @@ impl Connection {
         }
     }
 
-    /// Releases the state of a closed connection, and notifies the nodes that its leaders may have
-    /// exited. Later responses are discarded.
+    /// Releases the state of a closed connection, and notifies the local nodes that the leaders
+    /// that used it may have exited. Later responses are discarded.
     pub(super) fn on_closed(&self) {
         self.expire_requests(MonoTime::from_nanos(u64::MAX));
         let leaders = self.with_state(|state| {
@@ -165,7 +170,8 @@ impl Connection {
 
     /// Tracks a request until it completes or times out, and returns its sequence number.
     ///
-    /// Returns `None` if too many connections are waiting for the application.
+    /// Returns `None` for an application request if too many connections already have application
+    /// requests in flight.
     pub(super) fn track_request(&self, request: &RequestFrame, handler: Handler) -> Option<u64> {
         let Context { env, limits, .. } = &*self.context;
         // A request that never gets a response must not use up capacity forever.
@@ -174,12 +180,21 @@ impl Connection {
         let bytes = request.size();
         let is_for_application = handler == Handler::Application;
         self.with_state(|state| {
-            if is_for_application && state.in_flight.application_requests == 0 && !limits.try_begin_busy() {
+            if is_for_application
+                && state.in_flight.application_requests == 0
+                && !limits.try_begin_busy()
+            {
                 return None;
             }
             let is_ordered = handler == Handler::NodeInOrder;
             let position = is_ordered.then(|| state.order.reserve(&request.header));
-            Some(state.in_flight.add(Request { reply_to, position, bytes, is_for_application, deadline }))
+            Some(state.in_flight.add(Request {
+                reply_to,
+                position,
+                bytes,
+                is_for_application,
+                deadline,
+            }))
         })
     }
 
@@ -204,8 +219,9 @@ impl Connection {
         }
         state.last_active_at = env.clock.now();
         state.kind = state.kind.max(content.connection_kind());
-        let mut put =
-            |response: Response| response.put(&mut state.out_queue, options.max_frame_bytes as usize);
+        let mut put = |response: Response| {
+            response.put(&mut state.out_queue, options.max_frame_bytes as usize)
+        };
         let response = Response { reply_to: request.reply_to, content };
         match request.position {
             Some(position) => state.order.fill(&position, response, put),

@@ -40,7 +40,7 @@ fn deny(connection: &Arc<Connection>, request: &RequestFrame, reason: &str) {
 
 fn handle_raft_request(connection: &Arc<Connection>, class: Class, request: &RequestFrame) {
     if class == Class::AppendEntriesRequest && request.header.is_empty() {
-        // SOFAJRaft drops such a request too, so the sender expects no response.
+        // SOFAJRaft also drops a request without a header, so the sender expects no response.
         let reason = "AppendEntriesRequest without a bolt header";
         connection.report_bad_request(BadRequest::Malformed, "ignored a request", reason);
         return;
@@ -98,8 +98,8 @@ fn describe_client(connection: &Connection) -> String {
     }
 }
 
-/// Tracks a request and returns its replier, or `None` if too many connections are waiting for the
-/// application.
+/// Tracks a request and returns its replier. Returns `None` for an application request if too many
+/// connections already have application requests in flight.
 fn track_request<T: 'static>(
     connection: &Arc<Connection>,
     request: &RequestFrame,
@@ -107,7 +107,8 @@ fn track_request<T: 'static>(
     to_content: fn(T) -> Content,
 ) -> Option<Replier<T>> {
     let sequence = connection.track_request(request, handler)?;
-    // A strong reference would form a cycle: node, replier, port, node.
+    // A strong reference would form a cycle: the node holds the replier, and the connection holds
+    // the node.
     let connection = Arc::downgrade(connection);
     Some(Replier::new(move |result| {
         if let Some(connection) = connection.upgrade() {
@@ -134,7 +135,8 @@ fn handle_user_request(
         return deny(connection, &request, &reason);
     }
     let identity = peer.map(|peer| Arc::clone(&peer.identity));
-    let Some(reply) = track_request(connection, &request, Handler::Application, Content::User) else {
+    let Some(reply) = track_request(connection, &request, Handler::Application, Content::User)
+    else {
         let reason = "too many connections have requests in flight; retry later";
         let status = Status::new(RaftError::EBUSY, reason);
         connection.report_bad_request(BadRequest::Busy, "rejected a request", reason);
@@ -143,8 +145,8 @@ fn handle_user_request(
     processor.handle(UserRequest::new(request.content).with_identity(identity), reply);
 }
 
-/// Responds with an empty `SERVER_EXCEPTION`. No other case may use it, because clients treat it as
-/// proof that the request was not handled.
+/// Responds with an empty `SERVER_EXCEPTION`. That response must not be used for anything else,
+/// because clients treat it as proof that the request was not handled.
 fn respond_no_processor(connection: &Arc<Connection>, request: &RequestFrame) {
     connection.report_bad_request(
         BadRequest::NoProcessor,

@@ -12,9 +12,9 @@ use super::response::ReplyTo;
 pub(super) struct InFlight {
     last_sequence: u64,
     requests: BTreeMap<u64, Request>,
-    /// Their total size in bytes.
+    /// The total size of the requests in bytes.
     pub(super) bytes: usize,
-    /// The number of application requests among them.
+    /// The number of application requests.
     pub(super) application_requests: usize,
 }
 
@@ -22,16 +22,17 @@ pub(super) struct InFlight {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Handler {
     Application,
-    /// A node. The response is sent after those to earlier requests between the same peers.
+    /// A Raft node. The response is sent after the responses to earlier requests between the same
+    /// two peers.
     NodeInOrder,
-    /// A node. The response is sent as soon as it is ready.
+    /// A Raft node. The response is sent as soon as it is ready.
     Node,
 }
 
 #[derive(Debug)]
 pub(super) struct Request {
     pub(super) reply_to: ReplyTo,
-    /// The position of its response, if that is ordered.
+    /// The position of the response in its queue, if it must be sent in request order.
     pub(super) position: Option<Position>,
     pub(super) bytes: usize,
     pub(super) is_for_application: bool,

@@ -15,8 +15,9 @@ pub(crate) struct PortLimits {
     pub(super) max_admitted: usize,
     /// Maximum number of connections that are not admitted yet.
     pub(super) max_pending: usize,
-    /// Maximum number of connections with an application request in flight. The others soon become
-    /// idle and evictable, so a new connection, which may be a member's, can get a slot.
+    /// Maximum number of connections with an application request in flight. The remaining
+    /// connections soon become idle and can be evicted, so a new connection, which may be a
+    /// member's, can get a slot.
     max_busy_connections: usize,
     busy_connections: AtomicUsize,
     max_held_bytes: usize,
@@ -43,7 +44,9 @@ impl PortLimits {
     /// Counts one more connection with application requests in flight. Returns `false` at the
     /// limit.
     pub(super) fn try_begin_busy(&self) -> bool {
-        let increment = |busy_connections| (busy_connections < self.max_busy_connections).then_some(busy_connections + 1);
+        let increment = |busy_connections| {
+            (busy_connections < self.max_busy_connections).then_some(busy_connections + 1)
+        };
         self.busy_connections.fetch_update(Ordering::Relaxed, Ordering::Relaxed, increment).is_ok()
     }
 
@@ -61,8 +64,8 @@ impl PortLimits {
         }
     }
 
-    /// Returns whether a connection that holds `held` bytes must pause reading. Each connection may
-    /// always use its equal share of the budget.
+    /// Returns whether a connection that holds `held_bytes` of memory must pause reading. Each
+    /// connection may always use an equal share of the port's memory budget.
     pub(super) fn is_over_budget(&self, held_bytes: usize) -> bool {
         let share = self.max_held_bytes / (self.max_clients + self.max_pending);
         held_bytes > share && self.held_bytes.load(Ordering::Relaxed) > self.max_held_bytes

@@ -1,8 +1,8 @@
 //! The accept loop and connection admission of a port (bolt's `RpcServer`).
 //!
 //! A new connection starts in the pending pool, where it does not count towards `max_connections`.
-//! Once it has authenticated, it takes a slot. If none is free, an idle client is evicted, or the
-//! connection waits.
+//! Once it has authenticated, it is *admitted*: it takes one of the port's limited *slots*. If no
+//! slot is free, an idle client is evicted, or the connection waits.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -31,7 +31,8 @@ pub(crate) struct Listener {
 struct Shared {
     context: Arc<Context>,
     pending: PendingConnections,
-    /// Clients that wait for a slot, in FIFO order. Only the first one scans the connections.
+    /// The FIFO queue of clients that wait for a slot. Only its head searches for a connection to
+    /// evict.
     client_queue: Semaphore,
     state: Mutex<State>,
     /// Stops the accept loop.
@@ -131,11 +132,12 @@ impl Shared {
                 Err(error) if is_connection_error(&error) => {}
                 Err(error) => {
                     self.warn("cannot accept a connection", &error.to_string());
-                    // Most likely out of file descriptors, which the Raft log needs too. Free one,
-                    // and pause so that the retries do not spin.
+                    // The process is most likely out of file descriptors, which the Raft log needs
+                    // too. Free one, and pause so that the retries do not spin.
                     let now = self.context.env.clock.now();
                     if !self.pending.evict()
-                        && let Some(connection) = slot_usage(now, self.state.lock().slots()).longest_idle
+                        && let Some(connection) =
+                            slot_usage(now, self.state.lock().slots()).longest_idle
                     {
                         connection.evict();
                     }
@@ -179,19 +181,23 @@ impl Shared {
         });
     }
 
-    /// Waits for a free slot, and moves the connection there from the pending pool.
+    /// Waits for a free slot, and moves the connection from the pending pool to that slot.
     async fn admit(&self, connection: &Connection, slot: &PendingSlot) {
         let is_member = connection.peer.get().is_some_and(|peer| peer.is_listed_member);
         let kind = if is_member { ConnectionKind::Member } else { ConnectionKind::Client };
         let _queue_permit = if is_member { None } else { self.client_queue.acquire().await.ok() };
         while !self.try_admit(connection, kind) {
-            self.warn("delaying new connections", "`max_connections` reached, and none is idle");
+            self.warn(
+                "delaying new connections",
+                "`max_connections` reached, and no connection is idle",
+            );
             self.context.env.sleep(RETRY_INTERVAL).await;
         }
         slot.release();
     }
 
-    /// Admits the connection if it fits, or if an idle client can be evicted for it.
+    /// Admits the connection if a slot is free or an idle client can be evicted. Returns whether it
+    /// was admitted.
     ///
     /// Only the file descriptor limit applies to members: a process with a thousand groups has
     /// thousands of member connections.

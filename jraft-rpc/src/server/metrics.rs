@@ -45,8 +45,12 @@ impl PortMetrics {
         self.bad_requests[kind as usize].add(1);
     }
 
-    /// Returns a snapshot of the counters, together with the counts of `open` connections.
-    pub(super) fn stats(&self, connection_kinds: impl Iterator<Item = ConnectionKind>) -> PortStats {
+    /// Returns a snapshot of the counters, together with the number of open connections of each
+    /// kind.
+    pub(super) fn stats(
+        &self,
+        connection_kinds: impl Iterator<Item = ConnectionKind>,
+    ) -> PortStats {
         let mut stats = PortStats::default();
         stats.connections = count_by_kind(connection_kinds);
         stats.received_bytes = self.received_bytes.get();

@@ -1,5 +1,5 @@
-//! Sends AppendEntries responses in request order, per leader and follower (SOFAJRaft's
-//! `AppendEntriesRequestProcessor`).
+//! Sends AppendEntries responses in request order, separately for each pair of leader and follower
+//! (SOFAJRaft's `AppendEntriesRequestProcessor`).
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -41,14 +41,21 @@ impl<T> ResponseOrder<T> {
         }
         // Copy the key, so that it does not keep the entire frame in memory.
         let key = Bytes::copy_from_slice(header);
-        self.0.insert(key.clone(), PairQueue { first_sequence: 0, responses: VecDeque::from([None]) });
+        self.0.insert(
+            key.clone(),
+            PairQueue { first_sequence: 0, responses: VecDeque::from([None]) },
+        );
         Position { pair: key, sequence: 0 }
     }
 
-    /// Stores a response, and passes to `send` all responses that are now in order.
+    /// Stores a response, and calls `send` for each response that no longer waits for an earlier
+    /// one.
     pub(super) fn fill(&mut self, position: &Position, response: T, mut send: impl FnMut(T)) {
         let Some(pair) = self.0.get_mut(&position.pair) else { return };
-        let cell = position.sequence.checked_sub(pair.first_sequence).and_then(|offset| usize::try_from(offset).ok());
+        let cell = position
+            .sequence
+            .checked_sub(pair.first_sequence)
+            .and_then(|offset| usize::try_from(offset).ok());
         let Some(cell) = cell.and_then(|offset| pair.responses.get_mut(offset)) else { return };
         *cell = Some(response);
         while let Some(Some(_)) = pair.responses.front() {
@@ -60,7 +67,7 @@ impl<T> ResponseOrder<T> {
     }
 }
 
-/// Number of pairs at which those without a request in flight are removed.
+/// When this many pairs have a queue, the empty queues are removed before another is added.
 const MAX_IDLE_PAIRS: usize = 64;
 
 #[cfg(test)]

@@ -7,14 +7,14 @@ use jraft_spi::env::MonoTime;
 /// Tracks the progress of the frame that is being read.
 #[derive(Debug, Default)]
 pub(super) struct FrameProgress {
-    /// Bytes received of the current frame. 0 between frames.
+    /// The number of bytes received of the current frame, or 0 between frames.
     received_bytes: usize,
     /// The start time of the current window, and the value of `received` at that time.
     window_start: (MonoTime, usize),
 }
 
 impl FrameProgress {
-    /// Records that `received` bytes of the frame have arrived in total.
+    /// Records that `received_bytes` of the frame have arrived in total.
     pub(super) const fn record(&mut self, now: MonoTime, received_bytes: usize) {
         if self.received_bytes == 0 {
             self.window_start = (now, 0);
@@ -36,8 +36,8 @@ impl FrameProgress {
 
 /// The period over which progress is measured.
 pub(super) const PROGRESS_WINDOW: Duration = Duration::from_secs(30);
-/// Equivalent to 70 kbit/s, which is too slow for any group. Prevents a client from holding a frame
-/// open forever by sending an occasional byte.
+/// Minimum progress per window. Equivalent to 70 kbit/s, which is too slow for any Raft group. The
+/// limit prevents a client from keeping a frame incomplete forever by sending an occasional byte.
 const MIN_BYTES_PER_WINDOW: usize = 256 << 10;
 
 #[cfg(test)]

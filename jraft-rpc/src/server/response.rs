@@ -71,8 +71,8 @@ impl Response {
 }
 
 impl Content {
-    /// Classifies the client by this response. Only members get a granted vote, or a successful
-    /// AppendEntries or TimeoutNow.
+    /// Infers the kind of the connection from this response. Only members receive a granted vote,
+    /// or a successful AppendEntries or TimeoutNow response.
     pub(super) const fn connection_kind(&self) -> ConnectionKind {
         let is_to_member = match self {
             Self::Raft(RaftResponse::RequestVote(vote)) => vote.granted,

@@ -158,7 +158,7 @@ impl Connection {
     /// sender.
     async fn wait_for_capacity(&self) {
         while !self.has_capacity.load(Ordering::Acquire) {
-            // The delay is ours, so it must not count against the sender's progress.
+            // The server causes this delay, so it must not count against the client's progress.
             self.state.lock().progress = FrameProgress::default();
             self.capacity_available.notified().await;
         }
@@ -166,8 +166,8 @@ impl Connection {
 
     /// Pauses reading while the port is over its memory budget. Members are exempt.
     ///
-    /// Complete frames are still handled, since only their responses free memory. A frame that
-    /// makes no progress eventually closes its connection.
+    /// Complete frames are still handled, since only their responses free memory. If a frame makes
+    /// no progress, its connection is eventually closed.
     async fn wait_for_memory(&self) {
         let limits = &self.context.limits;
         let must_wait = || {
@@ -191,13 +191,15 @@ impl Connection {
         });
     }
 
-    /// Expires requests periodically. Returns when the connection is idle or a frame is stuck.
+    /// Expires requests periodically. Returns the reason for closing the connection once it is idle
+    /// or a frame has stalled.
     async fn enforce_timeouts(&self) -> String {
         let env = &self.context.env;
         loop {
             env.sleep(TIMEOUT_CHECK_INTERVAL).await;
             let now = env.clock.now();
-            if now.since(self.last_traffic_at()) >= IDLE_TIMEOUT && !self.is_blocked_on_responses() {
+            if now.since(self.last_traffic_at()) >= IDLE_TIMEOUT && !self.is_blocked_on_responses()
+            {
                 return "idle for 90 s".to_owned();
             }
             if self.state.lock().progress.is_stalled(now) {
@@ -209,8 +211,8 @@ impl Connection {
         }
     }
 
-    /// Returns whether reading is paused for responses that we owe. The client's heartbeats are
-    /// then not read either, so the connection only appears idle.
+    /// Returns whether reading is paused until requests in flight complete. In that state the
+    /// client's heartbeats are not read either, so the connection only appears idle.
     fn is_blocked_on_responses(&self) -> bool {
         let state = self.state.lock();
         !self.has_capacity.load(Ordering::Relaxed)

@@ -6,11 +6,13 @@ use std::time::Duration;
 /// What is known about the peer of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum ConnectionKind {
-    /// Not admitted yet: it has not authenticated or, without TLS, sent a complete frame.
+    /// The connection is not admitted yet: it has not authenticated or, without TLS, has not sent a
+    /// complete frame.
     Unidentified,
-    /// Admitted, and counted towards `max_connections`.
+    /// The connection is admitted, and counts towards `max_connections`.
     Client,
-    /// Its certificate is listed as a member, or it carried a granted vote or an accepted append.
+    /// The peer's certificate is listed as a member, or the peer was sent a granted vote or a
+    /// successful AppendEntries or TimeoutNow response.
     Member,
 }
 
@@ -20,7 +22,7 @@ pub(super) struct Slot {
     pub(super) kind: ConnectionKind,
     /// Whether a request is in flight.
     pub(super) is_busy: bool,
-    /// When the last request was completed, or else when the connection was admitted.
+    /// When the last request completed. Before the first request, when the connection was admitted.
     pub(super) last_active_at: MonoTime,
 }
 
@@ -44,7 +46,11 @@ pub(super) fn slot_usage<T>(now: MonoTime, slots: impl Iterator<Item = (T, Slot)
             ConnectionKind::Client => {
                 clients += 1;
                 let is_idle = !is_busy && now.since(last_active_at) >= MIN_IDLE_TIME;
-                if is_idle && longest_idle.as_ref().is_none_or(|(_, idle_since)| last_active_at < *idle_since) {
+                if is_idle
+                    && longest_idle
+                        .as_ref()
+                        .is_none_or(|(_, idle_since)| last_active_at < *idle_since)
+                {
                     longest_idle = Some((connection, last_active_at));
                 }
             }
@@ -53,7 +59,7 @@ pub(super) fn slot_usage<T>(now: MonoTime, slots: impl Iterator<Item = (T, Slot)
     SlotUsage { clients, members, longest_idle: longest_idle.map(|(connection, _)| connection) }
 }
 
-/// Minimum idle time before eviction. An earlier close could lose a request in transit, and a
+/// Minimum idle time before eviction. Closing earlier could lose a request in transit, and a
 /// SOFAJRaft 1.3 node may never reconnect to an address that closes connections immediately.
 const MIN_IDLE_TIME: Duration = Duration::from_secs(1);
 

@@ -81,7 +81,7 @@ impl Authority {
     }
 
     /// Issues a certificate for `names`, and writes it with its key and the CA certificate to
-    /// `folder`, replacing existing files.
+    /// `dir`, replacing existing files.
     pub fn issue_files(&self, dir: &Path, names: &[&str]) -> TlsFiles {
         write_tls_files(dir, &self.sign(&certificate_params(names)), &self.pem())
     }
@@ -89,8 +89,7 @@ impl Authority {
 
 /// Returns certificate parameters with these DNS names, IP addresses and URIs.
 pub fn certificate_params(names: &[&str]) -> CertificateParams {
-    let (uris, hosts): (Vec<&str>, Vec<&str>) =
-        names.iter().partition(|name| name.contains("://"));
+    let (uris, hosts): (Vec<&str>, Vec<&str>) = names.iter().partition(|name| name.contains("://"));
     let hosts: Vec<String> = hosts.into_iter().map(str::to_owned).collect();
     let mut params = CertificateParams::new(hosts).unwrap();
     params
@@ -100,7 +99,7 @@ pub fn certificate_params(names: &[&str]) -> CertificateParams {
     params
 }
 
-/// Writes a certificate, its key and the trusted CAs to `folder`.
+/// Writes a certificate, its key and the trusted CAs to `dir`, and returns their configuration.
 pub fn write_tls_files(dir: &Path, [certificate, key]: &[String; 2], ca_certs: &str) -> TlsFiles {
     let files = [("own.pem", certificate.as_str()), ("own.key", key), ("ca.pem", ca_certs)];
     for (name, text) in files {

@@ -1,4 +1,4 @@
-//! A client on an unreliable network, and a server whose frames the test scripts.
+//! A client on an unreliable network, and a mock server whose frames are scripted by the test.
 
 use std::io;
 use std::sync::Arc;
@@ -37,7 +37,7 @@ pub struct NetState {
 }
 
 impl Net for UnreliableNet {
-    #[allow(clippy::disallowed_methods, reason = "this is the clock of the tests")]
+    #[allow(clippy::disallowed_methods, reason = "tests use tokio's clock directly")]
     fn connect(&self, to: &Endpoint) -> BoxFuture<'static, io::Result<Box<dyn Stream>>> {
         let mut state = self.state.lock();
         let first_attempt_at = *state.first_attempt_at.get_or_insert_with(Instant::now);
@@ -45,7 +45,8 @@ impl Net for UnreliableNet {
         if state.should_hang {
             return Box::pin(std::future::pending());
         }
-        let (connect_future, is_slow, send_buffer_bytes) = (self.pipes.connect(to), state.is_slow, state.send_buffer_bytes);
+        let (connect_future, is_slow, send_buffer_bytes) =
+            (self.pipes.connect(to), state.is_slow, state.send_buffer_bytes);
         Box::pin(async move {
             if is_slow {
                 wait_ms(100).await;
@@ -151,11 +152,12 @@ impl MockServer {
             match self.frame().await {
                 Some(Frame::Request(request)) => return request.id,
                 Some(Frame::Heartbeat { .. }) => {}
-                other => panic!("no request: {other:?}"),
+                other => panic!("expected a request, got {other:?}"),
             }
         }
     }
 
+    /// Acknowledges a bolt heartbeat.
     pub async fn ack(&mut self, id: i32) {
         self.send(&encode(Frame::HeartbeatAck { id })).await;
     }
@@ -174,6 +176,7 @@ impl MockServer {
         self.send(&out).await;
     }
 
+    /// Sends the successful response to a ping.
     pub async fn pong(&mut self, id: i32) {
         self.send(&encode(success_frame(id, Class::ErrorResponse.name(), &[8, 0]))).await;
     }
@@ -192,7 +195,7 @@ pub trait TestNow {
 }
 
 impl TestNow for Instant {
-    #[allow(clippy::disallowed_methods, reason = "this is the clock of the tests")]
+    #[allow(clippy::disallowed_methods, reason = "tests use tokio's clock directly")]
     fn test_now() -> Self {
         Self::now()
     }

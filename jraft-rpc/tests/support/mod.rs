@@ -31,18 +31,19 @@ use tokio::io::AsyncWriteExt;
 use tokio::sync::mpsc;
 use tokio_util::codec::{Decoder, Encoder, Framed};
 
-/// Returns an environment on the current tokio runtime. Its time is virtual if that is paused.
-#[allow(clippy::disallowed_methods, reason = "this is the clock of the tests")]
+/// Returns an environment on the current tokio runtime. It uses virtual time if the runtime is
+/// paused.
+#[allow(clippy::disallowed_methods, reason = "tests use tokio's clock directly")]
 pub fn env() -> Env {
     env_with_log(slog::Logger::root(slog::Discard, slog::o!()))
 }
 
-#[allow(clippy::disallowed_methods, reason = "this is the clock of the tests")]
+#[allow(clippy::disallowed_methods, reason = "tests use tokio's clock directly")]
 pub fn env_with_log(log: slog::Logger) -> Env {
     tokio_env::tokio_env(1, SystemTime::now(), log)
 }
 
-/// Runs a test that may use sockets, on one thread. Its clock stops while that thread is
+/// Runs a test that may use sockets, on one thread. The clock stops while that thread is
 /// descheduled or blocked, so machine load causes no timeouts.
 pub fn run<T>(test: impl Future<Output = T>) -> T {
     run_with_timeout(Duration::from_secs(10), async {
@@ -56,7 +57,7 @@ pub fn run_paused<T>(test: impl Future<Output = T>) -> T {
     run_with_timeout(Duration::from_secs(86_400), test)
 }
 
-/// Fails a test that would wait forever after `limit`.
+/// Runs a test with a paused clock. Panics if it does not finish within `timeout`.
 fn run_with_timeout<T>(timeout: Duration, test: impl Future<Output = T>) -> T {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = builder.enable_all().start_paused(true).build().unwrap();
@@ -64,7 +65,7 @@ fn run_with_timeout<T>(timeout: Duration, test: impl Future<Output = T>) -> T {
 }
 
 pub fn wait_ms(ms: u64) -> impl Future<Output = ()> {
-    #[allow(clippy::disallowed_methods, reason = "this is the clock of the tests")]
+    #[allow(clippy::disallowed_methods, reason = "tests use tokio's clock directly")]
     tokio::time::sleep(Duration::from_millis(ms))
 }
 
@@ -73,11 +74,11 @@ pub fn with_timeout<T>(
     timeout: Duration,
     future: impl Future<Output = T>,
 ) -> impl Future<Output = Result<T, tokio::time::error::Elapsed>> {
-    #[allow(clippy::disallowed_methods, reason = "this is the clock of the tests")]
+    #[allow(clippy::disallowed_methods, reason = "tests use tokio's clock directly")]
     tokio::time::timeout(timeout, future)
 }
 
-/// Polls until `done` returns `true`. Panics after ten seconds.
+/// Polls until `condition` returns `true`. Panics after ten seconds.
 pub async fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
     for _ in 0..10_000 {
         if condition() {
@@ -98,6 +99,7 @@ pub struct FakeNode {
 }
 
 impl FakeNode {
+    /// Creates a node that holds its responses to requests with entries.
     pub fn holding_entries() -> Arc<Self> {
         let node = Self::default();
         *node.holds_entries.lock() = true;
@@ -112,9 +114,11 @@ impl FakeNode {
         reply.send(Ok(append_response(index)));
     }
 
+    /// Returns the first index of each AppendEntries request received so far.
     pub fn first_indexes(&self) -> Vec<u64> {
         let requests = self.requests.lock();
-        requests.iter()
+        requests
+            .iter()
             .filter_map(|request| match request {
                 RaftRequest::AppendEntries(append) => Some(append.prev.index.0 + 1),
                 _ => None,
@@ -123,7 +127,8 @@ impl FakeNode {
     }
 }
 
-/// Returns a successful append response. Unlike a real one, it identifies its request by index.
+/// Returns a successful AppendEntries response. Unlike in a real one, `last_log_index` is the first
+/// index of the request, so that tests can match the two.
 pub fn append_response(first_index: u64) -> RaftResponse {
     RaftResponse::AppendEntries(AppendEntriesResponse {
         term: Term(1),
@@ -157,10 +162,12 @@ impl RaftServerService for FakeNode {
                 }
                 Ok(append_response(first_index))
             }
-            RaftRequest::TimeoutNow(timeout_now) => Ok(RaftResponse::TimeoutNow(TimeoutNowResponse {
-                term: timeout_now.term.next(),
-                success: true,
-            })),
+            RaftRequest::TimeoutNow(timeout_now) => {
+                Ok(RaftResponse::TimeoutNow(TimeoutNowResponse {
+                    term: timeout_now.term.next(),
+                    success: true,
+                }))
+            }
             RaftRequest::ReadIndex(_) => {
                 let (index, success) = (LogIndex(7), true);
                 Ok(RaftResponse::ReadIndex(ReadIndexResponse { index, success }))
@@ -196,7 +203,7 @@ impl UserProcessors for Processors {
     }
 }
 
-/// Echoes the request body. A few special bodies trigger other behaviour.
+/// Echoes the request body, except for a few special bodies such as `reject` and `drop`.
 pub struct Echo;
 
 impl UserProcessor for Echo {
@@ -227,6 +234,7 @@ pub fn echo_processors() -> Arc<Processors> {
     Arc::new(Processors(BTreeMap::from([(echo.request_name().to_owned(), echo)])))
 }
 
+/// A listening port with a [`FakeNode`] and the [`Echo`] processor.
 pub struct Server {
     pub node: Arc<FakeNode>,
     pub endpoint: Endpoint,
@@ -296,7 +304,11 @@ pub async fn next_frame(frames: &mut Framed<Box<dyn Stream>, BoltCodec>) -> Opti
 }
 
 /// Decodes the first frame in `bytes`.
-pub fn decode(accepts: Accepts, max_content: usize, bytes: &[u8]) -> Result<Option<Frame>, FrameError> {
+pub fn decode(
+    accepts: Accepts,
+    max_content: usize,
+    bytes: &[u8],
+) -> Result<Option<Frame>, FrameError> {
     let decoded = BoltCodec::new(accepts, max_content).decode(&mut BytesMut::from(bytes));
     decoded.map_err(|error| error.downcast().unwrap())
 }
@@ -329,7 +341,7 @@ impl RawClient {
     pub async fn response(&mut self) -> ResponseFrame {
         match self.frame().await {
             Some(Frame::Response(response)) => response,
-            other => panic!("no response: {other:?}"),
+            other => panic!("expected a response, got {other:?}"),
         }
     }
 }
@@ -351,12 +363,16 @@ pub fn vote(group: &str, term: u64) -> RaftRequest {
 
 /// Returns a request with `count` entries starting at `first`, or a heartbeat if `count` is 0.
 pub fn append(first_index: u64, count: u64) -> RaftRequest {
-    append_with_payloads(first_index, (0..count).map(|_| Bytes::from_static(b"0123456789abcdef")).collect())
+    append_with_payloads(
+        first_index,
+        (0..count).map(|_| Bytes::from_static(b"0123456789abcdef")).collect(),
+    )
 }
 
 pub fn append_with_payloads(first_index: u64, payloads: Vec<Bytes>) -> RaftRequest {
     let kind = if payloads.is_empty() { AppendKind::Heartbeat } else { AppendKind::Entries };
-    let entry = |(i, data)| LogEntry::data(LogId::new(LogIndex(first_index + i as u64), Term(1)), data);
+    let entry =
+        |(i, data)| LogEntry::data(LogId::new(LogIndex(first_index + i as u64), Term(1)), data);
     RaftRequest::AppendEntries(AppendEntriesRequest {
         cluster_id: Default::default(),
         group: "counter".parse().unwrap(),
@@ -405,6 +421,6 @@ impl slog::Drain for ChannelDrain {
 
 /// Spawns a background task.
 pub fn spawn(task: impl Future<Output = ()> + Send + 'static) -> tokio::task::JoinHandle<()> {
-    #[allow(clippy::disallowed_methods, reason = "this is the loop of the tests")]
+    #[allow(clippy::disallowed_methods, reason = "tests spawn directly on tokio")]
     tokio::spawn(task)
 }

@@ -4,7 +4,7 @@ use super::*;
 use jraft_rpc::io::tls::PlainRule;
 use jraft_spi::RaftError;
 
-/// Returns the requests that are for members, for admins and for anyone.
+/// Returns three lists of requests: those for members, those for admins, and those for anyone.
 fn requests_by_access() -> [Vec<RaftRequest>; 3] {
     let peer = || "server:1".parse().unwrap();
     let cli = |command| {
@@ -57,7 +57,8 @@ async fn authorization_results(
         let result = client.call(&port.endpoint, request.clone(), TIMEOUT).await;
         let is_forbidden =
             matches!(&result, Err(RpcError::Remote(reason)) if reason.error() == RaftError::EACCES);
-        let has_arrived = port.node.requests.lock().len() > request_count || *request == RaftRequest::Ping;
+        let has_arrived =
+            port.node.requests.lock().len() > request_count || *request == RaftRequest::Ping;
         assert_ne!(has_arrived, is_forbidden, "{request:?}: {result:?}");
         results.push(has_arrived);
     }
@@ -84,10 +85,23 @@ fn certificate_names_determine_access() {
             let client = fixture.client(fixture.issue_files(names));
             let [member_requests, admin_requests, public_requests] = requests_by_access();
             let counts = [&member_requests, &admin_requests, &public_requests].map(Vec::len);
-            let expected = [vec![is_member; counts[0]], vec![is_admin; counts[1]], vec![true; counts[2]]];
-            assert_eq!(authorization_results(&client, &port, &member_requests).await, expected[0], "{names:?}");
-            assert_eq!(authorization_results(&client, &port, &admin_requests).await, expected[1], "{names:?}");
-            assert_eq!(authorization_results(&client, &port, &public_requests).await, expected[2], "{names:?}");
+            let expected =
+                [vec![is_member; counts[0]], vec![is_admin; counts[1]], vec![true; counts[2]]];
+            assert_eq!(
+                authorization_results(&client, &port, &member_requests).await,
+                expected[0],
+                "{names:?}"
+            );
+            assert_eq!(
+                authorization_results(&client, &port, &admin_requests).await,
+                expected[1],
+                "{names:?}"
+            );
+            assert_eq!(
+                authorization_results(&client, &port, &public_requests).await,
+                expected[2],
+                "{names:?}"
+            );
         }
         port.expect_log(
             "only admins may send this request, but the sender is spiffe://prod/orders/a",
@@ -104,7 +118,12 @@ fn every_certificate_has_full_access_by_default() {
         let port = fixture.open_port(fixture.issue_files(&["server"])).await;
         let client = fixture.client(fixture.issue_files(&["b"]));
         for requests in requests_by_access() {
-            assert!(authorization_results(&client, &port, &requests).await.iter().all(|is_authorized| *is_authorized));
+            assert!(
+                authorization_results(&client, &port, &requests)
+                    .await
+                    .iter()
+                    .all(|is_authorized| *is_authorized)
+            );
         }
     });
 }
@@ -119,7 +138,11 @@ fn bind_names_prevents_impersonation() {
         let impostor_client = fixture.client(fixture.issue_files(&["a", "127.0.0.2"]));
         for request in [vote("g", 5), append(1, 0), append(1, 1)] {
             genuine_client.call(&port.endpoint, request.clone(), TIMEOUT).await.unwrap();
-            let error = impostor_client.call(&port.endpoint, request, TIMEOUT).await.unwrap_err().to_string();
+            let error = impostor_client
+                .call(&port.endpoint, request, TIMEOUT)
+                .await
+                .unwrap_err()
+                .to_string();
             assert!(error.contains("has no certificate for 127.0.0.1:8081"), "{error}");
         }
         assert_eq!(ping(&impostor_client, &port.endpoint).await, Ok(RaftResponse::Ping));
@@ -138,11 +161,15 @@ fn names_are_compared_literally() {
             ("10.0.0.1", "10.0.0.2", false),
         ] {
             let fixture = TlsFixture::new();
-            let port = fixture.open_port(fixture.issue_files(&["server"]).admins([listed_name])).await;
+            let port =
+                fixture.open_port(fixture.issue_files(&["server"]).admins([listed_name])).await;
             let [_, admin_requests, _] = requests_by_access();
-            let results =
-                authorization_results(&fixture.client(fixture.issue_files(&[name])), &port, &admin_requests[..1])
-                    .await;
+            let results = authorization_results(
+                &fixture.client(fixture.issue_files(&[name])),
+                &port,
+                &admin_requests[..1],
+            )
+            .await;
             assert_eq!(results, [is_admin], "{name} for {listed_name}");
         }
     });
@@ -178,7 +205,8 @@ fn bind_names_checks_host_despite_server_name() {
 fn disabling_connect_plain_closes_plaintext_connections() {
     run_paused(async {
         let fixture = TlsFixture::new();
-        let port = fixture.open_port(fixture.issue_files(&["server"]).plain(PlainRule::Accept)).await;
+        let port =
+            fixture.open_port(fixture.issue_files(&["server"]).plain(PlainRule::Accept)).await;
         let files = fixture.issue_files(&["a"]).members(["a"]);
         let net = fixture.net(&env(), files.clone().connect_plain(true));
         let client = client(&env(), Arc::clone(&net) as _);

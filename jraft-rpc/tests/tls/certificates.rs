@@ -16,12 +16,14 @@ fn mutual_tls_passes_identity_to_processor() {
         let port = fixture.open_port(fixture.issue_files(&["server"])).await;
         let client = fixture.client(fixture.issue_files(&["b.example", "spiffe://prod/b"]));
         assert_eq!(ping(&client, &port.endpoint).await, Ok(RaftResponse::Ping));
-        let identity =
-            client.invoke(&port.endpoint, UserMessage::new("test.Echo", "who"), TIMEOUT).await.unwrap();
+        let identity = client
+            .invoke(&port.endpoint, UserMessage::new("test.Echo", "who"), TIMEOUT)
+            .await
+            .unwrap();
         assert_eq!(identity.body, "spiffe://prod/b, b.example");
         let tls = port.listener.stats().tls.unwrap();
         assert_eq!((tls.handshakes, tls.failed_handshakes, tls.plaintext), (2, 0, 0));
-        assert_eq!(tls.cert_expires, 67_090_118_400, "4096-01-01");
+        assert_eq!(tls.cert_expires, 67_090_118_400, "the expiry must be 4096-01-01");
     });
 }
 
@@ -30,7 +32,8 @@ fn client_reports_untrusted_server() {
     run(async {
         let fixture = TlsFixture::new();
         let port = fixture.open_port(fixture.issue_files(&["other.example"])).await;
-        let error = ping(&fixture.client(fixture.issue_files(&["b"])), &port.endpoint).await.unwrap_err();
+        let error =
+            ping(&fixture.client(fixture.issue_files(&["b"])), &port.endpoint).await.unwrap_err();
         assert!(
             error.contains("is not valid for server") && error.contains("other.example"),
             "{error}"
@@ -56,8 +59,13 @@ fn certificate_failures_use_certificate_error_variant() {
         let port = fixture.open_port(fixture.issue_files(&["server"])).await;
         let untrusted_ca = Authority::new("untrusted");
         let both_cas = untrusted_ca.pem() + &fixture.authority.pem();
-        let files_rejecting_server = untrusted_ca.issue_files(&fixture.create_dir("server_ca"), &["b"]);
-        let files_rejected_by_server = write_tls_files(&fixture.create_dir("client_ca"), &untrusted_ca.sign(&certificate_params(&["b"])), &both_cas);
+        let files_rejecting_server =
+            untrusted_ca.issue_files(&fixture.create_dir("server_ca"), &["b"]);
+        let files_rejected_by_server = write_tls_files(
+            &fixture.create_dir("client_ca"),
+            &untrusted_ca.sign(&certificate_params(&["b"])),
+            &both_cas,
+        );
         for files in [files_rejecting_server, files_rejected_by_server] {
             let client = fixture.client(files);
             // The second call fails with the stored error of the first connection attempt.
@@ -78,7 +86,11 @@ fn both_sides_report_untrusted_client() {
 
         let untrusted_ca = Authority::new("untrusted");
         let both_cas = untrusted_ca.pem() + &fixture.authority.pem();
-        let files = write_tls_files(&fixture.create_dir("untrusted"), &untrusted_ca.sign(&certificate_params(&["b"])), &both_cas);
+        let files = write_tls_files(
+            &fixture.create_dir("untrusted"),
+            &untrusted_ca.sign(&certificate_params(&["b"])),
+            &both_cas,
+        );
         for failure_count in 1..=2 {
             let error = ping(&fixture.client(files.clone()), &port.endpoint).await.unwrap_err();
             assert!(error.contains("does not trust the CA of our certificate"), "{error}");
@@ -90,7 +102,7 @@ fn both_sides_report_untrusted_client() {
         port.expect_log("is not signed by a trusted CA").await;
         assert_eq!(port.listener.stats().tls.unwrap().failed_handshakes, 2);
 
-        // By its own clock, the certificate of the client is valid.
+        // The client's certificate is valid by the client's clock, but not by the server's.
         for (year, start_year, end_year, expected_log) in
             [(2001, 2000, 2002, "has expired"), (3001, 3000, 3002, "is not valid yet")]
         {
@@ -101,30 +113,37 @@ fn both_sides_report_untrusted_client() {
             params.not_before = date_time_ymd(start_year, 1, 1);
             params.not_after = date_time_ymd(end_year, 1, 1);
             let pair = fixture.authority.sign(&params);
-            let files = write_tls_files(&fixture.create_dir("late"), &pair, &fixture.authority.pem());
+            let files =
+                write_tls_files(&fixture.create_dir("late"), &pair, &fixture.authority.pem());
             let mut env = env();
             FakeWallClock::install(&mut env, year);
-            let error = ping(&client(&env, fixture.net(&env, files)), &port.endpoint).await.unwrap_err();
+            let error =
+                ping(&client(&env, fixture.net(&env, files)), &port.endpoint).await.unwrap_err();
             assert!(error.contains("our certificate is expired or not yet valid"), "{error}");
             port.expect_log(expected_log).await;
         }
     });
 }
 
-/// Running the documented commands twice creates a second CA with the same name.
+/// Running the documented certificate commands twice creates a second CA with the same name.
 #[test]
 fn reports_recreated_ca_with_same_name() {
     run(async {
         let fixture = TlsFixture::new();
         let mut port = fixture.open_port(fixture.issue_files(&["server"])).await;
         let recreated_ca = Authority::new("first");
-        let client = fixture.client(recreated_ca.issue_files(&fixture.create_dir("recreated"), &["b"]));
+        let client =
+            fixture.client(recreated_ca.issue_files(&fixture.create_dir("recreated"), &["b"]));
         let error = ping(&client, &port.endpoint).await.unwrap_err();
         let reason = "is signed by a different CA with the same name as a trusted CA";
         assert!(error.contains(reason), "{error}");
 
         let both_cas = recreated_ca.pem() + &fixture.authority.pem();
-        let files = write_tls_files(&fixture.create_dir("both"), &recreated_ca.sign(&certificate_params(&["b"])), &both_cas);
+        let files = write_tls_files(
+            &fixture.create_dir("both"),
+            &recreated_ca.sign(&certificate_params(&["b"])),
+            &both_cas,
+        );
         let error = ping(&fixture.client(files), &port.endpoint).await.unwrap_err();
         let alert = "it trusts a different CA with the same name as our certificate's CA";
         assert!(error.contains(alert), "{error}");
@@ -171,7 +190,8 @@ fn startup_errors_name_the_invalid_file() {
         server_only_params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         let mut expired_params = certificate_params(&["a"]);
         expired_params.not_after = date_time_ymd(2020, 1, 1);
-        let mismatched_pair = [valid_pair[0].clone(), fixture.authority.sign(&certificate_params(&["a"]))[1].clone()];
+        let mismatched_pair =
+            [valid_pair[0].clone(), fixture.authority.sign(&certificate_params(&["a"]))[1].clone()];
         let empty_file = String::new();
         for (pair, ca_certs, expected) in [
             (mismatched_pair, &ca_pem, "own.key: key does not match the certificate in "),
@@ -187,7 +207,11 @@ fn startup_errors_name_the_invalid_file() {
                 &ca_pem,
                 "own.pem is not signed by a trusted CA",
             ),
-            ([empty_file.clone(), valid_pair[1].clone()], &ca_pem, "own.pem: no PEM certificate found"),
+            (
+                [empty_file.clone(), valid_pair[1].clone()],
+                &ca_pem,
+                "own.pem: no PEM certificate found",
+            ),
             (
                 [valid_pair[0].clone(), empty_file.clone()],
                 &ca_pem,

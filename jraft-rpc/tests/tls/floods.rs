@@ -16,6 +16,8 @@ fn stalled_handshake_flood_does_not_affect_clients() {
     check_flood(&PARTIAL_HELLO);
 }
 
+/// Floods a port with connections that send only `first_bytes`. Checks that new clients are not
+/// delayed and that an idle client is not evicted.
 fn check_flood(first_bytes: &'static [u8]) {
     run_paused(async {
         let fixture = TlsFixture::new();
@@ -36,7 +38,11 @@ fn check_flood(first_bytes: &'static [u8]) {
             assert!(started.elapsed() < Duration::from_millis(10), "{:?}", started.elapsed());
         }
         ping(&idle_client, &port.endpoint).await.unwrap();
-        assert_eq!(port.listener.stats().tls.unwrap().handshakes, 6, "a client reconnected");
+        assert_eq!(
+            port.listener.stats().tls.unwrap().handshakes,
+            6,
+            "no client may have to reconnect"
+        );
     });
 }
 
@@ -62,7 +68,8 @@ fn listed_member_connects_despite_busy_clients() {
         let mut options = RpcOptions::default();
         options.max_connections = 1;
         let server = Server::start_at("server:1", net, Arc::default(), options).await;
-        let (busy_client, to) = (fixture.client(fixture.issue_files(&["busy"])), server.endpoint.clone());
+        let (busy_client, to) =
+            (fixture.client(fixture.issue_files(&["busy"])), server.endpoint.clone());
         ping(&busy_client, &to).await.unwrap();
         spawn(async move {
             while ping(&busy_client, &to).await.is_ok() {

@@ -30,11 +30,18 @@ fn port_probe_is_not_counted_as_failure() {
         let fixture = TlsFixture::new();
         let port = fixture.open_port(fixture.issue_files(&["server"])).await;
         let client = fixture.client(fixture.issue_files(&["b"]));
-        assert_eq!(client.probe_port_closed(&port.endpoint).await, None, "the port is open");
+        assert_eq!(
+            client.probe_port_closed(&port.endpoint).await,
+            None,
+            "the port must be seen as open"
+        );
         drop(fixture.pipes.connect(&port.endpoint).await.unwrap());
         wait_ms(20).await;
         assert_eq!(port.listener.stats().tls.unwrap().failed_handshakes, 0);
         port.listener.close().await;
-        assert!(client.probe_port_closed(&port.endpoint).await.is_some(), "the port is closed");
+        assert!(
+            client.probe_port_closed(&port.endpoint).await.is_some(),
+            "the port must be seen as closed"
+        );
     });
 }

@@ -37,6 +37,7 @@ impl TlsFixture {
         Self { pipes: PipeNet::new(), authority, dir: tempfile::tempdir().unwrap() }
     }
 
+    /// Creates a subdirectory for certificate files, and returns its path.
     fn create_dir(&self, name: &str) -> PathBuf {
         let path = self.dir.path().join(name);
         std::fs::create_dir_all(&path).unwrap();
@@ -79,13 +80,14 @@ struct Port {
 }
 
 impl Port {
-    async fn open<N: Net>(net: impl FnOnce(&mut Env) -> Arc<N>) -> Self {
+    async fn open<N: Net>(make_net: impl FnOnce(&mut Env) -> Arc<N>) -> Self {
         let (sender, log_lines) = mpsc::unbounded_channel();
         let mut env =
             env_with_log(slog::Logger::root(slog::Drain::fuse(ChannelDrain(sender)), slog::o!()));
-        let net = net(&mut env);
+        let net = make_net(&mut env);
         let factory = BoltRpcFactory::new(env, net, RpcOptions::default());
-        let (endpoint, node): (Endpoint, Arc<FakeNode>) = ("server:1".parse().unwrap(), Arc::default());
+        let (endpoint, node): (Endpoint, Arc<FakeNode>) =
+            ("server:1".parse().unwrap(), Arc::default());
         let raft = Arc::clone(&node) as Arc<dyn RaftServerService>;
         let listener = factory.listen(&endpoint, raft, echo_processors()).await.unwrap();
         Self { endpoint, node, listener, log_lines }
@@ -100,7 +102,7 @@ impl Port {
             }
             skipped_lines.push(line);
         }
-        panic!("no line with {text:?} in {skipped_lines:?}");
+        panic!("no log line contains {text:?}: {skipped_lines:?}");
     }
 }
 

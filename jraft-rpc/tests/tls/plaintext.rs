@@ -12,7 +12,10 @@ fn both_sides_report_tls_mismatch() {
         assert!(error.contains("the server requires TLS"), "{error}");
         port.expect_log("this port requires TLS, but received plaintext bolt").await;
         let call = fixture.plain_client().call(&port.endpoint, append(1, 3), TIMEOUT).await;
-        assert!(matches!(call, Err(RpcError::NotConnected { .. })), "not handled: {call:?}");
+        assert!(
+            matches!(call, Err(RpcError::NotConnected { .. })),
+            "the call must fail as not sent: {call:?}"
+        );
 
         // Use a new port, because each one rate-limits its warnings.
         let fixture = TlsFixture::new();
@@ -24,7 +27,8 @@ fn both_sides_report_tls_mismatch() {
         let fixture = TlsFixture::new();
         let pipes = Arc::new(fixture.pipes.clone());
         let mut port = Port::open(|_| pipes).await;
-        let error = ping(&fixture.client(fixture.issue_files(&["b"])), &port.endpoint).await.unwrap_err();
+        let error =
+            ping(&fixture.client(fixture.issue_files(&["b"])), &port.endpoint).await.unwrap_err();
         assert!(error.contains("check that the peer has TLS enabled"), "{error}");
         port.expect_log("a TLS handshake, but TLS is not enabled on this port").await;
     });
@@ -45,7 +49,10 @@ fn accepts_tls_and_plaintext_during_migration() {
             fixture.plain_client(),
         ];
         for client in &clients {
-            assert_eq!(client.call(&port.endpoint, append(1, 3), TIMEOUT).await, Ok(append_response(1)));
+            assert_eq!(
+                client.call(&port.endpoint, append(1, 3), TIMEOUT).await,
+                Ok(append_response(1))
+            );
         }
         let tls = port.listener.stats().tls.unwrap();
         assert_eq!((tls.handshakes, tls.plaintext, tls.failed_handshakes), (1, 2, 0));

@@ -56,13 +56,20 @@ fn revokes_connections_of_removed_ca_or_name() {
             &fixture.authority.sign(&certificate_params(&["b"])),
             &both_cas,
         ));
-        let new_client =
-            fixture.client(write_tls_files(&fixture.create_dir("new"), &new_ca.sign(&certificate_params(&["c"])), &both_cas));
+        let new_client = fixture.client(write_tls_files(
+            &fixture.create_dir("new"),
+            &new_ca.sign(&certificate_params(&["c"])),
+            &both_cas,
+        ));
         for client in [&old_client, &new_client] {
             ping(client, &port.endpoint).await.unwrap();
         }
         // The server switches to the new CA, and stops trusting the old one.
-        let _files = write_tls_files(&fixture.create_dir("server"), &new_ca.sign(&certificate_params(&["server"])), &new_ca.pem());
+        let _files = write_tls_files(
+            &fixture.create_dir("server"),
+            &new_ca.sign(&certificate_params(&["server"])),
+            &new_ca.pem(),
+        );
         wait_ms(RELOAD_WAIT_MS).await;
         ping(&new_client, &port.endpoint).await.unwrap();
         let error = ping(&old_client, &port.endpoint).await.unwrap_err();
@@ -95,7 +102,11 @@ fn closes_connection_when_certificate_expires() {
         let mut params = certificate_params(&["b"]);
         params.not_after = date_time_ymd(2050, 1, 1);
         let pair = fixture.authority.sign(&params);
-        let client = fixture.client(write_tls_files(&fixture.create_dir("b"), &pair, &fixture.authority.pem()));
+        let client = fixture.client(write_tls_files(
+            &fixture.create_dir("b"),
+            &pair,
+            &fixture.authority.pem(),
+        ));
         ping(&client, &port.endpoint).await.unwrap();
         wait_ms(RELOAD_WAIT_MS).await;
         ping(&client, &port.endpoint).await.unwrap();

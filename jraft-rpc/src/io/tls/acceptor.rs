@@ -57,7 +57,9 @@ impl TlsAcceptor {
         let current = self.shared.current();
         match first_bytes {
             [] => Err(io::ErrorKind::UnexpectedEof.into()),
-            [TLS_HANDSHAKE, ..] => self.authenticate(stream, first_bytes, client_addr, &current).await,
+            [TLS_HANDSHAKE, ..] => {
+                self.authenticate(stream, first_bytes, client_addr, &current).await
+            }
             [BOLT_V1 | BOLT_V2, ..] if current.files.plain == PlainRule::Accept => {
                 self.plaintext_connections.add(1);
                 let (rest, write_half) = tokio::io::split(stream);
@@ -93,7 +95,8 @@ impl TlsAcceptor {
         current: &Arc<ActiveConfig>,
     ) -> io::Result<Authenticated> {
         let configs = &current.configs;
-        let config = if self.allows_anonymous { &configs.anonymous_server } else { &configs.server };
+        let config =
+            if self.allows_anonymous { &configs.anonymous_server } else { &configs.server };
         let stream = self.accept_tls(stream, first_bytes, client_addr, Arc::clone(config)).await;
         let stream = stream.map_err(|error| io::Error::other(describe_error(&error)))?;
         let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
@@ -115,7 +118,12 @@ impl TlsAcceptor {
         }
         self.successful_handshakes.add(1);
         let expiry_secs = current.configs.trust_store.expiry_secs(&leaf);
-        let credentials = PeerCredentials::new(certificates, Side::Client, Some(Arc::clone(&identity)), expiry_secs);
+        let credentials = PeerCredentials::new(
+            certificates,
+            Side::Client,
+            Some(Arc::clone(&identity)),
+            expiry_secs,
+        );
         let stream = self.shared.track(current, credentials, Box::new(stream));
         let hosts = current.files.bind_names.then(|| CertifiedHosts::new(leaf));
         let host_check =
@@ -127,7 +135,7 @@ impl TlsAcceptor {
         })
     }
 
-    /// Completes the handshake of a connection from which `first` was already read.
+    /// Completes the handshake of a connection from which `first_bytes` were already read.
     async fn accept_tls(
         &self,
         stream: Box<dyn Stream>,
@@ -197,7 +205,8 @@ async fn reject_plaintext(mut stream: Box<dyn Stream>) {
     }
 }
 
-/// Enough bytes to recognize other protocols, and fewer than any `ClientHello`.
+/// The number of bytes to read for protocol detection. Enough to recognize other protocols, and
+/// fewer than in any `ClientHello`.
 const SNIFF_BYTES: usize = 16;
 /// The first byte of a TLS handshake record.
 const TLS_HANDSHAKE: u8 = 0x16;

@@ -22,7 +22,7 @@ use super::trust::{Side, TrustStore, unix_time};
 pub(super) struct TlsConfigs {
     pub(super) client: Arc<ClientConfig>,
     pub(super) server: Arc<ServerConfig>,
-    /// For ports that also accept clients without a certificate.
+    /// The server configuration for ports that also accept clients without a certificate.
     pub(super) anonymous_server: Arc<ServerConfig>,
     pub(super) trust_store: TrustStore,
     /// The certificate of this process.
@@ -42,8 +42,8 @@ impl TlsConfigs {
         let provider = Arc::new(provider);
         let chain = parse_certificates(&pem.certificate)
             .map_err(|error| TlsError::file(&files.certificate, error))?;
-        let ca_certs =
-            parse_certificates(&pem.ca_certs).map_err(|error| TlsError::file(&files.ca_certs, error))?;
+        let ca_certs = parse_certificates(&pem.ca_certs)
+            .map_err(|error| TlsError::file(&files.ca_certs, error))?;
         let trust_store = TrustStore::new(&ca_certs, &provider)
             .map_err(|error| TlsError::file(&files.ca_certs, error))?;
         trust_store.check(&chain, Side::Client, &*env.clock).map_err(|reason| {
@@ -51,12 +51,19 @@ impl TlsConfigs {
             TlsError::InvalidCertificate { path, ca_path, reason }
         })?;
         let key = parse_private_key(&pem.key).map_err(|error| TlsError::file(&files.key, error))?;
-        let time_provider: Arc<dyn TimeProvider> = Arc::new(WallClockProvider(Arc::clone(&env.clock)));
+        let time_provider: Arc<dyn TimeProvider> =
+            Arc::new(WallClockProvider(Arc::clone(&env.clock)));
         let providers = (provider, time_provider);
-        let configs = client_config(&chain, &key, &trust_store, providers.clone()).and_then(|client| {
-            let server = server_config(&chain, &key, &trust_store.client_verifier, providers.clone())?;
-            Ok((client, server, server_config(&chain, &key, &trust_store.optional_client_verifier, providers)?))
-        });
+        let configs =
+            client_config(&chain, &key, &trust_store, providers.clone()).and_then(|client| {
+                let server =
+                    server_config(&chain, &key, &trust_store.client_verifier, providers.clone())?;
+                Ok((
+                    client,
+                    server,
+                    server_config(&chain, &key, &trust_store.optional_client_verifier, providers)?,
+                ))
+            });
         let (client, server, anonymous_server) = configs.map_err(|error| match error {
             Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => TlsError::file(
                 &files.key,
@@ -71,7 +78,11 @@ impl TlsConfigs {
             provider: name,
             cert_expires: trust_store.expiry_secs(&chain[0]),
             own_certificate: chain[0].clone(),
-            ca_expires: ca_certs.iter().map(|ca_cert| trust_store.expiry_secs(ca_cert)).min().unwrap_or(u64::MAX),
+            ca_expires: ca_certs
+                .iter()
+                .map(|ca_cert| trust_store.expiry_secs(ca_cert))
+                .min()
+                .unwrap_or(u64::MAX),
             trust_store,
         })
     }

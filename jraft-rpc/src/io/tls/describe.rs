@@ -6,7 +6,8 @@ use tokio_rustls::rustls::{AlertDescription, CertificateError, Error, InvalidMes
 
 use crate::io::RejectedCertificate;
 
-/// Replaces the message of `error` with its description, and marks certificate errors.
+/// Replaces the message of `error` with a description for operators. Certificate errors are wrapped
+/// in [`RejectedCertificate`].
 pub(super) fn translate_error(kind: io::ErrorKind, error: &io::Error) -> io::Error {
     let is_certificate_error = matches!(
         error.get_ref().and_then(|error| error.downcast_ref()),
@@ -79,7 +80,8 @@ pub(super) fn describe_certificate_error(error: &CertificateError) -> String {
         }
         CertificateError::NotValidForNameContext { expected, presented } => {
             let expected = expected.to_str();
-            let presented_names = if presented.is_empty() { "none".to_owned() } else { presented.join(", ") };
+            let presented_names =
+                if presented.is_empty() { "none".to_owned() } else { presented.join(", ") };
             format!(
                 "is not valid for {expected}; it needs that name as a subjectAltName (has: \
                  {presented_names}; the common name is ignored)"

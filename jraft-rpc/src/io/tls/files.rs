@@ -64,7 +64,8 @@ impl TlsFiles {
         }
     }
 
-    /// Lists the certificates that count as members. Default: every certificate of the trusted CAs.
+    /// Lists the certificates that count as members. Default: every certificate signed by a trusted
+    /// CA.
     ///
     /// Each entry is a subject alternative name: a DNS name, an IP address or a URI. A URI that ends
     /// in `*`, such as `spiffe://prod/orders/*`, matches by prefix. DNS names are compared literally,

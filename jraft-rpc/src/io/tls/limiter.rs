@@ -1,8 +1,8 @@
 //! Rate-limits TLS handshakes, so that a flood of them does not delay heartbeats.
 //!
 //! A handshake occupies the event loop for up to a millisecond. Handshakes run one step (one poll)
-//! at a time, and each step is followed by a pause four times as long. Together they use at most a
-//! fifth of the event loop.
+//! at a time, and each step is followed by a pause four times as long. Together they therefore use
+//! at most 20% of the event loop's time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::{Future, poll_fn};
@@ -24,7 +24,7 @@ pub(super) struct HandshakeLimiter {
     /// The permit to run a step, granted in FIFO order.
     step_permit: Semaphore,
     /// A queue for hosts from which no member has connected. Only its head competes for
-    /// `step_permit`, so a member waits behind at most one such host.
+    /// `step_permit`, so a member waits behind at most one handshake from these hosts.
     unknown_hosts: Semaphore,
     /// Queues by source host, so that a flood delays other hosts by one step at most.
     hosts: Mutex<BTreeMap<String, Weak<HostQueues>>>,
@@ -35,8 +35,10 @@ pub(super) struct HandshakeLimiter {
 
 /// The handshakes of one source host. Only the head of each queue competes with other hosts.
 struct HostQueues {
+    /// The queue for the first step of a handshake.
     new: Semaphore,
-    /// Separate, so that a handshake waits behind a flood only once.
+    /// The queue for later steps. It is separate, so that a handshake waits behind a flood only
+    /// once.
     started: Semaphore,
 }
 
@@ -52,7 +54,7 @@ impl HandshakeLimiter {
         }
     }
 
-    /// Drives the `handshake` with the client at address `from` to completion.
+    /// Runs `handshake` to completion, one step at a time. `client_addr` selects its queue.
     pub(super) async fn run<T>(&self, client_addr: &str, handshake: impl Future<Output = T>) -> T {
         let mut handshake = pin!(handshake);
         let is_member_host = self.member_hosts.lock().contains(address_host(client_addr));
@@ -79,7 +81,9 @@ impl HandshakeLimiter {
     /// Gives future handshakes from this host priority over those from unknown hosts.
     pub(super) fn record_member_host(&self, client_addr: &str) {
         let mut member_hosts = self.member_hosts.lock();
-        if member_hosts.len() < MAX_MEMBER_HOSTS && !member_hosts.contains(address_host(client_addr)) {
+        if member_hosts.len() < MAX_MEMBER_HOSTS
+            && !member_hosts.contains(address_host(client_addr))
+        {
             member_hosts.insert(address_host(client_addr).to_owned());
         }
     }
@@ -97,7 +101,8 @@ impl HandshakeLimiter {
 
     async fn wait_for_next_step(&self) {
         let next_step_at = MonoTime::from_nanos(self.next_step_at.load(Ordering::Relaxed));
-        // Shorter pauses accumulate: timers are too coarse for them, and most steps do no work.
+        // Pauses below `MIN_PAUSE` are accumulated instead of slept, because timers are too coarse
+        // for them and most steps do no work.
         if next_step_at.since(self.env.clock.now()) >= MIN_PAUSE {
             self.env.clock.sleep_until(next_step_at).await;
         }
@@ -172,7 +177,7 @@ mod tests {
         (HandshakeLimiter::new(env), clock)
     }
 
-    /// A handshake that takes a millisecond.
+    /// Simulates a handshake that takes a millisecond.
     async fn fake_handshake(clock: &ManualClock) {
         clock.0.fetch_add(1_000_000, Ordering::Relaxed);
     }
@@ -196,8 +201,9 @@ mod tests {
         addresses: &[String],
     ) -> usize {
         let order = &Mutex::new(Vec::new());
-        let run_handshake =
-            |address| limiter.run(address, fake_handshake(clock)).map(move |()| order.lock().push(address));
+        let run_handshake = |address| {
+            limiter.run(address, fake_handshake(clock)).map(move |()| order.lock().push(address))
+        };
         block_on(join_all(addresses.iter().map(String::as_str).map(run_handshake)));
         let order = order.lock();
         order.iter().position(|address| *address == addresses[addresses.len() - 1]).unwrap()

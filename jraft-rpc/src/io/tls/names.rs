@@ -39,8 +39,7 @@ pub(super) fn identify(certificate: &CertificateDer<'_>, files: &TlsFiles) -> Id
     let Ok(certificate) = EndEntityCert::try_from(certificate) else { return identity };
     let names = certificate.valid_uri_names().chain(certificate.valid_dns_names());
     identity.names = names.map(str::to_owned).collect();
-    let is_listed =
-        |names: &[String]| names.iter().any(|entry| matches_entry(&certificate, entry));
+    let is_listed = |names: &[String]| names.iter().any(|entry| matches_entry(&certificate, entry));
     identity.is_member = files.members.is_empty() || is_listed(&files.members);
     identity.is_admin = match &files.admins[..] {
         [] => identity.is_member,
@@ -51,7 +50,8 @@ pub(super) fn identify(certificate: &CertificateDer<'_>, files: &TlsFiles) -> Id
 
 /// Checks that the server of an outgoing connection is a member.
 ///
-/// Its responses count as votes and acknowledgements, so `members` applies to it as well.
+/// The server's responses count as votes and acknowledgements, so `members` applies to servers as
+/// well as to clients.
 pub(super) fn check_server(
     certificate: &CertificateDer<'_>,
     files: &TlsFiles,

@@ -64,12 +64,13 @@ impl TlsNet {
         !self.shared.current().files.members.is_empty()
     }
 
-    /// Returns the name that clients connecting to `host` will verify, if this process's
-    /// certificate lacks it. Such clients cannot connect.
+    /// Checks that this process's certificate has the name that clients verify when they connect to
+    /// `host`. Returns that name if it is missing, in which case these clients cannot connect.
     pub fn missing_name(&self, host: &str) -> Option<String> {
         let current = self.shared.current();
         let name = current.files.server_name.as_deref().unwrap_or(host);
-        (!CertifiedHosts::new(current.configs.own_certificate.clone()).contains(name)).then(|| name.to_owned())
+        (!CertifiedHosts::new(current.configs.own_certificate.clone()).contains(name))
+            .then(|| name.to_owned())
     }
 }
 
@@ -105,7 +106,7 @@ impl Net for TlsNet {
             let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
             let leaf = certificates.first().ok_or(io::ErrorKind::InvalidData)?;
             check_server(leaf, &current.files).map_err(certificate_error)?;
-            // With a shared `server_name`, the handshake has not checked the host.
+            // If `server_name` is set, the handshake has verified that name instead of the host.
             if current.files.bind_names && !CertifiedHosts::new(leaf.clone()).contains(to.host()) {
                 let reason =
                     format!("`bind_names` is set, and the server has no certificate for {to}");

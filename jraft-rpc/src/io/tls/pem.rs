@@ -39,5 +39,5 @@ fn read_file(path: &Path) -> Result<Vec<u8>, TlsError> {
     Ok(bytes)
 }
 
-/// Large enough for more than a hundred CA certificates.
+/// Maximum size of each file. Large enough for more than a hundred CA certificates.
 const MAX_FILE_BYTES: u64 = 1 << 20;

@@ -19,9 +19,9 @@ pub(super) struct PeerCredentials {
     /// The peer's certificate chain, leaf first. Empty for a plaintext connection.
     pub(super) certificates: Vec<CertificateDer<'static>>,
     pub(super) side: Side,
-    /// The roles of a client, as determined at the handshake.
+    /// The names and roles of a client, as determined during the handshake.
     pub(super) identity: Option<Arc<Identity>>,
-    /// The expiry of its certificate, in seconds since the Unix epoch.
+    /// The expiry of the peer's certificate, in seconds since the Unix epoch.
     pub(super) expiry_secs: u64,
     close_state: Mutex<CloseState>,
 }
@@ -52,7 +52,7 @@ impl PeerCredentials {
         reader.into_iter().for_each(Waker::wake);
     }
 
-    /// Returns the reason if the connection is revoked, and registers `reader` for a later
+    /// Returns the reason if the connection is revoked. Registers `reader` to be woken by a later
     /// revocation.
     fn poll_revoked(&self, reader: &Waker) -> Option<String> {
         let mut close_state = self.close_state.lock();

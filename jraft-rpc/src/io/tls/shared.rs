@@ -1,5 +1,5 @@
-//! The active TLS configuration: reloads certificates, and revokes connections that they no longer
-//! allow.
+//! The active TLS configuration. Reloads the certificate files, and revokes connections that the
+//! new configuration does not allow.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -45,7 +45,8 @@ impl ActiveConfig {
         Ok(Arc::new(Self { files, configs, pem }))
     }
 
-    /// Returns a reason if this configuration would reject `peer` or give it different roles.
+    /// Returns the reason for revoking a connection, if this configuration would reject `peer` or
+    /// give it different roles.
     fn revocation_reason(&self, peer: &PeerCredentials, env: &Env) -> Option<String> {
         let Some(certificate) = peer.certificates.first() else {
             let is_allowed = match peer.side {
@@ -54,7 +55,9 @@ impl ActiveConfig {
             };
             return (!is_allowed).then(|| "plaintext connections are no longer allowed".to_owned());
         };
-        if let Err(reason) = self.configs.trust_store.check(&peer.certificates, peer.side, &*env.clock) {
+        if let Err(reason) =
+            self.configs.trust_store.check(&peer.certificates, peer.side, &*env.clock)
+        {
             return Some(format!("peer certificate {reason}"));
         }
         if peer.side == Side::Server {
@@ -117,7 +120,7 @@ impl Shared {
         self.recheck_peers(|peer| was_reloaded || peer.expiry_secs < now);
     }
 
-    /// Reloads the files if they have changed and are valid. Returns whether it did.
+    /// Reloads the files if they have changed and are valid. Returns whether they were reloaded.
     fn reload(&self) -> bool {
         let current = self.current();
         if PemFiles::read(&current.files).is_ok_and(|pem| pem == current.pem) {
@@ -147,7 +150,8 @@ impl Shared {
         }
     }
 
-    /// Installs reloaded files, unless [`Self::change`] ran meanwhile: its lists must not be undone.
+    /// Replaces the configuration `old` with `new`, and returns `true`. Does nothing if
+    /// [`Self::change`] has replaced `old` in the meantime, because that change must not be undone.
     fn replace_if_unchanged(&self, old: &Arc<ActiveConfig>, new: &Arc<ActiveConfig>) -> bool {
         let mut current = self.current.lock();
         let is_unchanged = Arc::ptr_eq(&current, old);
@@ -162,7 +166,8 @@ impl Shared {
     fn recheck_peers(&self, needs_check: impl Fn(&PeerCredentials) -> bool) {
         let current = self.current();
         let peers: Vec<_> = self.peers.lock().iter().filter_map(Weak::upgrade).collect();
-        // Spread out the revocations, because each client reconnects at once and needs a handshake.
+        // Spread out the revocations, because each client reconnects immediately and needs a
+        // handshake.
         let pause = (MAX_REVOKE_DURATION / u32::try_from(peers.len()).unwrap_or(u32::MAX).max(1))
             .min(MAX_REVOKE_INTERVAL);
         for peer in peers.iter().filter(|peer| needs_check(peer)) {
@@ -211,5 +216,6 @@ impl Shared {
 const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum pause between two revocations.
 const MAX_REVOKE_INTERVAL: Duration = Duration::from_millis(10);
-/// Maximum total of the pauses. With thousands of connections, each pause is shorter.
+/// Maximum total duration of the pauses between revocations. With thousands of connections, each
+/// pause is shortened to meet this limit.
 const MAX_REVOKE_DURATION: Duration = Duration::from_secs(40);

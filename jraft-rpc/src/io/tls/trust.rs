@@ -73,10 +73,17 @@ impl TrustStore {
         })
     }
 
-    fn verify(&self, chain: &[CertificateDer<'_>], side: Side, time: UnixTime) -> Result<(), Error> {
+    fn verify(
+        &self,
+        chain: &[CertificateDer<'_>],
+        side: Side,
+        time: UnixTime,
+    ) -> Result<(), Error> {
         let (leaf, intermediates) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
         match side {
-            Side::Client => self.client_verifier.verify_client_cert(leaf, intermediates, time).map(drop),
+            Side::Client => {
+                self.client_verifier.verify_client_cert(leaf, intermediates, time).map(drop)
+            }
             Side::Server => verify_server_cert_signed_by_trust_anchor(
                 &ParsedCertificate::try_from(leaf)?,
                 &self.roots,
@@ -89,7 +96,8 @@ impl TrustStore {
 
     /// Returns the expiry of a certificate, in seconds since the Unix epoch.
     ///
-    /// webpki exposes it only in an error, so this verifies the certificate at the maximum time.
+    /// webpki exposes the expiry only in an error, so this function verifies the certificate at the
+    /// maximum possible time.
     pub(super) fn expiry_secs(&self, certificate: &CertificateDer<'_>) -> u64 {
         let time = UnixTime::since_unix_epoch(Duration::from_secs(u64::MAX));
         match self.verify(std::slice::from_ref(certificate), Side::Client, time) {
