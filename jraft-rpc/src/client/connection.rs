@@ -308,7 +308,7 @@ impl Connection {
     }
 
     /// Records that the server processed none of the pending calls, so that they fail as not sent.
-    pub(super) fn mark_nothing_delivered(&self) {
+    pub(super) fn mark_calls_undelivered(&self) {
         let mut state = self.state.lock();
         if state.phase == Phase::Up {
             state.phase = Phase::Connecting;

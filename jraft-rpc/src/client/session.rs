@@ -134,7 +134,7 @@ impl Connection {
             reason = self.read_responses(read_half) => reason,
             error = write_loop(self, write_half) => error.into(),
             reason = self.send_heartbeats() => reason.into(),
-            reason = self.check_when_suspected() => reason.into(),
+            reason = self.check_liveness_on_suspicion() => reason.into(),
             reason = self.close_with_sibling() => reason.into(),
             reason = self.detect_address_change(addresses) => reason.into(),
         }
@@ -166,7 +166,7 @@ impl Connection {
                     Ok(None) => break,
                     Err(error) => {
                         if is_tls_required(&error) {
-                            self.mark_nothing_delivered();
+                            self.mark_calls_undelivered();
                         }
                         return error.into();
                     }
@@ -263,7 +263,7 @@ impl Connection {
     ///
     /// After a partition, TCP retransmits with exponential backoff, which delays all queued data.
     /// Reconnecting recovers faster.
-    async fn check_when_suspected(&self) -> String {
+    async fn check_liveness_on_suspicion(&self) -> String {
         loop {
             self.signals.suspect.notified().await;
             // Data may have been received since the signal was sent.

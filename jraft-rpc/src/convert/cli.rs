@@ -83,11 +83,8 @@ pub(super) fn decode(class: Class, content: &Bytes) -> Result<CliRequest, Decode
         Class::RemovePeerRequest => {
             let message: pb::RemovePeerRequest = parse_message(content)?;
             let removed_peer = parse_peer("peer_id", message.peer_id.as_deref())?;
-            (
-                message.group_id,
-                parse_leader(message.leader_id)?,
-                CliCommand::RemovePeer(removed_peer),
-            )
+            let command = CliCommand::RemovePeer(removed_peer);
+            (message.group_id, parse_leader(message.leader_id)?, command)
         }
         Class::ChangePeersRequest => {
             let message: pb::ChangePeersRequest = parse_message(content)?;
@@ -102,29 +99,20 @@ pub(super) fn decode(class: Class, content: &Bytes) -> Result<CliRequest, Decode
         Class::RemoveLearnersRequest => {
             let message: pb::RemoveLearnersRequest = parse_message(content)?;
             let learners = parse_peers("learners", &message.learners)?;
-            (
-                message.group_id,
-                parse_leader(message.leader_id)?,
-                CliCommand::RemoveLearners(learners),
-            )
+            let command = CliCommand::RemoveLearners(learners);
+            (message.group_id, parse_leader(message.leader_id)?, command)
         }
         Class::ResetLearnersRequest => {
             let message: pb::ResetLearnersRequest = parse_message(content)?;
             let learners = parse_peers("learners", &message.learners)?;
-            (
-                message.group_id,
-                parse_leader(message.leader_id)?,
-                CliCommand::ResetLearners(learners),
-            )
+            let command = CliCommand::ResetLearners(learners);
+            (message.group_id, parse_leader(message.leader_id)?, command)
         }
         Class::TransferLeaderRequest => {
             let message: pb::TransferLeaderRequest = parse_message(content)?;
             let transferee = parse_optional_peer("peer_id", message.peer_id.as_deref())?;
-            (
-                message.group_id,
-                parse_leader(message.leader_id)?,
-                CliCommand::TransferLeader(transferee),
-            )
+            let command = CliCommand::TransferLeader(transferee);
+            (message.group_id, parse_leader(message.leader_id)?, command)
         }
         Class::ResetPeerRequest => {
             let message: pb::ResetPeerRequest = parse_message(content)?;
@@ -134,20 +122,13 @@ pub(super) fn decode(class: Class, content: &Bytes) -> Result<CliRequest, Decode
         }
         Class::SnapshotRequest => {
             let message: pb::SnapshotRequest = parse_message(content)?;
-            (
-                message.group_id,
-                parse_optional_peer("peer_id", message.peer_id.as_deref())?,
-                CliCommand::Snapshot,
-            )
+            let target = parse_optional_peer("peer_id", message.peer_id.as_deref())?;
+            (message.group_id, target, CliCommand::Snapshot)
         }
         _ => return Err(DecodeError::invalid("not a CLI request")),
     };
-    Ok(CliRequest {
-        group: parse_group(group_id.as_deref())?,
-        peer: target,
-        command,
-        caller: String::new(),
-    })
+    let group = parse_group(group_id.as_deref())?;
+    Ok(CliRequest { group, peer: target, command, caller: String::new() })
 }
 
 /// Returns the class of the response to `command`.

@@ -51,6 +51,9 @@ impl EncodedRequest {
     }
 
     /// Returns the frame as one contiguous buffer, for tests and tools.
+    ///
+    /// # Panics
+    /// Panics if the class name, the bolt header or the content is too long for its length field.
     pub fn to_frame(&self, id: i32, timeout_ms: i32) -> Bytes {
         let mut out = OutQueue::default();
         self.clone().put(&mut out, id, timeout_ms);

@@ -18,28 +18,11 @@ use crate::bolt::{Class, FixedHeader, ResponseFrame, ResponseStatus};
 pub fn encode_response(out: &mut impl BufMut, id: i32, codec: u8, response: &RaftResponse) {
     match response {
         RaftResponse::Ping => {
-            let success_response =
-                pb::ErrorResponse { error_code: Some(0), error_msg: Some("OK".to_owned()) };
-            put_response(out, id, codec, Class::ErrorResponse, &success_response);
+            let pong = pb::ErrorResponse { error_code: Some(0), error_msg: Some("OK".to_owned()) };
+            put_response(out, id, codec, Class::ErrorResponse, &pong);
         }
         RaftResponse::RequestVote(vote) => {
-            let term = Some(vote.term.0.cast_signed());
-            let granted = Some(vote.granted);
-            let incarnation = Some(vote.incarnation).filter(|incarnation| *incarnation != 0);
-            let rejection = vote.rejection.map(|rejection| rejection as u32);
-            let report = ReportFields::from_report(vote.report);
-            let vote = pb::RequestVoteResponse {
-                term,
-                granted,
-                error_response: None,
-                incarnation,
-                rejection,
-                protocol_version: report.protocol_version,
-                app_version: report.app_version,
-                wall_ms: report.wall_ms,
-                halted_at: report.halted_at,
-            };
-            put_response(out, id, codec, Class::RequestVoteResponse, &vote);
+            put_response(out, id, codec, Class::RequestVoteResponse, &to_pb_vote_response(vote));
         }
         RaftResponse::AppendEntries(append) => {
             let report = ReportFields::from_report(append.report);
@@ -70,32 +53,41 @@ pub fn encode_response(out: &mut impl BufMut, id: i32, codec: u8, response: &Raf
             put_response(out, id, codec, Class::GetLeaderResponse, &leader);
         }
         RaftResponse::ReadIndex(read) => {
-            put_response(
-                out,
-                id,
-                codec,
-                Class::ReadIndexResponse,
-                &read_index::to_pb_response(*read),
-            );
+            let message = read_index::to_pb_response(*read);
+            put_response(out, id, codec, Class::ReadIndexResponse, &message);
         }
         RaftResponse::InstallSnapshot(install) => {
             let install = snapshot::to_pb_install_response(*install);
             put_response(out, id, codec, Class::InstallSnapshotResponse, &install);
         }
         RaftResponse::GetFile(chunk) => {
-            put_response(
-                out,
-                id,
-                codec,
-                Class::GetFileResponse,
-                &snapshot::to_pb_file_response(chunk),
-            );
+            let message = snapshot::to_pb_file_response(chunk);
+            put_response(out, id, codec, Class::GetFileResponse, &message);
         }
         RaftResponse::Cli(response) => {
             let (class, content) = cli::encode_response(response);
             FixedHeader::put_success(out, id, codec, class.name(), content.len());
             out.put_slice(&content);
         }
+    }
+}
+
+fn to_pb_vote_response(vote: &RequestVoteResponse) -> pb::RequestVoteResponse {
+    let term = Some(vote.term.0.cast_signed());
+    let granted = Some(vote.granted);
+    let incarnation = Some(vote.incarnation).filter(|incarnation| *incarnation != 0);
+    let rejection = vote.rejection.map(|rejection| rejection as u32);
+    let report = ReportFields::from_report(vote.report);
+    pb::RequestVoteResponse {
+        term,
+        granted,
+        error_response: None,
+        incarnation,
+        rejection,
+        protocol_version: report.protocol_version,
+        app_version: report.app_version,
+        wall_ms: report.wall_ms,
+        halted_at: report.halted_at,
     }
 }
 
@@ -271,7 +263,7 @@ fn decode_append(content: &Bytes) -> Result<RaftResponse, ResponseError> {
     check_error_response(append.error_response)?;
     let last_log_index = append
         .last_log_index
-        .map(|last_log_index| parse_index("last_log_index", Some(last_log_index)))
+        .map(|index| parse_index("last_log_index", Some(index)))
         .transpose()?;
     let fields = ReportFields {
         protocol_version: append.protocol_version,

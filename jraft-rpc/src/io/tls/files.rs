@@ -67,9 +67,10 @@ impl TlsFiles {
     /// Lists the certificates that count as members. Default: every certificate signed by a trusted
     /// CA.
     ///
-    /// Each entry is a subject alternative name: a DNS name, an IP address or a URI. A URI that ends
-    /// in `*`, such as `spiffe://prod/orders/*`, matches by prefix. DNS names are compared literally,
-    /// ignoring case: a certificate for `*.example.com` matches only the entry `*.example.com`.
+    /// Each entry is a subject alternative name: a DNS name, an IP address or a URI. A URI that
+    /// ends in `*`, such as `spiffe://prod/orders/*`, matches by prefix. DNS names are compared
+    /// literally, ignoring case: a certificate for `*.example.com` matches only the entry
+    /// `*.example.com`.
     ///
     /// The list applies in both directions. Requests of the Raft protocol are accepted only from
     /// these certificates, and outgoing connections fail unless the server presents one of them.
