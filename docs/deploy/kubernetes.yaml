@@ -27,13 +27,13 @@ spec:
         image: counter-server
         env:
         # The initial configuration. Set it to "-" after bootstrap, to prevent a second bootstrap.
-        - {name: FOUNDERS, value: "orders-0.orders:8081,orders-1.orders:8081,orders-2.orders:8081"}
+        - {name: INITIAL_CONF, value: "orders-0.orders:8081,orders-1.orders:8081,orders-2.orders:8081"}
         command: [sh, -c]
         args:
         - |
           ME=$HOSTNAME.orders:8081
-          case $FOUNDERS in *$ME*) ;; *) FOUNDERS=- ;; esac       # other pods wait to be added
-          exec counter-server /data orders $ME $FOUNDERS --listen 0.0.0.0:8081 --status 0.0.0.0:9090 $TLS $PLAIN
+          case $INITIAL_CONF in *$ME*) ;; *) INITIAL_CONF=- ;; esac  # other pods wait to be added
+          exec counter-server /data orders $ME $INITIAL_CONF --listen 0.0.0.0:8081 --status 0.0.0.0:9090 $TLS $PLAIN
         ports: [{name: raft, containerPort: 8081}, {name: status, containerPort: 9090}]
         livenessProbe: {httpGet: {path: /livez, port: status}, periodSeconds: 10, timeoutSeconds: 6, failureThreshold: 6}
         readinessProbe: {httpGet: {path: /readyz, port: status}, periodSeconds: 2}

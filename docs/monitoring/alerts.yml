@@ -169,7 +169,7 @@ groups:
     labels: {severity: ticket}
     annotations:
       summary: "The state machine of {{ $labels.node }} lags the commit index by {{ $value | humanize }} entries."
-      description: "It is too slow for the load, or a command has halted it. See docs/operations.md."
+      description: "It is too slow for the load, or a command has halted it. See 'Halted state machines' in docs/operations.md."
 
   - alert: JraftMemberNotReady
     expr: (jraft_ready == 0 and jraft_voters > 0) and on (group) max by (group) (jraft_ready) == 1

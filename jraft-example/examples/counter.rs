@@ -9,8 +9,8 @@ struct Counter(i64);
 impl App for Counter {
     type Cmd = i64;
     type Out = i64;
-    fn apply(&mut self, add: i64) -> i64 {
-        self.0 += add;
+    fn apply(&mut self, delta: i64) -> i64 {
+        self.0 += delta;
         self.0
     }
 }
@@ -21,14 +21,14 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let builder = RaftGroupService::builder("counter", me).initial_conf(peers).data_dir(data);
     let service = builder.start_app(Counter::default()).await?;
     for line in stdin().lines() {
-        let answer = match line?.trim() {
+        let result = match line?.trim() {
             "get" => service.handle().read(|counter| counter.0).await.map_err(|e| e.to_string()),
             number => match number.parse() {
-                Ok(add) => service.handle().propose(add).await.map_err(|e| e.to_string()),
+                Ok(delta) => service.handle().propose(delta).await.map_err(|e| e.to_string()),
                 Err(error) => Err(error.to_string()),
             },
         };
-        answer.map_or_else(|error| println!("{error}"), |total| println!("{total}"));
+        result.map_or_else(|error| println!("{error}"), |total| println!("{total}"));
     }
     service.shutdown().await;
     Ok(())

@@ -81,9 +81,9 @@ async fn main() -> Result<(), Box<dyn Error>> {
         match line?.trim().parse() {
             Ok(number) => match add(service.node(), &runtime.user_client(), number).await {
                 Ok(total) => println!("{total}"),
-                Err(reason) => println!("{reason}"),
+                Err(error) => println!("{error}"),
             },
-            Err(reason) => println!("{reason}"),
+            Err(error) => println!("{error}"),
         }
     }
     service.shutdown().await;

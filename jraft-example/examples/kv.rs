@@ -13,7 +13,7 @@
 //! curl 127.0.0.1:9082/kv/greeting                  # hello
 //! curl 127.0.0.1:9083/watch/greeting &             # returns when the value changes
 //! curl -X DELETE 127.0.0.1:9082/kv/greeting
-//! curl -X POST 127.0.0.1:9081/snapshot             # by default, once an hour
+//! curl -X POST 127.0.0.1:9081/snapshot             # also automatic, once an hour
 //! ```
 //!
 //! The store survives the loss of one member, and loses no data if all are killed and restarted.
@@ -47,41 +47,43 @@ impl App for Store {
 type Member = State<AppHandle<Store>>;
 type Response = Result<String, (StatusCode, String)>;
 
-fn failed(error: impl Into<ProposeError>) -> (StatusCode, String) {
+fn http_error(error: impl Into<ProposeError>) -> (StatusCode, String) {
     let error = error.into();
     let status = StatusCode::from_u16(error.http_status()).expect("valid HTTP status");
     (status, format!("{error}\n"))
 }
 
 async fn read(store: Member, Path(key): Path<String>) -> Response {
-    let value = store.read(move |store| store.0.get(&key).cloned()).await.map_err(failed)?;
+    let value = store.read(move |store| store.0.get(&key).cloned()).await.map_err(http_error)?;
     value.ok_or_else(|| (StatusCode::NOT_FOUND, "no such key\n".to_owned()))
 }
 
 async fn write(store: Member, Path(key): Path<String>, value: String) -> Response {
-    store.propose((key, Some(value))).await.map_err(failed)?;
+    store.propose((key, Some(value))).await.map_err(http_error)?;
     Ok("written\n".to_owned())
 }
 
 async fn remove(store: Member, Path(key): Path<String>) -> Response {
-    store.propose((key, None)).await.map_err(failed)?;
+    store.propose((key, None)).await.map_err(http_error)?;
     Ok("removed\n".to_owned())
 }
 
 async fn watch(store: Member, Path(key): Path<String>) -> Response {
     let name = key.clone();
-    let old = store.read(move |store| store.0.get(&name).cloned()).await.map_err(failed)?;
+    let old_value =
+        store.read(move |store| store.0.get(&name).cloned()).await.map_err(http_error)?;
     let changed = store.wait_for(move |store| {
-        let new = store.0.get(&key);
-        (new != old.as_ref()).then(|| new.cloned())
+        let new_value = store.0.get(&key);
+        (new_value != old_value.as_ref()).then(|| new_value.cloned())
     });
-    Ok(changed.await.map_err(failed)?.unwrap_or_else(|| "removed\n".to_owned()))
+    Ok(changed.await.map_err(http_error)?.unwrap_or_else(|| "removed\n".to_owned()))
 }
 
 async fn snapshot(store: Member) -> Response {
-    let last = store.node().snapshot().await;
-    let last = last.map_err(|error| (StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n")))?;
-    Ok(format!("saved up to entry {}\n", last.index))
+    let last_entry = store.node().snapshot().await;
+    let last_entry =
+        last_entry.map_err(|error| (StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n")))?;
+    Ok(format!("saved up to entry {}\n", last_entry.index))
 }
 
 #[tokio::main]
@@ -96,10 +98,10 @@ async fn main() -> Result<(), Box<dyn Error>> {
         .route("/snapshot", post(snapshot))
         .with_state(service.handle().clone());
     let listener = tokio::net::TcpListener::bind(&http).await?;
-    println!("open at http://{http}");
+    println!("listening on http://{http}");
     let mut terminate = signal(SignalKind::terminate())?; // from systemd, Docker or Kubernetes
     tokio::select! {
-        ended = async { axum::serve(listener, routes).await } => ended?,
+        result = async { axum::serve(listener, routes).await } => result?,
         error = service.stopped() => return Err(error.into()),
         _ = tokio::signal::ctrl_c() => {}
         _ = terminate.recv() => {}

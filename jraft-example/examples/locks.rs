@@ -43,16 +43,16 @@ struct Locks {
 struct Lock {
     owner: String,
     token: u64,
-    until: GroupTime,
+    expires_at: GroupTime,
 }
 
 #[derive(Serialize, Deserialize)]
 enum Command {
-    /// Acquires or renews a lock for `time` from now.
+    /// Acquires or renews a lock for `ttl` from now.
     Acquire {
         name: String,
         owner: String,
-        time: Duration,
+        ttl: Duration,
     },
     Release {
         name: String,
@@ -67,11 +67,11 @@ impl App for Locks {
 
     fn apply(&mut self, command: Command) -> Option<Lock> {
         match command {
-            Command::Acquire { name, owner, time } => {
-                let new = Lock { owner: owner.clone(), token: self.index, until: self.now };
+            Command::Acquire { name, owner, ttl } => {
+                let new = Lock { owner: owner.clone(), token: self.index, expires_at: self.now };
                 let lock = self.held.entry(name).or_insert(new);
                 if lock.owner == owner {
-                    lock.until = self.now + time;
+                    lock.expires_at = self.now + ttl;
                 }
                 Some(lock.clone())
             }
@@ -83,21 +83,21 @@ impl App for Locks {
     }
 
     /// Expires locks. Called before each command and at the time returned by `wake_at`.
-    fn on_time(&mut self, now: &ApplyContext) {
-        self.now = now.time;
-        self.index = now.id.index.0;
-        self.held.retain(|_, lock| lock.until > now.time);
+    fn on_time(&mut self, context: &ApplyContext) {
+        self.now = context.time;
+        self.index = context.id.index.0;
+        self.held.retain(|_, lock| lock.expires_at > context.time);
     }
 
     fn wake_at(&self) -> Option<GroupTime> {
-        self.held.values().map(|lock| lock.until).min()
+        self.held.values().map(|lock| lock.expires_at).min()
     }
 }
 
 type Member = State<AppHandle<Locks>>;
 type Response = Result<String, (StatusCode, String)>;
 
-fn failed(error: impl Into<ProposeError>) -> (StatusCode, String) {
+fn http_error(error: impl Into<ProposeError>) -> (StatusCode, String) {
     let error = error.into();
     let status = StatusCode::from_u16(error.http_status()).expect("valid HTTP status");
     (status, format!("{error}\n"))
@@ -114,9 +114,9 @@ async fn acquire(
             .map_err(|error| (StatusCode::BAD_REQUEST, format!("Idempotency-Key: {error}\n")))?,
         None => locks.new_request_id(),
     };
-    let time = Duration::from_secs(seconds.into());
-    let command = Command::Acquire { name, owner: owner.clone(), time };
-    match locks.propose_once(id, command).await.map_err(failed)? {
+    let ttl = Duration::from_secs(seconds.into());
+    let command = Command::Acquire { name, owner: owner.clone(), ttl };
+    match locks.propose_once(id, command).await.map_err(http_error)? {
         Some(lock) if lock.owner == owner => Ok(format!("token {}\n", lock.token)),
         Some(lock) => Err((StatusCode::CONFLICT, format!("held by {}\n", lock.owner))),
         None => Err((StatusCode::INTERNAL_SERVER_ERROR, "lock was not created\n".to_owned())),
@@ -125,13 +125,13 @@ async fn acquire(
 
 async fn release(locks: Member, Path((name, owner)): Path<(String, String)>) -> Response {
     // Releasing is idempotent, so it needs no request ID.
-    locks.propose(Command::Release { name, owner }).await.map_err(failed)?;
+    locks.propose(Command::Release { name, owner }).await.map_err(http_error)?;
     Ok("released\n".to_owned())
 }
 
 async fn free(locks: Member, Path(name): Path<String>) -> Response {
     let is_free = move |locks: &Locks| (!locks.held.contains_key(&name)).then_some(());
-    locks.wait_for(is_free).await.map_err(failed)?;
+    locks.wait_for(is_free).await.map_err(http_error)?;
     Ok("free\n".to_owned())
 }
 
@@ -147,7 +147,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         .route("/free/{name}", routing::get(free))
         .with_state(service.handle().clone());
     let listener = tokio::net::TcpListener::bind(&http).await?;
-    println!("open at http://{http}");
+    println!("listening on http://{http}");
     let mut terminate = signal(SignalKind::terminate())?; // from systemd, Docker or Kubernetes
     let shutdown_signal = async move {
         tokio::select! {
@@ -157,7 +157,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     };
     tokio::select! {
         // Requests in flight are completed first.
-        ended = async { axum::serve(listener, routes).with_graceful_shutdown(shutdown_signal).await } => ended?,
+        result = async { axum::serve(listener, routes).with_graceful_shutdown(shutdown_signal).await } => result?,
         error = service.stopped() => return Err(error.into()),
     }
     // A leader transfers leadership before it exits, so clients see no errors.
@@ -179,29 +179,29 @@ mod tests {
         if rng.below(3) == 0 {
             return Command::Release { name, owner };
         }
-        Command::Acquire { name, owner, time: Duration::from_millis(rng.within(1, 500)) }
+        Command::Acquire { name, owner, ttl: Duration::from_millis(rng.within(1, 500)) }
     }
 
     fn locks() -> Sim<Locks> {
         Sim::new(Locks::default, command)
-            .always("locks end in time", |locks| {
-                locks.held.values().all(|lock| lock.until > locks.now)
+            .always("expired locks are released", |locks| {
+                locks.held.values().all(|lock| lock.expires_at > locks.now)
             })
-            .always("tokens are indexes of commands", |locks| {
+            .always("no token exceeds the current log index", |locks| {
                 locks.held.values().all(|lock| lock.token <= locks.index)
             })
     }
 
     /// Four seeds take about a second, which is fast enough for every change.
     #[test]
-    fn locks_hold_under_faults() {
+    fn invariants_hold_under_faults() {
         locks().seeds(1..5).run();
     }
 
     /// Runs 20 seeds by default. Set `JRAFT_SIM_SEEDS=1..5000` to run more.
     #[test]
     #[ignore = "slow in a debug build"]
-    fn locks_hold_under_more_faults() {
+    fn invariants_hold_for_more_seeds() {
         locks().run();
     }
 }

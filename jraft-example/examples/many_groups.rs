@@ -15,7 +15,8 @@ use std::{collections::BTreeMap, env::args, error::Error, io::stdin, path::Path}
 use jraft_core::{App, RaftGroupService, Runtime};
 use serde::{Deserialize, Serialize};
 
-/// Determines which group owns an account, so it must be equal on all members and never change.
+/// The number of groups. It determines which group owns an account, so it must be equal on all
+/// members and never change.
 const GROUPS: usize = 4;
 
 #[derive(Default, Serialize, Deserialize)]
@@ -25,15 +26,15 @@ impl App for Accounts {
     type Cmd = (String, i64);
     type Out = i64;
 
-    fn apply(&mut self, (name, add): (String, i64)) -> i64 {
+    fn apply(&mut self, (name, delta): (String, i64)) -> i64 {
         let balance = self.0.entry(name).or_default();
-        *balance += add;
+        *balance += delta;
         *balance
     }
 }
 
 /// Returns the index of the group that owns the account.
-fn group_of(name: &str) -> usize {
+fn group_index(name: &str) -> usize {
     name.bytes().map(usize::from).sum::<usize>() % GROUPS
 }
 
@@ -54,13 +55,14 @@ async fn main() -> Result<(), Box<dyn Error>> {
     }
     for line in stdin().lines() {
         let line = line?;
-        let Some((name, Ok(add))) = line.split_once(' ').map(|(name, add)| (name, add.parse()))
+        let Some((name, Ok(delta))) =
+            line.split_once(' ').map(|(name, delta)| (name, delta.parse()))
         else {
             println!("usage: NAME NUMBER");
             continue;
         };
-        let group = &groups[group_of(name)];
-        match group.handle().propose((name.to_owned(), add)).await {
+        let group = &groups[group_index(name)];
+        match group.handle().propose((name.to_owned(), delta)).await {
             Ok(balance) => println!("{name} has {balance} in {}", group.node().group()),
             Err(error) => println!("{error}"),
         }

@@ -26,8 +26,8 @@ impl App for Counter {
     type Cmd = i64;
     type Out = i64;
 
-    fn apply(&mut self, add: i64) -> i64 {
-        self.0 += add;
+    fn apply(&mut self, delta: i64) -> i64 {
+        self.0 += delta;
         self.0
     }
 }
@@ -40,9 +40,9 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let collector = SdkLoggerProvider::builder().with_batch_exporter(exporter).build();
     // Nodes log to the target `jraft`. Without a filter, the exporter would export the logs of its
     // own requests.
-    let wanted = Targets::new().with_target("jraft", Level::INFO).with_target("otel", Level::INFO);
+    let filter = Targets::new().with_target("jraft", Level::INFO).with_target("otel", Level::INFO);
     tracing_subscriber::registry()
-        .with(wanted)
+        .with(filter)
         .with(fmt::layer())
         .with(OpenTelemetryTracingBridge::new(&collector))
         .init();

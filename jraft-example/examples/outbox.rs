@@ -8,7 +8,7 @@
 //! ```
 //!
 //! Type an order in any terminal, and the leader prints the email. If you kill the leader, the next
-//! one sends the remaining emails.
+//! leader sends the remaining emails.
 #![allow(
     clippy::print_stdout,
     clippy::disallowed_methods,
@@ -40,9 +40,9 @@ impl App for Shop {
     // `apply` runs on every member, and again after a restart, so it must not send the email.
     fn apply(&mut self, command: Command) {
         match command {
-            Command::Order(goods) => {
+            Command::Order(item) => {
                 self.orders += 1;
-                self.outbox.insert(self.orders, format!("thank you for ordering {goods}"));
+                self.outbox.insert(self.orders, format!("thank you for ordering {item}"));
             }
             Command::Sent(order) => drop(self.outbox.remove(&order)),
         }
@@ -50,21 +50,21 @@ impl App for Shop {
 }
 
 /// Sends pending emails. Spawned on every member, but active only on the leader.
-async fn send_mails(shop: AppHandle<Shop>) {
+async fn send_emails(shop: AppHandle<Shop>) {
     let send_all = |_term| async {
-        while let Ok((order, text)) = shop.wait_for(next_mail).await {
-            // Delivery is at least once: if the leader crashes between these two lines, the next
-            // one resends. The receiver can deduplicate by order number.
-            println!("mail {order}: {text}");
+        while let Ok((order, text)) = shop.wait_for(next_email).await {
+            // Delivery is at least once: if the leader crashes before `Sent` commits, the next
+            // leader resends. The receiver can deduplicate by order number.
+            println!("email {order}: {text}");
             if let Err(error) = shop.propose(Command::Sent(order)).await {
-                println!("mail {order} stays in the outbox: {error}");
+                println!("email {order} stays in the outbox: {error}");
             }
         }
     };
     shop.while_leading(send_all).await;
 }
 
-fn next_mail(shop: &Shop) -> Option<(u64, String)> {
+fn next_email(shop: &Shop) -> Option<(u64, String)> {
     shop.outbox.first_key_value().map(|(order, text)| (*order, text.clone()))
 }
 
@@ -74,9 +74,9 @@ async fn main() -> Result<(), Box<dyn Error>> {
         args().collect::<Vec<_>>().try_into().map_err(|_| "arguments: ME PEERS DATA_DIR")?;
     let builder = RaftGroupService::builder("shop", me).initial_conf(peers).data_dir(data);
     let service = builder.start_app(Shop::default()).await?;
-    tokio::spawn(send_mails(service.handle().clone()));
-    for goods in stdin().lines() {
-        match service.handle().propose(Command::Order(goods?)).await {
+    tokio::spawn(send_emails(service.handle().clone()));
+    for item in stdin().lines() {
+        match service.handle().propose(Command::Order(item?)).await {
             Ok(()) => println!("ordered"),
             Err(error) => println!("{error}"),
         }

@@ -92,7 +92,7 @@ impl Kv {
     }
 
     fn remove(&self, group: &GroupId, range: impl RangeBounds<LogIndex>) -> io::Result<()> {
-        self.entries().retain(|(of, index), _| of != group || !range.contains(index));
+        self.entries().retain(|(key_group, index), _| key_group != group || !range.contains(index));
         Ok(())
     }
 
@@ -105,7 +105,8 @@ impl Kv {
     /// Returns the first and last index, or `(1, 0)` if the log is empty.
     fn bounds(&self, group: &GroupId) -> (LogIndex, LogIndex) {
         let entries = self.entries();
-        let mut indices = entries.keys().filter(|(of, _)| of == group).map(|(_, index)| *index);
+        let mut indices =
+            entries.keys().filter(|(key_group, _)| key_group == group).map(|(_, index)| *index);
         match indices.next() {
             Some(first) => (first, indices.next_back().unwrap_or(first)),
             None => (LogIndex(1), LogIndex(0)),
@@ -123,9 +124,9 @@ impl Kv {
 
 /// A state machine that counts entries.
 #[derive(Default)]
-struct Lines(usize);
+struct LineCounter(usize);
 
-impl StateMachine for Lines {
+impl StateMachine for LineCounter {
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
         for entry in entries {
             self.0 += 1;
@@ -143,7 +144,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         .initial_conf(me.as_str())
         .log_engine(&SharedLogEngine::new(KvEngine(Arc::clone(&kv))))
         .meta_storage(MemoryMetaStorage::new())
-        .start(Lines::default())
+        .start(LineCounter::default())
         .await?;
     service.node().watch().until(|status| status.leader.is_some()).await;
     for line in ["one", "two", "three"] {
@@ -152,6 +153,6 @@ async fn main() -> Result<(), Box<dyn Error>> {
     }
     service.shutdown().await;
     let (first, last) = kv.bounds(&"lines".parse()?);
-    println!("the store holds the entries {first} to {last}");
+    println!("the store holds entries {first} to {last}");
     Ok(())
 }

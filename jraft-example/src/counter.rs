@@ -44,7 +44,6 @@ pub struct Request {
     /// The target group.
     pub group: GroupId,
     /// The requested operation.
-    #[serde(rename = "wish")]
     pub operation: Operation,
 }
 
@@ -61,7 +60,6 @@ pub enum Operation {
     /// Reads the value with a linearizable read.
     Get,
     /// Returns the member's [`Stats`].
-    #[serde(rename = "Look")]
     Stats,
 }
 
@@ -89,7 +87,6 @@ pub struct Stats {
 pub enum NotAcked {
     /// The request was not applied and never will be.
     #[error("rejected: {0}")]
-    #[serde(rename = "Refused")]
     Rejected(String),
     /// The request may have been applied, or may be applied later.
     #[error("outcome unknown: {0}")]
@@ -120,12 +117,16 @@ pub async fn handle_request(
     counter: &AppHandle<Counter>,
     request: UserRequest,
 ) -> Result<UserMessage, Status> {
-    let wrong = |reason: String| Status::new(RaftError::EINVAL, reason);
+    let invalid_request = |reason: String| Status::new(RaftError::EINVAL, reason);
     let Request { group, operation } = serde_json::from_slice(&request.body)
-        .map_err(|error| wrong(format!("invalid counter request: {error}")))?;
+        .map_err(|error| invalid_request(format!("invalid counter request: {error}")))?;
     let node = counter.node();
     if group != *node.group() {
-        return Err(wrong(format!("{} belongs to group {}, not {group}", node.id(), node.group())));
+        return Err(invalid_request(format!(
+            "{} belongs to group {}, not {group}",
+            node.id(),
+            node.group()
+        )));
     }
     let response = execute(counter, operation).await;
     Ok(UserMessage::new(NAME, json!(response).to_string()))

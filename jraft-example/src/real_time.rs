@@ -16,14 +16,14 @@ pub fn now() -> Instant {
     Instant::now()
 }
 
-/// Sleeps for `wait`.
-pub async fn sleep(wait: Duration) {
-    tokio::time::sleep(wait).await;
+/// Sleeps for `duration`.
+pub async fn sleep(duration: Duration) {
+    tokio::time::sleep(duration).await;
 }
 
-/// Awaits `future`. Drops it and returns `None` after `timeout`.
-pub async fn within<T>(timeout: Duration, future: impl Future<Output = T>) -> Option<T> {
-    tokio::time::timeout(timeout, future).await.ok()
+/// Awaits `future`. Drops it and returns `None` after `duration`.
+pub async fn timeout<T>(duration: Duration, future: impl Future<Output = T>) -> Option<T> {
+    tokio::time::timeout(duration, future).await.ok()
 }
 
 /// Spawns a task.

@@ -18,7 +18,7 @@ use tokio::sync::{SetOnce, oneshot};
 
 use crate::certificates::{AccessArgs, Certificates};
 use crate::counter::{self, Counter};
-use crate::settings::{Settings, member, members, write_banner};
+use crate::settings::{Settings, parse_member, parse_members, write_banner};
 use crate::{logging, real_time};
 
 /// Run one node of a replicated counter
@@ -30,11 +30,11 @@ pub struct ServerArgs {
     /// Group name, the same on all nodes
     pub group: GroupId,
     /// Address of this node: host:port
-    #[arg(value_name = "SELF", value_parser = member)]
+    #[arg(value_name = "SELF", value_parser = parse_member)]
     pub me: PeerId,
     /// Initial members, including this node: host:port,host:port,host:port. Use - to wait to be
     /// added to an existing group
-    #[arg(value_parser = peers_or_none, allow_hyphen_values = true)]
+    #[arg(value_parser = parse_initial_conf, allow_hyphen_values = true)]
     pub peers: Configuration,
     /// Listen on this address instead of SELF, e.g. 0.0.0.0:8081 behind NAT or in a container
     #[arg(long, value_name = "ADDRESS", value_parser = |text: &str| text.parse().and_then(Endpoint::validate_port))]
@@ -59,7 +59,7 @@ pub struct ServerArgs {
     pub access: AccessArgs,
     /// Exit when stdin closes, so that this process does not outlive its parent
     #[arg(long)]
-    pub end_with_stdin: bool,
+    pub exit_on_eof: bool,
 }
 
 const EXAMPLES: &str = "\
@@ -76,8 +76,8 @@ Node options are read from a file; --set overrides them:
   counter-server data/1 counter SELF PEERS --options node.toml --set election_timeout_ms=500
 The effective options are printed at startup. `counter-cluster` runs three nodes in one command.";
 
-fn peers_or_none(text: &str) -> Result<Configuration, ParseError> {
-    if matches!(text, "" | "-") { Ok(Configuration::default()) } else { members(text) }
+fn parse_initial_conf(text: &str) -> Result<Configuration, ParseError> {
+    if matches!(text, "" | "-") { Ok(Configuration::default()) } else { parse_members(text) }
 }
 
 /// Prefix of the line that a server prints once it accepts requests.
@@ -100,28 +100,28 @@ pub async fn run(args: ServerArgs, base: NodeOptions) -> Result<ExitCode, Box<dy
     let runtime = args.certificates.runtime_with(&args.access);
     let runtime = runtime.logger(logging::to_stderr(Level::Info)).build()?;
     // Serve the status port first, so that a long log recovery can be monitored.
-    let page = match &args.status {
-        Some(at) if args.certificates.cert.is_some() => {
-            Some(runtime.serve_status_with_tls(&at.to_string()).await?)
+    let status_port = match &args.status {
+        Some(endpoint) if args.certificates.cert.is_some() => {
+            Some(runtime.serve_status_with_tls(&endpoint.to_string()).await?)
         }
-        Some(at) => Some(runtime.serve_status(&at.to_string()).await?),
+        Some(endpoint) => Some(runtime.serve_status(&endpoint.to_string()).await?),
         None => None,
     };
     let service = start(builder(&args, options, &runtime)).await?;
-    if let Some(page) = &page {
-        writeln!(out, "status {}", page.url())?;
+    if let Some(status_port) = &status_port {
+        writeln!(out, "status {}", status_port.url())?;
     }
     writeln!(out, "{READY} {} of group {}", args.me, args.group)?;
     out.flush()?;
-    let end = wait_for_exit(&service, signal, args.end_with_stdin).await?;
-    let (reason, result) = match end {
+    let exit = wait_for_exit(&service, signal, args.exit_on_eof).await?;
+    let (reason, result) = match exit {
         Exit::Signal(reason) => (reason.to_owned(), Ok(ExitCode::SUCCESS)),
         Exit::Stopped(status) => (status.to_string(), Err(status.into())),
     };
     // Acknowledged writes are durable, so an incomplete shutdown loses nothing.
-    real_time::within(SHUTDOWN_TIMEOUT, service.shutdown()).await;
+    real_time::timeout(SHUTDOWN_TIMEOUT, service.shutdown()).await;
     // Print last, because this blocks on a full pipe. The reader may also have exited.
-    let _ = writeln!(out, "ending: {reason}");
+    let _ = writeln!(out, "exiting: {reason}");
     result
 }
 
@@ -131,13 +131,13 @@ async fn start(
 ) -> Result<RaftGroupService<AppHandle<Counter>>, StartError> {
     // The port opens before the handle exists, so early requests wait for it.
     let handle = Arc::new(SetOnce::new());
-    let started = Arc::clone(&handle);
+    let handle_slot = Arc::clone(&handle);
     let builder = builder.on_request(counter::NAME, Access::Anyone, move |_, request| {
         let handle = Arc::clone(&handle);
         async move { counter::handle_request(handle.wait().await, request).await }
     });
     let service = builder.start_app(Counter::default()).await?;
-    started.set(service.handle().clone()).expect("the handle is set only once");
+    handle_slot.set(service.handle().clone()).expect("the handle is set only once");
     Ok(service)
 }
 
@@ -149,7 +149,7 @@ pub fn builder(args: &ServerArgs, options: NodeOptions, runtime: &Runtime) -> Ra
         .data_dir(&args.data_dir)
         .options(options);
     let builder = match &args.listen {
-        Some(at) => builder.listen(at.clone()),
+        Some(endpoint) => builder.listen(endpoint.clone()),
         None => builder,
     };
     match &args.recover_from {
@@ -166,28 +166,28 @@ enum Exit {
 async fn wait_for_exit(
     service: &RaftGroupService<AppHandle<Counter>>,
     signal: impl Future<Output = &'static str>,
-    end_with_stdin: bool,
+    exit_on_eof: bool,
 ) -> io::Result<Exit> {
-    let (held, input_ended) = oneshot::channel::<()>();
+    let (sender, stdin_closed) = oneshot::channel::<()>();
     // Without the thread, keep the sender alive so that the receiver never resolves.
-    let _held = if end_with_stdin {
-        watch_stdin(held)?;
+    let _sender = if exit_on_eof {
+        watch_stdin(sender)?;
         None
     } else {
-        Some(held)
+        Some(sender)
     };
     tokio::select! {
         reason = signal => Ok(Exit::Signal(reason)),
-        _ = input_ended => Ok(Exit::Signal("standard input ended")),
+        _ = stdin_closed => Ok(Exit::Signal("stdin closed")),
         status = service.stopped() => Ok(Exit::Stopped(status)),
     }
 }
 
-/// Drops `held` when stdin closes. Uses a thread, because the read cannot be canceled.
-fn watch_stdin(held: oneshot::Sender<()>) -> io::Result<()> {
+/// Drops `sender` when stdin closes. Uses a thread, because the read cannot be canceled.
+fn watch_stdin(sender: oneshot::Sender<()>) -> io::Result<()> {
     real_time::spawn_thread("stdin", move || {
         let _ = io::copy(&mut io::stdin().lock(), &mut io::sink());
-        drop(held);
+        drop(sender);
     })
 }
 

@@ -13,7 +13,7 @@ use jraft_core::{NodeOptions, PeerId};
 ///
 /// # Errors
 /// Returns an error if the address or its port is invalid.
-pub fn member(text: &str) -> Result<PeerId, ParseError> {
+pub fn parse_member(text: &str) -> Result<PeerId, ParseError> {
     text.parse().and_then(PeerId::validate_port)
 }
 
@@ -21,7 +21,7 @@ pub fn member(text: &str) -> Result<PeerId, ParseError> {
 ///
 /// # Errors
 /// Returns an error if an address or its port is invalid.
-pub fn members(text: &str) -> Result<Configuration, ParseError> {
+pub fn parse_members(text: &str) -> Result<Configuration, ParseError> {
     text.parse().and_then(Configuration::validate_ports)
 }
 
@@ -129,8 +129,8 @@ mod tests {
 
     #[test]
     fn set_overrides_file_and_file_overrides_base() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("node.toml");
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("node.toml");
         std::fs::write(&file, "electionTimeoutMs = 300\n[raft]\napply_batch = 7\n").unwrap();
         let mut base = NodeOptions::default();
         base.election_timeout_ms = 200;
@@ -142,16 +142,21 @@ mod tests {
     }
 
     #[test]
-    fn errors_name_the_invalid_option() {
-        let text =
+    fn errors_name_invalid_option() {
+        let error_message =
             |settings: Settings| settings.apply_to(NodeOptions::default()).unwrap_err().to_string();
-        assert!(text(settings(None, &["aply_batch=8"])).contains("did you mean `apply_batch`"));
-        assert!(text(settings(None, &["apply_batch"])).contains("name=value"));
-        assert!(text(settings(Some(Path::new("/no/such.toml")), &[])).contains("/no/such.toml"));
+        assert!(
+            error_message(settings(None, &["aply_batch=8"])).contains("did you mean `apply_batch`")
+        );
+        assert!(error_message(settings(None, &["apply_batch"])).contains("name=value"));
+        assert!(
+            error_message(settings(Some(Path::new("/no/such.toml")), &[]))
+                .contains("/no/such.toml")
+        );
     }
 
     #[test]
-    fn the_banner_marks_what_was_changed() {
+    fn banner_marks_non_default_options() {
         let settings = settings(None, &["step_down_when_vote_timedout=false", "sync=false"]);
         let options = settings.apply_to(NodeOptions::default()).unwrap();
         let mut banner = Vec::new();

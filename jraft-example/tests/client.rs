@@ -3,17 +3,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::support::fake::{Behavior, Fake, PEERS};
+use crate::support::fake::{Behavior, FakeTransport, PEERS};
 use clap::Parser;
 use jraft_core::env::{Rng, SeededRng};
 use jraft_example::client::commands::{self, ACKED, ClientArgs, REJECTED, UNKNOWN};
 use jraft_example::client::new_request_id;
 use jraft_example::cluster::verify;
 use jraft_example::counter::{NotAcked, Operation};
-use jraft_example::load::InDoubt;
+use jraft_example::load::UnresolvedWrite;
 
 /// Runs `counter-client counter a:1,b:1,c:1 ARGUMENTS`. Returns the exit status, stdout and stderr.
-async fn run(fake: &Arc<Fake>, arguments: &[&str]) -> (u8, String, String) {
+async fn run(fake: &Arc<FakeTransport>, arguments: &[&str]) -> (u8, String, String) {
     let line = ["counter-client", "counter", PEERS].iter().chain(arguments);
     let args = ClientArgs::try_parse_from(line).unwrap();
     let (mut out, mut err) = (Vec::new(), Vec::new());
@@ -25,13 +25,13 @@ fn rejection() -> Behavior {
     Behavior::Fails(NotAcked::Rejected("no leader is known".to_owned()))
 }
 
-fn doubt() -> Behavior {
+fn unknown_outcome() -> Behavior {
     Behavior::Fails(NotAcked::Unknown("the node has shut down".to_owned()))
 }
 
 #[tokio::test(start_paused = true)]
-async fn prints_only_the_value_to_stdout() {
-    let fake = Fake::script(&[Behavior::Applied]);
+async fn prints_only_value_to_stdout() {
+    let fake = FakeTransport::script(&[Behavior::Applied]);
     assert_eq!(run(&fake, &["add", "5"]).await, (ACKED, "5\n".into(), String::new()));
     assert_eq!(run(&fake, &["add", "-7"]).await, (ACKED, "-2\n".into(), String::new()));
     assert_eq!(run(&fake, &["get"]).await, (ACKED, "-2\n".into(), String::new()));
@@ -39,20 +39,22 @@ async fn prints_only_the_value_to_stdout() {
 
 #[tokio::test(start_paused = true)]
 async fn skips_unreachable_or_slow_node() {
-    for (behavior, status) in [(Behavior::NotConnected, "refused"), (Behavior::Timeout, "slow")] {
+    for (behavior, case) in [(Behavior::NotConnected, "refused"), (Behavior::Timeout, "slow")] {
         let fake =
-            Fake::new(move |to| if to == "a:1" { behavior.clone() } else { Behavior::Applied });
+            FakeTransport::new(
+                move |to| if to == "a:1" { behavior.clone() } else { Behavior::Applied },
+            );
         let mut client = fake.client(Duration::from_secs(10));
-        assert_eq!(client.add(5).await, Ok(5), "{status}");
-        assert_eq!(client.get().await, Ok(5), "{status}");
-        assert_eq!(fake.requests(), ["a:1", "b:1", "b:1"], "sticks to the responsive node");
+        assert_eq!(client.add(5).await, Ok(5), "{case}");
+        assert_eq!(client.get().await, Ok(5), "{case}");
+        assert_eq!(fake.requests(), ["a:1", "b:1", "b:1"], "must stay with the responsive node");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn add_is_rejected_without_a_leader() {
+async fn add_is_rejected_without_leader() {
     for behavior in [rejection(), Behavior::NotConnected] {
-        let fake = Fake::script(&[behavior]);
+        let fake = FakeTransport::script(&[behavior]);
         let (status, out, err) = run(&fake, &["add", "5", "--timeout-ms", "500"]).await;
         assert_eq!((status, out.as_str()), (REJECTED, ""));
         assert!(err.contains("nothing was changed"), "{err}");
@@ -63,15 +65,15 @@ async fn add_is_rejected_without_a_leader() {
             ),
             "{err}"
         );
-        assert!(fake.requests().len() > 5, "retries until the timeout");
-        assert!(fake.requests().len() < 100, "backs off between retries");
+        assert!(fake.requests().len() > 5, "the client must retry until the timeout");
+        assert!(fake.requests().len() < 100, "the client must back off between retries");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn add_without_response_has_unknown_outcome() {
-    for behavior in [Behavior::Timeout, Behavior::ResponseLost, doubt()] {
-        let fake = Fake::script(&[behavior]);
+    for behavior in [Behavior::Timeout, Behavior::ResponseLost, unknown_outcome()] {
+        let fake = FakeTransport::script(&[behavior]);
         let (status, out, err) = run(&fake, &["add", "5", "--timeout-ms", "500"]).await;
         assert_eq!((status, out.as_str()), (UNKNOWN, ""));
         assert!(err.contains("may have been applied"), "{err}");
@@ -81,8 +83,8 @@ async fn add_without_response_has_unknown_outcome() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn retries_lost_response_with_the_same_id() {
-    let fake = Fake::script(&[
+async fn retries_lost_response_with_same_id() {
+    let fake = FakeTransport::script(&[
         Behavior::ResponseLost,
         Behavior::Timeout,
         Behavior::ResponseLost,
@@ -94,18 +96,18 @@ async fn retries_lost_response_with_the_same_id() {
     let operations = fake.operations();
     assert_eq!(operations.len(), 5);
     assert!(operations.iter().all(|operation| *operation == operations[0]), "{operations:?}");
-    assert_eq!(run(&fake, &["add", "5"]).await.1, "10\n", "a new request is applied");
+    assert_eq!(run(&fake, &["add", "5"]).await.1, "10\n", "a new request must be applied");
 }
 
 #[tokio::test(start_paused = true)]
 async fn later_rejection_keeps_outcome_unknown() {
-    let fake = Fake::script(&[Behavior::ResponseLost, rejection()]);
+    let fake = FakeTransport::script(&[Behavior::ResponseLost, rejection()]);
     assert_eq!(run(&fake, &["add", "5", "--timeout-ms", "500"]).await.0, UNKNOWN);
 }
 
 #[tokio::test(start_paused = true)]
 async fn overflow_is_rejected_without_retry() {
-    let fake = Fake::script(&[Behavior::Applied]);
+    let fake = FakeTransport::script(&[Behavior::Applied]);
     let max = i64::MAX.to_string();
     assert_eq!(run(&fake, &["add", &max]).await.1, format!("{max}\n"));
     let (status, _, err) = run(&fake, &["add", "1"]).await;
@@ -116,7 +118,7 @@ async fn overflow_is_rejected_without_retry() {
 
 #[tokio::test(start_paused = true)]
 async fn to_flag_contacts_only_one_node() {
-    let fake = Fake::script(&[Behavior::NotConnected, Behavior::Applied]);
+    let fake = FakeTransport::script(&[Behavior::NotConnected, Behavior::Applied]);
     assert_eq!(run(&fake, &["--to", "b:1", "add", "5"]).await.1, "5\n");
     assert_eq!(fake.requests(), ["b:1", "b:1"]);
 }
@@ -124,7 +126,7 @@ async fn to_flag_contacts_only_one_node() {
 #[tokio::test(start_paused = true)]
 async fn load_prints_one_line_of_json() {
     let mut requests = 0;
-    let fake = Fake::new(move |_| {
+    let fake = FakeTransport::new(move |_| {
         requests += 1;
         // Virtual time advances only while all tasks are idle.
         if requests % 100 == 0 { Behavior::Timeout } else { Behavior::Applied }
@@ -173,18 +175,18 @@ fn rejects_invalid_arguments() {
     }
 }
 
-/// Under random faults, acknowledged writes and retried in-doubt writes are applied exactly once.
+/// Under random faults, acknowledged writes and retried unresolved writes are applied exactly once.
 #[tokio::test(start_paused = true)]
 async fn applies_adds_exactly_once_under_random_faults() {
-    let mut in_doubt = 0;
+    let mut unresolved_count = 0;
     for seed in 0..50 {
         let mut rng = SeededRng::new(seed).stream("outcomes");
-        let fake = Fake::new(move |_| match rng() % 8 {
+        let fake = FakeTransport::new(move |_| match rng() % 8 {
             0 => Behavior::ResponseLost,
             1 => Behavior::Timeout,
             2 => Behavior::NotConnected,
             3 => rejection(),
-            4 => doubt(),
+            4 => unknown_outcome(),
             _ => Behavior::Applied,
         });
         let (mut acked, mut unresolved) = (0, Vec::new());
@@ -193,27 +195,27 @@ async fn applies_adds_exactly_once_under_random_faults() {
             let (id, delta) = (new_request_id(), 1 + iteration as i64 % 7);
             match clients[iteration % 3].add_once(id, delta).await {
                 Ok(_) => acked += delta,
-                Err(NotAcked::Unknown(_)) => unresolved.push(InDoubt { id, delta }),
+                Err(NotAcked::Unknown(_)) => unresolved.push(UnresolvedWrite { id, delta }),
                 Err(NotAcked::Rejected(_)) => {}
             }
         }
-        in_doubt += unresolved.len();
+        unresolved_count += unresolved.len();
         let mut client = fake.client(Duration::from_secs(1000));
         let verdict = verify(&mut client, 0, acked, &unresolved).await.unwrap();
         assert!(verdict.is_consistent(), "seed {seed}: {verdict:?}");
         assert!(acked > 0 && verdict.growth == fake.value(), "seed {seed}: {verdict:?}");
-        let lost = verify(&mut client, 0, acked + 1, &unresolved).await.unwrap();
-        assert!(!lost.is_consistent(), "seed {seed}: {lost:?}");
+        let mismatch = verify(&mut client, 0, acked + 1, &unresolved).await.unwrap();
+        assert!(!mismatch.is_consistent(), "seed {seed}: {mismatch:?}");
     }
-    assert!(in_doubt > 100, "only {in_doubt} additions were in doubt");
+    assert!(unresolved_count > 100, "only {unresolved_count} writes had an unknown outcome");
 }
 
 #[tokio::test(start_paused = true)]
-async fn verify_fails_if_an_outcome_stays_unknown() {
-    let fake = Fake::script(&[Behavior::Timeout]);
-    let doubt = InDoubt { id: new_request_id(), delta: 1 };
+async fn verify_fails_if_outcome_stays_unknown() {
+    let fake = FakeTransport::script(&[Behavior::Timeout]);
+    let write = UnresolvedWrite { id: new_request_id(), delta: 1 };
     let mut client = fake.client(Duration::from_secs(1));
-    let error = verify(&mut client, 0, 0, &[doubt]).await.unwrap_err();
+    let error = verify(&mut client, 0, 0, &[write]).await.unwrap_err();
     assert!(matches!(error, NotAcked::Unknown(_)));
-    assert!(matches!(fake.operations()[0], Operation::Add { id, .. } if id == doubt.id));
+    assert!(matches!(fake.operations()[0], Operation::Add { id, .. } if id == write.id));
 }

@@ -7,10 +7,10 @@ use std::process::Stdio;
 use tokio::process::{Child, Command};
 
 use crate::support::processes::{
-    CLUSTER, processes_of, run, signal, start, stderr, stdout, until, wait_for_exit,
+    CLUSTER, count_processes, run, signal, start, stderr, stdout, wait_for_exit, wait_until,
 };
 
-const QUICK: [&str; 6] = [
+const FAST_OPTIONS: [&str; 6] = [
     "--set",
     "election_timeout_ms=300",
     "--set",
@@ -21,11 +21,11 @@ const QUICK: [&str; 6] = [
 
 #[tokio::test]
 #[ignore = "takes half a minute"]
-async fn demo_kills_the_leader_and_loses_no_write() {
-    let folder = tempfile::tempdir().unwrap();
-    let data = folder.path().to_str().unwrap();
+async fn demo_kills_leader_and_loses_no_write() {
+    let dir = tempfile::tempdir().unwrap();
+    let data = dir.path().to_str().unwrap();
     let arguments =
-        [&["--data", data, "--seconds", "3", "--concurrency", "8"], &QUICK[..]].concat();
+        [&["--data", data, "--seconds", "3", "--concurrency", "8"], &FAST_OPTIONS[..]].concat();
     let output = run(CLUSTER, &arguments).await;
     let lines = stdout(&output);
     assert!(output.status.success(), "{lines}{}", stderr(&output));
@@ -50,63 +50,64 @@ async fn demo_kills_the_leader_and_loses_no_write() {
     ] {
         assert!(lines.contains(part), "{part} is not in:\n{lines}");
     }
-    assert_eq!(processes_of(folder.path()), 0);
+    assert_eq!(count_processes(dir.path()), 0);
 
     // A second run resumes with the previous value and the final membership.
     let counter = |lines: &str| -> i64 {
         let line = lines.lines().find_map(|line| line.split_once("counter     ")).unwrap().1;
         line.split(' ').next().unwrap().replace(',', "").parse().unwrap()
     };
-    let again = run(CLUSTER, &[&["--data", data, "--seconds", "3"], &QUICK[..]].concat()).await;
-    assert!(again.status.success(), "{}{}", stdout(&again), stderr(&again));
-    assert!(counter(&stdout(&again)) > counter(&lines), "{lines}{}", stdout(&again));
+    let second_run =
+        run(CLUSTER, &[&["--data", data, "--seconds", "3"], &FAST_OPTIONS[..]].concat()).await;
+    assert!(second_run.status.success(), "{}{}", stdout(&second_run), stderr(&second_run));
+    assert!(counter(&stdout(&second_run)) > counter(&lines), "{lines}{}", stdout(&second_run));
 }
 
 #[tokio::test]
-#[ignore = "takes some seconds"]
+#[ignore = "takes several seconds"]
 async fn interrupted_demo_leaves_no_process() {
     for (name, status) in
         [("-INT", Some(130)), ("-TERM", Some(130)), ("-HUP", Some(130)), ("-KILL", None)]
     {
-        let folder = tempfile::tempdir().unwrap();
-        let data = folder.path().to_str().unwrap();
-        let mut child = start(CLUSTER, &[&["--data", data], &QUICK[..]].concat());
-        let has_ended = |child: &mut Child| child.try_wait().unwrap().is_some();
-        let complete = || processes_of(folder.path()) == 4 || has_ended(&mut child);
-        until("the demo and three servers to start", complete).await;
-        assert!(!has_ended(&mut child), "{name}: {}", stderr(&wait_for_exit(child).await));
+        let dir = tempfile::tempdir().unwrap();
+        let data = dir.path().to_str().unwrap();
+        let mut child = start(CLUSTER, &[&["--data", data], &FAST_OPTIONS[..]].concat());
+        let has_exited = |child: &mut Child| child.try_wait().unwrap().is_some();
+        let is_started = || count_processes(dir.path()) == 4 || has_exited(&mut child);
+        wait_until("the demo and three servers to start", is_started).await;
+        assert!(!has_exited(&mut child), "{name}: {}", stderr(&wait_for_exit(child).await));
         signal(name, &child).await;
         let output = wait_for_exit(child).await;
         assert_eq!(output.status.code(), status, "{name}: {}", stderr(&output));
-        until("all processes to exit", || processes_of(folder.path()) == 0).await;
+        wait_until("all processes to exit", || count_processes(dir.path()) == 0).await;
     }
 }
 
-/// Returns a demo command that creates its temporary directory in `folder`.
-fn within(folder: &Path, arguments: &[&str]) -> Command {
+/// Returns a demo command that creates its temporary directory in `dir`.
+fn timeout(dir: &Path, arguments: &[&str]) -> Command {
     let mut command = Command::new(CLUSTER);
-    command.args(arguments).args(QUICK).env("TMPDIR", folder);
+    command.args(arguments).args(FAST_OPTIONS).env("TMPDIR", dir);
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     command.kill_on_drop(true);
     command
 }
 
 #[tokio::test]
-async fn the_temporary_folder_is_removed() {
-    let folder = tempfile::tempdir().unwrap();
-    let child = within(folder.path(), &[]).spawn().unwrap();
-    until("three servers to start", || processes_of(folder.path()) == 3).await;
+async fn removes_temp_dir_after_interrupt() {
+    let dir = tempfile::tempdir().unwrap();
+    let child = demo_command(dir.path(), &[]).spawn().unwrap();
+    wait_until("three servers to start", || count_processes(dir.path()) == 3).await;
     signal("-INT", &child).await;
     let output = wait_for_exit(child).await;
     assert_eq!(output.status.code(), Some(130), "{}{}", stdout(&output), stderr(&output));
-    assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0);
+    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
 }
 
 #[tokio::test]
-#[ignore = "takes some seconds"]
-async fn removes_temp_dir_after_a_full_run() {
-    let folder = tempfile::tempdir().unwrap();
-    let output = within(folder.path(), &["--seconds", "3"]).output().await.unwrap();
+#[ignore = "takes several seconds"]
+async fn removes_temp_dir_after_full_run() {
+    let dir = tempfile::tempdir().unwrap();
+    let output = demo_command(dir.path(), &["--seconds", "3"]).output().await.unwrap();
     assert!(output.status.success(), "{}{}", stdout(&output), stderr(&output));
-    assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0);
+    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
 }

@@ -20,9 +20,9 @@ use tokio::process::Child;
 use crate::support::processes::{self, CLIENT, SERVER, run, stderr};
 
 /// Parses the YAML documents of a file.
-fn read(file: &str) -> Vec<Value> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/deploy");
-    let text = fs::read_to_string(folder.join(file)).unwrap();
+fn read_yaml(file: &str) -> Vec<Value> {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/deploy");
+    let text = fs::read_to_string(dir.join(file)).unwrap();
     let documents = serde_yaml_ng::Deserializer::from_str(&text);
     documents.map(|document| Value::deserialize(document).unwrap()).collect()
 }
@@ -42,17 +42,17 @@ impl Pod {
     fn start(container: &Value, me: &str, initial_conf: &str, data: &Path) -> Self {
         let status = format!("127.0.0.1:{}", free_ports(1).unwrap()[0]);
         let mut script = text(&container["args"][0]).to_owned();
-        for (name, here) in [
+        for (name, local_value) in [
             ("$HOSTNAME.orders:8081", me),
             ("0.0.0.0:8081", me),
             ("0.0.0.0:9090", &status),
             ("counter-server /data", &format!("{SERVER} {}", data.display())),
         ] {
             assert!(script.contains(name), "{name} is not in {script}");
-            script = script.replace(name, here);
+            script = script.replace(name, local_value);
         }
         let shell = text(&container["command"][0]);
-        let script = format!("FOUNDERS={initial_conf}\n{script}");
+        let script = format!("INITIAL_CONF={initial_conf}\n{script}");
         let process = processes::start(shell, &[text(&container["command"][1]), &script]);
         Self { me: me.to_owned(), status, _process: process }
     }
@@ -68,7 +68,7 @@ impl Pod {
         response.split(' ').nth(1)?.parse().ok()
     }
 
-    async fn until(&self, probe: &Value, status: u16) {
+    async fn wait_for_status(&self, probe: &Value, status: u16) {
         for _ in 0..1200 {
             if self.probe(probe).await == Some(status) {
                 return;
@@ -80,11 +80,11 @@ impl Pod {
 }
 
 #[tokio::test]
-#[ignore = "takes some seconds"]
-async fn pods_bootstrap_and_a_later_pod_waits_to_be_added() {
-    let manifest = read("kubernetes.yaml");
-    let set = manifest.iter().find(|one| one["kind"] == "StatefulSet").unwrap();
-    let container = &set["spec"]["template"]["spec"]["containers"][0];
+#[ignore = "takes several seconds"]
+async fn pods_bootstrap_and_extra_pod_waits() {
+    let manifest = read_yaml("kubernetes.yaml");
+    let stateful_set = manifest.iter().find(|item| item["kind"] == "StatefulSet").unwrap();
+    let container = &stateful_set["spec"]["template"]["spec"]["containers"][0];
     let [live, ready] = [&container["livenessProbe"], &container["readinessProbe"]];
     let addresses: Vec<String> =
         free_ports(4).unwrap().iter().map(|port| format!("127.0.0.1:{port}")).collect();
@@ -94,46 +94,48 @@ async fn pods_bootstrap_and_a_later_pod_waits_to_be_added() {
     }
     assert_eq!(initial_conf, addresses[..3].join(","));
 
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let start = |number: usize| {
-        let data = folder.path().join(number.to_string());
+        let data = dir.path().join(number.to_string());
         Pod::start(container, &addresses[number], &initial_conf, &data)
     };
     let pods = [0, 1, 2].map(start);
     for pod in &pods {
-        pod.until(ready, 200).await;
+        pod.wait_for_status(ready, 200).await;
         assert_eq!(pod.probe(live).await, Some(200));
     }
-    let added = run(CLIENT, &["orders", &initial_conf, "add", "5"]).await;
-    assert!(added.status.success(), "{}", stderr(&added));
+    let output = run(CLIENT, &["orders", &initial_conf, "add", "5"]).await;
+    assert!(output.status.success(), "{}", stderr(&output));
 
     let fourth = start(3);
-    fourth.until(live, 200).await;
-    fourth.until(ready, 503).await;
+    fourth.wait_for_status(live, 200).await;
+    fourth.wait_for_status(ready, 503).await;
     let runtime = Runtime::new().unwrap();
     let [conf, me] = [&initial_conf, &fourth.me];
     let group = "orders".parse().unwrap();
     let cli = CliService::new(&runtime);
     cli.add_peer(&group, &conf.parse().unwrap(), &me.parse().unwrap()).await.unwrap();
-    fourth.until(ready, 200).await;
+    fourth.wait_for_status(ready, 200).await;
 }
 
-/// The TLS patch starts the first of three rounds. `README.md` gives `PLAIN` for the others.
+/// The TLS patch starts the first of three rounds. The values of `PLAIN` for the other rounds are
+/// those in `docs/deploy/README.md`.
 #[tokio::test]
-#[ignore = "takes some seconds"]
+#[ignore = "takes several seconds"]
 async fn pods_enable_tls_in_three_rounds() {
-    let manifest = read("kubernetes.yaml");
-    let set = manifest.iter().find(|one| one["kind"] == "StatefulSet").unwrap();
-    let script = text(&set["spec"]["template"]["spec"]["containers"][0]["args"][0]);
+    let manifest = read_yaml("kubernetes.yaml");
+    let stateful_set = manifest.iter().find(|item| item["kind"] == "StatefulSet").unwrap();
+    let script = text(&stateful_set["spec"]["template"]["spec"]["containers"][0]["args"][0]);
     let script = script.replace("exec counter-server", "exec echo counter-server");
-    let patch = &read("kubernetes-tls.yaml")[0];
+    let patch = &read_yaml("kubernetes-tls.yaml")[0];
     let env = patch["spec"]["template"]["spec"]["containers"][0]["env"].as_array().unwrap();
-    let value = |name: &str| text(&env.iter().find(|one| one["name"] == name).unwrap()["value"]);
+    let value = |name: &str| text(&env.iter().find(|item| item["name"] == name).unwrap()["value"]);
     let rounds =
         [(value("PLAIN"), [true, true]), ("--accept-plain", [true, false]), ("", [false; 2])];
     for (plain, expected) in rounds {
         let tls = value("TLS");
-        let script = format!("HOSTNAME=orders-0 FOUNDERS=- TLS='{tls}' PLAIN='{plain}'\n{script}");
+        let script =
+            format!("HOSTNAME=orders-0 INITIAL_CONF=- TLS='{tls}' PLAIN='{plain}'\n{script}");
         let line = run("sh", &["-c", &script]).await.stdout;
         let line = String::from_utf8(line).unwrap();
         let args = ServerArgs::try_parse_from(line.split_whitespace()).unwrap();
@@ -144,7 +146,7 @@ async fn pods_enable_tls_in_three_rounds() {
 
 #[test]
 fn compose_file_commands_parse() {
-    let services = &read("compose.yml")[0]["services"];
+    let services = &read_yaml("compose.yml")[0]["services"];
     for name in ["a", "b", "c"] {
         let command = text(&services[name]["command"]).split(' ');
         let args = ServerArgs::try_parse_from(command).unwrap();

@@ -11,12 +11,12 @@ use tokio::net::TcpStream;
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 
 #[test]
-fn a_key_value_store_takes_at_most_110_lines() {
+fn kv_example_fits_in_110_lines() {
     assert!(include_str!("../examples/kv.rs").lines().count() <= 110);
 }
 
 #[test]
-fn a_durable_counter_takes_at_most_35_lines() {
+fn counter_example_fits_in_35_lines() {
     let source = include_str!("../examples/counter.rs");
     assert!(source.lines().count() <= 35, "{} lines", source.lines().count());
     assert!(source.lines().all(|line| line.len() <= 100));
@@ -25,25 +25,25 @@ fn a_durable_counter_takes_at_most_35_lines() {
 /// Returns the path of an example binary, and fails if it is stale. `cargo test` does not rebuild
 /// examples when it is given a test name.
 fn example(name: &str) -> PathBuf {
-    let folder = Path::new(env!("CARGO_BIN_EXE_counter-server")).with_file_name("examples");
-    let program = folder.join(name);
+    let dir = Path::new(env!("CARGO_BIN_EXE_counter-server")).with_file_name("examples");
+    let program = dir.join(name);
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("examples/{name}.rs"));
-    let changed = |path: &Path| std::fs::metadata(path).and_then(|file| file.modified()).ok();
-    let is_new = changed(&program) >= changed(&source);
-    assert!(is_new, "{name} is stale: run `cargo build -p jraft-example --examples` first");
+    let modified_time = |path: &Path| std::fs::metadata(path).and_then(|file| file.modified()).ok();
+    let is_up_to_date = modified_time(&program) >= modified_time(&source);
+    assert!(is_up_to_date, "{name} is stale: run `cargo build -p jraft-example --examples` first");
     program
 }
 
 /// A member process that is driven through stdin and stdout.
-struct Terminal {
+struct ConsoleMember {
     child: Child,
     input: ChildStdin,
     output: Lines<BufReader<ChildStdout>>,
     /// The terms in which it has reported being leader.
-    terms_led: Vec<u64>,
+    leader_terms: Vec<u64>,
 }
 
-impl Terminal {
+impl ConsoleMember {
     fn start(program: &str, me: &str, peers: &str, data: &Path) -> Self {
         std::fs::create_dir_all(data).unwrap();
         let mut child = Command::new(example(program))
@@ -55,16 +55,16 @@ impl Terminal {
             .unwrap();
         let input = child.stdin.take().unwrap();
         let output = BufReader::new(child.stdout.take().unwrap()).lines();
-        Self { child, input, output, terms_led: Vec::new() }
+        Self { child, input, output, leader_terms: Vec::new() }
     }
 
-    /// Enters a command that changes nothing, until the member prints the total.
+    /// Retries a command that changes nothing until the member prints the total, and returns it.
     ///
-    /// Commands fail while there is no leader, which can last long on an overloaded machine.
+    /// Commands fail while there is no leader, which can take a long time on an overloaded machine.
     async fn total(&mut self, command: &str) -> i64 {
         let mut errors = Vec::new();
         while errors.len() < 100 {
-            let response = self.request(command).await.expect("the member exited");
+            let response = self.request(command).await.expect("the member must keep running");
             match response.parse() {
                 Ok(total) => return total,
                 Err(_) => errors.push(response),
@@ -77,27 +77,28 @@ impl Terminal {
     /// Adds `number` exactly once, and checks that the member prints `total`.
     async fn add(&mut self, number: i64, total: i64) {
         for _ in 0..10 {
-            let response = self.request(&number.to_string()).await.expect("the member exited");
-            if let Ok(printed) = response.parse::<i64>() {
-                return assert_eq!(printed, total);
+            let response =
+                self.request(&number.to_string()).await.expect("the member must keep running");
+            if let Ok(actual) = response.parse::<i64>() {
+                return assert_eq!(actual, total);
             }
-            // The outcome may be unknown. An addition of 0 follows it in the log.
+            // The outcome may be unknown. Adding 0 reveals whether the command was applied.
             match self.total("0").await {
-                now if now == total => return,
-                now => assert_eq!(now, total - number, "after {response:?}"),
+                actual if actual == total => return,
+                actual => assert_eq!(actual, total - number, "after {response:?}"),
             }
         }
-        panic!("{number} was not added");
+        panic!("failed to add {number}");
     }
 
     /// Enters a line and returns the response, or `None` if the process has exited.
     async fn request(&mut self, line: &str) -> Option<String> {
         self.write(line).await;
         loop {
-            let line = self.line().await?;
+            let line = self.next_line().await?;
             // Leadership can move at any time.
             if let Some(term) = line.strip_prefix("leader of term ") {
-                self.terms_led.push(term.parse().unwrap());
+                self.leader_terms.push(term.parse().unwrap());
             } else if !line.starts_with("no longer leader: ") {
                 return Some(line);
             }
@@ -109,57 +110,57 @@ impl Terminal {
     }
 
     /// Returns the next output line, or `None` if the process has exited.
-    async fn line(&mut self) -> Option<String> {
-        let line = real_time::within(Duration::from_secs(20), self.output.next_line()).await;
+    async fn next_line(&mut self) -> Option<String> {
+        let line = real_time::timeout(Duration::from_secs(20), self.output.next_line()).await;
         line.expect("timed out waiting for output").unwrap()
     }
 
     /// Closes stdin and waits for a successful exit.
-    async fn end(self) {
+    async fn shut_down(self) {
         let Self { mut child, input, .. } = self;
         drop(input);
-        let ended = real_time::within(Duration::from_secs(20), child.wait()).await;
-        assert!(ended.expect("no exit after stdin closed").unwrap().success());
+        let result = real_time::timeout(Duration::from_secs(20), child.wait()).await;
+        assert!(result.expect("the member must exit when stdin closes").unwrap().success());
     }
 }
 
 /// Returns three free addresses.
-fn three() -> Vec<String> {
+fn three_addresses() -> Vec<String> {
     free_ports(3).unwrap().iter().map(|port| format!("127.0.0.1:{port}")).collect()
 }
 
 #[tokio::test]
 async fn counter_survives_loss_of_one_process() {
-    let folder = tempfile::tempdir().unwrap();
-    let peers = three();
+    let dir = tempfile::tempdir().unwrap();
+    let peers = three_addresses();
     let list = peers.join(",");
-    let start = |at: usize| {
-        Terminal::start("counter", &peers[at], &list, &folder.path().join(at.to_string()))
+    let start = |index: usize| {
+        ConsoleMember::start("counter", &peers[index], &list, &dir.path().join(index.to_string()))
     };
-    let mut apps: Vec<Terminal> = (0..3).map(start).collect();
+    let mut members: Vec<ConsoleMember> = (0..3).map(start).collect();
 
-    apps[0].add(5, 5).await;
-    apps[1].add(10, 15).await;
-    assert_eq!(apps[2].total("get").await, 15);
-    let response = apps[2].request("five").await.expect("invalid input stopped the member");
+    members[0].add(5, 5).await;
+    members[1].add(10, 15).await;
+    assert_eq!(members[2].total("get").await, 15);
+    let response = members[2].request("five").await.expect("the member must keep running");
     assert_eq!(response, "invalid digit found in string");
 
-    apps[0].child.kill().await.unwrap();
-    assert_eq!(apps[1].total("get").await, 15, "nothing is lost");
-    apps[2].add(100, 115).await;
+    members[0].child.kill().await.unwrap();
+    assert_eq!(members[1].total("get").await, 15, "no write may be lost");
+    members[2].add(100, 115).await;
 
-    apps[0] = start(0);
-    assert_eq!(apps[0].total("get").await, 115, "it has caught up");
+    members[0] = start(0);
+    assert_eq!(members[0].total("get").await, 115, "the restarted member must catch up");
 
-    for app in apps {
-        app.end().await;
+    for member in members {
+        member.shut_down().await;
     }
 }
 
 /// A member process and the address of its HTTP API.
-struct Store(Child, String);
+struct HttpMember(Child, String);
 
-impl Store {
+impl HttpMember {
     fn start(program: &str, me: &str, peers: &str, data: &Path) -> Self {
         let http = free_address();
         let child = Command::new(example(program))
@@ -176,11 +177,11 @@ impl Store {
         self.send_with_headers("", request, body).await
     }
 
-    /// Sends a request with the extra header lines `more`. All requests of these tests are
+    /// Sends a request with the extra header lines `headers`. All requests of these tests are
     /// idempotent, so they are also retried after an unknown outcome (504).
-    async fn send_with_headers(&self, more: &str, request: &str, body: &str) -> (u16, String) {
+    async fn send_with_headers(&self, headers: &str, request: &str, body: &str) -> (u16, String) {
         for _ in 0..200 {
-            match self.try_send(more, request, body).await {
+            match self.try_send(headers, request, body).await {
                 Ok(response) if !matches!(response.get(9..12), Some("503" | "504")) => {
                     let (head, body) = response.split_once("\r\n\r\n").unwrap();
                     return (head[9..12].parse().unwrap(), body.to_owned());
@@ -191,9 +192,9 @@ impl Store {
         panic!("no response to {request} within 20 seconds");
     }
 
-    async fn try_send(&self, more: &str, request: &str, body: &str) -> std::io::Result<String> {
+    async fn try_send(&self, headers: &str, request: &str, body: &str) -> std::io::Result<String> {
         let mut http = TcpStream::connect(&self.1).await?;
-        let head = format!("{request} HTTP/1.1\r\nHost: a\r\nConnection: close\r\n{more}");
+        let head = format!("{request} HTTP/1.1\r\nHost: a\r\nConnection: close\r\n{headers}");
         let text = format!("{head}Content-Length: {}\r\n\r\n{body}", body.len());
         http.write_all(text.as_bytes()).await?;
         let mut response = String::new();
@@ -202,109 +203,111 @@ impl Store {
 }
 
 #[tokio::test]
-async fn kv_serves_on_every_member_and_recovers_from_snapshots() {
-    let folder = tempfile::tempdir().unwrap();
-    let peers = three();
-    let start = |me: &String| Store::start("kv", me, &peers.join(","), folder.path());
-    let mut stores: Vec<Store> = peers.iter().map(start).collect();
-    let found = |value: &str| (200, value.to_owned());
-    let written = found("written\n");
+async fn kv_serves_everywhere_and_recovers_from_snapshots() {
+    let dir = tempfile::tempdir().unwrap();
+    let peers = three_addresses();
+    let start = |me: &String| HttpMember::start("kv", me, &peers.join(","), dir.path());
+    let mut members: Vec<HttpMember> = peers.iter().map(start).collect();
+    let ok = |value: &str| (200, value.to_owned());
+    let written = ok("written\n");
     let missing = (404, "no such key\n".to_owned());
 
-    for (store, name) in stores.iter().zip(["a", "b", "c/d"]) {
-        assert_eq!(store.send(&format!("PUT /kv/{name}"), name).await, written);
-        assert_eq!(stores[0].send(&format!("GET /kv/{name}"), "").await, found(name));
-        assert_eq!(stores[2].send(&format!("GET /kv/{name}"), "").await, found(name));
+    for (member, name) in members.iter().zip(["a", "b", "c/d"]) {
+        assert_eq!(member.send(&format!("PUT /kv/{name}"), name).await, written);
+        assert_eq!(members[0].send(&format!("GET /kv/{name}"), "").await, ok(name));
+        assert_eq!(members[2].send(&format!("GET /kv/{name}"), "").await, ok(name));
     }
-    assert_eq!(stores[1].send("DELETE /kv/a", "").await, found("removed\n"));
-    for store in &stores {
-        let (code, saved) = store.send("POST /snapshot", "").await;
-        assert!(code == 200 && saved.starts_with("saved up to entry "), "{saved}");
+    assert_eq!(members[1].send("DELETE /kv/a", "").await, ok("removed\n"));
+    for member in &members {
+        let (code, body) = member.send("POST /snapshot", "").await;
+        assert!(code == 200 && body.starts_with("saved up to entry "), "{body}");
     }
-    assert_eq!(stores[0].send("PUT /kv/b", "newer").await, written);
+    assert_eq!(members[0].send("PUT /kv/b", "newer").await, written);
 
-    for (store, me) in stores.iter_mut().zip(&peers) {
-        store.0.kill().await.unwrap();
-        let saved = folder.path().join(&me[10..]).join("snapshot");
-        assert_eq!(std::fs::read_dir(saved).unwrap().count(), 1, "it starts from a snapshot");
+    for (member, me) in members.iter_mut().zip(&peers) {
+        member.0.kill().await.unwrap();
+        let snapshot_dir = dir.path().join(&me[10..]).join("snapshot");
+        assert_eq!(std::fs::read_dir(snapshot_dir).unwrap().count(), 1, "a snapshot must exist");
     }
-    let mut stores: Vec<Store> = peers.iter().map(start).collect();
+    let mut members: Vec<HttpMember> = peers.iter().map(start).collect();
     // Dropping kills the process. The other two still form a quorum.
-    drop(stores.pop());
-    for store in &stores {
-        assert_eq!(store.send("GET /kv/a", "").await, missing);
-        assert_eq!(store.send("GET /kv/b", "").await, found("newer"));
-        assert_eq!(store.send("GET /kv/c/d", "").await, found("c/d"));
+    drop(members.pop());
+    for member in &members {
+        assert_eq!(member.send("GET /kv/a", "").await, missing);
+        assert_eq!(member.send("GET /kv/b", "").await, ok("newer"));
+        assert_eq!(member.send("GET /kv/c/d", "").await, ok("c/d"));
     }
 }
 
 #[tokio::test]
 async fn locks_expire_and_retries_are_idempotent() {
-    let folder = tempfile::tempdir().unwrap();
-    let peers = three();
-    let start = |me: &String| Store::start("locks", me, &peers.join(","), folder.path());
-    let mut stores: Vec<Store> = peers.iter().map(start).collect();
+    let dir = tempfile::tempdir().unwrap();
+    let peers = three_addresses();
+    let start = |me: &String| HttpMember::start("locks", me, &peers.join(","), dir.path());
+    let mut members: Vec<HttpMember> = peers.iter().map(start).collect();
 
     let key = "Idempotency-Key: 01939c3e-6b00-7abc-8def-0123456789ab\r\n";
-    let alice = stores[0].send_with_headers(key, "PUT /locks/printer/alice/600", "").await;
+    let alice = members[0].send_with_headers(key, "PUT /locks/printer/alice/600", "").await;
     assert!(alice.0 == 200 && alice.1.starts_with("token "), "{alice:?}");
-    assert_eq!(stores[1].send("DELETE /locks/printer/alice", "").await.0, 200);
-    assert_eq!(stores[1].send("PUT /locks/printer/bob/600", "").await.0, 200);
+    assert_eq!(members[1].send("DELETE /locks/printer/alice", "").await.0, 200);
+    assert_eq!(members[1].send("PUT /locks/printer/bob/600", "").await.0, 200);
     // A retry returns the original response and does not acquire the lock again.
-    assert_eq!(stores[2].send_with_headers(key, "PUT /locks/printer/alice/600", "").await, alice);
-    let taken = stores[2].send("PUT /locks/printer/carol/600", "").await;
-    assert_eq!(taken, (409, "held by bob\n".to_owned()));
-    assert_eq!(stores[1].send("PUT /locks/printer/bob/1", "").await.0, 200, "bob shortens it");
+    assert_eq!(members[2].send_with_headers(key, "PUT /locks/printer/alice/600", "").await, alice);
+    let conflict = members[2].send("PUT /locks/printer/carol/600", "").await;
+    assert_eq!(conflict, (409, "held by bob\n".to_owned()));
+    // Bob renews the lock for only one second.
+    assert_eq!(members[1].send("PUT /locks/printer/bob/1", "").await.0, 200);
 
     // The lock expires without further commands, even if a member crashes meanwhile.
-    drop(stores.remove(0));
-    assert_eq!(stores[0].send("GET /free/printer", "").await, (200, "free\n".to_owned()));
-    let carol = stores[1].send("PUT /locks/printer/carol/600", "").await;
+    drop(members.remove(0));
+    assert_eq!(members[0].send("GET /free/printer", "").await, (200, "free\n".to_owned()));
+    let carol = members[1].send("PUT /locks/printer/carol/600", "").await;
     let token = |response: &str| response[6..].trim().parse::<u64>().unwrap();
     assert!(carol.0 == 200 && token(&carol.1) > token(&alice.1), "{carol:?}");
-    let wrong = stores[0].send_with_headers("Idempotency-Key: 7\r\n", "PUT /locks/a/b/1", "").await;
-    assert!(wrong.0 == 400 && wrong.1.contains("not a UUID"), "{wrong:?}");
-    let other = stores[0].send_with_headers(key, "PUT /locks/printer/dora/600", "").await;
-    assert!(other.0 == 400 && other.1.contains("needs its own ID"), "{other:?}");
+    let invalid_key =
+        members[0].send_with_headers("Idempotency-Key: 7\r\n", "PUT /locks/a/b/1", "").await;
+    assert!(invalid_key.0 == 400 && invalid_key.1.contains("not a UUID"), "{invalid_key:?}");
+    let reused_key = members[0].send_with_headers(key, "PUT /locks/printer/dora/600", "").await;
+    assert!(reused_key.0 == 400 && reused_key.1.contains("needs its own ID"), "{reused_key:?}");
 }
 
 #[tokio::test]
-async fn a_watch_survives_a_snapshot_and_reports_the_change() {
-    let folder = tempfile::tempdir().unwrap();
+async fn watch_survives_snapshot_and_reports_change() {
+    let dir = tempfile::tempdir().unwrap();
     let me = free_address();
-    let store = Store::start("kv", &me, &me, folder.path());
-    assert_eq!(store.send("PUT /kv/a", "old").await.0, 200);
-    let watch = store.send("GET /watch/a", "");
+    let member = HttpMember::start("kv", &me, &me, dir.path());
+    assert_eq!(member.send("PUT /kv/a", "old").await.0, 200);
+    let watch = member.send("GET /watch/a", "");
     tokio::pin!(watch);
     let pause = Duration::from_millis(200);
-    assert_eq!(real_time::within(pause, &mut watch).await, None);
-    assert_eq!(store.send("POST /snapshot", "").await.0, 200);
-    assert_eq!(store.send("PUT /kv/b", "other").await.0, 200);
+    assert_eq!(real_time::timeout(pause, &mut watch).await, None);
+    assert_eq!(member.send("POST /snapshot", "").await.0, 200);
+    assert_eq!(member.send("PUT /kv/b", "other").await.0, 200);
     // The test cannot observe when the watch starts, so write until it reports a change.
     for round in 0..300 {
-        assert_eq!(store.send("PUT /kv/a", &format!("new {round}")).await.0, 200);
-        if let Some((status, value)) = real_time::within(pause, &mut watch).await {
+        assert_eq!(member.send("PUT /kv/a", &format!("new {round}")).await.0, 200);
+        if let Some((status, value)) = real_time::timeout(pause, &mut watch).await {
             return assert!(status == 200 && value.starts_with("new "), "{status} {value}");
         }
     }
-    panic!("the watch reports no change");
+    panic!("the watch did not report a change");
 }
 
 #[tokio::test]
 async fn kv_prints_readable_error_when_node_fails() {
-    let folder = tempfile::tempdir().unwrap();
-    let (me, data) = (free_address(), folder.path().join("data"));
-    let mut store = Command::new(example("kv"))
+    let dir = tempfile::tempdir().unwrap();
+    let (me, data) = (free_address(), dir.path().join("data"));
+    let mut member = Command::new(example("kv"))
         .args([&free_address(), &me, &me, data.to_str().unwrap()])
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .kill_on_drop(true)
         .spawn()
         .unwrap();
-    let mut lines = BufReader::new(store.stdout.take().unwrap()).lines();
-    assert!(lines.next_line().await.unwrap().unwrap().starts_with("open at"));
-    std::fs::rename(&data, folder.path().join("gone")).unwrap();
-    let output = real_time::within(Duration::from_secs(30), store.wait_with_output()).await;
+    let mut lines = BufReader::new(member.stdout.take().unwrap()).lines();
+    assert!(lines.next_line().await.unwrap().unwrap().starts_with("listening on"));
+    std::fs::rename(&data, dir.path().join("gone")).unwrap();
+    let output = real_time::timeout(Duration::from_secs(30), member.wait_with_output()).await;
     let output = output.expect("timed out waiting for exit").unwrap();
     let stderr = String::from_utf8(output.stderr).unwrap();
     assert!(output.status.code() == Some(1) && stderr.ends_with(" (EIO)\n"), "{stderr}");
@@ -312,9 +315,9 @@ async fn kv_prints_readable_error_when_node_fails() {
 }
 
 /// Runs an example to completion and returns its stdout.
-async fn printed(name: &str, arguments: &[&str]) -> String {
+async fn run_example(name: &str, arguments: &[&str]) -> String {
     let output = Command::new(example(name)).args(arguments).stdin(Stdio::null()).output();
-    let output = real_time::within(Duration::from_secs(30), output).await.expect("timed out");
+    let output = real_time::timeout(Duration::from_secs(30), output).await.expect("timed out");
     let output = output.unwrap();
     assert!(output.status.success(), "{name}: {}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).unwrap()
@@ -326,87 +329,87 @@ fn free_address() -> String {
 
 #[tokio::test]
 async fn custom_log_stores_entries() {
-    let lines = printed("own_log", &[&free_address()]).await;
+    let lines = run_example("own_log", &[&free_address()]).await;
     assert!(lines.starts_with("one is line 1\ntwo is line 2\nthree is line 3\n"), "{lines}");
-    assert!(lines.ends_with("the store holds the entries 1 to 4\n"), "{lines}");
+    assert!(lines.ends_with("the store holds entries 1 to 4\n"), "{lines}");
 }
 
 #[tokio::test]
-#[ignore = "takes some seconds"]
-async fn java_member_forwards_to_the_leader() {
-    let folder = tempfile::tempdir().unwrap();
-    let peers = three();
+#[ignore = "takes several seconds"]
+async fn java_member_forwards_to_leader() {
+    let dir = tempfile::tempdir().unwrap();
+    let peers = three_addresses();
     let start = |me: &String| {
-        Terminal::start("java_member", me, &peers.join(","), &folder.path().join(&me[10..]))
+        ConsoleMember::start("java_member", me, &peers.join(","), &dir.path().join(&me[10..]))
     };
-    let mut members: Vec<Terminal> = peers.iter().map(start).collect();
+    let mut members: Vec<ConsoleMember> = peers.iter().map(start).collect();
     for (member, (number, total)) in members.iter_mut().zip([(5, 5), (7, 12), (-2, 10)]) {
         member.add(number, total).await;
     }
     let mut terms = Vec::new();
     for member in &mut members {
-        // Also reads what the member has printed since its last command.
+        // This also consumes the leadership messages printed since the last command.
         assert_eq!(member.total("0").await, 10);
-        terms.extend_from_slice(&member.terms_led);
+        terms.extend_from_slice(&member.leader_terms);
     }
     terms.sort_unstable();
-    let one_per_term = terms.windows(2).all(|two| two[0] < two[1]);
+    let one_per_term = terms.windows(2).all(|pair| pair[0] < pair[1]);
     assert!(!terms.is_empty() && one_per_term, "expected one leader per term: {terms:?}");
-    let mistake = members[0].request("five").await;
-    assert_eq!(mistake.as_deref(), Some("invalid digit found in string"));
-    members.remove(0).end().await;
+    let response = members[0].request("five").await;
+    assert_eq!(response.as_deref(), Some("invalid digit found in string"));
+    members.remove(0).shut_down().await;
 }
 
 #[tokio::test]
-#[ignore = "takes some seconds"]
-async fn outbox_resumes_on_the_next_leader() {
-    let folder = tempfile::tempdir().unwrap();
-    let peers = three();
+#[ignore = "takes several seconds"]
+async fn outbox_resumes_on_next_leader() {
+    let dir = tempfile::tempdir().unwrap();
+    let peers = three_addresses();
     let start = |me: &String| {
-        Terminal::start("outbox", me, &peers.join(","), &folder.path().join(&me[10..]))
+        ConsoleMember::start("outbox", me, &peers.join(","), &dir.path().join(&me[10..]))
     };
-    let mut members: Vec<Terminal> = peers.iter().map(start).collect();
-    let mail = "mail 1: thank you for ordering tea";
-    let leader = sender_of(&mut members, "tea", mail).await;
-    for (at, member) in members.iter_mut().enumerate().filter(|(at, _)| *at != leader) {
-        let others = real_time::within(Duration::from_millis(300), member.output.next_line());
-        let line = others.await.and_then(|line| line.unwrap());
-        assert_ne!(line.as_deref(), Some(mail), "member {at} does not lead");
+    let mut members: Vec<ConsoleMember> = peers.iter().map(start).collect();
+    let email = "email 1: thank you for ordering tea";
+    let leader = order_and_find_sender(&mut members, "tea", email).await;
+    for (index, member) in members.iter_mut().enumerate().filter(|(index, _)| *index != leader) {
+        let next_line = real_time::timeout(Duration::from_millis(300), member.output.next_line());
+        let line = next_line.await.and_then(|line| line.unwrap());
+        assert_ne!(line.as_deref(), Some(email), "follower {index} must not send email");
     }
     // Dropping kills the process.
     drop(members.remove(leader));
-    sender_of(&mut members, "milk", "mail 2: thank you for ordering milk").await;
+    order_and_find_sender(&mut members, "milk", "email 2: thank you for ordering milk").await;
 }
 
-/// Places an order on the first member. Returns the index of the member that sends `mail`.
-async fn sender_of(members: &mut [Terminal], goods: &str, mail: &str) -> usize {
-    members[0].write(goods).await;
+/// Places an order on the first member. Returns the index of the member that sends `email`.
+async fn order_and_find_sender(members: &mut [ConsoleMember], item: &str, email: &str) -> usize {
+    members[0].write(item).await;
     for _ in 0..1000 {
-        for (at, member) in members.iter_mut().enumerate() {
-            let line = real_time::within(Duration::from_millis(20), member.output.next_line());
-            match line.await.map(|line| line.unwrap().expect("the member exited")) {
-                Some(line) if line == mail => return at,
+        for (index, member) in members.iter_mut().enumerate() {
+            let line = real_time::timeout(Duration::from_millis(20), member.output.next_line());
+            match line.await.map(|line| line.unwrap().expect("the member must keep running")) {
+                Some(line) if line == email => return index,
                 // Orders are rejected while there is no leader.
-                Some(line) if line.starts_with("rejected: ") => member.write(goods).await,
+                Some(line) if line.starts_with("rejected: ") => member.write(item).await,
                 _ => {}
             }
         }
     }
-    panic!("no member sent {mail:?}");
+    panic!("no member sent {email:?}");
 }
 
 #[tokio::test]
-#[ignore = "takes some seconds"]
-async fn groups_share_a_port_and_each_keeps_its_accounts() {
-    let folder = tempfile::tempdir().unwrap();
+#[ignore = "takes several seconds"]
+async fn groups_share_port_and_have_separate_directories() {
+    let dir = tempfile::tempdir().unwrap();
     let me = free_address();
-    let mut member = Terminal::start("many_groups", &me, &me, folder.path());
+    let mut member = ConsoleMember::start("many_groups", &me, &me, dir.path());
     for (line, balance) in [("alice 5", 5), ("bob 7", 7), ("alice -2", 3), ("bob 0", 7)] {
         let response = member.request(line).await.unwrap();
         let name = line.split(' ').next().unwrap();
         assert!(response.starts_with(&format!("{name} has {balance} in accounts")), "{response}");
     }
     assert_eq!(member.request("alice").await.as_deref(), Some("usage: NAME NUMBER"));
-    member.end().await;
-    assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 4, "a folder for each group");
+    member.shut_down().await;
+    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 4, "expected 4 group directories");
 }

@@ -6,10 +6,10 @@ use std::os::unix::net::UnixDatagram;
 use std::process::Stdio;
 use std::time::Duration;
 
-use crate::support::processes::{self, CLIENT, CLUSTER, SERVER, run, stderr, stdout, until};
+use crate::support::processes::{self, CLIENT, CLUSTER, SERVER, run, stderr, stdout, wait_until};
 use jraft_core::Runtime;
 use jraft_example::client::new_request_id;
-use jraft_example::cluster::{Cluster, free_ports, leader_of};
+use jraft_example::cluster::{Cluster, find_leader, free_ports};
 use jraft_example::counter::Stats;
 use jraft_example::real_time;
 use jraft_example::settings::Settings;
@@ -17,26 +17,27 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 
 /// Starts three servers with short election timeouts and the given options. Also returns the index
 /// of the leader.
-async fn three(runtime: &Runtime, options: &[&str]) -> (Cluster, usize) {
-    let quick =
+async fn start_cluster(runtime: &Runtime, options: &[&str]) -> (Cluster, usize) {
+    let fast_options =
         ["election_timeout_ms=300", "max_election_delay_ms=200", "wal_segment_bytes=1048576"];
-    let set = quick.iter().chain(options).map(|pair| (*pair).to_owned()).collect();
+    let set = fast_options.iter().chain(options).map(|pair| (*pair).to_owned()).collect();
     let settings = Settings { options: None, set };
     let mut cluster = Cluster::new(CLUSTER.into(), None, &settings, runtime).unwrap();
     cluster.start().await.unwrap();
-    let states = states(&mut cluster, "a leader", |states| leader_of(states).is_some()).await;
-    (cluster, leader_of(&states).unwrap())
+    let states =
+        wait_for_states(&mut cluster, "a leader", |states| find_leader(states).is_some()).await;
+    (cluster, find_leader(&states).unwrap())
 }
 
-/// Polls the servers until their states satisfy `wanted`.
-async fn states(
+/// Polls the servers until their states satisfy `condition`.
+async fn wait_for_states(
     cluster: &mut Cluster,
     description: &str,
-    wanted: impl Fn(&[Option<Stats>]) -> bool,
+    condition: impl Fn(&[Option<Stats>]) -> bool,
 ) -> Vec<Option<Stats>> {
     for _ in 0..400 {
         let states = cluster.poll_stats().await;
-        if wanted(&states) {
+        if condition(&states) {
             return states;
         }
         real_time::sleep(Duration::from_millis(50)).await;
@@ -85,7 +86,7 @@ async fn help_has_examples() {
 }
 
 #[tokio::test]
-async fn unreachable_group_is_a_rejection() {
+async fn unreachable_group_exits_as_rejected() {
     let arguments = ["counter", "127.0.0.1:1", "add", "5", "--timeout-ms", "700"];
     let mut output = run(CLIENT, &arguments).await;
     // A client that gets no CPU times out before it has tried to connect.
@@ -96,26 +97,26 @@ async fn unreachable_group_is_a_rejection() {
     }
     assert_eq!(output.status.code(), Some(1), "{}", stderr(&output));
     assert_eq!(stdout(&output), "");
-    assert_eq!(watched("127.0.0.1:1", |_| true).await, Some(1));
+    assert_eq!(watch_until("127.0.0.1:1", |_| true).await, Some(1));
 }
 
-/// Runs `watch` until it prints a wanted line. Returns its exit status after Ctrl-C.
-async fn watched(peers: &str, is_wanted: impl Fn(&str) -> bool) -> Option<i32> {
+/// Runs `watch` until a line satisfies `condition`. Returns its exit status after Ctrl-C.
+async fn watch_until(peers: &str, condition: impl Fn(&str) -> bool) -> Option<i32> {
     let mut watch = processes::start(CLIENT, &["counter", peers, "watch", "--every-ms", "50"]);
     let mut lines = BufReader::new(watch.stdout.take().unwrap()).lines();
     let mut line = String::new();
-    let found = real_time::within(Duration::from_secs(60), async {
-        while line.is_empty() || !is_wanted(&line) {
+    let result = real_time::timeout(Duration::from_secs(60), async {
+        while line.is_empty() || !condition(&line) {
             line = lines.next_line().await.unwrap().unwrap();
         }
     });
-    assert!(found.await.is_some(), "the last line is {line:?}");
+    assert!(result.await.is_some(), "the last line is {line:?}");
     processes::signal("-INT", &watch).await;
     watch.wait().await.unwrap().code()
 }
 
 #[tokio::test]
-async fn errors_of_files_name_the_file() {
+async fn file_errors_include_path() {
     for (program, arguments) in [
         (SERVER, &["/proc/x/1", "counter", "127.0.0.1:1", "-"][..]),
         (CLUSTER, &["--data", "/proc/x"]),
@@ -129,7 +130,7 @@ async fn errors_of_files_name_the_file() {
 #[tokio::test]
 async fn three_servers_serve_all_client_commands() {
     let runtime = Runtime::new().unwrap();
-    let (mut cluster, _) = three(&runtime, &[]).await;
+    let (mut cluster, _) = start_cluster(&runtime, &[]).await;
     let peers = peers(&cluster);
     let client = async |arguments: &[&str]| {
         let output = run(CLIENT, &[&["counter", &peers], arguments].concat()).await;
@@ -151,11 +152,11 @@ async fn three_servers_serve_all_client_commands() {
         assert_eq!(client.add_once(id, 2).await, Ok(0));
     }
 
-    let other = run(CLIENT, &["other", &peers, "get"]).await;
-    assert_eq!(other.status.code(), Some(1));
-    assert!(stderr(&other).contains("to group counter, not other"), "{}", stderr(&other));
+    let output = run(CLIENT, &["other", &peers, "get"]).await;
+    assert_eq!(output.status.code(), Some(1));
+    assert!(stderr(&output).contains("to group counter, not other"), "{}", stderr(&output));
 
-    // An election can take the whole second.
+    // Retry, because an election can take the whole second of load.
     let (mut total, mut reads) = (0, 0);
     for _ in 0..60 {
         let load = client(&["load", "--concurrency", "4", "--seconds", "1", "--reads", "50"]).await;
@@ -172,7 +173,7 @@ async fn three_servers_serve_all_client_commands() {
 
     let counter = format!("counter {total},");
     let has_leader = |line: &str| line.contains(" leader of term") && line.contains(&counter);
-    assert_eq!(watched(&peers, has_leader).await, Some(0));
+    assert_eq!(watch_until(&peers, has_leader).await, Some(0));
 
     // Without a majority the outcome of an addition is unknown.
     cluster.kill(0).await.unwrap();
@@ -184,11 +185,11 @@ async fn three_servers_serve_all_client_commands() {
 
 /// Snapshots contain the value and the dedup table, so retries stay idempotent after a restore.
 #[tokio::test]
-#[ignore = "takes some seconds"]
+#[ignore = "takes several seconds"]
 async fn servers_recover_from_local_and_installed_snapshots() {
     let runtime = Runtime::new().unwrap();
     let options = ["snapshot_interval_secs=1", "log_retention_bytes=0"];
-    let (mut cluster, leader) = three(&runtime, &options).await;
+    let (mut cluster, leader) = start_cluster(&runtime, &options).await;
     let mut client = cluster.client(Duration::from_secs(20));
     let [first, second, third] = [(); 3].map(|()| new_request_id());
     assert_eq!(client.add_once(first, 5).await, Ok(5));
@@ -201,71 +202,73 @@ async fn servers_recover_from_local_and_installed_snapshots() {
         let mut others = states.iter().flatten();
         others.all(|stats| stats.snapshot > 0 && stats.snapshot == stats.applied)
     };
-    states(&mut cluster, "saved", have_saved).await;
+    wait_for_states(&mut cluster, "snapshots saved", have_saved).await;
     cluster.server(victim).start().await.unwrap();
     let has_installed = |states: &[Option<Stats>]| {
         states[victim].as_ref().is_some_and(|stats| stats.snapshot > 0 && stats.value == 15)
     };
-    states(&mut cluster, "installed", has_installed).await;
+    wait_for_states(&mut cluster, "snapshot installed", has_installed).await;
 
     cluster.kill_all().await.unwrap();
     cluster.start().await.unwrap();
     assert_eq!(client.add_once(first, 5).await, Ok(5));
     assert_eq!(client.add_once(second, 10).await, Ok(15));
     assert_eq!(client.add_once(third, 100).await, Ok(115));
-    states(&mut cluster, "equal", |states| states.iter().flatten().all(|s| s.value == 115)).await;
+    wait_for_states(&mut cluster, "equal values", |states| {
+        states.iter().flatten().all(|s| s.value == 115)
+    })
+    .await;
     cluster.stop().await.unwrap();
 }
 
 #[tokio::test]
 async fn server_prints_options_and_exits_on_eof() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("node.toml");
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("node.toml");
     std::fs::write(&file, "[raft]\napply_batch = 7\n").unwrap();
-    let [data, file] = [folder.path().join("data"), file].map(|path| path.display().to_string());
+    let [data, file] = [dir.path().join("data"), file].map(|path| path.display().to_string());
     let port = free_ports(1).unwrap()[0];
     let me = format!("127.0.0.1:{port}");
     // Its stdin is empty, so it exits immediately.
     let set = "step_down_when_vote_timedout=false";
-    let arguments =
-        [&data, "counter", &me, &me, "--options", &file, "--set", set, "--end-with-stdin"];
+    let arguments = [&data, "counter", &me, &me, "--options", &file, "--set", set, "--exit-on-eof"];
     let output = run(SERVER, &arguments).await;
     assert!(output.status.success(), "{}", stderr(&output));
     let lines = stdout(&output);
     assert!(lines.contains("option * apply_batch = 7 (default 32)\n"), "{lines}");
     assert!(lines.contains("option * step_down_when_vote_timedout = false (default true)\n"));
     assert!(lines.contains(&format!("ready {me} of group counter\n")));
-    assert!(lines.ends_with("ending: standard input ended\n"));
+    assert!(lines.ends_with("exiting: stdin closed\n"));
 }
 
 #[tokio::test]
 async fn sigterm_shuts_server_down_gracefully() {
-    let folder = tempfile::tempdir().unwrap();
-    let data = folder.path().join("data").display().to_string();
+    let dir = tempfile::tempdir().unwrap();
+    let data = dir.path().join("data").display().to_string();
     let port = free_ports(1).unwrap()[0];
     let me = format!("127.0.0.1:{port}");
     let child = processes::start(SERVER, &[&data, "counter", &me, &me]);
-    let listens = || std::net::TcpStream::connect(&me).is_ok();
-    until("listening", listens).await;
+    let is_listening = || std::net::TcpStream::connect(&me).is_ok();
+    wait_until("the server to listen", is_listening).await;
     processes::signal("-TERM", &child).await;
     let output = processes::wait_for_exit(child).await;
     assert!(output.status.success(), "{}", stderr(&output));
-    assert!(stdout(&output).ends_with("ending: SIGTERM\n"), "{}", stdout(&output));
-    assert!(!listens());
+    assert!(stdout(&output).ends_with("exiting: SIGTERM\n"), "{}", stdout(&output));
+    assert!(!is_listening());
 }
 
 /// Reads until all `words` have appeared, in any order. Each write arrives as one datagram, and
 /// must end with a newline.
-fn lines_until(words: &[&str], written: &UnixDatagram) {
+fn read_lines_until(words: &[&str], receiver: &UnixDatagram) {
     let mut missing = words.to_vec();
-    let mut piece = vec![0; 1 << 16];
+    let mut buf = vec![0; 1 << 16];
     while !missing.is_empty() {
-        let length = match written.recv(&mut piece) {
+        let length = match receiver.recv(&mut buf) {
             // Any signal, such as SIGCHLD for another test, interrupts a read that has a timeout.
             Err(error) if error.kind() == std::io::ErrorKind::Interrupted => continue,
-            length => length.expect("another line"),
+            length => length.expect("the server must write another line"),
         };
-        let text = str::from_utf8(&piece[..length]).unwrap();
+        let text = str::from_utf8(&buf[..length]).unwrap();
         assert!(text.ends_with('\n'), "partial line: {text:?}");
         missing.retain(|words| !text.contains(words));
     }
@@ -273,21 +276,21 @@ fn lines_until(words: &[&str], written: &UnixDatagram) {
 
 #[test]
 fn writes_each_line_atomically() {
-    let (written, file) = UnixDatagram::pair().unwrap();
-    written.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
-    let folder = tempfile::tempdir().unwrap();
+    let (receiver, sender) = UnixDatagram::pair().unwrap();
+    receiver.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let me = format!("127.0.0.1:{}", free_ports(1).unwrap()[0]);
     let start = || {
-        let output = || Stdio::from(OwnedFd::from(file.try_clone().unwrap()));
+        let output = || Stdio::from(OwnedFd::from(sender.try_clone().unwrap()));
         let mut server = std::process::Command::new(SERVER);
-        server.arg(folder.path()).args(["counter", &me, &me]).stdin(Stdio::null());
+        server.arg(dir.path()).args(["counter", &me, &me]).stdin(Stdio::null());
         server.stdout(output()).stderr(output()).spawn().unwrap()
     };
     let mut first = start();
-    lines_until(&["ready", "becomes leader"], &written);
+    read_lines_until(&["ready", "becomes leader"], &receiver);
     // The data directory is in use.
     let mut second = start();
-    lines_until(&["is in use"], &written);
+    read_lines_until(&["is in use"], &receiver);
     for server in [&mut first, &mut second] {
         server.kill().unwrap();
         server.wait().unwrap();

@@ -136,7 +136,7 @@ longest_stall() { # HH:MM:SS: prints the longest time since then without an appl
     END { printf "%.1f", longest }'
 }
 commits() { # MEMBER: succeeds if it has applied new entries as leader
-  grep ' progress, .*leads: true' "$work/$1.err" | grep -o ' applied: [0-9]*' | sort -u | sed -n 2p | grep -q .
+  grep ' progress, .*is_leader: true' "$work/$1.err" | grep -o ' applied: [0-9]*' | sort -u | sed -n 2p | grep -q .
 }
 at_rest() { # succeeds if all members have the same applied count, and it is stable
   local count; count=$(applied 1)

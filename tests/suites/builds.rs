@@ -44,7 +44,7 @@ const UPGRADE: [(&str, &str); 5] = [
     (
         "async fn free(",
         "async fn seize(locks: Member, Path((name, owner)): Path<(String, String)>) -> Response {
-            let lock = locks.propose(Command::Seize { name, owner }).await.map_err(failed)?;
+            let lock = locks.propose(Command::Seize { name, owner }).await.map_err(http_error)?;
             Ok(format!(\"{:?}\\n\", lock.map(|lock| lock.owner)))
         }
 

@@ -28,8 +28,8 @@ fn check_kill_loop(victim: &str, rounds: &str) {
     assert!(output.status.success(), "{out}{err}");
     let line: serde_json::Value = serde_json::from_str(out.lines().last().unwrap()).unwrap();
     assert_eq!(line["rounds"].to_string(), rounds, "{line}");
-    assert_eq!(line["kept"], true, "{line}");
-    assert_eq!(line["values_went_back"], 0, "{line}");
+    assert_eq!(line["consistent"], true, "{line}");
+    assert_eq!(line["non_monotonic_responses"], 0, "{line}");
     assert!(line["acked"].as_u64().unwrap() > 0, "nothing was added: {line}");
 }
 

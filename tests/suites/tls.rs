@@ -465,7 +465,7 @@ fn kubernetes_probes_work_with_tls() {
     assert_eq!(container["name"], patch["name"]);
     let [me, status] = free_addresses();
     let mut script = format!(
-        "TLS='{} --end-with-stdin'\nFOUNDERS={me}\n{}",
+        "TLS='{} --exit-on-eof'\nINITIAL_CONF={me}\n{}",
         patch["env"][0]["value"].as_str().unwrap(),
         container["args"][0].as_str().unwrap()
     );

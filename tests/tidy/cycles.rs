@@ -12,56 +12,56 @@ use super::{assert_clean, repository};
 /// Maps each module path, such as `crate::server::slots`, to the modules that it imports.
 type Imports = BTreeMap<String, BTreeSet<String>>;
 
-fn files_import_each_other(files: &[Source]) -> Vec<String> {
-    let product = files.iter().filter(|file| file.is_rust() && !file.is_test());
-    let roots = product.filter_map(|file| {
+fn import_cycles(files: &[Source]) -> Vec<String> {
+    let non_test_files = files.iter().filter(|file| file.is_rust() && !file.is_test());
+    let roots = non_test_files.filter_map(|file| {
         file.path.strip_suffix("lib.rs").or_else(|| file.path.strip_suffix("main.rs"))
     });
-    let folders: BTreeSet<&str> = roots.collect();
-    folders.iter().flat_map(|folder| cycles(&imports(files, folder))).collect()
+    let dirs: BTreeSet<&str> = roots.collect();
+    dirs.iter().flat_map(|dir| cycles(&imports(files, dir))).collect()
 }
 
-fn imports(files: &[Source], folder: &str) -> Imports {
+fn imports(files: &[Source], dir: &str) -> Imports {
     let files = files.iter().filter(|file| file.is_rust() && !file.is_test());
-    let files = files.filter_map(|file| Some((file.path.strip_prefix(folder)?, file)));
+    let files = files.filter_map(|file| Some((file.path.strip_prefix(dir)?, file)));
     let modules: BTreeMap<String, &Source> =
-        files.map(|(name, file)| (module_of(name), file)).collect();
+        files.map(|(name, file)| (module_path(name), file)).collect();
     // The origin of each re-exported name.
-    let mut passed_on = BTreeMap::new();
+    let mut reexports = BTreeMap::new();
     for (module, file) in &modules {
         for (path, is_public) in file.imports() {
             let name = path.rsplit("::").next().unwrap_or_default();
             let from = resolve(module, &path, &modules);
             if is_public && owner(&from, &modules).is_some() {
-                passed_on.insert(format!("{module}::{name}"), from);
+                reexports.insert(format!("{module}::{name}"), from);
             }
         }
     }
-    let mut found = Imports::new();
+    let mut graph = Imports::new();
     for (module, file) in &modules {
         let private = file.imports().into_iter().filter(|(_, is_public)| !is_public);
         let paths = private.map(|(path, _)| path).chain(inline_paths(file));
         let paths = paths.map(|path| resolve(module, &path, &modules));
-        let paths = paths.map(|path| passed_on.get(&path).unwrap_or(&path).clone());
+        let paths = paths.map(|path| reexports.get(&path).unwrap_or(&path).clone());
         let owners = paths.filter_map(|path| owner(&path, &modules));
-        found.insert(module.clone(), owners.filter(|owner| owner != module).collect());
+        graph.insert(module.clone(), owners.filter(|owner| owner != module).collect());
     }
-    found
+    graph
 }
 
 /// Maps `server/slots.rs` to `crate::server::slots`, and `server/mod.rs` to `crate::server`.
-fn module_of(name: &str) -> String {
+fn module_path(name: &str) -> String {
     let names = name.trim_end_matches(".rs").split('/');
     let names = names.filter(|name| !["mod", "lib", "main"].contains(name));
-    names.fold("crate".to_owned(), |all, name| format!("{all}::{name}"))
+    names.fold("crate".to_owned(), |path, name| format!("{path}::{name}"))
 }
 
 /// Resolves a path used in `module` to one that starts at `crate`. Paths into other packages are
 /// unchanged.
 fn resolve(module: &str, path: &str, modules: &BTreeMap<String, &Source>) -> String {
     let (mut from, mut rest) = (module, path);
-    while let Some(above) = rest.strip_prefix("super::") {
-        (from, rest) = (from.rsplit_once("::").map_or("", |(above, _)| above), above);
+    while let Some(parent) = rest.strip_prefix("super::") {
+        (from, rest) = (from.rsplit_once("::").map_or("", |(parent, _)| parent), parent);
     }
     rest = rest.strip_prefix("self::").unwrap_or(rest);
     let child = format!("{module}::{}", rest.split("::").next().unwrap_or_default());
@@ -83,50 +83,51 @@ fn owner(path: &str, modules: &BTreeMap<String, &Source>) -> Option<String> {
 /// Returns the module-qualified paths outside `use` declarations, such as
 /// `super::engine::WeakEngine`.
 fn inline_paths(file: &Source) -> Vec<String> {
-    let code = file.product_code();
-    let starts = words(code).filter(|(at, word)| {
-        ["crate", "self", "super"].contains(word) && !code[..*at].ends_with("::")
+    let code = file.non_test_code();
+    let starts = words(code).filter(|(offset, word)| {
+        ["crate", "self", "super"].contains(word) && !code[..*offset].ends_with("::")
             // A visibility is not an import.
-            && !code[..*at].ends_with("pub(in ")
+            && !code[..*offset].ends_with("pub(in ")
     });
-    let in_path = |char: char| char.is_alphanumeric() || char == '_' || char == ':';
-    let paths = starts.map(|(at, _)| code[at..].split(|char| !in_path(char)).next().unwrap_or(""));
+    let is_path_char = |char: char| char.is_alphanumeric() || char == '_' || char == ':';
+    let paths = starts
+        .map(|(offset, _)| code[offset..].split(|char| !is_path_char(char)).next().unwrap_or(""));
     // The names in `use a::{..}` are handled as imports.
     paths.filter(|path| path.contains("::") && !path.ends_with("::")).map(str::to_owned).collect()
 }
 
 /// Returns the shortest cycle through each module that is part of one.
 fn cycles(imports: &Imports) -> Vec<String> {
-    let mut found = BTreeMap::new();
+    let mut cycles = BTreeMap::new();
     for start in imports.keys() {
-        let mut ways = VecDeque::from([vec![start]]);
+        let mut chains = VecDeque::from([vec![start]]);
         let mut seen = BTreeSet::new();
-        while let Some(way) = ways.pop_front() {
-            let last = way[way.len() - 1];
+        while let Some(chain) = chains.pop_front() {
+            let last = chain[chain.len() - 1];
             for next in &imports[last] {
                 if next == start {
-                    let members: BTreeSet<_> = way.iter().copied().collect();
-                    let names = way.iter().map(|name| name.as_str()).chain([start.as_str()]);
-                    found.entry(members).or_insert_with(|| names.collect::<Vec<_>>().join(" -> "));
+                    let members: BTreeSet<_> = chain.iter().copied().collect();
+                    let names = chain.iter().map(|name| name.as_str()).chain([start.as_str()]);
+                    cycles.entry(members).or_insert_with(|| names.collect::<Vec<_>>().join(" -> "));
                 } else if seen.insert(next) {
-                    ways.push_back([&way[..], &[next]].concat());
+                    chains.push_back([&chain[..], &[next]].concat());
                 }
             }
         }
     }
-    found.into_values().collect()
+    cycles.into_values().collect()
 }
 
 #[test]
-fn no_two_files_import_each_other() {
-    assert_clean(&files_import_each_other(repository()));
+fn files_have_no_import_cycles() {
+    assert_clean(&import_cycles(repository()));
     let check = |texts: [&str; 3]| {
         let names = ["mod", "a", "b"].map(|name| format!("jraft-rpc/src/server/{name}.rs"));
         let files = names.iter().zip(texts).map(|(name, text)| Source::new(name, text));
         let root = Source::new("jraft-rpc/src/lib.rs", "");
-        files_import_each_other(&files.chain([root]).collect::<Vec<_>>())
+        import_cycles(&files.chain([root]).collect::<Vec<_>>())
     };
-    let passes_on = "mod a;\nmod b;\npub use a::A;\npub(crate) use b::{B, C as D};";
+    let reexporting = "mod a;\nmod b;\npub use a::A;\npub(crate) use b::{B, C as D};";
     for (count, texts) in [
         (0, ["mod a;\nuse a::A;", "use super::b::B;", "fn f() { self::c() }"]),
         (1, ["", "use super::b::B;", "use crate::server::{a::A};"]),
@@ -134,8 +135,8 @@ fn no_two_files_import_each_other() {
         (1, ["mod a;\nuse a::A;", "use super::Own;", ""]),
         (0, ["mod a;\nuse a::A;", "pub(in crate::server) struct A;", ""]),
         (1, ["mod a;\nuse self::a::A;", "use super::b::B;", "use super::Own;"]),
-        (0, [passes_on, "use super::Own;", "use super::A;"]),
-        (1, [passes_on, "use super::B;", "use super::A;"]),
+        (0, [reexporting, "use super::Own;", "use super::A;"]),
+        (1, [reexporting, "use super::B;", "use super::A;"]),
         (0, ["", "use super::b::B;", "#[cfg(test)]\nmod tests {\nuse super::super::a::A;\n}"]),
     ] {
         assert_eq!(check(texts).len(), count, "{texts:?}: {:?}", check(texts));

@@ -1,7 +1,7 @@
 //! Checks that the Chinese pages have the structure of the English ones, and that the Java/Rust
 //! comparison table contains only code that is compiled.
 
-use super::documents::{blocks, get};
+use super::documents::{code_blocks, find_file};
 use super::{assert_clean, repository};
 
 /// Each English page and its Chinese translation.
@@ -16,51 +16,56 @@ const MIN_TABLE_ROWS: usize = 12;
 /// Returns the level of each heading. Inside a code block, `#` starts a comment.
 fn headings(text: &str) -> Vec<usize> {
     let mut in_code = false;
-    let mut found = Vec::new();
+    let mut levels = Vec::new();
     for line in text.lines() {
         in_code ^= line.starts_with("```");
         let depth = line.bytes().take_while(|byte| *byte == b'#').count();
         if !in_code && depth > 0 {
-            found.push(depth);
+            levels.push(depth);
         }
     }
-    found
+    levels
 }
 
 /// Returns the code blocks without shell comments, which may be translated.
 fn code(text: &str) -> Vec<Vec<&str>> {
-    blocks(text).into_iter().map(|block| block.into_iter().map(without_comment).collect()).collect()
+    code_blocks(text)
+        .into_iter()
+        .map(|block| block.into_iter().map(without_comment).collect())
+        .collect()
 }
 
 fn without_comment(line: &str) -> &str {
-    let begins = if line.starts_with("# ") { Some(0) } else { line.find(" # ") };
-    line[..begins.unwrap_or(line.len())].trim_end()
+    let comment_start = if line.starts_with("# ") { Some(0) } else { line.find(" # ") };
+    line[..comment_start.unwrap_or(line.len())].trim_end()
 }
 
 /// Reports the structural differences between a page and its translation.
 fn differences(english: &str, chinese: &str) -> Vec<String> {
-    let mut found = Vec::new();
-    let ours = headings(english);
-    let theirs = headings(chinese);
-    if ours != theirs {
-        found.push(format!("heading levels are {theirs:?}, expected {ours:?}"));
+    let mut findings = Vec::new();
+    let expected = headings(english);
+    let actual = headings(chinese);
+    if expected != actual {
+        findings.push(format!("heading levels are {actual:?}, expected {expected:?}"));
     }
-    let ours = code(english);
-    let theirs = code(chinese);
-    if ours.len() != theirs.len() {
-        found.push(format!("found {} code blocks, expected {}", theirs.len(), ours.len()));
+    let expected = code(english);
+    let actual = code(chinese);
+    if expected.len() != actual.len() {
+        findings.push(format!("found {} code blocks, expected {}", actual.len(), expected.len()));
     }
-    for (ours, theirs) in ours.iter().zip(&theirs).filter(|(ours, theirs)| ours != theirs) {
-        found.push(format!("code block is {theirs:#?}, expected {ours:#?}"));
+    for (expected, actual) in
+        expected.iter().zip(&actual).filter(|(expected, actual)| expected != actual)
+    {
+        findings.push(format!("code block is {actual:#?}, expected {expected:#?}"));
     }
-    if !names_a_commit(chinese) {
-        found.push("the last line must name the commit that was translated".to_owned());
+    if !ends_with_commit_hash(chinese) {
+        findings.push("the last line must name the commit that was translated".to_owned());
     }
-    found
+    findings
 }
 
-/// Returns whether the text has `提交` followed by an abbreviated commit hash.
-fn names_a_commit(text: &str) -> bool {
+/// Returns whether the last line has `提交` ("commit") followed by an abbreviated hash.
+fn ends_with_commit_hash(text: &str) -> bool {
     let last = text.lines().last().unwrap_or_default();
     let hash = last.split("提交 `").nth(1).and_then(|rest| rest.split('`').next());
     hash.is_some_and(|hash| hash.len() >= 7 && hash.bytes().all(|byte| byte.is_ascii_hexdigit()))
@@ -68,56 +73,67 @@ fn names_a_commit(text: &str) -> bool {
 
 /// Reports table cells that neither program contains. `rustfmt` may have wrapped the lines.
 fn uncompiled_table_lines(table: &str, java: &str, rust: &str) -> Vec<String> {
-    let dense = |text: &str| text.split_whitespace().collect::<String>();
-    let java = dense(java);
-    let rust = dense(rust);
-    let mut found = Vec::new();
-    let mut lines = 0;
+    let strip_whitespace = |text: &str| text.split_whitespace().collect::<String>();
+    let java = strip_whitespace(java);
+    let rust = strip_whitespace(rust);
+    let mut findings = Vec::new();
+    let mut row_count = 0;
     let rows = table.lines().skip_while(|line| *line != "| Java | Rust |").skip(2);
     for row in rows.take_while(|line| line.starts_with('|')) {
         let cells: Vec<&str> = row.split('`').skip(1).step_by(2).collect();
-        let [ours, theirs] = cells[..] else { panic!("expected two code cells in {row}") };
-        lines += 1;
-        if !java.contains(&dense(ours)) {
-            found.push(format!("not in the Java program: {ours}"));
+        let [java_cell, rust_cell] = cells[..] else { panic!("expected two code cells in {row}") };
+        row_count += 1;
+        if !java.contains(&strip_whitespace(java_cell)) {
+            findings.push(format!("not in the Java program: {java_cell}"));
         }
-        if !rust.contains(&dense(theirs)) {
-            found.push(format!("not in the Rust program: {theirs}"));
+        if !rust.contains(&strip_whitespace(rust_cell)) {
+            findings.push(format!("not in the Rust program: {rust_cell}"));
         }
     }
-    if lines < MIN_TABLE_ROWS {
-        found.push(format!("the table has {lines} rows, not {MIN_TABLE_ROWS}"));
+    if row_count < MIN_TABLE_ROWS {
+        findings
+            .push(format!("the table has {row_count} rows, expected at least {MIN_TABLE_ROWS}"));
     }
-    found
+    findings
 }
 
 #[test]
-fn translations_match_the_english_structure() {
+fn translations_match_english_structure() {
     let files = repository();
     for (english, chinese) in PAGES {
-        let found = differences(&get(files, english).text, &get(files, chinese).text);
-        let found: Vec<String> = found.iter().map(|what| format!("{chinese}: {what}")).collect();
-        assert_clean(&found);
+        let findings =
+            differences(&find_file(files, english).text, &find_file(files, chinese).text);
+        let findings: Vec<String> =
+            findings.iter().map(|finding| format!("{chinese}: {finding}")).collect();
+        assert_clean(&findings);
     }
     let english = "# A\n```sh\nls # all\n# x\n```\n## B\n";
     let end = "提交 `0123abc`。\n";
     let check = |chinese: &str| differences(english, chinese).len();
     assert_eq!(check(&format!("# 一\n```sh\nls # 全部\n# 甲\n```\n## 二\n{end}")), 0);
-    assert_eq!(check(&format!("# 一\n```sh\nls -l # 全部\n\n```\n## 二\n{end}")), 1, "other code");
-    assert_eq!(check(&format!("# 一\n```sh\nls\n\n```\n### 二\n{end}")), 1, "another depth");
-    assert_eq!(check(&format!("# 一\n## 二\n{end}")), 1, "no code");
-    assert_eq!(check("# 一\n```sh\nls\n\n```\n## 二\n"), 1, "no commit");
+    assert_eq!(
+        check(&format!("# 一\n```sh\nls -l # 全部\n\n```\n## 二\n{end}")),
+        1,
+        "must detect other code"
+    );
+    assert_eq!(
+        check(&format!("# 一\n```sh\nls\n\n```\n### 二\n{end}")),
+        1,
+        "must detect the level"
+    );
+    assert_eq!(check(&format!("# 一\n## 二\n{end}")), 1, "must detect a missing code block");
+    assert_eq!(check("# 一\n```sh\nls\n\n```\n## 二\n"), 1, "must detect a missing commit hash");
 }
 
 #[test]
 fn comparison_table_contains_only_compiled_code() {
     let files = repository();
-    let table = &get(files, TABLE).text;
-    assert_clean(&uncompiled_table_lines(table, JAVA, &get(files, RUST).text));
+    let table = &find_file(files, TABLE).text;
+    assert_clean(&uncompiled_table_lines(table, JAVA, &find_file(files, RUST).text));
     let table = "| Java | Rust |\n| - | - |\n| `a.b();` | `a.b()?;` |\n".to_owned();
-    let more = "| `a.b();` | `a.b()?;` |\n".repeat(MIN_TABLE_ROWS - 1);
+    let extra_rows = "| `a.b();` | `a.b()?;` |\n".repeat(MIN_TABLE_ROWS - 1);
     let check = |table: &str, java, rust| uncompiled_table_lines(table, java, rust).len();
-    assert_eq!(check(&(table.clone() + &more), "a .b();", "a\n.b()?;"), 0);
-    assert_eq!(check(&(table.clone() + &more), "", "a.b()?;"), MIN_TABLE_ROWS);
+    assert_eq!(check(&(table.clone() + &extra_rows), "a .b();", "a\n.b()?;"), 0);
+    assert_eq!(check(&(table.clone() + &extra_rows), "", "a.b()?;"), MIN_TABLE_ROWS);
     assert_eq!(check(&table, "a.b();", "a.b()?;"), 1);
 }

@@ -9,7 +9,7 @@ const RAFT_CORE: &str = "jraft-core/src/raft/";
 
 /// The value types that the Raft core may import. A path that ends in `::` matches everything below
 /// it.
-const VALUES: &[&str] = &[
+const VALUE_TYPES: &[&str] = &[
     "std::collections::BTreeMap",
     "std::collections::BTreeSet",
     "std::collections::VecDeque",
@@ -59,28 +59,28 @@ const FORBIDDEN_IN_RAFT_CORE: [&str; 14] = [
     "thread",
 ];
 
-fn decisions(files: &[Source]) -> impl Iterator<Item = &Source> {
+fn raft_core_files(files: &[Source]) -> impl Iterator<Item = &Source> {
     files.iter().filter(|file| file.path.starts_with(RAFT_CORE) && !file.is_test())
 }
 
-fn raft_core_is_pure(files: &[Source]) -> Vec<String> {
-    let mut found = Vec::new();
-    for file in decisions(files) {
+fn raft_core_impurities(files: &[Source]) -> Vec<String> {
+    let mut findings = Vec::new();
+    for file in raft_core_files(files) {
         let is_effect = file.path.ends_with("effect.rs");
         for path in file.uses() {
-            let reply = is_effect && RESPONSE_CHANNELS.contains(&path.as_str());
-            if !reply && !is_value(&path) && !is_from_child_module(file, &path) {
-                found.push(format!("{}: the Raft core must not import {path}", file.path));
+            let is_response_channel = is_effect && RESPONSE_CHANNELS.contains(&path.as_str());
+            if !is_response_channel && !is_value(&path) && !is_from_child_module(file, &path) {
+                findings.push(format!("{}: the Raft core must not import {path}", file.path));
             }
         }
         for word in FORBIDDEN_IN_RAFT_CORE {
-            let reply = is_effect && word == "tokio";
-            if !reply && has_word(file.product_code(), word) {
-                found.push(format!("{}: the Raft core must not use `{word}`", file.path));
+            let is_response_channel = is_effect && word == "tokio";
+            if !is_response_channel && has_word(file.non_test_code(), word) {
+                findings.push(format!("{}: the Raft core must not use `{word}`", file.path));
             }
         }
     }
-    found
+    findings
 }
 
 fn is_from_child_module(file: &Source, path: &str) -> bool {
@@ -89,19 +89,20 @@ fn is_from_child_module(file: &Source, path: &str) -> bool {
 
 fn is_value(path: &str) -> bool {
     // Entity types are exported from the SPI root, and their names are capitalized.
-    let entity = path.strip_prefix("jraft_spi::").is_some_and(|name| {
+    let is_entity = path.strip_prefix("jraft_spi::").is_some_and(|name| {
         !name.contains("::") && name.starts_with(|first: char| first.is_ascii_uppercase())
     });
-    entity
-        || VALUES.iter().any(|value| match value.ends_with("::") {
+    is_entity
+        || VALUE_TYPES.iter().any(|value| match value.ends_with("::") {
             true => path.starts_with(value),
             false => path == *value,
         })
 }
 
-/// Restricted names: the scope of each rule, and the only paths that may use the name.
+/// Each rule has a restricted name, the directory in which it applies, and the only paths there
+/// that may use the name.
 const OWNERS: &[(&str, &str, &[&str])] = &[
-    // The two adapters.
+    // The built-in transport and storage.
     (
         "jraft_rpc",
         "jraft-core/src/",
@@ -111,7 +112,7 @@ const OWNERS: &[(&str, &str, &[&str])] = &[
     ("jraft_storage", "jraft-core/src/", &["jraft-core/src/service/"]),
     // The node state is encapsulated.
     ("NodeState", "jraft-core/src/", &["jraft-core/src/raft/", "jraft-core/src/node/"]),
-    // Components of the node state do not depend on the whole.
+    // Components of the node state must not depend on `NodeState` itself.
     ("NodeState", "jraft-core/src/raft/state/", &["jraft-core/src/raft/state/node_state.rs"]),
     (
         "RwLock",
@@ -134,37 +135,37 @@ const OWNERS: &[(&str, &str, &[&str])] = &[
     ("pb", "jraft-core/src/", &[]),
 ];
 
-fn restricted_names_stay_with_owners(files: &[Source]) -> Vec<String> {
-    let mut found = Vec::new();
-    for (word, within, owners) in OWNERS {
+fn restricted_name_uses(files: &[Source]) -> Vec<String> {
+    let mut findings = Vec::new();
+    for (word, scope, owners) in OWNERS {
         let others = files.iter().filter(|file| {
             file.is_rust()
                 && !file.is_test()
-                && file.path.starts_with(within)
+                && file.path.starts_with(scope)
                 && !owners.iter().any(|owner| file.path.starts_with(owner))
         });
-        for file in others.filter(|file| has_word(file.product_code(), word)) {
-            found.push(format!("{} uses {word}, which is restricted to {owners:?}", file.path));
+        for file in others.filter(|file| has_word(file.non_test_code(), word)) {
+            findings.push(format!("{} uses {word}, which is restricted to {owners:?}", file.path));
         }
     }
-    found
+    findings
 }
 
 /// Reports uses of `std::fs` in the programs. They must use `fs_err`, whose errors include the
 /// path.
-fn errors_name_the_file(files: &[Source]) -> Vec<String> {
+fn std_fs_uses(files: &[Source]) -> Vec<String> {
     let programs = files.iter().filter(|file| {
         file.is_rust() && !file.is_test() && file.path.starts_with("jraft-example/src/")
     });
-    let std_fs = |file: &&Source| {
-        let code = file.product_code();
+    let uses_std_fs = |file: &&Source| {
+        let code = file.non_test_code();
         code.contains("std::fs") || code.contains("std::{fs")
     };
-    programs.filter(std_fs).map(|file| format!("{}: std::fs", file.path)).collect()
+    programs.filter(uses_std_fs).map(|file| format!("{}: std::fs", file.path)).collect()
 }
 
 /// The layers of `jraft-core`. Each may import only those that follow it in this list.
-const FOLDERS: [&str; 14] = [
+const LAYERS: [&str; 14] = [
     "app",
     "forwarding",
     "monitor",
@@ -182,29 +183,29 @@ const FOLDERS: [&str; 14] = [
 ];
 
 fn upward_imports(files: &[Source]) -> Vec<String> {
-    let place = |folder: &str| FOLDERS.iter().position(|known| *known == folder);
-    let mut found = Vec::new();
+    let layer_index = |dir: &str| LAYERS.iter().position(|layer| *layer == dir);
+    let mut findings = Vec::new();
     for file in files.iter().filter(|file| file.is_rust() && !file.is_test()) {
-        let Some((folder, _)) =
+        let Some((dir, _)) =
             (file.path.strip_prefix("jraft-core/src/")).and_then(|path| path.split_once('/'))
         else {
             continue;
         };
-        let Some(own) = place(folder) else {
-            found.push(format!("{}: {folder} is missing from the list of layers", file.path));
+        let Some(own_layer) = layer_index(dir) else {
+            findings.push(format!("{}: {dir} is missing from the list of layers", file.path));
             continue;
         };
         for path in file.uses() {
             let other = path.strip_prefix("crate::").and_then(|path| path.split("::").next());
-            if other.and_then(place).is_some_and(|other| other < own) {
-                found.push(format!(
+            if other.and_then(layer_index).is_some_and(|other| other < own_layer) {
+                findings.push(format!(
                     "{} must not import {path}, which is in a higher layer",
                     file.path
                 ));
             }
         }
     }
-    found
+    findings
 }
 
 /// Each package, and the packages that its code, tests and manifest must not reference.
@@ -222,20 +223,20 @@ const PACKAGES: &[(&str, &[&str])] = &[
 ];
 
 fn forbidden_package_references(files: &[Source]) -> Vec<String> {
-    let mut found = Vec::new();
-    for (folder, forbidden_names) in PACKAGES {
-        for file in files.iter().filter(|file| file.path.starts_with(folder)) {
+    let mut findings = Vec::new();
+    for (dir, forbidden_names) in PACKAGES {
+        for file in files.iter().filter(|file| file.path.starts_with(dir)) {
             let code = match file.path.rsplit('.').next() {
                 Some("rs") => file.code.clone(),
                 Some("toml") => without_hash_comments(&file.text).replace('-', "_"),
                 _ => continue,
             };
             for forbidden in forbidden_names.iter().filter(|forbidden| has_word(&code, forbidden)) {
-                found.push(format!("{} must not name {forbidden}", file.path));
+                findings.push(format!("{} must not reference {forbidden}", file.path));
             }
         }
     }
-    found
+    findings
 }
 
 fn without_hash_comments(toml: &str) -> String {
@@ -246,27 +247,27 @@ fn without_hash_comments(toml: &str) -> String {
 }
 
 /// Reports each `select!` without `biased;`. Random polling order makes runs irreproducible.
-fn selects_are_biased(files: &[Source]) -> Vec<String> {
-    let mut found = Vec::new();
+fn unbiased_selects(files: &[Source]) -> Vec<String> {
+    let mut findings = Vec::new();
     for file in
         files.iter().filter(|file| file.is_rust() && !file.path.starts_with("jraft-example"))
     {
-        for (at, _) in file.code.match_indices("select! {") {
-            if !file.code[at + "select! {".len()..].trim_start().starts_with("biased;") {
-                found.push(format!(
+        for (offset, _) in file.code.match_indices("select! {") {
+            if !file.code[offset + "select! {".len()..].trim_start().starts_with("biased;") {
+                findings.push(format!(
                     "{}:{}: `select!` without `biased;`",
                     file.path,
-                    file.line_of(at)
+                    file.line_number(offset)
                 ));
             }
         }
     }
-    found
+    findings
 }
 
 #[test]
 fn raft_core_imports_only_value_types() {
-    assert_clean(&raft_core_is_pure(repository()));
+    assert_clean(&raft_core_impurities(repository()));
     for (count, sample) in [
         (2, "use jraft_spi::env::Clock as _;"),
         (1, "use jraft_spi::storage::LogReader;"),
@@ -284,50 +285,45 @@ fn raft_core_imports_only_value_types() {
             count,
             "jraft-core/src/raft/handler/election/vote.rs",
             sample,
-            raft_core_is_pure,
+            raft_core_impurities,
         );
     }
     assert_finds(
         0,
         "jraft-core/src/raft/state/effect.rs",
         "use tokio::sync::oneshot;",
-        raft_core_is_pure,
-    );
-    assert_finds(0, "jraft-core/src/node/driver.rs", "use tokio::sync::watch;", raft_core_is_pure);
-}
-
-#[test]
-fn restricted_names_are_used_only_by_their_owners() {
-    assert_clean(&restricted_names_stay_with_owners(repository()));
-    let sample = "fn f(disk: &mut dyn LogStorage, net: jraft_rpc::X) {}";
-    assert_finds(2, "jraft-core/src/worker/fsm.rs", sample, restricted_names_stay_with_owners);
-    assert_finds(
-        1,
-        "jraft-core/src/worker/log/writer.rs",
-        sample,
-        restricted_names_stay_with_owners,
+        raft_core_impurities,
     );
     assert_finds(
         0,
-        "jraft-core/src/worker/fsm.rs",
-        "// NodeState",
-        restricted_names_stay_with_owners,
+        "jraft-core/src/node/driver.rs",
+        "use tokio::sync::watch;",
+        raft_core_impurities,
     );
+}
+
+#[test]
+fn only_owners_use_restricted_names() {
+    assert_clean(&restricted_name_uses(repository()));
+    let sample = "fn f(disk: &mut dyn LogStorage, net: jraft_rpc::X) {}";
+    assert_finds(2, "jraft-core/src/worker/fsm.rs", sample, restricted_name_uses);
+    assert_finds(1, "jraft-core/src/worker/log/writer.rs", sample, restricted_name_uses);
+    assert_finds(0, "jraft-core/src/worker/fsm.rs", "// NodeState", restricted_name_uses);
     let sample = "use parking_lot::Mutex;";
-    assert_finds(1, "jraft-core/src/timer/driver.rs", sample, restricted_names_stay_with_owners);
-    assert_finds(0, "jraft-core/src/sync/mod.rs", sample, restricted_names_stay_with_owners);
+    assert_finds(1, "jraft-core/src/timer/driver.rs", sample, restricted_name_uses);
+    assert_finds(0, "jraft-core/src/sync/mod.rs", sample, restricted_name_uses);
 }
 
 #[test]
-fn file_errors_include_the_path() {
-    assert_clean(&errors_name_the_file(repository()));
+fn programs_use_fs_err() {
+    assert_clean(&std_fs_uses(repository()));
     let path = "jraft-example/src/server.rs";
-    assert_finds(1, path, "use std::fs;", errors_name_the_file);
-    assert_finds(0, path, "use fs_err as fs;", errors_name_the_file);
+    assert_finds(1, path, "use std::fs;", std_fs_uses);
+    assert_finds(0, path, "use fs_err as fs;", std_fs_uses);
 }
 
 #[test]
-fn core_modules_respect_the_layer_order() {
+fn core_modules_respect_layer_order() {
     assert_clean(&upward_imports(repository()));
     for (count, path, sample) in [
         (1, "jraft-core/src/raft/handler/election/vote.rs", "use crate::node::view::ViewCell;"),
@@ -354,7 +350,7 @@ fn packages_depend_only_on_lower_layers() {
 
 #[test]
 fn every_select_is_biased() {
-    assert_clean(&selects_are_biased(repository()));
+    assert_clean(&unbiased_selects(repository()));
     let sample = "async fn f() { tokio::select! {\n a = b => {} } }";
-    assert_finds(1, "jraft-rpc/src/x.rs", sample, selects_are_biased);
+    assert_finds(1, "jraft-rpc/src/x.rs", sample, unbiased_selects);
 }

@@ -11,40 +11,43 @@ const FIELDS: &str = "address addresses blocked_in bytes cause detail dir end en
     thread to";
 
 /// Returns the field names used in slog macro calls.
-fn fields(files: &[Source]) -> Vec<String> {
+fn logged_fields(files: &[Source]) -> Vec<String> {
     let packages = ["jraft-core/src/", "jraft-rpc/src/", "jraft-storage/src/"];
-    let is_product = |file: &&Source| {
-        packages.iter().any(|folder| file.path.starts_with(folder)) && !file.is_test()
-    };
-    let mut found = BTreeSet::new();
-    for file in files.iter().filter(is_product) {
-        let code = file.product_code();
-        for (at, word) in words(code) {
+    let is_library_code =
+        |file: &&Source| packages.iter().any(|dir| file.path.starts_with(dir)) && !file.is_test();
+    let mut field_names = BTreeSet::new();
+    for file in files.iter().filter(is_library_code) {
+        let code = file.non_test_code();
+        for (offset, word) in words(code) {
             let is_macro = ["o", "debug", "info", "warn", "error", "crit"].contains(&word);
-            let call = &code[at + word.len()..];
+            let call = &code[offset + word.len()..];
             if is_macro && call.starts_with("!(") {
                 // Literals are blanked in `code`, but have the same offsets in the original text.
-                let call = &file.text[at..at + word.len() + end_of_call(call)];
+                let call = &file.text[offset..offset + word.len() + end_of_call(call)];
                 let names = call.match_indices("\" =>").map(|(end, _)| call[..end].rsplit('"'));
-                found.extend(names.filter_map(|mut name| name.next()).map(str::to_owned));
+                field_names.extend(names.filter_map(|mut name| name.next()).map(str::to_owned));
             }
         }
     }
-    found.into_iter().collect()
+    field_names.into_iter().collect()
 }
 
 fn end_of_call(call: &str) -> usize {
     let mut depth = 0;
-    let ends = |byte: u8| {
+    let is_closing = |byte: u8| {
         depth += i32::from(byte == b'(') - i32::from(byte == b')');
         depth == 0 && byte == b')'
     };
-    call.bytes().position(ends).unwrap_or(call.len())
+    call.bytes().position(is_closing).unwrap_or(call.len())
 }
 
 #[test]
 fn log_field_names_are_stable() {
-    assert_eq!(fields(repository()).join(" "), FIELDS, "update FIELDS to match the logged fields");
+    assert_eq!(
+        logged_fields(repository()).join(" "),
+        FIELDS,
+        "update FIELDS to match the logged fields"
+    );
     let lines = "fn f() {\n info!(log, \"(a => {}\", g(1); \"b\" => 2, \"c\" => %d);\n match e { \"f\" => 3 }\n}\n";
-    assert_finds(2, "jraft-core/src/x.rs", lines, fields);
+    assert_finds(2, "jraft-core/src/x.rs", lines, logged_fields);
 }

@@ -14,6 +14,7 @@ mod packages;
 mod scenarios;
 mod shape;
 mod source;
+mod writing;
 
 use source::{Source, repository};
 

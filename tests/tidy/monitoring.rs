@@ -11,9 +11,9 @@ use jraft_tests::{record, setting};
 use super::assert_clean;
 use super::source::{root, words};
 
-const FOLDER: &str = "docs/monitoring";
+const DIR: &str = "docs/monitoring";
 /// The heading that precedes the table, at the end of the page.
-const BEFORE_TABLE: &str = "## All metrics\n";
+const TABLE_HEADING: &str = "## All metrics\n";
 
 /// A metric as `/metrics` describes it.
 struct Metric {
@@ -26,22 +26,22 @@ struct Metric {
 fn metrics() -> Vec<Metric> {
     let log = slog::Logger::root(slog::Discard, slog::o!());
     let text = Runtime::builder().logger(log).build().unwrap().prometheus_text();
-    let help_of = |name: &str| {
+    let help_text = |name: &str| {
         let start = format!("# HELP {name} ");
         text.lines().find_map(|line| line.strip_prefix(&start)).unwrap_or_default().to_owned()
     };
     let types = text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' '));
     types
-        .map(|(name, kind)| Metric { name: name.into(), kind: kind.into(), help: help_of(name) })
+        .map(|(name, kind)| Metric { name: name.into(), kind: kind.into(), help: help_text(name) })
         .collect()
 }
 
 fn read(file: &str) -> String {
-    fs::read_to_string(root().join(FOLDER).join(file)).unwrap()
+    fs::read_to_string(root().join(DIR).join(file)).unwrap()
 }
 
 /// Reports the metric names in `text` that are not exported.
-fn unknown(text: &str, metrics: &[Metric]) -> Vec<String> {
+fn unknown_metrics(text: &str, metrics: &[Metric]) -> Vec<String> {
     let is_known = |word: &str| {
         metrics.iter().any(|metric| match word.strip_prefix(metric.name.as_str()) {
             Some("") => metric.kind != "histogram",
@@ -49,21 +49,21 @@ fn unknown(text: &str, metrics: &[Metric]) -> Vec<String> {
             _ => false,
         })
     };
-    let named = words(text).map(|(_, word)| word);
-    let named = named.filter(|word| word.starts_with("jraft_") || word.starts_with("process_"));
-    named.filter(|word| !is_known(word)).map(|word| format!("unknown metric {word}")).collect()
+    let names = words(text).map(|(_, word)| word);
+    let names = names.filter(|word| word.starts_with("jraft_") || word.starts_with("process_"));
+    names.filter(|word| !is_known(word)).map(|word| format!("unknown metric {word}")).collect()
 }
 
 #[test]
-fn alerts_and_dashboard_name_metrics_that_exist() {
+fn alerts_and_dashboard_use_existing_metrics() {
     let metrics = metrics();
     assert!(metrics.len() > 40, "{} metrics", metrics.len());
     for file in ["alerts.yml", "alerts_test.yml", "dashboard.json"] {
-        assert_clean(&unknown(&read(file), &metrics));
+        assert_clean(&unknown_metrics(&read(file), &metrics));
     }
-    assert_eq!(unknown("rate(jraft_terms[5m]) > jraft_term", &metrics).len(), 1);
+    assert_eq!(unknown_metrics("rate(jraft_terms[5m]) > jraft_term", &metrics).len(), 1);
     assert_eq!(
-        unknown(
+        unknown_metrics(
             "jraft_wal_fsync_duration_seconds, jraft_wal_fsync_duration_seconds_bucket",
             &metrics
         )
@@ -77,38 +77,39 @@ fn alerts_and_dashboard_name_metrics_that_exist() {
 fn metrics_table_is_up_to_date() {
     let page = read("README.md");
     let (text, _) =
-        page.split_once(BEFORE_TABLE).expect("the page has the heading of the metrics table");
-    let mut wanted = format!("{text}{BEFORE_TABLE}\n| metric | type | meaning |\n| - | - | - |\n");
+        page.split_once(TABLE_HEADING).expect("the page has the heading of the metrics table");
+    let mut expected =
+        format!("{text}{TABLE_HEADING}\n| metric | type | meaning |\n| - | - | - |\n");
     for Metric { name, kind, help } in metrics().iter().filter(|metric| !metric.help.is_empty()) {
-        wanted.push_str(&format!("| `{name}` | {kind} | {help} |\n"));
+        expected.push_str(&format!("| `{name}` | {kind} | {help} |\n"));
     }
     if setting("JRAFT_WRITE_TABLES").is_some() {
-        fs::write(root().join(FOLDER).join("README.md"), &wanted).unwrap();
+        fs::write(root().join(DIR).join("README.md"), &expected).unwrap();
     } else {
         assert!(
-            page == wanted,
-            "{FOLDER}/README.md is out of date: rerun with JRAFT_WRITE_TABLES=1"
+            page == expected,
+            "{DIR}/README.md is out of date: rerun with JRAFT_WRITE_TABLES=1"
         );
     }
 }
 
 /// On-call operators must find every paging alert at the top of the page.
 #[test]
-fn every_paging_alert_has_a_runbook_entry() {
+fn every_paging_alert_has_runbook_entry() {
     let page = fs::read_to_string(root().join("docs/operations.md")).unwrap();
     let (top, _) =
-        page.split_once("## The recipes\n").expect("the alert table precedes this heading");
+        page.split_once("## Procedures\n").expect("the alert table precedes this heading");
     let alerts = read("alerts.yml");
     let alerts = alerts.split("- alert: ").skip(1);
-    let pages = alerts.filter(|alert| alert.contains("severity: page"));
-    let names: Vec<&str> = pages.filter_map(|alert| alert.lines().next()).collect();
+    let paging_alerts = alerts.filter(|alert| alert.contains("severity: page"));
+    let names: Vec<&str> = paging_alerts.filter_map(|alert| alert.lines().next()).collect();
     assert!(names.len() > 5, "{names:?}");
-    let silent = names.iter().filter(|name| !top.contains(&format!("`{name}`")));
-    assert_clean(&silent.map(|name| format!("{name}: no runbook entry")).collect::<Vec<_>>());
+    let undocumented = names.iter().filter(|name| !top.contains(&format!("`{name}`")));
+    assert_clean(&undocumented.map(|name| format!("{name}: no runbook entry")).collect::<Vec<_>>());
 }
 
 #[test]
-fn each_alert_fires_when_it_should() {
+fn alert_rules_pass_their_tests() {
     let tests = read("alerts_test.yml");
     let alerts = read("alerts.yml");
     let names = alerts.lines().filter_map(|line| line.trim().strip_prefix("- alert: "));
@@ -116,17 +117,17 @@ fn each_alert_fires_when_it_should() {
     let untested =
         names.filter(|name| !is_tested(name)).map(|name| format!("alert {name} has no test"));
     assert_clean(&untested.collect::<Vec<_>>());
-    let tool = Command::new("promtool")
+    let output = Command::new("promtool")
         .args(["test", "rules", "alerts_test.yml"])
-        .current_dir(root().join(FOLDER))
+        .current_dir(root().join(DIR))
         .output();
-    match tool {
+    match output {
         Err(error) if error.kind() == ErrorKind::NotFound => record(
             "NOT TESTED: whether alerts fire. promtool is missing; on Debian: apt-get install prometheus",
         ),
-        tool => {
-            let tool = tool.unwrap();
-            assert!(tool.status.success(), "{}", String::from_utf8_lossy(&tool.stderr));
+        output => {
+            let output = output.unwrap();
+            assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         }
     }
 }

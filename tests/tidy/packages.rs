@@ -12,7 +12,7 @@ const REQUIRED_METADATA: [&str; 6] =
     ["description = ", "license.", "readme = ", "keywords", "categories = ", "include.workspace"];
 
 /// Returns the manifests of the published packages.
-fn published(files: &[Source]) -> impl Iterator<Item = &Source> {
+fn published_manifests(files: &[Source]) -> impl Iterator<Item = &Source> {
     files.iter().filter(|file| {
         file.path.ends_with("/Cargo.toml") && !file.text.contains("\npublish = false")
     })
@@ -24,41 +24,44 @@ fn name(manifest: &Source) -> &str {
 }
 
 fn missing_package_metadata(files: &[Source]) -> Vec<String> {
-    let mut found = Vec::new();
-    for manifest in published(files) {
+    let mut findings = Vec::new();
+    for manifest in published_manifests(files) {
         let has = |key: &str| manifest.text.lines().any(|line| line.starts_with(key));
         let missing = REQUIRED_METADATA.into_iter().filter(|key| !has(key));
-        found.extend(missing.map(|key| format!("{}: no {key}", manifest.path)));
+        findings.extend(missing.map(|key| format!("{}: missing {key}", manifest.path)));
     }
-    found
+    findings
 }
 
 /// Reports dependencies on workspace packages that are unpublished or have no version. Users could
 /// not build them.
 fn unpublished_dependencies(files: &[Source]) -> Vec<String> {
-    let names: BTreeSet<&str> = published(files).map(name).collect();
+    let names: BTreeSet<&str> = published_manifests(files).map(name).collect();
     let workspace = files.iter().find(|file| file.path == "Cargo.toml");
-    let has_version = |needed: &str| {
+    let has_version = |dependency: &str| {
         let mut lines = workspace.iter().flat_map(|file| file.text.lines());
-        lines.any(|line| line.starts_with(&format!("{needed} = ")) && line.contains("version"))
+        lines.any(|line| line.starts_with(&format!("{dependency} = ")) && line.contains("version"))
     };
-    let mut found = Vec::new();
-    for manifest in published(files) {
+    let mut findings = Vec::new();
+    for manifest in published_manifests(files) {
         let table = manifest.text.split("\n[dependencies]").nth(1).unwrap_or_default();
         let table = table.split("\n[").next().unwrap_or_default();
-        let ours = table.lines().filter(|line| line.starts_with("jraft-"));
-        let needed = ours.filter_map(|line| line.split(['.', ' ']).next());
-        let missing = needed.filter(|needed| !names.contains(needed) || !has_version(needed));
-        found.extend(missing.map(|needed| format!("{} needs {needed}", manifest.path)));
+        let local_lines = table.lines().filter(|line| line.starts_with("jraft-"));
+        let dependency = local_lines.filter_map(|line| line.split(['.', ' ']).next());
+        let missing =
+            dependency.filter(|dependency| !names.contains(dependency) || !has_version(dependency));
+        findings.extend(
+            missing.map(|dependency| format!("{}: {dependency} is not published", manifest.path)),
+        );
     }
-    found
+    findings
 }
 
 /// Returns the files that the published package will contain.
 fn contents(package: &str) -> BTreeSet<String> {
     let mut command = Command::new(env!("CARGO"));
     let command = command.args(["package", "--list", "--allow-dirty", "--offline", "-p", package]);
-    // Generating one would take longer than the rest of the check.
+    // Generating a lockfile would take longer than the rest of the check.
     let command = command.arg("--exclude-lockfile");
     let output = command.current_dir(root()).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
@@ -66,14 +69,14 @@ fn contents(package: &str) -> BTreeSet<String> {
 }
 
 /// Reports files that the code includes but that are missing from the package.
-fn missing(path: &str, text: &str, contents: &BTreeSet<String>) -> Vec<String> {
-    let folder = Path::new(path).parent().unwrap();
-    let taken = ["include_str!(\"", "include_bytes!(\""]
+fn missing_includes(path: &str, text: &str, contents: &BTreeSet<String>) -> Vec<String> {
+    let dir = Path::new(path).parent().unwrap();
+    let included = ["include_str!(\"", "include_bytes!(\""]
         .into_iter()
         .flat_map(|call| text.split(call).skip(1).filter_map(|rest| rest.split('"').next()));
-    taken
-        .filter(|taken| !contents.contains(&*folder.join(taken).to_string_lossy()))
-        .map(|taken| format!("{path} includes {taken}, which is not in the package"))
+    included
+        .filter(|included| !contents.contains(&*dir.join(included).to_string_lossy()))
+        .map(|included| format!("{path} includes {included}, which is not in the package"))
         .collect()
 }
 
@@ -94,8 +97,8 @@ fn published_packages_have_no_unpublished_dependencies() {
 }
 
 #[test]
-fn packages_contain_what_users_build_and_no_tests() {
-    for manifest in published(repository()) {
+fn packages_contain_sources_but_no_tests() {
+    for manifest in published_manifests(repository()) {
         let contents = contents(name(manifest));
         for file in ["LICENSE", "README.md", "Cargo.toml"] {
             assert!(contents.contains(file), "{} has no {file}: {contents:?}", manifest.path);
@@ -105,10 +108,10 @@ fn packages_contain_what_users_build_and_no_tests() {
             assert!(!is_test, "{} contains {path}", manifest.path);
             let source = root().join(&manifest.path).with_file_name(path);
             let text = std::fs::read_to_string(source).unwrap_or_default();
-            assert_clean(&missing(path, &text, &contents));
+            assert_clean(&missing_includes(path, &text, &contents));
         }
     }
     let sample = "const A: &str = include_str!(\"b.txt\");";
-    assert_eq!(missing("src/a.rs", sample, &BTreeSet::new()).len(), 1);
-    assert_eq!(missing("src/a.rs", sample, &["src/b.txt".into()].into()).len(), 0);
+    assert_eq!(missing_includes("src/a.rs", sample, &BTreeSet::new()).len(), 1);
+    assert_eq!(missing_includes("src/a.rs", sample, &["src/b.txt".into()].into()).len(), 0);
 }

@@ -10,40 +10,44 @@ const MAX_FUNCTION_LINES: usize = 70;
 /// Maximum lines per test or test helper.
 const MAX_TEST_LINES: usize = 100;
 
-fn files_are_short(files: &[Source]) -> Vec<String> {
+fn oversized_files(files: &[Source]) -> Vec<String> {
     // Generated protobuf code is exempt.
-    let long = files.iter().filter(|file| file.is_rust() && !is_generated(file));
-    long.map(|file| (file, file.text.lines().count()))
+    let handwritten = files.iter().filter(|file| file.is_rust() && !is_generated(file));
+    handwritten
+        .map(|file| (file, file.text.lines().count()))
         .filter(|(_, lines)| *lines > MAX_FILE_LINES)
         .map(|(file, lines)| format!("{} has {lines} lines, more than {MAX_FILE_LINES}", file.path))
         .collect()
 }
 
-fn functions_are_short(files: &[Source]) -> Vec<String> {
-    let mut found = Vec::new();
+fn oversized_functions(files: &[Source]) -> Vec<String> {
+    let mut findings = Vec::new();
     for file in files.iter().filter(|file| file.is_rust()) {
         for function in file.functions() {
             let in_tests = function.is_test || file.is_test();
             let limit = if in_tests { MAX_TEST_LINES } else { MAX_FUNCTION_LINES };
             if function.lines > limit {
                 let (path, line, name) = (&file.path, function.line, &function.name);
-                found.push(format!(
+                findings.push(format!(
                     "{path}:{line}: {name} has {} lines, more than {limit}",
                     function.lines
                 ));
             }
         }
     }
-    found
+    findings
 }
 
-fn files_have_module_docs(files: &[Source]) -> Vec<String> {
-    let silent = files.iter().filter(|file| {
+fn missing_module_docs(files: &[Source]) -> Vec<String> {
+    let undocumented = files.iter().filter(|file| {
         // An example that the README prints is exempt, to keep it short.
-        let listing = file.path == "jraft-example/examples/counter.rs";
-        file.is_rust() && !listing && !file.text.starts_with("//! ") && !is_generated(file)
+        let is_readme_example = file.path == "jraft-example/examples/counter.rs";
+        file.is_rust()
+            && !is_readme_example
+            && !file.text.starts_with("//! ")
+            && !is_generated(file)
     });
-    silent
+    undocumented
         .map(|file| format!("{}: the first line must be a module doc comment", file.path))
         .collect()
 }
@@ -54,39 +58,40 @@ fn is_generated(file: &Source) -> bool {
 
 /// Reports suppressed lints without a reason. The reason may be in the attribute, or in a comment
 /// on the same or the preceding line.
-fn silenced_lints_have_reasons(files: &[Source]) -> Vec<String> {
-    let mut found = Vec::new();
+fn unexplained_suppressions(files: &[Source]) -> Vec<String> {
+    let mut findings = Vec::new();
     for file in files.iter().filter(|file| file.is_rust()) {
         for word in ["allow(", "expect("] {
-            for (at, _) in file.code.match_indices(word) {
-                let Some(attribute) = attribute_around(&file.code, at) else { continue };
-                let line = file.line_of(attribute.start);
+            for (offset, _) in file.code.match_indices(word) {
+                let Some(attribute) = enclosing_attribute(&file.code, offset) else { continue };
+                let line = file.line_number(attribute.start);
                 let lines: Vec<&str> = file.text.lines().collect();
-                let last = file.line_of(attribute.end);
-                let comment = lines[last - 1].contains("// ")
+                let last_line = file.line_number(attribute.end);
+                let has_comment = lines[last_line - 1].contains("// ")
                     || line >= 2 && lines[line - 2].trim_start().starts_with("//");
-                if !comment && !has_word(&file.code[attribute], "reason") {
-                    found
+                if !has_comment && !has_word(&file.code[attribute], "reason") {
+                    findings
                         .push(format!("{}:{line}: lint is suppressed without a reason", file.path));
                 }
             }
         }
     }
-    found
+    findings
 }
 
-/// Returns the range of the attribute that contains byte `at`.
-fn attribute_around(code: &str, at: usize) -> Option<std::ops::Range<usize>> {
-    let start = [code[..at].rfind("#["), code[..at].rfind("#![")].into_iter().flatten().max()?;
+/// Returns the range of the attribute that contains byte `offset`.
+fn enclosing_attribute(code: &str, offset: usize) -> Option<std::ops::Range<usize>> {
+    let start =
+        [code[..offset].rfind("#["), code[..offset].rfind("#![")].into_iter().flatten().max()?;
     let mut depth = 0;
-    for (offset, byte) in code[start..].bytes().enumerate() {
+    for (length, byte) in code[start..].bytes().enumerate() {
         match byte {
             b'[' => depth += 1,
             b']' => {
                 depth -= 1;
                 if depth == 0 {
-                    let range = start..start + offset + 1;
-                    return range.contains(&at).then_some(range);
+                    let range = start..start + length + 1;
+                    return range.contains(&offset).then_some(range);
                 }
             }
             _ => {}
@@ -97,43 +102,46 @@ fn attribute_around(code: &str, at: usize) -> Option<std::ops::Range<usize>> {
 
 /// Crates whose types must not appear in the public API, so that upgrading them is not a breaking
 /// change.
-const HIDDEN: [&str; 7] =
+const HIDDEN_CRATES: [&str; 7] =
     ["tokio", "prost", "parking_lot", "toml", "rand", "rand_xoshiro", "rmp_serde"];
 
-fn signatures_use_no_hidden_crates(files: &[Source]) -> Vec<String> {
-    let users = ["jraft-core/src/", "jraft-core/spi/src/"];
-    let mut found = Vec::new();
+fn exposed_crates(files: &[Source]) -> Vec<String> {
+    let api_dirs = ["jraft-core/src/", "jraft-core/spi/src/"];
+    let mut findings = Vec::new();
     for file in files {
-        let seen = users.iter().any(|folder| file.path.starts_with(folder));
-        // The wire messages are public only for the adapters. They are hidden and have no stability
-        // guarantee.
-        if !seen
+        let is_api = api_dirs.iter().any(|dir| file.path.starts_with(dir));
+        // The wire messages are public only for the transport and storage crates. They are hidden
+        // and have no stability guarantee.
+        if !is_api
             || !file.is_rust()
             || file.is_test()
             || file.path.starts_with("jraft-core/spi/src/pb/")
         {
             continue;
         }
-        let borrowed = imports_from_hidden_crates(file);
+        let imported_names = imports_from_hidden_crates(file);
         for (line, signature) in file.public_signatures() {
-            for name in HIDDEN.iter().copied().chain(borrowed.iter().map(String::as_str)) {
+            for name in
+                HIDDEN_CRATES.iter().copied().chain(imported_names.iter().map(String::as_str))
+            {
                 if has_word(signature, name) {
-                    found.push(format!("{}:{line}: the public API exposes {name}", file.path));
+                    findings.push(format!("{}:{line}: the public API exposes {name}", file.path));
                 }
             }
         }
     }
-    found
+    findings
 }
 
-/// Returns the names that a file imports from the [`HIDDEN`] crates.
+/// Returns the names that a file imports from the [`HIDDEN_CRATES`] crates.
 fn imports_from_hidden_crates(file: &Source) -> Vec<String> {
     // Imports inside a function cannot appear in a signature.
-    let inside = |line: &&str| !line.starts_with(' ') || !line.trim_start().starts_with("use ");
-    let outside: Vec<&str> = file.product_code().lines().filter(inside).collect();
-    let uses = Source::new("x.rs", &outside.join("\n")).uses().into_iter();
+    let is_not_nested_import =
+        |line: &&str| !line.starts_with(' ') || !line.trim_start().starts_with("use ");
+    let lines: Vec<&str> = file.non_test_code().lines().filter(is_not_nested_import).collect();
+    let uses = Source::new("x.rs", &lines.join("\n")).uses().into_iter();
     let hidden =
-        uses.filter(|path| HIDDEN.iter().any(|name| path.starts_with(&format!("{name}::"))));
+        uses.filter(|path| HIDDEN_CRATES.iter().any(|name| path.starts_with(&format!("{name}::"))));
     hidden
         .filter_map(|path| path.rsplit("::").next().map(str::to_owned))
         .filter(|name| name != "self")
@@ -146,15 +154,15 @@ const MARKERS: [&str; 3] = [concat!("TO", "DO"), concat!("FIX", "ME"), concat!("
 /// Reports markers of unfinished work. Missing features belong in the README and
 /// `docs/sofajraft.md`, where users see them.
 fn unfinished_work_markers(files: &[Source]) -> Vec<String> {
-    let mut found = Vec::new();
+    let mut findings = Vec::new();
     for file in files {
         for (line, text) in (1..).zip(file.text.lines()) {
             if let Some(marker) = MARKERS.iter().find(|marker| has_word(text, marker)) {
-                found.push(format!("{}:{line}: {marker}", file.path));
+                findings.push(format!("{}:{line}: {marker}", file.path));
             }
         }
     }
-    found
+    findings
 }
 
 #[test]
@@ -166,72 +174,67 @@ fn no_comment_marks_unfinished_work() {
 }
 
 #[test]
-fn files_respect_the_line_limit() {
-    assert_clean(&files_are_short(repository()));
-    assert_finds(1, "x.rs", &"\n".repeat(MAX_FILE_LINES + 1), files_are_short);
-    assert_finds(0, "x.rs", &"\n".repeat(MAX_FILE_LINES), files_are_short);
+fn files_respect_line_limit() {
+    assert_clean(&oversized_files(repository()));
+    assert_finds(1, "x.rs", &"\n".repeat(MAX_FILE_LINES + 1), oversized_files);
+    assert_finds(0, "x.rs", &"\n".repeat(MAX_FILE_LINES), oversized_files);
     let generated = "// This file is @generated".to_owned() + &"\n".repeat(MAX_FILE_LINES + 1);
-    assert_finds(0, "x.rs", &generated, files_are_short);
+    assert_finds(0, "x.rs", &generated, oversized_files);
 }
 
 #[test]
-fn functions_respect_the_line_limit() {
-    assert_clean(&functions_are_short(repository()));
-    let of = |lines: usize| format!("fn f() {{\n{}}}\n", "x;\n".repeat(lines - 2));
-    assert_finds(0, "a/src/x.rs", &of(MAX_FUNCTION_LINES), functions_are_short);
-    assert_finds(1, "a/src/x.rs", &of(MAX_FUNCTION_LINES + 1), functions_are_short);
-    assert_finds(0, "a/tests/x.rs", &of(MAX_TEST_LINES), functions_are_short);
+fn functions_respect_line_limit() {
+    assert_clean(&oversized_functions(repository()));
+    let function = |lines: usize| format!("fn f() {{\n{}}}\n", "x;\n".repeat(lines - 2));
+    assert_finds(0, "a/src/x.rs", &function(MAX_FUNCTION_LINES), oversized_functions);
+    assert_finds(1, "a/src/x.rs", &function(MAX_FUNCTION_LINES + 1), oversized_functions);
+    assert_finds(0, "a/tests/x.rs", &function(MAX_TEST_LINES), oversized_functions);
     assert_finds(
         1,
         "a/src/x.rs",
-        &format!("#[test]\n{}", of(MAX_TEST_LINES + 1)),
-        functions_are_short,
+        &format!("#[test]\n{}", function(MAX_TEST_LINES + 1)),
+        oversized_functions,
     );
 }
 
 #[test]
-fn every_file_has_a_module_doc() {
-    assert_clean(&files_have_module_docs(repository()));
-    assert_finds(1, "x.rs", "use a::b;\n//! Late.", files_have_module_docs);
+fn every_file_has_module_doc() {
+    assert_clean(&missing_module_docs(repository()));
+    assert_finds(1, "x.rs", "use a::b;\n//! Late.", missing_module_docs);
 }
 
 #[test]
-fn every_silenced_lint_has_a_reason() {
-    assert_clean(&silenced_lints_have_reasons(repository()));
-    assert_finds(1, "x.rs", "\n#[allow(dead_code)]\nfn f() {}", silenced_lints_have_reasons);
+fn every_suppressed_lint_has_reason() {
+    assert_clean(&unexplained_suppressions(repository()));
+    assert_finds(1, "x.rs", "\n#[allow(dead_code)]\nfn f() {}", unexplained_suppressions);
     assert_finds(
         1,
         "x.rs",
         "#![expect(a,\n b)]\n\nfn f() { g.expect(\"h\") }",
-        silenced_lints_have_reasons,
+        unexplained_suppressions,
     );
-    assert_finds(1, "x.rs", "\n#[cfg_attr(a, allow(b))]\nfn f() {}", silenced_lints_have_reasons);
-    assert_finds(0, "x.rs", "#[allow(a, reason = \"b\")]\nfn f() {}", silenced_lints_have_reasons);
-    assert_finds(0, "x.rs", "// Because.\n#[allow(a)]\nfn f() {}", silenced_lints_have_reasons);
+    assert_finds(1, "x.rs", "\n#[cfg_attr(a, allow(b))]\nfn f() {}", unexplained_suppressions);
+    assert_finds(0, "x.rs", "#[allow(a, reason = \"b\")]\nfn f() {}", unexplained_suppressions);
+    assert_finds(0, "x.rs", "// Because.\n#[allow(a)]\nfn f() {}", unexplained_suppressions);
 }
 
 #[test]
 fn public_api_exposes_no_hidden_crates() {
-    assert_clean(&signatures_use_no_hidden_crates(repository()));
+    assert_clean(&exposed_crates(repository()));
     let path = "jraft-core/src/x.rs";
-    assert_finds(1, path, "pub fn f() -> tokio::sync::Notify {}", signatures_use_no_hidden_crates);
+    assert_finds(1, path, "pub fn f() -> tokio::sync::Notify {}", exposed_crates);
     assert_finds(
         1,
         path,
         "use parking_lot::{Mutex};\npub struct S {\n pub m: Mutex<u8>,\n}",
-        signatures_use_no_hidden_crates,
+        exposed_crates,
     );
-    assert_finds(
-        1,
-        path,
-        "pub trait T {\n fn f() -> prost::X;\n}",
-        signatures_use_no_hidden_crates,
-    );
-    assert_finds(2, path, "pub use toml::Value;", signatures_use_no_hidden_crates);
+    assert_finds(1, path, "pub trait T {\n fn f() -> prost::X;\n}", exposed_crates);
+    assert_finds(2, path, "pub use toml::Value;", exposed_crates);
     assert_finds(
         0,
         path,
         "use tokio::sync::Notify;\npub struct S {\n m: Notify,\n}\npub(crate) fn f(a: Notify) {}",
-        signatures_use_no_hidden_crates,
+        exposed_crates,
     );
 }

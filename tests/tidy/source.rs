@@ -33,12 +33,12 @@ pub(crate) struct Function {
 impl Source {
     pub(crate) fn new(path: &str, text: &str) -> Self {
         let code = if path.ends_with(".rs") { blank(text) } else { String::new() };
-        let ends = text.match_indices('\n').map(|(at, _)| at + 1);
+        let next_starts = text.match_indices('\n').map(|(offset, _)| offset + 1);
         Self {
             path: path.to_owned(),
             text: text.to_owned(),
             code,
-            lines: std::iter::once(0).chain(ends).collect(),
+            lines: std::iter::once(0).chain(next_starts).collect(),
             functions: OnceLock::new(),
         }
     }
@@ -49,29 +49,29 @@ impl Source {
 
     /// Returns whether the file is compiled only for tests and benchmarks.
     pub(crate) fn is_test(&self) -> bool {
-        let folders = ["/tests/", "/benches/", "/suites/", "/testing/"];
+        let dirs = ["/tests/", "/benches/", "/suites/", "/testing/"];
         self.path.starts_with("tests/")
             || self.path.starts_with("jraft-core/sim/")
-            || folders.iter().any(|folder| self.path.contains(folder))
+            || dirs.iter().any(|dir| self.path.contains(dir))
             || ["tests.rs", "testing.rs"].iter().any(|end| self.path.ends_with(end))
     }
 
     /// Returns the code that precedes the trailing test module.
-    pub(crate) fn product_code(&self) -> &str {
-        for (at, cfg) in self.code.match_indices("#[cfg(") {
-            let condition = &self.code[at + cfg.len()..];
+    pub(crate) fn non_test_code(&self) -> &str {
+        for (offset, cfg) in self.code.match_indices("#[cfg(") {
+            let condition = &self.code[offset + cfg.len()..];
             let is_test = condition.starts_with("test)") || condition.starts_with("all(test,");
             let mut rest = condition.split_once(']').map_or("", |(_, rest)| rest.trim_start());
-            // There may be more attributes.
+            // Skip any further attributes.
             while let Some((_, after)) =
                 rest.strip_prefix("#[").and_then(|more| more.split_once(']'))
             {
                 rest = after.trim_start();
             }
-            let inline =
+            let is_inline =
                 rest.starts_with("mod ") && rest.find('{') < rest.find(';').or(Some(usize::MAX));
-            if is_test && inline {
-                return &self.code[..at];
+            if is_test && is_inline {
+                return &self.code[..offset];
             }
         }
         &self.code
@@ -82,17 +82,17 @@ impl Source {
         self.imports().into_iter().map(|(path, _)| path).collect()
     }
 
-    /// Like [`Self::uses`], but also returns whether each path is re-exported.
+    /// Returns the full path of every import in the non-test code, and whether it is a re-export.
     pub(crate) fn imports(&self) -> Vec<(String, bool)> {
-        let mut all = Vec::new();
-        for statement in self.product_code().split(';') {
+        let mut imports = Vec::new();
+        for statement in self.non_test_code().split(';') {
             let Some((is_public, tree)) = use_tree(statement) else { continue };
             let tree: String = tree.split_whitespace().collect::<Vec<_>>().join(" ");
             let mut paths = Vec::new();
             expand("", &tree, &mut paths);
-            all.extend(paths.into_iter().map(|path| (path, is_public)));
+            imports.extend(paths.into_iter().map(|path| (path, is_public)));
         }
-        all
+        imports
     }
 
     /// Returns the functions that have a body.
@@ -102,58 +102,61 @@ impl Source {
 
     fn find_functions(&self) -> Vec<Function> {
         let bytes = self.code.as_bytes();
-        let mut found = Vec::new();
-        for (at, word) in words(&self.code) {
+        let mut functions = Vec::new();
+        for (offset, word) in words(&self.code) {
             if word != "fn" {
                 continue;
             }
-            let Some((name_at, name)) = words(&self.code[at + 2..]).next() else { continue };
-            if !self.code[at + 2..at + 2 + name_at].trim().is_empty() {
-                // The type `fn(..)`.
+            let Some((name_offset, name)) = words(&self.code[offset + 2..]).next() else {
+                continue;
+            };
+            if !self.code[offset + 2..offset + 2 + name_offset].trim().is_empty() {
+                // This is a function pointer type, `fn(..)`.
                 continue;
             }
-            let Some(body) = body_of(bytes, at) else { continue };
-            let line = self.line_of(at);
-            found.push(Function {
+            let Some(body) = body_end(bytes, offset) else { continue };
+            let line = self.line_number(offset);
+            functions.push(Function {
                 name: name.to_owned(),
                 line,
-                lines: self.line_of(body) - line + 1,
+                lines: self.line_number(body) - line + 1,
                 is_test: self.has_test_attribute(line),
             });
         }
-        found
+        functions
     }
 
     /// Returns each public signature with its line. Traits and enums include their bodies.
     pub(crate) fn public_signatures(&self) -> Vec<(usize, &str)> {
-        let code = self.product_code();
-        let mut found = Vec::new();
-        for (at, word) in words(code) {
-            if word != "pub" || code[at + 3..].starts_with('(') {
+        let code = self.non_test_code();
+        let mut signatures = Vec::new();
+        for (offset, word) in words(code) {
+            if word != "pub" || code[offset + 3..].starts_with('(') {
                 continue;
             }
-            let rest = &code[at..];
+            let rest = &code[offset..];
             let kind = words(rest).nth(1).map_or("", |(_, kind)| kind);
             let end = match kind {
-                "trait" | "enum" => body_of(code.as_bytes(), at).map(|end| end - at),
+                "trait" | "enum" => body_end(code.as_bytes(), offset).map(|end| end - offset),
                 "use" => rest.find(';'),
                 // Tuple fields are private by default, and `pub` fields are matched separately.
                 "struct" => rest.find(['{', ';', '(']),
                 "fn" | "const" | "async" | "type" | "static" | "mod" => rest.find(['{', ';']),
                 _ => rest.find('\n'),
             };
-            found.push((self.line_of(at), &rest[..end.unwrap_or(rest.len())]));
+            signatures.push((self.line_number(offset), &rest[..end.unwrap_or(rest.len())]));
         }
-        found
+        signatures
     }
 
-    /// Returns the 1-based number of the line that contains byte `at`.
-    pub(crate) fn line_of(&self, at: usize) -> usize {
-        self.lines.partition_point(|&begin| begin <= at)
+    /// Returns the 1-based number of the line that contains byte `offset`.
+    pub(crate) fn line_number(&self, offset: usize) -> usize {
+        self.lines.partition_point(|&start| start <= offset)
     }
 
     fn has_test_attribute(&self, line: usize) -> bool {
-        let before = self.lines[..line].windows(2).rev().map(|ends| &self.code[ends[0]..ends[1]]);
+        let before =
+            self.lines[..line].windows(2).rev().map(|bounds| &self.code[bounds[0]..bounds[1]]);
         let mut attributes = before.take_while(|line| {
             let line = line.trim();
             line.starts_with("#[") || line.is_empty() || line.starts_with("//")
@@ -162,7 +165,9 @@ impl Source {
     }
 }
 
-/// Returns the repository's Rust, Markdown, TOML and script files. All checks share one copy.
+const EXTENSIONS: [&str; 9] = ["rs", "md", "toml", "sh", "py", "java", "go", "yml", "yaml"];
+
+/// Returns the repository's source files, documents and manifests. All checks share one copy.
 pub(crate) fn repository() -> &'static [Source] {
     static FILES: LazyLock<Vec<Source>> = LazyLock::new(read_repository);
     &FILES
@@ -170,16 +175,16 @@ pub(crate) fn repository() -> &'static [Source] {
 
 fn read_repository() -> Vec<Source> {
     let root = root();
-    let wanted = |path: &PathBuf| {
+    let is_checked = |path: &PathBuf| {
         path.starts_with(".ci")
-            || path.extension().is_some_and(|end| end == "rs" || end == "md" || end == "toml")
+            || EXTENSIONS.iter().any(|extension| path.extension() == Some(extension.as_ref()))
     };
     let read = |path: PathBuf| {
         let text = fs::read_to_string(root.join(&path)).unwrap();
         Source::new(&path.to_string_lossy(), &text)
     };
     let mut files: Vec<Source> =
-        sources::files(&root).into_iter().filter(wanted).map(read).collect();
+        sources::files(&root).into_iter().filter(is_checked).map(read).collect();
     files.sort_by(|a, b| a.path.cmp(&b.path));
     assert!(files.len() > 100, "found only {} files; the repository root is wrong", files.len());
     files
@@ -189,73 +194,73 @@ fn read_repository() -> Vec<Source> {
 pub(crate) fn words(text: &str) -> impl Iterator<Item = (usize, &str)> {
     let is_word = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
     let bytes = text.as_bytes();
-    let mut at = 0;
+    let mut offset = 0;
     std::iter::from_fn(move || {
-        while at < bytes.len() && !is_word(bytes[at]) {
-            at += 1;
+        while offset < bytes.len() && !is_word(bytes[offset]) {
+            offset += 1;
         }
-        let from = at;
-        while at < bytes.len() && is_word(bytes[at]) {
-            at += 1;
+        let from = offset;
+        while offset < bytes.len() && is_word(bytes[offset]) {
+            offset += 1;
         }
-        (from < at).then(|| (from, &text[from..at]))
+        (from < offset).then(|| (from, &text[from..offset]))
     })
 }
 
 pub(crate) fn has_word(text: &str, word: &str) -> bool {
-    words(text).any(|(_, found)| found == word)
+    words(text).any(|(_, candidate)| candidate == word)
 }
 
 fn use_tree(statement: &str) -> Option<(bool, &str)> {
     // Any preceding text in the statement ends with a brace or an attribute.
-    let at = words(statement).find(|(_, word)| *word == "use")?.0;
-    let before = statement[..at].trim_end();
-    let fresh =
+    let offset = words(statement).find(|(_, word)| *word == "use")?.0;
+    let before = statement[..offset].trim_end();
+    let is_statement_start =
         before.is_empty() || before.ends_with(['}', '{', ']', ')']) || before.ends_with("pub");
     // `pub`, or a restricted visibility such as `pub(crate)`.
     let is_public = before.ends_with("pub") || before.ends_with(')');
-    fresh.then(|| (is_public, statement[at + 3..].trim()))
+    is_statement_start.then(|| (is_public, statement[offset + 3..].trim()))
 }
 
 /// Expands `a::{b, c::{d, e}}` to `a::b`, `a::c::d` and `a::c::e`.
-fn expand(prefix: &str, tree: &str, all: &mut Vec<String>) {
+fn expand(prefix: &str, tree: &str, paths: &mut Vec<String>) {
     let tree = tree.trim();
     let Some(open) = tree.find('{') else {
         let name = tree.split(" as ").next().unwrap_or(tree);
         if !name.is_empty() {
-            all.push(format!("{prefix}{name}"));
+            paths.push(format!("{prefix}{name}"));
         }
         return;
     };
     let prefix = format!("{prefix}{}", &tree[..open]);
     let rest = &tree[open + 1..];
-    let inside = rest.strip_suffix('}').unwrap_or(rest);
+    let items = rest.strip_suffix('}').unwrap_or(rest);
     let (mut depth, mut from) = (0, 0);
-    for (at, byte) in inside.bytes().enumerate() {
+    for (offset, byte) in items.bytes().enumerate() {
         match byte {
             b'{' => depth += 1,
             b'}' => depth -= 1,
             b',' if depth == 0 => {
-                expand(&prefix, &inside[from..at], all);
-                from = at + 1;
+                expand(&prefix, &items[from..offset], paths);
+                from = offset + 1;
             }
             _ => {}
         }
     }
-    expand(&prefix, &inside[from..], all);
+    expand(&prefix, &items[from..], paths);
 }
 
 /// Returns the offset of the closing brace of the item at `from`, or `None` if it has no body.
-fn body_of(code: &[u8], from: usize) -> Option<usize> {
-    let (mut depth, mut around) = (0_usize, 0_isize);
-    for (at, byte) in code.iter().enumerate().skip(from) {
+fn body_end(code: &[u8], from: usize) -> Option<usize> {
+    let (mut depth, mut bracket_depth) = (0_usize, 0_isize);
+    for (offset, byte) in code.iter().enumerate().skip(from) {
         match byte {
-            b'(' | b'[' => around += 1,
-            b')' | b']' => around -= 1,
+            b'(' | b'[' => bracket_depth += 1,
+            b')' | b']' => bracket_depth -= 1,
             b'{' => depth += 1,
-            b'}' if depth == 1 => return Some(at),
+            b'}' if depth == 1 => return Some(offset),
             b'}' => depth = depth.checked_sub(1)?,
-            b';' if depth == 0 && around == 0 => return None,
+            b';' if depth == 0 && bracket_depth == 0 => return None,
             _ => {}
         }
     }
@@ -266,70 +271,70 @@ fn body_of(code: &[u8], from: usize) -> Option<usize> {
 fn blank(text: &str) -> String {
     let bytes = text.as_bytes();
     let mut out = Vec::with_capacity(bytes.len());
-    let mut at = 0;
-    while at < bytes.len() {
-        let end = match bytes[at] {
-            b'/' if bytes.get(at + 1) == Some(&b'/') => end_of_line(bytes, at),
-            b'/' if bytes.get(at + 1) == Some(&b'*') => end_of_comment(bytes, at),
-            b'"' => end_of_string(bytes, at),
-            b'r' if is_raw(bytes, at) => end_of_raw(bytes, at),
-            b'\'' => end_of_char(text, at),
-            _ => at,
+    let mut offset = 0;
+    while offset < bytes.len() {
+        let end = match bytes[offset] {
+            b'/' if bytes.get(offset + 1) == Some(&b'/') => end_of_line(bytes, offset),
+            b'/' if bytes.get(offset + 1) == Some(&b'*') => end_of_comment(bytes, offset),
+            b'"' => end_of_string(bytes, offset),
+            b'r' if is_raw(bytes, offset) => end_of_raw(bytes, offset),
+            b'\'' => end_of_char(text, offset),
+            _ => offset,
         };
-        if end == at {
-            out.push(bytes[at]);
-            at += 1;
+        if end == offset {
+            out.push(bytes[offset]);
+            offset += 1;
         } else {
-            let blanked = bytes[at..end].iter();
+            let blanked = bytes[offset..end].iter();
             out.extend(blanked.map(|&byte| if byte == b'\n' { b'\n' } else { b' ' }));
-            at = end;
+            offset = end;
         }
     }
     String::from_utf8(out).expect("blanked ranges start and end at ASCII characters")
 }
 
 fn end_of_line(bytes: &[u8], from: usize) -> usize {
-    bytes[from..].iter().position(|&byte| byte == b'\n').map_or(bytes.len(), |at| from + at)
+    bytes[from..].iter().position(|&byte| byte == b'\n').map_or(bytes.len(), |offset| from + offset)
 }
 
 fn end_of_comment(bytes: &[u8], from: usize) -> usize {
-    let (mut depth, mut at) = (0, from);
-    while at + 1 < bytes.len() {
-        match &bytes[at..at + 2] {
+    let (mut depth, mut offset) = (0, from);
+    while offset + 1 < bytes.len() {
+        match &bytes[offset..offset + 2] {
             b"/*" => depth += 1,
-            b"*/" if depth == 1 => return at + 2,
+            b"*/" if depth == 1 => return offset + 2,
             b"*/" => depth -= 1,
             _ => {
-                at += 1;
+                offset += 1;
                 continue;
             }
         }
-        at += 2;
+        offset += 2;
     }
     bytes.len()
 }
 
 fn end_of_string(bytes: &[u8], from: usize) -> usize {
-    let mut at = from + 1;
-    while at < bytes.len() && bytes[at] != b'"' {
-        at += if bytes[at] == b'\\' { 2 } else { 1 };
+    let mut offset = from + 1;
+    while offset < bytes.len() && bytes[offset] != b'"' {
+        offset += if bytes[offset] == b'\\' { 2 } else { 1 };
     }
-    (at + 1).min(bytes.len())
+    (offset + 1).min(bytes.len())
 }
 
-fn is_raw(bytes: &[u8], at: usize) -> bool {
-    let before = at.checked_sub(1).map_or(b' ', |before| bytes[before]);
-    let fresh = !before.is_ascii_alphanumeric() && before != b'_' || before == b'b';
-    let hashes = bytes[at + 1..].iter().take_while(|&&byte| byte == b'#').count();
-    fresh && bytes.get(at + 1 + hashes) == Some(&b'"')
+fn is_raw(bytes: &[u8], offset: usize) -> bool {
+    let before = offset.checked_sub(1).map_or(b' ', |before| bytes[before]);
+    let is_token_start = !before.is_ascii_alphanumeric() && before != b'_' || before == b'b';
+    let hashes = bytes[offset + 1..].iter().take_while(|&&byte| byte == b'#').count();
+    is_token_start && bytes.get(offset + 1 + hashes) == Some(&b'"')
 }
 
 fn end_of_raw(bytes: &[u8], from: usize) -> usize {
     let hashes = bytes[from + 1..].iter().take_while(|&&byte| byte == b'#').count();
     let end = [&b"\""[..], &b"#".repeat(hashes)].concat();
-    let inside = from + 2 + hashes;
-    let at = bytes[inside..].windows(end.len()).position(|window| window == end);
-    at.map_or(bytes.len(), |at| inside + at + end.len())
+    let content_start = from + 2 + hashes;
+    let offset = bytes[content_start..].windows(end.len()).position(|window| window == end);
+    offset.map_or(bytes.len(), |offset| content_start + offset + end.len())
 }
 
 /// Returns the end of a character literal. A lifetime is not skipped.
@@ -337,7 +342,10 @@ fn end_of_char(text: &str, from: usize) -> usize {
     let bytes = text.as_bytes();
     if bytes.get(from + 1) == Some(&b'\\') {
         let rest = &bytes[(from + 3).min(bytes.len())..];
-        return rest.iter().position(|&byte| byte == b'\'').map_or(from, |at| from + 4 + at);
+        return rest
+            .iter()
+            .position(|&byte| byte == b'\'')
+            .map_or(from, |offset| from + 4 + offset);
     }
     let mut chars = text[from + 1..].chars();
     match (chars.next(), chars.next()) {
@@ -354,13 +362,13 @@ mod tests {
     fn comments_and_literals_are_blanked() {
         let text = "a /* b /* c */ */ \"d\\\"\" r#\"e\"f\"# 'g' '\\'' <'h> // i\nj";
         let code = Source::new("x.rs", text).code;
-        let kept: Vec<&str> = words(&code).map(|(_, word)| word).collect();
-        assert_eq!(kept, ["a", "h", "j"], "{code}");
+        let identifiers: Vec<&str> = words(&code).map(|(_, word)| word).collect();
+        assert_eq!(identifiers, ["a", "h", "j"], "{code}");
         assert_eq!(code.len(), text.len());
     }
 
     #[test]
-    fn uses_are_expanded_and_tests_left_out() {
+    fn imports_are_expanded_and_exclude_tests() {
         let text = "use a::{b, c::{d as e, self}};\nfn f() { use g::h; }\n#[cfg(test)]\nmod t {\nuse i::j;\n}";
         for text in [text, &text.replace("(test)", "(all(test, not(x)))")] {
             assert_eq!(Source::new("x.rs", text).uses(), ["a::b", "a::c::d", "a::c::self", "g::h"]);
@@ -371,21 +379,22 @@ mod tests {
     fn functions_have_lengths() {
         let text = "trait T {\n fn none(&self);\n fn some(&self) {\n }\n}\n#[test]\nfn two(a: [u8; 2]) -> fn() {\n if x {\n }\n}\n";
         let source = Source::new("x.rs", text);
-        let found: Vec<_> = source
+        let functions: Vec<_> = source
             .functions()
             .iter()
             .map(|f| (f.name.as_str(), f.line, f.lines, f.is_test))
             .collect();
-        assert_eq!(found, [("some", 3, 2, false), ("two", 7, 4, true)]);
+        assert_eq!(functions, [("some", 3, 2, false), ("two", 7, 4, true)]);
     }
 
     #[test]
     fn signatures_end_where_bodies_begin() {
         let text = "pub fn f(a: A) -> B {\n c()\n}\npub(crate) fn g() {}\npub struct S {\n pub d: D,\n e: E,\n}\npub trait T {\n fn h(i: I);\n}\n";
         let source = Source::new("x.rs", text);
-        let all: Vec<&str> = source.public_signatures().iter().map(|(_, text)| *text).collect();
-        assert_eq!(all.len(), 4, "{all:?}");
-        assert!(has_word(all[0], "B") && !has_word(all[0], "c"));
-        assert!(has_word(all[2], "D") && has_word(all[3], "I"));
+        let signatures: Vec<&str> =
+            source.public_signatures().iter().map(|(_, text)| *text).collect();
+        assert_eq!(signatures.len(), 4, "{signatures:?}");
+        assert!(has_word(signatures[0], "B") && !has_word(signatures[0], "c"));
+        assert!(has_word(signatures[2], "D") && has_word(signatures[3], "I"));
     }
 }

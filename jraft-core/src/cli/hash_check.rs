@@ -310,7 +310,7 @@ impl fmt::Display for HashCheck {
 
 const DIVERGENCE_HINT: &str = ". Check that all members run the same binary and started from the \
     same state, and that `apply` does not depend on clocks, random numbers or `HashMap` order. \
-    See \"Members with different states\" in docs/operations.md";
+    See \"State divergence\" in docs/operations.md";
 
 /// Formats peers as `a, b and c`.
 fn list(peers: &[&PeerId]) -> String {

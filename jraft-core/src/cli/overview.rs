@@ -20,7 +20,7 @@ use crate::report::NodeReport;
 const MAX_CLOCK_SKEW_SECS: i64 = 10;
 
 const OTHER_GROUP_WARNING: &str = "writes to one group are missing from the other; \
-    see \"Two groups of one name\" in docs/operations.md";
+    see \"Split brain\" in docs/operations.md";
 
 /// The health of a group.
 #[non_exhaustive]

@@ -20,7 +20,7 @@ const CLOCK_SAMPLES: u32 = 5;
 const RECORDS_TIMEOUT: Duration = Duration::from_secs(5);
 
 const OTHER_GROUP: &str = "it belongs to another group with the same name; \
-    see \"Two groups of one name\" in docs/operations.md";
+    see \"Split brain\" in docs/operations.md";
 
 /// The flight recorder data of one member, as returned by [`CliService::get_records`].
 #[non_exhaustive]

@@ -11,7 +11,9 @@ use std::time::Duration;
 
 use clap::Parser;
 use jraft_example::client::CounterClient;
-use jraft_example::cluster::{self, ClusterArgs, Harness, SERVERS, Verdict, grouped, short};
+use jraft_example::cluster::{
+    self, ClusterArgs, Harness, SERVERS, Verdict, format_count, format_duration,
+};
 use jraft_example::load::WorkloadOptions;
 use jraft_example::logging::print_error;
 use jraft_example::real_time;
@@ -64,37 +66,37 @@ async fn main() -> ExitCode {
 
 /// Runs the demo. Returns whether verification passed.
 async fn run_demo(args: Arguments, harness: &mut Harness) -> io::Result<bool> {
-    let folder = harness.cluster.folder().display().to_string();
-    harness.report(&format!("starting three server processes, data in {folder}"));
-    let page = harness.cluster.page().await.map_err(io::Error::other)?;
-    harness.report(&format!("dashboard: http://{}", page.address()));
+    let dir = harness.cluster.dir().display().to_string();
+    harness.report(&format!("starting three server processes, data in {dir}"));
+    let status_port = harness.cluster.serve_dashboard().await.map_err(io::Error::other)?;
+    harness.report(&format!("dashboard: http://{}", status_port.address()));
     let leader = harness.start().await?;
 
     let mut client = harness.client();
-    let before = client.get().await.map_err(io::Error::other)?;
+    let initial_value = client.get().await.map_err(io::Error::other)?;
     harness.report(&format!(
         "starting {} clients that increment the counter in a loop",
         args.concurrency
     ));
     let duration = Duration::from_secs(args.seconds);
     let started = real_time::now();
-    let workload = harness.load(args.concurrency, WorkloadOptions::default());
+    let workload = harness.start_workload(args.concurrency, WorkloadOptions::default());
     harness.run_until(started + duration.mul_f64(0.15)).await?;
 
-    let old = leader_now(harness, leader).await?;
+    let old_leader = current_leader(harness, leader).await?;
     let transfer = harness.transfer().await?;
     let victim = harness.leader().await?;
     harness.report(&format!(
         "leadership transferred from {} to {}; writes paused for {}",
-        harness.name(old),
+        harness.name(old_leader),
         harness.name(victim),
-        short(transfer)
+        format_duration(transfer)
     ));
     harness.run_until(started + duration.mul_f64(0.3)).await?;
 
-    let victim = leader_now(harness, victim).await?;
-    let fail_over = kill_leader(harness, victim).await?;
-    check_by_reading(harness, &mut client, before).await?;
+    let victim = current_leader(harness, victim).await?;
+    let failover = kill_leader(harness, victim).await?;
+    check_linearizable_read(harness, &mut client, initial_value).await?;
     harness.run_until(started + duration.mul_f64(0.5)).await?;
 
     let name = harness.name(victim);
@@ -106,20 +108,20 @@ async fn run_demo(args: Arguments, harness: &mut Harness) -> io::Result<bool> {
     let replacement = replace_follower(harness).await?;
     harness.run_until(started + duration).await?;
 
-    let lasted = started.elapsed();
+    let elapsed = started.elapsed();
     let unresolved = workload.stop().await;
     harness.report("workload finished; verifying the counter against the acknowledged writes");
-    let found = harness.verify(before, &unresolved).await?;
+    let verdict = harness.verify(initial_value, &unresolved).await?;
     harness.report("killing all three servers (SIGKILL), then restarting and verifying again");
     harness.cluster.kill_all().await?;
     harness.start().await?;
-    let found_again = harness.verify(before, &unresolved).await?;
+    let verdict_after_restart = harness.verify(initial_value, &unresolved).await?;
     harness.close();
-    report_stats(harness, lasted, [transfer, fail_over, replacement]).await;
-    Ok(report_verdict(harness, before, [found, found_again]))
+    report_stats(harness, elapsed, [transfer, failover, replacement]).await;
+    Ok(report_verdict(harness, initial_value, [verdict, verdict_after_restart]))
 }
 
-async fn leader_now(harness: &mut Harness, expected: usize) -> io::Result<usize> {
+async fn current_leader(harness: &mut Harness, expected: usize) -> io::Result<usize> {
     let leader = harness.leader().await?;
     if leader != expected {
         harness.report(&format!("leadership moved to {}", harness.name(leader)));
@@ -129,100 +131,106 @@ async fn leader_now(harness: &mut Harness, expected: usize) -> io::Result<usize>
 
 async fn kill_leader(harness: &mut Harness, victim: usize) -> io::Result<Duration> {
     harness.report(&format!("killing the leader {} (SIGKILL)", harness.name(victim)));
-    let fail_over = harness.kill(victim).await?;
-    let next = harness.leader().await?;
-    let name = harness.name(next);
-    let took = short(fail_over);
+    let failover = harness.kill(victim).await?;
+    let new_leader = harness.leader().await?;
+    let name = harness.name(new_leader);
+    let failover_text = format_duration(failover);
     harness.report(&format!(
-        "{name} is the new leader; first write acknowledged {took} after the kill"
+        "{name} is the new leader; first write acknowledged {failover_text} after the kill"
     ));
-    Ok(fail_over)
+    Ok(failover)
 }
 
 /// Replaces a follower that has lost its disk. Returns the new server's catch-up time.
 async fn replace_follower(harness: &mut Harness) -> io::Result<Duration> {
     let victim = (harness.leader().await? + 1) % SERVERS;
-    let lost = harness.name(victim);
-    harness.report(&format!("killing the follower {lost} (SIGKILL) and discarding its data"));
+    let old_name = harness.name(victim);
+    harness.report(&format!("killing the follower {old_name} (SIGKILL) and discarding its data"));
     harness.cluster.kill(victim).await?;
     harness.run_for(REPLACEMENT_DELAY).await?;
     harness.report("starting an empty server to replace it");
-    let joined = harness.replace(victim).await?;
-    harness.report(&format!("{} replaced {lost}: {joined}", harness.name(victim)));
-    let members = harness.all_alive().await?;
+    let replacement = harness.replace(victim).await?;
+    harness.report(&format!("{} replaced {old_name}: {replacement}", harness.name(victim)));
+    let members = harness.wait_for_all_members().await?;
     harness.report(&format!("all three members are up: {members}"));
-    Ok(joined.caught_up)
+    Ok(replacement.caught_up)
 }
 
 /// Checks that a linearizable read reflects every write acknowledged before it started.
-async fn check_by_reading(
+async fn check_linearizable_read(
     harness: &mut Harness,
     client: &mut CounterClient,
-    before: i64,
+    initial_value: i64,
 ) -> io::Result<()> {
-    let acked = harness.tally.acked_sum.load(Ordering::Relaxed);
-    let read = client.get().await.map_err(io::Error::other)? - before;
+    let acked = harness.workload_stats.acked_sum.load(Ordering::Relaxed);
+    let read = client.get().await.map_err(io::Error::other)? - initial_value;
     if read < acked {
         return Err(io::Error::other(format!("stale read: expected at least {acked}, got {read}")));
     }
     // The read may exceed `acked`, because other clients keep writing.
-    let [acked, read] = [acked, read].map(|sum| grouped(sum.unsigned_abs()));
+    let [acked, read] = [acked, read].map(|sum| format_count(sum.unsigned_abs()));
     harness.report(&format!(
         "linearizable read sees {read} writes, including all {acked} acknowledged before it"
     ));
     Ok(())
 }
 
-async fn report_stats(harness: &mut Harness, lasted: Duration, steps: [Duration; 3]) {
+async fn report_stats(harness: &mut Harness, elapsed: Duration, durations: [Duration; 3]) {
     let nodes = harness.cluster.poll_stats().await;
-    let snapshots = nodes.iter().flatten().map(|stats| grouped(stats.snapshot));
+    let snapshots = nodes.iter().flatten().map(|stats| format_count(stats.snapshot));
     let snapshots = snapshots.collect::<Vec<_>>().join("; ");
-    let tally = &harness.tally;
+    let workload_stats = &harness.workload_stats;
     let [acked, unknown, failed] =
-        [&tally.acked, &tally.unknown, &tally.failed].map(|count| count.load(Ordering::Relaxed));
-    let per_second = (acked as f64 / lasted.as_secs_f64()) as u64;
-    let [p50, p99, p999] = [0.5, 0.99, 0.999].map(|part| short(tally.latency.quantile(part)));
-    let longest = short(tally.latency.largest());
-    let [transfer, fail_over, replacement] = steps.map(short);
+        [&workload_stats.acked, &workload_stats.unknown, &workload_stats.failed]
+            .map(|count| count.load(Ordering::Relaxed));
+    let per_second = (acked as f64 / elapsed.as_secs_f64()) as u64;
+    let [p50, p99, p999] = [0.5, 0.99, 0.999]
+        .map(|quantile| format_duration(workload_stats.latency.quantile(quantile)));
+    let max = format_duration(workload_stats.latency.max());
+    let [transfer, failover, replacement] = durations.map(format_duration);
     let fsyncs = harness.cluster.fsyncs();
-    let per_sync = acked as f64 / fsyncs.max(1) as f64;
+    let writes_per_fsync = acked as f64 / fsyncs.max(1) as f64;
     harness.report(&format!(
         "operations  {} acknowledged, {unknown} unknown, {failed} rejected\n\
          throughput  {} per second over {}, including the failover\n\
-         latency     p50 {p50}, p99 {p99}, p99.9 {p999}, max {longest}\n\
+         latency     p50 {p50}, p99 {p99}, p99.9 {p999}, max {max}\n\
          transfer    writes paused for {transfer}\n\
-         failover    {fail_over} from SIGKILL to the next write, {unknown} outcomes unknown\n\
+         failover    {failover} from SIGKILL to the next write, {unknown} outcomes unknown\n\
          replacement {replacement} until the new server caught up\n\
-         fsyncs      {} on the three nodes, {per_sync:.1} writes per fsync\n\
+         fsyncs      {} on the three nodes, {writes_per_fsync:.1} writes per fsync\n\
          snapshots   at index {snapshots} on the three nodes",
-        grouped(acked),
-        grouped(per_second),
-        short(lasted),
-        grouped(fsyncs),
+        format_count(acked),
+        format_count(per_second),
+        format_duration(elapsed),
+        format_count(fsyncs),
     ));
 }
 
 /// Prints the result and returns whether verification passed. The second verdict was taken after
 /// all servers were killed and restarted.
-fn report_verdict(harness: &mut Harness, before: i64, [found, found_again]: [Verdict; 2]) -> bool {
-    let went_back = harness.tally.values_went_back();
-    let passed = found.is_consistent() && found == found_again && went_back == 0;
+fn report_verdict(
+    harness: &mut Harness,
+    initial_value: i64,
+    [verdict, verdict_after_restart]: [Verdict; 2],
+) -> bool {
+    let regressions = harness.workload_stats.non_monotonic_responses();
+    let passed = verdict.is_consistent() && verdict == verdict_after_restart && regressions == 0;
     harness.report(&match passed {
         true => format!(
             "counter     {} on all three nodes, before and after the full restart\n\
              result      OK: no acknowledged write was lost or applied twice\n\
-             {NEXT}",
-            grouped((before + found.growth).unsigned_abs())
+             {NEXT_STEPS}",
+            format_count((initial_value + verdict.growth).unsigned_abs())
         ),
         false => format!(
-            "FAILED: initial value {before}, after the workload {found:?}, after the full \
-             restart {found_again:?}, {went_back} non-monotonic responses"
+            "FAILED: initial value {initial_value}, after the workload {verdict:?}, after the full \
+             restart {verdict_after_restart:?}, {regressions} non-monotonic responses"
         ),
     });
     passed
 }
 
-const NEXT: &str = "\
+const NEXT_STEPS: &str = "\
 try next    cargo run --release --bin kill-loop  to kill leaders repeatedly\n\
 or          cargo run --release -- --data demo   to keep data between runs\n\
 or          README.md                            to write your own service";

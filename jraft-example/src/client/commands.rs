@@ -16,7 +16,7 @@ use crate::certificates::Certificates;
 use crate::counter::{NotAcked, Stats};
 use crate::load::{Workload, WorkloadOptions, WorkloadStats};
 use crate::real_time::{self, Instant};
-use crate::settings::{member, members};
+use crate::settings::{parse_member, parse_members};
 
 /// Exit status: the request was acknowledged.
 pub const ACKED: u8 = 0;
@@ -34,13 +34,13 @@ pub struct ClientArgs {
     /// Group name
     pub group: GroupId,
     /// Some or all nodes of the group: host:port,host:port,host:port
-    #[arg(value_parser = members)]
+    #[arg(value_parser = parse_members)]
     pub peers: Configuration,
     /// The subcommand.
     #[command(subcommand)]
     pub action: Action,
-    /// Send requests only to this node
-    #[arg(long, global = true, value_name = "PEER", value_parser = member)]
+    /// Send all requests to this node
+    #[arg(long, global = true, value_name = "PEER", value_parser = parse_member)]
     pub to: Option<PeerId>,
     /// Total time to retry a request, in milliseconds
     #[arg(long, global = true, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..=3_600_000))]
@@ -116,7 +116,7 @@ pub async fn run(
 ) -> io::Result<u8> {
     let peers = args.to.map_or(args.peers, |to| Configuration::new(vec![to], Vec::new()));
     let timeout = Duration::from_millis(args.timeout_ms);
-    let help = Help {
+    let hint = Hint {
         text: format!(
             "run `jraft-admin {} {peers} why` to check whether the group has a leader",
             args.group
@@ -126,15 +126,17 @@ pub async fn run(
     let new_client =
         || CounterClient::new(Arc::clone(&transport), args.group.clone(), &peers, timeout);
     match args.action {
-        Action::Get { local: true } => print(new_client().get_local().await, &help, out, err),
-        Action::Get { local: false } => print(new_client().get().await, &help, out, err),
-        Action::Add { delta } => print(new_client().add(delta).await, &help, out, err),
+        Action::Get { local: true } => {
+            print_result(new_client().get_local().await, &hint, out, err)
+        }
+        Action::Get { local: false } => print_result(new_client().get().await, &hint, out, err),
+        Action::Add { delta } => print_result(new_client().add(delta).await, &hint, out, err),
         Action::Load(load) => {
-            let client = |at: u16| new_client().starting_at(at.into());
+            let client = |index: u16| new_client().starting_at(index.into());
             let clients = (0..load.concurrency).map(client).collect();
-            let line = run_load(clients, Duration::from_secs(load.seconds), load.reads).await;
-            writeln!(out, "{}", serde_json::to_string(&line)?)?;
-            Ok(line.exit_status())
+            let report = run_load(clients, Duration::from_secs(load.seconds), load.reads).await;
+            writeln!(out, "{}", serde_json::to_string(&report)?)?;
+            Ok(report.exit_status())
         }
         Action::Watch { every_ms } => {
             watch(&new_client(), Duration::from_millis(every_ms), out).await
@@ -143,14 +145,14 @@ pub async fn run(
 }
 
 /// A hint that is printed if a request fails after `due`.
-struct Help {
+struct Hint {
     text: String,
     due: Instant,
 }
 
-fn print(
+fn print_result(
     response: Result<i64, NotAcked>,
-    help: &Help,
+    hint: &Hint,
     out: &mut dyn Write,
     err: &mut dyn Write,
 ) -> io::Result<u8> {
@@ -168,15 +170,15 @@ fn print(
             UNKNOWN
         }
     };
-    if real_time::now() >= help.due {
-        writeln!(err, "{}", help.text)?;
+    if real_time::now() >= hint.due {
+        writeln!(err, "{}", hint.text)?;
     }
     Ok(status)
 }
 
 /// The JSON output of `load`.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
-pub struct LoadLine {
+pub struct LoadReport {
     /// Acknowledged writes.
     pub acked: u64,
     /// Writes with an unknown outcome.
@@ -197,7 +199,7 @@ pub struct LoadLine {
     pub read_p50_us: u64,
 }
 
-impl LoadLine {
+impl LoadReport {
     const fn exit_status(&self) -> u8 {
         match self {
             Self { unknown: 1.., .. } => UNKNOWN,
@@ -207,26 +209,26 @@ impl LoadLine {
     }
 }
 
-async fn run_load(clients: Vec<CounterClient>, duration: Duration, reads: u8) -> LoadLine {
-    let tally = Arc::new(WorkloadStats::default());
+async fn run_load(clients: Vec<CounterClient>, duration: Duration, reads: u8) -> LoadReport {
+    let stats = Arc::new(WorkloadStats::default());
     let started = real_time::now();
     let workload =
-        Workload::start(clients, WorkloadOptions { reads, ..WorkloadOptions::default() }, &tally);
+        Workload::start(clients, WorkloadOptions { reads, ..WorkloadOptions::default() }, &stats);
     real_time::sleep(duration).await;
-    let acked_in_time = tally.acked.load(Ordering::Relaxed);
-    let reads_in_time = tally.read_latency.count();
+    let acked_in_time = stats.acked.load(Ordering::Relaxed);
+    let reads_in_time = stats.read_latency.count();
     let seconds = started.elapsed().as_secs_f64();
     workload.stop().await;
-    LoadLine {
-        acked: tally.acked.load(Ordering::Relaxed),
-        unknown: tally.unknown.load(Ordering::Relaxed),
-        failed: tally.failed.load(Ordering::Relaxed),
+    LoadReport {
+        acked: stats.acked.load(Ordering::Relaxed),
+        unknown: stats.unknown.load(Ordering::Relaxed),
+        failed: stats.failed.load(Ordering::Relaxed),
         ops_per_s: (acked_in_time as f64 / seconds).round() as u64,
-        p50_us: tally.latency.quantile_us(0.5),
-        p99_us: tally.latency.quantile_us(0.99),
-        longest_gap_ms: tally.take_longest_gap().as_millis() as u64,
+        p50_us: stats.latency.quantile_us(0.5),
+        p99_us: stats.latency.quantile_us(0.99),
+        longest_gap_ms: stats.take_longest_gap().as_millis() as u64,
         reads_per_s: (reads_in_time as f64 / seconds).round() as u64,
-        read_p50_us: tally.read_latency.quantile_us(0.5),
+        read_p50_us: stats.read_latency.quantile_us(0.5),
     }
 }
 
@@ -234,41 +236,41 @@ async fn run_load(clients: Vec<CounterClient>, duration: Duration, reads: u8) ->
 /// exit status indicates whether any member responded to the last poll.
 async fn watch(
     client: &CounterClient,
-    every: Duration,
+    interval: Duration,
     out: &mut (dyn Write + Send),
 ) -> io::Result<u8> {
     let mut signal = pin!(real_time::shutdown_signal()?);
     let started = real_time::now();
     let mut status = REJECTED;
     loop {
-        let (states, is_found) = tokio::select! {
+        let (states, has_response) = tokio::select! {
             biased;
             _ = &mut signal => return Ok(status),
-            seen = states(client) => seen,
+            result = poll_members(client) => result,
         };
-        status = if is_found { ACKED } else { REJECTED };
+        status = if has_response { ACKED } else { REJECTED };
         let seconds = started.elapsed().as_secs_f64();
         match writeln!(out, "{seconds:8.1}s{states}").and_then(|()| out.flush()) {
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(status),
-            written => written?,
+            result => result?,
         }
-        if real_time::within(every, &mut signal).await.is_some() {
+        if real_time::timeout(interval, &mut signal).await.is_some() {
             return Ok(status);
         }
     }
 }
 
 /// Returns the states of all members as one line, and whether any member responded.
-async fn states(client: &CounterClient) -> (String, bool) {
+async fn poll_members(client: &CounterClient) -> (String, bool) {
     let mut line = String::new();
-    let mut is_found = false;
+    let mut has_response = false;
     for member in client.members() {
         let stats = client.stats(member).await;
-        is_found |= stats.is_ok();
+        has_response |= stats.is_ok();
         let state = stats.map_or_else(|reason| format!("({reason})"), |stats| format_stats(&stats));
         line.push_str(&format!(" | {member} {state}"));
     }
-    (line, is_found)
+    (line, has_response)
 }
 
 /// Formats the state of a node for `watch`.

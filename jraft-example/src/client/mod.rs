@@ -95,13 +95,15 @@ impl CounterClient {
             .ok_or_else(|| NotAcked::Rejected(format!("adding {delta} would overflow the counter")))
     }
 
-    /// Returns the local state of the member at `at`. Does not retry.
+    /// Returns the local state of the member at `endpoint`. Does not retry.
     ///
     /// # Errors
     /// Returns [`NotAcked`] if the member is unreachable or rejects the request.
-    pub async fn stats(&self, at: &Endpoint) -> Result<Stats, NotAcked> {
+    pub async fn stats(&self, endpoint: &Endpoint) -> Result<Stats, NotAcked> {
         let timeout = self.timeout.min(ATTEMPT_TIMEOUT);
-        read(self.transport.invoke(at.clone(), self.request(Operation::Stats), timeout).await)
+        decode_reply(
+            self.transport.invoke(endpoint.clone(), self.request(Operation::Stats), timeout).await,
+        )
     }
 
     fn request(&self, operation: Operation) -> UserMessage {
@@ -113,28 +115,29 @@ impl CounterClient {
     async fn send<T: DeserializeOwned>(&mut self, operation: Operation) -> Result<T, NotAcked> {
         let request = self.request(operation);
         let deadline = real_time::now() + self.timeout;
-        let mut pause = INITIAL_BACKOFF;
-        let mut doubt = None;
+        let mut backoff = INITIAL_BACKOFF;
+        let mut unknown_outcome = None;
         loop {
-            let left = deadline.saturating_duration_since(real_time::now());
+            let remaining = deadline.saturating_duration_since(real_time::now());
             let to = self.members[self.next].clone();
-            let reply = self.transport.invoke(to, request.clone(), left.min(ATTEMPT_TIMEOUT)).await;
-            let is_wrong =
-                matches!(&reply, Err(RpcError::Remote(reason)) if reason.is(RaftError::EINVAL));
-            let error = match read(reply) {
+            let result =
+                self.transport.invoke(to, request.clone(), remaining.min(ATTEMPT_TIMEOUT)).await;
+            let is_invalid =
+                matches!(&result, Err(RpcError::Remote(reason)) if reason.is(RaftError::EINVAL));
+            let error = match decode_reply(result) {
                 Ok(response) => return Ok(response),
                 Err(error) => error,
             };
             if matches!(error, NotAcked::Unknown(_)) {
-                doubt = Some(error.clone());
+                unknown_outcome = Some(error.clone());
             }
-            if is_wrong || real_time::now() + pause >= deadline {
+            if is_invalid || real_time::now() + backoff >= deadline {
                 // An earlier attempt may have been applied even if a later one was rejected.
-                return Err(doubt.unwrap_or(error));
+                return Err(unknown_outcome.unwrap_or(error));
             }
             self.next = (self.next + 1) % self.members.len();
-            real_time::sleep(pause).await;
-            pause = (pause * 2).min(MAX_BACKOFF);
+            real_time::sleep(backoff).await;
+            backoff = (backoff * 2).min(MAX_BACKOFF);
         }
     }
 }
@@ -154,7 +157,7 @@ pub fn new_request_id() -> RequestId {
 }
 
 /// Decodes the result of one attempt, and classifies errors as rejected or unknown.
-fn read<T: DeserializeOwned>(reply: Result<UserMessage, RpcError>) -> Result<T, NotAcked> {
+fn decode_reply<T: DeserializeOwned>(reply: Result<UserMessage, RpcError>) -> Result<T, NotAcked> {
     match reply {
         Ok(reply) => serde_json::from_slice(&reply.body)
             .unwrap_or_else(|error| Err(NotAcked::Unknown(format!("invalid response: {error}")))),

@@ -9,12 +9,12 @@ use jraft_core::PeerId;
 use tokio::task::JoinHandle;
 
 use super::screen::{Screen, View};
-use super::text::{grouped, short};
+use super::text::{format_count, format_duration};
 use super::verify::{Verdict, verify};
-use super::{Cluster, SERVERS, leader_of};
+use super::{Cluster, SERVERS, find_leader};
 use crate::client::CounterClient;
 use crate::counter::Stats;
-use crate::load::{InDoubt, Workload, WorkloadOptions, WorkloadStats};
+use crate::load::{UnresolvedWrite, Workload, WorkloadOptions, WorkloadStats};
 use crate::real_time::{self, Instant};
 
 /// Drives a cluster through a scenario and keeps the display up to date.
@@ -22,15 +22,15 @@ pub struct Harness {
     /// The servers.
     pub cluster: Cluster,
     /// The results that clients have observed so far.
-    pub tally: Arc<WorkloadStats>,
+    pub workload_stats: Arc<WorkloadStats>,
     screen: Box<dyn Screen>,
     rate: Rate,
 }
 
 impl Harness {
     pub(super) fn new(cluster: Cluster, screen: Box<dyn Screen>) -> Self {
-        let tally = Arc::new(WorkloadStats::default());
-        Self { cluster, screen, tally, rate: Rate::default() }
+        let workload_stats = Arc::new(WorkloadStats::default());
+        Self { cluster, screen, workload_stats, rate: Rate::default() }
     }
 
     /// Prints a message, which stays on screen.
@@ -44,10 +44,10 @@ impl Harness {
     }
 
     /// Starts a workload with `clients` concurrent clients.
-    pub fn load(&self, clients: u16, options: WorkloadOptions) -> Workload {
-        let client = |at: u16| self.client().starting_at(at.into());
+    pub fn start_workload(&self, clients: u16, options: WorkloadOptions) -> Workload {
+        let client = |index: u16| self.client().starting_at(index.into());
         let clients = (0..clients).map(client).collect();
-        Workload::start(clients, options, &self.tally)
+        Workload::start(clients, options, &self.workload_stats)
     }
 
     /// Returns a client whose timeout outlasts a failover, so that outcomes are rarely unknown.
@@ -56,22 +56,26 @@ impl Harness {
     }
 
     /// Compares the counter with the acknowledged writes. Call it after the workload has stopped.
-    /// `before` is the value before the workload.
+    /// `initial_value` is the value before the workload.
     ///
     /// # Errors
     /// Returns an error if a request fails, or the nodes do not converge on the value that was
     /// read.
-    pub async fn verify(&mut self, before: i64, unresolved: &[InDoubt]) -> io::Result<Verdict> {
-        let acked = self.tally.acked_sum.load(Ordering::Relaxed);
-        let verdict = verify(&mut self.client(), before, acked, unresolved).await;
+    pub async fn verify(
+        &mut self,
+        initial_value: i64,
+        unresolved: &[UnresolvedWrite],
+    ) -> io::Result<Verdict> {
+        let acked = self.workload_stats.acked_sum.load(Ordering::Relaxed);
+        let verdict = verify(&mut self.client(), initial_value, acked, unresolved).await;
         let verdict = verdict.map_err(io::Error::other)?;
-        let read = before + verdict.growth;
-        let on_all = self.wait_for_convergence().await?;
-        match read == on_all {
+        let read_value = initial_value + verdict.growth;
+        let converged_value = self.wait_for_convergence().await?;
+        match read_value == converged_value {
             true => Ok(verdict),
-            false => {
-                Err(io::Error::other(format!("a client read {read}, but the nodes have {on_all}")))
-            }
+            false => Err(io::Error::other(format!(
+                "a client read {read_value}, but the nodes have {converged_value}"
+            ))),
         }
     }
 
@@ -87,10 +91,13 @@ impl Harness {
         self.cluster.start().await?;
         let leader = self.leader().await?;
         let name = self.name(leader);
-        self.report(&format!("{name} elected leader {} after startup", short(started.elapsed())));
+        self.report(&format!(
+            "{name} elected leader {} after startup",
+            format_duration(started.elapsed())
+        ));
         let change = self.cluster.change_members(0..SERVERS);
         self.wait_for_change(change).await?;
-        self.cluster.shrink().await?;
+        self.cluster.remove_extra_servers().await?;
         self.leader().await
     }
 
@@ -101,10 +108,10 @@ impl Harness {
     pub async fn leader(&mut self) -> io::Result<usize> {
         let deadline = real_time::now() + LEADER_TIMEOUT;
         loop {
-            if let Some(leader) = leader_of(&self.refresh().await) {
+            if let Some(leader) = find_leader(&self.refresh().await) {
                 return Ok(leader);
             }
-            self.step(deadline, "a leader").await?;
+            self.sleep_or_time_out(deadline, "a leader").await?;
         }
     }
 
@@ -129,31 +136,31 @@ impl Harness {
         Ok(())
     }
 
-    /// Kills server `at`. Returns the time until a write started after the kill was acknowledged.
+    /// Kills server `index`. Returns the time until a write started after the kill was acknowledged.
     ///
     /// # Errors
     /// Returns an error if the kill fails or no write is acknowledged within 30 seconds.
-    pub async fn kill(&mut self, at: usize) -> io::Result<Duration> {
+    pub async fn kill(&mut self, index: usize) -> io::Result<Duration> {
         self.refresh().await;
-        let killed = real_time::now();
-        self.cluster.kill(at).await?;
-        let tally = Arc::clone(&self.tally);
+        let killed_at = real_time::now();
+        self.cluster.kill(index).await?;
+        let stats = Arc::clone(&self.workload_stats);
         // Measure in a separate task, because polling the servers can outlast a failover.
-        let over = real_time::spawn(async move {
-            while !tally.has_acked_since(killed) {
+        let failover = real_time::spawn(async move {
+            while !stats.has_acked_since(killed_at) {
                 real_time::sleep(Duration::from_millis(1)).await;
             }
-            killed.elapsed()
+            killed_at.elapsed()
         });
         let deadline = real_time::now() + FAILOVER_TIMEOUT;
-        while !over.is_finished() {
+        while !failover.is_finished() {
             self.refresh().await;
-            if let Err(error) = self.step(deadline, "an acknowledged write").await {
-                over.abort();
+            if let Err(error) = self.sleep_or_time_out(deadline, "an acknowledged write").await {
+                failover.abort();
                 return Err(error);
             }
         }
-        over.await.map_err(io::Error::other)
+        failover.await.map_err(io::Error::other)
     }
 
     /// Transfers leadership. Returns the longest interval without an acknowledged write.
@@ -162,26 +169,26 @@ impl Harness {
     /// Returns an error if no transfer succeeds within 30 seconds.
     pub async fn transfer(&mut self) -> io::Result<Duration> {
         let deadline = real_time::now() + LEADER_TIMEOUT;
-        self.tally.take_longest_gap();
-        // On a busy machine the transfer can time out, and the old leader stays in place.
-        while let Err(reason) = self.cluster.transfer_leader().await {
-            self.report(&format!("leadership transfer failed, retrying: {reason}"));
-            self.step(deadline, "a leadership transfer").await?;
+        self.workload_stats.take_longest_gap();
+        // On a busy machine the transfer can time out, and the old leader keeps its role.
+        while let Err(error) = self.cluster.transfer_leader().await {
+            self.report(&format!("leadership transfer failed, retrying: {error}"));
+            self.sleep_or_time_out(deadline, "a leadership transfer").await?;
         }
         self.run_for(SETTLE_TIME).await?;
-        Ok(self.tally.take_longest_gap())
+        Ok(self.workload_stats.take_longest_gap())
     }
 
-    /// Shuts server `at` down gracefully. Returns the longest interval without an acknowledged
+    /// Shuts server `index` down gracefully. Returns the longest interval without an acknowledged
     /// write.
     ///
     /// # Errors
     /// Returns an error if the server cannot be stopped.
-    pub async fn stop(&mut self, at: usize) -> io::Result<Duration> {
-        self.tally.take_longest_gap();
-        self.cluster.stop_one(at).await?;
+    pub async fn stop(&mut self, index: usize) -> io::Result<Duration> {
+        self.workload_stats.take_longest_gap();
+        self.cluster.stop_server(index).await?;
         self.run_for(SETTLE_TIME).await?;
-        Ok(self.tally.take_longest_gap())
+        Ok(self.workload_stats.take_longest_gap())
     }
 
     /// Waits for the next acknowledged write.
@@ -190,9 +197,9 @@ impl Harness {
     /// Returns an error if there is none within 30 seconds.
     pub async fn wait_for_ack(&mut self) -> io::Result<()> {
         let deadline = real_time::now() + FAILOVER_TIMEOUT;
-        let before = self.tally.acked.load(Ordering::Relaxed);
-        while self.tally.acked.load(Ordering::Relaxed) == before {
-            self.step(deadline, "an acknowledged write").await?;
+        let acked_before = self.workload_stats.acked.load(Ordering::Relaxed);
+        while self.workload_stats.acked.load(Ordering::Relaxed) == acked_before {
+            self.sleep_or_time_out(deadline, "an acknowledged write").await?;
         }
         Ok(())
     }
@@ -202,48 +209,54 @@ impl Harness {
     ///
     /// # Errors
     /// Returns an error if the server fails to start or to catch up within 60 seconds.
-    pub async fn restart(&mut self, at: usize) -> io::Result<Restart> {
+    pub async fn restart(&mut self, index: usize) -> io::Result<Restart> {
         let started = real_time::now();
-        self.cluster.server(at).start().await?;
-        let back = self.catch_up(at, started).await?;
-        Ok(Restart { has_log: true, ..back })
+        self.cluster.server(index).start().await?;
+        let restart = self.catch_up(index, started).await?;
+        Ok(Restart { has_log: true, ..restart })
     }
 
-    /// Replaces a stopped member with an empty server, and waits until that has applied all entries
+    /// Replaces a stopped member with an empty server, and waits until it has applied all entries
     /// that were committed when it became ready.
     ///
     /// # Errors
     /// Returns an error if the server fails to start or to catch up, or the membership change
     /// fails.
-    pub async fn replace(&mut self, at: usize) -> io::Result<Restart> {
-        let lost = self.cluster.server(at).peer().clone();
+    pub async fn replace(&mut self, index: usize) -> io::Result<Restart> {
+        let old_peer = self.cluster.server(index).peer().clone();
         let started = real_time::now();
-        self.cluster.substitute(at).await?;
+        self.cluster.replace_server(index).await?;
         let change = self.cluster.change_members(0..SERVERS);
-        let result = self.catch_up(at, started).await?;
+        let result = self.catch_up(index, started).await?;
         self.wait_for_change(change).await?;
-        self.cluster.remove_data(&lost)?;
+        self.cluster.remove_data(&old_peer)?;
         Ok(result)
     }
 
-    async fn catch_up(&mut self, at: usize, started: Instant) -> io::Result<Restart> {
+    async fn catch_up(&mut self, index: usize, started: Instant) -> io::Result<Restart> {
         let ready = started.elapsed();
         let mut states = self.refresh().await;
         let target = states.iter().flatten().map(|stats| stats.committed).max().unwrap_or(0);
-        let missed = target - applied(&states, at).unwrap_or(0).min(target);
+        let missed = target - applied_index(&states, index).unwrap_or(0).min(target);
         let deadline = real_time::now() + CATCH_UP_TIMEOUT;
-        while applied(&states, at).is_none_or(|applied| applied < target) {
-            self.step(deadline, "the node to catch up").await?;
+        while applied_index(&states, index).is_none_or(|applied| applied < target) {
+            self.sleep_or_time_out(deadline, "the node to catch up").await?;
             states = self.refresh().await;
         }
         let caught_up = started.elapsed();
-        Ok(Restart { ready, caught_up, has_log: false, missed, installed: installed(&states, at) })
+        Ok(Restart {
+            ready,
+            caught_up,
+            has_log: false,
+            missed,
+            installed_snapshot: installed_snapshot(&states, index),
+        })
     }
 
     /// Updates the display until a membership change completes.
     ///
     /// # Errors
-    /// Returns the error of the change.
+    /// Returns an error if the membership change fails.
     pub async fn wait_for_change(&mut self, change: JoinHandle<io::Result<()>>) -> io::Result<()> {
         while !change.is_finished() {
             self.refresh().await;
@@ -258,17 +271,17 @@ impl Harness {
         let deadline = real_time::now() + CATCH_UP_TIMEOUT;
         loop {
             let states = self.refresh().await;
-            let mut seen = states.iter().map(|stats| {
+            let mut progress = states.iter().map(|stats| {
                 stats.as_ref().map(|stats| (stats.applied, stats.committed, stats.value))
             });
-            let first = seen.next().flatten();
+            let first = progress.next().flatten();
             if let Some((applied, committed, value)) = first
                 && applied == committed
-                && seen.all(|other| other == first)
+                && progress.all(|other| other == first)
             {
                 return Ok(value);
             }
-            self.step(deadline, "the nodes to converge").await?;
+            self.sleep_or_time_out(deadline, "the nodes to converge").await?;
         }
     }
 
@@ -276,13 +289,13 @@ impl Harness {
     ///
     /// # Errors
     /// Returns an error if that takes more than 30 seconds.
-    pub async fn all_alive(&mut self) -> io::Result<String> {
+    pub async fn wait_for_all_members(&mut self) -> io::Result<String> {
         let deadline = real_time::now() + LEADER_TIMEOUT;
         loop {
             // The request fails while there is no leader.
             let alive: Vec<String> = self
                 .cluster
-                .alive()
+                .alive_members()
                 .await
                 .unwrap_or_default()
                 .iter()
@@ -291,24 +304,24 @@ impl Harness {
             if alive.len() == self.cluster.size() {
                 return Ok(alive.join(", "));
             }
-            self.step(deadline, "all servers to be live members").await?;
+            self.sleep_or_time_out(deadline, "all servers to be live members").await?;
         }
     }
 
-    /// Returns the address of server `at`.
-    pub fn name(&self, at: usize) -> String {
-        self.cluster.members()[at].to_string()
+    /// Returns the address of server `index`.
+    pub fn name(&self, index: usize) -> String {
+        self.cluster.members()[index].to_string()
     }
 
     async fn refresh(&mut self) -> Vec<Option<Stats>> {
         let states = self.cluster.poll_stats().await;
-        let acked = self.tally.acked.load(Ordering::Relaxed);
+        let acked = self.workload_stats.acked.load(Ordering::Relaxed);
         let ops_per_s = self.rate.update(acked);
         self.screen.show(&View { nodes: self.cluster.views(), acked, ops_per_s });
         states
     }
 
-    async fn step(&mut self, deadline: Instant, description: &str) -> io::Result<()> {
+    async fn sleep_or_time_out(&mut self, deadline: Instant, description: &str) -> io::Result<()> {
         if real_time::now() >= deadline {
             return Err(io::Error::other(format!("timed out waiting for {description}")));
         }
@@ -329,20 +342,20 @@ pub struct Restart {
     /// Number of committed entries that it had not applied when it became ready.
     missed: u64,
     /// Last index of the snapshot that it installed from the leader, if any.
-    installed: Option<u64>,
+    installed_snapshot: Option<u64>,
 }
 
 impl std::fmt::Display for Restart {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let behind = match self.has_log {
+        let backlog = match self.has_log {
             true => "replaying its log".to_owned(),
-            false => format!("{} entries behind", grouped(self.missed)),
+            false => format!("{} entries behind", format_count(self.missed)),
         };
-        let ready = short(self.ready);
-        let caught_up = short(self.caught_up);
-        write!(f, "ready after {ready}, then {behind}, ")?;
-        if let Some(end) = self.installed {
-            write!(f, "installed a snapshot at index {}, ", grouped(end))?;
+        let ready = format_duration(self.ready);
+        let caught_up = format_duration(self.caught_up);
+        write!(f, "ready after {ready}, then {backlog}, ")?;
+        if let Some(index) = self.installed_snapshot {
+            write!(f, "installed a snapshot at index {}, ", format_count(index))?;
         }
         write!(f, "caught up after {caught_up}")
     }
@@ -361,23 +374,23 @@ impl Rate {
         while self.samples.len() > 2 && now - self.samples[1].0 > RATE_WINDOW {
             self.samples.pop_front();
         }
-        let (then, before) = self.samples[0];
-        let seconds = (now - then).as_secs_f64();
-        if seconds < 0.01 { 0 } else { ((count - before) as f64 / seconds) as u64 }
+        let (old_time, old_count) = self.samples[0];
+        let seconds = (now - old_time).as_secs_f64();
+        if seconds < 0.01 { 0 } else { ((count - old_count) as f64 / seconds) as u64 }
     }
 }
 
-fn applied(states: &[Option<Stats>], at: usize) -> Option<u64> {
-    states[at].as_ref().map(|stats| stats.applied)
+fn applied_index(states: &[Option<Stats>], index: usize) -> Option<u64> {
+    states[index].as_ref().map(|stats| stats.applied)
 }
 
-/// Returns the snapshot index of node `at` if another node has the same one. Under load, nodes
+/// Returns the snapshot index of node `index` if another node has the same one. Under load, nodes
 /// snapshot at different indexes, so a match implies an installed snapshot.
-fn installed(states: &[Option<Stats>], at: usize) -> Option<u64> {
+fn installed_snapshot(states: &[Option<Stats>], index: usize) -> Option<u64> {
     let snapshot = |stats: &Option<Stats>| stats.as_ref().map(|stats| stats.snapshot);
-    let own = snapshot(&states[at]).filter(|end| *end > 0)?;
-    let same = states.iter().filter(|stats| snapshot(stats) == Some(own)).count();
-    (same > 1).then_some(own)
+    let own_snapshot = snapshot(&states[index]).filter(|index| *index > 0)?;
+    let matches = states.iter().filter(|stats| snapshot(stats) == Some(own_snapshot)).count();
+    (matches > 1).then_some(own_snapshot)
 }
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

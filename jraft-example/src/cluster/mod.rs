@@ -32,7 +32,7 @@ pub use harness::{Harness, Restart};
 pub use ports::free_ports;
 pub use process::Server;
 pub use program::{ClusterArgs, run};
-pub use text::{grouped, short};
+pub use text::{format_count, format_duration};
 pub use verify::{Verdict, verify};
 
 /// A set of server processes, initially three.
@@ -40,13 +40,13 @@ pub struct Cluster {
     group: GroupId,
     servers: Vec<Server>,
     /// Per server: its last reported state, and the fsync count of its previous processes.
-    seen: Vec<(Option<Stats>, u64)>,
+    last_stats: Vec<(Option<Stats>, u64)>,
     runtime: Runtime,
     transport: Arc<dyn Transport>,
     cli: CliService,
-    folder: PathBuf,
-    /// Owns `folder` if it is temporary.
-    temporary: Option<TempDir>,
+    dir: PathBuf,
+    /// Owns `dir` if it is temporary.
+    temp_dir: Option<TempDir>,
     executable: PathBuf,
     /// Command-line arguments that set the node options.
     options: Vec<String>,
@@ -69,63 +69,63 @@ impl Cluster {
         settings: &Settings,
         runtime: &Runtime,
     ) -> io::Result<Self> {
-        let (folder, temporary) = match data {
-            Some(folder) => (folder.to_owned(), None),
+        let (dir, temp_dir) = match data {
+            Some(dir) => (dir.to_owned(), None),
             None => {
-                let made = tempfile::Builder::new().prefix("counter-cluster-").tempdir()?;
-                (made.path().to_owned(), Some(made))
+                let temp_dir = tempfile::Builder::new().prefix("counter-cluster-").tempdir()?;
+                (temp_dir.path().to_owned(), Some(temp_dir))
             }
         };
-        fs_err::create_dir_all(&folder)?;
+        fs_err::create_dir_all(&dir)?;
         let group: GroupId = "counter".parse().map_err(io::Error::other)?;
-        let peers = members::load_or_create(&folder, SERVERS)?;
+        let peers = members::load_or_create(&dir, SERVERS)?;
         let mut cluster = Self {
             group,
             servers: Vec::new(),
-            seen: vec![(None, 0); peers.len()],
+            last_stats: vec![(None, 0); peers.len()],
             runtime: runtime.clone(),
             transport: Arc::new(runtime.user_client()),
             cli: CliService::new(runtime),
-            folder,
-            temporary,
+            dir,
+            temp_dir,
             executable,
             options: settings.to_arguments(),
         };
         for peer in peers {
-            let server = cluster.server_of(peer)?;
+            let server = cluster.new_server(peer)?;
             cluster.servers.push(server);
         }
         Ok(cluster)
     }
 
     /// Creates the server for a node whose directory already exists.
-    fn server_of(&self, peer: PeerId) -> io::Result<Server> {
-        let initial_conf = members::initial_conf(&self.folder, &peer)?;
+    fn new_server(&self, peer: PeerId) -> io::Result<Server> {
+        let initial_conf = members::initial_conf(&self.dir, &peer)?;
         let mut arguments = vec![self.group.to_string(), peer.to_string(), initial_conf];
         arguments.extend(self.options.iter().cloned());
-        let folder = members::folder_of(&self.folder, &peer);
-        Ok(Server::new(peer, folder, self.executable.clone(), arguments))
+        let dir = members::node_dir(&self.dir, &peer);
+        Ok(Server::new(peer, dir, self.executable.clone(), arguments))
     }
 
     /// Serves a dashboard for the group from this process, so that it outlives any server.
     ///
     /// # Errors
     /// Returns an error if the port cannot be opened.
-    pub async fn page(&self) -> Result<StatusPort, StartError> {
+    pub async fn serve_dashboard(&self) -> Result<StatusPort, StartError> {
         let members = self.servers.iter().map(|server| server.peer().clone()).collect();
         let members = Configuration::new(members, Vec::new());
-        let page = self.runtime.serve_status("127.0.0.1:0").await?;
-        Ok(page.watch(self.group.clone(), members))
+        let status_port = self.runtime.serve_status("127.0.0.1:0").await?;
+        Ok(status_port.watch(self.group.clone(), members))
     }
 
     /// Returns the data directory.
-    pub fn folder(&self) -> &Path {
-        &self.folder
+    pub fn dir(&self) -> &Path {
+        &self.dir
     }
 
     /// Keeps a temporary data directory, so that a failure can be examined.
-    fn keep_folder(&mut self) {
-        self.temporary.take().map(TempDir::keep);
+    fn keep_dir(&mut self) {
+        self.temp_dir.take().map(TempDir::keep);
     }
 
     /// Returns the addresses of the servers.
@@ -133,9 +133,9 @@ impl Cluster {
         self.servers.iter().map(|server| server.peer().endpoint().clone()).collect()
     }
 
-    /// Returns the server at the zero-based index `at`.
-    pub fn server(&mut self, at: usize) -> &mut Server {
-        &mut self.servers[at]
+    /// Returns the server at the zero-based index `index`.
+    pub fn server(&mut self, index: usize) -> &mut Server {
+        &mut self.servers[index]
     }
 
     /// Checks that no server has exited unexpectedly.
@@ -171,27 +171,27 @@ impl Cluster {
         Ok(())
     }
 
-    /// Kills server `at` with SIGKILL.
+    /// Kills server `index` with SIGKILL.
     ///
     /// # Errors
     /// Returns an error if the process cannot be killed.
-    pub async fn kill(&mut self, at: usize) -> io::Result<()> {
-        self.servers[at].kill().await?;
-        self.forget(at);
+    pub async fn kill(&mut self, index: usize) -> io::Result<()> {
+        self.servers[index].kill().await?;
+        self.clear_stats(index);
         Ok(())
     }
 
-    /// Shuts server `at` down gracefully.
-    async fn stop_one(&mut self, at: usize) -> io::Result<()> {
-        self.servers[at].stop().await?;
-        self.forget(at);
+    /// Shuts server `index` down gracefully.
+    async fn stop_server(&mut self, index: usize) -> io::Result<()> {
+        self.servers[index].stop().await?;
+        self.clear_stats(index);
         Ok(())
     }
 
     /// Clears the state of an exited server, keeping its fsync count.
-    fn forget(&mut self, at: usize) {
-        let (stats, earlier) = &mut self.seen[at];
-        *earlier += stats.take().map_or(0, |stats| stats.fsyncs);
+    fn clear_stats(&mut self, index: usize) {
+        let (stats, previous_fsyncs) = &mut self.last_stats[index];
+        *previous_fsyncs += stats.take().map_or(0, |stats| stats.fsyncs);
     }
 
     /// Returns all servers as a configuration.
@@ -202,8 +202,8 @@ impl Cluster {
 
     /// Transfers leadership to the most up-to-date follower.
     async fn transfer_leader(&self) -> io::Result<()> {
-        let moved = self.cli.transfer_leader(&self.group, &self.conf(), None).await;
-        moved.map_err(io::Error::other)
+        let result = self.cli.transfer_leader(&self.group, &self.conf(), None).await;
+        result.map_err(io::Error::other)
     }
 
     /// Kills all servers simultaneously with SIGKILL, as in a crash of the whole cluster.
@@ -214,8 +214,8 @@ impl Cluster {
         for server in &mut self.servers {
             server.send_kill()?;
         }
-        for at in 0..self.servers.len() {
-            self.kill(at).await?;
+        for index in 0..self.servers.len() {
+            self.kill(index).await?;
         }
         Ok(())
     }
@@ -229,29 +229,33 @@ impl Cluster {
     /// last known state.
     pub async fn poll_stats(&mut self) -> Vec<Option<Stats>> {
         let client = self.client(STATS_TIMEOUT);
-        for (server, (seen, _)) in self.servers.iter().zip(&mut self.seen) {
-            *seen = match server.is_running() {
-                true => client.stats(server.peer().endpoint()).await.ok().or_else(|| seen.take()),
+        for (server, (last_stats, _)) in self.servers.iter().zip(&mut self.last_stats) {
+            *last_stats = match server.is_running() {
+                true => {
+                    client.stats(server.peer().endpoint()).await.ok().or_else(|| last_stats.take())
+                }
                 false => None,
             };
         }
-        self.seen.iter().map(|(stats, _)| stats.clone()).collect()
+        self.last_stats.iter().map(|(stats, _)| stats.clone()).collect()
     }
 
     /// Returns the total fsync count, including the last reported counts of exited processes.
     pub fn fsyncs(&self) -> u64 {
-        self.seen
+        self.last_stats
             .iter()
-            .map(|(stats, earlier)| earlier + stats.as_ref().map_or(0, |stats| stats.fsyncs))
+            .map(|(stats, previous_fsyncs)| {
+                previous_fsyncs + stats.as_ref().map_or(0, |stats| stats.fsyncs)
+            })
             .sum()
     }
 
     /// Returns the display state of each server.
     fn views(&self) -> Vec<NodeView> {
-        (self.servers.iter().zip(&self.seen))
+        (self.servers.iter().zip(&self.last_stats))
             .map(|(server, (stats, _))| NodeView {
                 peer: server.peer().to_string(),
-                running: server.is_running(),
+                is_running: server.is_running(),
                 stats: stats.clone(),
             })
             .collect()
@@ -265,11 +269,11 @@ impl std::fmt::Debug for Cluster {
 }
 
 /// Returns the index of the node that is leader in the highest reported term, if any.
-pub fn leader_of(states: &[Option<Stats>]) -> Option<usize> {
-    let newest = states.iter().flatten().map(|stats| stats.term).max()?;
-    let leading = Role::Leader.to_string();
+pub fn find_leader(states: &[Option<Stats>]) -> Option<usize> {
+    let highest_term = states.iter().flatten().map(|stats| stats.term).max()?;
+    let leader_role = Role::Leader.to_string();
     states.iter().position(|stats| {
-        stats.as_ref().is_some_and(|stats| stats.term == newest && stats.role == leading)
+        stats.as_ref().is_some_and(|stats| stats.term == highest_term && stats.role == leader_role)
     })
 }
 

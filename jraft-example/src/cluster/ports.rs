@@ -5,8 +5,8 @@
 //!
 //! - The ports lie below the default range of ephemeral ports (from 32768 on Linux, from 49152 on
 //!   macOS), so no outgoing connection takes one.
-//! - They are divided into blocks. A process locks a block by binding the UDP port with the number
-//!   of the block's first port. The kernel grants that to one process only, until it exits.
+//! - The ports are divided into blocks. A process locks a block by binding the UDP port with the number
+//!   of the block's first port. Only one process can bind it, and holds it until exit.
 //! - A process never returns the same port twice.
 
 use std::io;
@@ -18,22 +18,22 @@ use tokio::net::TcpSocket;
 
 use crate::real_time;
 
-const LOWEST: u16 = 20_000;
+const FIRST_PORT: u16 = 20_000;
 const BLOCKS: u16 = 600;
 const BLOCK_SIZE: u16 = 20;
 
 /// Reserves `count` unused TCP ports of 127.0.0.1 until this process exits.
 ///
-/// The ports are in ascending order, in which reports list members, too.
-/// No other call returns the same ports meanwhile, neither in this process nor in another one.
+/// The ports are sorted, to match the order of members in reports. While they are reserved, no
+/// other call returns them, in this or any other process.
 ///
 /// # Errors
-/// All ports from 20000 to 31999 are in use or reserved.
+/// Returns an error if all ports from 20000 to 31999 are in use or reserved.
 pub fn free_ports(count: usize) -> io::Result<Vec<u16>> {
-    // Starting anywhere makes it unlikely that a stopped cluster finds its ports taken later.
+    // A random start makes it unlikely that another process takes the ports of a stopped cluster.
     let first_block = (real_time::random() % u64::from(BLOCKS)) as u16;
-    let mut reserved = reserved();
-    let ports = (0..count).map(|_| reserved.next_port(first_block));
+    let mut reservations = reservations();
+    let ports = (0..count).map(|_| reservations.next_port(first_block));
     let mut ports = ports.collect::<io::Result<Vec<_>>>()?;
     ports.sort_unstable();
     Ok(ports)
@@ -43,27 +43,27 @@ pub fn free_ports(count: usize) -> io::Result<Vec<u16>> {
 /// locked its block since.
 ///
 /// # Errors
-/// The port is in use.
+/// Returns an error if the port is in use.
 pub(super) fn reserve_again(address: SocketAddr) -> io::Result<()> {
-    if let Some(offset) = address.port().checked_sub(LOWEST) {
-        reserved().lock_block(offset / BLOCK_SIZE);
+    if let Some(offset) = address.port().checked_sub(FIRST_PORT) {
+        reservations().lock_block(offset / BLOCK_SIZE);
     }
     check_unused(address)
 }
 
-fn reserved() -> MutexGuard<'static, Reserved> {
-    static RESERVED: Mutex<Reserved> = Mutex::new(Reserved::new());
-    RESERVED.lock().unwrap_or_else(PoisonError::into_inner)
+fn reservations() -> MutexGuard<'static, Reservations> {
+    static RESERVATIONS: Mutex<Reservations> = Mutex::new(Reservations::new());
+    RESERVATIONS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The blocks that a process has locked.
-struct Reserved {
+struct Reservations {
     locks: Vec<UdpSocket>,
     /// The ports of the current block that were not returned yet.
     unused: Range<u16>,
 }
 
-impl Reserved {
+impl Reservations {
     const fn new() -> Self {
         Self { locks: Vec::new(), unused: 0..0 }
     }
@@ -83,14 +83,14 @@ impl Reserved {
 
     /// Returns the ports of the block, or `None` if it is locked already or does not exist.
     fn lock_block(&mut self, block: u16) -> Option<Range<u16>> {
-        let first = (block < BLOCKS).then(|| LOWEST + block * BLOCK_SIZE)?;
+        let first = (block < BLOCKS).then(|| FIRST_PORT + block * BLOCK_SIZE)?;
         self.locks.push(UdpSocket::bind((Ipv4Addr::LOCALHOST, first)).ok()?);
         Some(first..first + BLOCK_SIZE)
     }
 }
 
-/// Binds without listening. A child process that is spawned concurrently shares the socket until
-/// its `exec`, and a listening socket would keep the node from opening the port meanwhile.
+/// Checks that the address can be bound, without listening. A concurrently spawned child process
+/// shares the socket until its `exec`, and a listening socket would block the port until then.
 fn check_unused(address: SocketAddr) -> io::Result<()> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     socket.set_reuseaddr(true)?;
@@ -105,8 +105,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_processes_that_start_at_the_same_block_get_different_ports() {
-        let mut processes = [Reserved::new(), Reserved::new()];
+    fn processes_starting_at_same_block_get_distinct_ports() {
+        let mut processes = [Reservations::new(), Reservations::new()];
         let ports: BTreeSet<u16> = (0..100)
             .map(|iteration| processes[iteration % 2].next_port(BLOCKS - 1).unwrap())
             .collect();
@@ -115,10 +115,10 @@ mod tests {
     }
 
     #[test]
-    fn a_port_that_another_program_listens_on_is_skipped() {
+    fn skips_port_in_use() {
         let [used, unused] = free_ports(2).unwrap().try_into().unwrap();
         let _listener = TcpListener::bind((Ipv4Addr::LOCALHOST, used)).unwrap();
-        let mut process = Reserved { locks: Vec::new(), unused: used..used + 1 };
+        let mut process = Reservations { locks: Vec::new(), unused: used..used + 1 };
         assert_ne!(process.next_port(0).unwrap(), used);
         process.unused = unused..unused + 1;
         assert_eq!(process.next_port(0).unwrap(), unused);

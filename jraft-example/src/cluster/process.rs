@@ -17,16 +17,16 @@ use crate::server::READY;
 #[derive(Debug)]
 pub struct Server {
     peer: PeerId,
-    folder: PathBuf,
+    dir: PathBuf,
     executable: PathBuf,
     arguments: Vec<String>,
-    running: Option<Running>,
+    process: Option<Process>,
 }
 
 /// A running process. It exits when its stdin closes, so it cannot outlive this process, even after
 /// SIGKILL.
 #[derive(Debug)]
-struct Running {
+struct Process {
     child: Child,
     input: ChildStdin,
 }
@@ -35,11 +35,11 @@ impl Server {
     /// Creates a server without starting it. `arguments` follow the data directory.
     pub(super) const fn new(
         peer: PeerId,
-        folder: PathBuf,
+        dir: PathBuf,
         executable: PathBuf,
         arguments: Vec<String>,
     ) -> Self {
-        Self { peer, folder, executable, arguments, running: None }
+        Self { peer, dir, executable, arguments, process: None }
     }
 
     /// Returns the node's peer ID.
@@ -49,7 +49,7 @@ impl Server {
 
     /// Returns whether the process was started and has not been stopped or killed since.
     pub const fn is_running(&self) -> bool {
-        self.running.is_some()
+        self.process.is_some()
     }
 
     /// Checks that the process has not exited unexpectedly.
@@ -57,8 +57,8 @@ impl Server {
     /// # Errors
     /// Returns an error with the last log lines if it has.
     pub fn check(&mut self) -> io::Result<()> {
-        let Some(running) = &mut self.running else { return Ok(()) };
-        match running.child.try_wait()? {
+        let Some(process) = &mut self.process else { return Ok(()) };
+        match process.child.try_wait()? {
             Some(_) => Err(self.error("exited unexpectedly")),
             None => Ok(()),
         }
@@ -72,14 +72,14 @@ impl Server {
     /// # Panics
     /// Panics if the server is already running.
     pub async fn start(&mut self) -> io::Result<()> {
-        assert!(self.running.is_none(), "the server is already running");
-        fs::create_dir_all(&self.folder)?;
+        assert!(self.process.is_none(), "the server is already running");
+        fs::create_dir_all(&self.dir)?;
         let log = OpenOptions::new().create(true).append(true).open(self.log_file())?;
         let mut child = Command::new(&self.executable)
             .arg(SERVER)
-            .arg(&self.folder)
+            .arg(&self.dir)
             .args(&self.arguments)
-            .arg("--end-with-stdin")
+            .arg("--exit-on-eof")
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(log.try_clone()?.into_file())
@@ -88,12 +88,12 @@ impl Server {
             .process_group(0)
             .kill_on_drop(true)
             .spawn()
-            .map_err(|reason| failed(&self.executable, reason))?;
+            .map_err(|error| spawn_error(&self.executable, error))?;
         let input = child.stdin.take().expect("stdin is piped");
         let output = child.stdout.take().expect("stdout is piped");
-        self.running = Some(Running { child, input });
+        self.process = Some(Process { child, input });
         let lines = BufReader::new(output).lines();
-        match real_time::within(START_TIMEOUT, until_ready(lines, log)).await {
+        match real_time::timeout(START_TIMEOUT, wait_until_ready(lines, log)).await {
             Some(Ok(true)) => Ok(()),
             Some(Ok(false)) => Err(self.error("exited during startup")),
             Some(Err(error)) => Err(error),
@@ -106,7 +106,7 @@ impl Server {
     /// # Errors
     /// Returns an error if the signal cannot be sent.
     pub fn send_kill(&mut self) -> io::Result<()> {
-        self.running.as_mut().map_or(Ok(()), |running| running.child.start_kill())
+        self.process.as_mut().map_or(Ok(()), |process| process.child.start_kill())
     }
 
     /// Sends SIGKILL and waits for the process to exit.
@@ -114,11 +114,11 @@ impl Server {
     /// # Errors
     /// Returns an error if the process cannot be killed.
     pub async fn kill(&mut self) -> io::Result<()> {
-        match &mut self.running {
-            Some(running) => running.child.kill().await?,
+        match &mut self.process {
+            Some(process) => process.child.kill().await?,
             None => return Ok(()),
         }
-        self.running = None;
+        self.process = None;
         Ok(())
     }
 
@@ -127,19 +127,19 @@ impl Server {
     /// # Errors
     /// Returns an error if the process cannot be awaited or killed.
     pub async fn stop(&mut self) -> io::Result<()> {
-        let Some(Running { mut child, input }) = self.running.take() else {
+        let Some(Process { mut child, input }) = self.process.take() else {
             return Ok(());
         };
         drop(input);
-        match real_time::within(STOP_TIMEOUT, child.wait()).await {
-            Some(ended) => ended.map(|_| ()),
+        match real_time::timeout(STOP_TIMEOUT, child.wait()).await {
+            Some(result) => result.map(|_| ()),
             None => child.kill().await,
         }
     }
 
     /// Returns the path of the file that receives the server's output.
     pub fn log_file(&self) -> PathBuf {
-        self.folder.join("server.log")
+        self.dir.join("server.log")
     }
 
     fn error(&self, description: &str) -> io::Error {
@@ -155,7 +155,10 @@ impl Server {
 
 /// Copies output to the log until the ready line, then continues in the background. Returns `false`
 /// if the output ends first.
-async fn until_ready(mut lines: Lines<BufReader<ChildStdout>>, mut log: File) -> io::Result<bool> {
+async fn wait_until_ready(
+    mut lines: Lines<BufReader<ChildStdout>>,
+    mut log: File,
+) -> io::Result<bool> {
     while let Some(line) = lines.next_line().await? {
         writeln!(log, "{line}")?;
         if line.starts_with(READY) {
@@ -171,8 +174,8 @@ async fn until_ready(mut lines: Lines<BufReader<ChildStdout>>, mut log: File) ->
     Ok(false)
 }
 
-fn failed(program: &Path, reason: io::Error) -> io::Error {
-    io::Error::new(reason.kind(), format!("cannot start {}: {reason}", program.display()))
+fn spawn_error(program: &Path, error: io::Error) -> io::Error {
+    io::Error::new(error.kind(), format!("cannot start {}: {error}", program.display()))
 }
 
 fn tail(file: &Path) -> io::Result<String> {

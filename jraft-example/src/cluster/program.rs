@@ -76,11 +76,11 @@ async fn run_job<A: AsRef<ClusterArgs>>(
     match result {
         None => Ok(ExitCode::from(INTERRUPTED)),
         Some(Ok(true)) => Ok(stopped.map(|()| ExitCode::SUCCESS)?),
-        Some(failed) => {
-            harness.cluster.keep_folder();
-            let folder = harness.cluster.folder().display();
-            print_error(format_args!("data and logs are kept in {folder}"));
-            Ok(failed.map(|_| ExitCode::FAILURE)?)
+        Some(failure) => {
+            harness.cluster.keep_dir();
+            let dir = harness.cluster.dir().display();
+            print_error(format_args!("data and logs are kept in {dir}"));
+            Ok(failure.map(|_| ExitCode::FAILURE)?)
         }
     }
 }

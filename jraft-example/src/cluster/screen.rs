@@ -6,7 +6,7 @@ use std::time::Duration;
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use textwrap::{Options, WordSplitter};
 
-use super::text::grouped;
+use super::text::format_count;
 use crate::counter::Stats;
 use crate::real_time::{self, Instant};
 
@@ -16,7 +16,7 @@ pub(super) struct NodeView {
     /// The node's address.
     pub(super) peer: String,
     /// Whether its process is running.
-    pub(super) running: bool,
+    pub(super) is_running: bool,
     /// Its last reported state.
     pub(super) stats: Option<Stats>,
 }
@@ -45,28 +45,28 @@ pub(super) trait Screen: Send {
 /// Returns a live display if stdout is a terminal and `plain` is false, otherwise a plain one.
 pub(super) fn screen(plain: bool) -> Box<dyn Screen> {
     match io::stdout().is_terminal() {
-        true if plain => Box::new(Plain::new(io::stdout(), Some(textwrap::termwidth()))),
-        true => Box::new(Live::new()),
-        false => Box::new(Plain::new(io::stdout(), None)),
+        true if plain => Box::new(PlainScreen::new(io::stdout(), Some(textwrap::termwidth()))),
+        true => Box::new(LiveScreen::new()),
+        false => Box::new(PlainScreen::new(io::stdout(), None)),
     }
 }
 
 /// Prints events immediately, and the cluster state once per second.
-struct Plain<W> {
+struct PlainScreen<W> {
     out: W,
     columns: Option<usize>,
     started: Instant,
-    shown: Option<Instant>,
+    last_shown: Option<Instant>,
 }
 
-impl<W: Write + Send> Plain<W> {
+impl<W: Write + Send> PlainScreen<W> {
     /// Creates a screen that writes to `out` and wraps at `columns`, if given.
     fn new(out: W, columns: Option<usize>) -> Self {
-        Self { out, columns, started: real_time::now(), shown: None }
+        Self { out, columns, started: real_time::now(), last_shown: None }
     }
 }
 
-impl<W: Write + Send> Screen for Plain<W> {
+impl<W: Write + Send> Screen for PlainScreen<W> {
     fn report(&mut self, text: &str) {
         for line in lines(text, self.started.elapsed(), self.columns) {
             // Keep running if the reader has closed the pipe.
@@ -75,10 +75,10 @@ impl<W: Write + Send> Screen for Plain<W> {
     }
 
     fn show(&mut self, view: &View) {
-        if self.shown.is_some_and(|shown| shown.elapsed() < STATUS_INTERVAL) {
+        if self.last_shown.is_some_and(|last_shown| last_shown.elapsed() < STATUS_INTERVAL) {
             return;
         }
-        self.shown = Some(real_time::now());
+        self.last_shown = Some(real_time::now());
         let nodes: Vec<String> = view.nodes.iter().map(describe_briefly).collect();
         let total = total(view);
         self.report(&format!("{total} | {}", nodes.join(" | ")));
@@ -86,14 +86,14 @@ impl<W: Write + Send> Screen for Plain<W> {
 }
 
 /// A display that is redrawn in place below the events.
-struct Live {
+struct LiveScreen {
     progress: MultiProgress,
     nodes: Vec<ProgressBar>,
     total: ProgressBar,
     started: Instant,
 }
 
-impl Live {
+impl LiveScreen {
     fn new() -> Self {
         let progress = MultiProgress::with_draw_target(ProgressDrawTarget::stdout());
         let total = progress.add(bar("  {spinner} {wide_msg}"));
@@ -106,7 +106,7 @@ fn bar(template: &str) -> ProgressBar {
     ProgressBar::new(1).with_style(style.progress_chars("━╸ "))
 }
 
-impl Screen for Live {
+impl Screen for LiveScreen {
     fn report(&mut self, text: &str) {
         for line in lines(text, self.started.elapsed(), Some(textwrap::termwidth())) {
             // Keep running if the terminal has closed.
@@ -115,7 +115,7 @@ impl Screen for Live {
     }
 
     fn show(&mut self, view: &View) {
-        let last =
+        let max_committed =
             view.nodes.iter().filter_map(|node| node.stats.as_ref()).map(|s| s.committed).max();
         while self.nodes.len() < view.nodes.len() {
             let new = bar("  {prefix:<15} {bar:20.cyan} {wide_msg}");
@@ -126,7 +126,7 @@ impl Screen for Live {
         }
         for (bar, node) in self.nodes.iter().zip(&view.nodes) {
             bar.set_prefix(node.peer.clone());
-            bar.set_length(last.unwrap_or(1).max(1));
+            bar.set_length(max_committed.unwrap_or(1).max(1));
             bar.set_position(node.stats.as_ref().map_or(0, |stats| stats.applied));
             bar.set_message(describe(node));
         }
@@ -142,12 +142,12 @@ impl Screen for Live {
 }
 
 /// Prefixes each line of `text` with the elapsed time, and wraps it at `columns`, if given.
-fn lines(text: &str, at: Duration, columns: Option<usize>) -> Vec<String> {
+fn lines(text: &str, elapsed: Duration, columns: Option<usize>) -> Vec<String> {
     let width = columns.unwrap_or(usize::MAX);
     let options = Options::new(width).word_splitter(WordSplitter::NoHyphenation);
     let options = options.break_words(false).subsequent_indent("           ");
-    let timed = text.lines().map(|line| format!("{:6.1}s  {line}", at.as_secs_f64()));
-    timed
+    let timestamped = text.lines().map(|line| format!("{:6.1}s  {line}", elapsed.as_secs_f64()));
+    timestamped
         .flat_map(|line| {
             textwrap::wrap(&line, &options).into_iter().map(String::from).collect::<Vec<_>>()
         })
@@ -155,9 +155,9 @@ fn lines(text: &str, at: Duration, columns: Option<usize>) -> Vec<String> {
 }
 
 fn describe(node: &NodeView) -> String {
-    match (&node.stats, node.running) {
+    match (&node.stats, node.is_running) {
         (Some(stats), true) => {
-            format!("{} of term {}, counter {}", stats.role, stats.term, signed(stats.value))
+            format!("{} of term {}, counter {}", stats.role, stats.term, format_signed(stats.value))
         }
         (None, true) => "starting".to_owned(),
         (_, false) => "killed".to_owned(),
@@ -166,9 +166,9 @@ fn describe(node: &NodeView) -> String {
 
 fn describe_briefly(node: &NodeView) -> String {
     let port = node.peer.rsplit(':').next().unwrap_or(&node.peer);
-    match (&node.stats, node.running) {
+    match (&node.stats, node.is_running) {
         (Some(stats), true) => {
-            format!("{port} {} t{} counter {}", stats.role, stats.term, signed(stats.value))
+            format!("{port} {} t{} counter {}", stats.role, stats.term, format_signed(stats.value))
         }
         (None, true) => format!("{port} starting"),
         (_, false) => format!("{port} killed"),
@@ -176,12 +176,12 @@ fn describe_briefly(node: &NodeView) -> String {
 }
 
 fn total(view: &View) -> String {
-    format!("{} acknowledged, {}/s", grouped(view.acked), grouped(view.ops_per_s))
+    format!("{} acknowledged, {}/s", format_count(view.acked), format_count(view.ops_per_s))
 }
 
-fn signed(value: i64) -> String {
+fn format_signed(value: i64) -> String {
     let sign = if value < 0 { "-" } else { "" };
-    format!("{sign}{}", grouped(value.unsigned_abs()))
+    format!("{sign}{}", format_count(value.unsigned_abs()))
 }
 
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
@@ -191,12 +191,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_break_between_words_on_a_terminal_only() {
+    fn wraps_lines_only_on_terminal() {
         let text = "throughput  1,000 per second over 15 s, the fail-over included";
-        let broken = lines(text, Duration::ZERO, Some(40));
+        let wrapped = lines(text, Duration::ZERO, Some(40));
         let second = "           over 15 s, the fail-over";
         assert_eq!(
-            broken,
+            wrapped,
             ["   0.0s  throughput  1,000 per second", second, "           included"]
         );
         assert_eq!(lines(text, Duration::ZERO, None), [format!("   0.0s  {text}")]);
@@ -213,14 +213,14 @@ mod tests {
             value: -1234,
             fsyncs: 0,
         };
-        let node = |port: u16, running, stats| {
+        let node = |port: u16, is_running, stats| {
             let peer = format!("127.0.0.1:{port}");
-            NodeView { peer, running, stats }
+            NodeView { peer, is_running, stats }
         };
         let nodes = vec![node(1, true, Some(stats)), node(2, true, None), node(3, false, None)];
         let view = View { nodes, acked: 1000, ops_per_s: 7 };
         let mut out = Vec::new();
-        let mut screen = Plain::new(&mut out, None);
+        let mut screen = PlainScreen::new(&mut out, None);
         screen.report("first\nsecond");
         screen.show(&view);
         screen.show(&view);

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 /// Formats a number with commas as thousands separators.
-pub fn grouped(number: u64) -> String {
+pub fn format_count(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::with_capacity(digits.len() * 4 / 3);
-    for (at, digit) in digits.chars().enumerate() {
-        if at > 0 && (digits.len() - at).is_multiple_of(3) {
+    for (index, digit) in digits.chars().enumerate() {
+        if index > 0 && (digits.len() - index).is_multiple_of(3) {
             text.push(',');
         }
         text.push(digit);
@@ -16,7 +16,7 @@ pub fn grouped(number: u64) -> String {
 }
 
 /// Formats a duration in microseconds, milliseconds or seconds, depending on its size.
-pub fn short(duration: Duration) -> String {
+pub fn format_duration(duration: Duration) -> String {
     let micros = duration.as_micros();
     match micros {
         0..1_000 => format!("{micros} µs"),
@@ -31,18 +31,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_grouped() {
+    fn counts_have_thousands_separators() {
         for (number, text) in [(0, "0"), (999, "999"), (1000, "1,000"), (1_234_567, "1,234,567")] {
-            assert_eq!(grouped(number), text);
+            assert_eq!(format_count(number), text);
         }
     }
 
     #[test]
-    fn durations_have_a_unit() {
+    fn durations_have_units() {
         for (micros, text) in
             [(17, "17 µs"), (1_230, "1.2 ms"), (1_234_000, "1234 ms"), (61_000_000, "61.0 s")]
         {
-            assert_eq!(short(Duration::from_micros(micros)), text);
+            assert_eq!(format_duration(Duration::from_micros(micros)), text);
         }
     }
 }

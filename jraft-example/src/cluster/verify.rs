@@ -4,7 +4,7 @@ use serde::Serialize;
 
 use crate::client::CounterClient;
 use crate::counter::NotAcked;
-use crate::load::InDoubt;
+use crate::load::UnresolvedWrite;
 
 /// The expected and the actual growth of the counter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -24,20 +24,20 @@ impl Verdict {
 
 /// Retries the `unresolved` writes, so that each is applied exactly once, then reads the counter.
 ///
-/// `before` is the value before the workload, which must have been the only writer. `acked` is the
-/// sum of its acknowledged writes.
+/// `initial_value` is the value before the workload, which must have been the only writer. `acked`
+/// is the sum of its acknowledged writes.
 ///
 /// # Errors
 /// Returns [`NotAcked`] if a retry or the read fails.
 pub async fn verify(
     client: &mut CounterClient,
-    before: i64,
+    initial_value: i64,
     mut acked: i64,
-    unresolved: &[InDoubt],
+    unresolved: &[UnresolvedWrite],
 ) -> Result<Verdict, NotAcked> {
-    for doubt in unresolved {
-        client.add_once(doubt.id, doubt.delta).await?;
-        acked += doubt.delta;
+    for write in unresolved {
+        client.add_once(write.id, write.delta).await?;
+        acked += write.delta;
     }
-    Ok(Verdict { acked, growth: client.get().await? - before })
+    Ok(Verdict { acked, growth: client.get().await? - initial_value })
 }

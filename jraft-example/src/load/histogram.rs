@@ -29,7 +29,7 @@ impl Histogram {
     }
 
     /// Returns the maximum recorded duration.
-    pub fn largest(&self) -> Duration {
+    pub fn max(&self) -> Duration {
         Duration::from_nanos(self.lock().max())
     }
 
@@ -59,6 +59,6 @@ mod tests {
         (1..100).for_each(|micros| histogram.record(Duration::from_micros(micros)));
         histogram.record(Duration::MAX);
         assert_eq!((histogram.count(), histogram.quantile_us(0.5)), (100, 50));
-        assert_eq!(histogram.largest().as_secs() / 3600, 24);
+        assert_eq!(histogram.max().as_secs() / 3600, 24);
     }
 }

@@ -30,18 +30,18 @@ pub struct WorkloadStats {
     pub latency: Histogram,
     /// Latency of successful reads.
     pub read_latency: Histogram,
-    values_went_back: AtomicU64,
+    non_monotonic_responses: AtomicU64,
     started: Instant,
     /// Time of the last acknowledgement, in microseconds since `started`.
     last_acked_us: AtomicU64,
     /// Latest start time of an acknowledged write, in microseconds since `started`.
-    last_begun_us: AtomicU64,
+    last_start_us: AtomicU64,
     longest_gap_us: AtomicU64,
 }
 
 /// A write with an unknown outcome. Retrying it with the same ID resolves it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct InDoubt {
+pub struct UnresolvedWrite {
     /// The idempotency key.
     pub id: RequestId,
     /// Amount to add.
@@ -57,10 +57,10 @@ impl Default for WorkloadStats {
             failed: AtomicU64::new(0),
             latency: Histogram::default(),
             read_latency: Histogram::default(),
-            values_went_back: AtomicU64::new(0),
+            non_monotonic_responses: AtomicU64::new(0),
             started: real_time::now(),
             last_acked_us: AtomicU64::new(0),
-            last_begun_us: AtomicU64::new(0),
+            last_start_us: AtomicU64::new(0),
             longest_gap_us: AtomicU64::new(0),
         }
     }
@@ -72,21 +72,21 @@ impl WorkloadStats {
         Duration::from_micros(self.longest_gap_us.swap(0, Ordering::Relaxed))
     }
 
-    /// Returns whether a write that started after `moment` has been acknowledged.
-    pub fn has_acked_since(&self, moment: Instant) -> bool {
-        self.last_begun_us.load(Ordering::Relaxed) > self.micros(moment)
+    /// Returns whether a write that started after `instant` has been acknowledged.
+    pub fn has_acked_since(&self, instant: Instant) -> bool {
+        self.last_start_us.load(Ordering::Relaxed) > self.micros_since_start(instant)
     }
 
     /// Returns how often a worker saw a lower value than its earlier responses imply. Must be zero
     /// if all deltas are positive.
-    pub fn values_went_back(&self) -> u64 {
-        self.values_went_back.load(Ordering::Relaxed)
+    pub fn non_monotonic_responses(&self) -> u64 {
+        self.non_monotonic_responses.load(Ordering::Relaxed)
     }
 
-    fn acked(&self, delta: i64, begun: Instant) {
-        self.latency.record(begun.elapsed());
-        self.last_begun_us.fetch_max(self.micros(begun), Ordering::Relaxed);
-        let now = self.micros(real_time::now());
+    fn record_ack(&self, delta: i64, started: Instant) {
+        self.latency.record(started.elapsed());
+        self.last_start_us.fetch_max(self.micros_since_start(started), Ordering::Relaxed);
+        let now = self.micros_since_start(real_time::now());
         let last = self.last_acked_us.fetch_max(now, Ordering::Relaxed);
         // The time before the first acknowledgement is not a gap: the workload may not have
         // started.
@@ -96,8 +96,8 @@ impl WorkloadStats {
         self.acked.fetch_add(1, Ordering::Relaxed);
     }
 
-    fn micros(&self, moment: Instant) -> u64 {
-        moment.saturating_duration_since(self.started).as_micros() as u64
+    fn micros_since_start(&self, instant: Instant) -> u64 {
+        instant.saturating_duration_since(self.started).as_micros() as u64
     }
 }
 
@@ -105,7 +105,7 @@ impl WorkloadStats {
 #[derive(Debug)]
 pub struct Workload {
     stop: Arc<AtomicBool>,
-    workers: Vec<JoinHandle<Vec<InDoubt>>>,
+    workers: Vec<JoinHandle<Vec<UnresolvedWrite>>>,
 }
 
 /// Options of a [`Workload`].
@@ -113,7 +113,7 @@ pub struct Workload {
 pub struct WorkloadOptions {
     /// Use deltas from 1 to 7 instead of always 1, so that a lost write and a duplicate are less
     /// likely to cancel out.
-    pub varied: bool,
+    pub vary_deltas: bool,
     /// Delay between two writes of a worker.
     pub pause: Duration,
     /// Percentage of operations that are reads.
@@ -122,9 +122,9 @@ pub struct WorkloadOptions {
 
 impl WorkloadOptions {
     /// Returns whether this operation is a read. Reads are spread evenly.
-    fn reads(&self, iteration: i64) -> bool {
-        let before = |iteration: i64| iteration * i64::from(self.reads) / 100;
-        before(iteration + 1) > before(iteration)
+    fn is_read(&self, iteration: i64) -> bool {
+        let reads_before = |iteration: i64| iteration * i64::from(self.reads) / 100;
+        reads_before(iteration + 1) > reads_before(iteration)
     }
 }
 
@@ -133,12 +133,12 @@ impl Workload {
     pub fn start(
         clients: Vec<CounterClient>,
         options: WorkloadOptions,
-        tally: &Arc<WorkloadStats>,
+        stats: &Arc<WorkloadStats>,
     ) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let workers = (clients.into_iter())
             .map(|client| {
-                real_time::spawn(work(client, options, Arc::clone(tally), Arc::clone(&stop)))
+                real_time::spawn(run_worker(client, options, Arc::clone(stats), Arc::clone(&stop)))
             })
             .collect();
         Self { stop, workers }
@@ -148,7 +148,7 @@ impl Workload {
     ///
     /// # Panics
     /// Panics if a worker panicked.
-    pub async fn stop(self) -> Vec<InDoubt> {
+    pub async fn stop(self) -> Vec<UnresolvedWrite> {
         self.stop.store(true, Ordering::Relaxed);
         let mut unresolved = Vec::new();
         for worker in self.workers {
@@ -158,40 +158,40 @@ impl Workload {
     }
 }
 
-async fn work(
+async fn run_worker(
     mut client: CounterClient,
     options: WorkloadOptions,
-    tally: Arc<WorkloadStats>,
+    stats: Arc<WorkloadStats>,
     stop: Arc<AtomicBool>,
-) -> Vec<InDoubt> {
+) -> Vec<UnresolvedWrite> {
     let mut unresolved = Vec::new();
-    let mut last = i64::MIN;
+    let mut last_value = i64::MIN;
     for iteration in 0i64.. {
         if stop.load(Ordering::Relaxed) {
             break;
         }
-        if options.reads(iteration) {
-            last = read(&mut client, last, &tally).await;
+        if options.is_read(iteration) {
+            last_value = read(&mut client, last_value, &stats).await;
             continue;
         }
-        let delta = if options.varied { 1 + iteration % 7 } else { 1 };
+        let delta = if options.vary_deltas { 1 + iteration % 7 } else { 1 };
         let id = new_request_id();
-        let begun = real_time::now();
+        let started = real_time::now();
         match client.add_once(id, delta).await {
             Ok(value) => {
-                tally.acked(delta, begun);
-                if value < last.saturating_add(delta) {
-                    tally.values_went_back.fetch_add(1, Ordering::Relaxed);
+                stats.record_ack(delta, started);
+                if value < last_value.saturating_add(delta) {
+                    stats.non_monotonic_responses.fetch_add(1, Ordering::Relaxed);
                 }
-                last = value;
+                last_value = value;
             }
             Err(NotAcked::Rejected(_)) => {
-                tally.failed.fetch_add(1, Ordering::Relaxed);
+                stats.failed.fetch_add(1, Ordering::Relaxed);
                 real_time::sleep(REJECTION_BACKOFF).await;
             }
             Err(NotAcked::Unknown(_)) => {
-                tally.unknown.fetch_add(1, Ordering::Relaxed);
-                unresolved.push(InDoubt { id, delta });
+                stats.unknown.fetch_add(1, Ordering::Relaxed);
+                unresolved.push(UnresolvedWrite { id, delta });
             }
         }
         if !options.pause.is_zero() {
@@ -201,17 +201,17 @@ async fn work(
     unresolved
 }
 
-/// Reads the counter. Returns `last` if the read fails.
-async fn read(client: &mut CounterClient, last: i64, tally: &WorkloadStats) -> i64 {
+/// Reads the counter. Returns `last_value` if the read fails.
+async fn read(client: &mut CounterClient, last_value: i64, stats: &WorkloadStats) -> i64 {
     let started = real_time::now();
     let Ok(value) = client.get().await else {
-        tally.failed.fetch_add(1, Ordering::Relaxed);
+        stats.failed.fetch_add(1, Ordering::Relaxed);
         real_time::sleep(REJECTION_BACKOFF).await;
-        return last;
+        return last_value;
     };
-    tally.read_latency.record(started.elapsed());
-    if value < last {
-        tally.values_went_back.fetch_add(1, Ordering::Relaxed);
+    stats.read_latency.record(started.elapsed());
+    if value < last_value {
+        stats.non_monotonic_responses.fetch_add(1, Ordering::Relaxed);
     }
     value
 }

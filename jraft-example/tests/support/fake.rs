@@ -29,18 +29,18 @@ pub(crate) enum Behavior {
 }
 
 /// A fake network and group.
-pub(crate) struct Fake {
+pub(crate) struct FakeTransport {
     state: Mutex<State>,
 }
 
-type Decide = Box<dyn FnMut(&str) -> Behavior + Send>;
+type BehaviorFn = Box<dyn FnMut(&str) -> Behavior + Send>;
 
 struct State {
     counter: Counter,
     /// The response to each write, for deduplication.
     responses: BTreeMap<RequestId, Option<i64>>,
     requests: Vec<(String, Operation)>,
-    decide: Decide,
+    choose_behavior: BehaviorFn,
 }
 
 impl State {
@@ -52,11 +52,16 @@ impl State {
     }
 }
 
-impl Fake {
+impl FakeTransport {
     /// Creates a fake that calls `decide` with the target address of each request.
-    pub(crate) fn new(decide: impl FnMut(&str) -> Behavior + Send + 'static) -> Arc<Self> {
+    pub(crate) fn new(choose_behavior: impl FnMut(&str) -> Behavior + Send + 'static) -> Arc<Self> {
         let (counter, responses) = (Counter::default(), BTreeMap::new());
-        let state = State { counter, responses, requests: Vec::new(), decide: Box::new(decide) };
+        let state = State {
+            counter,
+            responses,
+            requests: Vec::new(),
+            choose_behavior: Box::new(choose_behavior),
+        };
         Arc::new(Self { state: Mutex::new(state) })
     }
 
@@ -94,7 +99,7 @@ impl Fake {
         let Request { operation, .. } = serde_json::from_slice(&request.body).unwrap();
         let mut state = self.state.lock().unwrap();
         state.requests.push((to.to_string(), operation.clone()));
-        match (state.decide)(&to.to_string()) {
+        match (state.choose_behavior)(&to.to_string()) {
             Behavior::Applied => Ok(Ok(state.apply(&operation))),
             Behavior::ResponseLost => {
                 state.apply(&operation);
@@ -106,7 +111,7 @@ impl Fake {
     }
 }
 
-impl Transport for Fake {
+impl Transport for FakeTransport {
     fn invoke(
         &self,
         to: Endpoint,

@@ -15,7 +15,7 @@ pub(crate) const CLUSTER: &str = env!("CARGO_BIN_EXE_counter-cluster");
 /// Runs a binary to completion.
 pub(crate) async fn run(program: &str, arguments: &[&str]) -> Output {
     let output = Command::new(program).args(arguments).stdin(Stdio::null()).output();
-    real_time::within(EXIT_TIMEOUT, output).await.expect("timed out").unwrap()
+    real_time::timeout(EXIT_TIMEOUT, output).await.expect("timed out").unwrap()
 }
 
 /// Starts a program whose standard output is piped.
@@ -33,17 +33,17 @@ pub(crate) fn start(program: &str, arguments: &[&str]) -> Child {
 /// Waits for the process to exit and returns its output.
 pub(crate) async fn wait_for_exit(child: Child) -> Output {
     let output = child.wait_with_output();
-    real_time::within(EXIT_TIMEOUT, output).await.expect("timed out").unwrap()
+    real_time::timeout(EXIT_TIMEOUT, output).await.expect("timed out").unwrap()
 }
 
 /// Sends a signal with `kill`, because this crate forbids unsafe code.
 pub(crate) async fn signal(name: &str, child: &Child) {
-    let pid = child.id().expect("the process has exited").to_string();
+    let pid = child.id().expect("the process must be running").to_string();
     assert!(Command::new("kill").args([name, &pid]).status().await.unwrap().success());
 }
 
 /// Returns the number of processes with `path` in their command line.
-pub(crate) fn processes_of(path: &Path) -> usize {
+pub(crate) fn count_processes(path: &Path) -> usize {
     let path = path.to_str().unwrap();
     let processes = fs::read_dir("/proc").unwrap().filter_map(Result::ok);
     processes
@@ -53,7 +53,7 @@ pub(crate) fn processes_of(path: &Path) -> usize {
 }
 
 /// Waits until `condition` holds.
-pub(crate) async fn until(description: &str, mut condition: impl FnMut() -> bool) {
+pub(crate) async fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
     for _ in 0..3000 {
         if condition() {
             return;

@@ -14,11 +14,11 @@ fn run(program: &str, arguments: &[&str]) -> (Option<i32>, String, String) {
 }
 
 #[test]
-fn mistakes_are_exit_status_2_and_help_has_examples() {
-    for (program, mistake) in
+fn usage_errors_exit_2_and_help_has_examples() {
+    for (program, invalid_args) in
         [(bench::PROGRAM, &["--self", "a:1"][..]), (kill_loop::PROGRAM, &["--leader", "--random"])]
     {
-        let (status, _, err) = run(program, mistake);
+        let (status, _, err) = run(program, invalid_args);
         assert_eq!(status, Some(2), "{err}");
         assert!(run(program, &["--help"]).1.contains("Example"), "{program}");
     }

@@ -15,10 +15,10 @@ fn free_addresses<const N: usize>() -> [String; N] {
     ports.map(|port| format!("127.0.0.1:{port}"))
 }
 
-#[expect(clippy::disallowed_methods, reason = "processes live in real time")]
-fn until(description: &str, mut done: impl FnMut() -> bool) {
+#[expect(clippy::disallowed_methods, reason = "child processes run in real time")]
+fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
     for _ in 0..3000 {
-        if done() {
+        if condition() {
             return;
         }
         std::thread::sleep(Duration::from_millis(20));
@@ -34,17 +34,17 @@ struct Process {
 }
 
 impl Process {
-    fn start(folder: &Path, me: &str, peers: &str, further: &[&str]) -> Self {
+    fn start(dir: &Path, me: &str, peers: &str, extra_args: &[&str]) -> Self {
         let name = me.replace(':', "-");
         let [data, out, log] =
-            ["data", "out", "log"].map(|end| folder.join(format!("{name}.{end}")));
+            ["data", "out", "log"].map(|extension| dir.join(format!("{name}.{extension}")));
         let child = Command::new(PROGRAM)
             .args(["--self", me, "--peers", peers, "--set", "election_timeout_ms=300"])
             .args(["--set", "max_election_delay_ms=200", "--set", "wal_segment_bytes=1048576"])
             .args(["--warmup", "0", "--progress-ms", "100"])
             .arg("--data")
             .arg(data)
-            .args(further)
+            .args(extra_args)
             .stdout(File::create(&out).unwrap())
             .stderr(File::create(&log).unwrap())
             .spawn();
@@ -64,7 +64,7 @@ impl Process {
         log.lines().filter(|line| line.contains(" progress, ")).filter_map(applied).collect()
     }
 
-    /// Returns the number of elections that it has won.
+    /// Returns the number of elections that the process has won.
     fn elections(&self) -> usize {
         let log = fs::read_to_string(&self.log).unwrap();
         log.lines().filter(|line| line.contains("becomes leader")).count()
@@ -76,7 +76,7 @@ impl Process {
     }
 
     /// Waits for a successful exit and returns the JSON lines.
-    fn end(&mut self) -> Vec<Value> {
+    fn wait_for_exit(&mut self) -> Vec<Value> {
         let status = self.child.wait().unwrap();
         assert!(status.success(), "{}", fs::read_to_string(&self.log).unwrap());
         self.json_lines()
@@ -90,28 +90,32 @@ impl Drop for Process {
     }
 }
 
-/// Runs three processes until their leader has measured. Returns `None` if leadership moved
-/// meanwhile, as it can on an overloaded machine.
-fn measure(further: &[&str]) -> Option<([Process; 3], tempfile::TempDir)> {
-    let folder = tempfile::tempdir().unwrap();
+/// Runs three processes until their leader has printed its report. Returns `None` if leadership
+/// moved meanwhile, as it can on an overloaded machine.
+fn measure(extra_args: &[&str]) -> Option<([Process; 3], tempfile::TempDir)> {
+    let dir = tempfile::tempdir().unwrap();
     let peers: [String; 3] = free_addresses();
-    let start = |me: &String| Process::start(folder.path(), me, &peers.join(","), further);
+    let start = |me: &String| Process::start(dir.path(), me, &peers.join(","), extra_args);
     let processes = peers.each_ref().map(start);
     let has_moved = || processes.iter().map(Process::elections).sum::<usize>() > 1;
-    until("it is measured", || {
-        has_moved() || processes.iter().any(|one| !one.json_lines().is_empty())
+    wait_until("the leader prints its report", || {
+        has_moved() || processes.iter().any(|process| !process.json_lines().is_empty())
     });
-    (!has_moved()).then_some((processes, folder))
+    (!has_moved()).then_some((processes, dir))
 }
 
-fn check(sync: &str, apply: &str, payload: &str) {
+fn check_benchmark(sync: &str, apply: &str, payload: &str) {
     let load = ["--sync", sync, "--apply", apply, "--payload", payload, "--seconds", "1"];
-    let further = [&load[..], &["--inflight", "16"]].concat();
-    let measured = (0..20).find_map(|_| measure(&further));
-    let (mut processes, _folder) = measured.expect("a run without a second election");
+    let extra_args = [&load[..], &["--inflight", "16"]].concat();
+    let measured = (0..20).find_map(|_| measure(&extra_args));
+    let (mut processes, _dir) = measured.expect("leadership must be stable in some run");
     processes.iter().for_each(Process::terminate);
-    let lines: Vec<Value> = processes.iter_mut().flat_map(Process::end).collect();
-    assert!(processes.iter().all(|one| one.progress().last().is_some_and(|applied| *applied > 0)));
+    let lines: Vec<Value> = processes.iter_mut().flat_map(Process::wait_for_exit).collect();
+    assert!(
+        processes
+            .iter()
+            .all(|process| process.progress().last().is_some_and(|applied| *applied > 0))
+    );
 
     let (last, load): (Vec<_>, Vec<_>) =
         lines.into_iter().partition(|line| line.get("digest").is_some());
@@ -129,7 +133,7 @@ fn check(sync: &str, apply: &str, payload: &str) {
     for line in &last {
         let applied = line["applied"].as_u64().unwrap();
         assert!(applied > 0, "{line}");
-        assert_eq!(line["digest"], digest_of(applied, payload.parse().unwrap()), "{line}");
+        assert_eq!(line["digest"], expected_digest(applied, payload.parse().unwrap()), "{line}");
     }
     let max = last.iter().map(|line| line["applied"].as_u64().unwrap()).max();
     assert!(max.unwrap() >= load["ops_per_s"].as_u64().unwrap(), "{load} {last:?}");
@@ -138,45 +142,47 @@ fn check(sync: &str, apply: &str, payload: &str) {
 /// A rate-limited single-node group snapshots every second. After a restart without load, it has
 /// the same digest.
 #[test]
-#[ignore = "takes some seconds"]
-fn digest_resumes_from_a_snapshot() {
-    let folder = tempfile::tempdir().unwrap();
+#[ignore = "takes several seconds"]
+fn digest_resumes_from_snapshot() {
+    let dir = tempfile::tempdir().unwrap();
     let [me] = free_addresses();
-    let further = |seconds| {
+    let extra_args = |seconds| {
         let snapshots = ["--snapshot-secs", "1", "--snapshot-margin", "10", "--state-mib", "3"];
         let load =
             ["--sync", "true", "--rate", "200", "--set", "log_retention_bytes=0", "--seconds"];
         [&snapshots[..], &load, &[seconds]].concat()
     };
-    let mut first = Process::start(folder.path(), &me, &me, &further("3"));
-    until("it is measured", || !first.json_lines().is_empty());
+    let mut first = Process::start(dir.path(), &me, &me, &extra_args("3"));
+    wait_until("the leader prints its report", || !first.json_lines().is_empty());
     // The last proposals may still be in flight.
-    until("all is applied", || {
+    wait_until("all entries are applied", || {
         first.progress().rchunks(2).next().is_some_and(|last| last[0] == last[1])
     });
     first.terminate();
-    let lines = first.end();
+    let lines = first.wait_for_exit();
     let [load, last] = &lines[..] else { panic!("{lines:?}") };
     assert!((1..=1000).contains(&load["ops_per_s"].as_u64().unwrap()), "{load}");
     assert!(load["p99_saving_us"].is_u64(), "{load}");
 
-    let data = folder.path().join(format!("{}.data", me.replace(':', "-")));
+    let data = dir.path().join(format!("{}.data", me.replace(':', "-")));
     let snapshots = fs::read_dir(data.join("snapshot")).unwrap();
-    let newest = snapshots.map(|entry| entry.unwrap().path()).max().unwrap();
-    assert_eq!(fs::metadata(newest.join("state")).unwrap().len(), 3 << 20);
-    let text = fs::read_to_string(newest.join("digest")).unwrap();
+    let latest_snapshot = snapshots.map(|entry| entry.unwrap().path()).max().unwrap();
+    assert_eq!(fs::metadata(latest_snapshot.join("state")).unwrap().len(), 3 << 20);
+    let text = fs::read_to_string(latest_snapshot.join("digest")).unwrap();
     let (applied, digest) = text.split_once(' ').unwrap();
-    assert_eq!(digest, digest_of(applied.parse().unwrap(), 16));
+    assert_eq!(digest, expected_digest(applied.parse().unwrap(), 16));
 
-    let mut again = Process::start(folder.path(), &me, &me, &further("0"));
-    until("all is applied", || again.progress().last().copied() == last["applied"].as_u64());
-    again.terminate();
-    assert_eq!(again.end(), std::slice::from_ref(last));
+    let mut restarted = Process::start(dir.path(), &me, &me, &extra_args("0"));
+    wait_until("all entries are applied", || {
+        restarted.progress().last().copied() == last["applied"].as_u64()
+    });
+    restarted.terminate();
+    assert_eq!(restarted.wait_for_exit(), std::slice::from_ref(last));
 }
 
 /// Returns the digest of the first `payloads` payloads. Each is its big-endian sequence number,
 /// truncated or zero-padded.
-fn digest_of(payloads: u64, length: usize) -> String {
+fn expected_digest(payloads: u64, length: usize) -> String {
     let mut digest = crc32fast::Hasher::new();
     for number in 1..=payloads {
         let mut payload = number.to_be_bytes().to_vec();
@@ -187,13 +193,13 @@ fn digest_of(payloads: u64, length: usize) -> String {
 }
 
 #[test]
-#[ignore = "takes some seconds"]
-fn synced() {
-    check("true", "thread", "16");
+#[ignore = "takes several seconds"]
+fn reports_load_with_fsync() {
+    check_benchmark("true", "thread", "16");
 }
 
 #[test]
-#[ignore = "takes some seconds"]
-fn in_memory_and_inline() {
-    check("memory", "inline", "3");
+#[ignore = "takes several seconds"]
+fn reports_load_in_memory_with_inline_apply() {
+    check_benchmark("memory", "inline", "3");
 }

@@ -82,7 +82,7 @@ pub(crate) enum LogEvent {
     #[error(
         "cluster ID mismatch: rejected a node that belongs to another group of this name, \
          or to this group before reset-peers. Keep both data directories until you have \
-         chosen one, and see \"Two groups of one name\" in docs/operations.md; peer={0}"
+         chosen one, and see \"Split brain\" in docs/operations.md; peer={0}"
     )]
     ClusterIdMismatch(PeerId),
     #[error("voter caught up after data loss, readmitting it to the quorum; peer={0}")]
@@ -105,7 +105,7 @@ pub(crate) enum LogEvent {
     /// This node's data directory belongs to another member.
     #[error(
         "data directory belongs to {0}. If two nodes' directories were swapped, swap them \
-         back. If the members have new addresses, see \"New addresses\" in \
+         back. If the members have new addresses, see \"Address changes\" in \
          docs/operations.md"
     )]
     ForeignDirectory(PeerId),
@@ -131,11 +131,11 @@ pub(crate) enum LogEvent {
     )]
     LongCall(&'static str, Duration),
     #[error(
-        "{}. Until then it stores entries and votes, but serves no reads. See \"A command halts \
-         state machines\" in docs/operations.md", .0.reason.message()
+        "{}. Until then it stores entries and votes, but serves no reads. See \"Halted state \
+         machines\" in docs/operations.md", .0.reason.message()
     )]
     Halted(Halted),
-    #[error("{0} {1}. See \"Members with different states\" in docs/operations.md")]
+    #[error("{0} {1}. See \"State divergence\" in docs/operations.md")]
     LogHashMismatch(PeerId, HashMismatch),
     #[error("node failed and stopped participating; error={}", .0.message())]
     NodeFailed(Status),
@@ -184,7 +184,7 @@ impl LogEvent {
 }
 
 const STALE_COPY_ADVICE: &str = ". So many entries are rarely uncommitted: they may have been committed, and other members \
- may be running on stale copies of their data directories. See \"Two histories\" in \
+ may be running on stale copies of their data directories. See \"Log divergence\" in \
  docs/operations.md";
 
 /// A deposed leader rarely leaves this many entries uncommitted.

@@ -312,7 +312,7 @@ fn describe_divergence(found: &LogDivergence) -> String {
          different one. Keep the data directories of all members, because each side may have \
          data that the other lacks. This node stays inactive until you choose one. To \
          discard its data, move its directory away, and the group will restore it. To keep \
-         its data, see \"Two histories\" in docs/operations.md. Likely causes: members were \
+         its data, see \"Log divergence\" in docs/operations.md. Likely causes: members were \
          started with different initial configurations, or a stale copy of a directory was \
          restored"
     )

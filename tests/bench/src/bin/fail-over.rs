@@ -30,7 +30,7 @@ struct Args {
     /// Prints the members' logs.
     #[arg(long)]
     log: bool,
-    /// Internal: runs one member as a child process. Takes FOLDER ME PEERS.
+    /// Internal: runs one member as a child process. Takes DIR ME PEERS.
     #[arg(long, num_args = 3, hide = true)]
     member: Option<Vec<String>>,
 }
@@ -42,8 +42,8 @@ impl App for Counter {
     type Cmd = u64;
     type Out = u64;
 
-    fn apply(&mut self, add: u64) -> u64 {
-        self.0 += add;
+    fn apply(&mut self, delta: u64) -> u64 {
+        self.0 += delta;
         self.0
     }
 }
@@ -57,48 +57,48 @@ struct CallStats {
     acknowledged: AtomicU64,
     rejected: AtomicU64,
     unknown: AtomicU64,
-    /// Time of the last acknowledgement since `start`. This and `gap`, the longest interval without
-    /// one, are in microseconds.
-    last: AtomicU64,
-    gap: AtomicU64,
-    /// Maximum write latency, in milliseconds.
-    slowest: AtomicU64,
+    /// Time of the last acknowledgement since `start`.
+    last_ack_us: AtomicU64,
+    /// Longest interval without an acknowledgement.
+    max_gap_us: AtomicU64,
+    /// Maximum write latency.
+    max_latency_ms: AtomicU64,
 }
 
 impl CallStats {
-    fn acknowledged(&self, begun: Instant) {
-        self.slowest.fetch_max(begun.elapsed().as_millis() as u64, SeqCst);
+    fn record_ack(&self, started: Instant) {
+        self.max_latency_ms.fetch_max(started.elapsed().as_millis() as u64, SeqCst);
         let now = self.start.elapsed().as_micros() as u64;
-        self.gap.fetch_max(now.saturating_sub(self.last.swap(now, SeqCst)), SeqCst);
+        self.max_gap_us.fetch_max(now.saturating_sub(self.last_ack_us.swap(now, SeqCst)), SeqCst);
         self.acknowledged.fetch_add(1, SeqCst);
     }
 }
 
-fn failed(count: &AtomicU64, reason: &dyn Display) {
+fn record_failure(count: &AtomicU64, reason: &dyn Display) {
     eprintln!("{reason}");
     count.fetch_add(1, SeqCst);
 }
 
 fn main() -> ExitCode {
     let args = Args::parse();
-    let done = match &args.member {
+    let result = match &args.member {
         Some(member) => run_member(member, args.log),
         None => run(&args),
     };
-    done.unwrap_or_else(|error| {
+    result.unwrap_or_else(|error| {
         eprintln!("fail-over: {error}");
         ExitCode::FAILURE
     })
 }
 
 fn run_member(member: &[String], log: bool) -> Result<ExitCode, Box<dyn Error>> {
-    let [folder, me, peers] = member else { return Err("--member needs three values".into()) };
-    let service = block_on(start(folder, me, peers, &Runtime::new()?, log))?;
+    let [dir, me, peers] = member else { return Err("--member needs three values".into()) };
+    let service = block_on(start(dir, me, peers, &Runtime::new()?, log))?;
     Err(block_on(service.stopped()).into())
 }
 
 async fn start(
-    folder: &str,
+    dir: &str,
     me: &str,
     peers: &str,
     runtime: &Runtime,
@@ -109,7 +109,7 @@ async fn start(
     if log {
         builder = builder.logger(to_stderr(slog::Level::Info));
     }
-    let data = format!("{folder}/{}", me.replace(':', "-"));
+    let data = format!("{dir}/{}", me.replace(':', "-"));
     Ok(builder.data_dir(data).start_app(Counter::default()).await?)
 }
 
@@ -121,23 +121,23 @@ struct Victim {
 }
 
 impl Victim {
-    fn start(folder: &str, me: &str, peers: &str, log: bool) -> Result<Self, Box<dyn Error>> {
-        let mut arguments = vec!["--member", folder, me, peers];
+    fn start(dir: &str, me: &str, peers: &str, log: bool) -> Result<Self, Box<dyn Error>> {
+        let mut arguments = vec!["--member", dir, me, peers];
         arguments.extend(log.then_some("--log"));
         let arguments: Vec<String> = arguments.into_iter().map(str::to_owned).collect();
         let process = Command::new(std::env::current_exe()?).args(&arguments).spawn()?;
         Ok(Self { id: me.parse()?, arguments, process })
     }
 
-    fn inject_fault(&mut self, stop: Option<Duration>) -> Result<(), Box<dyn Error>> {
-        let Some(stop) = stop else {
+    fn inject_fault(&mut self, suspension: Option<Duration>) -> Result<(), Box<dyn Error>> {
+        let Some(suspension) = suspension else {
             self.process.kill()?;
             std::thread::sleep(Duration::from_millis(500));
             self.process.wait()?;
             self.process = Command::new(std::env::current_exe()?).args(&self.arguments).spawn()?;
             return Ok(());
         };
-        for (signal, pause) in [("-STOP", stop), ("-CONT", Duration::ZERO)] {
+        for (signal, pause) in [("-STOP", suspension), ("-CONT", Duration::ZERO)] {
             Command::new("kill").args([signal, &self.process.id().to_string()]).status()?;
             std::thread::sleep(pause);
         }
@@ -152,15 +152,15 @@ impl Drop for Victim {
 }
 
 fn run(args: &Args) -> Result<ExitCode, Box<dyn Error>> {
-    let folder = tempfile::tempdir()?;
-    let folder = folder.path().display().to_string();
+    let dir = tempfile::tempdir()?;
+    let dir = dir.path().display().to_string();
     let addresses: Vec<String> =
         free_ports(3)?.iter().map(|port| format!("127.0.0.1:{port}")).collect();
     let (peers, runtime) = (addresses.join(","), Runtime::new()?);
-    let mut victim = Victim::start(&folder, &addresses[0], &peers, args.log)?;
+    let mut victim = Victim::start(&dir, &addresses[0], &peers, args.log)?;
     let mut members = Vec::new();
     for me in &addresses[1..] {
-        members.push(block_on(start(&folder, me, &peers, &runtime, args.log))?);
+        members.push(block_on(start(&dir, me, &peers, &runtime, args.log))?);
     }
     let stats = Arc::new(CallStats {
         start: Instant::now(),
@@ -168,23 +168,23 @@ fn run(args: &Args) -> Result<ExitCode, Box<dyn Error>> {
         acknowledged: AtomicU64::new(0),
         rejected: AtomicU64::new(0),
         unknown: AtomicU64::new(0),
-        last: AtomicU64::new(0),
-        gap: AtomicU64::new(0),
-        slowest: AtomicU64::new(0),
+        last_ack_us: AtomicU64::new(0),
+        max_gap_us: AtomicU64::new(0),
+        max_latency_ms: AtomicU64::new(0),
     });
     let callers: Vec<_> = (0..64)
         .map(|number| {
             let (handle, stats) = (members[number % 2].handle().clone(), Arc::clone(&stats));
-            std::thread::spawn(move || block_on(call(&handle, &stats)))
+            std::thread::spawn(move || block_on(run_caller(&handle, &stats)))
         })
         .collect();
     let mut pauses = Vec::new();
     for round in 1..=args.rounds {
         make_leader(&members, &victim.id)?;
         std::thread::sleep(Duration::from_millis(200));
-        stats.gap.store(0, SeqCst);
+        stats.max_gap_us.store(0, SeqCst);
         victim.inject_fault(args.stop_ms.map(Duration::from_millis))?;
-        pauses.push(stats.gap.load(SeqCst) as f64 / 1000.0);
+        pauses.push(stats.max_gap_us.load(SeqCst) as f64 / 1000.0);
         eprintln!("{round}: no write for {:.1} ms", pauses[round - 1]);
     }
     stats.stop.store(true, SeqCst);
@@ -195,39 +195,41 @@ fn run(args: &Args) -> Result<ExitCode, Box<dyn Error>> {
     Ok(report(pauses, &stats, sum))
 }
 
-async fn call(handle: &AppHandle<Counter>, stats: &CallStats) {
-    let (mut last, mut calls) = (0, 0_u64);
+async fn run_caller(handle: &AppHandle<Counter>, stats: &CallStats) {
+    let (mut last_sum, mut calls) = (0, 0_u64);
     while !stats.stop.load(SeqCst) {
         calls += 1;
         if calls.is_multiple_of(16) {
             match handle.read(|counter| counter.0).await {
-                Ok(sum) => assert!(sum >= last, "stale read: expected at least {last}, got {sum}"),
-                Err(reason) => failed(&stats.rejected, &reason),
+                Ok(sum) => {
+                    assert!(sum >= last_sum, "stale read: expected at least {last_sum}, got {sum}")
+                }
+                Err(reason) => record_failure(&stats.rejected, &reason),
             }
         }
-        let begun = Instant::now();
+        let started = Instant::now();
         match handle.propose(1).await {
             Ok(sum) => {
-                stats.acknowledged(begun);
-                last = sum;
+                stats.record_ack(started);
+                last_sum = sum;
             }
-            Err(ProposeError::Rejected(reason)) => failed(&stats.rejected, &reason),
-            Err(error) => failed(&stats.unknown, &error),
+            Err(ProposeError::Rejected(reason)) => record_failure(&stats.rejected, &reason),
+            Err(error) => record_failure(&stats.unknown, &error),
         }
     }
 }
 
 /// Transfers leadership until all other members recognize the victim as leader.
 fn make_leader(members: &[Service], victim: &PeerId) -> Result<(), Box<dyn Error>> {
-    let until = Instant::now() + Duration::from_secs(60);
+    let deadline = Instant::now() + Duration::from_secs(60);
     while members.iter().any(|member| member.node().leader().as_ref() != Some(victim)) {
-        if Instant::now() > until {
+        if Instant::now() > deadline {
             return Err(format!("timed out waiting for {victim} to become leader").into());
         }
         if let Some(leader) = members.iter().find(|member| member.node().is_leader()) {
-            let to = Some(victim.clone());
+            let target = Some(victim.clone());
             // The victim may not have caught up yet.
-            drop(block_on(leader.node().transfer_leadership(to, Duration::from_secs(5))));
+            drop(block_on(leader.node().transfer_leadership(target, Duration::from_secs(5))));
         }
         std::thread::sleep(Duration::from_millis(50));
     }
@@ -236,19 +238,19 @@ fn make_leader(members: &[Service], victim: &PeerId) -> Result<(), Box<dyn Error
 
 fn report(mut pauses: Vec<f64>, stats: &CallStats, sum: u64) -> ExitCode {
     pauses.sort_by(f64::total_cmp);
-    let at = |part: f64| pauses[((pauses.len() - 1) as f64 * part).round() as usize];
+    let pause_at = |quantile: f64| pauses[((pauses.len() - 1) as f64 * quantile).round() as usize];
     let count = |number: &AtomicU64| number.load(SeqCst);
     let (acknowledged, rejected, unknown) =
         (count(&stats.acknowledged), count(&stats.rejected), count(&stats.unknown));
-    let exact = (acknowledged..=acknowledged + unknown).contains(&sum);
-    let pause = serde_json::json!({ "p50_ms": at(0.5), "p99_ms": at(0.99), "max_ms": at(1.0) });
+    let is_exact = (acknowledged..=acknowledged + unknown).contains(&sum);
+    let pause = serde_json::json!({ "p50_ms": pause_at(0.5), "p99_ms": pause_at(0.99), "max_ms": pause_at(1.0) });
     println!(
         "{}",
         serde_json::json!({
             "rounds": pauses.len(), "pause": pause, "acknowledged": acknowledged,
-            "refused": rejected, "unknown": unknown, "sum": sum, "exact": exact,
-            "slowest_ms": count(&stats.slowest),
+            "rejected": rejected, "unknown": unknown, "sum": sum, "exact": is_exact,
+            "max_latency_ms": count(&stats.max_latency_ms),
         })
     );
-    if exact && rejected + unknown == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if is_exact && rejected + unknown == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

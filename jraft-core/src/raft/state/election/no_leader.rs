@@ -312,7 +312,7 @@ pub(crate) const fn rejection_suffix(reason: Option<VoteRejection>) -> &'static 
     }
 }
 
-const SWAP_ADVICE: &str = ". Stop the nodes and give each one its own data directory. If the members have new addresses, see \"New addresses\" in \
+const SWAP_ADVICE: &str = ". Stop the nodes and give each one its own data directory. If the members have new addresses, see \"Address changes\" in \
     docs/operations.md";
 const REMOVED_ADVICE: &str = ". This node was probably removed from the group. To add it again, move its data directory \
  away, start it without initial members, and run `jraft-admin .. add`";
@@ -321,7 +321,7 @@ const FORCED_CONF_ADVICE: &str = ". A forced configuration elects its first lead
 const STALE_LOG_ADVICE: &str = ". A forced configuration elects the member with the most recent log. If that member does \
  not become leader soon, run `jraft-admin .. reset-peers` on it, listing all running members";
 const CLUSTER_ID_ADVICE: &str = ". If this member has newer data than the others, run `jraft-admin .. reset-peers` on it, \
- listing all running members. Otherwise see \"Two groups of one name\" in docs/operations.md";
+ listing all running members. Otherwise see \"Split brain\" in docs/operations.md";
 const DATA_LOSS_ADVICE: &str = ". Start all members that still have their data. If the quorum is permanently lost, run \
  `jraft-admin .. reset-peers` on the member with the most complete log, listing all running \
  members";

@@ -7,7 +7,7 @@ use jraft_core::members::{Configuration, GroupId};
 use jraft_core::option::ApplyMode;
 use jraft_core::{NodeOptions, PeerId};
 use jraft_example::certificates::Certificates;
-use jraft_example::settings::{Settings, SettingsError, member, members};
+use jraft_example::settings::{Settings, SettingsError, parse_member, parse_members};
 
 /// Run one member of a benchmark group
 ///
@@ -17,10 +17,10 @@ use jraft_example::settings::{Settings, SettingsError, member, members};
 #[command(name = "jraft-bench", version, after_help = EXAMPLES)]
 pub(crate) struct BenchArgs {
     /// Address of this process: host:port
-    #[arg(long = "self", value_name = "PEER", value_parser = member)]
+    #[arg(long = "self", value_name = "PEER", value_parser = parse_member)]
     pub(crate) me: PeerId,
     /// All members, including this one
-    #[arg(long, value_parser = members)]
+    #[arg(long, value_parser = parse_members)]
     pub(crate) peers: Configuration,
     /// Data directory; each process needs its own
     #[arg(long, value_name = "DIR")]

@@ -28,7 +28,7 @@ pub(crate) struct Load {
 
 /// The JSON result that the leader prints.
 #[derive(Serialize)]
-pub(crate) struct Line {
+pub(crate) struct LoadReport {
     peer: &'static str,
     ops_per_s: u64,
     p50_us: u64,
@@ -51,8 +51,8 @@ pub(crate) struct Line {
 }
 
 #[derive(Default)]
-struct Measured {
-    on: AtomicBool,
+struct Measurements {
+    is_recording: AtomicBool,
     stop: AtomicBool,
     failed: AtomicU64,
     /// Whether an operation was rejected since the submitter last checked.
@@ -63,10 +63,10 @@ struct Measured {
 }
 
 impl Load {
-    pub(crate) async fn run(self, args: &BenchArgs) -> io::Result<Line> {
+    pub(crate) async fn run(self, args: &BenchArgs) -> io::Result<LoadReport> {
         let Self { node, machine } = self;
-        let measured = Arc::new(Measured::default());
-        let (shared, submitter) = (Arc::clone(&measured), node.clone());
+        let measurements = Arc::new(Measurements::default());
+        let (shared, submitter) = (Arc::clone(&measurements), node.clone());
         let submit_args = args.clone();
         let runtime = Handle::current();
         real_time::spawn_thread("submit", move || {
@@ -74,22 +74,22 @@ impl Load {
             submit(&submitter, &submit_args, &shared, &machine);
         })?;
         real_time::sleep(Duration::from_secs(args.warmup)).await;
-        let (started, syncs) = (real_time::now(), node.fsyncs());
-        measured.on.store(true, Ordering::SeqCst);
+        let (started, fsyncs_before) = (real_time::now(), node.fsyncs());
+        measurements.is_recording.store(true, Ordering::SeqCst);
         real_time::sleep(Duration::from_secs(args.seconds)).await;
-        measured.on.store(false, Ordering::SeqCst);
-        let (seconds, fsyncs) = (started.elapsed().as_secs_f64(), node.fsyncs() - syncs);
-        measured.stop.store(true, Ordering::SeqCst);
-        let reads = &measured.read_latency;
-        let (latency, saving) = (&measured.latency, &measured.latency_saving);
-        Ok(Line {
+        measurements.is_recording.store(false, Ordering::SeqCst);
+        let (seconds, fsyncs) = (started.elapsed().as_secs_f64(), node.fsyncs() - fsyncs_before);
+        measurements.stop.store(true, Ordering::SeqCst);
+        let reads = &measurements.read_latency;
+        let (latency, saving) = (&measurements.latency, &measurements.latency_saving);
+        Ok(LoadReport {
             peer: PEER,
             ops_per_s: (latency.count() as f64 / seconds).round() as u64,
             p50_us: latency.quantile_us(0.5),
             p99_us: latency.quantile_us(0.99),
             p999_us: latency.quantile_us(0.999),
             p99_saving_us: (saving.count() > 0).then(|| saving.quantile_us(0.99)),
-            failed: measured.failed.load(Ordering::SeqCst),
+            failed: measurements.failed.load(Ordering::SeqCst),
             rss_kib: memory_kib("VmRSS")?,
             peak_rss_kib: memory_kib("VmHWM")?,
             inflight: args.inflight,
@@ -106,42 +106,47 @@ impl Load {
 /// costs as much as reading the clock.
 struct SubmitContext {
     permits: Permits,
-    measured: Arc<Measured>,
+    measurements: Arc<Measurements>,
     machine: Arc<SharedState>,
 }
 
 /// Submits operations in sequence number order until stopped.
-fn submit(node: &Node, args: &BenchArgs, measured: &Arc<Measured>, machine: &Arc<SharedState>) {
+fn submit(
+    node: &Node,
+    args: &BenchArgs,
+    measurements: &Arc<Measurements>,
+    machine: &Arc<SharedState>,
+) {
     let permits = Permits::for_current_thread(args.inflight);
-    let open = Arc::new(SubmitContext {
+    let context = Arc::new(SubmitContext {
         permits,
-        measured: Arc::clone(measured),
+        measurements: Arc::clone(measurements),
         machine: Arc::clone(machine),
     });
     let schedule = Schedule::new(args.rate);
     for number in 1.. {
-        if !open.permits.take(&measured.stop) {
+        if !context.permits.acquire(&measurements.stop) {
             break;
         }
         // Start timing after acquiring the permit, as the SOFAJRaft benchmark does. Otherwise the
         // latency would include that of the previous operation.
         let submitted = schedule.wait_for(number - 1);
-        if measured.rejected.swap(false, Ordering::Relaxed) {
+        if measurements.rejected.swap(false, Ordering::Relaxed) {
             thread::park_timeout(REJECTION_BACKOFF);
         }
-        let open = Arc::clone(&open);
+        let context = Arc::clone(&context);
         if is_read(number, args.reads) {
             let read = node.read_index();
             real_time::spawn(async move {
                 let outcome = read.await;
-                open.permits.release();
-                open.measured.record_read(outcome.is_ok(), submitted);
+                context.permits.release();
+                context.measurements.record_read(outcome.is_ok(), submitted);
             });
             continue;
         }
-        let task = Task::new(payload_of(number, args.payload)).done(move |outcome| {
-            open.permits.release();
-            open.measured.take(&outcome, submitted, open.machine.is_saving());
+        let task = Task::new(payload(number, args.payload)).done(move |outcome| {
+            context.permits.release();
+            context.measurements.record_write(&outcome, submitted, context.machine.is_saving());
         });
         node.apply(task).unwrap_or_else(RejectedTask::run_callback);
     }
@@ -152,19 +157,19 @@ const fn is_read(number: u64, percent: u8) -> bool {
     number * percent as u64 / 100 > (number - 1) * percent as u64 / 100
 }
 
-impl Measured {
+impl Measurements {
     fn record_read(&self, succeeded: bool, submitted: Instant) {
         if !succeeded {
             self.failed.fetch_add(1, Ordering::Relaxed);
             self.rejected.store(true, Ordering::Relaxed);
-        } else if self.on.load(Ordering::Relaxed) {
+        } else if self.is_recording.load(Ordering::Relaxed) {
             self.read_latency.record(submitted.elapsed());
         }
     }
 
-    fn take(&self, outcome: &Outcome, submitted: Instant, is_saving: bool) {
+    fn record_write(&self, outcome: &Outcome, submitted: Instant, is_saving: bool) {
         match outcome {
-            Outcome::Committed(_) if self.on.load(Ordering::Relaxed) => {
+            Outcome::Committed(_) if self.is_recording.load(Ordering::Relaxed) => {
                 let latency = submitted.elapsed();
                 self.latency.record(latency);
                 if is_saving {
@@ -188,7 +193,7 @@ impl Measured {
 const REJECTION_BACKOFF: Duration = Duration::from_millis(10);
 
 /// Returns `number` in big-endian, truncated or zero-padded to `length` bytes.
-fn payload_of(number: u64, length: u32) -> Vec<u8> {
+fn payload(number: u64, length: u32) -> Vec<u8> {
     let length = length as usize;
     let mut payload = Vec::with_capacity(length.max(8));
     payload.extend(number.to_be_bytes());
@@ -212,15 +217,15 @@ mod tests {
     #[test]
     fn payloads_are_truncated_or_padded_like_sofajraft() {
         let number = 0x0102_0304_0506_0708;
-        assert_eq!(payload_of(number, 8), [1, 2, 3, 4, 5, 6, 7, 8]);
-        assert_eq!(payload_of(number, 3), [1, 2, 3]);
-        assert_eq!(payload_of(number, 10), [1, 2, 3, 4, 5, 6, 7, 8, 0, 0]);
-        assert!(payload_of(number, 0).is_empty());
+        assert_eq!(payload(number, 8), [1, 2, 3, 4, 5, 6, 7, 8]);
+        assert_eq!(payload(number, 3), [1, 2, 3]);
+        assert_eq!(payload(number, 10), [1, 2, 3, 4, 5, 6, 7, 8, 0, 0]);
+        assert!(payload(number, 0).is_empty());
     }
 
     #[test]
     fn reads_memory_usage() {
-        let [now, max] = ["VmRSS", "VmHWM"].map(|name| memory_kib(name).unwrap());
-        assert!(now > 100 && max >= now, "{now} {max}");
+        let [current, max] = ["VmRSS", "VmHWM"].map(|name| memory_kib(name).unwrap());
+        assert!(current > 100 && max >= current, "{current} {max}");
     }
 }

@@ -31,7 +31,7 @@ pub(crate) struct BenchMachine {
 pub(crate) struct SharedState {
     is_leader: AtomicBool,
     is_saving: AtomicBool,
-    save_begins: Notify,
+    save_started: Notify,
     applied: Mutex<Applied>,
 }
 
@@ -43,7 +43,7 @@ struct Applied {
 
 /// The JSON line that a process prints on exit.
 #[derive(Serialize)]
-pub(crate) struct LastLine {
+pub(crate) struct ExitReport {
     peer: &'static str,
     #[serde(rename = "self")]
     me: String,
@@ -69,7 +69,7 @@ impl StateMachine for BenchMachine {
 
     fn on_snapshot_save(&mut self) -> Option<SaveSnapshot> {
         self.machine.is_saving.store(true, Ordering::Relaxed);
-        self.machine.save_begins.notify_one();
+        self.machine.save_started.notify_one();
         let (applied, state_mib) = (self.machine.applied(), self.state_mib);
         Some(SaveSnapshot::new(move |writer| {
             writer.write(DIGEST, applied.to_string().as_bytes())?;
@@ -137,9 +137,9 @@ impl SharedState {
     /// Clears the saving flag whenever `node` finishes a snapshot. Runs until dropped.
     ///
     /// Polls, because a status watch would wake this thread for every applied batch.
-    pub(crate) async fn follow_snapshots(&self, node: &Node) {
+    pub(crate) async fn track_snapshot_saves(&self, node: &Node) {
         loop {
-            self.save_begins.notified().await;
+            self.save_started.notified().await;
             while node.status().snapshot_progress.is_some() {
                 real_time::sleep(POLL_INTERVAL).await;
             }
@@ -151,10 +151,10 @@ impl SharedState {
         self.lock().count
     }
 
-    pub(crate) fn line(&self, me: &PeerId) -> LastLine {
+    pub(crate) fn exit_report(&self, me: &PeerId) -> ExitReport {
         let applied = self.applied();
         let digest = format!("{:08x}", applied.digest.finalize());
-        LastLine { peer: PEER, me: me.to_string(), applied: applied.count, digest }
+        ExitReport { peer: PEER, me: me.to_string(), applied: applied.count, digest }
     }
 
     fn applied(&self) -> Applied {
@@ -176,12 +176,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_digest_is_crc_32_of_all_payloads_in_order() {
+    fn digest_is_crc32_of_payloads_in_order() {
         let machine = SharedState::default();
         for payload in ["1234", "", "56789"] {
             machine.lock().add(payload.as_bytes());
         }
-        let line = serde_json::to_string(&machine.line(&"a:1".parse().unwrap())).unwrap();
+        let line = serde_json::to_string(&machine.exit_report(&"a:1".parse().unwrap())).unwrap();
         // The standard CRC-32 check value, for "123456789".
         let expected = r#"{"peer":"jraft-rs","self":"a:1","applied":3,"digest":"cbf43926"}"#;
         assert_eq!(line, expected);

@@ -41,17 +41,17 @@ async fn run(args: &BenchArgs) -> Result<ExitCode, Box<dyn Error>> {
     let signal = real_time::shutdown_signal()?;
     let machine = Arc::new(SharedState::default());
     let service = start(args, &machine, &log).await?;
-    let lived = tokio::select! {
+    let result = tokio::select! {
         biased;
         _ = signal => Ok(()),
         status = service.stopped() => Err(io::Error::other(status.to_string())),
-        lived = live(args, &service, &machine) => lived,
+        result = run_load_as_leader(args, &service, &machine) => result,
         () = log_progress(args.progress_ms, service.node(), &machine, &log) => Ok(()),
-        () = machine.follow_snapshots(service.node()) => Ok(()),
+        () = machine.track_snapshot_saves(service.node()) => Ok(()),
     };
-    print(&machine.line(&args.me))?;
-    real_time::within(SHUTDOWN_TIMEOUT, service.shutdown()).await;
-    Ok(lived.map(|()| ExitCode::SUCCESS)?)
+    print(&machine.exit_report(&args.me))?;
+    real_time::timeout(SHUTDOWN_TIMEOUT, service.shutdown()).await;
+    Ok(result.map(|()| ExitCode::SUCCESS)?)
 }
 
 /// Prints a line of JSON.
@@ -85,22 +85,22 @@ async fn start(
 
 /// Waits for leadership, runs the load once, then stays up so that followers can catch up. The
 /// SOFAJRaft process does the same.
-async fn live(
+async fn run_load_as_leader(
     args: &BenchArgs,
     service: &RaftGroupService,
     machine: &Arc<SharedState>,
 ) -> io::Result<()> {
-    let lifetime = Duration::from_secs(args.warmup + args.seconds) + AFTER_LOAD;
+    let lifetime = Duration::from_secs(args.warmup + args.seconds) + DELAY_AFTER_LOAD;
     let end = real_time::now() + lifetime;
     while real_time::now() < end {
         if machine.is_leader() {
-            real_time::sleep(BEFORE_LOAD).await;
+            real_time::sleep(DELAY_BEFORE_LOAD).await;
             if machine.is_leader() {
                 if args.seconds > 0 {
                     let load = Load { node: service.node().clone(), machine: Arc::clone(machine) };
                     print(&load.run(args).await?)?;
                 }
-                real_time::sleep(AFTER_LOAD).await;
+                real_time::sleep(DELAY_AFTER_LOAD).await;
                 break;
             }
         }
@@ -111,13 +111,13 @@ async fn live(
 
 /// Periodically logs progress and issues a read, which also exercises follower reads. Runs until
 /// dropped.
-async fn log_progress(every_ms: u64, node: &Node, machine: &SharedState, log: &Logger) {
+async fn log_progress(interval_ms: u64, node: &Node, machine: &SharedState, log: &Logger) {
     let reads = Arc::new(AtomicU64::new(0));
-    if every_ms == 0 {
+    if interval_ms == 0 {
         return std::future::pending().await;
     }
     loop {
-        real_time::sleep(Duration::from_millis(every_ms)).await;
+        real_time::sleep(Duration::from_millis(interval_ms)).await;
         let (read, succeeded) = (node.read_index(), Arc::clone(&reads));
         real_time::spawn(async move {
             let is_ok = read.await.is_ok();
@@ -125,10 +125,10 @@ async fn log_progress(every_ms: u64, node: &Node, machine: &SharedState, log: &L
         });
         let reads = reads.load(Ordering::Relaxed);
         slog::info!(log, "progress";
-            "reads" => reads, "leads" => machine.is_leader(), "applied" => machine.count());
+            "reads" => reads, "is_leader" => machine.is_leader(), "applied" => machine.count());
     }
 }
 
-const BEFORE_LOAD: Duration = Duration::from_secs(1);
-const AFTER_LOAD: Duration = Duration::from_secs(120);
+const DELAY_BEFORE_LOAD: Duration = Duration::from_secs(1);
+const DELAY_AFTER_LOAD: Duration = Duration::from_secs(120);
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);

@@ -6,40 +6,40 @@ use std::thread::{self, Thread};
 /// A semaphore whose permits are taken by a single thread and released by any thread.
 pub(crate) struct Permits {
     limit: u32,
-    open: AtomicU32,
-    waits: AtomicBool,
-    taker: Thread,
+    in_use: AtomicU32,
+    is_waiting: AtomicBool,
+    owner: Thread,
 }
 
 impl Permits {
     /// Creates a semaphore whose permits only the calling thread may take.
     pub(crate) fn for_current_thread(limit: u32) -> Self {
-        let (open, waits) = (AtomicU32::new(0), AtomicBool::new(false));
-        Self { limit, open, waits, taker: thread::current() }
+        let (in_use, is_waiting) = (AtomicU32::new(0), AtomicBool::new(false));
+        Self { limit, in_use, is_waiting, owner: thread::current() }
     }
 
     /// Blocks until it can take a permit. Returns `false` if `stop` is set.
-    pub(crate) fn take(&self, stop: &AtomicBool) -> bool {
-        while self.open.load(Ordering::SeqCst) >= self.limit {
+    pub(crate) fn acquire(&self, stop: &AtomicBool) -> bool {
+        while self.in_use.load(Ordering::SeqCst) >= self.limit {
             if stop.load(Ordering::Relaxed) {
                 return false;
             }
-            self.waits.store(true, Ordering::SeqCst);
-            // Check again: only from here on does `release` see that this thread is waiting.
-            if self.open.load(Ordering::SeqCst) >= self.limit {
+            self.is_waiting.store(true, Ordering::SeqCst);
+            // Check again: a `release` before the store above did not see this thread waiting.
+            if self.in_use.load(Ordering::SeqCst) >= self.limit {
                 thread::park_timeout(POLL_INTERVAL);
             }
-            self.waits.store(false, Ordering::SeqCst);
+            self.is_waiting.store(false, Ordering::SeqCst);
         }
-        self.open.fetch_add(1, Ordering::SeqCst);
+        self.in_use.fetch_add(1, Ordering::SeqCst);
         !stop.load(Ordering::Relaxed)
     }
 
     /// Releases a permit.
     pub(crate) fn release(&self) {
-        self.open.fetch_sub(1, Ordering::SeqCst);
-        if self.waits.load(Ordering::SeqCst) && self.waits.swap(false, Ordering::SeqCst) {
-            self.taker.unpark();
+        self.in_use.fetch_sub(1, Ordering::SeqCst);
+        if self.is_waiting.load(Ordering::SeqCst) && self.is_waiting.swap(false, Ordering::SeqCst) {
+            self.owner.unpark();
         }
     }
 }
@@ -55,34 +55,34 @@ mod tests {
     use super::*;
 
     #[test]
-    #[expect(clippy::disallowed_methods, reason = "the test is about threads")]
+    #[expect(clippy::disallowed_methods, reason = "the test needs real threads")]
     fn enforces_limit_without_deadlock() {
         const LIMIT: u32 = 3;
         let permits = Arc::new(Permits::for_current_thread(LIMIT));
-        let (give, given) = mpsc::channel();
-        let other = Arc::clone(&permits);
-        let giver = thread::spawn(move || {
+        let (tx, rx) = mpsc::channel();
+        let shared = Arc::clone(&permits);
+        let releaser = thread::spawn(move || {
             let mut max = 0;
-            while let Ok(()) = given.recv() {
-                max = max.max(other.open.load(Ordering::SeqCst));
-                other.release();
+            while let Ok(()) = rx.recv() {
+                max = max.max(shared.in_use.load(Ordering::SeqCst));
+                shared.release();
             }
             max
         });
         let stop = AtomicBool::new(false);
         for _ in 0..20_000 {
-            assert!(permits.take(&stop));
-            give.send(()).unwrap();
+            assert!(permits.acquire(&stop));
+            tx.send(()).unwrap();
         }
-        drop(give);
-        let max = giver.join().unwrap();
+        drop(tx);
+        let max = releaser.join().unwrap();
         assert!((1..=LIMIT).contains(&max), "{max}");
     }
 
     #[test]
     fn stops_while_all_permits_are_held() {
         let permits = Permits::for_current_thread(1);
-        assert!(permits.take(&AtomicBool::new(false)));
-        assert!(!permits.take(&AtomicBool::new(true)));
+        assert!(permits.acquire(&AtomicBool::new(false)));
+        assert!(!permits.acquire(&AtomicBool::new(true)));
     }
 }

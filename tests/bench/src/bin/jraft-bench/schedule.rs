@@ -24,11 +24,11 @@ impl Schedule {
         let Some(rate) = self.rate else { return real_time::now() };
         let due = self.started + Duration::from_secs_f64(number as f64 / f64::from(rate));
         loop {
-            let left = due.saturating_duration_since(real_time::now());
-            if left.is_zero() {
+            let remaining = due.saturating_duration_since(real_time::now());
+            if remaining.is_zero() {
                 return due;
             }
-            thread::park_timeout(left);
+            thread::park_timeout(remaining);
         }
     }
 }
@@ -38,11 +38,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn operations_are_spaced_and_a_late_one_counts_from_its_time() {
+    fn late_operation_keeps_its_scheduled_time() {
         let schedule = Schedule::new(Some(1000));
         let due: Vec<Instant> = (0..20).map(|number| schedule.wait_for(number)).collect();
         assert!(schedule.started.elapsed() >= Duration::from_millis(19));
-        assert!(due.windows(2).all(|two| two[1] - two[0] == Duration::from_millis(1)));
+        assert!(due.windows(2).all(|pair| pair[1] - pair[0] == Duration::from_millis(1)));
         let late = schedule.wait_for(5);
         assert_eq!(late, due[5]);
         assert!(Schedule::new(None).wait_for(1_000_000).elapsed() < Duration::from_secs(1));

@@ -5,10 +5,10 @@ use std::io::{self, Read, Write};
 
 /// Writes `mib` MiB for a snapshot of `applied` entries. No two snapshots share a block.
 pub(crate) fn write(applied: u64, mib: u32, out: &mut impl Write) -> io::Result<()> {
-    let mut part = vec![0; PART];
+    let mut block = vec![0; BLOCK_SIZE];
     for number in 0..mib {
-        fill(&mut part, applied, number);
-        out.write_all(&part)?;
+        fill(&mut block, applied, number);
+        out.write_all(&block)?;
     }
     Ok(())
 }
@@ -18,14 +18,14 @@ pub(crate) fn write(applied: u64, mib: u32, out: &mut impl Write) -> io::Result<
 /// # Errors
 /// Returns an error if the file is unreadable, corrupt, or from another snapshot.
 pub(crate) fn check(applied: u64, file: &mut impl Read) -> io::Result<()> {
-    let (mut part, mut expected) = (Vec::with_capacity(PART), vec![0; PART]);
+    let (mut block, mut expected) = (Vec::with_capacity(BLOCK_SIZE), vec![0; BLOCK_SIZE]);
     for number in 0.. {
-        part.clear();
-        if file.by_ref().take(PART as u64).read_to_end(&mut part)? == 0 {
+        block.clear();
+        if file.by_ref().take(BLOCK_SIZE as u64).read_to_end(&mut block)? == 0 {
             break;
         }
         fill(&mut expected, applied, number);
-        if part != expected {
+        if block != expected {
             let text = format!("MiB {number} does not match the state after {applied} entries");
             return Err(io::Error::new(io::ErrorKind::InvalidData, text));
         }
@@ -33,32 +33,33 @@ pub(crate) fn check(applied: u64, file: &mut impl Read) -> io::Result<()> {
     Ok(())
 }
 
-/// Fills `part` with incompressible `SplitMix64` output.
-fn fill(part: &mut [u8], applied: u64, number: u32) {
-    let first = applied.wrapping_shl(24).wrapping_add(number.into()).wrapping_mul(PART as u64);
-    for (word, place) in part.chunks_exact_mut(8).zip(first..) {
-        let mixed = place.wrapping_mul(0x9e37_79b9_7f4a_7c15);
+/// Fills `block` with incompressible `SplitMix64` output.
+fn fill(block: &mut [u8], applied: u64, number: u32) {
+    let first =
+        applied.wrapping_shl(24).wrapping_add(number.into()).wrapping_mul(BLOCK_SIZE as u64);
+    for (word, counter) in block.chunks_exact_mut(8).zip(first..) {
+        let mixed = counter.wrapping_mul(0x9e37_79b9_7f4a_7c15);
         let mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         word.copy_from_slice(&(mixed ^ (mixed >> 27)).to_le_bytes());
     }
 }
 
-const PART: usize = 1 << 20;
+const BLOCK_SIZE: usize = 1 << 20;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn detects_foreign_truncated_or_corrupt_file() {
+    fn detects_mismatched_truncated_or_corrupt_file() {
         let mut file = Vec::new();
         write(7, 2, &mut file).unwrap();
-        assert_eq!(file.len(), 2 * PART);
+        assert_eq!(file.len(), 2 * BLOCK_SIZE);
         check(7, &mut &file[..]).unwrap();
         let error = check(8, &mut &file[..]).unwrap_err().to_string();
         assert_eq!(error, "MiB 0 does not match the state after 8 entries");
-        assert!(check(7, &mut &file[..PART + 8]).is_err(), "a part is missing");
-        file.swap(PART, PART + 1);
+        assert!(check(7, &mut &file[..BLOCK_SIZE + 8]).is_err(), "truncation must be detected");
+        file.swap(BLOCK_SIZE, BLOCK_SIZE + 1);
         assert!(check(7, &mut &file[..]).unwrap_err().to_string().starts_with("MiB 1 "));
     }
 }

@@ -6,76 +6,80 @@ use std::time::Duration;
 /// A sorted list of durations. Exact, unlike `Histogram`, but only suited to small samples.
 #[derive(Debug, Default)]
 pub(crate) struct Distribution {
-    all: Vec<Duration>,
+    samples: Vec<Duration>,
 }
 
 impl Distribution {
     pub(crate) fn add(&mut self, duration: Duration) {
-        let place = self.all.partition_point(|other| *other <= duration);
-        self.all.insert(place, duration);
+        let position = self.samples.partition_point(|other| *other <= duration);
+        self.samples.insert(position, duration);
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.all.len()
+        self.samples.len()
     }
 
-    /// Returns the quantile `part` (0 to 1), or zero if there are no samples.
-    pub(crate) fn quantile(&self, part: f64) -> Duration {
-        let place = (self.all.len() as f64 * part).ceil() as usize;
-        self.all.get(place.saturating_sub(1)).copied().unwrap_or_default()
+    /// Returns the sample at `quantile` (0 to 1), or zero if there are no samples.
+    pub(crate) fn quantile(&self, quantile: f64) -> Duration {
+        let position = (self.samples.len() as f64 * quantile).ceil() as usize;
+        self.samples.get(position.saturating_sub(1)).copied().unwrap_or_default()
     }
 
     /// Writes a histogram with power-of-two buckets, from the first non-empty one to the last.
     pub(crate) fn write(&self, out: &mut dyn Write) -> io::Result<()> {
-        let steps: Vec<u32> = self
-            .all
+        let buckets: Vec<u32> = self
+            .samples
             .iter()
             .map(|time| time.as_millis().checked_ilog2().map_or(0, |log| log + 1))
             .collect();
-        let (Some(&first), Some(&last)) = (steps.first(), steps.last()) else {
-            return writeln!(out, "no fail-overs");
+        let (Some(&first), Some(&last)) = (buckets.first(), buckets.last()) else {
+            return writeln!(out, "no failovers");
         };
-        for step in first..=last {
-            let count = steps.iter().filter(|other| **other == step).count();
-            let (from, to) = (1_u64 << step >> 1, 1_u64 << step);
-            writeln!(out, "{from:>6} to {to:>5} ms {count:>4} {}", "#".repeat(count.min(WIDEST)))?;
+        for bucket in first..=last {
+            let count = buckets.iter().filter(|other| **other == bucket).count();
+            let (from, to) = (1_u64 << bucket >> 1, 1_u64 << bucket);
+            writeln!(
+                out,
+                "{from:>6} to {to:>5} ms {count:>4} {}",
+                "#".repeat(count.min(MAX_BAR_WIDTH))
+            )?;
         }
         Ok(())
     }
 }
 
-const WIDEST: usize = 60;
+const MAX_BAR_WIDTH: usize = 60;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn of(millis: &[u64]) -> Distribution {
-        let mut all = Distribution::default();
+    fn from_millis(millis: &[u64]) -> Distribution {
+        let mut distribution = Distribution::default();
         for &millis in millis {
-            all.add(Duration::from_millis(millis));
+            distribution.add(Duration::from_millis(millis));
         }
-        all
+        distribution
     }
 
     #[test]
     fn quantiles_are_actual_samples() {
-        let millis = |part| of(&[40, 10, 30, 20]).quantile(part).as_millis();
+        let millis = |quantile| from_millis(&[40, 10, 30, 20]).quantile(quantile).as_millis();
         assert_eq!([0.0, 0.25, 0.5, 0.51, 0.95, 1.0].map(millis), [10, 10, 20, 30, 40, 40]);
-        assert_eq!(of(&[]).quantile(0.5), Duration::ZERO);
+        assert_eq!(from_millis(&[]).quantile(0.5), Duration::ZERO);
     }
 
     #[test]
     fn histogram_includes_empty_buckets() {
-        let text = |all: Distribution| {
+        let text = |distribution: Distribution| {
             let mut out = Vec::new();
-            all.write(&mut out).unwrap();
+            distribution.write(&mut out).unwrap();
             String::from_utf8(out).unwrap()
         };
         assert_eq!(
-            text(of(&[2, 0, 3])),
+            text(from_millis(&[2, 0, 3])),
             "     0 to     1 ms    1 #\n     1 to     2 ms    0 \n     2 to     4 ms    2 ##\n"
         );
-        assert_eq!(text(of(&[])), "no fail-overs\n");
+        assert_eq!(text(from_millis(&[])), "no failovers\n");
     }
 }

@@ -1,7 +1,7 @@
 //! `kill-loop`: repeatedly takes a node down under load and reports the failover times.
 
+mod churn;
 mod distribution;
-mod turnover;
 
 use std::io::{self, Write};
 use std::process::ExitCode;
@@ -10,13 +10,13 @@ use std::time::Duration;
 
 use clap::{Parser, ValueEnum};
 use jraft_core::env::{Rng, SeededRng};
-use jraft_example::cluster::{self, ClusterArgs, Harness, SERVERS, Verdict, short};
+use jraft_example::cluster::{self, ClusterArgs, Harness, SERVERS, Verdict, format_duration};
 use jraft_example::load::WorkloadOptions;
 use jraft_example::real_time;
 use serde::Serialize;
 
+use churn::{Changes, Churn};
 use distribution::Distribution;
-use turnover::{Changes, Turnover};
 
 /// Repeatedly take a node down under load, and verify that every acknowledged write is applied
 /// exactly once
@@ -28,7 +28,7 @@ struct Arguments {
     /// Fault to inject: SIGKILL, graceful shutdown, leadership transfer, or random membership
     /// changes mixed with SIGKILL
     #[arg(long, value_enum, default_value = "kill")]
-    how: Mode,
+    mode: Mode,
     /// Number of rounds
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     rounds: u32,
@@ -78,9 +78,9 @@ const EXAMPLES: &str = "\
 Examples:
   kill-loop --rounds 50 --leader           measure failover times
   kill-loop --rounds 50 --random --seed 7  kill random nodes, reproducibly
-  kill-loop --how stop                     rolling restart; clients see no errors
-  kill-loop --how transfer                 measure leadership transfers
-  kill-loop --how members --minutes 10     membership changes with concurrent crashes
+  kill-loop --mode stop                     rolling restart; clients see no errors
+  kill-loop --mode transfer                 measure leadership transfers
+  kill-loop --mode members --minutes 10     membership changes with concurrent crashes
 
 Exit status:
   0    every acknowledged write was applied exactly once
@@ -92,22 +92,22 @@ All server processes are stopped on exit.";
 
 /// The final JSON result.
 #[derive(Serialize)]
-struct Line {
+struct Report {
     rounds: u32,
-    way: Mode,
+    mode: Mode,
     victim: &'static str,
     seed: u64,
-    fail_overs: usize,
+    failovers: usize,
     p50_ms: u64,
     p99_ms: u64,
     max_ms: u64,
     acked: u64,
     unknown: u64,
     failed: u64,
-    values_went_back: u64,
+    non_monotonic_responses: u64,
     verdict: Verdict,
-    kept: bool,
-    in_time: bool,
+    consistent: bool,
+    within_limits: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     changes: Option<Changes>,
 }
@@ -123,76 +123,79 @@ async fn run(args: Arguments, harness: &mut Harness) -> io::Result<bool> {
     let seed = args.seed.unwrap_or_else(real_time::random);
     harness.report(&format!("seed {seed}"));
     harness.start().await?;
-    let before = harness.client().get().await.map_err(io::Error::other)?;
-    let workload =
-        harness.load(args.concurrency, WorkloadOptions { varied: true, pause: PAUSE, reads: 0 });
-    let (rounds, times, changes) = all_rounds(&args, seed, harness).await?;
+    let initial_value = harness.client().get().await.map_err(io::Error::other)?;
+    let workload = harness.start_workload(
+        args.concurrency,
+        WorkloadOptions { vary_deltas: true, pause: WRITE_INTERVAL, reads: 0 },
+    );
+    let (rounds, times, changes) = run_rounds(&args, seed, harness).await?;
     let unresolved = workload.stop().await;
-    let verdict = harness.verify(before, &unresolved).await?;
+    let verdict = harness.verify(initial_value, &unresolved).await?;
     harness.close();
 
-    let tally = &harness.tally;
+    let workload_stats = &harness.workload_stats;
     let [acked, unknown, failed] =
-        [&tally.acked, &tally.unknown, &tally.failed].map(|count| count.load(Ordering::Relaxed));
-    let values_went_back = tally.values_went_back();
+        [&workload_stats.acked, &workload_stats.unknown, &workload_stats.failed]
+            .map(|count| count.load(Ordering::Relaxed));
+    let non_monotonic_responses = workload_stats.non_monotonic_responses();
     let [p50_ms, p99_ms, max_ms] =
-        [0.5, 0.99, 1.0].map(|part| times.quantile(part).as_millis() as u64);
-    let line = Line {
+        [0.5, 0.99, 1.0].map(|quantile| times.quantile(quantile).as_millis() as u64);
+    let report = Report {
         rounds,
-        way: args.how,
-        victim: if args.random || args.how == Mode::Members { "random" } else { "leader" },
+        mode: args.mode,
+        victim: if args.random || args.mode == Mode::Members { "random" } else { "leader" },
         seed,
-        fail_overs: times.len(),
+        failovers: times.len(),
         p50_ms,
         p99_ms,
         max_ms,
         acked,
         unknown,
         failed,
-        values_went_back,
+        non_monotonic_responses,
         verdict,
-        kept: verdict.is_consistent() && values_went_back == 0,
-        in_time: p50_ms <= args.p50_ms && p99_ms <= args.p99_ms && max_ms <= args.max_ms,
+        consistent: verdict.is_consistent() && non_monotonic_responses == 0,
+        within_limits: p50_ms <= args.p50_ms && p99_ms <= args.p99_ms && max_ms <= args.max_ms,
         changes,
     };
     let mut out = io::stdout();
     times.write(&mut out)?;
-    writeln!(out, "{}", serde_json::to_string(&line)?)?;
-    Ok(line.kept && line.in_time)
+    writeln!(out, "{}", serde_json::to_string(&report)?)?;
+    Ok(report.consistent && report.within_limits)
 }
 
 /// Returns the number of rounds, the failover times, and the membership changes, if any.
-async fn all_rounds(
+async fn run_rounds(
     args: &Arguments,
     seed: u64,
     harness: &mut Harness,
 ) -> io::Result<(u32, Distribution, Option<Changes>)> {
     let random = SeededRng::new(seed);
-    let mut turnover = match args.how {
-        Mode::Members => Some(Turnover::start(harness, random.stream("members")).await?),
+    let mut churn = match args.mode {
+        Mode::Members => Some(Churn::start(harness, random.stream("members")).await?),
         _ => None,
     };
     let mut rng = random.stream("kill-loop");
     let mut times = Distribution::default();
-    let (max, lasting) = match args.minutes {
+    let (max_rounds, max_duration) = match args.minutes {
         Some(minutes) => (u32::MAX, Duration::from_secs(60 * minutes)),
         None => (args.rounds, Duration::MAX),
     };
     let started = real_time::now();
     let mut rounds = 0;
-    while rounds < max && started.elapsed() < lasting {
+    while rounds < max_rounds && started.elapsed() < max_duration {
         rounds += 1;
-        let took = match &mut turnover {
-            Some(turnover) => Some(turnover.round(harness, rounds).await?),
+        let failover = match &mut churn {
+            Some(churn) => Some(churn.run_round(harness, rounds).await?),
             None => {
-                let [whom, load, dead] = [rng(), rng(), rng()];
-                one_round(harness, args, rounds, whom, [load, dead]).await?
+                let [victim_draw, uptime_draw, downtime_draw] = [rng(), rng(), rng()];
+                run_round(harness, args, rounds, victim_draw, [uptime_draw, downtime_draw]).await?
             }
         };
-        took.into_iter().for_each(|took| times.add(took));
+        failover.into_iter().for_each(|failover| times.add(failover));
     }
-    let changes = match turnover {
-        Some(turnover) => Some(turnover.end(harness).await?),
+    let changes = match churn {
+        Some(churn) => Some(churn.finish(harness).await?),
         None => None,
     };
     Ok((rounds, times, changes))
@@ -202,44 +205,47 @@ async fn all_rounds(
 ///
 /// If the node was the leader, returns the failover time: from a kill to the next acknowledgement,
 /// or otherwise the longest interval without one.
-async fn one_round(
+async fn run_round(
     harness: &mut Harness,
     args: &Arguments,
     round: u32,
-    whom: u64,
-    [load, dead]: [u64; 2],
+    victim_draw: u64,
+    [uptime_draw, downtime_draw]: [u64; 2],
 ) -> io::Result<Option<Duration>> {
-    harness.run_for(Duration::from_millis(200 + load % 800)).await?;
+    harness.run_for(Duration::from_millis(200 + uptime_draw % 800)).await?;
     let leader = harness.leader().await?;
-    if args.how == Mode::Transfer {
+    if args.mode == Mode::Transfer {
         let gap = harness.transfer().await?;
         let (from, to) = (harness.name(leader), harness.leader().await?);
-        let (to, gap_text) = (harness.name(to), short(gap));
+        let (to, gap_text) = (harness.name(to), format_duration(gap));
         harness.report(&format!(
             "round {round}: transfer from {from} to {to}; writes paused for {gap_text}"
         ));
         return Ok(Some(gap));
     }
-    let at = if args.random { (whom % SERVERS as u64) as usize } else { leader };
-    let name = harness.name(at);
-    let (done, took) = if args.how == Mode::Stop {
-        ("stop", harness.stop(at).await?)
+    let index = if args.random { (victim_draw % SERVERS as u64) as usize } else { leader };
+    let name = harness.name(index);
+    let (action, failover) = if args.mode == Mode::Stop {
+        ("stop", harness.stop(index).await?)
     } else {
-        ("kill", harness.kill(at).await?)
+        ("kill", harness.kill(index).await?)
     };
     if args.random {
-        harness.run_for(Duration::from_millis(dead % 500)).await?;
+        harness.run_for(Duration::from_millis(downtime_draw % 500)).await?;
     }
-    let next = harness.leader().await?;
-    let next = harness.name(next);
-    let restart = harness.restart(at).await?;
-    let (what, took) = match at == leader {
-        true => (format!("the leader; {next} took over after {}", short(took)), Some(took)),
+    let new_leader = harness.leader().await?;
+    let new_leader = harness.name(new_leader);
+    let restart = harness.restart(index).await?;
+    let (description, failover) = match index == leader {
+        true => (
+            format!("the leader; {new_leader} took over after {}", format_duration(failover)),
+            Some(failover),
+        ),
         false => ("a follower".to_owned(), None),
     };
-    harness.report(&format!("round {round}: {done} {name}, {what}; {restart}"));
-    Ok(took)
+    harness.report(&format!("round {round}: {action} {name}, {description}; {restart}"));
+    Ok(failover)
 }
 
 /// Delay between a client's writes. Keeps the log short enough to replay in every round.
-const PAUSE: Duration = Duration::from_millis(5);
+const WRITE_INTERVAL: Duration = Duration::from_millis(5);

@@ -1,10 +1,10 @@
-//! Implements `--how members`: random membership changes under load, with concurrent crashes.
+//! Implements `--mode members`: random membership changes under load, with concurrent crashes.
 
 use std::collections::BTreeSet;
 use std::io;
 use std::time::Duration;
 
-use jraft_example::cluster::{Harness, SERVERS, short};
+use jraft_example::cluster::{Harness, SERVERS, format_duration};
 use jraft_example::real_time;
 use serde::Serialize;
 
@@ -22,11 +22,11 @@ pub(crate) struct Changes {
     /// Removed or replaced members that were leader when the change started.
     leaders: u32,
     /// Servers killed during a change and restarted with their data.
-    killed_meanwhile: u32,
+    killed_during_change: u32,
 }
 
 /// Generates membership changes and tracks the current members.
-pub(crate) struct Turnover {
+pub(crate) struct Churn {
     members: BTreeSet<usize>,
     changes: Changes,
     rng: Box<dyn FnMut() -> u64 + Send>,
@@ -34,36 +34,36 @@ pub(crate) struct Turnover {
 
 /// One membership change, and the fault to inject during it.
 struct Plan {
-    joins: Option<usize>,
-    leaves: Option<usize>,
+    joining: Option<usize>,
+    leaving: Option<usize>,
     fault: Fault,
 }
 
 enum Fault {
     None,
     /// The departing member crashes and loses its disk.
-    Loss,
+    DiskLoss,
     /// This server is killed and restarted.
     Kill(usize),
 }
 
-impl Turnover {
+impl Churn {
     /// Starts the servers that will join.
     pub(crate) async fn start(
         harness: &mut Harness,
         rng: Box<dyn FnMut() -> u64 + Send>,
     ) -> io::Result<Self> {
         while harness.cluster.size() < MAX_SERVERS {
-            harness.cluster.grow().await?;
+            harness.cluster.add_server().await?;
         }
-        harness.tally.take_longest_gap();
+        harness.workload_stats.take_longest_gap();
         let members = (0..SERVERS).collect();
         Ok(Self { members, changes: Changes::default(), rng })
     }
 
     /// Runs one change. Returns the longest interval without an acknowledgement since the last
     /// round.
-    pub(crate) async fn round(
+    pub(crate) async fn run_round(
         &mut self,
         harness: &mut Harness,
         round: u32,
@@ -72,82 +72,82 @@ impl Turnover {
         let leader = harness.leader().await?;
         let plan = self.plan(leader);
         let mut members = self.members.clone();
-        members.extend(plan.joins);
-        members.retain(|at| Some(*at) != plan.leaves);
-        if let (Fault::Loss, Some(lost)) = (&plan.fault, plan.leaves) {
+        members.extend(plan.joining);
+        members.retain(|index| Some(*index) != plan.leaving);
+        if let (Fault::DiskLoss, Some(lost)) = (&plan.fault, plan.leaving) {
             harness.cluster.kill(lost).await?;
-            let pause = self.up_to(1000);
+            let pause = self.random_duration(1000);
             harness.run_for(pause).await?;
         }
         let change = harness.cluster.change_members(members.iter().copied());
         if let Fault::Kill(victim) = plan.fault {
             // Most changes take less than 50 ms.
-            let [before, dead] = [self.up_to(50), self.up_to(1000)];
-            real_time::sleep(before).await;
+            let [delay, downtime] = [self.random_duration(50), self.random_duration(1000)];
+            real_time::sleep(delay).await;
             harness.cluster.kill(victim).await?;
-            harness.run_for(dead).await?;
+            harness.run_for(downtime).await?;
             harness.cluster.server(victim).start().await?;
         }
         harness.wait_for_change(change).await?;
         self.members = members;
-        // Wipe it only after its removal: until then, the group relies on its votes and log.
-        if let Some(removed) = plan.leaves {
+        // Wipe a server only after its removal: until then, the group relies on its votes and log.
+        if let Some(removed) = plan.leaving {
             harness.cluster.wipe_and_restart(removed).await?;
         }
         harness.wait_for_ack().await?;
-        let gap = harness.tally.take_longest_gap();
-        self.count(&plan, leader);
+        let gap = harness.workload_stats.take_longest_gap();
+        self.record(&plan, leader);
         let (text, size) = (describe(&plan, leader, harness), self.members.len());
         harness.report(&format!(
             "round {round}: {text}; {size} members; writes paused for {}",
-            short(gap)
+            format_duration(gap)
         ));
-        let pause = self.up_to(1000);
+        let pause = self.random_duration(1000);
         harness.run_for(pause).await?;
         Ok(gap)
     }
 
     /// Adds all servers to the group, so that verification covers them. Returns the counts.
-    pub(crate) async fn end(self, harness: &mut Harness) -> io::Result<Changes> {
-        let all = harness.cluster.change_members(0..MAX_SERVERS);
-        harness.wait_for_change(all).await?;
+    pub(crate) async fn finish(self, harness: &mut Harness) -> io::Result<Changes> {
+        let change = harness.cluster.change_members(0..MAX_SERVERS);
+        harness.wait_for_change(change).await?;
         Ok(self.changes)
     }
 
     fn plan(&mut self, leader: usize) -> Plan {
-        let outside: Vec<usize> =
-            (0..MAX_SERVERS).filter(|at| !self.members.contains(at)).collect();
-        let inside: Vec<usize> = self.members.iter().copied().collect();
-        let (may_grow, may_shrink) = (!outside.is_empty(), inside.len() > SERVERS);
-        let (grows, shrinks) = match (may_grow, may_shrink) {
+        let non_members: Vec<usize> =
+            (0..MAX_SERVERS).filter(|index| !self.members.contains(index)).collect();
+        let members: Vec<usize> = self.members.iter().copied().collect();
+        let (can_grow, can_shrink) = (!non_members.is_empty(), members.len() > SERVERS);
+        let (grows, shrinks) = match (can_grow, can_shrink) {
             (true, false) => (true, self.one_in(2)),
             (false, _) => (false, true),
             (true, true) => [(true, false), (false, true), (true, true)][self.below(3)],
         };
-        let joins = grows.then(|| outside[self.below(outside.len())]);
-        let leaves = shrinks.then(|| inside[self.below(inside.len())]);
+        let joining = grows.then(|| non_members[self.below(non_members.len())]);
+        let leaving = shrinks.then(|| members[self.below(members.len())]);
         let fault = match self.below(3) {
             0 => Fault::None,
-            1 if leaves.is_some() => Fault::Loss,
+            1 if leaving.is_some() => Fault::DiskLoss,
             _ if self.one_in(2) => Fault::Kill(leader),
             _ => {
-                let concerned: Vec<usize> = inside.iter().copied().chain(joins).collect();
-                Fault::Kill(concerned[self.below(concerned.len())])
+                let candidates: Vec<usize> = members.iter().copied().chain(joining).collect();
+                Fault::Kill(candidates[self.below(candidates.len())])
             }
         };
-        Plan { joins, leaves, fault }
+        Plan { joining, leaving, fault }
     }
 
-    fn count(&mut self, plan: &Plan, leader: usize) {
+    fn record(&mut self, plan: &Plan, leader: usize) {
         let changes = &mut self.changes;
-        match (plan.joins, plan.leaves) {
+        match (plan.joining, plan.leaving) {
             (Some(_), Some(_)) => changes.replaced += 1,
             (Some(_), None) => changes.added += 1,
             _ => changes.removed += 1,
         }
-        changes.leaders += u32::from(plan.leaves == Some(leader));
-        changes.dead += u32::from(matches!(plan.fault, Fault::Loss));
-        changes.killed_meanwhile += u32::from(matches!(plan.fault, Fault::Kill(_)));
+        changes.leaders += u32::from(plan.leaving == Some(leader));
+        changes.dead += u32::from(matches!(plan.fault, Fault::DiskLoss));
+        changes.killed_during_change += u32::from(matches!(plan.fault, Fault::Kill(_)));
     }
 
     fn below(&mut self, count: usize) -> usize {
@@ -158,27 +158,27 @@ impl Turnover {
         self.below(count) == 0
     }
 
-    fn up_to(&mut self, millis: u64) -> Duration {
+    fn random_duration(&mut self, millis: u64) -> Duration {
         Duration::from_millis((self.rng)() % millis)
     }
 }
 
 fn describe(plan: &Plan, leader: usize, harness: &Harness) -> String {
-    let name = |at: usize, is_dead| match (is_dead, at == leader) {
-        (true, true) => format!("the dead leader {}", harness.name(at)),
-        (true, false) => format!("the dead {}", harness.name(at)),
-        (false, true) => format!("the leader {}", harness.name(at)),
-        (false, false) => harness.name(at),
+    let name = |index: usize, is_dead| match (is_dead, index == leader) {
+        (true, true) => format!("the dead leader {}", harness.name(index)),
+        (true, false) => format!("the dead follower {}", harness.name(index)),
+        (false, true) => format!("the leader {}", harness.name(index)),
+        (false, false) => harness.name(index),
     };
-    let old = plan.leaves.map(|old| name(old, matches!(plan.fault, Fault::Loss)));
-    let change = match (plan.joins, old) {
+    let old = plan.leaving.map(|old| name(old, matches!(plan.fault, Fault::DiskLoss)));
+    let change = match (plan.joining, old) {
         (Some(new), Some(old)) => format!("{} replaced {old}", harness.name(new)),
         (Some(new), None) => format!("added {}", harness.name(new)),
         (None, old) => format!("removed {}", old.unwrap_or_default()),
     };
     match plan.fault {
         Fault::Kill(victim) => {
-            format!("{change}, SIGKILL for {} meanwhile", name(victim, false))
+            format!("{change}, killed {} during the change", name(victim, false))
         }
         _ => change,
     }
