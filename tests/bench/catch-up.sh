@@ -9,62 +9,62 @@
 #
 # Requires Rust, and disk space for seven times the state. Takes 4 minutes; keep the machine idle.
 # Environment:
-#   OPEN (1024)        maximum number of proposals in flight
+#   IN_FLIGHT (1024)   maximum number of proposals in flight
 #   RATE (100000000)   snapshot_bytes_per_sec, since the members share a disk and CPUs; 0: no limit
 set -u
 cd "$(dirname "$0")/../.." || exit 2
 . tests/interop/lib.sh
 case ${1:-} in
-  -h | --help) help_of tests/bench/catch-up.sh; exit ;;
+  -h | --help) print_help tests/bench/catch-up.sh; exit ;;
 esac
-mib=${1:-1024} open=${OPEN:-1024} limit=${RATE:-100000000}
+mib=${1:-1024} in_flight=${IN_FLIGHT:-1024} limit=${RATE:-100000000}
 ports=(19291 19292 19293)
 peers=$(printf ',127.0.0.1:%s' "${ports[@]}"); peers=${peers:1}
 data="" pids=()
 trap 'stop -KILL; exit 130' INT TERM
 
 start() { # PORT ARGUMENT ...
-  "$programs/jraft-bench" --self "127.0.0.1:$1" --peers "$peers" --data "$data/$1" --sync true --inflight "$open" \
+  "$programs/jraft-bench" --self "127.0.0.1:$1" --peers "$peers" --data "$data/$1" --sync true --inflight "$in_flight" \
     "${@:2}" >"$data/$1.out" 2>"$data/$1.err" &
   pids+=($!)
 }
-result() { # SECONDS: waits at most that long for the leader's JSON result, and prints it
+wait_for_result() { # SECONDS: waits at most that long for the leader's JSON result, and prints it
   for _ in $(seq 1 $(($1 * 5))); do
     grep -hs ops_per_s "$data"/*.out && return
     sleep 0.2
   done
-  say "no result: $(tail -qn 1 "$data"/*.err)"; stop -KILL; exit 1
+  log "no result: $(tail -qn 1 "$data"/*.err)"; stop -KILL; exit 1
 }
-row() { # LABEL LINE
-  echo "| $1 | $(of ops_per_s "$2") | $(of p50_us "$2") | $(of p99_us "$2") | $(($(of peak_rss_kib "$2") / 1024)) |"
+print_row() { # LABEL LINE
+  echo "| $1 | $(median_field ops_per_s "$2") | $(median_field p50_us "$2") | $(median_field p99_us "$2") | $(($(median_field peak_rss_kib "$2") / 1024)) |"
 }
 
-build_ours
-echo "| three processes, 16 bytes, $open open | ops/s | p50 us | p99 us | peak memory of the leader, MiB |"
+build_rust
+echo "| three processes, 16 bytes, $in_flight in flight | ops/s | p50 us | p99 us | peak memory of the leader, MiB |"
 echo "| - | -: | -: | -: | -: |"
-data=$(new_folder catch-up)
+data=$(new_dir catch-up)
 for port in "${ports[@]}"; do start "$port" --warmup 2 --seconds 10; done
-line=$(result 60); stop -TERM
-row "as fast as it goes" "$line"
-rate=$(($(of ops_per_s "$line") / 2))
+line=$(wait_for_result 60); stop -TERM
+print_row "maximum load" "$line"
+rate=$(($(median_field ops_per_s "$line") / 2))
 
-data=$(new_folder catch-up)
+data=$(new_dir catch-up)
 for port in "${ports[@]}"; do start "$port" --warmup 2 --seconds 40 --rate "$rate"; done
-line=$(result 80); stop -TERM
-row "half of that" "$line"
+line=$(wait_for_result 80); stop -TERM
+print_row "half load" "$line"
 
-say "two members write until a snapshot of $mib MiB has replaced the start of the log"
-data=$(new_folder catch-up)
-with=(--warmup 60 --seconds 40 --rate "$rate" --snapshot-secs 25 --state-mib "$mib" --set log_retention_bytes=0
+log "running two members until a snapshot of $mib MiB has compacted the log"
+data=$(new_dir catch-up)
+args=(--warmup 60 --seconds 40 --rate "$rate" --snapshot-secs 25 --state-mib "$mib" --set log_retention_bytes=0
   --set "snapshot_bytes_per_sec=$limit")
-for port in "${ports[@]:0:2}"; do start "$port" "${with[@]}"; done
+for port in "${ports[@]:0:2}"; do start "$port" "${args[@]}"; done
 sleep 62
-late=${ports[2]} began=$(date +%s%N)
-start "$late" "${with[@]}"
-until compgen -G "$data/$late/snapshot/snapshot_*" >/dev/null || [ $(($(date +%s%N) - began)) -gt 120000000000 ]; do sleep 0.1; done
-installed=$((($(date +%s%N) - began) / 1000000))
-line=$(result 120)
-row "half, while the third member installs $mib MiB" "$line"
+late_port=${ports[2]} start_ns=$(date +%s%N)
+start "$late_port" "${args[@]}"
+until compgen -G "$data/$late_port/snapshot/snapshot_*" >/dev/null || [ $(($(date +%s%N) - start_ns)) -gt 120000000000 ]; do sleep 0.1; done
+install_ms=$((($(date +%s%N) - start_ns) / 1000000))
+line=$(wait_for_result 120)
+print_row "half load, while the third member installs $mib MiB" "$line"
 echo
-echo "The third member had the snapshot after $installed ms, and installed $(grep -c 'installed snapshot; last' "$data/$late.err")."
+echo "The third member received its first snapshot after $install_ms ms. Snapshots installed: $(grep -c 'installed snapshot; last' "$data/$late_port.err")."
 stop -TERM

@@ -8,14 +8,14 @@
 # Takes about 8 minutes; keep the machine idle meanwhile.
 #
 # Requires Rust, Go, a JDK (11 or newer) and Maven.
-# Environment: ROUNDS (3), SECONDS_OF_LOAD (3), WARMUP of the JVMs in seconds (20),
-#              IN_FLIGHT ("1 64 1024"), OURS (a prebuilt jraft-bench)
+# Environment: ROUNDS (3), LOAD_SECONDS (3), WARMUP of the JVMs in seconds (20),
+#              IN_FLIGHT ("1 64 1024"), JRAFT_BENCH (a prebuilt jraft-bench)
 set -u
 cd "$(dirname "$0")/../.." || exit 2
 . tests/interop/lib.sh
-[ $# = 0 ] || { help_of tests/bench/peers.sh; exit; }
+[ $# = 0 ] || { print_help tests/bench/peers.sh; exit; }
 
-rounds=${ROUNDS:-3} seconds=${SECONDS_OF_LOAD:-3} warmup=${WARMUP:-20}
+rounds=${ROUNDS:-3} seconds=${LOAD_SECONDS:-3} warmup=${WARMUP:-20}
 ports=(19281 19282 19283)
 peers=$(printf ',127.0.0.1:%s' "${ports[@]}"); peers=${peers:1}
 data="" pids=()
@@ -23,12 +23,12 @@ trap 'stop -KILL; exit 130' INT TERM
 
 measure() { # LIBRARY IN_FLIGHT: runs one group and prints one row
   local port args result
-  data=$(new_folder peers)
+  data=$(new_dir peers)
   for port in "${ports[@]}"; do
     args=(--self "127.0.0.1:$port" --peers "$peers" --data "$data/$port"
       --seconds "$seconds" --inflight "$2" --payload 16)
     case $1 in
-      jraft) exec "${OURS:-$programs/jraft-bench}" "${args[@]}" --warmup 2 --sync true ;;
+      jraft) exec "${JRAFT_BENCH:-$programs/jraft-bench}" "${args[@]}" --warmup 2 --sync true ;;
       SOFAJRaft) run_sofa 1.4.1 2g "${args[@]}" --warmup "$warmup" --sync true ;;
       *) exec "$target/peers/${1%/raft}" "${args[@]}" --warmup 2 ;;
     esac >"$data/$port.out" 2>"$data/$port.err" &
@@ -38,14 +38,14 @@ measure() { # LIBRARY IN_FLIGHT: runs one group and prints one row
     sleep 0.2
     result=$(grep -h ops_per_s "$data"/*.out) && break
   done
-  [ -n "$result" ] || { say "$1 failed: $(tail -qn 1 "$data"/*.err)"; stop -KILL; exit 1; }
-  echo "$1,$2,$(of ops_per_s "$result"),$(of p50_us "$result"),$(of p99_us "$result")"
+  [ -n "$result" ] || { log "$1 failed: $(tail -qn 1 "$data"/*.err)"; stop -KILL; exit 1; }
+  echo "$1,$2,$(median_field ops_per_s "$result"),$(median_field p50_us "$result"),$(median_field p99_us "$result")"
   stop -KILL
 }
 
-need go Go golang-go
-need_java
-[ -n "${OURS:-}" ] || build_ours
+require go Go golang-go
+require_java
+[ -n "${JRAFT_BENCH:-}" ] || build_rust
 build_sofa 1.4.1
 go build -C tests/bench/peers -o "$target/peers/" ./dragonboat ./hashicorp || exit 2
 
@@ -54,7 +54,7 @@ echo "library,in_flight,ops_per_s,p50_us,p99_us"
 for in_flight in ${IN_FLIGHT:-1 64 1024}; do
   for round in $(seq 1 "$rounds"); do
     for library in jraft SOFAJRaft dragonboat hashicorp/raft; do
-      say "$in_flight in flight, round $round of $rounds: $library"
+      log "$in_flight in flight, round $round of $rounds: $library"
       measure "$library" "$in_flight"
     done
   done

@@ -7,50 +7,50 @@
 # The leader's process generates the load. Runs alternate between ReadIndex and lease reads. Results
 # are medians, in microseconds and operations per second. Keep the machine idle.
 #
-# Environment: ROUNDS (3), SECONDS_OF_LOAD (3), OPEN: operations in flight ("1 64 1024")
+# Environment: ROUNDS (3), LOAD_SECONDS (3), IN_FLIGHT ("1 64 1024")
 set -u
 cd "$(dirname "$0")/../.." || exit 2
 . tests/interop/lib.sh
 case ${1:-true} in
-  -h | --help) help_of tests/bench/reads.sh; exit ;;
+  -h | --help) print_help tests/bench/reads.sh; exit ;;
   true | false | memory) mode=${1:-true} ;;
-  *) echo "no such mode: $1; see --help" >&2; exit 2 ;;
+  *) echo "unknown mode: $1; see --help" >&2; exit 2 ;;
 esac
-rounds=${ROUNDS:-3} seconds=${SECONDS_OF_LOAD:-3} pids=() data=""
+rounds=${ROUNDS:-3} seconds=${LOAD_SECONDS:-3} pids=() data=""
 peers=127.0.0.1:19281,127.0.0.1:19282,127.0.0.1:19283
 
 trap 'stop -KILL; exit 130' INT TERM
 
 run() { # IN_FLIGHT READ_MODE: runs one group; sets `line` to the leader's JSON result
   local peer
-  data=$(new_folder reads)
+  data=$(new_dir reads)
   for peer in ${peers//,/ }; do
     "$programs/jraft-bench" --self "$peer" --peers "$peers" --data "$data/$peer" --sync "$mode" --inflight "$1" --reads 50 \
       --warmup 1 --seconds "$seconds" --set read_only_options="$2" >"$data/$peer.out" 2>"$data/$peer.err" &
     pids+=($!)
   done
   for _ in $(seq 1 $((seconds * 5 + 100))); do sleep 0.2; grep -q ops_per_s "$data"/*.out && break; done
-  line=$(grep -h ops_per_s "$data"/*.out) || { say "no result: $(tail -qn 1 "$data"/*.err)"; stop -KILL; exit 1; }
+  line=$(grep -h ops_per_s "$data"/*.out) || { log "no result: $(tail -qn 1 "$data"/*.err)"; stop -KILL; exit 1; }
   stop -TERM
 }
 
-build_ours
-echo "log: $mode, $rounds rounds of $seconds s in turn, medians; $(nproc) CPUs, $(date -I)"
-echo "| open | reads | reads/s | read p50 | read p99 | writes/s | write p50 |"
-echo "| ---: | ----- | ------: | -------: | -------: | -------: | --------: |"
-for open in ${OPEN:-1 64 1024}; do
-  safe=() leased=()
+build_rust
+echo "log: $mode, medians of $rounds alternating rounds of $seconds s; $(nproc) CPUs, $(date -I)"
+echo "| in flight | reads | reads/s | read p50 | read p99 | writes/s | write p50 |"
+echo "| --------: | ----- | ------: | -------: | -------: | -------: | --------: |"
+for in_flight in ${IN_FLIGHT:-1 64 1024}; do
+  read_index_results=() lease_results=()
   for round in $(seq 1 "$rounds"); do
-    say "$open open: round $round of $rounds"
-    run "$open" safe; safe+=("$line")
-    run "$open" lease_based; leased+=("$line")
+    log "$in_flight in flight: round $round of $rounds"
+    run "$in_flight" safe; read_index_results+=("$line")
+    run "$in_flight" lease_based; lease_results+=("$line")
   done
-  row() { # NAME LINE ...
+  print_row() { # NAME LINE ...
     local name
-    printf '| %s | %s |' "$open" "$1"
-    for name in reads_per_s read_p50_us read_p99_us ops_per_s p50_us; do printf ' %s |' "$(of "$name" "${@:2}")"; done
+    printf '| %s | %s |' "$in_flight" "$1"
+    for name in reads_per_s read_p50_us read_p99_us ops_per_s p50_us; do printf ' %s |' "$(median_field "$name" "${@:2}")"; done
     echo
   }
-  row ReadIndex "${safe[@]}"
-  row lease "${leased[@]}"
+  print_row ReadIndex "${read_index_results[@]}"
+  print_row lease "${lease_results[@]}"
 done

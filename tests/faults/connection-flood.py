@@ -40,11 +40,11 @@ def parse_arguments():
     parser.add_argument("--source", default=HOST,
                         help="source address of the flood (default: that of members and clients)")
     parser.add_argument("--rounds", type=int, default=5, help="leaders to kill (default: 5)")
-    parser.add_argument("--first-port", type=int, default=19281, help="six are used (default: 19281)")
+    parser.add_argument("--first-port", type=int, default=19281, help="first of six ports (default: 19281)")
     return parser.parse_args()
 
 
-def first_bytes(kind):
+def initial_payload(kind):
     incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
     try:
         ssl.create_default_context().wrap_bio(incoming, outgoing, server_hostname=HOST).do_handshake()
@@ -57,7 +57,7 @@ def first_bytes(kind):
 def flood(port, args):
     limit = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (limit, limit))
-    payload, selector = first_bytes(args.send), selectors.DefaultSelector()
+    payload, selector = initial_payload(args.send), selectors.DefaultSelector()
     reopen_at = collections.deque([0] * args.connections)
     while True:
         while reopen_at and reopen_at[0] <= time.monotonic():
@@ -92,40 +92,40 @@ def advance(selector, key, payload):
 class Group:
     def __init__(self, args, directory):
         self.programs, self.directory = args.programs.resolve(), directory
-        self.raft_ports = [args.first_port + at for at in range(3)]
+        self.raft_ports = [args.first_port + index for index in range(3)]
         self.status_ports = [port + 3 for port in self.raft_ports]
         self.addresses = [f"{HOST}:{port}" for port in self.raft_ports]
         self.servers = {}
-        self.issue("ca")
+        self.issue_certificate("ca")
         for name in NODES + ["client"]:
-            self.issue(name, "-CA", "ca.pem", "-CAkey", "ca.key",
+            self.issue_certificate(name, "-CA", "ca.pem", "-CAkey", "ca.key",
                        "-addext", "basicConstraints=critical,CA:FALSE",
                        "-addext", f"subjectAltName=DNS:{name},IP:{HOST}")
         self.tls = ssl.create_default_context(cafile=f"{directory}/ca.pem")
         self.tls.verify_flags &= ~ssl.VERIFY_X509_STRICT
 
-    def issue(self, name, *more):
+    def issue_certificate(self, name, *extra_args):
         subprocess.run(["openssl", "req", "-x509", "-newkey", "ec", "-nodes", "-subj", f"/CN={name}",
                         "-pkeyopt", "ec_paramgen_curve:prime256v1", "-keyout", f"{name}.key",
-                        "-out", f"{name}.pem", *more],
+                        "-out", f"{name}.pem", *extra_args],
                        cwd=self.directory, check=True, capture_output=True)
 
-    def start(self, at):
-        command = [self.programs / "counter-server", f"data{at}", "counter", self.addresses[at],
-                   ",".join(self.addresses), "--status", f"{HOST}:{self.status_ports[at]}",
-                   *certificate(NODES[at]), *(f"--member={name}" for name in NODES)]
-        self.servers[at] = subprocess.Popen(command, cwd=self.directory,
+    def start(self, index):
+        command = [self.programs / "counter-server", f"data{index}", "counter", self.addresses[index],
+                   ",".join(self.addresses), "--status", f"{HOST}:{self.status_ports[index]}",
+                   *tls_arguments(NODES[index]), *(f"--member={name}" for name in NODES)]
+        self.servers[index] = subprocess.Popen(command, cwd=self.directory,
                                             stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
 
-    def kill(self, at):
-        server = self.servers.pop(at)
+    def kill(self, index):
+        server = self.servers.pop(index)
         server.kill()
         server.wait()
 
     def client(self, program, *arguments):
         """Runs a new client until it succeeds, for at most 30 s. Returns its output."""
         command = [self.programs / program, "counter", ",".join(self.addresses),
-                   *certificate("client"), *arguments]
+                   *tls_arguments("client"), *arguments]
         deadline = time.monotonic() + 30
         while time.monotonic() < deadline:
             result = subprocess.run(command, cwd=self.directory, capture_output=True, text=True)
@@ -133,34 +133,34 @@ class Group:
                 return result.stdout.strip()
         sys.exit(f"FAIL: `{' '.join(arguments)}` failed for 30 s: {result.stderr}")
 
-    def probe(self, at):
+    def probe(self, index):
         """Returns the seconds that /livez took, or infinity if it failed."""
-        began = time.monotonic()
+        start = time.monotonic()
         try:
-            with socket.create_connection((HOST, self.status_ports[at]), timeout=3) as plain, \
+            with socket.create_connection((HOST, self.status_ports[index]), timeout=3) as plain, \
                     self.tls.wrap_socket(plain, server_hostname=HOST) as stream:
                 stream.sendall(b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n")
                 if stream.recv(1024).startswith(b"HTTP/1.1 200"):
-                    return time.monotonic() - began
+                    return time.monotonic() - start
         except OSError:
             pass
         return float("inf")
 
 
-def certificate(name):
+def tls_arguments(name):
     return ["--cert", f"{name}.pem", "--key", f"{name}.key", "--ca", "ca.pem"]
 
 
 def run_round(group):
     probes, end = [], time.monotonic() + 6
     while time.monotonic() < end:
-        probes += [group.probe(at) for at in range(3)]
+        probes += [group.probe(index) for index in range(3)]
         time.sleep(0.1)
     leader = group.addresses.index(group.client("jraft-admin", "leader"))
-    began = time.monotonic()
+    start = time.monotonic()
     group.kill(leader)
     group.client("counter-client", "add", "1")
-    failover = time.monotonic() - began
+    failover = time.monotonic() - start
     group.start(leader)
     time.sleep(2)
     print(f"/livez: {len(probes)} probes, median {statistics.median(probes) * 1000:.0f} ms, "
@@ -173,15 +173,15 @@ def main():
     with tempfile.TemporaryDirectory(prefix="jraft-flood.") as directory:
         group = Group(args, directory)
         try:
-            for at in range(3):
-                group.start(at)
+            for index in range(3):
+                group.start(index)
             group.client("counter-client", "add", "1")
             for port in group.raft_ports + group.status_ports:
                 multiprocessing.Process(target=flood, args=(port, args), daemon=True).start()
             passed = all([run_round(group) for _ in range(args.rounds)])
         finally:
-            for at in list(group.servers):
-                group.kill(at)
+            for index in list(group.servers):
+                group.kill(index)
     print("PASS" if passed else "FAIL")
     return 0 if passed else 1
 

@@ -7,7 +7,7 @@
 set -u
 cd "$(dirname "$0")/../.." || exit 2
 . tests/interop/lib.sh
-case ${1:-} in -h | --help) help_of tests/interop/counter.sh; exit ;; esac
-need_java
+case ${1:-} in -h | --help) print_help tests/interop/counter.sh; exit ;; esac
+require_java
 build_sofa 1.4.1
 main_class=demo.Counter run_sofa 1.4.1 256m "$@"

@@ -19,38 +19,39 @@
 # Requires Rust, a JDK (11 or newer) and Maven, which downloads SOFAJRaft.
 # Environment:
 #   ROUNDS (5)            minimum number of leaders to kill
-#   SECONDS_OF_LOAD (6)   duration of each leader's load in `group`
-#   INFLIGHT (64)         proposals in flight
+#   LOAD_SECONDS (6)      duration of each leader's load in `group`
+#   IN_FLIGHT (64)        proposals in flight
 #   PAYLOAD (16)          bytes per proposal
 #   STATE_MIB (32)        snapshot size
+#   TRANSFERS (8)         number of leadership transfers per group
 #   ONLY                  run only the named part
 #   TLS                   1: use mutual TLS on all connections; requires OpenSSL 3
 #
 # This test can trigger a SOFAJRaft bug. After a leader is killed under load, a Java follower may
 # stop responding for 15 s, several times in a row: AppendEntriesRequestProcessor.onClosed holds a
 # lock while it waits for a thread that needs the same lock. The script reports this and waits. It
-# is rare with the default load, and common with INFLIGHT=1024 PAYLOAD=1024. Under that load a Java
+# is rare with the default load, and common with IN_FLIGHT=1024 PAYLOAD=1024. Under that load a Java
 # follower also lags behind a Rust leader, and the run fails if it never becomes leader.
 set -u
 cd "$(dirname "$0")/../.." || exit 2
 . tests/interop/lib.sh
 case ${1:-} in
-  -h | --help) help_of tests/interop/run.sh; exit ;;
-  -*) echo "no such option: $1; see --help" >&2; exit 2 ;;
+  -h | --help) print_help tests/interop/run.sh; exit ;;
+  -*) echo "unknown option: $1; see --help" >&2; exit 2 ;;
 esac
 
 ports=(19081 19082 19083)
 peers=$(printf ',127.0.0.1:%s' "${ports[@]}"); peers=${peers:1}
 declare -A pid
-data="" keys=""
+data="" key_dir=""
 
 fail() {
-  hangs && say "a Java process hangs in a flaw of SOFAJRaft, see --help"
+  java_is_hung && log "a Java process is hung by a SOFAJRaft bug (see --help)"
   stop_all KILL
-  say "FAILED: $*; see $data"
+  log "FAILED: $*; see $data"
   exit 1
 }
-hangs() { # saves the Java stack traces; succeeds if one shows the bug described in --help
+java_is_hung() { # saves the Java stack traces; succeeds if one shows the bug described in --help
   local i
   for i in "${!pid[@]}"; do
     [ "${kinds[$i]:-}" = java ] && kill -0 "${pid[$i]}" 2>/dev/null && jstack -l "${pid[$i]}" >"$data/${ports[$i]}.stacks" 2>&1
@@ -59,12 +60,12 @@ hangs() { # saves the Java stack traces; succeeds if one shows the bug described
 }
 stop_all() { for i in "${!pid[@]}"; do kill -"$1" "${pid[$i]}" 2>/dev/null; done; wait 2>/dev/null; }
 trap 'stop_all KILL; rm -rf "$data"; exit 130' INT TERM
-trap 'rm -rf "$keys"' EXIT
+trap 'rm -rf "$key_dir"' EXIT
 
 start() { # INDEX: starts or restarts one process
   local i=$1 port=${ports[$1]} args
   args=(--group interop --self "127.0.0.1:$port" --peers "$peers" --data "$data/$port" --sync true --warmup 1
-    --seconds "$seconds" --inflight "${INFLIGHT:-64}" --payload "${PAYLOAD:-16}" --progress-ms 500 "${more[@]}")
+    --seconds "$seconds" --inflight "${IN_FLIGHT:-64}" --payload "${PAYLOAD:-16}" --progress-ms 500 "${extra_args[@]}")
   if [ "${kinds[$i]}" = java ]; then
     run_sofa "$version" 1g "${args[@]}" >>"$data/$port.out" 2>>"$data/$port.err" &
   else
@@ -74,137 +75,137 @@ start() { # INDEX: starts or restarts one process
   fi
   pid[$i]=$!
 }
-kill_one() { # INDEX DESCRIPTION
-  say "  SIGKILL for ${kinds[$1]} process $(($1 + 1)), $2"
+kill_member() { # INDEX DESCRIPTION
+  log "  killing ${kinds[$1]} process $(($1 + 1)), $2"
   kill -KILL "${pid[$1]}"
   wait "${pid[$1]}" 2>/dev/null
-  killed=$((killed | 1 << $1)) kills=$((kills + 1))
+  killed_mask=$((killed_mask | 1 << $1)) kills=$((kills + 1))
 }
 
-replaced_after() { # MILLISECONDS: prints how long after that time a Rust process became leader
+log_failover_time() { # EPOCH_MS: prints how long after that time a Rust process became leader
   local line
   line=$(grep -h ' becomes leader of term ' "$data"/*.err | sort -k 3,3 | tail -1)
-  line=$(date -d "${line:0:19}" +%s%3N) && [ "$line" -gt "$1" ] && say "  replaced after $((line - $1)) ms"
+  line=$(date -d "${line:0:19}" +%s%3N) && [ "$line" -gt "$1" ] && log "  failover time: $((line - $1)) ms"
 }
 
-named_by() { "$programs/who-leads" interop "$1" "${certificates[@]}" 2>/dev/null; } # PEERS: prints the leader that a majority of them reports
+reported_leader() { "$programs/who-leads" interop "$1" "${certificates[@]}" 2>/dev/null; } # PEERS: prints the leader that a majority of them reports
 leader() { # prints the index of the leader
-  local who i
+  local address i
   for _ in $(seq 1 300); do
     # Followers briefly still report a killed leader, so the leader must confirm it.
-    who=$(named_by "$peers") && [ "$(named_by "$who")" = "$who" ] && for i in 0 1 2; do
-      [ "$who" = "127.0.0.1:${ports[$i]}" ] && { echo "$i"; return; }
+    address=$(reported_leader "$peers") && [ "$(reported_leader "$address")" = "$address" ] && for i in 0 1 2; do
+      [ "$address" = "127.0.0.1:${ports[$i]}" ] && { echo "$i"; return; }
     done
     sleep 0.1
   done
   return 1
 }
 
-hand_over() { # INDEX: transfers leadership to that process
-  local why tries=1
+transfer_to() { # INDEX: transfers leadership to that process
+  local error attempts=1
   # A transfer times out after 1 s. With TLS, a Java process on a busy machine may need longer.
-  [ "${TLS:-0}" = 1 ] && tries=3
-  while ! why=$("$programs/move-leader" interop "$peers" "127.0.0.1:${ports[$1]}" "${certificates[@]}" 2>&1); do
-    [ $((tries -= 1)) -gt 0 ] || fail "no hand-over: $why"
-    say "  no hand-over, once more: $why"
+  [ "${TLS:-0}" = 1 ] && attempts=3
+  while ! error=$("$programs/move-leader" interop "$peers" "127.0.0.1:${ports[$1]}" "${certificates[@]}" 2>&1); do
+    [ $((attempts -= 1)) -gt 0 ] || fail "leadership transfer failed: $error"
+    log "  leadership transfer failed, retrying: $error"
     sleep 1
   done
   for _ in $(seq 1 20); do [ "$(leader)" = "$1" ] && return; sleep 0.1; done
-  fail "${kinds[$1]} process $(($1 + 1)) does not lead after the hand-over"
+  fail "${kinds[$1]} process $(($1 + 1)) is not the leader after the transfer"
 }
-group() { # KIND KIND KIND: kills and restarts processes, then compares their digests
-  kinds=("$@") data=$(new_folder group) pid=() killed=0 seconds=${SECONDS_OF_LOAD:-6} more=()
-  local led="" rounds=0 wanted=${ROUNDS:-5} i other since
-  say "SOFAJRaft $version: group of ${kinds[*]}"
+test_group() { # KIND KIND KIND: kills and restarts processes, then compares their digests
+  kinds=("$@") data=$(new_dir group) pid=() killed_mask=0 seconds=${LOAD_SECONDS:-6} extra_args=()
+  local leader_kinds="" rounds=0 min_rounds=${ROUNDS:-5} i other kill_time
+  log "SOFAJRaft $version: group of ${kinds[*]}"
   for i in 0 1 2; do start "$i"; done
-  while [ "$killed" != 7 ] || [[ $led != *java* ]] || [[ $led != *rust* ]] || [ "$rounds" -lt "$wanted" ]; do
-    [ $((rounds += 1)) -le $((wanted + 10)) ] || fail "after $rounds rounds only these have led: $led"
-    for i in 0 1 2; do kill -0 "${pid[$i]}" 2>/dev/null || start "$i"; done # Each exits after two minutes.
+  while [ "$killed_mask" != 7 ] || [[ $leader_kinds != *java* ]] || [[ $leader_kinds != *rust* ]] || [ "$rounds" -lt "$min_rounds" ]; do
+    [ $((rounds += 1)) -le $((min_rounds + 10)) ] || fail "leaders after $rounds rounds were only: $leader_kinds"
+    for i in 0 1 2; do kill -0 "${pid[$i]}" 2>/dev/null || start "$i"; done # each process exits after two minutes
     i=$(leader) || fail "no leader within 30 s"
-    if [ "$rounds" -gt "$wanted" ] && [[ $led${kinds[$i]} != *java* ]]; then
+    if [ "$rounds" -gt "$min_rounds" ] && [[ $leader_kinds${kinds[$i]} != *java* ]]; then
       # Rust nodes campaign sooner, so a single Java process rarely wins an election.
       for i in 0 1 2; do [ "${kinds[$i]}" = java ] && break; done
-      hand_over "$i"
+      transfer_to "$i"
     fi
-    say "  ${kinds[$i]} process $((i + 1)) leads"
-    led+=" ${kinds[$i]}"
+    log "  ${kinds[$i]} process $((i + 1)) is the leader"
+    leader_kinds+=" ${kinds[$i]}"
     sleep 3
-    # Kill processes that have not become leader while they are followers, under load.
+    # From round 3 on, also kill a follower that has not been killed yet.
     for other in 0 1 2; do
-      if [ "$other" != "$i" ] && [ $((killed >> other & 1)) = 0 ] && [ "$rounds" -ge 3 ]; then
-        kill_one "$other" "a follower"; start "$other"; sleep 3; break
+      if [ "$other" != "$i" ] && [ $((killed_mask >> other & 1)) = 0 ] && [ "$rounds" -ge 3 ]; then
+        kill_member "$other" "a follower"; start "$other"; sleep 3; break
       fi
     done
-    since=$(date +%s%3N)
-    kill_one "$i" "the leader"
-    sleep 1; replaced_after "$since"; start "$i"
+    kill_time=$(date +%s%3N)
+    kill_member "$i" "the leader"
+    sleep 1; log_failover_time "$kill_time"; start "$i"
   done
   i=$(leader) || fail "no leader within 30 s at the end"
-  say "  ${kinds[$i]} process $((i + 1)) leads at the end; waiting until its load is over"
-  wait_for_rest
+  log "  ${kinds[$i]} process $((i + 1)) is the final leader; waiting for its load to finish"
+  wait_for_convergence
   stop_all TERM
-  compare
+  compare_digests
 }
 
-snapshots() { # KIND KIND KIND: the third process needs entries that the others have compacted
-  kinds=("$@") data=$(new_folder snapshots) pid=() killed=0 seconds=45
-  more=(--snapshot-secs 5 --state-mib "${STATE_MIB:-32}")
-  local i missed loaded=0
-  say "SOFAJRaft $version: a ${kinds[2]} follower installs the snapshot of a ${kinds[0]} leader"
+test_snapshots() { # KIND KIND KIND: the third process needs entries that the others have compacted
+  kinds=("$@") data=$(new_dir snapshots) pid=() killed_mask=0 seconds=45
+  extra_args=(--snapshot-secs 5 --state-mib "${STATE_MIB:-32}")
+  local i applied_at_kill snapshot_index=0
+  log "SOFAJRaft $version: a ${kinds[2]} follower installs the snapshot of a ${kinds[0]} leader"
   for i in 0 1 2; do start "$i"; done
   leader >/dev/null || fail "no leader within 30 s"
   for _ in $(seq 1 60); do
     sleep 0.5
-    missed=$(applied 2)
-    [ "${missed:-0}" -gt 0 ] && break
+    applied_at_kill=$(applied 2)
+    [ "${applied_at_kill:-0}" -gt 0 ] && break
   done
-  kill_one 2 "to be down for 20 s"
+  kill_member 2 "which stays down for 20 s"
   # If it was the leader, two recently started 1.3 members may take many seconds to elect a new one.
   # Snapshots resume only after that.
   leader >/dev/null || fail "no leader within 30 s"
   sleep 20
   i=$(leader) || fail "no leader within 30 s"
-  say "  it has applied $missed entries, ${kinds[$i]} process $((i + 1)) leads with $(applied "$i")"
+  log "  applied entries: $applied_at_kill on the follower, $(applied "$i") on the leader, ${kinds[$i]} process $((i + 1))"
   start 2
   for _ in $(seq 1 60); do
     sleep 0.5
-    loaded=$(last_snapshot 2)
-    [ "$loaded" -gt "$missed" ] && break
+    snapshot_index=$(last_snapshot 2)
+    [ "$snapshot_index" -gt "$applied_at_kill" ] && break
   done
-  [ "$loaded" -gt "$missed" ] || fail "no snapshot was installed within 30 s"
-  say "  installed a snapshot with $loaded entries, $(applied "$i") are applied; waiting until the load is over"
-  wait_for_rest
+  [ "$snapshot_index" -gt "$applied_at_kill" ] || fail "no snapshot was installed within 30 s"
+  log "  installed a snapshot with $snapshot_index entries (leader: $(applied "$i")); waiting for the load to finish"
+  wait_for_convergence
   # A Java leader may compact entries that its follower still needs.
-  [ "${kinds[$i]}" = java ] || [ "$(last_snapshot 2)" = "$loaded" ] || fail "it needed more than one snapshot"
+  [ "${kinds[$i]}" = java ] || [ "$(last_snapshot 2)" = "$snapshot_index" ] || fail "the follower needed more than one snapshot"
   stop_all TERM
-  compare
+  compare_digests
 }
-transfers() { # KIND KIND KIND: transfers leadership between the implementations
-  kinds=("$@") data=$(new_folder transfers) pid=() killed=0 seconds=20 more=()
-  local i to round
-  say "SOFAJRaft $version: planned hand-overs in a group of ${kinds[*]}"
+test_transfers() { # KIND KIND KIND: transfers leadership between the implementations
+  kinds=("$@") data=$(new_dir transfers) pid=() killed_mask=0 seconds=20 extra_args=()
+  local i successor
+  log "SOFAJRaft $version: leadership transfers in a group of ${kinds[*]}"
   for i in 0 1 2; do start "$i"; done
-  for round in $(seq 1 "${HAND_OVERS:-8}"); do
+  for _ in $(seq 1 "${TRANSFERS:-8}"); do
     i=$(leader) || fail "no leader within 30 s"
-    for to in 2 1 0; do [ "${kinds[$to]}" != "${kinds[$i]}" ] && break; done
-    all_read "${kinds[$i]}"
-    hand_over "$to"
-    say "  ${kinds[$i]} process $((i + 1)) handed over to ${kinds[$to]} process $((to + 1))"
+    for successor in 2 1 0; do [ "${kinds[$successor]}" != "${kinds[$i]}" ] && break; done
+    check_reads "${kinds[$i]}"
+    transfer_to "$successor"
+    log "  ${kinds[$i]} process $((i + 1)) transferred leadership to ${kinds[$successor]} process $((successor + 1))"
   done
-  wait_for_rest
+  wait_for_convergence
   stop_all TERM
-  compare
+  compare_digests
 }
-commands() { # changes the membership of a Rust group with Java's CliService
-  data=$(new_folder commands) pid=()
-  local i all=("${ports[@]}" 19084 19085) self
-  say "SOFAJRaft $version: its CliService administers a group of ours"
-  for i in "${!all[@]}"; do
-    self=127.0.0.1:${all[$i]}
+test_commands() { # changes the membership of a Rust group with Java's CliService
+  data=$(new_dir commands) pid=()
+  local i all_ports=("${ports[@]}" 19084 19085) self
+  log "SOFAJRaft $version: CliService administers a Rust group"
+  for i in "${!all_ports[@]}"; do
+    self=127.0.0.1:${all_ports[$i]}
     "$programs/counter-server" "$data/$i" commands "$self" "$([ "$i" -lt 3 ] && echo "$peers" || echo -)" "${certificates[@]}" >"$data/$i.out" 2>&1 &
     pid[$i]=$!
   done
-  for i in "${!all[@]}"; do
+  for i in "${!all_ports[@]}"; do
     for _ in $(seq 1 100); do grep -q ^ready "$data/$i.out" 2>/dev/null && break; sleep 0.1; done
   done
   main_class=jraft.bench.CliCheck run_sofa "$version" 256m commands "$peers" 127.0.0.1:19084 127.0.0.1:19085 >"$data/cli.out" 2>"$data/cli.err" &
@@ -213,7 +214,7 @@ commands() { # changes the membership of a Rust group with Java's CliService
   stop_all TERM
   rm -rf "$data"
 }
-all_read() { # LEADER_KIND: checks that every process completes reads
+check_reads() { # LEADER_KIND: checks that every process completes reads
   local i before after
   before=$(for i in 0 1 2; do reads "$i"; done)
   for _ in $(seq 1 20); do
@@ -221,52 +222,52 @@ all_read() { # LEADER_KIND: checks that every process completes reads
     after=$(for i in 0 1 2; do reads "$i"; done)
     paste -d' ' <(echo "$before") <(echo "$after") | awk '$2 <= $1 { exit 1 }' && return
   done
-  fail "a $1 leader answers no reads: counts before" $before "and after" $after
+  fail "reads stall under a $1 leader; read counts before:" $before "after:" $after
 }
-reads() { grep -o ' reads: [0-9]*' "$data/${ports[$1]}.err" | tail -1 | grep -oE '[0-9]+$' || echo 0; } # INDEX
-applied() { grep -o ' applied: [0-9]*' "$data/${ports[$1]}.err" | tail -1 | cut -d: -f2 | tr -d ' '; } # INDEX
+reads() { grep -o ' reads: [0-9]*' "$data/${ports[$1]}.err" | tail -1 | grep -oE '[0-9]+$' || echo 0; } # INDEX: prints its latest count
+applied() { grep -o ' applied: [0-9]*' "$data/${ports[$1]}.err" | tail -1 | cut -d: -f2 | tr -d ' '; } # INDEX: prints its latest count
 last_snapshot() { # INDEX: prints the approximate index of its last loaded snapshot, or 0
   grep -oE '(snapshot loaded: |installed snapshot; last=LogId .index=)[0-9]+' "$data/${ports[$1]}.err" | tail -1 | grep -oE '[0-9]+$' || echo 0
 }
 
-wait_for_rest() { # waits until all three have the same applied count, and it is stable
-  local start=$SECONDS i now="" before=none
-  while [ "$now" != "$before" ] || [ "$(sort -u <<<"$now" | wc -l)" != 1 ]; do
-    [ $((SECONDS - start)) -lt 100 ] || fail "after 100 s some have applied more than others:" $now
-    hangs && say "  a Java process hangs in a flaw of SOFAJRaft, see --help; waiting for it"
+wait_for_convergence() { # waits until all three have the same applied count, and it is stable
+  local start=$SECONDS i counts="" before=none
+  while [ "$counts" != "$before" ] || [ "$(sort -u <<<"$counts" | wc -l)" != 1 ]; do
+    [ $((SECONDS - start)) -lt 100 ] || fail "applied counts still differ after 100 s:" $counts
+    java_is_hung && log "  a Java process is hung by a SOFAJRaft bug (see --help); waiting for it"
     sleep 3
-    before=$now
-    now=$(for i in 0 1 2; do applied "$i"; done)
+    before=$counts
+    counts=$(for i in 0 1 2; do applied "$i"; done)
   done
 }
 
-compare() { # compares the final digests of the three processes
+compare_digests() { # compares the final digests of the three processes
   local states
   states=$(for port in "${ports[@]}"; do grep digest "$data/$port.out" | tail -1 | grep -o '"applied.*'; done)
   sed 's/^/            /' <<<"$states" >&2
   [ "$(wc -l <<<"$states")" = 3 ] && [ "$(sort -u <<<"$states" | wc -l)" = 1 ] || fail "the digests differ"
-  grep -hE 'panic|log divergence:|conflicts with its committed entries' "$data"/*.err && fail "a process found a broken rule"
-  say "  equal on all; ops/s under load: $(grep -ho '"peer":"[a-z-]*","ops_per_s":[0-9]*' "$data"/*.out | tr -d '"' | sed 's/peer://; s/,ops_per_s:/ /' | paste -sd';')"
+  grep -hE 'panic|log divergence:|conflicts with its committed entries' "$data"/*.err && fail "a process reported a panic or a log divergence"
+  log "  digests are equal; ops/s under load: $(grep -ho '"peer":"[a-z-]*","ops_per_s":[0-9]*' "$data"/*.out | tr -d '"' | sed 's/peer://; s/,ops_per_s:/ /' | paste -sd';')"
   rm -rf "$data"
 }
 
 case ${ONLY:-group} in
   group | snapshots | transfers | commands) ;;
-  *) echo "ONLY=$ONLY: there is no such part; see --help" >&2; exit 2 ;;
+  *) echo "ONLY=$ONLY: unknown part; see --help" >&2; exit 2 ;;
 esac
 versions=("$@"); [ $# -gt 0 ] || versions=(1.4.1 1.3.14)
-need_java
-build_ours --with-tools
+require_java
+build_rust --with-tools
 for version in "${versions[@]}"; do build_sofa "$version"; done
-if [ "${TLS:-0}" = 1 ]; then keys=$(new_folder keys); make_certificates "$keys"; fi
+if [ "${TLS:-0}" = 1 ]; then key_dir=$(new_dir keys); make_certificates "$key_dir"; fi
 kills=0 groups=0
 for version in "${versions[@]}"; do
-  if [ "${ONLY:-commands}" = commands ]; then commands; fi
+  if [ "${ONLY:-commands}" = commands ]; then test_commands; fi
   for part in group snapshots transfers; do
     [ "${ONLY:-$part}" = "$part" ] || continue
-    $part java java rust
-    $part rust rust java
+    "test_$part" java java rust
+    "test_$part" rust rust java
     groups=$((groups + 2))
   done
 done
-say "all groups agree: ${#versions[@]} versions of SOFAJRaft, $groups groups, $kills processes killed"
+log "PASS: ${#versions[@]} versions of SOFAJRaft, $groups groups, $kills processes killed"

@@ -24,102 +24,102 @@ cd "$(dirname "$0")/../.." || exit 2
 
 address=10.99.0.1
 members=$address:9091,$address:9092,$address:9093
-built=$target/interop/seata
-declare -A pid name=([1]="Seata server 1" [2]="Seata server 2" [3]="our process")
+build_dir=$target/interop/seata
+declare -A pid name=([1]="Seata server 1" [2]="Seata server 2" [3]="the Rust process")
 
-outside() { # COUNT: builds, runs `inside` in a new namespace, and cleans up
-  local namespace=(unshare --net --pid --fork --kill-child) work status
-  need unshare "namespaces" util-linux; need ip "the tool ip" iproute2; need_java
+run_in_namespace() { # COUNT: builds, runs `run_steps` in a new namespace, and cleans up
+  local namespace=(unshare --net --pid --fork --kill-child) work_dir status
+  require unshare "namespaces" util-linux; require ip iproute2 iproute2; require_java
   [ "$(id -u)" = 0 ] || namespace+=(--map-root-user)
-  "${namespace[@]}" true || { echo "not tested: no right to make a network namespace; try it as root" >&2; exit 2; }
-  build_ours --with-tools
-  maven tests/interop/seata "$built"
-  work=$(new_folder seata-run)
+  "${namespace[@]}" true || { echo "not tested: not permitted to create a network namespace; run as root" >&2; exit 2; }
+  build_rust --with-tools
+  build_maven tests/interop/seata "$build_dir"
+  work_dir=$(new_dir seata-run)
   # When the namespace's first process exits, the kernel kills the others. With setsid, Ctrl-C
   # reaches only this script, which then kills that process.
-  setsid "${namespace[@]}" tests/interop/seata.sh --inside "$work" "$1" &
+  setsid "${namespace[@]}" tests/interop/seata.sh --inside "$work_dir" "$1" &
   trap 'kill -KILL $!' INT TERM
   wait $!
   status=$?
-  if [ "$status" = 1 ]; then say "the logs are in $work"; else until rm -rf "$work" 2>/dev/null; do sleep 0.1; done; fi
+  if [ "$status" = 1 ]; then log "the logs are in $work_dir"; else until rm -rf "$work_dir" 2>/dev/null; do sleep 0.1; done; fi
   exit "$status"
 }
 
 start() { # MEMBER: starts or restarts it; 1 and 2 are Seata servers, 3 is the Rust process
-  mkdir -p "$work/$1"
+  mkdir -p "$work_dir/$1"
   if [ "$1" = 3 ]; then
     # Generates no load, and almost never campaigns: Seata's clients need a Seata server as leader.
-    "$programs/jraft-bench" --group default --self "$address:9093" --peers "$members" --data "$work/3/data" --sync true \
-      --seconds 0 --warmup 3600 --set max_election_delay_ms=3600000 >>"$work/3/out" 2>&1 &
+    "$programs/jraft-bench" --group default --self "$address:9093" --peers "$members" --data "$work_dir/3/data" --sync true \
+      --seconds 0 --warmup 3600 --set max_election_delay_ms=3600000 >>"$work_dir/3/out" 2>&1 &
   else
     java -Xmx512m -XX:-UsePerfData -Dserver.raftPort="909$1" -Dhttp.port="709$1" -Dservice.port="809$1" \
-      -Dmembers="$members" -Ddata="$work/$1" -Dspring.config.location=tests/interop/seata/application.yml \
-      -cp "$built/lib/*" io.seata.server.ServerApplication -p "809$1" >>"$work/$1/out" 2>&1 &
+      -Dmembers="$members" -Ddata="$work_dir/$1" -Dspring.config.location=tests/interop/seata/application.yml \
+      -cp "$build_dir/lib/*" io.seata.server.ServerApplication -p "809$1" >>"$work_dir/$1/out" 2>&1 &
   fi
   pid[$1]=$!
 }
-kill_one() { # MEMBER
-  say "SIGKILL for ${name[$1]}"
+kill_member() { # MEMBER
+  log "killing ${name[$1]}"
   kill -KILL "${pid[$1]}"; wait "${pid[$1]}" 2>/dev/null
   unset "pid[$1]"
 }
-fail() { say "FAIL: $*"; exit 1; }
+fail() { log "FAIL: $*"; exit 1; }
 
-find_leader() { # waits until all live members agree on a leader that serves clients; sets `leads`
-  local end=$((SECONDS + 120)) named i
-  while [ $SECONDS -lt $end ]; do
-    for i in "${!pid[@]}"; do kill -0 "${pid[$i]}" 2>/dev/null || fail "${name[$i]} has ended: $(tail -n 1 "$work/$i/out")"; done
-    named=$(for i in "${!pid[@]}"; do "$programs/who-leads" default "$address:909$i" 2>/dev/null || echo nobody; done | sort -u)
-    [[ $named = "$address":909[12] ]] && leads=${named##*:909} && (: >"/dev/tcp/$address/809$leads") 2>/dev/null && return
+find_leader() { # waits until all live members agree on a leader that serves clients; sets `leader`
+  local deadline=$((SECONDS + 120)) reported i
+  while [ $SECONDS -lt $deadline ]; do
+    for i in "${!pid[@]}"; do kill -0 "${pid[$i]}" 2>/dev/null || fail "${name[$i]} has exited: $(tail -n 1 "$work_dir/$i/out")"; done
+    reported=$(for i in "${!pid[@]}"; do "$programs/who-leads" default "$address:909$i" 2>/dev/null || echo none; done | sort -u)
+    [[ $reported = "$address":909[12] ]] && leader=${reported##*:909} && (: >"/dev/tcp/$address/809$leader") 2>/dev/null && return
     sleep 0.2
   done
-  fail "no Seata server has come to lead within 120 s"
+  fail "no Seata server became leader within 120 s"
 }
-transact() { # COUNT TIMEOUT_SECONDS: runs a client against the leader; sets `committed`
+run_transactions() { # COUNT TIMEOUT_SECONDS: runs a client against the leader; sets `committed`
   # Leave out the server's Spring classes, or the client would read its settings from Spring.
   committed=$(java -XX:-UsePerfData -Dregistry.type=file -Dconfig.type=file -Dconfig.file.name=none \
-    -Dservice.vgroupMapping.default_tx_group=default -Dservice.default.grouplist="$address:809$leads" \
-    -Dtransport.rpcTmRequestTimeout=5000 -cp "$built/classes:$(printf '%s\n' "$built"/lib/*.jar | grep -v spring-autoconfigure | paste -sd:)" \
-    jraft.seata.Transactions "$1" "$2" 2>&1 | tee -a "$work/client" | sed -n 's/^committed //p')
+    -Dservice.vgroupMapping.default_tx_group=default -Dservice.default.grouplist="$address:809$leader" \
+    -Dtransport.rpcTmRequestTimeout=5000 -cp "$build_dir/classes:$(printf '%s\n' "$build_dir"/lib/*.jar | grep -v spring-autoconfigure | paste -sd:)" \
+    jraft.seata.Transactions "$1" "$2" 2>&1 | tee -a "$work_dir/client" | sed -n 's/^committed //p')
 }
-step() { # COUNT DESCRIPTION: checks that all transactions commit
+check_commits() { # COUNT DESCRIPTION: checks that all transactions commit
   find_leader
-  transact "$1" 60
-  say "$2; ${name[$leads]} leads: ${committed:-0} of $1 transactions committed"
+  run_transactions "$1" 60
+  log "$2; leader: ${name[$leader]}; ${committed:-0} of $1 transactions committed"
   [ "$committed" = "$1" ] || fail "a transaction was not committed"
 }
 
-inside() { # COUNT
+run_steps() { # COUNT: runs the five steps
   local follower applied
   ip link set lo up && ip addr add "$address/32" dev lo || exit 2
-  say "starting two Seata servers and our process"
+  log "starting two Seata servers and the Rust process"
   for i in 1 2 3; do start "$i"; done
-  step "$1" "1. all three run"
+  check_commits "$1" "1. all members up"
 
-  follower=$((3 - leads))
-  kill_one "$follower"
-  step "$1" "2. without ${name[$follower]}"
+  follower=$((3 - leader))
+  kill_member "$follower"
+  check_commits "$1" "2. without ${name[$follower]}"
 
-  kill_one 3
-  transact 1 15
-  say "3. without both: ${committed:-0} transactions committed in 15 s"
-  [ "$committed" = 0 ] || fail "transactions are committed without our process: it proves nothing"
+  kill_member 3
+  run_transactions 1 15
+  log "3. without a quorum: ${committed:-0} transactions committed in 15 s"
+  [ "$committed" = 0 ] || fail "transactions committed without the Rust process, so it is not needed for the quorum"
 
-  say "starting ${name[$follower]} and our process again"
+  log "restarting ${name[$follower]} and the Rust process"
   start "$follower"; start 3
-  step "$1" "4. all three run again"
+  check_commits "$1" "4. all members restored"
 
-  kill_one "$leads"
-  step "$1" "5. without the server that led"
+  kill_member "$leader"
+  check_commits "$1" "5. without the old leader"
 
   kill -TERM "${pid[3]}"; wait "${pid[3]}"
-  applied=$(grep -o '"applied":[0-9]*' "$work/3/out" | tail -1 | cut -d: -f2)
-  say "PASS: $((4 * $1)) of $((4 * $1)) transactions committed, none without our process, which has applied $applied entries of Seata's log"
+  applied=$(grep -o '"applied":[0-9]*' "$work_dir/3/out" | tail -1 | cut -d: -f2)
+  log "PASS: $((4 * $1)) of $((4 * $1)) transactions committed, none without the Rust process, which has applied $applied entries of Seata's log"
 }
 
 case ${1:-300} in
-  -h | --help) help_of tests/interop/seata.sh ;;
-  --inside) work=$2; inside "$3" ;;
-  0* | *[!0-9]*) echo "not a number of transactions: $1; see --help" >&2; exit 2 ;;
-  *) outside "${1:-300}" ;;
+  -h | --help) print_help tests/interop/seata.sh ;;
+  --inside) work_dir=$2; run_steps "$3" ;;
+  0* | *[!0-9]*) echo "invalid number of transactions: $1; see --help" >&2; exit 2 ;;
+  *) run_in_namespace "${1:-300}" ;;
 esac

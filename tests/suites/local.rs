@@ -81,7 +81,7 @@ fn a_restart_keeps_the_value() {
     server.signal("-TERM");
     let (status, printed) = server.end();
     assert_eq!(status, Some(0), "{printed}");
-    assert!(printed.contains("ending: SIGTERM"), "{printed}");
+    assert!(printed.contains("exiting: SIGTERM"), "{printed}");
     let _server = start();
     assert_eq!(ask(&me, &["get"]), "7");
 }

@@ -9,7 +9,7 @@ const PAGES: [(&str, &str); 2] =
     [("README.md", "docs/README.zh.md"), ("docs/sofajraft.md", "docs/sofajraft.zh.md")];
 /// The page with the Java/Rust comparison table. The two programs below contain its lines.
 const TABLE: &str = "docs/sofajraft.md";
-const JAVA: &str = include_str!("../interop/java/src/main/java/demo/Lines.java");
+const JAVA: &str = include_str!("../interop/java/src/main/java/demo/Snippets.java");
 const RUST: &str = "jraft-core/tests/beside_java.rs";
 const MIN_TABLE_ROWS: usize = 12;
 

@@ -1,47 +1,47 @@
 # Stalls a member's disk, so that writes neither complete nor fail.
 #
-#   hung-disk [leader | follower | everyone]      default: all three, in turn
+#   hung-disk [leader | follower | all]      default: each case in turn
 #
 # Keeps 256 proposals of 4 KiB in flight, and blocks writes with fsfreeze. Passes if:
 # - leader (frozen for 15 s): another member becomes leader and commits within 5 s.
 # - follower (15 s): no leader steps down, and every pause in commits is shorter than 1 s.
-# - everyone (2 s): no leader steps down.
+# - all (2 s): no leader steps down.
 # - `jraft-admin why` reports `disk_hung` in the first case, and no leader change in the others.
 # - All members end with the same entries.
 
-hung_disk() { # leader | follower | everyone
-  local i victims victim lead frozen clock took=never lost stall before
+hung_disk() { # leader | follower | all
+  local i victims victim old_leader freeze_time start_time elapsed=never step_downs stall baseline
   begin_case "$1"
-  one_host
-  for i in 1 2 3; do own_disk "$i" 12G; done
+  set_up_one_host
+  for i in 1 2 3; do mount_disk "$i" 12G; done
   start_bench --warmup 1 --seconds 20 --inflight 256 --payload 4096
-  within 10 commits "$(leader)" || abort "nothing was committed before the fault"
-  clock=$(date +%T.%3N)
+  retry_for 10 has_committed "$(leader)" || abort "nothing was committed before the fault"
+  start_time=$(date +%T.%3N)
   sleep 3
-  lead=$(leader) before=$(longest_stall "$clock")
-  case $1 in leader) victims=$lead ;; follower) victims=$((lead % 3 + 1)) ;; everyone) victims="1 2 3" ;; esac
-  say "  member $lead leads; freezing the disk of $victims"
-  frozen=$EPOCHREALTIME clock=$(date +%T.%3N)
+  old_leader=$(leader) baseline=$(longest_stall "$start_time")
+  case $1 in leader) victims=$old_leader ;; follower) victims=$((old_leader % 3 + 1)) ;; all) victims="1 2 3" ;; esac
+  log "  member $old_leader is the leader; freezing the disk of $victims"
+  freeze_time=$EPOCHREALTIME start_time=$(date +%T.%3N)
   for victim in $victims; do freeze "$victim"; done
-  if [ "$1" = everyone ]; then
+  if [ "$1" = all ]; then
     sleep 2
   else
-    [ "$1" = leader ] && within 15 another_commits "$lead" && took=$(since "$frozen")
-    sleep "$(calc "15 > $(since "$frozen") ? 15 - $(since "$frozen") : 0" 1)"
+    [ "$1" = leader ] && retry_for 15 new_leader_has_committed "$old_leader" && elapsed=$(seconds_since "$freeze_time")
+    sleep "$(calc "15 > $(seconds_since "$freeze_time") ? 15 - $(seconds_since "$freeze_time") : 0" 1)"
   fi
-  lost=$(lost_leads) stall=$(longest_stall "$clock")
+  step_downs=$(count_step_downs) stall=$(longest_stall "$start_time")
   for victim in $victims; do thaw "$victim"; done
-  [ "$1" = leader ] && say "  another member commits after: $took s"
-  say "  longest pause of commits $stall s, $before s before the fault; $lost leaders stepped down"
+  [ "$1" = leader ] && log "  failover time: $elapsed s"
+  log "  longest pause in commits: $stall s ($baseline s before the fault); $step_downs leaders stepped down"
   case $1 in
-    leader) demand "another member commits within 5 s" "\"$took\" != \"never\" && $took + 0 <= 5" ;;
-    follower) demand "commits never pause for a second" "$stall < 1" ;;&
-    follower | everyone) demand "no leader steps down" "$lost == 0" ;;
+    leader) check "another member commits within 5 s" "\"$elapsed\" != \"never\" && $elapsed + 0 <= 5" ;;
+    follower) check "every pause in commits is shorter than 1 s" "$stall < 1" ;;&
+    follower | all) check "no leader steps down" "$step_downs == 0" ;;
   esac
-  case $1 in leader) explained bench disk_hung ;; *) explained bench none ;; esac
-  caught_up
+  case $1 in leader) check_cause bench disk_hung ;; *) check_cause bench none ;; esac
+  check_same_entries
 }
-another_commits() { local now; now=$(leader) && [ "$now" != "$1" ] && commits "$now"; }
+new_leader_has_committed() { local new_leader; new_leader=$(leader) && [ "$new_leader" != "$1" ] && has_committed "$new_leader"; }
 
-[ $# -gt 0 ] || set -- leader follower everyone
+[ $# -gt 0 ] || set -- leader follower all
 for case in "$@"; do hung_disk "$case"; done

@@ -4,8 +4,8 @@
 # leader catches up within 15 s, no acknowledged write is lost, no write is applied twice, and
 # `jraft-admin why` reports `killed`.
 
-harm() { kill -KILL "${pid[$1]}"; wait "${pid[$1]}" 2>/dev/null; }
-heal() { start_server "$1"; }
-begin_case "SIGKILL for the leader"
-one_host
-fail_over killed
+inject_fault() { kill -KILL "${pid[$1]}"; wait "${pid[$1]}" 2>/dev/null; }
+remove_fault() { start_server "$1"; }
+begin_case "killed leader"
+set_up_one_host
+run_failover killed

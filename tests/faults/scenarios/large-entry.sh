@@ -7,11 +7,11 @@
 
 rate=${1:-100mbit} bytes=${2:-33554432}
 begin_case "$bytes bytes over $rate"
-one_host
-slow "$clients_in" lo "$rate"
+set_up_one_host
+limit_rate "$client_ns" lo "$rate"
 start_bench --warmup 0 --seconds 40 --inflight 1 --payload "$bytes"
 sleep 41
-committed=$(applied) lost=$(lost_leads) carries=$(calc "40 * $(bits "$rate") / 8 / 2 / $bytes" 1)
-say "  $committed committed of $carries that the link carries in 40 s, $lost leaders stepped down"
-demand "at least 80 % of what the link carries is committed" "$committed > 0 && $committed >= int(0.8 * $carries)"
-demand "no leader steps down" "$lost == 0"
+committed=$(applied) step_downs=$(count_step_downs) capacity=$(calc "40 * $(bits_per_second "$rate") / 8 / 2 / $bytes" 1)
+log "  $committed entries committed in 40 s (link capacity: $capacity); $step_downs leaders stepped down"
+check "throughput reaches 80% of the link's capacity" "$committed > 0 && $committed >= int(0.8 * $capacity)"
+check "no leader steps down" "$step_downs == 0"

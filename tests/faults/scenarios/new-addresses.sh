@@ -10,72 +10,72 @@
 
 declare -A address
 
-inside() { ip netns exec "$@"; } # also uses the namespace's hosts file
-tell_names() { # writes the current addresses to every namespace's hosts file
+in_namespace() { ip netns exec "$@"; } # also uses the namespace's hosts file
+write_hosts_files() { # writes the current addresses to every namespace's hosts file
   local name i
-  for name in "$clients_in" "${ns[@]}"; do
+  for name in "$client_ns" "${ns[@]}"; do
     mkdir -p "/etc/netns/$name"
     # Overwrite in place: running processes would not see a replaced file.
     { echo "127.0.0.1 localhost"; for i in 1 2 3; do echo "${address[$i]} member-$i"; done; } >"/etc/netns/$name/hosts"
   done
 }
-vanish() { # MEMBER: kills it without sending FIN or RST to its peers
-  inside "${ns[$1]}" ip addr flush dev eth0
+kill_host() { # MEMBER: kills it without sending FIN or RST to its peers
+  in_namespace "${ns[$1]}" ip addr flush dev eth0
   kill -KILL "${pid[$1]}"
   wait "${pid[$1]}" 2>/dev/null
 }
-appear() { # MEMBER ADDRESS
+restart_at() { # MEMBER ADDRESS: restarts the member at a new IP address
   local name
   address[$1]=$2
-  inside "${ns[$1]}" ip addr add "$2/24" dev eth0
-  tell_names
-  # Stands in for the gratuitous ARP that a real host would send.
-  for name in "$clients_in" "${ns[@]}"; do inside "$name" ip neigh flush all; done
+  in_namespace "${ns[$1]}" ip addr add "$2/24" dev eth0
+  write_hosts_files
+  # Replaces the gratuitous ARP that a real host would send.
+  for name in "$client_ns" "${ns[@]}"; do in_namespace "$name" ip neigh flush all; done
   start_server "$1"
 }
-acknowledged() { # PEERS: checks that one of them acknowledges a write within 5 s
-  local start=$EPOCHREALTIME took=never
-  within 10 add "$1" 500 && took=$(since "$start")
-  say "  an addition is acknowledged after: $took s"
-  demand "a member acknowledges within 5 s" "\"$took\" != \"never\" && $took + 0 <= 5"
+check_write() { # PEERS: checks that one of them acknowledges a write within 5 s
+  local start=$EPOCHREALTIME elapsed=never
+  retry_for 10 add "$1" 500 && elapsed=$(seconds_since "$start")
+  log "  time to an acknowledged write: $elapsed s"
+  check "a write is acknowledged within 5 s" "\"$elapsed\" != \"never\" && $elapsed + 0 <= 5"
 }
-catches_up() { # MEMBER
-  local start=$EPOCHREALTIME took=never target
+check_catch_up() { # MEMBER: checks that it catches up within 15 s
+  local start=$EPOCHREALTIME elapsed=never target
   target=$(client "$peers" get)
-  within 15 has_value "$1" "${target:-1}" && took=$(since "$start")
-  say "  member $1 at ${address[$1]} has caught up after: $took s"
-  demand "it catches up within 15 s" "\"$took\" != \"never\""
+  retry_for 15 has_value "$1" "${target:-1}" && elapsed=$(seconds_since "$start")
+  log "  catch-up time of member $1 at ${address[$1]}: $elapsed s"
+  check "member $1 catches up within 15 s" "\"$elapsed\" != \"never\""
 }
 
 begin_case "new addresses"
-three_hosts
+set_up_three_hosts
 for i in 1 2 3; do address[$i]=10.77.0.$i host[$i]=member-$i:9080; done
 peers=${host[1]},${host[2]},${host[3]}
-tell_names
+write_hosts_files
 start_counter
-load 32 40 & loader=$!
+run_load 32 40 & load_pid=$!
 sleep 2
 
 for i in 1 2 3; do
   others=$(tr , '\n' <<<"$peers" | grep -vF "${host[$i]}" | paste -sd,)
-  stayed=("${pid[@]}")
-  lead=$(leader)
-  say "  member $i vanishes; member $lead leads"
-  vanish "$i"
-  acknowledged "$others"
-  [ "$lead" != "$i" ] || explained counter unresponsive
+  old_pids=("${pid[@]}")
+  old_leader=$(leader)
+  log "  killing the host of member $i; member $old_leader is the leader"
+  kill_host "$i"
+  check_write "$others"
+  [ "$old_leader" != "$i" ] || check_cause counter unresponsive
   sleep 2
-  appear "$i" "10.77.0.1$i"
-  catches_up "$i"
-  alive=$(for one in "${stayed[@]}"; do kill -0 "$one" 2>/dev/null && echo "$one"; done | wc -l)
-  demand "the other two need no restart" "$alive == 2"
+  restart_at "$i" "10.77.0.1$i"
+  check_catch_up "$i"
+  alive=$(for old_pid in "${old_pids[@]}"; do kill -0 "$old_pid" 2>/dev/null && echo "$old_pid"; done | wc -l)
+  check "the other two members need no restart" "$alive == 2"
 done
 
-say "  all vanish, and exchange their addresses"
-for i in 1 2 3; do vanish "$i"; done
-for i in 1 2 3; do appear "$i" "10.77.0.1$((i % 3 + 1))"; done
-acknowledged "$peers"
-for i in 1 2 3; do catches_up "$i"; done
-wait "$loader"
+log "  killing all hosts, and restarting them with swapped addresses"
+for i in 1 2 3; do kill_host "$i"; done
+for i in 1 2 3; do restart_at "$i" "10.77.0.1$((i % 3 + 1))"; done
+check_write "$peers"
+for i in 1 2 3; do check_catch_up "$i"; done
+wait "$load_pid"
 count_load
-promises_are_kept
+check_counter

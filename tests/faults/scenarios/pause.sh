@@ -4,8 +4,8 @@
 # leader catches up within 15 s, no acknowledged write is lost, no write is applied twice, and
 # `jraft-admin why` reports `paused`.
 
-harm() { kill -STOP "${pid[$1]}"; }
-heal() { kill -CONT "${pid[$1]}"; }
-begin_case "SIGSTOP for the leader"
-one_host
-fail_over paused
+inject_fault() { kill -STOP "${pid[$1]}"; }
+remove_fault() { kill -CONT "${pid[$1]}"; }
+begin_case "paused leader"
+set_up_one_host
+run_failover paused

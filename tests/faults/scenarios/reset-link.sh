@@ -5,25 +5,25 @@
 # 8 clients write continuously. Passes if no leader steps down, no acknowledged write is lost, and
 # no write is applied twice.
 
-need ss iproute2
+require ss iproute2
 
 seconds=${1:-60}
 begin_case "for $seconds s"
-three_hosts
+set_up_three_hosts
 start_counter
-lead=$(leader) other=$(leader | awk '{print $1 % 3 + 1}')
-reset() { inside "${ns[$lead]}" ss -HK state established dst "${host[$other]%:*}" 2>/dev/null | grep -q .; }
-within 5 reset || abort "this system cannot end connections (ss -K)"
-before=$(lost_leads)
-load 8 "$seconds" & loader=$!
+leader_id=$(leader) follower=$(leader | awk '{print $1 % 3 + 1}')
+reset_connections() { in_namespace "${ns[$leader_id]}" ss -HK state established dst "${host[$follower]%:*}" 2>/dev/null | grep -q .; }
+retry_for 5 reset_connections || abort "this kernel cannot reset connections (ss -K)"
+initial_step_downs=$(count_step_downs)
+run_load 8 "$seconds" & load_pid=$!
 resets=0
-while kill -0 $loader 2>/dev/null; do
-  reset && resets=$((resets + 1))
+while kill -0 $load_pid 2>/dev/null; do
+  reset_connections && resets=$((resets + 1))
   sleep 0.05
 done
 count_load
-lost=$(($(lost_leads) - before))
-say "  $resets resets; $lost leaders stepped down"
-demand "connections were reset all the time" "$resets > 5 * $seconds"
-demand "no leader steps down" "$lost == 0"
-promises_are_kept
+step_downs=$(($(count_step_downs) - initial_step_downs))
+log "  $resets resets; $step_downs leaders stepped down"
+check "connections were reset more than 5 times per second" "$resets > 5 * $seconds"
+check "no leader steps down" "$step_downs == 0"
+check_counter

@@ -8,20 +8,20 @@
 
 rate=${1:-10mbit}
 begin_case "$rate for one follower"
-three_hosts
+set_up_three_hosts
 start_bench --warmup 1 --seconds 45 --inflight 1024 --payload 1024
-lead=$(leader) victim=$((lead % 3 + 1))
+leader_id=$(leader) victim=$((leader_id % 3 + 1))
 sleep 4
-speed() { # SECONDS: prints the commits per second over that interval
-  local from start=$EPOCHREALTIME; from=$(applied)
-  sleep "$1"; calc "($(applied) - $from) / ($EPOCHREALTIME - $start)"
+commit_rate() { # SECONDS: prints the commits per second over that interval
+  local initial_count start=$EPOCHREALTIME; initial_count=$(applied)
+  sleep "$1"; calc "($(applied) - $initial_count) / ($EPOCHREALTIME - $start)"
 }
-before=$(speed 15)
-slow "$clients_in" "to$victim" "$rate"
-slow "${ns[$victim]}" eth0 "$rate"
-clock=$(date +%T.%3N) after=$(speed 20) stall=$(longest_stall "$clock") lost=$(lost_leads)
-say "  $before committed/s before, $after with the slow link; longest pause $stall s; $lost leaders stepped down"
-say "  the follower has applied $(applied "$victim") of $(applied)"
-demand "at least 80 % of the commits of before" "$after >= 0.8 * $before"
-demand "commits never pause for a second" "$stall < 1"
-demand "no leader steps down" "$lost == 0"
+rate_before=$(commit_rate 15)
+limit_rate "$client_ns" "to$victim" "$rate"
+limit_rate "${ns[$victim]}" eth0 "$rate"
+start_time=$(date +%T.%3N) rate_after=$(commit_rate 20) stall=$(longest_stall "$start_time") step_downs=$(count_step_downs)
+log "  $rate_before committed/s before, $rate_after with the slow link; longest pause $stall s; $step_downs leaders stepped down"
+log "  the follower has applied $(applied "$victim") of $(applied)"
+check "throughput stays at 80% or more" "$rate_after >= 0.8 * $rate_before"
+check "every pause in commits is shorter than 1 s" "$stall < 1"
+check "no leader steps down" "$step_downs == 0"

@@ -1,6 +1,6 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- SOFAJRaft's half of the comparison: one process of a group, with the command line and the output of `jraft-bench`.
-     Built by tests/interop/run.sh and tests/bench/compare.sh; by hand: mvn -f tests/interop/java package -->
+<!-- A SOFAJRaft node with the command line and the output of `jraft-bench`.
+     Built by tests/interop/run.sh and tests/bench/compare.sh; or manually: mvn -f tests/interop/java package -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>jraft</groupId>
@@ -8,7 +8,7 @@
   <version>1</version>
   <properties>
     <jraft.version>1.4.1</jraft.version>
-    <!-- Outside of this folder, so that nothing generated lies between the sources. -->
+    <!-- Keeps build output out of the source tree. -->
     <out>${project.basedir}/../../../target/interop/sofa-jraft-${jraft.version}</out>
     <maven.compiler.source>11</maven.compiler.source>
     <maven.compiler.target>11</maven.compiler.target>

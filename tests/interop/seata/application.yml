@@ -1,4 +1,4 @@
-# One of the two Seata servers. tests/interop/seata.sh sets what is in ${}.
+# Configuration of a Seata server. tests/interop/seata.sh sets the placeholders.
 server:
   port: ${http.port}
 spring:

@@ -1,5 +1,5 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- Apache Seata's server, as it is released, and a client for it. Built by tests/interop/seata.sh. -->
+<!-- The unmodified Apache Seata server, and a test client. Built by tests/interop/seata.sh. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>jraft</groupId>
@@ -7,7 +7,7 @@
   <version>1</version>
   <properties>
     <seata.version>2.0.0</seata.version>
-    <!-- Outside of this folder, so that nothing generated lies between the sources. -->
+    <!-- Keeps build output out of the source tree. -->
     <out>${project.basedir}/../../../target/interop/seata</out>
     <maven.compiler.source>11</maven.compiler.source>
     <maven.compiler.target>11</maven.compiler.target>
@@ -19,7 +19,7 @@
       <artifactId>seata-server</artifactId>
       <version>${seata.version}</version>
       <exclusions>
-        <!-- The server logs with logback; it does not start with two loggers. -->
+        <!-- The server uses logback, and fails to start if a second logging backend is present. -->
         <exclusion><groupId>org.slf4j</groupId><artifactId>slf4j-log4j12</artifactId></exclusion>
       </exclusions>
     </dependency>
@@ -29,7 +29,7 @@
       <version>${seata.version}</version>
     </dependency>
     <dependency>
-      <!-- The one that the server's logback needs; Maven would choose 2.0. -->
+      <!-- The version that the server's logback requires. Maven would select 2.0. -->
       <groupId>org.slf4j</groupId>
       <artifactId>slf4j-api</artifactId>
       <version>1.7.36</version>

@@ -31,25 +31,25 @@ func (c *counter) RecoverFromSnapshot(r io.Reader, _ []sm.SnapshotFile, _ <-chan
 }
 
 func main() {
-	a := load.Parse()
+	args := load.Parse()
 	// Ticks of 100 ms give the same 1 s election timeout as the other libraries.
 	host := load.Must(dragonboat.NewNodeHost(config.NodeHostConfig{
-		WALDir: a.Dir, NodeHostDir: a.Dir, RaftAddress: a.Self, RTTMillisecond: 100,
+		WALDir: args.Dir, NodeHostDir: args.Dir, RaftAddress: args.Self, RTTMillisecond: 100,
 	}))
 	members := map[uint64]dragonboat.Target{}
-	for i, peer := range a.Peers {
+	for i, peer := range args.Peers {
 		members[uint64(i+1)] = peer
 	}
-	id := uint64(slices.Index(a.Peers, a.Self) + 1)
+	id := uint64(slices.Index(args.Peers, args.Self) + 1)
 	load.Check(host.StartReplica(members, false,
 		func(uint64, uint64) sm.IStateMachine { return &counter{} },
 		config.Config{ReplicaID: id, ShardID: shard, ElectionRTT: 10, HeartbeatRTT: 1, CheckQuorum: true}))
 	session := host.GetNoOPSession(shard)
 	isLeader := func() bool {
-		leader, _, known, err := host.GetLeaderID(shard)
-		return err == nil && known && leader == id
+		leader, _, isKnown, err := host.GetLeaderID(shard)
+		return err == nil && isKnown && leader == id
 	}
-	load.Run(a, isLeader, func(data []byte) error {
+	load.Run(args, isLeader, func(data []byte) error {
 		request, err := host.Propose(session, data, 10*time.Second)
 		if err != nil {
 			time.Sleep(time.Millisecond)

@@ -26,25 +26,25 @@ func (emptySnapshot) Persist(sink raft.SnapshotSink) error { return sink.Close()
 func (emptySnapshot) Release()                             {}
 
 func main() {
-	a := load.Parse()
-	store := load.Must(wal.Open(a.Dir))
+	args := load.Parse()
+	store := load.Must(wal.Open(args.Dir))
 	logs := load.Must(raft.NewLogCache(8192, store))
 	config := raft.DefaultConfig()
-	config.LocalID = raft.ServerID(a.Self)
+	config.LocalID = raft.ServerID(args.Self)
 	config.LogLevel = "error"
 	config.MaxAppendEntries = 1024
 	config.BatchApplyCh = true
 	config.SnapshotInterval = time.Hour
-	transport := load.Must(raft.NewTCPTransport(a.Self, nil, 3, 10*time.Second, os.Stderr))
-	snapshots := load.Must(raft.NewFileSnapshotStore(a.Dir, 1, os.Stderr))
+	transport := load.Must(raft.NewTCPTransport(args.Self, nil, 3, 10*time.Second, os.Stderr))
+	snapshots := load.Must(raft.NewFileSnapshotStore(args.Dir, 1, os.Stderr))
 	var members raft.Configuration
-	for _, peer := range a.Peers {
+	for _, peer := range args.Peers {
 		server := raft.Server{ID: raft.ServerID(peer), Address: raft.ServerAddress(peer)}
 		members.Servers = append(members.Servers, server)
 	}
 	load.Check(raft.BootstrapCluster(config, logs, store, snapshots, transport, members))
 	node := load.Must(raft.NewRaft(config, &counter{}, logs, store, snapshots, transport))
-	load.Run(a, func() bool { return node.State() == raft.Leader }, func(data []byte) error {
+	load.Run(args, func() bool { return node.State() == raft.Leader }, func(data []byte) error {
 		err := node.Apply(data, 10*time.Second).Error()
 		if err != nil {
 			time.Sleep(time.Millisecond)

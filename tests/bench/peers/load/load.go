@@ -23,22 +23,22 @@ type Args struct {
 
 // Parse reads the command line and creates the data directory.
 func Parse() Args {
-	var a Args
-	flag.StringVar(&a.Self, "self", "", "address of this process")
-	flag.StringVar(&a.Dir, "data", "", "data directory")
-	flag.IntVar(&a.InFlight, "inflight", 64, "concurrent proposals")
-	flag.IntVar(&a.Payload, "payload", 16, "bytes per proposal")
+	var args Args
+	flag.StringVar(&args.Self, "self", "", "address of this process")
+	flag.StringVar(&args.Dir, "data", "", "data directory")
+	flag.IntVar(&args.InFlight, "inflight", 64, "concurrent proposals")
+	flag.IntVar(&args.Payload, "payload", 16, "bytes per proposal")
 	peers := flag.String("peers", "", "comma-separated addresses of all processes")
 	warmup := flag.Int("warmup", 2, "seconds of load before the measurement")
 	seconds := flag.Int("seconds", 3, "seconds of measurement")
 	flag.Parse()
-	a.Peers = strings.Split(*peers, ",")
-	a.Warmup, a.Duration = time.Duration(*warmup)*time.Second, time.Duration(*seconds)*time.Second
-	if !slices.Contains(a.Peers, a.Self) {
-		log.Fatalf("--self %q is not in --peers %q", a.Self, *peers)
+	args.Peers = strings.Split(*peers, ",")
+	args.Warmup, args.Duration = time.Duration(*warmup)*time.Second, time.Duration(*seconds)*time.Second
+	if !slices.Contains(args.Peers, args.Self) {
+		log.Fatalf("--self %q is not in --peers %q", args.Self, *peers)
 	}
-	Check(os.MkdirAll(a.Dir, 0o755))
-	return a
+	Check(os.MkdirAll(args.Dir, 0o755))
+	return args
 }
 
 // Check exits if err is not nil.
@@ -56,24 +56,24 @@ func Must[T any](value T, err error) T {
 
 // Run waits until this process is the leader, runs the load, and prints one line of JSON.
 // propose must block until the proposal is applied. Followers wait until they are killed.
-func Run(a Args, isLeader func() bool, propose func([]byte) error) {
+func Run(args Args, isLeader func() bool, propose func([]byte) error) {
 	for !isLeader() {
 		time.Sleep(20 * time.Millisecond)
 	}
-	start := time.Now().Add(a.Warmup)
-	end := start.Add(a.Duration)
-	payload := make([]byte, a.Payload)
-	perClient := make([][]time.Duration, a.InFlight)
+	start := time.Now().Add(args.Warmup)
+	end := start.Add(args.Duration)
+	payload := make([]byte, args.Payload)
+	perClient := make([][]time.Duration, args.InFlight)
 	var clients sync.WaitGroup
 	for i := range perClient {
 		clients.Go(func() {
-			for sent := time.Now(); sent.Before(end); {
+			for sentAt := time.Now(); sentAt.Before(end); {
 				err := propose(payload)
-				done := time.Now()
-				if err == nil && done.After(start) && done.Before(end) {
-					perClient[i] = append(perClient[i], done.Sub(sent))
+				doneAt := time.Now()
+				if err == nil && doneAt.After(start) && doneAt.Before(end) {
+					perClient[i] = append(perClient[i], doneAt.Sub(sentAt))
 				}
-				sent = done
+				sentAt = doneAt
 			}
 		})
 	}
@@ -84,6 +84,6 @@ func Run(a Args, isLeader func() bool, propose func([]byte) error) {
 	}
 	slices.Sort(latencies)
 	n := len(latencies)
-	fmt.Printf(`{"ops_per_s":%.0f,"p50_us":%d,"p99_us":%d}`+"\n", float64(n)/a.Duration.Seconds(),
+	fmt.Printf(`{"ops_per_s":%.0f,"p50_us":%d,"p99_us":%d}`+"\n", float64(n)/args.Duration.Seconds(),
 		latencies[n/2].Microseconds(), latencies[n*99/100].Microseconds())
 }

@@ -10,7 +10,10 @@ import com.alipay.remoting.rpc.protocol.RpcResponseCommand;
 import java.io.Serializable;
 import java.nio.ByteBuffer;
 
-/** A number on its way to the leader, and the total on its way back. It travels as eight bytes, which programs in any language can read. */
+/**
+ * A request with the number to add, or a response with the new total. Encoded as an 8-byte
+ * big-endian integer, so that the Rust members can decode it.
+ */
 public final class Add implements Serializable {
     private static final long serialVersionUID = 1;
 
@@ -20,42 +23,42 @@ public final class Add implements Serializable {
         this.number = number;
     }
 
-    static byte[] bytes(long number) {
+    static byte[] toBytes(long number) {
         return ByteBuffer.allocate(Long.BYTES).putLong(number).array();
     }
 
-    private static Add of(byte[] bytes) {
+    private static Add fromBytes(byte[] bytes) {
         return new Add(ByteBuffer.wrap(bytes).getLong());
     }
 
-    /** Tells SOFABolt how to write and read it. */
+    /** Registers the serializer with SOFABolt. */
     static void register() {
         CustomSerializerManager.registerCustomSerializer(Add.class.getName(), new DefaultCustomSerializer() {
             @Override
             public <T extends RequestCommand> boolean serializeContent(T command, InvokeContext context) {
                 RpcRequestCommand request = (RpcRequestCommand) command;
-                request.setContent(bytes(((Add) request.getRequestObject()).number));
+                request.setContent(toBytes(((Add) request.getRequestObject()).number));
                 return true;
             }
 
             @Override
             public <T extends ResponseCommand> boolean serializeContent(T command) {
                 RpcResponseCommand response = (RpcResponseCommand) command;
-                response.setContent(bytes(((Add) response.getResponseObject()).number));
+                response.setContent(toBytes(((Add) response.getResponseObject()).number));
                 return true;
             }
 
             @Override
             public <T extends RequestCommand> boolean deserializeContent(T command) {
                 RpcRequestCommand request = (RpcRequestCommand) command;
-                request.setRequestObject(of(request.getContent()));
+                request.setRequestObject(fromBytes(request.getContent()));
                 return true;
             }
 
             @Override
             public <T extends ResponseCommand> boolean deserializeContent(T command, InvokeContext context) {
                 RpcResponseCommand response = (RpcResponseCommand) command;
-                response.setResponseObject(of(response.getContent()));
+                response.setResponseObject(fromBytes(response.getContent()));
                 return true;
             }
         });

@@ -24,7 +24,7 @@ import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.Scanner;
 
-/** The Java half of the example {@code java_member}: the same commands, snapshots and requests. */
+/** The Java member for the {@code java_member} example, with the same data formats. */
 public final class Counter extends StateMachineAdapter implements RpcProcessor<Add> {
     private static final String GROUP = "counter";
     private static final int TIMEOUT_MS = 5000;
@@ -46,7 +46,7 @@ public final class Counter extends StateMachineAdapter implements RpcProcessor<A
         Configuration members = new Configuration();
         PeerId self = new PeerId();
         if (!members.parse(peers) || !self.parse(me)) {
-            throw new IllegalArgumentException("no members: " + me + " of " + peers);
+            throw new IllegalArgumentException("invalid address " + me + " or peers " + peers);
         }
         NodeOptions options = new NodeOptions();
         options.setFsm(this);
@@ -58,13 +58,13 @@ public final class Counter extends StateMachineAdapter implements RpcProcessor<A
         node = service.start(false);
         service.getRpcServer().registerProcessor(this);
         service.getRpcServer().init(null);
-        typeNumbers(members);
+        sendNumbers(members);
         service.shutdown();
         service.join();
     }
 
-    /** Sends each number that somebody types to the leader. */
-    private void typeNumbers(Configuration members) throws Exception {
+    /** Reads numbers from stdin and sends them to the leader. */
+    private void sendNumbers(Configuration members) throws Exception {
         CliClientServiceImpl client = new CliClientServiceImpl();
         client.init(new CliOptions());
         RouteTable.getInstance().updateConfiguration(GROUP, members);
@@ -74,10 +74,10 @@ public final class Counter extends StateMachineAdapter implements RpcProcessor<A
                 Add add = new Add(Long.parseLong(lines.nextLine().trim()));
                 RouteTable.getInstance().refreshLeader(client, GROUP, TIMEOUT_MS);
                 PeerId leader = RouteTable.getInstance().selectLeader(GROUP);
-                Add answer = (Add) client.getRpcClient().invokeSync(leader.getEndpoint(), add, TIMEOUT_MS);
-                System.out.println(answer.number);
-            } catch (Exception why) {
-                System.out.println(why);
+                Add response = (Add) client.getRpcClient().invokeSync(leader.getEndpoint(), add, TIMEOUT_MS);
+                System.out.println(response.number);
+            } catch (Exception error) {
+                System.out.println(error);
             }
         }
     }
@@ -87,7 +87,7 @@ public final class Counter extends StateMachineAdapter implements RpcProcessor<A
         for (; entries.hasNext(); entries.next()) {
             total += entries.getData().duplicate().getLong();
             if (entries.done() != null) {
-                ((Answer) entries.done()).total = total;
+                ((Responder) entries.done()).total = total;
                 entries.done().run(Status.OK());
             }
         }
@@ -96,10 +96,10 @@ public final class Counter extends StateMachineAdapter implements RpcProcessor<A
     @Override
     public void onSnapshotSave(SnapshotWriter writer, Closure done) {
         try {
-            Files.write(Path.of(writer.getPath(), "total"), Add.bytes(total));
+            Files.write(Path.of(writer.getPath(), "total"), Add.toBytes(total));
             done.run(writer.addFile("total") ? Status.OK() : new Status(RaftError.EIO, "addFile"));
-        } catch (Exception why) {
-            done.run(new Status(RaftError.EIO, "%s", why));
+        } catch (Exception error) {
+            done.run(new Status(RaftError.EIO, "%s", error));
         }
     }
 
@@ -108,8 +108,8 @@ public final class Counter extends StateMachineAdapter implements RpcProcessor<A
         try {
             total = ByteBuffer.wrap(Files.readAllBytes(Path.of(reader.getPath(), "total"))).getLong();
             return true;
-        } catch (Exception why) {
-            why.printStackTrace();
+        } catch (Exception error) {
+            error.printStackTrace();
             return false;
         }
     }
@@ -126,21 +126,21 @@ public final class Counter extends StateMachineAdapter implements RpcProcessor<A
 
     @Override
     public void handleRequest(RpcContext context, Add request) {
-        node.apply(new Task(ByteBuffer.wrap(Add.bytes(request.number)), new Answer(context)));
+        node.apply(new Task(ByteBuffer.wrap(Add.toBytes(request.number)), new Responder(context)));
     }
 
-    /** Answers a request when its entry is applied. */
-    private static final class Answer implements Closure {
+    /** Responds to a request when its entry is applied. */
+    private static final class Responder implements Closure {
         private final RpcContext context;
         private long total;
 
-        private Answer(RpcContext context) {
+        private Responder(RpcContext context) {
             this.context = context;
         }
 
         @Override
         public void run(Status status) {
-            // A real program answers with an error. This one lets the caller wait in vain.
+            // For brevity, a failure gets no response, and the caller times out.
             if (status.isOk()) {
                 context.sendResponse(new Add(total));
             }

@@ -4,14 +4,14 @@ import com.alipay.sofa.jraft.option.NodeOptions;
 import com.alipay.sofa.jraft.option.RaftOptions;
 import java.lang.reflect.Method;
 
-/** The command line of {@code jraft-bench}, with its defaults, as far as SOFAJRaft has what it speaks of. */
+/** The arguments of {@code jraft-bench} that apply to SOFAJRaft, with the same defaults. */
 final class Arguments {
     private static final String USAGE = "usage: BenchNode --self HOST:PORT --peers HOST:PORT,... --data DIR --sync true|false\n"
         + "  [--warmup SECONDS] [--seconds SECONDS] [--inflight N] [--payload BYTES] [--group NAME]\n"
         + "  [--snapshot-secs SECONDS] [--snapshot-margin ENTRIES] [--state-mib MIB] [--rate PER_SECOND]\n"
-        + "  [--progress-ms MS]         print so often how many entries are applied\n"
+        + "  [--progress-ms MS]         interval at which to log the applied count\n"
         + "  [--set OPTION=VALUE ...]   an option of NodeOptions or RaftOptions, such as electionTimeoutMs=300\n"
-        + "`jraft-bench --help` explains them.";
+        + "`jraft-bench --help` describes the arguments.";
 
     String self;
     String peers;
@@ -23,29 +23,29 @@ final class Arguments {
     int payload = 16;
     int progressMs;
     int stateMib;
-    /** Proposals per second; 0 is without limit. */
+    /** Proposals per second; 0 means unlimited. */
     int rate;
     final NodeOptions options = new NodeOptions();
 
     private String sync;
 
-    /** Ends the process if the words make no sense. */
-    static Arguments parse(String[] words) {
+    /** Parses the command line. Exits with status 2 if it is invalid. */
+    static Arguments parse(String[] argv) {
         Arguments args = new Arguments();
         args.options.setRaftOptions(new RaftOptions());
         try {
-            for (int i = 0; i < words.length; i += 2) {
-                if (i + 1 == words.length) {
-                    throw new IllegalArgumentException(words[i] + " needs a value");
+            for (int i = 0; i < argv.length; i += 2) {
+                if (i + 1 == argv.length) {
+                    throw new IllegalArgumentException(argv[i] + " needs a value");
                 }
                 try {
-                    args.take(words[i], words[i + 1]);
+                    args.parseArgument(argv[i], argv[i + 1]);
                 } catch (NumberFormatException error) {
-                    throw new IllegalArgumentException(words[i] + " " + words[i + 1] + ": this takes a number");
+                    throw new IllegalArgumentException(argv[i] + " " + argv[i + 1] + ": expected a number");
                 }
             }
             if (args.self == null || args.peers == null || args.data == null || args.sync == null) {
-                throw new IllegalArgumentException("--self, --peers, --data and --sync are needed");
+                throw new IllegalArgumentException("--self, --peers, --data and --sync are required");
             }
         } catch (IllegalArgumentException error) {
             System.err.println(error.getMessage() + "\n" + USAGE);
@@ -54,7 +54,7 @@ final class Arguments {
         return args;
     }
 
-    private void take(String name, String value) {
+    private void parseArgument(String name, String value) {
         switch (name) {
             case "--self": self = value; break;
             case "--peers": peers = value; break;
@@ -72,16 +72,16 @@ final class Arguments {
             case "--set": set(value); break;
             case "--sync":
                 if (!value.equals("true") && !value.equals("false")) {
-                    throw new IllegalArgumentException("--sync is true or false: SOFAJRaft has no log in memory");
+                    throw new IllegalArgumentException("--sync must be true or false: SOFAJRaft has no in-memory log");
                 }
                 sync = value;
                 options.getRaftOptions().setSync(Boolean.parseBoolean(value));
                 break;
-            default: throw new IllegalArgumentException("no such option: " + name);
+            default: throw new IllegalArgumentException("unknown option: " + name);
         }
     }
 
-    /** Gives one of SOFAJRaft's options a value: {@code electionTimeoutMs=300} or {@code election_timeout_ms=300}. */
+    /** Sets an option, given as {@code electionTimeoutMs=300} or {@code election_timeout_ms=300}. */
     private void set(String pair) {
         String[] parts = pair.split("=", 2);
         String setter = "set" + parts[0].replaceFirst("^raft\\.", "").replace("_", "");
@@ -93,7 +93,7 @@ final class Arguments {
                 }
             }
         }
-        throw new IllegalArgumentException("--set " + pair + ": no such option");
+        throw new IllegalArgumentException("--set " + pair + ": unknown option");
     }
 
     private static void invoke(Method setter, Object target, String value) {
@@ -106,7 +106,7 @@ final class Arguments {
             } else if (type == boolean.class) {
                 setter.invoke(target, Boolean.parseBoolean(value));
             } else {
-                throw new IllegalArgumentException(setter.getName() + " takes no number and no true or false");
+                throw new IllegalArgumentException(setter.getName() + " is not a numeric or boolean option");
             }
         } catch (ReflectiveOperationException error) {
             throw new IllegalArgumentException(setter.getName() + ": " + error.getCause());

@@ -13,8 +13,8 @@ import java.nio.file.Path;
 /**
  * Counts entries and keeps a CRC-32 of all their bytes in order.
  *
- * <p>A snapshot is a file {@code digest} with the text "APPLIED CRC32HEX": how many entries were applied, and their
- * digest. If asked for, there is a second one, {@code state}, of any size.
+ * <p>A snapshot is a file {@code digest} with the text "APPLIED CRC32HEX": the number of applied
+ * entries and their digest. An optional second file, {@code state}, pads it to any size.
  */
 final class BenchMachine extends StateMachineAdapter {
     private static final String DIGEST = "digest";
@@ -23,22 +23,22 @@ final class BenchMachine extends StateMachineAdapter {
     private final int stateMib;
     private final Digest digest = new Digest();
     private long applied;
-    private volatile boolean leads;
+    private volatile boolean isLeader;
 
     BenchMachine(int stateMib) {
         this.stateMib = stateMib;
     }
 
-    boolean leads() {
-        return leads;
+    boolean isLeader() {
+        return isLeader;
     }
 
     synchronized long applied() {
         return applied;
     }
 
-    /** What a process prints last. */
-    synchronized String lastLine(String self) {
+    /** Returns the JSON line that the process prints on exit. */
+    synchronized String exitReport(String self) {
         return String.format("{\"peer\":\"%s\",\"self\":\"%s\",\"applied\":%d,\"digest\":\"%08x\"}",
             Load.PEER, self, applied, digest.value());
     }
@@ -60,12 +60,12 @@ final class BenchMachine extends StateMachineAdapter {
 
     @Override
     public void onLeaderStart(long term) {
-        leads = true;
+        isLeader = true;
     }
 
     @Override
-    public void onLeaderStop(Status why) {
-        leads = false;
+    public void onLeaderStop(Status reason) {
+        isLeader = false;
     }
 
     @Override
@@ -76,17 +76,17 @@ final class BenchMachine extends StateMachineAdapter {
             count = applied;
             text = String.format("%d %08x", applied, digest.value());
         }
-        // Entries go on being applied meanwhile.
+        // Save on another thread, so that entries can be applied meanwhile.
         new Thread(() -> save(writer, count, text, done), "snapshot").start();
     }
 
     private void save(SnapshotWriter writer, long count, String text, Closure done) {
         try {
-            Path folder = Path.of(writer.getPath());
-            Files.writeString(folder.resolve(DIGEST), text);
+            Path dir = Path.of(writer.getPath());
+            Files.writeString(dir.resolve(DIGEST), text);
             boolean added = writer.addFile(DIGEST);
             if (stateMib > 0) {
-                StateFile.write(folder.resolve(STATE), count, stateMib);
+                StateFile.write(dir.resolve(STATE), count, stateMib);
                 added &= writer.addFile(STATE);
             }
             done.run(added ? Status.OK() : new Status(RaftError.EIO, "addFile"));
@@ -98,17 +98,17 @@ final class BenchMachine extends StateMachineAdapter {
     @Override
     public boolean onSnapshotLoad(SnapshotReader reader) {
         try {
-            Path folder = Path.of(reader.getPath());
-            String[] words = Files.readString(folder.resolve(DIGEST)).trim().split(" ");
-            long count = Long.parseLong(words[0]);
-            if (Files.exists(folder.resolve(STATE))) {
-                StateFile.check(folder.resolve(STATE), count);
+            Path dir = Path.of(reader.getPath());
+            String[] fields = Files.readString(dir.resolve(DIGEST)).trim().split(" ");
+            long count = Long.parseLong(fields[0]);
+            if (Files.exists(dir.resolve(STATE))) {
+                StateFile.check(dir.resolve(STATE), count);
             }
             synchronized (this) {
                 applied = count;
-                digest.restart(Long.parseLong(words[1], 16));
+                digest.restart(Long.parseLong(fields[1], 16));
             }
-            System.err.println("snapshot loaded: " + words[0] + " " + words[1]);
+            System.err.println("snapshot loaded: " + fields[0] + " " + fields[1]);
             return true;
         } catch (Exception error) {
             error.printStackTrace();

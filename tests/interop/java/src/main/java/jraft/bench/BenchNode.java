@@ -12,34 +12,34 @@ import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicLong;
 
 /**
- * One process of a SOFAJRaft group under load: what {@code jraft-bench} is for the Rust library.
+ * One member of a SOFAJRaft benchmark group: the Java equivalent of {@code jraft-bench}.
  *
- * <p>Both take the same arguments, carry the same load, apply entries to the same state machine and print the same
- * lines. So they can sit in one group, and one script can compare them. The process that leads keeps proposals open
- * for a while and prints one line of JSON; on SIGTERM each process prints how many entries it applied and the CRC-32
- * of their bytes in order. Only {@code fsyncs} is missing here: SOFAJRaft does not count them.
+ * <p>Both have the same arguments, load, state machine and output, so they can form one group and
+ * be compared by one script. The leader generates load and prints one line of JSON. On SIGTERM,
+ * each process prints the number of applied entries and the CRC-32 of their payloads in order. The
+ * output lacks {@code fsyncs}, which SOFAJRaft does not count.
  */
 public final class BenchNode {
-    /** How long a process lives on after the load, so that the others can catch up. */
+    /** How long the leader stays up after the load, so that followers can catch up. */
     private static final int AFTER_LOAD_SECONDS = 120;
 
     private BenchNode() {
     }
 
-    public static void main(String[] words) throws Exception {
-        Arguments args = Arguments.parse(words);
+    public static void main(String[] argv) throws Exception {
+        Arguments args = Arguments.parse(argv);
         BenchMachine machine = new BenchMachine(args.stateMib);
         Node node = start(args, machine);
         Runtime.getRuntime().addShutdownHook(new Thread(() -> {
-            System.out.println(machine.lastLine(args.self));
+            System.out.println(machine.exitReport(args.self));
             System.out.flush();
         }));
         if (args.progressMs > 0) {
-            Thread teller = new Thread(() -> tellProgress(args.progressMs, node, machine), "progress");
-            teller.setDaemon(true);
-            teller.start();
+            Thread progressThread = new Thread(() -> logProgress(args.progressMs, node, machine), "progress");
+            progressThread.setDaemon(true);
+            progressThread.start();
         }
-        live(args, node, machine);
+        runLoadAsLeader(args, node, machine);
         System.exit(0);
     }
 
@@ -53,20 +53,20 @@ public final class BenchNode {
         Configuration members = new Configuration();
         PeerId self = new PeerId();
         if (!members.parse(args.peers) || !self.parse(args.self)) {
-            throw new IllegalArgumentException("no peers: " + args.self + " of " + args.peers);
+            throw new IllegalArgumentException("invalid address " + args.self + " or peers " + args.peers);
         }
         options.setInitialConf(members);
         return new RaftGroupService(args.group, self, options).start();
     }
 
-    /** Waits to lead, loads the group once, and lives on. */
-    private static void live(Arguments args, Node node, BenchMachine machine) throws Exception {
+    /** Waits for leadership, runs the load once, then stays up so that followers can catch up. */
+    private static void runLoadAsLeader(Arguments args, Node node, BenchMachine machine) throws Exception {
         long lifetime = AFTER_LOAD_SECONDS + args.warmup + args.seconds;
         long end = System.nanoTime() + TimeUnit.SECONDS.toNanos(lifetime);
         while (System.nanoTime() < end) {
-            if (machine.leads()) {
+            if (machine.isLeader()) {
                 Thread.sleep(1000);
-                if (machine.leads()) {
+                if (machine.isLeader()) {
                     if (args.seconds > 0) {
                         System.out.println(new Load(node, args).run());
                     }
@@ -78,12 +78,12 @@ public final class BenchNode {
         }
     }
 
-    /** Reads each time, too: whoever leads, its followers get an answer. */
-    private static void tellProgress(int everyMs, Node node, BenchMachine machine) {
+    /** Periodically logs progress and issues a read, which also exercises follower reads. */
+    private static void logProgress(int intervalMs, Node node, BenchMachine machine) {
         AtomicLong reads = new AtomicLong();
         try {
             while (true) {
-                Thread.sleep(everyMs);
+                Thread.sleep(intervalMs);
                 node.readIndex(new byte[0], new ReadIndexClosure() {
                     @Override
                     public void run(Status status, long index, byte[] context) {
@@ -92,10 +92,10 @@ public final class BenchNode {
                         }
                     }
                 });
-                System.err.println("progress, applied: " + machine.applied() + ", leads: " + machine.leads()
+                System.err.println("progress, applied: " + machine.applied() + ", is_leader: " + machine.isLeader()
                     + ", reads: " + reads.get());
             }
-        } catch (InterruptedException end) {
+        } catch (InterruptedException interrupt) {
             Thread.currentThread().interrupt();
         }
     }

@@ -14,7 +14,7 @@ import java.util.HashSet;
 import java.util.List;
 
 /**
- * Runs the commands of SOFAJRaft's CliService against a group, and compares the members after each of them.
+ * Runs the commands of SOFAJRaft's CliService against a group, and checks the membership after each.
  *
  * <p>Arguments: the group, its three members, and two more nodes that wait to be added.
  */
@@ -23,107 +23,108 @@ public final class CliCheck {
     private static String group;
 
     public static void main(String[] args) throws Exception {
-        // Threads of the service would keep the process alive.
+        // Exit explicitly on an exception, because the service's threads would keep the JVM alive.
         Thread.currentThread().setUncaughtExceptionHandler((thread, error) -> {
             error.printStackTrace();
             fail(error.toString());
         });
         group = args[0];
-        Configuration known = new Configuration();
-        if (!known.parse(args[1])) {
-            throw new IllegalArgumentException("no configuration: " + args[1]);
+        Configuration initialConf = new Configuration();
+        if (!initialConf.parse(args[1])) {
+            throw new IllegalArgumentException("invalid configuration: " + args[1]);
         }
         PeerId fourth = PeerId.parsePeer(args[2]);
         PeerId fifth = PeerId.parsePeer(args[3]);
-        List<PeerId> three = new ArrayList<>(known.listPeers());
+        List<PeerId> initialPeers = new ArrayList<>(initialConf.listPeers());
         CliOptions options = new CliOptions();
         options.setTimeoutMs(20_000);
         cli = RaftServiceFactory.createAndInitCliService(options);
 
-        // Whoever may be a member is asked for the leader.
-        Configuration all = new Configuration(three);
-        all.addPeer(fourth);
-        all.addPeer(fifth);
+        // Any of the five nodes may become the leader, so leader discovery must query all of them.
+        Configuration allNodes = new Configuration(initialPeers);
+        allNodes.addPeer(fourth);
+        allNodes.addPeer(fifth);
 
-        expect("at the start", all, three, Collections.emptyList());
-        done("addPeer", cli.addPeer(group, all, fourth));
-        expect("addPeer", all, with(three, fourth), Collections.emptyList());
-        refused("addPeer again", cli.addPeer(group, all, fourth));
-        done("transferLeader", cli.transferLeader(group, all, fourth));
-        leader("transferLeader", all, fourth);
-        done("removePeer of the leader", cli.removePeer(group, all, fourth));
-        expect("removePeer", all, three, Collections.emptyList());
-        done("addLearners", cli.addLearners(group, all, Arrays.asList(fifth)));
-        expect("addLearners", all, three, Arrays.asList(fifth));
-        done("removeLearners", cli.removeLearners(group, all, Arrays.asList(fifth)));
-        expect("removeLearners", all, three, Collections.emptyList());
-        done("resetLearners", cli.resetLearners(group, all, Arrays.asList(fifth)));
-        expect("resetLearners", all, three, Arrays.asList(fifth));
-        done("learner2Follower", cli.learner2Follower(group, all, fifth));
-        expect("learner2Follower", all, with(three, fifth), Collections.emptyList());
-        done("snapshot", cli.snapshot(group, three.get(0)));
-        done("changePeers", cli.changePeers(group, all, new Configuration(three)));
-        expect("changePeers", all, three, Collections.emptyList());
-        same("getAlivePeers", cli.getAlivePeers(group, all), three);
+        assertMembers("startup", allNodes, initialPeers, Collections.emptyList());
+        assertOk("addPeer", cli.addPeer(group, allNodes, fourth));
+        assertMembers("addPeer", allNodes, withPeer(initialPeers, fourth), Collections.emptyList());
+        assertRejected("addPeer again", cli.addPeer(group, allNodes, fourth));
+        assertOk("transferLeader", cli.transferLeader(group, allNodes, fourth));
+        assertLeader("transferLeader", allNodes, fourth);
+        assertOk("removePeer of the leader", cli.removePeer(group, allNodes, fourth));
+        assertMembers("removePeer", allNodes, initialPeers, Collections.emptyList());
+        assertOk("addLearners", cli.addLearners(group, allNodes, Arrays.asList(fifth)));
+        assertMembers("addLearners", allNodes, initialPeers, Arrays.asList(fifth));
+        assertOk("removeLearners", cli.removeLearners(group, allNodes, Arrays.asList(fifth)));
+        assertMembers("removeLearners", allNodes, initialPeers, Collections.emptyList());
+        assertOk("resetLearners", cli.resetLearners(group, allNodes, Arrays.asList(fifth)));
+        assertMembers("resetLearners", allNodes, initialPeers, Arrays.asList(fifth));
+        assertOk("learner2Follower", cli.learner2Follower(group, allNodes, fifth));
+        assertMembers("learner2Follower", allNodes, withPeer(initialPeers, fifth), Collections.emptyList());
+        assertOk("snapshot", cli.snapshot(group, initialPeers.get(0)));
+        assertOk("changePeers", cli.changePeers(group, allNodes, new Configuration(initialPeers)));
+        assertMembers("changePeers", allNodes, initialPeers, Collections.emptyList());
+        assertSamePeers("getAlivePeers", cli.getAlivePeers(group, allNodes), initialPeers);
         cli.shutdown();
-        System.out.println("all commands did what they should");
+        System.out.println("all commands passed");
         System.exit(0);
     }
 
-    private static List<PeerId> with(List<PeerId> peers, PeerId one) {
-        List<PeerId> more = new ArrayList<>(peers);
-        more.add(one);
-        return more;
+    private static List<PeerId> withPeer(List<PeerId> peers, PeerId peer) {
+        List<PeerId> result = new ArrayList<>(peers);
+        result.add(peer);
+        return result;
     }
 
-    private static void done(String what, Status status) {
-        System.out.println(what + ": " + status);
+    private static void assertOk(String command, Status status) {
+        System.out.println(command + ": " + status);
         if (!status.isOk()) {
-            fail(what + " failed: " + status);
+            fail(command + " failed: " + status);
         }
     }
 
-    private static void refused(String what, Status status) {
-        System.out.println(what + ": " + status);
+    private static void assertRejected(String command, Status status) {
+        System.out.println(command + ": " + status);
         if (status.isOk()) {
-            fail(what + " was not refused");
+            fail(command + " was not rejected");
         }
     }
 
-    private static void expect(String when, Configuration all, List<PeerId> peers, List<PeerId> learners)
+    private static void assertMembers(String command, Configuration allNodes, List<PeerId> peers, List<PeerId> learners)
             throws InterruptedException {
-        // A leader that was removed takes a moment to hand over. Meanwhile others may still name it, and it refuses to answer.
-        for (int tries = 0; tries < 50; tries++) {
+        // A removed leader takes a moment to transfer leadership. Meanwhile, other nodes may still
+        // report it as the leader, and it rejects requests.
+        for (int attempt = 0; attempt < 50; attempt++) {
             try {
-                same(when, cli.getPeers(group, all), peers);
-                same(when, cli.getLearners(group, all), learners);
+                assertSamePeers(command, cli.getPeers(group, allNodes), peers);
+                assertSamePeers(command, cli.getLearners(group, allNodes), learners);
                 return;
             } catch (IllegalStateException | JRaftException noLeader) {
                 Thread.sleep(100);
             }
         }
-        fail("no leader after " + when);
+        fail("no leader after " + command);
     }
 
-    private static void leader(String when, Configuration all, PeerId expected) throws InterruptedException {
-        PeerId found = new PeerId();
-        for (int tries = 0; tries < 50; tries++) {
-            if (cli.getLeader(group, all, found).isOk() && found.equals(expected)) {
+    private static void assertLeader(String command, Configuration allNodes, PeerId expected) throws InterruptedException {
+        PeerId actual = new PeerId();
+        for (int attempt = 0; attempt < 50; attempt++) {
+            if (cli.getLeader(group, allNodes, actual).isOk() && actual.equals(expected)) {
                 return;
             }
             Thread.sleep(100);
         }
-        fail("after " + when + " " + found + " leads, not " + expected);
+        fail("after " + command + " the leader is " + actual + ", expected " + expected);
     }
 
-    private static void same(String when, List<PeerId> found, List<PeerId> expected) {
-        if (!new HashSet<>(found).equals(new HashSet<>(expected))) {
-            fail("after " + when + " there are " + found + ", not " + expected);
+    private static void assertSamePeers(String command, List<PeerId> actual, List<PeerId> expected) {
+        if (!new HashSet<>(actual).equals(new HashSet<>(expected))) {
+            fail("after " + command + " the members are " + actual + ", expected " + expected);
         }
     }
 
-    private static void fail(String why) {
-        System.out.println("FAILED: " + why);
+    private static void fail(String reason) {
+        System.out.println("FAILED: " + reason);
         System.exit(1);
     }
 

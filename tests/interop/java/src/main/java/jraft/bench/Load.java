@@ -13,20 +13,20 @@ import java.util.concurrent.atomic.AtomicInteger;
 import java.util.concurrent.atomic.AtomicLong;
 import java.util.concurrent.locks.LockSupport;
 
-/** One thread submits as long as fewer than `inflight` proposals are open; their closures measure. */
+/** The load generator. Keeps {@code inflight} proposals in flight and records their latency. */
 final class Load {
-    /** The `peer` of every line, to tell the two libraries apart. */
+    /** The {@code peer} field of every output line, which distinguishes it from jraft's output. */
     static final String PEER = "sofa-jraft";
-    /** Latencies that are kept. More are counted only. */
-    private static final int KEPT = 20_000_000;
+    /** Maximum number of latency samples. Further proposals are only counted. */
+    private static final int MAX_SAMPLES = 20_000_000;
 
     private final Node node;
     private final Arguments args;
     private final Semaphore permits;
     private final AtomicLong committed = new AtomicLong();
     private final AtomicLong failed = new AtomicLong();
-    private final int[] latencies = new int[KEPT];
-    private final AtomicInteger measured = new AtomicInteger();
+    private final int[] latencies = new int[MAX_SAMPLES];
+    private final AtomicInteger sampleCount = new AtomicInteger();
     private volatile boolean measuring;
     private volatile boolean stopped;
 
@@ -36,7 +36,7 @@ final class Load {
         this.permits = new Semaphore(args.inflight);
     }
 
-    /** Submits for the warm-up and the measurement, and returns the line to print. */
+    /** Runs the warm-up and the measurement, and returns the result as a line of JSON. */
     String run() throws Exception {
         new Thread(this::submit, "submit").start();
         Thread.sleep(args.warmup * 1000L);
@@ -46,7 +46,7 @@ final class Load {
         measuring = false;
         double elapsed = (System.nanoTime() - start) / 1e9;
         stopped = true;
-        int count = Math.min(KEPT, measured.get());
+        int count = Math.min(MAX_SAMPLES, sampleCount.get());
         int[] sorted = Arrays.copyOf(latencies, count);
         Arrays.sort(sorted);
         return String.format("{\"peer\":\"%s\",\"ops_per_s\":%.0f,\"p50_us\":%d,\"p99_us\":%d,\"p999_us\":%d,"
@@ -61,41 +61,41 @@ final class Load {
             permits.acquireUninterruptibly();
             long submitted = args.rate == 0 ? System.nanoTime() : waitFor(start + (number - 1) * 1_000_000_000L / args.rate);
             Task task = new Task();
-            task.setData(payloadOf(number));
-            task.setDone(status -> done(status, submitted));
+            task.setData(payload(number));
+            task.setDone(status -> recordResult(status, submitted));
             node.apply(task);
         }
     }
 
-    /** Latencies count from the moment at which a proposal was due: if the group holds up the load, they have waited. */
+    /** Blocks until {@code due} and returns it. Timing from there avoids coordinated omission. */
     private static long waitFor(long due) {
-        for (long left = due - System.nanoTime(); left > 0; left = due - System.nanoTime()) {
-            LockSupport.parkNanos(left);
+        for (long remaining = due - System.nanoTime(); remaining > 0; remaining = due - System.nanoTime()) {
+            LockSupport.parkNanos(remaining);
         }
         return due;
     }
 
-    private void done(Status status, long submitted) {
+    private void recordResult(Status status, long submitted) {
         permits.release();
         if (!status.isOk()) {
             failed.incrementAndGet();
         } else if (measuring) {
             committed.incrementAndGet();
-            int i = measured.getAndIncrement();
-            if (i < KEPT) {
+            int i = sampleCount.getAndIncrement();
+            if (i < MAX_SAMPLES) {
                 latencies[i] = (int) Math.min(Integer.MAX_VALUE, (System.nanoTime() - submitted) / 1000);
             }
         }
     }
 
-    /** The number, 8 bytes big-endian, cut or padded with zeros. */
-    private ByteBuffer payloadOf(long number) {
+    /** Returns the number as 8 big-endian bytes, truncated or zero-padded to the payload size. */
+    private ByteBuffer payload(long number) {
         byte[] padded = ByteBuffer.allocate(Math.max(8, args.payload)).putLong(number).array();
         return ByteBuffer.wrap(args.payload < 8 ? Arrays.copyOf(padded, args.payload) : padded);
     }
 
-    private static int quantile(int[] sorted, double part) {
-        return sorted.length == 0 ? 0 : sorted[(int) (sorted.length * part)];
+    private static int quantile(int[] sorted, double quantile) {
+        return sorted.length == 0 ? 0 : sorted[(int) (sorted.length * quantile)];
     }
 
     private static long rssKib() throws IOException {

@@ -12,11 +12,11 @@ import java.nio.file.Path;
 import java.util.Arrays;
 
 /**
- * A large file in a snapshot: bytes that follow from the number of applied entries, so that whoever loads them can
- * check them. {@code jraft-bench} writes the same.
+ * A large snapshot file. Its content is derived from the number of applied entries, so it can be
+ * verified on load. {@code jraft-bench} writes the same bytes.
  */
 final class StateFile {
-    private static final int PART = 1 << 20;
+    private static final int BLOCK_SIZE = 1 << 20;
 
     private StateFile() {
     }
@@ -24,31 +24,31 @@ final class StateFile {
     static void write(Path path, long applied, int mib) throws IOException {
         try (OutputStream out = new BufferedOutputStream(Files.newOutputStream(path))) {
             for (int number = 0; number < mib; number++) {
-                out.write(part(applied, number));
+                out.write(block(applied, number));
             }
         }
     }
 
-    /** Fails if the file belongs to another snapshot. */
+    /** Throws if the file is corrupt or belongs to another snapshot. */
     static void check(Path path, long applied) throws IOException {
         try (InputStream in = new BufferedInputStream(Files.newInputStream(path))) {
-            byte[] found = in.readNBytes(PART);
-            for (int number = 0; found.length > 0; number++, found = in.readNBytes(PART)) {
-                if (!Arrays.equals(found, part(applied, number))) {
-                    throw new IOException("MiB " + number + " of the state is not that after " + applied + " entries");
+            byte[] actual = in.readNBytes(BLOCK_SIZE);
+            for (int number = 0; actual.length > 0; number++, actual = in.readNBytes(BLOCK_SIZE)) {
+                if (!Arrays.equals(actual, block(applied, number))) {
+                    throw new IOException("MiB " + number + " does not match the state after " + applied + " entries");
                 }
             }
         }
     }
 
-    /** Numbers of the generator SplitMix64, which cannot be compressed. */
-    private static byte[] part(long applied, int number) {
-        ByteBuffer part = ByteBuffer.allocate(PART).order(ByteOrder.LITTLE_ENDIAN);
-        for (long place = ((applied << 24) + number) * PART; part.hasRemaining(); place++) {
-            long mixed = place * 0x9e3779b97f4a7c15L;
+    /** Returns one block of incompressible SplitMix64 output. */
+    private static byte[] block(long applied, int number) {
+        ByteBuffer block = ByteBuffer.allocate(BLOCK_SIZE).order(ByteOrder.LITTLE_ENDIAN);
+        for (long counter = ((applied << 24) + number) * BLOCK_SIZE; block.hasRemaining(); counter++) {
+            long mixed = counter * 0x9e3779b97f4a7c15L;
             mixed = (mixed ^ (mixed >>> 30)) * 0xbf58476d1ce4e5b9L;
-            part.putLong(mixed ^ (mixed >>> 27));
+            block.putLong(mixed ^ (mixed >>> 27));
         }
-        return part.array();
+        return block.array();
     }
 }

@@ -7,28 +7,28 @@ import io.seata.tm.api.GlobalTransaction;
 import io.seata.tm.api.GlobalTransactionContext;
 
 /**
- * A client of Seata: begins and commits global transactions, one after the other, and prints how many were committed.
- * Each is several entries in the Raft log of the servers.
+ * A Seata client that begins and commits global transactions sequentially, and prints how many
+ * committed. Each transaction appends several entries to the servers' Raft log.
  *
- * <p>Arguments: how many, and for how many seconds the first one is tried again, since a server that has just become
- * the leader refuses transactions for a moment.
+ * <p>Arguments: the number of transactions, and the seconds for which to retry the first one. A new
+ * leader briefly rejects transactions.
  */
 public final class Transactions {
     private Transactions() {
     }
 
     public static void main(String[] args) throws InterruptedException {
-        int wanted = Integer.parseInt(args[0]);
+        int total = Integer.parseInt(args[0]);
         long deadline = System.nanoTime() + Integer.parseInt(args[1]) * 1_000_000_000L;
         TMClient.init("jraft", "default_tx_group");
         int committed = 0;
-        int tried = 0;
-        while (tried < wanted) {
-            if (commits()) {
+        int finished = 0;
+        while (finished < total) {
+            if (runTransaction()) {
                 committed++;
-                tried++;
+                finished++;
             } else if (committed > 0 || System.nanoTime() > deadline) {
-                tried++;
+                finished++;
             } else {
                 Thread.sleep(200);
             }
@@ -37,7 +37,7 @@ public final class Transactions {
         System.exit(0);
     }
 
-    private static boolean commits() {
+    private static boolean runTransaction() {
         try {
             GlobalTransaction transaction = GlobalTransactionContext.createNew();
             transaction.begin(20_000);

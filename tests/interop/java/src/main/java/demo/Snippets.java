@@ -15,11 +15,11 @@ import com.alipay.sofa.jraft.rpc.RpcProcessor;
 import com.alipay.sofa.jraft.rpc.RpcServer;
 import java.nio.ByteBuffer;
 
-/** The Java lines of the table in {@code docs/sofajraft.md}: a compiler has seen them. Nobody calls this. */
-final class Lines extends StateMachineAdapter {
+/** The Java snippets of the table in {@code docs/sofajraft.md}. Compiled, but never run. */
+final class Snippets extends StateMachineAdapter {
     private long total;
 
-    static Node start(NodeOptions options, Configuration members, String data, Lines machine, PeerId me) {
+    static Node start(NodeOptions options, Configuration members, String data, Snippets machine, PeerId me) {
         options.setElectionTimeoutMs(500);
         options.setInitialConf(members);
         options.setLogUri(data + "/log");
@@ -28,7 +28,7 @@ final class Lines extends StateMachineAdapter {
         return node;
     }
 
-    static void use(Node node, ByteBuffer command, Closure done, ReadIndexClosure closure, PeerId peer) {
+    static void useNode(Node node, ByteBuffer command, Closure done, ReadIndexClosure closure, PeerId peer) {
         node.apply(new Task(command, done));
         node.readIndex(new byte[0], closure);
         node.snapshot(done);
@@ -36,7 +36,7 @@ final class Lines extends StateMachineAdapter {
         node.transferLeadershipTo(peer);
     }
 
-    static void answer(RpcServer rpcServer, RpcProcessor<?> processor) {
+    static void registerProcessor(RpcServer rpcServer, RpcProcessor<?> processor) {
         rpcServer.registerProcessor(processor);
     }
 

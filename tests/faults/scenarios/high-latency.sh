@@ -1,0 +1,43 @@
+# Runs members over high-latency links, with a round-trip time of 250 ms.
+#
+#   high-latency [ROUND_TRIP_MS]      default: 250
+#
+# Keeps 1,024 proposals of 1 KiB in flight for 30 s. Passes if 88% of that window commits per round
+# trip (3,600 per second at 250 ms) and no leader steps down. The delay is emulated in user space,
+# so the result is "not tested" if machine load adds 100 ms or more.
+
+require python3 python3; require ping iputils-ping
+
+delay_link() { # MEMBER ONE_WAY_MS: delays its link to the bridge, in a high-priority process
+  local bridge=delay$1 a=a$1 b=b$1 device
+  in_namespace "$client_ns" ip link add "$bridge" type bridge
+  for device in "$a" "$b"; do
+    in_namespace "$client_ns" ip tuntap add "$device" mode tap
+    in_namespace "$client_ns" ip link set "$device" txqueuelen 10000 # fits a full window
+  done
+  in_namespace "$client_ns" ip link set "to$1" master "$bridge"
+  in_namespace "$client_ns" ip link set "$a" master "$bridge"
+  in_namespace "$client_ns" ip link set "$b" master net
+  for device in "$bridge" "$a" "$b"; do in_namespace "$client_ns" ip link set "$device" up; done
+  in_namespace "$client_ns" nice -n -15 python3 "$script_dir/delay-link.py" "$2" "$a" "$b" 2>"$work_dir/link$1.err" &
+}
+
+begin_case "round-trip time of ${1:-250} ms"
+set_up_three_hosts
+for i in 1 2 3; do delay_link "$i" "$(calc "${1:-250} / 4" 1)"; done # a round trip has four delays
+sleep 1
+in_namespace "${ns[1]}" ping -c 2 10.77.0.2 >/dev/null # warms up the ARP cache
+round_trip=$(in_namespace "${ns[1]}" ping -c 5 -i 0.3 10.77.0.2 | awk -F/ '/^rtt/ {print $5}')
+[ -n "$round_trip" ] || abort "the delayed links deliver no packets: $(cat "$work_dir"/link?.err)"
+start_bench --warmup 5 --seconds 30 --inflight 1024 --payload 1024
+sleep 7
+in_namespace "${ns[1]}" ping -q -i 0.2 -w 28 10.77.0.2 >"$work_dir/ping.out" & ping_pid=$!
+initial_count=$(applied) start=$EPOCHREALTIME
+sleep 28
+rate=$(calc "($(applied) - $initial_count) / ($EPOCHREALTIME - $start)") step_downs=$(count_step_downs) min_rate=$(calc "0.88 * 1024000 / $round_trip")
+wait "$ping_pid"
+max_round_trip=$(awk -F/ '/^rtt/ {print $6}' "$work_dir/ping.out")
+log "  $rate committed/s at a round-trip time of $round_trip ms (maximum $max_round_trip); $step_downs leaders stepped down"
+[ "${max_round_trip%.*}" -lt $((${round_trip%.*} + 100)) ] || abort "this machine is too busy to emulate the delay"
+check "at least $min_rate committed/s" "$rate >= $min_rate"
+check "no leader steps down" "$step_downs == 0"
