@@ -49,7 +49,7 @@ fn kills_neither_lose_nor_duplicate_commands() {
 #[ignore = "kills processes for half a minute"]
 fn clients_see_no_error_when_the_leader_crashes_or_hangs() {
     for arguments in [&["--rounds", "5"][..], &["--rounds", "2", "--stop-ms", "2500"]] {
-        let output = run("fail-over", arguments);
+        let output = run("failover", arguments);
         let (out, err) =
             (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
         assert!(output.status.success(), "{out}{err}");

@@ -114,13 +114,9 @@ fn translations_match_english_structure() {
     assert_eq!(
         check(&format!("# 一\n```sh\nls -l # 全部\n\n```\n## 二\n{end}")),
         1,
-        "must detect other code"
+        "code must match"
     );
-    assert_eq!(
-        check(&format!("# 一\n```sh\nls\n\n```\n### 二\n{end}")),
-        1,
-        "must detect the level"
-    );
+    assert_eq!(check(&format!("# 一\n```sh\nls\n\n```\n### 二\n{end}")), 1, "levels must match");
     assert_eq!(check(&format!("# 一\n## 二\n{end}")), 1, "must detect a missing code block");
     assert_eq!(check("# 一\n```sh\nls\n\n```\n## 二\n"), 1, "must detect a missing commit hash");
 }

@@ -153,7 +153,7 @@ async fn replace_follower(harness: &mut Harness) -> io::Result<Duration> {
     harness.report(&format!("{} replaced {old_name}: {replacement}", harness.name(victim)));
     let members = harness.wait_for_all_members().await?;
     harness.report(&format!("all three members are up: {members}"));
-    Ok(replacement.caught_up)
+    Ok(replacement.catch_up_time)
 }
 
 /// Checks that a linearizable read reflects every write acknowledged before it started.

@@ -35,7 +35,7 @@ impl Cluster {
         let server = self.new_server(new_member)?;
         self.servers.push(server);
         self.last_stats.push((None, 0));
-        self.save()?;
+        self.save_members()?;
         let last = self.servers.len() - 1;
         self.servers[last].start().await
     }
@@ -47,7 +47,7 @@ impl Cluster {
         }
         let removed = self.servers.split_off(SERVERS);
         self.last_stats.truncate(SERVERS);
-        self.save()?;
+        self.save_members()?;
         removed.iter().try_for_each(|server| self.remove_data(server.peer()))
     }
 
@@ -69,7 +69,7 @@ impl Cluster {
         fs::remove_dir_all(members::node_dir(&self.dir, peer))
     }
 
-    fn save(&self) -> io::Result<()> {
+    fn save_members(&self) -> io::Result<()> {
         let peers: Vec<PeerId> = self.servers.iter().map(|server| server.peer().clone()).collect();
         members::save(&self.dir, &peers)
     }

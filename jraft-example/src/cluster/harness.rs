@@ -234,21 +234,21 @@ impl Harness {
     }
 
     async fn catch_up(&mut self, index: usize, started: Instant) -> io::Result<Restart> {
-        let ready = started.elapsed();
+        let ready_time = started.elapsed();
         let mut states = self.refresh().await;
         let target = states.iter().flatten().map(|stats| stats.committed).max().unwrap_or(0);
-        let missed = target - applied_index(&states, index).unwrap_or(0).min(target);
+        let missed_entries = target - applied_index(&states, index).unwrap_or(0).min(target);
         let deadline = real_time::now() + CATCH_UP_TIMEOUT;
         while applied_index(&states, index).is_none_or(|applied| applied < target) {
             self.sleep_or_time_out(deadline, "the node to catch up").await?;
             states = self.refresh().await;
         }
-        let caught_up = started.elapsed();
+        let catch_up_time = started.elapsed();
         Ok(Restart {
-            ready,
-            caught_up,
+            ready_time,
+            catch_up_time,
             has_log: false,
-            missed,
+            missed_entries,
             installed_snapshot: installed_snapshot(&states, index),
         })
     }
@@ -334,13 +334,13 @@ impl Harness {
 #[derive(Clone, Copy, Debug)]
 pub struct Restart {
     /// Time until the server was ready.
-    ready: Duration,
+    ready_time: Duration,
     /// Time until the server had caught up.
-    pub caught_up: Duration,
+    pub catch_up_time: Duration,
     /// Whether the server started with an existing log to replay.
     has_log: bool,
     /// Number of committed entries that it had not applied when it became ready.
-    missed: u64,
+    missed_entries: u64,
     /// Last index of the snapshot that it installed from the leader, if any.
     installed_snapshot: Option<u64>,
 }
@@ -349,15 +349,15 @@ impl std::fmt::Display for Restart {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let backlog = match self.has_log {
             true => "replaying its log".to_owned(),
-            false => format!("{} entries behind", format_count(self.missed)),
+            false => format!("{} entries behind", format_count(self.missed_entries)),
         };
-        let ready = format_duration(self.ready);
-        let caught_up = format_duration(self.caught_up);
-        write!(f, "ready after {ready}, then {backlog}, ")?;
+        let ready_time = format_duration(self.ready_time);
+        let catch_up_time = format_duration(self.catch_up_time);
+        write!(f, "ready after {ready_time}, then {backlog}, ")?;
         if let Some(index) = self.installed_snapshot {
             write!(f, "installed a snapshot at index {}, ", format_count(index))?;
         }
-        write!(f, "caught up after {caught_up}")
+        write!(f, "caught up after {catch_up_time}")
     }
 }
 
@@ -388,7 +388,7 @@ fn applied_index(states: &[Option<Stats>], index: usize) -> Option<u64> {
 /// snapshot at different indexes, so a match implies an installed snapshot.
 fn installed_snapshot(states: &[Option<Stats>], index: usize) -> Option<u64> {
     let snapshot = |stats: &Option<Stats>| stats.as_ref().map(|stats| stats.snapshot);
-    let own_snapshot = snapshot(&states[index]).filter(|index| *index > 0)?;
+    let own_snapshot = snapshot(&states[index]).filter(|last_index| *last_index > 0)?;
     let matches = states.iter().filter(|stats| snapshot(stats) == Some(own_snapshot)).count();
     (matches > 1).then_some(own_snapshot)
 }

@@ -141,7 +141,7 @@ mod tests {
         let path = dir.path();
         let mut peers = load_or_create(path, 3).unwrap();
         let conf = Configuration::new(peers.clone(), Vec::new()).to_string();
-        assert!(peers.iter().addresses(|peer| initial_conf(path, peer).unwrap() == conf));
+        assert!(peers.iter().all(|peer| initial_conf(path, peer).unwrap() == conf));
 
         peers[1] = new_member(path).unwrap();
         save(path, &peers).unwrap();

@@ -18,9 +18,9 @@ pub(crate) struct Changes {
     removed: u32,
     replaced: u32,
     /// Removed or replaced members that were down throughout the change.
-    dead: u32,
+    removed_while_down: u32,
     /// Removed or replaced members that were leader when the change started.
-    leaders: u32,
+    removed_leaders: u32,
     /// Servers killed during a change and restarted with their data.
     killed_during_change: u32,
 }
@@ -145,8 +145,8 @@ impl Churn {
             (Some(_), None) => changes.added += 1,
             _ => changes.removed += 1,
         }
-        changes.leaders += u32::from(plan.leaving == Some(leader));
-        changes.dead += u32::from(matches!(plan.fault, Fault::DiskLoss));
+        changes.removed_leaders += u32::from(plan.leaving == Some(leader));
+        changes.removed_while_down += u32::from(matches!(plan.fault, Fault::DiskLoss));
         changes.killed_during_change += u32::from(matches!(plan.fault, Fault::Kill(_)));
     }
 

@@ -2,7 +2,7 @@
 //! blocking calls. One engine serves all groups of a process, so they share each fsync.
 //!
 //! ```sh
-//! cargo run --example own_log      # proposes three entries to a single-node group
+//! cargo run --example custom_log      # proposes three entries to a single-node group
 //! ```
 //!
 //! The trait documentation states what each method must guarantee.

@@ -86,7 +86,7 @@ fn main() -> ExitCode {
         None => run(&args),
     };
     result.unwrap_or_else(|error| {
-        eprintln!("fail-over: {error}");
+        eprintln!("failover: {error}");
         ExitCode::FAILURE
     })
 }
@@ -105,7 +105,7 @@ async fn start(
     log: bool,
 ) -> Result<Service, Box<dyn Error>> {
     let mut builder =
-        RaftGroupService::builder("fail-over", me).initial_conf(peers).runtime(runtime);
+        RaftGroupService::builder("failover", me).initial_conf(peers).runtime(runtime);
     if log {
         builder = builder.logger(to_stderr(slog::Level::Info));
     }
