@@ -84,7 +84,7 @@ async fn interrupted_demo_leaves_no_process() {
 }
 
 /// Returns a demo command that creates its temporary directory in `dir`.
-fn timeout(dir: &Path, arguments: &[&str]) -> Command {
+fn demo_command(dir: &Path, arguments: &[&str]) -> Command {
     let mut command = Command::new(CLUSTER);
     command.args(arguments).args(FAST_OPTIONS).env("TMPDIR", dir);
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
