@@ -61,7 +61,8 @@ fn wide_comments(files: &[Source]) -> Vec<String> {
         let mut is_in_code_block = false;
         for (number, line) in (1..).zip(file.text.lines()) {
             let Some(comment) = line.trim_start().strip_prefix("//") else {
-                is_in_code_block = false;
+                // The shared preamble of the doc examples opens a code block.
+                is_in_code_block = line.contains("#[doc") && line.contains("example.txt");
                 continue;
             };
             let comment = comment.trim_start_matches(['/', '!', ' ']);

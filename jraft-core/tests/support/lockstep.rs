@@ -1,7 +1,7 @@
 //! Workers that may block on virtual time.
 //!
-//! Each worker has a thread, but the thread runs only while the executor polls the worker's proxy task
-//! and waits for it. One thread runs at a time, so the schedule stays deterministic.
+//! Each worker has a thread, but the thread runs only while the executor polls the worker's proxy
+//! task and waits for it. One thread runs at a time, so the schedule stays deterministic.
 
 use std::cell::RefCell;
 use std::future::{Future, poll_fn};

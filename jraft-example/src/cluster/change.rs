@@ -51,8 +51,8 @@ impl Cluster {
         removed.iter().try_for_each(|server| self.remove_data(server.peer()))
     }
 
-    /// Kills server `index`, deletes its data and restarts it at the same address, where it waits to
-    /// be added to the group. It must no longer be a member.
+    /// Kills server `index`, deletes its data and restarts it at the same address, where it waits
+    /// to be added to the group. It must no longer be a member.
     ///
     /// # Errors
     /// Returns an error if the data cannot be deleted or the server cannot be restarted.

@@ -136,7 +136,8 @@ impl Harness {
         Ok(())
     }
 
-    /// Kills server `index`. Returns the time until a write started after the kill was acknowledged.
+    /// Kills server `index`. Returns the time until a write started after the kill was
+    /// acknowledged.
     ///
     /// # Errors
     /// Returns an error if the kill fails or no write is acknowledged within 30 seconds.

@@ -5,8 +5,8 @@
 //!
 //! - The ports lie below the default range of ephemeral ports (from 32768 on Linux, from 49152 on
 //!   macOS), so no outgoing connection takes one.
-//! - The ports are divided into blocks. A process locks a block by binding the UDP port with the number
-//!   of the block's first port. Only one process can bind it, and holds it until exit.
+//! - The ports are divided into blocks. A process locks a block by binding the UDP port with the
+//!   number of the block's first port. Only one process can bind it, and holds it until exit.
 //! - A process never returns the same port twice.
 
 use std::io;

@@ -292,7 +292,8 @@ mod tests {
 
     #[test]
     fn decodes_sofajraft_table() {
-        // Index 11 of term 1, one peer, the file "data" with the checksum "1f", as SOFAJRaft writes it.
+        // Index 11 of term 1, one peer, the file "data" with the checksum "1f", as SOFAJRaft writes
+        // it.
         let java = b"\x0a\x14\x08\x0b\x10\x01\x1a\x0e127.0.0.1:8081\x12\x0e\x0a\x04data\x12\x06\x10\x00\x1a\x021f";
         assert_eq!(SnapshotTable::decode(java), Ok(table()));
     }
