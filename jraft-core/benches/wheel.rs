@@ -14,7 +14,7 @@ use std::time::{Duration, Instant, SystemTime};
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 use hashed_wheel_timer::{TimerTask, WheelTimer};
 use jraft_core::timer::{Timer, Wheel};
-use jraft_spi::env::{BoxFuture, Clock, Env, MonoTime, Place, SeededRng, Spawner};
+use jraft_spi::env::{BoxFuture, Clock, Env, MonoTime, SpawnTarget, SeededRng, Spawner};
 
 const TIMERS: u64 = 10_000;
 
@@ -182,7 +182,7 @@ impl Clock for FrozenEnv {
 }
 
 impl Spawner for FrozenEnv {
-    fn spawn(&self, _: &'static str, _: &Place, _: BoxFuture<'static, ()>) {}
+    fn spawn(&self, _: &'static str, _: &SpawnTarget, _: BoxFuture<'static, ()>) {}
 }
 
 criterion_group!(benches, insert_and_cancel, insert, insert_and_fire);

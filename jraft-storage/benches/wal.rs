@@ -16,11 +16,11 @@ use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
 use jraft_spi::entity::{LogEntry, LogId, LogIndex, Term};
-use jraft_spi::env::{BoxFuture, Clock, Env, MonoTime, Place, SeededRng, Spawner};
+use jraft_spi::env::{BoxFuture, Clock, Env, MonoTime, SpawnTarget, SeededRng, Spawner};
 use jraft_spi::storage::{Durable, LogEngine, LogStorage, ReadLimit};
 use jraft_storage::{Disk, DiskFile, RealDisk, WalEngine, WalOptions};
 
-const SEGMENT: u64 = 64 << 20;
+const SEGMENT_BYTES: u64 = 64 << 20;
 
 struct Wal {
     engine: WalEngine,
@@ -33,9 +33,9 @@ struct Wal {
     first_index: u64,
 }
 
-struct Plain {
+struct PlainFile {
     file: Arc<dyn DiskFile>,
-    at: u64,
+    offset: u64,
     bytes: Vec<u8>,
 }
 
@@ -45,28 +45,28 @@ fn main() {
     let seconds: f64 = args.get(1).map_or(0.5, |text| text.parse().unwrap());
     let window = Duration::from_secs_f64(seconds);
     println!("directory {}", dir.display());
-    encoding(&dir.join("encoding"));
-    synced(&dir, window);
-    synced_in_new_segments(&dir, window);
-    reopening(&dir.join("reopen"));
+    bench_encoding(&dir.join("encoding"));
+    bench_recycled_segments(&dir, window);
+    bench_new_segments(&dir, window);
+    bench_recovery(&dir.join("reopen"));
     std::fs::remove_dir_all(&dir).unwrap();
 }
 
-fn synced(dir: &Path, window: Duration) {
+fn bench_recycled_segments(dir: &Path, window: Duration) {
     print_header("recycled segments");
     for bytes in [16, 256, 4096] {
         for batch in [1, 32, 256] {
             let mut wal = Wal::open(&dir.join(format!("wal-{bytes}-{batch}")), true);
-            let mut plain = Plain::open(&dir.join("plain"), batch * (bytes + 36) + 48);
-            wal.warm();
+            let mut plain = PlainFile::open(&dir.join("plain"), batch * (bytes + 36) + 48);
+            wal.warm_up();
             let payload = payload(bytes);
             // Alternate, so that variations in disk speed affect both equally.
-            let (mut ours, mut theirs) = (Vec::new(), Vec::new());
+            let (mut wal_samples, mut plain_samples) = (Vec::new(), Vec::new());
             for _ in 0..6 {
-                measure(window / 6, &mut ours, || wal.round(batch as u64, &payload));
-                measure(window / 6, &mut theirs, || plain.round());
+                measure(window / 6, &mut wal_samples, || wal.run_round(batch as u64, &payload));
+                measure(window / 6, &mut plain_samples, || plain.run_round());
             }
-            print_row(bytes, batch, ours, theirs);
+            print_row(bytes, batch, wal_samples, plain_samples);
             wal.engine.close().unwrap();
         }
     }
@@ -74,24 +74,24 @@ fn synced(dir: &Path, window: Duration) {
 
 /// Measures a new log without compaction. Rounds are not interleaved with the baseline, because the
 /// worker would preallocate segments in the gaps.
-fn synced_in_new_segments(dir: &Path, window: Duration) {
+fn bench_new_segments(dir: &Path, window: Duration) {
     print_header("new segments");
     for bytes in [16, 256, 4096] {
         for batch in [1, 32, 256] {
             let payload = payload(bytes);
-            let (mut ours, mut theirs) = (Vec::new(), Vec::new());
+            let (mut wal_samples, mut plain_samples) = (Vec::new(), Vec::new());
             for _ in 0..3 {
                 let path = dir.join("new");
                 let mut wal = Wal::open(&path, true);
                 wal.compacts = false;
-                measure(window, &mut ours, || wal.round(batch as u64, &payload));
+                measure(window, &mut wal_samples, || wal.run_round(batch as u64, &payload));
                 // Stop the file worker before measuring the baseline.
                 drop(wal);
                 std::fs::remove_dir_all(path).unwrap();
-                let mut plain = Plain::open(&dir.join("plain"), batch * (bytes + 36) + 48);
-                measure(window, &mut theirs, || plain.round());
+                let mut plain = PlainFile::open(&dir.join("plain"), batch * (bytes + 36) + 48);
+                measure(window, &mut plain_samples, || plain.run_round());
             }
-            print_row(bytes, batch, ours, theirs);
+            print_row(bytes, batch, wal_samples, plain_samples);
         }
     }
 }
@@ -103,21 +103,21 @@ fn print_header(label: &str) {
     );
 }
 
-fn print_row(bytes: usize, batch: usize, ours: Vec<f64>, theirs: Vec<f64>) {
-    let (ours, theirs) = (Stats::of(ours, batch), Stats::of(theirs, batch));
+fn print_row(bytes: usize, batch: usize, wal_samples: Vec<f64>, plain_samples: Vec<f64>) {
+    let (wal, plain) = (Stats::from_samples(wal, batch), Stats::from_samples(plain, batch));
     println!(
         "{bytes:>6} {batch:>5} {:>12.0} {:>9.1} {:>9.1} {:>12.0} {:>9.1} {:>9.1} {:>7.2}",
-        ours.rate,
-        ours.p50,
-        ours.p99,
-        theirs.rate,
-        theirs.p50,
-        theirs.p99,
-        ours.rate / theirs.rate
+        wal.rate,
+        wal.p50,
+        wal.p99,
+        plain.rate,
+        plain.p50,
+        plain.p99,
+        wal.rate / plain.rate
     );
 }
 
-fn encoding(dir: &Path) {
+fn bench_encoding(dir: &Path) {
     let mut wal = Wal::open(dir, false);
     for bytes in [16, 256, 4096] {
         let payload = payload(bytes);
@@ -134,7 +134,7 @@ fn encoding(dir: &Path) {
     wal.engine.close().unwrap();
 }
 
-fn reopening(dir: &Path) {
+fn bench_recovery(dir: &Path) {
     let mut wal = Wal::open(dir, false);
     let payload = payload(256);
     let count = 1_000_000;
@@ -148,11 +148,11 @@ fn reopening(dir: &Path) {
     let log = slog::Logger::root(slog::Discard, slog::o!());
     let mut engine = WalEngine::open(disk(), dir, options(), log).unwrap();
     let opened = engine.open(&"g".parse().unwrap()).unwrap();
-    let took = start.elapsed();
+    let elapsed = start.elapsed();
     assert_eq!(opened.recovered.last.0, count);
     println!(
-        "recovery of {count} entries of 256 bytes: {took:?}, {:.0} ns/entry",
-        took.as_secs_f64() * 1e9 / count as f64
+        "recovery of {count} entries of 256 bytes: {elapsed:?}, {:.0} ns/entry",
+        elapsed.as_secs_f64() * 1e9 / count as f64
     );
     let start = Instant::now();
     let (mut next, mut out) = (LogIndex(1), Vec::new());
@@ -168,7 +168,7 @@ impl Wal {
     fn open(dir: &Path, sync: bool) -> Self {
         let log = slog::Logger::root(slog::Discard, slog::o!());
         let mut engine = WalEngine::open(disk(), dir, options(), log.clone()).unwrap();
-        let (clock, rng) = (Arc::new(Threads(Instant::now())), Arc::new(SeededRng::new(1)));
+        let (clock, rng) = (Arc::new(ThreadEnv(Instant::now())), Arc::new(SeededRng::new(1)));
         engine.preallocate_on(Env::new(clock.clone(), rng, clock, log));
         let opened = engine.open(&"g".parse().unwrap()).unwrap();
         Self {
@@ -190,14 +190,14 @@ impl Wal {
 
     fn sync(&mut self) {
         if self.syncs {
-            self.engine.sync(Durable::new(|end| end.unwrap()));
+            self.engine.sync(Durable::new(|result| result.unwrap()));
         } else {
             self.engine.flush().unwrap();
         }
     }
 
     /// Creates segments to recycle, so that zero-filling is excluded, as it is for the baseline.
-    fn warm(&mut self) {
+    fn warm_up(&mut self) {
         let payload = payload(4096);
         for _ in 0..200 {
             let batch = self.batch(256, &payload);
@@ -210,44 +210,44 @@ impl Wal {
     }
 
     /// Appends and syncs one batch, and compacts periodically so that segments are recycled.
-    fn round(&mut self, count: u64, payload: &Bytes) {
+    fn run_round(&mut self, count: u64, payload: &Bytes) {
         let batch = self.batch(count, payload);
         self.storage.append(&batch).unwrap();
-        let many = (48 << 20) / (payload.len() as u64 + 36);
-        if self.compacts && self.next - self.first_index > 2 * many {
-            self.first_index = self.next - many;
+        let retained_entries = (48 << 20) / (payload.len() as u64 + 36);
+        if self.compacts && self.next - self.first_index > 2 * retained_entries {
+            self.first_index = self.next - retained_entries;
             self.storage.truncate_prefix(LogIndex(self.first_index)).unwrap();
         }
         self.sync();
     }
 }
 
-impl Plain {
+impl PlainFile {
     fn open(path: &Path, bytes: usize) -> Self {
         let file = RealDisk::new().create(path).unwrap();
         let zeros = vec![0; 1 << 20];
-        for at in 0..SEGMENT >> 20 {
-            file.write_at(at << 20, &zeros).unwrap();
+        for mib in 0..SEGMENT_BYTES >> 20 {
+            file.write_at(mib << 20, &zeros).unwrap();
         }
         file.sync_data().unwrap();
         Self { file, at: 0, bytes: (0..bytes).map(|at| at as u8 | 1).collect() }
     }
 
-    fn round(&mut self) {
-        if self.at + self.bytes.len() as u64 > SEGMENT {
-            self.at = 0;
+    fn run_round(&mut self) {
+        if self.offset + self.bytes.len() as u64 > SEGMENT_BYTES {
+            self.offset = 0;
         }
-        self.file.write_at(self.at, &self.bytes).unwrap();
+        self.file.write_at(self.offset, &self.bytes).unwrap();
         self.file.sync_data().unwrap();
-        self.at += self.bytes.len() as u64;
+        self.offset += self.bytes.len() as u64;
     }
 }
 
 /// A minimal clock and thread spawner for the file worker.
 #[derive(Clone, Copy)]
-struct Threads(Instant);
+struct ThreadEnv(Instant);
 
-impl Clock for Threads {
+impl Clock for ThreadEnv {
     fn now(&self) -> MonoTime {
         MonoTime::from_nanos(self.0.elapsed().as_nanos() as u64)
     }
@@ -262,8 +262,8 @@ impl Clock for Threads {
     }
 }
 
-impl Spawner for Threads {
-    fn spawn(&self, _: &'static str, _: &Place, mut task: BoxFuture<'static, ()>) {
+impl Spawner for ThreadEnv {
+    fn spawn(&self, _: &'static str, _: &SpawnTarget, mut task: BoxFuture<'static, ()>) {
         // Busy polling is fine: the file worker never waits for another task.
         std::thread::spawn(move || {
             while task.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending() {}
@@ -278,29 +278,29 @@ struct Stats {
 }
 
 impl Stats {
-    fn of(mut samples: Vec<f64>, batch: usize) -> Self {
+    fn from_samples(mut samples: Vec<f64>, batch: usize) -> Self {
         let rate = (samples.len() * batch) as f64 / samples.iter().sum::<f64>();
         samples.sort_by(f64::total_cmp);
-        let at = |part: f64| samples[((samples.len() - 1) as f64 * part) as usize] * 1e6;
-        Self { rate, p50: at(0.5), p99: at(0.99) }
+        let quantile = |q: f64| samples[((samples.len() - 1) as f64 * q) as usize] * 1e6;
+        Self { rate, p50: quantile(0.5), p99: quantile(0.99) }
     }
 }
 
-fn measure(window: Duration, samples: &mut Vec<f64>, mut round: impl FnMut()) {
+fn measure(window: Duration, samples: &mut Vec<f64>, mut run_round: impl FnMut()) {
     let end = Instant::now() + window;
     while Instant::now() < end {
         let start = Instant::now();
-        round();
+        run_round();
         samples.push(start.elapsed().as_secs_f64());
     }
 }
 
 fn payload(bytes: usize) -> Bytes {
-    (0..bytes).map(|at| (at * 131 + 7) as u8).collect::<Vec<u8>>().into()
+    (0..bytes).map(|i| (i * 131 + 7) as u8).collect::<Vec<u8>>().into()
 }
 
 fn options() -> WalOptions {
-    WalOptions { segment_bytes: SEGMENT, ..WalOptions::default() }
+    WalOptions { segment_bytes: SEGMENT_BYTES, ..WalOptions::default() }
 }
 
 fn disk() -> Arc<dyn Disk> {

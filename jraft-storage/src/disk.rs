@@ -115,20 +115,20 @@ pub trait DiskFile: Send + Sync {
     ///
     /// Returns any I/O error.
     fn size(&self) -> io::Result<u64>;
-    /// Reads at byte offset `at` and returns the number of bytes read, which is less than
-    /// `into.len()` only at the end of the file.
+    /// Reads at byte `offset` and returns the number of bytes read, which is less than
+    /// `buf.len()` only at the end of the file.
     ///
     /// # Errors
     ///
     /// Returns any I/O error except [`io::ErrorKind::Interrupted`], which is retried.
-    fn read_at(&self, at: u64, into: &mut [u8]) -> io::Result<usize>;
-    /// Writes all of `bytes` at byte offset `at`.
+    fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<usize>;
+    /// Writes all of `bytes` at byte `offset`.
     ///
     /// # Errors
     ///
     /// Returns [`io::ErrorKind::StorageFull`] if the disk is full, or any other I/O error. Any part
     /// of `bytes` may have been written.
-    fn write_at(&self, at: u64, bytes: &[u8]) -> io::Result<()>;
+    fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
     /// Truncates the file to `len` bytes, or extends it with zeros.
     ///
     /// # Errors
@@ -178,7 +178,7 @@ impl Disk for RealDisk {
                 std::fs::remove_file(path)?;
                 options.open(path)?
             }
-            created => created?,
+            result => result?,
         };
         Ok(Arc::new(file))
     }
@@ -197,7 +197,7 @@ impl Disk for RealDisk {
         let file = is_file.then(|| OpenOptions::new().write(true).open(path).ok()).flatten();
         std::fs::remove_file(path)?;
         // Check the link count after unlinking, when no new hard link can be created.
-        let file = file.filter(|file| file.metadata().is_ok_and(|left| left.nlink() == 0));
+        let file = file.filter(|file| file.metadata().is_ok_and(|metadata| metadata.nlink() == 0));
         Ok(file.map(|file| -> Arc<dyn DiskFile> { Arc::new(file) }))
     }
 
@@ -216,7 +216,7 @@ impl Disk for RealDisk {
 
     fn is_dir(&self, path: &Path) -> io::Result<bool> {
         match std::fs::symlink_metadata(path) {
-            Ok(found) => Ok(found.is_dir()),
+            Ok(metadata) => Ok(metadata.is_dir()),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
             Err(error) => Err(error),
         }
@@ -252,21 +252,21 @@ impl DiskFile for File {
         Ok(self.metadata()?.len())
     }
 
-    fn read_at(&self, at: u64, into: &mut [u8]) -> io::Result<usize> {
-        let mut done = 0;
-        while done < into.len() {
-            match FileExt::read_at(self, &mut into[done..], at + done as u64) {
+    fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<usize> {
+        let mut total = 0;
+        while total < buf.len() {
+            match FileExt::read_at(self, &mut buf[total..], offset + total as u64) {
                 Ok(0) => break,
-                Ok(some) => done += some,
+                Ok(n) => total += n,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
             }
         }
-        Ok(done)
+        Ok(total)
     }
 
-    fn write_at(&self, at: u64, bytes: &[u8]) -> io::Result<()> {
-        self.write_all_at(bytes, at)
+    fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        self.write_all_at(bytes, offset)
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
@@ -291,7 +291,7 @@ impl DiskLock for RealLock {
     fn is_removed(&self) -> bool {
         match (std::fs::metadata(&self.path), self.file.metadata()) {
             (Err(error), _) => error.kind() == io::ErrorKind::NotFound,
-            (Ok(found), Ok(held)) => found.ino() != held.ino() && held.nlink() == 0,
+            (Ok(at_path), Ok(locked_file)) => at_path.ino() != locked_file.ino() && locked_file.nlink() == 0,
             (Ok(_), Err(_)) => false,
         }
     }
@@ -313,21 +313,21 @@ impl fmt::Debug for RealLock {
 }
 
 fn lock_file(path: &Path) -> Result<RealLock, StorageError> {
-    let failed = |error| StorageError::io(format!("lock {}", path.display()), error);
+    let to_error = |error| StorageError::io(format!("lock {}", path.display()), error);
     let file = OpenOptions::new()
         .read(true)
         .write(true)
         .create(true)
         .truncate(false)
         .open(path)
-        .map_err(failed)?;
+        .map_err(to_error)?;
     match file.try_lock() {
         Ok(()) => {}
         Err(TryLockError::WouldBlock) => {
             let dir = path.parent().unwrap_or(path).to_path_buf();
             return Err(StorageError::Locked { path: dir, holder: holder(&file) });
         }
-        Err(TryLockError::Error(error)) => return Err(failed(error)),
+        Err(TryLockError::Error(error)) => return Err(to_error(error)),
     }
     // The content is only diagnostic. Ignore errors, so that a node can start on a full disk.
     let _ = file.set_len(0).and_then(|()| (&file).write_all(process_label().as_bytes()));
@@ -337,8 +337,8 @@ fn lock_file(path: &Path) -> Result<RealLock, StorageError> {
 /// Describes the lock holder, using the process ID that it wrote to the lock file, if any.
 fn holder(file: &File) -> String {
     let mut text = [0; 64];
-    let read = DiskFile::read_at(file, 0, &mut text).unwrap_or(0);
-    match str::from_utf8(&text[..read]).map(str::trim) {
+    let len = DiskFile::read_at(file, 0, &mut text).unwrap_or(0);
+    match str::from_utf8(&text[..len]).map(str::trim) {
         Ok(text) if text == process_label() => {
             format!("{text}, which is the ID of this process. {SAME_PROCESS_HINT}")
         }
@@ -400,7 +400,7 @@ pub(crate) fn create_dir_durable(disk: &dyn Disk, dir: &Path) -> Result<(), Stor
             match disk.sync_dir(parent_dir(level)) {
                 // The parent is not readable, so another user created this directory.
                 Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
-                synced => synced.context("fsync", parent_dir(level))?,
+                result => result.context("fsync", parent_dir(level))?,
             }
             break;
         }
@@ -452,8 +452,8 @@ pub(crate) fn read_small_file(
         )));
     }
     let mut bytes = vec![0; usize::try_from(size).expect("size is within the limit")];
-    let read = file.read_at(0, &mut bytes).context("read", path)?;
-    bytes.truncate(read);
+    let len = file.read_at(0, &mut bytes).context("read", path)?;
+    bytes.truncate(len);
     Ok(bytes)
 }
 

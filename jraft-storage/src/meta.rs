@@ -18,7 +18,7 @@ pub struct FileMetaStorage {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     path: PathBuf,
-    failed: Option<StorageError>,
+    failure: Option<StorageError>,
 }
 
 impl FileMetaStorage {
@@ -26,7 +26,7 @@ impl FileMetaStorage {
     pub fn new(disk: Arc<dyn Disk>, dir: impl Into<PathBuf>) -> Self {
         let dir = dir.into();
         let path = dir.join(FILE_NAME);
-        Self { disk, dir, path, failed: None }
+        Self { disk, dir, path, failure: None }
     }
 
     /// Returns the path of the `raft_meta` file.
@@ -45,8 +45,8 @@ impl FileMetaStorage {
             return Ok(None);
         }
         let bytes = read_small_file(&*self.disk, &self.path, MAX_BYTES)?;
-        let decoded = decode(&bytes);
-        if let Err(DecodeMetaError::SkippedEntry(index)) = decoded {
+        let result = decode(&bytes);
+        if let Err(DecodeMetaError::SkippedEntry(index)) = result {
             return Err(StorageError::Other(format!(
                 "{} lists entry {index} for `jraft-admin skip`, which this version does not \
                  support: applying the entry would make this member diverge. Start the previous \
@@ -57,7 +57,7 @@ impl FileMetaStorage {
                 self.path.display()
             )));
         }
-        let meta = decoded.map_err(|error| self.corruption_error(error.to_string()))?;
+        let meta = result.map_err(|error| self.corruption_error(error.to_string()))?;
         // Rewrite the file before using it. A killed process may have left a vote that is readable
         // but not durable, and a power loss would then undo it. An fsync alone is not enough,
         // because the kernel marks pages clean after a failed fsync.
@@ -80,26 +80,26 @@ impl FileMetaStorage {
     }
 
     /// Runs `call` unless an earlier call failed. All errors except a full disk are permanent.
-    fn unless_failed<T>(
+    fn run_unless_failed<T>(
         &mut self,
         call: impl FnOnce(&mut Self) -> Result<T, StorageError>,
     ) -> Result<T, StorageError> {
-        if let Some(error) = &self.failed {
+        if let Some(error) = &self.failure {
             return Err(error.clone());
         }
         let result = call(self);
-        self.failed = result.as_ref().err().filter(|error| !error.is_full()).cloned();
+        self.failure = result.as_ref().err().filter(|error| !error.is_full()).cloned();
         result
     }
 }
 
 impl RaftMetaStorage for FileMetaStorage {
     fn load(&mut self) -> Result<Option<RaftMeta>, StorageError> {
-        self.unless_failed(Self::try_load)
+        self.run_unless_failed(Self::try_load)
     }
 
     fn save(&mut self, meta: &RaftMeta, done: Durable) {
-        let result = self.unless_failed(|this| this.try_save(meta));
+        let result = self.run_unless_failed(|this| this.try_save(meta));
         done.finish(result);
     }
 }

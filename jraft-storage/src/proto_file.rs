@@ -4,20 +4,20 @@
 /// Returns the file content for `message`.
 pub(crate) fn write(name: &str, message: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(8 + name.len() + message.len());
-    for split_field in [name.as_bytes(), message] {
-        let length = i32::try_from(split_field.len()).expect("message is smaller than 2 GiB");
+    for field in [name.as_bytes(), message] {
+        let length = i32::try_from(field.len()).expect("message is smaller than 2 GiB");
         bytes.extend(length.to_be_bytes());
-        bytes.extend(split_field);
+        bytes.extend(field);
     }
     bytes
 }
 
 /// Returns the message in `bytes`, after checking that its name is `name`.
 pub(crate) fn read<'a>(name: &str, bytes: &'a [u8]) -> Result<&'a [u8], String> {
-    let (found, rest) = split_field(bytes, "name")?;
-    if found != name.as_bytes() {
-        let found: String = String::from_utf8_lossy(found).chars().take(80).collect();
-        return Err(format!("expected message {name}, found {found:?}"));
+    let (actual_name, rest) = split_field(bytes, "name")?;
+    if actual_name != name.as_bytes() {
+        let actual_name: String = String::from_utf8_lossy(actual_name).chars().take(80).collect();
+        return Err(format!("expected message {name}, found {actual_name:?}"));
     }
     let (message, rest) = split_field(rest, "message")?;
     if !rest.is_empty() {
@@ -27,9 +27,9 @@ pub(crate) fn read<'a>(name: &str, bytes: &'a [u8]) -> Result<&'a [u8], String> 
 }
 
 fn split_field<'a>(bytes: &'a [u8], label: &str) -> Result<(&'a [u8], &'a [u8]), String> {
-    let short = || format!("truncated {label}");
-    let (length, rest) = bytes.split_first_chunk().ok_or_else(short)?;
+    let truncation_error = || format!("truncated {label}");
+    let (length, rest) = bytes.split_first_chunk().ok_or_else(truncation_error)?;
     let length = i32::from_be_bytes(*length);
     let length = usize::try_from(length).map_err(|_| format!("invalid {label} length {length}"))?;
-    rest.split_at_checked(length).ok_or_else(short)
+    rest.split_at_checked(length).ok_or_else(truncation_error)
 }

@@ -19,10 +19,10 @@ pub(crate) fn write(
     lines: &str,
 ) -> Result<(), StorageError> {
     create_dir_durable(disk, dir)?;
-    let mut old = disk.list(dir).context("read", dir)?;
-    old.retain(|name| Path::new(name).extension().is_some_and(|end| end == "jsonl"));
-    old.sort();
-    for name in &old[..(old.len() + 1).saturating_sub(MAX_FILES)] {
+    let mut dumps = disk.list(dir).context("read", dir)?;
+    dumps.retain(|name| Path::new(name).extension().is_some_and(|extension| extension == "jsonl"));
+    dumps.sort();
+    for name in &dumps[..(dumps.len() + 1).saturating_sub(MAX_FILES)] {
         let path = dir.join(name);
         disk.remove(&path).context("remove", &path)?;
     }

@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use jraft_spi::entity::{GroupId, LogEntry, LogId, LogIndex, Term};
-use jraft_spi::env::{BoxFuture, Clock, Env, MonoTime, Place, SeededRng, Spawner};
+use jraft_spi::env::{BoxFuture, Clock, Env, MonoTime, SpawnTarget, SeededRng, Spawner};
 use jraft_spi::storage::{Durable, LogEngine, LogReader, OpenedLog, ReadLimit, StorageError};
 use parking_lot::Mutex;
 
@@ -73,7 +73,7 @@ pub(crate) fn entry(index: u64, term: u64) -> LogEntry {
 
 pub(crate) fn sized_entry(index: u64, term: u64, length: usize) -> LogEntry {
     let pattern = (index * 31 + term * 7) as u8;
-    let cycle: Vec<u8> = (0..=255).map(|at| pattern.wrapping_add(at) | 1).collect();
+    let cycle: Vec<u8> = (0..=255).map(|i| pattern.wrapping_add(i) | 1).collect();
     let mut data = cycle.repeat(length.div_ceil(cycle.len()));
     data.truncate(length);
     LogEntry::data(LogId::new(LogIndex(index), Term(term)), Bytes::from(data))
@@ -85,9 +85,9 @@ pub(crate) fn entries(range: std::ops::RangeInclusive<u64>, term: u64) -> Vec<Lo
 
 /// Syncs and waits for the result.
 pub(crate) fn sync(engine: &mut dyn LogEngine) -> Result<(), StorageError> {
-    let (done, result) = mpsc::channel();
-    engine.sync(Durable::new(move |end| done.send(end).expect("receiver is alive")));
-    result.recv().expect("`Durable` always completes")
+    let (sender, receiver) = mpsc::channel();
+    engine.sync(Durable::new(move |result| sender.send(result).expect("receiver is alive")));
+    receiver.recv().expect("`Durable` always completes")
 }
 
 pub(crate) fn read(reader: &dyn LogReader, from: u64, count: usize) -> Vec<LogEntry> {
@@ -135,7 +135,7 @@ pub(crate) struct ManualExecutor(Arc<Mutex<ExecutorState>>);
 struct ExecutorState {
     tasks: Vec<BoxFuture<'static, ()>>,
     millis: u64,
-    paused: Duration,
+    sleep_time: Duration,
 }
 
 impl ManualExecutor {
@@ -165,8 +165,8 @@ impl ManualExecutor {
         drop(tasks);
     }
 
-    pub(crate) fn paused(&self) -> Duration {
-        self.0.lock().paused
+    pub(crate) fn sleep_time(&self) -> Duration {
+        self.0.lock().sleep_time
     }
 }
 
@@ -186,12 +186,12 @@ impl Clock for ManualExecutor {
     }
 
     fn sleep_blocking(&self, time: Duration) {
-        self.0.lock().paused += time;
+        self.0.lock().sleep_time += time;
     }
 }
 
 impl Spawner for ManualExecutor {
-    fn spawn(&self, _: &'static str, _: &Place, task: BoxFuture<'static, ()>) {
+    fn spawn(&self, _: &'static str, _: &SpawnTarget, task: BoxFuture<'static, ()>) {
         self.0.lock().tasks.push(task);
     }
 }

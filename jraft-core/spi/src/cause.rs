@@ -99,8 +99,8 @@ impl FromStr for Cause {
     type Err = Infallible;
 
     fn from_str(name: &str) -> Result<Self, Infallible> {
-        let known = Self::ALL.iter().find(|cause| cause.as_str() == name);
-        Ok(known.copied().unwrap_or_default())
+        let matching_cause = Self::ALL.iter().find(|cause| cause.as_str() == name);
+        Ok(matching_cause.copied().unwrap_or_default())
     }
 }
 
@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_round_trip_and_unrecognized_ones_parse_as_unknown() {
+    fn names_round_trip_with_unknown_as_fallback() {
         for cause in Cause::ALL {
             assert_eq!(Cause::from(cause.to_string()), *cause);
         }

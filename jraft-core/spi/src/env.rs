@@ -72,12 +72,12 @@ pub trait Clock: Send + Sync + 'static {
     /// It is used for logging, message timestamps and group time, which is the median of the
     /// voters' clocks. No decision depends on the local wall clock alone.
     fn wall(&self) -> SystemTime;
-    /// Returns a future that completes at or shortly after `at`, never before.
+    /// Returns a future that completes at or shortly after `deadline`, never before.
     ///
     /// # Cancel safety
     ///
     /// Dropping the future must cancel the timer and have no other effect.
-    fn sleep_until(&self, at: MonoTime) -> BoxFuture<'static, ()>;
+    fn sleep_until(&self, deadline: MonoTime) -> BoxFuture<'static, ()>;
     /// Returns the total time the machine has been suspended since an arbitrary origin. The
     /// monotonic clock includes that time. The default implementation returns zero.
     fn suspended(&self) -> Duration {
@@ -85,7 +85,7 @@ pub trait Clock: Send + Sync + 'static {
     }
     /// Blocks the calling worker thread, to throttle background disk I/O. Never called on the event
     /// loop. The default implementation, which suits simulated clocks, does nothing.
-    fn sleep_blocking(&self, _time: Duration) {}
+    fn sleep_blocking(&self, _duration: Duration) {}
 }
 
 /// A source of independent random number streams.
@@ -102,7 +102,7 @@ pub trait Rng: Send + Sync + 'static {
 
 /// Where a task runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Place {
+pub enum SpawnTarget {
     /// On the environment's event loop. The task must not block.
     Loop,
     /// On a dedicated worker thread with this name. The task may block.
@@ -111,8 +111,8 @@ pub enum Place {
 
 /// Spawns tasks.
 pub trait Spawner: Send + Sync + 'static {
-    /// Runs `task` to completion at `place`. `name` identifies the task in traces.
-    fn spawn(&self, name: &'static str, place: &Place, task: BoxFuture<'static, ()>);
+    /// Runs `task` to completion at `target`. `name` identifies the task in traces.
+    fn spawn(&self, name: &'static str, target: &SpawnTarget, task: BoxFuture<'static, ()>);
 }
 
 /// The clock, random numbers, spawner and logger of one event loop. Cheap to clone.
@@ -146,7 +146,7 @@ impl Env {
         name: &'static str,
         task: impl Future<Output = ()> + Send + 'static,
     ) {
-        self.spawn.spawn(name, &Place::Loop, Box::pin(task));
+        self.spawn.spawn(name, &SpawnTarget::Loop, Box::pin(task));
     }
 
     /// Spawns `task` on a dedicated worker thread called `thread_name`. It may block.
@@ -156,22 +156,22 @@ impl Env {
         thread_name: impl Into<String>,
         task: impl Future<Output = ()> + Send + 'static,
     ) {
-        self.spawn.spawn(name, &Place::Thread(thread_name.into()), Box::pin(task));
+        self.spawn.spawn(name, &SpawnTarget::Thread(thread_name.into()), Box::pin(task));
     }
 
     /// Returns the wall-clock time in milliseconds since the Unix epoch, or 0 if it is earlier.
     pub fn wall_ms(&self) -> u64 {
-        let since = self.clock.wall().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-        u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+        let since_epoch = self.clock.wall().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Returns a future that completes once `wait` has elapsed from this call.
+    /// Returns a future that completes once `duration` has elapsed from this call.
     ///
     /// # Cancel safety
     ///
     /// Dropping the future cancels the timer.
-    pub fn sleep(&self, wait: Duration) -> BoxFuture<'static, ()> {
-        self.clock.sleep_until(self.clock.now() + wait)
+    pub fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
+        self.clock.sleep_until(self.clock.now() + duration)
     }
 }
 
@@ -210,13 +210,13 @@ mod tests {
 
     #[test]
     fn streams_repeat_by_seed_and_differ_by_purpose() {
-        let take = |seed, purpose| {
+        let first_values = |seed, purpose| {
             let mut stream = SeededRng::new(seed).stream(purpose);
             [stream(), stream(), stream()]
         };
-        assert_eq!(take(7, "election"), take(7, "election"));
-        assert_ne!(take(7, "election"), take(7, "vote"));
-        assert_ne!(take(7, "election"), take(8, "election"));
+        assert_eq!(first_values(7, "election"), first_values(7, "election"));
+        assert_ne!(first_values(7, "election"), first_values(7, "vote"));
+        assert_ne!(first_values(7, "election"), first_values(8, "election"));
     }
 
     #[test]

@@ -52,7 +52,7 @@ pub struct Histogram {
 }
 
 /// The width of the first buckets, in nanoseconds.
-const UNIT: u64 = 15_625;
+const UNIT_NANOS: u64 = 15_625;
 /// The last bucket counts all samples longer than about 28 s.
 const BUCKETS: usize = 80;
 
@@ -63,19 +63,19 @@ impl Default for Histogram {
 }
 
 impl Histogram {
-    /// Records `times` samples of `duration`, for example one per operation in a batch.
-    pub fn record(&self, duration: Duration, times: u64) {
+    /// Records `count` samples of `duration`, for example one per operation in a batch.
+    pub fn record(&self, duration: Duration, count: u64) {
         let nanos = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
-        self.buckets[bucket(nanos)].fetch_add(times, Ordering::Relaxed);
-        self.sum.fetch_add(nanos.saturating_mul(times), Ordering::Relaxed);
+        self.buckets[bucket(nanos)].fetch_add(count, Ordering::Relaxed);
+        self.sum.fetch_add(nanos.saturating_mul(count), Ordering::Relaxed);
     }
 
     /// Returns a copy of the current counts.
     pub fn snapshot(&self) -> HistogramSnapshot {
         let mut counts: Vec<u64> =
             self.buckets.iter().map(|bucket| bucket.load(Ordering::Relaxed)).collect();
-        let used = counts.iter().rposition(|count| *count > 0).map_or(0, |last| last + 1);
-        counts.truncate(used);
+        let len = counts.iter().rposition(|count| *count > 0).map_or(0, |last| last + 1);
+        counts.truncate(len);
         HistogramSnapshot { counts, sum_ns: self.sum.load(Ordering::Relaxed) }
     }
 }
@@ -88,7 +88,7 @@ impl fmt::Debug for Histogram {
 
 /// Returns the bucket for a duration. Upper bounds are inclusive, like Prometheus's `le`.
 fn bucket(nanos: u64) -> usize {
-    let units = nanos.saturating_sub(1) / UNIT;
+    let units = nanos.saturating_sub(1) / UNIT_NANOS;
     if units < 4 {
         return units as usize;
     }
@@ -100,10 +100,10 @@ fn bucket(nanos: u64) -> usize {
 /// Returns the upper bound of `bucket`, in nanoseconds.
 const fn upper_bound(bucket: usize) -> u64 {
     if bucket < 4 {
-        return UNIT * (bucket as u64 + 1);
+        return UNIT_NANOS * (bucket as u64 + 1);
     }
     let power = bucket / 4 + 1;
-    (UNIT << (power - 2)) * (4 + bucket as u64 % 4 + 1)
+    (UNIT_NANOS << (power - 2)) * (4 + bucket as u64 % 4 + 1)
 }
 
 /// A point-in-time copy of a [`Histogram`].
@@ -133,12 +133,12 @@ impl HistogramSnapshot {
     pub fn quantile(&self, q: f64) -> Option<Duration> {
         let count = self.count();
         let rank = (q.clamp(0.0, 1.0) * count as f64).ceil().max(1.0) as u64;
-        let mut below = 0_u64;
-        let found = self.counts.iter().position(|count| {
-            below = below.saturating_add(*count);
-            below >= rank
+        let mut cumulative_count = 0_u64;
+        let index = self.counts.iter().position(|count| {
+            cumulative_count = cumulative_count.saturating_add(*count);
+            cumulative_count >= rank
         });
-        found
+        index
             .filter(|_| count > 0)
             .map(|bucket| Duration::from_nanos(upper_bound(bucket.min(BUCKETS - 1))))
     }
@@ -146,8 +146,8 @@ impl HistogramSnapshot {
     /// Returns the samples recorded since `earlier`, a snapshot of the same histogram.
     #[must_use]
     pub fn since(&self, earlier: &Self) -> Self {
-        let before = earlier.counts.iter().copied().chain(std::iter::repeat(0));
-        let counts = self.counts.iter().zip(before).map(|(now, then)| now.saturating_sub(then));
+        let earlier_counts = earlier.counts.iter().copied().chain(std::iter::repeat(0));
+        let counts = self.counts.iter().zip(earlier_counts).map(|(count, earlier_count)| count.saturating_sub(earlier_count));
         Self { counts: counts.collect(), sum_ns: self.sum_ns.saturating_sub(earlier.sum_ns) }
     }
 
@@ -156,8 +156,8 @@ impl HistogramSnapshot {
     pub fn cumulative_buckets(&self) -> impl Iterator<Item = (Duration, u64)> {
         (0..18).map(|step| {
             let end = (step + 1) * 4;
-            let below = self.counts.iter().take(end).sum();
-            (Duration::from_nanos(upper_bound(end - 1)), below)
+            let count = self.counts.iter().take(end).sum();
+            (Duration::from_nanos(upper_bound(end - 1)), count)
         })
     }
 }
@@ -171,14 +171,14 @@ mod tests {
         let mut nanos = 1;
         while nanos < 30_000_000_000 {
             for nanos in [nanos - 1, nanos, nanos + 1] {
-                let at = bucket(nanos);
-                assert!(nanos <= upper_bound(at) || at == BUCKETS - 1, "{nanos} ns in bucket {at}");
-                assert!(at == 0 || nanos > upper_bound(at - 1), "{nanos} ns in bucket {at}");
+                let i = bucket(nanos);
+                assert!(nanos <= upper_bound(i) || i == BUCKETS - 1, "{nanos} ns in bucket {i}");
+                assert!(i == 0 || nanos > upper_bound(i - 1), "{nanos} ns in bucket {i}");
             }
             nanos += nanos / 7 + 1;
         }
-        for at in 0..BUCKETS - 1 {
-            assert_eq!((bucket(upper_bound(at)), bucket(upper_bound(at) + 1)), (at, at + 1));
+        for i in 0..BUCKETS - 1 {
+            assert_eq!((bucket(upper_bound(i)), bucket(upper_bound(i) + 1)), (i, i + 1));
         }
         assert_eq!(bucket(u64::MAX), BUCKETS - 1);
     }
@@ -188,19 +188,19 @@ mod tests {
         let histogram = Histogram::default();
         assert_eq!(histogram.snapshot().quantile(0.5), None);
         histogram.record(Duration::from_micros(100), 98);
-        let early = histogram.snapshot();
+        let earlier_snapshot = histogram.snapshot();
         histogram.record(Duration::from_millis(7), 2);
-        let seen = histogram.snapshot();
-        assert_eq!(seen.count(), 100);
-        assert_eq!(seen.sum(), Duration::from_micros(98 * 100 + 2 * 7000));
-        let is_near = |found: Option<Duration>, micros: u128| {
-            let found = found.unwrap().as_micros();
-            assert!(found >= micros && found <= micros + micros / 4, "{found} us, not {micros}");
+        let snapshot = histogram.snapshot();
+        assert_eq!(snapshot.count(), 100);
+        assert_eq!(snapshot.sum(), Duration::from_micros(98 * 100 + 2 * 7000));
+        let assert_near = |actual: Option<Duration>, micros: u128| {
+            let actual = actual.unwrap().as_micros();
+            assert!(actual >= micros && actual <= micros + micros / 4, "{actual} us, not {micros}");
         };
-        is_near(seen.quantile(0.5), 100);
-        is_near(seen.quantile(0.99), 7000);
-        is_near(seen.since(&early).quantile(0.0), 7000);
-        let buckets: Vec<_> = seen.cumulative_buckets().collect();
+        assert_near(snapshot.quantile(0.5), 100);
+        assert_near(snapshot.quantile(0.99), 7000);
+        assert_near(snapshot.since(&earlier_snapshot).quantile(0.0), 7000);
+        let buckets: Vec<_> = snapshot.cumulative_buckets().collect();
         assert_eq!(buckets[0], (Duration::from_nanos(62_500), 0));
         assert_eq!(buckets[1], (Duration::from_micros(125), 98));
         assert_eq!(buckets[6], (Duration::from_millis(4), 98));

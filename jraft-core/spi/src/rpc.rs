@@ -31,7 +31,7 @@ pub enum RpcError {
         reason: String,
     },
     /// No response arrived in time. The request may have been processed.
-    #[error("{to} did not respond within {:?}", rounded(*after))]
+    #[error("{to} did not respond within {:?}", round_timeout(*after))]
     TimedOut {
         /// The remote endpoint.
         to: Endpoint,
@@ -85,9 +85,9 @@ impl RpcError {
 }
 
 /// Rounds a timeout for display. It is often the remainder of a deadline, with nanosecond noise.
-fn rounded(time: Duration) -> Duration {
-    let unit = if time < Duration::from_secs(1) { 1 } else { 100 };
-    let millis = time.saturating_add(Duration::from_millis(unit) / 2).as_millis();
+fn round_timeout(timeout: Duration) -> Duration {
+    let unit = if timeout < Duration::from_secs(1) { 1 } else { 100 };
+    let millis = timeout.saturating_add(Duration::from_millis(unit) / 2).as_millis();
     Duration::from_millis(u64::try_from(millis).unwrap_or(u64::MAX) / unit * unit)
 }
 
@@ -96,7 +96,7 @@ pub trait RaftRpcFactory: Send + Sync + 'static {
     /// Creates a client with its own connections. As in SOFAJRaft, each node has its own client.
     fn client(&self) -> Arc<dyn RaftClientService>;
 
-    /// Starts listening on `at`. The future completes when the listener accepts connections.
+    /// Starts listening on `endpoint`. The future completes when the listener accepts connections.
     ///
     /// Raft requests are dispatched to `raft`, and all others by name to `user`.
     ///
@@ -109,7 +109,7 @@ pub trait RaftRpcFactory: Send + Sync + 'static {
     /// Dropping the future must close the listener if it was already opened.
     fn listen(
         &self,
-        at: &Endpoint,
+        endpoint: &Endpoint,
         raft: Arc<dyn RaftServerService>,
         user: Arc<dyn UserProcessors>,
     ) -> BoxFuture<'static, Result<Box<dyn RpcListener>, RpcError>>;

@@ -8,9 +8,9 @@ use rand_xoshiro::Xoshiro256PlusPlus;
 use rand_xoshiro::rand_core::{Rng, SeedableRng};
 
 #[test]
-fn checksums() {
-    let both = rows("log_entry_checksum.tsv").into_iter().chain(rows("entries.tsv"));
-    for row in both {
+fn checksums_match_sofajraft() {
+    let all_rows = rows("log_entry_checksum.tsv").into_iter().chain(rows("entries.tsv"));
+    for row in all_rows {
         let entry = entry(&row);
         let sum = entry.compute_checksum();
         assert_eq!(format!("{sum:016x}"), row["checksum_hex"], "{row:?}");
@@ -20,7 +20,7 @@ fn checksums() {
 }
 
 #[test]
-fn checksum_of_a_slice() {
+fn slice_checksum_matches_sofajraft() {
     for row in rows("log_entry_slice_checksum.tsv") {
         let cell = |column: &str| row[column].parse::<usize>().unwrap();
         let data = Bytes::from(hex(&row["buffer_hex"])).slice(cell("position")..cell("limit"));
@@ -50,13 +50,13 @@ fn checksum_detects_corruption() {
 fn entry_encodings_match_sofajraft() {
     for row in rows("entries.tsv") {
         let plain = entry(&row);
-        let summed = plain.clone().with_checksum();
-        for (entry, column) in [(&plain, "v2_hex"), (&summed, "v2_with_checksum_hex")] {
+        let with_checksum = plain.clone().with_checksum();
+        for (entry, column) in [(&plain, "v2_hex"), (&with_checksum, "v2_with_checksum_hex")] {
             let bytes = hex(&row[column]);
             assert_eq!(entry.encode(), bytes, "{column} {row:?}");
-            let mut appended = vec![7];
-            assert_eq!(entry.encode_into(&mut appended), bytes.len());
-            assert_eq!(appended[1..], bytes);
+            let mut buf = vec![7];
+            assert_eq!(entry.encode_into(&mut buf), bytes.len());
+            assert_eq!(buf[1..], bytes);
             check_decoded(&bytes, entry);
         }
         if !row["v1_hex"].starts_with("refused") {
@@ -77,7 +77,7 @@ fn decode_bytes_does_not_copy_payload() {
 }
 
 #[test]
-fn decode_errors_name_the_problem() {
+fn decode_errors_state_their_cause() {
     let error = |digits: &str| LogEntry::decode(&hex(digits)).unwrap_err().to_string();
     for (digits, text) in [
         ("", "log entry: truncated at 0 bytes"),
@@ -113,7 +113,7 @@ fn decode_errors_name_the_problem() {
 }
 
 #[test]
-fn truncation_never_changes_the_payload() {
+fn truncation_never_changes_payload() {
     for row in rows("entries.tsv") {
         for column in ["v2_hex", "v2_with_checksum_hex"] {
             let bytes = hex(&row[column]);
@@ -127,8 +127,8 @@ fn truncation_never_changes_the_payload() {
         if !row["v1_hex"].starts_with("refused") {
             let bytes = hex(&row["v1_hex"]);
             for len in 0..bytes.len() - data(&row).len() {
-                let cut = LogEntry::decode(&bytes[..len]);
-                assert_eq!(cut, Err(DecodeEntryError::TooShort(len)), "{row:?}");
+                let result = LogEntry::decode(&bytes[..len]);
+                assert_eq!(result, Err(DecodeEntryError::TooShort(len)), "{row:?}");
             }
         }
     }
@@ -143,19 +143,19 @@ fn decoder_survives_random_input() {
         .filter(|digits| !digits.starts_with("refused"))
         .map(|digits| hex(&digits))
         .collect();
-    let mut below = |end: usize| usize::try_from(random.next_u64() % end as u64).unwrap();
+    let mut random_below = |end: usize| usize::try_from(random.next_u64() % end as u64).unwrap();
     for _ in 0..100_000 {
-        let mut bytes = seeds[below(seeds.len())].clone();
-        for _ in 0..=below(4) {
-            let at = below(bytes.len());
-            bytes[at] = u8::try_from(below(256)).unwrap();
+        let mut bytes = seeds[random_below(seeds.len())].clone();
+        for _ in 0..=random_below(4) {
+            let i = random_below(bytes.len());
+            bytes[i] = u8::try_from(random_below(256)).unwrap();
         }
-        bytes.truncate(bytes.len() - below(bytes.len().min(9)));
+        bytes.truncate(bytes.len() - random_below(bytes.len().min(9)));
         if let Ok(entry) = LogEntry::decode(&bytes) {
-            let again = LogEntry::decode(&entry.encode());
-            assert_eq!(again.as_ref(), Ok(&entry), "{bytes:02x?}");
+            let round_tripped = LogEntry::decode(&entry.encode());
+            assert_eq!(round_tripped.as_ref(), Ok(&entry), "{bytes:02x?}");
         }
-        let noise: Vec<u8> = (0..below(64)).map(|_| u8::try_from(below(256)).unwrap()).collect();
+        let noise: Vec<u8> = (0..random_below(64)).map(|_| u8::try_from(random_below(256)).unwrap()).collect();
         for head in [&[][..], &[0xBB, 0xD2, 1, 0, 0, 0], &[0xB8]] {
             let _ = LogEntry::decode(&[head, &noise].concat());
         }

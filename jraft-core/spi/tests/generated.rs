@@ -7,29 +7,29 @@ const COMMAND: &str = "UPDATE_PB=1 cargo test -p jraft-spi generated";
 
 #[test]
 fn generated_code_is_up_to_date() {
-    let fresh = generate();
-    let path = manifest().join("src/pb/jraft.rs");
-    if update_asked() {
-        std::fs::write(&path, &fresh).unwrap();
+    let generated_code = generate();
+    let path = manifest_dir().join("src/pb/jraft.rs");
+    if is_update_requested() {
+        std::fs::write(&path, &generated_code).unwrap();
     }
-    let committed = std::fs::read_to_string(&path).unwrap_or_default();
-    assert!(committed == fresh, "{} is out of date; run: {COMMAND}", path.display());
+    let committed_code = std::fs::read_to_string(&path).unwrap_or_default();
+    assert!(committed_code == generated_code, "{} is out of date; run: {COMMAND}", path.display());
 }
 
 fn generate() -> String {
-    let set = protox::compile(FILES, [manifest().join("proto")]).expect("the protos are valid");
+    let descriptors = protox::compile(FILES, [manifest_dir().join("proto")]).expect("the protos are valid");
     let dir = tempfile::tempdir().expect("a temporary directory");
     let mut config = prost_build::Config::new();
     config.out_dir(dir.path()).bytes(["."]).disable_comments(["."]);
-    config.compile_fds(set).expect("code for the protos");
+    config.compile_fds(descriptors).expect("code for the protos");
     std::fs::read_to_string(dir.path().join("jraft.rs")).expect("one file for package jraft")
 }
 
 #[expect(clippy::disallowed_methods, reason = "the variable configures this test, not the library")]
-fn update_asked() -> bool {
+fn is_update_requested() -> bool {
     std::env::var("UPDATE_PB").is_ok_and(|value| value == "1")
 }
 
-fn manifest() -> &'static Path {
+fn manifest_dir() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }

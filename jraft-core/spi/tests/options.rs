@@ -9,10 +9,10 @@ use jraft_spi::{
 
 /// The class, declaring class, name, type and default of each SOFAJRaft option, obtained by
 /// reflection.
-const JAVA: &str = include_str!("vectors/options-1.4.1.tsv");
+const JAVA_OPTIONS: &str = include_str!("vectors/options-1.4.1.tsv");
 
 /// The options whose default deliberately differs from SOFAJRaft's, with our default.
-const DIFFERENT: [(&str, &str); 4] = [
+const DIFFERENT_DEFAULTS: [(&str, &str); 4] = [
     ("enableLogEntryChecksum", "true"),
     ("maxElectionDelayMs", "200"),
     ("maxLogsInMemoryBytes", "268435456"),
@@ -39,7 +39,7 @@ const EXTENSIONS: [&str; 16] = [
     "wal_segment_bytes",
 ];
 
-const WITHOUT_EFFECT: [&str; 14] = [
+const IGNORED_OPTIONS: [&str; 14] = [
     "cliRpcThreadPoolSize",
     "disruptorPublishEventWaitTimeoutSecs",
     "enableBoltReconnect",
@@ -70,7 +70,7 @@ const UNSUPPORTED: [&str; 10] = [
 ];
 
 /// Options that have a field but no effect.
-const NO_EFFECT: [&str; 5] = [
+const FIELDS_WITHOUT_EFFECT: [&str; 5] = [
     "apply_batch",
     "decay_priority_gap",
     "enable_metrics",
@@ -80,12 +80,12 @@ const NO_EFFECT: [&str; 5] = [
 
 fn java_options() -> Vec<(&'static str, &'static str)> {
     let mut options = BTreeSet::new();
-    for line in JAVA.lines().skip(1) {
+    for line in JAVA_OPTIONS.lines().skip(1) {
         let [class, _, name, _, default] = line.split('\t').collect::<Vec<_>>()[..] else {
             panic!("five columns in {line:?}")
         };
-        let ours = ["NodeOptions", "RaftOptions", "RpcOptions"].contains(&class);
-        if ours && name != "raftOptions" && !name.ends_with("(constant)") {
+        let is_ported = ["NodeOptions", "RaftOptions", "RpcOptions"].contains(&class);
+        if is_ported && name != "raftOptions" && !name.ends_with("(constant)") {
             options.insert((name, default));
         }
     }
@@ -120,7 +120,7 @@ fn names(warnings: &[OptionWarning]) -> Vec<&'static str> {
 fn all_changed() -> NodeOptions {
     let mut options = NodeOptions::default();
     for row in options.rows() {
-        let other = match row.name {
+        let new_value = match row.name {
             "sync_meta" => continue,
             "read_only_options" => "lease_based".to_owned(),
             "apply_task_mode" => "blocking".to_owned(),
@@ -131,8 +131,8 @@ fn all_changed() -> NodeOptions {
                 number => (number.parse::<i64>().expect(row.name) + 1).to_string(),
             },
         };
-        options.set(row.name, &other).expect(row.name);
-        assert_eq!(value(&options, row.name), other);
+        options.set(row.name, &new_value).expect(row.name);
+        assert_eq!(value(&options, row.name), new_value);
     }
     options
 }
@@ -141,7 +141,7 @@ fn all_changed() -> NodeOptions {
 fn defaults_match_sofajraft_except_where_listed() {
     let default = NodeOptions::default();
     let (mut different, mut without_effect, mut unsupported) = (vec![], vec![], vec![]);
-    let mut known = BTreeSet::new();
+    let mut java_names = BTreeSet::new();
     for (name, java_default) in java_options() {
         let snake = snake_case(name);
         if let Some(row) = row(&default, &snake) {
@@ -157,7 +157,7 @@ fn defaults_match_sofajraft_except_where_listed() {
                 different.push((name, row.default));
             }
             assert_eq!(row.value, value(&default, &snake));
-            assert!(known.insert(snake));
+            assert!(java_names.insert(snake));
             continue;
         }
         match NodeOptions::default().set(name, java_default) {
@@ -169,20 +169,20 @@ fn defaults_match_sofajraft_except_where_listed() {
             Err(other) => panic!("{other}"),
         }
     }
-    let different: Vec<_> = different.iter().map(|(name, ours)| (*name, ours.as_str())).collect();
-    assert_eq!(different, DIFFERENT);
-    assert_eq!(without_effect, WITHOUT_EFFECT);
+    let different: Vec<_> = different.iter().map(|(name, default)| (*name, default.as_str())).collect();
+    assert_eq!(different, DIFFERENT_DEFAULTS);
+    assert_eq!(without_effect, IGNORED_OPTIONS);
     assert_eq!(unsupported, UNSUPPORTED);
 
     let rows = default.rows();
-    let mut rest: Vec<_> = rows.iter().filter(|row| !known.contains(row.name)).collect();
-    rest.sort_unstable_by_key(|row| row.name);
-    assert_eq!(rest.iter().map(|row| row.name).collect::<Vec<_>>(), EXTENSIONS);
-    assert!(rest.iter().all(|row| row.doc.ends_with("not in SOFAJRaft).")), "{rest:?}");
+    let mut extensions: Vec<_> = rows.iter().filter(|row| !java_names.contains(row.name)).collect();
+    extensions.sort_unstable_by_key(|row| row.name);
+    assert_eq!(extensions.iter().map(|row| row.name).collect::<Vec<_>>(), EXTENSIONS);
+    assert!(extensions.iter().all(|row| row.doc.ends_with("not in SOFAJRaft).")), "{extensions:?}");
 }
 
 #[test]
-fn the_defaults_pass_without_a_warning() {
+fn defaults_are_valid_without_warnings() {
     let options = NodeOptions::default();
     options.validate().unwrap();
     assert_eq!(options.warnings(), []);
@@ -194,7 +194,7 @@ fn the_defaults_pass_without_a_warning() {
 }
 
 #[test]
-fn rows_are_lines_with_distinct_names() {
+fn rows_have_unique_names_and_single_line_docs() {
     let rows = NodeOptions::default().rows();
     assert_eq!(rows[0].name, "election_timeout_ms");
     assert_eq!(rows.iter().map(|row| row.name).collect::<BTreeSet<_>>().len(), rows.len());
@@ -227,7 +227,7 @@ fn set_accepts_every_name_style() {
 }
 
 #[test]
-fn choices_are_read_as_java_writes_them() {
+fn enum_options_accept_sofajraft_spellings() {
     let mut options = NodeOptions::default();
     for (text, expected) in [
         ("ReadOnlyLeaseBased", ReadOnlyOption::LeaseBased),
@@ -250,7 +250,7 @@ fn choices_are_read_as_java_writes_them() {
 }
 
 #[test]
-fn files_in_toml_and_json_nested_and_flat_in_both_styles() {
+fn merges_nested_and_flat_toml_and_json() {
     let mut expected = NodeOptions::default();
     expected.election_timeout_ms = 300;
     expected.apply_task_mode = ApplyTaskMode::Blocking;
@@ -310,22 +310,22 @@ fn options_round_trip() {
         assert_eq!(row.value == row.default, row.name == "sync_meta", "{}", row.name);
     }
     let text = toml::to_string(&options).unwrap();
-    let mut back = NodeOptions::default();
-    let warnings = back.merge(toml::Deserializer::parse(&text).unwrap()).unwrap();
-    assert_eq!(back, options);
-    assert_eq!(names(&warnings), NO_EFFECT);
+    let mut parsed_options = NodeOptions::default();
+    let warnings = parsed_options.merge(toml::Deserializer::parse(&text).unwrap()).unwrap();
+    assert_eq!(parsed_options, options);
+    assert_eq!(names(&warnings), FIELDS_WITHOUT_EFFECT);
     let json = serde_json::to_string(&options).unwrap();
     assert_eq!(serde_json::from_str::<NodeOptions>(&json).unwrap(), options);
 
-    let mut by_rows = NodeOptions::default();
+    let mut options_from_rows = NodeOptions::default();
     for row in options.rows() {
-        by_rows.set(row.name, &row.value).unwrap();
+        options_from_rows.set(row.name, &row.value).unwrap();
     }
-    assert_eq!(by_rows, options);
+    assert_eq!(options_from_rows, options);
 }
 
 #[test]
-fn unknown_names_get_the_nearest_in_their_own_style() {
+fn suggests_nearest_name_in_same_case_style() {
     for (name, nearest) in [
         ("electoin_timeout_ms", Some("election_timeout_ms")),
         ("electionTimoutMs", Some("electionTimeoutMs")),
@@ -350,13 +350,13 @@ fn unknown_names_get_the_nearest_in_their_own_style() {
     assert_eq!(error.to_string(), "unknown option `sycn`; did you mean `sync`?");
     let error = NodeOptions::default().set("colour", "red").unwrap_err();
     assert_eq!(error.to_string(), "unknown option `colour`");
-    let long = "election_timeout_ms".repeat(1000);
-    let error = NodeOptions::default().set(&long, "1").unwrap_err();
-    assert_eq!(error, OptionError::Unknown { name: long, nearest: None });
+    let long_name = "election_timeout_ms".repeat(1000);
+    let error = NodeOptions::default().set(&long_name, "1").unwrap_err();
+    assert_eq!(error, OptionError::Unknown { name: long_name, nearest: None });
 }
 
 #[test]
-fn a_file_with_an_error_changes_nothing() {
+fn invalid_file_leaves_options_unchanged() {
     for (file, part_of_error) in [
         ("sync = false\nsycn = true", "did you mean `sync`?"),
         (
@@ -401,8 +401,8 @@ fn a_file_with_an_error_changes_nothing() {
 }
 
 #[test]
-fn values_beyond_their_limits_cannot_be_set() {
-    for (name, bad, good) in [
+fn set_rejects_out_of_range_values() {
+    for (name, invalid_value, valid_value) in [
         ("election_timeout_ms", "9", "10"),
         ("election_timeout_ms", "2147483648", "2147483647"),
         ("election_timeout_ms", "-1", "1000"),
@@ -423,14 +423,14 @@ fn values_beyond_their_limits_cannot_be_set() {
         ("sync", "yes", "true"),
     ] {
         let mut options = NodeOptions::default();
-        let error = options.set(name, bad).unwrap_err();
+        let error = options.set(name, invalid_value).unwrap_err();
         assert!(
-            matches!(&error, OptionError::BadValue { name: n, value, .. } if n == name && value == bad),
+            matches!(&error, OptionError::BadValue { name: n, value, .. } if n == name && value == invalid_value),
             "{error}"
         );
         assert_eq!(options, NodeOptions::default());
-        options.set(name, good).expect(name);
-        assert_eq!(value(&options, name), good);
+        options.set(name, valid_value).expect(name);
+        assert_eq!(value(&options, name), valid_value);
         options.validate().expect(name);
     }
 }
@@ -477,7 +477,7 @@ fn validate_checks_assigned_fields() {
 }
 
 #[test]
-fn a_pair_has_an_equals_sign() {
+fn set_pair_splits_at_first_equals_sign() {
     let mut options = NodeOptions::default();
     let error = options.set_pair("sync").unwrap_err();
     assert_eq!(error.to_string(), "cannot read `sync`: expected name=value");
@@ -504,7 +504,7 @@ fn warns_about_ineffective_or_risky_options() {
     assert_eq!(options.raft.read_only_options, ReadOnlyOption::LeaseBased);
 
     type Change = fn(&mut NodeOptions);
-    let risky: [(Change, &[&str]); 10] = [
+    let cases: [(Change, &[&str]); 10] = [
         (|o| o.raft.election_heartbeat_factor = 3, &[]),
         (|o| o.raft.election_heartbeat_factor = 2, &["election_heartbeat_factor"]),
         (|o| o.election_timeout_ms = 30, &[]),
@@ -516,7 +516,7 @@ fn warns_about_ineffective_or_risky_options() {
         (|o| o.raft.max_logs_in_memory_bytes = 524_287, &["max_logs_in_memory_bytes"]),
         (|o| o.raft.max_read_index_lag = 60, &[]),
     ];
-    for (change, expected) in risky {
+    for (change, expected) in cases {
         let mut options = NodeOptions::default();
         change(&mut options);
         assert_eq!(names(&options.warnings()), expected);
@@ -530,6 +530,6 @@ fn warns_about_ineffective_or_risky_options() {
     options.apply_mode = ApplyMode::Inline;
     options.apply_task_mode = ApplyTaskMode::Blocking;
     assert_eq!(names(&options.warnings()), ["apply_mode"]);
-    let all = all_changed().warnings();
-    assert!(NO_EFFECT.iter().all(|name| names(&all).contains(name)), "{all:?}");
+    let warnings = all_changed().warnings();
+    assert!(FIELDS_WITHOUT_EFFECT.iter().all(|name| names(&warnings).contains(name)), "{warnings:?}");
 }

@@ -57,8 +57,8 @@ fn peer_ids_match_sofajraft() {
         let peer = PeerId::try_from(unquote(&row["text"]));
         if &row["result"] != "ok" {
             // SOFAJRaft either returns false or throws; both are a parse error here.
-            let known = &row["result"] == "fail" || row["result"].starts_with("throws ");
-            assert!(known && peer.is_err(), "{row:?} {peer:?}");
+            let is_rejected = &row["result"] == "fail" || row["result"].starts_with("throws ");
+            assert!(is_rejected && peer.is_err(), "{row:?} {peer:?}");
             continue;
         }
         let peer = peer.unwrap();
@@ -74,7 +74,7 @@ fn peer_ids_match_sofajraft() {
 }
 
 #[test]
-fn equality_of_peer_ids() {
+fn peer_id_equality_matches_sofajraft() {
     let hash = |peer: &PeerId| {
         let mut hasher = DefaultHasher::new();
         peer.hash(&mut hasher);
@@ -118,8 +118,8 @@ fn configuration_diff_matches_sofajraft() {
         texts.into_iter().collect::<Vec<_>>().join(",")
     };
     for row in rows("configuration_diff.tsv") {
-        let read = |text: &str| Configuration::parse_lenient(text).unwrap();
-        let (new, old) = (read(&row["new"]), read(&row["old"]));
+        let parse = |text: &str| Configuration::parse_lenient(text).unwrap();
+        let (new, old) = (parse(&row["new"]), parse(&row["old"]));
         let (included, excluded) = new.diff(&old);
         assert_eq!(list(included), row["included(new-old)"], "{row:?}");
         assert_eq!(list(excluded), row["excluded(old-new)"], "{row:?}");
@@ -131,9 +131,9 @@ fn configuration_diff_matches_sofajraft() {
 #[test]
 fn ballots_match_sofajraft() {
     for row in rows("ballot.tsv") {
-        let read = |text: &str| Configuration::parse_lenient(&unquote(text)).unwrap_or_default();
-        let old_conf = (&row["old_conf"] != "-").then(|| read(&row["old_conf"]));
-        let mut ballot = Ballot::new(&read(&row["conf"]), old_conf.as_ref());
+        let parse = |text: &str| Configuration::parse_lenient(&unquote(text)).unwrap_or_default();
+        let old_conf = (&row["old_conf"] != "-").then(|| parse(&row["old_conf"]));
+        let mut ballot = Ballot::new(&parse(&row["conf"]), old_conf.as_ref());
         assert!(!ballot.is_granted(), "{row:?}");
         let granted: Vec<&str> = row["grants_in_order"]
             .split(' ')

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use jraft_spi::env::{Env, Place};
+use jraft_spi::env::{Env, SpawnTarget};
 use jraft_spi::rpc::RaftClientService;
 use jraft_spi::snapshot::SnapshotStorage;
 use jraft_spi::storage::{LogReader, RaftMetaStorage, StorageError};
@@ -151,8 +151,8 @@ impl NodeImpl {
         let worker = FsmWorker::new(machine, host, inbox, handle, reader, snapshots);
         let worker_task = self.fsm.thread.run(worker);
         let place = match self.options.apply_mode {
-            ApplyMode::Inline => Place::Loop,
-            _ => Place::Thread(format!("fsm {}", self.id.group)),
+            ApplyMode::Inline => SpawnTarget::Loop,
+            _ => SpawnTarget::Thread(format!("fsm {}", self.id.group)),
         };
         let threads = Arc::clone(&self.lifecycle.own_threads);
         let task = async move {

@@ -3,7 +3,7 @@
 use std::future::Future;
 use std::sync::Arc;
 
-use jraft_spi::env::{Env, Place};
+use jraft_spi::env::{Env, SpawnTarget};
 use tokio::sync::watch;
 
 use crate::sync::WorkQueue;
@@ -46,12 +46,12 @@ impl<W> Default for WorkerThread<W> {
 }
 
 impl<W: Work> WorkerThread<W> {
-    /// Spawns the worker. With [`Place::Loop`] it runs as an event loop task and must not block.
+    /// Spawns the worker. With [`SpawnTarget::Loop`] it runs as an event loop task and must not block.
     pub(crate) fn start(
         &self,
         env: &Env,
         name: &'static str,
-        place: &Place,
+        place: &SpawnTarget,
         worker: impl Worker<Work = W>,
     ) {
         env.spawn.spawn(name, place, Box::pin(self.run(worker)));

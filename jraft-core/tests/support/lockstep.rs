@@ -11,16 +11,16 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::task::{Context, Poll, Waker};
 
-use jraft_spi::env::{BoxFuture, Place, Spawner};
+use jraft_spi::env::{BoxFuture, SpawnTarget, Spawner};
 
 /// Gives each worker a thread, and passes all other tasks to the inner spawner.
 pub(super) struct Lockstep(pub(super) Arc<dyn Spawner>);
 
 impl Spawner for Lockstep {
-    fn spawn(&self, name: &'static str, place: &Place, task: BoxFuture<'static, ()>) {
+    fn spawn(&self, name: &'static str, place: &SpawnTarget, task: BoxFuture<'static, ()>) {
         let task = match place {
-            Place::Loop => task,
-            Place::Thread(_) => Box::pin(proxy(task)),
+            SpawnTarget::Loop => task,
+            SpawnTarget::Thread(_) => Box::pin(proxy(task)),
         };
         self.0.spawn(name, place, task);
     }

@@ -18,7 +18,7 @@ use crate::snapshot::FileSnapshot;
 use crate::wal::WalOptions;
 
 impl DataDir {
-    /// Initializes the data directory at `path` from the snapshot directory `from`, to bootstrap a
+    /// Initializes the data directory at `path` from the snapshot directory `backup_dir`, to bootstrap a
     /// new group with the configuration `members`.
     ///
     /// Every member must be initialized from the same snapshot. The call is idempotent: it does
@@ -34,7 +34,7 @@ impl DataDir {
         disk: &Arc<dyn Disk>,
         path: &Path,
         (group, members): (&GroupId, &Configuration),
-        from: &Path,
+        backup_dir: &Path,
         log: &Logger,
     ) -> Result<(), StorageError> {
         let dir = Self::open(Arc::clone(disk), path)?;
@@ -43,15 +43,15 @@ impl DataDir {
             slog::warn!(
                 log,
                 "data directory already has a snapshot, ignoring the backup";
-                "dir" => %path.display(), "from" => %from.display()
+                "dir" => %path.display(), "from" => %backup_dir.display()
             );
             return Ok(());
         }
         dir.ensure_empty_log(group, log)?;
-        let source = FileSnapshot::open(disk, from)?;
+        let source = FileSnapshot::open(disk, backup_dir)?;
         let last = source.table().last.id;
         let mut draft = snapshots.create()?;
-        copy(&source, &mut *draft).context("copy", from)?;
+        copy_files(&source, &mut *draft).context("copy", backup_dir)?;
         let last = ConfigurationEntry::new(last, members.clone(), Configuration::default());
         let term = last.id.term;
         // Writes after the snapshot are lost here but may survive on members of the old group, so
@@ -60,12 +60,12 @@ impl DataDir {
         draft.seal(&SnapshotTable { last, files: source.table().files.clone() })?;
         // A forced configuration requires every member's vote for the first leader. This prevents
         // restored members from bootstrapping a group without a member that has newer data.
-        let reset = Some(ForcedConfiguration { members: members.clone(), up_to_term: term });
+        let forced_conf = Some(ForcedConfiguration { members: members.clone(), up_to_term: term });
         let mut meta = RaftMeta::new(term, None);
         meta.cluster_id = cluster_id;
-        meta.forced_conf = reset;
+        meta.forced_conf = forced_conf;
         // Persist the term first: a node with a snapshot but no term does not start.
-        save_term(Self::meta(Arc::clone(disk), path, group), meta)?;
+        save_meta(Self::meta(Arc::clone(disk), path, group), meta)?;
         snapshots.publish(draft, true).map(drop)
     }
 
@@ -85,20 +85,20 @@ impl DataDir {
     }
 }
 
-fn save_term(mut storage: impl RaftMetaStorage, meta: RaftMeta) -> Result<(), StorageError> {
+fn save_meta(mut storage: impl RaftMetaStorage, meta: RaftMeta) -> Result<(), StorageError> {
     // Loading creates the metadata directory.
     storage.load()?;
     let result = Arc::new(parking_lot::Mutex::new(Ok(())));
     let slot = Arc::clone(&result);
-    storage.save(&meta, Durable::new(move |saved| *slot.lock() = saved));
+    storage.save(&meta, Durable::new(move |outcome| *slot.lock() = outcome));
     result.lock().clone()
 }
 
-fn copy(from: &dyn SnapshotFiles, to: &mut dyn SnapshotDraft) -> std::io::Result<()> {
-    for file in &from.table().files {
-        let mut copy = to.create(&file.name)?;
-        from.read_chunks(&file.name, &mut |part| copy.write_all(part))?;
-        copy.flush()?;
+fn copy_files(source: &dyn SnapshotFiles, draft: &mut dyn SnapshotDraft) -> std::io::Result<()> {
+    for file in &source.table().files {
+        let mut writer = draft.create(&file.name)?;
+        source.read_chunks(&file.name, &mut |chunk| writer.write_all(chunk))?;
+        writer.flush()?;
     }
     Ok(())
 }

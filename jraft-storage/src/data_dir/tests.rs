@@ -17,19 +17,19 @@ fn reopen_preserves_id_log_and_metadata() {
     let path = dir.path().join("deep/data");
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::new());
     let id = {
-        let mut opened = NodeStorage::at(Arc::clone(&disk), &path).unwrap();
-        assert_eq!(opened.meta.load().unwrap(), None);
+        let mut node = NodeStorage::at(Arc::clone(&disk), &path).unwrap();
+        assert_eq!(node.meta.load().unwrap(), None);
         let meta = RaftMeta::new(3.into(), None);
-        opened.meta.save(&meta, Durable::new(|end| end.unwrap()));
-        opened.log.storage.append(&entries(1..=9, 3)).unwrap();
-        sync(&mut opened.engine).unwrap();
-        opened.engine.close().unwrap();
-        opened.dir.id()
+        node.meta.save(&meta, Durable::new(|result| result.unwrap()));
+        node.log.storage.append(&entries(1..=9, 3)).unwrap();
+        sync(&mut node.engine).unwrap();
+        node.engine.close().unwrap();
+        node.dir.id()
     };
-    let mut opened = NodeStorage::at(Arc::clone(&disk), &path).unwrap();
-    assert_eq!(opened.dir.id(), id);
-    assert_eq!(opened.meta.load().unwrap().unwrap().term.0, 3);
-    assert_eq!(read(&*opened.log.reader, 1, 99), entries(1..=9, 3));
+    let mut node = NodeStorage::at(Arc::clone(&disk), &path).unwrap();
+    assert_eq!(node.dir.id(), id);
+    assert_eq!(node.meta.load().unwrap().unwrap().term.0, 3);
+    assert_eq!(read(&*node.log.reader, 1, 99), entries(1..=9, 3));
     let group = "g".parse().unwrap();
     let mut snapshots = DataDir::snapshots(disk, &path, &group, 1, null_logger());
     assert!(snapshots.open().unwrap().newest.is_none());
@@ -44,12 +44,12 @@ fn generates_new_id_after_losing_log_and_metadata() {
     let dir = tempfile::tempdir().unwrap();
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::new());
     let id = || NodeStorage::at(Arc::clone(&disk), dir.path()).unwrap().dir.id();
-    let before = id();
-    assert_eq!(id(), before);
+    let old_id = id();
+    assert_eq!(id(), old_id);
     for name in ["log", "raft_meta", "snapshot"] {
         drop(std::fs::remove_dir_all(dir.path().join(name)));
     }
-    assert_ne!(id(), before, "data loss must change the incarnation");
+    assert_ne!(id(), old_id, "data loss must change the incarnation");
 }
 
 #[test]
@@ -70,7 +70,7 @@ const CHILD_DIR: &str = "JRAFT_TEST_LOCKED_DIR";
 /// Helper for the next test, run in a child process: takes the lock, prints "locked" and waits to
 /// be killed. Does nothing in a normal test run.
 #[test]
-fn child_that_holds_the_lock() {
+fn child_process_holds_lock() {
     let Some(path) = std::env::var_os(CHILD_DIR) else { return };
     let _dir = DataDir::open(Arc::new(RealDisk::new()), PathBuf::from(path)).unwrap();
     println!("locked");
@@ -82,7 +82,7 @@ fn lock_excludes_other_process_until_holder_exits() {
     use std::io::BufRead;
     let dir = tempfile::tempdir().unwrap();
     let mut child = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "data_dir::tests::child_that_holds_the_lock", "--nocapture"])
+        .args(["--exact", "data_dir::tests::child_process_holds_lock", "--nocapture"])
         .env(CHILD_DIR, dir.path())
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -101,7 +101,7 @@ fn lock_excludes_other_process_until_holder_exits() {
 #[test]
 fn engine_holds_lock_while_open() {
     let disk = new_disk();
-    let new = || {
+    let new_engine = || {
         DataDirEngine::new(
             shared(disk.clone()),
             Path::new("/data"),
@@ -110,7 +110,7 @@ fn engine_holds_lock_while_open() {
         )
     };
     let group = "g".parse().unwrap();
-    let (mut first, mut second) = (new(), new());
+    let (mut first, mut second) = (new_engine(), new_engine());
     sync(&mut first).unwrap();
     assert!(disk.paths().is_empty(), "no files are created before a group is opened");
     first.open(&group).unwrap().storage.append(&entries(1..=3, 1)).unwrap();
@@ -121,11 +121,11 @@ fn engine_holds_lock_while_open() {
     assert_eq!(second.open(&group).unwrap().recovered.last.0, 3);
 }
 
-fn save(opened: &mut NodeStorage, term: u64) -> Result<(), StorageError> {
+fn save(node: &mut NodeStorage, term: u64) -> Result<(), StorageError> {
     let (sender, receiver) = std::sync::mpsc::channel();
-    opened.meta.load()?;
+    node.meta.load()?;
     let meta = RaftMeta::new(term.into(), None);
-    opened.meta.save(&meta, Durable::new(move |end| sender.send(end).unwrap()));
+    node.meta.save(&meta, Durable::new(move |result| sender.send(result).unwrap()));
     receiver.recv().unwrap()
 }
 
@@ -133,9 +133,9 @@ fn save(opened: &mut NodeStorage, term: u64) -> Result<(), StorageError> {
 #[test]
 fn rejects_metadata_without_log_on_every_start() {
     let disk = new_disk();
-    let mut opened = NodeStorage::on(&disk).unwrap();
-    save(&mut opened, 3).unwrap();
-    drop(opened);
+    let mut node = NodeStorage::on(&disk).unwrap();
+    save(&mut node, 3).unwrap();
+    drop(node);
     // A node that has voted but has no entries can restart.
     drop(NodeStorage::on(&disk).unwrap());
     disk.remove_file(Path::new("/data/log/00000000000000000001.wal"));
@@ -149,42 +149,42 @@ fn rejects_metadata_without_log_on_every_start() {
 
 #[test]
 fn recovers_from_crash_during_first_start_and_vote() {
-    let first = |disk: &SimDisk| -> Result<(), StorageError> {
-        let mut opened = NodeStorage::on(disk)?;
-        save(&mut opened, 1)?;
-        opened.log.storage.append(&entries(1..=3, 1))?;
-        sync(&mut opened.engine)
+    let start_and_vote = |disk: &SimDisk| -> Result<(), StorageError> {
+        let mut node = NodeStorage::on(disk)?;
+        save(&mut node, 1)?;
+        node.log.storage.append(&entries(1..=3, 1))?;
+        sync(&mut node.engine)
     };
-    let mut at = 0;
+    let mut op_count = 0;
     loop {
         let crashes = (0..8).map(Crash::Tear).chain([Crash::Kill, Crash::Lose]);
-        let mut done = true;
+        let mut completed = true;
         for crash in crashes {
             let disk = new_disk();
-            disk.fail(at, |_| true);
-            done &= first(&disk).is_ok();
+            disk.fail(op_count, |_| true);
+            completed &= start_and_vote(&disk).is_ok();
             let disk = disk.crash(crash);
             NodeStorage::on(&disk)
                 .map(drop)
-                .unwrap_or_else(|error| panic!("{at} {crash:?}: {error}"));
+                .unwrap_or_else(|error| panic!("{op_count} {crash:?}: {error}"));
         }
-        if done {
+        if completed {
             break;
         }
-        at += 1;
+        op_count += 1;
     }
-    assert!(at > 25, "{at} calls");
+    assert!(op_count > 25, "{op_count} calls");
 }
 
 #[test]
 fn recovers_from_crash_during_directory_creation() {
-    for (at, seed) in (0..40).flat_map(|at| (0..6).map(move |seed| (at, seed))) {
+    for (op_count, seed) in (0..40).flat_map(|op_count| (0..6).map(move |seed| (op_count, seed))) {
         let disk = new_disk();
-        disk.fail(at, |_| true);
+        disk.fail(op_count, |_| true);
         let _ = NodeStorage::on(&disk);
         let disk = disk.crash(Crash::Tear(seed));
-        let opened = NodeStorage::on(&disk).unwrap_or_else(|error| panic!("{at} {seed}: {error}"));
-        assert!(opened.engine.is_new());
+        let node = NodeStorage::on(&disk).unwrap_or_else(|error| panic!("{op_count} {seed}: {error}"));
+        assert!(node.engine.is_new());
     }
 }
 
@@ -193,14 +193,14 @@ fn fsyncs_parent_of_each_new_directory() {
     let disk = new_disk();
     drop(DataDir::open(shared(disk.clone()), "/a/b/data").unwrap());
     let sync = |dir: &str| Op::SyncDir(dir.into());
-    let make = |dir: &str| Op::MakeDir(dir.into());
+    let mkdir = |dir: &str| Op::MakeDir(dir.into());
     let expected = [
         sync("/"),
-        make("/a"),
+        mkdir("/a"),
         sync("/"),
-        make("/a/b"),
+        mkdir("/a/b"),
         sync("/a"),
-        make("/a/b/data"),
+        mkdir("/a/b/data"),
         sync("/a/b"),
     ];
     assert_eq!(disk.ops()[..expected.len()], expected);
@@ -211,25 +211,25 @@ fn fsyncs_parent_of_each_new_directory() {
 #[test]
 fn persists_directories_created_by_killed_process() {
     let path = "/a/b/data";
-    for at in 0..40 {
+    for op_count in 0..40 {
         let disk = new_disk();
-        disk.fail(at, |_| true);
+        disk.fail(op_count, |_| true);
         let _ = DataDir::open(shared(disk.clone()), path);
         let disk = disk.crash(Crash::Kill);
         let id = NodeStorage::at(shared(disk.clone()), Path::new(path)).unwrap().dir.id();
         let disk = disk.crash(Crash::Lose);
-        assert_eq!(DataDir::open(shared(disk), path).unwrap().id(), id, "{at}");
+        assert_eq!(DataDir::open(shared(disk), path).unwrap().id(), id, "{op_count}");
     }
 }
 
 #[test]
 fn rejects_invalid_format_file() {
-    let assert_rejected = |text: &str, part: &str| {
+    let assert_rejected = |text: &str, expected: &str| {
         let disk = new_disk();
         drop(NodeStorage::on(&disk).unwrap());
         disk.edit(Path::new("/data/FORMAT"), |bytes| *bytes = text.as_bytes().to_vec());
         let error = NodeStorage::on(&disk).err().unwrap().to_string();
-        assert!(error.contains(part), "{error}");
+        assert!(error.contains(expected), "{error}");
     };
     assert_rejected("", "unsupported format");
     assert_rejected("jraft data directory, format 2, number 0000000000000001\n", "format 2");
@@ -267,7 +267,7 @@ fn detects_files_removed_while_in_use() {
         let mut meta = DataDir::meta(Arc::clone(&disk), &path, &group);
         assert_eq!(meta.load().unwrap(), None);
         engine.check_files().unwrap();
-        meta.save(&RaftMeta::default(), Durable::new(|end| end.unwrap()));
+        meta.save(&RaftMeta::default(), Durable::new(|result| result.unwrap()));
         engine.check_files().unwrap();
         let removed = path.join(name);
         drop(std::fs::remove_file(&removed).or_else(|_| std::fs::remove_dir_all(&removed)));

@@ -8,7 +8,7 @@ use jraft_spi::{ClusterId, pb};
 use prost::Message;
 
 use super::*;
-use crate::sim_disk::{HookAction, When};
+use crate::sim_disk::{HookAction, HookPhase};
 use crate::testing::{Crash, Op, SimDisk, new_disk};
 
 fn meta(term: u64, vote: &str) -> RaftMeta {
@@ -17,7 +17,7 @@ fn meta(term: u64, vote: &str) -> RaftMeta {
 }
 
 /// Formats the vote including its priority, which `PeerId` equality ignores.
-fn text(meta: &RaftMeta) -> (u64, String) {
+fn term_and_vote(meta: &RaftMeta) -> (u64, String) {
     (meta.term.0, meta.voted_for.as_ref().map_or_else(String::new, ToString::to_string))
 }
 
@@ -26,9 +26,9 @@ fn storage(disk: &SimDisk) -> FileMetaStorage {
 }
 
 fn save(storage: &mut FileMetaStorage, meta: &RaftMeta) -> Result<(), StorageError> {
-    let (done, result) = mpsc::channel();
-    storage.save(meta, Durable::new(move |end| done.send(end).unwrap()));
-    result.recv().unwrap()
+    let (sender, receiver) = mpsc::channel();
+    storage.save(meta, Durable::new(move |result| sender.send(result).unwrap()));
+    receiver.recv().unwrap()
 }
 
 fn vectors() -> [(&'static [u8], RaftMeta); 7] {
@@ -56,7 +56,7 @@ fn matches_sofajraft_bytes() {
             assert_eq!(decode(bytes), Err(DecodeMetaError::TermTooLarge(expected.term)));
             continue;
         }
-        assert_eq!(text(&decode(bytes).unwrap()), text(&expected));
+        assert_eq!(term_and_vote(&decode(bytes).unwrap()), term_and_vote(&expected));
         let disk = new_disk();
         let mut storage = storage(&disk);
         assert_eq!(storage.load().unwrap(), None);
@@ -71,29 +71,29 @@ fn saved_metadata_survives_crash() {
     for (term, vote) in [(99, ""), (99, "a:1"), (100, "b:2:0:7"), (101, "")] {
         save(&mut storage(&disk), &meta(term, vote)).unwrap();
         disk = disk.crash(Crash::Lose);
-        let found = storage(&disk).load().unwrap().unwrap();
-        assert_eq!(text(&found), text(&meta(term, vote)));
+        let loaded_meta = storage(&disk).load().unwrap().unwrap();
+        assert_eq!(term_and_vote(&loaded_meta), term_and_vote(&meta(term, vote)));
     }
 }
 
 #[test]
 fn save_is_atomic_under_crashes() {
-    for (at, seed) in (0..12).flat_map(|at| (0..16).map(move |seed| (at, seed))) {
+    for (op_count, seed) in (0..12).flat_map(|op_count| (0..16).map(move |seed| (op_count, seed))) {
         let disk = new_disk();
         save(&mut storage(&disk), &meta(4, "a:1")).unwrap();
-        disk.fail(at, |_| true);
+        disk.fail(op_count, |_| true);
         let saved = save(&mut storage(&disk), &meta(5, "b:1")).is_ok();
         let disk = disk.crash(if seed == 0 { Crash::Kill } else { Crash::Tear(seed) });
-        let found = storage(&disk).load().unwrap().unwrap();
-        assert!(found == meta(5, "b:1") || (found == meta(4, "a:1") && !saved), "{at} {found:?}");
-        let after = storage(&disk.crash(Crash::Lose)).load().unwrap().unwrap();
-        assert_eq!(after, found, "loaded metadata was not durable");
+        let loaded_meta = storage(&disk).load().unwrap().unwrap();
+        assert!(loaded_meta == meta(5, "b:1") || (loaded_meta == meta(4, "a:1") && !saved), "{op_count} {loaded_meta:?}");
+        let reloaded_meta = storage(&disk.crash(Crash::Lose)).load().unwrap().unwrap();
+        assert_eq!(reloaded_meta, loaded_meta, "loaded metadata was not durable");
     }
 }
 
 #[test]
 fn failed_save_is_permanent() {
-    for kind in [
+    for filter in [
         (|op| matches!(op, Op::Create(_))) as fn(&Op) -> bool,
         |op| matches!(op, Op::Write(..)),
         |op| matches!(op, Op::Sync(_)),
@@ -103,7 +103,7 @@ fn failed_save_is_permanent() {
         let disk = new_disk();
         let mut storage = storage(&disk);
         save(&mut storage, &meta(1, "a:1")).unwrap();
-        disk.fail(0, kind);
+        disk.fail(0, filter);
         save(&mut storage, &meta(2, "a:1")).unwrap_err();
         let calls = disk.ops().len();
         save(&mut storage, &meta(3, "a:1")).unwrap_err();
@@ -115,21 +115,21 @@ fn failed_save_is_permanent() {
 /// A full disk before the directory fsync leaves the old file intact, so the save can be retried.
 #[test]
 fn save_can_be_retried_after_full_disk() {
-    for at in 0..5 {
+    for op_count in 0..5 {
         let disk = new_disk();
         let mut storage = storage(&disk);
         save(&mut storage, &meta(1, "a:1")).unwrap();
         let count = std::sync::atomic::AtomicUsize::new(0);
-        disk.set_hook(Some(Arc::new(move |_: &Op, when| {
-            let hit = when == When::Before && count.fetch_add(1, Ordering::Relaxed) == at;
-            if hit {
+        disk.set_hook(Some(Arc::new(move |_: &Op, phase| {
+            let should_fail = phase == HookPhase::Before && count.fetch_add(1, Ordering::Relaxed) == op_count;
+            if should_fail {
                 HookAction::Fail(std::io::ErrorKind::StorageFull)
             } else {
                 HookAction::Proceed
             }
         })));
         let error = save(&mut storage, &meta(2, "a:1")).unwrap_err();
-        assert_eq!(error.is_full(), at < 4, "call {at}: {error}");
+        assert_eq!(error.is_full(), op_count < 4, "call {op_count}: {error}");
         if error.is_full() {
             assert!(error.to_string().contains("no space left for /data/raft_meta"), "{error}");
             assert_eq!(self::storage(&disk.fork()).load().unwrap(), Some(meta(1, "a:1")));
@@ -176,8 +176,8 @@ fn ignores_leftover_temporary_file() {
 #[test]
 fn rejects_truncated_file_and_trailing_bytes() {
     for (bytes, _) in vectors() {
-        for end in 0..bytes.len() {
-            decode(&bytes[..end]).unwrap_err();
+        for result in 0..bytes.len() {
+            decode(&bytes[..result]).unwrap_err();
         }
         decode(&[bytes, &[0]].concat()).unwrap_err();
     }
@@ -191,9 +191,9 @@ fn bit_flip_without_checksum_is_rejected_or_well_formed() {
         for bit in 0..bytes.len() * 8 {
             let mut flipped = bytes.to_vec();
             flipped[bit / 8] ^= 1 << (bit % 8);
-            if let Ok(found) = decode(&flipped) {
+            if let Ok(loaded_meta) = decode(&flipped) {
                 assert!(bit / 8 > 26, "accepted a flip of framing bit {bit}");
-                assert_eq!(decode(&encode(&found)), Ok(found));
+                assert_eq!(decode(&encode(&loaded_meta)), Ok(loaded_meta));
             }
         }
     }
@@ -201,40 +201,40 @@ fn bit_flip_without_checksum_is_rejected_or_well_formed() {
 
 #[test]
 fn rejects_malformed_metadata() {
-    let framed = |name: &str, message: &[u8]| {
+    let frame = |name: &str, message: &[u8]| {
         let length = |n: usize| (n as u32).to_be_bytes();
         let parts = [&length(name.len()), name.as_bytes(), &length(message.len()), message];
         parts.concat()
     };
-    let assert_rejected = |bytes: &[u8], part: &str| {
+    let assert_rejected = |bytes: &[u8], expected: &str| {
         let text = decode(bytes).unwrap_err().to_string();
-        assert!(text.contains(part), "{text}");
+        assert!(text.contains(expected), "{text}");
     };
-    assert_rejected(&framed("jraft.Other", &[8, 1]), "jraft.Other");
-    assert_rejected(&framed(MESSAGE_NAME, &[8, 1]), "missing term or vote");
-    assert_rejected(&framed(MESSAGE_NAME, &[8, 1, 18, 1, b'x']), "invalid vote");
-    assert_rejected(&framed(MESSAGE_NAME, &[8, 1, 18, 200]), "");
+    assert_rejected(&frame("jraft.Other", &[8, 1]), "jraft.Other");
+    assert_rejected(&frame(MESSAGE_NAME, &[8, 1]), "missing term or vote");
+    assert_rejected(&frame(MESSAGE_NAME, &[8, 1, 18, 1, b'x']), "invalid vote");
+    assert_rejected(&frame(MESSAGE_NAME, &[8, 1, 18, 200]), "");
     assert_rejected(
         &[&[0x7f, 0xff, 0xff, 0xff], MESSAGE_NAME.as_bytes()].concat(),
         "truncated name",
     );
     assert_rejected(&[0xff; 40], "length -1");
     assert_rejected(&[], "truncated name");
-    let minus =
+    let message =
         pb::StablePbMeta { term: Some(-1), votedfor: Some("a:1".into()), ..Default::default() };
-    let minus = minus.encode_to_vec();
-    assert_rejected(&framed(MESSAGE_NAME, &minus), "negative");
+    let message = message.encode_to_vec();
+    assert_rejected(&frame(MESSAGE_NAME, &message), "negative");
 }
 
 #[test]
 fn rejects_term_above_maximum_on_save_and_load() {
-    let (last, beyond) = (Term::MAX.0, Term::MAX.0 + 1);
+    let (max_term, too_high_term) = (Term::MAX.0, Term::MAX.0 + 1);
     let disk = new_disk();
-    save(&mut storage(&disk), &meta(last, "a:1")).unwrap();
-    assert_eq!(storage(&disk).load().unwrap(), Some(meta(last, "a:1")));
-    save(&mut storage(&disk), &meta(beyond, "a:1")).unwrap_err();
-    assert_eq!(storage(&disk).load().unwrap(), Some(meta(last, "a:1")));
-    for term in [beyond, i64::MAX as u64] {
+    save(&mut storage(&disk), &meta(max_term, "a:1")).unwrap();
+    assert_eq!(storage(&disk).load().unwrap(), Some(meta(max_term, "a:1")));
+    save(&mut storage(&disk), &meta(too_high_term, "a:1")).unwrap_err();
+    assert_eq!(storage(&disk).load().unwrap(), Some(meta(max_term, "a:1")));
+    for term in [too_high_term, i64::MAX as u64] {
         let file = disk.create(storage(&disk).path()).unwrap();
         file.write_at(0, &encode(&meta(term, "a:1"))).unwrap();
         let error = storage(&disk).load().unwrap_err().to_string();
@@ -256,33 +256,33 @@ fn rejects_oversized_file_and_directory() {
 
 #[test]
 fn extension_fields_round_trip() {
-    let reset = ForcedConfiguration {
+    let forced_conf = ForcedConfiguration {
         members: "a:1::50,b:1/learner".parse().unwrap(),
         up_to_term: Term(7),
     };
     let cluster_id = ClusterId { current: u64::MAX, parent: 1 };
     let leader = "b:1".parse().unwrap();
     let divergence = Some(LogDivergence { leader, index: 9.into() });
-    for (reset, divergence) in [(None, divergence), (Some(reset), None)] {
-        let mut known = meta(3, "a:1");
-        known.cluster_id = cluster_id;
-        known.forced_conf = reset;
-        known.incarnation = 7;
-        known.divergence = divergence;
-        assert_eq!(decode(&encode(&known)), Ok(known));
+    for (forced_conf, divergence) in [(None, divergence), (Some(forced_conf), None)] {
+        let mut expected = meta(3, "a:1");
+        expected.cluster_id = cluster_id;
+        expected.forced_conf = forced_conf;
+        expected.incarnation = 7;
+        expected.divergence = divergence;
+        assert_eq!(decode(&encode(&expected)), Ok(expected));
     }
 }
 
 #[test]
 fn bit_flip_never_changes_checksummed_metadata() {
     let cluster_id = ClusterId { current: 300, parent: 0 };
-    let mut known = meta(300, "a:1");
-    known.cluster_id = cluster_id;
-    let bytes = encode(&known);
+    let mut expected = meta(300, "a:1");
+    expected.cluster_id = cluster_id;
+    let bytes = encode(&expected);
     for bit in 0..bytes.len() * 8 {
         let mut flipped = bytes.clone();
         flipped[bit / 8] ^= 1 << (bit % 8);
-        assert!(decode(&flipped).is_ok_and(|found| found == known) || decode(&flipped).is_err());
+        assert!(decode(&flipped).is_ok_and(|loaded_meta| loaded_meta == expected) || decode(&flipped).is_err());
     }
 }
 
@@ -307,8 +307,8 @@ fn rejects_skipped_entries_and_explains_remedy() {
 
         let mut storage = FileMetaStorage::new(Arc::new(crate::RealDisk::new()), dir.path());
         let error = storage.load().unwrap_err().to_string();
-        for part in ["lists entry 12 ", "Start the previous version", "an empty data directory"] {
-            assert!(error.contains(part), "{error}");
+        for expected in ["lists entry 12 ", "Start the previous version", "an empty data directory"] {
+            assert!(error.contains(expected), "{error}");
         }
         assert_eq!(std::fs::read(&path).unwrap(), bytes, "the previous version can still start");
     }

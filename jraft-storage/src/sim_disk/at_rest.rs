@@ -42,16 +42,16 @@ impl SimDisk {
 
     /// Zeroes a sector, which may be partial at the end of the file. Panics if it does not exist.
     pub fn zero_sector(&self, path: &Path, sector: u64) {
-        self.edit(path, |bytes| sector_of(bytes, sector).fill(0));
+        self.edit(path, |bytes| sector_mut(bytes, sector).fill(0));
     }
 
     /// Copies one sector over another, like a misdirected write, without extending the file. Panics
     /// if either sector does not exist.
     pub fn copy_sector(&self, from: (&Path, u64), to: (&Path, u64)) {
         let mut source = self.bytes(from.0);
-        let source = sector_of(&mut source, from.1);
+        let source = sector_mut(&mut source, from.1);
         self.edit(to.0, |bytes| {
-            let target = sector_of(bytes, to.1);
+            let target = sector_mut(bytes, to.1);
             let length = source.len().min(target.len());
             target[..length].copy_from_slice(&source[..length]);
         });
@@ -84,17 +84,17 @@ impl SimDisk {
     /// Removes all files and directories, simulating the loss of the disk.
     pub fn clear(&self) {
         let image = &mut self.state.lock().image;
-        let old = std::mem::take(image);
-        (image.capacity, image.last_op) = (old.capacity, old.last_op);
+        let old_image = std::mem::take(image);
+        (image.capacity, image.last_op) = (old_image.capacity, old_image.last_op);
     }
 
     /// Replaces all files and directories with those of `backup`.
     pub fn restore(&self, backup: &Self) {
-        let old = backup.state.lock().image.clone();
+        let old_image = backup.state.lock().image.clone();
         let image = &mut self.state.lock().image;
         let capacity = image.capacity;
         let last_op = image.last_op;
-        *image = old;
+        *image = old_image;
         (image.capacity, image.last_op) = (capacity, last_op);
     }
 
@@ -111,9 +111,9 @@ impl SimDisk {
     }
 }
 
-fn sector_of(bytes: &mut [u8], sector: u64) -> &mut [u8] {
-    let from = (sector * SECTOR) as usize;
-    let to = (from + SECTOR as usize).min(bytes.len());
-    assert!(from < to, "no such sector: {sector}");
-    &mut bytes[from..to]
+fn sector_mut(bytes: &mut [u8], sector: u64) -> &mut [u8] {
+    let start = (sector * SECTOR) as usize;
+    let end = (start + SECTOR as usize).min(bytes.len());
+    assert!(start < end, "no such sector: {sector}");
+    &mut bytes[start..end]
 }

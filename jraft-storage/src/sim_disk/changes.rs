@@ -25,10 +25,10 @@ impl NameChange {
     }
 
     /// Updates the paths after a directory was renamed.
-    pub(super) fn move_paths(&mut self, moved: &dyn Fn(&Path) -> PathBuf) {
+    pub(super) fn move_paths(&mut self, map_path: &dyn Fn(&Path) -> PathBuf) {
         match self {
-            Self::Link(path, _) | Self::Unlink(path, _) => *path = moved(path),
-            Self::Rename(from, to, _) => (*from, *to) = (moved(from), moved(to)),
+            Self::Link(path, _) | Self::Unlink(path, _) => *path = map_path(path),
+            Self::Rename(from, to, _) => (*from, *to) = (map_path(from), map_path(to)),
         }
     }
 
@@ -57,12 +57,12 @@ impl NameChange {
 #[derive(Clone)]
 pub(super) struct DirChange {
     /// Operation number.
-    pub(super) number: u64,
+    pub(super) op_number: u64,
     /// The path that a power loss would restore, or `None` if the directory was created.
-    pub(super) before: Option<PathBuf>,
+    pub(super) old_path: Option<PathBuf>,
     /// The current path.
-    pub(super) now: PathBuf,
-    /// Whether the directory was removed. `now` is then an unreachable tombstone path, which
+    pub(super) path: PathBuf,
+    /// Whether the directory was removed. `path` is then an unreachable tombstone path, which
     /// retains files whose removal is also unsynced.
     pub(super) removed: bool,
     /// Whether the change survives the power loss being simulated.
@@ -72,7 +72,7 @@ pub(super) struct DirChange {
 impl DirChange {
     /// Returns whether undoing this change would affect anything under `dir`.
     pub(super) fn touches(&self, dir: &Path) -> bool {
-        let names = self.before.iter().chain([&self.now]);
+        let names = self.old_path.iter().chain([&self.path]);
         names.into_iter().any(|name| name.starts_with(dir) || dir.starts_with(name))
     }
 }

@@ -46,8 +46,8 @@ impl Image {
         if !self.has_dir(dir) {
             return Err(io::ErrorKind::NotFound.into());
         }
-        let mut all = self.names.keys().chain(&self.dirs);
-        if all.any(|path| path != dir && path.starts_with(dir)) {
+        let mut paths = self.names.keys().chain(&self.dirs);
+        if paths.any(|path| path != dir && path.starts_with(dir)) {
             return Err(io::ErrorKind::DirectoryNotEmpty.into());
         }
         // Its files may reappear after a power loss. A tombstone path keeps them out of a new
@@ -55,35 +55,35 @@ impl Image {
         let tombstone = parent_dir(dir).join(format!("\0removed {}", self.last_op));
         // Use the oldest unsynced operation in the directory, such as a file removal, because a
         // power loss could undo that too.
-        let number = self.pending.floor(dir).unwrap_or(self.last_op);
+        let op_number = self.pending.floor(dir).unwrap_or(self.last_op);
         self.move_dir(dir, &tombstone);
         self.dirs.remove(&tombstone);
-        let before = Some(dir.to_path_buf());
+        let old_path = Some(dir.to_path_buf());
         self.dir_changes.push(DirChange {
-            number,
-            before,
-            now: tombstone,
+            op_number,
+            old_path,
+            path: tombstone,
             removed: true,
             survives: false,
         });
         Ok(())
     }
 
-    fn record_dir(&mut self, before: Option<&Path>, now: &Path) {
-        let before = before.map(Path::to_path_buf);
-        let now = now.to_path_buf();
-        let number = self.last_op;
-        self.dir_changes.push(DirChange { number, before, now, removed: false, survives: false });
+    fn record_dir(&mut self, old_path: Option<&Path>, path: &Path) {
+        let old_path = old_path.map(Path::to_path_buf);
+        let path = path.to_path_buf();
+        let op_number = self.last_op;
+        self.dir_changes.push(DirChange { op_number, old_path, path, removed: false, survives: false });
     }
 
     /// Persists the entries of the subdirectories of `dir`.
     pub(super) fn sync_dirs_in(&mut self, dir: &Path) {
         let changes = std::mem::take(&mut self.dir_changes);
         let (durable, rest) =
-            changes.into_iter().partition(|change| parent_dir(&change.now) == dir);
+            changes.into_iter().partition(|change| parent_dir(&change.path) == dir);
         self.dir_changes = rest;
-        let removed = Vec::into_iter(durable).filter(|change: &DirChange| change.removed);
-        removed.for_each(|change| self.lose_dir(&change.now));
+        let removals = Vec::into_iter(durable).filter(|change: &DirChange| change.removed);
+        removals.for_each(|change| self.drop_dir(&change.path));
     }
 
     /// Rolls back unsynced directory changes in a power loss. `survives` decides which are kept.
@@ -91,59 +91,59 @@ impl Image {
         self.dir_changes.iter_mut().for_each(|change| change.survives = survives());
         // Newest first, so that each change is undone in the state it produced.
         while let Some(change) = self.dir_changes.pop() {
-            match change.before {
+            match change.old_path {
                 // If the old name is in use again, a surviving later change depends on this one.
-                Some(before) if !change.survives && !self.dirs.contains(&before) => {
-                    self.move_dir(&change.now, &before);
-                    self.dirs.insert(before);
+                Some(old_path) if !change.survives && !self.dirs.contains(&old_path) => {
+                    self.move_dir(&change.path, &old_path);
+                    self.dirs.insert(old_path);
                 }
-                Some(_) if change.removed => self.lose_dir(&change.now),
-                None if !change.survives => self.lose_dir(&change.now),
+                Some(_) if change.removed => self.drop_dir(&change.path),
+                None if !change.survives => self.drop_dir(&change.path),
                 _ => {}
             }
         }
     }
 
     /// Drops a directory and all its contents.
-    fn lose_dir(&mut self, lost: &Path) {
-        self.dirs.retain(|dir| !dir.starts_with(lost));
-        self.dir_changes.retain(|change| !change.now.starts_with(lost));
-        self.durable_names.retain(|name, _| !name.starts_with(lost));
+    fn drop_dir(&mut self, root: &Path) {
+        self.dirs.retain(|dir| !dir.starts_with(root));
+        self.dir_changes.retain(|change| !change.path.starts_with(root));
+        self.durable_names.retain(|name, _| !name.starts_with(root));
         let changes = std::mem::take(&mut self.changes);
         let (lost_changes, rest) =
-            changes.into_iter().partition(|(_, change)| change.dir().starts_with(lost));
+            changes.into_iter().partition(|(_, change)| change.dir().starts_with(root));
         self.changes = rest;
         Vec::into_iter(lost_changes)
-            .for_each(|(number, change)| self.pending.remove(change.dir(), number));
+            .for_each(|(op_number, change)| self.pending.remove(change.dir(), op_number));
     }
 
     /// Rewrites all paths under `from` to be under `to`.
     fn move_dir(&mut self, from: &Path, to: &Path) {
-        let inside = |path: &Path| path != from && path.starts_with(from);
-        let moved = |path: &Path| match path.strip_prefix(from) {
+        let is_inside = |path: &Path| path != from && path.starts_with(from);
+        let map_path = |path: &Path| match path.strip_prefix(from) {
             Ok(rest) if rest.as_os_str().is_empty() => to.to_path_buf(),
             Ok(rest) => to.join(rest),
             Err(_) => path.to_path_buf(),
         };
         for names in [&mut self.names, &mut self.durable_names] {
-            let all = std::mem::take(names).into_iter();
-            *names = all
-                .map(|(path, id)| (if inside(&path) { moved(&path) } else { path }, id))
+            let entries = std::mem::take(names).into_iter();
+            *names = entries
+                .map(|(path, id)| (if is_inside(&path) { map_path(&path) } else { path }, id))
                 .collect();
         }
-        self.dirs = self.dirs.iter().map(|dir| moved(dir)).collect();
+        self.dirs = self.dirs.iter().map(|dir| map_path(dir)).collect();
         for change in &mut self.dir_changes {
-            change.now = moved(&change.now);
+            change.path = map_path(&change.path);
             // `from` itself is not rewritten: it may have belonged to another directory.
-            change.before =
-                change.before.take().map(|dir| if inside(&dir) { moved(&dir) } else { dir });
+            change.old_path =
+                change.old_path.take().map(|dir| if is_inside(&dir) { map_path(&dir) } else { dir });
         }
         let changes = self.changes.iter_mut().map(|(_, change)| change);
         changes
             .filter(|change| change.dir().starts_with(from))
-            .for_each(|change| change.move_paths(&moved));
-        let files = self.files.values_mut().filter(|file| inside(&file.name));
-        files.for_each(|file| file.name = moved(&file.name));
-        self.pending.rename(&moved);
+            .for_each(|change| change.move_paths(&map_path));
+        let files = self.files.values_mut().filter(|file| is_inside(&file.name));
+        files.for_each(|file| file.name = map_path(&file.name));
+        self.pending.rename(&map_path);
     }
 }

@@ -8,7 +8,7 @@ use super::op::Op;
 
 /// The point at which a [`Hook`] is called.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum When {
+pub enum HookPhase {
     /// Before the operation has any effect.
     Before,
     /// After the operation has completed or partially failed, before it returns.
@@ -23,11 +23,11 @@ pub enum HookAction {
     /// Fails with this error, either before the operation has any effect or after it has completed.
     Fail(io::ErrorKind),
     /// Fails an [`Op::Sync`] and marks the dirty pages clean, as Linux does, so that a later sync
-    /// succeeds without writing them. For other operations, or at [`When::After`], equivalent to
+    /// succeeds without writing them. For other operations, or at [`HookPhase::After`], equivalent to
     /// [`HookAction::Fail`].
     FailAndDropPages(io::ErrorKind),
     /// Makes an [`Op::Write`] write at most this many bytes and fail with
-    /// [`io::ErrorKind::StorageFull`]. For other operations, or at [`When::After`], only returns
+    /// [`io::ErrorKind::StorageFull`]. For other operations, or at [`HookPhase::After`], only returns
     /// that error.
     ShortWrite(usize),
     /// Kills the process, like [`Crash::Kill`](super::Crash::Kill). This operation and all later
@@ -37,7 +37,7 @@ pub enum HookAction {
 
 /// A callback that runs before and after each mutating operation. No lock is held, so it may use or
 /// crash the disk.
-pub type Hook = Arc<dyn Fn(&Op, When) -> HookAction + Send + Sync>;
+pub type Hook = Arc<dyn Fn(&Op, HookPhase) -> HookAction + Send + Sync>;
 
 /// A callback that runs before each read with its path, offset and length, and may inject an error.
 /// No lock is held.
@@ -54,9 +54,9 @@ pub(super) struct Faults {
 }
 
 struct Failure {
-    kind: fn(&Op) -> bool,
+    filter: fn(&Op) -> bool,
     /// Number of matching operations that still succeed. After that, all operations fail.
-    left: usize,
+    remaining_ops: usize,
     triggered: bool,
 }
 
@@ -66,39 +66,39 @@ impl Faults {
         (self.fail, self.lose_sync) = (None, false);
     }
 
-    pub(super) fn fail(&mut self, n: usize, kind: fn(&Op) -> bool) {
-        self.fail = Some(Failure { kind, left: n, triggered: false });
+    pub(super) fn fail(&mut self, n: usize, filter: fn(&Op) -> bool) {
+        self.fail = Some(Failure { filter, remaining_ops: n, triggered: false });
     }
 
     /// Returns the fault scheduled for `op`, which takes precedence over the hook.
     pub(super) fn next_action(&mut self, op: &Op) -> Option<HookAction> {
         if let Some(failure) = &mut self.fail
-            && failure.hits(op)
+            && failure.should_fail(op)
         {
             return Some(HookAction::Fail(io::ErrorKind::Other));
         }
-        let lose = matches!(op, Op::Sync(_)) && std::mem::take(&mut self.lose_sync);
-        lose.then_some(HookAction::FailAndDropPages(io::ErrorKind::Other))
+        let drops_pages = matches!(op, Op::Sync(_)) && std::mem::take(&mut self.lose_sync);
+        drops_pages.then_some(HookAction::FailAndDropPages(io::ErrorKind::Other))
     }
 }
 
 impl Failure {
-    fn hits(&mut self, op: &Op) -> bool {
-        if !self.triggered && (self.kind)(op) {
-            self.triggered = self.left == 0;
-            self.left = self.left.saturating_sub(1);
+    fn should_fail(&mut self, op: &Op) -> bool {
+        if !self.triggered && (self.filter)(op) {
+            self.triggered = self.remaining_ops == 0;
+            self.remaining_ops = self.remaining_ops.saturating_sub(1);
         }
         self.triggered
     }
 }
 
 impl HookAction {
-    /// Converts an action that does not apply to `op` at `when` into a plain failure.
-    pub(super) fn for_op(self, op: &Op, when: When) -> Self {
-        match (self, op, when) {
-            (Self::FailAndDropPages(_), Op::Sync(_), When::Before) => self,
+    /// Converts an action that does not apply to `op` at `phase` into a plain failure.
+    pub(super) fn for_op(self, op: &Op, phase: HookPhase) -> Self {
+        match (self, op, phase) {
+            (Self::FailAndDropPages(_), Op::Sync(_), HookPhase::Before) => self,
             (Self::FailAndDropPages(kind), ..) => Self::Fail(kind),
-            (Self::ShortWrite(_), Op::Write(..), When::Before) => self,
+            (Self::ShortWrite(_), Op::Write(..), HookPhase::Before) => self,
             (Self::ShortWrite(_), ..) => Self::Fail(io::ErrorKind::StorageFull),
             _ => self,
         }

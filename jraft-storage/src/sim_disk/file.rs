@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use super::pages::{Pages, zeros_at_end};
+use super::pages::{Pages, trailing_zero_bytes};
 use crate::disk::parent_dir;
 
 /// Sector size in bytes. A sector is written atomically.
@@ -17,25 +17,25 @@ pub(super) struct File {
     pub(super) written: Pages,
     durable: Pages,
     /// Unsynced changes with their operation numbers, oldest first.
-    unsynced: Vec<(u64, Unsynced)>,
+    unsynced: Vec<(u64, UnsyncedChange)>,
     /// Writes that a failed sync marked clean, so that they never become durable: operation number,
     /// start and end. All are older than `unsynced`.
-    lost: Vec<(u64, u64, u64)>,
+    lost_writes: Vec<(u64, u64, u64)>,
     pub(super) handles: usize,
     /// Whether the file is durably unlinked. It then exists only while it is open.
     orphan: bool,
 }
 
 #[derive(Clone)]
-enum Unsynced {
+enum UnsyncedChange {
     Write(WriteOp),
     SetLen(u64),
 }
 
-/// A write of `bytes` at `at`, followed by zeros up to `end`. Trailing zeros use no memory.
+/// A write of `bytes` at `offset`, followed by zeros up to `end`. Trailing zeros use no memory.
 #[derive(Clone)]
 struct WriteOp {
-    at: u64,
+    offset: u64,
     bytes: Vec<u8>,
     end: u64,
 }
@@ -50,25 +50,25 @@ impl File {
     }
 
     /// Returns the number of the oldest operation that a power loss could undo.
-    pub(super) fn floor(&self) -> Option<u64> {
-        let unsynced = self.unsynced.first().map(|(number, _)| *number);
-        self.lost.first().map(|(number, ..)| *number).or(unsynced)
+    pub(super) fn unsynced_floor(&self) -> Option<u64> {
+        let unsynced = self.unsynced.first().map(|(op_number, _)| *op_number);
+        self.lost_writes.first().map(|(op_number, ..)| *op_number).or(unsynced)
     }
 
-    pub(super) fn write(&mut self, number: u64, at: u64, bytes: &[u8]) {
+    pub(super) fn write(&mut self, op_number: u64, offset: u64, bytes: &[u8]) {
         if !bytes.is_empty() {
-            self.record(number, Unsynced::Write(WriteOp::new(at, bytes)));
+            self.record(op_number, UnsyncedChange::Write(WriteOp::new(offset, bytes)));
         }
     }
 
-    pub(super) fn set_len(&mut self, number: u64, len: u64) {
-        self.record(number, Unsynced::SetLen(len));
+    pub(super) fn set_len(&mut self, op_number: u64, len: u64) {
+        self.record(op_number, UnsyncedChange::SetLen(len));
     }
 
-    fn record(&mut self, number: u64, change: Unsynced) {
+    fn record(&mut self, op_number: u64, change: UnsyncedChange) {
         change.apply(&mut self.written);
         if !self.orphan {
-            self.unsynced.push((number, change));
+            self.unsynced.push((op_number, change));
         }
     }
 
@@ -80,14 +80,14 @@ impl File {
         }
         let written = &self.written;
         let durable = &self.durable;
-        self.lost.retain(|&(_, at, end)| !written.equal_in(durable, at, end));
+        self.lost_writes.retain(|&(_, offset, end)| !written.equal_in(durable, offset, end));
     }
 
     /// Simulates a failed sync, which marks dirty pages clean without writing them.
-    pub(super) fn lose(&mut self) {
-        self.lost.extend(self.unsynced.drain(..).map(|(number, change)| match change {
-            Unsynced::Write(write) => (number, write.at, write.end),
-            Unsynced::SetLen(_) => (number, 0, u64::MAX),
+    pub(super) fn drop_dirty_pages(&mut self) {
+        self.lost_writes.extend(self.unsynced.drain(..).map(|(op_number, change)| match change {
+            UnsyncedChange::Write(write) => (op_number, write.offset, write.end),
+            UnsyncedChange::SetLen(_) => (op_number, 0, u64::MAX),
         }));
     }
 
@@ -95,19 +95,19 @@ impl File {
     pub(super) fn power_loss(&mut self, survives: &mut dyn FnMut() -> bool) {
         for (_, change) in std::mem::take(&mut self.unsynced) {
             match change {
-                Unsynced::Write(write) => write.tear(&mut self.durable, survives),
-                Unsynced::SetLen(len) if survives() => self.durable.set_len(len),
-                Unsynced::SetLen(_) => {}
+                UnsyncedChange::Write(write) => write.apply_torn(&mut self.durable, survives),
+                UnsyncedChange::SetLen(len) if survives() => self.durable.set_len(len),
+                UnsyncedChange::SetLen(_) => {}
             }
         }
-        self.lost.clear();
+        self.lost_writes.clear();
         self.written = self.durable.clone();
     }
 
     /// Replaces the content durably.
     pub(super) fn replace(&mut self, bytes: &[u8]) {
         self.unsynced.clear();
-        self.lost.clear();
+        self.lost_writes.clear();
         self.durable = Pages::from_bytes(bytes);
         self.written = self.durable.clone();
     }
@@ -116,44 +116,44 @@ impl File {
     pub(super) fn orphan(&mut self) {
         self.orphan = true;
         self.unsynced.clear();
-        self.lost.clear();
+        self.lost_writes.clear();
     }
 }
 
-impl Unsynced {
+impl UnsyncedChange {
     fn apply(&self, pages: &mut Pages) {
         match self {
-            Self::Write(write) => write.put(pages, write.at, write.end),
+            Self::Write(write) => write.apply_range(pages, write.offset, write.end),
             Self::SetLen(len) => pages.set_len(*len),
         }
     }
 }
 
 impl WriteOp {
-    fn new(at: u64, bytes: &[u8]) -> Self {
-        let end = at + bytes.len() as u64;
-        let bytes = bytes[..bytes.len() - zeros_at_end(bytes, SECTOR as usize)].to_vec();
-        Self { at, bytes, end }
+    fn new(offset: u64, bytes: &[u8]) -> Self {
+        let end = offset + bytes.len() as u64;
+        let bytes = bytes[..bytes.len() - trailing_zero_bytes(bytes, SECTOR as usize)].to_vec();
+        Self { offset, bytes, end }
     }
 
     /// Applies the range `from..to` of this write.
-    fn put(&self, pages: &mut Pages, from: u64, to: u64) {
-        let zeros = (self.at + self.bytes.len() as u64).clamp(from, to);
-        if from < zeros {
-            pages.write(from, &self.bytes[(from - self.at) as usize..(zeros - self.at) as usize]);
+    fn apply_range(&self, pages: &mut Pages, from: u64, to: u64) {
+        let zeros_start = (self.offset + self.bytes.len() as u64).clamp(from, to);
+        if from < zeros_start {
+            pages.write(from, &self.bytes[(from - self.offset) as usize..(zeros_start - self.offset) as usize]);
         }
-        if zeros < to {
-            pages.zero(zeros, to);
+        if zeros_start < to {
+            pages.zero(zeros_start, to);
         }
     }
 
     /// Applies a subset of this write's sectors.
-    fn tear(&self, pages: &mut Pages, survives: &mut dyn FnMut() -> bool) {
-        let mut from = self.at;
+    fn apply_torn(&self, pages: &mut Pages, survives: &mut dyn FnMut() -> bool) {
+        let mut from = self.offset;
         while from < self.end {
             let to = (from / SECTOR * SECTOR + SECTOR).min(self.end);
             if survives() {
-                self.put(pages, from, to);
+                self.apply_range(pages, from, to);
             }
             from = to;
         }

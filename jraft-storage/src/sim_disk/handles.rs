@@ -85,8 +85,8 @@ impl Disk for SimDisk {
     }
 
     fn lock(&self, file: &Path) -> Result<Box<dyn DiskLock>, StorageError> {
-        let failed = |error| StorageError::io(format!("lock {}", file.display()), error);
-        let mut state = self.lock_if_alive().map_err(failed)?;
+        let to_error = |error| StorageError::io(format!("lock {}", file.display()), error);
+        let mut state = self.lock_if_alive().map_err(to_error)?;
         if let Some(holder) = state.locked.get(file) {
             let path = parent_dir(file).to_path_buf();
             let holder = format!("process {holder}");
@@ -123,19 +123,19 @@ impl DiskFile for SimFile {
         Ok(self.disk.lock_if_alive()?.image.file(self.id).written.len())
     }
 
-    fn read_at(&self, at: u64, into: &mut [u8]) -> io::Result<usize> {
+    fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<usize> {
         let fault = self.disk.lock_if_alive()?.faults.read.clone();
-        if let Some(kind) = fault.and_then(|fault| fault(&self.path(), at, into.len())) {
+        if let Some(kind) = fault.and_then(|fault| fault(&self.path(), offset, buf.len())) {
             return Err(injected_error(kind));
         }
-        Ok(self.disk.lock_if_alive()?.image.file(self.id).written.read(at, into))
+        Ok(self.disk.lock_if_alive()?.image.file(self.id).written.read(offset, buf))
     }
 
-    fn write_at(&self, at: u64, bytes: &[u8]) -> io::Result<()> {
-        self.disk.change(Op::Write(self.path(), at, bytes.len()), |image, action| {
+    fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        self.disk.change(Op::Write(self.path(), offset, bytes.len()), |image, action| {
             let limit = if let HookAction::ShortWrite(limit) = action { Some(limit) } else { None };
-            let done = image.write(self.id, at, bytes, limit.unwrap_or(bytes.len()));
-            if done < bytes.len() || limit.is_some() {
+            let len = image.write(self.id, offset, bytes, limit.unwrap_or(bytes.len()));
+            if len < bytes.len() || limit.is_some() {
                 return Err(injected_error(io::ErrorKind::StorageFull));
             }
             Ok(())
@@ -149,7 +149,7 @@ impl DiskFile for SimFile {
     fn sync_data(&self) -> io::Result<()> {
         self.disk.change(Op::Sync(self.path()), |image, action| {
             if let HookAction::FailAndDropPages(kind) = action {
-                image.change(self.id, |file| file.lose());
+                image.change(self.id, |file| file.drop_dirty_pages());
                 return Err(io::Error::new(kind, "injected fsync error, dirty pages dropped"));
             }
             image.change(self.id, |file| file.sync());

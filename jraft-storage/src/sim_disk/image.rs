@@ -43,9 +43,9 @@ impl Image {
     /// Modifies a file and updates `pending`.
     pub(super) fn change<T>(&mut self, id: u64, run: impl FnOnce(&mut File) -> T) -> T {
         let file = self.files.get_mut(&id).expect("an open or linked file exists");
-        let before = file.floor();
+        let before = file.unsynced_floor();
         let result = run(file);
-        let after = file.floor();
+        let after = file.unsynced_floor();
         if before != after {
             self.pending.replace(file.dir(), before, after);
         }
@@ -104,12 +104,12 @@ impl Image {
     }
 
     pub(super) fn sync_dir(&mut self, dir: &Path) {
-        for (number, change) in std::mem::take(&mut self.changes) {
+        for (op_number, change) in std::mem::take(&mut self.changes) {
             if change.dir() == dir {
-                self.pending.remove(dir, number);
+                self.pending.remove(dir, op_number);
                 change.apply(&mut self.durable_names);
             } else {
-                self.changes.push((number, change));
+                self.changes.push((op_number, change));
             }
         }
         self.sync_dirs_in(dir);
@@ -117,20 +117,20 @@ impl Image {
     }
 
     /// Writes as much of `bytes` as fits, up to `limit`. Returns the number of bytes written.
-    pub(super) fn write(&mut self, id: u64, at: u64, bytes: &[u8], limit: usize) -> usize {
-        let free_bytes = self.max_len(id).saturating_sub(at).min(bytes.len() as u64) as usize;
-        let number = self.last_op;
-        let fits = free_bytes.min(limit);
-        self.change(id, |file| file.write(number, at, &bytes[..fits]));
-        fits
+    pub(super) fn write(&mut self, id: u64, offset: u64, bytes: &[u8], limit: usize) -> usize {
+        let free_bytes = self.max_len(id).saturating_sub(offset).min(bytes.len() as u64) as usize;
+        let op_number = self.last_op;
+        let len = free_bytes.min(limit);
+        self.change(id, |file| file.write(op_number, offset, &bytes[..len]));
+        len
     }
 
     pub(super) fn set_len(&mut self, id: u64, len: u64) -> io::Result<()> {
         if len > self.max_len(id) {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        let number = self.last_op;
-        self.change(id, |file| file.set_len(number, len));
+        let op_number = self.last_op;
+        self.change(id, |file| file.set_len(op_number, len));
         Ok(())
     }
 
@@ -143,8 +143,8 @@ impl Image {
 
     /// Lists the files and subdirectories in `dir`.
     pub(super) fn list(&self, dir: &Path) -> io::Result<Vec<OsString>> {
-        let all = self.names.keys().chain(&self.dirs).filter(|path| path.parent() == Some(dir));
-        let names: BTreeSet<&OsStr> = all.filter_map(|path| path.file_name()).collect();
+        let paths = self.names.keys().chain(&self.dirs).filter(|path| path.parent() == Some(dir));
+        let names: BTreeSet<&OsStr> = paths.filter_map(|path| path.file_name()).collect();
         if names.is_empty() && !self.has_dir(dir) {
             return Err(io::ErrorKind::NotFound.into());
         }
@@ -152,22 +152,22 @@ impl Image {
     }
 
     /// Returns the number of the oldest operation under `dir` that a power loss could undo.
-    pub(super) fn floor(&self, dir: &Path) -> Option<u64> {
-        self.floor_of_dirs(dir).into_iter().chain(self.pending.floor(dir)).min()
+    pub(super) fn unsynced_floor(&self, dir: &Path) -> Option<u64> {
+        self.dir_changes_floor(dir).into_iter().chain(self.pending.floor(dir)).min()
     }
 
-    fn floor_of_dirs(&self, dir: &Path) -> Option<u64> {
+    fn dir_changes_floor(&self, dir: &Path) -> Option<u64> {
         let changes = self.dir_changes.iter().filter(|change| change.touches(dir));
-        changes.map(|change| change.number).min()
+        changes.map(|change| change.op_number).min()
     }
 
-    /// Like `floor`, but considers only the files that match `filter`.
-    pub(super) fn floor_of(&self, dir: &Path, filter: &dyn Fn(&Path) -> bool) -> Option<u64> {
-        let inside = |path: &Path| path.starts_with(dir) && filter(path);
-        let files = self.files.values().filter(|file| inside(&file.name)).filter_map(File::floor);
-        let names = self.changes.iter().filter(|(_, change)| inside(change.path()));
-        let numbers = files.chain(names.map(|(number, _)| *number));
-        numbers.chain(self.floor_of_dirs(dir)).min()
+    /// Like `unsynced_floor`, but considers only the files that match `filter`.
+    pub(super) fn filtered_floor(&self, dir: &Path, filter: &dyn Fn(&Path) -> bool) -> Option<u64> {
+        let matches = |path: &Path| path.starts_with(dir) && filter(path);
+        let files = self.files.values().filter(|file| matches(&file.name)).filter_map(File::unsynced_floor);
+        let names = self.changes.iter().filter(|(_, change)| matches(change.path()));
+        let numbers = files.chain(names.map(|(op_number, _)| *op_number));
+        numbers.chain(self.dir_changes_floor(dir)).min()
     }
 
     /// Closes one handle.
@@ -184,15 +184,15 @@ impl Image {
     /// Drops the files that are closed and that have no name, even after a crash.
     pub(super) fn collect_garbage(&mut self) {
         let names = self.names.values().chain(self.durable_names.values()).copied();
-        let named: BTreeSet<u64> =
+        let linked_files: BTreeSet<u64> =
             names.chain(self.changes.iter().map(|(_, change)| change.file())).collect();
         let pending = &mut self.pending;
         self.files.retain(|id, file| {
-            if !named.contains(id) {
-                pending.replace(file.dir(), file.floor(), None);
+            if !linked_files.contains(id) {
+                pending.replace(file.dir(), file.unsynced_floor(), None);
                 file.orphan();
             }
-            named.contains(id) || file.handles > 0
+            linked_files.contains(id) || file.handles > 0
         });
     }
 

@@ -31,7 +31,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 pub use crash::Crash;
-pub use faults::{Hook, HookAction, ReadFault, When};
+pub use faults::{Hook, HookAction, ReadFault, HookPhase};
 pub use file::SECTOR;
 pub use op::Op;
 
@@ -49,11 +49,11 @@ struct State {
     image: Image,
     faults: Faults,
     /// The epoch of the process that holds each lock. A crash releases all locks.
-    locked: BTreeMap<PathBuf, u64>,
+    locks: BTreeMap<PathBuf, u64>,
     /// Number of crashes so far, which identifies the running process.
     epoch: u64,
     dead_process_ops: u64,
-    recorded: Option<Vec<Op>>,
+    recorded_ops: Option<Vec<Op>>,
     last_unique_id: u64,
 }
 
@@ -67,13 +67,13 @@ impl SimDisk {
     fn from_parts(
         image: Image,
         last_unique_id: u64,
-        recorded: Option<Vec<Op>>,
+        recorded_ops: Option<Vec<Op>>,
         epoch: u64,
     ) -> Self {
         let faults = Faults::default();
-        let locked = BTreeMap::new();
+        let locks = BTreeMap::new();
         let state =
-            State { image, faults, locked, epoch, dead_process_ops: 0, recorded, last_unique_id };
+            State { image, faults, locks, epoch, dead_process_ops: 0, recorded_ops, last_unique_id };
         Self { state: Arc::new(Mutex::new(state)), epoch }
     }
 
@@ -99,8 +99,8 @@ impl SimDisk {
         let state = self.state.lock();
         let mut image = state.image.clone();
         image.crash(Crash::Kill); // Closes the copy's files.
-        let recorded = state.recorded.as_ref().map(|_| Vec::new());
-        Self::from_parts(image, state.last_unique_id, recorded, state.epoch)
+        let recorded_ops = state.recorded_ops.as_ref().map(|_| Vec::new());
+        Self::from_parts(image, state.last_unique_id, recorded_ops, state.epoch)
     }
 
     /// Returns the number of the last mutating operation, or 0 if there was none.
@@ -117,13 +117,13 @@ impl SimDisk {
     /// All operations there with lower numbers are durable. This covers writes, lengths, file names
     /// and directory names. It is cheap enough to call after every simulation step.
     pub fn unsynced_floor(&self, dir: &Path) -> u64 {
-        self.state.lock().image.floor(dir).unwrap_or(u64::MAX)
+        self.state.lock().image.unsynced_floor(dir).unwrap_or(u64::MAX)
     }
 
     /// Like [`unsynced_floor`](Self::unsynced_floor), but considers only the files that match
     /// `filter`. Takes time linear in the number of files.
-    pub fn unsynced_floor_of(&self, dir: &Path, filter: impl Fn(&Path) -> bool) -> u64 {
-        self.state.lock().image.floor_of(dir, &filter).unwrap_or(u64::MAX)
+    pub fn filtered_unsynced_floor(&self, dir: &Path, filter: impl Fn(&Path) -> bool) -> u64 {
+        self.state.lock().image.filtered_floor(dir, &filter).unwrap_or(u64::MAX)
     }
 
     /// Returns how many mutating operations were rejected because their process had crashed.
@@ -133,12 +133,12 @@ impl SimDisk {
 
     /// Starts recording the mutating operations that are not rejected.
     pub fn record(&self) {
-        self.state.lock().recorded.get_or_insert_default();
+        self.state.lock().recorded_ops.get_or_insert_default();
     }
 
     /// Returns the recorded operations, oldest first.
     pub fn ops(&self) -> Vec<Op> {
-        self.state.lock().recorded.clone().unwrap_or_default()
+        self.state.lock().recorded_ops.clone().unwrap_or_default()
     }
 
     /// Sets the hook that runs before and after each mutating operation of the running process.
@@ -163,10 +163,10 @@ impl SimDisk {
         self.state.lock().image.capacity = bytes;
     }
 
-    /// Lets `n` more operations that match `kind` succeed. Then fails the next matching operation,
+    /// Lets `n` more operations that match `filter` succeed. Then fails the next matching operation,
     /// and every operation after it.
-    pub fn fail(&self, n: usize, kind: fn(&Op) -> bool) {
-        self.state.lock().faults.fail(n, kind);
+    pub fn fail(&self, n: usize, filter: fn(&Op) -> bool) {
+        self.state.lock().faults.fail(n, filter);
     }
 
     /// Makes the next file sync fail, as with [`HookAction::FailAndDropPages`].
@@ -181,13 +181,13 @@ impl SimDisk {
         run: impl FnOnce(&mut Image, HookAction) -> io::Result<T>,
     ) -> io::Result<T> {
         let (scheduled, hook) = self.state.lock().admit(self.epoch, &op)?;
-        let run_hook = |when| {
-            hook.as_ref().map_or(HookAction::Proceed, |hook| hook(&op, when)).for_op(&op, when)
+        let run_hook = |phase| {
+            hook.as_ref().map_or(HookAction::Proceed, |hook| hook(&op, phase)).for_op(&op, phase)
         };
-        let action = scheduled.unwrap_or_else(|| run_hook(When::Before));
+        let action = scheduled.unwrap_or_else(|| run_hook(HookPhase::Before));
         let result = self.lock_for(action)?.run(&op, action, run);
         // If several faults apply, the caller gets the last error.
-        drop(self.lock_for(run_hook(When::After))?);
+        drop(self.lock_for(run_hook(HookPhase::After))?);
         result
     }
 
@@ -213,7 +213,7 @@ impl SimDisk {
 impl State {
     fn crash(&mut self, crash: Crash) {
         self.epoch += 1;
-        self.locked.clear();
+        self.locks.clear();
         self.faults.crash();
         self.image.crash(crash);
     }
@@ -235,8 +235,8 @@ impl State {
         run: impl FnOnce(&mut Image, HookAction) -> io::Result<T>,
     ) -> io::Result<T> {
         self.image.last_op += 1;
-        if let Some(recorded) = &mut self.recorded {
-            recorded.push(op.clone());
+        if let Some(recorded_ops) = &mut self.recorded_ops {
+            recorded_ops.push(op.clone());
         }
         run(&mut self.image, action)
     }

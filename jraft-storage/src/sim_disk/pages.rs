@@ -25,45 +25,45 @@ impl Pages {
         self.len
     }
 
-    /// Reads at offset `at`. Returns fewer than `into.len()` bytes only at the end of the file.
-    pub(super) fn read(&self, at: u64, into: &mut [u8]) -> usize {
-        let end = at.saturating_add(into.len() as u64).min(self.len);
-        for (index, inside, part) in parts(at, end) {
-            into[part.clone()].copy_from_slice(&self.page(index)[inside..inside + part.len()]);
+    /// Reads at `offset`. Returns fewer than `buf.len()` bytes only at the end of the file.
+    pub(super) fn read(&self, offset: u64, buf: &mut [u8]) -> usize {
+        let end = offset.saturating_add(buf.len() as u64).min(self.len);
+        for (index, page_offset, part) in split_into_pages(offset, end) {
+            buf[part.clone()].copy_from_slice(&self.page(index)[page_offset..page_offset + part.len()]);
         }
-        end.saturating_sub(at) as usize
+        end.saturating_sub(offset) as usize
     }
 
-    /// Writes `bytes` at offset `at`, filling any gap with zeros.
-    pub(super) fn write(&mut self, at: u64, bytes: &[u8]) {
-        let end = at + bytes.len() as u64;
+    /// Writes `bytes` at `offset`, filling any gap with zeros.
+    pub(super) fn write(&mut self, offset: u64, bytes: &[u8]) {
+        let end = offset + bytes.len() as u64;
         self.set_len(self.len.max(end));
-        for (index, inside, part) in parts(at, end) {
+        for (index, page_offset, part) in split_into_pages(offset, end) {
             let page = self.pages[index].get_or_insert_with(|| Arc::new([0; PAGE]));
-            Arc::make_mut(page)[inside..inside + part.len()].copy_from_slice(&bytes[part]);
+            Arc::make_mut(page)[page_offset..page_offset + part.len()].copy_from_slice(&bytes[part]);
         }
     }
 
-    /// Writes zeros from `at` to `end`.
-    pub(super) fn zero(&mut self, at: u64, end: u64) {
+    /// Writes zeros from `offset` to `end`.
+    pub(super) fn zero(&mut self, offset: u64, end: u64) {
         self.set_len(self.len.max(end));
-        for (index, inside, part) in parts(at, end) {
+        for (index, page_offset, part) in split_into_pages(offset, end) {
             let page = &mut self.pages[index];
             if part.len() == PAGE {
                 *page = None;
             } else if let Some(page) = page {
-                Arc::make_mut(page)[inside..inside + part.len()].fill(0);
+                Arc::make_mut(page)[page_offset..page_offset + part.len()].fill(0);
             }
         }
     }
 
     /// Truncates the file, or extends it with zeros.
     pub(super) fn set_len(&mut self, len: u64) {
-        let old = std::mem::replace(&mut self.len, len);
-        if len != old {
+        let old_len = std::mem::replace(&mut self.len, len);
+        if len != old_len {
             self.pages.resize(len.div_ceil(PAGE_BYTES) as usize, None);
         }
-        if len < old && !len.is_multiple_of(PAGE_BYTES) {
+        if len < old_len && !len.is_multiple_of(PAGE_BYTES) {
             // Truncated bytes must not reappear if the file is extended.
             self.zero_tail();
         }
@@ -76,14 +76,14 @@ impl Pages {
         }
     }
 
-    /// Returns whether both files are equal in the range `at..end`, including where they end.
-    pub(super) fn equal_in(&self, other: &Self, at: u64, end: u64) -> bool {
-        let mine = self.len.clamp(at, end.max(at));
-        let theirs = other.len.clamp(at, end.max(at));
-        mine == theirs
-            && parts(at, mine).all(|(index, inside, part)| {
-                let inside = inside..inside + part.len();
-                self.page(index)[inside.clone()] == other.page(index)[inside]
+    /// Returns whether both files are equal in the range `offset..end`, including where they end.
+    pub(super) fn is_range_equal(&self, other: &Self, offset: u64, end: u64) -> bool {
+        let own_end = self.len.clamp(offset, end.max(offset));
+        let other_end = other.len.clamp(offset, end.max(offset));
+        own_end == other_end
+            && split_into_pages(offset, own_end).all(|(index, page_offset, part)| {
+                let page_offset = page_offset..page_offset + part.len();
+                self.page(index)[page_offset.clone()] == other.page(index)[page_offset]
             })
     }
 
@@ -98,14 +98,14 @@ impl Pages {
     }
 }
 
-/// Splits `at..end` at page boundaries. Yields the page number, the offset in that page, and the
-/// range relative to `at`.
-fn parts(at: u64, end: u64) -> impl Iterator<Item = (usize, usize, std::ops::Range<usize>)> {
-    let mut from = at;
+/// Splits `offset..end` at page boundaries. Yields the page number, the offset in that page, and the
+/// range relative to `offset`.
+fn split_into_pages(offset: u64, end: u64) -> impl Iterator<Item = (usize, usize, std::ops::Range<usize>)> {
+    let mut from = offset;
     std::iter::from_fn(move || {
         let to = (from / PAGE_BYTES * PAGE_BYTES + PAGE_BYTES).min(end);
         let part = (from < end).then(|| {
-            let range = (from - at) as usize..(to - at) as usize;
+            let range = (from - offset) as usize..(to - offset) as usize;
             ((from / PAGE_BYTES) as usize, (from % PAGE_BYTES) as usize, range)
         });
         from = to;
@@ -115,7 +115,7 @@ fn parts(at: u64, end: u64) -> impl Iterator<Item = (usize, usize, std::ops::Ran
 
 /// Returns the number of trailing zero bytes, counting only entire `sector`-sized chunks from the
 /// end.
-pub(super) fn zeros_at_end(bytes: &[u8], sector: usize) -> usize {
+pub(super) fn trailing_zero_bytes(bytes: &[u8], sector: usize) -> usize {
     let zeros = bytes.rchunks(sector).take_while(|piece| **piece == ZEROS[..piece.len()]);
     zeros.map(<[u8]>::len).sum()
 }

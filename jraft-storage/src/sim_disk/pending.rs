@@ -35,9 +35,9 @@ impl Pending {
     }
 
     /// Updates the paths after a directory was renamed.
-    pub(super) fn rename(&mut self, moved: &dyn Fn(&Path) -> PathBuf) {
+    pub(super) fn rename(&mut self, map_path: &dyn Fn(&Path) -> PathBuf) {
         for (dir, numbers) in std::mem::take(&mut self.by_dir) {
-            self.by_dir.entry(moved(&dir)).or_default().extend(numbers);
+            self.by_dir.entry(map_path(&dir)).or_default().extend(numbers);
         }
     }
 
@@ -47,9 +47,9 @@ impl Pending {
 
     /// Returns the lowest operation number in `dir` and its descendants.
     pub(super) fn floor(&self, dir: &Path) -> Option<u64> {
-        let from = (Bound::Included(dir), Bound::Unbounded);
-        let inside =
-            self.by_dir.range::<Path, _>(from).take_while(|(path, _)| path.starts_with(dir));
-        inside.filter_map(|(_, numbers)| numbers.first().copied()).min()
+        let range = (Bound::Included(dir), Bound::Unbounded);
+        let descendants =
+            self.by_dir.range::<Path, _>(range).take_while(|(path, _)| path.starts_with(dir));
+        descendants.filter_map(|(_, numbers)| numbers.first().copied()).min()
     }
 }

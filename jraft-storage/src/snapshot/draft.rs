@@ -10,7 +10,7 @@ use jraft_spi::snapshot::{
 };
 use jraft_spi::storage::StorageError;
 
-use super::published::check;
+use super::published::verify_file;
 use super::root::SnapshotRoot;
 use super::stream::FileStream;
 use super::table;
@@ -37,7 +37,7 @@ impl FileDraft {
     ) -> Result<Self, StorageError> {
         let dir = root.draft();
         root.remove(&dir)?;
-        root.remove(&root.fetched())?;
+        root.remove(&root.download_dir())?;
         root.disk.create_dir_all(&dir).context_or_full("create", &dir)?;
         Ok(Self { root, dir, sealed, seal_attempted: false, can_resume: false })
     }
@@ -48,7 +48,7 @@ impl FileDraft {
         sealed: Arc<OnceLock<SnapshotTable>>,
         files: &[SnapshotFile],
     ) -> Result<Self, StorageError> {
-        let dir = root.fetched();
+        let dir = root.download_dir();
         root.remove(&root.draft())?;
         root.disk.create_dir_all(&dir).context_or_full("create", &dir)?;
         let draft = Self { root, dir, sealed, seal_attempted: false, can_resume: true };
@@ -83,8 +83,8 @@ impl FileDraft {
             let is_intact = |file: Arc<dyn DiskFile>| {
                 expected.is_some_and(|expected| {
                     let sum =
-                        || sha256(|to| io::copy(&mut FileStream::new(file.clone()), to).map(drop));
-                    check(file.clone(), expected).is_ok() && sum().ok() == expected.sha256
+                        || sha256(|writer| io::copy(&mut FileStream::new(file.clone()), writer).map(drop));
+                    verify_file(file.clone(), expected).is_ok() && sum().ok() == expected.sha256
                 })
             };
             if disk.open(&path).is_ok_and(is_intact) {
@@ -104,8 +104,8 @@ impl FileDraft {
 
     fn sync_file(&self, file: &SnapshotFile) -> Result<(), StorageError> {
         let path = self.dir.join(&file.name);
-        let opened = self.root.disk.open(&path).context("open", &path)?;
-        let size = opened.size().context("stat", &path)?;
+        let handle = self.root.disk.open(&path).context("open", &path)?;
+        let size = handle.size().context("stat", &path)?;
         if let Some((expected, _)) = file.size_and_crc
             && size != expected
         {
@@ -114,7 +114,7 @@ impl FileDraft {
                 "size mismatch in {path}: expected {expected} bytes, found {size}"
             )));
         }
-        opened.sync_data().context_or_full("fsync", &path)
+        handle.sync_data().context_or_full("fsync", &path)
     }
 
     /// Rejects non-UTF-8 names, which a state machine can create by writing to the directory
@@ -144,8 +144,8 @@ impl FileDraft {
     fn sync_dirs(&self, files: &[SnapshotFile]) -> Result<(), StorageError> {
         let names = files.iter().map(|file| Path::new(&file.name));
         let dirs: BTreeSet<&Path> = names.flat_map(|name| name.ancestors().skip(1)).collect();
-        let below = dirs.into_iter().rev().filter(|dir| !dir.as_os_str().is_empty());
-        let dirs = below.map(|dir| self.dir.join(dir)).chain([self.dir.clone()]);
+        let subdirs = dirs.into_iter().rev().filter(|dir| !dir.as_os_str().is_empty());
+        let dirs = subdirs.map(|dir| self.dir.join(dir)).chain([self.dir.clone()]);
         dirs.into_iter()
             .try_for_each(|dir| self.root.disk.sync_dir(&dir).context_or_full("fsync", &dir))
     }

@@ -34,7 +34,7 @@ use crate::disk::{Context, Disk, parent_dir};
 use crate::recorder;
 use draft::FileDraft;
 pub(crate) use published::FileSnapshot;
-use recover::newest_intact;
+use recover::find_newest_intact;
 use root::{PUBLISHED_PREFIX, SnapshotRoot};
 
 /// Directory for flight recorder dumps, next to the snapshot directory.
@@ -90,10 +90,10 @@ impl FileSnapshotStorage {
     /// Persists whether the snapshot at `index` was installed from a leader, for use after a
     /// restart.
     fn update_install_marker(&self, index: LogIndex, installed: bool) -> Result<(), StorageError> {
-        match self.root.installing()? {
-            _ if installed => self.root.set_installing(index),
+        match self.root.read_install_marker()? {
+            _ if installed => self.root.write_install_marker(index),
             // The marker is stale, left by a failed installation at the same index.
-            Some(marked) if marked == index => self.root.clear_installing(),
+            Some(marker_index) if marker_index == index => self.root.clear_install_marker(),
             _ => Ok(()),
         }
     }
@@ -104,14 +104,14 @@ impl SnapshotStorage for FileSnapshotStorage {
         self.root.create_dir()?;
         // A killed process may have published a snapshot without fsyncing the directory.
         self.root.sync()?;
-        let newest = newest_intact(&self.root, &self.log)?;
+        let newest = find_newest_intact(&self.root, &self.log)?;
         self.root.remove(&self.root.draft())?;
-        let installed = match (&newest, self.root.installing()?) {
-            (Some(newest), Some(marked)) => newest.index() == marked,
+        let installed = match (&newest, self.root.read_install_marker()?) {
+            (Some(newest), Some(marker_index)) => newest.index() == marker_index,
             _ => false,
         };
         if !installed {
-            self.root.clear_installing()?;
+            self.root.clear_install_marker()?;
         }
         let mut opened =
             OpenedSnapshot::new(newest.map(|newest| self.set_newest(newest)), installed);
@@ -126,7 +126,7 @@ impl SnapshotStorage for FileSnapshotStorage {
     }
 
     fn resume(&mut self, files: &[SnapshotFile]) -> Result<Box<dyn SnapshotDraft>, StorageError> {
-        (self.draft, self.sealed) = (self.root.fetched(), Arc::default());
+        (self.draft, self.sealed) = (self.root.download_dir(), Arc::default());
         Ok(Box::new(FileDraft::resume(self.root.clone(), Arc::clone(&self.sealed), files)?))
     }
 
@@ -162,7 +162,7 @@ impl SnapshotStorage for FileSnapshotStorage {
     }
 
     fn finish_install(&mut self) -> Result<(), StorageError> {
-        self.root.clear_installing()
+        self.root.clear_install_marker()
     }
 
     fn prune(&mut self, on_freed: &dyn Fn(usize) -> io::Result<()>) -> Result<(), StorageError> {

@@ -40,20 +40,20 @@ impl FileSnapshot {
         index: LogIndex,
     ) -> Result<Self, LoadError> {
         let table = read_table(disk, &dir)?;
-        let found = table.last.id.index;
-        if found != index {
-            let reason = format!("expected snapshot index {index}, found {found}");
-            return Err(corrupt(&dir.join(TABLE_NAME), &reason));
+        let actual = table.last.id.index;
+        if actual != index {
+            let reason = format!("expected snapshot index {index}, found {actual}");
+            return Err(corruption_error(&dir.join(TABLE_NAME), &reason));
         }
-        Self::check(disk, dir, table)
+        Self::verify(disk, dir, table)
     }
 
     /// Opens and verifies a snapshot at any path, such as a backup.
     pub(crate) fn open(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Self, StorageError> {
         reject_nested_snapshots(&**disk, dir)?;
         let table = read_table(disk, dir);
-        let verified = table.and_then(|table| Self::check(disk, dir.to_path_buf(), table));
-        verified.map_err(|error| match error {
+        let result = table.and_then(|table| Self::verify(disk, dir.to_path_buf(), table));
+        result.map_err(|error| match error {
             LoadError::Corrupt(reason) => {
                 StorageError::Other(format!("no valid snapshot in {}: {reason}", dir.display()))
             }
@@ -62,10 +62,10 @@ impl FileSnapshot {
     }
 
     /// Verifies every file against `table`.
-    fn check(disk: &Arc<dyn Disk>, dir: PathBuf, table: SnapshotTable) -> Result<Self, LoadError> {
+    fn verify(disk: &Arc<dyn Disk>, dir: PathBuf, table: SnapshotTable) -> Result<Self, LoadError> {
         for file in &table.files {
             let path = dir.join(&file.name);
-            check(open(&**disk, &path)?, file).map_err(|reason| corrupt(&path, &reason))?;
+            verify_file(open(&**disk, &path)?, file).map_err(|reason| corruption_error(&path, &reason))?;
         }
         Ok(Self::new(Arc::clone(disk), dir, table))
     }
@@ -81,16 +81,16 @@ impl FileSnapshot {
 fn reject_nested_snapshots(disk: &dyn Disk, dir: &Path) -> Result<(), StorageError> {
     // A missing directory is reported later, as a missing table.
     let names = disk.list(dir).unwrap_or_default();
-    let has_table = |path: &PathBuf| disk.exists(&path.join(TABLE_NAME)).is_ok_and(|found| found);
-    let inner = names.iter().map(|name: &OsString| dir.join(name)).filter(has_table);
-    let inner: Vec<String> = inner.map(|path| path.display().to_string()).collect();
-    if inner.is_empty() {
+    let has_table = |path: &PathBuf| disk.exists(&path.join(TABLE_NAME)).is_ok_and(|actual| actual);
+    let nested_dirs = names.iter().map(|name: &OsString| dir.join(name)).filter(has_table);
+    let nested_dirs: Vec<String> = nested_dirs.map(|path| path.display().to_string()).collect();
+    if nested_dirs.is_empty() {
         return Ok(());
     }
     let dir = dir.display();
     Err(StorageError::Other(format!(
         "{dir} contains other snapshots; specify the one to use: {}",
-        inner.join(" or ")
+        nested_dirs.join(" or ")
     )))
 }
 
@@ -99,14 +99,14 @@ impl SnapshotFiles for FileSnapshot {
         &self.table
     }
 
-    fn read_at(&self, name: &str, at: u64, into: &mut [u8]) -> io::Result<usize> {
+    fn read_at(&self, name: &str, offset: u64, buf: &mut [u8]) -> io::Result<usize> {
         if self.table.find(name).is_none() {
             let text = format!("snapshot has no file {name:?}");
             return Err(io::Error::new(io::ErrorKind::NotFound, text));
         }
         let file = self.disk.open(&self.dir.join(name))?;
         // The offset may come from a peer, and the operating system rejects very large ones.
-        if at < file.size()? { file.read_at(at, into) } else { Ok(0) }
+        if offset < file.size()? { file.read_at(offset, buf) } else { Ok(0) }
     }
 
     fn dir(&self) -> Option<&Path> {
@@ -116,10 +116,10 @@ impl SnapshotFiles for FileSnapshot {
 
 fn read_table(disk: &Arc<dyn Disk>, dir: &Path) -> Result<SnapshotTable, LoadError> {
     let path = dir.join(TABLE_NAME);
-    table::read(&*open(&**disk, &path)?).map_err(|reason| corrupt(&path, &reason))
+    table::read(&*open(&**disk, &path)?).map_err(|reason| corruption_error(&path, &reason))
 }
 
-fn corrupt(path: &Path, reason: &str) -> LoadError {
+fn corruption_error(path: &Path, reason: &str) -> LoadError {
     LoadError::Corrupt(format!("{}: {reason}", path.display()))
 }
 
@@ -128,22 +128,22 @@ fn corrupt(path: &Path, reason: &str) -> LoadError {
 fn open(disk: &dyn Disk, path: &Path) -> Result<Arc<dyn DiskFile>, LoadError> {
     use io::ErrorKind::{IsADirectory, NotADirectory, NotFound};
     disk.open(path).map_err(|error| match error.kind() {
-        NotFound | IsADirectory | NotADirectory => corrupt(path, "file is missing"),
+        NotFound | IsADirectory | NotADirectory => corruption_error(path, "file is missing"),
         _ => LoadError::Inaccessible(StorageError::io(format!("open {}", path.display()), error)),
     })
 }
 
 /// Verifies a file's size and checksum. Tables written by SOFAJRaft record neither.
-pub(super) fn check(file: Arc<dyn DiskFile>, expected: &SnapshotFile) -> Result<(), String> {
+pub(super) fn verify_file(file: Arc<dyn DiskFile>, expected: &SnapshotFile) -> Result<(), String> {
     let Some((size, crc)) = expected.size_and_crc else { return Ok(()) };
-    let found = file.size().map_err(|error| error.to_string())?;
-    if found != size {
-        return Err(format!("size mismatch: expected {size} bytes, found {found}"));
+    let actual = file.size().map_err(|error| error.to_string())?;
+    if actual != size {
+        return Err(format!("size mismatch: expected {size} bytes, found {actual}"));
     }
-    let found =
+    let actual =
         FileChecksum::from_reader(FileStream::new(file)).map_err(|error| error.to_string())?;
-    if found != (size, crc) {
-        return Err(format!("checksum mismatch: expected {crc:08x}, found {:08x}", found.1));
+    if actual != (size, crc) {
+        return Err(format!("checksum mismatch: expected {crc:08x}, found {:08x}", actual.1));
     }
     Ok(())
 }

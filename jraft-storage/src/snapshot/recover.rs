@@ -15,32 +15,32 @@ struct CorruptSnapshot {
 
 /// Returns the newest intact snapshot, or `None` if there are no snapshots. Fails if all are
 /// corrupt.
-pub(super) fn newest_intact(
+pub(super) fn find_newest_intact(
     root: &SnapshotRoot,
     log: &Logger,
 ) -> Result<Option<FileSnapshot>, StorageError> {
-    let mut corrupt = Vec::new();
+    let mut corrupt_snapshots = Vec::new();
     for index in root.indexes(PUBLISHED_PREFIX)? {
         match FileSnapshot::load(&root.disk, root.dir(PUBLISHED_PREFIX, index), index) {
             Ok(snapshot) => {
-                quarantine(root, &corrupt, log)?;
+                quarantine(root, &corrupt_snapshots, log)?;
                 return Ok(Some(snapshot));
             }
-            Err(LoadError::Corrupt(reason)) => corrupt.push(CorruptSnapshot { index, reason }),
+            Err(LoadError::Corrupt(reason)) => corrupt_snapshots.push(CorruptSnapshot { index, reason }),
             Err(LoadError::Inaccessible(error)) => return Err(error),
         }
     }
-    corrupt.first().map_or(Ok(None), |newest| Err(no_intact_snapshot(root, newest)))
+    corrupt_snapshots.first().map_or(Ok(None), |newest| Err(no_intact_snapshot_error(root, newest)))
 }
 
 /// Renames the newest corrupt snapshot so that the operator can inspect it. Removes the others, and
 /// any that was quarantined earlier.
 fn quarantine(
     root: &SnapshotRoot,
-    corrupt: &[CorruptSnapshot],
+    corrupt_snapshots: &[CorruptSnapshot],
     log: &Logger,
 ) -> Result<(), StorageError> {
-    let Some((newest, others)) = corrupt.split_first() else { return Ok(()) };
+    let Some((newest, others)) = corrupt_snapshots.split_first() else { return Ok(()) };
     for index in root.indexes(CORRUPT_PREFIX)? {
         root.remove(&root.dir(CORRUPT_PREFIX, index))?;
     }
@@ -55,7 +55,7 @@ fn quarantine(
     Ok(())
 }
 
-fn no_intact_snapshot(root: &SnapshotRoot, newest: &CorruptSnapshot) -> StorageError {
+fn no_intact_snapshot_error(root: &SnapshotRoot, newest: &CorruptSnapshot) -> StorageError {
     StorageError::Other(format!(
         "the newest snapshot is corrupt ({}), and {} has no intact one. If you have a copy \
          of this snapshot, restore it to {}. Otherwise {DATA_LOSS_REMEDY}",

@@ -36,7 +36,7 @@ impl SnapshotRoot {
     }
 
     /// Returns the directory of a resumable draft.
-    pub(super) fn fetched(&self) -> PathBuf {
+    pub(super) fn download_dir(&self) -> PathBuf {
         self.path.join(FETCHED)
     }
 
@@ -83,7 +83,7 @@ impl SnapshotRoot {
     }
 
     /// Returns the index in the install marker, or `None` if the marker is missing or invalid.
-    pub(super) fn installing(&self) -> Result<Option<LogIndex>, StorageError> {
+    pub(super) fn read_install_marker(&self) -> Result<Option<LogIndex>, StorageError> {
         let marker = self.path.join(INSTALLING);
         if !self.disk.exists(&marker).context("stat", &marker)? {
             return Ok(None);
@@ -94,13 +94,13 @@ impl SnapshotRoot {
     }
 
     /// Persists an install marker for `index`, replacing any previous marker.
-    pub(super) fn set_installing(&self, index: LogIndex) -> Result<(), StorageError> {
+    pub(super) fn write_install_marker(&self, index: LogIndex) -> Result<(), StorageError> {
         let text = format!("{index}\n");
         replace_atomically(&*self.disk, &self.path.join(INSTALLING), text.as_bytes())
     }
 
     /// Removes the install marker durably.
-    pub(super) fn clear_installing(&self) -> Result<(), StorageError> {
+    pub(super) fn clear_install_marker(&self) -> Result<(), StorageError> {
         let marker = self.path.join(INSTALLING);
         if self.disk.exists(&marker).context("stat", &marker)? {
             self.disk.remove(&marker).context("remove", &marker)?;
@@ -129,10 +129,10 @@ fn remove_tree(disk: &dyn Disk, path: &Path, on_freed: OnFreed<'_>) -> Result<()
 /// snapshot.
 fn remove_file(disk: &dyn Disk, path: &Path, on_freed: OnFreed<'_>) -> io::Result<()> {
     let Some(file) = disk.unlink_and_open(path)? else { return Ok(()) };
-    let mut left = file.size()?;
-    while left > TRUNCATE_STEP_BYTES {
-        left -= TRUNCATE_STEP_BYTES;
-        file.set_len(left)?;
+    let mut remaining_bytes = file.size()?;
+    while remaining_bytes > TRUNCATE_STEP_BYTES {
+        remaining_bytes -= TRUNCATE_STEP_BYTES;
+        file.set_len(remaining_bytes)?;
         file.sync_data()?;
         on_freed(TRUNCATE_STEP_BYTES as usize)?;
     }

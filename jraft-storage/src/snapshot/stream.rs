@@ -11,9 +11,9 @@ use crate::disk::DiskFile;
 /// seconds and stall WAL writes.
 pub(super) struct FileStream {
     file: Arc<dyn DiskFile>,
-    at: u64,
+    offset: u64,
     /// Offset up to which writes have been fsynced.
-    synced: u64,
+    synced_offset: u64,
 }
 
 /// Number of unsynced bytes that triggers an fsync.
@@ -21,25 +21,25 @@ const MAX_UNSYNCED_BYTES: u64 = 1 << 20;
 
 impl FileStream {
     pub(super) fn new(file: Arc<dyn DiskFile>) -> Self {
-        Self { file, at: 0, synced: 0 }
+        Self { file, offset: 0, synced_offset: 0 }
     }
 }
 
 impl io::Read for FileStream {
-    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        let read = self.file.read_at(self.at, into)?;
-        self.at += read as u64;
-        Ok(read)
+    fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
+        let len = self.file.read_at(self.offset, buf)?;
+        self.offset += len as u64;
+        Ok(len)
     }
 }
 
 impl io::Write for FileStream {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.file.write_at(self.at, bytes)?;
-        self.at += bytes.len() as u64;
-        if self.at - self.synced >= MAX_UNSYNCED_BYTES {
+        self.file.write_at(self.offset, bytes)?;
+        self.offset += bytes.len() as u64;
+        if self.offset - self.synced_offset >= MAX_UNSYNCED_BYTES {
             self.file.sync_data()?;
-            self.synced = self.at;
+            self.synced_offset = self.offset;
         }
         Ok(bytes.len())
     }

@@ -23,8 +23,8 @@ pub(super) fn read(file: &dyn DiskFile) -> Result<SnapshotTable, String> {
         return Err(format!("table is too large: {size} bytes"));
     }
     let mut bytes = vec![0; size as usize];
-    let read = file.read_at(0, &mut bytes).map_err(|error| error.to_string())?;
-    SnapshotTable::decode(proto_file::read(MESSAGE_NAME, &bytes[..read])?)
+    let len = file.read_at(0, &mut bytes).map_err(|error| error.to_string())?;
+    SnapshotTable::decode(proto_file::read(MESSAGE_NAME, &bytes[..len])?)
         .map_err(|error| error.to_string())
 }
 

@@ -41,8 +41,8 @@ pub struct WalEngine {
     worker: Option<FileWorker>,
     dir: PathBuf,
     /// Recovered groups that have not been opened yet, by name.
-    found: BTreeMap<String, (u32, Recovered)>,
-    opened: Option<OpenGroup>,
+    recovered_groups: BTreeMap<String, (u32, Recovered)>,
+    open_group: Option<OpenGroup>,
     log: Logger,
 }
 
@@ -87,7 +87,7 @@ impl WalEngine {
             recover(&files, &dir, &options, &log)?;
         let pool = Arc::new(Pool::new(files, dir.clone(), options, &segments, spares));
         if segments.is_empty() {
-            let first = pool.take(0)?;
+            let first = pool.take_next(0)?;
             (end, chain) = (Position::new(1, DATA_START), first.seed);
             segments.push_back(first);
         }
@@ -95,9 +95,9 @@ impl WalEngine {
         let tail = Tail::new(last, end.offset, chain);
         let mut names = BTreeMap::new();
         let mut groups = BTreeMap::new();
-        let mut found = BTreeMap::new();
+        let mut recovered_groups = BTreeMap::new();
         for (number, group) in replay.groups {
-            found.insert(group.name.clone(), (number, group.recovered()));
+            recovered_groups.insert(group.name.clone(), (number, group.recovered()));
             names.insert(number, group.name);
             groups.insert(number, group.index);
         }
@@ -107,7 +107,7 @@ impl WalEngine {
         let writer_shared = Arc::clone(&shared);
         let writer = Writer::new(writer_pool, writer_shared, segments, names, end, log.clone());
         let writer = Arc::new(Mutex::new(writer));
-        Ok(Self { writer, shared, pool, worker: None, dir, found, opened: None, log })
+        Ok(Self { writer, shared, pool, worker: None, dir, recovered_groups, open_group: None, log })
     }
 
     /// Preallocates and recycles segment files on a worker thread of `env`, concurrently with
@@ -117,7 +117,7 @@ impl WalEngine {
     /// delays the next one.
     pub fn preallocate_on(&mut self, env: Env) {
         self.worker = Some(FileWorker::new(env));
-        self.work();
+        self.schedule_file_work();
     }
 
     /// Returns whether `dir` contains a segment, even an empty one.
@@ -139,13 +139,13 @@ impl WalEngine {
     fn run_maintenance(&self) {
         let result = self.writer.lock().run_maintenance();
         match result {
-            Ok(()) => self.work(),
+            Ok(()) => self.schedule_file_work(),
             Err(error) => self.failure_handler()(error),
         }
     }
 
     /// Starts the file worker if there is work, or runs a few steps inline if there is no worker.
-    fn work(&self) {
+    fn schedule_file_work(&self) {
         if !self.pool.has_work() {
             return;
         }
@@ -153,7 +153,7 @@ impl WalEngine {
             return worker.start(&self.pool, self.failure_handler());
         }
         for _ in 0..MAX_INLINE_STEPS {
-            match self.pool.work() {
+            match self.pool.run_step() {
                 Ok(true) => {}
                 Ok(false) => return,
                 Err(error) => return self.failure_handler()(error),
@@ -169,19 +169,19 @@ impl WalEngine {
         let dir = self.dir.clone();
         move |error| {
             error!(log, "WAL maintenance failed"; "dir" => %dir.display(), "error" => %error);
-            shared.lock().failed.get_or_insert(error);
+            shared.lock().failure.get_or_insert(error);
         }
     }
 
     /// Enforces one group per directory and one writer per group.
     fn check_can_open(&self, group: &GroupId) -> Result<(), StorageError> {
         let dir = self.dir.display();
-        let other = self.found.keys().find(|name| *name != group.as_str());
-        match (&self.opened, other) {
-            (Some(opened), _) if opened.name != *group => {
-                Err(wrong_group_error(&self.dir, opened.name.as_str(), group))
+        let other = self.recovered_groups.keys().find(|name| *name != group.as_str());
+        match (&self.open_group, other) {
+            (Some(open_group), _) if open_group.name != *group => {
+                Err(wrong_group_error(&self.dir, open_group.name.as_str(), group))
             }
-            (Some(opened), _) if opened.in_use.strong_count() > 0 => Err(StorageError::Other(
+            (Some(open_group), _) if open_group.in_use.strong_count() > 0 => Err(StorageError::Other(
                 format!("the log of group {group} in {dir} is already open"),
             )),
             (None, Some(other)) => Err(wrong_group_error(&self.dir, other, group)),
@@ -190,8 +190,8 @@ impl WalEngine {
     }
 
     /// Returns the group's number and a summary of its log, registering the group if it is new.
-    fn contents(&mut self, group: &GroupId) -> Result<(u32, Recovered), StorageError> {
-        if let Some(OpenGroup { number, .. }) = self.opened {
+    fn load_group(&mut self, group: &GroupId) -> Result<(u32, Recovered), StorageError> {
+        if let Some(OpenGroup { number, .. }) = self.open_group {
             // The log may have changed since recovery, so persist it and scan it again.
             self.writer.lock().sync()?;
             let (first, last) = {
@@ -201,8 +201,8 @@ impl WalEngine {
             let recovered = Recovered::scan(&self.reader(group, number), first, last)?;
             return Ok((number, recovered));
         }
-        if let Some(found) = self.found.remove(group.as_str()) {
-            return Ok(found);
+        if let Some(recovered) = self.recovered_groups.remove(group.as_str()) {
+            return Ok(recovered);
         }
         self.writer.lock().register_group(FIRST_GROUP, group.as_str())?;
         Ok((FIRST_GROUP, Recovered::empty()))
@@ -216,9 +216,9 @@ impl WalEngine {
 impl LogEngine for WalEngine {
     fn open(&mut self, group: &GroupId) -> Result<OpenedLog, StorageError> {
         self.check_can_open(group)?;
-        let (number, recovered) = self.contents(group)?;
+        let (number, recovered) = self.load_group(group)?;
         let in_use = Arc::new(());
-        self.opened =
+        self.open_group =
             Some(OpenGroup { name: group.clone(), number, in_use: Arc::downgrade(&in_use) });
         let writer = Arc::clone(&self.writer);
         let storage = GroupWriter { writer, group: number, _in_use: in_use };
@@ -246,7 +246,7 @@ impl LogEngine for WalEngine {
     }
 
     fn sync_count(&self) -> u64 {
-        self.writer.lock().syncs()
+        self.writer.lock().sync_count()
     }
 
     fn close(&mut self) -> Result<(), StorageError> {
@@ -267,21 +267,21 @@ impl LogStorage for GroupWriter {
     }
 
     fn truncate_prefix(&mut self, first_kept: LogIndex) -> Result<(), StorageError> {
-        self.writer.lock().change(self.group, Change::Prefix(first_kept.0))
+        self.writer.lock().apply_change(self.group, Change::Prefix(first_kept.0))
     }
 
     fn truncate_suffix(&mut self, last_kept: LogIndex) -> Result<(), StorageError> {
-        self.writer.lock().change(self.group, Change::Suffix(last_kept.0))
+        self.writer.lock().apply_change(self.group, Change::Suffix(last_kept.0))
     }
 
     fn reset(&mut self, next: LogIndex) -> Result<(), StorageError> {
-        self.writer.lock().change(self.group, Change::Reset(next.0))
+        self.writer.lock().apply_change(self.group, Change::Reset(next.0))
     }
 }
 
-fn wrong_group_error(dir: &Path, owner: &str, wanted: &GroupId) -> StorageError {
+fn wrong_group_error(dir: &Path, owner: &str, group_id: &GroupId) -> StorageError {
     StorageError::Other(format!(
-        "{} holds the log of group {owner}; group {wanted} needs its own data directory",
+        "{} holds the log of group {owner}; group {group_id} needs its own data directory",
         dir.display()
     ))
 }

@@ -32,7 +32,7 @@ impl FileCache {
 
     /// Adds the file of the newest segment, evicting the oldest if the cache is full.
     pub(super) fn insert_newest(&self, sequence: u64, file: Arc<dyn DiskFile>) {
-        put(&self.newest, MAX_NEWEST, sequence, file);
+        insert_file(&self.newest, MAX_NEWEST, sequence, file);
     }
 
     /// Returns the file of a segment that is no longer among the newest, opening it if necessary.
@@ -42,28 +42,28 @@ impl FileCache {
         path: &Path,
         is_retired: &AtomicBool,
     ) -> Result<Arc<dyn DiskFile>, StorageError> {
-        let cached = take(&self.older, sequence);
+        let cached = remove_file(&self.older, sequence);
         let file = match cached {
             Some(file) => file,
             // No lock is held, so other readers are not blocked.
             None => self.disk.open(path).context("open", path)?,
         };
-        put(&self.older, MAX_OLDER, sequence, Arc::clone(&file));
+        insert_file(&self.older, MAX_OLDER, sequence, Arc::clone(&file));
         if is_retired.load(Ordering::SeqCst) {
             // The segment was retired concurrently, and `evict` may have run before the insert.
-            drop(take(&self.older, sequence));
+            drop(remove_file(&self.older, sequence));
         }
         Ok(file)
     }
 
     /// Drops the cached file of a retired segment.
     pub(super) fn evict(&self, sequence: u64) {
-        drop((take(&self.newest, sequence), take(&self.older, sequence)));
+        drop((remove_file(&self.newest, sequence), remove_file(&self.older, sequence)));
     }
 }
 
 /// Inserts a file. An evicted file is closed after the lock is released.
-fn put(files: &Mutex<Files>, limit: usize, sequence: u64, file: Arc<dyn DiskFile>) {
+fn insert_file(files: &Mutex<Files>, limit: usize, sequence: u64, file: Arc<dyn DiskFile>) {
     let mut files = files.lock();
     let evicted = if files.len() == limit { files.pop_front() } else { None };
     files.push_back((sequence, file));
@@ -71,10 +71,10 @@ fn put(files: &Mutex<Files>, limit: usize, sequence: u64, file: Arc<dyn DiskFile
     drop(evicted);
 }
 
-fn take(files: &Mutex<Files>, sequence: u64) -> Option<Arc<dyn DiskFile>> {
+fn remove_file(files: &Mutex<Files>, sequence: u64) -> Option<Arc<dyn DiskFile>> {
     let mut files = files.lock();
-    let at = files.iter().position(|(cached, _)| *cached == sequence)?;
-    files.remove(at).map(|(_, file)| file)
+    let i = files.iter().position(|(cached, _)| *cached == sequence)?;
+    files.remove(i).map(|(_, file)| file)
 }
 
 /// Number of newest segments that stay open: the active one, the prepared one, and those that

@@ -5,9 +5,9 @@ use std::fmt;
 /// Offset of the first batch. The header has its own page, so appends never rewrite it.
 pub(super) const DATA_START: u64 = 4096;
 /// Size of a segment header in bytes.
-pub(super) const SEGMENT_HEADER: usize = 64;
+pub(super) const SEGMENT_HEADER_BYTES: usize = 64;
 /// Size of a batch header in bytes.
-pub(super) const BATCH_HEADER: usize = 48;
+pub(super) const BATCH_HEADER_BYTES: usize = 48;
 /// Alignment of batches in bytes.
 pub(super) const ALIGN: u64 = 8;
 pub(super) const BATCH_MAGIC: [u8; 8] = *b"JRAFTGRP";
@@ -57,8 +57,8 @@ pub(super) enum HeaderError {
 }
 
 impl SegmentHeader {
-    pub(super) fn encode(&self) -> [u8; SEGMENT_HEADER] {
-        let mut out = [0; SEGMENT_HEADER];
+    pub(super) fn encode(&self) -> [u8; SEGMENT_HEADER_BYTES] {
+        let mut out = [0; SEGMENT_HEADER_BYTES];
         out[..8].copy_from_slice(&SEGMENT_MAGIC);
         put_u32(&mut out, 8, VERSION);
         put_u32(&mut out, 12, u32::from(self.zeroed));
@@ -71,7 +71,7 @@ impl SegmentHeader {
         out
     }
 
-    pub(super) fn decode(bytes: &[u8; SEGMENT_HEADER]) -> Result<Self, HeaderError> {
+    pub(super) fn decode(bytes: &[u8; SEGMENT_HEADER_BYTES]) -> Result<Self, HeaderError> {
         if bytes[..8] != SEGMENT_MAGIC {
             return Err(HeaderError::Magic);
         }
@@ -114,8 +114,8 @@ pub(super) struct BatchHeader {
 }
 
 impl BatchHeader {
-    pub(super) fn encode(&self, seed: u32) -> [u8; BATCH_HEADER] {
-        let mut out = [0; BATCH_HEADER];
+    pub(super) fn encode(&self, seed: u32) -> [u8; BATCH_HEADER_BYTES] {
+        let mut out = [0; BATCH_HEADER_BYTES];
         out[..8].copy_from_slice(&BATCH_MAGIC);
         put_u32(&mut out, 12, self.length);
         put_u64(&mut out, 16, self.offset);
@@ -131,7 +131,7 @@ impl BatchHeader {
     /// Decodes the header at the start of `bytes`. Returns `None` unless it is intact and was
     /// written at `offset` with this `seed`.
     pub(super) fn decode(bytes: &[u8], offset: u64, seed: u32) -> Option<Self> {
-        let bytes = bytes.first_chunk::<BATCH_HEADER>()?;
+        let bytes = bytes.first_chunk::<BATCH_HEADER_BYTES>()?;
         let is_valid = bytes[..8] == BATCH_MAGIC
             && crc32(seed, &bytes[12..]) == get_u32(bytes, 8)
             && get_u64(bytes, 16) == offset;
@@ -146,7 +146,7 @@ impl BatchHeader {
 
     /// Returns the offset after the last record.
     pub(super) fn records_end(&self) -> u64 {
-        self.offset + BATCH_HEADER as u64 + u64::from(self.length)
+        self.offset + BATCH_HEADER_BYTES as u64 + u64::from(self.length)
     }
 
     /// Returns the offset of the next batch.
@@ -162,20 +162,20 @@ pub(super) fn crc32(seed: u32, bytes: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-pub(super) fn get_u32(bytes: &[u8], at: usize) -> u32 {
-    u32::from_le_bytes(*bytes[at..].first_chunk().expect("caller checked the length"))
+pub(super) fn get_u32(bytes: &[u8], offset: usize) -> u32 {
+    u32::from_le_bytes(*bytes[offset..].first_chunk().expect("caller checked the length"))
 }
 
-pub(super) fn get_u64(bytes: &[u8], at: usize) -> u64 {
-    u64::from_le_bytes(*bytes[at..].first_chunk().expect("caller checked the length"))
+pub(super) fn get_u64(bytes: &[u8], offset: usize) -> u64 {
+    u64::from_le_bytes(*bytes[offset..].first_chunk().expect("caller checked the length"))
 }
 
-pub(super) fn put_u32(bytes: &mut [u8], at: usize, value: u32) {
-    bytes[at..at + 4].copy_from_slice(&value.to_le_bytes());
+pub(super) fn put_u32(bytes: &mut [u8], offset: usize, value: u32) {
+    bytes[offset..offset + 4].copy_from_slice(&value.to_le_bytes());
 }
 
-pub(super) fn put_u64(bytes: &mut [u8], at: usize, value: u64) {
-    bytes[at..at + 8].copy_from_slice(&value.to_le_bytes());
+pub(super) fn put_u64(bytes: &mut [u8], offset: usize, value: u64) {
+    bytes[offset..offset + 8].copy_from_slice(&value.to_le_bytes());
 }
 
 #[cfg(test)]
@@ -193,15 +193,15 @@ mod tests {
         };
         let bytes = header.encode();
         assert_eq!(SegmentHeader::decode(&bytes), Ok(header));
-        for at in 0..bytes.len() {
+        for offset in 0..bytes.len() {
             let mut flipped = bytes;
-            flipped[at] ^= 1;
-            let expected = match at {
+            flipped[offset] ^= 1;
+            let expected = match offset {
                 0..8 => HeaderError::Magic,
-                8..12 => HeaderError::Version(VERSION ^ 1 << (8 * (at - 8))),
+                8..12 => HeaderError::Version(VERSION ^ 1 << (8 * (offset - 8))),
                 _ => HeaderError::Checksum,
             };
-            assert_eq!(SegmentHeader::decode(&flipped), Err(expected), "{at}");
+            assert_eq!(SegmentHeader::decode(&flipped), Err(expected), "{offset}");
         }
     }
 
@@ -214,10 +214,10 @@ mod tests {
         assert_eq!(BatchHeader::decode(&bytes, 4112, 3), None);
         assert_eq!(BatchHeader::decode(&bytes, 4104, 4), None);
         assert_eq!(BatchHeader::decode(&bytes[..47], 4104, 3), None);
-        for at in 0..bytes.len() {
+        for offset in 0..bytes.len() {
             let mut flipped = bytes;
-            flipped[at] ^= 1;
-            assert_eq!(BatchHeader::decode(&flipped, 4104, 3), None, "{at}");
+            flipped[offset] ^= 1;
+            assert_eq!(BatchHeader::decode(&flipped, 4104, 3), None, "{offset}");
         }
         assert_eq!((header.records_end(), header.end()), (4251, 4256));
     }

@@ -50,7 +50,7 @@ impl GroupIndex {
 
     /// Returns the first index with a known position. After recovery, a value above `first` means
     /// that entries are missing.
-    pub(super) fn first_located(&self) -> u64 {
+    pub(super) fn first_located_index(&self) -> u64 {
         self.runs.front().map_or(self.next, |run| run.first)
     }
 
@@ -134,10 +134,10 @@ impl GroupIndex {
         if index < self.first || index >= self.next {
             return None;
         }
-        let at = self.runs.partition_point(|run| run.last() < index);
-        let run = self.runs.get(at)?;
-        let inside = usize::try_from(index.checked_sub(run.first)?).ok()?;
-        Some((run, inside))
+        let i = self.runs.partition_point(|run| run.last() < index);
+        let run = self.runs.get(i)?;
+        let position = usize::try_from(index.checked_sub(run.first)?).ok()?;
+        Some((run, position))
     }
 }
 
@@ -147,20 +147,20 @@ impl Run {
     }
 
     fn truncate(&mut self, next: u64) {
-        let keep = usize::try_from(next - self.first).expect("entry count fits in usize");
-        if let Some(&end) = self.offsets.get(keep) {
+        let len = usize::try_from(next - self.first).expect("entry count fits in usize");
+        if let Some(&end) = self.offsets.get(len) {
             self.end = u64::from(end);
-            self.offsets.truncate(keep);
+            self.offsets.truncate(len);
         }
     }
 
-    /// Returns the offsets of the entries, starting with the `from`-th.
-    pub(super) fn offsets(&self, from: usize) -> &[u32] {
-        &self.offsets[from..]
+    /// Returns the offsets of the entries, starting with the `start`-th.
+    pub(super) fn offsets(&self, start: usize) -> &[u32] {
+        &self.offsets[start..]
     }
 
-    /// Returns an offset between the end of the `at`-th entry and the start of the next.
-    pub(super) fn end_of(&self, at: usize) -> u64 {
-        self.offsets.get(at + 1).map_or(self.end, |&offset| u64::from(offset))
+    /// Returns an offset between the end of the `i`-th entry and the start of the next.
+    pub(super) fn entry_end(&self, i: usize) -> u64 {
+        self.offsets.get(i + 1).map_or(self.end, |&offset| u64::from(offset))
     }
 }

@@ -4,7 +4,7 @@
 //! is a file that is not part of the log: either newly zero-filled, or a segment retired after
 //! compaction. *Activating* a spare writes its header and renames it to the next segment.
 //!
-//! [`Pool::work`] does all this in small steps, on any thread. Normally the writer only takes a
+//! [`Pool::run_step`] does all this in small steps, on any thread. Normally the writer only takes a
 //! *prepared* segment, which was activated in advance. If there is none, it prepares one itself.
 
 use std::collections::VecDeque;
@@ -38,12 +38,12 @@ struct ReadySegments {
     /// The next segment, activated and empty.
     next: Option<Arc<Segment>>,
     /// Segments that the writer has released and that wait to be retired, oldest first.
-    free: VecDeque<Arc<Segment>>,
+    released_segments: VecDeque<Arc<Segment>>,
     /// Sequence number and write offset of the active segment.
-    newest: u64,
+    active_sequence: u64,
     offset: u64,
     /// Bytes written since the log was opened.
-    written: u64,
+    written_bytes: u64,
     /// Total size of all `.wal` files.
     segment_file_bytes: u64,
     /// Set when the disk was full. Suspends filling until the writer takes another segment.
@@ -71,7 +71,7 @@ pub(super) struct Spare {
 struct PartialFile {
     path: PathBuf,
     file: Arc<dyn DiskFile>,
-    filled: u64,
+    filled_bytes: u64,
 }
 
 impl Pool {
@@ -85,10 +85,10 @@ impl Pool {
     ) -> Self {
         let ready = ReadySegments {
             next: None,
-            free: VecDeque::new(),
-            newest: segments.back().map_or(0, |newest| newest.sequence()),
+            released_segments: VecDeque::new(),
+            active_sequence: segments.back().map_or(0, |segment| segment.sequence()),
             offset: 0,
-            written: 0,
+            written_bytes: 0,
             segment_file_bytes: segments.iter().map(|segment| segment.header.bytes).sum(),
             disk_full: false,
         };
@@ -110,7 +110,7 @@ impl Pool {
     /// then returns one that is large enough.
     ///
     /// After [`StorageError::Full`], the log is unchanged and the call can be retried.
-    pub(super) fn take(&self, bytes: u64) -> Result<Arc<Segment>, StorageError> {
+    pub(super) fn take_next(&self, bytes: u64) -> Result<Arc<Segment>, StorageError> {
         if let Some(next) = self.take_ready() {
             return Ok(next);
         }
@@ -131,21 +131,21 @@ impl Pool {
     pub(super) fn record_progress(&self, offset: u64, new_bytes: u64) {
         let mut ready = self.ready.lock();
         ready.offset = offset;
-        ready.written += new_bytes;
+        ready.written_bytes += new_bytes;
     }
 
     /// Queues a segment for retirement. The truncation that freed it must be durable.
     pub(super) fn release(&self, segment: Arc<Segment>) {
-        self.ready.lock().free.push_back(segment);
+        self.ready.lock().released_segments.push_back(segment);
     }
 
     /// Runs one step of background work. Returns `false` if there is none, or if the disk is full.
-    pub(super) fn work(&self) -> Result<bool, StorageError> {
+    pub(super) fn run_step(&self) -> Result<bool, StorageError> {
         let spare_files = &mut *self.spare_files.lock();
         if spare_files.closed {
             return Ok(false);
         }
-        let result = self.step(spare_files);
+        let result = self.run_next_job(spare_files);
         if result.as_ref().is_err_and(StorageError::is_full) {
             // Activation and retirement are retried on a later call.
             self.ready.lock().disk_full = true;
@@ -154,12 +154,12 @@ impl Pool {
         result
     }
 
-    /// Returns whether [`Self::work`] has anything to do.
+    /// Returns whether [`Self::run_step`] has anything to do.
     pub(super) fn has_work(&self) -> bool {
         // If the lock is held, work is already in progress.
         self.spare_files
             .try_lock()
-            .is_some_and(|spare_files| !spare_files.closed && self.plan(&spare_files).is_some())
+            .is_some_and(|spare_files| !spare_files.closed && self.next_job(&spare_files).is_some())
     }
 
     /// Stops background work, waiting for the current step. Afterwards only the writer changes
@@ -171,38 +171,38 @@ impl Pool {
     /// Returns the inputs for throttling the worker.
     pub(super) fn progress(&self) -> Progress {
         let spare_files = self.spare_files.lock();
-        let is_filling = matches!(self.plan(&spare_files), Some(Job::Fill));
-        self.progress_of(&spare_files, is_filling)
+        let is_filling = matches!(self.next_job(&spare_files), Some(Job::Fill));
+        self.compute_progress(&spare_files, is_filling)
     }
 
-    fn progress_of(&self, spare_files: &SpareFiles, is_filling: bool) -> Progress {
-        let filled = spare_files.partial.as_ref().map_or(0, |partial| partial.filled);
+    fn compute_progress(&self, spare_files: &SpareFiles, is_filling: bool) -> Progress {
+        let filled_bytes = spare_files.partial.as_ref().map_or(0, |partial| partial.filled_bytes);
         let ready = self.ready.lock();
         let size = self.options.segment_bytes;
-        let left = size.saturating_sub(ready.offset);
+        let remaining_bytes = size.saturating_sub(ready.offset);
         let has_next = ready.next.is_some() || !spare_files.spares.is_empty();
         let urgency = if is_filling && has_next {
             Urgency::Relaxed
-        } else if is_filling && size - filled > FILL_RATIO * left {
+        } else if is_filling && size - filled_bytes > FILL_RATIO * remaining_bytes {
             Urgency::Late
         } else {
             Urgency::OnSchedule
         };
-        Progress { written: ready.written, urgency }
+        Progress { written_bytes: ready.written_bytes, urgency }
     }
 
-    fn step(&self, spare_files: &mut SpareFiles) -> Result<bool, StorageError> {
-        match self.plan(spare_files) {
+    fn run_next_job(&self, spare_files: &mut SpareFiles) -> Result<bool, StorageError> {
+        match self.next_job(spare_files) {
             None => return Ok(false),
             Some(Job::Activate) => self.prepare_next(spare_files, 0)?,
             Some(Job::Retire(segment)) => self.retire(spare_files, &segment)?,
             Some(Job::Fill) => {
-                let filled = spare_files.partial.as_ref().map_or(0, |partial| partial.filled);
-                let is_late = self.progress_of(spare_files, true).urgency == Urgency::Late;
+                let filled_bytes = spare_files.partial.as_ref().map_or(0, |partial| partial.filled_bytes);
+                let is_late = self.compute_progress(spare_files, true).urgency == Urgency::Late;
                 let chunk = if is_late { LATE_FILL_CHUNK_BYTES } else { FILL_CHUNK_BYTES };
-                self.fill(spare_files, (filled + chunk).min(self.options.segment_bytes))?;
+                self.fill(spare_files, (filled_bytes + chunk).min(self.options.segment_bytes))?;
                 let is_complete =
-                    |partial: &mut PartialFile| partial.filled == self.options.segment_bytes;
+                    |partial: &mut PartialFile| partial.filled_bytes == self.options.segment_bytes;
                 if let Some(PartialFile { path, .. }) = spare_files.partial.take_if(is_complete) {
                     spare_files.spares.push(Spare { path, zeroed: true });
                 }
@@ -212,21 +212,21 @@ impl Pool {
     }
 
     /// Returns the most urgent job.
-    fn plan(&self, spare_files: &SpareFiles) -> Option<Job> {
+    fn next_job(&self, spare_files: &SpareFiles) -> Option<Job> {
         let ready = self.ready.lock();
-        let available = spare_files.spares.len() + usize::from(ready.next.is_some());
+        let available_files = spare_files.spares.len() + usize::from(ready.next.is_some());
         let size = self.options.segment_bytes;
-        let ahead = (ready.written / (size / PREALLOCATION_FACTOR)).min(MAX_PREALLOCATED) as usize;
-        let needed_soon = ready.offset > size / 2 || ahead > 0;
-        if needed_soon && ready.next.is_none() && !spare_files.spares.is_empty() {
+        let target_reserve = (ready.written_bytes / (size / PREALLOCATION_FACTOR)).min(MAX_PREALLOCATED) as usize;
+        let is_needed_soon = ready.offset > size / 2 || target_reserve > 0;
+        if is_needed_soon && ready.next.is_none() && !spare_files.spares.is_empty() {
             return Some(Job::Activate);
         }
-        if let Some(segment) = ready.free.front() {
+        if let Some(segment) = ready.released_segments.front() {
             return Some(Job::Retire(Arc::clone(segment)));
         }
         let total_bytes = ready.segment_file_bytes + spare_files.spares.len() as u64 * size;
-        let within_limit = total_bytes + size <= self.options.max_total_bytes();
-        let is_wanted = available < ahead && within_limit || available == 0 && needed_soon;
+        let is_within_limit = total_bytes + size <= self.options.max_total_bytes();
+        let is_wanted = available_files < target_reserve && is_within_limit || available_files == 0 && is_needed_soon;
         (is_wanted && !ready.disk_full).then_some(Job::Fill)
     }
 
@@ -244,25 +244,25 @@ impl Pool {
         }
         self.fill(spare_files, bytes.max(segment_bytes))?;
         let partial = spare_files.partial.as_mut().expect("fill created the file");
-        let activated = self.activate(&partial.file, &partial.path, partial.filled, true);
-        partial.truncate_if_full(activated)?;
+        let result = self.activate(&partial.file, &partial.path, partial.filled_bytes, true);
+        partial.truncate_if_full(result)?;
         spare_files.partial = None;
         Ok(())
     }
 
-    /// Zero-fills the partial file up to offset `to`, creating it if necessary.
-    fn fill(&self, spare_files: &mut SpareFiles, to: u64) -> Result<(), StorageError> {
+    /// Zero-fills the partial file up to offset `end`, creating it if necessary.
+    fn fill(&self, spare_files: &mut SpareFiles, end: u64) -> Result<(), StorageError> {
         if spare_files.partial.is_none() {
-            let path = self.new_spare(spare_files);
+            let path = self.new_spare_path(spare_files);
             let file = self.disk.create(&path).context_or_full("create", &path)?;
-            spare_files.partial = Some(PartialFile { path, file, filled: 0 });
+            spare_files.partial = Some(PartialFile { path, file, filled_bytes: 0 });
         }
         let partial = spare_files.partial.as_mut().expect("partial file exists");
-        let filled =
-            fill(&*partial.file, partial.filled, to).map_err(|error| with_segment_size(error, to));
-        let filled = filled.context_or_full("preallocate", &partial.path);
-        partial.truncate_if_full(filled)?;
-        partial.filled = to;
+        let result =
+            write_zeros(&*partial.file, partial.filled_bytes, end).map_err(|error| with_segment_size(error, end));
+        let result = result.context_or_full("preallocate", &partial.path);
+        partial.truncate_if_full(result)?;
+        partial.filled_bytes = end;
         Ok(())
     }
 
@@ -271,19 +271,19 @@ impl Pool {
     fn activate(
         &self,
         file: &Arc<dyn DiskFile>,
-        from: &Path,
+        spare_path: &Path,
         bytes: u64,
         zeroed: bool,
     ) -> Result<(), StorageError> {
         // The caller holds the `spare_files` lock, so no other segment is activated concurrently.
-        let sequence = self.ready.lock().newest + 1;
+        let sequence = self.ready.lock().active_sequence + 1;
         let salt = self.disk.unique_id();
         let directory_id = self.options.directory_id;
         let header = SegmentHeader { sequence, bytes, salt, directory_id, zeroed };
-        file.write_at(0, &header.encode()).context_or_full("write", from)?;
-        file.sync_data().context_or_full("fsync", from)?;
+        file.write_at(0, &header.encode()).context_or_full("write", spare_path)?;
+        file.sync_data().context_or_full("fsync", spare_path)?;
         let path = self.dir.join(Segment::name(sequence));
-        self.disk.rename(from, &path).context_or_full("rename", from)?;
+        self.disk.rename(spare_path, &path).context_or_full("rename", spare_path)?;
         self.disk.sync_dir(&self.dir).context("fsync", &self.dir)?;
         let segment = Arc::new(Segment::new(header, path, Arc::clone(file), &self.files));
         let mut ready = self.ready.lock();
@@ -300,19 +300,19 @@ impl Pool {
         let files = spare_files.spares.len() + usize::from(spare_files.partial.is_some());
         let total_bytes = self.ready.lock().segment_file_bytes + files as u64 * segment_bytes;
         if size == segment_bytes && total_bytes <= self.options.max_total_bytes() {
-            let path = self.new_spare(spare_files);
-            retire(&self.files, &self.dir, segment, Some(&path))?;
+            let path = self.new_spare_path(spare_files);
+            retire_segment(&self.files, &self.dir, segment, Some(&path))?;
             spare_files.spares.push(Spare { path, zeroed: false });
         } else {
-            retire(&self.files, &self.dir, segment, None)?;
+            retire_segment(&self.files, &self.dir, segment, None)?;
         }
         let mut ready = self.ready.lock();
-        ready.free.pop_front();
+        ready.released_segments.pop_front();
         ready.segment_file_bytes -= size;
         Ok(())
     }
 
-    fn new_spare(&self, spare_files: &mut SpareFiles) -> PathBuf {
+    fn new_spare_path(&self, spare_files: &mut SpareFiles) -> PathBuf {
         spare_files.number += 1;
         self.dir.join(spare_name(spare_files.number - 1))
     }
@@ -321,7 +321,7 @@ impl Pool {
 /// The progress of the writer, relative to preallocation.
 pub(super) struct Progress {
     /// Bytes written since the log was opened.
-    pub(super) written: u64,
+    pub(super) written_bytes: u64,
     pub(super) urgency: Urgency,
 }
 
@@ -347,7 +347,7 @@ impl ReadySegments {
     /// Takes the prepared segment, if any, and makes it the active one.
     fn take(&mut self) -> Option<Arc<Segment>> {
         let next = self.next.take()?;
-        self.newest = next.sequence();
+        self.active_sequence = next.sequence();
         self.offset = 0;
         self.disk_full = false;
         Some(next)
@@ -360,7 +360,7 @@ impl PartialFile {
     fn truncate_if_full<T>(&mut self, result: Result<T, StorageError>) -> Result<T, StorageError> {
         if result.as_ref().is_err_and(StorageError::is_full) {
             self.file.set_len(0).context("truncate", &self.path)?;
-            self.filled = 0;
+            self.filled_bytes = 0;
         }
         result
     }
@@ -368,11 +368,11 @@ impl PartialFile {
 
 /// Writes and fsyncs zeros. A sparse file would make each WAL fsync update file system metadata
 /// too.
-fn fill(file: &dyn DiskFile, mut from: u64, to: u64) -> std::io::Result<()> {
-    while from < to {
-        let chunk = (to - from).min(ZEROS.len() as u64) as usize;
-        file.write_at(from, &ZEROS[..chunk])?;
-        from += chunk as u64;
+fn write_zeros(file: &dyn DiskFile, mut offset: u64, end: u64) -> std::io::Result<()> {
+    while offset < end {
+        let chunk = (end - offset).min(ZEROS.len() as u64) as usize;
+        file.write_at(offset, &ZEROS[..chunk])?;
+        offset += chunk as u64;
     }
     file.sync_data()
 }
@@ -390,7 +390,7 @@ fn with_segment_size(error: std::io::Error, bytes: u64) -> std::io::Error {
 ///
 /// The directory is fsynced after each segment. Otherwise a crash could undo only an earlier
 /// removal and leave a gap in the sequence.
-pub(super) fn retire(
+pub(super) fn retire_segment(
     files: &FileCache,
     dir: &Path,
     segment: &Segment,
@@ -407,7 +407,7 @@ pub(super) fn retire(
 }
 
 /// Returns a path for a spare that does not collide with `spares`.
-pub(super) fn new_spare(dir: &Path, spares: &[PathBuf]) -> PathBuf {
+pub(super) fn new_spare_path(dir: &Path, spares: &[PathBuf]) -> PathBuf {
     dir.join(spare_name(next_number(spares)))
 }
 

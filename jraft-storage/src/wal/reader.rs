@@ -8,7 +8,7 @@ use jraft_spi::entity::{GroupId, LogEntry, LogIndex};
 use jraft_spi::storage::{LogReader, ReadLimit, StorageError};
 
 use super::format::get_u32;
-use super::record::{RECORD_HEADER, RECORD_TRAILER, Record, RecordError};
+use super::record::{RECORD_HEADER_BYTES, RECORD_TRAILER_BYTES, Record, RecordError};
 use super::segment::{Segment, corruption_error};
 use super::shared::{Location, Shared};
 
@@ -37,36 +37,36 @@ impl LogReader for GroupReader {
         limit: ReadLimit,
         out: &mut Vec<LogEntry>,
     ) -> Result<(), StorageError> {
-        let begin = out.len();
+        let start_len = out.len();
         let mut generation = None;
         loop {
-            let (count, bytes) = self.totals(&out[begin..]);
+            let (count, bytes) = self.totals(&out[start_len..]);
             if count > 0 && (count >= limit.entries || bytes >= limit.bytes) {
                 return Ok(());
             }
-            let rest = ReadLimit {
+            let remaining_limit = ReadLimit {
                 entries: limit.entries.saturating_sub(count),
                 bytes: limit.bytes.saturating_sub(bytes),
             };
             let next = from.0.saturating_add(count as u64);
-            let Some(span) = self.plan(next, rest)? else { return Ok(()) };
+            let Some(span) = self.next_span(next, remaining_limit)? else { return Ok(()) };
             let expected = *generation.get_or_insert(span.generation);
-            let read = self.decode(span, next, rest, out);
+            let result = self.decode(span, next, remaining_limit, out);
             // Retry after a concurrent truncation: the bytes may have been overwritten, and entries
             // from before and after the truncation must not be mixed.
             if self.generation() != expected {
-                out.truncate(begin);
+                out.truncate(start_len);
                 generation = None;
                 continue;
             }
-            read?;
+            result?;
         }
     }
 }
 
 impl GroupReader {
-    fn totals(&self, read: &[LogEntry]) -> (usize, usize) {
-        (read.len(), read.iter().map(|entry| entry.data.len()).sum())
+    fn totals(&self, entries: &[LogEntry]) -> (usize, usize) {
+        (entries.len(), entries.iter().map(|entry| entry.data.len()).sum())
     }
 
     fn generation(&self) -> u64 {
@@ -75,28 +75,28 @@ impl GroupReader {
     }
 
     /// Locates the next span to read, and copies its bytes if they are not in the file yet.
-    fn plan(&self, from: u64, limit: ReadLimit) -> Result<Option<ReadSpan>, StorageError> {
+    fn next_span(&self, from: u64, limit: ReadLimit) -> Result<Option<ReadSpan>, StorageError> {
         let state = self.shared.lock();
-        if let Some(error) = &state.failed {
+        if let Some(error) = &state.failure {
             return Err(error.clone());
         }
         let index = state.groups.get(&self.group).expect("reader's group is registered");
-        let Some((run, at)) = index.find(from) else { return Ok(None) };
-        let offsets = run.offsets(at);
+        let Some((run, i)) = index.find(from) else { return Ok(None) };
+        let offsets = run.offsets(i);
         let first = u64::from(offsets[0]);
-        let reach = first + (limit.bytes.min(CHUNK_BYTES) + RECORD_HEADER + RECORD_TRAILER) as u64;
-        let wanted = limit.entries.clamp(1, CHUNK_ENTRIES);
-        let count = offsets[..wanted.min(offsets.len())]
-            .partition_point(|&offset| u64::from(offset) <= reach)
+        let max_offset = first + (limit.bytes.min(CHUNK_BYTES) + RECORD_HEADER_BYTES + RECORD_TRAILER_BYTES) as u64;
+        let max_entries = limit.entries.clamp(1, CHUNK_ENTRIES);
+        let count = offsets[..max_entries.min(offsets.len())]
+            .partition_point(|&offset| u64::from(offset) <= max_offset)
             .max(1);
-        let start = first - RECORD_TRAILER as u64;
-        let end = run.end_of(at + count - 1);
+        let start = first - RECORD_TRAILER_BYTES as u64;
+        let end = run.entry_end(i + count - 1);
         let (bytes, end) = match state.tail.locate(&run.segment, start, end) {
             Location::InMemory(bytes) => (Some(bytes), end),
             Location::InFile(end) => (None, end),
         };
-        let held = bytes.as_ref().map_or(end, |bytes| start + bytes.len() as u64);
-        let offsets = offsets[..count].iter().copied().filter(|&at| u64::from(at) < held).collect();
+        let readable_end = bytes.as_ref().map_or(end, |bytes| start + bytes.len() as u64);
+        let offsets = offsets[..count].iter().copied().filter(|&offset| u64::from(offset) < readable_end).collect();
         let segment = Arc::clone(&run.segment);
         let generation = index.generation();
         Ok(Some(ReadSpan { segment, start, end, offsets, bytes, generation }))
@@ -112,8 +112,8 @@ impl GroupReader {
         let bytes = Bytes::from(span.bytes()?);
         let mut payload = 0;
         for (index, &offset) in (first..).zip(&span.offsets) {
-            let at = (u64::from(offset) - span.start) as usize;
-            let entry = self.entry(&bytes, at, index).map_err(|reason| {
+            let position = (u64::from(offset) - span.start) as usize;
+            let entry = self.entry(&bytes, position, index).map_err(|reason| {
                 corruption_error(
                     &span.segment.path,
                     u64::from(offset),
@@ -131,14 +131,14 @@ impl GroupReader {
         Ok(())
     }
 
-    fn entry(&self, bytes: &Bytes, at: usize, index: u64) -> Result<LogEntry, &'static str> {
-        let record = bytes.get(at..).ok_or("truncated record")?;
-        let record = Record::parse(record, get_u32(bytes, at - RECORD_TRAILER))
+    fn entry(&self, bytes: &Bytes, position: usize, index: u64) -> Result<LogEntry, &'static str> {
+        let record = bytes.get(position..).ok_or("truncated record")?;
+        let record = Record::parse(record, get_u32(bytes, position - RECORD_TRAILER_BYTES))
             .map_err(RecordError::reason)?;
         if (record.group, record.index) != (self.group, index) {
             return Err("record has an unexpected group or index");
         }
-        record.entry(bytes, at)
+        record.entry(bytes, position)
     }
 }
 
@@ -150,10 +150,10 @@ impl ReadSpan {
         let length = usize::try_from(self.end - self.start).expect("span is within one segment");
         let mut bytes = vec![0; length];
         let path = &self.segment.path;
-        let read = self.segment.file()?.read_at(self.start, &mut bytes);
-        let read =
-            read.map_err(|error| StorageError::io(format!("read {}", path.display()), error))?;
-        bytes.truncate(read);
+        let len = self.segment.file()?.read_at(self.start, &mut bytes);
+        let len =
+            len.map_err(|error| StorageError::io(format!("read {}", path.display()), error))?;
+        bytes.truncate(len);
         Ok(bytes)
     }
 }

@@ -10,9 +10,9 @@ use jraft_spi::storage::StorageError;
 use super::format::{crc32, get_u32, get_u64, put_u32, put_u64};
 
 /// Size of the record header in bytes.
-pub(super) const RECORD_HEADER: usize = 32;
+pub(super) const RECORD_HEADER_BYTES: usize = 32;
 /// Size of the trailing checksum in bytes.
-pub(super) const RECORD_TRAILER: usize = 4;
+pub(super) const RECORD_TRAILER_BYTES: usize = 4;
 /// Maximum size of a record, for both writing and reading.
 pub(super) const MAX_RECORD_BYTES: usize = 1 << 30;
 
@@ -107,17 +107,17 @@ impl Record {
     /// Parses the record at the start of `bytes`, and verifies its checksum using `chain` as the
     /// initial value.
     pub(super) fn parse(bytes: &[u8], chain: u32) -> Result<Self, RecordError> {
-        let header = bytes.first_chunk::<RECORD_HEADER>().ok_or("truncated record")?;
+        let header = bytes.first_chunk::<RECORD_HEADER_BYTES>().ok_or("truncated record")?;
         let length = get_u32(header, 0) as usize;
         let extra = get_u32(header, 12) as usize;
-        if !(RECORD_HEADER + RECORD_TRAILER..=MAX_RECORD_BYTES).contains(&length)
-            || extra > length - RECORD_HEADER - RECORD_TRAILER
+        if !(RECORD_HEADER_BYTES + RECORD_TRAILER_BYTES..=MAX_RECORD_BYTES).contains(&length)
+            || extra > length - RECORD_HEADER_BYTES - RECORD_TRAILER_BYTES
         {
             return Err(RecordError::Corrupt("invalid record length"));
         }
         let record = bytes.get(..length).ok_or("truncated record")?;
-        let crc = get_u32(record, length - RECORD_TRAILER);
-        if crc32(chain, &record[..length - RECORD_TRAILER]) != crc {
+        let crc = get_u32(record, length - RECORD_TRAILER_BYTES);
+        if crc32(chain, &record[..length - RECORD_TRAILER_BYTES]) != crc {
             return Err(RecordError::Corrupt("record checksum mismatch"));
         }
         if header[4] != VERSION {
@@ -133,22 +133,22 @@ impl Record {
 
     /// Returns the extra fields. `record` must start with this record.
     pub(super) fn extra<'a>(&self, record: &'a [u8]) -> &'a [u8] {
-        &record[RECORD_HEADER..RECORD_HEADER + self.extra]
+        &record[RECORD_HEADER_BYTES..RECORD_HEADER_BYTES + self.extra]
     }
 
     /// Returns the payload. `record` must start with this record.
     pub(super) fn payload<'a>(&self, record: &'a [u8]) -> &'a [u8] {
-        &record[RECORD_HEADER + self.extra..self.length - RECORD_TRAILER]
+        &record[RECORD_HEADER_BYTES + self.extra..self.length - RECORD_TRAILER_BYTES]
     }
 
-    /// Decodes the entry stored at offset `at` of `bytes`, without copying its payload.
-    pub(super) fn entry(&self, bytes: &Bytes, at: usize) -> Result<LogEntry, &'static str> {
+    /// Decodes the entry stored at `offset` of `bytes`, without copying its payload.
+    pub(super) fn entry(&self, bytes: &Bytes, offset: usize) -> Result<LogEntry, &'static str> {
         let Kind::Entry(kind) = self.kind else { return Err("record is not a log entry") };
-        let payload = at + RECORD_HEADER + self.extra..at + self.length - RECORD_TRAILER;
+        let payload = offset + RECORD_HEADER_BYTES + self.extra..offset + self.length - RECORD_TRAILER_BYTES;
         let id = LogId::new(LogIndex(self.index), Term(self.term));
         let mut entry = LogEntry::data(id, bytes.slice(payload));
         entry.kind = kind;
-        let mut extra = self.extra(&bytes[at..]);
+        let mut extra = self.extra(&bytes[offset..]);
         if self.flags & HAS_CHECKSUM != 0 {
             let (checksum, rest) = extra.split_first_chunk().ok_or(BAD_EXTRA)?;
             entry.checksum = Some(u64::from_le_bytes(*checksum));
@@ -167,7 +167,7 @@ impl Record {
 pub(super) fn entry_length(entry: &LogEntry) -> Result<usize, StorageError> {
     let checksum = if entry.checksum.is_some() { 8 } else { 0 };
     let peers = entry.conf.as_deref().map_or(0, peers_length);
-    let length = RECORD_HEADER + checksum + peers + entry.data.len() + RECORD_TRAILER;
+    let length = RECORD_HEADER_BYTES + checksum + peers + entry.data.len() + RECORD_TRAILER_BYTES;
     if length > MAX_RECORD_BYTES || peers > MAX_PEERS_BYTES {
         let index = entry.id.index;
         let bytes = entry.data.len();
@@ -189,7 +189,7 @@ pub(super) fn encode_entry(
     entry: &LogEntry,
 ) -> u32 {
     let start = out.len();
-    let extra = length - RECORD_HEADER - RECORD_TRAILER - entry.data.len();
+    let extra = length - RECORD_HEADER_BYTES - RECORD_TRAILER_BYTES - entry.data.len();
     let mut flags = 0;
     if entry.checksum.is_some() {
         flags |= HAS_CHECKSUM;
@@ -207,7 +207,7 @@ pub(super) fn encode_entry(
         encode_peers(out, peers);
     }
     out.extend_from_slice(&entry.data);
-    seal(out, start, chain)
+    append_checksum(out, start, chain)
 }
 
 /// Appends a control record to `out`. Returns its checksum, chained to `chain`.
@@ -223,12 +223,12 @@ pub(super) fn encode_control(
     out.extend_from_slice(&header(kind, 0, group, (index, term), length, extra.len()));
     out.extend_from_slice(extra);
     out.extend_from_slice(payload);
-    seal(out, start, chain)
+    append_checksum(out, start, chain)
 }
 
 /// Returns the encoded size of a control record.
 pub(super) const fn control_length(extra: usize, payload: usize) -> usize {
-    RECORD_HEADER + extra + payload + RECORD_TRAILER
+    RECORD_HEADER_BYTES + extra + payload + RECORD_TRAILER_BYTES
 }
 
 fn header(
@@ -238,8 +238,8 @@ fn header(
     (index, term): (u64, u64),
     length: usize,
     extra: usize,
-) -> [u8; RECORD_HEADER] {
-    let mut header = [0; RECORD_HEADER];
+) -> [u8; RECORD_HEADER_BYTES] {
+    let mut header = [0; RECORD_HEADER_BYTES];
     put_u32(&mut header, 0, u32::try_from(length).expect("limited by MAX_RECORD_BYTES"));
     header[4] = VERSION;
     header[5] = kind.code();
@@ -251,13 +251,13 @@ fn header(
     header
 }
 
-fn seal(out: &mut Vec<u8>, start: usize, chain: u32) -> u32 {
+fn append_checksum(out: &mut Vec<u8>, start: usize, chain: u32) -> u32 {
     let crc = crc32(chain, &out[start..]);
     out.extend_from_slice(&crc.to_le_bytes());
     crc
 }
 
-fn lists(peers: &EntryPeers) -> [&Vec<PeerId>; 4] {
+fn peer_lists(peers: &EntryPeers) -> [&Vec<PeerId>; 4] {
     [&peers.peers, &peers.old_peers, &peers.learners, &peers.old_learners]
 }
 
@@ -270,7 +270,7 @@ fn peers_length(peers: &EntryPeers) -> usize {
 /// fill the remaining bytes.
 fn encode_peers(out: &mut Vec<u8>, peers: &EntryPeers) {
     let number = |n: usize| u32::try_from(n).expect("limited by MAX_PEERS_BYTES").to_le_bytes();
-    for list in lists(peers) {
+    for list in peer_lists(peers) {
         out.extend_from_slice(&number(list.len()));
         for peer in list {
             let text = peer.to_string();
@@ -284,7 +284,7 @@ fn encode_peers(out: &mut Vec<u8>, peers: &EntryPeers) {
 }
 
 fn decode_peers(mut bytes: &[u8]) -> Result<EntryPeers, &'static str> {
-    let mut next = || -> Result<Vec<PeerId>, &'static str> {
+    let mut next_list = || -> Result<Vec<PeerId>, &'static str> {
         let (count, rest) = bytes.split_first_chunk().ok_or(BAD_EXTRA)?;
         bytes = rest;
         let mut list = Vec::new();
@@ -298,10 +298,10 @@ fn decode_peers(mut bytes: &[u8]) -> Result<EntryPeers, &'static str> {
         }
         Ok(list)
     };
-    let peers = next()?;
-    let old_peers = next()?;
-    let learners = next()?;
-    let old_learners = next()?;
+    let peers = next_list()?;
+    let old_peers = next_list()?;
+    let learners = next_list()?;
+    let old_learners = next_list()?;
     let (numbers, rest) = bytes.as_chunks();
     let incarnations = numbers.iter().map(|number| u64::from_le_bytes(*number)).collect();
     let peers = EntryPeers { peers, old_peers, learners, old_learners, incarnations };

@@ -11,8 +11,8 @@ use slog::{Logger, info, warn};
 use super::WalOptions;
 use super::file_cache::FileCache;
 use super::format::{DATA_START, Position};
-use super::pool::{SPARE_SUFFIX, ZEROS, new_spare, retire};
-use super::replay::{Replay, ScannedRecord, link};
+use super::pool::{SPARE_SUFFIX, ZEROS, new_spare_path, retire_segment};
+use super::replay::{Replay, ScannedRecord, decode_link};
 use super::scan::{Batch, TailScan, Window};
 use super::segment::{Segment, corruption_error};
 use crate::disk::{Context, Disk};
@@ -66,7 +66,7 @@ pub(super) fn recover(
     let disk = &*files.disk;
     let mut scan =
         Scan { disk, files, dir, segments, replay, current, offset, chain, durable, log };
-    let reason = scan.read_all()?;
+    let reason = scan.replay_all()?;
     scan.check_end(reason)?;
     scan.retire_unused_segments(&mut spares, options.segment_bytes)?;
     scan.remove_excess_spares(&mut spares, options)?;
@@ -133,7 +133,7 @@ impl Scan<'_> {
     }
 
     /// Replays batches until one fails verification, and returns the reason for that failure.
-    fn read_all(&mut self) -> Result<&'static str, StorageError> {
+    fn replay_all(&mut self) -> Result<&'static str, StorageError> {
         let mut window = Window::new(Arc::clone(self.segment()));
         loop {
             let reason = match window.batch(self.offset, self.chain)? {
@@ -158,8 +158,8 @@ impl Scan<'_> {
         let segment = Arc::clone(self.segment());
         for (offset, record) in &batch.records {
             let bytes = window.record(*offset, record)?;
-            let found = ScannedRecord { segment: &segment, offset: *offset, record, bytes };
-            if let Err(reason) = self.replay.apply(&found) {
+            let scanned = ScannedRecord { segment: &segment, offset: *offset, record, bytes };
+            if let Err(reason) = self.replay.apply(&scanned) {
                 return Err(self.corruption_error(*offset, reason));
             }
         }
@@ -177,18 +177,18 @@ impl Scan<'_> {
         window: &mut Window,
         reason: &str,
     ) -> Result<(), StorageError> {
-        let found = match first.records.first() {
-            Some((offset, record)) => link(record, window.record(*offset, record)?),
+        let link = match first.records.first() {
+            Some((offset, record)) => decode_link(record, window.record(*offset, record)?),
             None => None,
         };
-        if found == Some((self.position(), self.chain)) {
+        if link == Some((self.position(), self.chain)) {
             return Ok(());
         }
-        let linked =
-            found.map_or_else(|| "unknown".to_owned(), |(position, _)| position.to_string());
+        let expected_end =
+            link.map_or_else(|| "unknown".to_owned(), |(position, _)| position.to_string());
         Err(self.corruption_error(
             self.offset,
-            format!("{reason}; according to the next segment, this one ends at {linked}"),
+            format!("{reason}; according to the next segment, this one ends at {expected_end}"),
         ))
     }
 
@@ -197,12 +197,12 @@ impl Scan<'_> {
     fn check_end(&mut self, reason: &'static str) -> Result<(), StorageError> {
         let position = self.position();
         let mut watermark = self.durable;
-        for later in &self.segments[self.current + 1..] {
-            let found = Window::new(Arc::clone(later)).scan_tail(DATA_START)?;
-            watermark = watermark.max(found.durable.unwrap_or_default());
+        for segment in &self.segments[self.current + 1..] {
+            let tail = Window::new(Arc::clone(segment)).scan_tail(DATA_START)?;
+            watermark = watermark.max(tail.durable.unwrap_or_default());
         }
-        let found = Window::new(Arc::clone(self.segment())).scan_tail(self.offset)?;
-        watermark = watermark.max(found.durable.unwrap_or_default());
+        let tail = Window::new(Arc::clone(self.segment())).scan_tail(self.offset)?;
+        watermark = watermark.max(tail.durable.unwrap_or_default());
         if position < watermark {
             return Err(self.corruption_error(
                 self.offset,
@@ -218,16 +218,16 @@ impl Scan<'_> {
         }
         for group in self.replay.groups.values() {
             let first = group.index.first();
-            let first_located = group.index.first_located();
-            if first < first_located {
+            let first_located_index = group.index.first_located_index();
+            if first < first_located_index {
                 let reason = format!(
                     "entries {first} to {} are missing because older segments were lost",
-                    first_located - 1
+                    first_located_index - 1
                 );
                 return Err(self.corruption_error(0, reason));
             }
         }
-        self.zero_torn_tail(&found)
+        self.zero_torn_tail(&tail)
     }
 
     /// Overwrites the torn tail, if any, with zeros.
@@ -241,11 +241,11 @@ impl Scan<'_> {
             return Ok(());
         }
         let file = segment.file()?;
-        let mut at = self.offset;
-        while at < end {
-            let chunk = (end - at).min(ZEROS.len() as u64);
-            file.write_at(at, &ZEROS[..chunk as usize]).context("write", &segment.path)?;
-            at += chunk;
+        let mut offset = self.offset;
+        while offset < end {
+            let chunk = (end - offset).min(ZEROS.len() as u64);
+            file.write_at(offset, &ZEROS[..chunk as usize]).context("write", &segment.path)?;
+            offset += chunk;
         }
         warn!(self.log, "discarded torn tail of the log, which was never durable";
             "file" => %segment.path.display(), "offset" => self.offset, "bytes" => end - self.offset);
@@ -262,8 +262,8 @@ impl Scan<'_> {
         while self.segments.len() > self.current + 1 {
             let segment = self.segments.pop().expect("a later segment exists");
             let spare =
-                (segment.header.bytes == segment_bytes).then(|| new_spare(self.dir, spares));
-            retire(self.files, self.dir, &segment, spare.as_deref())?;
+                (segment.header.bytes == segment_bytes).then(|| new_spare_path(self.dir, spares));
+            retire_segment(self.files, self.dir, &segment, spare.as_deref())?;
             spares.extend(spare);
         }
         Ok(())
@@ -275,8 +275,8 @@ impl Scan<'_> {
         spares: &mut Vec<PathBuf>,
         options: &WalOptions,
     ) -> Result<(), StorageError> {
-        let used: u64 = self.segments.iter().map(|segment| segment.header.bytes).sum();
-        let max_spares = options.max_total_bytes().saturating_sub(used) / options.segment_bytes;
+        let used_bytes: u64 = self.segments.iter().map(|segment| segment.header.bytes).sum();
+        let max_spares = options.max_total_bytes().saturating_sub(used_bytes) / options.segment_bytes;
         for spare in spares.drain(spares.len().min(max_spares as usize)..) {
             self.disk.remove(&spare).context("remove", &spare)?;
         }
@@ -288,21 +288,21 @@ impl Scan<'_> {
     fn persist_tail(&self) -> Result<(), StorageError> {
         let segment = self.segment();
         let file = segment.file()?;
-        let known =
+        let durable_offset =
             if self.durable.segment == segment.sequence() { self.durable.offset } else { 0 };
-        let mut at = known.max(DATA_START);
+        let mut offset = durable_offset.max(DATA_START);
         let mut window = Window::new(Arc::clone(segment));
-        while at < self.offset {
-            let bytes = window.slice(at, (self.offset - at).min(ZEROS.len() as u64))?;
-            file.write_at(at, bytes).context("write", &segment.path)?;
-            at += bytes.len() as u64;
+        while offset < self.offset {
+            let bytes = window.slice(offset, (self.offset - offset).min(ZEROS.len() as u64))?;
+            file.write_at(offset, bytes).context("write", &segment.path)?;
+            offset += bytes.len() as u64;
         }
         file.sync_data().context("fsync", &segment.path)?;
         self.disk.sync_dir(self.dir).context("fsync", self.dir)
     }
 
     fn corruption_error(&self, offset: u64, reason: impl Into<String>) -> StorageError {
-        let (group, index) = self.replay.describe();
+        let (group, index) = self.replay.error_location();
         corruption_error(&self.segment().path, offset, group, index, reason)
     }
 }

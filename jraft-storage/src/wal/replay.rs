@@ -43,13 +43,13 @@ impl Replay {
             return Ok(()); // Checked by `Scan::check_link`.
         }
         if record.kind == Kind::State {
-            return self.state(scanned);
+            return self.apply_state(scanned);
         }
-        let unknown = || format!("record refers to unregistered group {}", record.group);
-        self.groups.get_mut(&record.group).ok_or_else(unknown)?.apply(scanned)
+        let unknown_group = || format!("record refers to unregistered group {}", record.group);
+        self.groups.get_mut(&record.group).ok_or_else(unknown_group)?.apply(scanned)
     }
 
-    fn state(&mut self, scanned: &ScannedRecord<'_>) -> Result<(), String> {
+    fn apply_state(&mut self, scanned: &ScannedRecord<'_>) -> Result<(), String> {
         let Record { group, index: first, term: next, .. } = *scanned.record;
         let name = str::from_utf8(scanned.record.payload(scanned.bytes))
             .map_err(|_| "group name is not UTF-8".to_owned())?;
@@ -73,9 +73,9 @@ impl Replay {
     }
 
     /// Returns the name and next index of the only group, for error messages.
-    pub(super) fn describe(&self) -> (&str, u64) {
-        let only = self.groups.values().next();
-        only.map_or(("", 0), |group| (group.name.as_str(), group.index.next()))
+    pub(super) fn error_location(&self) -> (&str, u64) {
+        let only_group = self.groups.values().next();
+        only_group.map_or(("", 0), |group| (group.name.as_str(), group.index.next()))
     }
 }
 
@@ -83,7 +83,7 @@ impl ReplayedGroup {
     fn apply(&mut self, scanned: &ScannedRecord<'_>) -> Result<(), String> {
         let index = scanned.record.index;
         match scanned.record.kind {
-            Kind::Entry(kind) => return self.entry(kind, scanned),
+            Kind::Entry(kind) => return self.apply_entry(kind, scanned),
             Kind::TruncatePrefix => {
                 self.index.truncate_prefix(index);
                 truncate_prefix(&mut self.summary, LogIndex(self.index.first()));
@@ -103,7 +103,7 @@ impl ReplayedGroup {
         Ok(())
     }
 
-    fn entry(&mut self, kind: EntryType, scanned: &ScannedRecord<'_>) -> Result<(), String> {
+    fn apply_entry(&mut self, kind: EntryType, scanned: &ScannedRecord<'_>) -> Result<(), String> {
         let Record { index, term, length, .. } = *scanned.record;
         if !self.index.accepts(index) {
             return Err(format!(
@@ -112,7 +112,7 @@ impl ReplayedGroup {
             ));
         }
         self.index.push(scanned.segment, index, scanned.offset, scanned.offset + length as u64);
-        if self.summary.terms.last().is_none_or(|&(_, known)| known.0 != term) {
+        if self.summary.terms.last().is_none_or(|&(_, last_term)| last_term.0 != term) {
             self.summary.terms.push((LogIndex(index), Term(term)));
         }
         if kind == EntryType::Configuration {
@@ -138,8 +138,8 @@ fn truncate_suffix(summary: &mut Recovered, next: LogIndex) {
 }
 
 fn truncate_prefix(summary: &mut Recovered, first: LogIndex) {
-    let keep = summary.terms.partition_point(|&(index, _)| index <= first);
-    summary.terms.drain(..keep.saturating_sub(1));
+    let term_count = summary.terms.partition_point(|&(index, _)| index <= first);
+    summary.terms.drain(..term_count.saturating_sub(1));
     if let Some((index, _)) = summary.terms.first_mut() {
         *index = first.max(*index);
     }
@@ -147,7 +147,7 @@ fn truncate_prefix(summary: &mut Recovered, first: LogIndex) {
 }
 
 /// Decodes a link record into the previous segment's end position and last checksum.
-pub(super) fn link(record: &Record, bytes: &[u8]) -> Option<(Position, u32)> {
+pub(super) fn decode_link(record: &Record, bytes: &[u8]) -> Option<(Position, u32)> {
     if record.kind != Kind::Link {
         return None;
     }

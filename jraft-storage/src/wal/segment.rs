@@ -9,7 +9,7 @@ use jraft_spi::storage::StorageError;
 
 use super::file_cache::FileCache;
 use super::format::{
-    ALIGN, BATCH_HEADER, DATA_START, HeaderError, SEGMENT_HEADER, SegmentHeader, VERSION,
+    ALIGN, BATCH_HEADER_BYTES, DATA_START, HeaderError, SEGMENT_HEADER_BYTES, SegmentHeader, VERSION,
 };
 use crate::disk::{Context, DiskFile, check_exists};
 
@@ -55,11 +55,11 @@ impl Segment {
     ) -> Result<Self, StorageError> {
         let path = dir.join(Self::name(sequence));
         let file = files.disk.open(&path).context("open", &path)?;
-        let mut bytes = [0; SEGMENT_HEADER];
-        let read = file.read_at(0, &mut bytes).context("read", &path)?;
+        let mut bytes = [0; SEGMENT_HEADER_BYTES];
+        let len = file.read_at(0, &mut bytes).context("read", &path)?;
         let size = file.size().context("stat", &path)?;
         let corrupt = |reason: &str| corruption_error(&path, 0, "", 0, reason);
-        if read < SEGMENT_HEADER {
+        if len < SEGMENT_HEADER_BYTES {
             return Err(corrupt("file is shorter than the segment header"));
         }
         let header = SegmentHeader::decode(&bytes).map_err(|error| match error {
@@ -116,7 +116,7 @@ impl Segment {
     /// Returns the offset at which records must end. The rest is reserved for the empty batch that
     /// `close` writes.
     pub(super) fn limit(&self) -> u64 {
-        self.header.bytes - Self::RESERVE
+        self.header.bytes - Self::RESERVED_BYTES
     }
 
     /// Returns the file name of segment `sequence`.
@@ -130,12 +130,12 @@ impl Segment {
         (Self::name(sequence) == name).then_some(sequence)
     }
 
-    /// Returns the segment size needed to fit `records` bytes in the first batch.
-    pub(super) fn bytes_for(records: u64) -> u64 {
-        DATA_START + BATCH_HEADER as u64 + records + Self::RESERVE
+    /// Returns the segment size needed to fit `record_bytes` bytes in the first batch.
+    pub(super) fn required_bytes(record_bytes: u64) -> u64 {
+        DATA_START + BATCH_HEADER_BYTES as u64 + record_bytes + Self::RESERVED_BYTES
     }
 
-    const RESERVE: u64 = BATCH_HEADER as u64 + ALIGN;
+    const RESERVED_BYTES: u64 = BATCH_HEADER_BYTES as u64 + ALIGN;
     /// Minimum size: the header page and one data page.
     pub(super) const MIN_BYTES: u64 = 2 * DATA_START;
     /// Maximum size: offsets are stored as `u32`.

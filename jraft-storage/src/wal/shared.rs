@@ -7,7 +7,7 @@ use jraft_spi::entity::LogEntry;
 use jraft_spi::storage::StorageError;
 use parking_lot::{Mutex, MutexGuard};
 
-use super::format::{ALIGN, BATCH_HEADER, BatchHeader, Position};
+use super::format::{ALIGN, BATCH_HEADER_BYTES, BatchHeader, Position};
 use super::index::GroupIndex;
 use super::record::{self, Kind};
 use super::segment::Segment;
@@ -23,14 +23,14 @@ pub(super) struct State {
     pub(super) tail: Tail,
     /// The first failure, or a "closed" error. Once set, all operations return it. Nothing is
     /// retried, because a second fsync can succeed without having written the data.
-    pub(super) failed: Option<StorageError>,
+    pub(super) failure: Option<StorageError>,
 }
 
 /// The pending batch at the end of the log.
 pub(super) struct Tail {
     pub(super) segment: Arc<Segment>,
     /// Offset of the pending batch.
-    at: u64,
+    offset: u64,
     /// The pending batch, including space for its header. Empty if nothing is pending.
     bytes: Vec<u8>,
     records: u32,
@@ -44,7 +44,7 @@ pub(super) struct Tail {
 
 impl Shared {
     pub(super) fn new(groups: BTreeMap<u32, GroupIndex>, tail: Tail) -> Self {
-        Self { state: Mutex::new(State { groups, tail, failed: None }) }
+        Self { state: Mutex::new(State { groups, tail, failure: None }) }
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, State> {
@@ -64,14 +64,14 @@ impl State {
         let index = self.groups.get_mut(&group).expect("writer's group is registered");
         let tail = &mut self.tail;
         let limit = tail.segment.limit();
-        for (done, entry) in entries.iter().enumerate() {
+        for (count, entry) in entries.iter().enumerate() {
             let length = record::entry_length(entry)?;
             let offset = tail.end();
             let end = tail.end() + length as u64;
             if end > limit || tail.bytes.len() >= max_pending {
-                return Ok(done);
+                return Ok(count);
             }
-            tail.open();
+            tail.start_batch();
             tail.chain = record::encode_entry(&mut tail.bytes, tail.chain, group, length, entry);
             tail.records += 1;
             index.push(&tail.segment, entry.id.index.0, offset, end);
@@ -81,29 +81,29 @@ impl State {
 }
 
 impl Tail {
-    /// Creates an empty tail at offset `at` of `segment` that continues the checksum `chain`.
-    pub(super) fn new(segment: Arc<Segment>, at: u64, chain: u32) -> Self {
+    /// Creates an empty tail at `offset` of `segment` that continues the checksum `chain`.
+    pub(super) fn new(segment: Arc<Segment>, offset: u64, chain: u32) -> Self {
         let bytes = Vec::new();
-        Self { segment, at, bytes, records: 0, initial_chain: chain, chain, in_flight: None }
+        Self { segment, offset, bytes, records: 0, initial_chain: chain, chain, in_flight: None }
     }
 
     /// Returns the offset of the next record.
     pub(super) fn end(&self) -> u64 {
-        let pending = self.bytes.len().max(BATCH_HEADER);
-        self.at + pending as u64
+        let pending_bytes = self.bytes.len().max(BATCH_HEADER_BYTES);
+        self.offset + pending_bytes as u64
     }
 
     /// Returns the number of pending bytes.
-    pub(super) fn pending(&self) -> usize {
+    pub(super) fn pending_bytes(&self) -> usize {
         self.bytes.len()
     }
 
     /// Starts a batch if none is pending.
-    pub(super) fn open(&mut self) {
+    pub(super) fn start_batch(&mut self) {
         if self.bytes.is_empty() {
-            self.bytes.resize(BATCH_HEADER, 0);
+            self.bytes.resize(BATCH_HEADER_BYTES, 0);
             // Set the header's last field now: readers need it to verify the first record.
-            self.bytes[BATCH_HEADER - 4..].copy_from_slice(&self.chain.to_le_bytes());
+            self.bytes[BATCH_HEADER_BYTES - 4..].copy_from_slice(&self.chain.to_le_bytes());
             (self.initial_chain, self.records) = (self.chain, 0);
         }
     }
@@ -115,15 +115,15 @@ impl Tail {
         numbers: (u64, u64),
         rest: (&[u8], &[u8]),
     ) {
-        self.open();
+        self.start_batch();
         self.chain = record::encode_control(&mut self.bytes, self.chain, header, numbers, rest);
         self.records += 1;
     }
 
     /// Moves to `segment`, and returns the last checksum of the previous one.
-    pub(super) fn switch_segment(&mut self, segment: Arc<Segment>, at: u64) -> u32 {
+    pub(super) fn switch_segment(&mut self, segment: Arc<Segment>, offset: u64) -> u32 {
         assert!(self.bytes.is_empty(), "pending batch must be written before switching segments");
-        self.at = at;
+        self.offset = offset;
         let seed = segment.seed;
         self.segment = segment;
         std::mem::replace(&mut self.chain, seed)
@@ -135,14 +135,14 @@ impl Tail {
         if self.bytes.is_empty() {
             return None;
         }
-        let offset = self.at;
+        let offset = self.offset;
         let chain = self.initial_chain;
         let length =
-            u32::try_from(self.bytes.len() - BATCH_HEADER).expect("batch fits in a segment");
+            u32::try_from(self.bytes.len() - BATCH_HEADER_BYTES).expect("batch fits in a segment");
         let header = BatchHeader { offset, length, records: self.records, durable, chain };
-        self.bytes[..BATCH_HEADER].copy_from_slice(&header.encode(self.segment.seed));
+        self.bytes[..BATCH_HEADER_BYTES].copy_from_slice(&header.encode(self.segment.seed));
         self.bytes.resize(self.bytes.len().next_multiple_of(ALIGN as usize), 0);
-        self.at += self.bytes.len() as u64;
+        self.offset += self.bytes.len() as u64;
         let batch = (offset, Arc::new(std::mem::take(&mut self.bytes)));
         self.in_flight = Some(batch.clone());
         Some(batch)
@@ -160,23 +160,23 @@ impl Tail {
         }
     }
 
-    /// Determines where the bytes `from..to` of `segment` can be read. The result may cover only a
+    /// Determines where the bytes `start..end` of `segment` can be read. The result may cover only a
     /// prefix of the range.
-    pub(super) fn locate(&self, segment: &Arc<Segment>, from: u64, to: u64) -> Location {
+    pub(super) fn locate(&self, segment: &Arc<Segment>, start: u64, end: u64) -> Location {
         if !Arc::ptr_eq(segment, &self.segment) {
-            return Location::InFile(to);
+            return Location::InFile(end);
         }
-        let mut boundary = self.at;
-        if from >= self.at {
-            return Location::InMemory(copy_range(&self.bytes, self.at, from, to));
+        let mut boundary = self.offset;
+        if start >= self.offset {
+            return Location::InMemory(copy_range(&self.bytes, self.offset, start, end));
         }
-        if let Some((at, bytes)) = &self.in_flight {
-            if from >= *at {
-                return Location::InMemory(copy_range(bytes, *at, from, to));
+        if let Some((offset, bytes)) = &self.in_flight {
+            if start >= *offset {
+                return Location::InMemory(copy_range(bytes, *offset, start, end));
             }
-            boundary = *at;
+            boundary = *offset;
         }
-        Location::InFile(to.min(boundary))
+        Location::InFile(end.min(boundary))
     }
 }
 
@@ -187,9 +187,9 @@ pub(super) enum Location {
     InFile(u64),
 }
 
-fn copy_range(bytes: &[u8], at: u64, from: u64, to: u64) -> Vec<u8> {
-    let inside = |position: u64| (position - at).min(bytes.len() as u64) as usize;
-    bytes[inside(from)..inside(to)].to_vec()
+fn copy_range(bytes: &[u8], offset: u64, start: u64, end: u64) -> Vec<u8> {
+    let to_index = |position: u64| (position - offset).min(bytes.len() as u64) as usize;
+    bytes[to_index(start)..to_index(end)].to_vec()
 }
 
 /// Maximum capacity of a buffer that is reused, so that a huge entry does not pin its memory.

@@ -16,7 +16,7 @@ use jraft_spi::storage::StorageError;
 
 use super::pool::{FILL_CHUNK_BYTES, FILL_RATIO, Pool, Urgency};
 
-/// Runs [`Pool::work`] on a worker thread.
+/// Runs [`Pool::run_step`] on a worker thread.
 pub(super) struct FileWorker {
     env: Env,
     is_busy: Arc<AtomicBool>,
@@ -52,7 +52,7 @@ impl FileWorker {
         let env = self.env.clone();
         let task = async move {
             let _busy = busy;
-            if let Err(error) = work(&pool, &env).await {
+            if let Err(error) = run_worker(&pool, &env).await {
                 on_error(error);
             }
         };
@@ -61,9 +61,9 @@ impl FileWorker {
 }
 
 /// Runs pool steps until no work is left.
-async fn work(pool: &Pool, env: &Env) -> Result<(), StorageError> {
-    let mut throttle = Throttle { written: pool.progress().written, idle: IDLE_THRESHOLD };
-    while pool.work()? {
+async fn run_worker(pool: &Pool, env: &Env) -> Result<(), StorageError> {
+    let mut throttle = Throttle { written_bytes: pool.progress().written_bytes, idle_time: IDLE_THRESHOLD };
+    while pool.run_step()? {
         throttle.wait(pool, env).await;
     }
     Ok(())
@@ -71,35 +71,35 @@ async fn work(pool: &Pool, env: &Env) -> Result<(), StorageError> {
 
 /// Limits the worker's rate according to the log's write rate.
 struct Throttle {
-    written: u64,
+    written_bytes: u64,
     /// Time since the log was last written.
-    idle: Duration,
+    idle_time: Duration,
 }
 
 impl Throttle {
     /// Waits until the next step is due: the log is idle, the next segment is late, or the log has
     /// written enough to keep filling proportional.
     async fn wait(&mut self, pool: &Pool, env: &Env) {
-        let before = self.written;
+        let initial_bytes = self.written_bytes;
         loop {
             yield_now().await;
             let progress = pool.progress();
-            if progress.written > self.written {
-                self.idle = Duration::ZERO;
-                self.written = progress.written;
+            if progress.written_bytes > self.written_bytes {
+                self.idle_time = Duration::ZERO;
+                self.written_bytes = progress.written_bytes;
             }
             let is_due = match progress.urgency {
                 Urgency::Relaxed => false,
-                Urgency::OnSchedule => self.written - before >= FILL_CHUNK_BYTES / FILL_RATIO,
+                Urgency::OnSchedule => self.written_bytes - initial_bytes >= FILL_CHUNK_BYTES / FILL_RATIO,
                 Urgency::Late => true,
             };
-            if is_due || self.idle >= IDLE_THRESHOLD {
+            if is_due || self.idle_time >= IDLE_THRESHOLD {
                 return;
             }
             let pause =
                 if progress.urgency == Urgency::Relaxed { IDLE_THRESHOLD } else { POLL_INTERVAL };
             env.clock.sleep_blocking(pause);
-            self.idle += pause;
+            self.idle_time += pause;
         }
     }
 }

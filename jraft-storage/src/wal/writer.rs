@@ -7,7 +7,7 @@ use jraft_spi::entity::LogEntry;
 use jraft_spi::storage::StorageError;
 use slog::{Logger, debug};
 
-use super::format::{ALIGN, BATCH_HEADER, DATA_START, Position};
+use super::format::{ALIGN, BATCH_HEADER_BYTES, DATA_START, Position};
 use super::index::GroupIndex;
 use super::pool::Pool;
 use super::record::{Kind, control_length, entry_length};
@@ -31,7 +31,7 @@ pub(super) struct Writer {
     link: (Position, u32),
     /// Bytes written since the last `run_maintenance`.
     unreported_bytes: u64,
-    syncs: u64,
+    sync_count: u64,
     log: Logger,
 }
 
@@ -63,14 +63,14 @@ impl Writer {
             durable: end,
             link: (Position::default(), 0),
             unreported_bytes: 0,
-            syncs: 0,
+            sync_count: 0,
             log,
         }
     }
 
     /// Adds a group to the log.
     pub(super) fn register_group(&mut self, number: u32, name: &str) -> Result<(), StorageError> {
-        self.unless_failed(|this| {
+        self.run_unless_failed(|this| {
             this.names.insert(number, name.to_owned());
             this.shared.lock().groups.insert(number, GroupIndex::new(1, 1));
             if this.begin_segment() {
@@ -86,20 +86,20 @@ impl Writer {
     /// Buffers `entries`. They are not durable until the next `sync`.
     pub(super) fn append(&mut self, group: u32, entries: &[LogEntry]) -> Result<(), StorageError> {
         self.check_not_failed()?;
-        self.check(group, entries)?;
-        self.unless_failed(|this| {
+        self.check_entries(group, entries)?;
+        self.run_unless_failed(|this| {
             this.begin_segment();
             let mut rest = entries;
             while let Some(first) = rest.first() {
                 let length = entry_length(first)?;
-                let (done, pending) = {
+                let (count, pending_bytes) = {
                     let mut state = this.shared.lock();
-                    (state.encode(group, rest, MAX_PENDING_BYTES)?, state.tail.pending())
+                    (state.encode(group, rest, MAX_PENDING_BYTES)?, state.tail.pending_bytes())
                 };
-                rest = &rest[done..];
-                if pending >= MAX_PENDING_BYTES {
-                    this.write()?;
-                } else if done == 0 {
+                rest = &rest[count..];
+                if pending_bytes >= MAX_PENDING_BYTES {
+                    this.write_batch()?;
+                } else if count == 0 {
                     this.reserve(length)
                         .map_err(|error| with_appended_count(entries.len() - rest.len(), error))?;
                 }
@@ -109,14 +109,14 @@ impl Writer {
     }
 
     /// Applies a truncation or reset, and buffers its record unless it has no effect.
-    pub(super) fn change(&mut self, group: u32, change: Change) -> Result<(), StorageError> {
+    pub(super) fn apply_change(&mut self, group: u32, change: Change) -> Result<(), StorageError> {
         self.check_not_failed()?;
         if let Change::Reset(0 | u64::MAX) = change {
             return Err(StorageError::Other(
                 "cannot reset the log to index 0 or the maximum index".into(),
             ));
         }
-        self.unless_failed(|this| {
+        self.run_unless_failed(|this| {
             this.begin_segment();
             this.reserve(control_length(0, 0))?;
             let state = &mut *this.shared.lock();
@@ -140,21 +140,21 @@ impl Writer {
 
     /// Writes and fsyncs all buffered records.
     pub(super) fn sync(&mut self) -> Result<(), StorageError> {
-        self.unless_failed(|this| {
-            this.write()?;
+        self.run_unless_failed(|this| {
+            this.write_batch()?;
             this.sync_written()
         })
     }
 
     /// Writes all buffered records without an fsync.
     pub(super) fn flush(&mut self) -> Result<(), StorageError> {
-        self.unless_failed(Self::write)
+        self.run_unless_failed(Self::write_batch)
     }
 
     /// Releases compacted segments and reports progress to the pool. Runs after a sync has been
     /// reported, to keep it out of the commit latency.
     pub(super) fn run_maintenance(&mut self) -> Result<(), StorageError> {
-        self.unless_failed(|this| {
+        self.run_unless_failed(|this| {
             this.release_segments()?;
             this.pool
                 .record_progress(this.written.offset, std::mem::take(&mut this.unreported_bytes));
@@ -166,18 +166,18 @@ impl Writer {
     /// last entries then cannot be mistaken for a torn tail.
     pub(super) fn close(&mut self) -> Result<(), StorageError> {
         self.sync()?;
-        self.unless_failed(|this| {
+        self.run_unless_failed(|this| {
             this.sync_written()?;
             let segment = this.segments.back().expect("the log has an active segment");
-            let end = this.written.offset + BATCH_HEADER as u64;
+            let end = this.written.offset + BATCH_HEADER_BYTES as u64;
             if this.written.offset > DATA_START && end <= segment.header.bytes {
-                this.shared.lock().tail.open();
-                this.write()?;
+                this.shared.lock().tail.start_batch();
+                this.write_batch()?;
                 this.sync_written()?;
             }
             Ok(())
         })?;
-        self.shared.lock().failed = Some(StorageError::Other("the log is closed".into()));
+        self.shared.lock().failure = Some(StorageError::Other("the log is closed".into()));
         Ok(())
     }
 
@@ -186,35 +186,35 @@ impl Writer {
         self.segments.iter().try_for_each(|segment| segment.check_exists())
     }
 
-    pub(super) fn syncs(&self) -> u64 {
-        self.syncs
+    pub(super) fn sync_count(&self) -> u64 {
+        self.sync_count
     }
 
-    fn check(&self, group: u32, entries: &[LogEntry]) -> Result<(), StorageError> {
+    fn check_entries(&self, group: u32, entries: &[LogEntry]) -> Result<(), StorageError> {
         let state = self.shared.lock();
         let index = state.groups.get(&group).expect("writer's group is registered");
         let mut expected = None;
         for entry in entries {
-            let found = entry.id.index.0;
-            if !expected.map_or_else(|| index.accepts(found), |expected| expected == found) {
+            let actual = entry.id.index.0;
+            if !expected.map_or_else(|| index.accepts(actual), |expected| expected == actual) {
                 let expected = expected.unwrap_or_else(|| index.next());
                 return Err(StorageError::Other(format!(
-                    "non-contiguous entries: expected index {expected}, got {found}"
+                    "non-contiguous entries: expected index {expected}, got {actual}"
                 )));
             }
             entry_length(entry)?;
-            expected = Some(found.saturating_add(1));
+            expected = Some(actual.saturating_add(1));
         }
         Ok(())
     }
 
     fn check_not_failed(&self) -> Result<(), StorageError> {
-        self.shared.lock().failed.clone().map_or(Ok(()), Err)
+        self.shared.lock().failure.clone().map_or(Ok(()), Err)
     }
 
     /// Runs `call` unless an earlier call failed. All errors are permanent except a full disk,
     /// after which the call can be retried.
-    fn unless_failed<T>(
+    fn run_unless_failed<T>(
         &mut self,
         call: impl FnOnce(&mut Self) -> Result<T, StorageError>,
     ) -> Result<T, StorageError> {
@@ -223,18 +223,18 @@ impl Writer {
         if let Err(error) = &result
             && !error.is_full()
         {
-            self.shared.lock().failed.get_or_insert_with(|| error.clone());
+            self.shared.lock().failure.get_or_insert_with(|| error.clone());
         }
         result
     }
 
     /// Writes the pending records as one batch.
-    fn write(&mut self) -> Result<(), StorageError> {
-        let sealed = self.shared.lock().tail.seal(self.durable);
-        let Some((at, bytes)) = sealed else { return Ok(()) };
+    fn write_batch(&mut self) -> Result<(), StorageError> {
+        let batch = self.shared.lock().tail.seal(self.durable);
+        let Some((offset, bytes)) = batch else { return Ok(()) };
         let segment = self.segments.back().expect("the log has an active segment");
-        segment.file()?.write_at(at, &bytes).context("write", &segment.path)?;
-        self.written.offset = at + bytes.len() as u64;
+        segment.file()?.write_at(offset, &bytes).context("write", &segment.path)?;
+        self.written.offset = offset + bytes.len() as u64;
         self.unreported_bytes += bytes.len() as u64;
         self.shared.lock().tail.finish_write(bytes);
         Ok(())
@@ -244,7 +244,7 @@ impl Writer {
         if self.durable < self.written {
             let segment = self.segments.back().expect("the log has an active segment");
             segment.file()?.sync_data().context("fsync", &segment.path)?;
-            self.syncs += 1;
+            self.sync_count += 1;
             self.durable = self.written;
         }
         Ok(())
@@ -253,10 +253,10 @@ impl Writer {
     /// Releases segments without live entries to the pool, after persisting the truncation that
     /// freed them.
     fn release_segments(&mut self) -> Result<(), StorageError> {
-        let needed = self.oldest_needed();
-        while let Some(front) = self.segments.pop_front_if(|front| front.sequence() < needed) {
+        let oldest_needed = self.oldest_needed_segment();
+        while let Some(front) = self.segments.pop_front_if(|front| front.sequence() < oldest_needed) {
             // The truncation may have been buffered after the last sync.
-            self.write()?;
+            self.write_batch()?;
             self.sync_written()?;
             debug!(self.log, "released log segment"; "segment" => front.sequence());
             self.pool.release(front);
@@ -272,12 +272,12 @@ impl Writer {
             if end <= current.limit() {
                 return Ok(());
             }
-            self.write()?;
+            self.write_batch()?;
             // Recovery requires a segment to be durable before the next one is written.
             self.sync_written()?;
-            let needed = self.preamble_length() + length as u64;
-            let bytes = Segment::bytes_for(needed).next_multiple_of(DATA_START);
-            let next = self.pool.take(bytes)?;
+            let record_bytes = self.preamble_length() + length as u64;
+            let bytes = Segment::required_bytes(record_bytes).next_multiple_of(DATA_START);
+            let next = self.pool.take_next(bytes)?;
             debug!(self.log, "switched to next log segment"; "segment" => next.sequence());
             self.written = Position::new(next.sequence(), DATA_START);
             self.segments.push_back(Arc::clone(&next));
@@ -291,7 +291,7 @@ impl Writer {
     /// state of each group. Returns whether it did.
     fn begin_segment(&mut self) -> bool {
         let state = &mut *self.shared.lock();
-        if self.written.offset != DATA_START || state.tail.pending() > 0 {
+        if self.written.offset != DATA_START || state.tail.pending_bytes() > 0 {
             return false;
         }
         let (end, chain) = self.link;
@@ -312,10 +312,10 @@ impl Writer {
     }
 
     /// Returns the sequence number of the oldest segment that is active or has live entries.
-    fn oldest_needed(&self) -> u64 {
+    fn oldest_needed_segment(&self) -> u64 {
         let state = self.shared.lock();
-        let held = state.groups.values().filter_map(GroupIndex::oldest_segment).min();
-        held.unwrap_or(self.written.segment).min(self.written.segment)
+        let oldest_live_segment = state.groups.values().filter_map(GroupIndex::oldest_segment).min();
+        oldest_live_segment.unwrap_or(self.written.segment).min(self.written.segment)
     }
 }
 

@@ -81,7 +81,7 @@ fn is_readmission(new: &ConfigurationEntry, old: &ConfigurationEntry) -> bool {
     let [readmitted] = missing[..] else { return false };
     is_same_voters(&new.conf, &old.conf)
         && new.old_conf.peers().len() + 1 == voters.len()
-        && new.incarnation_of(readmitted) != old.incarnation_of(readmitted)
+        && new.incarnation(readmitted) != old.incarnation(readmitted)
 }
 
 fn is_same_voters(

@@ -58,7 +58,7 @@ impl Durability for SimDisk {
             let kind = path.extension().and_then(OsStr::to_str);
             !matches!(kind, Some("new" | "spare" | "tmp"))
         };
-        op < self.unsynced_floor(of) || op < self.unsynced_floor_of(of, is_used)
+        op < self.unsynced_floor(of) || op < self.filtered_unsynced_floor(of, is_used)
     }
 }
 

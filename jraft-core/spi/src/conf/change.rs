@@ -109,16 +109,16 @@ impl ConfigurationChange {
     /// - [`ConfigurationError::InvalidPort`] if a new member's port is out of range.
     /// - Any error of [`Configuration::check`] for the result.
     pub fn apply(&self, current: &Configuration) -> Result<Configuration, ConfigurationError> {
-        let new = self.edit(current)?;
+        let new = self.apply_edit(current)?;
         // Existing members may have any port, so that a member with an invalid one can be removed.
-        let is_known = |peer: &&PeerId| current.contains(peer) || current.is_learner(peer);
-        for peer in new.peers().iter().chain(new.learners()).filter(|peer| !is_known(peer)) {
+        let is_member = |peer: &&PeerId| current.contains(peer) || current.is_learner(peer);
+        for peer in new.peers().iter().chain(new.learners()).filter(|peer| !is_member(peer)) {
             peer.clone().validate_port().map_err(ConfigurationError::InvalidPort)?;
         }
         Ok(new)
     }
 
-    fn edit(&self, current: &Configuration) -> Result<Configuration, ConfigurationError> {
+    fn apply_edit(&self, current: &Configuration) -> Result<Configuration, ConfigurationError> {
         if let Some(expected) = self.only_if.as_ref().filter(|expected| *expected != current) {
             let (expected, actual) = (expected.to_string(), current.to_string());
             return Err(ConfigurationError::Mismatch { expected, actual });
@@ -149,37 +149,37 @@ impl ConfigurationChange {
                 learners.retain(|other| other != learner);
                 peers.push(learner.clone());
             }
-            Edit::SetAll(conf) => return checked(conf.clone()),
+            Edit::SetAll(conf) => return validate(conf.clone()),
         }
-        checked(Configuration::new(peers, learners))
+        validate(Configuration::new(peers, learners))
     }
 }
 
-fn checked(conf: Configuration) -> Result<Configuration, ConfigurationError> {
+fn validate(conf: Configuration) -> Result<Configuration, ConfigurationError> {
     conf.check().map(|()| conf)
 }
 
-fn check_absent(peers: &[PeerId], known: &[PeerId]) -> Result<(), ConfigurationError> {
-    let existing = peers.iter().find(|peer| known.contains(peer));
+fn check_absent(peers: &[PeerId], members: &[PeerId]) -> Result<(), ConfigurationError> {
+    let existing = peers.iter().find(|peer| members.contains(peer));
     existing.map_or(Ok(()), |peer| Err(ConfigurationError::AlreadyExists(peer.clone())))
 }
 
-fn check_present(peers: &[PeerId], known: &[PeerId]) -> Result<(), ConfigurationError> {
-    let missing = peers.iter().find(|peer| !known.contains(peer));
+fn check_present(peers: &[PeerId], members: &[PeerId]) -> Result<(), ConfigurationError> {
+    let missing = peers.iter().find(|peer| !members.contains(peer));
     missing.map_or(Ok(()), |peer| Err(ConfigurationError::NotFound(peer.clone())))
 }
 
 impl fmt::Display for ConfigurationChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let list = |peers: &[PeerId]| Configuration::new(peers.to_vec(), Vec::new()).to_string();
+        let join = |peers: &[PeerId]| Configuration::new(peers.to_vec(), Vec::new()).to_string();
         match &self.edit {
-            Edit::AddPeers(peers) => write!(f, "add {}", list(peers)),
-            Edit::RemovePeers(peers) => write!(f, "remove {}", list(peers)),
-            Edit::SetPeers(peers) => write!(f, "change to {}", list(peers)),
+            Edit::AddPeers(peers) => write!(f, "add {}", join(peers)),
+            Edit::RemovePeers(peers) => write!(f, "remove {}", join(peers)),
+            Edit::SetPeers(peers) => write!(f, "change to {}", join(peers)),
             Edit::Replace(old, new) => write!(f, "replace {old} by {new}"),
-            Edit::AddLearners(peers) => write!(f, "add learners {}", list(peers)),
-            Edit::RemoveLearners(peers) => write!(f, "remove learners {}", list(peers)),
-            Edit::SetLearners(peers) => write!(f, "change learners to {}", list(peers)),
+            Edit::AddLearners(peers) => write!(f, "add learners {}", join(peers)),
+            Edit::RemoveLearners(peers) => write!(f, "remove learners {}", join(peers)),
+            Edit::SetLearners(peers) => write!(f, "change learners to {}", join(peers)),
             Edit::Promote(peer) => write!(f, "promote {peer}"),
             Edit::SetAll(conf) => write!(f, "change all to {conf}"),
         }
@@ -202,7 +202,7 @@ mod tests {
     fn applies_each_kind_of_change() {
         type Change = ConfigurationChange;
         let current = conf("a:1,b:1,l:1/learner");
-        for (change, after) in [
+        for (change, expected) in [
             (Change::add_peers([peer("c:1")]), "a:1,b:1,c:1,l:1/learner"),
             (Change::remove_peers([peer("a:1")]), "b:1,l:1/learner"),
             (Change::set_peers([peer("c:1"), peer("b:1")]), "c:1,b:1,l:1/learner"),
@@ -214,7 +214,7 @@ mod tests {
             (Change::promote(peer("l:1")), "a:1,b:1,l:1"),
             (Change::set_all(conf("x:1")), "x:1"),
         ] {
-            assert_eq!(change.apply(&current).unwrap(), conf(after), "{change}");
+            assert_eq!(change.apply(&current).unwrap(), conf(expected), "{change}");
         }
     }
 

@@ -27,7 +27,7 @@ impl ClusterId {
     /// there are exactly two values.
     pub fn from_wire(numbers: &[u64]) -> Self {
         match *numbers {
-            [own, parent] => Self { current: own, parent },
+            [current, parent] => Self { current, parent },
             _ => Self::UNKNOWN,
         }
     }
@@ -38,7 +38,7 @@ impl ClusterId {
         match self.current {
             // Already recovered, and no leader has generated an ID since.
             0 => self,
-            own => Self { current: 0, parent: own },
+            parent => Self { current: 0, parent },
         }
     }
 
@@ -55,8 +55,8 @@ impl ClusterId {
         match (self.current, other.current) {
             (_, 0) => true,
             // A recovered node rejects the nodes that remain in the old history.
-            (0, theirs) => theirs != self.parent,
-            (ours, theirs) => ours == theirs || ours == other.parent,
+            (0, other_id) => other_id != self.parent,
+            (own_id, other_id) => own_id == other_id || own_id == other.parent,
         }
     }
 }
@@ -67,32 +67,32 @@ mod tests {
 
     #[test]
     fn unknown_id_never_conflicts() {
-        let of = |own, parent| ClusterId { current: own, parent };
-        assert!(of(1, 0).conflicts_with(of(2, 1)) && of(2, 1).conflicts_with(of(1, 0)));
-        for other in [of(1, 0), of(0, 1), ClusterId::UNKNOWN] {
-            assert!(!of(1, 0).conflicts_with(other) && !other.conflicts_with(of(1, 0)));
+        let id = |current, parent| ClusterId { current, parent };
+        assert!(id(1, 0).conflicts_with(id(2, 1)) && id(2, 1).conflicts_with(id(1, 0)));
+        for other in [id(1, 0), id(0, 1), ClusterId::UNKNOWN] {
+            assert!(!id(1, 0).conflicts_with(other) && !other.conflicts_with(id(1, 0)));
         }
     }
 
     #[test]
     fn accepts_only_same_id_or_child() {
-        let of = |own, parent| ClusterId { current: own, parent };
-        let (old, reset, new) = (of(1, 0), of(1, 0).child(), of(2, 1));
-        assert_eq!((reset, reset.child()), (of(0, 1), of(0, 1)));
-        for (ours, theirs, accepted) in [
+        let id = |current, parent| ClusterId { current, parent };
+        let (old, recovered, new) = (id(1, 0), id(1, 0).child(), id(2, 1));
+        assert_eq!((recovered, recovered.child()), (id(0, 1), id(0, 1)));
+        for (local, remote, expected) in [
             (old, old, true),
             (old, ClusterId::UNKNOWN, true),
             (ClusterId::UNKNOWN, old, true),
-            (old, reset, true),
-            (reset, old, false),
-            (reset, new, true),
+            (old, recovered, true),
+            (recovered, old, false),
+            (recovered, new, true),
             (old, new, true),
             (new, old, false),
-            (old, of(3, 0), false),
-            (new, of(3, 2), true),
-            (old, of(3, 2), false),
+            (old, id(3, 0), false),
+            (new, id(3, 2), true),
+            (old, id(3, 2), false),
         ] {
-            assert_eq!(ours.accepts(theirs), accepted, "{ours:?} accepts {theirs:?}");
+            assert_eq!(local.accepts(remote), expected, "{local:?} accepts {remote:?}");
         }
     }
 }

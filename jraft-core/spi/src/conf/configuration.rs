@@ -46,8 +46,8 @@ impl Configuration {
         let mut peers = Vec::new();
         let mut learners = Vec::new();
         for item in text.split(',').map(str::trim) {
-            let (peer, list) = match item.find(LEARNER) {
-                Some(at) if at > 0 => (item[..at].trim(), &mut learners),
+            let (peer, list) = match item.find(LEARNER_SUFFIX) {
+                Some(position) if position > 0 => (item[..position].trim(), &mut learners),
                 _ => (item, &mut peers),
             };
             list.extend(peer.parse::<PeerId>());
@@ -96,7 +96,7 @@ impl Configuration {
         if self.is_empty() {
             return Err(ConfigurationError::NoVoters);
         }
-        let is_duplicate = |(at, peer): &(usize, &PeerId)| self.peers[..*at].contains(peer);
+        let is_duplicate = |(i, peer): &(usize, &PeerId)| self.peers[..*i].contains(peer);
         if let Some((_, peer)) = self.peers.iter().enumerate().find(is_duplicate) {
             return Err(ConfigurationError::DuplicateVoter(peer.clone()));
         }
@@ -131,21 +131,21 @@ impl Configuration {
 
     /// Returns the voters that were added and those that were removed, relative to `old`.
     pub fn diff(&self, old: &Self) -> (Vec<PeerId>, Vec<PeerId>) {
-        (self.without(old), old.without(self))
+        (self.voters_not_in(old), old.voters_not_in(self))
     }
 
-    fn without(&self, other: &Self) -> Vec<PeerId> {
-        let mut found: Vec<PeerId> = Vec::new();
+    fn voters_not_in(&self, other: &Self) -> Vec<PeerId> {
+        let mut voters: Vec<PeerId> = Vec::new();
         for peer in &self.peers {
-            if !other.contains(peer) && !found.contains(peer) {
-                found.push(peer.clone());
+            if !other.contains(peer) && !voters.contains(peer) {
+                voters.push(peer.clone());
             }
         }
-        found
+        voters
     }
 }
 
-const LEARNER: &str = "/learner";
+const LEARNER_SUFFIX: &str = "/learner";
 
 impl FromStr for Configuration {
     type Err = ParseError;
@@ -156,7 +156,7 @@ impl FromStr for Configuration {
         if matches!(text.trim(), "" | "-") {
             return invalid("no members, expected host:port,host:port".into());
         }
-        if let Some(corrected) = with_commas(text) {
+        if let Some(corrected) = correct_separators(text) {
             return invalid(format!("separate the members with commas: {corrected}"));
         }
         let mut peers = Vec::new();
@@ -165,7 +165,7 @@ impl FromStr for Configuration {
             if item.is_empty() {
                 return invalid("empty member between two commas or at either end".into());
             }
-            match item.strip_suffix(LEARNER) {
+            match item.strip_suffix(LEARNER_SUFFIX) {
                 Some(learner) => learners.push(learner.trim_end().parse()?),
                 None if item.contains('/') => {
                     let reason = address_hint(item)
@@ -180,7 +180,7 @@ impl FromStr for Configuration {
 }
 
 /// Returns the corrected string if `text` separates valid peers by semicolons or whitespace.
-fn with_commas(text: &str) -> Option<String> {
+fn correct_separators(text: &str) -> Option<String> {
     let is_separator = |char: char| matches!(char, ',' | ';') || char.is_whitespace();
     let items: Vec<&str> = text.split(is_separator).filter(|item| !item.is_empty()).collect();
     let has_other_separators =
@@ -194,9 +194,9 @@ text_conversions!(Configuration);
 impl fmt::Display for Configuration {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let voters = self.peers.iter().map(|peer| (peer, ""));
-        let learners = self.learners.iter().map(|peer| (peer, LEARNER));
-        for (at, (peer, suffix)) in voters.chain(learners).enumerate() {
-            let comma = if at == 0 { "" } else { "," };
+        let learners = self.learners.iter().map(|peer| (peer, LEARNER_SUFFIX));
+        for (i, (peer, suffix)) in voters.chain(learners).enumerate() {
+            let comma = if i == 0 { "" } else { "," };
             write!(f, "{comma}{peer}{suffix}")?;
         }
         Ok(())
@@ -239,12 +239,12 @@ mod tests {
         for text in ["a:1", "a:1,b:2:1,c:3::5/learner", "[::1]:1,d:4/learner,e:5/learner"] {
             assert_eq!(text.parse::<Configuration>().unwrap().to_string(), text);
         }
-        let spaced: Configuration = " a:1 , b:2 /learner ".parse().unwrap();
-        assert_eq!(spaced.to_string(), "a:1,b:2/learner");
+        let conf: Configuration = " a:1 , b:2 /learner ".parse().unwrap();
+        assert_eq!(conf.to_string(), "a:1,b:2/learner");
     }
 
     #[test]
-    fn parse_error_names_the_invalid_item() {
+    fn parse_error_names_invalid_item() {
         for (text, reason) in [
             ("", "configuration \"\": no members, expected host:port,host:port"),
             (" ", "configuration \" \": no members, expected host:port,host:port"),
@@ -268,24 +268,24 @@ mod tests {
     }
 
     #[test]
-    fn a_leading_learner_suffix_is_a_host_for_java() {
+    fn lenient_parser_treats_leading_suffix_as_host() {
         let conf = Configuration::parse_lenient("/learner:1").unwrap();
         assert_eq!((conf.peers().len(), conf.learners().len()), (1, 0));
     }
 
     #[test]
-    fn learners_are_a_set() {
-        let read = |text: &str| text.parse::<Configuration>().unwrap();
-        let one = read("a:1,b:1/learner");
-        assert_eq!(read("a:1,b:1/learner,b:1::5/learner"), one);
-        let two = read("a:1,b:1/learner,c:1/learner,b:1/learner");
-        assert_eq!(two.to_string(), "a:1,b:1/learner,c:1/learner");
-        assert_ne!(one, two);
-        assert_ne!(two, one);
+    fn duplicate_learners_are_ignored() {
+        let parse = |text: &str| text.parse::<Configuration>().unwrap();
+        let one_learner = parse("a:1,b:1/learner");
+        assert_eq!(parse("a:1,b:1/learner,b:1::5/learner"), one_learner);
+        let two_learners = parse("a:1,b:1/learner,c:1/learner,b:1/learner");
+        assert_eq!(two_learners.to_string(), "a:1,b:1/learner,c:1/learner");
+        assert_ne!(one_learner, two_learners);
+        assert_ne!(two_learners, one_learner);
     }
 
     #[test]
-    fn quorum_is_a_majority() {
+    fn quorum_is_majority_of_voters() {
         for (text, quorum) in
             [("a:1", 1), ("a:1,b:1", 2), ("a:1,b:1,c:1", 2), ("a:1,b:1,c:1,d:1", 3)]
         {

@@ -34,12 +34,12 @@ impl ConfigurationEntry {
         if entry.kind != EntryType::Configuration {
             return None;
         }
-        let named = entry.conf.as_deref()?;
-        let conf = Configuration::new(named.peers.clone(), named.learners.clone());
-        let old_conf = Configuration::new(named.old_peers.clone(), named.old_learners.clone());
-        let mut found = Self::new(entry.id, conf, old_conf);
-        found.set_incarnations(&named.incarnations);
-        Some(found)
+        let members = entry.conf.as_deref()?;
+        let conf = Configuration::new(members.peers.clone(), members.learners.clone());
+        let old_conf = Configuration::new(members.old_peers.clone(), members.old_learners.clone());
+        let mut conf_entry = Self::new(entry.id, conf, old_conf);
+        conf_entry.set_incarnations(&members.incarnations);
+        Some(conf_entry)
     }
 
     /// Returns the member lists to store in a log entry. As in SOFAJRaft, old learners are omitted.
@@ -58,14 +58,14 @@ impl ConfigurationEntry {
     ///
     /// An incarnation identifies the data directory with which the voter joined. A voter that
     /// returns with a different one has lost its persisted votes and entries.
-    pub fn incarnation_of(&self, peer: &PeerId) -> Option<u64> {
+    pub fn incarnation(&self, peer: &PeerId) -> Option<u64> {
         self.incarnations.get(peer).copied()
     }
 
     /// Returns whether `incarnation` matches the one recorded for `peer`. Also returns `true` if
     /// none is recorded or `incarnation` is 0 (not reported).
     pub fn matches_incarnation(&self, peer: &PeerId, incarnation: u64) -> bool {
-        incarnation == 0 || self.incarnation_of(peer).is_none_or(|known| known == incarnation)
+        incarnation == 0 || self.incarnation(peer).is_none_or(|expected| expected == incarnation)
     }
 
     /// Records the incarnation of `peer`. Does nothing if one is already recorded, `incarnation` is
@@ -76,23 +76,23 @@ impl ConfigurationEntry {
         }
     }
 
-    /// Copies from `before` the incarnations of the voters that remain.
-    pub fn inherit_incarnations(&mut self, before: &Self) {
-        for (peer, incarnation) in &before.incarnations {
+    /// Copies from `previous` the incarnations of the voters that remain.
+    pub fn inherit_incarnations(&mut self, previous: &Self) {
+        for (peer, incarnation) in &previous.incarnations {
             self.record_incarnation(peer, *incarnation);
         }
     }
 
-    /// Copies the incarnations and the cluster ID from `before` if this entry lacks them.
+    /// Copies the incarnations and the cluster ID from `previous` if this entry lacks them.
     ///
     /// A SOFAJRaft leader writes neither, but the previous values remain valid for the group and
     /// for the voters that remain.
-    pub fn inherit_missing(&mut self, before: &Self) {
+    pub fn inherit_missing(&mut self, previous: &Self) {
         if self.incarnations.is_empty() {
-            self.inherit_incarnations(before);
+            self.inherit_incarnations(previous);
         }
         if self.cluster_id.current == 0 {
-            self.cluster_id = before.cluster_id;
+            self.cluster_id = previous.cluster_id;
         }
     }
 
@@ -102,17 +102,17 @@ impl ConfigurationEntry {
             return Vec::new();
         }
         let voters = self.list_peers();
-        let of = |peer: &PeerId| self.incarnation_of(peer).unwrap_or_default();
-        voters.iter().map(of).chain(self.cluster_id.to_wire()).collect()
+        let incarnation = |peer: &PeerId| self.incarnation(peer).unwrap_or_default();
+        voters.iter().map(incarnation).chain(self.cluster_id.to_wire()).collect()
     }
 
     /// Decodes the output of [`Self::list_incarnations`].
-    pub(crate) fn set_incarnations(&mut self, listed: &[u64]) {
+    pub(crate) fn set_incarnations(&mut self, values: &[u64]) {
         let voters = self.list_peers();
-        for (peer, incarnation) in voters.iter().zip(listed) {
+        for (peer, incarnation) in voters.iter().zip(values) {
             self.record_incarnation(peer, *incarnation);
         }
-        self.cluster_id = ClusterId::from_wire(listed.get(voters.len()..).unwrap_or_default());
+        self.cluster_id = ClusterId::from_wire(values.get(voters.len()..).unwrap_or_default());
     }
 
     /// Returns whether this is not a joint configuration.
@@ -148,13 +148,13 @@ impl ConfigurationEntry {
 }
 
 fn union(new: &[PeerId], old: &[PeerId]) -> Vec<PeerId> {
-    let mut all: Vec<PeerId> = Vec::with_capacity(new.len() + old.len());
+    let mut peers: Vec<PeerId> = Vec::with_capacity(new.len() + old.len());
     for peer in new.iter().chain(old) {
-        if !all.contains(peer) {
-            all.push(peer.clone());
+        if !peers.contains(peer) {
+            peers.push(peer.clone());
         }
     }
-    all
+    peers
 }
 
 #[cfg(test)]
@@ -163,12 +163,12 @@ mod tests {
     use crate::entity::{LogIndex, Term};
 
     fn entry(conf: &str, old_conf: &str) -> ConfigurationEntry {
-        let read = |text| Configuration::parse_lenient(text).unwrap_or_default();
+        let parse = |text| Configuration::parse_lenient(text).unwrap_or_default();
         let id = LogId::new(LogIndex(3), Term(1));
-        ConfigurationEntry::new(id, read(conf), read(old_conf))
+        ConfigurationEntry::new(id, parse(conf), parse(old_conf))
     }
 
-    fn texts(peers: &[PeerId]) -> Vec<String> {
+    fn to_strings(peers: &[PeerId]) -> Vec<String> {
         peers.iter().map(ToString::to_string).collect()
     }
 
@@ -181,8 +181,8 @@ mod tests {
     #[test]
     fn joint_configuration_includes_both_member_lists() {
         let entry = entry("a:1,b:1::5,l:1/learner", "b:1,c:1,m:1/learner");
-        assert_eq!(texts(&entry.list_peers()), ["a:1", "b:1::5", "c:1"]);
-        assert_eq!(texts(&entry.list_learners()), ["l:1", "m:1"]);
+        assert_eq!(to_strings(&entry.list_peers()), ["a:1", "b:1::5", "c:1"]);
+        assert_eq!(to_strings(&entry.list_learners()), ["l:1", "m:1"]);
         let peer = |text: &str| text.parse().unwrap();
         for voter in ["a:1", "b:1::9", "c:1"] {
             assert!(entry.contains(&peer(voter)) && !entry.is_learner(&peer(voter)), "{voter}");
@@ -212,21 +212,21 @@ mod tests {
     }
 
     #[test]
-    fn matches_only_the_recorded_incarnation() {
+    fn matches_only_recorded_incarnation() {
         let mut joint = entry("a:1,b:1,l:1/learner", "a:1,c:1");
-        let (known, other): (PeerId, PeerId) = ("c:1".parse().unwrap(), "b:1".parse().unwrap());
-        joint.record_incarnation(&known, 7);
-        joint.record_incarnation(&known, 8);
+        let (old_voter, new_voter): (PeerId, PeerId) = ("c:1".parse().unwrap(), "b:1".parse().unwrap());
+        joint.record_incarnation(&old_voter, 7);
+        joint.record_incarnation(&old_voter, 8);
         joint.record_incarnation(&"l:1".parse().unwrap(), 9);
         assert_eq!(
-            [7, 0, 8].map(|reported| joint.matches_incarnation(&known, reported)),
+            [7, 0, 8].map(|reported| joint.matches_incarnation(&old_voter, reported)),
             [true, true, false]
         );
-        assert!(joint.matches_incarnation(&other, 8));
+        assert!(joint.matches_incarnation(&new_voter, 8));
         joint.cluster_id = ClusterId { current: 5, parent: 6 };
         assert_eq!(joint.to_peers().incarnations, [0, 0, 7, 5, 6], "voters, then cluster ID");
-        let logged = LogEntry::configuration(joint.id, joint.to_peers());
-        assert_eq!(ConfigurationEntry::from_entry(&logged).as_ref(), Some(&joint));
+        let log_entry = LogEntry::configuration(joint.id, joint.to_peers());
+        assert_eq!(ConfigurationEntry::from_entry(&log_entry).as_ref(), Some(&joint));
         let meta = crate::snapshot::snapshot_meta(&joint);
         assert_eq!(crate::snapshot::read_snapshot_meta(&meta).as_ref(), Ok(&joint));
     }
@@ -234,8 +234,8 @@ mod tests {
     #[test]
     fn round_trips_through_log_entry() {
         let joint = entry("a:1,b:1,l:1/learner", "a:1,c:1");
-        let logged = LogEntry::configuration(joint.id, joint.to_peers());
-        assert_eq!(ConfigurationEntry::from_entry(&logged), Some(joint));
+        let log_entry = LogEntry::configuration(joint.id, joint.to_peers());
+        assert_eq!(ConfigurationEntry::from_entry(&log_entry), Some(joint));
         assert_eq!(ConfigurationEntry::from_entry(&LogEntry::no_op(LogId::NONE)), None);
         let with_old_learner = entry("a:1", "b:1,m:1/learner");
         assert!(with_old_learner.to_peers().old_learners.is_empty());

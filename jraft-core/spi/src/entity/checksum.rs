@@ -33,8 +33,8 @@ impl LogEntry {
     }
 
     /// Computes the entry's checksum from a precomputed [`data_checksum`](Self::data_checksum).
-    pub fn checksum_with(&self, data: u64) -> u64 {
-        let mut sum = u64::from(self.kind as u8) ^ self.id.checksum() ^ data;
+    pub fn checksum_with(&self, data_checksum: u64) -> u64 {
+        let mut sum = u64::from(self.kind as u8) ^ self.id.checksum() ^ data_checksum;
         if let Some(conf) = &self.conf {
             // As in SOFAJRaft, the checksum ignores the order of the peers and which list they are
             // in.
@@ -71,10 +71,10 @@ mod tests {
 
     #[test]
     fn mismatch_message_matches_sofajraft() {
-        let text =
+        let mismatch =
             ChecksumMismatch { index: LogIndex(5), term: Term(1), expected: u64::MAX, actual: 7 };
         assert_eq!(
-            text.to_string(),
+            mismatch.to_string(),
             "The log entry is corrupted, index=5, term=1, expectedChecksum=-1, realChecksum=7"
         );
     }

@@ -5,7 +5,7 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
 
-use super::codec_common::{DecodeEntryError, conf, head};
+use super::codec_common::{DecodeEntryError, entry_conf, type_and_id};
 use super::{EntryPeers, LogEntry, PeerId, codec_v1};
 use crate::pb;
 
@@ -47,7 +47,7 @@ impl LogEntry {
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeEntryError> {
         match bytes {
             [codec_v1::MAGIC, ..] => codec_v1::decode(bytes, Bytes::copy_from_slice),
-            _ => from_pb(parse(message_part(bytes)?)?),
+            _ => from_pb(parse(strip_header(bytes)?)?),
         }
     }
 
@@ -60,13 +60,13 @@ impl LogEntry {
     pub fn decode_bytes(bytes: &Bytes) -> Result<Self, DecodeEntryError> {
         match bytes[..] {
             [codec_v1::MAGIC, ..] => codec_v1::decode(bytes, |data| bytes.slice_ref(data)),
-            _ => from_pb(parse(bytes.slice_ref(message_part(bytes)?))?),
+            _ => from_pb(parse(bytes.slice_ref(strip_header(bytes)?))?),
         }
     }
 
     fn to_pb(&self) -> pb::PbLogEntry {
-        let list = |of: fn(&EntryPeers) -> &Vec<PeerId>| match &self.conf {
-            Some(conf) => of(conf).iter().map(|peer| Bytes::from(peer.to_bytes())).collect(),
+        let list = |select: fn(&EntryPeers) -> &Vec<PeerId>| match &self.conf {
+            Some(conf) => select(conf).iter().map(|peer| Bytes::from(peer.to_bytes())).collect(),
             None => Vec::new(),
         };
         pb::PbLogEntry {
@@ -91,7 +91,7 @@ impl LogEntry {
 const HEADER: [u8; 6] = [0xBB, 0xD2, 1, 0, 0, 0];
 
 /// Validates the header and returns the protobuf message after it.
-fn message_part(bytes: &[u8]) -> Result<&[u8], DecodeEntryError> {
+fn strip_header(bytes: &[u8]) -> Result<&[u8], DecodeEntryError> {
     let Some(([magic0, magic1, version, ..], message)) = bytes.split_first_chunk::<6>() else {
         return Err(DecodeEntryError::TooShort(bytes.len()));
     };
@@ -105,8 +105,8 @@ fn message_part(bytes: &[u8]) -> Result<&[u8], DecodeEntryError> {
 }
 
 fn parse(message: impl Buf) -> Result<pb::PbLogEntry, DecodeEntryError> {
-    let bad = |error: prost::DecodeError| DecodeEntryError::BadMessage(error.to_string());
-    pb::PbLogEntry::decode(message).map_err(bad)
+    let to_error = |error: prost::DecodeError| DecodeEntryError::BadMessage(error.to_string());
+    pb::PbLogEntry::decode(message).map_err(to_error)
 }
 
 fn from_pb(message: pb::PbLogEntry) -> Result<LogEntry, DecodeEntryError> {
@@ -123,11 +123,11 @@ fn from_pb(message: pb::PbLogEntry) -> Result<LogEntry, DecodeEntryError> {
     let missing = DecodeEntryError::MissingField;
     let kind = message.r#type.ok_or_else(|| missing("type"))?;
     let index = message.index.ok_or_else(|| missing("index"))?;
-    let (kind, id) = head(kind, index, message.term.ok_or_else(|| missing("term"))?)?;
+    let (kind, id) = type_and_id(kind, index, message.term.ok_or_else(|| missing("term"))?)?;
     Ok(LogEntry {
         id,
         kind,
-        conf: conf(kind, peers),
+        conf: entry_conf(kind, peers),
         data: message.data.ok_or_else(|| missing("data"))?,
         checksum: message.checksum.map(i64::cast_unsigned),
     })

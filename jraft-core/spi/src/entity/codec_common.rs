@@ -37,7 +37,7 @@ pub enum DecodeEntryError {
 }
 
 /// Validates the decoded type, index and term of an entry.
-pub(super) fn head(
+pub(super) fn type_and_id(
     kind: i32,
     index: i64,
     term: i64,
@@ -48,9 +48,9 @@ pub(super) fn head(
 
 /// Returns the value for [`LogEntry::conf`](super::LogEntry::conf): `None` unless the entry is a
 /// configuration or lists a peer.
-pub(super) fn conf(kind: EntryType, peers: EntryPeers) -> Option<Arc<EntryPeers>> {
-    let names = kind == EntryType::Configuration || peers.iter().next().is_some();
-    names.then(|| Arc::new(peers))
+pub(super) fn entry_conf(kind: EntryType, peers: EntryPeers) -> Option<Arc<EntryPeers>> {
+    let has_conf = kind == EntryType::Configuration || peers.iter().next().is_some();
+    has_conf.then(|| Arc::new(peers))
 }
 
 /// Converts `value` to an unsigned type.

@@ -2,27 +2,27 @@
 
 use bytes::Bytes;
 
-use super::codec_common::{DecodeEntryError, conf, head, non_negative};
+use super::codec_common::{DecodeEntryError, entry_conf, type_and_id, non_negative};
 use super::{EntryPeers, LogEntry, PeerId};
 
 /// The first byte of a V1 entry.
 pub(super) const MAGIC: u8 = 0xB8;
 
-/// Decodes an entry that starts with [`MAGIC`]. `take` converts the payload slice to `Bytes`.
+/// Decodes an entry that starts with [`MAGIC`]. `to_bytes` converts the payload slice to `Bytes`.
 pub(super) fn decode<'a>(
     bytes: &'a [u8],
-    take: impl FnOnce(&'a [u8]) -> Bytes,
+    to_bytes: impl FnOnce(&'a [u8]) -> Bytes,
 ) -> Result<LogEntry, DecodeEntryError> {
     let mut reader = Reader { rest: &bytes[1..], len: bytes.len() };
     let kind = i32::from_be_bytes(reader.array()?);
     let index = i64::from_be_bytes(reader.array()?);
     let term = i64::from_be_bytes(reader.array()?);
-    let (kind, id) = head(kind, index, term)?;
+    let (kind, id) = type_and_id(kind, index, term)?;
     let peers = reader.peers()?;
     let old_peers = reader.peers()?;
     let peers = EntryPeers { peers, old_peers, ..EntryPeers::default() };
-    let data = if reader.rest.is_empty() { Bytes::new() } else { take(reader.rest) };
-    Ok(LogEntry { id, kind, conf: conf(kind, peers), data, checksum: None })
+    let data = if reader.rest.is_empty() { Bytes::new() } else { to_bytes(reader.rest) };
+    Ok(LogEntry { id, kind, conf: entry_conf(kind, peers), data, checksum: None })
 }
 
 struct Reader<'a> {

@@ -6,7 +6,7 @@ pub fn crc64(bytes: &[u8]) -> u64 {
         return crc_fast::checksum(crc_fast::CrcAlgorithm::Crc64Ecma182, bytes);
     }
     let (words, rest) = bytes.as_chunks::<8>();
-    let sum = words.iter().fold(0, |sum, word| crc_of_padded::<0>(sum ^ u64::from_be_bytes(*word)));
+    let sum = words.iter().fold(0, |sum, word| crc_with_zeros::<0>(sum ^ u64::from_be_bytes(*word)));
     rest.iter().fold(sum, |sum, byte| {
         let [top, ..] = sum.to_be_bytes();
         (sum << 8) ^ TABLES[0][usize::from(top ^ byte)]
@@ -15,14 +15,14 @@ pub fn crc64(bytes: &[u8]) -> u64 {
 
 /// Computes the CRC-64 of two big-endian integers, such as the index and term of a log ID.
 pub(super) fn crc64_pair(first: u64, second: u64) -> u64 {
-    crc_of_padded::<8>(first) ^ crc_of_padded::<0>(second)
+    crc_with_zeros::<8>(first) ^ crc_with_zeros::<0>(second)
 }
 
 /// Computes the CRC-64 of a big-endian integer followed by `ZEROS` zero bytes.
 ///
 /// A CRC is linear, so each byte is looked up independently, in the table for its distance from the
 /// end. Leading zero bytes contribute nothing, so small integers need only four lookups.
-fn crc_of_padded<const ZEROS: usize>(number: u64) -> u64 {
+fn crc_with_zeros<const ZEROS: usize>(number: u64) -> u64 {
     let [b0, b1, b2, b3, b4, b5, b6, b7] = number.to_be_bytes().map(usize::from);
     let low =
         TABLES[ZEROS + 3][b4] ^ TABLES[ZEROS + 2][b5] ^ TABLES[ZEROS + 1][b6] ^ TABLES[ZEROS][b7];
@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     /// Computes the CRC bit by bit, from its definition.
-    fn bitwise(bytes: &[u8]) -> u64 {
+    fn bitwise_crc(bytes: &[u8]) -> u64 {
         bytes.iter().fold(0, |sum, byte| {
             (0..8).fold(sum ^ (u64::from(*byte) << 56), |sum: u64, _| {
                 if sum >> 63 == 1 { (sum << 1) ^ POLYNOMIAL } else { sum << 1 }
@@ -85,7 +85,7 @@ mod tests {
             for end in start..bytes.len() {
                 assert_eq!(
                     crc64(&bytes[start..end]),
-                    bitwise(&bytes[start..end]),
+                    bitwise_crc(&bytes[start..end]),
                     "{start}..{end}"
                 );
             }
@@ -104,7 +104,7 @@ mod tests {
             (u64::from(u32::MAX), 1 << 32),
         ] {
             let bytes = [first.to_be_bytes(), second.to_be_bytes()].concat();
-            assert_eq!(crc64_pair(first, second), bitwise(&bytes), "{first} {second}");
+            assert_eq!(crc64_pair(first, second), bitwise_crc(&bytes), "{first} {second}");
         }
     }
 }

@@ -62,7 +62,7 @@ impl FromStr for Endpoint {
     fn from_str(text: &str) -> Result<Self, ParseError> {
         let parts = Parts::split("endpoint", text)?;
         match *parts.rest {
-            [port] => Ok(Self::new(parts.host, parts.number(port)?)),
+            [port] => Ok(Self::new(parts.host, parts.parse_number(port)?)),
             _ => Err(parts.invalid("expected host:port")),
         }
     }
@@ -128,7 +128,7 @@ impl<'a> Parts<'a> {
     }
 
     /// Parses an optionally signed 32-bit decimal integer, as SOFAJRaft does.
-    pub(super) fn number(&self, part: &str) -> Result<i32, ParseError> {
+    pub(super) fn parse_number(&self, part: &str) -> Result<i32, ParseError> {
         part.parse().map_err(|_| self.invalid("port, idx and priority must be numbers"))
     }
 
@@ -185,10 +185,10 @@ mod tests {
 
     #[test]
     fn validates_port_range() {
-        let reachable = |text: &str| text.parse::<Endpoint>().unwrap().validate_port();
-        assert!(reachable("a:1").is_ok() && reachable("a:65535").is_ok());
+        let validate = |text: &str| text.parse::<Endpoint>().unwrap().validate_port();
+        assert!(validate("a:1").is_ok() && validate("a:65535").is_ok());
         for text in ["a:0", "a:65536", "a:-1"] {
-            let reason = reachable(text).unwrap_err().to_string();
+            let reason = validate(text).unwrap_err().to_string();
             assert_eq!(reason, format!("address {text:?}: port must be between 1 and 65535"));
         }
     }

@@ -103,8 +103,8 @@ impl LogEntry {
     /// Estimates the entry's memory use in bytes. The estimate is the same on every platform,
     /// because memory limits are enforced against it.
     pub fn estimated_bytes(&self) -> usize {
-        let ids = self.conf.as_ref().map_or(0, |conf| conf.iter().count());
-        ENTRY_BYTES + self.data.len() + PEER_BYTES * ids
+        let peer_count = self.conf.as_ref().map_or(0, |conf| conf.iter().count());
+        ENTRY_BYTES + self.data.len() + PEER_BYTES * peer_count
     }
 }
 
@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kinds_and_numbers() {
+    fn entry_types_round_trip_through_wire_values() {
         for number in 0..4 {
             assert_eq!(i32::from(EntryType::try_from(number).unwrap()), number);
         }

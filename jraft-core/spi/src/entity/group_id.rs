@@ -81,16 +81,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn length_has_a_limit() {
-        let longest = "a".repeat(GroupId::MAX_LEN);
-        assert_eq!(longest.parse::<GroupId>().unwrap().as_str(), longest);
-        let error = format!("{longest}a").parse::<GroupId>().unwrap_err();
+    fn rejects_name_above_length_limit() {
+        let longest_name = "a".repeat(GroupId::MAX_LEN);
+        assert_eq!(longest_name.parse::<GroupId>().unwrap().as_str(), longest_name);
+        let error = format!("{longest_name}a").parse::<GroupId>().unwrap_err();
         assert!(error.to_string().ends_with("longer than 30000 bytes"), "{error}");
         assert!(error.to_string().len() < 120, "{error}");
     }
 
     #[test]
-    fn node_text() {
+    fn node_id_displays_group_and_peer() {
         let node = NodeId::new("counter".parse().unwrap(), "a:1::5".parse().unwrap());
         assert_eq!(node.to_string(), "<counter/a:1::5>");
     }

@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn text() {
+    fn displays_log_id_and_padded_term() {
         assert_eq!(id(1, 2).to_string(), "LogId [index=1, term=2]");
         assert_eq!(format!("{:>3}", Term(7)), "  7");
     }

@@ -102,13 +102,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_kind_text_and_reason() {
+    fn message_includes_kind_text_and_reason() {
         let error = ParseError::new("peer id", "a\n", "no port");
         assert_eq!(error.to_string(), "peer id \"a\\n\": no port");
     }
 
     #[test]
-    fn shows_no_more_than_64_characters() {
+    fn truncates_input_to_64_characters() {
         let error = ParseError::new("peer id", &"ä".repeat(65), "too long");
         assert_eq!(error.text(), format!("{}…", "ä".repeat(64)));
         assert_eq!(ParseError::new("x", &"ä".repeat(64), "y").text(), "ä".repeat(64));

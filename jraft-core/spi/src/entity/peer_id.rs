@@ -123,8 +123,8 @@ impl FromStr for PeerId {
                 );
             }
         };
-        let endpoint = Endpoint::new(parts.host, parts.number(port)?);
-        Ok(Self::new(endpoint, parts.number(idx)?, parts.number(priority)?))
+        let endpoint = Endpoint::new(parts.host, parts.parse_number(port)?);
+        Ok(Self::new(endpoint, parts.parse_number(idx)?, parts.parse_number(priority)?))
     }
 }
 
@@ -174,15 +174,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_has_a_limit() {
-        let longest = format!("{}:1", "a".repeat(Endpoint::MAX_TEXT_LEN - 2));
-        assert_eq!(longest.parse::<PeerId>().unwrap().to_string(), longest);
-        let error = format!("a{longest}").parse::<PeerId>().unwrap_err();
+    fn rejects_string_above_length_limit() {
+        let longest_id = format!("{}:1", "a".repeat(Endpoint::MAX_TEXT_LEN - 2));
+        assert_eq!(longest_id.parse::<PeerId>().unwrap().to_string(), longest_id);
+        let error = format!("a{longest_id}").parse::<PeerId>().unwrap_err();
         assert!(error.to_string().ends_with("longer than 1024 bytes"), "{error}");
     }
 
     #[test]
-    fn formatted_id_fits_the_length_limit() {
+    fn formatted_id_fits_length_limit() {
         // An IPv6 scope may have leading zeros, which allows a valid string of any length.
         let text = |len: usize, rest: &str| {
             let zeros = "0".repeat(len - "[::1%1]".len() - rest.len());

@@ -170,7 +170,7 @@ impl VoteRejection {
 
     /// Returns the reason for a wire value, or `None` if this version does not know it.
     pub fn from_number(number: u32) -> Option<Self> {
-        Self::ALL.into_iter().find(|refusal| *refusal as u32 == number)
+        Self::ALL.into_iter().find(|rejection| *rejection as u32 == number)
     }
 }
 
@@ -388,9 +388,9 @@ impl EntryBatch {
     /// the last of them, because the entries may stay in memory much longer.
     pub fn for_request(&self, shared: &mut SharedEncoding) -> Self {
         let encoded = shared.0.upgrade().unwrap_or_else(|| {
-            let fresh = Arc::default();
-            shared.0 = Arc::downgrade(&fresh);
-            fresh
+            let encoding = Arc::default();
+            shared.0 = Arc::downgrade(&encoding);
+            encoding
         });
         Self { entries: Arc::clone(&self.entries), encoded }
     }

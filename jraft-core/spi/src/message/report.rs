@@ -17,8 +17,8 @@ impl SupportedVersions {
     pub const MIN: Self = Self { protocol_version: 1, app_version: 1 };
 
     /// Creates the versions from wire values, where 0 means absent.
-    pub fn from_numbers(level: u32, app_version: u32) -> Self {
-        Self { protocol_version: level.max(1), app_version: app_version.max(1) }
+    pub fn from_numbers(protocol_version: u32, app_version: u32) -> Self {
+        Self { protocol_version: protocol_version.max(1), app_version: app_version.max(1) }
     }
 
     /// Returns the versions that both sides support: the minimum of each field.

@@ -52,51 +52,51 @@ const DATA_DIR: &str =
 const MAX_NAME_LEN: usize = 64;
 
 /// Returns the `(name, message)` pair for `name`.
-pub(super) fn look_up(
+pub(super) fn find_message(
     list: &[(&'static str, &'static str)],
     name: &str,
 ) -> Option<(&'static str, &'static str)> {
-    list.iter().find(|(listed, _)| *listed == name).copied()
+    list.iter().find(|(option, _)| *option == name).copied()
 }
 
 /// Converts a `camelCase` or `snake_case` name to `snake_case`. Returns `None` for mixed styles.
-pub(super) fn snake_case(written: &str) -> Option<String> {
-    if !is_camel_case(written) {
-        return Some(written.to_owned());
+pub(super) fn snake_case(input: &str) -> Option<String> {
+    if !is_camel_case(input) {
+        return Some(input.to_owned());
     }
-    let pure = !written.contains('_') && !written.starts_with(|c: char| c.is_ascii_uppercase());
-    pure.then(|| split_words(written))
+    let is_pure_camel_case = !input.contains('_') && !input.starts_with(|c: char| c.is_ascii_uppercase());
+    is_pure_camel_case.then(|| split_words(input))
 }
 
-/// Returns the entry of `names` that is closest to `written`, if any is close enough.
-pub(super) fn nearest(
-    written: &str,
+/// Returns the entry of `names` that is closest to `input`, if any is close enough.
+pub(super) fn nearest_name(
+    input: &str,
     names: impl IntoIterator<Item = &'static str>,
 ) -> Option<&'static str> {
-    if written.len() > MAX_NAME_LEN {
+    if input.len() > MAX_NAME_LEN {
         return None;
     }
-    let meant = split_words(written);
-    let tolerated = (meant.len() / 3).max(1);
+    let normalized_input = split_words(input);
+    let max_distance = (normalized_input.len() / 3).max(1);
     let (distance, name) = names
         .into_iter()
-        .map(|name| (strsim::osa_distance(&meant, name), name))
+        .map(|name| (strsim::osa_distance(&normalized_input, name), name))
         .min_by_key(|(distance, _)| *distance)?;
-    (distance <= tolerated).then_some(name)
+    (distance <= max_distance).then_some(name)
 }
 
-/// Converts `name` to the case style of `written`.
-pub(super) fn in_style_of(written: &str, name: &str) -> String {
-    if is_camel_case(written) { camel_case(name) } else { name.to_owned() }
+/// Converts `name` to the case style of `input`.
+pub(super) fn match_case_style(input: &str, name: &str) -> String {
+    if is_camel_case(input) { camel_case(name) } else { name.to_owned() }
 }
 
-fn is_camel_case(written: &str) -> bool {
-    written.contains(|c: char| c.is_ascii_uppercase())
+fn is_camel_case(input: &str) -> bool {
+    input.contains(|c: char| c.is_ascii_uppercase())
 }
 
-fn split_words(written: &str) -> String {
-    let mut name = String::with_capacity(written.len() + 8);
-    for c in written.chars() {
+fn split_words(input: &str) -> String {
+    let mut name = String::with_capacity(input.len() + 8);
+    for c in input.chars() {
         if c.is_ascii_uppercase() && !name.is_empty() && !name.ends_with('_') {
             name.push('_');
         }

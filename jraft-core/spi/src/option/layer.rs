@@ -33,7 +33,7 @@ enum Section {
     Rpc,
 }
 
-const A_TABLE: &str = "a table of options";
+const EXPECTED_TABLE: &str = "a table of options";
 
 impl NodeOptions {
     /// Overrides options from a file in a self-describing serde format, such as TOML or JSON, and
@@ -100,7 +100,7 @@ impl NodeOptions {
     /// Applies all options of `layer`. On error, some may already have been applied.
     fn apply(&mut self, section: Section, layer: Layer) -> Result<Vec<OptionWarning>, OptionError> {
         let Layer::Table(table) = layer else {
-            return Err(OptionError::Syntax { text: layer.into_text(), expected: A_TABLE.into() });
+            return Err(OptionError::Syntax { text: layer.into_text(), expected: EXPECTED_TABLE.into() });
         };
         let mut warnings = Vec::new();
         self.apply_table(section, table, &mut BTreeSet::new(), &mut warnings)?;
@@ -114,16 +114,16 @@ impl NodeOptions {
         seen: &mut BTreeSet<String>,
         warnings: &mut Vec<OptionWarning>,
     ) -> Result<(), OptionError> {
-        for (written, layer) in table {
-            match (layer, Section::named(&written)) {
-                (Layer::Table(table), Some(part)) if section == Section::Anywhere => {
-                    self.apply_table(part, table, seen, warnings)?;
+        for (key, layer) in table {
+            match (layer, Section::from_name(&key)) {
+                (Layer::Table(table), Some(subsection)) if section == Section::Anywhere => {
+                    self.apply_table(subsection, table, seen, warnings)?;
                 }
                 (layer, _) => {
-                    warnings.extend(self.assign_named(section, &written, &layer.into_text())?);
-                    let (_, bare) = split(section, &written);
-                    if !seen.insert(java::snake_case(bare).unwrap_or_default()) {
-                        return Err(OptionError::Duplicate { name: written });
+                    warnings.extend(self.assign_named(section, &key, &layer.into_text())?);
+                    let (_, unprefixed_key) = split_section(section, &key);
+                    if !seen.insert(java::snake_case(unprefixed_key).unwrap_or_default()) {
+                        return Err(OptionError::Duplicate { name: key });
                     }
                 }
             }
@@ -131,43 +131,43 @@ impl NodeOptions {
         Ok(())
     }
 
-    /// Sets one option. `written` may have a section prefix.
+    /// Sets one option. `key` may have a section prefix.
     fn assign_named(
         &mut self,
         section: Section,
-        written: &str,
+        key: &str,
         text: &str,
     ) -> Result<Option<OptionWarning>, OptionError> {
-        let (section, bare) = split(section, written);
-        let name = java::snake_case(bare).unwrap_or_default();
-        let assigned = match section {
+        let (section, unprefixed_key) = split_section(section, key);
+        let name = java::snake_case(unprefixed_key).unwrap_or_default();
+        let result = match section {
             Section::Anywhere => (self.assign(&name, text))
                 .or_else(|| self.raft.assign(&name, text))
                 .or_else(|| self.rpc.assign(&name, text)),
             Section::Raft => self.raft.assign(&name, text),
             Section::Rpc => self.rpc.assign(&name, text),
         };
-        if let Some(assigned) = assigned {
-            return assigned;
+        if let Some(result) = result {
+            return result;
         }
-        if let Some((name, reason)) = java::look_up(java::WITHOUT_EFFECT, &name) {
+        if let Some((name, reason)) = java::find_message(java::WITHOUT_EFFECT, &name) {
             return Ok(Some(OptionWarning::new(name, reason)));
         }
-        if let Some((name, reason)) = java::look_up(java::UNSUPPORTED, &name) {
+        if let Some((name, reason)) = java::find_message(java::UNSUPPORTED, &name) {
             return Err(OptionError::Unsupported { name: name.into(), reason: reason.into() });
         }
-        if section == Section::Anywhere && Section::named(bare).is_some() {
-            let name = written.to_owned();
+        if section == Section::Anywhere && Section::from_name(unprefixed_key).is_some() {
+            let name = key.to_owned();
             let value = text.to_owned();
-            return Err(OptionError::BadValue { name, value, expected: A_TABLE.into() });
+            return Err(OptionError::BadValue { name, value, expected: EXPECTED_TABLE.into() });
         }
-        Err(unknown(section, bare))
+        Err(unknown_option_error(section, unprefixed_key))
     }
 }
 
 impl Section {
-    fn named(written: &str) -> Option<Self> {
-        match written {
+    fn from_name(key: &str) -> Option<Self> {
+        match key {
             "raft" | "raft_options" | "raftOptions" => Some(Self::Raft),
             "rpc" | "rpc_options" | "rpcOptions" => Some(Self::Rpc),
             _ => None,
@@ -184,30 +184,30 @@ impl Section {
 }
 
 /// Splits an optional `section.` prefix from a name.
-fn split(section: Section, written: &str) -> (Section, &str) {
-    let dotted = written.split_once('.').filter(|_| section == Section::Anywhere);
-    match dotted.and_then(|(part, bare)| Some((Section::named(part)?, bare))) {
-        Some(found) => found,
-        None => (section, written),
+fn split_section(section: Section, key: &str) -> (Section, &str) {
+    let dotted = key.split_once('.').filter(|_| section == Section::Anywhere);
+    match dotted.and_then(|(subsection, unprefixed_key)| Some((Section::from_name(subsection)?, unprefixed_key))) {
+        Some(pair) => pair,
+        None => (section, key),
     }
 }
 
 /// Creates the error for an unknown name. Within a section, the name and the suggestion include
 /// their section prefix.
-fn unknown(section: Section, bare: &str) -> OptionError {
-    let of_java =
+fn unknown_option_error(section: Section, unprefixed_key: &str) -> OptionError {
+    let java_names =
         [java::WITHOUT_EFFECT, java::UNSUPPORTED].into_iter().flatten().map(|(name, _)| *name);
     let names = [&["raft", "rpc"], NodeOptions::NAMES, RaftOptions::NAMES, RpcOptions::NAMES];
-    let nearest = java::nearest(bare, names.into_iter().flatten().copied().chain(of_java));
-    let home = |name| match section {
+    let nearest = java::nearest_name(unprefixed_key, names.into_iter().flatten().copied().chain(java_names));
+    let section_for_name = |name| match section {
         Section::Raft | Section::Rpc if RaftOptions::NAMES.contains(&name) => Section::Raft,
         Section::Raft | Section::Rpc if RpcOptions::NAMES.contains(&name) => Section::Rpc,
         _ => Section::Anywhere,
     };
     OptionError::Unknown {
-        name: format!("{}{bare}", section.prefix()),
+        name: format!("{}{unprefixed_key}", section.prefix()),
         nearest: nearest
-            .map(|name| home(name).prefix().to_owned() + &java::in_style_of(bare, name)),
+            .map(|name| section_for_name(name).prefix().to_owned() + &java::match_case_style(unprefixed_key, name)),
     }
 }
 
@@ -218,7 +218,7 @@ impl Layer {
         match self {
             Self::Text(text) => text,
             Self::Table(_) => "a table".to_owned(),
-            Self::Other(what) => what.to_owned(),
+            Self::Other(description) => description.to_owned(),
         }
     }
 }
@@ -235,7 +235,7 @@ impl<'de> Visitor<'de> for LayerVisitor {
     type Value = Layer;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(A_TABLE)
+        f.write_str(EXPECTED_TABLE)
     }
 
     fn visit_bool<E: Error>(self, value: bool) -> Result<Layer, E> {

@@ -131,8 +131,8 @@ impl NodeOptions {
     }
 
     fn list_risks(&self, warnings: &mut Vec<OptionWarning>) {
-        let mut warn = |name, risky: bool, reason: &str| {
-            if risky {
+        let mut warn = |name, is_risky: bool, reason: &str| {
+            if is_risky {
                 warnings.push(OptionWarning::new(name, reason));
             }
         };

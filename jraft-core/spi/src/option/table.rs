@@ -45,7 +45,7 @@ impl<L> Rule<L> {
         L: Limit<T>,
     {
         let Some(value) = T::parse(text) else {
-            return Err(self.bad(text));
+            return Err(self.bad_value_error(text));
         };
         self.check(&value)?;
         Ok(value)
@@ -55,15 +55,15 @@ impl<L> Rule<L> {
     where
         L: Limit<T>,
     {
-        if self.limit.allows(value) { Ok(()) } else { Err(self.bad(&value.to_string())) }
+        if self.limit.allows(value) { Ok(()) } else { Err(self.bad_value_error(&value.to_string())) }
     }
 
-    pub(super) fn without_effect(&self) -> Option<OptionWarning> {
+    pub(super) fn no_effect_warning(&self) -> Option<OptionWarning> {
         let reason = || format!("has no effect: {}", self.no_effect);
         (!self.no_effect.is_empty()).then(|| OptionWarning::new(self.name, reason()))
     }
 
-    fn bad<T: OptionValue>(&self, value: &str) -> OptionError
+    fn bad_value_error<T: OptionValue>(&self, value: &str) -> OptionError
     where
         L: Limit<T>,
     {
@@ -137,7 +137,7 @@ macro_rules! options {
                         let rule = options!(@rule $name, $limit, [$($because)?], [$($no_effect)?]);
                         Some(rule.parse::<$type>(text).map(|value| {
                             self.$name = value;
-                            rule.without_effect()
+                            rule.no_effect_warning()
                         }))
                     })+
                     _ => None,
@@ -163,7 +163,7 @@ macro_rules! options {
                 let default = Self::default();
                 $(if self.$name != default.$name {
                     let rule = options!(@rule $name, $limit, [$($because)?], [$($no_effect)?]);
-                    warnings.extend(rule.without_effect());
+                    warnings.extend(rule.no_effect_warning());
                 })+
             }
         }

@@ -95,13 +95,13 @@ pub trait SnapshotStorage: Send + 'static {
 
     /// Deletes obsolete snapshots, except those that are still being read.
     ///
-    /// Large files are deleted incrementally. `removed` is called with the bytes freed by each
+    /// Large files are deleted incrementally. `on_freed` is called with the bytes freed by each
     /// step, and may block to leave disk bandwidth for the log. If it fails, pruning stops.
     ///
     /// # Errors
     ///
-    /// Returns [`StorageError::Io`] if a deletion or `removed` fails.
-    fn prune(&mut self, removed: &dyn Fn(usize) -> io::Result<()>) -> Result<(), StorageError>;
+    /// Returns [`StorageError::Io`] if a deletion or `on_freed` fails.
+    fn prune(&mut self, on_freed: &dyn Fn(usize) -> io::Result<()>) -> Result<(), StorageError>;
 }
 
 /// The result of [`SnapshotStorage::open`].
@@ -158,14 +158,14 @@ pub trait SnapshotFiles: Send + Sync + 'static {
     /// Returns the snapshot's table.
     fn table(&self) -> &SnapshotTable;
 
-    /// Reads from the file `name` at offset `at`, and returns the number of bytes read. It is less
-    /// than `into.len()` only at the end of the file.
+    /// Reads from the file `name` at `offset`, and returns the number of bytes read. It is less
+    /// than `buf.len()` only at the end of the file.
     ///
     /// # Errors
     ///
     /// Returns [`io::ErrorKind::NotFound`] if the table does not list `name`, or any other I/O
     /// error.
-    fn read_at(&self, name: &str, at: u64, into: &mut [u8]) -> io::Result<usize>;
+    fn read_at(&self, name: &str, offset: u64, buf: &mut [u8]) -> io::Result<usize>;
 
     /// Reads the entire file `name`, passing each chunk to `consume`.
     ///
@@ -177,15 +177,15 @@ pub trait SnapshotFiles: Send + Sync + 'static {
         name: &str,
         consume: &mut dyn FnMut(&[u8]) -> io::Result<()>,
     ) -> io::Result<()> {
-        let mut at = 0;
+        let mut offset = 0;
         let mut buffer = vec![0; 128 << 10];
         loop {
-            let read = self.read_at(name, at, &mut buffer)?;
-            if read == 0 {
+            let len = self.read_at(name, offset, &mut buffer)?;
+            if len == 0 {
                 return Ok(());
             }
-            consume(&buffer[..read])?;
-            at += read as u64;
+            consume(&buffer[..len])?;
+            offset += len as u64;
         }
     }
 

@@ -23,19 +23,19 @@ pub const MAX_NAME_BYTES: usize = 1024;
 ///   snapshot directory, or is also a directory of another file.
 /// - [`InvalidSnapshot::TooManyFiles`] if there are more than [`MAX_FILES`].
 pub fn check_names<'a>(names: impl Iterator<Item = &'a str>) -> Result<(), InvalidSnapshot> {
-    let mut known = BTreeSet::new();
+    let mut unique_names = BTreeSet::new();
     for name in names {
         check_name(name).map_err(|reason| invalid_name(name, reason))?;
-        if !known.insert(name) {
+        if !unique_names.insert(name) {
             return Err(invalid_name(name, "listed twice"));
         }
-        if known.len() > MAX_FILES {
+        if unique_names.len() > MAX_FILES {
             return Err(InvalidSnapshot::TooManyFiles(MAX_FILES));
         }
     }
-    for name in &known {
-        let parents = name.match_indices('/').map(|(at, _)| &name[..at]);
-        if let Some(file) = parents.into_iter().find(|dir| known.contains(dir)) {
+    for name in &unique_names {
+        let parents = name.match_indices('/').map(|(i, _)| &name[..i]);
+        if let Some(file) = parents.into_iter().find(|dir| unique_names.contains(dir)) {
             return Err(invalid_name(file, "is both a file and a directory"));
         }
     }
@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn usual_names_are_accepted() {
+    fn accepts_ordinary_file_names() {
         assert_eq!(
             check(&["data", "a/b/c", "a/b/d", "Größe-1.sst", "127.0.0.1:8081", "..a", "a..b", " "]),
             Ok(())
@@ -119,8 +119,8 @@ mod tests {
             check(&["a/b", "a"]).unwrap_err().contains("\"a\": is both a file and a directory")
         );
         assert!(check(&["a", "a-b", "a/b/c"]).is_err());
-        let many: Vec<String> = (0..=MAX_FILES).map(|i| i.to_string()).collect();
-        assert!(check_names(many.iter().map(String::as_str)).is_err());
-        assert!(check_names(many[1..].iter().map(String::as_str)).is_ok());
+        let names: Vec<String> = (0..=MAX_FILES).map(|i| i.to_string()).collect();
+        assert!(check_names(names.iter().map(String::as_str)).is_err());
+        assert!(check_names(names[1..].iter().map(String::as_str)).is_ok());
     }
 }

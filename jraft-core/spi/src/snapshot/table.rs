@@ -59,7 +59,7 @@ impl SnapshotTable {
         let last = table.meta.ok_or_else(|| malformed("missing snapshot meta"))?;
         let last = read_snapshot_meta(&last)?;
         let files: Vec<_> =
-            table.files.into_iter().map(SnapshotFile::read).collect::<Result<_, _>>()?;
+            table.files.into_iter().map(SnapshotFile::from_message).collect::<Result<_, _>>()?;
         check_names(files.iter().map(|file| file.name.as_str()))?;
         Ok(Self { last, files })
     }
@@ -91,10 +91,10 @@ impl SnapshotFile {
         pb::local_snapshot_pb_meta::File { name: Some(self.name.clone()), meta: Some(meta) }
     }
 
-    fn read(file: pb::local_snapshot_pb_meta::File) -> Result<Self, InvalidSnapshot> {
+    fn from_message(file: pb::local_snapshot_pb_meta::File) -> Result<Self, InvalidSnapshot> {
         let name = file.name.ok_or_else(|| malformed("a file has no name"))?;
         let meta = file.meta.unwrap_or_default();
-        let content = match meta.size.zip(meta.crc32) {
+        let size_and_crc = match meta.size.zip(meta.crc32) {
             Some((size, crc)) => {
                 let size = u64::try_from(size)
                     .map_err(|_| malformed(format!("file {name:?} has negative size {size}")))?;
@@ -104,7 +104,7 @@ impl SnapshotFile {
         };
         let sha256 = meta.sha256;
         let checksum = meta.checksum;
-        Ok(Self { name, size_and_crc: content, sha256, checksum, user_meta: meta.user_meta })
+        Ok(Self { name, size_and_crc, sha256, checksum, user_meta: meta.user_meta })
     }
 }
 
@@ -116,25 +116,25 @@ fn malformed(reason: impl std::fmt::Display) -> InvalidSnapshot {
 /// hundred in memory.
 fn check_size(mut rest: &[u8]) -> Result<(), InvalidSnapshot> {
     let varint = |rest: &mut &[u8]| prost::decode_length_delimiter(rest).map_err(malformed);
-    let mut files = 0;
-    let mut meta = 0;
+    let mut file_count = 0;
+    let mut meta_bytes = 0;
     while !rest.is_empty() {
         let key = varint(&mut rest)?;
         let len = varint(&mut rest)?;
         match key {
-            META_KEY => meta += len.min(rest.len()),
-            FILE_KEY => files += 1,
+            META_KEY => meta_bytes += len.min(rest.len()),
+            FILE_KEY => file_count += 1,
             _ if key % 8 == VARINT => continue,
             _ => {}
         }
         rest = rest.get(len..).ok_or_else(|| malformed("a field is truncated"))?;
     }
-    if files > MAX_FILES {
+    if file_count > MAX_FILES {
         return Err(InvalidSnapshot::TooManyFiles(MAX_FILES));
     }
-    if meta > MAX_META_BYTES {
+    if meta_bytes > MAX_META_BYTES {
         Err(InvalidSnapshot::Meta(format!(
-            "meta of {meta} bytes exceeds the limit of {MAX_META_BYTES}"
+            "meta of {meta_bytes} bytes exceeds the limit of {MAX_META_BYTES}"
         )))
     } else {
         Ok(())
@@ -244,7 +244,7 @@ impl FileChecksum {
         loop {
             match file.read(&mut buffer) {
                 Ok(0) => return Ok(sum.size_and_crc()),
-                Ok(read) => sum.update(&buffer[..read]),
+                Ok(len) => sum.update(&buffer[..len]),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
             }
@@ -300,21 +300,21 @@ mod tests {
 
     #[test]
     fn rejects_invalid_table() {
-        let rejected = |change: &dyn Fn(&mut pb::LocalSnapshotPbMeta)| {
+        let assert_rejected = |change: &dyn Fn(&mut pb::LocalSnapshotPbMeta)| {
             let mut message = pb::LocalSnapshotPbMeta::decode(&*table().encode()).unwrap();
             change(&mut message);
             SnapshotTable::decode(&message.encode_to_vec()).expect_err("the table is invalid")
         };
-        rejected(&|table| table.meta = None);
-        rejected(&|table| table.meta.as_mut().unwrap().last_included_index = Some(0));
-        rejected(&|table| table.meta.as_mut().unwrap().last_included_index = Some(i64::MAX));
-        rejected(&|table| table.meta.as_mut().unwrap().last_included_term = Some(-1));
-        rejected(&|table| table.meta.as_mut().unwrap().peers.clear());
-        rejected(&|table| table.meta.as_mut().unwrap().peers[0] = "no peer".into());
-        rejected(&|table| table.meta.as_mut().unwrap().learners = vec!["a:1".into(); 5000]);
-        rejected(&|table| table.files[0].name = Some("../data".into()));
-        rejected(&|table| table.files.push(table.files[0].clone()));
-        rejected(&|table| {
+        assert_rejected(&|table| table.meta = None);
+        assert_rejected(&|table| table.meta.as_mut().unwrap().last_included_index = Some(0));
+        assert_rejected(&|table| table.meta.as_mut().unwrap().last_included_index = Some(i64::MAX));
+        assert_rejected(&|table| table.meta.as_mut().unwrap().last_included_term = Some(-1));
+        assert_rejected(&|table| table.meta.as_mut().unwrap().peers.clear());
+        assert_rejected(&|table| table.meta.as_mut().unwrap().peers[0] = "no peer".into());
+        assert_rejected(&|table| table.meta.as_mut().unwrap().learners = vec!["a:1".into(); 5000]);
+        assert_rejected(&|table| table.files[0].name = Some("../data".into()));
+        assert_rejected(&|table| table.files.push(table.files[0].clone()));
+        assert_rejected(&|table| {
             let meta = table.files[0].meta.as_mut().unwrap();
             (meta.size, meta.crc32) = (Some(-1), Some(0));
         });
@@ -323,16 +323,16 @@ mod tests {
 
     #[test]
     fn rejects_oversized_table_before_decoding() {
-        let rejected = |bytes: &[u8]| SnapshotTable::decode(bytes).unwrap_err().to_string();
+        let decode_error = |bytes: &[u8]| SnapshotTable::decode(bytes).unwrap_err().to_string();
         let files = [0x12, 0].repeat(MAX_FILES + 1);
-        assert_eq!(rejected(&files), "more than 65536 files");
-        assert_eq!(rejected(&files[2..]), "missing snapshot meta");
+        assert_eq!(decode_error(&files), "more than 65536 files");
+        assert_eq!(decode_error(&files[2..]), "missing snapshot meta");
         let meta = [&[0x0a, 0xff, 0x7f][..], &[0x1a, 0].repeat(0x3fff / 2), &[0]].concat();
-        assert!(rejected(&meta.repeat(65)).ends_with("exceeds the limit of 1048576"));
-        assert_eq!(rejected(&[0x0a, 5, 0]), "a field is truncated");
-        let mut longer = table().encode();
-        longer.extend([0x18, 0x96, 0x01, 0x22, 1, 0]);
-        assert_eq!(SnapshotTable::decode(&longer), Ok(table()), "unknown fields are ignored");
+        assert!(decode_error(&meta.repeat(65)).ends_with("exceeds the limit of 1048576"));
+        assert_eq!(decode_error(&[0x0a, 5, 0]), "a field is truncated");
+        let mut extended_table = table().encode();
+        extended_table.extend([0x18, 0x96, 0x01, 0x22, 1, 0]);
+        assert_eq!(SnapshotTable::decode(&extended_table), Ok(table()), "unknown fields are ignored");
     }
 
     #[test]

@@ -101,8 +101,8 @@ impl RaftMeta {
             incarnation: Some(self.incarnation).filter(|incarnation| *incarnation != 0),
             forced_conf: self.forced_conf.as_ref().map(|forced| forced.members.to_string()),
             forced_conf_term: self.forced_conf.as_ref().map(|forced| forced.up_to_term.0),
-            diverged_leader: self.divergence.as_ref().map(|found| found.leader.to_string()),
-            diverged_index: self.divergence.as_ref().map(|found| found.index.0),
+            diverged_leader: self.divergence.as_ref().map(|divergence| divergence.leader.to_string()),
+            diverged_index: self.divergence.as_ref().map(|divergence| divergence.index.0),
             ..Default::default()
         };
         let mut bytes = message.encode_to_vec();

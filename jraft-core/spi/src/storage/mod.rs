@@ -136,9 +136,9 @@ impl From<DecodeEntryError> for StorageError {
 /// }
 /// ```
 #[must_use = "dropping a Durable without completing it is a storage error"]
-pub struct Durable(Option<Finish>);
+pub struct Durable(Option<Callback>);
 
-type Finish = Box<dyn FnOnce(Result<(), StorageError>) + Send>;
+type Callback = Box<dyn FnOnce(Result<(), StorageError>) + Send>;
 
 impl Durable {
     /// Creates a callback that passes the result to `done`.
@@ -377,8 +377,8 @@ impl Recovered {
         if self.first == end.index.next() {
             return true;
         }
-        let after = self.terms.partition_point(|&(start, _)| start <= end.index);
-        let term = after.checked_sub(1).map(|newest| self.terms[newest].1);
+        let term_count = self.terms.partition_point(|&(start, _)| start <= end.index);
+        let term = term_count.checked_sub(1).map(|i| self.terms[i].1);
         (self.first..=self.last).contains(&end.index) && term == Some(end.term)
     }
 
@@ -391,7 +391,7 @@ impl Recovered {
             self.first = index;
         }
         self.last = index;
-        if self.terms.last().is_none_or(|&(_, known)| known != term) {
+        if self.terms.last().is_none_or(|&(_, last_term)| last_term != term) {
             self.terms.push((index, term));
         }
         if entry.kind == EntryType::Configuration {
@@ -410,13 +410,13 @@ impl Recovered {
         first: LogIndex,
         last: LogIndex,
     ) -> Result<Self, StorageError> {
-        const STEP: ReadLimit = ReadLimit { entries: 1024, bytes: 1 << 20 };
-        let mut found = Self { first, last: first.prev(), ..Self::empty() };
+        const READ_LIMIT: ReadLimit = ReadLimit { entries: 1024, bytes: 1 << 20 };
+        let mut summary = Self { first, last: first.prev(), ..Self::empty() };
         let mut next = first;
         let mut entries = Vec::new();
         while next <= last {
             entries.clear();
-            reader.read(next, STEP, &mut entries)?;
+            reader.read(next, READ_LIMIT, &mut entries)?;
             if entries.is_empty() {
                 return Err(StorageError::Other(format!(
                     "entry {next} of {first}..={last} is missing"
@@ -424,16 +424,16 @@ impl Recovered {
             }
             for entry in &entries {
                 if entry.id.index != next {
-                    let found = entry.id.index;
+                    let actual = entry.id.index;
                     return Err(StorageError::Other(format!(
-                        "non-contiguous entries: expected index {next}, got {found}"
+                        "non-contiguous entries: expected index {next}, got {actual}"
                     )));
                 }
-                found.push(entry);
+                summary.push(entry);
                 next = next.next();
             }
         }
-        Ok(found)
+        Ok(summary)
     }
 }
 

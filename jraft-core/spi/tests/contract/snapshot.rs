@@ -16,14 +16,14 @@ pub(crate) type Start<'a> = &'a dyn Fn() -> Box<dyn SnapshotStorage>;
 /// The cases that every implementation must pass. Each starts with empty storage.
 pub(crate) const CASES: [fn(Start<'_>); 9] = [
     published_snapshot_becomes_newest,
-    a_draft_reads_what_it_wrote,
+    draft_reads_back_its_files,
     draft_rejects_invalid_names,
     only_sealed_drafts_are_published,
-    a_new_draft_replaces_an_older_one,
+    new_draft_replaces_older_draft,
     installed_flag_persists_until_finish_install,
-    an_older_snapshot_is_not_published,
+    older_snapshot_is_not_published,
     held_snapshot_is_not_pruned,
-    reads_only_files_in_the_table,
+    reads_only_files_listed_in_table,
 ];
 
 /// Returns the file names and contents of the test snapshot at `index`.
@@ -37,9 +37,9 @@ pub(crate) fn table(index: u64) -> SnapshotTable {
     let conf = "a:1,b:1,c:1".parse().unwrap();
     let last = ConfigurationEntry::new(id, conf, Configuration::default());
     let file = |(name, bytes): (&str, Vec<u8>)| {
-        let content = Some(FileChecksum::from_reader(&*bytes).unwrap());
-        let sha256 = sha256(|to| to.write_all(&bytes)).ok();
-        SnapshotFile { name: name.into(), size_and_crc: content, sha256, ..SnapshotFile::default() }
+        let size_and_crc = Some(FileChecksum::from_reader(&*bytes).unwrap());
+        let sha256 = sha256(|writer| writer.write_all(&bytes)).ok();
+        SnapshotFile { name: name.into(), size_and_crc, sha256, ..SnapshotFile::default() }
     };
     SnapshotTable { last, files: files(index).map(file).into() }
 }
@@ -69,77 +69,77 @@ pub(crate) fn save(
 }
 
 /// Asserts that `snapshot` is the complete test snapshot at `index`.
-pub(crate) fn assert_is(snapshot: &dyn SnapshotFiles, index: u64) {
+pub(crate) fn assert_snapshot(snapshot: &dyn SnapshotFiles, index: u64) {
     assert_eq!(*snapshot.table(), table(index));
     for (name, bytes) in files(index) {
-        let mut found = vec![0; bytes.len() + 1];
-        assert_eq!(snapshot.read_at(name, 0, &mut found).unwrap(), bytes.len());
-        assert_eq!(found[..bytes.len()], bytes);
+        let mut buf = vec![0; bytes.len() + 1];
+        assert_eq!(snapshot.read_at(name, 0, &mut buf).unwrap(), bytes.len());
+        assert_eq!(buf[..bytes.len()], bytes);
     }
 }
 
 /// Opens the storage and verifies its newest snapshot. Returns the snapshot's index (0 if there is
 /// none) and the `installed` flag.
-pub(crate) fn found(storage: &mut dyn SnapshotStorage) -> (u64, bool) {
-    let opened = storage.open().unwrap();
-    let index = opened.newest.map_or(0, |newest| {
+pub(crate) fn open_and_verify(storage: &mut dyn SnapshotStorage) -> (u64, bool) {
+    let result = storage.open().unwrap();
+    let index = result.newest.map_or(0, |newest| {
         let index = newest.table().last.id.index.0;
-        assert_is(&*newest, index);
+        assert_snapshot(&*newest, index);
         index
     });
-    (index, opened.installed)
+    (index, result.installed)
 }
 
 /// Creates and opens the storage.
-fn opened(start: Start<'_>) -> Box<dyn SnapshotStorage> {
-    let mut storage = start();
+fn open_storage(start: Start<'_>) -> Box<dyn SnapshotStorage> {
+    let mut storage = restart();
     storage.open().unwrap();
     storage
 }
 
 fn published_snapshot_becomes_newest(start: Start<'_>) {
-    assert_eq!(found(&mut *start()), (0, false));
+    assert_eq!(open_and_verify(&mut *restart()), (0, false));
     for index in [5, 20, 100] {
-        let mut storage = opened(start);
+        let mut storage = open_storage(restart);
         storage.prune(&|_| Ok(())).unwrap();
-        assert_is(&*save(&mut *storage, index, false).unwrap(), index);
-        assert_eq!(found(&mut *start()), (index, false));
+        assert_snapshot(&*save(&mut *storage, index, false).unwrap(), index);
+        assert_eq!(open_and_verify(&mut *restart()), (index, false));
     }
-    let mut storage = opened(start);
+    let mut storage = open_storage(restart);
     save(&mut *storage, 101, false).unwrap();
     save(&mut *storage, 102, false).unwrap();
     storage.prune(&|_| Ok(())).unwrap();
-    assert_eq!(found(&mut *start()), (102, false));
+    assert_eq!(open_and_verify(&mut *restart()), (102, false));
 }
 
-fn kind<T>(result: io::Result<T>) -> ErrorKind {
+fn error_kind<T>(result: io::Result<T>) -> ErrorKind {
     result.map(drop).unwrap_err().kind()
 }
 
-fn a_draft_reads_what_it_wrote(start: Start<'_>) {
-    let mut draft = opened(start).create().unwrap();
+fn draft_reads_back_its_files(rerestart: StorageFactory<'_>) {
+    let mut draft = open_storage(restart).create().unwrap();
     let mut file = draft.create("a/b").unwrap();
     file.write_all(b"one ").unwrap();
     file.write_all(b"two").unwrap();
     for _ in 0..2 {
         assert_eq!(io::read_to_string(draft.read("a/b").unwrap()).unwrap(), "one two");
     }
-    assert_eq!(kind(draft.read("a/c")), ErrorKind::NotFound);
+    assert_eq!(error_kind(draft.read("a/c")), ErrorKind::NotFound);
 }
 
-fn draft_rejects_invalid_names(start: Start<'_>) {
-    let mut draft = opened(start).create().unwrap();
+fn draft_rejects_invalid_names(rerestart: StorageFactory<'_>) {
+    let mut draft = open_storage(restart).create().unwrap();
     draft.create("a/b").unwrap();
-    assert_eq!(kind(draft.create("a/b")), ErrorKind::AlreadyExists);
+    assert_eq!(error_kind(draft.create("a/b")), ErrorKind::AlreadyExists);
     for name in ["../x", "/x", "", "a/../b", "a//b", TABLE_NAME] {
-        assert_eq!(kind(draft.create(name)), ErrorKind::InvalidInput, "{name}");
+        assert_eq!(error_kind(draft.create(name)), ErrorKind::InvalidInput, "{name}");
     }
     assert!(draft.create("a/b/c").is_err(), "a/b is a file");
     assert!(draft.create("a").is_err(), "a is a directory");
 }
 
-fn only_sealed_drafts_are_published(start: Start<'_>) {
-    let mut storage = opened(start);
+fn only_sealed_drafts_are_published(rerestart: StorageFactory<'_>) {
+    let mut storage = open_storage(restart);
     save(&mut *storage, 5, false).unwrap();
     let draft = storage.create().unwrap();
     assert!(storage.publish(draft, false).is_err());
@@ -147,66 +147,66 @@ fn only_sealed_drafts_are_published(start: Start<'_>) {
     draft.create("data").unwrap();
     assert!(draft.seal(&table(9)).is_err(), "files are missing");
     assert!(storage.publish(draft, false).is_err());
-    assert_eq!(found(&mut *start()), (5, false));
+    assert_eq!(open_and_verify(&mut *restart()), (5, false));
 }
 
-fn a_new_draft_replaces_an_older_one(start: Start<'_>) {
-    let mut storage = opened(start);
-    let older = draft(&mut *storage, 5).unwrap();
-    let mut newer = storage.create().unwrap();
-    assert_eq!(kind(newer.read("data")), ErrorKind::NotFound);
-    newer.create("data").unwrap().write_all(b"x").unwrap();
-    drop(older);
-    assert_eq!(io::read_to_string(newer.read("data").unwrap()).unwrap(), "x");
-    assert!(storage.publish(newer, false).is_err(), "only the older one was sealed");
-    assert_eq!(found(&mut *start()), (0, false));
+fn new_draft_replaces_older_draft(rerestart: StorageFactory<'_>) {
+    let mut storage = open_storage(restart);
+    let old_draft = draft(&mut *storage, 5).unwrap();
+    let mut new_draft = storage.create().unwrap();
+    assert_eq!(error_kind(new_draft.read("data")), ErrorKind::NotFound);
+    new_draft.create("data").unwrap().write_all(b"x").unwrap();
+    drop(old_draft);
+    assert_eq!(io::read_to_string(new_draft.read("data").unwrap()).unwrap(), "x");
+    assert!(storage.publish(new_draft, false).is_err(), "only the older one was sealed");
+    assert_eq!(open_and_verify(&mut *restart()), (0, false));
 }
 
-fn installed_flag_persists_until_finish_install(start: Start<'_>) {
-    let mut storage = opened(start);
+fn installed_flag_persists_until_finish_install(rerestart: StorageFactory<'_>) {
+    let mut storage = open_storage(restart);
     save(&mut *storage, 5, true).unwrap();
-    assert_eq!(found(&mut *start()), (5, true));
-    let mut storage = opened(start);
+    assert_eq!(open_and_verify(&mut *restart()), (5, true));
+    let mut storage = open_storage(restart);
     storage.finish_install().unwrap();
     storage.finish_install().unwrap();
-    assert_eq!(found(&mut *start()), (5, false));
-    let mut storage = opened(start);
+    assert_eq!(open_and_verify(&mut *restart()), (5, false));
+    let mut storage = open_storage(restart);
     save(&mut *storage, 6, true).unwrap();
     save(&mut *storage, 7, false).unwrap();
-    assert_eq!(found(&mut *start()), (7, false), "the newest snapshot was saved locally");
+    assert_eq!(open_and_verify(&mut *restart()), (7, false), "the newest snapshot was saved locally");
 }
 
-fn an_older_snapshot_is_not_published(start: Start<'_>) {
-    let mut storage = opened(start);
+fn older_snapshot_is_not_published(rerestart: StorageFactory<'_>) {
+    let mut storage = open_storage(restart);
     save(&mut *storage, 5, false).unwrap();
     for index in [4, 5] {
         let error = save(&mut *storage, index, true).map(drop).unwrap_err().to_string();
         assert!(error.contains(&format!("ends at entry {index}")), "{error}");
     }
-    assert_eq!(found(&mut *start()), (5, false));
+    assert_eq!(open_and_verify(&mut *restart()), (5, false));
 }
 
-fn held_snapshot_is_not_pruned(start: Start<'_>) {
-    let mut storage = opened(start);
-    let held = [5, 6, 7].map(|index| save(&mut *storage, index, false).unwrap());
+fn held_snapshot_is_not_pruned(rerestart: StorageFactory<'_>) {
+    let mut storage = open_storage(restart);
+    let snapshots = [5, 6, 7].map(|index| save(&mut *storage, index, false).unwrap());
     storage.prune(&|_| Ok(())).unwrap();
-    for (index, snapshot) in (5..).zip(held) {
-        assert_is(&*snapshot, index);
+    for (index, snapshot) in (5..).zip(snapshots) {
+        assert_snapshot(&*snapshot, index);
     }
     storage.prune(&|_| Ok(())).unwrap();
-    assert_eq!(found(&mut *start()), (7, false));
+    assert_eq!(open_and_verify(&mut *restart()), (7, false));
 }
 
-fn reads_only_files_in_the_table(start: Start<'_>) {
-    let snapshot = save(&mut *opened(start), 42, false).unwrap();
-    let mut into = [0; 10];
-    assert_eq!(snapshot.read_at("a/b/more", 1, &mut into).unwrap(), 1);
-    assert_eq!(into[..2], *b"2\0");
-    assert_eq!(snapshot.read_at("data", 2995, &mut into).unwrap(), 5);
-    for at in [3000, 1 << 40, u64::MAX] {
-        assert_eq!(snapshot.read_at("data", at, &mut into).unwrap(), 0);
+fn reads_only_files_listed_in_table(rerestart: StorageFactory<'_>) {
+    let snapshot = save(&mut *open_storage(restart), 42, false).unwrap();
+    let mut buf = [0; 10];
+    assert_eq!(snapshot.read_at("a/b/more", 1, &mut buf).unwrap(), 1);
+    assert_eq!(buf[..2], *b"2\0");
+    assert_eq!(snapshot.read_at("data", 2995, &mut buf).unwrap(), 5);
+    for offset in [3000, 1 << 40, u64::MAX] {
+        assert_eq!(snapshot.read_at("data", offset, &mut buf).unwrap(), 0);
     }
     for name in ["a", "missing", "../42", TABLE_NAME] {
-        assert_eq!(kind(snapshot.read_at(name, 0, &mut into)), ErrorKind::NotFound, "{name}");
+        assert_eq!(error_kind(snapshot.read_at(name, 0, &mut buf)), ErrorKind::NotFound, "{name}");
     }
 }

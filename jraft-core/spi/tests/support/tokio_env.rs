@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use jraft_spi::env::{BoxFuture, Clock, Env, MonoTime, Place, SeededRng, Spawner};
+use jraft_spi::env::{BoxFuture, Clock, Env, MonoTime, SpawnTarget, SeededRng, Spawner};
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
@@ -36,16 +36,16 @@ impl Clock for TokioClock {
         self.wall_at_start + self.elapsed()
     }
 
-    fn sleep_until(&self, at: MonoTime) -> BoxFuture<'static, ()> {
+    fn sleep_until(&self, deadline: MonoTime) -> BoxFuture<'static, ()> {
         let _context = self.runtime.enter();
-        Box::pin(tokio::time::sleep_until(self.start + at.since(ORIGIN)))
+        Box::pin(tokio::time::sleep_until(self.start + deadline.since(ORIGIN)))
     }
 }
 
 struct TokioSpawner(Handle);
 
 impl Spawner for TokioSpawner {
-    fn spawn(&self, _name: &'static str, _place: &Place, task: BoxFuture<'static, ()>) {
+    fn spawn(&self, _name: &'static str, _target: &SpawnTarget, task: BoxFuture<'static, ()>) {
         drop(self.0.spawn(task));
     }
 }

@@ -37,7 +37,7 @@ impl Group {
     /// Returns the incarnations in the latest configuration of node `i`.
     fn incarnations(&self, i: usize) -> Vec<u64> {
         let conf = self.state(i).conf();
-        conf.list_peers().iter().filter_map(|peer| conf.incarnation_of(peer)).collect()
+        conf.list_peers().iter().filter_map(|peer| conf.incarnation(peer)).collect()
     }
 }
 

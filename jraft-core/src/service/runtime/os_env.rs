@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use futures_util::FutureExt;
-use jraft_spi::env::{BoxFuture, Clock, Env, MonoTime, Place, SeededRng, Spawner};
+use jraft_spi::env::{BoxFuture, Clock, Env, MonoTime, SpawnTarget, SeededRng, Spawner};
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
@@ -127,11 +127,11 @@ struct OsSpawner {
 }
 
 impl Spawner for OsSpawner {
-    fn spawn(&self, name: &'static str, place: &Place, task: BoxFuture<'static, ()>) {
+    fn spawn(&self, name: &'static str, place: &SpawnTarget, task: BoxFuture<'static, ()>) {
         let task = log_panic(task, name, self.log.clone());
         match place {
-            Place::Loop => drop(self.handle.spawn(task)),
-            Place::Thread(thread_name) => {
+            SpawnTarget::Loop => drop(self.handle.spawn(task)),
+            SpawnTarget::Thread(thread_name) => {
                 if let Err(error) = start_thread(thread_name, task) {
                     slog::error!(self.log, "cannot spawn a worker thread"; "thread" => thread_name, "error" => %error);
                 }

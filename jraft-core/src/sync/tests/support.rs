@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::task::{Poll, Waker};
 use std::time::{Duration, SystemTime};
 
-use jraft_spi::env::{BoxFuture, Clock, Env, MonoTime, Place, SeededRng, Spawner};
+use jraft_spi::env::{BoxFuture, Clock, Env, MonoTime, SpawnTarget, SeededRng, Spawner};
 use shuttle::scheduler::{PctScheduler, RandomScheduler, Scheduler};
 use shuttle::{Config, Runner, future};
 
@@ -117,10 +117,10 @@ impl Clock for ManualClock {
 struct ThreadSpawner;
 
 impl Spawner for ThreadSpawner {
-    fn spawn(&self, _: &'static str, place: &Place, task: BoxFuture<'static, ()>) {
+    fn spawn(&self, _: &'static str, place: &SpawnTarget, task: BoxFuture<'static, ()>) {
         match place {
-            Place::Loop => drop(future::spawn(task)),
-            Place::Thread(_) => drop(thread::spawn(|| future::block_on(task))),
+            SpawnTarget::Loop => drop(future::spawn(task)),
+            SpawnTarget::Thread(_) => drop(thread::spawn(|| future::block_on(task))),
         }
     }
 }

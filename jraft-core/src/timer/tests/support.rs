@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::{Duration, SystemTime};
 
-use jraft_spi::env::{BoxFuture, Clock, Env, MonoTime, Place, SeededRng, Spawner};
+use jraft_spi::env::{BoxFuture, Clock, Env, MonoTime, SpawnTarget, SeededRng, Spawner};
 
 use crate::sync::Mutex;
 use crate::timer::Timer;
@@ -157,7 +157,7 @@ impl Wake for Ready {
 }
 
 impl Spawner for Tasks {
-    fn spawn(&self, _: &'static str, _: &Place, future: BoxFuture<'static, ()>) {
+    fn spawn(&self, _: &'static str, _: &SpawnTarget, future: BoxFuture<'static, ()>) {
         self.0.lock().push(Task { future, ready: Arc::new(Ready(AtomicBool::new(true))) });
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use jraft_spi::env::{Clock, Env, Place};
+use jraft_spi::env::{Clock, Env, SpawnTarget};
 use jraft_spi::storage::{
     Durable, LogEngine, LogStorage, OpenedLog, RaftMeta, RaftMetaStorage, StorageError,
 };
@@ -32,7 +32,7 @@ impl LogThread {
     /// Starts the log worker for `engine`: on a thread, or on the event loop if it never blocks.
     pub(crate) fn start(env: &Env, name: &str, engine: Box<dyn LogEngine>) -> Arc<Self> {
         let place =
-            if engine.may_block() { Place::Thread(format!("log {name}")) } else { Place::Loop };
+            if engine.may_block() { SpawnTarget::Thread(format!("log {name}")) } else { SpawnTarget::Loop };
         let handle = Arc::<Self>::default();
         handle.thread.start(
             env,
@@ -40,7 +40,7 @@ impl LogThread {
             &place,
             LogWorker::new(Arc::clone(&handle), engine, Arc::clone(&env.clock)),
         );
-        if place != Place::Loop {
+        if place != SpawnTarget::Loop {
             let check = Self::check_files_periodically(Arc::downgrade(&handle), env.clone());
             env.spawn_on_loop("file check", check);
         }

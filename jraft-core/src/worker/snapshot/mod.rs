@@ -12,7 +12,7 @@ use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-use jraft_spi::env::{Env, Place};
+use jraft_spi::env::{Env, SpawnTarget};
 use jraft_spi::rpc::RaftClientService;
 use jraft_spi::snapshot::{
     OpenedSnapshot, SnapshotDraft, SnapshotFiles, SnapshotStorage, SnapshotTable, SnapshotUri,
@@ -73,7 +73,7 @@ impl SnapshotThread {
         let handle = Arc::<Self>::default();
         let worker =
             SnapshotWorker { handle: Arc::clone(&handle), storage, draft: None, attached: None };
-        handle.thread.start(env, "snapshots", &Place::Thread(format!("snap {name}")), worker);
+        handle.thread.start(env, "snapshots", &SpawnTarget::Thread(format!("snap {name}")), worker);
         handle
     }
 

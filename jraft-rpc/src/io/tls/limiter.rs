@@ -139,7 +139,7 @@ mod tests {
 
     use futures_util::FutureExt;
     use futures_util::future::join_all;
-    use jraft_spi::env::{BoxFuture, Clock, Place, SeededRng, Spawner};
+    use jraft_spi::env::{BoxFuture, Clock, SpawnTarget, SeededRng, Spawner};
 
     use super::*;
 
@@ -166,7 +166,7 @@ mod tests {
     struct NoopSpawner;
 
     impl Spawner for NoopSpawner {
-        fn spawn(&self, _: &'static str, _: &Place, _: BoxFuture<'static, ()>) {}
+        fn spawn(&self, _: &'static str, _: &SpawnTarget, _: BoxFuture<'static, ()>) {}
     }
 
     fn limiter() -> (HandshakeLimiter, Arc<ManualClock>) {

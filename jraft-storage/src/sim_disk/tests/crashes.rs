@@ -9,8 +9,8 @@ use super::*;
 #[test]
 fn unsynced_writes_survive_kill_but_not_power_loss() {
     let disk = SimDisk::new(1);
-    let open = file(&disk, "f", b"one");
-    open.write_at(0, b"two").unwrap();
+    let handle = file(&disk, "f", b"one");
+    handle.write_at(0, b"two").unwrap();
     disk.create(&path("g")).unwrap();
     let disk = disk.crash(Crash::Kill);
     assert_eq!(disk.bytes(&path("f")), b"two");
@@ -23,50 +23,50 @@ fn unsynced_writes_survive_kill_but_not_power_loss() {
 #[test]
 fn torn_write_keeps_any_subset_of_sectors() {
     let disk = SimDisk::new(1);
-    let open = file(&disk, "f", &[1; 1000]);
+    let handle = file(&disk, "f", &[1; 1000]);
     // The write starts and ends inside a sector, and touches four sectors.
-    open.write_at(400, &[2; 1500]).unwrap();
-    let mut seen = BTreeSet::new();
+    handle.write_at(400, &[2; 1500]).unwrap();
+    let mut outcomes = BTreeSet::new();
     for seed in 0..600 {
-        let torn = disk.fork().crash(Crash::Tear(seed)).bytes(&path("f"));
-        let kept = [400, 512, 1024, 1536].map(|at| torn.get(at) == Some(&2));
+        let content = disk.fork().crash(Crash::Tear(seed)).bytes(&path("f"));
+        let survived = [400, 512, 1024, 1536].map(|offset| content.get(offset) == Some(&2));
         let ends = [400, 512, 1024, 1536, 1900];
-        for (piece, kept) in kept.into_iter().enumerate() {
-            let end = ends[piece + 1].min(torn.len());
-            let new = torn[ends[piece].min(end)..end].iter().filter(|&&byte| byte == 2).count();
+        for (i, survived) in survived.into_iter().enumerate() {
+            let end = ends[i + 1].min(content.len());
+            let new_bytes = content[ends[i].min(end)..end].iter().filter(|&&byte| byte == 2).count();
             assert_eq!(
-                new,
-                if kept { end - ends[piece] } else { 0 },
+                new_bytes,
+                if survived { end - ends[i] } else { 0 },
                 "a sector was partially written"
             );
         }
-        assert!(torn[..400].iter().all(|&byte| byte == 1) && torn.len() >= 1000);
-        seen.insert(kept);
+        assert!(content[..400].iter().all(|&byte| byte == 1) && content.len() >= 1000);
+        outcomes.insert(survived);
     }
-    assert_eq!(seen.len(), 16);
-    let again = |seed| disk.fork().crash(Crash::Tear(seed)).bytes(&path("f"));
-    assert!((0..20).all(|seed| again(seed) == again(seed)));
+    assert_eq!(outcomes.len(), 16);
+    let content_after_tear = |seed| disk.fork().crash(Crash::Tear(seed)).bytes(&path("f"));
+    assert!((0..20).all(|seed| content_after_tear(seed) == content_after_tear(seed)));
 }
 
 #[test]
 fn tear_keeps_any_subset_of_metadata_changes() {
     let disk = SimDisk::new(1);
-    let open = file(&disk, "f", &[1; 1000]);
+    let handle = file(&disk, "f", &[1; 1000]);
     file(&disk, "g", b"");
-    open.set_len(10).unwrap();
+    handle.set_len(10).unwrap();
     disk.rename(&path("g"), &path("h")).unwrap();
     disk.create_dir_all(Path::new("/d")).unwrap();
     disk.sync_dir(Path::new("/")).unwrap();
     disk.create_dir_all(&path("sub")).unwrap();
-    let mut seen = BTreeSet::new();
+    let mut outcomes = BTreeSet::new();
     for seed in 0..300 {
         let disk = disk.fork().crash(Crash::Tear(seed));
         let length = disk.bytes(&path("f")).len();
-        let (old, new) = (disk.exists(&path("g")).unwrap(), disk.exists(&path("h")).unwrap());
-        assert!(old != new && (length == 10 || length == 1000));
-        seen.insert((length, new, disk.exists(&path("sub")).unwrap()));
+        let (has_old_name, has_new_name) = (disk.exists(&path("g")).unwrap(), disk.exists(&path("h")).unwrap());
+        assert!(has_old_name != has_new_name && (length == 10 || length == 1000));
+        outcomes.insert((length, has_new_name, disk.exists(&path("sub")).unwrap()));
     }
-    assert_eq!(seen.len(), 8);
+    assert_eq!(outcomes.len(), 8);
 }
 
 /// The old content must never appear under the new name, whichever directory entry changes are
@@ -75,16 +75,16 @@ fn tear_keeps_any_subset_of_metadata_changes() {
 fn recreated_file_is_distinct_from_old_file() {
     let disk = SimDisk::new(1);
     file(&disk, "tmp", b"leftover");
-    let open = disk.create(&path("tmp")).unwrap();
-    open.write_at(0, b"new").unwrap();
-    open.sync_data().unwrap();
+    let handle = disk.create(&path("tmp")).unwrap();
+    handle.write_at(0, b"new").unwrap();
+    handle.sync_data().unwrap();
     disk.rename(&path("tmp"), &path("x")).unwrap();
     for seed in 0..50 {
         let disk = disk.fork().crash(Crash::Tear(seed));
         for (name, _) in disk.files() {
-            let may_be: &[&[u8]] =
+            let allowed_contents: &[&[u8]] =
                 if name == path("x") { &[b"new"] } else { &[b"leftover", b"new"] };
-            assert!(may_be.contains(&&disk.bytes(&name)[..]), "{name:?}");
+            assert!(allowed_contents.contains(&&disk.bytes(&name)[..]), "{name:?}");
         }
     }
 }
@@ -95,10 +95,10 @@ fn file_has_one_name_after_lost_renames() {
     file(&disk, "a", b"one");
     disk.rename(&path("a"), &path("b")).unwrap();
     disk.rename(&path("b"), &path("c")).unwrap();
-    let torn = (0..50).map(|seed| disk.fork().crash(Crash::Tear(seed)).files());
-    let seen: BTreeSet<_> = torn.collect();
-    let one = |name| vec![(path(name), 3)];
-    assert_eq!(seen, BTreeSet::from([one("a"), one("b"), one("c")]));
+    let file_lists = (0..50).map(|seed| disk.fork().crash(Crash::Tear(seed)).files());
+    let outcomes: BTreeSet<_> = file_lists.collect();
+    let only_file = |name| vec![(path(name), 3)];
+    assert_eq!(outcomes, BTreeSet::from([only_file("a"), only_file("b"), only_file("c")]));
 }
 
 #[test]
@@ -116,37 +116,37 @@ fn losing_directory_loses_its_contents() {
 
 #[test]
 fn rejects_and_counts_operations_of_dead_process() {
-    let dead = SimDisk::new(1);
-    let open = file(&dead, "f", b"one");
-    let unique = dead.unique_id();
-    let disk = dead.crash(Crash::Kill);
-    let (before, content) = (disk.last_op(), disk.bytes(&path("f")));
+    let dead_disk = SimDisk::new(1);
+    let handle = file(&dead_disk, "f", b"one");
+    let id = dead_disk.unique_id();
+    let disk = dead_disk.crash(Crash::Kill);
+    let (last_op, content) = (disk.last_op(), disk.bytes(&path("f")));
     let changes = [
-        dead.create(&path("g")).err(),
-        dead.rename(&path("f"), &path("g")).err(),
-        dead.remove(&path("f")).err(),
-        dead.create_dir_all(&path("sub")).err(),
-        dead.sync_dir(&path("")).err(),
-        open.write_at(0, b"two").err(),
-        open.set_len(0).err(),
-        open.sync_data().err(),
+        dead_disk.create(&path("g")).err(),
+        dead_disk.rename(&path("f"), &path("g")).err(),
+        dead_disk.remove(&path("f")).err(),
+        dead_disk.create_dir_all(&path("sub")).err(),
+        dead_disk.sync_dir(&path("")).err(),
+        handle.write_at(0, b"two").err(),
+        handle.set_len(0).err(),
+        handle.sync_data().err(),
     ];
-    let rejected = |error: &Option<io::Error>| error.as_ref().unwrap().to_string().contains("dead");
-    assert!(changes.iter().all(rejected));
+    let is_rejected = |error: &Option<io::Error>| error.as_ref().unwrap().to_string().contains("dead");
+    assert!(changes.iter().all(is_rejected));
     let dead_process_ops = disk.dead_process_ops();
     assert_eq!(dead_process_ops, changes.len() as u64);
     let reads = [
-        dead.open(&path("f")).err(),
-        dead.list(&path("")).err(),
-        dead.exists(&path("f")).err(),
-        open.size().err(),
-        open.read_at(0, &mut [0; 3]).err(),
+        dead_disk.open(&path("f")).err(),
+        dead_disk.list(&path("")).err(),
+        dead_disk.exists(&path("f")).err(),
+        handle.size().err(),
+        handle.read_at(0, &mut [0; 3]).err(),
     ];
-    assert!(reads.iter().all(rejected));
-    assert!(dead.lock(&path("LOCK")).err().unwrap().to_string().contains("dead"));
-    assert_eq!(dead.unique_id(), unique, "a dead process must not advance the generator");
-    drop(open);
-    assert_eq!((disk.dead_process_ops(), disk.last_op()), (dead_process_ops, before));
+    assert!(reads.iter().all(is_rejected));
+    assert!(dead_disk.lock(&path("LOCK")).err().unwrap().to_string().contains("dead"));
+    assert_eq!(dead_disk.unique_id(), id, "a dead process must not advance the generator");
+    drop(handle);
+    assert_eq!((disk.dead_process_ops(), disk.last_op()), (dead_process_ops, last_op));
     assert_eq!(disk.bytes(&path("f")), content);
 }
 

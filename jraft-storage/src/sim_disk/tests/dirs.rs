@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::*;
 
 /// Returns a disk with a durable directory that contains two files.
-fn with_dir(name: &str) -> SimDisk {
+fn disk_with_dir(name: &str) -> SimDisk {
     let disk = SimDisk::new(1);
     disk.create_dir_all(&path(name)).unwrap();
     for file_name in ["f", "g"] {
@@ -17,20 +17,20 @@ fn with_dir(name: &str) -> SimDisk {
 }
 
 /// Returns the distinct sets of files left by many random power losses.
-fn torn(disk: &SimDisk) -> BTreeSet<Vec<String>> {
-    let short = |(path, _): (PathBuf, u64)| path.to_str().unwrap()[3..].to_owned();
-    let after =
-        |seed| disk.fork().crash(Crash::Tear(seed)).files().into_iter().map(short).collect();
-    (0..300).map(after).collect()
+fn power_loss_outcomes(disk: &SimDisk) -> BTreeSet<Vec<String>> {
+    let relative_name = |(path, _): (PathBuf, u64)| path.to_str().unwrap()[3..].to_owned();
+    let files_after_tear =
+        |seed| disk.fork().crash(Crash::Tear(seed)).files().into_iter().map(relative_name).collect();
+    (0..300).map(files_after_tear).collect()
 }
 
-fn sets(all: &[&[&str]]) -> BTreeSet<Vec<String>> {
-    all.iter().map(|names| names.iter().map(ToString::to_string).collect()).collect()
+fn sets(lists: &[&[&str]]) -> BTreeSet<Vec<String>> {
+    lists.iter().map(|names| names.iter().map(ToString::to_string).collect()).collect()
 }
 
 #[test]
 fn directory_rename_is_atomic_under_power_loss() {
-    let disk = with_dir("a");
+    let disk = disk_with_dir("a");
     disk.rename(&path("a"), &path("b")).unwrap();
     assert_eq!(
         (disk.bytes(&path("b/f")), disk.exists(&path("a")).unwrap()),
@@ -38,13 +38,13 @@ fn directory_rename_is_atomic_under_power_loss() {
     );
     assert_eq!(floor(&disk), disk.last_op());
     assert_eq!(disk.unsynced_floor(&path("a")), disk.last_op());
-    assert_eq!(torn(&disk), sets(&[&["a/f", "a/g"], &["b/f", "b/g"]]));
+    assert_eq!(power_loss_outcomes(&disk), sets(&[&["a/f", "a/g"], &["b/f", "b/g"]]));
     // A file created after the rename follows the directory.
     disk.create(&path("b/h")).unwrap();
     disk.sync_dir(&path("b")).unwrap();
-    assert_eq!(torn(&disk), sets(&[&["a/f", "a/g", "a/h"], &["b/f", "b/g", "b/h"]]));
+    assert_eq!(power_loss_outcomes(&disk), sets(&[&["a/f", "a/g", "a/h"], &["b/f", "b/g", "b/h"]]));
     disk.sync_dir(Path::new("/d")).unwrap();
-    assert_eq!((torn(&disk), floor(&disk)), (sets(&[&["b/f", "b/g", "b/h"]]), u64::MAX));
+    assert_eq!((power_loss_outcomes(&disk), floor(&disk)), (sets(&[&["b/f", "b/g", "b/h"]]), u64::MAX));
 }
 
 #[test]
@@ -57,72 +57,72 @@ fn renames_unsynced_directory() {
     disk.sync_dir(&path("a/sub")).unwrap();
     disk.rename(&path("a"), &path("b")).unwrap();
     assert!(disk.is_dir(&path("b/sub")).unwrap());
-    assert_eq!(torn(&disk), sets(&[&["x"], &["a/sub/f", "x"], &["b/sub/f", "x"]]));
+    assert_eq!(power_loss_outcomes(&disk), sets(&[&["x"], &["a/sub/f", "x"], &["b/sub/f", "x"]]));
     disk.sync_dir(Path::new("/d")).unwrap();
-    assert_eq!(torn(&disk), sets(&[&["x"], &["b/sub/f", "x"]]), "the name of sub is not durable");
+    assert_eq!(power_loss_outcomes(&disk), sets(&[&["x"], &["b/sub/f", "x"]]), "the name of sub is not durable");
     disk.sync_dir(&path("b")).unwrap();
-    assert_eq!((torn(&disk), floor(&disk)), (sets(&[&["b/sub/f", "x"]]), u64::MAX));
+    assert_eq!((power_loss_outcomes(&disk), floor(&disk)), (sets(&[&["b/sub/f", "x"]]), u64::MAX));
 }
 
 #[test]
 fn removed_directory_may_reappear_until_parent_fsync() {
-    let disk = with_dir("a");
+    let disk = disk_with_dir("a");
     let error = disk.remove_dir(&path("a")).unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::DirectoryNotEmpty);
     disk.remove(&path("a/f")).unwrap();
-    let first = disk.last_op();
+    let first_op = disk.last_op();
     disk.remove(&path("a/g")).unwrap();
     disk.remove_dir(&path("a")).unwrap();
     assert!(!disk.exists(&path("a")).unwrap() && disk.list(Path::new("/d")).unwrap().is_empty());
-    assert_eq!((floor(&disk), disk.unsynced_floor(&path("a"))), (first, first));
-    assert_eq!(torn(&disk), sets(&[&[], &["a/f"], &["a/g"], &["a/f", "a/g"]]));
+    assert_eq!((floor(&disk), disk.unsynced_floor(&path("a"))), (first_op, first_op));
+    assert_eq!(power_loss_outcomes(&disk), sets(&[&[], &["a/f"], &["a/g"], &["a/f", "a/g"]]));
     // A new directory with the same name never contains files of the old one.
     disk.create_dir_all(&path("a")).unwrap();
     disk.create(&path("a/new")).unwrap();
     disk.sync_dir(&path("a")).unwrap();
-    let mixed = |names: &Vec<String>| names.contains(&"a/new".into()) && names.len() > 1;
-    assert!(!torn(&disk).iter().any(mixed), "{:?}", torn(&disk));
+    let is_mixed = |names: &Vec<String>| names.contains(&"a/new".into()) && names.len() > 1;
+    assert!(!power_loss_outcomes(&disk).iter().any(is_mixed), "{:?}", power_loss_outcomes(&disk));
     disk.sync_dir(Path::new("/d")).unwrap();
-    assert_eq!((torn(&disk), floor(&disk)), (sets(&[&["a/new"]]), u64::MAX));
+    assert_eq!((power_loss_outcomes(&disk), floor(&disk)), (sets(&[&["a/new"]]), u64::MAX));
     assert_eq!(disk.remove_dir(&path("b")).unwrap_err().kind(), io::ErrorKind::NotFound);
 }
 
 #[test]
 fn tree_removal_is_durable_after_parent_fsync() {
-    let disk = with_dir("a/sub");
+    let disk = disk_with_dir("a/sub");
     for name in ["a/sub/f", "a/sub/g"] {
         disk.remove(&path(name)).unwrap();
     }
     disk.remove_dir(&path("a/sub")).unwrap();
     disk.remove_dir(&path("a")).unwrap();
-    assert_eq!(torn(&disk).len(), 4);
+    assert_eq!(power_loss_outcomes(&disk).len(), 4);
     let disk = disk.crash(Crash::Kill);
     disk.sync_dir(Path::new("/d")).unwrap();
-    assert_eq!((torn(&disk), floor(&disk)), (sets(&[&[]]), u64::MAX));
+    assert_eq!((power_loss_outcomes(&disk), floor(&disk)), (sets(&[&[]]), u64::MAX));
 }
 
 #[test]
 fn reused_directory_name_does_not_mix_contents() {
-    let disk = with_dir("a");
+    let disk = disk_with_dir("a");
     disk.rename(&path("a"), &path("b")).unwrap();
     disk.create_dir_all(&path("a")).unwrap();
     disk.create(&path("a/new")).unwrap();
     disk.sync_dir(&path("a")).unwrap();
     disk.rename(&path("a"), &path("c")).unwrap();
-    let old = |dir: &str| vec![format!("{dir}/f"), format!("{dir}/g")];
+    let old_files = |dir: &str| vec![format!("{dir}/f"), format!("{dir}/g")];
     let with_new = |dir: &str, new: &str| {
-        let mut names = old(dir);
+        let mut names = old_files(dir);
         names.push(format!("{new}/new"));
         names.sort();
         names
     };
-    let expected = [old("a"), old("b"), with_new("b", "a"), with_new("b", "c"), with_new("a", "c")];
-    assert_eq!(torn(&disk), BTreeSet::from(expected));
+    let expected = [old_files("a"), old_files("b"), with_new("b", "a"), with_new("b", "c"), with_new("a", "c")];
+    assert_eq!(power_loss_outcomes(&disk), BTreeSet::from(expected));
 }
 
 #[test]
 fn directory_rename_rejects_existing_target_and_other_parent() {
-    let disk = with_dir("a");
+    let disk = disk_with_dir("a");
     disk.create_dir_all(&path("b")).unwrap();
     file(&disk, "f", b"");
     for (to, kind) in [

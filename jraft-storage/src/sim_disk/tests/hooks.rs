@@ -2,11 +2,11 @@
 
 use super::*;
 
-/// Installs a hook that returns `action` for the operations that match `which`.
-fn inject(disk: &SimDisk, which: fn(&Op, When) -> bool, action: HookAction) {
+/// Installs a hook that returns `action` for the operations that match `filter`.
+fn inject(disk: &SimDisk, filter: fn(&Op, HookPhase) -> bool, action: HookAction) {
     disk.set_hook(Some(Arc::new(
-        move |op, when| {
-            if which(op, when) { action } else { HookAction::Proceed }
+        move |op, phase| {
+            if filter(op, phase) { action } else { HookAction::Proceed }
         },
     )));
 }
@@ -17,8 +17,8 @@ fn hook_runs_before_and_after_each_operation() {
     disk.record();
     let calls = Arc::new(Mutex::new(Vec::new()));
     let (hook_calls, handle) = (Arc::clone(&calls), disk.clone());
-    disk.set_hook(Some(Arc::new(move |op, when| {
-        hook_calls.lock().push((op.clone(), when, handle.last_op()));
+    disk.set_hook(Some(Arc::new(move |op, phase| {
+        hook_calls.lock().push((op.clone(), phase, handle.last_op()));
         HookAction::Proceed
     })));
     file(&disk, "f", b"one").set_len(9).unwrap();
@@ -37,32 +37,32 @@ fn hook_runs_before_and_after_each_operation() {
     ];
     assert_eq!(disk.ops(), expected);
     let calls = calls.lock();
-    for (at, (number, op)) in (0..).step_by(2).zip((1..).zip(expected)) {
-        assert_eq!(calls[at], (op.clone(), When::Before, number - 1));
-        assert_eq!(calls[at + 1], (op, When::After, number));
+    for (i, (number, op)) in (0..).step_by(2).zip((1..).zip(expected)) {
+        assert_eq!(calls[i], (op.clone(), HookPhase::Before, number - 1));
+        assert_eq!(calls[i + 1], (op, HookPhase::After, number));
     }
     assert_eq!(calls.len(), 14);
 }
 
 #[test]
 fn hook_can_crash_during_fsync() {
-    for when in [When::Before, When::After] {
+    for phase in [HookPhase::Before, HookPhase::After] {
         let disk = SimDisk::new(1);
-        let open = file(&disk, "f", b"one");
-        open.write_at(0, b"two").unwrap();
+        let file_handle = file(&disk, "f", b"one");
+        file_handle.write_at(0, b"two").unwrap();
         let handle = disk.clone();
-        disk.set_hook(Some(Arc::new(move |op, now| {
-            if matches!(op, Op::Sync(_)) && now == when {
+        disk.set_hook(Some(Arc::new(move |op, current_phase| {
+            if matches!(op, Op::Sync(_)) && current_phase == phase {
                 handle.crash(Crash::Lose);
             }
             HookAction::Proceed
         })));
-        assert!(open.sync_data().unwrap_err().to_string().contains("dead"));
+        assert!(file_handle.sync_data().unwrap_err().to_string().contains("dead"));
         assert_eq!(disk.dead_process_ops(), 0, "the process was alive when the sync started");
-        open.write_at(0, b"six").unwrap_err();
+        file_handle.write_at(0, b"six").unwrap_err();
         assert_eq!(disk.dead_process_ops(), 1);
         disk.set_hook(None);
-        let expected = if when == When::Before { b"one" } else { b"two" };
+        let expected = if phase == HookPhase::Before { b"one" } else { b"two" };
         assert_eq!(disk.boot().bytes(&path("f")), expected);
         disk.boot().open(&path("f")).unwrap().sync_data().unwrap();
     }
@@ -70,17 +70,17 @@ fn hook_can_crash_during_fsync() {
 
 #[test]
 fn kill_action_takes_effect_immediately() {
-    for when in [When::Before, When::After] {
+    for phase in [HookPhase::Before, HookPhase::After] {
         let disk = SimDisk::new(1);
-        let open = file(&disk, "f", b"one");
-        let is_write = match when {
-            When::Before => |op: &Op, when| matches!(op, Op::Write(..)) && when == When::Before,
-            When::After => |op: &Op, when| matches!(op, Op::Write(..)) && when == When::After,
+        let file_handle = file(&disk, "f", b"one");
+        let is_write = match phase {
+            HookPhase::Before => |op: &Op, phase| matches!(op, Op::Write(..)) && phase == HookPhase::Before,
+            HookPhase::After => |op: &Op, phase| matches!(op, Op::Write(..)) && phase == HookPhase::After,
         };
         inject(&disk, is_write, HookAction::Kill);
-        assert!(open.write_at(0, b"two").unwrap_err().to_string().contains("dead"));
+        assert!(file_handle.write_at(0, b"two").unwrap_err().to_string().contains("dead"));
         assert!(disk.exists(&path("f")).is_err());
-        let expected = if when == When::Before { b"one" } else { b"two" };
+        let expected = if phase == HookPhase::Before { b"one" } else { b"two" };
         assert_eq!(disk.bytes(&path("f")), expected);
         assert_eq!(disk.crash(Crash::Lose).bytes(&path("f")), b"one");
     }
@@ -89,77 +89,77 @@ fn kill_action_takes_effect_immediately() {
 #[test]
 fn fail_action_applies_before_or_after_operation() {
     let disk = SimDisk::new(1);
-    let open = file(&disk, "f", b"one");
+    let file_handle = file(&disk, "f", b"one");
     inject(
         &disk,
-        |_, when| when == When::Before,
+        |_, phase| phase == HookPhase::Before,
         HookAction::Fail(io::ErrorKind::PermissionDenied),
     );
-    let before = disk.last_op();
-    let error = open.write_at(0, b"two").unwrap_err();
+    let last_op = disk.last_op();
+    let error = file_handle.write_at(0, b"two").unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::PermissionDenied);
-    assert_eq!((read(&*open), disk.last_op()), (b"one".to_vec(), before));
-    inject(&disk, |_, when| when == When::After, HookAction::Fail(io::ErrorKind::Other));
-    open.write_at(0, b"two").unwrap_err();
-    open.sync_data().unwrap_err();
-    assert_eq!((read(&*open), floor(&disk)), (b"two".to_vec(), u64::MAX));
+    assert_eq!((read(&*file_handle), disk.last_op()), (b"one".to_vec(), last_op));
+    inject(&disk, |_, phase| phase == HookPhase::After, HookAction::Fail(io::ErrorKind::Other));
+    file_handle.write_at(0, b"two").unwrap_err();
+    file_handle.sync_data().unwrap_err();
+    assert_eq!((read(&*file_handle), floor(&disk)), (b"two".to_vec(), u64::MAX));
     disk.set_hook(None);
-    open.write_at(0, b"six").unwrap();
+    file_handle.write_at(0, b"six").unwrap();
 }
 
 #[test]
 fn failed_fsync_drops_dirty_pages() {
     let disk = SimDisk::new(1);
-    let open = file(&disk, "f", b"one");
-    open.write_at(0, b"two").unwrap();
+    let file_handle = file(&disk, "f", b"one");
+    file_handle.write_at(0, b"two").unwrap();
     inject(
         &disk,
-        |_, when| when == When::Before,
+        |_, phase| phase == HookPhase::Before,
         HookAction::FailAndDropPages(io::ErrorKind::Other),
     );
-    open.set_len(1).unwrap_err();
-    open.sync_data().unwrap_err();
+    file_handle.set_len(1).unwrap_err();
+    file_handle.sync_data().unwrap_err();
     disk.set_hook(None);
-    open.sync_data().unwrap();
-    assert_eq!((read(&*open), durable(&disk, "f").unwrap()), (b"two".to_vec(), b"one".to_vec()));
+    file_handle.sync_data().unwrap();
+    assert_eq!((read(&*file_handle), durable(&disk, "f").unwrap()), (b"two".to_vec(), b"one".to_vec()));
 }
 
 #[test]
 fn full_disk_causes_short_write() {
     let disk = SimDisk::new(1);
-    let open = file(&disk, "f", b"one");
+    let file_handle = file(&disk, "f", b"one");
     file(&disk, "g", b"12345");
     disk.set_capacity(Some(10));
-    let error = open.write_at(1, b"abcdefgh").unwrap_err();
+    let error = file_handle.write_at(1, b"abcdefgh").unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::StorageFull);
-    assert_eq!(read(&*open), b"oabcd");
-    open.write_at(0, b"again").unwrap();
+    assert_eq!(read(&*file_handle), b"oabcd");
+    file_handle.write_at(0, b"again").unwrap();
     let number = disk.last_op();
-    assert_eq!(open.write_at(6, b"x").unwrap_err().kind(), io::ErrorKind::StorageFull);
-    assert_eq!(open.set_len(6).unwrap_err().kind(), io::ErrorKind::StorageFull);
-    assert_eq!((read(&*open), disk.last_op()), (b"again".to_vec(), number + 2));
+    assert_eq!(file_handle.write_at(6, b"x").unwrap_err().kind(), io::ErrorKind::StorageFull);
+    assert_eq!(file_handle.set_len(6).unwrap_err().kind(), io::ErrorKind::StorageFull);
+    assert_eq!((read(&*file_handle), disk.last_op()), (b"again".to_vec(), number + 2));
     disk.remove(&path("g")).unwrap();
-    open.set_len(6).unwrap_err();
+    file_handle.set_len(6).unwrap_err();
     disk.sync_dir(Path::new("/d")).unwrap();
-    open.set_len(10).unwrap();
-    open.set_len(11).unwrap_err();
+    file_handle.set_len(10).unwrap();
+    file_handle.set_len(11).unwrap_err();
     disk.set_capacity(None);
-    open.set_len(11).unwrap();
-    inject(&disk, |_, when| when == When::Before, HookAction::ShortWrite(2));
-    let error = open.write_at(0, b"XYZ").unwrap_err();
+    file_handle.set_len(11).unwrap();
+    inject(&disk, |_, phase| phase == HookPhase::Before, HookAction::ShortWrite(2));
+    let error = file_handle.write_at(0, b"XYZ").unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::StorageFull);
-    assert_eq!(read(&*open), b"XYain\0\0\0\0\0\0");
+    assert_eq!(read(&*file_handle), b"XYain\0\0\0\0\0\0");
 }
 
 #[test]
 fn fails_nth_matching_operation_and_all_later_ones() {
     let disk = SimDisk::new(1);
-    let open = file(&disk, "f", b"one");
+    let file_handle = file(&disk, "f", b"one");
     disk.fail(1, |op| matches!(op, Op::Sync(_)));
-    open.sync_data().unwrap();
-    open.write_at(0, b"two").unwrap();
-    open.sync_data().unwrap_err();
-    open.write_at(0, b"six").unwrap_err();
+    file_handle.sync_data().unwrap();
+    file_handle.write_at(0, b"two").unwrap();
+    file_handle.sync_data().unwrap_err();
+    file_handle.write_at(0, b"six").unwrap_err();
     let disk = disk.crash(Crash::Kill);
     disk.open(&path("f")).unwrap().sync_data().unwrap();
     assert_eq!(durable(&disk, "f").unwrap(), b"two");
@@ -168,14 +168,14 @@ fn fails_nth_matching_operation_and_all_later_ones() {
 #[test]
 fn injects_read_fault() {
     let disk = SimDisk::new(1);
-    let open = file(&disk, "f", b"one");
-    disk.set_read_fault(Some(Arc::new(|file, at, wanted| {
-        let hit = file.ends_with("f") && (at..at + wanted as u64).contains(&2);
-        hit.then_some(io::ErrorKind::InvalidData)
+    let file_handle = file(&disk, "f", b"one");
+    disk.set_read_fault(Some(Arc::new(|file, offset, len| {
+        let should_fail = file.ends_with("f") && (offset..offset + len as u64).contains(&2);
+        should_fail.then_some(io::ErrorKind::InvalidData)
     })));
     let mut bytes = [0; 2];
-    assert_eq!(open.read_at(0, &mut bytes).unwrap(), 2);
-    assert_eq!(open.read_at(1, &mut bytes).unwrap_err().kind(), io::ErrorKind::InvalidData);
+    assert_eq!(file_handle.read_at(0, &mut bytes).unwrap(), 2);
+    assert_eq!(file_handle.read_at(1, &mut bytes).unwrap_err().kind(), io::ErrorKind::InvalidData);
     disk.set_read_fault(None);
-    assert_eq!(open.read_at(1, &mut bytes).unwrap(), 2);
+    assert_eq!(file_handle.read_at(1, &mut bytes).unwrap(), 2);
 }

@@ -45,34 +45,34 @@ fn pages_behave_like_byte_vector() {
     for _ in 0..200 {
         let (mut pages, mut bytes) = (pages::Pages::default(), Vec::new());
         for _ in 0..30 {
-            let at = (random.next_u64() % 20_000) as usize;
-            let end = at + (random.next_u64() % 9_000) as usize;
+            let offset = (random.next_u64() % 20_000) as usize;
+            let end = offset + (random.next_u64() % 9_000) as usize;
             let copy = (pages.clone(), bytes.clone());
             match random.next_u64() % 4 {
                 0 => {
-                    pages.set_len(at as u64);
-                    bytes.resize(at, 0);
+                    pages.set_len(offset as u64);
+                    bytes.resize(offset, 0);
                 }
                 1 => {
-                    pages.zero(at as u64, end as u64);
+                    pages.zero(offset as u64, end as u64);
                     bytes.resize(bytes.len().max(end), 0);
-                    bytes[at..end].fill(0);
+                    bytes[offset..end].fill(0);
                 }
                 _ => {
-                    let new: Vec<u8> = (at..end).map(|byte| byte as u8 | 1).collect();
-                    pages.write(at as u64, &new);
+                    let new_bytes: Vec<u8> = (offset..end).map(|byte| byte as u8 | 1).collect();
+                    pages.write(offset as u64, &new_bytes);
                     bytes.resize(bytes.len().max(end), 0);
-                    bytes[at..end].copy_from_slice(&new);
+                    bytes[offset..end].copy_from_slice(&new_bytes);
                 }
             }
             assert_eq!(pages.to_vec(), bytes);
             assert_eq!(copy.0.to_vec(), copy.1, "a write changed a clone");
-            let mut some = vec![7; end - at];
-            let read = pages.read(at as u64, &mut some);
-            assert_eq!(some[..read], bytes[at.min(bytes.len())..end.min(bytes.len())]);
-            let part = |bytes: &[u8]| bytes[at.min(bytes.len())..end.min(bytes.len())].to_vec();
-            let equal_in = part(&bytes) == part(&copy.1);
-            assert_eq!(pages.equal_in(&copy.0, at as u64, end as u64), equal_in);
+            let mut buf = vec![7; end - offset];
+            let len = pages.read(offset as u64, &mut buf);
+            assert_eq!(buf[..len], bytes[offset.min(bytes.len())..end.min(bytes.len())]);
+            let part = |bytes: &[u8]| bytes[offset.min(bytes.len())..end.min(bytes.len())].to_vec();
+            let is_range_equal = part(&bytes) == part(&copy.1);
+            assert_eq!(pages.is_range_equal(&copy.0, offset as u64, end as u64), is_range_equal);
         }
     }
 }
@@ -89,33 +89,33 @@ fn unique_ids_depend_on_seed() {
 #[test]
 fn fork_is_independent() {
     let disk = SimDisk::new(1);
-    let open = file(&disk, "f", b"one");
+    let handle = file(&disk, "f", b"one");
     disk.set_hook(Some(Arc::new(|_, _| HookAction::Fail(io::ErrorKind::Other))));
     let copy = disk.fork();
     disk.set_hook(None);
-    let other = copy.open(&path("f")).unwrap();
-    other.write_at(0, b"two").unwrap();
-    assert_eq!((read(&*open), read(&*other)), (b"one".to_vec(), b"two".to_vec()));
+    let copy_handle = copy.open(&path("f")).unwrap();
+    copy_handle.write_at(0, b"two").unwrap();
+    assert_eq!((read(&*handle), read(&*copy_handle)), (b"one".to_vec(), b"two".to_vec()));
     assert_eq!((floor(&disk), floor(&copy)), (u64::MAX, disk.last_op() + 1));
     copy.crash(Crash::Lose);
-    assert!(other.size().is_err());
-    assert_eq!(read(&*open), b"one");
+    assert!(copy_handle.size().is_err());
+    assert_eq!(read(&*handle), b"one");
 }
 
 #[test]
 fn removed_file_exists_while_open_or_removal_unsynced() {
     let disk = SimDisk::new(1);
     let files = |disk: &SimDisk| disk.state.lock().image.files.len();
-    let open = file(&disk, "f", b"one");
+    let handle = file(&disk, "f", b"one");
     disk.remove(&path("f")).unwrap();
-    assert_eq!(read(&*open), b"one");
+    assert_eq!(read(&*handle), b"one");
     assert_eq!(durable(&disk, "f").unwrap(), b"one", "the removal is not durable");
     disk.sync_dir(Path::new("/d")).unwrap();
-    open.write_at(3, b" more").unwrap();
-    assert_eq!(read(&*open), b"one more");
+    handle.write_at(3, b" more").unwrap();
+    assert_eq!(read(&*handle), b"one more");
     assert_eq!(floor(&disk), u64::MAX, "a durably unlinked file has nothing to lose");
     assert_eq!(files(&disk), 1);
-    drop(open);
+    drop(handle);
     assert_eq!(files(&disk), 0);
     for _ in 0..20 {
         // The same sequence as a `raft_meta` save.

@@ -9,16 +9,16 @@ use super::*;
 fn unsynced_floor_tracks_writes_and_fsyncs() {
     let disk = SimDisk::new(1);
     assert_eq!((disk.last_op(), floor(&disk)), (0, u64::MAX));
-    let open = file(&disk, "f", b"one");
+    let handle = file(&disk, "f", b"one");
     assert_eq!((disk.last_op(), floor(&disk)), (4, u64::MAX));
-    open.write_at(0, b"two").unwrap();
-    open.set_len(9).unwrap();
+    handle.write_at(0, b"two").unwrap();
+    handle.set_len(9).unwrap();
     assert_eq!((disk.last_op(), floor(&disk)), (6, 5));
-    open.sync_data().unwrap();
+    handle.sync_data().unwrap();
     assert_eq!((disk.last_op(), floor(&disk)), (7, u64::MAX));
     disk.rename(&path("f"), &path("g")).unwrap();
-    open.write_at(0, b"three").unwrap();
-    open.sync_data().unwrap();
+    handle.write_at(0, b"three").unwrap();
+    handle.sync_data().unwrap();
     assert_eq!(floor(&disk), 8, "syncing a file does not persist its name");
     disk.sync_dir(Path::new("/d")).unwrap();
     assert_eq!(floor(&disk), u64::MAX);
@@ -31,9 +31,9 @@ fn unsynced_floor_tracks_writes_and_fsyncs() {
 #[test]
 fn name_is_durable_after_directory_fsync() {
     let disk = SimDisk::new(1);
-    let open = disk.create(&path("f")).unwrap();
-    open.write_at(0, b"one").unwrap();
-    open.sync_data().unwrap();
+    let handle = disk.create(&path("f")).unwrap();
+    handle.write_at(0, b"one").unwrap();
+    handle.sync_data().unwrap();
     assert_eq!((durable(&disk, "f"), floor(&disk)), (None, 1));
     disk.sync_dir(Path::new("/d")).unwrap();
     assert_eq!((durable(&disk, "f").unwrap(), floor(&disk)), (b"one".to_vec(), u64::MAX));
@@ -44,44 +44,44 @@ fn name_is_durable_after_directory_fsync() {
 #[test]
 fn unsynced_floor_covers_subdirectories() {
     let disk = SimDisk::new(1);
-    let at = |dir: &str| disk.unsynced_floor(Path::new(dir));
+    let floor_at = |dir: &str| disk.unsynced_floor(Path::new(dir));
     disk.create(Path::new("/d/b/f")).unwrap();
     disk.create(Path::new("/d-x/f")).unwrap();
     disk.create(Path::new("/d/a/f")).unwrap();
-    assert_eq!((at("/"), at("/d"), at("/d/a"), at("/d-x"), at("/e")), (1, 1, 3, 2, u64::MAX));
+    assert_eq!((floor_at("/"), floor_at("/d"), floor_at("/d/a"), floor_at("/d-x"), floor_at("/e")), (1, 1, 3, 2, u64::MAX));
     disk.sync_dir(Path::new("/d/b")).unwrap();
-    assert_eq!((at("/"), at("/d"), at("/d/b")), (2, 3, u64::MAX));
+    assert_eq!((floor_at("/"), floor_at("/d"), floor_at("/d/b")), (2, 3, u64::MAX));
     // A directory's entry is stored in its parent, and its contents depend on that entry.
     disk.create_dir_all(Path::new("/e/f")).unwrap();
-    assert_eq!((at("/e"), at("/e/f"), at("/e/f/g"), at("/d/b")), (5, 5, 5, u64::MAX));
+    assert_eq!((floor_at("/e"), floor_at("/e/f"), floor_at("/e/f/g"), floor_at("/d/b")), (5, 5, 5, u64::MAX));
     disk.sync_dir(Path::new("/e")).unwrap();
-    assert_eq!(at("/e/f"), 5, "the parent's entry is not durable yet");
+    assert_eq!(floor_at("/e/f"), 5, "the parent's entry is not durable yet");
     disk.sync_dir(Path::new("/")).unwrap();
-    assert_eq!(at("/e/f"), u64::MAX);
+    assert_eq!(floor_at("/e/f"), u64::MAX);
 }
 
 #[test]
 fn dropped_pages_stay_unsynced_until_rewritten() {
     let disk = SimDisk::new(1);
-    let open = file(&disk, "f", b"one");
-    open.write_at(0, b"two").unwrap();
-    let lost = disk.last_op();
+    let handle = file(&disk, "f", b"one");
+    handle.write_at(0, b"two").unwrap();
+    let lost_op = disk.last_op();
     disk.lose_next_sync();
-    assert!(open.sync_data().unwrap_err().to_string().contains("pages dropped"));
-    open.write_at(3, b"...").unwrap();
-    open.sync_data().unwrap();
-    assert_eq!((read(&*open), floor(&disk)), (b"two...".to_vec(), lost));
+    assert!(handle.sync_data().unwrap_err().to_string().contains("pages dropped"));
+    handle.write_at(3, b"...").unwrap();
+    handle.sync_data().unwrap();
+    assert_eq!((read(&*handle), floor(&disk)), (b"two...".to_vec(), lost_op));
     assert_eq!(durable(&disk, "f").unwrap(), b"one...");
     let disk = disk.crash(Crash::Kill);
-    assert_eq!(floor(&disk), lost, "the page cache outlives the process");
-    let open = disk.open(&path("f")).unwrap();
-    open.write_at(0, b"two").unwrap();
-    open.sync_data().unwrap();
+    assert_eq!(floor(&disk), lost_op, "the page cache outlives the process");
+    let handle = disk.open(&path("f")).unwrap();
+    handle.write_at(0, b"two").unwrap();
+    handle.sync_data().unwrap();
     assert_eq!((durable(&disk, "f").unwrap(), floor(&disk)), (b"two...".to_vec(), u64::MAX));
-    open.set_len(2).unwrap();
+    handle.set_len(2).unwrap();
     disk.lose_next_sync();
-    open.sync_data().unwrap_err();
-    open.sync_data().unwrap();
+    handle.sync_data().unwrap_err();
+    handle.sync_data().unwrap();
     assert_eq!(floor(&disk), disk.last_op() - 2);
     let disk = disk.crash(Crash::Lose);
     assert_eq!((disk.bytes(&path("f")), floor(&disk)), (b"two...".to_vec(), u64::MAX));
@@ -94,16 +94,16 @@ fn unsynced_floor_matches_naive_computation() {
         let mut random = Xoshiro256PlusPlus::seed_from_u64(seed);
         let mut disk = SimDisk::new(seed);
         for _ in 0..60 {
-            step(&mut disk, &mut random);
+            run_random_op(&mut disk, &mut random);
             for dir in ["/", "/d", "/d/a", "/d/b", "/d/c", "/e"] {
                 let dir = Path::new(dir);
                 assert_eq!(disk.unsynced_floor(dir), naive_floor(&disk, dir), "{seed}");
             }
             if disk.unsynced_floor(Path::new("/")) == u64::MAX {
-                let after = disk.fork().crash(Crash::Lose);
-                assert_eq!(after.files(), disk.files(), "{seed}");
+                let crashed_disk = disk.fork().crash(Crash::Lose);
+                assert_eq!(crashed_disk.files(), disk.files(), "{seed}");
                 for (path, _) in disk.files() {
-                    assert_eq!(after.bytes(&path), disk.bytes(&path), "{seed}");
+                    assert_eq!(crashed_disk.bytes(&path), disk.bytes(&path), "{seed}");
                 }
             }
         }
@@ -113,20 +113,20 @@ fn unsynced_floor_matches_naive_computation() {
 fn naive_floor(disk: &SimDisk, dir: &Path) -> u64 {
     let image = &disk.state.lock().image;
     let files = image.files.values().filter(|file| file.dir().starts_with(dir));
-    let files = files.filter_map(|file| file.floor());
+    let files = files.filter_map(|file| file.unsynced_floor());
     let names = image.changes.iter().filter(|(_, change)| change.dir().starts_with(dir));
-    let made = image.dir_changes.iter().filter(|change| change.touches(dir));
-    let numbers = names.map(|(number, _)| *number).chain(made.map(|change| change.number));
+    let dir_changes = image.dir_changes.iter().filter(|change| change.touches(dir));
+    let numbers = names.map(|(op_number, _)| *op_number).chain(dir_changes.map(|change| change.op_number));
     files.chain(numbers).min().unwrap_or(u64::MAX)
 }
 
 /// Runs a random operation.
-fn step(disk: &mut SimDisk, random: &mut Xoshiro256PlusPlus) {
+fn run_random_op(disk: &mut SimDisk, random: &mut Xoshiro256PlusPlus) {
     let dir = ["/d", "/d/a", "/d/b"][(random.next_u64() % 3) as usize];
     let name = |random: &mut Xoshiro256PlusPlus| {
         Path::new(dir).join(["x", "y", "z"][(random.next_u64() % 3) as usize])
     };
-    let (one, two) = (name(random), name(random));
+    let (path_a, path_b) = (name(random), name(random));
     match random.next_u64() % 24 {
         20 => drop(disk.rename(Path::new(dir), Path::new("/d/c"))),
         21 => drop(disk.rename(Path::new("/d/c"), Path::new(dir))),
@@ -135,9 +135,9 @@ fn step(disk: &mut SimDisk, random: &mut Xoshiro256PlusPlus) {
             names.iter().for_each(|name| drop(disk.remove(&Path::new(dir).join(name))));
             drop(disk.remove_dir(Path::new(dir)));
         }
-        0..3 => drop(disk.create(&one)),
-        3..5 => drop(disk.rename(&one, &two)),
-        5 => drop(disk.remove(&one)),
+        0..3 => drop(disk.create(&path_a)),
+        3..5 => drop(disk.rename(&path_a, &path_b)),
+        5 => drop(disk.remove(&path_a)),
         6 => drop(disk.create_dir_all(Path::new(dir))),
         7..10 => disk.sync_dir(Path::new(dir)).unwrap(),
         10 => disk.sync_dir(Path::new("/")).unwrap(),
@@ -147,11 +147,11 @@ fn step(disk: &mut SimDisk, random: &mut Xoshiro256PlusPlus) {
             *disk = disk.crash(mode[(random.next_u64() % 3) as usize]);
         }
         kind => {
-            let Ok(open) = disk.open(&one) else { return };
+            let Ok(handle) = disk.open(&path_a) else { return };
             match kind {
-                13..16 => open.write_at(random.next_u64() % 3000, &[1; 700]).unwrap(),
-                16 => open.set_len(random.next_u64() % 3000).unwrap(),
-                _ => drop(open.sync_data()),
+                13..16 => handle.write_at(random.next_u64() % 3000, &[1; 700]).unwrap(),
+                16 => handle.set_len(random.next_u64() % 3000).unwrap(),
+                _ => drop(handle.sync_data()),
             }
         }
     }

@@ -36,9 +36,9 @@ const CORRUPTIONS: &[(&str, Corruption)] = &[
     }),
     ("meta: expected snapshot index 20, found 7", |disk, dir| put_table(disk, dir, &table(7))),
     ("\"../x\": has a . or .. component", |disk, dir| {
-        let mut bad = table(20);
-        bad.files[0].name = "../x".into();
-        put_table(disk, dir, &bad);
+        let mut invalid_table = table(20);
+        invalid_table.files[0].name = "../x".into();
+        put_table(disk, dir, &invalid_table);
     }),
 ];
 
@@ -56,10 +56,10 @@ fn quarantines_corrupt_snapshot_and_uses_older_one() {
     for (expected, corrupt) in CORRUPTIONS {
         let disk = disk_with(&[10, 20], 2);
         corrupt(&disk, &dir(20));
-        let before = disk.list(&dir(20)).unwrap();
-        assert_eq!(found(&mut storage_retaining(&disk, 2)), (10, false), "{expected}");
+        let names = disk.list(&dir(20)).unwrap();
+        assert_eq!(open_and_verify(&mut storage_retaining(&disk, 2)), (10, false), "{expected}");
         assert_eq!(disk.list(Path::new(ROOT)).unwrap(), ["damaged_20", "snapshot_10"]);
-        assert_eq!(disk.list(&Path::new(ROOT).join("damaged_20")).unwrap(), before);
+        assert_eq!(disk.list(&Path::new(ROOT).join("damaged_20")).unwrap(), names);
         // The node replays the log and snapshots the same index again. Then corruption recurs.
         let mut storage = storage_retaining(&disk, 2);
         storage.open().unwrap();
@@ -67,7 +67,7 @@ fn quarantines_corrupt_snapshot_and_uses_older_one() {
             save(&mut storage, index, false).unwrap();
         }
         corrupt(&disk, &dir(30));
-        assert_eq!(found(&mut storage_retaining(&disk, 2)), (20, false), "{expected}");
+        assert_eq!(open_and_verify(&mut storage_retaining(&disk, 2)), (20, false), "{expected}");
         assert_eq!(disk.list(Path::new(ROOT)).unwrap(), ["damaged_30", "snapshot_20"]);
     }
 }
@@ -78,7 +78,7 @@ fn quarantines_only_newest_corrupt_snapshot() {
     for index in [20, 30, 40] {
         disk.truncate(&dir(index).join("data"), 0);
     }
-    assert_eq!(found(&mut storage_retaining(&disk, 4)), (10, false));
+    assert_eq!(open_and_verify(&mut storage_retaining(&disk, 4)), (10, false));
     assert_eq!(disk.list(Path::new(ROOT)).unwrap(), ["damaged_40", "snapshot_10"]);
 }
 
@@ -111,12 +111,12 @@ fn install_marker_applies_only_to_its_index() {
     storage.open().unwrap();
     save(&mut storage, 20, true).unwrap();
     disk.flip_bit(&dir(20).join("data"), 0, 0);
-    assert_eq!(found(&mut storage_on(&disk)), (10, false));
+    assert_eq!(open_and_verify(&mut storage_on(&disk)), (10, false));
     let marker = Path::new(ROOT).join("installing");
     assert!(!disk.exists(&marker).unwrap());
     for text in [&b""[..], b"ten", b"\xff", b"-1", b"11\n"] {
         disk.put_file(&marker, text);
-        assert_eq!(found(&mut storage_on(&disk)), (10, false));
+        assert_eq!(open_and_verify(&mut storage_on(&disk)), (10, false));
         assert!(!disk.exists(&marker).unwrap());
     }
 }
@@ -128,10 +128,10 @@ fn quarantines_on_read_error_but_not_on_open_error() {
     disk.set_read_fault(Some(Arc::new(|path, _, _| {
         path.ends_with("snapshot_20/data").then_some(ErrorKind::Other)
     })));
-    assert_eq!(found(&mut storage_on(&disk.fork())), (20, false), "a fork has no faults");
-    assert_eq!(found(&mut storage_on(&disk)), (10, false));
+    assert_eq!(open_and_verify(&mut storage_on(&disk.fork())), (20, false), "a fork has no faults");
+    assert_eq!(open_and_verify(&mut storage_on(&disk)), (10, false));
     let dir = tempfile::tempdir().unwrap();
-    let real = |max_snapshots| {
+    let real_storage = |max_snapshots| {
         FileSnapshotStorage::new(
             Arc::new(RealDisk::new()),
             dir.path(),
@@ -139,7 +139,7 @@ fn quarantines_on_read_error_but_not_on_open_error() {
             null_logger(),
         )
     };
-    let mut storage = real(2);
+    let mut storage = real_storage(2);
     storage.open().unwrap();
     for index in [10, 20] {
         save(&mut storage, index, false).unwrap();
@@ -148,7 +148,7 @@ fn quarantines_on_read_error_but_not_on_open_error() {
     let path = dir.path().join("snapshot_20/data");
     std::fs::remove_file(&path).unwrap();
     std::os::unix::fs::symlink(&path, &path).unwrap();
-    let error = real(1).open().map(drop).unwrap_err().to_string();
+    let error = real_storage(1).open().map(drop).unwrap_err().to_string();
     assert!(error.contains("open ") && error.contains("snapshot_20/data"), "{error}");
     assert!(dir.path().join("snapshot_20").exists() && dir.path().join("snapshot_10").exists());
 }

@@ -17,27 +17,27 @@ fn names(disk: &SimDisk) -> Vec<String> {
 #[test]
 fn snapshot_is_durable_before_rename() {
     let disk = disk_with(&[10], 1);
-    let before = disk.ops().len();
+    let op_count = disk.ops().len();
     let mut storage = storage_on(&disk);
     storage.open().unwrap();
     save(&mut storage, 20, true).unwrap();
-    let calls = disk.ops().split_off(before);
-    let called = |wanted: Op| calls.iter().position(|op| *op == wanted).unwrap();
+    let calls = disk.ops().split_off(op_count);
+    let position = |expected_op: Op| calls.iter().position(|op| *op == expected_op).unwrap();
     let path = |name: &str| Path::new(ROOT).join(name);
-    let renamed = called(Op::Rename(path("temp"), path("snapshot_20")));
+    let rename_position = position(Op::Rename(path("temp"), path("snapshot_20")));
     let steps = [
-        called(Op::Sync(path("temp/a/b/more"))),
-        called(Op::Sync(path("temp/__raft_snapshot_meta"))),
-        called(Op::SyncDir(path("temp/a/b"))),
-        called(Op::SyncDir(path("temp/a"))),
-        called(Op::SyncDir(path("temp"))),
-        called(Op::Rename(path("installing.tmp"), path("installing"))),
-        renamed,
-        called(Op::Remove(path("snapshot_10/data"))),
+        position(Op::Sync(path("temp/a/b/more"))),
+        position(Op::Sync(path("temp/__raft_snapshot_meta"))),
+        position(Op::SyncDir(path("temp/a/b"))),
+        position(Op::SyncDir(path("temp/a"))),
+        position(Op::SyncDir(path("temp"))),
+        position(Op::Rename(path("installing.tmp"), path("installing"))),
+        rename_position,
+        position(Op::Remove(path("snapshot_10/data"))),
     ];
     assert!(steps.is_sorted(), "{steps:?}: {calls:?}");
     assert_eq!(
-        (&calls[renamed - 1], &calls[renamed + 1]),
+        (&calls[rename_position - 1], &calls[rename_position + 1]),
         (&Op::SyncDir(ROOT.into()), &Op::SyncDir(ROOT.into()))
     );
     assert_eq!(
@@ -51,13 +51,13 @@ fn retains_newest_and_open_snapshots() {
     let disk = disk_with(&[10, 20, 30], 2);
     assert_eq!(names(&disk), ["snapshot_20", "snapshot_30"]);
     let mut storage = storage_retaining(&disk, 2);
-    let read = storage.open().unwrap().newest.unwrap();
+    let open_snapshot = storage.open().unwrap().newest.unwrap();
     for index in [40, 50, 60] {
         save(&mut storage, index, false).unwrap();
     }
     assert_eq!(names(&disk), ["snapshot_30", "snapshot_50", "snapshot_60"]);
-    contract::assert_is(&*read, 30);
-    drop(read);
+    contract::assert_snapshot(&*open_snapshot, 30);
+    drop(open_snapshot);
     storage.prune(&|_| Ok(())).unwrap();
     assert_eq!(names(&disk), ["snapshot_50", "snapshot_60"]);
     storage_on(&disk).open().unwrap();
@@ -67,20 +67,20 @@ fn retains_newest_and_open_snapshots() {
 #[test]
 fn open_removes_draft_and_keeps_unknown_files() {
     let disk = disk_with(&[10], 1);
-    let unknown = [
+    let unknown_files = [
         "snapshot_007/x",
         "snapshot_+8/x",
         "snapshot_x/x",
         "snapshot_99999999999999999999/x",
         "notes",
     ];
-    for name in ["temp/half/written", "temp/__raft_snapshot_meta"].iter().chain(&unknown) {
+    for name in ["temp/half/written", "temp/__raft_snapshot_meta"].iter().chain(&unknown_files) {
         let path = Path::new(ROOT).join(name);
         disk.create_dir_all(path.parent().unwrap()).unwrap();
         disk.put_file(&path, b"?");
     }
-    assert_eq!(found(&mut storage_on(&disk)), (10, false));
-    assert_eq!(names(&disk).len(), 1 + unknown.len(), "{:?}", names(&disk));
+    assert_eq!(open_and_verify(&mut storage_on(&disk)), (10, false));
+    assert_eq!(names(&disk).len(), 1 + unknown_files.len(), "{:?}", names(&disk));
     assert!(!disk.exists(&Path::new(ROOT).join("temp")).unwrap());
 }
 
@@ -106,9 +106,9 @@ fn seal_rejects_size_mismatch_and_invalid_name() {
     }
     let error = draft.seal(&table(20)).unwrap_err().to_string();
     assert!(error.contains("temp/data: expected 3000 bytes, found 1"), "{error}");
-    let mut nameless = table(20);
-    nameless.files[0].name = "../data".into();
-    let error = storage.create().unwrap().seal(&nameless).unwrap_err().to_string();
+    let mut invalid_table = table(20);
+    invalid_table.files[0].name = "../data".into();
+    let error = storage.create().unwrap().seal(&invalid_table).unwrap_err().to_string();
     assert!(error.contains("\"../data\": has a . or .. component"), "{error}");
 }
 
@@ -128,7 +128,7 @@ fn never_publishes_draft_after_failed_fsync() {
     assert!(error.contains("create a new draft"), "{error}");
     storage.publish(draft, false).map(drop).unwrap_err();
     save(&mut storage, 20, false).unwrap();
-    assert_eq!(found(&mut storage_on(&disk.crash(Crash::Lose))), (20, false));
+    assert_eq!(open_and_verify(&mut storage_on(&disk.crash(Crash::Lose))), (20, false));
 }
 
 /// A power loss could undo the rename, so the older snapshot is still needed.
@@ -140,8 +140,8 @@ fn keeps_old_snapshot_if_directory_fsync_fails() {
     let (draft, handle) = (draft(&mut storage, 20).unwrap(), disk.clone());
     disk.set_hook(Some(Arc::new(move |op, _| {
         let renamed = handle.exists(&Path::new(ROOT).join("snapshot_20")).unwrap();
-        let hit = renamed && matches!(op, Op::SyncDir(_));
-        if hit { HookAction::Fail(ErrorKind::Other) } else { HookAction::Proceed }
+        let should_fail = renamed && matches!(op, Op::SyncDir(_));
+        if should_fail { HookAction::Fail(ErrorKind::Other) } else { HookAction::Proceed }
     })));
     storage.publish(draft, false).map(drop).unwrap_err();
     disk.set_hook(None);
@@ -149,7 +149,7 @@ fn keeps_old_snapshot_if_directory_fsync_fails() {
     assert_eq!(names(&disk), ["snapshot_10", "snapshot_20"]);
     save(&mut storage, 20, false).unwrap();
     assert_eq!(names(&disk), ["snapshot_20"]);
-    assert_eq!(found(&mut storage_on(&disk.crash(Crash::Lose))), (20, false));
+    assert_eq!(open_and_verify(&mut storage_on(&disk.crash(Crash::Lose))), (20, false));
 }
 
 /// The marker of a failed installation must not apply to a later local snapshot at the same index.
@@ -166,7 +166,7 @@ fn local_snapshot_clears_stale_install_marker() {
     let mut storage = storage_on(&disk);
     // Skip `open`, to continue as the same process would.
     save(&mut storage, 20, false).unwrap();
-    assert_eq!(found(&mut storage_on(&disk)), (20, false));
+    assert_eq!(open_and_verify(&mut storage_on(&disk)), (20, false));
 }
 
 #[test]
@@ -182,17 +182,17 @@ fn state_machine_can_write_draft_directory_directly() {
         std::fs::write(path, bytes).unwrap();
     }
     // Removing the snapshot must not follow this symbolic link.
-    let elsewhere = tempfile::tempdir().unwrap();
-    std::fs::write(elsewhere.path().join("keep"), "").unwrap();
-    std::os::unix::fs::symlink(elsewhere.path(), draft.dir().unwrap().join("link")).unwrap();
+    let link_target = tempfile::tempdir().unwrap();
+    std::fs::write(link_target.path().join("keep"), "").unwrap();
+    std::os::unix::fs::symlink(link_target.path(), draft.dir().unwrap().join("link")).unwrap();
     draft.seal(&table(20)).unwrap();
     let snapshot = storage.publish(draft, false).unwrap();
     assert_eq!(snapshot.dir().unwrap(), dir.path().join("snapshot_20"));
     assert_eq!(std::fs::read(snapshot.dir().unwrap().join("data")).unwrap(), files(20)[0].1);
-    assert_eq!(found(&mut storage), (20, false));
+    assert_eq!(open_and_verify(&mut storage), (20, false));
     drop(snapshot);
     save(&mut storage, 30, false).unwrap();
-    assert!(!dir.path().join("snapshot_20").exists() && elsewhere.path().join("keep").exists());
+    assert!(!dir.path().join("snapshot_20").exists() && link_target.path().join("keep").exists());
     assert!(storage_on(&new_disk()).create().unwrap().dir().is_none());
 }
 
@@ -210,18 +210,18 @@ fn resume_keeps_only_intact_required_files() {
         drop(draft.create(name).map(|mut file| file.write_all(b"?")));
     }
     drop(draft);
-    let fetched = Path::new(ROOT).join("fetched");
-    disk.put_file(&fetched.join("a/b/more"), b"damaged");
+    let download_dir = Path::new(ROOT).join("fetched");
+    disk.put_file(&download_dir.join("a/b/more"), b"damaged");
     let disk = disk.crash(Crash::Kill);
     let mut storage = storage_on(&disk);
-    assert_eq!(found(&mut storage), (10, false));
+    assert_eq!(open_and_verify(&mut storage), (10, false));
     let mut draft = storage.resume(&table(20).files).unwrap();
-    assert_eq!(disk.list(&fetched).unwrap(), ["data", "empty"]);
+    assert_eq!(disk.list(&download_dir).unwrap(), ["data", "empty"]);
     let (name, bytes) = &files(20)[1];
     draft.create(name).unwrap().write_all(bytes).unwrap();
     draft.seal(&table(20)).unwrap();
     storage.publish(draft, true).unwrap();
-    assert_eq!(found(&mut storage_on(&disk.fork().crash(Crash::Lose))), (20, true));
+    assert_eq!(open_and_verify(&mut storage_on(&disk.fork().crash(Crash::Lose))), (20, true));
     // A local snapshot removes the partial download to free its space.
     drop(storage.resume(&[]).unwrap());
     save(&mut storage, 30, false).unwrap();
@@ -234,20 +234,20 @@ fn resume_discards_file_with_crc_collision() {
     let disk = disk_with(&[10], 1);
     let mut storage = storage_on(&disk);
     storage.open().unwrap();
-    let summed = |text: &[u8]| {
+    let append_crc = |text: &[u8]| {
         let sum = FileChecksum::from_reader(text).unwrap().1;
         [text, &sum.to_le_bytes()].concat()
     };
-    let (old, new) = (summed(b"old"), summed(b"new"));
-    let content = Some(FileChecksum::from_reader(&*new).unwrap());
-    assert_eq!(content, Some(FileChecksum::from_reader(&*old).unwrap()));
+    let (old, new) = (append_crc(b"old"), append_crc(b"new"));
+    let size_and_crc = Some(FileChecksum::from_reader(&*new).unwrap());
+    assert_eq!(size_and_crc, Some(FileChecksum::from_reader(&*old).unwrap()));
     let mut draft = storage.resume(&[]).unwrap();
     draft.create("data").unwrap().write_all(&old).unwrap();
     drop(draft);
-    let sha256 = sha256(|to| to.write_all(&new)).ok();
+    let sha256 = sha256(|writer| writer.write_all(&new)).ok();
     let file = SnapshotFile {
         name: "data".into(),
-        size_and_crc: content,
+        size_and_crc,
         sha256,
         ..SnapshotFile::default()
     };
@@ -264,20 +264,20 @@ fn non_utf8_file_name_fails_only_that_snapshot() {
     let mut storage =
         FileSnapshotStorage::new(Arc::new(RealDisk::new()), dir.path(), 1, null_logger());
     storage.open().unwrap();
-    let leave = |draft: &Path| {
+    let create_non_utf8_file = |draft: &Path| {
         std::fs::create_dir_all(draft.join("below")).unwrap();
         let name = std::ffi::OsStr::from_bytes(b"caf\xe9");
         std::fs::write(draft.join("below").join(name), "?").unwrap();
     };
     let mut draft = storage.create().unwrap();
-    leave(draft.dir().unwrap());
+    create_non_utf8_file(draft.dir().unwrap());
     let error = draft.seal(&SnapshotTable { files: vec![], ..table(10) }).unwrap_err().to_string();
     assert!(error.contains(r"below/caf\xE9") && error.contains("is not UTF-8"), "{error}");
     drop(draft);
     save(&mut storage, 20, false).unwrap();
     // Simulate a process that was killed before it could clean up.
-    leave(&dir.path().join("temp"));
-    assert_eq!(found(&mut storage), (20, false));
+    create_non_utf8_file(&dir.path().join("temp"));
+    assert_eq!(open_and_verify(&mut storage), (20, false));
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
 }
 
@@ -288,14 +288,14 @@ fn seal_does_not_overwrite_hard_linked_table() {
     let disk = Arc::new(RealDisk::new());
     let mut storage = FileSnapshotStorage::new(disk, dir.path(), 2, null_logger());
     storage.open().unwrap();
-    let older = save(&mut storage, 10, false).unwrap();
-    let table = older.dir().unwrap().join(jraft_spi::snapshot::TABLE_NAME);
-    let before = std::fs::read(&table).unwrap();
+    let old_snapshot = save(&mut storage, 10, false).unwrap();
+    let table = old_snapshot.dir().unwrap().join(jraft_spi::snapshot::TABLE_NAME);
+    let original_bytes = std::fs::read(&table).unwrap();
     let mut draft = storage.create().unwrap();
     std::fs::hard_link(&table, draft.dir().unwrap().join(jraft_spi::snapshot::TABLE_NAME)).unwrap();
     for (name, bytes) in files(20) {
         draft.create(name).unwrap().write_all(&bytes).unwrap();
     }
     draft.seal(&contract::table(20)).unwrap();
-    assert_eq!(std::fs::read(&table).unwrap(), before);
+    assert_eq!(std::fs::read(&table).unwrap(), original_bytes);
 }

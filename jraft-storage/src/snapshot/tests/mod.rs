@@ -11,7 +11,7 @@ mod sofajraft;
 use std::cell::RefCell;
 use std::path::Path;
 
-use contract::{draft, files, found, save, table};
+use contract::{draft, files, open_and_verify, save, table};
 
 use super::*;
 use crate::RealDisk;
@@ -39,7 +39,7 @@ fn disk_with(indexes: &[u64], max_snapshots: usize) -> SimDisk {
 }
 
 #[test]
-fn contract_on_real_disk() {
+fn satisfies_contract_on_real_disk() {
     for case in contract::CASES {
         let (dir, disk) = (tempfile::tempdir().unwrap(), Arc::new(RealDisk::new()));
         let root = dir.path().join("new/snapshot");
@@ -48,7 +48,7 @@ fn contract_on_real_disk() {
 }
 
 #[test]
-fn contract_on_simulated_disk() {
+fn satisfies_contract_on_simulated_disk() {
     for (case, max_snapshots) in contract::CASES.into_iter().flat_map(|case| [(case, 1), (case, 2)])
     {
         let disk = RefCell::new(new_disk());

@@ -3,7 +3,7 @@
 use super::*;
 
 /// Copies a recorded snapshot to a temporary directory.
-fn recorded(index: u64) -> tempfile::TempDir {
+fn copy_vector(index: u64) -> tempfile::TempDir {
     let from =
         Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/vectors/snapshot_{index}"));
     let dir = tempfile::tempdir().unwrap();
@@ -21,16 +21,16 @@ fn storage(dir: &tempfile::TempDir) -> FileSnapshotStorage {
     FileSnapshotStorage::new(Arc::new(RealDisk::new()), dir.path(), 1, null_logger())
 }
 
-fn text(snapshot: &dyn SnapshotFiles, name: &str) -> Vec<u8> {
-    let mut into = vec![0; 99];
-    let read = snapshot.read_at(name, 0, &mut into).unwrap();
-    into.truncate(read);
-    into
+fn read_file(snapshot: &dyn SnapshotFiles, name: &str) -> Vec<u8> {
+    let mut buf = vec![0; 99];
+    let len = snapshot.read_at(name, 0, &mut buf).unwrap();
+    buf.truncate(len);
+    buf
 }
 
 #[test]
 fn opens_sofajraft_snapshot_with_all_fields() {
-    let dir = recorded(300);
+    let dir = copy_vector(300);
     let snapshot = storage(&dir).open().unwrap().newest.unwrap();
     let last = &snapshot.table().last;
     assert_eq!((last.id.index, last.id.term), (LogIndex(300), jraft_spi::Term(7)));
@@ -43,24 +43,24 @@ fn opens_sofajraft_snapshot_with_all_fields() {
     let data = snapshot.table().find("data").unwrap();
     assert_eq!((data.size_and_crc, data.checksum.as_deref()), (None, Some("1f2e")));
     assert_eq!(data.user_meta.as_deref(), Some(&b"um"[..]));
-    let content = ["data", "dir/more", "empty"].map(|name| text(&*snapshot, name));
+    let content = ["data", "dir/more", "empty"].map(|name| read_file(&*snapshot, name));
     assert_eq!(content, [b"12 345".to_vec(), vec![1, 2, 3], vec![]]);
 }
 
 #[test]
 fn saves_snapshot_after_sofajraft_snapshot() {
-    let dir = recorded(9);
+    let dir = copy_vector(9);
     let mut storage = storage(&dir);
     let snapshot = storage.open().unwrap().newest.unwrap();
-    assert_eq!(text(&*snapshot, "dir/more").len(), 40);
+    assert_eq!(read_file(&*snapshot, "dir/more").len(), 40);
     drop(snapshot);
     save(&mut storage, 20, false).unwrap();
-    assert_eq!(found(&mut self::storage(&dir)), (20, false));
+    assert_eq!(open_and_verify(&mut self::storage(&dir)), (20, false));
 }
 
 #[test]
 fn detects_missing_file_in_sofajraft_snapshot() {
-    let dir = recorded(300);
+    let dir = copy_vector(300);
     std::fs::write(dir.path().join("snapshot_300/data"), "another length").unwrap();
     assert!(storage(&dir).open().is_ok(), "SOFAJRaft's table has no sizes or checksums");
     std::fs::remove_file(dir.path().join("snapshot_300/empty")).unwrap();

@@ -10,32 +10,32 @@ use super::*;
 use crate::testing::{new_disk, sized_entry};
 
 #[test]
-fn concurrent_readers_see_exactly_the_appended_entries() {
+fn concurrent_readers_see_exactly_appended_entries() {
     let dir = tempfile::tempdir().unwrap();
     let disk: Arc<dyn crate::Disk> = Arc::new(crate::RealDisk::new());
     let mut log = open_at(disk, dir.path(), 64 * 1024).unwrap();
     let reader = Arc::clone(&log.reader);
-    let (first, last, over) = (AtomicU64::new(1), AtomicU64::new(0), AtomicBool::new(false));
+    let (first, last, is_finished) = (AtomicU64::new(1), AtomicU64::new(0), AtomicBool::new(false));
     scope(|threads| {
         for thread in 0..3 {
-            let (reader, first, last, over) = (&reader, &first, &last, &over);
+            let (reader, first, last, is_finished) = (&reader, &first, &last, &is_finished);
             threads.spawn(move || {
                 let mut rounds = 0;
-                while !over.load(Ordering::Acquire) || rounds < 100 {
+                while !is_finished.load(Ordering::Acquire) || rounds < 100 {
                     rounds += 1;
                     let end = last.load(Ordering::Acquire);
                     let from = (end + 1).saturating_sub(1 + (rounds * 7 + thread) % 400).max(1);
                     let mut out = Vec::new();
                     let limit = ReadLimit { entries: 100, bytes: 20_000 };
                     reader.read(LogIndex(from), limit, &mut out).unwrap();
-                    for (index, found) in (from..).zip(&out) {
-                        assert_eq!(*found, sized_entry(index, 1, size(index)));
+                    for (index, entry) in (from..).zip(&out) {
+                        assert_eq!(*entry, sized_entry(index, 1, payload_size(index)));
                     }
                     if out.is_empty() {
-                        let kept = first.load(Ordering::Acquire);
+                        let first_index = first.load(Ordering::Acquire);
                         assert!(
-                            from < kept || from > end,
-                            "{from} of {kept} to {end} was not seen"
+                            from < first_index || from > end,
+                            "{from} of {first_index} to {end} was not seen"
                         );
                     }
                 }
@@ -44,7 +44,7 @@ fn concurrent_readers_see_exactly_the_appended_entries() {
         let mut next = 1;
         for round in 0..400 {
             let batch: Vec<LogEntry> =
-                (next..next + 25).map(|index| sized_entry(index, 1, size(index))).collect();
+                (next..next + 25).map(|index| sized_entry(index, 1, payload_size(index))).collect();
             next += 25;
             log.storage.append(&batch).unwrap();
             last.store(next - 1, Ordering::Release);
@@ -56,7 +56,7 @@ fn concurrent_readers_see_exactly_the_appended_entries() {
                 log.sync().unwrap();
             }
         }
-        over.store(true, Ordering::Release);
+        is_finished.store(true, Ordering::Release);
     });
 }
 
@@ -71,7 +71,7 @@ fn truncation_during_read_is_not_corruption() {
             log.sync().unwrap();
         }
         let reader = Arc::clone(&log.reader);
-        let new = if reset { 1 } else { 10 };
+        let first_new_index = if reset { 1 } else { 10 };
         disk.on_read(move || {
             if reset {
                 log.storage.reset(LogIndex(1)).unwrap();
@@ -80,7 +80,7 @@ fn truncation_during_read_is_not_corruption() {
             }
             log.sync().unwrap();
             // Equal sizes put the new entries at the offsets of the old ones.
-            for index in new..new + 12 {
+            for index in first_new_index..first_new_index + 12 {
                 log.storage.append(&[sized_entry(index, 2, 3000)]).unwrap();
                 log.sync().unwrap();
             }
@@ -88,11 +88,11 @@ fn truncation_during_read_is_not_corruption() {
         let mut out = Vec::new();
         let limit = ReadLimit { entries: 3, bytes: usize::MAX };
         reader.read(LogIndex(1), limit, &mut out).unwrap();
-        let all_new: Vec<LogEntry> = (1..=3).map(|index| sized_entry(index, 2, 3000)).collect();
-        assert_eq!(out, if reset { all_new } else { Vec::new() });
+        let new_entries: Vec<LogEntry> = (1..=3).map(|index| sized_entry(index, 2, 3000)).collect();
+        assert_eq!(out, if reset { new_entries } else { Vec::new() });
     }
 }
 
-fn size(index: u64) -> usize {
+fn payload_size(index: u64) -> usize {
     20 + (index % 11) as usize * 60
 }

@@ -26,7 +26,7 @@ struct TestLog {
 }
 
 impl TestLog {
-    fn at(backend: &dyn Backend) -> Self {
+    fn open_on(backend: &dyn Backend) -> Self {
         let mut engine = backend.open();
         let log = engine.open(&group()).expect("opens");
         Self { engine, log }
@@ -36,7 +36,7 @@ impl TestLog {
         sync(&mut *self.engine).expect("syncs");
     }
 
-    fn extent(&self) -> (u64, u64) {
+    fn index_range(&self) -> (u64, u64) {
         (self.log.recovered.first.0, self.log.recovered.last.0)
     }
 }
@@ -45,7 +45,7 @@ fn group() -> GroupId {
     "g".parse().expect("a name")
 }
 
-fn contract(make: &dyn Fn() -> Box<dyn Backend>) {
+fn run_contract(new_backend: &dyn Fn() -> Box<dyn Backend>) {
     type Case = (&'static str, fn(&mut dyn Backend));
     let cases: &[Case] = &[
         ("empty log", new_log_is_empty),
@@ -63,79 +63,79 @@ fn contract(make: &dyn Fn() -> Box<dyn Backend>) {
     ];
     for (name, case) in cases {
         println!("{name}");
-        case(&mut *make());
+        case(&mut *new_backend());
     }
 }
 
 fn new_log_is_empty(backend: &mut dyn Backend) {
-    let opened = TestLog::at(backend);
-    assert_eq!(opened.extent(), (1, 0));
-    assert!(read(&*opened.log.reader, 100, 1).is_empty());
-    assert!(read(&*opened.log.reader, 0, 1).is_empty());
+    let test_log = TestLog::open_on(backend);
+    assert_eq!(test_log.index_range(), (1, 0));
+    assert!(read(&*test_log.log.reader, 100, 1).is_empty());
+    assert!(read(&*test_log.log.reader, 0, 1).is_empty());
 }
 
 fn recovers_configuration_entries(backend: &mut dyn Backend) {
-    let mut opened = TestLog::at(backend);
+    let mut test_log = TestLog::open_on(backend);
     let written = [configuration(99, 1), configuration(100, 1), entry(101, 2)];
-    opened.log.storage.append(&written).unwrap();
-    opened.sync();
-    opened.engine.close().unwrap();
-    drop(opened);
-    let opened = TestLog::at(backend);
-    let found = &opened.log.recovered.configurations;
+    test_log.log.storage.append(&written).unwrap();
+    test_log.sync();
+    test_log.engine.close().unwrap();
+    drop(test_log);
+    let test_log = TestLog::open_on(backend);
+    let confs = &test_log.log.recovered.configurations;
     assert_eq!(
-        found.iter().map(|found| found.id).collect::<Vec<_>>(),
+        confs.iter().map(|confs| confs.id).collect::<Vec<_>>(),
         [written[0].id, written[1].id]
     );
-    assert_eq!(read(&*opened.log.reader, 99, 9), written);
-    assert_eq!(opened.log.recovered.terms, [(99.into(), 1.into()), (101.into(), 2.into())]);
+    assert_eq!(read(&*test_log.log.reader, 99, 9), written);
+    assert_eq!(test_log.log.recovered.terms, [(99.into(), 1.into()), (101.into(), 2.into())]);
 }
 
 fn recovers_many_entries(backend: &mut dyn Backend) {
-    let mut opened = TestLog::at(backend);
+    let mut test_log = TestLog::open_on(backend);
     for chunk in entries(1..=1000, 1).chunks(10) {
-        opened.log.storage.append(chunk).unwrap();
+        test_log.log.storage.append(chunk).unwrap();
     }
-    opened.sync();
-    opened.engine.close().unwrap();
-    drop(opened);
-    let opened = TestLog::at(backend);
-    assert_eq!(opened.extent(), (1, 1000));
-    assert_eq!(read(&*opened.log.reader, 1, 5000), entries(1..=1000, 1));
+    test_log.sync();
+    test_log.engine.close().unwrap();
+    drop(test_log);
+    let test_log = TestLog::open_on(backend);
+    assert_eq!(test_log.index_range(), (1, 1000));
+    assert_eq!(read(&*test_log.log.reader, 1, 5000), entries(1..=1000, 1));
 }
 
 fn recovers_many_large_entries(backend: &mut dyn Backend) {
-    let mut opened = TestLog::at(backend);
+    let mut test_log = TestLog::open_on(backend);
     let written: Vec<_> = (1..=200).map(|index| sized_entry(index, 1, 16 << 10)).collect();
     for batch in written.chunks(100) {
-        opened.log.storage.append(batch).unwrap();
-        opened.sync();
+        test_log.log.storage.append(batch).unwrap();
+        test_log.sync();
     }
-    assert!(read(&*opened.log.reader, 1, 200) == written);
-    opened.engine.close().unwrap();
-    drop(opened);
-    assert!(read(&*TestLog::at(backend).log.reader, 1, 200) == written);
+    assert!(read(&*test_log.log.reader, 1, 200) == written);
+    test_log.engine.close().unwrap();
+    drop(test_log);
+    assert!(read(&*TestLog::open_on(backend).log.reader, 1, 200) == written);
 }
 
 fn reset_discards_all_entries(backend: &mut dyn Backend) {
-    let mut opened = TestLog::at(backend);
-    opened.log.storage.append(&entries(1..=9, 1)).unwrap();
-    opened.log.storage.reset(LogIndex(5)).unwrap();
+    let mut test_log = TestLog::open_on(backend);
+    test_log.log.storage.append(&entries(1..=9, 1)).unwrap();
+    test_log.log.storage.reset(LogIndex(5)).unwrap();
     for from in 1..10 {
-        assert!(read(&*opened.log.reader, from, 9).is_empty());
+        assert!(read(&*test_log.log.reader, from, 9).is_empty());
     }
-    opened.log.storage.append(&entries(5..=6, 2)).unwrap();
-    opened.sync();
-    opened.engine.close().unwrap();
-    drop(opened);
-    let opened = TestLog::at(backend);
-    assert_eq!(opened.extent(), (5, 6));
-    assert_eq!(read(&*opened.log.reader, 5, 9), entries(5..=6, 2));
+    test_log.log.storage.append(&entries(5..=6, 2)).unwrap();
+    test_log.sync();
+    test_log.engine.close().unwrap();
+    drop(test_log);
+    let test_log = TestLog::open_on(backend);
+    assert_eq!(test_log.index_range(), (5, 6));
+    assert_eq!(read(&*test_log.log.reader, 5, 9), entries(5..=6, 2));
 }
 
 /// The engine stays open, as when successive services share it.
 fn reopens_group_on_same_engine(backend: &mut dyn Backend) {
-    let TestLog { mut engine, mut log } = TestLog::at(backend);
+    let TestLog { mut engine, mut log } = TestLog::open_on(backend);
     drop(log);
     log = engine.open(&group()).unwrap();
     assert_eq!((log.recovered.first.0, log.recovered.last.0), (1, 0));
@@ -148,67 +148,67 @@ fn reopens_group_on_same_engine(backend: &mut dyn Backend) {
     // No sync: reopening the group must persist these changes.
     drop(log);
     log = engine.open(&group()).unwrap();
-    let found = log.recovered;
-    assert_eq!((found.first.0, found.last.0), (2, 401));
+    let recovered = log.recovered;
+    assert_eq!((recovered.first.0, recovered.last.0), (2, 401));
     let terms = [(2, 1), (3, 2), (401, 3)];
-    assert_eq!(found.terms, terms.map(|(index, term)| (index.into(), term.into())));
-    assert_eq!(found.configurations.iter().map(|conf| conf.id.index.0).collect::<Vec<_>>(), [401]);
+    assert_eq!(recovered.terms, terms.map(|(index, term)| (index.into(), term.into())));
+    assert_eq!(recovered.configurations.iter().map(|conf| conf.id.index.0).collect::<Vec<_>>(), [401]);
     log.storage.append(&[entry(402, 3)]).unwrap();
     sync(&mut *engine).unwrap();
     assert_eq!(read(&*log.reader, 399, 9).len(), 4);
     backend.crash();
     drop((engine, log.storage, log.reader));
-    let opened = TestLog::at(backend);
-    assert_eq!(opened.extent(), (2, 402));
-    assert_eq!(opened.log.recovered.terms, found.terms);
+    let test_log = TestLog::open_on(backend);
+    assert_eq!(test_log.index_range(), (2, 402));
+    assert_eq!(test_log.log.recovered.terms, recovered.terms);
 }
 
 fn truncates_log_prefix(backend: &mut dyn Backend) {
-    let mut opened = TestLog::at(backend);
-    opened.log.storage.append(&entries(1..=10, 1)).unwrap();
-    opened.log.storage.truncate_prefix(LogIndex(6)).unwrap();
-    opened.log.storage.truncate_prefix(LogIndex(3)).unwrap();
-    assert!(read(&*opened.log.reader, 5, 9).is_empty());
-    assert_eq!(read(&*opened.log.reader, 6, 9), entries(6..=10, 1));
-    opened.sync();
-    opened.engine.close().unwrap();
-    drop(opened);
-    let mut opened = TestLog::at(backend);
-    assert_eq!(opened.extent(), (6, 10));
-    assert_eq!(opened.log.recovered.terms, [(6.into(), 1.into())]);
+    let mut test_log = TestLog::open_on(backend);
+    test_log.log.storage.append(&entries(1..=10, 1)).unwrap();
+    test_log.log.storage.truncate_prefix(LogIndex(6)).unwrap();
+    test_log.log.storage.truncate_prefix(LogIndex(3)).unwrap();
+    assert!(read(&*test_log.log.reader, 5, 9).is_empty());
+    assert_eq!(read(&*test_log.log.reader, 6, 9), entries(6..=10, 1));
+    test_log.sync();
+    test_log.engine.close().unwrap();
+    drop(test_log);
+    let mut test_log = TestLog::open_on(backend);
+    assert_eq!(test_log.index_range(), (6, 10));
+    assert_eq!(test_log.log.recovered.terms, [(6.into(), 1.into())]);
     // Truncating past the end empties the log, which then accepts any index.
-    opened.log.storage.truncate_prefix(LogIndex(20)).unwrap();
-    assert!(read(&*opened.log.reader, 6, 99).is_empty());
-    opened.log.storage.append(&[entry(20, 4)]).unwrap();
-    assert_eq!(read(&*opened.log.reader, 20, 9), [entry(20, 4)]);
+    test_log.log.storage.truncate_prefix(LogIndex(20)).unwrap();
+    assert!(read(&*test_log.log.reader, 6, 99).is_empty());
+    test_log.log.storage.append(&[entry(20, 4)]).unwrap();
+    assert_eq!(read(&*test_log.log.reader, 20, 9), [entry(20, 4)]);
 }
 
 fn truncates_log_suffix(backend: &mut dyn Backend) {
-    let mut opened = TestLog::at(backend);
-    opened.log.storage.append(&entries(1..=10, 1)).unwrap();
-    opened.log.storage.truncate_suffix(LogIndex(5)).unwrap();
-    opened.log.storage.truncate_suffix(LogIndex(7)).unwrap();
-    assert_eq!(read(&*opened.log.reader, 1, 99), entries(1..=5, 1));
-    opened.log.storage.append(&entries(6..=7, 2)).unwrap();
-    opened.sync();
-    opened.engine.close().unwrap();
-    drop(opened);
-    let mut opened = TestLog::at(backend);
-    assert_eq!(opened.extent(), (1, 7));
-    assert_eq!(opened.log.recovered.terms, [(1.into(), 1.into()), (6.into(), 2.into())]);
+    let mut test_log = TestLog::open_on(backend);
+    test_log.log.storage.append(&entries(1..=10, 1)).unwrap();
+    test_log.log.storage.truncate_suffix(LogIndex(5)).unwrap();
+    test_log.log.storage.truncate_suffix(LogIndex(7)).unwrap();
+    assert_eq!(read(&*test_log.log.reader, 1, 99), entries(1..=5, 1));
+    test_log.log.storage.append(&entries(6..=7, 2)).unwrap();
+    test_log.sync();
+    test_log.engine.close().unwrap();
+    drop(test_log);
+    let mut test_log = TestLog::open_on(backend);
+    assert_eq!(test_log.index_range(), (1, 7));
+    assert_eq!(test_log.log.recovered.terms, [(1.into(), 1.into()), (6.into(), 2.into())]);
     // Truncate the entire log.
-    opened.log.storage.truncate_suffix(LogIndex(0)).unwrap();
-    assert!(read(&*opened.log.reader, 1, 99).is_empty());
-    opened.log.storage.append(&entries(1..=2, 3)).unwrap();
-    assert_eq!(read(&*opened.log.reader, 1, 99), entries(1..=2, 3));
+    test_log.log.storage.truncate_suffix(LogIndex(0)).unwrap();
+    assert!(read(&*test_log.log.reader, 1, 99).is_empty());
+    test_log.log.storage.append(&entries(1..=2, 3)).unwrap();
+    assert_eq!(read(&*test_log.log.reader, 1, 99), entries(1..=2, 3));
 }
 
 fn read_respects_limits(backend: &mut dyn Backend) {
-    let mut opened = TestLog::at(backend);
+    let mut test_log = TestLog::open_on(backend);
     let written: Vec<_> = (1..=60).map(|index| sized_entry(index, 1, 100)).collect();
-    opened.log.storage.append(&written[..30]).unwrap();
-    opened.sync();
-    opened.log.storage.append(&written[30..]).unwrap();
+    test_log.log.storage.append(&written[..30]).unwrap();
+    test_log.sync();
+    test_log.log.storage.append(&written[30..]).unwrap();
     for from in 1..=60 {
         for (entries, bytes, expected) in [
             (0, 0, 1),
@@ -221,7 +221,7 @@ fn read_respects_limits(backend: &mut dyn Backend) {
             (90, 1000, 10),
         ] {
             let mut out = vec![entry(7, 7)];
-            opened.log.reader.read(LogIndex(from), ReadLimit { entries, bytes }, &mut out).unwrap();
+            test_log.log.reader.read(LogIndex(from), ReadLimit { entries, bytes }, &mut out).unwrap();
             let expected = expected.min(61 - from as usize);
             assert_eq!(out[1..], written[from as usize - 1..][..expected], "{entries} {bytes}");
         }
@@ -229,50 +229,50 @@ fn read_respects_limits(backend: &mut dyn Backend) {
 }
 
 fn unsynced_entries_are_readable(backend: &mut dyn Backend) {
-    let mut opened = TestLog::at(backend);
+    let mut test_log = TestLog::open_on(backend);
     let mut written = Vec::new();
     for index in 1..=50 {
         written.push(sized_entry(index, 1, 700));
-        opened.log.storage.append(&written[written.len() - 1..]).unwrap();
+        test_log.log.storage.append(&written[written.len() - 1..]).unwrap();
         if index % 7 == 0 {
-            opened.sync();
+            test_log.sync();
         }
-        assert_eq!(read(&*opened.log.reader, 1, 99), written);
-        assert_eq!(read(&*opened.log.reader, index, 99), written[written.len() - 1..]);
-        assert!(read(&*opened.log.reader, index + 1, 99).is_empty());
+        assert_eq!(read(&*test_log.log.reader, 1, 99), written);
+        assert_eq!(read(&*test_log.log.reader, index, 99), written[written.len() - 1..]);
+        assert!(read(&*test_log.log.reader, index + 1, 99).is_empty());
     }
 }
 
 fn synced_entries_survive_crash(backend: &mut dyn Backend) {
-    let mut opened = TestLog::at(backend);
-    opened.log.storage.append(&entries(1..=5, 1)).unwrap();
-    opened.sync();
-    opened.log.storage.append(&entries(6..=9, 1)).unwrap();
+    let mut test_log = TestLog::open_on(backend);
+    test_log.log.storage.append(&entries(1..=5, 1)).unwrap();
+    test_log.sync();
+    test_log.log.storage.append(&entries(6..=9, 1)).unwrap();
     if !backend.crash() {
         return;
     }
-    drop(opened);
-    let opened = TestLog::at(backend);
-    let (first, last) = opened.extent();
+    drop(test_log);
+    let test_log = TestLog::open_on(backend);
+    let (first, last) = test_log.index_range();
     assert!(first == 1 && (5..=9).contains(&last), "{first} to {last}");
-    assert_eq!(read(&*opened.log.reader, 1, 99), entries(1..=last, 1));
+    assert_eq!(read(&*test_log.log.reader, 1, 99), entries(1..=last, 1));
 }
 
 fn preserves_order_of_appends_and_truncations(backend: &mut dyn Backend) {
-    let mut opened = TestLog::at(backend);
-    let log = &mut opened.log.storage;
+    let mut test_log = TestLog::open_on(backend);
+    let log = &mut test_log.log.storage;
     log.append(&entries(1..=5, 1)).unwrap();
     log.truncate_suffix(LogIndex(3)).unwrap();
     log.append(&entries(4..=6, 2)).unwrap();
     log.truncate_prefix(LogIndex(4)).unwrap();
     log.truncate_suffix(LogIndex(4)).unwrap();
     log.append(&entries(5..=5, 3)).unwrap();
-    opened.sync();
+    test_log.sync();
     backend.crash();
-    drop(opened);
-    let opened = TestLog::at(backend);
-    assert_eq!(read(&*opened.log.reader, 4, 99), [entry(4, 2), entry(5, 3)]);
-    assert_eq!(opened.extent(), (4, 5));
+    drop(test_log);
+    let test_log = TestLog::open_on(backend);
+    assert_eq!(read(&*test_log.log.reader, 4, 99), [entry(4, 2), entry(5, 3)]);
+    assert_eq!(test_log.index_range(), (4, 5));
 }
 
 struct Simulated(SimDisk);
@@ -306,11 +306,11 @@ fn engine(disk: Arc<dyn crate::Disk>, dir: PathBuf) -> WalEngine {
 }
 
 #[test]
-fn contract_on_simulated_disk() {
-    contract(&|| Box::new(Simulated(new_disk())));
+fn satisfies_contract_on_simulated_disk() {
+    run_contract(&|| Box::new(Simulated(new_disk())));
 }
 
 #[test]
-fn contract_on_real_disk() {
-    contract(&|| Box::new(Real(tempfile::tempdir().expect("a directory"))));
+fn satisfies_contract_on_real_disk() {
+    run_contract(&|| Box::new(Real(tempfile::tempdir().expect("a directory"))));
 }

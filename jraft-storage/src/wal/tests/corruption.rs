@@ -22,7 +22,7 @@ fn offsets_to_corrupt(disk: &SimDisk, path: &Path) -> Vec<usize> {
     let end = bytes.iter().rposition(|&byte| byte != 0).map_or(0, |last| last + 1);
     let step = 64 / sample_size(64);
     (0..bytes.len())
-        .filter(|at| *at < 64 || (4096..end + 50).contains(at) && at % step == 0 || at % 97 == 0)
+        .filter(|offset| *offset < 64 || (4096..end + 50).contains(offset) && offset % step == 0 || offset % 97 == 0)
         .collect()
 }
 
@@ -49,7 +49,7 @@ fn closed_log() -> (SimDisk, Vec<LogEntry>) {
     let (disk, mut written, _) = crashed_log();
     let disk = disk.crash(Crash::Kill);
     let mut log = open(&disk).unwrap();
-    assert_eq!(log.all(), written);
+    assert_eq!(log.all_entries(), written);
     written.push(entry(9, 3));
     log.storage.append(&written[8..]).unwrap();
     log.engine.close().unwrap();
@@ -61,12 +61,12 @@ fn is_corrupt(error: &StorageError) -> bool {
 }
 
 /// Opens a modified copy, which must either be rejected or recover a prefix of `written` with at
-/// least `min` entries. Returns whether it opened.
-fn check(
+/// least `min_entries` entries. Returns whether it opened.
+fn opens_after_change(
     disk: &SimDisk,
     path: &Path,
     written: &[LogEntry],
-    min: u64,
+    min_entries: u64,
     change: &dyn Fn(&mut Vec<u8>),
 ) -> bool {
     let disk = disk.fork();
@@ -82,40 +82,40 @@ fn check(
             return false;
         }
     };
-    let found = log.all();
+    let recovered = log.all_entries();
     assert!(
-        found.len() as u64 >= min,
-        "recovered {} entries, expected at least {min}",
-        found.len()
+        recovered.len() as u64 >= min_entries,
+        "recovered {} entries, expected at least {min_entries}",
+        recovered.len()
     );
-    assert_eq!(found, written[..found.len()]);
+    assert_eq!(recovered, written[..recovered.len()]);
     true
 }
 
 #[test]
 pub(super) fn bit_flip_is_corruption_or_torn_tail() {
-    let (disk, written, min) = crashed_log();
+    let (disk, written, min_entries) = crashed_log();
     let (mut rejected, mut opened) = (0, 0);
     for path in segments(&disk) {
-        for at in offsets_to_corrupt(&disk, &path) {
-            let flip = |bytes: &mut Vec<u8>| bytes[at] ^= 1 << (at % 8);
-            *(if check(&disk, &path, &written, min, &flip) {
+        for offset in offsets_to_corrupt(&disk, &path) {
+            let flip = |bytes: &mut Vec<u8>| bytes[offset] ^= 1 << (offset % 8);
+            *(if opens_after_change(&disk, &path, &written, min_entries, &flip) {
                 &mut opened
             } else {
                 &mut rejected
             }) += 1;
         }
     }
-    let all = rejected > sample_size(6_000) && opened > sample_size(200);
-    assert!(all, "{rejected} rejected, {opened} opened");
+    let has_both_outcomes = rejected > sample_size(6_000) && opened > sample_size(200);
+    assert!(has_both_outcomes, "{rejected} rejected, {opened} opened");
 }
 
 #[test]
 pub(super) fn bit_flip_after_close_never_drops_last_batch() {
     let (disk, written) = closed_log();
     for path in segments(&disk) {
-        for at in offsets_to_corrupt(&disk, &path) {
-            check(&disk, &path, &written, 9, &|bytes| bytes[at] ^= 0x80);
+        for offset in offsets_to_corrupt(&disk, &path) {
+            opens_after_change(&disk, &path, &written, 9, &|bytes| bytes[offset] ^= 0x80);
         }
     }
 }
@@ -124,12 +124,12 @@ pub(super) fn bit_flip_after_close_never_drops_last_batch() {
 pub(super) fn zeroed_suffix_is_corruption_or_torn_tail() {
     // Zeroing can erase every watermark. Even then, all recovered entries must be correct.
     let (crashed, written, _) = crashed_log();
-    let (closed, all) = closed_log();
-    for (disk, written) in [(&crashed, &written), (&closed, &all)] {
+    let (closed, closed_entries) = closed_log();
+    for (disk, written) in [(&crashed, &written), (&closed, &closed_entries)] {
         for path in segments(disk) {
-            for at in offsets_to_corrupt(disk, &path) {
-                let opened = check(disk, &path, written, 4, &|bytes| bytes[at..].fill(0));
-                assert!(!opened || path >= segment(3) || at > 4096, "{} at {at}", path.display());
+            for offset in offsets_to_corrupt(disk, &path) {
+                let opened = opens_after_change(disk, &path, written, 4, &|bytes| bytes[offset..].fill(0));
+                assert!(!opened || path >= segment(3) || offset > 4096, "{} at {offset}", path.display());
             }
         }
     }
@@ -139,8 +139,8 @@ pub(super) fn zeroed_suffix_is_corruption_or_torn_tail() {
 pub(super) fn rejects_truncated_segment() {
     let (disk, written, _) = crashed_log();
     for path in segments(&disk) {
-        for at in offsets_to_corrupt(&disk, &path) {
-            assert!(!check(&disk, &path, &written, 0, &|bytes| bytes.truncate(at)));
+        for offset in offsets_to_corrupt(&disk, &path) {
+            assert!(!opens_after_change(&disk, &path, &written, 0, &|bytes| bytes.truncate(offset)));
         }
     }
 }
@@ -152,12 +152,12 @@ fn ignores_duplicated_tail() {
         for length in [8, 48, 100, 512, 1000, 4096] {
             let size = disk.bytes(&path).len();
             // Duplicate the tail past the end of the file, then past the end of the data.
-            assert!(check(&disk, &path, &written, 8, &|bytes| bytes
+            assert!(opens_after_change(&disk, &path, &written, 8, &|bytes| bytes
                 .extend_from_within(size - length..)));
             let end = disk.bytes(&path).iter().rposition(|&byte| byte != 0).unwrap() + 1;
             let end = end.next_multiple_of(8);
             if end + length <= size && length <= end {
-                check(&disk, &path, &written, 7, &|bytes| {
+                opens_after_change(&disk, &path, &written, 7, &|bytes| {
                     bytes.copy_within(end - length..end, end)
                 });
             }
@@ -169,12 +169,12 @@ fn ignores_duplicated_tail() {
 fn zeroed_or_misdirected_sector_is_corruption_or_torn_tail() {
     let (disk, written, _) = crashed_log();
     for path in segments(&disk) {
-        for at in (0..disk.bytes(&path).len() - 512).step_by(512) {
+        for offset in (0..disk.bytes(&path).len() - 512).step_by(512) {
             // A sector can hold two batches. Losing it also loses the watermark that covers the
             // first.
-            check(&disk, &path, &written, 6, &|bytes| bytes[at..at + 512].fill(0));
-            let from = (at + 4096) % (TINY as usize - 512);
-            check(&disk, &path, &written, 6, &|bytes| bytes.copy_within(from..from + 512, at));
+            opens_after_change(&disk, &path, &written, 6, &|bytes| bytes[offset..offset + 512].fill(0));
+            let from = (offset + 4096) % (TINY as usize - 512);
+            opens_after_change(&disk, &path, &written, 6, &|bytes| bytes.copy_within(from..from + 512, offset));
         }
     }
 }
@@ -182,11 +182,11 @@ fn zeroed_or_misdirected_sector_is_corruption_or_torn_tail() {
 #[test]
 fn rejects_missing_unknown_or_swapped_file() {
     let (disk, _, _) = crashed_log();
-    let assert_rejected = |change: &dyn Fn(&SimDisk), part: &str| {
+    let assert_rejected = |change: &dyn Fn(&SimDisk), expected: &str| {
         let disk = disk.fork();
         change(&disk);
         let text = open(&disk).err().expect("open must fail").to_string();
-        assert!(text.contains(part), "{text}");
+        assert!(text.contains(expected), "{text}");
     };
     assert_rejected(&|disk| disk.remove(&segment(2)).unwrap(), "segment is missing");
     assert_rejected(&|disk| disk.remove(&segment(1)).unwrap(), "entries 1 to ");
@@ -210,7 +210,7 @@ fn rejects_missing_unknown_or_swapped_file() {
 fn ignores_lost_and_found() {
     let (disk, written, _) = crashed_log();
     disk.create_dir_all(&dir().join("lost+found")).unwrap();
-    assert_eq!(open(&disk).unwrap().all(), written);
+    assert_eq!(open(&disk).unwrap().all_entries(), written);
 }
 
 /// The record's checksum is valid, so it may have been acknowledged and is not a torn tail.
@@ -263,19 +263,19 @@ fn ignores_batch_from_other_checksum_chain() {
         disk.bytes(&segment(1)).iter().rposition(|&byte| byte != 0).unwrap() + 1
     };
     // Two versions of one file with the same offsets: terms 1, 1, 1 and terms 1, 2, 2.
-    let ours = new_disk();
-    let mut log = open(&ours).unwrap();
-    append(&ours, &mut log, 1, 1);
-    let theirs = ours.fork();
-    let mut other = open(&theirs).unwrap();
-    let second = append(&ours, &mut log, 2, 1).next_multiple_of(8);
-    let end = append(&ours, &mut log, 3, 1);
-    append(&theirs, &mut other, 2, 2);
-    append(&theirs, &mut other, 3, 2);
-    let stale = theirs.bytes(&segment(1))[second..end].to_vec();
+    let disk = new_disk();
+    let mut log = open(&disk).unwrap();
+    append(&disk, &mut log, 1, 1);
+    let forked_disk = disk.fork();
+    let mut forked_log = open(&forked_disk).unwrap();
+    let second = append(&disk, &mut log, 2, 1).next_multiple_of(8);
+    let end = append(&disk, &mut log, 3, 1);
+    append(&forked_disk, &mut forked_log, 2, 2);
+    append(&forked_disk, &mut forked_log, 3, 2);
+    let stale = forked_disk.bytes(&segment(1))[second..end].to_vec();
     assert!(stale.starts_with(b"JRAFTGRP"));
-    ours.edit(&segment(1), |bytes| bytes[second..end].copy_from_slice(&stale));
-    assert_eq!(open(&ours).unwrap().all(), entries(1..=2, 1));
+    disk.edit(&segment(1), |bytes| bytes[second..end].copy_from_slice(&stale));
+    assert_eq!(open(&disk).unwrap().all_entries(), entries(1..=2, 1));
 }
 
 #[test]
@@ -315,7 +315,7 @@ fn corruption_error_names_location_and_remedy() {
     let (disk, _, _) = crashed_log();
     let second = {
         let bytes = disk.bytes(&segment(1));
-        let magic = |at: &usize| bytes[*at..].starts_with(b"JRAFTGRP");
+        let magic = |offset: &usize| bytes[*offset..].starts_with(b"JRAFTGRP");
         (4104..bytes.len()).step_by(8).find(magic).unwrap()
     };
     disk.edit(&segment(1), |bytes| bytes[second + 60] ^= 1);
@@ -333,11 +333,11 @@ fn corruption_error_names_location_and_remedy() {
 #[test]
 fn read_never_returns_corrupt_entry() {
     let (disk, written, _) = crashed_log();
-    let at = disk.bytes(&segment(1)).len();
-    for at in (4096..at).step_by(7) {
+    let offset = disk.bytes(&segment(1)).len();
+    for offset in (4096..offset).step_by(7) {
         let disk = disk.fork();
         let log = open(&disk).unwrap();
-        disk.edit(&segment(1), |bytes| bytes[at] ^= 4);
+        disk.edit(&segment(1), |bytes| bytes[offset] ^= 4);
         for (index, expected) in (1..).zip(&written) {
             let mut out = Vec::new();
             let limit = jraft_spi::storage::ReadLimit { entries: 1, bytes: 0 };
@@ -359,28 +359,28 @@ fn appends_after_torn_batch() {
     disk.fail(0, |op| matches!(op, crate::testing::Op::Sync(_)));
     log.sync().unwrap_err();
     // Depending on the seed, the unsynced batch is torn or survives intact.
-    let mut seen = (false, false);
+    let mut outcomes = (false, false);
     for seed in 0..64 {
         let disk = disk.fork().crash(Crash::Tear(seed));
         let mut log = open(&disk).unwrap();
-        let kept = log.recovered.last.0;
-        seen = (seen.0 || kept == 2, seen.1 || kept == 3);
-        log.storage.append(&[entry(kept + 1, 2)]).unwrap();
+        let last_index = log.recovered.last.0;
+        outcomes = (outcomes.0 || last_index == 2, outcomes.1 || last_index == 3);
+        log.storage.append(&[entry(last_index + 1, 2)]).unwrap();
         log.sync().unwrap();
         let log = open(&disk.crash(Crash::Lose)).unwrap();
-        assert_eq!(log.all()[kept as usize], entry(kept + 1, 2));
+        assert_eq!(log.all_entries()[last_index as usize], entry(last_index + 1, 2));
     }
-    assert_eq!(seen, (true, true));
+    assert_eq!(outcomes, (true, true));
 }
 
 #[test]
 fn bad_magic_drops_only_last_batch() {
     let (disk, written, _) = crashed_log();
     let bytes = disk.bytes(&segment(3));
-    let is_batch = |at: &usize| bytes[*at..].starts_with(b"JRAFTGRP");
+    let is_batch = |offset: &usize| bytes[*offset..].starts_with(b"JRAFTGRP");
     let last = (4096..bytes.len()).step_by(8).rfind(is_batch).unwrap();
     disk.edit(&segment(3), |bytes| bytes[last] = 0);
-    assert_eq!(open(&disk).unwrap().all(), written[..7]);
+    assert_eq!(open(&disk).unwrap().all_entries(), written[..7]);
 }
 
 /// Collects log lines.
@@ -443,11 +443,11 @@ fn recovery_rewrites_pages_dropped_by_failed_fsync() {
     runner.disk.lose_next_sync();
     assert!(runner.run(&[Call::Sync]).is_err());
     runner.crash(Crash::Kill).unwrap();
-    let found = runner.log.as_ref().unwrap().all().len();
+    let recovered = runner.log.as_ref().unwrap().all_entries().len();
     runner.crash(Crash::Lose).unwrap();
     assert_eq!(
-        runner.log.as_ref().unwrap().all().len(),
-        found,
+        runner.log.as_ref().unwrap().all_entries().len(),
+        recovered,
         "recovered entries were not durable"
     );
 }

@@ -51,37 +51,37 @@ fn assert_injected(error: &StorageError) {
     assert!(text.contains("injected"), "unexpected error: {text}");
 }
 
-/// Crashes at disk operation `at`, optionally again during recovery, and then appends more entries.
+/// Crashes at disk operation `op_count`, optionally again during recovery, and then appends more entries.
 /// Returns `false` if the script finished first.
-fn crash_at(script: &[Call], at: usize, mode: Crash, again: Option<(usize, Crash)>) -> bool {
-    crash_of(Runner::new(), script, at, mode, again)
+fn crash_at(script: &[Call], op_count: usize, mode: Crash, second_crash: Option<(usize, Crash)>) -> bool {
+    crash_runner_at(Runner::new(), script, op_count, mode, second_crash)
 }
 
-fn crash_of(
+fn crash_runner_at(
     mut runner: Runner,
     script: &[Call],
-    at: usize,
+    op_count: usize,
     mode: Crash,
-    again: Option<(usize, Crash)>,
+    second_crash: Option<(usize, Crash)>,
 ) -> bool {
-    runner.disk.fail(at, |_| true);
+    runner.disk.fail(op_count, |_| true);
     match runner.run(script) {
         Ok(()) => return false,
         Err(error) => assert_injected(&error),
     }
-    if let Some((at, mode)) = again {
-        runner.end();
+    if let Some((op_count, mode)) = second_crash {
+        runner.stop();
         runner.disk = runner.disk.crash(mode);
-        runner.disk.fail(at, |_| true);
+        runner.disk.fail(op_count, |_| true);
         let _ = runner.open();
     }
-    runner.crash(mode).unwrap_or_else(|error| panic!("after a crash at {at}, {mode:?}: {error}"));
-    runner.check_now();
-    let more = [Call::Append(2, 0), Call::Sync, Call::Append(1, 9000), Call::Sync];
-    runner.run(&more).unwrap_or_else(|error| panic!("after a crash at {at}, {mode:?}: {error}"));
-    runner.check_now();
+    runner.crash(mode).unwrap_or_else(|error| panic!("after a crash at {op_count}, {mode:?}: {error}"));
+    runner.assert_matches_model();
+    let later_calls = [Call::Append(2, 0), Call::Sync, Call::Append(1, 9000), Call::Sync];
+    runner.run(&later_calls).unwrap_or_else(|error| panic!("after a crash at {op_count}, {mode:?}: {error}"));
+    runner.assert_matches_model();
     runner.crash(Crash::Lose).unwrap();
-    runner.check_now();
+    runner.assert_matches_model();
     true
 }
 
@@ -91,7 +91,7 @@ fn script_spans_several_segments() {
     for call in script() {
         runner.run(&[call]).unwrap();
         if runner.log.is_some() {
-            runner.check_now();
+            runner.assert_matches_model();
         }
     }
     let paths = runner.disk.paths();
@@ -100,28 +100,28 @@ fn script_spans_several_segments() {
 
 #[test]
 pub(super) fn recovers_from_crash_at_any_operation() {
-    let mut at = 0;
-    while crash_at(&script(), at, Crash::Kill, None) {
-        crash_at(&script(), at, Crash::Lose, None);
+    let mut op_count = 0;
+    while crash_at(&script(), op_count, Crash::Kill, None) {
+        crash_at(&script(), op_count, Crash::Lose, None);
         for tear in 0..sample_size(12) {
-            crash_at(&script(), at, Crash::Tear((at * 12 + tear) as u64), None);
+            crash_at(&script(), op_count, Crash::Tear((op_count * 12 + tear) as u64), None);
         }
-        at += stride();
+        op_count += stride();
     }
-    assert!(at > 80, "{at} calls");
+    assert!(op_count > 80, "{op_count} calls");
 }
 
 #[test]
 pub(super) fn recovers_from_crash_during_recovery() {
-    let mut at = 0;
-    while crash_at(&script(), at, Crash::Kill, Some((0, Crash::Kill))) {
-        for again in 0..sample_size(8) {
-            let seed = (at * 8 + again) as u64;
-            let again = (again + at) % 8;
-            crash_at(&script(), at, Crash::Tear(seed), Some((again, Crash::Kill)));
-            crash_at(&script(), at, Crash::Tear(seed), Some((again, Crash::Tear(seed + 1))));
+    let mut op_count = 0;
+    while crash_at(&script(), op_count, Crash::Kill, Some((0, Crash::Kill))) {
+        for recovery_op_count in 0..sample_size(8) {
+            let seed = (op_count * 8 + recovery_op_count) as u64;
+            let recovery_op_count = (recovery_op_count + op_count) % 8;
+            crash_at(&script(), op_count, Crash::Tear(seed), Some((recovery_op_count, Crash::Kill)));
+            crash_at(&script(), op_count, Crash::Tear(seed), Some((recovery_op_count, Crash::Tear(seed + 1))));
         }
-        at += stride();
+        op_count += stride();
     }
 }
 
@@ -130,18 +130,18 @@ pub(super) fn recovers_from_crash_during_recovery() {
 pub(super) fn recovers_from_crash_with_file_worker() {
     for steps in [2, 1, 9].into_iter().take(sample_size(3)) {
         let crash =
-            |at, mode, again| crash_of(Runner::with_worker(steps), &script(), at, mode, again);
-        let mut at = 0;
-        while crash(at, Crash::Kill, None) {
-            crash(at, Crash::Lose, None);
+            |op_count, mode, second_crash| crash_runner_at(Runner::with_worker(steps), &script(), op_count, mode, second_crash);
+        let mut op_count = 0;
+        while crash(op_count, Crash::Kill, None) {
+            crash(op_count, Crash::Lose, None);
             for tear in 0..sample_size(12) {
-                let seed = (at * 12 + tear) as u64;
-                crash(at, Crash::Tear(seed), None);
-                crash(at, Crash::Tear(seed), Some(((at + tear) % 8, Crash::Tear(seed + 1))));
+                let seed = (op_count * 12 + tear) as u64;
+                crash(op_count, Crash::Tear(seed), None);
+                crash(op_count, Crash::Tear(seed), Some(((op_count + tear) % 8, Crash::Tear(seed + 1))));
             }
-            at += stride();
+            op_count += stride();
         }
-        assert!(at > 80, "{at} calls");
+        assert!(op_count > 80, "{op_count} calls");
     }
 }
 
@@ -171,11 +171,11 @@ proptest! {
         runs in prop::collection::vec((prop::collection::vec(call(), 1..40), 0..60_usize, crash()), 1..6)
     ) {
         let mut runner = Runner::new();
-        for (script, at, mode) in runs {
-            runner.disk.fail(at, |_| true);
+        for (script, op_count, mode) in runs {
+            runner.disk.fail(op_count, |_| true);
             runner.run(&script).unwrap_or_else(|error| assert_injected(&error));
             if runner.crash(mode).is_ok() {
-                runner.check_now();
+                runner.assert_matches_model();
             } else {
                 panic!("{:?}", runner.crash(mode).map(|_| ()));
             }

@@ -15,7 +15,7 @@ fn is_write(op: &Op) -> bool {
     matches!(op, Op::Write(..))
 }
 
-fn every_call_fails(log: &mut Log) {
+fn assert_all_calls_fail(log: &mut Log) {
     let next = LogIndex(1000);
     let mut out = Vec::new();
     let limit = jraft_spi::storage::ReadLimit { entries: 1, bytes: 1 };
@@ -33,40 +33,40 @@ fn every_call_fails(log: &mut Log) {
     }
 }
 
-fn check(kind: fn(&Op) -> bool, pages_lost: bool) {
+fn assert_failure_is_permanent(filter: fn(&Op) -> bool, drops_pages: bool) {
     let disk = new_disk();
     let mut log = open(&disk).unwrap();
     log.storage.append(&entries(1..=3, 1)).unwrap();
     log.sync().unwrap();
     log.storage.append(&entries(4..=6, 1)).unwrap();
-    if pages_lost {
+    if drops_pages {
         disk.lose_next_sync(); // Only this fsync fails; a retry would succeed.
     } else {
-        disk.fail(0, kind);
+        disk.fail(0, filter);
     }
     let error = log.sync().unwrap_err().to_string();
     assert!(error.contains("injected") && error.contains("00001.wal"), "{error}");
-    let before = disk.ops().len();
-    every_call_fails(&mut log);
-    assert_eq!(disk.ops().len(), before, "the log accessed the disk after failing");
+    let op_count = disk.ops().len();
+    assert_all_calls_fail(&mut log);
+    assert_eq!(disk.ops().len(), op_count, "the log accessed the disk after failing");
     assert_eq!(log.engine.sync_count(), 1);
     let log = open(&disk.crash(Crash::Lose)).unwrap();
-    assert_eq!(log.all(), entries(1..=3, 1));
+    assert_eq!(log.all_entries(), entries(1..=3, 1));
 }
 
 #[test]
 fn failed_fsync_is_permanent() {
-    check(is_sync, false);
+    assert_failure_is_permanent(is_sync, false);
 }
 
 #[test]
 fn failed_fsync_is_not_retried() {
-    check(is_sync, true);
+    assert_failure_is_permanent(is_sync, true);
 }
 
 #[test]
 fn failed_write_is_permanent() {
-    check(is_write, false);
+    assert_failure_is_permanent(is_write, false);
 }
 
 #[test]
@@ -79,7 +79,7 @@ fn maintenance_failure_fails_only_later_calls() {
     log.storage.truncate_prefix(LogIndex(8)).unwrap();
     disk.fail(0, |op| matches!(op, Op::Rename(..) | Op::Remove(_)));
     log.sync().unwrap();
-    every_call_fails(&mut log);
+    assert_all_calls_fail(&mut log);
 }
 
 #[test]
@@ -87,9 +87,9 @@ fn rejected_call_leaves_log_unchanged() {
     let disk = new_disk();
     let mut log = open(&disk).unwrap();
     log.storage.append(&entries(1..=3, 1)).unwrap();
-    let assert_rejected = |result: Result<(), StorageError>, part: &str| {
+    let assert_rejected = |result: Result<(), StorageError>, expected: &str| {
         let text = result.unwrap_err().to_string();
-        assert!(text.contains(part), "{text}");
+        assert!(text.contains(expected), "{text}");
     };
     assert_rejected(log.storage.append(&[entry(5, 1)]), "expected index 4, got 5");
     assert_rejected(log.storage.append(&[entry(4, 1), entry(6, 1)]), "expected index 5, got 6");
@@ -106,9 +106,9 @@ fn rejected_call_leaves_log_unchanged() {
 fn rejects_second_group_and_double_open() {
     let disk = new_disk();
     let mut log = open(&disk).unwrap();
-    let mut assert_rejected = |name: &str, part: &str| {
+    let mut assert_rejected = |name: &str, expected: &str| {
         let error = log.engine.open(&name.parse().unwrap()).err().unwrap().to_string();
-        assert!(error.contains(part), "{error}");
+        assert!(error.contains(expected), "{error}");
     };
     assert_rejected("g", "already open");
     assert_rejected("h", "holds the log of group g; group h needs its own data directory");
@@ -131,16 +131,16 @@ fn rejects_append_after_close() {
     log.storage.append(&entries(1..=3, 1)).unwrap();
     log.engine.close().unwrap();
     assert!(log.storage.append(&[entry(4, 1)]).unwrap_err().to_string().contains("closed"));
-    assert_eq!(open(&disk).unwrap().all(), entries(1..=3, 1));
+    assert_eq!(open(&disk).unwrap().all_entries(), entries(1..=3, 1));
 }
 
 #[test]
 fn rejects_segment_size_out_of_range() {
-    for (bytes, works) in
+    for (bytes, is_valid) in
         [(0, false), (4096, false), (8192, true), (10_000, true), (1 << 40, false)]
     {
         let disk = crate::testing::shared(new_disk());
-        assert_eq!(open_at(disk, &dir(), bytes).is_ok(), works, "{bytes}");
+        assert_eq!(open_at(disk, &dir(), bytes).is_ok(), is_valid, "{bytes}");
     }
 }
 
@@ -149,9 +149,9 @@ fn node_option_and_wal_accept_same_segment_sizes() {
     let (min, max) = (8192, 1_u64 << 31);
     for bytes in [4096, min - 1, min, 64 << 20, max, max + 1, 1 << 40] {
         let mut options = jraft_spi::option::NodeOptions::default();
-        let by_option = options.set("raft.wal_segment_bytes", &bytes.to_string());
-        let by_log = validate_options(WalOptions { segment_bytes: bytes, ..WalOptions::default() });
-        assert_eq!(by_option.is_ok(), (min..=max).contains(&bytes), "{bytes}");
-        assert_eq!(by_log.is_ok(), by_option.is_ok(), "{bytes}");
+        let option_result = options.set("raft.wal_segment_bytes", &bytes.to_string());
+        let wal_result = validate_options(WalOptions { segment_bytes: bytes, ..WalOptions::default() });
+        assert_eq!(option_result.is_ok(), (min..=max).contains(&bytes), "{bytes}");
+        assert_eq!(wal_result.is_ok(), option_result.is_ok(), "{bytes}");
     }
 }

@@ -47,7 +47,7 @@ impl CountingDisk {
         }
     }
 
-    fn counted(&self, file: Arc<dyn DiskFile>) -> Arc<dyn DiskFile> {
+    fn track_file(&self, file: Arc<dyn DiskFile>) -> Arc<dyn DiskFile> {
         let counts = Arc::clone(&self.counts);
         let open = counts.open.fetch_add(1, Ordering::Relaxed) + 1;
         counts.max.fetch_max(open, Ordering::Relaxed);
@@ -56,19 +56,19 @@ impl CountingDisk {
     }
 
     /// Returns and resets the peak number of open files and the number of opens.
-    fn take(&self) -> (usize, usize) {
+    fn take_counts(&self) -> (usize, usize) {
         let open = self.counts.open.load(Ordering::Relaxed);
         let max = self.counts.max.swap(open, Ordering::Relaxed);
         (max, self.counts.opened.swap(0, Ordering::Relaxed))
     }
 
-    fn log(&self) -> Log {
+    fn open_log(&self) -> Log {
         open_at(Arc::new(self.clone()), &dir(), SMALL).unwrap()
     }
 
     /// Returns a log with 120 entries, two per segment.
     fn log_of_many_segments(&self) -> Log {
-        let mut log = self.log();
+        let mut log = self.open_log();
         for index in 1..=120 {
             log.storage.append(&[sized_entry(index, 1, 5000)]).unwrap();
         }
@@ -79,12 +79,12 @@ impl CountingDisk {
     /// Compacts a log from `log_of_many_segments` and waits until its old segments are retired.
     fn compact(&self, log: &mut Log) {
         log.storage.truncate_prefix(LogIndex(119)).unwrap();
-        while self.segments() > 3 {
+        while self.segment_count() > 3 {
             log.sync().unwrap();
         }
     }
 
-    fn segments(&self) -> usize {
+    fn segment_count(&self) -> usize {
         let is_segment = |path: &&PathBuf| path.extension().is_some_and(|kind| kind == "wal");
         self.disk.paths().iter().filter(is_segment).count()
     }
@@ -100,11 +100,11 @@ impl DiskFile for CountedFile {
     fn size(&self) -> io::Result<u64> {
         self.file.size()
     }
-    fn read_at(&self, at: u64, into: &mut [u8]) -> io::Result<usize> {
-        self.file.read_at(at, into)
+    fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<usize> {
+        self.file.read_at(offset, buf)
     }
-    fn write_at(&self, at: u64, bytes: &[u8]) -> io::Result<()> {
-        self.file.write_at(at, bytes)
+    fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        self.file.write_at(offset, bytes)
     }
     fn set_len(&self, len: u64) -> io::Result<()> {
         self.file.set_len(len)
@@ -118,13 +118,13 @@ impl Disk for CountingDisk {
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
         let hook = self.on_open.lock().take();
         hook.into_iter().for_each(|run| run());
-        let opened = self.disk.open(path).map(|file| self.counted(file));
+        let opened = self.disk.open(path).map(|file| self.track_file(file));
         let hook = self.on_opened.lock().take();
         hook.into_iter().for_each(|run| run());
         opened
     }
     fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        self.disk.create(path).map(|file| self.counted(file))
+        self.disk.create(path).map(|file| self.track_file(file))
     }
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         self.disk.rename(from, to)
@@ -133,7 +133,7 @@ impl Disk for CountingDisk {
         self.disk.remove(path)
     }
     fn unlink_and_open(&self, path: &Path) -> io::Result<Option<Arc<dyn DiskFile>>> {
-        Ok(self.disk.unlink_and_open(path)?.map(|file| self.counted(file)))
+        Ok(self.disk.unlink_and_open(path)?.map(|file| self.track_file(file)))
     }
     fn list(&self, dir: &Path) -> io::Result<Vec<OsString>> {
         self.disk.list(dir)
@@ -170,34 +170,34 @@ const MAX_OPEN: usize = MAX_NEWEST + MAX_OLDER + 2;
 #[test]
 fn open_files_are_bounded() {
     let disk = CountingDisk::new();
-    let mut log = disk.log();
+    let mut log = disk.open_log();
     let written: Vec<LogEntry> = (1..=120).map(|index| sized_entry(index, 1, 5000)).collect();
     for entry in &written {
         log.storage.append(std::slice::from_ref(entry)).unwrap();
         log.sync().unwrap();
-        let old = entry.id.index.0 / 3 + 1;
-        assert_eq!(read(&*log.reader, old, 1), written[old as usize - 1..][..1]);
+        let old_index = entry.id.index.0 / 3 + 1;
+        assert_eq!(read(&*log.reader, old_index, 1), written[old_index as usize - 1..][..1]);
     }
-    assert!(disk.segments() > 2 * MAX_OPEN, "{} segments", disk.segments());
-    assert!(disk.take().0 <= MAX_OPEN);
+    assert!(disk.segment_count() > 2 * MAX_OPEN, "{} segments", disk.segment_count());
+    assert!(disk.take_counts().0 <= MAX_OPEN);
     // Read the entire log forwards, then backwards.
     assert_eq!(read(&*log.reader, 1, 200), written);
     for index in (1..=120).rev() {
         assert_eq!(read(&*log.reader, index, 1), written[index as usize - 1..][..1]);
     }
-    assert!(disk.take().0 <= MAX_OPEN);
+    assert!(disk.take_counts().0 <= MAX_OPEN);
     log.engine.close().unwrap();
     drop(log);
     assert_eq!(disk.counts.open.load(Ordering::Relaxed), 0);
-    disk.take();
-    let mut log = disk.log();
-    let (max, opened) = disk.take();
+    disk.take_counts();
+    let mut log = disk.open_log();
+    let (max, opened) = disk.take_counts();
     assert!(max <= MAX_OPEN, "{max} files were open during recovery");
-    assert!(opened <= 2 * disk.segments() + 2, "{opened} files were opened");
-    assert_eq!(log.all(), written);
+    assert!(opened <= 2 * disk.segment_count() + 2, "{opened} files were opened");
+    assert_eq!(log.all_entries(), written);
     // Retired segments must be closed, or their space is not freed.
     log.storage.truncate_prefix(LogIndex(119)).unwrap();
-    while disk.segments() > 3 {
+    while disk.segment_count() > 3 {
         log.sync().unwrap();
     }
     assert!(disk.counts.open.load(Ordering::Relaxed) <= 3 + MAX_OLDER);
@@ -206,25 +206,25 @@ fn open_files_are_bounded() {
 #[test]
 fn caches_newest_and_recently_read_files() {
     let disk = CountingDisk::new();
-    let mut log = disk.log();
+    let mut log = disk.open_log();
     for index in 1..=120 {
         log.storage.append(&[sized_entry(index, 1, 5000)]).unwrap();
     }
     log.sync().unwrap();
-    disk.take();
+    disk.take_counts();
     for _ in 0..3 {
         // Each segment has two entries, and one cache slot holds the prepared segment.
         for index in (121 - 2 * (MAX_NEWEST as u64 - 1))..=120 {
             assert_eq!(read(&*log.reader, index, 1).len(), 1);
         }
     }
-    assert_eq!(disk.take().1, 0);
+    assert_eq!(disk.take_counts().1, 0);
     for _ in 0..3 {
         for index in 1..=2 * MAX_OLDER as u64 {
             assert_eq!(read(&*log.reader, index, 1).len(), 1);
         }
     }
-    assert_eq!(disk.take().1, MAX_OLDER);
+    assert_eq!(disk.take_counts().1, MAX_OLDER);
 }
 
 /// The segment is retired after the reader has located its entries, but before it opens the file.
@@ -233,9 +233,9 @@ fn read_tolerates_segment_retired_before_open() {
     let disk = CountingDisk::new();
     let mut log = disk.log_of_many_segments();
     let reader = Arc::clone(&log.reader);
-    let rest = disk.clone();
+    let hook_disk = disk.clone();
     *disk.on_open.lock() = Some(Box::new(move || {
-        rest.compact(&mut log);
+        hook_disk.compact(&mut log);
     }));
     assert_eq!(read(&*reader, 1, 9), []);
     assert!(disk.on_open.lock().is_none() && !disk.disk.paths().contains(&segment(1)));
@@ -248,13 +248,13 @@ fn closes_segment_retired_during_open() {
     let disk = CountingDisk::new();
     let mut log = disk.log_of_many_segments();
     let reader = Arc::clone(&log.reader);
-    let (rest, left) = (disk.clone(), Arc::new(AtomicUsize::new(0)));
-    let open = Arc::clone(&left);
+    let (hook_disk, expected_open) = (disk.clone(), Arc::new(AtomicUsize::new(0)));
+    let hook_open_count = Arc::clone(&expected_open);
     *disk.on_opened.lock() = Some(Box::new(move || {
-        rest.compact(&mut log);
-        open.store(rest.counts.open.load(Ordering::Relaxed) - 1, Ordering::Relaxed);
+        hook_disk.compact(&mut log);
+        hook_open_count.store(hook_disk.counts.open.load(Ordering::Relaxed) - 1, Ordering::Relaxed);
         std::mem::forget(log);
     }));
     assert_eq!(read(&*reader, 1, 9), []);
-    assert_eq!(disk.counts.open.load(Ordering::Relaxed), left.load(Ordering::Relaxed));
+    assert_eq!(disk.counts.open.load(Ordering::Relaxed), expected_open.load(Ordering::Relaxed));
 }

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::model::{Call, Crash, Model};
 use super::*;
-use crate::sim_disk::{HookAction, When};
+use crate::sim_disk::{HookAction, HookPhase};
 use crate::testing::{Op, new_disk, sized_entry};
 
 /// Appends and syncs entries of 900 bytes until an append fails.
@@ -21,31 +21,31 @@ fn fill_up(log: &mut Log, written: &mut Vec<LogEntry>) -> StorageError {
 }
 
 #[test]
-fn full_disk_blocks_appends_at_segment_end_until_space_is_freed() {
+fn full_disk_blocks_appends_until_space_is_freed() {
     let (disk, mut written) = (new_disk(), Vec::new());
     let mut log = open(&disk).unwrap();
-    let used: u64 = disk.files().iter().map(|(_, length)| length).sum();
-    disk.set_capacity(Some(used + SMALL / 2));
+    let used_bytes: u64 = disk.files().iter().map(|(_, length)| length).sum();
+    disk.set_capacity(Some(used_bytes + SMALL / 2));
     let error = fill_up(&mut log, &mut written);
     assert!(error.is_full(), "{error}");
     let text = error.to_string();
     assert!(text.contains("no space left for /data/log") && text.contains("free some"), "{text}");
     assert!(text.contains(&format!("the next log segment needs {SMALL} bytes")), "{text}");
     assert_eq!(written.len(), 12, "the entries fill one segment");
-    let left: u64 = disk.files().iter().map(|(_, length)| length).sum();
-    assert_eq!(left, used, "the partial file must be truncated");
+    let bytes_after: u64 = disk.files().iter().map(|(_, length)| length).sum();
+    assert_eq!(bytes_after, used_bytes, "the partial file must be truncated");
     for _ in 0..3 {
         assert!(fill_up(&mut log, &mut written).is_full());
         log.sync().unwrap();
         assert_eq!(read(&*log.reader, 1, 99), written);
     }
     let copy = disk.fork();
-    assert_eq!(open(&copy).unwrap().all(), written, "the log opens on a full disk");
-    disk.set_capacity(Some(used + 2 * SMALL));
-    let before = written.len();
+    assert_eq!(open(&copy).unwrap().all_entries(), written, "the log opens on a full disk");
+    disk.set_capacity(Some(used_bytes + 2 * SMALL));
+    let old_len = written.len();
     assert!(fill_up(&mut log, &mut written).is_full());
-    assert!(written.len() > 2 * before);
-    assert_eq!(open(&disk.crash(Crash::Lose)).unwrap().all(), written);
+    assert!(written.len() > 2 * old_len);
+    assert_eq!(open(&disk.crash(Crash::Lose)).unwrap().all_entries(), written);
 }
 
 /// If the disk fills up during an append that spans segments, a prefix of the entries is appended.
@@ -54,21 +54,21 @@ fn resumes_partial_append_after_full_disk() {
     for free_bytes in (0..8 * SMALL).step_by(3000) {
         let disk = new_disk();
         let mut log = open(&disk).unwrap();
-        let used: u64 = disk.files().iter().map(|(_, length)| length).sum();
-        disk.set_capacity(Some(used + free_bytes));
+        let used_bytes: u64 = disk.files().iter().map(|(_, length)| length).sum();
+        disk.set_capacity(Some(used_bytes + free_bytes));
         let sizes = [900, 9000, 9000, 50_000, 10, 9000];
         let batch: Vec<_> =
             (1..).zip(sizes).map(|(index, size)| sized_entry(index, 1, size)).collect();
-        let Err(StorageError::Full { appended: taken, .. }) = log.storage.append(&batch) else {
+        let Err(StorageError::Full { appended, .. }) = log.storage.append(&batch) else {
             assert!(free_bytes > 5 * SMALL);
             continue;
         };
-        assert_eq!(read(&*log.reader, 1, 99), batch[..taken], "{free_bytes} bytes free");
+        assert_eq!(read(&*log.reader, 1, 99), batch[..appended], "{free_bytes} bytes free");
         disk.set_capacity(None);
-        log.storage.append(&batch[taken..]).unwrap();
+        log.storage.append(&batch[appended..]).unwrap();
         log.sync().unwrap();
         assert_eq!(read(&*log.reader, 1, 99), batch);
-        assert_eq!(open(&disk.crash(Crash::Lose)).unwrap().all(), batch);
+        assert_eq!(open(&disk.crash(Crash::Lose)).unwrap().all_entries(), batch);
     }
 }
 
@@ -99,17 +99,17 @@ fn script() -> Vec<Call> {
     ]
 }
 
-/// Fails disk operation number `at` with a full disk. Returns whether that operation was reached,
+/// Fails disk operation number `op_count` with a full disk. Returns whether that operation was reached,
 /// and whether the script completed.
-fn full_at(at: usize, quota: bool) -> (bool, bool) {
+fn run_with_full_disk(op_count: usize, quota: bool) -> (bool, bool) {
     let disk = new_disk();
     let mut log = open(&disk).unwrap();
     let count = Arc::new(AtomicUsize::new(0));
-    let counted = Arc::clone(&count);
+    let hook_count = Arc::clone(&count);
     let kind = if quota { ErrorKind::QuotaExceeded } else { ErrorKind::StorageFull };
-    disk.set_hook(Some(Arc::new(move |_: &Op, when| {
-        let hit = when == When::Before && counted.fetch_add(1, Ordering::Relaxed) == at;
-        if hit { HookAction::Fail(kind) } else { HookAction::Proceed }
+    disk.set_hook(Some(Arc::new(move |_: &Op, phase| {
+        let should_fail = phase == HookPhase::Before && hook_count.fetch_add(1, Ordering::Relaxed) == op_count;
+        if should_fail { HookAction::Fail(kind) } else { HookAction::Proceed }
     })));
     let mut model = Model::new();
     let result = script().iter().try_for_each(|call| model.run(&mut log, call));
@@ -119,21 +119,21 @@ fn full_at(at: usize, quota: bool) -> (bool, bool) {
     }
     drop(log);
     let log = open(&disk.crash(Crash::Lose)).unwrap();
-    model.crashed(&log).unwrap_or_else(|reason| panic!("full disk at {at}: {reason}"));
-    (count.load(Ordering::Relaxed) > at, result.is_ok())
+    model.check_recovery(&log).unwrap_or_else(|reason| panic!("full disk at {op_count}: {reason}"));
+    (count.load(Ordering::Relaxed) > op_count, result.is_ok())
 }
 
 /// The log either continues without loss, or fails and retains everything that was synced.
 #[test]
 fn full_disk_at_any_operation_loses_no_synced_entries() {
-    let (mut at, mut survived) = (0, 0);
+    let (mut op_count, mut completed_runs) = (0, 0);
     loop {
-        let (was_hit, continued) = full_at(at, at % 2 == 0);
-        if !was_hit {
+        let (was_reached, completed) = run_with_full_disk(op_count, op_count % 2 == 0);
+        if !was_reached {
             break;
         }
-        survived += usize::from(continued);
-        at += 1;
+        completed_runs += usize::from(completed);
+        op_count += 1;
     }
-    assert!(at > 60 && survived > at / 3, "{survived} of {at}");
+    assert!(op_count > 60 && completed_runs > op_count / 3, "{completed_runs} of {op_count}");
 }

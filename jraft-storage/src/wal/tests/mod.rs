@@ -78,11 +78,11 @@ impl Log {
 
     /// Returns the entries from the recovered first index, which must end at the recovered last
     /// index.
-    fn all(&self) -> Vec<LogEntry> {
+    fn all_entries(&self) -> Vec<LogEntry> {
         let (first, last) = (self.recovered.first.0, self.recovered.last.0);
-        let all = read(&*self.reader, first, usize::MAX);
-        assert_eq!(all.len() as u64, last + 1 - first, "{:?}", self.recovered);
-        all
+        let all_entries = read(&*self.reader, first, usize::MAX);
+        assert_eq!(all_entries.len() as u64, last + 1 - first, "{:?}", self.recovered);
+        all_entries
     }
 }
 

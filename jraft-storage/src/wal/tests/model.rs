@@ -27,107 +27,107 @@ pub(super) enum Call {
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Content {
+pub(super) struct LogState {
     first: u64,
     entries: Vec<LogEntry>,
 }
 
 /// The states since the last completed sync. The first one is durable.
 pub(super) struct Model {
-    states: Vec<Content>,
+    states: Vec<LogState>,
     term: u64,
 }
 
 impl Model {
     pub(super) fn new() -> Self {
-        Self { states: vec![Content { first: 1, entries: Vec::new() }], term: 0 }
+        Self { states: vec![LogState { first: 1, entries: Vec::new() }], term: 0 }
     }
 
-    pub(super) fn now(&self) -> &Content {
+    pub(super) fn current(&self) -> &LogState {
         self.states.last().expect("the model has at least one state")
     }
 
     pub(super) fn len(&self) -> usize {
-        self.now().entries.len()
+        self.current().entries.len()
     }
 
     pub(super) fn first(&self) -> u64 {
-        self.now().first
+        self.current().first
     }
 
     fn next(&self) -> u64 {
-        self.now().first + self.now().entries.len() as u64
+        self.current().first + self.current().entries.len() as u64
     }
 
-    fn step(&mut self, change: impl FnOnce(&mut Content)) {
-        let mut state = self.now().clone();
+    fn push_state(&mut self, change: impl FnOnce(&mut LogState)) {
+        let mut state = self.current().clone();
         change(&mut state);
         self.states.push(state);
     }
 
-    pub(super) fn synced(&mut self) {
+    pub(super) fn record_sync(&mut self) {
         self.states.drain(..self.states.len() - 1);
     }
 
-    fn appended(&mut self, entries: &[LogEntry]) {
+    fn record_append(&mut self, entries: &[LogEntry]) {
         for entry in entries {
-            self.step(|state| state.entries.push(entry.clone()));
+            self.push_state(|state| state.entries.push(entry.clone()));
         }
     }
 
     /// Checks that the recovered log matches one of the states, and makes that the only state.
-    pub(super) fn crashed(&mut self, log: &Log) -> Result<(), String> {
-        let found = Content { first: log.recovered.first.0, entries: log.all() };
-        if !self.states.contains(&found) {
-            return Err(format!("found {}\nlegal {}", brief(&found), self.legal()));
+    pub(super) fn check_recovery(&mut self, log: &Log) -> Result<(), String> {
+        let actual = LogState { first: log.recovered.first.0, entries: log.all_entries() };
+        if !self.states.contains(&actual) {
+            return Err(format!("found {}\nlegal {}", format_state(&actual), self.format_states()));
         }
-        check_recovered(&log.recovered, &found)?;
-        self.states = vec![found];
+        check_recovered(&log.recovered, &actual)?;
+        self.states = vec![actual];
         Ok(())
     }
 
-    fn legal(&self) -> String {
-        self.states.iter().map(brief).collect::<Vec<_>>().join("\n      ")
+    fn format_states(&self) -> String {
+        self.states.iter().map(format_state).collect::<Vec<_>>().join("\n      ")
     }
 
     /// Runs `call` on the model and then on the log. The model goes first, because a failed call
     /// may still have taken effect.
     pub(super) fn run(&mut self, log: &mut Log, call: &Call) -> Result<(), StorageError> {
         self.term += 1;
-        let (next, first, term) = (self.next(), self.now().first, self.term);
+        let (next, first, term) = (self.next(), self.current().first, self.term);
         match *call {
             Call::Append(count, bytes) => {
-                let make = |index| {
+                let new_entry = |index| {
                     if bytes == 0 { entry(index, term) } else { sized_entry(index, term, bytes) }
                 };
-                let batch: Vec<LogEntry> = (next..next + count).map(make).collect();
-                self.appended(&batch);
+                let batch: Vec<LogEntry> = (next..next + count).map(new_entry).collect();
+                self.record_append(&batch);
                 append(log, &batch)
             }
             Call::Configure => {
                 let batch = [configuration(next, term)];
-                self.appended(&batch);
+                self.record_append(&batch);
                 append(log, &batch)
             }
-            Call::Prefix(by) => {
-                let keep = first + by;
-                self.step(|state| {
-                    state.entries.drain(..state.entries.len().min(by as usize));
-                    state.first = keep;
+            Call::Prefix(count) => {
+                let index = first + count;
+                self.push_state(|state| {
+                    state.entries.drain(..state.entries.len().min(count as usize));
+                    state.first = index;
                 });
-                retry_if_full(|| log.storage.truncate_prefix(LogIndex(keep)))
+                retry_if_full(|| log.storage.truncate_prefix(LogIndex(index)))
             }
-            Call::Suffix(by) => {
-                let keep = next - by.min(next - first);
-                self.step(|state| state.entries.truncate((keep - first) as usize));
-                retry_if_full(|| log.storage.truncate_suffix(LogIndex(keep - 1)))
+            Call::Suffix(count) => {
+                let index = next - count.min(next - first);
+                self.push_state(|state| state.entries.truncate((index - first) as usize));
+                retry_if_full(|| log.storage.truncate_suffix(LogIndex(index - 1)))
             }
-            Call::Reset(by) => {
-                self.step(|state| *state = Content { first: next + by, entries: Vec::new() });
-                log.storage.reset(LogIndex(next + by))
+            Call::Reset(count) => {
+                self.push_state(|state| *state = LogState { first: next + count, entries: Vec::new() });
+                log.storage.reset(LogIndex(next + count))
             }
-            Call::Sync => log.sync().map(|()| self.synced()),
-            Call::Reopen => log.engine.close().map(|()| self.synced()),
+            Call::Sync => log.sync().map(|()| self.record_sync()),
+            Call::Reopen => log.engine.close().map(|()| self.record_sync()),
         }
     }
 }
@@ -135,7 +135,7 @@ impl Model {
 /// Appends `batch`, retrying the remainder once if the disk is full.
 fn append(log: &mut Log, batch: &[LogEntry]) -> Result<(), StorageError> {
     match log.storage.append(batch) {
-        Err(StorageError::Full { appended: taken, .. }) => log.storage.append(&batch[taken..]),
+        Err(StorageError::Full { appended, .. }) => log.storage.append(&batch[appended..]),
         result => result,
     }
 }
@@ -144,7 +144,7 @@ fn retry_if_full(mut call: impl FnMut() -> Result<(), StorageError>) -> Result<(
     call().or_else(|error| if error.is_full() { call() } else { Err(error) })
 }
 
-fn brief(state: &Content) -> String {
+fn format_state(state: &LogState) -> String {
     let terms: Vec<u64> = state.entries.iter().map(|entry| entry.id.term.0).collect();
     format!("{} + {terms:?}", state.first)
 }
@@ -162,17 +162,17 @@ pub(super) fn configuration(index: u64, term: u64) -> LogEntry {
     LogEntry::configuration(LogId::new(LogIndex(index), Term(term)), peers).with_checksum()
 }
 
-fn check_recovered(recovered: &Recovered, found: &Content) -> Result<(), String> {
+fn check_recovered(recovered: &Recovered, actual: &LogState) -> Result<(), String> {
     let mut expected = Recovered::empty();
-    (expected.first, expected.last) = (LogIndex(found.first), LogIndex(found.first - 1));
-    found.entries.iter().for_each(|entry| expected.push(entry));
+    (expected.first, expected.last) = (LogIndex(actual.first), LogIndex(actual.first - 1));
+    actual.entries.iter().for_each(|entry| expected.push(entry));
     // The size is an estimate, so it is not compared.
     expected.bytes = recovered.bytes;
     if *recovered != expected {
         return Err(format!("recovered {recovered:?}\nexpected  {expected:?}"));
     }
     let configurations =
-        found.entries.iter().filter(|entry| entry.kind == EntryType::Configuration);
+        actual.entries.iter().filter(|entry| entry.kind == EntryType::Configuration);
     let configurations: Vec<_> =
         configurations.filter_map(ConfigurationEntry::from_entry).collect();
     assert_eq!(recovered.configurations, configurations);
@@ -203,7 +203,7 @@ impl Runner {
         if let Some((executor, _)) = &self.executor {
             log.engine.preallocate_on(executor.env());
         }
-        self.model.crashed(&log).unwrap_or_else(|reason| panic!("{reason}"));
+        self.model.check_recovery(&log).unwrap_or_else(|reason| panic!("{reason}"));
         self.log = Some(log);
         Ok(())
     }
@@ -228,7 +228,7 @@ impl Runner {
     }
 
     /// Stops the simulated process.
-    pub(super) fn end(&mut self) {
+    pub(super) fn stop(&mut self) {
         if let Some((executor, _)) = &self.executor {
             executor.kill();
         }
@@ -237,18 +237,18 @@ impl Runner {
 
     /// Crashes and reopens the log.
     pub(super) fn crash(&mut self, mode: Crash) -> Result<(), StorageError> {
-        self.end();
+        self.stop();
         self.disk = self.disk.crash(mode);
         self.open()
     }
 
     /// Asserts that the log matches the model's current state.
-    pub(super) fn check_now(&self) {
+    pub(super) fn assert_matches_model(&self) {
         let log = self.log.as_ref().expect("open");
-        let now = self.model.now();
-        assert_eq!(read(&*log.reader, now.first, usize::MAX), now.entries);
-        if now.first > 1 {
-            assert_eq!(read(&*log.reader, now.first - 1, 10), []);
+        let current = self.model.current();
+        assert_eq!(read(&*log.reader, current.first, usize::MAX), current.entries);
+        if current.first > 1 {
+            assert_eq!(read(&*log.reader, current.first - 1, 10), []);
         }
     }
 }

@@ -18,10 +18,10 @@ fn is_spare(path: &Path) -> bool {
 }
 
 /// Returns the disk operations that `run` performs.
-fn calls(disk: &SimDisk, run: impl FnOnce()) -> Vec<Op> {
-    let before = disk.ops().len();
+fn recorded_ops(disk: &SimDisk, run: impl FnOnce()) -> Vec<Op> {
+    let op_count = disk.ops().len();
     run();
-    disk.ops().split_off(before)
+    disk.ops().split_off(op_count)
 }
 
 #[test]
@@ -30,9 +30,9 @@ fn sync_issues_one_write_and_one_fsync() {
     let mut log = open(&disk).unwrap();
     log.storage.append(&entries(1..=1, 1)).unwrap();
     log.sync().unwrap();
-    let ops = calls(&disk, || log.storage.append(&entries(2..=9, 1)).unwrap());
+    let ops = recorded_ops(&disk, || log.storage.append(&entries(2..=9, 1)).unwrap());
     assert_eq!(ops, []);
-    let ops = calls(&disk, || {
+    let ops = recorded_ops(&disk, || {
         log.storage.append(&entries(10..=20, 1)).unwrap();
         log.storage.truncate_prefix(LogIndex(3)).unwrap();
         log.sync().unwrap();
@@ -42,7 +42,7 @@ fn sync_issues_one_write_and_one_fsync() {
         "{ops:?}"
     );
     assert_eq!(log.engine.sync_count(), 2);
-    let ops = calls(&disk, || log.sync().unwrap());
+    let ops = recorded_ops(&disk, || log.sync().unwrap());
     assert_eq!(ops, [], "nothing was pending");
 }
 
@@ -52,7 +52,7 @@ fn no_op_calls_write_nothing() {
     let mut log = open(&disk).unwrap();
     log.storage.append(&entries(1..=9, 1)).unwrap();
     log.sync().unwrap();
-    let ops = calls(&disk, || {
+    let ops = recorded_ops(&disk, || {
         log.storage.append(&[]).unwrap();
         log.storage.truncate_prefix(LogIndex(1)).unwrap();
         log.storage.truncate_suffix(LogIndex(9)).unwrap();
@@ -67,7 +67,7 @@ fn large_pending_buffer_is_written_before_sync() {
     let disk = new_disk();
     let mut log = open_at(crate::testing::shared(disk.clone()), &dir(), 8 << 20).unwrap();
     let batch: Vec<LogEntry> = (1..=5).map(|index| sized_entry(index, 1, 600 << 10)).collect();
-    let ops = calls(&disk, || log.storage.append(&batch).unwrap());
+    let ops = recorded_ops(&disk, || log.storage.append(&batch).unwrap());
     let writes = ops.iter().filter(|op| matches!(op, Op::Write(..))).count();
     assert_eq!((writes, ops.iter().filter(|op| is_sync(op)).count()), (2, 0), "{ops:?}");
     assert_eq!(read(&*log.reader, 1, 9), batch);
@@ -82,12 +82,12 @@ fn preallocates_incrementally_without_worker() {
     let mut log = open_at(crate::testing::shared(disk.clone()), &dir(), size).unwrap();
     let mut max = 0;
     for index in 1..=100 {
-        let ops = calls(&disk, || {
+        let ops = recorded_ops(&disk, || {
             log.storage.append(&[sized_entry(index, 1, 128 << 10)]).unwrap();
             log.sync().unwrap();
         });
-        let spare = |op: &&Op| matches!(op, Op::Write(path, ..) if is_spare(path));
-        max = max.max(ops.iter().filter(spare).count());
+        let is_spare_write = |op: &&Op| matches!(op, Op::Write(path, ..) if is_spare(path));
+        max = max.max(ops.iter().filter(is_spare_write).count());
     }
     assert!(disk.paths().contains(&segment(2)));
     assert!(max <= 4, "expected at most 4 writes to spares per sync, got {max}");
@@ -104,8 +104,8 @@ fn open_with_small_target(disk: &SimDisk) -> Log {
 fn recycles_segments_within_target_size() {
     let disk = new_disk();
     let mut log = open_with_small_target(&disk);
-    let created = || disk.ops().iter().filter(|op| matches!(op, Op::Create(_))).count();
-    let mut first = 0;
+    let created_files = || disk.ops().iter().filter(|op| matches!(op, Op::Create(_))).count();
+    let mut initial_files = 0;
     for index in 1..=200 {
         log.storage.append(&[sized_entry(index, 1, 3000)]).unwrap();
         if index % 6 == 0 {
@@ -114,13 +114,13 @@ fn recycles_segments_within_target_size() {
         log.sync().unwrap();
         assert!(disk.paths().len() <= 5, "{:?}", disk.paths());
         if index == 30 {
-            first = created();
+            initial_files = created_files();
         }
     }
-    assert_eq!((first, created()), (5, 5), "files created for 50 segments");
+    assert_eq!((initial_files, created_files()), (5, 5), "files created for 50 segments");
     let log = open(&disk.crash(Crash::Lose)).unwrap();
     assert_eq!((log.recovered.first.0, log.recovered.last.0), (196, 200));
-    assert_eq!(log.all().len(), 5);
+    assert_eq!(log.all_entries().len(), 5);
 }
 
 #[test]
@@ -137,7 +137,7 @@ fn shrinks_to_target_size_after_compaction() {
         files.push(disk.paths().len());
     }
     // Files are removed a few at a time, to bound the delay of the next sync.
-    assert!(files.windows(2).all(|two| two[0].saturating_sub(two[1]) <= 4), "{files:?}");
+    assert!(files.windows(2).all(|pair| pair[0].saturating_sub(pair[1]) <= 4), "{files:?}");
     let paths = disk.paths();
     assert_eq!(
         (paths.len(), segments(&disk).len()),
@@ -162,12 +162,12 @@ fn retires_segment_only_after_truncation_is_durable() {
         log.storage.append(&[sized_entry(index, 1, 3000)]).unwrap();
         log.sync().unwrap();
     }
-    let ops = calls(&disk, || log.storage.truncate_prefix(LogIndex(8)).unwrap());
+    let ops = recorded_ops(&disk, || log.storage.truncate_prefix(LogIndex(8)).unwrap());
     assert_eq!(ops, []);
-    let ops = calls(&disk, || log.sync().unwrap());
-    let moved = ops.iter().position(|op| matches!(op, Op::Rename(..) | Op::Remove(_))).unwrap();
+    let ops = recorded_ops(&disk, || log.sync().unwrap());
+    let retirement = ops.iter().position(|op| matches!(op, Op::Rename(..) | Op::Remove(_))).unwrap();
     assert!(matches!(&ops[..2], [Op::Write(..), Op::Sync(path)] if *path >= segment(2)), "{ops:?}");
-    assert!(moved >= 2 && matches!(ops[moved + 1], Op::SyncDir(_)), "{ops:?}");
+    assert!(retirement >= 2 && matches!(ops[retirement + 1], Op::SyncDir(_)), "{ops:?}");
 }
 
 #[test]
@@ -203,7 +203,7 @@ fn oversized_entry_gets_dedicated_segment() {
     assert_eq!(read(&*log.reader, 1, 9), written);
     let disk = disk.crash(Crash::Lose);
     let mut log = open(&disk).unwrap();
-    assert_eq!(log.all(), written);
+    assert_eq!(log.all_entries(), written);
     // Oversized segments are removed, not recycled.
     log.storage.truncate_prefix(LogIndex(6)).unwrap();
     for index in 6..12 {
@@ -231,7 +231,7 @@ fn oversized_entry_skips_prepared_segment() {
     log.storage.append(&written[written.len() - 1..]).unwrap();
     log.sync().unwrap();
     let log = open(&disk.crash(Crash::Lose)).unwrap();
-    assert_eq!(log.all(), written);
+    assert_eq!(log.all_entries(), written);
 }
 
 #[test]
@@ -253,7 +253,7 @@ fn recycled_segment_never_exposes_stale_records() {
             // Continue on a copy, because the crash invalidated the handle.
             let reopened = disk.fork();
             log = open(&reopened).unwrap();
-            assert_eq!(log.all(), [sized_entry(next - 1, round, 2000)]);
+            assert_eq!(log.all_entries(), [sized_entry(next - 1, round, 2000)]);
             return assert_no_stale_records(reopened, log, next, round);
         }
     }
@@ -270,7 +270,7 @@ fn assert_no_stale_records(disk: SimDisk, mut log: Log, mut next: u64, round: u6
         log.sync().unwrap();
         let copy = disk.fork();
         let found = open(&copy).unwrap();
-        assert_eq!(found.all(), [sized_entry(next, round + 1, 2000)]);
+        assert_eq!(found.all_entries(), [sized_entry(next, round + 1, 2000)]);
         next += 1;
     }
 }
@@ -300,8 +300,8 @@ fn reused_sequence_number_gets_new_salt() {
 /// Appends entries, adding them to `written`, until the next segment is prepared.
 fn fill_until_ready(disk: &SimDisk, log: &mut Log, written: &mut Vec<LogEntry>) {
     let segments = || disk.paths().iter().filter(|path| is_segment(path)).count();
-    let before = segments();
-    while segments() == before {
+    let initial_count = segments();
+    while segments() == initial_count {
         let entry = sized_entry(written.len() as u64 + 1, 1, 3000);
         log.storage.append(std::slice::from_ref(&entry)).unwrap();
         log.sync().unwrap();
@@ -312,12 +312,12 @@ fn fill_until_ready(disk: &SimDisk, log: &mut Log, written: &mut Vec<LogEntry>) 
 #[test]
 fn segment_size_can_change_between_restarts() {
     let (disk, mut written) = (new_disk(), Vec::new());
-    for times in [1, 2, 4, 1, 2] {
-        let mut log = open_at(crate::testing::shared(disk.clone()), &dir(), times * SMALL).unwrap();
-        assert_eq!(log.all(), written, "segment size multiplied by {times}");
+    for factor in [1, 2, 4, 1, 2] {
+        let mut log = open_at(crate::testing::shared(disk.clone()), &dir(), factor * SMALL).unwrap();
+        assert_eq!(log.all_entries(), written, "segment size multiplied by {factor}");
         fill_until_ready(&disk, &mut log, &mut written);
     }
-    assert_eq!(open(&disk).unwrap().all(), written);
+    assert_eq!(open(&disk).unwrap().all_entries(), written);
 }
 
 #[test]
@@ -336,7 +336,7 @@ fn tolerates_spare_with_number_of_next_segment() {
         fill_until_ready(&disk, &mut log, &mut written);
     }
     drop(log);
-    assert_eq!(open(&disk).unwrap().all(), written);
+    assert_eq!(open(&disk).unwrap().all_entries(), written);
 }
 
 /// Retires a segment whose sequence number a spare has had since recovery. The pool must not list
@@ -378,8 +378,8 @@ fn persists_truncation_from_sync_callback_before_retiring() {
         log.storage.append(&[sized_entry(index, 1, 3000)]).unwrap();
     }
     let mut storage = log.storage;
-    log.engine.sync(Durable::new(move |end| {
-        end.unwrap();
+    log.engine.sync(Durable::new(move |result| {
+        result.unwrap();
         storage.truncate_prefix(LogIndex(8)).unwrap();
     }));
     assert!(!disk.paths().contains(&segment(1)), "the segment is retired in the same sync");

@@ -7,7 +7,7 @@ use jraft_spi::entity::LogIndex;
 
 use super::model::Crash;
 use super::*;
-use crate::sim_disk::{HookAction, When};
+use crate::sim_disk::{HookAction, HookPhase};
 use crate::testing::{ManualExecutor, Op, entry, new_disk, sized_entry};
 
 /// A segment size that takes four steps to fill.
@@ -20,7 +20,7 @@ fn open_large(disk: &SimDisk) -> (Log, ManualExecutor) {
     (log, executor)
 }
 
-fn add(log: &mut Log, index: u64, bytes: usize) {
+fn append_and_sync(log: &mut Log, index: u64, bytes: usize) {
     log.storage.append(&[sized_entry(index, 1, bytes)]).unwrap();
     log.sync().unwrap();
 }
@@ -39,13 +39,13 @@ fn writer_manages_no_files_while_worker_keeps_up() {
     let disk = new_disk();
     let (mut log, executor) = open_large(&disk);
     for index in 1..=100 {
-        let before = disk.ops().len();
-        add(&mut log, index, 75 << 10);
+        let op_count = disk.ops().len();
+        append_and_sync(&mut log, index, 75 << 10);
         if index % 20 == 0 {
             log.storage.truncate_prefix(LogIndex(index - 3)).unwrap();
             log.sync().unwrap();
         }
-        let ops = disk.ops().split_off(before);
+        let ops = disk.ops().split_off(op_count);
         assert!(!ops.iter().any(is_file_management), "at {index}: {ops:?}");
         executor.finish();
     }
@@ -56,14 +56,14 @@ fn writer_manages_no_files_while_worker_keeps_up() {
 fn writer_uses_spare_when_worker_is_stalled() {
     let disk = new_disk();
     let (mut log, executor) = open_large(&disk);
-    (1..=60).for_each(|index| add(&mut log, index, 75 << 10));
+    (1..=60).for_each(|index| append_and_sync(&mut log, index, 75 << 10));
     log.storage.truncate_prefix(LogIndex(60)).unwrap();
     log.sync().unwrap();
     executor.finish();
     executor.kill();
-    let before = disk.ops().len();
-    (61..=90).for_each(|index| add(&mut log, index, 75 << 10));
-    let ops = disk.ops().split_off(before);
+    let op_count = disk.ops().len();
+    (61..=90).for_each(|index| append_and_sync(&mut log, index, 75 << 10));
+    let ops = disk.ops().split_off(op_count);
     let is_fill = |op: &&Op| {
         matches!(op, Op::Create(_))
             || matches!(op, Op::Write(path, _, length) if !is_segment(path) && *length > 64)
@@ -77,23 +77,23 @@ fn preallocation_grows_with_write_volume() {
     let disk = new_disk();
     let (mut log, executor) = open_large(&disk);
     executor.finish();
-    (1..=100).for_each(|index| add(&mut log, index, 100));
+    (1..=100).for_each(|index| append_and_sync(&mut log, index, 100));
     executor.finish();
     assert_eq!(disk.paths(), [segment(1)]);
-    (101..=110).for_each(|index| add(&mut log, index, 50 << 10));
+    (101..=110).for_each(|index| append_and_sync(&mut log, index, 50 << 10));
     executor.finish();
     assert_eq!(disk.paths().len(), 5, "a busy log preallocates segments: {:?}", disk.paths());
 }
 
 /// Appends from another thread, like the log worker. Panics if the append blocks on this thread.
 fn write_concurrently(mut log: Log, next: u64) -> Log {
-    let (sender, written) = mpsc::channel();
+    let (sender, receiver) = mpsc::channel();
     std::thread::scope(|threads| {
         threads.spawn(move || {
-            add(&mut log, next, 100);
+            append_and_sync(&mut log, next, 100);
             sender.send(log).expect("receiver is alive");
         });
-        written
+        receiver
             .recv_timeout(Duration::from_secs(20))
             .expect("the write was blocked by the file worker")
     })
@@ -103,15 +103,15 @@ fn write_concurrently(mut log: Log, next: u64) -> Log {
 fn worker_throttles_and_never_blocks_writes() {
     let disk = new_disk();
     let (mut log, executor) = open_large(&disk);
-    (1..=9).for_each(|index| add(&mut log, index, 75 << 10));
+    (1..=9).for_each(|index| append_and_sync(&mut log, index, 75 << 10));
     let (shared, count) = (Arc::new(parking_lot::Mutex::new(Some(log))), Arc::default());
     let (log, calls) = (Arc::clone(&shared), Arc::<parking_lot::Mutex<u64>>::clone(&count));
-    disk.set_hook(Some(Arc::new(move |op: &Op, when| {
-        if when == When::Before && is_file_management(op) {
+    disk.set_hook(Some(Arc::new(move |op: &Op, phase| {
+        if phase == HookPhase::Before && is_file_management(op) {
             let mut calls = calls.lock();
             *calls += 1;
-            let taken = log.lock().take().expect("one call at a time");
-            *log.lock() = Some(write_concurrently(taken, 9 + *calls));
+            let writer_log = log.lock().take().expect("one call at a time");
+            *log.lock() = Some(write_concurrently(writer_log, 9 + *calls));
         }
         HookAction::Proceed
     })));
@@ -119,7 +119,7 @@ fn worker_throttles_and_never_blocks_writes() {
     disk.set_hook(None);
     let calls = *count.lock();
     assert!(calls > 20, "{calls} calls to the disk");
-    assert!(executor.paused() > Duration::ZERO);
+    assert!(executor.sleep_time() > Duration::ZERO);
     let log = shared.lock().take().unwrap();
     assert_eq!(read(&*log.reader, 10, 1000).len() as u64, calls);
 }
@@ -131,18 +131,18 @@ fn worker_fills_larger_chunks_when_late() {
     let executor = ManualExecutor::default();
     log.engine.preallocate_on(executor.env());
     let filled_by_one_step = |disk: &SimDisk| -> usize {
-        let before = disk.ops().len();
+        let op_count = disk.ops().len();
         executor.poll_once();
-        let ops = disk.ops().split_off(before);
+        let ops = disk.ops().split_off(op_count);
         let filled = ops.iter().filter_map(|op| match op {
             Op::Write(path, _, length) if !is_segment(path) => Some(*length),
             _ => None,
         });
         filled.sum()
     };
-    (1..=3).for_each(|index| add(&mut log, index, 1 << 20));
+    (1..=3).for_each(|index| append_and_sync(&mut log, index, 1 << 20));
     assert_eq!(filled_by_one_step(&disk), 256 << 10);
-    (4..=7).for_each(|index| add(&mut log, index, 1 << 20));
+    (4..=7).for_each(|index| append_and_sync(&mut log, index, 1 << 20));
     assert_eq!(filled_by_one_step(&disk), 4 << 20);
 }
 
@@ -150,9 +150,9 @@ fn worker_fills_larger_chunks_when_late() {
 fn worker_does_not_pause_while_log_is_idle() {
     let disk = new_disk();
     let (mut log, executor) = open_large(&disk);
-    (1..=9).for_each(|index| add(&mut log, index, 75 << 10));
+    (1..=9).for_each(|index| append_and_sync(&mut log, index, 75 << 10));
     executor.finish();
-    assert_eq!(executor.paused(), Duration::ZERO);
+    assert_eq!(executor.sleep_time(), Duration::ZERO);
 }
 
 #[test]
@@ -161,7 +161,7 @@ fn recovery_removes_partially_filled_spare() {
         for mode in [Crash::Kill, Crash::Lose, Crash::Tear(steps)] {
             let disk = new_disk();
             let (mut log, executor) = open_large(&disk);
-            (1..=2).for_each(|index| add(&mut log, index, 75 << 10));
+            (1..=2).for_each(|index| append_and_sync(&mut log, index, 75 << 10));
             (0..steps).for_each(|_| assert!(executor.poll_once()));
             let is_complete = steps == 4;
             let spares: Vec<_> =
@@ -172,10 +172,10 @@ fn recovery_removes_partially_filled_spare() {
             drop(log);
             let disk = disk.crash(mode);
             let (mut log, executor) = open_large(&disk);
-            let left = disk.files();
-            assert!(left.iter().all(|(_, length)| *length == LARGE), "{mode:?}, {steps}: {left:?}");
-            assert_eq!(log.all().len(), 2);
-            (3..=16).for_each(|index| add(&mut log, index, 75 << 10));
+            let files = disk.files();
+            assert!(files.iter().all(|(_, length)| *length == LARGE), "{mode:?}, {steps}: {files:?}");
+            assert_eq!(log.all_entries().len(), 2);
+            (3..=16).for_each(|index| append_and_sync(&mut log, index, 75 << 10));
             executor.finish();
             assert_eq!(read(&*log.reader, 1, 99).len(), 16);
         }
@@ -186,27 +186,27 @@ fn recovery_removes_partially_filled_spare() {
 fn worker_stops_when_engine_is_dropped() {
     let disk = new_disk();
     let (mut log, executor) = open_large(&disk);
-    (1..=9).for_each(|index| add(&mut log, index, 75 << 10));
+    (1..=9).for_each(|index| append_and_sync(&mut log, index, 75 << 10));
     assert!(executor.poll_once());
     drop(log);
-    let before = disk.ops().len();
+    let op_count = disk.ops().len();
     executor.finish();
-    assert_eq!(disk.ops().len(), before, "the directory may belong to another engine");
+    assert_eq!(disk.ops().len(), op_count, "the directory may belong to another engine");
 }
 
 #[test]
 fn worker_error_fails_log_unless_disk_is_full() {
     let disk = new_disk();
     let (mut log, executor) = open_large(&disk);
-    (1..=9).for_each(|index| add(&mut log, index, 75 << 10));
-    let used: u64 = disk.files().iter().map(|(_, length)| length).sum();
-    disk.set_capacity(Some(used + LARGE / 2));
+    (1..=9).for_each(|index| append_and_sync(&mut log, index, 75 << 10));
+    let used_bytes: u64 = disk.files().iter().map(|(_, length)| length).sum();
+    disk.set_capacity(Some(used_bytes + LARGE / 2));
     executor.finish();
-    let left: u64 = disk.files().iter().map(|(_, length)| length).sum();
-    assert_eq!(left, used, "the partial file must be truncated");
-    add(&mut log, 10, 75 << 10);
+    let bytes_after: u64 = disk.files().iter().map(|(_, length)| length).sum();
+    assert_eq!(bytes_after, used_bytes, "the partial file must be truncated");
+    append_and_sync(&mut log, 10, 75 << 10);
     disk.set_capacity(None);
-    (11..=20).for_each(|index| add(&mut log, index, 75 << 10));
+    (11..=20).for_each(|index| append_and_sync(&mut log, index, 75 << 10));
     disk.fail(0, |op| matches!(op, Op::Write(..)));
     executor.finish();
     let error = log.storage.append(&[entry(21, 1)]).unwrap_err().to_string();

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, SystemTime};
 
-use jraft_core::env::{BoxFuture, Clock, Env, MonoTime, Place, SeededRng, Spawner};
+use jraft_core::env::{BoxFuture, Clock, Env, MonoTime, SpawnTarget, SeededRng, Spawner};
 
 use super::clock::SleepHandle;
 use super::{Executor, ProcessId};
@@ -48,7 +48,7 @@ impl Clock for ProcessEnv {
 
 impl Spawner for ProcessEnv {
     /// Runs worker threads as tasks too, since nothing blocks in a simulation.
-    fn spawn(&self, name: &'static str, _: &Place, task: BoxFuture<'static, ()>) {
+    fn spawn(&self, name: &'static str, _: &SpawnTarget, task: BoxFuture<'static, ()>) {
         self.executor.spawn(Some(self.pid), name, task);
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::sync::Arc;
 
-use jraft_storage::sim_disk::{Hook, HookAction, Op, When};
+use jraft_storage::sim_disk::{Hook, HookAction, Op, HookPhase};
 use parking_lot::Mutex;
 
 use crate::sim::plan::CrashMode;
@@ -166,7 +166,7 @@ pub trait FaultListener: Send + Sync {
 /// Creates the hook that injects the armed faults into a node's disk.
 pub fn hook(armed: Arc<Mutex<ArmedFaults>>, listener: impl FaultListener + 'static) -> Hook {
     Arc::new(move |op, when| {
-        if when == When::After {
+        if when == HookPhase::After {
             return HookAction::Proceed;
         }
         let injection = armed.lock().on_op(op);

@@ -87,12 +87,12 @@ impl World {
     pub(crate) fn committed_incarnation(&self, node: usize) -> Option<u64> {
         let checker = self.observer.checker.lock();
         let conf = checker.facts.committed_conf(LogIndex(u64::MAX));
-        conf.incarnation_of(&self.peers()[node]).filter(|_| conf.is_stable())
+        conf.incarnation(&self.peers()[node]).filter(|_| conf.is_stable())
     }
 
     /// Returns whether `one` has persisted the incarnation of `other`.
     fn knows_incarnation(&self, one: usize, other: usize) -> bool {
-        self.members_on_disk(one).incarnation_of(&self.peers()[other]).is_some()
+        self.members_on_disk(one).incarnation(&self.peers()[other]).is_some()
     }
 
     /// Returns the latest configuration that `node` has persisted.

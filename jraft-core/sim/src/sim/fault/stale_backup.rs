@@ -29,7 +29,7 @@ impl World {
     pub(crate) fn back_up(&self, node: usize) {
         let members = self.members_on_disk(node);
         // Without fsync, a node may always lack acknowledged entries.
-        if !self.options().raft.sync || members.incarnation_of(&self.peers()[node]).is_none() {
+        if !self.options().raft.sync || members.incarnation(&self.peers()[node]).is_none() {
             return;
         }
         let disk = self.nodes[node].disk.fork().crash(Crash::Lose);

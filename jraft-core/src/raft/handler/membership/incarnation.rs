@@ -31,7 +31,7 @@ impl NodeState {
     ) -> bool {
         request.kind == AppendKind::Heartbeat
             && request.cluster_id.current != 0
-            && self.conf.incarnation_of(self.me()) == Some(self.membership.incarnation)
+            && self.conf.incarnation(self.me()) == Some(self.membership.incarnation)
             && self.setup.options.raft.sync
             && !self.log.holds(request.prev)
     }

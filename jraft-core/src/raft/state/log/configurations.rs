@@ -126,8 +126,8 @@ mod tests {
         first.record_incarnation(&b, 2);
         assert!(manager.add(first) && manager.add(entry(2, "a:1")));
         assert!(manager.add(entry(3, "a:1,b:1")));
-        assert_eq!(manager.last().incarnation_of(&a), Some(1));
-        assert_eq!(manager.last().incarnation_of(&b), None, "b was removed and added again");
+        assert_eq!(manager.last().incarnation(&a), Some(1));
+        assert_eq!(manager.last().incarnation(&b), None, "b was removed and added again");
     }
 
     #[test]
