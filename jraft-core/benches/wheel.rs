@@ -14,7 +14,7 @@ use std::time::{Duration, Instant, SystemTime};
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 use hashed_wheel_timer::{TimerTask, WheelTimer};
 use jraft_core::timer::{Timer, Wheel};
-use jraft_spi::env::{BoxFuture, Clock, Env, MonoTime, SpawnTarget, SeededRng, Spawner};
+use jraft_spi::env::{BoxFuture, Clock, Env, MonoTime, SeededRng, SpawnTarget, Spawner};
 
 const TIMERS: u64 = 10_000;
 

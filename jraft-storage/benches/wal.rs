@@ -16,7 +16,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
 use jraft_spi::entity::{LogEntry, LogId, LogIndex, Term};
-use jraft_spi::env::{BoxFuture, Clock, Env, MonoTime, SpawnTarget, SeededRng, Spawner};
+use jraft_spi::env::{BoxFuture, Clock, Env, MonoTime, SeededRng, SpawnTarget, Spawner};
 use jraft_spi::storage::{Durable, LogEngine, LogStorage, ReadLimit};
 use jraft_storage::{Disk, DiskFile, RealDisk, WalEngine, WalOptions};
 
@@ -33,6 +33,7 @@ struct Wal {
     first_index: u64,
 }
 
+/// The baseline: a preallocated file that is overwritten sequentially.
 struct PlainFile {
     file: Arc<dyn DiskFile>,
     offset: u64,
@@ -255,7 +256,7 @@ impl Clock for ThreadEnv {
         SystemTime::now()
     }
     fn sleep_until(&self, _: MonoTime) -> BoxFuture<'static, ()> {
-        unreachable!("the file worker uses `pause`")
+        unreachable!("the file worker only calls `sleep_blocking`")
     }
     fn sleep_blocking(&self, time: Duration) {
         std::thread::sleep(time);

@@ -1,7 +1,8 @@
 //! The data directory: its layout, its lock and its random ID.
 //!
-//! The ID is the node's incarnation. It also appears in every WAL segment header, so that a segment
-//! from another directory is detected.
+//! The ID is the node's *incarnation*: it changes if the node loses its data, which lets the group
+//! detect the loss. It also appears in every WAL segment header, so that a segment from another
+//! directory is detected.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

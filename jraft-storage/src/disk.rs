@@ -286,12 +286,15 @@ struct RealLock {
 }
 
 impl DiskLock for RealLock {
-    /// Also checks the link count, because inode numbers are not stable on some file systems.
-    /// Errors other than `NotFound` are inconclusive and yield `false`.
+    /// Compares the inode numbers, and also checks the link count, because inode numbers are not
+    /// stable on some file systems. Errors other than `NotFound` are inconclusive and yield
+    /// `false`.
     fn is_removed(&self) -> bool {
         match (std::fs::metadata(&self.path), self.file.metadata()) {
             (Err(error), _) => error.kind() == io::ErrorKind::NotFound,
-            (Ok(at_path), Ok(locked_file)) => at_path.ino() != locked_file.ino() && locked_file.nlink() == 0,
+            (Ok(at_path), Ok(locked_file)) => {
+                at_path.ino() != locked_file.ino() && locked_file.nlink() == 0
+            }
             (Ok(_), Err(_)) => false,
         }
     }
@@ -347,8 +350,8 @@ fn holder(file: &File) -> String {
     }
 }
 
-/// Advice for when the holder has this process's ID. It may still be a process in another
-/// container.
+/// Advice for the case that the lock holder has this process's ID. The holder could also be a
+/// process with the same ID in another container.
 const SAME_PROCESS_HINT: &str = "Each node needs its own directory. A dropped node holds the lock until it has shut down, \
  so wait for `shutdown`";
 
@@ -413,7 +416,8 @@ pub(crate) fn create_dir_durable(disk: &dyn Disk, dir: &Path) -> Result<(), Stor
     Ok(())
 }
 
-/// Returns the directory that contains `dir`: `.` for a bare name, and the root for the root.
+/// Returns the directory that contains `dir`. Returns `.` for a relative path with one component,
+/// and the root for the root.
 pub(crate) fn parent_dir(dir: &Path) -> &Path {
     match dir.parent() {
         Some(parent) if parent.as_os_str().is_empty() => Path::new("."),

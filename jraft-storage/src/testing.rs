@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use jraft_spi::entity::{GroupId, LogEntry, LogId, LogIndex, Term};
-use jraft_spi::env::{BoxFuture, Clock, Env, MonoTime, SpawnTarget, SeededRng, Spawner};
+use jraft_spi::env::{BoxFuture, Clock, Env, MonoTime, SeededRng, SpawnTarget, Spawner};
 use jraft_spi::storage::{Durable, LogEngine, LogReader, OpenedLog, ReadLimit, StorageError};
 use parking_lot::Mutex;
 
@@ -93,7 +93,7 @@ pub(crate) fn sync(engine: &mut dyn LogEngine) -> Result<(), StorageError> {
 pub(crate) fn read(reader: &dyn LogReader, from: u64, count: usize) -> Vec<LogEntry> {
     let mut out = Vec::new();
     let limit = ReadLimit { entries: count, bytes: usize::MAX };
-    reader.read(LogIndex(from), limit, &mut out).expect("a readable log");
+    reader.read(LogIndex(from), limit, &mut out).expect("the read must succeed");
     out
 }
 
@@ -165,6 +165,7 @@ impl ManualExecutor {
         drop(tasks);
     }
 
+    /// Returns the total duration passed to `sleep_blocking`.
     pub(crate) fn sleep_time(&self) -> Duration {
         self.0.lock().sleep_time
     }
@@ -182,7 +183,7 @@ impl Clock for ManualExecutor {
     }
 
     fn sleep_until(&self, _: MonoTime) -> BoxFuture<'static, ()> {
-        unreachable!("the file worker uses `pause`")
+        unreachable!("the file worker only calls `sleep_blocking`")
     }
 
     fn sleep_blocking(&self, time: Duration) {

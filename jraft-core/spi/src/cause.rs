@@ -1,4 +1,4 @@
-//! The causes of leader changes and of groups without a leader.
+//! The reasons for a leader change, or for a group having no leader.
 
 use std::convert::Infallible;
 use std::fmt;
@@ -80,7 +80,7 @@ causes! {
     DataLoss = "data_loss",
     /// No leader: the logs of the candidates are older than those of other voters.
     StaleLog = "stale_log",
-    /// No leader: voters are waiting for a lease that they may have granted to expire.
+    /// No leader: voters may have granted a leader lease, and are waiting for it to expire.
     WaitingForLease = "waiting_for_lease",
     /// No leader: the votes are split between candidates.
     SplitVote = "split_vote",

@@ -69,8 +69,8 @@ pub trait Clock: Send + Sync + 'static {
     fn now(&self) -> MonoTime;
     /// Returns the current wall-clock time.
     ///
-    /// It is used for logging, message timestamps and group time, which is the median of the
-    /// voters' clocks. No decision depends on the local wall clock alone.
+    /// It is used for logging, for message timestamps, and to compute the *group time*: the median
+    /// of the voters' clocks. No decision depends on the local wall clock alone.
     fn wall(&self) -> SystemTime;
     /// Returns a future that completes at or shortly after `deadline`, never before.
     ///
@@ -90,8 +90,8 @@ pub trait Clock: Send + Sync + 'static {
 
 /// A source of independent random number streams.
 ///
-/// Each purpose has its own stream, so adding a consumer does not change the values that others
-/// get.
+/// Each purpose has its own stream, so adding a consumer does not change the values that other
+/// consumers receive.
 pub trait Rng: Send + Sync + 'static {
     /// Returns an infinite stream of uniformly distributed values.
     ///
@@ -111,7 +111,7 @@ pub enum SpawnTarget {
 
 /// Spawns tasks.
 pub trait Spawner: Send + Sync + 'static {
-    /// Runs `task` to completion at `target`. `name` identifies the task in traces.
+    /// Runs `task` to completion on `target`. `name` identifies the task in traces.
     fn spawn(&self, name: &'static str, target: &SpawnTarget, task: BoxFuture<'static, ()>);
 }
 
@@ -159,9 +159,11 @@ impl Env {
         self.spawn.spawn(name, &SpawnTarget::Thread(thread_name.into()), Box::pin(task));
     }
 
-    /// Returns the wall-clock time in milliseconds since the Unix epoch, or 0 if it is earlier.
+    /// Returns the wall-clock time in milliseconds since the Unix epoch, or 0 if the clock is set
+    /// before the epoch.
     pub fn wall_ms(&self) -> u64 {
-        let since_epoch = self.clock.wall().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        let since_epoch =
+            self.clock.wall().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX)
     }
 

@@ -1,8 +1,8 @@
 //! Lock-free counters, gauges and histograms.
 //!
 //! There is no global registry: each component owns its metrics, and reports copy their values.
-//! Time batches rather than single operations, because reading the clock costs about as much as ten
-//! metric updates.
+//! Measure the duration of batches rather than of single operations, because reading the clock
+//! costs about as much as ten metric updates.
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -53,7 +53,7 @@ pub struct Histogram {
 
 /// The width of the first buckets, in nanoseconds.
 const UNIT_NANOS: u64 = 15_625;
-/// The last bucket counts all samples longer than about 28 s.
+/// The number of buckets. The last one counts all samples longer than about 28 s.
 const BUCKETS: usize = 80;
 
 impl Default for Histogram {
@@ -147,7 +147,11 @@ impl HistogramSnapshot {
     #[must_use]
     pub fn since(&self, earlier: &Self) -> Self {
         let earlier_counts = earlier.counts.iter().copied().chain(std::iter::repeat(0));
-        let counts = self.counts.iter().zip(earlier_counts).map(|(count, earlier_count)| count.saturating_sub(earlier_count));
+        let counts = self
+            .counts
+            .iter()
+            .zip(earlier_counts)
+            .map(|(count, earlier_count)| count.saturating_sub(earlier_count));
         Self { counts: counts.collect(), sum_ns: self.sum_ns.saturating_sub(earlier.sum_ns) }
     }
 
@@ -195,7 +199,10 @@ mod tests {
         assert_eq!(snapshot.sum(), Duration::from_micros(98 * 100 + 2 * 7000));
         let assert_near = |actual: Option<Duration>, micros: u128| {
             let actual = actual.unwrap().as_micros();
-            assert!(actual >= micros && actual <= micros + micros / 4, "{actual} us, not {micros}");
+            assert!(
+                actual >= micros && actual <= micros + micros / 4,
+                "expected about {micros} us, got {actual} us"
+            );
         };
         assert_near(snapshot.quantile(0.5), 100);
         assert_near(snapshot.quantile(0.99), 7000);

@@ -229,7 +229,7 @@ pub trait RaftServerService: Send + Sync + 'static {
 pub trait UserProcessors: Send + Sync + 'static {
     /// Returns the processor registered under `name`, if any.
     fn find(&self, name: &str) -> Option<Arc<dyn UserProcessor>>;
-    /// Returns the names of all requests that are registered now, including the library's own.
+    /// Returns the names of all currently registered requests, including the library's own.
     fn names(&self) -> Vec<String>;
 }
 
@@ -237,8 +237,8 @@ pub trait UserProcessors: Send + Sync + 'static {
 pub trait UserProcessor: Send + Sync + 'static {
     /// Returns the request name. The bolt transport sends it as the Java class name.
     fn request_name(&self) -> &str;
-    /// Declares who may send this request when TLS is on. The transport rejects other senders with
-    /// `EACCES` before [`handle`](Self::handle) is called.
+    /// Returns the access level that this request requires when TLS is enabled. The transport
+    /// rejects other senders with `EACCES` before [`handle`](Self::handle) is called.
     fn access(&self) -> Access;
     /// Handles a request. It runs on the event loop and must not block; `reply` may be completed
     /// later from any thread.

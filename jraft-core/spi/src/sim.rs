@@ -75,18 +75,18 @@ mod tests {
         let reached = Rc::new(RefCell::new(Vec::new()));
         let recorder = Rc::clone(&reached);
         super::set_point_hook(Some(Rc::new(move |name| recorder.borrow_mut().push(name))));
-        crate::sim_point!("here");
+        crate::sim_point!("with hook");
         super::set_strict(true);
         assert!(super::is_strict());
         std::thread::scope(|scope| {
             scope.spawn(|| {
                 assert!(!super::is_strict());
-                crate::sim_point!("elsewhere");
+                crate::sim_point!("other thread");
             });
         });
         super::set_strict(false);
         super::set_point_hook(None);
-        crate::sim_point!("there");
-        assert_eq!(*reached.borrow(), ["here"]);
+        crate::sim_point!("without hook");
+        assert_eq!(*reached.borrow(), ["with hook"]);
     }
 }

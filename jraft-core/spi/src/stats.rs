@@ -50,7 +50,7 @@ pub struct BadRequests {
     pub stalled: u64,
     /// The client's certificate does not grant the required access.
     pub forbidden: u64,
-    /// Too many connections were waiting for the application.
+    /// Too many connections were already waiting for a response from the application.
     pub busy: u64,
 }
 

@@ -155,7 +155,8 @@ fn decoder_survives_random_input() {
             let round_tripped = LogEntry::decode(&entry.encode());
             assert_eq!(round_tripped.as_ref(), Ok(&entry), "{bytes:02x?}");
         }
-        let noise: Vec<u8> = (0..random_below(64)).map(|_| u8::try_from(random_below(256)).unwrap()).collect();
+        let noise: Vec<u8> =
+            (0..random_below(64)).map(|_| u8::try_from(random_below(256)).unwrap()).collect();
         for head in [&[][..], &[0xBB, 0xD2, 1, 0, 0, 0], &[0xB8]] {
             let _ = LogEntry::decode(&[head, &noise].concat());
         }
@@ -169,14 +170,14 @@ fn check_decoded(bytes: &[u8], entry: &LogEntry) {
     let texts = |entry: &LogEntry| -> Vec<String> {
         entry.conf.iter().flat_map(|conf| conf.iter().map(ToString::to_string)).collect()
     };
-    let decoded = LogEntry::decode(bytes).expect("just decoded");
+    let decoded = LogEntry::decode(bytes).expect("the entry must decode");
     assert_eq!(texts(&decoded), texts(entry));
 }
 
 fn entry(row: &Row) -> LogEntry {
     let list = |column: &str| -> Vec<PeerId> {
         let texts = row[column].split(',').filter(|text| *text != "-");
-        texts.map(|text| text.parse().expect("a peer of the table")).collect()
+        texts.map(|text| text.parse().expect("the cell must contain valid peer IDs")).collect()
     };
     let peers = EntryPeers {
         peers: list("peers"),
@@ -186,8 +187,8 @@ fn entry(row: &Row) -> LogEntry {
         incarnations: Vec::new(),
     };
     let mut entry = LogEntry::configuration(id(row), peers);
-    let kind: i32 = row["type"].parse().expect("a number");
-    entry.kind = EntryType::try_from(kind).expect("a type of entry");
+    let kind: i32 = row["type"].parse().expect("the type must be a number");
+    entry.kind = EntryType::try_from(kind).expect("the entry type must be valid");
     if entry.kind != EntryType::Configuration {
         assert_eq!(entry.conf.take().as_deref(), Some(&EntryPeers::default()), "{row:?}");
     }
@@ -200,6 +201,6 @@ fn data(row: &Row) -> Bytes {
 }
 
 fn id(row: &Row) -> LogId {
-    let number = |column: &str| row[column].parse::<u64>().expect("a number");
+    let number = |column: &str| row[column].parse::<u64>().expect("the cell must be a number");
     LogId::new(LogIndex(number("index")), Term(number("term")))
 }

@@ -17,12 +17,13 @@ fn generated_code_is_up_to_date() {
 }
 
 fn generate() -> String {
-    let descriptors = protox::compile(FILES, [manifest_dir().join("proto")]).expect("the protos are valid");
-    let dir = tempfile::tempdir().expect("a temporary directory");
+    let descriptors = protox::compile(FILES, [manifest_dir().join("proto")])
+        .expect("the .proto files must compile");
+    let dir = tempfile::tempdir().expect("the temporary directory must be created");
     let mut config = prost_build::Config::new();
     config.out_dir(dir.path()).bytes(["."]).disable_comments(["."]);
-    config.compile_fds(descriptors).expect("code for the protos");
-    std::fs::read_to_string(dir.path().join("jraft.rs")).expect("one file for package jraft")
+    config.compile_fds(descriptors).expect("code generation must succeed");
+    std::fs::read_to_string(dir.path().join("jraft.rs")).expect("the generated file must exist")
 }
 
 #[expect(clippy::disallowed_methods, reason = "the variable configures this test, not the library")]

@@ -39,6 +39,7 @@ const EXTENSIONS: [&str; 16] = [
     "wal_segment_bytes",
 ];
 
+/// SOFAJRaft options that are accepted with a warning, and have no field here.
 const IGNORED_OPTIONS: [&str; 14] = [
     "cliRpcThreadPoolSize",
     "disruptorPublishEventWaitTimeoutSecs",
@@ -56,6 +57,7 @@ const IGNORED_OPTIONS: [&str; 14] = [
     "timerPoolSize",
 ];
 
+/// SOFAJRaft options that are rejected.
 const UNSUPPORTED: [&str; 10] = [
     "appendEntriesExecutors",
     "fsm",
@@ -82,7 +84,7 @@ fn java_options() -> Vec<(&'static str, &'static str)> {
     let mut options = BTreeSet::new();
     for line in JAVA_OPTIONS.lines().skip(1) {
         let [class, _, name, _, default] = line.split('\t').collect::<Vec<_>>()[..] else {
-            panic!("five columns in {line:?}")
+            panic!("expected five columns in {line:?}")
         };
         let is_ported = ["NodeOptions", "RaftOptions", "RpcOptions"].contains(&class);
         if is_ported && name != "raftOptions" && !name.ends_with("(constant)") {
@@ -147,7 +149,11 @@ fn defaults_match_sofajraft_except_where_listed() {
         if let Some(row) = row(&default, &snake) {
             let (_, documented) = row.doc.split_once("SOFAJRaft: ").expect(row.doc);
             let documented = documented.split([',', ')']).next();
-            assert_eq!(documented, Some(java_default), "SOFAJRaft's default in the doc of {snake}");
+            assert_eq!(
+                documented,
+                Some(java_default),
+                "the doc of {snake} must state SOFAJRaft's default"
+            );
             let mut options = NodeOptions::default();
             let java_default = match options.set(name, java_default) {
                 Ok(_) => value(&options, &snake),
@@ -169,7 +175,8 @@ fn defaults_match_sofajraft_except_where_listed() {
             Err(other) => panic!("{other}"),
         }
     }
-    let different: Vec<_> = different.iter().map(|(name, default)| (*name, default.as_str())).collect();
+    let different: Vec<_> =
+        different.iter().map(|(name, default)| (*name, default.as_str())).collect();
     assert_eq!(different, DIFFERENT_DEFAULTS);
     assert_eq!(without_effect, IGNORED_OPTIONS);
     assert_eq!(unsupported, UNSUPPORTED);
@@ -531,5 +538,8 @@ fn warns_about_ineffective_or_risky_options() {
     options.apply_task_mode = ApplyTaskMode::Blocking;
     assert_eq!(names(&options.warnings()), ["apply_mode"]);
     let warnings = all_changed().warnings();
-    assert!(FIELDS_WITHOUT_EFFECT.iter().all(|name| names(&warnings).contains(name)), "{warnings:?}");
+    assert!(
+        FIELDS_WITHOUT_EFFECT.iter().all(|name| names(&warnings).contains(name)),
+        "{warnings:?}"
+    );
 }

@@ -54,8 +54,8 @@ impl DataDir {
         copy_files(&source, &mut *draft).context("copy", backup_dir)?;
         let last = ConfigurationEntry::new(last, members.clone(), Configuration::default());
         let term = last.id.term;
-        // Writes after the snapshot are lost here but may survive on members of the old group, so
-        // the new group needs a different cluster ID.
+        // The backup lacks the writes made after the snapshot, but members of the old group may
+        // still have them. The new group therefore needs a different cluster ID.
         let cluster_id = source.table().last.cluster_id.child();
         draft.seal(&SnapshotTable { last, files: source.table().files.clone() })?;
         // A forced configuration requires every member's vote for the first leader. This prevents

@@ -67,8 +67,8 @@ fn lock_excludes_same_process() {
 
 const CHILD_DIR: &str = "JRAFT_TEST_LOCKED_DIR";
 
-/// Helper for the next test, run in a child process: takes the lock, prints "locked" and waits to
-/// be killed. Does nothing in a normal test run.
+/// Takes the lock, prints "locked" and waits to be killed. The next test runs this one in a child
+/// process. It does nothing in a normal test run.
 #[test]
 fn child_process_holds_lock() {
     let Some(path) = std::env::var_os(CHILD_DIR) else { return };
@@ -112,7 +112,7 @@ fn engine_holds_lock_while_open() {
     let group = "g".parse().unwrap();
     let (mut first, mut second) = (new_engine(), new_engine());
     sync(&mut first).unwrap();
-    assert!(disk.paths().is_empty(), "no files are created before a group is opened");
+    assert!(disk.paths().is_empty(), "no files may be created before a group is opened");
     first.open(&group).unwrap().storage.append(&entries(1..=3, 1)).unwrap();
     sync(&mut first).unwrap();
     let error = second.open(&group).err().unwrap();
@@ -173,7 +173,7 @@ fn recovers_from_crash_during_first_start_and_vote() {
         }
         op_count += 1;
     }
-    assert!(op_count > 25, "{op_count} calls");
+    assert!(op_count > 25, "the workload must perform over 25 operations, got {op_count}");
 }
 
 #[test]
@@ -183,7 +183,8 @@ fn recovers_from_crash_during_directory_creation() {
         disk.fail(op_count, |_| true);
         let _ = NodeStorage::on(&disk);
         let disk = disk.crash(Crash::Tear(seed));
-        let node = NodeStorage::on(&disk).unwrap_or_else(|error| panic!("{op_count} {seed}: {error}"));
+        let node =
+            NodeStorage::on(&disk).unwrap_or_else(|error| panic!("{op_count} {seed}: {error}"));
         assert!(node.engine.is_new());
     }
 }

@@ -85,9 +85,12 @@ fn save_is_atomic_under_crashes() {
         let saved = save(&mut storage(&disk), &meta(5, "b:1")).is_ok();
         let disk = disk.crash(if seed == 0 { Crash::Kill } else { Crash::Tear(seed) });
         let loaded_meta = storage(&disk).load().unwrap().unwrap();
-        assert!(loaded_meta == meta(5, "b:1") || (loaded_meta == meta(4, "a:1") && !saved), "{op_count} {loaded_meta:?}");
+        assert!(
+            loaded_meta == meta(5, "b:1") || (loaded_meta == meta(4, "a:1") && !saved),
+            "{op_count} {loaded_meta:?}"
+        );
         let reloaded_meta = storage(&disk.crash(Crash::Lose)).load().unwrap().unwrap();
-        assert_eq!(reloaded_meta, loaded_meta, "loaded metadata was not durable");
+        assert_eq!(reloaded_meta, loaded_meta, "loaded metadata must be durable");
     }
 }
 
@@ -121,7 +124,8 @@ fn save_can_be_retried_after_full_disk() {
         save(&mut storage, &meta(1, "a:1")).unwrap();
         let count = std::sync::atomic::AtomicUsize::new(0);
         disk.set_hook(Some(Arc::new(move |_: &Op, phase| {
-            let should_fail = phase == HookPhase::Before && count.fetch_add(1, Ordering::Relaxed) == op_count;
+            let should_fail =
+                phase == HookPhase::Before && count.fetch_add(1, Ordering::Relaxed) == op_count;
             if should_fail {
                 HookAction::Fail(std::io::ErrorKind::StorageFull)
             } else {
@@ -192,7 +196,7 @@ fn bit_flip_without_checksum_is_rejected_or_well_formed() {
             let mut flipped = bytes.to_vec();
             flipped[bit / 8] ^= 1 << (bit % 8);
             if let Ok(loaded_meta) = decode(&flipped) {
-                assert!(bit / 8 > 26, "accepted a flip of framing bit {bit}");
+                assert!(bit / 8 > 26, "a flip of framing bit {bit} must be rejected");
                 assert_eq!(decode(&encode(&loaded_meta)), Ok(loaded_meta));
             }
         }
@@ -248,7 +252,8 @@ fn rejects_oversized_file_and_directory() {
     let disk: Arc<dyn Disk> = Arc::new(crate::RealDisk::new());
     let path = dir.path().join("raft_meta");
     std::fs::write(&path, vec![0; 1 << 20]).unwrap();
-    FileMetaStorage::new(Arc::clone(&disk), dir.path()).load().unwrap_err();
+    let error = FileMetaStorage::new(Arc::clone(&disk), dir.path()).load().unwrap_err();
+    assert!(error.to_string().contains("is too large"), "{error}");
     std::fs::remove_file(&path).unwrap();
     std::fs::create_dir(&path).unwrap();
     FileMetaStorage::new(disk, dir.path()).load().unwrap_err();
@@ -282,7 +287,10 @@ fn bit_flip_never_changes_checksummed_metadata() {
     for bit in 0..bytes.len() * 8 {
         let mut flipped = bytes.clone();
         flipped[bit / 8] ^= 1 << (bit % 8);
-        assert!(decode(&flipped).is_ok_and(|loaded_meta| loaded_meta == expected) || decode(&flipped).is_err());
+        assert!(
+            decode(&flipped).is_ok_and(|loaded_meta| loaded_meta == expected)
+                || decode(&flipped).is_err()
+        );
     }
 }
 
@@ -307,9 +315,14 @@ fn rejects_skipped_entries_and_explains_remedy() {
 
         let mut storage = FileMetaStorage::new(Arc::new(crate::RealDisk::new()), dir.path());
         let error = storage.load().unwrap_err().to_string();
-        for expected in ["lists entry 12 ", "Start the previous version", "an empty data directory"] {
+        for expected in ["lists entry 12 ", "Start the previous version", "an empty data directory"]
+        {
             assert!(error.contains(expected), "{error}");
         }
-        assert_eq!(std::fs::read(&path).unwrap(), bytes, "the previous version can still start");
+        assert_eq!(
+            std::fs::read(&path).unwrap(),
+            bytes,
+            "the file must be unchanged, so that the previous version can start"
+        );
     }
 }

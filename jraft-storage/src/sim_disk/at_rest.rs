@@ -28,25 +28,40 @@ impl SimDisk {
         pages.unwrap_or_else(|| panic!("no such file: {}", path.display())).to_vec()
     }
 
-    /// Modifies a file's content durably. Panics if the file does not exist.
+    /// Modifies a file's content durably.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the file does not exist.
     pub fn edit(&self, path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
         let mut bytes = self.bytes(path);
         change(&mut bytes);
         self.put_file(path, &bytes);
     }
 
-    /// Flips bit `bit` (0 to 7) of a byte. Panics if the byte does not exist.
+    /// Flips bit `bit` (0 to 7) of the byte at offset `byte`.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the file or the byte does not exist.
     pub fn flip_bit(&self, path: &Path, byte: u64, bit: u8) {
         self.edit(path, |bytes| bytes[byte as usize] ^= 1 << bit);
     }
 
-    /// Zeroes a sector, which may be partial at the end of the file. Panics if it does not exist.
+    /// Zeroes a sector, which may be partial at the end of the file.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the file or the sector does not exist.
     pub fn zero_sector(&self, path: &Path, sector: u64) {
         self.edit(path, |bytes| sector_mut(bytes, sector).fill(0));
     }
 
-    /// Copies one sector over another, like a misdirected write, without extending the file. Panics
-    /// if either sector does not exist.
+    /// Copies one sector over another, like a misdirected write, without extending the file.
+    ///
+    /// # Panics
+    ///
+    /// Panics if either sector does not exist.
     pub fn copy_sector(&self, from: (&Path, u64), to: (&Path, u64)) {
         let mut source = self.bytes(from.0);
         let source = sector_mut(&mut source, from.1);
@@ -58,11 +73,19 @@ impl SimDisk {
     }
 
     /// Truncates a file to `len` bytes, if it is longer.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the file does not exist.
     pub fn truncate(&self, path: &Path, len: u64) {
         self.edit(path, |bytes| bytes.truncate(len as usize));
     }
 
     /// Appends `count` zeros to a file.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the file does not exist.
     pub fn extend_zeros(&self, path: &Path, count: u64) {
         self.edit(path, |bytes| bytes.resize(bytes.len() + count as usize, 0));
     }

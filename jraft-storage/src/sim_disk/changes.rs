@@ -56,7 +56,7 @@ impl NameChange {
 /// An unsynced creation, rename or removal of a directory. It affects the directory's contents too.
 #[derive(Clone)]
 pub(super) struct DirChange {
-    /// Operation number.
+    /// The number of the operation that made the change.
     pub(super) op_number: u64,
     /// The path that a power loss would restore, or `None` if the directory was created.
     pub(super) old_path: Option<PathBuf>,

@@ -50,8 +50,8 @@ impl Image {
         if paths.any(|path| path != dir && path.starts_with(dir)) {
             return Err(io::ErrorKind::DirectoryNotEmpty.into());
         }
-        // Its files may reappear after a power loss. A tombstone path keeps them out of a new
-        // directory with the same name.
+        // The directory's files may reappear after a power loss. Moving them to an unreachable
+        // tombstone path keeps them out of a new directory with the same name.
         let tombstone = parent_dir(dir).join(format!("\0removed {}", self.last_op));
         // Use the oldest unsynced operation in the directory, such as a file removal, because a
         // power loss could undo that too.
@@ -73,7 +73,13 @@ impl Image {
         let old_path = old_path.map(Path::to_path_buf);
         let path = path.to_path_buf();
         let op_number = self.last_op;
-        self.dir_changes.push(DirChange { op_number, old_path, path, removed: false, survives: false });
+        self.dir_changes.push(DirChange {
+            op_number,
+            old_path,
+            path,
+            removed: false,
+            survives: false,
+        });
     }
 
     /// Persists the entries of the subdirectories of `dir`.
@@ -135,8 +141,10 @@ impl Image {
         for change in &mut self.dir_changes {
             change.path = map_path(&change.path);
             // `from` itself is not rewritten: it may have belonged to another directory.
-            change.old_path =
-                change.old_path.take().map(|dir| if is_inside(&dir) { map_path(&dir) } else { dir });
+            change.old_path = change
+                .old_path
+                .take()
+                .map(|dir| if is_inside(&dir) { map_path(&dir) } else { dir });
         }
         let changes = self.changes.iter_mut().map(|(_, change)| change);
         changes

@@ -14,12 +14,13 @@ pub const SECTOR: u64 = 512;
 pub(super) struct File {
     /// The current or most recent path.
     pub(super) name: PathBuf,
+    /// The content in the page cache, which reads return.
     pub(super) written: Pages,
     durable: Pages,
     /// Unsynced changes with their operation numbers, oldest first.
     unsynced: Vec<(u64, UnsyncedChange)>,
-    /// Writes that a failed sync marked clean, so that they never become durable: operation number,
-    /// start and end. All are older than `unsynced`.
+    /// Writes that a failed sync marked clean, so that they never become durable. Each has an
+    /// operation number, a start offset and an end offset. All are older than those in `unsynced`.
     lost_writes: Vec<(u64, u64, u64)>,
     pub(super) handles: usize,
     /// Whether the file is durably unlinked. It then exists only while it is open.
@@ -136,11 +137,14 @@ impl WriteOp {
         Self { offset, bytes, end }
     }
 
-    /// Applies the range `from..to` of this write.
+    /// Applies the part of this write that lies between the offsets `from` and `to`.
     fn apply_range(&self, pages: &mut Pages, from: u64, to: u64) {
         let zeros_start = (self.offset + self.bytes.len() as u64).clamp(from, to);
         if from < zeros_start {
-            pages.write(from, &self.bytes[(from - self.offset) as usize..(zeros_start - self.offset) as usize]);
+            pages.write(
+                from,
+                &self.bytes[(from - self.offset) as usize..(zeros_start - self.offset) as usize],
+            );
         }
         if zeros_start < to {
             pages.zero(zeros_start, to);

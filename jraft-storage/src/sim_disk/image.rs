@@ -11,6 +11,7 @@ use super::pages::Pages;
 use super::pending::Pending;
 use crate::disk::parent_dir;
 
+/// The files and directories of a simulated disk.
 #[derive(Clone, Default)]
 pub(super) struct Image {
     pub(super) files: BTreeMap<u64, File>,
@@ -164,7 +165,8 @@ impl Image {
     /// Like `unsynced_floor`, but considers only the files that match `filter`.
     pub(super) fn filtered_floor(&self, dir: &Path, filter: &dyn Fn(&Path) -> bool) -> Option<u64> {
         let matches = |path: &Path| path.starts_with(dir) && filter(path);
-        let files = self.files.values().filter(|file| matches(&file.name)).filter_map(File::unsynced_floor);
+        let files =
+            self.files.values().filter(|file| matches(&file.name)).filter_map(File::unsynced_floor);
         let names = self.changes.iter().filter(|(_, change)| matches(change.path()));
         let numbers = files.chain(names.map(|(op_number, _)| *op_number));
         numbers.chain(self.dir_changes_floor(dir)).min()
@@ -181,7 +183,7 @@ impl Image {
         }
     }
 
-    /// Drops the files that are closed and that have no name, even after a crash.
+    /// Drops the files that are closed and have no name, not even one that a crash could restore.
     pub(super) fn collect_garbage(&mut self) {
         let names = self.names.values().chain(self.durable_names.values()).copied();
         let linked_files: BTreeSet<u64> =

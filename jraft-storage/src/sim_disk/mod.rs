@@ -31,7 +31,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 pub use crash::Crash;
-pub use faults::{Hook, HookAction, ReadFault, HookPhase};
+pub use faults::{Hook, HookAction, HookPhase, ReadFault};
 pub use file::SECTOR;
 pub use op::Op;
 
@@ -72,8 +72,15 @@ impl SimDisk {
     ) -> Self {
         let faults = Faults::default();
         let locks = BTreeMap::new();
-        let state =
-            State { image, faults, locks, epoch, dead_process_ops: 0, recorded_ops, last_unique_id };
+        let state = State {
+            image,
+            faults,
+            locks,
+            epoch,
+            dead_process_ops: 0,
+            recorded_ops,
+            last_unique_id,
+        };
         Self { state: Arc::new(Mutex::new(state)), epoch }
     }
 
@@ -111,11 +118,11 @@ impl SimDisk {
         self.state.lock().image.last_op
     }
 
-    /// Returns the number of the oldest operation under `dir` that a power loss could undo, or
-    /// `u64::MAX` if there is none.
+    /// Returns the *unsynced floor* of `dir`: the number of the oldest operation under it that a
+    /// power loss could undo, or `u64::MAX` if there is none.
     ///
-    /// All operations there with lower numbers are durable. This covers writes, lengths, file names
-    /// and directory names. It is cheap enough to call after every simulation step.
+    /// All operations under `dir` with lower numbers are durable. This covers writes, lengths, file
+    /// names and directory names. It is cheap enough to call after every simulation step.
     pub fn unsynced_floor(&self, dir: &Path) -> u64 {
         self.state.lock().image.unsynced_floor(dir).unwrap_or(u64::MAX)
     }
@@ -146,13 +153,13 @@ impl SimDisk {
     /// A hook that captures a handle to this disk forms a reference cycle; clear it when done.
     pub fn set_hook(&self, hook: Option<Hook>) {
         let old = std::mem::replace(&mut self.state.lock().faults.hook, hook);
-        drop(old); // After unlocking, because the hook may own open files of this disk.
+        drop(old); // Drop it after unlocking, because the hook may own open files of this disk.
     }
 
     /// Sets the callback that runs before each read of the running process.
     pub fn set_read_fault(&self, fault: Option<ReadFault>) {
         let old = std::mem::replace(&mut self.state.lock().faults.read, fault);
-        drop(old); // After unlocking, as in `set_hook`.
+        drop(old); // Drop it after unlocking, as in `set_hook`.
     }
 
     /// Limits the total size of all files, in bytes.

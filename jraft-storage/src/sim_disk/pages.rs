@@ -29,7 +29,8 @@ impl Pages {
     pub(super) fn read(&self, offset: u64, buf: &mut [u8]) -> usize {
         let end = offset.saturating_add(buf.len() as u64).min(self.len);
         for (index, page_offset, part) in split_into_pages(offset, end) {
-            buf[part.clone()].copy_from_slice(&self.page(index)[page_offset..page_offset + part.len()]);
+            buf[part.clone()]
+                .copy_from_slice(&self.page(index)[page_offset..page_offset + part.len()]);
         }
         end.saturating_sub(offset) as usize
     }
@@ -40,7 +41,8 @@ impl Pages {
         self.set_len(self.len.max(end));
         for (index, page_offset, part) in split_into_pages(offset, end) {
             let page = self.pages[index].get_or_insert_with(|| Arc::new([0; PAGE]));
-            Arc::make_mut(page)[page_offset..page_offset + part.len()].copy_from_slice(&bytes[part]);
+            Arc::make_mut(page)[page_offset..page_offset + part.len()]
+                .copy_from_slice(&bytes[part]);
         }
     }
 
@@ -100,7 +102,10 @@ impl Pages {
 
 /// Splits `offset..end` at page boundaries. Yields the page number, the offset in that page, and the
 /// range relative to `offset`.
-fn split_into_pages(offset: u64, end: u64) -> impl Iterator<Item = (usize, usize, std::ops::Range<usize>)> {
+fn split_into_pages(
+    offset: u64,
+    end: u64,
+) -> impl Iterator<Item = (usize, usize, std::ops::Range<usize>)> {
     let mut from = offset;
     std::iter::from_fn(move || {
         let to = (from / PAGE_BYTES * PAGE_BYTES + PAGE_BYTES).min(end);

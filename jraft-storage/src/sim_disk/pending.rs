@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 /// The numbers of each file's oldest unsynced operation, and of every unsynced name change.
 #[derive(Clone, Default)]
 pub(super) struct Pending {
-    /// No set is empty. Paths sort by component, so a directory's descendants follow it
-    /// contiguously.
+    /// The operation numbers in each directory. Empty sets are removed. Paths sort by component, so
+    /// a directory's descendants immediately follow it.
     by_dir: BTreeMap<PathBuf, BTreeSet<u64>>,
 }
 

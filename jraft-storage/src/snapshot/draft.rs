@@ -23,8 +23,8 @@ pub(super) struct FileDraft {
     dir: PathBuf,
     /// The table, once sealed. Shared with the storage until it starts another draft.
     sealed: Arc<OnceLock<SnapshotTable>>,
-    /// Prevents a retry of `seal`. A failed fsync marks dirty pages clean, so a retry could succeed
-    /// although data was lost.
+    /// Whether `seal` has been called. It must not be retried: a failed fsync marks dirty pages
+    /// clean, so a retry could succeed although data was lost.
     seal_attempted: bool,
     can_resume: bool,
 }
@@ -82,8 +82,11 @@ impl FileDraft {
             let expected = path.strip_prefix(&self.dir).ok().and_then(|name| files.get(name));
             let is_intact = |file: Arc<dyn DiskFile>| {
                 expected.is_some_and(|expected| {
-                    let sum =
-                        || sha256(|writer| io::copy(&mut FileStream::new(file.clone()), writer).map(drop));
+                    let sum = || {
+                        sha256(|writer| {
+                            io::copy(&mut FileStream::new(file.clone()), writer).map(drop)
+                        })
+                    };
                     verify_file(file.clone(), expected).is_ok() && sum().ok() == expected.sha256
                 })
             };

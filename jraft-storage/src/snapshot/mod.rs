@@ -50,7 +50,7 @@ pub struct FileSnapshotStorage {
     log: Logger,
     /// Last index of the newest published snapshot, or 0 if there is none.
     newest: LogIndex,
-    /// Published snapshots that may have readers. They are not removed while they do.
+    /// Published snapshots that may have readers. A snapshot is not removed while it has a reader.
     readers: BTreeMap<LogIndex, Weak<FileSnapshot>>,
     /// Directory of the current draft.
     draft: PathBuf,

@@ -65,7 +65,8 @@ impl FileSnapshot {
     fn verify(disk: &Arc<dyn Disk>, dir: PathBuf, table: SnapshotTable) -> Result<Self, LoadError> {
         for file in &table.files {
             let path = dir.join(&file.name);
-            verify_file(open(&**disk, &path)?, file).map_err(|reason| corruption_error(&path, &reason))?;
+            verify_file(open(&**disk, &path)?, file)
+                .map_err(|reason| corruption_error(&path, &reason))?;
         }
         Ok(Self::new(Arc::clone(disk), dir, table))
     }

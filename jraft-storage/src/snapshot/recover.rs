@@ -26,7 +26,9 @@ pub(super) fn find_newest_intact(
                 quarantine(root, &corrupt_snapshots, log)?;
                 return Ok(Some(snapshot));
             }
-            Err(LoadError::Corrupt(reason)) => corrupt_snapshots.push(CorruptSnapshot { index, reason }),
+            Err(LoadError::Corrupt(reason)) => {
+                corrupt_snapshots.push(CorruptSnapshot { index, reason })
+            }
             Err(LoadError::Inaccessible(error)) => return Err(error),
         }
     }

@@ -1,4 +1,7 @@
 //! The directory that holds a node's snapshots: naming, listing, removal and the install marker.
+//!
+//! The *install marker* is a file with the index of a snapshot received from the leader. It exists
+//! until the log is consistent with that snapshot.
 
 use std::ffi::OsString;
 use std::io;

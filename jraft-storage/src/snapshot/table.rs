@@ -29,6 +29,6 @@ pub(super) fn read(file: &dyn DiskFile) -> Result<SnapshotTable, String> {
 }
 
 const MESSAGE_NAME: &str = "jraft.LocalSnapshotPbMeta";
-/// Fits the maximum number of files with the longest names, and as much again for the user metadata
-/// that SOFAJRaft state machines can attach.
+/// Maximum size of the table message. Half of it fits the maximum number of files with the longest
+/// names. The other half is for the user metadata that SOFAJRaft state machines can attach.
 const MAX_MESSAGE_BYTES: usize = 128 << 20;

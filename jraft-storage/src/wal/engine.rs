@@ -49,7 +49,8 @@ pub struct WalEngine {
 struct OpenGroup {
     name: GroupId,
     number: u32,
-    /// Alive while the group's writer exists. Afterwards the group can be reopened.
+    /// Can be upgraded while the group's writer exists. Once the writer is dropped, the group can
+    /// be reopened.
     in_use: Weak<()>,
 }
 
@@ -107,7 +108,16 @@ impl WalEngine {
         let writer_shared = Arc::clone(&shared);
         let writer = Writer::new(writer_pool, writer_shared, segments, names, end, log.clone());
         let writer = Arc::new(Mutex::new(writer));
-        Ok(Self { writer, shared, pool, worker: None, dir, recovered_groups, open_group: None, log })
+        Ok(Self {
+            writer,
+            shared,
+            pool,
+            worker: None,
+            dir,
+            recovered_groups,
+            open_group: None,
+            log,
+        })
     }
 
     /// Preallocates and recycles segment files on a worker thread of `env`, concurrently with
@@ -181,9 +191,9 @@ impl WalEngine {
             (Some(open_group), _) if open_group.name != *group => {
                 Err(wrong_group_error(&self.dir, open_group.name.as_str(), group))
             }
-            (Some(open_group), _) if open_group.in_use.strong_count() > 0 => Err(StorageError::Other(
-                format!("the log of group {group} in {dir} is already open"),
-            )),
+            (Some(open_group), _) if open_group.in_use.strong_count() > 0 => Err(
+                StorageError::Other(format!("the log of group {group} in {dir} is already open")),
+            ),
             (None, Some(other)) => Err(wrong_group_error(&self.dir, other, group)),
             _ => Ok(()),
         }
@@ -302,5 +312,6 @@ pub(super) fn validate_options(mut options: WalOptions) -> Result<WalOptions, St
 /// sync.
 const MAX_INLINE_STEPS: usize = 4;
 const FIRST_GROUP: u32 = 1;
-/// Offsets are stored as `u32`, which must fit this size plus the largest record.
+/// Maximum configurable segment size. Offsets are stored as `u32`, which must fit this size plus
+/// the largest record.
 const MAX_SEGMENT_BYTES: u64 = 1 << 31;

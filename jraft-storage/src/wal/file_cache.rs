@@ -13,8 +13,8 @@ use parking_lot::Mutex;
 
 use crate::disk::{Context, Disk, DiskFile};
 
-/// Owns the file handles. The newest segments reach theirs through a weak reference, without
-/// locking.
+/// Owns the file handles. Each of the newest segments accesses its handle through a weak reference,
+/// without locking.
 pub(super) struct FileCache {
     pub(super) disk: Arc<dyn Disk>,
     /// Files of the most recently opened or created segments, with their sequence numbers.

@@ -154,12 +154,13 @@ impl Run {
         }
     }
 
-    /// Returns the offsets of the entries, starting with the `start`-th.
+    /// Returns the offsets of the entries, starting at position `start` in this run.
     pub(super) fn offsets(&self, start: usize) -> &[u32] {
         &self.offsets[start..]
     }
 
-    /// Returns an offset between the end of the `i`-th entry and the start of the next.
+    /// Returns an offset between the end of the entry at position `i` and the start of the next
+    /// entry.
     pub(super) fn entry_end(&self, i: usize) -> u64 {
         self.offsets.get(i + 1).map_or(self.end, |&offset| u64::from(offset))
     }

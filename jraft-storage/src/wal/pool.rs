@@ -197,7 +197,8 @@ impl Pool {
             Some(Job::Activate) => self.prepare_next(spare_files, 0)?,
             Some(Job::Retire(segment)) => self.retire(spare_files, &segment)?,
             Some(Job::Fill) => {
-                let filled_bytes = spare_files.partial.as_ref().map_or(0, |partial| partial.filled_bytes);
+                let filled_bytes =
+                    spare_files.partial.as_ref().map_or(0, |partial| partial.filled_bytes);
                 let is_late = self.compute_progress(spare_files, true).urgency == Urgency::Late;
                 let chunk = if is_late { LATE_FILL_CHUNK_BYTES } else { FILL_CHUNK_BYTES };
                 self.fill(spare_files, (filled_bytes + chunk).min(self.options.segment_bytes))?;
@@ -216,7 +217,8 @@ impl Pool {
         let ready = self.ready.lock();
         let available_files = spare_files.spares.len() + usize::from(ready.next.is_some());
         let size = self.options.segment_bytes;
-        let target_reserve = (ready.written_bytes / (size / PREALLOCATION_FACTOR)).min(MAX_PREALLOCATED) as usize;
+        let target_reserve =
+            (ready.written_bytes / (size / PREALLOCATION_FACTOR)).min(MAX_PREALLOCATED) as usize;
         let is_needed_soon = ready.offset > size / 2 || target_reserve > 0;
         if is_needed_soon && ready.next.is_none() && !spare_files.spares.is_empty() {
             return Some(Job::Activate);
@@ -226,7 +228,8 @@ impl Pool {
         }
         let total_bytes = ready.segment_file_bytes + spare_files.spares.len() as u64 * size;
         let is_within_limit = total_bytes + size <= self.options.max_total_bytes();
-        let is_wanted = available_files < target_reserve && is_within_limit || available_files == 0 && is_needed_soon;
+        let is_wanted = available_files < target_reserve && is_within_limit
+            || available_files == 0 && is_needed_soon;
         (is_wanted && !ready.disk_full).then_some(Job::Fill)
     }
 
@@ -258,8 +261,8 @@ impl Pool {
             spare_files.partial = Some(PartialFile { path, file, filled_bytes: 0 });
         }
         let partial = spare_files.partial.as_mut().expect("partial file exists");
-        let result =
-            write_zeros(&*partial.file, partial.filled_bytes, end).map_err(|error| with_segment_size(error, end));
+        let result = write_zeros(&*partial.file, partial.filled_bytes, end)
+            .map_err(|error| with_segment_size(error, end));
         let result = result.context_or_full("preallocate", &partial.path);
         partial.truncate_if_full(result)?;
         partial.filled_bytes = end;
@@ -330,8 +333,9 @@ pub(super) struct Progress {
 pub(super) enum Urgency {
     /// A file for the next segment is already available.
     Relaxed,
-    /// It will be ready if [`FILL_RATIO`] bytes are filled per byte written.
+    /// The segment will be ready in time if [`FILL_RATIO`] bytes are filled per byte written.
     OnSchedule,
+    /// The segment will not be ready in time at that rate.
     Late,
 }
 
@@ -339,7 +343,9 @@ pub(super) enum Urgency {
 enum Job {
     /// Turn a spare into the next segment.
     Activate,
+    /// Recycle or delete a released segment.
     Retire(Arc<Segment>),
+    /// Zero-fill the next chunk of a new file.
     Fill,
 }
 
@@ -411,7 +417,7 @@ pub(super) fn new_spare_path(dir: &Path, spares: &[PathBuf]) -> PathBuf {
     dir.join(spare_name(next_number(spares)))
 }
 
-/// Spare numbers are unrelated to segment sequence numbers.
+/// Returns the file name of a spare. Its number is unrelated to segment sequence numbers.
 fn spare_name(number: u64) -> String {
     format!("{number:020}{SPARE_SUFFIX}")
 }
@@ -427,8 +433,8 @@ pub(super) const FILL_CHUNK_BYTES: u64 = 1 << 18;
 /// Bytes to zero-fill per step when the next segment would be late. A larger step delays writes,
 /// but far less than waiting for an entire segment.
 pub(super) const LATE_FILL_CHUNK_BYTES: u64 = 1 << 22;
-/// Bytes to fill per byte of log written. With 2, filling can start when the active segment is half
-/// full and still finish in time.
+/// Bytes to fill per byte of log written. With a ratio of 2, filling can start when the active
+/// segment is half full and still finish in time.
 pub(super) const FILL_RATIO: u64 = 2;
 /// One more segment is preallocated for each `segment_bytes / PREALLOCATION_FACTOR` bytes written
 /// since the log was opened. An idle log wastes no space, and a busy one soon has a reserve.

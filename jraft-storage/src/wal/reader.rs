@@ -21,7 +21,8 @@ pub(super) struct GroupReader {
 /// A contiguous byte range of one segment, and the entries in it.
 struct ReadSpan {
     segment: Arc<Segment>,
-    /// Starts four bytes before the first entry, to include the initial value of its checksum.
+    /// Offset of the span: four bytes before the first entry, to include the initial value of that
+    /// entry's checksum.
     start: u64,
     end: u64,
     offsets: Vec<u32>,
@@ -84,7 +85,8 @@ impl GroupReader {
         let Some((run, i)) = index.find(from) else { return Ok(None) };
         let offsets = run.offsets(i);
         let first = u64::from(offsets[0]);
-        let max_offset = first + (limit.bytes.min(CHUNK_BYTES) + RECORD_HEADER_BYTES + RECORD_TRAILER_BYTES) as u64;
+        let max_offset = first
+            + (limit.bytes.min(CHUNK_BYTES) + RECORD_HEADER_BYTES + RECORD_TRAILER_BYTES) as u64;
         let max_entries = limit.entries.clamp(1, CHUNK_ENTRIES);
         let count = offsets[..max_entries.min(offsets.len())]
             .partition_point(|&offset| u64::from(offset) <= max_offset)
@@ -96,7 +98,11 @@ impl GroupReader {
             Location::InFile(end) => (None, end),
         };
         let readable_end = bytes.as_ref().map_or(end, |bytes| start + bytes.len() as u64);
-        let offsets = offsets[..count].iter().copied().filter(|&offset| u64::from(offset) < readable_end).collect();
+        let offsets = offsets[..count]
+            .iter()
+            .copied()
+            .filter(|&offset| u64::from(offset) < readable_end)
+            .collect();
         let segment = Arc::clone(&run.segment);
         let generation = index.generation();
         Ok(Some(ReadSpan { segment, start, end, offsets, bytes, generation }))
@@ -158,6 +164,7 @@ impl ReadSpan {
     }
 }
 
-/// Limits for a single file read.
+/// The maximum number of bytes in a single file read.
 const CHUNK_BYTES: usize = 4 << 20;
+/// The maximum number of entries in a single file read.
 const CHUNK_ENTRIES: usize = 16 * 1024;

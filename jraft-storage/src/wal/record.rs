@@ -144,7 +144,8 @@ impl Record {
     /// Decodes the entry stored at `offset` of `bytes`, without copying its payload.
     pub(super) fn entry(&self, bytes: &Bytes, offset: usize) -> Result<LogEntry, &'static str> {
         let Kind::Entry(kind) = self.kind else { return Err("record is not a log entry") };
-        let payload = offset + RECORD_HEADER_BYTES + self.extra..offset + self.length - RECORD_TRAILER_BYTES;
+        let payload =
+            offset + RECORD_HEADER_BYTES + self.extra..offset + self.length - RECORD_TRAILER_BYTES;
         let id = LogId::new(LogIndex(self.index), Term(self.term));
         let mut entry = LogEntry::data(id, bytes.slice(payload));
         entry.kind = kind;
@@ -240,12 +241,16 @@ fn header(
     extra: usize,
 ) -> [u8; RECORD_HEADER_BYTES] {
     let mut header = [0; RECORD_HEADER_BYTES];
-    put_u32(&mut header, 0, u32::try_from(length).expect("limited by MAX_RECORD_BYTES"));
+    put_u32(&mut header, 0, u32::try_from(length).expect("the length is at most MAX_RECORD_BYTES"));
     header[4] = VERSION;
     header[5] = kind.code();
     header[6] = flags;
     put_u32(&mut header, 8, group);
-    put_u32(&mut header, 12, u32::try_from(extra).expect("smaller than the record"));
+    put_u32(
+        &mut header,
+        12,
+        u32::try_from(extra).expect("the extra fields are smaller than the record"),
+    );
     put_u64(&mut header, 16, index);
     put_u64(&mut header, 24, term);
     header
@@ -269,7 +274,8 @@ fn peers_length(peers: &EntryPeers) -> usize {
 /// Encodes four lists, each as a count followed by length-prefixed peer strings. The incarnations
 /// fill the remaining bytes.
 fn encode_peers(out: &mut Vec<u8>, peers: &EntryPeers) {
-    let number = |n: usize| u32::try_from(n).expect("limited by MAX_PEERS_BYTES").to_le_bytes();
+    let number =
+        |n: usize| u32::try_from(n).expect("the size is at most MAX_PEERS_BYTES").to_le_bytes();
     for list in peer_lists(peers) {
         out.extend_from_slice(&number(list.len()));
         for peer in list {

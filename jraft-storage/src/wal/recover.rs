@@ -20,7 +20,7 @@ use crate::disk::{Context, Disk};
 /// The recovered state. All of it is durable.
 pub(super) struct Recovery {
     pub(super) replay: Replay,
-    /// Oldest first; appends continue in the last one. Empty if the directory is new.
+    /// The segments, oldest first. Appends continue in the last one. Empty if the directory is new.
     pub(super) segments: VecDeque<Arc<Segment>>,
     pub(super) spares: Vec<PathBuf>,
     /// The end of the log.
@@ -29,6 +29,7 @@ pub(super) struct Recovery {
     pub(super) chain: u32,
 }
 
+/// The state of a recovery in progress.
 struct Scan<'a> {
     disk: &'a dyn Disk,
     files: &'a FileCache,
@@ -107,7 +108,8 @@ fn list_files(
             disk.remove(&path).context("remove", &path)?;
         } else if name.ends_with(SPARE_SUFFIX) {
             let size = disk.open(&path).and_then(|file| file.size()).context("open", &path)?;
-            // A spare of another size was partially filled, or predates a size change.
+            // A spare of another size was only partially filled, or was created before the segment
+            // size option changed.
             if size == options.segment_bytes {
                 spares.push(path);
             } else {
@@ -276,7 +278,8 @@ impl Scan<'_> {
         options: &WalOptions,
     ) -> Result<(), StorageError> {
         let used_bytes: u64 = self.segments.iter().map(|segment| segment.header.bytes).sum();
-        let max_spares = options.max_total_bytes().saturating_sub(used_bytes) / options.segment_bytes;
+        let max_spares =
+            options.max_total_bytes().saturating_sub(used_bytes) / options.segment_bytes;
         for spare in spares.drain(spares.len().min(max_spares as usize)..) {
             self.disk.remove(&spare).context("remove", &spare)?;
         }
@@ -307,7 +310,7 @@ impl Scan<'_> {
     }
 }
 
-/// Exists if the log directory is the root of a dedicated file system.
+/// A directory that exists if the log directory is the root of a dedicated file system.
 const LOST_AND_FOUND: &str = "lost+found";
 /// Earlier versions preallocated a segment under this name.
 const LEGACY_SPARE_NAME: &str = "next.new";

@@ -13,6 +13,7 @@ use super::index::GroupIndex;
 use super::record::{Kind, Record};
 use super::segment::Segment;
 
+/// The state of all groups after the records replayed so far.
 #[derive(Default)]
 pub(super) struct Replay {
     pub(super) groups: BTreeMap<u32, ReplayedGroup>,

@@ -49,14 +49,16 @@ impl Window {
         let end = offset.saturating_add(length).min(size);
         let buffered_range = self.start..self.start + self.bytes.len() as u64;
         if offset < buffered_range.start || end > buffered_range.end {
-            let read_len = (end.saturating_sub(offset)).max(WINDOW_BYTES).min(size.saturating_sub(offset));
+            let read_len =
+                (end.saturating_sub(offset)).max(WINDOW_BYTES).min(size.saturating_sub(offset));
             let read_len = usize::try_from(read_len).expect("range is within one segment");
             if self.bytes.len() < read_len {
                 self.bytes = vec![0; read_len];
             }
             self.bytes.truncate(read_len);
             let path = &self.segment.path;
-            let len = self.segment.file()?.read_at(offset, &mut self.bytes).context("read", path)?;
+            let len =
+                self.segment.file()?.read_at(offset, &mut self.bytes).context("read", path)?;
             self.bytes.truncate(len);
             self.start = offset;
         }
@@ -84,7 +86,10 @@ impl Window {
         if header.chain != chain {
             return Ok(Err("batch does not continue the checksum chain"));
         }
-        let body = self.slice(offset + BATCH_HEADER_BYTES as u64, header.end() - offset - BATCH_HEADER_BYTES as u64)?;
+        let body = self.slice(
+            offset + BATCH_HEADER_BYTES as u64,
+            header.end() - offset - BATCH_HEADER_BYTES as u64,
+        )?;
         match verify(&header, body) {
             Ok(batch) => Ok(Ok(batch)),
             Err(RecordError::Corrupt(reason)) => Ok(Err(reason)),

@@ -9,17 +9,20 @@ use jraft_spi::storage::StorageError;
 
 use super::file_cache::FileCache;
 use super::format::{
-    ALIGN, BATCH_HEADER_BYTES, DATA_START, HeaderError, SEGMENT_HEADER_BYTES, SegmentHeader, VERSION,
+    ALIGN, BATCH_HEADER_BYTES, DATA_START, HeaderError, SEGMENT_HEADER_BYTES, SegmentHeader,
+    VERSION,
 };
 use crate::disk::{Context, DiskFile, check_exists};
 
+/// An open segment file.
 pub(super) struct Segment {
     pub(super) header: SegmentHeader,
     /// Initial value for the segment's checksums.
     pub(super) seed: u32,
     pub(super) path: PathBuf,
     files: Arc<FileCache>,
-    /// Valid while [`FileCache`] holds this segment among the newest.
+    /// The file handle, which can be upgraded while [`FileCache`] counts this segment among the
+    /// newest.
     file: Weak<dyn DiskFile>,
     /// Set when the segment is retired, so that its file is not cached again.
     is_retired: AtomicBool,

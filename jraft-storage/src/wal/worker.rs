@@ -62,7 +62,8 @@ impl FileWorker {
 
 /// Runs pool steps until no work is left.
 async fn run_worker(pool: &Pool, env: &Env) -> Result<(), StorageError> {
-    let mut throttle = Throttle { written_bytes: pool.progress().written_bytes, idle_time: IDLE_THRESHOLD };
+    let mut throttle =
+        Throttle { written_bytes: pool.progress().written_bytes, idle_time: IDLE_THRESHOLD };
     while pool.run_step()? {
         throttle.wait(pool, env).await;
     }
@@ -78,7 +79,7 @@ struct Throttle {
 
 impl Throttle {
     /// Waits until the next step is due: the log is idle, the next segment is late, or the log has
-    /// written enough to keep filling proportional.
+    /// written enough to justify filling another chunk at [`FILL_RATIO`].
     async fn wait(&mut self, pool: &Pool, env: &Env) {
         let initial_bytes = self.written_bytes;
         loop {
@@ -90,7 +91,9 @@ impl Throttle {
             }
             let is_due = match progress.urgency {
                 Urgency::Relaxed => false,
-                Urgency::OnSchedule => self.written_bytes - initial_bytes >= FILL_CHUNK_BYTES / FILL_RATIO,
+                Urgency::OnSchedule => {
+                    self.written_bytes - initial_bytes >= FILL_CHUNK_BYTES / FILL_RATIO
+                }
                 Urgency::Late => true,
             };
             if is_due || self.idle_time >= IDLE_THRESHOLD {

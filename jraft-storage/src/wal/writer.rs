@@ -74,7 +74,7 @@ impl Writer {
             this.names.insert(number, name.to_owned());
             this.shared.lock().groups.insert(number, GroupIndex::new(1, 1));
             if this.begin_segment() {
-                return Ok(()); // The preamble already registers every group.
+                return Ok(()); // The segment's first records already register every group.
             }
             this.reserve(control_length(0, name.len()))?;
             let mut state = this.shared.lock();
@@ -151,8 +151,8 @@ impl Writer {
         self.run_unless_failed(Self::write_batch)
     }
 
-    /// Releases compacted segments and reports progress to the pool. Runs after a sync has been
-    /// reported, to keep it out of the commit latency.
+    /// Releases compacted segments and reports progress to the pool. Runs after the result of a
+    /// sync has been reported, so that it does not add to the commit latency.
     pub(super) fn run_maintenance(&mut self) -> Result<(), StorageError> {
         self.run_unless_failed(|this| {
             this.release_segments()?;
@@ -254,7 +254,8 @@ impl Writer {
     /// freed them.
     fn release_segments(&mut self) -> Result<(), StorageError> {
         let oldest_needed = self.oldest_needed_segment();
-        while let Some(front) = self.segments.pop_front_if(|front| front.sequence() < oldest_needed) {
+        while let Some(front) = self.segments.pop_front_if(|front| front.sequence() < oldest_needed)
+        {
             // The truncation may have been buffered after the last sync.
             self.write_batch()?;
             self.sync_written()?;
@@ -314,7 +315,8 @@ impl Writer {
     /// Returns the sequence number of the oldest segment that is active or has live entries.
     fn oldest_needed_segment(&self) -> u64 {
         let state = self.shared.lock();
-        let oldest_live_segment = state.groups.values().filter_map(GroupIndex::oldest_segment).min();
+        let oldest_live_segment =
+            state.groups.values().filter_map(GroupIndex::oldest_segment).min();
         oldest_live_segment.unwrap_or(self.written.segment).min(self.written.segment)
     }
 }

@@ -79,15 +79,15 @@ impl ConfigurationChange {
     }
 
     /// Makes the change conditional: it is rejected unless the current configuration equals `conf`.
-    #[must_use = "the change is returned"]
+    #[must_use = "this returns the modified change"]
     pub fn only_if(mut self, conf: Configuration) -> Self {
         self.only_if = Some(conf);
         self
     }
 
-    /// Makes the change even if a majority of the new voters is unreachable. The group may then be
-    /// unavailable until they respond.
-    #[must_use = "the change is returned"]
+    /// Applies the change even if a majority of the new voters is unreachable. The group may then
+    /// be unavailable until they respond.
+    #[must_use = "this returns the modified change"]
     pub const fn force(mut self) -> Self {
         self.forced = true;
         self
@@ -110,7 +110,7 @@ impl ConfigurationChange {
     /// - Any error of [`Configuration::check`] for the result.
     pub fn apply(&self, current: &Configuration) -> Result<Configuration, ConfigurationError> {
         let new = self.apply_edit(current)?;
-        // Existing members may have any port, so that a member with an invalid one can be removed.
+        // Check only new members, so that an existing member with an invalid port can be removed.
         let is_member = |peer: &&PeerId| current.contains(peer) || current.is_learner(peer);
         for peer in new.peers().iter().chain(new.learners()).filter(|peer| !is_member(peer)) {
             peer.clone().validate_port().map_err(ConfigurationError::InvalidPort)?;

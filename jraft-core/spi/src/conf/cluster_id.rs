@@ -1,6 +1,7 @@
 //! The cluster ID, which distinguishes groups that have the same name and member addresses.
 
-/// The ID of a group's history, and of the history that it was derived from.
+/// A random ID that identifies a group's log history, and the ID of the history it was derived
+/// from.
 ///
 /// The first leader generates a random ID at bootstrap and stores it in the log. A group that is
 /// recovered with a forced configuration or from a backup gets a new ID, because it may lack
@@ -36,21 +37,21 @@ impl ClusterId {
     /// until the next leader generates one.
     pub const fn child(self) -> Self {
         match self.current {
-            // Already recovered, and no leader has generated an ID since.
+            // The group was already recovered, and no leader has generated an ID since then.
             0 => self,
             parent => Self { current: 0, parent },
         }
     }
 
-    /// Returns whether both IDs are known and differ. Writes to one such group never reach the
-    /// other.
+    /// Returns whether both IDs are known and differ, which means that the nodes belong to separate
+    /// groups.
     pub const fn conflicts_with(self, other: Self) -> bool {
         self.current != 0 && other.current != 0 && self.current != other.current
     }
 
     /// Returns whether a node with this ID accepts RPCs from a node with `other`.
     ///
-    /// It does if `other` is the same ID, its direct child, or unknown.
+    /// RPCs are accepted if `other` is the same ID, a direct child of this ID, or unknown.
     pub const fn accepts(self, other: Self) -> bool {
         match (self.current, other.current) {
             (_, 0) => true,

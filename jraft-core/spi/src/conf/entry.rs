@@ -16,7 +16,7 @@ pub struct ConfigurationEntry {
     pub conf: Configuration,
     /// The old members of a joint configuration; otherwise empty.
     pub old_conf: Configuration,
-    /// The incarnation of each voter for which it is known.
+    /// The [incarnation](Self::incarnation) of each voter for which it is known.
     pub incarnations: BTreeMap<PeerId, u64>,
     /// The cluster ID of the group.
     pub cluster_id: ClusterId,
@@ -214,7 +214,8 @@ mod tests {
     #[test]
     fn matches_only_recorded_incarnation() {
         let mut joint = entry("a:1,b:1,l:1/learner", "a:1,c:1");
-        let (old_voter, new_voter): (PeerId, PeerId) = ("c:1".parse().unwrap(), "b:1".parse().unwrap());
+        let (old_voter, new_voter): (PeerId, PeerId) =
+            ("c:1".parse().unwrap(), "b:1".parse().unwrap());
         joint.record_incarnation(&old_voter, 7);
         joint.record_incarnation(&old_voter, 8);
         joint.record_incarnation(&"l:1".parse().unwrap(), 9);
@@ -224,7 +225,11 @@ mod tests {
         );
         assert!(joint.matches_incarnation(&new_voter, 8));
         joint.cluster_id = ClusterId { current: 5, parent: 6 };
-        assert_eq!(joint.to_peers().incarnations, [0, 0, 7, 5, 6], "voters, then cluster ID");
+        assert_eq!(
+            joint.to_peers().incarnations,
+            [0, 0, 7, 5, 6],
+            "the voters' incarnations must precede the cluster ID"
+        );
         let log_entry = LogEntry::configuration(joint.id, joint.to_peers());
         assert_eq!(ConfigurationEntry::from_entry(&log_entry).as_ref(), Some(&joint));
         let meta = crate::snapshot::snapshot_meta(&joint);

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::codec_common::{DecodeEntryError, entry_conf, type_and_id, non_negative};
+use super::codec_common::{DecodeEntryError, entry_conf, non_negative, type_and_id};
 use super::{EntryPeers, LogEntry, PeerId};
 
 /// The first byte of a V1 entry.
@@ -25,6 +25,7 @@ pub(super) fn decode<'a>(
     Ok(LogEntry { id, kind, conf: entry_conf(kind, peers), data, checksum: None })
 }
 
+/// A cursor over the bytes of an entry.
 struct Reader<'a> {
     rest: &'a [u8],
     len: usize,

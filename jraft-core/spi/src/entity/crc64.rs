@@ -6,7 +6,8 @@ pub fn crc64(bytes: &[u8]) -> u64 {
         return crc_fast::checksum(crc_fast::CrcAlgorithm::Crc64Ecma182, bytes);
     }
     let (words, rest) = bytes.as_chunks::<8>();
-    let sum = words.iter().fold(0, |sum, word| crc_with_zeros::<0>(sum ^ u64::from_be_bytes(*word)));
+    let sum =
+        words.iter().fold(0, |sum, word| crc_with_zeros::<0>(sum ^ u64::from_be_bytes(*word)));
     rest.iter().fold(sum, |sum, byte| {
         let [top, ..] = sum.to_be_bytes();
         (sum << 8) ^ TABLES[0][usize::from(top ^ byte)]

@@ -108,7 +108,9 @@ impl LogEntry {
     }
 }
 
+/// Estimated memory overhead of one entry, in bytes.
 const ENTRY_BYTES: usize = 196;
+/// Estimated memory use of one peer ID, in bytes.
 const PEER_BYTES: usize = 120;
 
 #[cfg(test)]

@@ -131,7 +131,8 @@ pub struct RequestVoteResponse {
     pub term: Term,
     /// Whether the vote is granted.
     pub granted: bool,
-    /// The responder's incarnation, or 0 if not reported (extension).
+    /// The responder's [incarnation](ConfigurationEntry::incarnation), or 0 if not reported
+    /// (extension).
     pub incarnation: u64,
     /// The reason for a rejection, for diagnostics (extension).
     pub rejection: Option<VoteRejection>,
@@ -152,8 +153,8 @@ pub enum VoteRejection {
     LeaseActive = 4,
     /// The node has voted for another candidate, or is in a later term.
     AlreadyVoted = 5,
-    /// The candidate would bootstrap a new group, but the node knows of an existing one with data,
-    /// or the candidate does not require all votes.
+    /// The candidate would bootstrap a new group, but either the node knows that the group already
+    /// has data, or the candidate does not require a unanimous vote.
     BootstrapDenied = 6,
 }
 
@@ -235,7 +236,8 @@ pub struct AppendEntriesResponse {
     /// The responder's last log index. Set after a mismatch, and for an accepted heartbeat or
     /// probe.
     pub last_log_index: Option<LogIndex>,
-    /// The responder's incarnation, or 0 if not reported (extension).
+    /// The responder's [incarnation](ConfigurationEntry::incarnation), or 0 if not reported
+    /// (extension).
     pub incarnation: u64,
     /// The number of the [`LeaseRequest`] that the responder has accepted, or 0 (extension).
     pub lease: u64,
@@ -384,8 +386,9 @@ impl EntryBatch {
 
     /// Returns a clone of the batch for use in a request.
     ///
-    /// Concurrent requests share one cached encoding through `shared`. The encoding is freed with
-    /// the last of them, because the entries may stay in memory much longer.
+    /// Concurrent requests share one cached encoding through `shared`. The entries may stay in
+    /// memory much longer than the requests, so the encoding is freed when the last request is
+    /// dropped.
     pub fn for_request(&self, shared: &mut SharedEncoding) -> Self {
         let encoded = shared.0.upgrade().unwrap_or_else(|| {
             let encoding = Arc::default();

@@ -42,7 +42,7 @@ impl Default for SupportedVersions {
 pub struct MemberReport {
     /// The versions that the member supports.
     pub versions: SupportedVersions,
-    /// Its wall-clock time in milliseconds since the Unix epoch, or 0 if not reported.
+    /// The member's wall-clock time in milliseconds since the Unix epoch, or 0 if not reported.
     pub wall_ms: u64,
     /// The index at which its state machine halted, if it did.
     pub halted_at: Option<LogIndex>,

@@ -64,7 +64,8 @@ pub(super) fn snake_case(input: &str) -> Option<String> {
     if !is_camel_case(input) {
         return Some(input.to_owned());
     }
-    let is_pure_camel_case = !input.contains('_') && !input.starts_with(|c: char| c.is_ascii_uppercase());
+    let is_pure_camel_case =
+        !input.contains('_') && !input.starts_with(|c: char| c.is_ascii_uppercase());
     is_pure_camel_case.then(|| split_words(input))
 }
 

@@ -16,7 +16,7 @@ use super::{
     table::Table,
 };
 
-/// A parsed options file, before its names are resolved.
+/// A value in a parsed options file, before option names are resolved.
 enum Layer {
     Text(String),
     Table(Vec<(String, Self)>),
@@ -100,7 +100,10 @@ impl NodeOptions {
     /// Applies all options of `layer`. On error, some may already have been applied.
     fn apply(&mut self, section: Section, layer: Layer) -> Result<Vec<OptionWarning>, OptionError> {
         let Layer::Table(table) = layer else {
-            return Err(OptionError::Syntax { text: layer.into_text(), expected: EXPECTED_TABLE.into() });
+            return Err(OptionError::Syntax {
+                text: layer.into_text(),
+                expected: EXPECTED_TABLE.into(),
+            });
         };
         let mut warnings = Vec::new();
         self.apply_table(section, table, &mut BTreeSet::new(), &mut warnings)?;
@@ -186,7 +189,9 @@ impl Section {
 /// Splits an optional `section.` prefix from a name.
 fn split_section(section: Section, key: &str) -> (Section, &str) {
     let dotted = key.split_once('.').filter(|_| section == Section::Anywhere);
-    match dotted.and_then(|(subsection, unprefixed_key)| Some((Section::from_name(subsection)?, unprefixed_key))) {
+    match dotted.and_then(|(subsection, unprefixed_key)| {
+        Some((Section::from_name(subsection)?, unprefixed_key))
+    }) {
         Some(pair) => pair,
         None => (section, key),
     }
@@ -198,7 +203,8 @@ fn unknown_option_error(section: Section, unprefixed_key: &str) -> OptionError {
     let java_names =
         [java::WITHOUT_EFFECT, java::UNSUPPORTED].into_iter().flatten().map(|(name, _)| *name);
     let names = [&["raft", "rpc"], NodeOptions::NAMES, RaftOptions::NAMES, RpcOptions::NAMES];
-    let nearest = java::nearest_name(unprefixed_key, names.into_iter().flatten().copied().chain(java_names));
+    let nearest =
+        java::nearest_name(unprefixed_key, names.into_iter().flatten().copied().chain(java_names));
     let section_for_name = |name| match section {
         Section::Raft | Section::Rpc if RaftOptions::NAMES.contains(&name) => Section::Raft,
         Section::Raft | Section::Rpc if RpcOptions::NAMES.contains(&name) => Section::Rpc,
@@ -206,8 +212,10 @@ fn unknown_option_error(section: Section, unprefixed_key: &str) -> OptionError {
     };
     OptionError::Unknown {
         name: format!("{}{unprefixed_key}", section.prefix()),
-        nearest: nearest
-            .map(|name| section_for_name(name).prefix().to_owned() + &java::match_case_style(unprefixed_key, name)),
+        nearest: nearest.map(|name| {
+            section_for_name(name).prefix().to_owned()
+                + &java::match_case_style(unprefixed_key, name)
+        }),
     }
 }
 

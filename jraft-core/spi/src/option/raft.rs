@@ -29,8 +29,8 @@ options! {
         max_append_buffer_size: u32 = 262_144, 1..=MAX,
             no_effect "each write takes all queued entries, up to 4 MiB";
         /// The maximum random delay added to each election timeout, to avoid split votes. It can be
-        /// short, because members support only one candidate at a time (milliseconds; SOFAJRaft:
-        /// 1000).
+        /// short, because a member grants its pre-vote to only one candidate at a time
+        /// (milliseconds; SOFAJRaft: 1000).
         max_election_delay_ms: u64 = 200, 1..=MAX, because "without a random delay, split votes could repeat indefinitely";
         /// The maximum size of the entries held in memory until they are persisted and applied. At
         /// the limit, the node applies backpressure and accepts no new entries. -1 means unlimited,
@@ -89,8 +89,8 @@ options! {
         snapshot_bytes_per_sec: u64 = 0, 0..=i64::MAX;
         /// The number of snapshots to retain on disk (not in SOFAJRaft).
         max_snapshots: u32 = 1, 1..=1000;
-        /// How much log compaction retains before the snapshot index, so that a lagging follower
-        /// can catch up without a snapshot (bytes; not in SOFAJRaft).
+        /// The amount of log to retain before the snapshot index, so that a lagging follower can
+        /// catch up without a snapshot (bytes; not in SOFAJRaft).
         log_retention_bytes: u64 = 64 * 1024 * 1024, 0..=i64::MAX;
         /// The maximum time for which the log before the snapshot index is retained (seconds; not
         /// in SOFAJRaft).

@@ -12,9 +12,9 @@ options! {
         rpc_connect_timeout_ms: u64 = 1000, 1..=MAX;
         /// The timeout for requests that have no specific one (milliseconds; SOFAJRaft: 5000).
         rpc_default_timeout: u64 = 5000, 1..=MAX;
-        /// How long a follower that installs a snapshot may go without fetching any of it. A
-        /// SOFAJRaft leader applies this timeout to the entire installation, so increase it there
-        /// for large states (milliseconds; SOFAJRaft: 300000).
+        /// The maximum time between two fetches by a follower that is installing a snapshot. A
+        /// SOFAJRaft leader applies this timeout to the entire installation, so increase it on such
+        /// a leader if the state is large (milliseconds; SOFAJRaft: 300000).
         rpc_install_snapshot_timeout: u64 = 300_000, 1..=MAX;
         /// Adds a checksum to each outgoing frame. Checksums of incoming frames are always verified
         /// (SOFAJRaft: false).
@@ -23,8 +23,9 @@ options! {
         /// The maximum size of a frame, sent or received. Receiving a larger one closes the
         /// connection (bytes; not in SOFAJRaft).
         max_frame_bytes: u32 = 64 * 1024 * 1024, 1024..=MAX;
-        /// The maximum number of client connections. A further one replaces the one that has been
-        /// idle longest. Members and unauthenticated connections do not count (not in SOFAJRaft).
+        /// The maximum number of client connections. At the limit, a new connection replaces the
+        /// one that has been idle longest. Members and unauthenticated connections do not count
+        /// (not in SOFAJRaft).
         max_connections: u32 = 1024, 1..=MAX;
         /// The maximum number of requests in flight on one connection. At the limit, the server
         /// stops reading from it until a response is sent (not in SOFAJRaft).

@@ -55,7 +55,11 @@ impl<L> Rule<L> {
     where
         L: Limit<T>,
     {
-        if self.limit.allows(value) { Ok(()) } else { Err(self.bad_value_error(&value.to_string())) }
+        if self.limit.allows(value) {
+            Ok(())
+        } else {
+            Err(self.bad_value_error(&value.to_string()))
+        }
     }
 
     pub(super) fn no_effect_warning(&self) -> Option<OptionWarning> {

@@ -82,7 +82,8 @@ pub trait SnapshotStorage: Send + 'static {
     /// Returns [`StorageError::Io`] if the change cannot be persisted.
     fn finish_install(&mut self) -> Result<(), StorageError>;
 
-    /// Saves a small diagnostic text file: a dump of the node's flight recorder.
+    /// Saves a dump of the node's flight recorder (its recent protocol events) as a small text
+    /// file.
     ///
     /// The storage may delete older dumps. The default implementation discards the text.
     ///

@@ -112,8 +112,8 @@ fn malformed(reason: impl std::fmt::Display) -> InvalidSnapshot {
     InvalidSnapshot::Malformed(reason.to_string())
 }
 
-/// Bounds memory use before decoding: an empty file takes two bytes in the message, but about a
-/// hundred in memory.
+/// Checks the size limits before decoding, to bound memory use: an empty file entry takes two bytes
+/// in the message, but about a hundred in memory.
 fn check_size(mut rest: &[u8]) -> Result<(), InvalidSnapshot> {
     let varint = |rest: &mut &[u8]| prost::decode_length_delimiter(rest).map_err(malformed);
     let mut file_count = 0;
@@ -141,7 +141,7 @@ fn check_size(mut rest: &[u8]) -> Result<(), InvalidSnapshot> {
     }
 }
 
-/// Converts to a `SnapshotMeta` message, as used in tables and InstallSnapshot requests.
+/// Converts `last` to a `SnapshotMeta` message, as used in tables and InstallSnapshot requests.
 #[doc(hidden)]
 pub fn snapshot_meta(last: &ConfigurationEntry) -> pb::SnapshotMeta {
     let texts = |peers: &[PeerId]| peers.iter().map(ToString::to_string).collect();
@@ -254,7 +254,7 @@ impl FileChecksum {
 
 /// Computes the SHA-256 of the bytes that `write` writes.
 ///
-/// Unlike a CRC-32, it distinguishes files that end with their own CRC.
+/// Files that end with their own CRC-32 all have the same CRC-32, but different SHA-256 hashes.
 ///
 /// # Errors
 ///
@@ -292,8 +292,8 @@ mod tests {
 
     #[test]
     fn decodes_sofajraft_table() {
-        // Index 11 of term 1, one peer, the file "data" with the checksum "1f", as SOFAJRaft writes
-        // it.
+        // A table written by SOFAJRaft: index 11, term 1, one peer, and the file "data" with the
+        // checksum "1f".
         let java = b"\x0a\x14\x08\x0b\x10\x01\x1a\x0e127.0.0.1:8081\x12\x0e\x0a\x04data\x12\x06\x10\x00\x1a\x021f";
         assert_eq!(SnapshotTable::decode(java), Ok(table()));
     }
@@ -303,7 +303,7 @@ mod tests {
         let assert_rejected = |change: &dyn Fn(&mut pb::LocalSnapshotPbMeta)| {
             let mut message = pb::LocalSnapshotPbMeta::decode(&*table().encode()).unwrap();
             change(&mut message);
-            SnapshotTable::decode(&message.encode_to_vec()).expect_err("the table is invalid")
+            SnapshotTable::decode(&message.encode_to_vec()).expect_err("the table must be rejected")
         };
         assert_rejected(&|table| table.meta = None);
         assert_rejected(&|table| table.meta.as_mut().unwrap().last_included_index = Some(0));
@@ -332,7 +332,11 @@ mod tests {
         assert_eq!(decode_error(&[0x0a, 5, 0]), "a field is truncated");
         let mut extended_table = table().encode();
         extended_table.extend([0x18, 0x96, 0x01, 0x22, 1, 0]);
-        assert_eq!(SnapshotTable::decode(&extended_table), Ok(table()), "unknown fields are ignored");
+        assert_eq!(
+            SnapshotTable::decode(&extended_table),
+            Ok(table()),
+            "unknown fields must be ignored"
+        );
     }
 
     #[test]

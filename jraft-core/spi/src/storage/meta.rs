@@ -35,11 +35,12 @@ pub struct RaftMeta {
     pub cluster_id: ClusterId,
     /// A configuration that an operator has forced, and that is not in the log yet.
     pub forced_conf: Option<ForcedConfiguration>,
-    /// The node's incarnation, if it was renewed because the data directory was a stale copy.
-    /// Otherwise 0, and the log's incarnation applies.
+    /// The node's [incarnation](crate::ConfigurationEntry::incarnation), if it was renewed because
+    /// the data directory was a stale copy. Otherwise 0, and the incarnation reported by the log
+    /// storage applies.
     pub incarnation: u64,
     /// A detected log divergence. While it is set, the node does not participate in the group, so
-    /// that the other history cannot overwrite its log.
+    /// that the conflicting entries cannot overwrite its log.
     pub divergence: Option<LogDivergence>,
 }
 
@@ -57,8 +58,9 @@ pub struct LogDivergence {
 pub struct ForcedConfiguration {
     /// The new members.
     pub members: Configuration,
-    /// It overrides all configurations up to and including this term; a later leader writes its
-    /// own. An index would not work, because a snapshot moves its configuration to its last index.
+    /// The last term whose configurations this one overrides. A leader of a later term writes its
+    /// own configuration. An index could not serve as the bound, because a snapshot moves its
+    /// configuration to its last index.
     pub up_to_term: Term,
 }
 
@@ -101,7 +103,10 @@ impl RaftMeta {
             incarnation: Some(self.incarnation).filter(|incarnation| *incarnation != 0),
             forced_conf: self.forced_conf.as_ref().map(|forced| forced.members.to_string()),
             forced_conf_term: self.forced_conf.as_ref().map(|forced| forced.up_to_term.0),
-            diverged_leader: self.divergence.as_ref().map(|divergence| divergence.leader.to_string()),
+            diverged_leader: self
+                .divergence
+                .as_ref()
+                .map(|divergence| divergence.leader.to_string()),
             diverged_index: self.divergence.as_ref().map(|divergence| divergence.index.0),
             ..Default::default()
         };
@@ -175,7 +180,8 @@ fn crc32(bytes: &[u8]) -> u32 {
 mod tests {
     use super::*;
 
-    /// Uses a struct literal, so that a new field does not compile until it is covered here.
+    /// Returns metadata with every field set. The struct literal fails to compile if a new field is
+    /// not covered here.
     fn all_fields() -> RaftMeta {
         RaftMeta {
             term: Term(3),

@@ -220,8 +220,8 @@ pub trait LogEngine: Send + 'static {
         Ok(())
     }
 
-    /// Checks that the open files have not been deleted, which would lose later writes when they
-    /// are closed. Called every few seconds.
+    /// Checks that the open files have not been deleted. Writes to a deleted file are lost when it
+    /// is closed. Called every few seconds.
     ///
     /// # Errors
     ///

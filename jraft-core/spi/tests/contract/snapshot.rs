@@ -134,8 +134,8 @@ fn draft_rejects_invalid_names(rerestart: StorageFactory<'_>) {
     for name in ["../x", "/x", "", "a/../b", "a//b", TABLE_NAME] {
         assert_eq!(error_kind(draft.create(name)), ErrorKind::InvalidInput, "{name}");
     }
-    assert!(draft.create("a/b/c").is_err(), "a/b is a file");
-    assert!(draft.create("a").is_err(), "a is a directory");
+    assert!(draft.create("a/b/c").is_err(), "a file must not be usable as a directory");
+    assert!(draft.create("a").is_err(), "a directory must not be usable as a file");
 }
 
 fn only_sealed_drafts_are_published(rerestart: StorageFactory<'_>) {
@@ -145,7 +145,7 @@ fn only_sealed_drafts_are_published(rerestart: StorageFactory<'_>) {
     assert!(storage.publish(draft, false).is_err());
     let mut draft = storage.create().unwrap();
     draft.create("data").unwrap();
-    assert!(draft.seal(&table(9)).is_err(), "files are missing");
+    assert!(draft.seal(&table(9)).is_err(), "sealing must fail if files are missing");
     assert!(storage.publish(draft, false).is_err());
     assert_eq!(open_and_verify(&mut *restart()), (5, false));
 }
@@ -158,7 +158,10 @@ fn new_draft_replaces_older_draft(rerestart: StorageFactory<'_>) {
     new_draft.create("data").unwrap().write_all(b"x").unwrap();
     drop(old_draft);
     assert_eq!(io::read_to_string(new_draft.read("data").unwrap()).unwrap(), "x");
-    assert!(storage.publish(new_draft, false).is_err(), "only the older one was sealed");
+    assert!(
+        storage.publish(new_draft, false).is_err(),
+        "sealing the old draft must not seal the new one"
+    );
     assert_eq!(open_and_verify(&mut *restart()), (0, false));
 }
 
@@ -173,7 +176,11 @@ fn installed_flag_persists_until_finish_install(rerestart: StorageFactory<'_>) {
     let mut storage = open_storage(restart);
     save(&mut *storage, 6, true).unwrap();
     save(&mut *storage, 7, false).unwrap();
-    assert_eq!(open_and_verify(&mut *restart()), (7, false), "the newest snapshot was saved locally");
+    assert_eq!(
+        open_and_verify(&mut *restart()),
+        (7, false),
+        "a local snapshot must clear the flag"
+    );
 }
 
 fn older_snapshot_is_not_published(rerestart: StorageFactory<'_>) {

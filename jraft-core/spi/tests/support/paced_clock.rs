@@ -7,11 +7,11 @@ const STEP: Duration = Duration::from_millis(1);
 
 /// Makes the paused clock of the current tokio runtime follow real time, except for stalls.
 ///
-/// The clock advances by one step at most per step of real time, and only after every runnable
-/// task has had a turn. If the runtime's thread is descheduled or blocked in an fsync, no time
-/// passes, so no timeout expires. Unlike a purely virtual clock, it does not jump to the next timer
-/// while the runtime waits for a socket.
-#[allow(clippy::disallowed_methods, reason = "this is the clock of the tests")]
+/// The clock advances by at most one step per step of real time, and only after every runnable task
+/// has been polled. If the runtime's thread is descheduled or blocked in an fsync, no time passes,
+/// so no timeout expires. Unlike a purely virtual clock, it does not jump to the next timer while
+/// the runtime waits for a socket.
+#[allow(clippy::disallowed_methods, reason = "the test clock is driven by real time")]
 pub(crate) fn pace_clock() {
     let (tick, mut ticks) = tokio::sync::mpsc::channel(1);
     // Tokio does not advance a paused clock automatically while a blocking task runs.

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use jraft_spi::env::{BoxFuture, Clock, Env, MonoTime, SpawnTarget, SeededRng, Spawner};
+use jraft_spi::env::{BoxFuture, Clock, Env, MonoTime, SeededRng, SpawnTarget, Spawner};
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 

@@ -19,9 +19,10 @@ impl Index<&str> for Row {
 /// Reads all rows of `file`. Missing trailing cells are empty.
 pub(crate) fn rows(file: &str) -> Vec<Row> {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/vectors").join(file);
-    let table = std::fs::read_to_string(&path).expect("the table is in the repository");
+    let table = std::fs::read_to_string(&path).expect("the vector file must be readable");
     let mut lines = table.lines();
-    let columns: Vec<&str> = lines.next().expect("a line of columns").split('\t').collect();
+    let columns: Vec<&str> =
+        lines.next().expect("the file must have a header line").split('\t').collect();
     let rows: Vec<Row> = lines
         .map(|line| {
             let mut cells = line.split('\t');
@@ -44,6 +45,9 @@ pub(crate) fn unquote(cell: &str) -> String {
 pub(crate) fn hex(digits: &str) -> Vec<u8> {
     assert!(digits.len().is_multiple_of(2), "{digits}");
     (0..digits.len() / 2)
-        .map(|i| u8::from_str_radix(&digits[2 * i..2 * i + 2], 16).expect("hexadecimal digits"))
+        .map(|i| {
+            u8::from_str_radix(&digits[2 * i..2 * i + 2], 16)
+                .expect("the digits must be hexadecimal")
+        })
         .collect()
 }

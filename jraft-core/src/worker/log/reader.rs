@@ -63,7 +63,8 @@ pub(crate) type ReadThread = WorkerThread<Job>;
 /// Starts the read worker. If `log` is given, the worker runs on a thread and is throttled while
 /// that log is busy. Otherwise it runs on the event loop, and reads must not block.
 pub(crate) fn start(env: &Env, name: &str, log: Option<Arc<LogThread>>) -> Arc<ReadThread> {
-    let place = if log.is_some() { SpawnTarget::Thread(format!("read {name}")) } else { SpawnTarget::Loop };
+    let place =
+        if log.is_some() { SpawnTarget::Thread(format!("read {name}")) } else { SpawnTarget::Loop };
     let throttle = log.map(|log| Throttle::for_reads(Arc::clone(&env.clock), log));
     let handle = Arc::<ReadThread>::default();
     handle.start(env, "log reader", &place, Reader(throttle));

@@ -31,8 +31,11 @@ fn into_fatal(error: StorageError) -> StorageError {
 impl LogThread {
     /// Starts the log worker for `engine`: on a thread, or on the event loop if it never blocks.
     pub(crate) fn start(env: &Env, name: &str, engine: Box<dyn LogEngine>) -> Arc<Self> {
-        let place =
-            if engine.may_block() { SpawnTarget::Thread(format!("log {name}")) } else { SpawnTarget::Loop };
+        let place = if engine.may_block() {
+            SpawnTarget::Thread(format!("log {name}"))
+        } else {
+            SpawnTarget::Loop
+        };
         let handle = Arc::<Self>::default();
         handle.thread.start(
             env,

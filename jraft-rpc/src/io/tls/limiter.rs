@@ -139,7 +139,7 @@ mod tests {
 
     use futures_util::FutureExt;
     use futures_util::future::join_all;
-    use jraft_spi::env::{BoxFuture, Clock, SpawnTarget, SeededRng, Spawner};
+    use jraft_spi::env::{BoxFuture, Clock, SeededRng, SpawnTarget, Spawner};
 
     use super::*;
 

@@ -2,6 +2,7 @@
 
 use super::*;
 
+/// Applies `corrupt` to a disk with two files, and returns the resulting content of the file `f`.
 fn corrupted_content(corrupt: impl FnOnce(&SimDisk)) -> Vec<u8> {
     let disk = SimDisk::new(1);
     let bytes: Vec<u8> = (0..1300_u32).map(|i| (i / 512) as u8 + 1).collect();

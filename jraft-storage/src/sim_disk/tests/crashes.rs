@@ -33,11 +33,12 @@ fn torn_write_keeps_any_subset_of_sectors() {
         let ends = [400, 512, 1024, 1536, 1900];
         for (i, survived) in survived.into_iter().enumerate() {
             let end = ends[i + 1].min(content.len());
-            let new_bytes = content[ends[i].min(end)..end].iter().filter(|&&byte| byte == 2).count();
+            let new_bytes =
+                content[ends[i].min(end)..end].iter().filter(|&&byte| byte == 2).count();
             assert_eq!(
                 new_bytes,
                 if survived { end - ends[i] } else { 0 },
-                "a sector was partially written"
+                "a sector must be written completely or not at all"
             );
         }
         assert!(content[..400].iter().all(|&byte| byte == 1) && content.len() >= 1000);
@@ -62,7 +63,8 @@ fn tear_keeps_any_subset_of_metadata_changes() {
     for seed in 0..300 {
         let disk = disk.fork().crash(Crash::Tear(seed));
         let length = disk.bytes(&path("f")).len();
-        let (has_old_name, has_new_name) = (disk.exists(&path("g")).unwrap(), disk.exists(&path("h")).unwrap());
+        let (has_old_name, has_new_name) =
+            (disk.exists(&path("g")).unwrap(), disk.exists(&path("h")).unwrap());
         assert!(has_old_name != has_new_name && (length == 10 || length == 1000));
         outcomes.insert((length, has_new_name, disk.exists(&path("sub")).unwrap()));
     }
@@ -109,7 +111,11 @@ fn losing_directory_loses_its_contents() {
     disk.sync_dir(&path("sub")).unwrap();
     assert_eq!(durable(&disk, "sub/f"), None);
     disk.sync_dir(Path::new("/d")).unwrap();
-    assert_eq!(durable(&disk, "sub/f"), None, "the parent's entry is not durable yet");
+    assert_eq!(
+        durable(&disk, "sub/f"),
+        None,
+        "the file must be lost until the parent's entry is durable"
+    );
     disk.sync_dir(Path::new("/")).unwrap();
     assert_eq!(durable(&disk, "sub/f").unwrap(), b"one");
 }
@@ -131,7 +137,8 @@ fn rejects_and_counts_operations_of_dead_process() {
         handle.set_len(0).err(),
         handle.sync_data().err(),
     ];
-    let is_rejected = |error: &Option<io::Error>| error.as_ref().unwrap().to_string().contains("dead");
+    let is_rejected =
+        |error: &Option<io::Error>| error.as_ref().unwrap().to_string().contains("dead");
     assert!(changes.iter().all(is_rejected));
     let dead_process_ops = disk.dead_process_ops();
     assert_eq!(dead_process_ops, changes.len() as u64);
@@ -160,7 +167,7 @@ fn crash_releases_lock_and_stale_guard_is_inert() {
     let next = disk.crash(Crash::Kill);
     let second = next.lock(&lock).unwrap();
     drop(first);
-    assert!(next.lock(&lock).is_err(), "a stale guard released the new process's lock");
+    assert!(next.lock(&lock).is_err(), "a stale guard must not release the new process's lock");
     drop(second);
     drop(next.lock(&lock).unwrap());
     assert_eq!(next.dead_process_ops(), 0);

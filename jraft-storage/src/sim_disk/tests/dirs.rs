@@ -19,8 +19,9 @@ fn disk_with_dir(name: &str) -> SimDisk {
 /// Returns the distinct sets of files left by many random power losses.
 fn power_loss_outcomes(disk: &SimDisk) -> BTreeSet<Vec<String>> {
     let relative_name = |(path, _): (PathBuf, u64)| path.to_str().unwrap()[3..].to_owned();
-    let files_after_tear =
-        |seed| disk.fork().crash(Crash::Tear(seed)).files().into_iter().map(relative_name).collect();
+    let files_after_tear = |seed| {
+        disk.fork().crash(Crash::Tear(seed)).files().into_iter().map(relative_name).collect()
+    };
     (0..300).map(files_after_tear).collect()
 }
 
@@ -44,7 +45,10 @@ fn directory_rename_is_atomic_under_power_loss() {
     disk.sync_dir(&path("b")).unwrap();
     assert_eq!(power_loss_outcomes(&disk), sets(&[&["a/f", "a/g", "a/h"], &["b/f", "b/g", "b/h"]]));
     disk.sync_dir(Path::new("/d")).unwrap();
-    assert_eq!((power_loss_outcomes(&disk), floor(&disk)), (sets(&[&["b/f", "b/g", "b/h"]]), u64::MAX));
+    assert_eq!(
+        (power_loss_outcomes(&disk), floor(&disk)),
+        (sets(&[&["b/f", "b/g", "b/h"]]), u64::MAX)
+    );
 }
 
 #[test]
@@ -59,7 +63,11 @@ fn renames_unsynced_directory() {
     assert!(disk.is_dir(&path("b/sub")).unwrap());
     assert_eq!(power_loss_outcomes(&disk), sets(&[&["x"], &["a/sub/f", "x"], &["b/sub/f", "x"]]));
     disk.sync_dir(Path::new("/d")).unwrap();
-    assert_eq!(power_loss_outcomes(&disk), sets(&[&["x"], &["b/sub/f", "x"]]), "the name of sub is not durable");
+    assert_eq!(
+        power_loss_outcomes(&disk),
+        sets(&[&["x"], &["b/sub/f", "x"]]),
+        "`sub` must not be durable before its parent is fsynced"
+    );
     disk.sync_dir(&path("b")).unwrap();
     assert_eq!((power_loss_outcomes(&disk), floor(&disk)), (sets(&[&["b/sub/f", "x"]]), u64::MAX));
 }
@@ -116,7 +124,13 @@ fn reused_directory_name_does_not_mix_contents() {
         names.sort();
         names
     };
-    let expected = [old_files("a"), old_files("b"), with_new("b", "a"), with_new("b", "c"), with_new("a", "c")];
+    let expected = [
+        old_files("a"),
+        old_files("b"),
+        with_new("b", "a"),
+        with_new("b", "c"),
+        with_new("a", "c"),
+    ];
     assert_eq!(power_loss_outcomes(&disk), BTreeSet::from(expected));
 }
 

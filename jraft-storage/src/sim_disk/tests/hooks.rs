@@ -58,7 +58,11 @@ fn hook_can_crash_during_fsync() {
             HookAction::Proceed
         })));
         assert!(file_handle.sync_data().unwrap_err().to_string().contains("dead"));
-        assert_eq!(disk.dead_process_ops(), 0, "the process was alive when the sync started");
+        assert_eq!(
+            disk.dead_process_ops(),
+            0,
+            "an fsync that started before the crash must not be counted"
+        );
         file_handle.write_at(0, b"six").unwrap_err();
         assert_eq!(disk.dead_process_ops(), 1);
         disk.set_hook(None);
@@ -74,8 +78,12 @@ fn kill_action_takes_effect_immediately() {
         let disk = SimDisk::new(1);
         let file_handle = file(&disk, "f", b"one");
         let is_write = match phase {
-            HookPhase::Before => |op: &Op, phase| matches!(op, Op::Write(..)) && phase == HookPhase::Before,
-            HookPhase::After => |op: &Op, phase| matches!(op, Op::Write(..)) && phase == HookPhase::After,
+            HookPhase::Before => {
+                |op: &Op, phase| matches!(op, Op::Write(..)) && phase == HookPhase::Before
+            }
+            HookPhase::After => {
+                |op: &Op, phase| matches!(op, Op::Write(..)) && phase == HookPhase::After
+            }
         };
         inject(&disk, is_write, HookAction::Kill);
         assert!(file_handle.write_at(0, b"two").unwrap_err().to_string().contains("dead"));
@@ -121,7 +129,10 @@ fn failed_fsync_drops_dirty_pages() {
     file_handle.sync_data().unwrap_err();
     disk.set_hook(None);
     file_handle.sync_data().unwrap();
-    assert_eq!((read(&*file_handle), durable(&disk, "f").unwrap()), (b"two".to_vec(), b"one".to_vec()));
+    assert_eq!(
+        (read(&*file_handle), durable(&disk, "f").unwrap()),
+        (b"two".to_vec(), b"one".to_vec())
+    );
 }
 
 #[test]

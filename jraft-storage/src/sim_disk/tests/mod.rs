@@ -34,6 +34,7 @@ fn durable(disk: &SimDisk, name: &str) -> Option<Vec<u8>> {
     disk.exists(&path(name)).unwrap().then(|| disk.bytes(&path(name)))
 }
 
+/// Returns the number of the oldest unsynced operation under `/d`.
 fn floor(disk: &SimDisk) -> u64 {
     disk.unsynced_floor(Path::new("/d"))
 }
@@ -66,7 +67,7 @@ fn pages_behave_like_byte_vector() {
                 }
             }
             assert_eq!(pages.to_vec(), bytes);
-            assert_eq!(copy.0.to_vec(), copy.1, "a write changed a clone");
+            assert_eq!(copy.0.to_vec(), copy.1, "a write must not change a clone");
             let mut buf = vec![7; end - offset];
             let len = pages.read(offset as u64, &mut buf);
             assert_eq!(buf[..len], bytes[offset.min(bytes.len())..end.min(bytes.len())]);
@@ -109,11 +110,19 @@ fn removed_file_exists_while_open_or_removal_unsynced() {
     let handle = file(&disk, "f", b"one");
     disk.remove(&path("f")).unwrap();
     assert_eq!(read(&*handle), b"one");
-    assert_eq!(durable(&disk, "f").unwrap(), b"one", "the removal is not durable");
+    assert_eq!(
+        durable(&disk, "f").unwrap(),
+        b"one",
+        "the file must survive until its removal is durable"
+    );
     disk.sync_dir(Path::new("/d")).unwrap();
     handle.write_at(3, b" more").unwrap();
     assert_eq!(read(&*handle), b"one more");
-    assert_eq!(floor(&disk), u64::MAX, "a durably unlinked file has nothing to lose");
+    assert_eq!(
+        floor(&disk),
+        u64::MAX,
+        "writes to a durably unlinked file must not count as unsynced"
+    );
     assert_eq!(files(&disk), 1);
     drop(handle);
     assert_eq!(files(&disk), 0);

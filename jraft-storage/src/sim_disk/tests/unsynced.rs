@@ -1,4 +1,5 @@
-//! Tests for operation numbers and the unsynced floor.
+//! Tests for operation numbers and for the unsynced floor: the oldest operation that a power loss
+//! could undo.
 
 use rand_xoshiro::Xoshiro256PlusPlus;
 use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
@@ -19,13 +20,17 @@ fn unsynced_floor_tracks_writes_and_fsyncs() {
     disk.rename(&path("f"), &path("g")).unwrap();
     handle.write_at(0, b"three").unwrap();
     handle.sync_data().unwrap();
-    assert_eq!(floor(&disk), 8, "syncing a file does not persist its name");
+    assert_eq!(floor(&disk), 8, "fsyncing a file must not persist its name");
     disk.sync_dir(Path::new("/d")).unwrap();
     assert_eq!(floor(&disk), u64::MAX);
     disk.remove(&path("g")).unwrap();
     assert_eq!(floor(&disk), disk.last_op());
     disk.sync_dir(Path::new("/")).unwrap();
-    assert_eq!(floor(&disk), disk.last_op() - 1, "a different directory was synced");
+    assert_eq!(
+        floor(&disk),
+        disk.last_op() - 1,
+        "fsyncing another directory must not persist the removal"
+    );
 }
 
 #[test]
@@ -48,14 +53,20 @@ fn unsynced_floor_covers_subdirectories() {
     disk.create(Path::new("/d/b/f")).unwrap();
     disk.create(Path::new("/d-x/f")).unwrap();
     disk.create(Path::new("/d/a/f")).unwrap();
-    assert_eq!((floor_at("/"), floor_at("/d"), floor_at("/d/a"), floor_at("/d-x"), floor_at("/e")), (1, 1, 3, 2, u64::MAX));
+    assert_eq!(
+        (floor_at("/"), floor_at("/d"), floor_at("/d/a"), floor_at("/d-x"), floor_at("/e")),
+        (1, 1, 3, 2, u64::MAX)
+    );
     disk.sync_dir(Path::new("/d/b")).unwrap();
     assert_eq!((floor_at("/"), floor_at("/d"), floor_at("/d/b")), (2, 3, u64::MAX));
     // A directory's entry is stored in its parent, and its contents depend on that entry.
     disk.create_dir_all(Path::new("/e/f")).unwrap();
-    assert_eq!((floor_at("/e"), floor_at("/e/f"), floor_at("/e/f/g"), floor_at("/d/b")), (5, 5, 5, u64::MAX));
+    assert_eq!(
+        (floor_at("/e"), floor_at("/e/f"), floor_at("/e/f/g"), floor_at("/d/b")),
+        (5, 5, 5, u64::MAX)
+    );
     disk.sync_dir(Path::new("/e")).unwrap();
-    assert_eq!(floor_at("/e/f"), 5, "the parent's entry is not durable yet");
+    assert_eq!(floor_at("/e/f"), 5, "the parent's entry must still be unsynced");
     disk.sync_dir(Path::new("/")).unwrap();
     assert_eq!(floor_at("/e/f"), u64::MAX);
 }
@@ -73,7 +84,7 @@ fn dropped_pages_stay_unsynced_until_rewritten() {
     assert_eq!((read(&*handle), floor(&disk)), (b"two...".to_vec(), lost_op));
     assert_eq!(durable(&disk, "f").unwrap(), b"one...");
     let disk = disk.crash(Crash::Kill);
-    assert_eq!(floor(&disk), lost_op, "the page cache outlives the process");
+    assert_eq!(floor(&disk), lost_op, "the page cache must outlive the process");
     let handle = disk.open(&path("f")).unwrap();
     handle.write_at(0, b"two").unwrap();
     handle.sync_data().unwrap();
@@ -116,7 +127,8 @@ fn naive_floor(disk: &SimDisk, dir: &Path) -> u64 {
     let files = files.filter_map(|file| file.unsynced_floor());
     let names = image.changes.iter().filter(|(_, change)| change.dir().starts_with(dir));
     let dir_changes = image.dir_changes.iter().filter(|change| change.touches(dir));
-    let numbers = names.map(|(op_number, _)| *op_number).chain(dir_changes.map(|change| change.op_number));
+    let numbers =
+        names.map(|(op_number, _)| *op_number).chain(dir_changes.map(|change| change.op_number));
     files.chain(numbers).min().unwrap_or(u64::MAX)
 }
 

@@ -60,7 +60,8 @@ fn quarantines_corrupt_snapshot_and_uses_older_one() {
         assert_eq!(open_and_verify(&mut storage_retaining(&disk, 2)), (10, false), "{expected}");
         assert_eq!(disk.list(Path::new(ROOT)).unwrap(), ["damaged_20", "snapshot_10"]);
         assert_eq!(disk.list(&Path::new(ROOT).join("damaged_20")).unwrap(), names);
-        // The node replays the log and snapshots the same index again. Then corruption recurs.
+        // The node replays the log and snapshots the same index again. A later snapshot is then
+        // corrupted as well.
         let mut storage = storage_retaining(&disk, 2);
         storage.open().unwrap();
         for index in [20, 30] {
@@ -121,14 +122,19 @@ fn install_marker_applies_only_to_its_index() {
     }
 }
 
-/// An unreadable sector is corruption. A file that cannot be opened may be intact, so it stays.
+/// An unreadable sector is corruption. A file that cannot be opened may be intact, so its snapshot
+/// is not quarantined.
 #[test]
 fn quarantines_on_read_error_but_not_on_open_error() {
     let disk = disk_with(&[10, 20], 2);
     disk.set_read_fault(Some(Arc::new(|path, _, _| {
         path.ends_with("snapshot_20/data").then_some(ErrorKind::Other)
     })));
-    assert_eq!(open_and_verify(&mut storage_on(&disk.fork())), (20, false), "a fork has no faults");
+    assert_eq!(
+        open_and_verify(&mut storage_on(&disk.fork())),
+        (20, false),
+        "the snapshot must be intact without the read fault"
+    );
     assert_eq!(open_and_verify(&mut storage_on(&disk)), (10, false));
     let dir = tempfile::tempdir().unwrap();
     let real_storage = |max_snapshots| {

@@ -13,11 +13,16 @@ type Workload<'a> = &'a dyn Fn(&mut FileSnapshotStorage) -> Result<(), StorageEr
 
 /// Crashes a copy of `disk` at each operation in turn. `check` receives the recovered snapshot
 /// (index, installed) and whether `workload` completed.
-fn crash_at_each_operation(disk: &SimDisk, workload: Workload<'_>, check: impl Fn((u64, bool), bool)) {
+fn crash_at_each_operation(
+    disk: &SimDisk,
+    workload: Workload<'_>,
+    check: impl Fn((u64, bool), bool),
+) {
     for max_snapshots in 1..3 {
         let mut op_count = 0;
         loop {
-            let outcomes = crashes().map(|mode| crash_at(&disk.fork(), max_snapshots, op_count, mode, workload));
+            let outcomes = crashes()
+                .map(|mode| crash_at(&disk.fork(), max_snapshots, op_count, mode, workload));
             let outcomes: Vec<_> = outcomes.collect();
             outcomes.iter().for_each(|(snapshot, completed)| check(*snapshot, *completed));
             if outcomes[0].1 {
@@ -25,7 +30,7 @@ fn crash_at_each_operation(disk: &SimDisk, workload: Workload<'_>, check: impl F
             }
             op_count += 1;
         }
-        assert!(op_count > 3, "{op_count} calls");
+        assert!(op_count > 3, "the workload must perform over 3 operations, got {op_count}");
     }
 }
 
@@ -46,7 +51,7 @@ fn crash_at(
     assert_eq!(
         open_and_verify(&mut storage),
         recovered_snapshot,
-        "the snapshot recovered after operation {op_count} ({mode:?}) was not durable"
+        "the snapshot recovered after operation {op_count} ({mode:?}) must be durable"
     );
     save(&mut storage, 99, false).unwrap();
     assert_eq!(open_and_verify(&mut storage_on(&disk.crash(Crash::Lose))), (99, false));
@@ -61,7 +66,10 @@ pub(super) fn crash_during_save_leaves_old_or_new_snapshot() {
             &disk_with(old, 2),
             &|storage| save(storage, 20, false).map(drop),
             |snapshot, completed| {
-                assert!(snapshot == (20, false) || (snapshot == (newest, false) && !completed), "{snapshot:?}");
+                assert!(
+                    snapshot == (20, false) || (snapshot == (newest, false) && !completed),
+                    "{snapshot:?}"
+                );
             },
         );
     }
@@ -72,7 +80,12 @@ pub(super) fn install_marker_is_durable_before_publish() {
     crash_at_each_operation(
         &disk_with(&[10], 1),
         &|storage| save(storage, 20, true).map(drop),
-        |snapshot, completed| assert!(snapshot == (20, true) || (snapshot == (10, false) && !completed), "{snapshot:?}"),
+        |snapshot, completed| {
+            assert!(
+                snapshot == (20, true) || (snapshot == (10, false) && !completed),
+                "{snapshot:?}"
+            )
+        },
     );
 }
 
@@ -82,9 +95,11 @@ pub(super) fn crash_while_clearing_install_marker_keeps_snapshot() {
     let mut storage = storage_on(&disk);
     storage.open().unwrap();
     save(&mut storage, 20, true).unwrap();
-    crash_at_each_operation(&disk, &FileSnapshotStorage::finish_install, |(index, installed), completed| {
-        assert!(index == 20 && !(installed && completed))
-    });
+    crash_at_each_operation(
+        &disk,
+        &FileSnapshotStorage::finish_install,
+        |(index, installed), completed| assert!(index == 20 && !(installed && completed)),
+    );
 }
 
 #[test]

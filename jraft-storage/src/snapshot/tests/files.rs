@@ -61,7 +61,7 @@ fn retains_newest_and_open_snapshots() {
     storage.prune(&|_| Ok(())).unwrap();
     assert_eq!(names(&disk), ["snapshot_50", "snapshot_60"]);
     storage_on(&disk).open().unwrap();
-    assert_eq!(names(&disk), ["snapshot_60"], "reopened with a retention of one snapshot");
+    assert_eq!(names(&disk), ["snapshot_60"], "reopening with `max_snapshots` = 1 must prune");
 }
 
 #[test]
@@ -245,12 +245,8 @@ fn resume_discards_file_with_crc_collision() {
     draft.create("data").unwrap().write_all(&old).unwrap();
     drop(draft);
     let sha256 = sha256(|writer| writer.write_all(&new)).ok();
-    let file = SnapshotFile {
-        name: "data".into(),
-        size_and_crc,
-        sha256,
-        ..SnapshotFile::default()
-    };
+    let file =
+        SnapshotFile { name: "data".into(), size_and_crc, sha256, ..SnapshotFile::default() };
     let draft = storage.resume(&[file]).unwrap();
     draft.read("data").map(drop).unwrap_err();
 }

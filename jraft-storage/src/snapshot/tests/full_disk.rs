@@ -16,14 +16,18 @@ fn run_with_full_disk(op_count: usize, installed: bool) -> bool {
     let count = Arc::new(AtomicUsize::new(0));
     let hook_count = Arc::clone(&count);
     disk.set_hook(Some(Arc::new(move |_: &Op, phase| {
-        let should_fail = phase == HookPhase::Before && hook_count.fetch_add(1, Ordering::Relaxed) == op_count;
+        let should_fail =
+            phase == HookPhase::Before && hook_count.fetch_add(1, Ordering::Relaxed) == op_count;
         if should_fail { HookAction::Fail(ErrorKind::StorageFull) } else { HookAction::Proceed }
     })));
     let saved = save(&mut storage, 20, installed).is_ok();
     disk.set_hook(None);
     contract::assert_snapshot(&*old_snapshot, 10);
     let (newest, _) = open_and_verify(&mut storage_on(&disk.fork().crash(Crash::Lose)));
-    assert!(newest == 20 || (newest == 10 && !saved), "call {op_count}: {newest}");
+    assert!(
+        newest == 20 || (newest == 10 && !saved),
+        "full disk at operation {op_count}: recovered snapshot {newest}"
+    );
     save(&mut storage, 30, false)
         .unwrap_or_else(|error| panic!("after a full disk at {op_count}: {error}"));
     assert_eq!(open_and_verify(&mut storage_on(&disk.crash(Crash::Lose))), (30, false));
@@ -36,7 +40,7 @@ fn full_disk_at_any_operation_keeps_old_snapshot() {
     while run_with_full_disk(op_count, op_count % 2 == 0) {
         op_count += 1;
     }
-    assert!(op_count > 20, "{op_count} calls");
+    assert!(op_count > 20, "a save must perform over 20 operations, got {op_count}");
 }
 
 #[test]
@@ -50,7 +54,8 @@ fn failed_draft_frees_its_space() {
         disk.set_capacity(Some(initial_bytes + free_bytes));
         let error = save(&mut storage, 20, false).map(drop).unwrap_err();
         assert!(error.to_string().contains("injected"), "{error}");
-        // The files take 3002 bytes. Only the table, written by `seal`, yields `Full`.
+        // The files take 3002 bytes. Only writing the table, in `seal`, fails with
+        // `StorageError::Full`.
         assert_eq!(error.is_full(), free_bytes > 3002, "{error}");
         assert_eq!(used_bytes(&disk), initial_bytes);
         assert_eq!(open_and_verify(&mut storage_on(&disk.fork())), (10, false));

@@ -62,7 +62,10 @@ fn saves_snapshot_after_sofajraft_snapshot() {
 fn detects_missing_file_in_sofajraft_snapshot() {
     let dir = copy_vector(300);
     std::fs::write(dir.path().join("snapshot_300/data"), "another length").unwrap();
-    assert!(storage(&dir).open().is_ok(), "SOFAJRaft's table has no sizes or checksums");
+    assert!(
+        storage(&dir).open().is_ok(),
+        "a size change must go undetected, because SOFAJRaft records no sizes"
+    );
     std::fs::remove_file(dir.path().join("snapshot_300/empty")).unwrap();
     let error = storage(&dir).open().map(drop).unwrap_err().to_string();
     assert!(error.contains("snapshot_300/empty: file is missing"), "{error}");

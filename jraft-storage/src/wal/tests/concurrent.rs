@@ -35,7 +35,8 @@ fn concurrent_readers_see_exactly_appended_entries() {
                         let first_index = first.load(Ordering::Acquire);
                         assert!(
                             from < first_index || from > end,
-                            "{from} of {first_index} to {end} was not seen"
+                            "entry {from} must be readable, because the log holds \
+                             {first_index} to {end}"
                         );
                     }
                 }

@@ -28,12 +28,12 @@ struct TestLog {
 impl TestLog {
     fn open_on(backend: &dyn Backend) -> Self {
         let mut engine = backend.open();
-        let log = engine.open(&group()).expect("opens");
+        let log = engine.open(&group()).expect("the group must open");
         Self { engine, log }
     }
 
     fn sync(&mut self) {
-        sync(&mut *self.engine).expect("syncs");
+        sync(&mut *self.engine).expect("the sync must succeed");
     }
 
     fn index_range(&self) -> (u64, u64) {
@@ -42,7 +42,7 @@ impl TestLog {
 }
 
 fn group() -> GroupId {
-    "g".parse().expect("a name")
+    "g".parse().expect("the group name must be valid")
 }
 
 fn run_contract(new_backend: &dyn Fn() -> Box<dyn Backend>) {
@@ -133,7 +133,7 @@ fn reset_discards_all_entries(backend: &mut dyn Backend) {
     assert_eq!(read(&*test_log.log.reader, 5, 9), entries(5..=6, 2));
 }
 
-/// The engine stays open, as when successive services share it.
+/// The engine stays open, as it does when a node restarts within one process.
 fn reopens_group_on_same_engine(backend: &mut dyn Backend) {
     let TestLog { mut engine, mut log } = TestLog::open_on(backend);
     drop(log);
@@ -152,7 +152,10 @@ fn reopens_group_on_same_engine(backend: &mut dyn Backend) {
     assert_eq!((recovered.first.0, recovered.last.0), (2, 401));
     let terms = [(2, 1), (3, 2), (401, 3)];
     assert_eq!(recovered.terms, terms.map(|(index, term)| (index.into(), term.into())));
-    assert_eq!(recovered.configurations.iter().map(|conf| conf.id.index.0).collect::<Vec<_>>(), [401]);
+    assert_eq!(
+        recovered.configurations.iter().map(|conf| conf.id.index.0).collect::<Vec<_>>(),
+        [401]
+    );
     log.storage.append(&[entry(402, 3)]).unwrap();
     sync(&mut *engine).unwrap();
     assert_eq!(read(&*log.reader, 399, 9).len(), 4);
@@ -221,7 +224,11 @@ fn read_respects_limits(backend: &mut dyn Backend) {
             (90, 1000, 10),
         ] {
             let mut out = vec![entry(7, 7)];
-            test_log.log.reader.read(LogIndex(from), ReadLimit { entries, bytes }, &mut out).unwrap();
+            test_log
+                .log
+                .reader
+                .read(LogIndex(from), ReadLimit { entries, bytes }, &mut out)
+                .unwrap();
             let expected = expected.min(61 - from as usize);
             assert_eq!(out[1..], written[from as usize - 1..][..expected], "{entries} {bytes}");
         }
@@ -302,7 +309,7 @@ impl Backend for Real {
 
 fn engine(disk: Arc<dyn crate::Disk>, dir: PathBuf) -> WalEngine {
     let options = WalOptions { segment_bytes: SMALL, ..WalOptions::default() };
-    WalEngine::open(disk, dir, options, null_logger()).expect("opens")
+    WalEngine::open(disk, dir, options, null_logger()).expect("the engine must open")
 }
 
 #[test]
@@ -312,5 +319,7 @@ fn satisfies_contract_on_simulated_disk() {
 
 #[test]
 fn satisfies_contract_on_real_disk() {
-    run_contract(&|| Box::new(Real(tempfile::tempdir().expect("a directory"))));
+    run_contract(&|| {
+        Box::new(Real(tempfile::tempdir().expect("the temporary directory must be created")))
+    });
 }

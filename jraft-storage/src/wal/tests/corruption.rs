@@ -22,7 +22,11 @@ fn offsets_to_corrupt(disk: &SimDisk, path: &Path) -> Vec<usize> {
     let end = bytes.iter().rposition(|&byte| byte != 0).map_or(0, |last| last + 1);
     let step = 64 / sample_size(64);
     (0..bytes.len())
-        .filter(|offset| *offset < 64 || (4096..end + 50).contains(offset) && offset % step == 0 || offset % 97 == 0)
+        .filter(|offset| {
+            *offset < 64
+                || (4096..end + 50).contains(offset) && offset % step == 0
+                || offset % 97 == 0
+        })
         .collect()
 }
 
@@ -128,8 +132,13 @@ pub(super) fn zeroed_suffix_is_corruption_or_torn_tail() {
     for (disk, written) in [(&crashed, &written), (&closed, &closed_entries)] {
         for path in segments(disk) {
             for offset in offsets_to_corrupt(disk, &path) {
-                let opened = opens_after_change(disk, &path, written, 4, &|bytes| bytes[offset..].fill(0));
-                assert!(!opened || path >= segment(3) || offset > 4096, "{} at {offset}", path.display());
+                let opened =
+                    opens_after_change(disk, &path, written, 4, &|bytes| bytes[offset..].fill(0));
+                assert!(
+                    !opened || path >= segment(3) || offset > 4096,
+                    "{} at {offset}",
+                    path.display()
+                );
             }
         }
     }
@@ -172,9 +181,13 @@ fn zeroed_or_misdirected_sector_is_corruption_or_torn_tail() {
         for offset in (0..disk.bytes(&path).len() - 512).step_by(512) {
             // A sector can hold two batches. Losing it also loses the watermark that covers the
             // first.
-            opens_after_change(&disk, &path, &written, 6, &|bytes| bytes[offset..offset + 512].fill(0));
+            opens_after_change(&disk, &path, &written, 6, &|bytes| {
+                bytes[offset..offset + 512].fill(0)
+            });
             let from = (offset + 4096) % (TINY as usize - 512);
-            opens_after_change(&disk, &path, &written, 6, &|bytes| bytes.copy_within(from..from + 512, offset));
+            opens_after_change(&disk, &path, &written, 6, &|bytes| {
+                bytes.copy_within(from..from + 512, offset)
+            });
         }
     }
 }
@@ -310,7 +323,11 @@ fn corruption_error_names_location_and_remedy() {
         panic!("{error}")
     };
     assert_eq!((file, *offset), (&segment(1), 4096));
-    assert_eq!((group.as_str(), index.0), ("", 0), "no group is known before the first batch");
+    assert_eq!(
+        (group.as_str(), index.0),
+        ("", 0),
+        "the group must be unknown before the first batch"
+    );
     assert!(error.to_string().contains(" is corrupt at byte 4096: "), "{error}");
     let (disk, _, _) = crashed_log();
     let second = {
@@ -403,8 +420,8 @@ impl slog::Drain for Lines {
             }
         }
         let mut values = Values(record.msg().to_string());
-        slog::KV::serialize(&record.kv(), record, &mut values).expect("text");
-        self.0.lock().expect("unpoisoned").push(values.0);
+        slog::KV::serialize(&record.kv(), record, &mut values).expect("formatting must succeed");
+        self.0.lock().expect("the lock must not be poisoned").push(values.0);
         Ok(())
     }
 }
@@ -432,7 +449,7 @@ fn torn_tail_is_zeroed_and_logged_once() {
     assert!(offset > page && offset < end, "{offset}");
     assert!(lines[0][0].contains(&format!("bytes={}", end - offset)), "{lines:?}");
     assert!(disk.bytes(&path)[offset..].iter().all(|&byte| byte == 0));
-    assert_eq!(lines[1], Vec::<String>::new(), "the tail was already discarded");
+    assert_eq!(lines[1], Vec::<String>::new(), "the second recovery must find no torn tail");
 }
 
 #[test]
@@ -448,6 +465,6 @@ fn recovery_rewrites_pages_dropped_by_failed_fsync() {
     assert_eq!(
         runner.log.as_ref().unwrap().all_entries().len(),
         recovered,
-        "recovered entries were not durable"
+        "recovered entries must be durable"
     );
 }

@@ -53,7 +53,12 @@ fn assert_injected(error: &StorageError) {
 
 /// Crashes at disk operation `op_count`, optionally again during recovery, and then appends more entries.
 /// Returns `false` if the script finished first.
-fn crash_at(script: &[Call], op_count: usize, mode: Crash, second_crash: Option<(usize, Crash)>) -> bool {
+fn crash_at(
+    script: &[Call],
+    op_count: usize,
+    mode: Crash,
+    second_crash: Option<(usize, Crash)>,
+) -> bool {
     crash_runner_at(Runner::new(), script, op_count, mode, second_crash)
 }
 
@@ -75,10 +80,14 @@ fn crash_runner_at(
         runner.disk.fail(op_count, |_| true);
         let _ = runner.open();
     }
-    runner.crash(mode).unwrap_or_else(|error| panic!("after a crash at {op_count}, {mode:?}: {error}"));
+    runner
+        .crash(mode)
+        .unwrap_or_else(|error| panic!("after a crash at {op_count}, {mode:?}: {error}"));
     runner.assert_matches_model();
     let later_calls = [Call::Append(2, 0), Call::Sync, Call::Append(1, 9000), Call::Sync];
-    runner.run(&later_calls).unwrap_or_else(|error| panic!("after a crash at {op_count}, {mode:?}: {error}"));
+    runner
+        .run(&later_calls)
+        .unwrap_or_else(|error| panic!("after a crash at {op_count}, {mode:?}: {error}"));
     runner.assert_matches_model();
     runner.crash(Crash::Lose).unwrap();
     runner.assert_matches_model();
@@ -108,7 +117,7 @@ pub(super) fn recovers_from_crash_at_any_operation() {
         }
         op_count += stride();
     }
-    assert!(op_count > 80, "{op_count} calls");
+    assert!(op_count > 80, "the script must perform over 80 operations, got {op_count}");
 }
 
 #[test]
@@ -118,8 +127,18 @@ pub(super) fn recovers_from_crash_during_recovery() {
         for recovery_op_count in 0..sample_size(8) {
             let seed = (op_count * 8 + recovery_op_count) as u64;
             let recovery_op_count = (recovery_op_count + op_count) % 8;
-            crash_at(&script(), op_count, Crash::Tear(seed), Some((recovery_op_count, Crash::Kill)));
-            crash_at(&script(), op_count, Crash::Tear(seed), Some((recovery_op_count, Crash::Tear(seed + 1))));
+            crash_at(
+                &script(),
+                op_count,
+                Crash::Tear(seed),
+                Some((recovery_op_count, Crash::Kill)),
+            );
+            crash_at(
+                &script(),
+                op_count,
+                Crash::Tear(seed),
+                Some((recovery_op_count, Crash::Tear(seed + 1))),
+            );
         }
         op_count += stride();
     }
@@ -129,19 +148,24 @@ pub(super) fn recovers_from_crash_during_recovery() {
 #[test]
 pub(super) fn recovers_from_crash_with_file_worker() {
     for steps in [2, 1, 9].into_iter().take(sample_size(3)) {
-        let crash =
-            |op_count, mode, second_crash| crash_runner_at(Runner::with_worker(steps), &script(), op_count, mode, second_crash);
+        let crash = |op_count, mode, second_crash| {
+            crash_runner_at(Runner::with_worker(steps), &script(), op_count, mode, second_crash)
+        };
         let mut op_count = 0;
         while crash(op_count, Crash::Kill, None) {
             crash(op_count, Crash::Lose, None);
             for tear in 0..sample_size(12) {
                 let seed = (op_count * 12 + tear) as u64;
                 crash(op_count, Crash::Tear(seed), None);
-                crash(op_count, Crash::Tear(seed), Some(((op_count + tear) % 8, Crash::Tear(seed + 1))));
+                crash(
+                    op_count,
+                    Crash::Tear(seed),
+                    Some(((op_count + tear) % 8, Crash::Tear(seed + 1))),
+                );
             }
             op_count += stride();
         }
-        assert!(op_count > 80, "{op_count} calls");
+        assert!(op_count > 80, "the script must perform over 80 operations, got {op_count}");
     }
 }
 
@@ -165,7 +189,7 @@ fn crash() -> impl Strategy<Value = Crash> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: sample_size(400) as u32, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// Several process runs, each ending in a crash at a random operation.
+    /// Simulates several process lifetimes, each of which ends in a crash at a random operation.
     #[test]
     fn survives_random_truncations_and_crashes(
         runs in prop::collection::vec((prop::collection::vec(call(), 1..40), 0..60_usize, crash()), 1..6)
@@ -174,11 +198,8 @@ proptest! {
         for (script, op_count, mode) in runs {
             runner.disk.fail(op_count, |_| true);
             runner.run(&script).unwrap_or_else(|error| assert_injected(&error));
-            if runner.crash(mode).is_ok() {
-                runner.assert_matches_model();
-            } else {
-                panic!("{:?}", runner.crash(mode).map(|_| ()));
-            }
+            runner.crash(mode).unwrap();
+            runner.assert_matches_model();
         }
     }
 }

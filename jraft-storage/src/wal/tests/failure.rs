@@ -48,7 +48,7 @@ fn assert_failure_is_permanent(filter: fn(&Op) -> bool, drops_pages: bool) {
     assert!(error.contains("injected") && error.contains("00001.wal"), "{error}");
     let op_count = disk.ops().len();
     assert_all_calls_fail(&mut log);
-    assert_eq!(disk.ops().len(), op_count, "the log accessed the disk after failing");
+    assert_eq!(disk.ops().len(), op_count, "a failed log must not access the disk");
     assert_eq!(log.engine.sync_count(), 1);
     let log = open(&disk.crash(Crash::Lose)).unwrap();
     assert_eq!(log.all_entries(), entries(1..=3, 1));
@@ -150,7 +150,8 @@ fn node_option_and_wal_accept_same_segment_sizes() {
     for bytes in [4096, min - 1, min, 64 << 20, max, max + 1, 1 << 40] {
         let mut options = jraft_spi::option::NodeOptions::default();
         let option_result = options.set("raft.wal_segment_bytes", &bytes.to_string());
-        let wal_result = validate_options(WalOptions { segment_bytes: bytes, ..WalOptions::default() });
+        let wal_result =
+            validate_options(WalOptions { segment_bytes: bytes, ..WalOptions::default() });
         assert_eq!(option_result.is_ok(), (min..=max).contains(&bytes), "{bytes}");
         assert_eq!(wal_result.is_ok(), option_result.is_ok(), "{bytes}");
     }

@@ -164,7 +164,8 @@ impl Disk for CountingDisk {
     }
 }
 
-/// Both cache limits, plus one file being opened and one being filled.
+/// The maximum number of open files: both cache limits, plus one file being opened and one being
+/// filled.
 const MAX_OPEN: usize = MAX_NEWEST + MAX_OLDER + 2;
 
 #[test]

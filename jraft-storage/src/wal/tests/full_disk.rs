@@ -31,7 +31,7 @@ fn full_disk_blocks_appends_until_space_is_freed() {
     let text = error.to_string();
     assert!(text.contains("no space left for /data/log") && text.contains("free some"), "{text}");
     assert!(text.contains(&format!("the next log segment needs {SMALL} bytes")), "{text}");
-    assert_eq!(written.len(), 12, "the entries fill one segment");
+    assert_eq!(written.len(), 12, "the entries must fill one segment");
     let bytes_after: u64 = disk.files().iter().map(|(_, length)| length).sum();
     assert_eq!(bytes_after, used_bytes, "the partial file must be truncated");
     for _ in 0..3 {
@@ -40,7 +40,7 @@ fn full_disk_blocks_appends_until_space_is_freed() {
         assert_eq!(read(&*log.reader, 1, 99), written);
     }
     let copy = disk.fork();
-    assert_eq!(open(&copy).unwrap().all_entries(), written, "the log opens on a full disk");
+    assert_eq!(open(&copy).unwrap().all_entries(), written, "the log must open on a full disk");
     disk.set_capacity(Some(used_bytes + 2 * SMALL));
     let old_len = written.len();
     assert!(fill_up(&mut log, &mut written).is_full());
@@ -108,7 +108,8 @@ fn run_with_full_disk(op_count: usize, quota: bool) -> (bool, bool) {
     let hook_count = Arc::clone(&count);
     let kind = if quota { ErrorKind::QuotaExceeded } else { ErrorKind::StorageFull };
     disk.set_hook(Some(Arc::new(move |_: &Op, phase| {
-        let should_fail = phase == HookPhase::Before && hook_count.fetch_add(1, Ordering::Relaxed) == op_count;
+        let should_fail =
+            phase == HookPhase::Before && hook_count.fetch_add(1, Ordering::Relaxed) == op_count;
         if should_fail { HookAction::Fail(kind) } else { HookAction::Proceed }
     })));
     let mut model = Model::new();
@@ -135,5 +136,8 @@ fn full_disk_at_any_operation_loses_no_synced_entries() {
         completed_runs += usize::from(completed);
         op_count += 1;
     }
-    assert!(op_count > 60 && completed_runs > op_count / 3, "{completed_runs} of {op_count}");
+    assert!(
+        op_count > 60 && completed_runs > op_count / 3,
+        "only {completed_runs} of {op_count} runs completed"
+    );
 }

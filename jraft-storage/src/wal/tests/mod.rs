@@ -66,7 +66,7 @@ fn open_with(
     options: WalOptions,
 ) -> Result<Log, StorageError> {
     let mut engine = WalEngine::open(disk, dir, options, null_logger())?;
-    let opened = engine.open(&"g".parse().expect("a name"))?;
+    let opened = engine.open(&"g".parse().expect("the group name must be valid"))?;
     let (storage, reader, recovered) = (opened.storage, opened.reader, opened.recovered);
     Ok(Log { engine, storage, reader, recovered })
 }
@@ -76,8 +76,7 @@ impl Log {
         sync(&mut self.engine)
     }
 
-    /// Returns the entries from the recovered first index, which must end at the recovered last
-    /// index.
+    /// Reads all entries, and asserts that they span the recovered index range.
     fn all_entries(&self) -> Vec<LogEntry> {
         let (first, last) = (self.recovered.first.0, self.recovered.last.0);
         let all_entries = read(&*self.reader, first, usize::MAX);

@@ -79,7 +79,11 @@ impl Model {
     pub(super) fn check_recovery(&mut self, log: &Log) -> Result<(), String> {
         let actual = LogState { first: log.recovered.first.0, entries: log.all_entries() };
         if !self.states.contains(&actual) {
-            return Err(format!("found {}\nlegal {}", format_state(&actual), self.format_states()));
+            return Err(format!(
+                "recovered {}\nexpected one of {}",
+                format_state(&actual),
+                self.format_states()
+            ));
         }
         check_recovered(&log.recovered, &actual)?;
         self.states = vec![actual];
@@ -123,7 +127,9 @@ impl Model {
                 retry_if_full(|| log.storage.truncate_suffix(LogIndex(index - 1)))
             }
             Call::Reset(count) => {
-                self.push_state(|state| *state = LogState { first: next + count, entries: Vec::new() });
+                self.push_state(|state| {
+                    *state = LogState { first: next + count, entries: Vec::new() }
+                });
                 log.storage.reset(LogIndex(next + count))
             }
             Call::Sync => log.sync().map(|()| self.record_sync()),
@@ -151,7 +157,7 @@ fn format_state(state: &LogState) -> String {
 
 /// Returns a configuration entry with all optional fields set.
 pub(super) fn configuration(index: u64, term: u64) -> LogEntry {
-    let peer = |text: String| text.parse().expect("a peer");
+    let peer = |text: String| text.parse().expect("the peer ID must be valid");
     let peers = EntryPeers {
         peers: vec![peer("a:1".into()), peer(format!("[::1]:8081:{index}:50"))],
         old_peers: vec![peer("b:2".into())],
@@ -213,7 +219,7 @@ impl Runner {
             if self.log.is_none() {
                 self.open()?;
             }
-            let log = self.log.as_mut().expect("open");
+            let log = self.log.as_mut().expect("the log must be open");
             self.model.run(log, call)?;
             if let Some((executor, steps)) = &self.executor {
                 for _ in 0..*steps {
@@ -244,7 +250,7 @@ impl Runner {
 
     /// Asserts that the log matches the model's current state.
     pub(super) fn assert_matches_model(&self) {
-        let log = self.log.as_ref().expect("open");
+        let log = self.log.as_ref().expect("the log must be open");
         let current = self.model.current();
         assert_eq!(read(&*log.reader, current.first, usize::MAX), current.entries);
         if current.first > 1 {

@@ -4,6 +4,7 @@
 use jraft_spi::entity::LogIndex;
 use jraft_spi::storage::Durable;
 
+use super::super::format::get_u64;
 use super::model::Crash;
 use super::*;
 use crate::Disk;
@@ -43,7 +44,7 @@ fn sync_issues_one_write_and_one_fsync() {
     );
     assert_eq!(log.engine.sync_count(), 2);
     let ops = recorded_ops(&disk, || log.sync().unwrap());
-    assert_eq!(ops, [], "nothing was pending");
+    assert_eq!(ops, [], "a sync without pending records must not access the disk");
 }
 
 #[test]
@@ -117,7 +118,7 @@ fn recycles_segments_within_target_size() {
             initial_files = created_files();
         }
     }
-    assert_eq!((initial_files, created_files()), (5, 5), "files created for 50 segments");
+    assert_eq!((initial_files, created_files()), (5, 5), "five files must suffice for 50 segments");
     let log = open(&disk.crash(Crash::Lose)).unwrap();
     assert_eq!((log.recovered.first.0, log.recovered.last.0), (196, 200));
     assert_eq!(log.all_entries().len(), 5);
@@ -142,11 +143,11 @@ fn shrinks_to_target_size_after_compaction() {
     assert_eq!(
         (paths.len(), segments(&disk).len()),
         (5, 2),
-        "one active and one prepared: {paths:?}"
+        "expected one active and one prepared segment: {paths:?}"
     );
     let copy = disk.fork();
     drop(open(&copy).unwrap());
-    assert_eq!(copy.paths().len(), 5, "spares survive a restart: {:?}", copy.paths());
+    assert_eq!(copy.paths().len(), 5, "spares must survive a restart: {:?}", copy.paths());
     // Lowering the target frees space.
     let options = WalOptions { segment_bytes: SMALL, target_bytes: 0, ..WalOptions::default() };
     let log = open_with(crate::testing::shared(disk.clone()), &dir(), options).unwrap();
@@ -165,7 +166,8 @@ fn retires_segment_only_after_truncation_is_durable() {
     let ops = recorded_ops(&disk, || log.storage.truncate_prefix(LogIndex(8)).unwrap());
     assert_eq!(ops, []);
     let ops = recorded_ops(&disk, || log.sync().unwrap());
-    let retirement = ops.iter().position(|op| matches!(op, Op::Rename(..) | Op::Remove(_))).unwrap();
+    let retirement =
+        ops.iter().position(|op| matches!(op, Op::Rename(..) | Op::Remove(_))).unwrap();
     assert!(matches!(&ops[..2], [Op::Write(..), Op::Sync(path)] if *path >= segment(2)), "{ops:?}");
     assert!(retirement >= 2 && matches!(ops[retirement + 1], Op::SyncDir(_)), "{ops:?}");
 }
@@ -234,44 +236,48 @@ fn oversized_entry_skips_prepared_segment() {
     assert_eq!(log.all_entries(), written);
 }
 
+/// Returns whether a segment still contains a batch from an earlier use of its file.
+///
+/// The watermark of a current batch is in the same segment or in the previous one.
+fn has_stale_batch(disk: &SimDisk) -> bool {
+    segments(disk).iter().any(|path| {
+        let bytes = disk.bytes(path);
+        let sequence = get_u64(&bytes, 16);
+        (4096..bytes.len()).step_by(8).any(|offset| {
+            bytes[offset..].starts_with(b"JRAFTGRP") && get_u64(&bytes, offset + 24) + 1 < sequence
+        })
+    })
+}
+
 #[test]
 fn recycled_segment_never_exposes_stale_records() {
-    let disk = new_disk();
+    // Equal sizes put new records at the offsets of old ones. Five of them fill a segment.
+    let replace_entry = |log: &mut Log, index, term| {
+        let entry = sized_entry(index, term, 2000);
+        log.storage.append(std::slice::from_ref(&entry)).unwrap();
+        log.storage.truncate_prefix(LogIndex(index)).unwrap();
+        log.sync().unwrap();
+        [entry]
+    };
+    let mut disk = new_disk();
     let mut log = open(&disk).unwrap();
-    let mut next = 1;
-    // Equal sizes put new records at the offsets of old ones.
-    for round in 1..=30 {
-        for _ in 0..5 {
-            log.storage.append(&[sized_entry(next, round, 2000)]).unwrap();
-            next += 1;
-        }
-        log.storage.truncate_prefix(LogIndex(next - 1)).unwrap();
-        log.sync().unwrap();
-        if round % 3 == 0 {
-            log = open(&disk.crash(Crash::Kill)).map(|log| (log.engine.is_new(), log)).unwrap().1;
-            assert_single_entry(&log, next - 1);
-            // Continue on a copy, because the crash invalidated the handle.
-            let reopened = disk.fork();
-            log = open(&reopened).unwrap();
-            assert_eq!(log.all_entries(), [sized_entry(next - 1, round, 2000)]);
-            return assert_no_stale_records(reopened, log, next, round);
-        }
+    // The first segments are new files. Fill them, so that every round writes to a recycled one.
+    for index in 1..=20 {
+        replace_entry(&mut log, index, 1);
     }
-}
-
-fn assert_single_entry(log: &Log, last: u64) {
-    assert_eq!((log.recovered.first.0, log.recovered.last.0), (last, last));
-}
-
-fn assert_no_stale_records(disk: SimDisk, mut log: Log, mut next: u64, round: u64) {
-    for _ in 0..200 {
-        log.storage.append(&[sized_entry(next, round + 1, 2000)]).unwrap();
-        log.storage.truncate_prefix(LogIndex(next)).unwrap();
-        log.sync().unwrap();
-        let copy = disk.fork();
-        let found = open(&copy).unwrap();
-        assert_eq!(found.all_entries(), [sized_entry(next, round + 1, 2000)]);
-        next += 1;
+    for round in 1..=30 {
+        let mut saw_stale_batch = false;
+        for index in (16 + 5 * round..).take(5) {
+            let expected = replace_entry(&mut log, index, round);
+            saw_stale_batch |= has_stale_batch(&disk);
+            assert_eq!(read(&*log.reader, index, 99), expected, "round {round}");
+            assert_eq!(open(&disk.fork()).unwrap().all_entries(), expected, "round {round}");
+        }
+        assert!(saw_stale_batch, "round {round} must run with stale batches on disk");
+        if round % 3 == 0 {
+            disk = disk.crash(Crash::Kill);
+            log = open(&disk).unwrap();
+        }
     }
 }
 
@@ -292,7 +298,7 @@ fn reused_sequence_number_gets_new_salt() {
     let first = salt(&disk);
     let disk = disk.crash(Crash::Lose);
     let mut log = open(&disk).unwrap();
-    assert!(!disk.paths().contains(&segment(2)), "recovery retires the empty segment");
+    assert!(!disk.paths().contains(&segment(2)), "recovery must retire the empty segment");
     fill(&mut log, &disk);
     assert_ne!(salt(&disk), first);
 }
@@ -313,7 +319,8 @@ fn fill_until_ready(disk: &SimDisk, log: &mut Log, written: &mut Vec<LogEntry>) 
 fn segment_size_can_change_between_restarts() {
     let (disk, mut written) = (new_disk(), Vec::new());
     for factor in [1, 2, 4, 1, 2] {
-        let mut log = open_at(crate::testing::shared(disk.clone()), &dir(), factor * SMALL).unwrap();
+        let mut log =
+            open_at(crate::testing::shared(disk.clone()), &dir(), factor * SMALL).unwrap();
         assert_eq!(log.all_entries(), written, "segment size multiplied by {factor}");
         fill_until_ready(&disk, &mut log, &mut written);
     }
@@ -339,8 +346,8 @@ fn tolerates_spare_with_number_of_next_segment() {
     assert_eq!(open(&disk).unwrap().all_entries(), written);
 }
 
-/// Retires a segment whose sequence number a spare has had since recovery. The pool must not list
-/// that name twice.
+/// Recovery turns a segment into a spare, and a later segment with the same sequence number is then
+/// retired. The two spares must have different names.
 #[test]
 fn retired_segment_does_not_collide_with_spare() {
     let (disk, mut written) = (new_disk(), Vec::new());
@@ -382,7 +389,7 @@ fn persists_truncation_from_sync_callback_before_retiring() {
         result.unwrap();
         storage.truncate_prefix(LogIndex(8)).unwrap();
     }));
-    assert!(!disk.paths().contains(&segment(1)), "the segment is retired in the same sync");
+    assert!(!disk.paths().contains(&segment(1)), "the same sync must retire the segment");
     let log = open(&disk.crash(Crash::Lose)).unwrap();
     assert_eq!((log.recovered.first.0, log.recovered.last.0), (8, 8));
 }

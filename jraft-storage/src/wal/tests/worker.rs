@@ -82,10 +82,11 @@ fn preallocation_grows_with_write_volume() {
     assert_eq!(disk.paths(), [segment(1)]);
     (101..=110).for_each(|index| append_and_sync(&mut log, index, 50 << 10));
     executor.finish();
-    assert_eq!(disk.paths().len(), 5, "a busy log preallocates segments: {:?}", disk.paths());
+    assert_eq!(disk.paths().len(), 5, "a busy log must preallocate segments: {:?}", disk.paths());
 }
 
-/// Appends from another thread, like the log worker. Panics if the append blocks on this thread.
+/// Appends an entry from another thread, as the log worker does. Panics if the calling thread
+/// blocks the append.
 fn write_concurrently(mut log: Log, next: u64) -> Log {
     let (sender, receiver) = mpsc::channel();
     std::thread::scope(|threads| {
@@ -95,7 +96,7 @@ fn write_concurrently(mut log: Log, next: u64) -> Log {
         });
         receiver
             .recv_timeout(Duration::from_secs(20))
-            .expect("the write was blocked by the file worker")
+            .expect("the file worker must not block the write")
     })
 }
 
@@ -110,7 +111,7 @@ fn worker_throttles_and_never_blocks_writes() {
         if phase == HookPhase::Before && is_file_management(op) {
             let mut calls = calls.lock();
             *calls += 1;
-            let writer_log = log.lock().take().expect("one call at a time");
+            let writer_log = log.lock().take().expect("hook calls must not overlap");
             *log.lock() = Some(write_concurrently(writer_log, 9 + *calls));
         }
         HookAction::Proceed
@@ -118,7 +119,7 @@ fn worker_throttles_and_never_blocks_writes() {
     executor.finish();
     disk.set_hook(None);
     let calls = *count.lock();
-    assert!(calls > 20, "{calls} calls to the disk");
+    assert!(calls > 20, "the worker must perform over 20 operations, got {calls}");
     assert!(executor.sleep_time() > Duration::ZERO);
     let log = shared.lock().take().unwrap();
     assert_eq!(read(&*log.reader, 10, 1000).len() as u64, calls);
@@ -173,7 +174,10 @@ fn recovery_removes_partially_filled_spare() {
             let disk = disk.crash(mode);
             let (mut log, executor) = open_large(&disk);
             let files = disk.files();
-            assert!(files.iter().all(|(_, length)| *length == LARGE), "{mode:?}, {steps}: {files:?}");
+            assert!(
+                files.iter().all(|(_, length)| *length == LARGE),
+                "{mode:?}, {steps}: {files:?}"
+            );
             assert_eq!(log.all_entries().len(), 2);
             (3..=16).for_each(|index| append_and_sync(&mut log, index, 75 << 10));
             executor.finish();
@@ -191,7 +195,7 @@ fn worker_stops_when_engine_is_dropped() {
     drop(log);
     let op_count = disk.ops().len();
     executor.finish();
-    assert_eq!(disk.ops().len(), op_count, "the directory may belong to another engine");
+    assert_eq!(disk.ops().len(), op_count, "the worker must not access the disk after the drop");
 }
 
 #[test]

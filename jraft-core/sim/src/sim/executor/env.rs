@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, SystemTime};
 
-use jraft_core::env::{BoxFuture, Clock, Env, MonoTime, SpawnTarget, SeededRng, Spawner};
+use jraft_core::env::{BoxFuture, Clock, Env, MonoTime, SeededRng, SpawnTarget, Spawner};
 
 use super::clock::SleepHandle;
 use super::{Executor, ProcessId};

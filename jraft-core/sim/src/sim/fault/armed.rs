@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::sync::Arc;
 
-use jraft_storage::sim_disk::{Hook, HookAction, Op, HookPhase};
+use jraft_storage::sim_disk::{Hook, HookAction, HookPhase, Op};
 use parking_lot::Mutex;
 
 use crate::sim::plan::CrashMode;
