@@ -58,14 +58,14 @@ fn bench_recycled_segments(dir: &Path, window: Duration) {
     for bytes in [16, 256, 4096] {
         for batch in [1, 32, 256] {
             let mut wal = Wal::open(&dir.join(format!("wal-{bytes}-{batch}")), true);
-            let mut plain = PlainFile::open(&dir.join("plain"), batch * (bytes + 36) + 48);
+            let mut baseline = PlainFile::open(&dir.join("plain"), batch * (bytes + 36) + 48);
             wal.warm_up();
             let payload = payload(bytes);
             // Alternate, so that variations in disk speed affect both equally.
             let (mut wal_samples, mut plain_samples) = (Vec::new(), Vec::new());
             for _ in 0..6 {
                 measure(window / 6, &mut wal_samples, || wal.run_round(batch as u64, &payload));
-                measure(window / 6, &mut plain_samples, || plain.run_round());
+                measure(window / 6, &mut plain_samples, || baseline.run_round());
             }
             print_row(bytes, batch, wal_samples, plain_samples);
             wal.engine.close().unwrap();
@@ -89,8 +89,8 @@ fn bench_new_segments(dir: &Path, window: Duration) {
                 // Stop the file worker before measuring the baseline.
                 drop(wal);
                 std::fs::remove_dir_all(path).unwrap();
-                let mut plain = PlainFile::open(&dir.join("plain"), batch * (bytes + 36) + 48);
-                measure(window, &mut plain_samples, || plain.run_round());
+                let mut baseline = PlainFile::open(&dir.join("plain"), batch * (bytes + 36) + 48);
+                measure(window, &mut plain_samples, || baseline.run_round());
             }
             print_row(bytes, batch, wal_samples, plain_samples);
         }
@@ -105,16 +105,16 @@ fn print_header(label: &str) {
 }
 
 fn print_row(bytes: usize, batch: usize, wal_samples: Vec<f64>, plain_samples: Vec<f64>) {
-    let (wal, plain) = (Stats::from_samples(wal, batch), Stats::from_samples(plain, batch));
+    let (wal, baseline) = (Stats::from_samples(wal, batch), Stats::from_samples(baseline, batch));
     println!(
         "{bytes:>6} {batch:>5} {:>12.0} {:>9.1} {:>9.1} {:>12.0} {:>9.1} {:>9.1} {:>7.2}",
         wal.rate,
         wal.p50,
         wal.p99,
-        plain.rate,
-        plain.p50,
-        plain.p99,
-        wal.rate / plain.rate
+        baseline.rate,
+        baseline.p50,
+        baseline.p99,
+        wal.rate / baseline.rate
     );
 }
 
@@ -122,15 +122,15 @@ fn bench_encoding(dir: &Path) {
     let mut wal = Wal::open(dir, false);
     for bytes in [16, 256, 4096] {
         let payload = payload(bytes);
-        let mut best = f64::MAX;
+        let mut min_secs = f64::MAX;
         for _ in 0..40 {
             let batch = wal.batch(256, &payload);
             let start = Instant::now();
             wal.storage.append(&batch).unwrap();
-            best = best.min(start.elapsed().as_secs_f64() / 256.0);
+            min_secs = min_secs.min(start.elapsed().as_secs_f64() / 256.0);
             wal.sync();
         }
-        println!("append without sync, {bytes} bytes: {:.0} ns/entry", best * 1e9);
+        println!("append without sync, {bytes} bytes: {:.0} ns/entry", min_secs * 1e9);
     }
     wal.engine.close().unwrap();
 }
@@ -148,9 +148,9 @@ fn bench_recovery(dir: &Path) {
     let start = Instant::now();
     let log = slog::Logger::root(slog::Discard, slog::o!());
     let mut engine = WalEngine::open(disk(), dir, options(), log).unwrap();
-    let opened = engine.open(&"g".parse().unwrap()).unwrap();
+    let opened_log = engine.open(&"g".parse().unwrap()).unwrap();
     let elapsed = start.elapsed();
-    assert_eq!(opened.recovered.last.0, count);
+    assert_eq!(opened_log.recovered.last.0, count);
     println!(
         "recovery of {count} entries of 256 bytes: {elapsed:?}, {:.0} ns/entry",
         elapsed.as_secs_f64() * 1e9 / count as f64
@@ -159,7 +159,10 @@ fn bench_recovery(dir: &Path) {
     let (mut next, mut out) = (LogIndex(1), Vec::new());
     while next.0 <= count {
         out.clear();
-        opened.reader.read(next, ReadLimit { entries: 1024, bytes: 1 << 20 }, &mut out).unwrap();
+        opened_log
+            .reader
+            .read(next, ReadLimit { entries: 1024, bytes: 1 << 20 }, &mut out)
+            .unwrap();
         next = out.last().unwrap().id.index.next();
     }
     println!("sequential read: {:.0} ns/entry", start.elapsed().as_secs_f64() * 1e9 / count as f64);
@@ -171,10 +174,10 @@ impl Wal {
         let mut engine = WalEngine::open(disk(), dir, options(), log.clone()).unwrap();
         let (clock, rng) = (Arc::new(ThreadEnv(Instant::now())), Arc::new(SeededRng::new(1)));
         engine.preallocate_on(Env::new(clock.clone(), rng, clock, log));
-        let opened = engine.open(&"g".parse().unwrap()).unwrap();
+        let opened_log = engine.open(&"g".parse().unwrap()).unwrap();
         Self {
             engine,
-            storage: opened.storage,
+            storage: opened_log.storage,
             syncs: sync,
             compacts: true,
             next: 1,
@@ -231,7 +234,7 @@ impl PlainFile {
             file.write_at(mib << 20, &zeros).unwrap();
         }
         file.sync_data().unwrap();
-        Self { file, at: 0, bytes: (0..bytes).map(|at| at as u8 | 1).collect() }
+        Self { file, offset: 0, bytes: (0..bytes).map(|i| i as u8 | 1).collect() }
     }
 
     fn run_round(&mut self) {

@@ -152,9 +152,9 @@ impl LogEngine for DataDirEngine {
                 none.insert((wal, dir))
             }
         };
-        let mut opened = wal.open(group)?;
-        opened.recovered.incarnation = dir.id();
-        Ok(opened)
+        let mut opened_log = wal.open(group)?;
+        opened_log.recovered.incarnation = dir.id();
+        Ok(opened_log)
     }
 
     fn sync(&mut self, done: Durable) {

@@ -49,9 +49,11 @@ fn checksum_detects_corruption() {
 #[test]
 fn entry_encodings_match_sofajraft() {
     for row in rows("entries.tsv") {
-        let plain = entry(&row);
-        let with_checksum = plain.clone().with_checksum();
-        for (entry, column) in [(&plain, "v2_hex"), (&with_checksum, "v2_with_checksum_hex")] {
+        let plain_entry = entry(&row);
+        let checksummed_entry = plain_entry.clone().with_checksum();
+        for (entry, column) in
+            [(&plain_entry, "v2_hex"), (&checksummed_entry, "v2_with_checksum_hex")]
+        {
             let bytes = hex(&row[column]);
             assert_eq!(entry.encode(), bytes, "{column} {row:?}");
             let mut buf = vec![7];
@@ -60,7 +62,7 @@ fn entry_encodings_match_sofajraft() {
             check_decoded(&bytes, entry);
         }
         if !row["v1_hex"].starts_with("refused") {
-            check_decoded(&hex(&row["v1_hex"]), &plain);
+            check_decoded(&hex(&row["v1_hex"]), &plain_entry);
         }
     }
 }

@@ -18,8 +18,8 @@ use crate::snapshot::FileSnapshot;
 use crate::wal::WalOptions;
 
 impl DataDir {
-    /// Initializes the data directory at `path` from the snapshot directory `backup_dir`, to bootstrap a
-    /// new group with the configuration `members`.
+    /// Initializes the data directory at `path` from the snapshot directory `backup_dir`, to
+    /// bootstrap a new group with the configuration `members`.
     ///
     /// Every member must be initialized from the same snapshot. The call is idempotent: it does
     /// nothing if the directory already has a snapshot, and it can be retried after a crash.

@@ -282,9 +282,9 @@ fn detects_directory_recreated_at_same_path() {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::new());
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("data");
-    let mut old = NodeStorage::at(Arc::clone(&disk), &path).unwrap();
+    let mut old_node = NodeStorage::at(Arc::clone(&disk), &path).unwrap();
     std::fs::remove_dir_all(&path).unwrap();
-    let mut new = NodeStorage::at(disk, &path).unwrap();
-    new.dir.check_files().unwrap();
-    old.dir.check_files().unwrap_err();
+    let mut new_node = NodeStorage::at(disk, &path).unwrap();
+    new_node.dir.check_files().unwrap();
+    old_node.dir.check_files().unwrap_err();
 }

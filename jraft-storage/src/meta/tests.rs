@@ -78,16 +78,16 @@ fn saved_metadata_survives_crash() {
 
 #[test]
 fn save_is_atomic_under_crashes() {
-    for (op_count, seed) in (0..12).flat_map(|op_count| (0..16).map(move |seed| (op_count, seed))) {
+    for (op_index, seed) in (0..12).flat_map(|op_index| (0..16).map(move |seed| (op_index, seed))) {
         let disk = new_disk();
         save(&mut storage(&disk), &meta(4, "a:1")).unwrap();
-        disk.fail(op_count, |_| true);
-        let saved = save(&mut storage(&disk), &meta(5, "b:1")).is_ok();
+        disk.fail(op_index, |_| true);
+        let is_saved = save(&mut storage(&disk), &meta(5, "b:1")).is_ok();
         let disk = disk.crash(if seed == 0 { Crash::Kill } else { Crash::Tear(seed) });
         let loaded_meta = storage(&disk).load().unwrap().unwrap();
         assert!(
-            loaded_meta == meta(5, "b:1") || (loaded_meta == meta(4, "a:1") && !saved),
-            "{op_count} {loaded_meta:?}"
+            loaded_meta == meta(5, "b:1") || (loaded_meta == meta(4, "a:1") && !is_saved),
+            "{op_index} {loaded_meta:?}"
         );
         let reloaded_meta = storage(&disk.crash(Crash::Lose)).load().unwrap().unwrap();
         assert_eq!(reloaded_meta, loaded_meta, "loaded metadata must be durable");
@@ -118,14 +118,14 @@ fn failed_save_is_permanent() {
 /// A full disk before the directory fsync leaves the old file intact, so the save can be retried.
 #[test]
 fn save_can_be_retried_after_full_disk() {
-    for op_count in 0..5 {
+    for op_index in 0..5 {
         let disk = new_disk();
         let mut storage = storage(&disk);
         save(&mut storage, &meta(1, "a:1")).unwrap();
         let count = std::sync::atomic::AtomicUsize::new(0);
         disk.set_hook(Some(Arc::new(move |_: &Op, phase| {
             let should_fail =
-                phase == HookPhase::Before && count.fetch_add(1, Ordering::Relaxed) == op_count;
+                phase == HookPhase::Before && count.fetch_add(1, Ordering::Relaxed) == op_index;
             if should_fail {
                 HookAction::Fail(std::io::ErrorKind::StorageFull)
             } else {
@@ -133,7 +133,7 @@ fn save_can_be_retried_after_full_disk() {
             }
         })));
         let error = save(&mut storage, &meta(2, "a:1")).unwrap_err();
-        assert_eq!(error.is_full(), op_count < 4, "call {op_count}: {error}");
+        assert_eq!(error.is_full(), op_index < 4, "call {op_index}: {error}");
         if error.is_full() {
             assert!(error.to_string().contains("no space left for /data/raft_meta"), "{error}");
             assert_eq!(self::storage(&disk.fork()).load().unwrap(), Some(meta(1, "a:1")));
@@ -298,14 +298,14 @@ fn bit_flip_never_changes_checksummed_metadata() {
 fn rejects_skipped_entries_and_explains_remedy() {
     for (skipped, skip_pending) in [(vec![12, 3, 15, 3], vec![]), (vec![], vec![12, 3])] {
         let votedfor = Some("a:1".to_owned());
-        let old = pb::StablePbMeta {
+        let old_message = pb::StablePbMeta {
             term: Some(3),
             votedfor,
             skipped,
             skip_pending,
             ..Default::default()
         };
-        let mut message = old.encode_to_vec();
+        let mut message = old_message.encode_to_vec();
         let checksum = Some(crc32fast::hash(&message));
         message.extend(pb::StablePbMeta { checksum, ..Default::default() }.encode_to_vec());
         let bytes = proto_file::write(MESSAGE_NAME, &message);

@@ -23,12 +23,12 @@ pub enum HookAction {
     /// Fails with this error, either before the operation has any effect or after it has completed.
     Fail(io::ErrorKind),
     /// Fails an [`Op::Sync`] and marks the dirty pages clean, as Linux does, so that a later sync
-    /// succeeds without writing them. For other operations, or at [`HookPhase::After`], equivalent to
-    /// [`HookAction::Fail`].
+    /// succeeds without writing them. For other operations, or at [`HookPhase::After`], equivalent
+    /// to [`HookAction::Fail`].
     FailAndDropPages(io::ErrorKind),
     /// Makes an [`Op::Write`] write at most this many bytes and fail with
-    /// [`io::ErrorKind::StorageFull`]. For other operations, or at [`HookPhase::After`], only returns
-    /// that error.
+    /// [`io::ErrorKind::StorageFull`]. For other operations, or at [`HookPhase::After`], only
+    /// returns that error.
     ShortWrite(usize),
     /// Kills the process, like [`Crash::Kill`](super::Crash::Kill). This operation and all later
     /// ones fail.

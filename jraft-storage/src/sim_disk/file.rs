@@ -81,7 +81,7 @@ impl File {
         }
         let written = &self.written;
         let durable = &self.durable;
-        self.lost_writes.retain(|&(_, offset, end)| !written.equal_in(durable, offset, end));
+        self.lost_writes.retain(|&(_, offset, end)| !written.is_range_equal(durable, offset, end));
     }
 
     /// Simulates a failed sync, which marks dirty pages clean without writing them.

@@ -87,12 +87,12 @@ impl Disk for SimDisk {
     fn lock(&self, file: &Path) -> Result<Box<dyn DiskLock>, StorageError> {
         let to_error = |error| StorageError::io(format!("lock {}", file.display()), error);
         let mut state = self.lock_if_alive().map_err(to_error)?;
-        if let Some(holder) = state.locked.get(file) {
+        if let Some(holder) = state.locks.get(file) {
             let path = parent_dir(file).to_path_buf();
             let holder = format!("process {holder}");
             return Err(StorageError::Locked { path, holder });
         }
-        state.locked.insert(file.to_path_buf(), self.epoch);
+        state.locks.insert(file.to_path_buf(), self.epoch);
         Ok(Box::new(SimLock { disk: self.clone(), path: file.to_path_buf() }))
     }
 
@@ -179,7 +179,7 @@ impl Drop for SimLock {
     fn drop(&mut self) {
         let mut state = self.disk.state.lock();
         if state.epoch == self.disk.epoch {
-            state.locked.remove(&self.path);
+            state.locks.remove(&self.path);
         }
     }
 }

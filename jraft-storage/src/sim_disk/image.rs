@@ -44,11 +44,11 @@ impl Image {
     /// Modifies a file and updates `pending`.
     pub(super) fn change<T>(&mut self, id: u64, run: impl FnOnce(&mut File) -> T) -> T {
         let file = self.files.get_mut(&id).expect("an open or linked file exists");
-        let before = file.unsynced_floor();
+        let old_floor = file.unsynced_floor();
         let result = run(file);
-        let after = file.unsynced_floor();
-        if before != after {
-            self.pending.replace(file.dir(), before, after);
+        let new_floor = file.unsynced_floor();
+        if old_floor != new_floor {
+            self.pending.replace(file.dir(), old_floor, new_floor);
         }
         result
     }
@@ -138,8 +138,8 @@ impl Image {
     /// Returns the maximum length to which a file can grow.
     fn max_len(&self, id: u64) -> u64 {
         let Some(capacity) = self.capacity else { return u64::MAX };
-        let used: u64 = self.files.values().map(|file| file.written.len()).sum();
-        self.file(id).written.len() + capacity.saturating_sub(used)
+        let used_bytes: u64 = self.files.values().map(|file| file.written.len()).sum();
+        self.file(id).written.len() + capacity.saturating_sub(used_bytes)
     }
 
     /// Lists the files and subdirectories in `dir`.

@@ -152,14 +152,14 @@ impl SimDisk {
     ///
     /// A hook that captures a handle to this disk forms a reference cycle; clear it when done.
     pub fn set_hook(&self, hook: Option<Hook>) {
-        let old = std::mem::replace(&mut self.state.lock().faults.hook, hook);
-        drop(old); // Drop it after unlocking, because the hook may own open files of this disk.
+        let old_hook = std::mem::replace(&mut self.state.lock().faults.hook, hook);
+        drop(old_hook); // Drop it after unlocking, because the hook may own open files of this disk.
     }
 
     /// Sets the callback that runs before each read of the running process.
     pub fn set_read_fault(&self, fault: Option<ReadFault>) {
-        let old = std::mem::replace(&mut self.state.lock().faults.read, fault);
-        drop(old); // Drop it after unlocking, as in `set_hook`.
+        let old_fault = std::mem::replace(&mut self.state.lock().faults.read, fault);
+        drop(old_fault); // Drop it after unlocking, as in `set_hook`.
     }
 
     /// Limits the total size of all files, in bytes.
@@ -170,8 +170,8 @@ impl SimDisk {
         self.state.lock().image.capacity = bytes;
     }
 
-    /// Lets `n` more operations that match `filter` succeed. Then fails the next matching operation,
-    /// and every operation after it.
+    /// Lets `n` more operations that match `filter` succeed. Then fails the next matching
+    /// operation, and every operation after it.
     pub fn fail(&self, n: usize, filter: fn(&Op) -> bool) {
         self.state.lock().faults.fail(n, filter);
     }

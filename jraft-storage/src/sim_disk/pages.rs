@@ -100,8 +100,8 @@ impl Pages {
     }
 }
 
-/// Splits `offset..end` at page boundaries. Yields the page number, the offset in that page, and the
-/// range relative to `offset`.
+/// Splits `offset..end` at page boundaries. Yields the page number, the offset in that page, and
+/// the range relative to `offset`.
 fn split_into_pages(
     offset: u64,
     end: u64,

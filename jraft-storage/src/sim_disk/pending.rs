@@ -29,9 +29,9 @@ impl Pending {
     }
 
     /// Updates the number of a file's oldest unsynced operation.
-    pub(super) fn replace(&mut self, dir: &Path, before: Option<u64>, after: Option<u64>) {
-        before.into_iter().for_each(|number| self.remove(dir, number));
-        after.into_iter().for_each(|number| self.insert(dir, number));
+    pub(super) fn replace(&mut self, dir: &Path, old_floor: Option<u64>, new_floor: Option<u64>) {
+        old_floor.into_iter().for_each(|number| self.remove(dir, number));
+        new_floor.into_iter().for_each(|number| self.insert(dir, number));
     }
 
     /// Updates the paths after a directory was renamed.

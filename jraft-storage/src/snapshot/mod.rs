@@ -113,11 +113,11 @@ impl SnapshotStorage for FileSnapshotStorage {
         if !installed {
             self.root.clear_install_marker()?;
         }
-        let mut opened =
+        let mut opened_snapshot =
             OpenedSnapshot::new(newest.map(|newest| self.set_newest(newest)), installed);
-        opened.older = self.root.indexes(PUBLISHED_PREFIX)?;
-        opened.older.retain(|index| *index < self.newest);
-        Ok(opened)
+        opened_snapshot.older = self.root.indexes(PUBLISHED_PREFIX)?;
+        opened_snapshot.older.retain(|index| *index < self.newest);
+        Ok(opened_snapshot)
     }
 
     fn create(&mut self) -> Result<Box<dyn SnapshotDraft>, StorageError> {

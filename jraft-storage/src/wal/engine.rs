@@ -186,15 +186,15 @@ impl WalEngine {
     /// Enforces one group per directory and one writer per group.
     fn check_can_open(&self, group: &GroupId) -> Result<(), StorageError> {
         let dir = self.dir.display();
-        let other = self.recovered_groups.keys().find(|name| *name != group.as_str());
-        match (&self.open_group, other) {
+        let other_group = self.recovered_groups.keys().find(|name| *name != group.as_str());
+        match (&self.open_group, other_group) {
             (Some(open_group), _) if open_group.name != *group => {
                 Err(wrong_group_error(&self.dir, open_group.name.as_str(), group))
             }
             (Some(open_group), _) if open_group.in_use.strong_count() > 0 => Err(
                 StorageError::Other(format!("the log of group {group} in {dir} is already open")),
             ),
-            (None, Some(other)) => Err(wrong_group_error(&self.dir, other, group)),
+            (None, Some(other_group)) => Err(wrong_group_error(&self.dir, other_group, group)),
             _ => Ok(()),
         }
     }

@@ -160,8 +160,8 @@ impl Tail {
         }
     }
 
-    /// Determines where the bytes `start..end` of `segment` can be read. The result may cover only a
-    /// prefix of the range.
+    /// Determines where the bytes `start..end` of `segment` can be read. The result may cover only
+    /// a prefix of the range.
     pub(super) fn locate(&self, segment: &Arc<Segment>, start: u64, end: u64) -> Location {
         if !Arc::ptr_eq(segment, &self.segment) {
             return Location::InFile(end);

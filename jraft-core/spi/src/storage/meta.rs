@@ -204,8 +204,8 @@ mod tests {
 
     #[test]
     fn encoding_is_stable() {
-        let plain = RaftMeta::new(Term(3), Some("a:1".parse().unwrap()));
-        assert_eq!(plain.encode(), b"\x08\x03\x12\x03a:1");
+        let plain_meta = RaftMeta::new(Term(3), Some("a:1".parse().unwrap()));
+        assert_eq!(plain_meta.encode(), b"\x08\x03\x12\x03a:1");
         let expected = b"\x08\x03\x12\x03\x61\x3a\x31\xa0\x06\x07\xa8\x06\x09\xb2\x06\x03\
             \x63\x3a\x31\xb8\x06\x08\xc8\x06\x05\xc8\x06\x04\xd2\x06\x03\x62\
             \x3a\x31\xd8\x06\x02\xe5\x06\x1d\x43\x47\xfc";

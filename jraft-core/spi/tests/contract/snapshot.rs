@@ -11,10 +11,10 @@ use jraft_spi::storage::StorageError;
 use jraft_spi::{Configuration, ConfigurationEntry, LogId, LogIndex, Term};
 
 /// Creates the storage as a restarted process would, over the same data.
-pub(crate) type Start<'a> = &'a dyn Fn() -> Box<dyn SnapshotStorage>;
+pub(crate) type StorageFactory<'a> = &'a dyn Fn() -> Box<dyn SnapshotStorage>;
 
 /// The cases that every implementation must pass. Each starts with empty storage.
-pub(crate) const CASES: [fn(Start<'_>); 9] = [
+pub(crate) const CASES: [fn(StorageFactory<'_>); 9] = [
     published_snapshot_becomes_newest,
     draft_reads_back_its_files,
     draft_rejects_invalid_names,
@@ -91,13 +91,13 @@ pub(crate) fn open_and_verify(storage: &mut dyn SnapshotStorage) -> (u64, bool) 
 }
 
 /// Creates and opens the storage.
-fn open_storage(start: Start<'_>) -> Box<dyn SnapshotStorage> {
+fn open_storage(restart: StorageFactory<'_>) -> Box<dyn SnapshotStorage> {
     let mut storage = restart();
     storage.open().unwrap();
     storage
 }
 
-fn published_snapshot_becomes_newest(start: Start<'_>) {
+fn published_snapshot_becomes_newest(restart: StorageFactory<'_>) {
     assert_eq!(open_and_verify(&mut *restart()), (0, false));
     for index in [5, 20, 100] {
         let mut storage = open_storage(restart);

@@ -60,10 +60,10 @@ fn crash_at(
 
 #[test]
 pub(super) fn crash_during_save_leaves_old_or_new_snapshot() {
-    for old in [&[][..], &[10], &[5, 10]] {
-        let newest = old.last().copied().unwrap_or(0);
+    for old_indexes in [&[][..], &[10], &[5, 10]] {
+        let newest = old_indexes.last().copied().unwrap_or(0);
         crash_at_each_operation(
-            &disk_with(old, 2),
+            &disk_with(old_indexes, 2),
             &|storage| save(storage, 20, false).map(drop),
             |snapshot, completed| {
                 assert!(

@@ -8,8 +8,9 @@ use super::*;
 use crate::sim_disk::{HookAction, HookPhase};
 use crate::testing::Op;
 
-/// Fails disk operation number `op_count` with a full disk. Returns whether that operation was reached.
-fn run_with_full_disk(op_count: usize, installed: bool) -> bool {
+/// Fails disk operation number `op_index` with a full disk. Returns whether that operation was
+/// reached.
+fn run_with_full_disk(op_index: usize, installed: bool) -> bool {
     let disk = disk_with(&[10], 1);
     let mut storage = storage_on(&disk);
     let old_snapshot = storage.open().unwrap().newest.unwrap();
@@ -17,21 +18,21 @@ fn run_with_full_disk(op_count: usize, installed: bool) -> bool {
     let hook_count = Arc::clone(&count);
     disk.set_hook(Some(Arc::new(move |_: &Op, phase| {
         let should_fail =
-            phase == HookPhase::Before && hook_count.fetch_add(1, Ordering::Relaxed) == op_count;
+            phase == HookPhase::Before && hook_count.fetch_add(1, Ordering::Relaxed) == op_index;
         if should_fail { HookAction::Fail(ErrorKind::StorageFull) } else { HookAction::Proceed }
     })));
-    let saved = save(&mut storage, 20, installed).is_ok();
+    let is_saved = save(&mut storage, 20, installed).is_ok();
     disk.set_hook(None);
     contract::assert_snapshot(&*old_snapshot, 10);
     let (newest, _) = open_and_verify(&mut storage_on(&disk.fork().crash(Crash::Lose)));
     assert!(
-        newest == 20 || (newest == 10 && !saved),
-        "full disk at operation {op_count}: recovered snapshot {newest}"
+        newest == 20 || (newest == 10 && !is_saved),
+        "full disk at operation {op_index}: recovered snapshot {newest}"
     );
     save(&mut storage, 30, false)
-        .unwrap_or_else(|error| panic!("after a full disk at {op_count}: {error}"));
+        .unwrap_or_else(|error| panic!("after a full disk at {op_index}: {error}"));
     assert_eq!(open_and_verify(&mut storage_on(&disk.crash(Crash::Lose))), (30, false));
-    count.load(Ordering::Relaxed) > op_count
+    count.load(Ordering::Relaxed) > op_index
 }
 
 #[test]

@@ -132,10 +132,10 @@ pub(super) fn zeroed_suffix_is_corruption_or_torn_tail() {
     for (disk, written) in [(&crashed, &written), (&closed, &closed_entries)] {
         for path in segments(disk) {
             for offset in offsets_to_corrupt(disk, &path) {
-                let opened =
+                let has_opened =
                     opens_after_change(disk, &path, written, 4, &|bytes| bytes[offset..].fill(0));
                 assert!(
-                    !opened || path >= segment(3) || offset > 4096,
+                    !has_opened || path >= segment(3) || offset > 4096,
                     "{} at {offset}",
                     path.display()
                 );
@@ -245,10 +245,10 @@ fn rejects_newer_record_without_truncating() {
             let crc = crc32(chain, &bytes[record..end]);
             bytes[end..end + 4].copy_from_slice(&crc.to_le_bytes());
         });
-        let before = disk.bytes(&segment(1));
+        let original_bytes = disk.bytes(&segment(1));
         let error = open(&disk).err().expect("open must fail").to_string();
         assert!(error.contains("newer version") && error.contains("00001.wal"), "{error}");
-        assert_eq!(disk.bytes(&segment(1)), before);
+        assert_eq!(disk.bytes(&segment(1)), original_bytes);
     }
 }
 
@@ -281,13 +281,13 @@ fn ignores_batch_from_other_checksum_chain() {
     append(&disk, &mut log, 1, 1);
     let forked_disk = disk.fork();
     let mut forked_log = open(&forked_disk).unwrap();
-    let second = append(&disk, &mut log, 2, 1).next_multiple_of(8);
+    let batch_offset = append(&disk, &mut log, 2, 1).next_multiple_of(8);
     let end = append(&disk, &mut log, 3, 1);
     append(&forked_disk, &mut forked_log, 2, 2);
     append(&forked_disk, &mut forked_log, 3, 2);
-    let stale = forked_disk.bytes(&segment(1))[second..end].to_vec();
+    let stale = forked_disk.bytes(&segment(1))[batch_offset..end].to_vec();
     assert!(stale.starts_with(b"JRAFTGRP"));
-    disk.edit(&segment(1), |bytes| bytes[second..end].copy_from_slice(&stale));
+    disk.edit(&segment(1), |bytes| bytes[batch_offset..end].copy_from_slice(&stale));
     assert_eq!(open(&disk).unwrap().all_entries(), entries(1..=2, 1));
 }
 
@@ -330,18 +330,18 @@ fn corruption_error_names_location_and_remedy() {
     );
     assert!(error.to_string().contains(" is corrupt at byte 4096: "), "{error}");
     let (disk, _, _) = crashed_log();
-    let second = {
+    let batch_offset = {
         let bytes = disk.bytes(&segment(1));
         let magic = |offset: &usize| bytes[*offset..].starts_with(b"JRAFTGRP");
         (4104..bytes.len()).step_by(8).find(magic).unwrap()
     };
-    disk.edit(&segment(1), |bytes| bytes[second + 60] ^= 1);
+    disk.edit(&segment(1), |bytes| bytes[batch_offset + 60] ^= 1);
     let error = open(&disk).err().unwrap();
     let text = error.to_string();
     let StorageError::Corrupt { offset, group, index, .. } = error else { panic!("{text}") };
-    assert_eq!((offset, group.as_str(), index.0), (second as u64, "g", 4));
+    assert_eq!((offset, group.as_str(), index.0), (batch_offset as u64, "g", 4));
     assert!(
-        text.contains(&format!(" is corrupt at byte {second} in group g at entry 4: ")),
+        text.contains(&format!(" is corrupt at byte {batch_offset} in group g at entry 4: ")),
         "{text}"
     );
     assert!(text.contains("move its data directory away"), "{text}");

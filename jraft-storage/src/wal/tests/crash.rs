@@ -51,43 +51,43 @@ fn assert_injected(error: &StorageError) {
     assert!(text.contains("injected"), "unexpected error: {text}");
 }
 
-/// Crashes at disk operation `op_count`, optionally again during recovery, and then appends more entries.
-/// Returns `false` if the script finished first.
+/// Crashes at disk operation `op_index`, optionally again during recovery, and then appends more
+/// entries. Returns `false` if the script finished first.
 fn crash_at(
     script: &[Call],
-    op_count: usize,
+    op_index: usize,
     mode: Crash,
     second_crash: Option<(usize, Crash)>,
 ) -> bool {
-    crash_runner_at(Runner::new(), script, op_count, mode, second_crash)
+    crash_runner_at(Runner::new(), script, op_index, mode, second_crash)
 }
 
 fn crash_runner_at(
     mut runner: Runner,
     script: &[Call],
-    op_count: usize,
+    op_index: usize,
     mode: Crash,
     second_crash: Option<(usize, Crash)>,
 ) -> bool {
-    runner.disk.fail(op_count, |_| true);
+    runner.disk.fail(op_index, |_| true);
     match runner.run(script) {
         Ok(()) => return false,
         Err(error) => assert_injected(&error),
     }
-    if let Some((op_count, mode)) = second_crash {
+    if let Some((op_index, mode)) = second_crash {
         runner.stop();
         runner.disk = runner.disk.crash(mode);
-        runner.disk.fail(op_count, |_| true);
+        runner.disk.fail(op_index, |_| true);
         let _ = runner.open();
     }
     runner
         .crash(mode)
-        .unwrap_or_else(|error| panic!("after a crash at {op_count}, {mode:?}: {error}"));
+        .unwrap_or_else(|error| panic!("after a crash at {op_index}, {mode:?}: {error}"));
     runner.assert_matches_model();
     let later_calls = [Call::Append(2, 0), Call::Sync, Call::Append(1, 9000), Call::Sync];
     runner
         .run(&later_calls)
-        .unwrap_or_else(|error| panic!("after a crash at {op_count}, {mode:?}: {error}"));
+        .unwrap_or_else(|error| panic!("after a crash at {op_index}, {mode:?}: {error}"));
     runner.assert_matches_model();
     runner.crash(Crash::Lose).unwrap();
     runner.assert_matches_model();
@@ -124,20 +124,20 @@ pub(super) fn recovers_from_crash_at_any_operation() {
 pub(super) fn recovers_from_crash_during_recovery() {
     let mut op_count = 0;
     while crash_at(&script(), op_count, Crash::Kill, Some((0, Crash::Kill))) {
-        for recovery_op_count in 0..sample_size(8) {
-            let seed = (op_count * 8 + recovery_op_count) as u64;
-            let recovery_op_count = (recovery_op_count + op_count) % 8;
+        for recovery_op_index in 0..sample_size(8) {
+            let seed = (op_count * 8 + recovery_op_index) as u64;
+            let recovery_op_index = (recovery_op_index + op_count) % 8;
             crash_at(
                 &script(),
                 op_count,
                 Crash::Tear(seed),
-                Some((recovery_op_count, Crash::Kill)),
+                Some((recovery_op_index, Crash::Kill)),
             );
             crash_at(
                 &script(),
                 op_count,
                 Crash::Tear(seed),
-                Some((recovery_op_count, Crash::Tear(seed + 1))),
+                Some((recovery_op_index, Crash::Tear(seed + 1))),
             );
         }
         op_count += stride();

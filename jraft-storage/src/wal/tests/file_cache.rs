@@ -49,16 +49,16 @@ impl CountingDisk {
 
     fn track_file(&self, file: Arc<dyn DiskFile>) -> Arc<dyn DiskFile> {
         let counts = Arc::clone(&self.counts);
-        let open = counts.open.fetch_add(1, Ordering::Relaxed) + 1;
-        counts.max.fetch_max(open, Ordering::Relaxed);
+        let open_count = counts.open.fetch_add(1, Ordering::Relaxed) + 1;
+        counts.max.fetch_max(open_count, Ordering::Relaxed);
         counts.opened.fetch_add(1, Ordering::Relaxed);
         Arc::new(CountedFile { file, counts })
     }
 
     /// Returns and resets the peak number of open files and the number of opens.
     fn take_counts(&self) -> (usize, usize) {
-        let open = self.counts.open.load(Ordering::Relaxed);
-        let max = self.counts.max.swap(open, Ordering::Relaxed);
+        let open_count = self.counts.open.load(Ordering::Relaxed);
+        let max = self.counts.max.swap(open_count, Ordering::Relaxed);
         (max, self.counts.opened.swap(0, Ordering::Relaxed))
     }
 
@@ -118,10 +118,10 @@ impl Disk for CountingDisk {
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
         let hook = self.on_open.lock().take();
         hook.into_iter().for_each(|run| run());
-        let opened = self.disk.open(path).map(|file| self.track_file(file));
+        let result = self.disk.open(path).map(|file| self.track_file(file));
         let hook = self.on_opened.lock().take();
         hook.into_iter().for_each(|run| run());
-        opened
+        result
     }
     fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
         self.disk.create(path).map(|file| self.track_file(file))

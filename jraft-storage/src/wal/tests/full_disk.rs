@@ -99,9 +99,9 @@ fn script() -> Vec<Call> {
     ]
 }
 
-/// Fails disk operation number `op_count` with a full disk. Returns whether that operation was reached,
-/// and whether the script completed.
-fn run_with_full_disk(op_count: usize, quota: bool) -> (bool, bool) {
+/// Fails disk operation number `op_index` with a full disk. Returns whether that operation was
+/// reached, and whether the script completed.
+fn run_with_full_disk(op_index: usize, quota: bool) -> (bool, bool) {
     let disk = new_disk();
     let mut log = open(&disk).unwrap();
     let count = Arc::new(AtomicUsize::new(0));
@@ -109,7 +109,7 @@ fn run_with_full_disk(op_count: usize, quota: bool) -> (bool, bool) {
     let kind = if quota { ErrorKind::QuotaExceeded } else { ErrorKind::StorageFull };
     disk.set_hook(Some(Arc::new(move |_: &Op, phase| {
         let should_fail =
-            phase == HookPhase::Before && hook_count.fetch_add(1, Ordering::Relaxed) == op_count;
+            phase == HookPhase::Before && hook_count.fetch_add(1, Ordering::Relaxed) == op_index;
         if should_fail { HookAction::Fail(kind) } else { HookAction::Proceed }
     })));
     let mut model = Model::new();
@@ -120,8 +120,8 @@ fn run_with_full_disk(op_count: usize, quota: bool) -> (bool, bool) {
     }
     drop(log);
     let log = open(&disk.crash(Crash::Lose)).unwrap();
-    model.check_recovery(&log).unwrap_or_else(|reason| panic!("full disk at {op_count}: {reason}"));
-    (count.load(Ordering::Relaxed) > op_count, result.is_ok())
+    model.check_recovery(&log).unwrap_or_else(|reason| panic!("full disk at {op_index}: {reason}"));
+    (count.load(Ordering::Relaxed) > op_index, result.is_ok())
 }
 
 /// The log either continues without loss, or fails and retains everything that was synced.

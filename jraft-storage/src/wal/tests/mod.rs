@@ -66,8 +66,9 @@ fn open_with(
     options: WalOptions,
 ) -> Result<Log, StorageError> {
     let mut engine = WalEngine::open(disk, dir, options, null_logger())?;
-    let opened = engine.open(&"g".parse().expect("the group name must be valid"))?;
-    let (storage, reader, recovered) = (opened.storage, opened.reader, opened.recovered);
+    let opened_log = engine.open(&"g".parse().expect("the group name must be valid"))?;
+    let (storage, reader, recovered) =
+        (opened_log.storage, opened_log.reader, opened_log.recovered);
     Ok(Log { engine, storage, reader, recovered })
 }
 
