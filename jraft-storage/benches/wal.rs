@@ -105,7 +105,8 @@ fn print_header(label: &str) {
 }
 
 fn print_row(bytes: usize, batch: usize, wal_samples: Vec<f64>, plain_samples: Vec<f64>) {
-    let (wal, baseline) = (Stats::from_samples(wal, batch), Stats::from_samples(baseline, batch));
+    let (wal, baseline) =
+        (Stats::from_samples(wal_samples, batch), Stats::from_samples(plain_samples, batch));
     println!(
         "{bytes:>6} {batch:>5} {:>12.0} {:>9.1} {:>9.1} {:>12.0} {:>9.1} {:>9.1} {:>7.2}",
         wal.rate,

@@ -116,7 +116,7 @@ fn error_kind<T>(result: io::Result<T>) -> ErrorKind {
     result.map(drop).unwrap_err().kind()
 }
 
-fn draft_reads_back_its_files(rerestart: StorageFactory<'_>) {
+fn draft_reads_back_its_files(restart: StorageFactory<'_>) {
     let mut draft = open_storage(restart).create().unwrap();
     let mut file = draft.create("a/b").unwrap();
     file.write_all(b"one ").unwrap();
@@ -127,7 +127,7 @@ fn draft_reads_back_its_files(rerestart: StorageFactory<'_>) {
     assert_eq!(error_kind(draft.read("a/c")), ErrorKind::NotFound);
 }
 
-fn draft_rejects_invalid_names(rerestart: StorageFactory<'_>) {
+fn draft_rejects_invalid_names(restart: StorageFactory<'_>) {
     let mut draft = open_storage(restart).create().unwrap();
     draft.create("a/b").unwrap();
     assert_eq!(error_kind(draft.create("a/b")), ErrorKind::AlreadyExists);
@@ -138,7 +138,7 @@ fn draft_rejects_invalid_names(rerestart: StorageFactory<'_>) {
     assert!(draft.create("a").is_err(), "a directory must not be usable as a file");
 }
 
-fn only_sealed_drafts_are_published(rerestart: StorageFactory<'_>) {
+fn only_sealed_drafts_are_published(restart: StorageFactory<'_>) {
     let mut storage = open_storage(restart);
     save(&mut *storage, 5, false).unwrap();
     let draft = storage.create().unwrap();
@@ -150,7 +150,7 @@ fn only_sealed_drafts_are_published(rerestart: StorageFactory<'_>) {
     assert_eq!(open_and_verify(&mut *restart()), (5, false));
 }
 
-fn new_draft_replaces_older_draft(rerestart: StorageFactory<'_>) {
+fn new_draft_replaces_older_draft(restart: StorageFactory<'_>) {
     let mut storage = open_storage(restart);
     let old_draft = draft(&mut *storage, 5).unwrap();
     let mut new_draft = storage.create().unwrap();
@@ -165,7 +165,7 @@ fn new_draft_replaces_older_draft(rerestart: StorageFactory<'_>) {
     assert_eq!(open_and_verify(&mut *restart()), (0, false));
 }
 
-fn installed_flag_persists_until_finish_install(rerestart: StorageFactory<'_>) {
+fn installed_flag_persists_until_finish_install(restart: StorageFactory<'_>) {
     let mut storage = open_storage(restart);
     save(&mut *storage, 5, true).unwrap();
     assert_eq!(open_and_verify(&mut *restart()), (5, true));
@@ -183,7 +183,7 @@ fn installed_flag_persists_until_finish_install(rerestart: StorageFactory<'_>) {
     );
 }
 
-fn older_snapshot_is_not_published(rerestart: StorageFactory<'_>) {
+fn older_snapshot_is_not_published(restart: StorageFactory<'_>) {
     let mut storage = open_storage(restart);
     save(&mut *storage, 5, false).unwrap();
     for index in [4, 5] {
@@ -193,7 +193,7 @@ fn older_snapshot_is_not_published(rerestart: StorageFactory<'_>) {
     assert_eq!(open_and_verify(&mut *restart()), (5, false));
 }
 
-fn held_snapshot_is_not_pruned(rerestart: StorageFactory<'_>) {
+fn held_snapshot_is_not_pruned(restart: StorageFactory<'_>) {
     let mut storage = open_storage(restart);
     let snapshots = [5, 6, 7].map(|index| save(&mut *storage, index, false).unwrap());
     storage.prune(&|_| Ok(())).unwrap();
@@ -204,7 +204,7 @@ fn held_snapshot_is_not_pruned(rerestart: StorageFactory<'_>) {
     assert_eq!(open_and_verify(&mut *restart()), (7, false));
 }
 
-fn reads_only_files_listed_in_table(rerestart: StorageFactory<'_>) {
+fn reads_only_files_listed_in_table(restart: StorageFactory<'_>) {
     let snapshot = save(&mut *open_storage(restart), 42, false).unwrap();
     let mut buf = [0; 10];
     assert_eq!(snapshot.read_at("a/b/more", 1, &mut buf).unwrap(), 1);
