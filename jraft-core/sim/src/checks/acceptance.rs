@@ -13,14 +13,17 @@ use jraft_core::storage::{LogId, LogIndex, Term};
 use super::facts::Facts;
 use super::{Check, Observation, Verdict};
 
-/// Maximum number of term changes between a decision and its response.
+/// Maximum number of term changes that can occur between handling a request and sending its
+/// response.
 const MAX_TERM_CHANGES: usize = 16;
 
-/// What was durable when a node moved to a new term.
+/// A node's durable state at the time that it moved to a new term.
 struct TermChange {
     at: u64,
-    to: Term,
+    new_term: Term,
+    /// The last durable index.
     last: LogIndex,
+    /// The durable term.
     term: Term,
 }
 
@@ -33,13 +36,18 @@ impl Acceptance {
         Self((0..nodes).map(|_| VecDeque::new()).collect())
     }
 
-    fn record_term_change(&mut self, node: usize, to: Term, facts: &Facts) {
+    fn record_term_change(&mut self, node: usize, new_term: Term, facts: &Facts) {
         let (changes, mut record) = (&mut self.0[node], facts.nodes[node].record.lock());
         if changes.len() == MAX_TERM_CHANGES {
             changes.pop_front();
         }
         let last = record.durable_last();
-        changes.push_back(TermChange { at: facts.now, to, last, term: record.durable_meta_term() });
+        changes.push_back(TermChange {
+            at: facts.now,
+            new_term,
+            last,
+            term: record.durable_meta_term(),
+        });
     }
 
     /// Checks that the request arrived, and became durable, before the node moved to a newer term.
@@ -50,23 +58,24 @@ impl Acceptance {
         received_at: u64,
         facts: &Facts,
     ) -> Verdict {
-        let newer = self.0[node].iter().find(|change| change.to > request.term);
-        let Some(change) = newer else { return Ok(()) };
-        let (request_term, to) = (request.term, change.to);
+        let first_newer_change = self.0[node].iter().find(|change| change.new_term > request.term);
+        let Some(change) = first_newer_change else { return Ok(()) };
+        let (request_term, new_term) = (request.term, change.new_term);
         if received_at > change.at {
             return Err(format!(
                 "I-12: node {node} accepted a request of term {request_term} that arrived \
-                 in term {to}"
+                 in term {new_term}"
             ));
         }
         let last = request.entries.entries().last().map(|entry| entry.id.index);
-        let lacks = facts.guarantees_durability() && last.is_some_and(|last| last > change.last);
-        if change.term >= request.term && !lacks {
+        let lacks_entries =
+            facts.guarantees_durability() && last.is_some_and(|last| last > change.last);
+        if change.term >= request.term && !lacks_entries {
             return Ok(());
         }
         Err(format!(
             "I-12: node {node} acknowledged {last:?} in term {request_term}, which was not \
-         durable before term {to}"
+         durable before term {new_term}"
         ))
     }
 }
@@ -114,22 +123,22 @@ fn check_append(
         ));
     }
     let mut record = facts.nodes[node].record.lock();
-    let durable = record.durable_meta_term();
-    if durable < response.term {
+    let durable_term = record.durable_meta_term();
+    if durable_term < response.term {
         let term = response.term;
         return Err(format!(
-            "I-12: node {node} acknowledged in term {term}, but its durable term is {durable}"
+            "I-12: node {node} acknowledged in term {term}, but its durable term is {durable_term}"
         ));
     }
     // If the node has since moved to a newer term, a new leader may legally have truncated these
     // entries, so skip the check.
-    if request.entries.is_empty() || durable > request.term || !facts.guarantees_durability() {
+    if request.entries.is_empty() || durable_term > request.term || !facts.guarantees_durability() {
         return Ok(());
     }
     let entries = request.entries.entries().iter().map(|entry| entry.id);
     let mut ids = std::iter::once(request.prev).chain(entries);
-    let lost = ids.find(|&id| !facts.holds_durably(&mut record, id));
-    let Some(LogId { index, term }) = lost else { return Ok(()) };
+    let missing_id = ids.find(|&id| !facts.holds_durably(&mut record, id));
+    let Some(LogId { index, term }) = missing_id else { return Ok(()) };
     let disk = record.describe();
     Err(format!("I-12: node {node} acknowledged {index}@{term}, which is not durable: {disk}"))
 }
@@ -137,8 +146,8 @@ fn check_append(
 /// Checks that an acknowledged snapshot and the response's term are durable.
 fn check_install(node: usize, last: LogId, term: Term, facts: &Facts) -> Verdict {
     let mut record = facts.nodes[node].record.lock();
-    let holds = !facts.guarantees_durability() || facts.holds_durably(&mut record, last);
-    if holds && record.durable_meta_term() >= term {
+    let is_durable = !facts.guarantees_durability() || facts.holds_durably(&mut record, last);
+    if is_durable && record.durable_meta_term() >= term {
         return Ok(());
     }
     let disk = record.describe();
@@ -152,88 +161,106 @@ mod tests {
     use jraft_core::status::Role;
 
     use super::super::support::{
-        Fake, World, accepted, append, assert_violates, id, install, installed,
+        FakeNode, World, append, append_response, assert_violates, id, install, install_response,
     };
     use super::*;
 
-    /// Node 0 holds two entries, in term 3.
+    /// Returns a group in which node 0 has persisted term 3 and two entries.
     fn world() -> World<Acceptance> {
         let world = World::new(Acceptance::new(3));
-        world.meta(0, 3, None);
-        world.durable(0, &[1, 3]);
+        world.persist_meta(0, 3, None);
+        world.persist_entries(0, &[1, 3]);
         world
     }
 
     #[test]
     fn accepts_durable_entries() {
         let mut world = world();
-        world.responds(0, &append(1, 3, (0, 0), &[1, 3]), &accepted(3)).unwrap();
-        world.responds(0, &append(1, 3, (1, 1), &[3]), &accepted(3)).unwrap();
-        world.responds(0, &append(1, 3, (5, 3), &[]), &accepted(3)).unwrap();
-        world.meta(0, 4, None);
-        world.responds(0, &append(1, 3, (2, 3), &[3]), &accepted(3)).unwrap();
+        world.responds(0, &append(1, 3, (0, 0), &[1, 3]), &append_response(3)).unwrap();
+        world.responds(0, &append(1, 3, (1, 1), &[3]), &append_response(3)).unwrap();
+        world.responds(0, &append(1, 3, (5, 3), &[]), &append_response(3)).unwrap();
+        world.persist_meta(0, 4, None);
+        world.responds(0, &append(1, 3, (2, 3), &[3]), &append_response(3)).unwrap();
     }
 
     #[test]
     fn detects_non_durable_entries() {
         let mut world = world();
-        for lost in [append(1, 3, (2, 3), &[3]), append(1, 3, (0, 0), &[1, 2])] {
-            assert_violates(&world.responds(0, &lost, &accepted(3)), "I-12");
+        for request in [append(1, 3, (2, 3), &[3]), append(1, 3, (0, 0), &[1, 2])] {
+            assert_violates(&world.responds(0, &request, &append_response(3)), "I-12");
         }
-        assert_violates(&world.responds(0, &append(1, 3, (1, 2), &[3]), &accepted(3)), "I-12");
+        assert_violates(
+            &world.responds(0, &append(1, 3, (1, 2), &[3]), &append_response(3)),
+            "I-12",
+        );
     }
 
     #[test]
     fn pending_truncation_makes_entries_non_durable() {
         let mut world = world();
         world.facts.nodes[0].record.lock().log_truncates(LogIndex(1));
-        world.responds(0, &append(1, 3, (0, 0), &[1]), &accepted(3)).unwrap();
-        assert_violates(&world.responds(0, &append(1, 3, (1, 1), &[3]), &accepted(3)), "I-12");
+        world.responds(0, &append(1, 3, (0, 0), &[1]), &append_response(3)).unwrap();
+        assert_violates(
+            &world.responds(0, &append(1, 3, (1, 1), &[3]), &append_response(3)),
+            "I-12",
+        );
     }
 
     #[test]
     fn detects_non_durable_term_in_heartbeat() {
         let mut world = world();
-        assert_violates(&world.responds(0, &append(1, 4, (2, 3), &[]), &accepted(4)), "I-12");
-        assert_violates(&world.responds(0, &append(1, 2, (2, 3), &[]), &accepted(3)), "I-12");
+        assert_violates(
+            &world.responds(0, &append(1, 4, (2, 3), &[]), &append_response(4)),
+            "I-12",
+        );
+        assert_violates(
+            &world.responds(0, &append(1, 2, (2, 3), &[]), &append_response(3)),
+            "I-12",
+        );
     }
 
     #[test]
     fn detects_entries_not_durable_before_newer_term() {
         let mut world = world();
-        world.inspect(0, &Fake::new(Role::Follower, 3, &[1, 3, 3])).unwrap();
-        world.inspect(0, &Fake::new(Role::Follower, 5, &[1, 3, 3])).unwrap();
-        world.responds(0, &append(1, 3, (1, 1), &[3]), &accepted(3)).unwrap();
-        world.durable(0, &[3]);
-        assert_violates(&world.responds(0, &append(1, 3, (2, 3), &[3]), &accepted(3)), "I-12");
-        world.meta(0, 5, None);
-        assert_violates(&world.responds(0, &append(1, 4, (2, 3), &[]), &accepted(4)), "I-12");
-        world.responds(0, &append(1, 5, (2, 3), &[3]), &accepted(5)).unwrap();
+        world.inspect(0, &FakeNode::new(Role::Follower, 3, &[1, 3, 3])).unwrap();
+        world.inspect(0, &FakeNode::new(Role::Follower, 5, &[1, 3, 3])).unwrap();
+        world.responds(0, &append(1, 3, (1, 1), &[3]), &append_response(3)).unwrap();
+        world.persist_entries(0, &[3]);
+        assert_violates(
+            &world.responds(0, &append(1, 3, (2, 3), &[3]), &append_response(3)),
+            "I-12",
+        );
+        world.persist_meta(0, 5, None);
+        assert_violates(
+            &world.responds(0, &append(1, 4, (2, 3), &[]), &append_response(4)),
+            "I-12",
+        );
+        world.responds(0, &append(1, 5, (2, 3), &[3]), &append_response(5)).unwrap();
     }
 
     #[test]
     fn detects_non_durable_snapshot() {
         let mut world = world();
-        world.responds(0, &install(1, 3, (2, 3)), &installed(3)).unwrap();
-        assert_violates(&world.responds(0, &install(1, 3, (3, 3)), &installed(3)), "I-12");
+        world.responds(0, &install(1, 3, (2, 3)), &install_response(3)).unwrap();
+        assert_violates(&world.responds(0, &install(1, 3, (3, 3)), &install_response(3)), "I-12");
         let mut disk = world.facts.nodes[0].record.lock();
         disk.snapshot_sealed(id(3, 3));
         drop(disk);
-        assert_violates(&world.responds(0, &install(1, 3, (3, 3)), &installed(3)), "I-12");
+        assert_violates(&world.responds(0, &install(1, 3, (3, 3)), &install_response(3)), "I-12");
         world.facts.nodes[0].record.lock().snapshot_published(1);
-        world.responds(0, &install(1, 3, (3, 3)), &installed(3)).unwrap();
-        assert_violates(&world.responds(0, &install(1, 4, (3, 3)), &installed(4)), "I-12");
+        world.responds(0, &install(1, 3, (3, 3)), &install_response(3)).unwrap();
+        assert_violates(&world.responds(0, &install(1, 4, (3, 3)), &install_response(4)), "I-12");
     }
 
     #[test]
     fn detects_request_accepted_after_newer_term() {
-        let (mut world, old) = (world(), append(1, 3, (1, 1), &[3]));
-        world.inspect(0, &Fake::new(Role::Follower, 3, &[1, 3])).unwrap();
-        world.receives(0, &old).unwrap();
-        world.inspect(0, &Fake::new(Role::Follower, 5, &[1, 3])).unwrap();
+        let (mut world, stale_request) = (world(), append(1, 3, (1, 1), &[3]));
+        world.inspect(0, &FakeNode::new(Role::Follower, 3, &[1, 3])).unwrap();
+        world.receives(0, &stale_request).unwrap();
+        world.inspect(0, &FakeNode::new(Role::Follower, 5, &[1, 3])).unwrap();
         world.wait(1);
-        world.responds(0, &old, &accepted(3)).unwrap();
-        world.receives(0, &old).unwrap();
-        assert_violates(&world.responds(0, &old, &accepted(3)), "I-12");
+        world.responds(0, &stale_request, &append_response(3)).unwrap();
+        world.receives(0, &stale_request).unwrap();
+        assert_violates(&world.responds(0, &stale_request, &append_response(3)), "I-12");
     }
 }

@@ -11,17 +11,19 @@ pub struct AppendOnly;
 impl Check for AppendOnly {
     fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
         let Observation::Inspected { node, view } = observation else { return Ok(()) };
-        let before = &facts.nodes[*node];
-        if view.last_log() == before.last
-            || !before.role.is_leader_like()
+        let previous = &facts.nodes[*node];
+        if view.last_log() == previous.last
+            || !previous.role.is_leader_like()
             || !view.role().is_leader_like()
-            || before.term != view.term()
-            || view.term_of(before.last.index) == Some(before.last.term)
+            || previous.term != view.term()
+            || view.term_of(previous.last.index) == Some(previous.last.term)
         {
             return Ok(());
         }
-        let (term, had, has) = (view.term(), before.last, view.last_log());
-        Err(format!("I-2: leader {node} of term {term} removed {had}; its log now ends at {has}"))
+        let (term, previous_last, last) = (view.term(), previous.last, view.last_log());
+        Err(format!(
+            "I-2: leader {node} of term {term} removed {previous_last}; its log now ends at {last}"
+        ))
     }
 }
 
@@ -29,26 +31,26 @@ impl Check for AppendOnly {
 mod tests {
     use jraft_core::status::Role;
 
-    use super::super::support::{Fake, World, assert_violates};
+    use super::super::support::{FakeNode, World, assert_violates};
     use super::*;
 
     #[test]
     fn allows_leader_append_and_follower_truncation() {
         let mut world = World::new(AppendOnly);
         world.start(0).unwrap();
-        world.inspect(0, &Fake::new(Role::Follower, 2, &[1, 1, 1])).unwrap();
-        world.inspect(0, &Fake::new(Role::Follower, 2, &[1, 1])).unwrap();
-        world.inspect(0, &Fake::new(Role::Leader, 3, &[1, 1, 3])).unwrap();
-        world.inspect(0, &Fake::new(Role::Leader, 3, &[1, 1, 3, 3])).unwrap();
-        world.inspect(0, &Fake::new(Role::Follower, 4, &[1, 1, 4])).unwrap();
+        world.inspect(0, &FakeNode::new(Role::Follower, 2, &[1, 1, 1])).unwrap();
+        world.inspect(0, &FakeNode::new(Role::Follower, 2, &[1, 1])).unwrap();
+        world.inspect(0, &FakeNode::new(Role::Leader, 3, &[1, 1, 3])).unwrap();
+        world.inspect(0, &FakeNode::new(Role::Leader, 3, &[1, 1, 3, 3])).unwrap();
+        world.inspect(0, &FakeNode::new(Role::Follower, 4, &[1, 1, 4])).unwrap();
     }
 
     #[test]
     fn detects_leader_truncation() {
-        for wrong in [&[1, 1][..], &[1, 1, 2, 3]] {
+        for log in [&[1, 1][..], &[1, 1, 2, 3]] {
             let mut world = World::new(AppendOnly);
-            world.inspect(0, &Fake::new(Role::Leader, 3, &[1, 1, 3])).unwrap();
-            assert_violates(&world.inspect(0, &Fake::new(Role::Leader, 3, wrong)), "I-2");
+            world.inspect(0, &FakeNode::new(Role::Leader, 3, &[1, 1, 3])).unwrap();
+            assert_violates(&world.inspect(0, &FakeNode::new(Role::Leader, 3, log)), "I-2");
         }
     }
 }

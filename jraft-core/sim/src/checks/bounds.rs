@@ -9,28 +9,30 @@ use super::{Check, Observation, Verdict};
 /// The combined limit of the two queues of messages that wait for an fsync before they are sent.
 const MAX_DEFERRED: usize = 2 * 8192;
 /// Estimated bytes per entry, excluding its payload.
-const OVERHEAD: usize = 1024;
+const ENTRY_OVERHEAD: usize = 1024;
 
 /// Checks that queues and buffers stay within their limits (I-30).
 pub struct Bounds {
-    /// Payload size of the largest entry that was written or may be written soon.
-    largest: usize,
+    /// The payload size of the largest entry so far, and at least 64 KiB.
+    max_payload: usize,
 }
 
 impl Default for Bounds {
     fn default() -> Self {
-        Self { largest: 64 << 10 }
+        Self { max_payload: 64 << 10 }
     }
 }
 
 impl Check for Bounds {
     fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
         match observation {
-            Observation::Inspected { node, view } => within(*view, &facts.options, self.largest)
-                .map_err(|wrong| format!("I-30: node {node}: {wrong}")),
+            Observation::Inspected { node, view } => {
+                check_limits(*view, &facts.options, self.max_payload)
+                    .map_err(|violation| format!("I-30: node {node}: {violation}"))
+            }
             Observation::Appends { entries, .. } => {
-                let largest = entries.iter().map(|entry| entry.data.len()).max();
-                self.largest = self.largest.max(largest.unwrap_or_default());
+                let max_payload = entries.iter().map(|entry| entry.data.len()).max();
+                self.max_payload = self.max_payload.max(max_payload.unwrap_or_default());
                 Ok(())
             }
             _ => Ok(()),
@@ -38,12 +40,12 @@ impl Check for Bounds {
     }
 }
 
-fn within(view: &dyn NodeView, options: &NodeOptions, largest: usize) -> Verdict {
+fn check_limits(view: &dyn NodeView, options: &NodeOptions, max_payload: usize) -> Verdict {
     let (deferred, bytes) = (view.deferred_messages(), view.bytes_in_memory());
     if deferred > MAX_DEFERRED {
         return Err(format!("{deferred} messages are waiting for fsync"));
     }
-    let limit = max_bytes(options, largest);
+    let limit = max_bytes(options, max_payload);
     if bytes > limit {
         return Err(format!("{bytes} bytes of entries in memory exceed the limit of {limit}"));
     }
@@ -63,34 +65,34 @@ fn within(view: &dyn NodeView, options: &NodeOptions, largest: usize) -> Verdict
 
 /// Returns the maximum bytes of entries in memory. A node may exceed its memory budget by one batch
 /// of proposals or replicated entries.
-fn max_bytes(options: &NodeOptions, largest: usize) -> usize {
+fn max_bytes(options: &NodeOptions, max_payload: usize) -> usize {
     let raft = &options.raft;
     let Ok(budget) = usize::try_from(raft.max_logs_in_memory_bytes) else { return usize::MAX };
     let count = raft.max_entries_size.max(raft.apply_batch) as usize;
-    let payload = (raft.max_body_size as usize).max(raft.apply_batch as usize * largest);
-    budget + payload + largest + count * OVERHEAD
+    let payload = (raft.max_body_size as usize).max(raft.apply_batch as usize * max_payload);
+    budget + payload + max_payload + count * ENTRY_OVERHEAD
 }
 
 #[cfg(test)]
 mod tests {
     use jraft_core::status::Role;
 
-    use super::super::support::{Fake, World, assert_violates, peer};
+    use super::super::support::{FakeNode, World, assert_violates, peer};
     use super::*;
 
-    fn leader(inflight: usize) -> Fake {
+    fn leader(inflight: usize) -> FakeNode {
         let peers = vec![(peer(1), 0, 1, 0), (peer(2), 0, 1, inflight)];
-        Fake { peers, ..Fake::new(Role::Leader, 3, &[]) }
+        FakeNode { peers, ..FakeNode::new(Role::Leader, 3, &[]) }
     }
 
     #[test]
     fn allows_usage_up_to_limits() {
         let mut world = World::new(Bounds::default());
         world
-            .inspect(0, &Fake { deferred: MAX_DEFERRED, bytes: 256 << 20, ..leader(256) })
+            .inspect(0, &FakeNode { deferred: MAX_DEFERRED, bytes: 256 << 20, ..leader(256) })
             .unwrap();
         world.facts.options.raft.max_logs_in_memory_bytes = -1;
-        world.inspect(0, &Fake { bytes: usize::MAX, ..leader(0) }).unwrap();
+        world.inspect(0, &FakeNode { bytes: usize::MAX, ..leader(0) }).unwrap();
     }
 
     #[test]
@@ -98,10 +100,10 @@ mod tests {
         let mut world = World::new(Bounds::default());
         assert_violates(&world.inspect(0, &leader(257)), "I-30");
         assert_violates(
-            &world.inspect(0, &Fake { deferred: MAX_DEFERRED + 1, ..leader(0) }),
+            &world.inspect(0, &FakeNode { deferred: MAX_DEFERRED + 1, ..leader(0) }),
             "I-30",
         );
-        assert_violates(&world.inspect(0, &Fake { bytes: 260 << 20, ..leader(0) }), "I-30");
+        assert_violates(&world.inspect(0, &FakeNode { bytes: 260 << 20, ..leader(0) }), "I-30");
         world.facts.options.raft.replicator_pipeline = false;
         world.inspect(0, &leader(1)).unwrap();
         assert_violates(&world.inspect(0, &leader(2)), "I-30");

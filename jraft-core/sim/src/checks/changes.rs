@@ -17,56 +17,56 @@ use super::{Check, Observation, Verdict};
 pub struct Changes;
 
 /// Returns the configuration that a leader has just appended, and its predecessor.
-pub(super) fn written<'a>(
+pub(super) fn appended_conf<'a>(
     view: &'a dyn NodeView,
     facts: &'a Facts,
 ) -> Option<(&'a ConfigurationEntry, &'a ConfigurationEntry)> {
     let new = view.conf();
-    let is_own = view.role().is_leader_like() && new.id.term == view.term();
-    (is_own && facts.confs.get(new.id).is_none())
+    let is_from_current_term = view.role().is_leader_like() && new.id.term == view.term();
+    (is_from_current_term && facts.confs.get(new.id).is_none())
         .then(|| (new, facts.newest_conf(view, new.id.index.prev())))
 }
 
 /// Returns whether `conf` is the first entry of its term.
-pub(super) fn is_first(conf: &ConfigurationEntry, view: &dyn NodeView) -> bool {
+pub(super) fn is_first_in_term(conf: &ConfigurationEntry, view: &dyn NodeView) -> bool {
     view.term_of(conf.id.index.prev()) != Some(conf.id.term)
 }
 
 impl Check for Changes {
     fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
         let Observation::Inspected { node, view } = observation else { return Ok(()) };
-        let Some((new, old)) = written(*view, facts).filter(|_| !facts.conf_forced) else {
+        let Some((new, old)) = appended_conf(*view, facts).filter(|_| !facts.conf_forced) else {
             return Ok(());
         };
-        let wrong = |reason: &str| {
+        let violation = |reason: &str| {
             Err(format!(
                 "I-19: leader {node} appended {} after {}: {reason}",
                 describe_conf(new),
                 describe_conf(old)
             ))
         };
-        if is_first(new, *view) {
+        if is_first_in_term(new, *view) {
             let is_repeated =
                 is_same(&new.conf, &old.conf) && is_same(&new.old_conf, &old.old_conf);
             return if is_repeated {
                 Ok(())
             } else {
-                wrong("its first entry changes the configuration")
+                violation("its first entry changes the configuration")
             };
         }
         if view.committed() < old.id.index {
-            return wrong("the previous configuration is not committed");
+            return violation("the previous configuration is not committed");
         }
         match (old.is_stable(), new.is_stable()) {
             (false, _) if !new.is_stable() || !is_same(&new.conf, &old.conf) => {
-                wrong("the joint change is incomplete")
+                violation("a joint configuration must be followed by its new configuration")
             }
             (true, false) if is_readmission(new, old) => Ok(()),
             (true, false) if !is_same_voters(&new.old_conf, &old.conf) => {
-                wrong("the old voters do not match")
+                violation("the old voters differ from those of the previous configuration")
             }
             (true, true) if !is_same_voters(&new.conf, &old.conf) => {
-                wrong("voters change without a joint configuration")
+                violation("the voters change without a joint configuration")
             }
             _ => Ok(()),
         }
@@ -85,72 +85,72 @@ fn is_readmission(new: &ConfigurationEntry, old: &ConfigurationEntry) -> bool {
 }
 
 fn is_same_voters(
-    one: &jraft_core::members::Configuration,
-    other: &jraft_core::members::Configuration,
+    a: &jraft_core::members::Configuration,
+    b: &jraft_core::members::Configuration,
 ) -> bool {
-    let voters = |of: &jraft_core::members::Configuration| {
-        jraft_core::members::Configuration::new(of.peers().to_vec(), Vec::new())
+    let voters = |conf: &jraft_core::members::Configuration| {
+        jraft_core::members::Configuration::new(conf.peers().to_vec(), Vec::new())
     };
-    is_same(&voters(one), &voters(other))
+    is_same(&voters(a), &voters(b))
 }
 
 #[cfg(test)]
 mod tests {
     use jraft_core::status::Role;
 
-    use super::super::support::{Fake, World, assert_violates, conf, peer};
+    use super::super::support::{FakeNode, World, assert_violates, conf, peer};
     use super::*;
 
-    fn leads(conf: ConfigurationEntry, log: &[u64], committed: u64) -> Fake {
-        Fake { conf, ..Fake::new(Role::Leader, 3, log).committed(committed) }
+    fn leader(conf: ConfigurationEntry, log: &[u64], committed: u64) -> FakeNode {
+        FakeNode { conf, ..FakeNode::new(Role::Leader, 3, log).committed(committed) }
     }
 
-    /// Returns a group whose leader is in term 3 and wrote its first entry at index 2.
+    /// Returns a group whose leader is in term 3 and has written its first entry at index 2.
     fn world() -> World<Changes> {
         let mut world = World::new(Changes);
-        world.inspect(0, &leads(conf(2, 3, &[0, 1, 2], &[]), &[1, 3], 0)).unwrap();
+        world.inspect(0, &leader(conf(2, 3, &[0, 1, 2], &[]), &[1, 3], 0)).unwrap();
         world
     }
 
     #[test]
     fn allows_joint_change_and_learner_change() {
         let mut world = world();
-        world.inspect(0, &leads(conf(3, 3, &[0, 1], &[0, 1, 2]), &[1, 3, 3], 2)).unwrap();
-        world.inspect(0, &leads(conf(4, 3, &[0, 1], &[]), &[1, 3, 3, 3], 3)).unwrap();
-        let mut learns = conf(5, 3, &[0, 1], &[]);
-        learns.conf =
+        world.inspect(0, &leader(conf(3, 3, &[0, 1], &[0, 1, 2]), &[1, 3, 3], 2)).unwrap();
+        world.inspect(0, &leader(conf(4, 3, &[0, 1], &[]), &[1, 3, 3, 3], 3)).unwrap();
+        let mut with_learner = conf(5, 3, &[0, 1], &[]);
+        with_learner.conf =
             jraft_core::members::Configuration::new(vec![peer(0), peer(1)], vec![peer(2)]);
-        world.inspect(0, &leads(learns, &[1, 3, 3, 3, 3], 4)).unwrap();
+        world.inspect(0, &leader(with_learner, &[1, 3, 3, 3, 3], 4)).unwrap();
     }
 
     #[test]
     fn detects_change_before_first_commit() {
         let joint = conf(3, 3, &[0, 1], &[0, 1, 2]);
-        assert_violates(&world().inspect(0, &leads(joint, &[1, 3, 3], 1)), "I-19");
+        assert_violates(&world().inspect(0, &leader(joint, &[1, 3, 3], 1)), "I-19");
     }
 
     #[test]
     fn detects_change_without_joint_configuration() {
         assert_violates(
-            &world().inspect(0, &leads(conf(3, 3, &[0, 1], &[]), &[1, 3, 3], 2)),
+            &world().inspect(0, &leader(conf(3, 3, &[0, 1], &[]), &[1, 3, 3], 2)),
             "I-19",
         );
-        let others = conf(3, 3, &[0, 1], &[1, 2]);
-        assert_violates(&world().inspect(0, &leads(others, &[1, 3, 3], 2)), "I-19");
+        let wrong_old_voters = conf(3, 3, &[0, 1], &[1, 2]);
+        assert_violates(&world().inspect(0, &leader(wrong_old_voters, &[1, 3, 3], 2)), "I-19");
     }
 
     #[test]
     fn detects_change_during_joint_configuration() {
         for next in [conf(4, 3, &[1, 2], &[]), conf(4, 3, &[0], &[0, 1])] {
             let mut world = world();
-            world.inspect(0, &leads(conf(3, 3, &[0, 1], &[0, 1, 2]), &[1, 3, 3], 2)).unwrap();
-            assert_violates(&world.inspect(0, &leads(next, &[1, 3, 3, 3], 3)), "I-19");
+            world.inspect(0, &leader(conf(3, 3, &[0, 1], &[0, 1, 2]), &[1, 3, 3], 2)).unwrap();
+            assert_violates(&world.inspect(0, &leader(next, &[1, 3, 3, 3], 3)), "I-19");
         }
     }
 
     #[test]
     fn detects_change_in_first_entry() {
         let mut world = World::new(Changes);
-        assert_violates(&world.inspect(0, &leads(conf(2, 3, &[0, 1], &[]), &[1, 3], 0)), "I-19");
+        assert_violates(&world.inspect(0, &leader(conf(2, 3, &[0, 1], &[]), &[1, 3], 0)), "I-19");
     }
 }

@@ -4,7 +4,7 @@
 use jraft_core::PeerId;
 use jraft_core::storage::{LogId, Term};
 
-use super::confs::minority;
+use super::confs::find_minority;
 use super::facts::Facts;
 use super::node_view::NodeView;
 use super::{Check, Observation, Verdict};
@@ -15,8 +15,8 @@ pub struct CommitRule;
 impl Check for CommitRule {
     fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
         let Observation::Inspected { node, view } = observation else { return Ok(()) };
-        let (before, committed) = (&facts.nodes[*node], view.committed());
-        if committed <= before.committed {
+        let (previous, committed) = (&facts.nodes[*node], view.committed());
+        if committed <= previous.committed {
             return Ok(());
         }
         let Some(term) = view.term_of(committed) else {
@@ -25,26 +25,26 @@ impl Check for CommitRule {
             ));
         };
         let id = LogId::new(committed, term);
-        agrees(*node, *view, facts)?;
-        let leads = if view.role().is_leader_like() {
+        check_committed_prefix(*node, *view, facts)?;
+        let leader_term = if view.role().is_leader_like() {
             view.term()
-        } else if before.role.is_leader_like() {
-            // It stepped down within the same poll.
-            before.term
+        } else if previous.role.is_leader_like() {
+            // The node committed and then stepped down between two inspections.
+            previous.term
         } else if facts.committed_at(committed).is_some() {
             return Ok(());
         } else {
             return Err(format!("I-10: node {node} committed {id}, which no leader has committed"));
         };
-        check_quorum(*node, id, leads, *view, facts)
+        check_quorum(*node, id, leader_term, *view, facts)
     }
 }
 
 /// Checks the node's committed prefix against the entries known to be committed. By log matching
 /// (I-3), comparing the last entry suffices.
-fn agrees(node: usize, view: &dyn NodeView, facts: &Facts) -> Verdict {
-    let known = (view.committed().0 as usize).min(facts.committed.len());
-    let Some(entry) = known.checked_sub(1).map(|position| facts.committed[position].id) else {
+fn check_committed_prefix(node: usize, view: &dyn NodeView, facts: &Facts) -> Verdict {
+    let prefix_len = (view.committed().0 as usize).min(facts.committed.len());
+    let Some(entry) = prefix_len.checked_sub(1).map(|position| facts.committed[position].id) else {
         return Ok(());
     };
     match view.term_of(entry.index) {
@@ -61,11 +61,13 @@ fn check_quorum(node: usize, id: LogId, term: Term, view: &dyn NodeView, facts: 
             "I-10: leader {node} of term {term} committed {id} of another term by counting replicas"
         ));
     }
-    let has = |peer: &PeerId| facts.node_of(peer).is_some_and(|node| facts.holds(node, id));
-    let Some((count, part)) = minority(facts.conf_at(view, id.index), has) else { return Ok(()) };
-    let own = facts.nodes[node].record.lock().describe();
+    let has_entry = |peer: &PeerId| facts.node_of(peer).is_some_and(|node| facts.holds(node, id));
+    let Some((count, voters)) = find_minority(facts.conf_at(view, id.index), has_entry) else {
+        return Ok(());
+    };
+    let disk = facts.nodes[node].record.lock().describe();
     Err(format!(
-        "I-10: leader {node} committed {id}, durable on only {count} of {part}; its own disk: {own}"
+        "I-10: leader {node} committed {id}, durable on only {count} of {voters}; its own disk: {disk}"
     ))
 }
 
@@ -73,18 +75,18 @@ fn check_quorum(node: usize, id: LogId, term: Term, view: &dyn NodeView, facts: 
 mod tests {
     use jraft_core::status::Role;
 
-    use super::super::support::{Fake, World, assert_violates};
+    use super::super::support::{FakeNode, World, assert_violates};
     use super::*;
 
-    fn leader(term: u64, log: &[u64], committed: u64) -> Fake {
-        Fake::new(Role::Leader, term, log).committed(committed)
+    fn leader(term: u64, log: &[u64], committed: u64) -> FakeNode {
+        FakeNode::new(Role::Leader, term, log).committed(committed)
     }
 
     /// Returns a three-node group in which nodes 0 and 2 have persisted entries with these terms.
     fn world(terms: &[u64]) -> World<CommitRule> {
         let world = World::new(CommitRule);
-        world.durable(0, terms);
-        world.durable(2, terms);
+        world.persist_entries(0, terms);
+        world.persist_entries(2, terms);
         world
     }
 
@@ -93,20 +95,20 @@ mod tests {
         let mut world = world(&[1, 3]);
         world.inspect(0, &leader(3, &[1, 3, 3], 0)).unwrap();
         world.inspect(0, &leader(3, &[1, 3, 3], 2)).unwrap();
-        world.inspect(1, &Fake::new(Role::Follower, 3, &[1, 3]).committed(2)).unwrap();
+        world.inspect(1, &FakeNode::new(Role::Follower, 3, &[1, 3]).committed(2)).unwrap();
     }
 
     #[test]
     fn allows_commit_just_before_step_down() {
         let mut world = world(&[1, 3]);
         world.inspect(0, &leader(3, &[1, 3, 3], 0)).unwrap();
-        world.inspect(0, &Fake::new(Role::Error, 3, &[1, 3]).committed(2)).unwrap();
+        world.inspect(0, &FakeNode::new(Role::Error, 3, &[1, 3]).committed(2)).unwrap();
     }
 
     #[test]
     fn detects_commit_by_minority() {
         let mut world = world(&[1]);
-        world.durable(0, &[3]);
+        world.persist_entries(0, &[3]);
         assert_violates(&world.inspect(0, &leader(3, &[1, 3], 2)), "I-10");
         world.facts.nodes[1].lost_data = true;
         world.inspect(0, &leader(3, &[1, 3], 2)).unwrap();
@@ -115,15 +117,15 @@ mod tests {
     #[test]
     fn detects_old_term_commit_and_early_follower_commit() {
         assert_violates(&world(&[1, 2]).inspect(0, &leader(3, &[1, 2], 2)), "I-10");
-        let ahead = Fake::new(Role::Follower, 3, &[1, 3]).committed(2);
-        assert_violates(&world(&[1, 3]).inspect(1, &ahead), "I-10");
+        let follower = FakeNode::new(Role::Follower, 3, &[1, 3]).committed(2);
+        assert_violates(&world(&[1, 3]).inspect(1, &follower), "I-10");
     }
 
     #[test]
     fn detects_conflicting_commits() {
         let mut world = world(&[1, 3]);
         world.inspect(0, &leader(3, &[1, 3], 2)).unwrap();
-        let other = Fake::new(Role::Follower, 4, &[1, 2]).committed(2);
-        assert_violates(&world.inspect(1, &other), "I-10");
+        let follower = FakeNode::new(Role::Follower, 4, &[1, 2]).committed(2);
+        assert_violates(&world.inspect(1, &follower), "I-10");
     }
 }

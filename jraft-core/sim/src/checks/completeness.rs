@@ -25,11 +25,11 @@ impl Check for Completeness {
         if !view.role().is_leader_like() {
             return Ok(());
         }
-        let (term, checked) = &mut self.0[*node];
+        let (term, checked_count) = &mut self.0[*node];
         if *term != view.term() {
-            (*term, *checked) = (view.term(), 0);
+            (*term, *checked_count) = (view.term(), 0);
         }
-        for entry in &facts.committed[*checked..] {
+        for entry in &facts.committed[*checked_count..] {
             let (id, commit_term) = (entry.id, entry.commit_term);
             // Compacted entries are in a snapshot, which the `snapshots` module checks (I-21).
             let is_compacted = id.index < view.first_log().prev();
@@ -40,7 +40,7 @@ impl Check for Completeness {
                 ));
             }
         }
-        *checked = facts.committed.len();
+        *checked_count = facts.committed.len();
         Ok(())
     }
 }
@@ -49,35 +49,35 @@ impl Check for Completeness {
 mod tests {
     use jraft_core::status::Role;
 
-    use super::super::support::{Fake, World, assert_violates};
+    use super::super::support::{FakeNode, World, assert_violates};
     use super::*;
 
     /// Returns a group in which entries 1 and 2 were committed in term 3.
     fn world() -> World<Completeness> {
         let mut world = World::new(Completeness::new(3));
-        world.inspect(0, &Fake::new(Role::Leader, 3, &[1, 3]).committed(2)).unwrap();
+        world.inspect(0, &FakeNode::new(Role::Leader, 3, &[1, 3]).committed(2)).unwrap();
         world
     }
 
     #[test]
     fn only_newer_leaders_need_committed_entries() {
         let mut world = world();
-        world.inspect(1, &Fake::new(Role::Leader, 4, &[1, 3, 4])).unwrap();
-        world.inspect(2, &Fake::new(Role::Leader, 2, &[1, 2])).unwrap();
-        world.inspect(2, &Fake::new(Role::Follower, 5, &[1, 2])).unwrap();
+        world.inspect(1, &FakeNode::new(Role::Leader, 4, &[1, 3, 4])).unwrap();
+        world.inspect(2, &FakeNode::new(Role::Leader, 2, &[1, 2])).unwrap();
+        world.inspect(2, &FakeNode::new(Role::Follower, 5, &[1, 2])).unwrap();
     }
 
     #[test]
     fn detects_leader_missing_committed_entry() {
-        assert_violates(&world().inspect(1, &Fake::new(Role::Leader, 4, &[1, 2, 4])), "I-4");
-        assert_violates(&world().inspect(1, &Fake::new(Role::Leader, 4, &[1])), "I-4");
+        assert_violates(&world().inspect(1, &FakeNode::new(Role::Leader, 4, &[1, 2, 4])), "I-4");
+        assert_violates(&world().inspect(1, &FakeNode::new(Role::Leader, 4, &[1])), "I-4");
     }
 
     #[test]
     fn rechecks_leader_after_new_commits() {
         let mut world = World::new(Completeness::new(3));
-        world.inspect(1, &Fake::new(Role::Leader, 4, &[1, 2, 4])).unwrap();
-        world.inspect(0, &Fake::new(Role::Leader, 3, &[1, 3]).committed(2)).unwrap();
-        assert_violates(&world.inspect(1, &Fake::new(Role::Leader, 4, &[1, 2, 4])), "I-4");
+        world.inspect(1, &FakeNode::new(Role::Leader, 4, &[1, 2, 4])).unwrap();
+        world.inspect(0, &FakeNode::new(Role::Leader, 3, &[1, 3]).committed(2)).unwrap();
+        assert_violates(&world.inspect(1, &FakeNode::new(Role::Leader, 4, &[1, 2, 4])), "I-4");
     }
 }

@@ -1,5 +1,5 @@
-//! Counts the rare and risky states that runs reach. A passing run is meaningful only if it reached
-//! some.
+//! Counts the rare and risky states that simulator runs reach. A passing run is meaningful only if
+//! it reached some of them.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use jraft_core::status::Role;
 use jraft_core::storage::{LogId, LogIndex, Term};
 
 use super::Observation;
-use super::changes::{is_first, written};
+use super::changes::{appended_conf, is_first_in_term};
 use super::facts::{Facts, NodeFacts};
 use super::node_view::NodeView;
 
@@ -41,7 +41,7 @@ counters! {
     candidacies,
     /// Terms with several candidates and no leader, counted once a later term has a leader.
     split_votes,
-    /// Leaders elected after a leader of a higher term.
+    /// Leaders that were elected after a higher term already had a leader.
     late_leaders,
     /// Leaders elected with older entries that are not known to be committed.
     leaders_with_open_entries,
@@ -75,11 +75,11 @@ counters! {
     deposed_leaders,
     /// Node restarts.
     restarts,
-    /// Starts that recovered less than had been written.
+    /// Starts that recovered less data than the previous process had written.
     torn_starts,
-    /// Times that messages began waiting for an fsync.
+    /// Times that a node began deferring messages until an fsync.
     deferred_messages,
-    /// Times that they waited for the term and vote.
+    /// Times that deferred messages waited for the term and vote to be persisted.
     meta_waits,
     /// Nodes that entered the error state.
     failed_nodes,
@@ -87,7 +87,7 @@ counters! {
     timeout_now_accepted,
     /// Leadership transfers started.
     transfers,
-    /// Transfers after which the same leader resumed.
+    /// Leadership transfers that were aborted, so that the old leader resumed.
     failed_transfers,
     /// Advances of a leader's commit index.
     commits,
@@ -95,7 +95,7 @@ counters! {
     committed_entries,
     /// ReadIndex requests that a leader served for followers and learners.
     read_indexes,
-    /// Entries that learners saw committed.
+    /// Entries that were committed on learners.
     learned_entries,
     /// Voter changes that began with a joint configuration.
     joint_changes,
@@ -119,9 +119,9 @@ counters! {
     overtaken_entries,
     /// Client operations that were committed.
     committed,
-    /// Closures that reported a rejection.
+    /// Proposals whose callback reported a rejection.
     rejected,
-    /// Closures that reported an unknown outcome.
+    /// Proposals whose callback reported an unknown outcome.
     unknown,
 }
 
@@ -131,19 +131,19 @@ struct Election {
     candidates: Vec<usize>,
 }
 
-/// Per-node state that the counters need in addition to the facts.
+/// Per-node state that the counters need in addition to the [`Facts`].
 #[derive(Clone, Copy, Default)]
 struct NodeCounters {
     /// Whether the current process has been inspected.
-    inspected: bool,
-    /// The last index submitted to its log storage.
-    written: LogIndex,
+    is_inspected: bool,
+    /// The last index submitted to the node's log storage.
+    last_written: LogIndex,
     deferred: usize,
     /// Whether a snapshot install is in progress.
-    installs: bool,
-    /// Its commit index before the last snapshot that it installed.
+    is_installing: bool,
+    /// The node's commit index before its most recent snapshot install.
     committed: LogIndex,
-    /// The joint configuration that it used.
+    /// The node's configuration at the last inspection, if it was joint.
     joint: Option<LogId>,
 }
 
@@ -169,33 +169,35 @@ impl CoverageTracker {
             Observation::Inspected { node, view } => self.inspect(*node, *view, facts),
             Observation::Receives { node, request } => {
                 if let RaftRequest::InstallSnapshot(install) = request {
-                    let known = &facts.nodes[*node];
-                    let is_new = install.last.id.index > known.committed;
-                    self.nodes[*node].installs |= is_new && install.term >= known.term;
+                    let node_facts = &facts.nodes[*node];
+                    let is_new = install.last.id.index > node_facts.committed;
+                    self.nodes[*node].is_installing |= is_new && install.term >= node_facts.term;
                 }
-                self.receives(request, &facts.nodes[*node]);
+                self.count_request(request, &facts.nodes[*node]);
             }
             Observation::Responds { node, request, response, .. } => {
-                self.responds(request, response, &facts.nodes[*node]);
+                self.count_response(request, response, &facts.nodes[*node]);
             }
             Observation::Appends { node, entries, .. } => {
                 let last = entries.last().map(|entry| entry.id.index);
-                self.nodes[*node].written = last.unwrap_or(self.nodes[*node].written);
+                self.nodes[*node].last_written = last.unwrap_or(self.nodes[*node].last_written);
             }
             Observation::Truncates { node, last_kept } => {
-                let written = std::mem::replace(&mut self.nodes[*node].written, *last_kept);
+                let last_written =
+                    std::mem::replace(&mut self.nodes[*node].last_written, *last_kept);
                 self.coverage.truncations += 1;
-                self.coverage.long_truncations += u64::from(written.0 > last_kept.0 + 1);
+                self.coverage.long_truncations += u64::from(last_written.0 > last_kept.0 + 1);
             }
             Observation::Exited { node } => self.interrupt_install(*node),
             Observation::Resets { .. } => self.coverage.log_resets += 1,
             Observation::Publishes { node, installed: true, .. } => {
                 let node_state = &mut self.nodes[*node];
-                (node_state.installs, node_state.committed) = (false, facts.nodes[*node].committed);
+                (node_state.is_installing, node_state.committed) =
+                    (false, facts.nodes[*node].committed);
                 self.coverage.snapshots_installed += 1;
             }
             Observation::Publishes { .. } => self.coverage.snapshots_saved += 1,
-            Observation::Loads { node, .. } => self.loads(*node, facts),
+            Observation::Loads { node, .. } => self.count_snapshot_load(*node, facts),
             Observation::ResponseReceived { .. }
             | Observation::Sends { .. }
             | Observation::Applies { .. } => {}
@@ -211,73 +213,76 @@ impl CoverageTracker {
     }
 
     fn inspect(&mut self, node: usize, view: &dyn NodeView, facts: &Facts) {
-        let (before, node_state) = (&facts.nodes[node], &mut self.nodes[node]);
-        if !node_state.inspected {
-            (node_state.inspected, node_state.written) = (true, view.last_log().index);
-            self.coverage.torn_starts += u64::from(before.record.lock().torn());
+        let (previous, node_state) = (&facts.nodes[node], &mut self.nodes[node]);
+        if !node_state.is_inspected {
+            (node_state.is_inspected, node_state.last_written) = (true, view.last_log().index);
+            self.coverage.torn_starts += u64::from(previous.record.lock().is_torn());
         }
         let deferred = std::mem::replace(&mut node_state.deferred, view.deferred_messages());
         if deferred == 0 && node_state.deferred > 0 {
             self.coverage.deferred_messages += 1;
-            let waits = before.record.lock().durable_meta_term() < view.term();
-            self.coverage.meta_waits += u64::from(waits);
+            let waits_for_meta = previous.record.lock().durable_meta_term() < view.term();
+            self.coverage.meta_waits += u64::from(waits_for_meta);
         }
-        if before.term < view.term() && before.term > Term::ZERO {
+        if previous.term < view.term() && previous.term > Term::ZERO {
             self.interrupt_install(node);
         }
-        if (before.role, before.term) != (view.role(), view.term()) {
-            self.changed(node, view, facts);
+        if (previous.role, previous.term) != (view.role(), view.term()) {
+            self.count_role_change(node, view, facts);
         }
-        let rise = view.committed().0.saturating_sub(before.committed.0);
-        if rise > 0 && view.role().is_leader_like() {
+        let newly_committed = view.committed().0.saturating_sub(previous.committed.0);
+        if newly_committed > 0 && view.role().is_leader_like() {
             self.coverage.commits += 1;
-            self.coverage.committed_entries += rise;
+            self.coverage.committed_entries += newly_committed;
         }
-        if rise > 0 && view.conf().is_learner(&facts.peers[node]) {
-            self.coverage.learned_entries += rise;
+        if newly_committed > 0 && view.conf().is_learner(&facts.peers[node]) {
+            self.coverage.learned_entries += newly_committed;
         }
-        self.changes(node, view, facts);
+        self.count_membership_changes(node, view, facts);
     }
 
-    fn changes(&mut self, node: usize, view: &dyn NodeView, facts: &Facts) {
-        let (conf, counted) = (view.conf(), &mut self.coverage);
+    fn count_membership_changes(&mut self, node: usize, view: &dyn NodeView, facts: &Facts) {
+        let (conf, coverage) = (view.conf(), &mut self.coverage);
         let joint = (!conf.is_stable()).then_some(conf.id);
-        let before = std::mem::replace(&mut self.nodes[node].joint, joint);
+        let previous_joint = std::mem::replace(&mut self.nodes[node].joint, joint);
         let is_removed = |id: &LogId| view.term_of(id.index).is_none_or(|term| term != id.term);
-        let removed = before.filter(|id| id.index >= view.first_log() && is_removed(id));
-        counted.joint_changes_truncated += u64::from(removed.is_some());
-        let Some((new, old)) = written(view, facts).filter(|(new, _)| !is_first(new, view)) else {
+        let truncated_joint =
+            previous_joint.filter(|id| id.index >= view.first_log() && is_removed(id));
+        coverage.joint_changes_truncated += u64::from(truncated_joint.is_some());
+        let Some((new, old)) =
+            appended_conf(view, facts).filter(|(new, _)| !is_first_in_term(new, view))
+        else {
             return;
         };
-        counted.joint_changes += u64::from(!new.is_stable());
+        coverage.joint_changes += u64::from(!new.is_stable());
         // A leader that inherits a joint configuration repeats it in its first entry.
-        let is_inherited = !old.is_stable() && is_first(old, view);
-        counted.joint_changes_inherited += u64::from(is_inherited);
+        let is_inherited = !old.is_stable() && is_first_in_term(old, view);
+        coverage.joint_changes_inherited += u64::from(is_inherited);
         let promoted = new.conf.peers().iter().filter(|peer| old.conf.is_learner(peer));
-        counted.learners_promoted += promoted.count() as u64;
+        coverage.learners_promoted += promoted.count() as u64;
     }
 
     fn interrupt_install(&mut self, node: usize) {
-        let installs = std::mem::take(&mut self.nodes[node].installs);
-        self.coverage.installs_interrupted += u64::from(installs);
+        let is_installing = std::mem::take(&mut self.nodes[node].is_installing);
+        self.coverage.installs_interrupted += u64::from(is_installing);
     }
 
-    fn loads(&mut self, node: usize, facts: &Facts) {
-        let known = &facts.nodes[node];
-        if known.role == Role::Uninitialized {
+    fn count_snapshot_load(&mut self, node: usize, facts: &Facts) {
+        let node_facts = &facts.nodes[node];
+        if node_facts.role == Role::Uninitialized {
             self.coverage.starts_from_snapshot += 1;
             return;
         }
-        let missed = known.applied.0 as usize..self.nodes[node].committed.0 as usize;
-        let missed = facts.committed.get(missed).unwrap_or_default().iter();
-        let missed = missed.filter(|entry| entry.fingerprint.is_some()).count();
-        self.coverage.overtaken_entries += missed as u64;
+        let skipped = node_facts.applied.0 as usize..self.nodes[node].committed.0 as usize;
+        let skipped = facts.committed.get(skipped).unwrap_or_default().iter();
+        let skipped = skipped.filter(|entry| entry.fingerprint.is_some()).count();
+        self.coverage.overtaken_entries += skipped as u64;
     }
 
     /// Counts a change of role or term.
-    fn changed(&mut self, node: usize, view: &dyn NodeView, facts: &Facts) {
-        let (before, role, term) = (&facts.nodes[node], view.role(), view.term());
-        let led = before.role.is_leader_like();
+    fn count_role_change(&mut self, node: usize, view: &dyn NodeView, facts: &Facts) {
+        let (previous, role, term) = (&facts.nodes[node], view.role(), view.term());
+        let was_leader = previous.role.is_leader_like();
         match role {
             Role::Candidate => {
                 self.coverage.candidacies += 1;
@@ -286,92 +291,93 @@ impl CoverageTracker {
                     candidates.push(node);
                 }
             }
-            Role::Follower if led && term == before.term => {
+            Role::Follower if was_leader && term == previous.term => {
                 self.coverage.check_quorum_step_downs += 1;
             }
-            Role::Follower if led => self.coverage.deposed_leaders += 1,
+            Role::Follower if was_leader => self.coverage.deposed_leaders += 1,
             Role::Transferring => self.coverage.transfers += 1,
-            Role::Leader if before.role == Role::Transferring && term == before.term => {
+            Role::Leader if previous.role == Role::Transferring && term == previous.term => {
                 self.coverage.failed_transfers += 1;
             }
-            Role::Error if before.role != Role::Error => self.coverage.failed_nodes += 1,
+            Role::Error if previous.role != Role::Error => self.coverage.failed_nodes += 1,
             _ => {}
         }
-        if role.is_leader_like() && !(led && term == before.term) {
-            self.elected(view, facts);
+        if role.is_leader_like() && !(was_leader && term == previous.term) {
+            self.count_election(view, facts);
         }
     }
 
-    fn elected(&mut self, view: &dyn NodeView, facts: &Facts) {
+    fn count_election(&mut self, view: &dyn NodeView, facts: &Facts) {
         let term = view.term();
         self.coverage.elections += 1;
         if term < self.newest_leader {
             self.coverage.late_leaders += 1;
         }
         // The leader has already appended its first entry.
-        let open = facts.committed.len() as u64 + 1 < view.last_log().index.0;
-        self.coverage.leaders_with_open_entries += u64::from(open);
+        let has_uncommitted = facts.committed.len() as u64 + 1 < view.last_log().index.0;
+        self.coverage.leaders_with_open_entries += u64::from(has_uncommitted);
         self.newest_leader = self.newest_leader.max(term);
         self.open_elections.remove(&term);
-        let later = self.open_elections.split_off(&term);
-        let over = std::mem::replace(&mut self.open_elections, later);
-        let split = over.values().filter(|contest| contest.candidates.len() > 1).count();
-        self.coverage.split_votes += split as u64;
+        let later_elections = self.open_elections.split_off(&term);
+        let past_elections = std::mem::replace(&mut self.open_elections, later_elections);
+        let split_count =
+            past_elections.values().filter(|election| election.candidates.len() > 1).count();
+        self.coverage.split_votes += split_count as u64;
     }
 
-    fn receives(&mut self, request: &RaftRequest, node: &NodeFacts) {
-        let counted = &mut self.coverage;
+    fn count_request(&mut self, request: &RaftRequest, node: &NodeFacts) {
+        let coverage = &mut self.coverage;
         match request {
             RaftRequest::RequestVote(request) if request.term < node.term => {
                 let pre_vote = request.pre_vote;
                 *(if pre_vote {
-                    &mut counted.stale_pre_votes
+                    &mut coverage.stale_pre_votes
                 } else {
-                    &mut counted.stale_votes
+                    &mut coverage.stale_votes
                 }) += 1;
             }
             RaftRequest::AppendEntries(request) if request.term < node.term => {
-                let entries = request.kind == AppendKind::Entries;
-                *(if entries {
-                    &mut counted.stale_appends
+                let has_entries = request.kind == AppendKind::Entries;
+                *(if has_entries {
+                    &mut coverage.stale_appends
                 } else {
-                    &mut counted.stale_heartbeats
+                    &mut coverage.stale_heartbeats
                 }) += 1;
             }
             RaftRequest::AppendEntries(request) if request.term == node.term => {
                 let last = request.entries.entries().last();
-                let known = last.is_some_and(|last| last.id.index <= node.last.index);
-                counted.duplicate_appends += u64::from(known);
+                let is_duplicate = last.is_some_and(|last| last.id.index <= node.last.index);
+                coverage.duplicate_appends += u64::from(is_duplicate);
             }
             _ => {}
         }
     }
 
-    fn responds(&mut self, request: &RaftRequest, response: &RaftResponse, node: &NodeFacts) {
-        let counted = &mut self.coverage;
+    fn count_response(&mut self, request: &RaftRequest, response: &RaftResponse, node: &NodeFacts) {
+        let coverage = &mut self.coverage;
         match (request, response) {
             (RaftRequest::RequestVote(request), RaftResponse::RequestVote(response)) => {
                 match (request.pre_vote, response.granted) {
                     (true, true) => {}
                     (true, false) => {
-                        counted.pre_votes_rejected += 1;
+                        coverage.pre_votes_rejected += 1;
                         let otherwise_grantable =
                             request.term >= node.term && request.last_log >= node.last;
-                        let led = node.leader.is_some();
-                        counted.pre_votes_rejected_with_live_leader +=
-                            u64::from(otherwise_grantable && led);
+                        let has_leader = node.leader.is_some();
+                        coverage.pre_votes_rejected_with_live_leader +=
+                            u64::from(otherwise_grantable && has_leader);
                     }
-                    (false, true) => counted.votes_granted += 1,
-                    (false, false) => counted.votes_rejected += 1,
+                    (false, true) => coverage.votes_granted += 1,
+                    (false, false) => coverage.votes_rejected += 1,
                 }
             }
             (RaftRequest::AppendEntries(request), RaftResponse::AppendEntries(response)) => {
-                let differs = !response.success && response.term == request.term;
-                counted.mismatches += u64::from(differs);
+                let is_mismatch = !response.success && response.term == request.term;
+                coverage.mismatches += u64::from(is_mismatch);
             }
-            (RaftRequest::ReadIndex(_), RaftResponse::ReadIndex(_)) => counted.read_indexes += 1,
+            (RaftRequest::ReadIndex(_), RaftResponse::ReadIndex(_)) => coverage.read_indexes += 1,
             (RaftRequest::TimeoutNow(_), RaftResponse::TimeoutNow(response)) => {
-                counted.timeout_now_accepted += u64::from(response.success);
+                coverage.timeout_now_accepted += u64::from(response.success);
             }
             _ => {}
         }
@@ -383,7 +389,8 @@ mod tests {
     use jraft_core::members::ConfigurationEntry;
 
     use super::super::support::{
-        Fake, World, accepted, append, entries, fingerprint, id, install, vote, voted,
+        FakeNode, World, append, append_response, entries, fingerprint, id, install, vote,
+        vote_response,
     };
     use super::super::{Check, Verdict};
     use super::*;
@@ -406,11 +413,11 @@ mod tests {
         term: u64,
         log: &[u64],
     ) {
-        world.inspect(node, &Fake::new(role, term, log)).unwrap();
+        world.inspect(node, &FakeNode::new(role, term, log)).unwrap();
     }
 
     #[test]
-    fn counts_counts_elections_and_split_votes() {
+    fn counts_elections_and_split_votes() {
         let mut world = world();
         for (term, nodes) in [(2, &[0, 1][..]), (3, &[1]), (4, &[0, 2])] {
             for &node in nodes {
@@ -422,10 +429,10 @@ mod tests {
         inspect(&mut world, 1, Role::Leader, 3, &[1, 3]);
         inspect(&mut world, 1, Role::Follower, 4, &[1, 3]);
         inspect(&mut world, 2, Role::Follower, 4, &[1, 4]);
-        let counted = &world.check.coverage;
-        assert_eq!((counted.elections, counted.candidacies, counted.split_votes), (2, 5, 1));
-        assert_eq!((counted.late_leaders, counted.leaders_with_open_entries), (1, 2));
-        assert_eq!((counted.deposed_leaders, counted.check_quorum_step_downs), (1, 1));
+        let coverage = &world.check.coverage;
+        assert_eq!((coverage.elections, coverage.candidacies, coverage.split_votes), (2, 5, 1));
+        assert_eq!((coverage.late_leaders, coverage.leaders_with_open_entries), (1, 2));
+        assert_eq!((coverage.deposed_leaders, coverage.check_quorum_step_downs), (1, 1));
     }
 
     #[test]
@@ -442,26 +449,26 @@ mod tests {
         ] {
             world.receives(0, &request).unwrap();
         }
-        let counted = &world.check.coverage;
-        let stale = (counted.stale_votes, counted.stale_pre_votes, counted.stale_appends);
+        let coverage = &world.check.coverage;
+        let stale = (coverage.stale_votes, coverage.stale_pre_votes, coverage.stale_appends);
         assert_eq!(stale, (1, 1, 1));
-        assert_eq!((counted.stale_heartbeats, counted.duplicate_appends), (1, 1));
+        assert_eq!((coverage.stale_heartbeats, coverage.duplicate_appends), (1, 1));
     }
 
     #[test]
     fn counts_responses() {
         let mut world = world();
         let leader = Some(super::super::support::peer(1));
-        let follower = Fake { leader, ..Fake::new(Role::Follower, 3, &[1, 3]) };
+        let follower = FakeNode { leader, ..FakeNode::new(Role::Follower, 3, &[1, 3]) };
         world.inspect(0, &follower).unwrap();
-        world.responds(0, &vote(2, 4, (2, 3), true), &voted(3, false)).unwrap();
-        world.responds(0, &vote(2, 4, (1, 1), true), &voted(3, false)).unwrap();
-        world.responds(0, &vote(2, 4, (2, 3), false), &voted(4, true)).unwrap();
-        world.responds(0, &append(1, 3, (2, 3), &[]), &accepted(3)).unwrap();
-        let counted = &world.check.coverage;
-        let rejected = (counted.pre_votes_rejected, counted.pre_votes_rejected_with_live_leader);
+        world.responds(0, &vote(2, 4, (2, 3), true), &vote_response(3, false)).unwrap();
+        world.responds(0, &vote(2, 4, (1, 1), true), &vote_response(3, false)).unwrap();
+        world.responds(0, &vote(2, 4, (2, 3), false), &vote_response(4, true)).unwrap();
+        world.responds(0, &append(1, 3, (2, 3), &[]), &append_response(3)).unwrap();
+        let coverage = &world.check.coverage;
+        let rejected = (coverage.pre_votes_rejected, coverage.pre_votes_rejected_with_live_leader);
         assert_eq!(rejected, (2, 1));
-        assert_eq!((counted.votes_granted, counted.mismatches), (1, 0));
+        assert_eq!((coverage.votes_granted, coverage.mismatches), (1, 0));
     }
 
     #[test]
@@ -469,41 +476,42 @@ mod tests {
         let mut world = world();
         world.start(0).unwrap();
         inspect(&mut world, 0, Role::Follower, 1, &[1]);
-        let more = entries(1, &[1, 1]);
-        world.observe(&Observation::Appends { node: 0, before: None, entries: &more }).unwrap();
+        let appended = entries(1, &[1, 1]);
+        world.observe(&Observation::Appends { node: 0, before: None, entries: &appended }).unwrap();
         for last_kept in [2, 0] {
             world
                 .observe(&Observation::Truncates { node: 0, last_kept: LogIndex(last_kept) })
                 .unwrap();
         }
-        let waits = Fake { deferred: 2, ..Fake::new(Role::Follower, 1, &[]) };
-        world.inspect(0, &waits).unwrap();
+        let waiting_follower = FakeNode { deferred: 2, ..FakeNode::new(Role::Follower, 1, &[]) };
+        world.inspect(0, &waiting_follower).unwrap();
         world.start(0).unwrap();
-        world.inspect(0, &waits).unwrap();
-        let counted = &world.check.coverage;
-        assert_eq!((counted.truncations, counted.long_truncations), (2, 1));
-        assert_eq!((counted.deferred_messages, counted.meta_waits, counted.restarts), (2, 2, 1));
+        world.inspect(0, &waiting_follower).unwrap();
+        let coverage = &world.check.coverage;
+        assert_eq!((coverage.truncations, coverage.long_truncations), (2, 1));
+        assert_eq!((coverage.deferred_messages, coverage.meta_waits, coverage.restarts), (2, 2, 1));
     }
 
     #[test]
     fn counts_membership_changes() {
         use super::super::support::conf;
         let mut world = world();
-        let leads = |term, conf, log: &[u64]| Fake { conf, ..Fake::new(Role::Leader, term, log) };
-        let mut learns = conf(1, 1, &[0, 1], &[]);
-        learns.conf = jraft_core::members::Configuration::new(
-            learns.conf.peers().to_vec(),
+        let leader =
+            |term, conf, log: &[u64]| FakeNode { conf, ..FakeNode::new(Role::Leader, term, log) };
+        let mut with_learner = conf(1, 1, &[0, 1], &[]);
+        with_learner.conf = jraft_core::members::Configuration::new(
+            with_learner.conf.peers().to_vec(),
             vec![super::super::support::peer(2)],
         );
-        world.inspect(0, &leads(1, learns, &[1])).unwrap();
+        world.inspect(0, &leader(1, with_learner, &[1])).unwrap();
         let joint = |index, term| conf(index, term, &[0, 1, 2], &[0, 1]);
-        world.inspect(0, &leads(1, joint(2, 1), &[1, 1])).unwrap();
-        world.inspect(1, &leads(2, joint(3, 2), &[1, 1, 2])).unwrap();
-        world.inspect(1, &leads(2, conf(4, 2, &[0, 1, 2], &[]), &[1, 1, 2, 2])).unwrap();
-        world.inspect(0, &Fake::new(Role::Follower, 3, &[1, 3])).unwrap();
-        let counted = &world.check.coverage;
-        assert_eq!((counted.joint_changes, counted.joint_changes_inherited), (1, 1));
-        assert_eq!((counted.joint_changes_truncated, counted.learners_promoted), (1, 1));
+        world.inspect(0, &leader(1, joint(2, 1), &[1, 1])).unwrap();
+        world.inspect(1, &leader(2, joint(3, 2), &[1, 1, 2])).unwrap();
+        world.inspect(1, &leader(2, conf(4, 2, &[0, 1, 2], &[]), &[1, 1, 2, 2])).unwrap();
+        world.inspect(0, &FakeNode::new(Role::Follower, 3, &[1, 3])).unwrap();
+        let coverage = &world.check.coverage;
+        assert_eq!((coverage.joint_changes, coverage.joint_changes_inherited), (1, 1));
+        assert_eq!((coverage.joint_changes_truncated, coverage.learners_promoted), (1, 1));
     }
 
     #[test]
@@ -513,7 +521,7 @@ mod tests {
         let loads = |applied| Observation::Loads { node: 0, last: id(applied, 1), state: 0 };
         world.observe(&loads(1)).unwrap();
         inspect(&mut world, 1, Role::Leader, 1, &[1; 9]);
-        world.inspect(0, &Fake::new(Role::Follower, 1, &[1, 1, 1]).committed(3)).unwrap();
+        world.inspect(0, &FakeNode::new(Role::Follower, 1, &[1, 1, 1]).committed(3)).unwrap();
         let (fingerprint, state) = (fingerprint(3, 1, "x"), 0);
         world.observe(&Observation::Applies { node: 1, fingerprint, state }).unwrap();
         for installed in [false, true] {
@@ -528,10 +536,10 @@ mod tests {
             world.receives(0, &install(1, 1, (9, 1))).unwrap();
             world.observe(&Observation::Exited { node: 0 }).unwrap();
         }
-        let counted = &world.check.coverage;
-        assert_eq!((counted.snapshots_saved, counted.snapshots_installed), (1, 1));
-        assert_eq!((counted.installs_interrupted, counted.log_resets), (2, 1));
-        assert_eq!((counted.starts_from_snapshot, counted.overtaken_entries), (1, 1));
+        let coverage = &world.check.coverage;
+        assert_eq!((coverage.snapshots_saved, coverage.snapshots_installed), (1, 1));
+        assert_eq!((coverage.installs_interrupted, coverage.log_resets), (2, 1));
+        assert_eq!((coverage.starts_from_snapshot, coverage.overtaken_entries), (1, 1));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! A model of a node's on-disk log and of changes to it.
+//! A model of a node's on-disk log and of the changes to that log.
 
 use std::fmt;
 
@@ -40,7 +40,7 @@ impl<'a> LogSlice<'a> {
     }
 
     /// Returns the entries from `first` to `last`, inclusive.
-    pub fn within(self, first: LogIndex, last: LogIndex) -> Self {
+    pub fn range(self, first: LogIndex, last: LogIndex) -> Self {
         let first = first.max(self.first);
         let position = |index: u64| ((index - self.first.0) as usize).min(self.fingerprints.len());
         let (from, to) = (position(first.0), position(last.next().0.max(first.0)));
@@ -50,16 +50,16 @@ impl<'a> LogSlice<'a> {
     /// Returns the first index at which two logs differ, ignoring entries that either has
     /// compacted.
     pub fn differs_at(self, other: LogSlice<'_>) -> Option<LogIndex> {
-        let same = self.same_upto(other);
-        (same < self.last().max(other.last())).then(|| same.next())
+        let last_common = self.last_common_index(other);
+        (last_common < self.last().max(other.last())).then(|| last_common.next())
     }
 
     /// Returns the last index up to which both ranges have the same entries.
-    fn same_upto(self, other: LogSlice<'_>) -> LogIndex {
+    fn last_common_index(self, other: LogSlice<'_>) -> LogIndex {
         let first = self.first.max(other.first);
-        let both = self.within(first, self.last()).fingerprints.iter();
-        let both = both.zip(other.within(first, other.last()).fingerprints);
-        LogIndex(first.0 - 1 + both.take_while(|(one, two)| one == two).count() as u64)
+        let pairs = self.range(first, self.last()).fingerprints.iter();
+        let pairs = pairs.zip(other.range(first, other.last()).fingerprints);
+        LogIndex(first.0 - 1 + pairs.take_while(|(a, b)| a == b).count() as u64)
     }
 }
 
@@ -70,17 +70,17 @@ impl DiskLog {
     }
 
     /// Returns the whole log as a slice.
-    pub fn part(&self) -> LogSlice<'_> {
+    pub fn as_slice(&self) -> LogSlice<'_> {
         LogSlice { first: self.first, fingerprints: &self.fingerprints }
     }
 
-    fn begin_at(&mut self, first: LogIndex) {
-        let removed = first.0.saturating_sub(self.first.0) as usize;
-        self.fingerprints.drain(..removed.min(self.fingerprints.len()));
+    fn compact_before(&mut self, first: LogIndex) {
+        let removed_count = first.0.saturating_sub(self.first.0) as usize;
+        self.fingerprints.drain(..removed_count.min(self.fingerprints.len()));
         self.first = first.max(self.first);
     }
 
-    fn end_at(&mut self, last: LogIndex) {
+    fn truncate_after(&mut self, last: LogIndex) {
         self.fingerprints.truncate(last.next().0.saturating_sub(self.first.0) as usize);
     }
 }
@@ -96,61 +96,71 @@ pub(super) enum Change {
     /// Removes all entries. The next entry has this index.
     Reset(LogIndex),
     /// Replaces the log with the one recovered at startup.
-    Found(DiskLog),
+    Recovered(DiskLog),
 }
 
 impl Change {
     pub(super) fn apply(&self, log: &mut DiskLog) {
         match self {
             Self::Append(fingerprints) => log.fingerprints.extend_from_slice(fingerprints),
-            Self::TruncateAfter(last_kept) => log.end_at(*last_kept),
-            Self::CompactBefore(first_kept) => log.begin_at(*first_kept),
+            Self::TruncateAfter(last_kept) => log.truncate_after(*last_kept),
+            Self::CompactBefore(first_kept) => log.compact_before(*first_kept),
             Self::Reset(next) => *log = DiskLog::new(*next, Vec::new()),
-            Self::Found(found) => log.clone_from(found),
+            Self::Recovered(recovered) => log.clone_from(recovered),
         }
     }
 
     /// Returns the range of `log` that this change leaves intact.
-    pub(super) fn keeps<'a>(&self, log: LogSlice<'a>) -> LogSlice<'a> {
+    pub(super) fn retained_range<'a>(&self, log: LogSlice<'a>) -> LogSlice<'a> {
         match self {
             Self::Append(_) => log,
-            Self::TruncateAfter(last_kept) => log.within(log.first, *last_kept),
-            Self::CompactBefore(first_kept) => log.within(*first_kept, log.last()),
+            Self::TruncateAfter(last_kept) => log.range(log.first, *last_kept),
+            Self::CompactBefore(first_kept) => log.range(*first_kept, log.last()),
             Self::Reset(next) => LogSlice { first: *next, fingerprints: &[] },
-            Self::Found(found) => log.within(found.first, log.same_upto(found.part())),
+            Self::Recovered(recovered) => {
+                log.range(recovered.first, log.last_common_index(recovered.as_slice()))
+            }
         }
     }
 
     /// Reports the effect of this change on the durable `log` to `listener`.
     pub(super) fn notify(&self, log: &DiskLog, listener: &mut dyn FnMut(Durable<'_>)) {
-        let log = log.part();
+        let log = log.as_slice();
         match self {
             Self::Append(fingerprints) => listener(Durable::LogAdded(fingerprints)),
             Self::TruncateAfter(last_kept) if *last_kept < log.last() => {
-                listener(Durable::LogCut(*last_kept));
+                listener(Durable::LogTruncated(*last_kept));
             }
             Self::CompactBefore(first_kept) if *first_kept > log.first => {
                 listener(Durable::LogCompacted(*first_kept));
             }
             Self::TruncateAfter(_) | Self::CompactBefore(_) => {}
             Self::Reset(next) => listener(Durable::LogReset(*next)),
-            Self::Found(found) => notify_found(log, found.part(), listener),
+            Self::Recovered(recovered) => notify_recovered(log, recovered.as_slice(), listener),
         }
     }
 }
 
-fn notify_found(log: LogSlice<'_>, found: LogSlice<'_>, listener: &mut dyn FnMut(Durable<'_>)) {
-    let same = log.same_upto(found);
-    let fits = found.first >= log.first && found.first <= log.last().next();
-    if !fits {
-        listener(Durable::LogReset(found.first));
-    } else if found.first > log.first {
-        listener(Durable::LogCompacted(found.first));
+fn notify_recovered(
+    log: LogSlice<'_>,
+    recovered: LogSlice<'_>,
+    listener: &mut dyn FnMut(Durable<'_>),
+) {
+    let last_common = log.last_common_index(recovered);
+    let is_contiguous = recovered.first >= log.first && recovered.first <= log.last().next();
+    if !is_contiguous {
+        listener(Durable::LogReset(recovered.first));
+    } else if recovered.first > log.first {
+        listener(Durable::LogCompacted(recovered.first));
     }
-    if fits && same < log.last() {
-        listener(Durable::LogCut(same));
+    if is_contiguous && last_common < log.last() {
+        listener(Durable::LogTruncated(last_common));
     }
-    let added = if fits { found.within(same.next(), found.last()) } else { found };
+    let added = if is_contiguous {
+        recovered.range(last_common.next(), recovered.last())
+    } else {
+        recovered
+    };
     if !added.fingerprints.is_empty() {
         listener(Durable::LogAdded(added.fingerprints));
     }
@@ -158,16 +168,18 @@ fn notify_found(log: LogSlice<'_>, found: LogSlice<'_>, listener: &mut dyn FnMut
 
 impl fmt::Display for Change {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let ends = |fingerprints: &[Fingerprint]| {
+        let index_range = |fingerprints: &[Fingerprint]| {
             let index = |fingerprint: &Fingerprint| fingerprint.id.index.0;
             (fingerprints.first().map_or(0, index), fingerprints.last().map_or(0, index))
         };
         match self {
-            Self::Append(fingerprints) => write!(f, "append {:?}", ends(fingerprints)),
+            Self::Append(fingerprints) => write!(f, "append {:?}", index_range(fingerprints)),
             Self::TruncateAfter(last_kept) => write!(f, "truncate to {last_kept}"),
             Self::CompactBefore(first_kept) => write!(f, "compact before {first_kept}"),
             Self::Reset(next) => write!(f, "reset to {next}"),
-            Self::Found(found) => write!(f, "found {:?}", ends(&found.fingerprints)),
+            Self::Recovered(recovered) => {
+                write!(f, "recovered {:?}", index_range(&recovered.fingerprints))
+            }
         }
     }
 }
@@ -183,47 +195,50 @@ mod tests {
         DiskLog::new(LogIndex(first), fingerprints.collect())
     }
 
-    fn terms(part: LogSlice<'_>) -> (u64, Vec<u64>) {
-        (part.first.0, part.fingerprints.iter().map(|fingerprint| fingerprint.id.term.0).collect())
+    fn terms(slice: LogSlice<'_>) -> (u64, Vec<u64>) {
+        (
+            slice.first.0,
+            slice.fingerprints.iter().map(|fingerprint| fingerprint.id.term.0).collect(),
+        )
     }
 
     #[test]
     fn changes_apply_and_report_unchanged_entries() {
-        let at = LogIndex;
-        for (change, becomes, keeps) in [
-            (Change::TruncateAfter(at(5)), (4, vec![1, 2]), (4, vec![1, 2])),
-            (Change::TruncateAfter(at(2)), (4, vec![]), (4, vec![])),
-            (Change::CompactBefore(at(6)), (6, vec![3]), (6, vec![3])),
-            (Change::CompactBefore(at(9)), (9, vec![]), (9, vec![])),
-            (Change::CompactBefore(at(2)), (4, vec![1, 2, 3]), (4, vec![1, 2, 3])),
-            (Change::Reset(at(9)), (9, vec![]), (9, vec![])),
-            (Change::Found(log(5, &[2, 9, 9])), (5, vec![2, 9, 9]), (5, vec![2])),
+        let index = LogIndex;
+        for (change, expected, retained) in [
+            (Change::TruncateAfter(index(5)), (4, vec![1, 2]), (4, vec![1, 2])),
+            (Change::TruncateAfter(index(2)), (4, vec![]), (4, vec![])),
+            (Change::CompactBefore(index(6)), (6, vec![3]), (6, vec![3])),
+            (Change::CompactBefore(index(9)), (9, vec![]), (9, vec![])),
+            (Change::CompactBefore(index(2)), (4, vec![1, 2, 3]), (4, vec![1, 2, 3])),
+            (Change::Reset(index(9)), (9, vec![]), (9, vec![])),
+            (Change::Recovered(log(5, &[2, 9, 9])), (5, vec![2, 9, 9]), (5, vec![2])),
         ] {
             let before = log(4, &[1, 2, 3]);
-            assert_eq!(terms(change.keeps(before.part())), keeps, "{change}");
+            assert_eq!(terms(change.retained_range(before.as_slice())), retained, "{change}");
             let mut after = before.clone();
             change.apply(&mut after);
-            assert_eq!(terms(after.part()), becomes, "{change}");
-            assert_eq!(after.part().get(at(3)), None);
+            assert_eq!(terms(after.as_slice()), expected, "{change}");
+            assert_eq!(after.as_slice().get(index(3)), None);
         }
     }
 
     #[test]
     fn replaying_notifications_reproduces_log() {
         let logs = [log(1, &[1, 1, 2]), log(3, &[2, 2]), log(3, &[3]), log(2, &[]), log(9, &[4])];
-        for (before, found) in logs.iter().flat_map(|one| logs.iter().map(move |two| (one, two))) {
+        for (before, recovered) in logs.iter().flat_map(|a| logs.iter().map(move |b| (a, b))) {
             let mut replayed = before.clone();
-            Change::Found(found.clone()).notify(before, &mut |change| {
+            Change::Recovered(recovered.clone()).notify(before, &mut |change| {
                 let change = match change {
                     Durable::LogAdded(fingerprints) => Change::Append(fingerprints.to_vec()),
-                    Durable::LogCut(last_kept) => Change::TruncateAfter(last_kept),
+                    Durable::LogTruncated(last_kept) => Change::TruncateAfter(last_kept),
                     Durable::LogCompacted(first_kept) => Change::CompactBefore(first_kept),
                     Durable::LogReset(next) => Change::Reset(next),
                     other => panic!("{other:?}"),
                 };
                 change.apply(&mut replayed);
             });
-            assert_eq!(replayed, *found, "from {before:?}");
+            assert_eq!(replayed, *recovered, "from {before:?}");
         }
     }
 }

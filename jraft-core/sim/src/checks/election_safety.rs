@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use jraft_core::PeerId;
 use jraft_core::storage::Term;
 
-use super::confs::minority;
+use super::confs::find_minority;
 use super::facts::Facts;
 use super::node_view::NodeView;
 use super::{Check, Observation, Verdict};
@@ -22,25 +22,27 @@ impl Check for ElectionSafety {
         }
         let term = view.term();
         match self.0.get(&term) {
-            Some(first) if first == node => Ok(()),
-            Some(first) => Err(format!("I-1: nodes {first} and {node} both lead term {term}")),
+            Some(other_leader) if other_leader == node => Ok(()),
+            Some(other_leader) => {
+                Err(format!("I-1: nodes {other_leader} and {node} both lead term {term}"))
+            }
             None => {
                 self.0.insert(term, *node);
-                is_elected(*node, *view, facts)
+                check_vote_quorum(*node, *view, facts)
             }
         }
     }
 }
 
-fn is_elected(node: usize, view: &dyn NodeView, facts: &Facts) -> Verdict {
-    let (term, me) = (view.term(), &facts.peers[node]);
-    let voted = |peer: &PeerId| {
+fn check_vote_quorum(node: usize, view: &dyn NodeView, facts: &Facts) -> Verdict {
+    let (term, candidate) = (view.term(), &facts.peers[node]);
+    let has_voted = |peer: &PeerId| {
         let voter = facts.node_of(peer);
-        voter.is_some_and(|voter| facts.nodes[voter].record.lock().was_durable(term, me))
+        voter.is_some_and(|voter| facts.nodes[voter].record.lock().was_durable(term, candidate))
     };
-    match minority(view.conf(), voted) {
-        Some((count, part)) => Err(format!(
-            "I-1: node {node} leads term {term} with durable votes from only {count} of {part}"
+    match find_minority(view.conf(), has_voted) {
+        Some((count, voters)) => Err(format!(
+            "I-1: node {node} leads term {term} with durable votes from only {count} of {voters}"
         )),
         None => Ok(()),
     }
@@ -50,31 +52,31 @@ fn is_elected(node: usize, view: &dyn NodeView, facts: &Facts) -> Verdict {
 mod tests {
     use jraft_core::status::Role;
 
-    use super::super::support::{Fake, World, assert_violates};
+    use super::super::support::{FakeNode, World, assert_violates};
     use super::*;
 
-    fn leader(term: u64) -> Fake {
-        Fake::new(Role::Leader, term, &[])
+    fn leader(term: u64) -> FakeNode {
+        FakeNode::new(Role::Leader, term, &[])
     }
 
     #[test]
     fn allows_leader_whose_voters_changed_term() {
         let mut world = World::new(ElectionSafety::default());
-        world.meta(0, 3, Some(0));
-        world.meta(2, 3, Some(0));
-        world.meta(2, 4, None);
+        world.persist_meta(0, 3, Some(0));
+        world.persist_meta(2, 3, Some(0));
+        world.persist_meta(2, 4, None);
         world.inspect(0, &leader(3)).unwrap();
         world.inspect(0, &leader(3)).unwrap();
-        world.meta(1, 4, Some(1));
-        world.meta(2, 4, Some(1));
+        world.persist_meta(1, 4, Some(1));
+        world.persist_meta(2, 4, Some(1));
         world.inspect(1, &leader(4)).unwrap();
     }
 
     #[test]
     fn detects_two_leaders() {
         let mut world = World::new(ElectionSafety::default());
-        world.meta(0, 3, Some(0));
-        world.meta(2, 3, Some(0));
+        world.persist_meta(0, 3, Some(0));
+        world.persist_meta(2, 3, Some(0));
         world.inspect(0, &leader(3)).unwrap();
         assert_violates(&world.inspect(1, &leader(3)), "I-1");
     }
@@ -82,8 +84,8 @@ mod tests {
     #[test]
     fn detects_leader_without_quorum() {
         let mut world = World::new(ElectionSafety::default());
-        world.meta(0, 3, Some(0));
-        world.meta(2, 3, Some(1));
+        world.persist_meta(0, 3, Some(0));
+        world.persist_meta(2, 3, Some(1));
         assert_violates(&world.inspect(0, &leader(3)), "I-1");
     }
 }

@@ -18,7 +18,7 @@ use super::record::{DiskCopy, Fingerprint, Record};
 pub struct NodeFacts {
     /// Whether its process is running.
     pub up: bool,
-    /// Incremented at every start.
+    /// The number of times that the node has started.
     pub epoch: u64,
     /// Its role.
     pub role: Role,
@@ -26,9 +26,9 @@ pub struct NodeFacts {
     pub term: Term,
     /// Its vote in that term.
     pub voted_for: Option<PeerId>,
-    /// The leader it knew.
+    /// The leader that it knew of.
     pub leader: Option<PeerId>,
-    /// When it became leader of its term, if it is the leader.
+    /// The time at which it became leader of its term, or `None` if it is not the leader.
     pub led_since: Option<u64>,
     /// The last entry of its log.
     pub last: LogId,
@@ -36,7 +36,7 @@ pub struct NodeFacts {
     pub committed: LogIndex,
     /// Its applied index; zero after a start.
     pub applied: LogIndex,
-    /// Its disk.
+    /// The record of its disk writes.
     pub record: Arc<Mutex<Record>>,
     /// Whether its disk was wiped or corrupted. Raft guarantees nothing about the lost data.
     pub lost_data: bool,
@@ -73,8 +73,8 @@ pub struct Facts {
     pub nodes: Vec<NodeFacts>,
     /// The committed entries, starting at index 1.
     pub committed: Vec<CommittedEntry>,
-    /// When the last message sent during the fault phase arrives. It delays later messages on its
-    /// connection.
+    /// The time at which the last message sent during the fault phase arrives. Until then, that
+    /// message delays later ones on its connection.
     pub quiet_at: u64,
     /// Whether a configuration was forced, bypassing the log.
     pub conf_forced: bool,
@@ -116,7 +116,7 @@ impl Facts {
 
     /// Returns the number of the node with this peer ID.
     pub fn node_of(&self, peer: &PeerId) -> Option<usize> {
-        self.peers.iter().position(|known| known == peer)
+        self.peers.iter().position(|other| other == peer)
     }
 
     /// Returns the term of the node's entry at `index`, if that entry is durable.
@@ -159,22 +159,23 @@ impl Facts {
     fn wipe(&mut self, node: usize) {
         let facts = &mut self.nodes[node];
         (facts.term, facts.voted_for, facts.lost_data) = (Term::ZERO, None, true);
-        facts.record.lock().replaced(DiskCopy::default());
+        facts.record.lock().replace_contents(DiskCopy::default());
     }
 
     /// Declares that no machine will lose power, so flushed writes are durable even without fsync.
     pub fn assume_no_power_loss(&mut self) {
         if !self.options.raft.sync {
             self.kills_only = true;
-            self.nodes.iter().for_each(|node| node.record.lock().kills_only());
+            self.nodes.iter().for_each(|node| node.record.lock().assume_no_power_loss());
         }
     }
 
-    /// Returns the reported state hash after `index`, or `None` if no user entry up to there was
-    /// applied.
+    /// Returns the state hash after `index`, or `None` if no user entry at or before `index` has
+    /// been applied.
     pub fn state_at(&self, index: LogIndex) -> Option<u64> {
-        let upto = self.committed.len().min(index.0 as usize);
-        let newest = self.committed[..upto].iter().rev().find(|entry| entry.fingerprint.is_some());
+        let prefix_len = self.committed.len().min(index.0 as usize);
+        let newest =
+            self.committed[..prefix_len].iter().rev().find(|entry| entry.fingerprint.is_some());
         newest.map(|entry| entry.state)
     }
 
@@ -186,7 +187,7 @@ impl Facts {
     /// Returns the newest configuration up to `index` in a node's log.
     pub fn newest_conf(&self, view: &dyn NodeView, index: LogIndex) -> &ConfigurationEntry {
         self.confs.newest(index, |id| match view.term_of(id.index) {
-            // It was compacted, so it was committed.
+            // Only committed entries are compacted.
             None if id.index < view.first_log() => self.is_committed(id),
             term => term == Some(id.term),
         })
@@ -220,7 +221,7 @@ impl Facts {
                 (node.role, node.leader) = (Role::Uninitialized, None);
                 (node.committed, node.applied) = (LogIndex::ZERO, LogIndex::ZERO);
                 (node.last, node.voted_for, node.led_since) = (LogId::NONE, None, None);
-                node.record.lock().started();
+                node.record.lock().process_started();
             }
             Observation::Exited { node } => self.nodes[*node].up = false,
             Observation::Wiped { node } => self.wipe(*node),
@@ -237,7 +238,7 @@ impl Facts {
             Observation::ClockJumps { node } => self.nodes[*node].jumped_at = Some(self.now),
             Observation::Appends { entries, .. } => {
                 let confs = entries.iter().filter_map(ConfigurationEntry::from_entry);
-                confs.for_each(|conf| self.confs.learn(&conf));
+                confs.for_each(|conf| self.confs.record(&conf));
             }
             Observation::HealthyQuorum { .. }
             | Observation::StableLeader
@@ -260,16 +261,16 @@ impl Facts {
         // A configuration loaded from a snapshot carries the snapshot's last ID, which need not be
         // a configuration entry.
         if conf.id.index > view.snapshot().index && self.confs.get(conf.id).is_none() {
-            self.confs.learn(conf);
+            self.confs.record(conf);
         }
-        let from = self.nodes[node].committed;
-        for index in from.next().0..=view.committed().0 {
+        let previous_commit = self.nodes[node].committed;
+        for index in previous_commit.next().0..=view.committed().0 {
             let Some(term) = view.term_of(LogIndex(index)) else { continue };
             let (id, commit_term) = (LogId::new(LogIndex(index), term), view.term());
-            let known = self.committed.len() as u64;
+            let committed_len = self.committed.len() as u64;
             match self.committed.get_mut(index as usize - 1) {
                 Some(entry) => entry.commit_term = entry.commit_term.min(commit_term),
-                None if known + 1 == index => {
+                None if committed_len + 1 == index => {
                     self.committed.push(CommittedEntry {
                         id,
                         commit_term,
@@ -281,8 +282,8 @@ impl Facts {
             }
         }
         let facts = &mut self.nodes[node];
-        let still_leads = facts.role.is_leader_like() && facts.term == view.term();
-        let since = facts.led_since.filter(|_| still_leads).unwrap_or(self.now);
+        let is_still_leader = facts.role.is_leader_like() && facts.term == view.term();
+        let since = facts.led_since.filter(|_| is_still_leader).unwrap_or(self.now);
         facts.led_since = view.role().is_leader_like().then_some(since);
         facts.role = view.role();
         facts.term = view.term();

@@ -13,15 +13,16 @@ use super::{Check, Observation, Verdict};
 
 /// Maximum running time between a disk error and the error state, in nanoseconds.
 const MAX_DETECTION_DELAY: u64 = 300_000_000;
-/// A longer gap between inspections means that the node was paused.
+/// Maximum running time counted between two inspections, in nanoseconds. A longer gap means that
+/// the node was paused.
 const MAX_STEP: u64 = 50_000_000;
 
 #[derive(Clone, Default)]
 struct Process {
-    /// When it was first observed in the error state.
+    /// When the process was first observed in the error state.
     failed_at: Option<u64>,
-    /// Its running time since it received the disk error.
-    unaware: u64,
+    /// The running time since the process received the disk error.
+    time_since_error: u64,
     inspected_at: u64,
 }
 
@@ -37,11 +38,11 @@ impl Failure {
     fn inspect(&mut self, node: usize, view: &dyn NodeView, facts: &Facts) -> Verdict {
         let process = &mut self.0[node];
         if view.role() == Role::Error {
-            let before = facts.nodes[node].committed;
-            if process.failed_at.is_some() && view.committed() > before {
-                let now = view.committed();
+            let previous_commit = facts.nodes[node].committed;
+            if process.failed_at.is_some() && view.committed() > previous_commit {
+                let commit_index = view.committed();
                 return Err(format!(
-                    "I-14: failed node {node} advanced its commit index from {before} to {now}"
+                    "I-14: failed node {node} advanced its commit index from {previous_commit} to {commit_index}"
                 ));
             }
             process.failed_at.get_or_insert(facts.now);
@@ -49,8 +50,9 @@ impl Failure {
             if process.failed_at.is_some() {
                 return Err(format!("I-14: node {node} left the error state without a restart"));
             }
-            process.unaware += (facts.now - process.inspected_at.min(facts.now)).min(MAX_STEP);
-            if process.unaware > MAX_DETECTION_DELAY {
+            process.time_since_error +=
+                (facts.now - process.inspected_at.min(facts.now)).min(MAX_STEP);
+            if process.time_since_error > MAX_DETECTION_DELAY {
                 return Err(format!("I-14: node {node} kept running after a disk failure"));
             }
         }
@@ -58,11 +60,11 @@ impl Failure {
         Ok(())
     }
 
-    /// Checks an outgoing message. `received_at` is when its request arrived, or the current time
-    /// if it is not a response.
+    /// Checks an outgoing message. `received_at` is the arrival time of the request for a response,
+    /// and the current time for any other message.
     fn check_send(&self, node: usize, received_at: u64, kind: &str) -> Verdict {
         match self.0[node].failed_at {
-            Some(failed) if received_at > failed => {
+            Some(failed_at) if received_at > failed_at => {
                 Err(format!("I-14: failed node {node} sent {kind}"))
             }
             _ => Ok(()),
@@ -104,22 +106,24 @@ impl Check for Failure {
 mod tests {
     use jraft_core::storage::StorageError;
 
-    use super::super::support::{Fake, World, accepted, append, assert_violates, vote, voted};
+    use super::super::support::{
+        FakeNode, World, append, append_response, assert_violates, vote, vote_response,
+    };
     use super::*;
 
-    fn follower() -> Fake {
-        Fake::new(Role::Follower, 3, &[])
+    fn follower() -> FakeNode {
+        FakeNode::new(Role::Follower, 3, &[])
     }
 
-    fn failed() -> Fake {
-        Fake::new(Role::Error, 3, &[])
+    fn failed_node() -> FakeNode {
+        FakeNode::new(Role::Error, 3, &[])
     }
 
     fn break_disk(world: &World<Failure>) {
         let mut record = world.facts.nodes[0].record.lock();
-        let broken = Err(StorageError::Other("broken".into()));
-        record.log_synced(1, &broken);
-        record.report_result(&broken);
+        let error = Err(StorageError::Other("injected failure".into()));
+        record.log_synced(1, &error);
+        record.report_result(&error);
     }
 
     #[test]
@@ -127,27 +131,27 @@ mod tests {
         let (mut world, request) = (World::new(Failure::new(3)), append(1, 3, (0, 0), &[]));
         world.start(0).unwrap();
         world.receives(0, &request).unwrap();
-        world.inspect(0, &failed()).unwrap();
+        world.inspect(0, &failed_node()).unwrap();
         world.wait(1);
-        world.responds(0, &request, &accepted(3)).unwrap();
-        world.responds(0, &append(1, 3, (0, 0), &[3]), &accepted(3)).unwrap();
+        world.responds(0, &request, &append_response(3)).unwrap();
+        world.responds(0, &append(1, 3, (0, 0), &[3]), &append_response(3)).unwrap();
     }
 
     #[test]
     fn detects_acknowledgements_after_failure() {
         let mut world = World::new(Failure::new(3));
-        let (beat, ask) = (append(1, 3, (0, 0), &[]), vote(1, 4, (0, 0), false));
-        world.inspect(0, &failed()).unwrap();
+        let (heartbeat, vote_request) = (append(1, 3, (0, 0), &[]), vote(1, 4, (0, 0), false));
+        world.inspect(0, &failed_node()).unwrap();
         world.wait(1);
-        world.receives(0, &beat).unwrap();
-        world.receives(0, &ask).unwrap();
-        assert_violates(&world.responds(0, &beat, &accepted(3)), "I-14");
-        assert_violates(&world.responds(0, &ask, &voted(4, true)), "I-14");
+        world.receives(0, &heartbeat).unwrap();
+        world.receives(0, &vote_request).unwrap();
+        assert_violates(&world.responds(0, &heartbeat, &append_response(3)), "I-14");
+        assert_violates(&world.responds(0, &vote_request, &vote_response(4, true)), "I-14");
         assert_violates(&world.sends(0, &vote(0, 4, (0, 0), false)), "I-14");
-        world.responds(0, &ask, &voted(4, false)).unwrap();
+        world.responds(0, &vote_request, &vote_response(4, false)).unwrap();
         world.start(0).unwrap();
-        world.receives(0, &beat).unwrap();
-        world.responds(0, &beat, &accepted(3)).unwrap();
+        world.receives(0, &heartbeat).unwrap();
+        world.responds(0, &heartbeat, &append_response(3)).unwrap();
     }
 
     #[test]
@@ -168,18 +172,18 @@ mod tests {
     #[test]
     fn detects_commit_after_failure() {
         let mut world = World::new(Failure::new(3));
-        world.inspect(0, &Fake::new(Role::Leader, 3, &[3; 9]).committed(4)).unwrap();
-        let failed = Fake::new(Role::Error, 3, &[3; 9]);
-        world.inspect(0, &failed.clone().committed(5)).unwrap();
-        world.inspect(0, &failed.clone().committed(5)).unwrap();
-        assert_violates(&world.inspect(0, &failed.committed(6)), "I-14");
+        world.inspect(0, &FakeNode::new(Role::Leader, 3, &[3; 9]).committed(4)).unwrap();
+        let failed_node = FakeNode::new(Role::Error, 3, &[3; 9]);
+        world.inspect(0, &failed_node.clone().committed(5)).unwrap();
+        world.inspect(0, &failed_node.clone().committed(5)).unwrap();
+        assert_violates(&world.inspect(0, &failed_node.committed(6)), "I-14");
     }
 
     #[test]
     fn detects_leaving_error_state() {
         let mut world = World::new(Failure::new(3));
         break_disk(&world);
-        world.inspect(0, &failed()).unwrap();
+        world.inspect(0, &failed_node()).unwrap();
         assert_violates(&world.inspect(0, &follower()), "I-14");
     }
 }

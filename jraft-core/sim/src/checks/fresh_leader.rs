@@ -1,9 +1,9 @@
 //! I-32: a node with recent leader contact does not campaign, unless the leader transfers
-//! leadership or its host refuses connections.
+//! leadership or the leader's host refuses connections.
 //!
-//! The check uses simulated global time. A node's clock may run 1.3 times as fast, so it must have
-//! waited three quarters of an election timeout. The check is skipped if its clock has jumped since
-//! the contact.
+//! The check uses simulated global time. A node's clock may run up to 1.3 times as fast, so the
+//! check requires a wait of only three quarters of an election timeout. It is skipped if the node's
+//! clock has jumped since the contact.
 
 use jraft_core::rpc::message::{RaftRequest, RaftResponse};
 
@@ -14,7 +14,7 @@ use super::{Check, Observation, Verdict};
 struct Process {
     /// When the latest accepted request from a leader arrived.
     contact: Option<u64>,
-    /// When it last received TimeoutNow or had a connection refused.
+    /// When the node last had a reason to campaign early: a TimeoutNow or a refused connection.
     hinted_at: Option<u64>,
 }
 
@@ -32,7 +32,7 @@ impl FreshLeader {
         let timeout = facts.options.election_timeout_ms * 1_000_000;
         let hinted_at = hinted_at.is_some_and(|hinted_at| facts.now - hinted_at < 2 * timeout);
         let Some(contact) = contact.filter(|_| !hinted_at) else { return Ok(()) };
-        if !is_fresh(node, contact, facts) {
+        if !has_recent_contact(node, contact, facts) {
             return Ok(());
         }
         let micros = (facts.now - contact) / 1000;
@@ -40,8 +40,9 @@ impl FreshLeader {
     }
 }
 
-/// Returns whether `node` must still consider a leader alive that contacted it at time `contact`.
-pub fn is_fresh(node: usize, contact: u64, facts: &Facts) -> bool {
+/// Returns whether the leader contact at time `contact` is so recent that `node` must still
+/// consider the leader alive.
+pub fn has_recent_contact(node: usize, contact: u64, facts: &Facts) -> bool {
     let timeout = facts.options.election_timeout_ms * 1_000_000;
     facts.now - contact < timeout / 4 * 3 && facts.nodes[node].jumped_at < Some(contact)
 }
@@ -74,16 +75,18 @@ impl Check for FreshLeader {
 
 #[cfg(test)]
 mod tests {
-    use super::super::support::{World, accepted, append, assert_violates, timeout_now, vote};
+    use super::super::support::{
+        World, append, append_response, assert_violates, timeout_now, vote,
+    };
     use super::*;
 
-    /// Node 0 received a heartbeat 100 ms ago and has just responded.
+    /// Returns a group in which node 0 received a heartbeat 100 ms ago and has just responded.
     fn world() -> World<FreshLeader> {
-        let (mut world, beat) = (World::new(FreshLeader::new(3)), append(1, 3, (0, 0), &[]));
+        let (mut world, heartbeat) = (World::new(FreshLeader::new(3)), append(1, 3, (0, 0), &[]));
         world.wait(5_000);
-        world.receives(0, &beat).unwrap();
+        world.receives(0, &heartbeat).unwrap();
         world.wait(100);
-        world.responds(0, &beat, &accepted(3)).unwrap();
+        world.responds(0, &heartbeat, &append_response(3)).unwrap();
         world
     }
 
@@ -92,11 +95,11 @@ mod tests {
         let mut timed_out = world();
         timed_out.wait(650);
         timed_out.sends(0, &vote(0, 4, (0, 0), true)).unwrap();
-        let mut hinted_at = world();
-        hinted_at.receives(0, &timeout_now(1, 3)).unwrap();
-        hinted_at.sends(0, &vote(0, 4, (0, 0), false)).unwrap();
-        let mut other = world();
-        other.sends(2, &vote(2, 4, (0, 0), true)).unwrap();
+        let mut hinted = world();
+        hinted.receives(0, &timeout_now(1, 3)).unwrap();
+        hinted.sends(0, &vote(0, 4, (0, 0), false)).unwrap();
+        let mut other_node = world();
+        other_node.sends(2, &vote(2, 4, (0, 0), true)).unwrap();
     }
 
     #[test]

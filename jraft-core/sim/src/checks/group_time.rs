@@ -1,5 +1,5 @@
-//! I-41: the time of a forwarding group never decreases, is the same on all state machines at the
-//! same entry, and does not exceed the most advanced correct clock.
+//! I-41: group time, the replicated clock that state machines receive, never decreases, is the same
+//! on all state machines at the same entry, and does not exceed the most advanced correct clock.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -38,16 +38,16 @@ impl Check for GroupTimes {
             Observation::TimeDelivered { node, at, time, latest } => (*node, *at, *time, *latest),
             _ => return Ok(()),
         };
-        let before = std::mem::replace(&mut self.last[node], time);
-        if time < before {
+        let previous = std::mem::replace(&mut self.last[node], time);
+        if time < previous {
             return Err(format!(
-                "I-41: the time on node {node} decreased from {before} to {time} at {at}"
+                "I-41: the time on node {node} decreased from {previous} to {time} at {at}"
             ));
         }
-        let first = *self.by_index.entry(at.index).or_insert(time);
-        if time != first {
+        let expected = *self.by_index.entry(at.index).or_insert(time);
+        if time != expected {
             return Err(format!(
-                "I-41: the time at {at} is {time} on node {node}, but {first} on others"
+                "I-41: the time at {at} is {time} on node {node}, but {expected} on others"
             ));
         }
         if time > latest + CLOCK_TOLERANCE {

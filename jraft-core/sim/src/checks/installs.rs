@@ -1,7 +1,7 @@
 //! I-36: a leader does not send a second snapshot to a responsive node that has installed one.
 //!
-//! It must retain the entries that the node needs next, unless the plan limits per-peer log
-//! retention.
+//! The leader must retain the entries that the node needs next, unless the run's options limit
+//! per-peer log retention.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ struct Install {
     /// When the leader last received a response from the node.
     last_contact: u64,
     /// Whether the leader knows that the install succeeded.
-    done: bool,
+    is_complete: bool,
 }
 
 /// Checks that a responsive node is not sent a second snapshot (I-36). Holds the installs of
@@ -31,7 +31,7 @@ pub struct Installs(BTreeMap<(usize, usize), Install>);
 const MIN_RETENTION: u64 = 16 << 20;
 
 impl Installs {
-    fn answered(
+    fn record_response(
         &mut self,
         node: usize,
         request: &RaftRequest,
@@ -47,39 +47,45 @@ impl Installs {
         };
         let Some(peer) = facts.node_of(peer) else { return };
         self.forget_unresponsive(node, peer, facts);
-        if let Some(known) = self.0.get_mut(&(node, peer)).filter(|known| known.term == term) {
-            known.last_contact = facts.now;
-            let took =
+        if let Some(tracked) = self.0.get_mut(&(node, peer)).filter(|tracked| tracked.term == term)
+        {
+            tracked.last_contact = facts.now;
+            let succeeded =
                 matches!(response, RaftResponse::InstallSnapshot(response) if response.success);
-            known.done |= took && last == Some(known.last);
+            tracked.is_complete |= succeeded && last == Some(tracked.last);
         }
     }
 
     /// Drops the install of an unresponsive node, for which the leader need not retain entries.
     fn forget_unresponsive(&mut self, node: usize, peer: usize, facts: &Facts) {
         let timeout = facts.options.election_timeout_ms * 1_000_000;
-        let jumped = facts.nodes[node].jumped_at.unwrap_or_default();
-        self.0.retain(|key, known| {
+        let jumped_at = facts.nodes[node].jumped_at.unwrap_or_default();
+        self.0.retain(|key, tracked| {
             *key != (node, peer)
-                || facts.now - known.last_contact <= timeout && jumped <= known.last_contact
+                || facts.now - tracked.last_contact <= timeout && jumped_at <= tracked.last_contact
         });
     }
 
     /// Drops the installs of nodes that the leader no longer replicates to.
     fn forget_removed(&mut self, node: usize, view: &dyn NodeView, facts: &Facts) {
         let mut members = Vec::new();
-        view.each_peer(&mut |to| members.extend(facts.node_of(to.peer)));
+        view.each_peer(&mut |progress| members.extend(facts.node_of(progress.peer)));
         self.0.retain(|(leader, peer), _| *leader != node || members.contains(peer));
     }
 
-    fn sends(&mut self, node: usize, install: &InstallSnapshotRequest, facts: &Facts) -> Verdict {
+    fn check_send(
+        &mut self,
+        node: usize,
+        install: &InstallSnapshotRequest,
+        facts: &Facts,
+    ) -> Verdict {
         let (term, last) = (install.term, install.last.id);
         let Some(peer) = facts.node_of(&install.peer) else { return Ok(()) };
         self.forget_unresponsive(node, peer, facts);
-        let new = Install { term, last, last_contact: facts.now, done: false };
+        let new = Install { term, last, last_contact: facts.now, is_complete: false };
         let Some(old) = self.0.insert((node, peer), new) else { return Ok(()) };
-        let counts = facts.options.raft.log_retention_for_peer_bytes >= MIN_RETENTION;
-        if !old.done || old.term != term || !counts || facts.nodes[peer].lost_data {
+        let retains_enough = facts.options.raft.log_retention_for_peer_bytes >= MIN_RETENTION;
+        if !old.is_complete || old.term != term || !retains_enough || facts.nodes[peer].lost_data {
             return Ok(());
         }
         let old = old.last;
@@ -97,10 +103,10 @@ impl Check for Installs {
             }
             Observation::Started { node, .. } => self.0.retain(|(leader, _), _| leader != node),
             Observation::ResponseReceived { node, request, response } => {
-                self.answered(*node, request, response, facts);
+                self.record_response(*node, request, response, facts);
             }
             Observation::Sends { node, request: RaftRequest::InstallSnapshot(install) } => {
-                return self.sends(*node, install, facts);
+                return self.check_send(*node, install, facts);
             }
             _ => {}
         }
@@ -110,20 +116,26 @@ impl Check for Installs {
 
 #[cfg(test)]
 mod tests {
-    use super::super::support::{World, accepted, append, assert_violates, install, installed};
+    use super::super::support::{
+        World, append, append_response, assert_violates, install, install_response,
+    };
     use super::*;
 
-    /// Node 0 has installed a snapshot from leader 1.
+    /// Returns a group in which node 0 has installed a snapshot from leader 1.
     fn world() -> World<Installs> {
         let mut world = World::new(Installs::default());
         let request = install(1, 3, (7, 2));
         world.sends(1, &request).unwrap();
         world.sends(1, &request).unwrap();
-        answered(&mut world, &request, &installed(3));
+        receive_response(&mut world, &request, &install_response(3));
         world
     }
 
-    fn answered(world: &mut World<Installs>, request: &RaftRequest, response: &RaftResponse) {
+    fn receive_response(
+        world: &mut World<Installs>,
+        request: &RaftRequest,
+        response: &RaftResponse,
+    ) {
         world.observe(&Observation::ResponseReceived { node: 1, request, response }).unwrap();
     }
 
@@ -132,7 +144,7 @@ mod tests {
         let mut world = world();
         for _ in 0..5 {
             world.wait(900);
-            answered(&mut world, &append(1, 3, (7, 2), &[3]), &accepted(3));
+            receive_response(&mut world, &append(1, 3, (7, 2), &[3]), &append_response(3));
         }
         assert_violates(&world.sends(1, &install(1, 3, (9, 2))), "I-36");
         world.sends(1, &install(1, 4, (9, 2))).unwrap();
@@ -146,12 +158,12 @@ mod tests {
     }
 
     #[test]
-    fn allows_second_snapshot_after_lost_contact_during_install() {
+    fn allows_second_snapshot_after_stalled_install() {
         let mut world = World::new(Installs::default());
         let request = install(1, 3, (7, 2));
         world.sends(1, &request).unwrap();
         world.wait(1_001);
-        answered(&mut world, &request, &installed(3));
+        receive_response(&mut world, &request, &install_response(3));
         world.sends(1, &install(1, 3, (9, 2))).unwrap();
     }
 

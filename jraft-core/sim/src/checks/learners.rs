@@ -33,9 +33,9 @@ impl Learners {
 
 fn is_learner(peer: &PeerId, view: &dyn NodeView) -> bool {
     let conf = view.conf();
-    let parts = || [&conf.conf, &conf.old_conf].into_iter();
-    parts().any(|part| part.learners().contains(peer))
-        && !parts().any(|part| part.peers().contains(peer))
+    let member_sets = || [&conf.conf, &conf.old_conf].into_iter();
+    member_sets().any(|members| members.learners().contains(peer))
+        && !member_sets().any(|members| members.peers().contains(peer))
 }
 
 impl Check for Learners {
@@ -59,25 +59,26 @@ mod tests {
     use jraft_core::members::{Configuration, ConfigurationEntry};
     use jraft_core::storage::LogId;
 
-    use super::super::support::{Fake, World, assert_violates, peer, vote};
+    use super::super::support::{FakeNode, World, assert_violates, peer, vote};
     use super::*;
 
-    /// Node 0 is a learner. With `votes_still`, it is also a voter in the old configuration.
-    fn fake(role: Role, votes_still: bool) -> Fake {
+    /// Returns a view in which node 0 is a learner. With `is_old_voter`, node 0 is also a voter in
+    /// the old configuration.
+    fn learner(role: Role, is_old_voter: bool) -> FakeNode {
         let conf = Configuration::new(vec![peer(1), peer(2)], vec![peer(0)]);
-        let old = if votes_still { vec![peer(0), peer(1)] } else { Vec::new() };
+        let old = if is_old_voter { vec![peer(0), peer(1)] } else { Vec::new() };
         let old = Configuration::new(old, Vec::new());
         let conf = ConfigurationEntry::new(LogId::NONE, conf, old);
-        Fake { conf, ..Fake::new(role, 3, &[]) }
+        FakeNode { conf, ..FakeNode::new(role, 3, &[]) }
     }
 
     #[test]
     fn allows_voters_to_campaign() {
         let mut world = World::new(Learners::new(3));
-        world.inspect(0, &fake(Role::Follower, false)).unwrap();
-        world.inspect(1, &fake(Role::Leader, false)).unwrap();
+        world.inspect(0, &learner(Role::Follower, false)).unwrap();
+        world.inspect(1, &learner(Role::Leader, false)).unwrap();
         world.sends(1, &vote(1, 4, (0, 0), true)).unwrap();
-        world.inspect(0, &fake(Role::Candidate, true)).unwrap();
+        world.inspect(0, &learner(Role::Candidate, true)).unwrap();
         world.sends(0, &vote(0, 4, (0, 0), false)).unwrap();
     }
 
@@ -85,10 +86,10 @@ mod tests {
     fn detects_campaigning_learner() {
         for role in [Role::Candidate, Role::Leader, Role::Transferring] {
             let mut world = World::new(Learners::new(3));
-            assert_violates(&world.inspect(0, &fake(role, false)), "I-20");
+            assert_violates(&world.inspect(0, &learner(role, false)), "I-20");
         }
         let mut world = World::new(Learners::new(3));
-        world.inspect(0, &fake(Role::Follower, false)).unwrap();
+        world.inspect(0, &learner(Role::Follower, false)).unwrap();
         assert_violates(&world.sends(0, &vote(0, 4, (0, 0), true)), "I-20");
     }
 }

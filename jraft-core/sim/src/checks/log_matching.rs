@@ -8,7 +8,7 @@ use super::record::Fingerprint;
 use super::{Check, Observation, Verdict};
 
 /// An observed entry.
-struct Known {
+struct KnownEntry {
     fingerprint: Fingerprint,
     /// The term of the preceding entry, once observed.
     before: Option<Term>,
@@ -17,27 +17,37 @@ struct Known {
 /// Checks log matching (I-3). Holds every entry ever written or sent, by index. Most indexes have a
 /// single term.
 #[derive(Default)]
-pub struct LogMatching(Vec<Vec<Known>>);
+pub struct LogMatching(Vec<Vec<KnownEntry>>);
 
 impl LogMatching {
-    fn saw(&mut self, node: usize, before: Option<Term>, entries: &[LogEntry]) -> Verdict {
+    fn check_entries(
+        &mut self,
+        node: usize,
+        before: Option<Term>,
+        entries: &[LogEntry],
+    ) -> Verdict {
         let mut before = before;
         for entry in entries {
-            self.saw_one(node, before, Fingerprint::of(entry))?;
+            self.check_entry(node, before, Fingerprint::from_entry(entry))?;
             before = Some(entry.id.term);
         }
         Ok(())
     }
 
-    fn saw_one(&mut self, node: usize, before: Option<Term>, fingerprint: Fingerprint) -> Verdict {
+    fn check_entry(
+        &mut self,
+        node: usize,
+        before: Option<Term>,
+        fingerprint: Fingerprint,
+    ) -> Verdict {
         let position = fingerprint.id.index.0 as usize;
         if self.0.len() <= position {
             self.0.resize_with(position + 1, Vec::new);
         }
-        let here = &mut self.0[position];
-        let Some(known) = here.iter_mut().find(|known| known.fingerprint.id == fingerprint.id)
+        let at_index = &mut self.0[position];
+        let Some(known) = at_index.iter_mut().find(|known| known.fingerprint.id == fingerprint.id)
         else {
-            here.push(Known { fingerprint, before });
+            at_index.push(KnownEntry { fingerprint, before });
             return Ok(());
         };
         if known.fingerprint != fingerprint {
@@ -47,10 +57,10 @@ impl LogMatching {
             ));
         }
         match (known.before, before) {
-            (Some(theirs), Some(ours)) if theirs != ours => {
+            (Some(known_term), Some(term)) if known_term != term => {
                 let id = fingerprint.id;
                 Err(format!(
-                    "I-3: entry {id} follows term {ours} on node {node}, but term {theirs} on others"
+                    "I-3: entry {id} follows term {term} on node {node}, but term {known_term} on others"
                 ))
             }
             _ => {
@@ -64,9 +74,11 @@ impl LogMatching {
 impl Check for LogMatching {
     fn observe(&mut self, observation: &Observation<'_>, _: &Facts) -> Verdict {
         match observation {
-            Observation::Appends { node, before, entries } => self.saw(*node, *before, entries),
+            Observation::Appends { node, before, entries } => {
+                self.check_entries(*node, *before, entries)
+            }
             Observation::Sends { node, request: RaftRequest::AppendEntries(request) } => {
-                self.saw(*node, Some(request.prev.term), request.entries.entries())
+                self.check_entries(*node, Some(request.prev.term), request.entries.entries())
             }
             _ => Ok(()),
         }
@@ -78,7 +90,7 @@ mod tests {
     use super::super::support::{World, append, assert_violates, entries, entry};
     use super::*;
 
-    fn appends(
+    fn observe_append(
         world: &mut World<LogMatching>,
         before: Option<u64>,
         entries: &[LogEntry],
@@ -91,21 +103,21 @@ mod tests {
         let mut world = World::new(LogMatching::default());
         world.sends(0, &append(0, 3, (1, 1), &[2, 3])).unwrap();
         world.sends(0, &append(0, 3, (2, 2), &[3])).unwrap();
-        appends(&mut world, None, &entries(1, &[2, 3])).unwrap();
-        appends(&mut world, Some(1), &entries(1, &[1])).unwrap();
+        observe_append(&mut world, None, &entries(1, &[2, 3])).unwrap();
+        observe_append(&mut world, Some(1), &entries(1, &[1])).unwrap();
     }
 
     #[test]
     fn detects_different_payload() {
         let mut world = World::new(LogMatching::default());
-        appends(&mut world, Some(0), &[entry(1, 1, "x")]).unwrap();
-        assert_violates(&appends(&mut world, Some(0), &[entry(1, 1, "y")]), "I-3");
+        observe_append(&mut world, Some(0), &[entry(1, 1, "x")]).unwrap();
+        assert_violates(&observe_append(&mut world, Some(0), &[entry(1, 1, "y")]), "I-3");
     }
 
     #[test]
     fn detects_different_predecessor() {
         let mut world = World::new(LogMatching::default());
-        appends(&mut world, None, &entries(1, &[3])).unwrap();
+        observe_append(&mut world, None, &entries(1, &[3])).unwrap();
         world.sends(0, &append(0, 3, (1, 1), &[3])).unwrap();
         assert_violates(&world.sends(0, &append(0, 3, (1, 2), &[3])), "I-3");
     }

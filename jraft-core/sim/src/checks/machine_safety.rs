@@ -15,9 +15,9 @@ impl Check for MachineSafety {
         let Observation::Applies { node, fingerprint, state } = observation else { return Ok(()) };
         let id = fingerprint.id;
         let Some(entry) = facts.committed_at(id.index).filter(|entry| entry.id == id) else {
-            let known = facts.committed_at(id.index).map(|entry| entry.id);
+            let committed = facts.committed_at(id.index).map(|entry| entry.id);
             return Err(format!(
-                "I-5: node {node} applied {id}, but the committed entry is {known:?}"
+                "I-5: node {node} applied {id}, but the committed entry is {committed:?}"
             ));
         };
         if entry.fingerprint.is_some_and(|known| known != *fingerprint) {
@@ -48,7 +48,9 @@ fn check_no_gap(node: usize, fingerprint: &Fingerprint, facts: &Facts) -> Verdic
     }
     let between = &facts.committed[applied.0 as usize..index.prev().0 as usize];
     match between.iter().find(|entry| entry.fingerprint.is_some()) {
-        Some(left) => Err(format!("I-5: node {node} applied {index} but skipped {}", left.id)),
+        Some(skipped) => {
+            Err(format!("I-5: node {node} applied {index} but skipped {}", skipped.id))
+        }
         None => Ok(()),
     }
 }
@@ -57,17 +59,21 @@ fn check_no_gap(node: usize, fingerprint: &Fingerprint, facts: &Facts) -> Verdic
 mod tests {
     use jraft_core::status::Role;
 
-    use super::super::support::{Fake, World, assert_violates, fingerprint};
+    use super::super::support::{FakeNode, World, assert_violates, fingerprint};
     use super::*;
 
-    /// Three committed entries.
+    /// Returns a group with three committed entries.
     fn world() -> World<MachineSafety> {
         let mut world = World::new(MachineSafety);
-        world.inspect(0, &Fake::new(Role::Leader, 2, &[1, 1, 2]).committed(3)).unwrap();
+        world.inspect(0, &FakeNode::new(Role::Leader, 2, &[1, 1, 2]).committed(3)).unwrap();
         world
     }
 
-    fn applies(world: &mut World<MachineSafety>, node: usize, fingerprint: Fingerprint) -> Verdict {
+    fn observe_apply(
+        world: &mut World<MachineSafety>,
+        node: usize,
+        fingerprint: Fingerprint,
+    ) -> Verdict {
         world.observe(&Observation::Applies { node, fingerprint, state: fingerprint.hash })
     }
 
@@ -76,27 +82,27 @@ mod tests {
         let mut world = world();
         for node in [0, 1, 0] {
             world.start(node).unwrap();
-            applies(&mut world, node, fingerprint(2, 1, "a")).unwrap();
-            applies(&mut world, node, fingerprint(3, 2, "b")).unwrap();
+            observe_apply(&mut world, node, fingerprint(2, 1, "a")).unwrap();
+            observe_apply(&mut world, node, fingerprint(3, 2, "b")).unwrap();
         }
     }
 
     #[test]
     fn detects_uncommitted_or_different_entry() {
         let mut world = world();
-        applies(&mut world, 0, fingerprint(2, 1, "a")).unwrap();
-        assert_violates(&applies(&mut world, 1, fingerprint(2, 1, "b")), "I-5");
-        assert_violates(&applies(&mut world, 1, fingerprint(2, 2, "a")), "I-5");
-        assert_violates(&applies(&mut world, 1, fingerprint(4, 2, "a")), "I-5");
+        observe_apply(&mut world, 0, fingerprint(2, 1, "a")).unwrap();
+        assert_violates(&observe_apply(&mut world, 1, fingerprint(2, 1, "b")), "I-5");
+        assert_violates(&observe_apply(&mut world, 1, fingerprint(2, 2, "a")), "I-5");
+        assert_violates(&observe_apply(&mut world, 1, fingerprint(4, 2, "a")), "I-5");
     }
 
     #[test]
     fn detects_duplicated_and_skipped_entries() {
         let mut world = world();
-        applies(&mut world, 0, fingerprint(2, 1, "a")).unwrap();
-        assert_violates(&applies(&mut world, 0, fingerprint(2, 1, "a")), "I-5");
-        assert_violates(&applies(&mut world, 1, fingerprint(3, 2, "b")), "I-5");
-        applies(&mut world, 0, fingerprint(3, 2, "b")).unwrap();
-        assert_violates(&applies(&mut world, 1, fingerprint(1, 1, "c")), "I-5");
+        observe_apply(&mut world, 0, fingerprint(2, 1, "a")).unwrap();
+        assert_violates(&observe_apply(&mut world, 0, fingerprint(2, 1, "a")), "I-5");
+        assert_violates(&observe_apply(&mut world, 1, fingerprint(3, 2, "b")), "I-5");
+        observe_apply(&mut world, 0, fingerprint(3, 2, "b")).unwrap();
+        assert_violates(&observe_apply(&mut world, 1, fingerprint(1, 1, "c")), "I-5");
     }
 }

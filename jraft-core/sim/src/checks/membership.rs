@@ -16,7 +16,7 @@ impl Check for Membership {
     fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
         match observation {
             Observation::Inspected { .. } if facts.conf_forced => Ok(()),
-            Observation::Inspected { node, view } => uses_the_newest(*node, *view, facts),
+            Observation::Inspected { node, view } => check_uses_newest(*node, *view, facts),
             Observation::Appends { node, entries, .. } => {
                 let confs = entries.iter().filter_map(ConfigurationEntry::from_entry);
                 let mut known =
@@ -35,35 +35,36 @@ impl Check for Membership {
     }
 }
 
-fn uses_the_newest(node: usize, view: &dyn NodeView, facts: &Facts) -> Verdict {
-    let (uses, newest) = (view.conf(), facts.newest_conf(view, view.last_log().index));
-    let is_new = uses.id.index > view.snapshot().index
-        && uses.id.index > newest.id.index
-        && view.term_of(uses.id.index) == Some(uses.id.term);
+fn check_uses_newest(node: usize, view: &dyn NodeView, facts: &Facts) -> Verdict {
+    let (current, newest) = (view.conf(), facts.newest_conf(view, view.last_log().index));
+    let is_new = current.id.index > view.snapshot().index
+        && current.id.index > newest.id.index
+        && view.term_of(current.id.index) == Some(current.id.term);
     // A node outside the initial configuration has none until it is added.
     let is_unconfigured = newest.id == LogId::NONE
-        && uses.conf.is_empty()
+        && current.conf.is_empty()
         && !newest.conf.contains(&facts.peers[node])
         && !newest.conf.is_learner(&facts.peers[node]);
-    if is_new || is_unconfigured || uses.id.index >= newest.id.index && is_equal(uses, newest) {
+    if is_new || is_unconfigured || current.id.index >= newest.id.index && is_equal(current, newest)
+    {
         return Ok(());
     }
     Err(format!(
         "I-18: node {node} uses {}, but the newest in its log is {}",
-        describe_conf(uses),
+        describe_conf(current),
         describe_conf(newest)
     ))
 }
 
-fn is_equal(one: &ConfigurationEntry, other: &ConfigurationEntry) -> bool {
-    is_same(&one.conf, &other.conf) && is_same(&one.old_conf, &other.old_conf)
+fn is_equal(a: &ConfigurationEntry, b: &ConfigurationEntry) -> bool {
+    is_same(&a.conf, &b.conf) && is_same(&a.old_conf, &b.old_conf)
 }
 
 /// Formats a configuration as `a:1,b:1 at 7@2`, adding `(old: c:1)` if it is joint.
 pub(super) fn describe_conf(conf: &ConfigurationEntry) -> String {
-    let before =
+    let old_voters =
         if conf.old_conf.is_empty() { String::new() } else { format!(" (old: {})", conf.old_conf) };
-    format!("{}{before} at {}", conf.conf, conf.id)
+    format!("{}{old_voters} at {}", conf.conf, conf.id)
 }
 
 #[cfg(test)]
@@ -71,41 +72,42 @@ mod tests {
     use jraft_core::status::Role;
     use jraft_core::storage::LogEntry;
 
-    use super::super::support::{Fake, World, assert_violates, conf, id};
+    use super::super::support::{FakeNode, World, assert_violates, conf, id};
     use super::*;
 
-    fn uses(conf: ConfigurationEntry, log: &[u64]) -> Fake {
-        Fake { conf, ..Fake::new(Role::Follower, 3, log) }
+    fn follower(conf: ConfigurationEntry, log: &[u64]) -> FakeNode {
+        FakeNode { conf, ..FakeNode::new(Role::Follower, 3, log) }
     }
 
-    /// Entry 2 of term 1 removes node 2; that of term 2 does not.
+    /// Returns a group in which entry 2 of term 1 removes node 2. Entry 2 of term 2 is not a
+    /// configuration.
     fn world() -> World<Membership> {
         let mut world = World::new(Membership);
-        world.inspect(0, &uses(conf(0, 0, &[2, 0, 1], &[]), &[1])).unwrap();
-        world.inspect(0, &uses(conf(2, 1, &[0, 1], &[0, 1, 2]), &[1, 1])).unwrap();
+        world.inspect(0, &follower(conf(0, 0, &[2, 0, 1], &[]), &[1])).unwrap();
+        world.inspect(0, &follower(conf(2, 1, &[0, 1], &[0, 1, 2]), &[1, 1])).unwrap();
         world
     }
 
     #[test]
     fn allows_newest_configuration_until_truncated() {
         let mut world = world();
-        world.inspect(1, &uses(conf(2, 1, &[1, 0], &[0, 1, 2]), &[1, 1, 1])).unwrap();
-        world.inspect(1, &uses(conf(0, 0, &[0, 1, 2], &[]), &[1, 2, 2])).unwrap();
+        world.inspect(1, &follower(conf(2, 1, &[1, 0], &[0, 1, 2]), &[1, 1, 1])).unwrap();
+        world.inspect(1, &follower(conf(0, 0, &[0, 1, 2], &[]), &[1, 2, 2])).unwrap();
         let snapshot =
-            Fake { snapshot: id(3, 1), first: 4, ..Fake::new(Role::Follower, 3, &[1; 3]) };
-        world.inspect(2, &Fake { conf: conf(3, 1, &[0, 1], &[0, 1, 2]), ..snapshot }).unwrap();
+            FakeNode { snapshot: id(3, 1), first: 4, ..FakeNode::new(Role::Follower, 3, &[1; 3]) };
+        world.inspect(2, &FakeNode { conf: conf(3, 1, &[0, 1], &[0, 1, 2]), ..snapshot }).unwrap();
     }
 
     #[test]
     fn detects_other_configuration() {
-        for (used, log) in [
+        for (conf, log) in [
             (conf(0, 0, &[0, 1, 2], &[]), &[1, 1][..]),
             (conf(2, 1, &[0, 1], &[]), &[1, 1]),
             (conf(2, 1, &[0, 1], &[0, 1, 2]), &[1, 2]),
             (conf(0, 0, &[0, 1], &[]), &[]),
             (conf(0, 0, &[], &[]), &[]),
         ] {
-            assert_violates(&world().inspect(1, &uses(used, log)), "I-18");
+            assert_violates(&world().inspect(1, &follower(conf, log)), "I-18");
         }
     }
 
@@ -113,18 +115,18 @@ mod tests {
     fn allows_empty_configuration_on_non_member() {
         let mut world = World::new(Membership);
         world.facts.confs = super::super::confs::Confs::new(conf(0, 0, &[0, 1], &[]).conf);
-        world.inspect(2, &uses(conf(0, 0, &[], &[]), &[])).unwrap();
-        assert_violates(&world.inspect(1, &uses(conf(0, 0, &[], &[]), &[])), "I-18");
+        world.inspect(2, &follower(conf(0, 0, &[], &[]), &[])).unwrap();
+        assert_violates(&world.inspect(1, &follower(conf(0, 0, &[], &[]), &[])), "I-18");
     }
 
     #[test]
     fn detects_conflicting_configuration_entry() {
         let entry = |conf: ConfigurationEntry| LogEntry::configuration(conf.id, conf.to_peers());
-        let writes = |conf| -> Verdict {
+        let observe_write = |conf| -> Verdict {
             let entries = [entry(conf)];
             world().observe(&Observation::Appends { node: 0, before: None, entries: &entries })
         };
-        writes(conf(2, 1, &[0, 1], &[0, 1, 2])).unwrap();
-        assert_violates(&writes(conf(2, 1, &[0, 1], &[])), "I-18");
+        observe_write(conf(2, 1, &[0, 1], &[0, 1, 2])).unwrap();
+        assert_violates(&observe_write(conf(2, 1, &[0, 1], &[])), "I-18");
     }
 }

@@ -166,14 +166,14 @@ pub enum Observation<'a> {
         at: LogId,
         /// The group time.
         time: GroupTime,
-        /// The latest current reading among the clocks that were not skewed.
+        /// The highest current reading among the clocks that were not skewed.
         latest: GroupTime,
     },
     /// A node publishes a snapshot.
     Publishes {
         /// The node.
         node: usize,
-        /// Its last included entry and the configuration at that entry.
+        /// The snapshot's last included entry and the configuration at that entry.
         last: &'a ConfigurationEntry,
         /// A hash of the state in its files.
         state: u64,
@@ -231,7 +231,7 @@ pub struct Checker {
 impl Checker {
     /// Creates a checker with all checks.
     pub fn new(facts: Facts) -> Self {
-        Self { tracker: CoverageTracker::default(), checks: all(facts.nodes.len()), facts }
+        Self { tracker: CoverageTracker::default(), checks: all_checks(facts.nodes.len()), facts }
     }
 
     /// Runs all checks on an observation, then updates the facts.
@@ -251,7 +251,7 @@ impl Checker {
 
 /// Creates all checks for `nodes` nodes. Checks that detect a cause precede those that detect its
 /// effects.
-fn all(nodes: usize) -> Vec<Box<dyn Check + Send>> {
+fn all_checks(nodes: usize) -> Vec<Box<dyn Check + Send>> {
     vec![
         Box::new(recovery::Recovery::new(nodes)),
         Box::new(failure::Failure::new(nodes)),

@@ -13,12 +13,12 @@ use super::{Check, Observation, Verdict};
 /// Checks that a candidate or leader has incremented its term since it started (I-35).
 pub struct NewTerm;
 
-fn is_new(node: usize, term: Term, does: &str, facts: &Facts) -> Verdict {
-    let found = facts.nodes[node].record.lock().found_term();
-    if term > found {
+fn check_term_is_new(node: usize, term: Term, action: &str, facts: &Facts) -> Verdict {
+    let recovered_term = facts.nodes[node].record.lock().recovered_term();
+    if term > recovered_term {
         return Ok(());
     }
-    Err(format!("I-35: node {node} {does} in term {term}, but started in term {found}"))
+    Err(format!("I-35: node {node} {action} in term {term}, but started in term {recovered_term}"))
 }
 
 impl Check for NewTerm {
@@ -27,12 +27,12 @@ impl Check for NewTerm {
             Observation::Inspected { node, view }
                 if view.role() == Role::Candidate || view.role().is_leader_like() =>
             {
-                is_new(*node, view.term(), &format!("is {}", view.role()), facts)
+                check_term_is_new(*node, view.term(), &format!("is {}", view.role()), facts)
             }
             Observation::Sends { node, request: RaftRequest::RequestVote(request) }
                 if !request.pre_vote =>
             {
-                is_new(*node, request.term, "requests votes", facts)
+                check_term_is_new(*node, request.term, "requests votes", facts)
             }
             _ => Ok(()),
         }
@@ -43,13 +43,13 @@ impl Check for NewTerm {
 mod tests {
     use jraft_core::storage::RaftMeta;
 
-    use super::super::support::{Fake, World, assert_violates, peer, vote};
+    use super::super::support::{FakeNode, World, assert_violates, peer, vote};
     use super::*;
 
-    /// Node 0 has started and recovered its vote for itself in term 3.
-    fn started() -> World<NewTerm> {
+    /// Returns a group in which node 0 has restarted and recovered its vote for itself in term 3.
+    fn restarted_world() -> World<NewTerm> {
         let mut world = World::new(NewTerm);
-        world.meta(0, 3, Some(0));
+        world.persist_meta(0, 3, Some(0));
         world.start(0).unwrap();
         let meta = RaftMeta::new(Term(3), Some(peer(0)));
         world.facts.nodes[0].record.lock().meta_loaded(Some(&meta), 2);
@@ -58,19 +58,19 @@ mod tests {
 
     #[test]
     fn allows_campaign_in_new_term() {
-        let mut world = started();
-        world.inspect(0, &Fake::new(Role::Follower, 3, &[])).unwrap();
+        let mut world = restarted_world();
+        world.inspect(0, &FakeNode::new(Role::Follower, 3, &[])).unwrap();
         world.sends(0, &vote(0, 4, (0, 0), true)).unwrap();
-        world.inspect(0, &Fake::new(Role::Candidate, 4, &[])).unwrap();
+        world.inspect(0, &FakeNode::new(Role::Candidate, 4, &[])).unwrap();
         world.sends(0, &vote(0, 4, (0, 0), false)).unwrap();
-        world.inspect(0, &Fake::new(Role::Leader, 4, &[])).unwrap();
+        world.inspect(0, &FakeNode::new(Role::Leader, 4, &[])).unwrap();
     }
 
     #[test]
     fn detects_campaign_in_recovered_term() {
         for role in [Role::Candidate, Role::Leader] {
-            assert_violates(&started().inspect(0, &Fake::new(role, 3, &[])), "I-35");
+            assert_violates(&restarted_world().inspect(0, &FakeNode::new(role, 3, &[])), "I-35");
         }
-        assert_violates(&started().sends(0, &vote(0, 3, (0, 0), false)), "I-35");
+        assert_violates(&restarted_world().sends(0, &vote(0, 3, (0, 0), false)), "I-35");
     }
 }

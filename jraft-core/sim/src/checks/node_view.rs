@@ -33,8 +33,8 @@ pub trait NodeView {
     fn bytes_in_memory(&self) -> usize;
     /// Returns the number of messages waiting for an fsync.
     fn deferred_messages(&self) -> usize;
-    /// Calls `show` for each peer that a leader replicates to, in a stable order.
-    fn each_peer(&self, show: &mut dyn FnMut(PeerProgress<'_>));
+    /// Calls `visit` for each peer that a leader replicates to, in a stable order.
+    fn each_peer(&self, visit: &mut dyn FnMut(PeerProgress<'_>));
 }
 
 impl NodeView for Inspector<'_> {
@@ -86,7 +86,7 @@ impl NodeView for Inspector<'_> {
         Inspector::deferred_messages(self)
     }
 
-    fn each_peer(&self, show: &mut dyn FnMut(PeerProgress<'_>)) {
-        self.peers().for_each(show);
+    fn each_peer(&self, visit: &mut dyn FnMut(PeerProgress<'_>)) {
+        self.peers().for_each(visit);
     }
 }

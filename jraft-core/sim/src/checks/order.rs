@@ -14,9 +14,9 @@ use super::{Check, Observation, Verdict};
 #[derive(Clone, Default)]
 struct Process {
     /// Whether the current process has been inspected.
-    inspected: bool,
+    is_inspected: bool,
     /// The highest term of any vote or acknowledgement, across restarts.
-    acknowledged: Term,
+    acknowledged_term: Term,
 }
 
 /// Checks that the term and commit index never decrease (I-6), and the order of log indexes (I-11).
@@ -29,33 +29,35 @@ impl Order {
     }
 
     fn inspect(&mut self, node: usize, view: &dyn NodeView, facts: &Facts) -> Verdict {
-        let before = &facts.nodes[node];
+        let previous = &facts.nodes[node];
         let process = &mut self.0[node];
-        let least = if std::mem::replace(&mut process.inspected, true) {
-            before.term
+        let min_term = if std::mem::replace(&mut process.is_inspected, true) {
+            previous.term
         } else {
-            before.record.lock().durable_meta_term().max(process.acknowledged)
+            previous.record.lock().durable_meta_term().max(process.acknowledged_term)
         };
         let (term, committed) = (view.term(), view.committed());
-        if term < least {
-            return Err(format!("I-6: the term of node {node} decreased from {least} to {term}"));
-        }
-        if committed < before.committed {
-            let was = before.committed;
+        if term < min_term {
             return Err(format!(
-                "I-6: the commit index of node {node} decreased from {was} to {committed}"
+                "I-6: the term of node {node} decreased from {min_term} to {term}"
             ));
         }
-        in_order(node, view)
+        if committed < previous.committed {
+            let previous_commit = previous.committed;
+            return Err(format!(
+                "I-6: the commit index of node {node} decreased from {previous_commit} to {committed}"
+            ));
+        }
+        check_index_order(node, view)
     }
 
     fn acknowledge(&mut self, node: usize, term: Term) {
-        let acknowledged = &mut self.0[node].acknowledged;
-        *acknowledged = term.max(*acknowledged);
+        let acknowledged_term = &mut self.0[node].acknowledged_term;
+        *acknowledged_term = term.max(*acknowledged_term);
     }
 }
 
-fn in_order(node: usize, view: &dyn NodeView) -> Verdict {
+fn check_index_order(node: usize, view: &dyn NodeView) -> Verdict {
     let (first, last, committed) = (view.first_log(), view.last_log(), view.committed());
     if committed > last.index {
         return Err(format!("I-11: node {node} committed {committed}, but its log ends at {last}"));
@@ -79,7 +81,7 @@ impl Check for Order {
     fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
         match observation {
             Observation::Inspected { node, view } => return self.inspect(*node, *view, facts),
-            Observation::Started { node, .. } => self.0[*node].inspected = false,
+            Observation::Started { node, .. } => self.0[*node].is_inspected = false,
             Observation::Wiped { node } => self.0[*node] = Process::default(),
             Observation::Sends { node, request: RaftRequest::RequestVote(request) }
                 if !request.pre_vote =>
@@ -92,8 +94,9 @@ impl Check for Order {
                 response,
                 ..
             } => {
-                let grants = matches!(response, RaftResponse::RequestVote(vote) if vote.granted);
-                if grants && !request.pre_vote {
+                let is_granted =
+                    matches!(response, RaftResponse::RequestVote(vote) if vote.granted);
+                if is_granted && !request.pre_vote {
                     self.acknowledge(*node, request.term);
                 }
             }
@@ -103,7 +106,7 @@ impl Check for Order {
                 self.acknowledge(*node, response.term);
             }
             Observation::Applies { node, fingerprint, .. }
-                if self.0[*node].inspected
+                if self.0[*node].is_inspected
                     && fingerprint.id.index > facts.nodes[*node].committed =>
             {
                 let (applied, committed) = (fingerprint.id.index, facts.nodes[*node].committed);
@@ -121,15 +124,17 @@ impl Check for Order {
 mod tests {
     use jraft_core::status::Role;
 
-    use super::super::support::{Fake, World, accepted, append, assert_violates, fingerprint};
+    use super::super::support::{
+        FakeNode, World, append, append_response, assert_violates, fingerprint,
+    };
     use super::*;
 
-    fn follower(term: u64, log: &[u64], committed: u64) -> Fake {
-        Fake::new(Role::Follower, term, log).committed(committed)
+    fn follower(term: u64, log: &[u64], committed: u64) -> FakeNode {
+        FakeNode::new(Role::Follower, term, log).committed(committed)
     }
 
     #[test]
-    fn allows_increasing_values_and_restart_from_disk() {
+    fn allows_increasing_values_and_restart() {
         let mut world = World::new(Order::new(3));
         world.start(0).unwrap();
         world.inspect(0, &follower(2, &[1, 2], 1)).unwrap();
@@ -141,7 +146,7 @@ mod tests {
             })
             .unwrap();
         world.inspect(0, &follower(5, &[1, 2, 3], 3)).unwrap();
-        world.meta(0, 4, None);
+        world.persist_meta(0, 4, None);
         world.start(0).unwrap();
         world.inspect(0, &follower(4, &[1, 2, 3], 0)).unwrap();
     }
@@ -161,7 +166,7 @@ mod tests {
     fn acknowledged_term_must_survive_restart() {
         let mut world = World::new(Order::new(3));
         world.inspect(0, &follower(3, &[1], 0)).unwrap();
-        world.responds(0, &append(1, 3, (1, 1), &[]), &accepted(3)).unwrap();
+        world.responds(0, &append(1, 3, (1, 1), &[]), &append_response(3)).unwrap();
         world.start(0).unwrap();
         assert_violates(&world.inspect(0, &follower(2, &[1], 0)), "I-6");
     }
@@ -171,11 +176,11 @@ mod tests {
         let mut world = World::new(Order::new(3));
         assert_violates(&world.inspect(0, &follower(3, &[1, 2], 3)), "I-11");
         assert_violates(&world.inspect(0, &follower(1, &[1, 2], 0)), "I-11");
-        let compacted = Fake { first: 4, ..follower(3, &[1, 2], 2) };
+        let compacted = FakeNode { first: 4, ..follower(3, &[1, 2], 2) };
         assert_violates(&world.inspect(0, &compacted), "I-11");
         world.inspect(1, &follower(3, &[1, 2], 1)).unwrap();
-        let applies =
+        let observation =
             Observation::Applies { node: 1, fingerprint: fingerprint(2, 2, "x"), state: 1 };
-        assert_violates(&world.observe(&applies), "I-11");
+        assert_violates(&world.observe(&observation), "I-11");
     }
 }

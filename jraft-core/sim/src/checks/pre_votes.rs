@@ -1,15 +1,15 @@
 //! I-32 for voters: a node does not grant a pre-vote if it is the leader, has recent leader
 //! contact, or has a higher term than the candidate.
 //!
-//! A grant may be sent some time after it was decided, so it is a violation only if it was wrong
-//! for the whole time since the request arrived.
+//! A grant may be sent some time after it was decided, so it is a violation only if it was
+//! forbidden for the whole time since the request arrived.
 
 use jraft_core::PeerId;
 use jraft_core::rpc::message::{RaftRequest, RaftResponse, RequestVoteRequest};
 use jraft_core::storage::Term;
 
 use super::facts::Facts;
-use super::fresh_leader::is_fresh;
+use super::fresh_leader::has_recent_contact;
 use super::{Check, Observation, Verdict};
 
 /// A pending pre-vote request, and the node's state when it arrived.
@@ -17,8 +17,8 @@ struct PendingPreVote {
     at: u64,
     server: PeerId,
     term: Term,
-    leads: bool,
-    /// When the latest accepted request from that term's leader arrived, if it knew a leader.
+    is_leader: bool,
+    /// When the latest accepted request from that term's leader arrived, if the node knew a leader.
     contact: Option<u64>,
 }
 
@@ -40,19 +40,19 @@ impl PreVotes {
         Self((0..nodes).map(|_| Process::default()).collect())
     }
 
-    fn receives(&mut self, node: usize, request: &RequestVoteRequest, facts: &Facts) {
-        let (process, me) = (&mut self.0[node], &facts.nodes[node]);
+    fn record_request(&mut self, node: usize, request: &RequestVoteRequest, facts: &Facts) {
+        let (process, voter) = (&mut self.0[node], &facts.nodes[node]);
         if process.pending.len() == MAX_PENDING {
             process.pending.remove(0);
         }
-        let of_this_term =
-            process.contact.filter(|(_, term)| *term == me.term && me.leader.is_some());
+        let current_contact =
+            process.contact.filter(|(_, term)| *term == voter.term && voter.leader.is_some());
         process.pending.push(PendingPreVote {
             at: facts.now,
             server: request.server.clone(),
-            term: me.term,
-            leads: me.role.is_leader_like(),
-            contact: of_this_term.map(|(at, _)| at),
+            term: voter.term,
+            is_leader: voter.role.is_leader_like(),
+            contact: current_contact.map(|(at, _)| at),
         });
     }
 
@@ -63,34 +63,35 @@ impl PreVotes {
         received_at: u64,
     ) -> Option<PendingPreVote> {
         let pending = &mut self.0[node].pending;
-        let position =
-            pending.iter().position(|one| one.at == received_at && one.server == *server)?;
+        let position = pending
+            .iter()
+            .position(|pre_vote| pre_vote.at == received_at && pre_vote.server == *server)?;
         Some(pending.remove(position))
     }
 }
 
-fn may_grant(
+fn check_grant(
     node: usize,
     request: &RequestVoteRequest,
     pending: &PendingPreVote,
     facts: &Facts,
 ) -> Verdict {
-    let (me, server) = (&facts.nodes[node], &request.server);
-    let wrong =
+    let (voter, server) = (&facts.nodes[node], &request.server);
+    let violation =
         |reason: &str| Err(format!("I-32: node {node} granted {server} a pre-vote but {reason}"));
     if request.term < pending.term {
-        return wrong(&format!("is in term {}, not {}", pending.term, request.term));
+        return violation(&format!("is in term {}, not {}", pending.term, request.term));
     }
-    if me.term != pending.term {
+    if voter.term != pending.term {
         return Ok(());
     }
-    if pending.leads && me.role.is_leader_like() {
-        return wrong(&format!("leads term {}", me.term));
+    if pending.is_leader && voter.role.is_leader_like() {
+        return violation(&format!("leads term {}", voter.term));
     }
     match pending.contact {
-        Some(contact) if me.leader.is_some() && is_fresh(node, contact, facts) => {
+        Some(contact) if voter.leader.is_some() && has_recent_contact(node, contact, facts) => {
             let micros = (facts.now - contact) / 1000;
-            wrong(&format!("had leader contact {micros} us ago"))
+            violation(&format!("had leader contact {micros} us ago"))
         }
         _ => Ok(()),
     }
@@ -103,7 +104,7 @@ impl Check for PreVotes {
             Observation::Receives { node, request: RaftRequest::RequestVote(request) }
                 if request.pre_vote =>
             {
-                self.receives(*node, request, facts);
+                self.record_request(*node, request, facts);
             }
             Observation::Responds {
                 node,
@@ -112,8 +113,10 @@ impl Check for PreVotes {
                 ..
             } if response.success => {
                 let contact = &mut self.0[*node].contact;
-                let older = contact.filter(|(_, term)| *term == response.term).map(|(at, _)| at);
-                *contact = Some((older.unwrap_or_default().max(*received_at), response.term));
+                let previous_contact =
+                    contact.filter(|(_, term)| *term == response.term).map(|(at, _)| at);
+                *contact =
+                    Some((previous_contact.unwrap_or_default().max(*received_at), response.term));
             }
             Observation::Responds {
                 node,
@@ -123,7 +126,7 @@ impl Check for PreVotes {
             } if request.pre_vote => {
                 let pending = self.take_pending(*node, &request.server, *received_at);
                 return match pending.filter(|_| response.granted) {
-                    Some(pending) => may_grant(*node, request, &pending, facts),
+                    Some(pending) => check_grant(*node, request, &pending, facts),
                     None => Ok(()),
                 };
             }
@@ -138,44 +141,45 @@ mod tests {
     use jraft_core::status::Role;
 
     use super::super::support::{
-        Fake, World, accepted, append, assert_violates, peer, vote, voted,
+        FakeNode, World, append, append_response, assert_violates, peer, vote, vote_response,
     };
     use super::*;
 
-    /// Node 0 follows node 1 in term 3 and received a heartbeat 100 ms ago.
+    /// Returns a group in which node 0 follows node 1 in term 3 and received a heartbeat 100 ms
+    /// ago.
     fn world() -> World<PreVotes> {
         let mut world = World::new(PreVotes::new(3));
-        let beat = append(1, 3, (0, 0), &[]);
+        let heartbeat = append(1, 3, (0, 0), &[]);
         world.wait(5_000);
-        let follower = Fake { leader: Some(peer(1)), ..Fake::new(Role::Follower, 3, &[]) };
+        let follower = FakeNode { leader: Some(peer(1)), ..FakeNode::new(Role::Follower, 3, &[]) };
         world.inspect(0, &follower).unwrap();
-        world.receives(0, &beat).unwrap();
-        world.responds(0, &beat, &accepted(3)).unwrap();
+        world.receives(0, &heartbeat).unwrap();
+        world.responds(0, &heartbeat, &append_response(3)).unwrap();
         world.wait(100);
         world
     }
 
-    fn grants(world: &mut World<PreVotes>, term: u64) -> Verdict {
+    fn grant_pre_vote(world: &mut World<PreVotes>, term: u64) -> Verdict {
         let request = vote(2, term, (0, 0), true);
         world.receives(0, &request).unwrap();
-        world.responds(0, &request, &voted(3, true))
+        world.responds(0, &request, &vote_response(3, true))
     }
 
     #[test]
     fn allows_grant_without_live_leader() {
         let mut timed_out = world();
         timed_out.wait(650);
-        grants(&mut timed_out, 4).unwrap();
+        grant_pre_vote(&mut timed_out, 4).unwrap();
         let mut rejecting = world();
         let request = vote(2, 4, (0, 0), true);
         rejecting.receives(0, &request).unwrap();
-        rejecting.responds(0, &request, &voted(3, false)).unwrap();
-        let mut lost = world();
-        lost.inspect(0, &Fake::new(Role::Follower, 3, &[])).unwrap();
-        grants(&mut lost, 4).unwrap();
+        rejecting.responds(0, &request, &vote_response(3, false)).unwrap();
+        let mut leaderless = world();
+        leaderless.inspect(0, &FakeNode::new(Role::Follower, 3, &[])).unwrap();
+        grant_pre_vote(&mut leaderless, 4).unwrap();
         let mut jumped = world();
         jumped.observe(&Observation::ClockJumps { node: 0 }).unwrap();
-        grants(&mut jumped, 4).unwrap();
+        grant_pre_vote(&mut jumped, 4).unwrap();
     }
 
     #[test]
@@ -183,23 +187,23 @@ mod tests {
         let mut world = world();
         let request = vote(2, 4, (0, 0), true);
         world.receives(0, &request).unwrap();
-        world.inspect(0, &Fake::new(Role::Leader, 4, &[])).unwrap();
-        world.responds(0, &request, &voted(4, true)).unwrap();
+        world.inspect(0, &FakeNode::new(Role::Leader, 4, &[])).unwrap();
+        world.responds(0, &request, &vote_response(4, true)).unwrap();
     }
 
     #[test]
     fn detects_grant_despite_live_leader() {
-        assert_violates(&grants(&mut world(), 4), "I-32");
+        assert_violates(&grant_pre_vote(&mut world(), 4), "I-32");
         let mut leader = world();
         leader.wait(2_000);
-        leader.inspect(0, &Fake::new(Role::Leader, 4, &[])).unwrap();
-        assert_violates(&grants(&mut leader, 5), "I-32");
+        leader.inspect(0, &FakeNode::new(Role::Leader, 4, &[])).unwrap();
+        assert_violates(&grant_pre_vote(&mut leader, 5), "I-32");
     }
 
     #[test]
     fn detects_grant_for_older_term() {
         let mut world = world();
         world.wait(2_000);
-        assert_violates(&grants(&mut world, 2), "I-32");
+        assert_violates(&grant_pre_vote(&mut world, 2), "I-32");
     }
 }

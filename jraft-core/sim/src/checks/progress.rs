@@ -7,7 +7,7 @@
 //! No commit is required while the leader has committed its whole log, since clients may be idle,
 //! or while no quorum is running. Committing the first entry (bootstrap) requires all voters. Terms
 //! are counted from the arrival of the last message sent during the faults, because until then that
-//! message can block its connection and cut a node off from the leader.
+//! message can block its connection and partition a node from the leader.
 
 use jraft_core::PeerId;
 use jraft_core::storage::{LogId, LogIndex, Term};
@@ -39,7 +39,7 @@ struct Window {
     quorum: Vec<usize>,
     /// The quorum's highest term when it had a stable leader.
     stable_term: Option<Term>,
-    /// Whether a running node has needed entries that the leader has compacted.
+    /// Whether a running node has needed entries that the leader has already compacted.
     needs_snapshot: bool,
 }
 
@@ -48,11 +48,11 @@ struct Window {
 pub struct Progress(Option<Window>);
 
 impl Window {
-    fn now(facts: &Facts, quorum: &[usize]) -> Self {
+    fn start(facts: &Facts, quorum: &[usize]) -> Self {
         Self {
             at: facts.now,
             committed: facts.committed.len(),
-            term: newest(facts, |_| true),
+            term: highest_term(facts, |_| true),
             quorum: quorum.to_vec(),
             stable_term: None,
             needs_snapshot: false,
@@ -74,9 +74,9 @@ impl Window {
             ));
         }
         if term.0 > self.term.0 + MAX_NEW_TERMS {
-            let was = self.term;
+            let initial_term = self.term;
             return Err(format!(
-                "I-28: elections do not terminate: term {term}, was {was} when faults ended"
+                "I-28: elections do not terminate: term {term}, was {initial_term} when faults ended"
             ));
         }
         Ok(())
@@ -84,8 +84,8 @@ impl Window {
 }
 
 /// Returns the highest term among the selected nodes.
-fn newest(facts: &Facts, of: impl Fn(usize) -> bool) -> Term {
-    let nodes = facts.nodes.iter().enumerate().filter(|(node, _)| of(*node));
+fn highest_term(facts: &Facts, include: impl Fn(usize) -> bool) -> Term {
+    let nodes = facts.nodes.iter().enumerate().filter(|(node, _)| include(*node));
     nodes.map(|(_, node)| node.term).max().unwrap_or_default()
 }
 
@@ -93,12 +93,13 @@ impl Check for Progress {
     fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
         match (observation, &mut self.0) {
             (Observation::ForcedConfiguration, window) => *window = None,
-            (Observation::Healed, window) => *window = Some(Window::now(facts, &[])),
+            (Observation::Healed, window) => *window = Some(Window::start(facts, &[])),
             (Observation::HealthyQuorum { members }, window) => {
-                *window = Some(Window::now(facts, members))
+                *window = Some(Window::start(facts, members))
             }
             (Observation::StableLeader, Some(window)) => {
-                window.stable_term = Some(newest(facts, |node| window.quorum.contains(&node)));
+                window.stable_term =
+                    Some(highest_term(facts, |node| window.quorum.contains(&node)));
             }
             _ => {}
         }
@@ -108,13 +109,14 @@ impl Check for Progress {
         };
         window.check_term(*node, view.term(), facts.now >= facts.quiet_at)?;
         let is_up = |peer: &PeerId| facts.node_of(peer).is_some_and(|node| facts.nodes[node].up);
-        let newest = facts.committed_conf(LogIndex(facts.committed.len() as u64));
+        let conf = facts.committed_conf(LogIndex(facts.committed.len() as u64));
         // Bootstrap needs all voters. Afterwards a quorum is enough.
-        let bootstrapping = facts.committed.is_empty() && !newest.conf.peers().iter().all(is_up);
-        let majority = is_majority(newest, is_up) && !bootstrapping;
-        let satisfied = view.role().is_leader_like() && view.committed() == view.last_log().index;
-        let idle = !majority || satisfied && window.quorum.is_empty();
-        if idle || facts.committed.len() > window.committed {
+        let is_bootstrapping = facts.committed.is_empty() && !conf.conf.peers().iter().all(is_up);
+        let has_quorum = is_majority(conf, is_up) && !is_bootstrapping;
+        let is_fully_committed =
+            view.role().is_leader_like() && view.committed() == view.last_log().index;
+        let is_idle = !has_quorum || is_fully_committed && window.quorum.is_empty();
+        if is_idle || facts.committed.len() > window.committed {
             (window.at, window.committed) = (facts.now, facts.committed.len());
             window.needs_snapshot = false;
             return Ok(());
@@ -142,18 +144,18 @@ fn commit_timeout(facts: &Facts) -> u64 {
     // If a leader's last request was lost, it sends nothing more to that node until the request
     // times out.
     let request = options.rpc.rpc_default_timeout;
-    (timeouts(&facts.peers) * timeout + request) * 1_000_000
+    (max_election_timeouts(&facts.peers) * timeout + request) * 1_000_000
 }
 
 /// Returns the maximum number of election timeouts until a healthy quorum commits. Each priority
 /// gets two chances to campaign.
-pub fn timeouts(peers: &[PeerId]) -> u64 {
+pub fn max_election_timeouts(peers: &[PeerId]) -> u64 {
     let mut priorities: Vec<i32> = peers.iter().map(PeerId::priority).collect();
     priorities.sort_unstable();
     priorities.dedup();
-    let has_last = priorities.contains(&PeerId::PRIORITY_NEVER);
-    let turns = priorities.len() + if has_last { PRIORITY_0_TIMEOUTS } else { 0 };
-    MAX_TIMEOUTS + 2 * (turns as u64 - 1)
+    let has_priority_0 = priorities.contains(&PeerId::PRIORITY_NEVER);
+    let rounds = priorities.len() + if has_priority_0 { PRIORITY_0_TIMEOUTS } else { 0 };
+    MAX_TIMEOUTS + 2 * (rounds as u64 - 1)
 }
 
 fn describe_nodes(facts: &Facts) -> String {
@@ -175,19 +177,19 @@ fn describe_nodes(facts: &Facts) -> String {
 ///
 /// Returns the violation with the state of each node.
 pub fn check_converged(facts: &Facts) -> Verdict {
-    let up = || facts.nodes.iter().filter(|node| node.up);
+    let running_nodes = || facts.nodes.iter().filter(|node| node.up);
     let state =
         |node: &NodeFacts| -> (Term, LogId, LogIndex) { (node.term, node.last, node.committed) };
-    let mut leaders = up().filter(|node| node.role.is_leader_like());
+    let mut leaders = running_nodes().filter(|node| node.role.is_leader_like());
     let (Some(leader), None) = (leaders.next(), leaders.next()) else {
         return Err(format!(
             "I-27: expected exactly one leader at the end: {}",
             describe_nodes(facts)
         ));
     };
-    let all =
-        leader.committed == leader.last.index && up().all(|node| state(node) == state(leader));
-    if all {
+    let is_converged = leader.committed == leader.last.index
+        && running_nodes().all(|node| state(node) == state(leader));
+    if is_converged {
         Ok(())
     } else {
         Err(format!("I-27: the nodes differ at the end: {}", describe_nodes(facts)))
@@ -198,14 +200,14 @@ pub fn check_converged(facts: &Facts) -> Verdict {
 mod tests {
     use jraft_core::status::Role;
 
-    use super::super::support::{Fake, World, assert_violates};
+    use super::super::support::{FakeNode, World, assert_violates};
     use super::*;
 
-    fn leader(committed: u64) -> Fake {
-        Fake::new(Role::Leader, 3, &[3; 9]).committed(committed)
+    fn leader(committed: u64) -> FakeNode {
+        FakeNode::new(Role::Leader, 3, &[3; 9]).committed(committed)
     }
 
-    fn healed() -> World<Progress> {
+    fn healed_world() -> World<Progress> {
         let mut world = World::new(Progress::default());
         (0..2).for_each(|node| world.start(node).unwrap());
         world.wait(100_000);
@@ -216,7 +218,7 @@ mod tests {
 
     #[test]
     fn minority_need_not_commit() {
-        let mut world = healed();
+        let mut world = healed_world();
         world.observe(&Observation::Exited { node: 1 }).unwrap();
         world.wait(17_001);
         world.inspect(0, &leader(1)).unwrap();
@@ -224,7 +226,7 @@ mod tests {
 
     #[test]
     fn allows_slow_progress() {
-        let mut world = healed();
+        let mut world = healed_world();
         for committed in 2..6 {
             world.wait(16_999);
             world.inspect(0, &leader(committed)).unwrap();
@@ -234,11 +236,11 @@ mod tests {
 
     #[test]
     fn idle_leader_need_not_commit() {
-        let mut world = healed();
+        let mut world = healed_world();
         for _ in 0..3 {
             world.wait(16_000);
             world.inspect(0, &leader(9)).unwrap();
-            world.inspect(1, &Fake { role: Role::Follower, ..leader(8) }).unwrap();
+            world.inspect(1, &FakeNode { role: Role::Follower, ..leader(8) }).unwrap();
         }
     }
 
@@ -247,42 +249,42 @@ mod tests {
         let mut world = World::new(Progress::default());
         world.wait(100_000);
         world.inspect(0, &leader(1)).unwrap();
-        let mut world = healed();
+        let mut world = healed_world();
         world.wait(17_001);
         assert_violates(&world.inspect(0, &leader(1)), "I-27");
     }
 
     #[test]
     fn detects_endless_elections() {
-        let mut world = healed();
-        world.inspect(1, &Fake::new(Role::Candidate, 13, &[])).unwrap();
-        assert_violates(&world.inspect(1, &Fake::new(Role::Candidate, 14, &[])), "I-28");
+        let mut world = healed_world();
+        world.inspect(1, &FakeNode::new(Role::Candidate, 13, &[])).unwrap();
+        assert_violates(&world.inspect(1, &FakeNode::new(Role::Candidate, 14, &[])), "I-28");
     }
 
     #[test]
     fn counts_terms_after_delayed_messages_arrive() {
-        let mut world = healed();
+        let mut world = healed_world();
         world.facts.quiet_at = world.facts.now + 4_000_000_000;
         world.wait(3_999);
-        world.inspect(1, &Fake::new(Role::Candidate, 20, &[])).unwrap();
+        world.inspect(1, &FakeNode::new(Role::Candidate, 20, &[])).unwrap();
         world.wait(1);
-        world.inspect(1, &Fake::new(Role::Candidate, 30, &[])).unwrap();
-        assert_violates(&world.inspect(1, &Fake::new(Role::Candidate, 31, &[])), "I-28");
+        world.inspect(1, &FakeNode::new(Role::Candidate, 30, &[])).unwrap();
+        assert_violates(&world.inspect(1, &FakeNode::new(Role::Candidate, 31, &[])), "I-28");
     }
 
-    /// Nodes 0 and 1 are healthy; node 2 is not.
-    fn quorum() -> World<Progress> {
+    /// Returns a group in which nodes 0 and 1 are healthy and node 2 is not.
+    fn healthy_quorum_world() -> World<Progress> {
         let mut world = World::new(Progress::default());
         (0..3).for_each(|node| world.start(node).unwrap());
         world.inspect(0, &leader(1)).unwrap();
-        world.inspect(1, &Fake { role: Role::Follower, ..leader(1) }).unwrap();
+        world.inspect(1, &FakeNode { role: Role::Follower, ..leader(1) }).unwrap();
         world.observe(&Observation::HealthyQuorum { members: &[0, 1] }).unwrap();
         world
     }
 
     #[test]
     fn healthy_quorum_must_commit_despite_idle_leader() {
-        let mut world = quorum();
+        let mut world = healthy_quorum_world();
         world.wait(16_999);
         (0..2).for_each(|_| world.inspect(0, &leader(9)).unwrap());
         world.wait(17_000);
@@ -293,29 +295,29 @@ mod tests {
 
     #[test]
     fn ignores_terms_outside_healthy_quorum() {
-        let mut world = quorum();
-        world.inspect(2, &Fake::new(Role::Candidate, 99, &[])).unwrap();
-        world.inspect(1, &Fake::new(Role::Candidate, 13, &[])).unwrap();
-        assert_violates(&world.inspect(1, &Fake::new(Role::Candidate, 14, &[])), "I-28");
+        let mut world = healthy_quorum_world();
+        world.inspect(2, &FakeNode::new(Role::Candidate, 99, &[])).unwrap();
+        world.inspect(1, &FakeNode::new(Role::Candidate, 13, &[])).unwrap();
+        assert_violates(&world.inspect(1, &FakeNode::new(Role::Candidate, 14, &[])), "I-28");
     }
 
     #[test]
     fn detects_deposed_stable_leader() {
-        let mut world = quorum();
-        world.inspect(2, &Fake::new(Role::Candidate, 7, &[])).unwrap();
+        let mut world = healthy_quorum_world();
+        world.inspect(2, &FakeNode::new(Role::Candidate, 7, &[])).unwrap();
         world.observe(&Observation::StableLeader).unwrap();
         world.inspect(0, &leader(2)).unwrap();
-        world.inspect(2, &Fake::new(Role::Candidate, 8, &[])).unwrap();
-        assert_violates(&world.inspect(1, &Fake::new(Role::Follower, 4, &[3; 9])), "I-28");
-        // A returning node may bring a newer term.
+        world.inspect(2, &FakeNode::new(Role::Candidate, 8, &[])).unwrap();
+        assert_violates(&world.inspect(1, &FakeNode::new(Role::Follower, 4, &[3; 9])), "I-28");
+        // A node that rejoins may have a newer term.
         world.observe(&Observation::HealthyQuorum { members: &[0, 1, 2] }).unwrap();
-        world.inspect(1, &Fake::new(Role::Follower, 8, &[3; 9])).unwrap();
+        world.inspect(1, &FakeNode::new(Role::Follower, 8, &[3; 9])).unwrap();
     }
 
     #[test]
     fn convergence_requires_one_leader_and_equal_logs() {
         let mut world = World::new(Progress::default());
-        let follower = Fake { role: Role::Follower, ..leader(9) };
+        let follower = FakeNode { role: Role::Follower, ..leader(9) };
         world.start(0).unwrap();
         world.start(1).unwrap();
         world.inspect(0, &leader(9)).unwrap();
@@ -323,7 +325,7 @@ mod tests {
         check_converged(&world.facts).unwrap();
         world.inspect(1, &follower.committed(8)).unwrap_or_default();
         assert_violates(&check_converged(&world.facts), "I-27");
-        world.inspect(0, &Fake { role: Role::Follower, ..leader(9) }).unwrap();
+        world.inspect(0, &FakeNode { role: Role::Follower, ..leader(9) }).unwrap();
         assert_violates(&check_converged(&world.facts), "I-27");
     }
 }

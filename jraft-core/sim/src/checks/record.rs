@@ -24,11 +24,11 @@ pub struct Fingerprint {
 
 impl Fingerprint {
     /// Computes the fingerprint of `entry`.
-    pub fn of(entry: &LogEntry) -> Self {
+    pub fn from_entry(entry: &LogEntry) -> Self {
         let mut hash = entry.kind as u64 ^ 0xcbf2_9ce4_8422_2325;
-        for piece in entry.data.chunks(8) {
+        for chunk in entry.data.chunks(8) {
             let mut word = [0; 8];
-            word[..piece.len()].copy_from_slice(piece);
+            word[..chunk.len()].copy_from_slice(chunk);
             hash = (hash ^ u64::from_le_bytes(word)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
             hash ^= hash >> 29;
         }
@@ -47,18 +47,18 @@ impl Fingerprint {
 /// The durability information that a [`Record`] needs from a disk.
 pub trait Durability: Send {
     /// Returns whether all changes to a file or directory up to disk operation `op` are durable.
-    fn is_durable(&self, of: &Path, op: u64) -> bool;
+    fn is_durable(&self, target: &Path, op: u64) -> bool;
 }
 
 impl Durability for SimDisk {
-    fn is_durable(&self, of: &Path, op: u64) -> bool {
+    fn is_durable(&self, target: &Path, op: u64) -> bool {
         // Ignore preallocated and temporary files. They hold no data yet, and a full disk can leave
         // them unsynced.
         let is_used = |path: &Path| {
             let kind = path.extension().and_then(OsStr::to_str);
             !matches!(kind, Some("new" | "spare" | "tmp"))
         };
-        op < self.unsynced_floor(of) || op < self.filtered_unsynced_floor(of, is_used)
+        op < self.unsynced_floor(target) || op < self.filtered_unsynced_floor(target, is_used)
     }
 }
 
@@ -68,7 +68,7 @@ pub enum Durable<'a> {
     /// These entries were appended.
     LogAdded(&'a [Fingerprint]),
     /// The entries after this index were truncated.
-    LogCut(LogIndex),
+    LogTruncated(LogIndex),
     /// The entries before this index were compacted.
     LogCompacted(LogIndex),
     /// The log was emptied. The next entry has this index.
@@ -81,7 +81,7 @@ pub enum Durable<'a> {
 
 type Listener = Box<dyn FnMut(Durable<'_>) + Send>;
 
-/// A change, and the disk operation that completed it, if any.
+/// A change, and the number of the disk operation that completed it, or `None` if it is incomplete.
 type Pending<T> = (T, Option<u64>);
 
 /// The contents of a disk backup. It may include changes that were in flight.
@@ -90,7 +90,7 @@ pub struct DiskCopy {
     log: DiskLog,
     changes: VecDeque<Pending<Change>>,
     meta: Option<RaftMeta>,
-    metas: VecDeque<Pending<RaftMeta>>,
+    meta_pending: VecDeque<Pending<RaftMeta>>,
     snapshot: LogId,
     snapshots: VecDeque<Pending<LogId>>,
 }
@@ -100,15 +100,15 @@ impl DiskCopy {
     pub fn last(&self) -> LogIndex {
         let mut log = self.log.clone();
         self.changes.iter().for_each(|(change, _)| change.apply(&mut log));
-        log.part().last().max(self.log.part().last()).max(self.snapshot.index)
+        log.as_slice().last().max(self.log.as_slice().last()).max(self.snapshot.index)
     }
 }
 
-fn unfinished<T: Clone>(pending: &VecDeque<Pending<T>>) -> VecDeque<Pending<T>> {
+fn as_incomplete<T: Clone>(pending: &VecDeque<Pending<T>>) -> VecDeque<Pending<T>> {
     pending.iter().map(|(change, _)| (change.clone(), None)).collect()
 }
 
-/// The record of one node's disk. It outlives the node's processes.
+/// The record of the writes to one node's disk. It outlives the node's processes.
 pub struct Record {
     disk: Box<dyn Durability>,
     /// Whether the run has no power loss, so that the log is durable once flushed to the operating
@@ -118,11 +118,11 @@ pub struct Record {
     pending: VecDeque<Pending<Change>>,
     meta: Option<RaftMeta>,
     meta_pending: VecDeque<Pending<RaftMeta>>,
-    /// The term that the node read at its last start.
-    found_term: Term,
+    /// The term that the node recovered at its last start.
+    recovered_term: Term,
     /// Every term and vote that was ever durable. A response may be sent after a newer term is
     /// durable.
-    metas: Vec<RaftMeta>,
+    meta_history: Vec<RaftMeta>,
     /// The last entry of the newest snapshot.
     snapshot: LogId,
     /// Sealed or published snapshots that are not durable yet.
@@ -130,7 +130,7 @@ pub struct Record {
     /// Whether the newest snapshot may be corrupt, so that recovery may find an older one or none.
     corrupt: bool,
     /// Whether the last start recovered less than the node had written.
-    torn: bool,
+    is_torn: bool,
     /// Whether a write or fsync of the current process failed.
     failed: bool,
     /// Whether the node has received that error.
@@ -150,12 +150,12 @@ impl Record {
             pending: VecDeque::new(),
             meta: None,
             meta_pending: VecDeque::new(),
-            found_term: Term::ZERO,
-            metas: Vec::new(),
+            recovered_term: Term::ZERO,
+            meta_history: Vec::new(),
             snapshot: LogId::NONE,
             snapshots_pending: VecDeque::new(),
             corrupt: false,
-            torn: false,
+            is_torn: false,
             failed: false,
             failure_reported: false,
             violation: None,
@@ -177,49 +177,50 @@ impl Record {
     }
 
     /// Declares that crashes only kill processes, without power loss.
-    pub const fn kills_only(&mut self) {
+    pub const fn assume_no_power_loss(&mut self) {
         self.kills_only = true;
     }
 
-    /// Records that the process exited. The next one uses the handle `disk`.
-    pub fn died(&mut self, disk: impl Durability + 'static) {
+    /// Records that the process exited. The next process uses the handle `disk`.
+    pub fn process_exited(&mut self, disk: impl Durability + 'static) {
         self.disk = Box::new(disk);
         (self.failed, self.failure_reported) = (false, false);
     }
 
     /// Records a process start, which clears the previous process's failures.
-    pub const fn started(&mut self) {
+    pub const fn process_started(&mut self) {
         (self.failed, self.failure_reported) = (false, false);
     }
 
     /// Returns the contents of a backup taken now.
-    pub fn copy(&mut self) -> DiskCopy {
+    pub fn backup(&mut self) -> DiskCopy {
         self.advance_durable();
         DiskCopy {
             log: self.durable.clone(),
-            changes: unfinished(&self.pending),
+            changes: as_incomplete(&self.pending),
             meta: self.meta.clone(),
-            metas: unfinished(&self.meta_pending),
+            meta_pending: as_incomplete(&self.meta_pending),
             snapshot: self.snapshot,
-            snapshots: unfinished(&self.snapshots_pending),
+            snapshots: as_incomplete(&self.snapshots_pending),
         }
     }
 
     /// Replaces the disk's contents. The history of durable votes is retained.
-    pub fn replaced(&mut self, by: DiskCopy) {
-        (self.durable, self.pending) = (by.log, by.changes);
-        (self.meta, self.meta_pending) = (by.meta, by.metas);
-        (self.snapshot, self.snapshots_pending) = (by.snapshot, by.snapshots);
+    pub fn replace_contents(&mut self, contents: DiskCopy) {
+        (self.durable, self.pending) = (contents.log, contents.changes);
+        (self.meta, self.meta_pending) = (contents.meta, contents.meta_pending);
+        (self.snapshot, self.snapshots_pending) = (contents.snapshot, contents.snapshots);
     }
 
     /// Returns a short description for failure messages.
     pub fn describe(&mut self) -> String {
-        let (first, kept) = (self.durable_log().first, self.durable_log().fingerprints.len());
+        let (first, durable_count) =
+            (self.durable_log().first, self.durable_log().fingerprints.len());
         let pending: Vec<String> =
             self.pending.iter().map(|(change, op)| format!("{change}, op {op:?}")).collect();
-        let (all, snapshot) = (self.durable.part().fingerprints.len(), self.snapshot);
+        let (total, snapshot) = (self.durable.as_slice().fingerprints.len(), self.snapshot);
         format!(
-            "{kept} of {all} entries durable from index {first}, snapshot {snapshot}, pending \
+            "{durable_count} of {total} entries durable from index {first}, snapshot {snapshot}, pending \
          {pending:?}"
         )
     }
@@ -240,13 +241,13 @@ impl Record {
     }
 
     /// Returns whether the last start recovered less than had been written.
-    pub const fn torn(&self) -> bool {
-        self.torn
+    pub const fn is_torn(&self) -> bool {
+        self.is_torn
     }
 
     /// Records an append.
     pub fn log_appends(&mut self, entries: &[LogEntry]) {
-        let fingerprints = entries.iter().map(Fingerprint::of).collect();
+        let fingerprints = entries.iter().map(Fingerprint::from_entry).collect();
         self.pending.push_back((Change::Append(fingerprints), None));
     }
 
@@ -265,12 +266,12 @@ impl Record {
         self.pending.push_back((Change::Reset(next), None));
     }
 
-    /// Records that the disk filled up after the first `taken` entries of the last change.
-    pub fn log_disk_full(&mut self, taken: usize) {
+    /// Records that the disk filled up after the first `written_count` entries of the last change.
+    pub fn log_disk_full(&mut self, written_count: usize) {
         if let Some((Change::Append(fingerprints), _)) = self.pending.back_mut()
-            && taken > 0
+            && written_count > 0
         {
-            fingerprints.truncate(taken);
+            fingerprints.truncate(written_count);
         } else {
             self.pending.pop_back();
         }
@@ -294,54 +295,57 @@ impl Record {
         if self.failed {
             return;
         }
-        self.pending.iter_mut().for_each(|(_, complete)| *complete = complete.or(Some(op)));
+        self.pending
+            .iter_mut()
+            .for_each(|(_, completed_by)| *completed_by = completed_by.or(Some(op)));
         self.notify();
     }
 
     /// Records the recovered log and checks it (I-15, I-16).
-    pub fn log_opened(&mut self, found: &DiskLog, op: u64) {
+    pub fn log_opened(&mut self, recovered: &DiskLog, op: u64) {
         self.advance_durable();
-        self.torn = self.written() != *found;
-        if self.torn && !self.is_valid_after_crash(found) {
-            let (found, kept) = (found.part(), self.describe());
-            let text = format!(
-                "I-15: recovered entries {} to {}, which no crash could produce from {kept}",
-                found.first,
-                found.last()
+        self.is_torn = self.written_log() != *recovered;
+        if self.is_torn && !self.is_valid_after_crash(recovered) {
+            let (recovered, description) = (recovered.as_slice(), self.describe());
+            let violation = format!(
+                "I-15: recovered entries {} to {}, which no crash could produce from this \
+                 state: {description}",
+                recovered.first,
+                recovered.last()
             );
-            self.violation.get_or_insert(text);
+            self.violation.get_or_insert(violation);
         }
         self.pending.clear();
-        self.pending.push_back((Change::Found(found.clone()), Some(op)));
+        self.pending.push_back((Change::Recovered(recovered.clone()), Some(op)));
         self.notify();
     }
 
     /// Returns the log with all changes applied, durable or not.
-    pub fn written(&self) -> DiskLog {
+    pub fn written_log(&self) -> DiskLog {
         let mut log = self.durable.clone();
         self.pending.iter().for_each(|(change, _)| change.apply(&mut log));
         log
     }
 
-    /// Returns whether `found` results from a prefix of the pending changes, the last of which may
+    /// Returns whether `recovered` results from a prefix of the pending changes, the last of which may
     /// be partial.
-    fn is_valid_after_crash(&self, found: &DiskLog) -> bool {
+    fn is_valid_after_crash(&self, recovered: &DiskLog) -> bool {
         let mut log = self.durable.clone();
         for (change, _) in &self.pending {
-            if log == *found {
+            if log == *recovered {
                 return true;
             }
-            let before = log.part().last();
+            let previous_last = log.as_slice().last();
             change.apply(&mut log);
-            let last = found.part().last();
-            let part = matches!(change, Change::Append(_))
-                && (before..log.part().last()).contains(&last)
-                && log.part().within(log.part().first, last) == found.part();
-            if part {
+            let last = recovered.as_slice().last();
+            let is_partial_append = matches!(change, Change::Append(_))
+                && (previous_last..log.as_slice().last()).contains(&last)
+                && log.as_slice().range(log.as_slice().first, last) == recovered.as_slice();
+            if is_partial_append {
                 return true;
             }
         }
-        log == *found
+        log == *recovered
     }
 
     /// Records that the term and vote are about to be saved.
@@ -353,8 +357,8 @@ impl Record {
     pub fn meta_saved(&mut self, op: u64, result: &Result<(), StorageError>) {
         match result {
             Ok(()) => {
-                if let Some((_, complete)) = self.meta_pending.back_mut() {
-                    *complete = Some(op);
+                if let Some((_, completed_by)) = self.meta_pending.back_mut() {
+                    *completed_by = Some(op);
                 }
             }
             Err(error) if error.is_full() => drop(self.meta_pending.pop_back()),
@@ -364,25 +368,26 @@ impl Record {
     }
 
     /// Records the recovered term and vote and checks them (I-15).
-    pub fn meta_loaded(&mut self, found: Option<&RaftMeta>, op: u64) {
+    pub fn meta_loaded(&mut self, recovered: Option<&RaftMeta>, op: u64) {
         self.advance_durable();
-        self.found_term = found.map(|meta| meta.term).unwrap_or_default();
-        let known = self.meta.as_ref() == found
-            || self.meta_pending.iter().any(|(pending, _)| Some(pending) == found);
-        if !known {
-            let text = format!("I-15: recovered {found:?}, but {:?} was durable", self.meta);
-            self.violation.get_or_insert(text);
+        self.recovered_term = recovered.map(|meta| meta.term).unwrap_or_default();
+        let is_known = self.meta.as_ref() == recovered
+            || self.meta_pending.iter().any(|(pending, _)| Some(pending) == recovered);
+        if !is_known {
+            let violation =
+                format!("I-15: recovered {recovered:?}, but {:?} was durable", self.meta);
+            self.violation.get_or_insert(violation);
         }
         self.meta_pending.clear();
-        if let Some(found) = found {
-            self.meta_pending.push_back((found.clone(), Some(op)));
+        if let Some(recovered) = recovered {
+            self.meta_pending.push_back((recovered.clone(), Some(op)));
         }
         self.notify();
     }
 
-    /// Returns the term that the node read at its last start.
-    pub const fn found_term(&self) -> Term {
-        self.found_term
+    /// Returns the term that the node recovered at its last start.
+    pub const fn recovered_term(&self) -> Term {
+        self.recovered_term
     }
 
     /// Moves pending changes that have become durable into the durable state.
@@ -406,7 +411,7 @@ impl Record {
                 if let Some(listener) = &mut self.listener {
                     listener(Durable::Meta(meta));
                 }
-                self.metas.push(meta.clone());
+                self.meta_history.push(meta.clone());
             }
             self.meta = Some(meta.clone());
             self.meta_pending.pop_front();
@@ -427,7 +432,9 @@ impl Record {
     /// Returns the durable log, excluding entries that a pending change may remove.
     pub fn durable_log(&mut self) -> LogSlice<'_> {
         self.advance_durable();
-        self.pending.iter().fold(self.durable.part(), |log, (change, _)| change.keeps(log))
+        self.pending
+            .iter()
+            .fold(self.durable.as_slice(), |log, (change, _)| change.retained_range(log))
     }
 
     /// Records that a snapshot up to `last` is complete and may be published.
@@ -437,31 +444,32 @@ impl Record {
 
     /// Records that the storage published the snapshot. `op` is the last disk operation.
     pub fn snapshot_published(&mut self, op: u64) {
-        if let Some((_, complete)) = self.snapshots_pending.back_mut() {
-            *complete = Some(op);
+        if let Some((_, completed_by)) = self.snapshots_pending.back_mut() {
+            *completed_by = Some(op);
         }
         self.notify();
     }
 
     /// Records that the disk was corrupted.
-    pub const fn corrupt(&mut self) {
+    pub const fn mark_corrupt(&mut self) {
         self.corrupt = true;
     }
 
     /// Records the last entry of the recovered snapshot and checks it (I-15).
-    pub fn snapshot_opened(&mut self, found: LogId, op: u64) {
+    pub fn snapshot_opened(&mut self, recovered: LogId, op: u64) {
         self.advance_durable();
-        let pending = self.snapshots_pending.iter().any(|(pending, _)| *pending == found);
-        let is_older = found.index < self.snapshot.index && std::mem::take(&mut self.corrupt);
-        if found != self.snapshot && !pending && !is_older {
-            let text = format!(
-                "I-15: recovered a snapshot up to {found}, but one up to {} was durable",
+        let is_pending =
+            self.snapshots_pending.iter().any(|(is_pending, _)| *is_pending == recovered);
+        let is_older = recovered.index < self.snapshot.index && std::mem::take(&mut self.corrupt);
+        if recovered != self.snapshot && !is_pending && !is_older {
+            let violation = format!(
+                "I-15: recovered a snapshot up to {recovered}, but one up to {} was durable",
                 self.snapshot
             );
-            self.violation.get_or_insert(text);
+            self.violation.get_or_insert(violation);
         }
         self.snapshots_pending.clear();
-        self.snapshots_pending.push_back((found, Some(op)));
+        self.snapshots_pending.push_back((recovered, Some(op)));
         self.notify();
     }
 
@@ -504,10 +512,12 @@ impl Record {
     }
 
     /// Returns whether this vote was ever durable, even if a newer term replaced it or the disk was
-    /// lost. An election that it decided remains valid.
+    /// lost. An election that depended on the vote remains valid.
     pub fn was_durable(&mut self, term: Term, vote: &PeerId) -> bool {
         self.advance_durable();
-        self.metas.iter().any(|meta| meta.term == term && meta.voted_for.as_ref() == Some(vote))
+        self.meta_history
+            .iter()
+            .any(|meta| meta.term == term && meta.voted_for.as_ref() == Some(vote))
     }
 }
 

@@ -41,21 +41,21 @@ mod tests {
     use jraft_core::storage::LogIndex;
 
     use super::super::disk_log::DiskLog;
-    use super::super::support::{Fake, World, assert_violates, fingerprint};
+    use super::super::support::{FakeNode, World, assert_violates, fingerprint};
     use super::*;
 
-    fn opens(world: &World<Recovery>, found: &[super::super::record::Fingerprint]) {
-        let found = DiskLog::new(LogIndex(1), found.to_vec());
-        world.facts.nodes[0].record.lock().log_opened(&found, 9);
+    fn open_log(world: &World<Recovery>, recovered: &[super::super::record::Fingerprint]) {
+        let recovered = DiskLog::new(LogIndex(1), recovered.to_vec());
+        world.facts.nodes[0].record.lock().log_opened(&recovered, 9);
     }
 
     #[test]
     fn allows_intact_log() {
         let mut world = World::new(Recovery::new(3));
-        world.durable(0, &[1, 1]);
+        world.persist_entries(0, &[1, 1]);
         world.start(0).unwrap();
-        opens(&world, &[fingerprint(1, 1, "x"), fingerprint(2, 1, "x")]);
-        world.inspect(0, &Fake::new(Role::Follower, 1, &[1, 1])).unwrap();
+        open_log(&world, &[fingerprint(1, 1, "x"), fingerprint(2, 1, "x")]);
+        world.inspect(0, &FakeNode::new(Role::Follower, 1, &[1, 1])).unwrap();
         world.observe(&Observation::Exited { node: 0 }).unwrap();
     }
 
@@ -63,21 +63,21 @@ mod tests {
     fn detects_lost_and_changed_entries() {
         let logs =
             [vec![fingerprint(1, 1, "x")], vec![fingerprint(1, 1, "x"), fingerprint(2, 1, "y")]];
-        for found in logs {
+        for recovered in logs {
             let mut world = World::new(Recovery::new(3));
-            world.durable(0, &[1, 1]);
+            world.persist_entries(0, &[1, 1]);
             world.start(0).unwrap();
-            opens(&world, &found);
-            assert_violates(&world.inspect(0, &Fake::new(Role::Follower, 1, &[1])), "I-15");
+            open_log(&world, &recovered);
+            assert_violates(&world.inspect(0, &FakeNode::new(Role::Follower, 1, &[1])), "I-15");
         }
     }
 
     #[test]
     fn checks_node_that_exits_immediately() {
         let mut world = World::new(Recovery::new(3));
-        world.durable(0, &[1]);
+        world.persist_entries(0, &[1]);
         world.start(0).unwrap();
-        opens(&world, &[]);
+        open_log(&world, &[]);
         assert_violates(&world.observe(&Observation::Exited { node: 0 }), "I-15");
     }
 }

@@ -10,7 +10,7 @@ use super::{Check, Observation, Verdict};
 
 /// A leader's progress for one peer at the last inspection.
 struct PeerState {
-    name: PeerId,
+    id: PeerId,
     /// The peer's node number.
     peer: Option<usize>,
     matched: LogIndex,
@@ -39,17 +39,17 @@ impl Replication {
             *leadership = Leadership { term: view.term(), peers: Vec::new() };
         }
         let (mut position, mut verdict) = (0, Ok(()));
-        view.each_peer(&mut |now| {
+        view.each_peer(&mut |progress| {
             if verdict.is_err() {
                 return;
             }
-            let state = leadership.known(position, now.peer, facts);
+            let state = leadership.peer_state(position, progress.peer, facts);
             position += 1;
-            if (state.matched, state.next) != (now.matched, now.next) {
-                verdict = check_progress(state, &now, view, facts).map_err(|wrong| {
-                    format!("I-8: leader {node} of term {}: {wrong}", view.term())
+            if (state.matched, state.next) != (progress.matched, progress.next) {
+                verdict = check_progress(state, &progress, view, facts).map_err(|violation| {
+                    format!("I-8: leader {node} of term {}: {violation}", view.term())
                 });
-                (state.matched, state.next) = (now.matched, now.next);
+                (state.matched, state.next) = (progress.matched, progress.next);
             }
         });
         leadership.peers.truncate(position);
@@ -60,14 +60,13 @@ impl Replication {
 impl Leadership {
     /// Returns the previous state of the peer now at `position`, accounting for added and removed
     /// members.
-    fn known(&mut self, position: usize, name: &PeerId, facts: &Facts) -> &mut PeerState {
-        let offset = self.peers[position..].iter().position(|known| known.name == *name);
+    fn peer_state(&mut self, position: usize, id: &PeerId, facts: &Facts) -> &mut PeerState {
+        let offset = self.peers[position..].iter().position(|known| known.id == *id);
         match offset {
             Some(removed) => drop(self.peers.drain(position..position + removed)),
             None => {
-                let (peer, matched, next) =
-                    (facts.node_of(name), LogIndex::ZERO, LogIndex(u64::MAX));
-                self.peers.insert(position, PeerState { name: name.clone(), peer, matched, next });
+                let (peer, matched, next) = (facts.node_of(id), LogIndex::ZERO, LogIndex(u64::MAX));
+                self.peers.insert(position, PeerState { id: id.clone(), peer, matched, next });
             }
         }
         &mut self.peers[position]
@@ -75,46 +74,50 @@ impl Leadership {
 }
 
 fn check_progress(
-    before: &PeerState,
-    now: &PeerProgress<'_>,
+    previous: &PeerState,
+    progress: &PeerProgress<'_>,
     view: &dyn NodeView,
     facts: &Facts,
 ) -> Verdict {
-    let (matched, next, last) = (now.matched, now.next, view.last_log().index);
+    let (matched, next, last) = (progress.matched, progress.next, view.last_log().index);
     if matched >= next || next > last.next() {
-        return Err(format!("{} matched {matched}, next {next}, last {last}", now.peer));
+        return Err(format!(
+            "{} has match index {matched} and next index {next}, but the last index is {last}",
+            progress.peer
+        ));
     }
-    let Some(peer) = before.peer else {
-        return Err(format!("{} is an unknown peer", now.peer));
+    let Some(peer) = previous.peer else {
+        return Err(format!("{} is an unknown peer", progress.peer));
     };
-    if before.matched == matched || facts.nodes[peer].lost_data {
+    if previous.matched == matched || facts.nodes[peer].lost_data {
         return Ok(());
     }
-    let is_member = view.conf().contains(now.peer) || view.conf().is_learner(now.peer);
+    let is_member = view.conf().contains(progress.peer) || view.conf().is_learner(progress.peer);
     if matched == LogIndex::ZERO && !is_member {
         // The peer was removed and is about to be added again.
         return Ok(());
     }
-    if matched < before.matched {
+    if matched < previous.matched {
         return Err(format!(
             "the match index of {} decreased from {} to {matched}",
-            now.peer, before.matched
+            progress.peer, previous.matched
         ));
     }
     // A newer leader may have truncated the peer's log.
-    let newer = facts.durable_meta_term(peer) > view.term();
-    if newer || !facts.guarantees_durability() {
+    let has_newer_term = facts.durable_meta_term(peer) > view.term();
+    if has_newer_term || !facts.guarantees_durability() {
         return Ok(());
     }
     // The leader may have compacted the entry at the match index.
-    let here = view.term_of(matched).or_else(|| Some(facts.committed_at(matched)?.id.term));
-    if here.is_some_and(|term| facts.holds(peer, LogId::new(matched, term))) {
+    let leader_term = view.term_of(matched).or_else(|| Some(facts.committed_at(matched)?.id.term));
+    if leader_term.is_some_and(|term| facts.holds(peer, LogId::new(matched, term))) {
         return Ok(());
     }
-    let there = facts.durable_term(peer, matched);
+    let peer_term = facts.durable_term(peer, matched);
     Err(format!(
-        "{} matched {matched} of term {here:?}, but its durable entry there has term {there:?}",
-        now.peer
+        "{} has match index {matched} with term {leader_term:?}, but its durable entry at \
+         that index has term {peer_term:?}",
+        progress.peer
     ))
 }
 
@@ -135,17 +138,17 @@ impl Check for Replication {
 mod tests {
     use jraft_core::status::Role;
 
-    use super::super::support::{Fake, World, assert_violates};
+    use super::super::support::{FakeNode, World, assert_violates};
     use super::*;
 
-    fn leader(matched: u64, next: u64) -> Fake {
-        Fake::new(Role::Leader, 3, &[1, 3, 3]).peer(1, matched, next)
+    fn leader(matched: u64, next: u64) -> FakeNode {
+        FakeNode::new(Role::Leader, 3, &[1, 3, 3]).peer(1, matched, next)
     }
 
     fn world() -> World<Replication> {
         let world = World::new(Replication::new(3));
-        world.durable(1, &[1, 3]);
-        world.meta(1, 3, None);
+        world.persist_entries(1, &[1, 3]);
+        world.persist_meta(1, 3, None);
         world
     }
 
@@ -172,19 +175,19 @@ mod tests {
         decreasing.inspect(0, &leader(2, 3)).unwrap();
         assert_violates(&decreasing.inspect(0, &leader(1, 3)), "I-8");
         assert_violates(&world().inspect(0, &leader(3, 4)), "I-8");
-        let other = Fake { log: vec![1, 2, 3], ..leader(2, 3) };
+        let other = FakeNode { log: vec![1, 2, 3], ..leader(2, 3) };
         assert_violates(&world().inspect(0, &other), "I-8");
     }
 
     #[test]
     fn resets_state_of_readded_peer() {
         let mut world = world();
-        let both = leader(2, 3).peer(2, 0, 4);
-        world.inspect(0, &both).unwrap();
-        world.inspect(0, &Fake::new(Role::Leader, 3, &[1, 3, 3]).peer(2, 0, 1)).unwrap();
-        world.inspect(0, &both).unwrap();
+        let with_both_peers = leader(2, 3).peer(2, 0, 4);
+        world.inspect(0, &with_both_peers).unwrap();
+        world.inspect(0, &FakeNode::new(Role::Leader, 3, &[1, 3, 3]).peer(2, 0, 1)).unwrap();
+        world.inspect(0, &with_both_peers).unwrap();
         let conf = super::super::support::conf(3, 3, &[0, 2], &[]);
-        world.inspect(0, &Fake { conf, ..leader(0, 4) }).unwrap();
+        world.inspect(0, &FakeNode { conf, ..leader(0, 4) }).unwrap();
     }
 
     #[test]
@@ -194,7 +197,7 @@ mod tests {
         lost_data.inspect(0, &leader(3, 4)).unwrap();
         lost_data.inspect(0, &leader(0, 1)).unwrap();
         let mut newer = world();
-        newer.meta(1, 4, None);
+        newer.persist_meta(1, 4, None);
         newer.inspect(0, &leader(3, 4)).unwrap();
     }
 }

@@ -34,16 +34,16 @@ impl Check for Snapshots {
             }
             Observation::Compacts { node, first_kept: next }
             | Observation::Resets { node, next } => {
-                let end = facts.nodes[*node].record.lock().durable_snapshot();
-                if *next <= end.index.next() {
+                let snapshot = facts.nodes[*node].record.lock().durable_snapshot();
+                if *next <= snapshot.index.next() {
                     return Ok(());
                 }
                 Err(format!(
                     "I-11: node {node} discarded entries before {next}, but its snapshot \
-                     ends at {end}"
+                     ends at {snapshot}"
                 ))
             }
-            Observation::Inspected { node, view } => in_order(*node, *view),
+            Observation::Inspected { node, view } => check_index_order(*node, *view),
             _ => Ok(()),
         }
     }
@@ -72,9 +72,9 @@ fn check_against_disk(
 ) -> Verdict {
     let (id, members) = (last.id, facts.committed_conf(last.id.index));
     if !is_same(&last.conf, &members.conf) || !is_same(&last.old_conf, &members.old_conf) {
-        let (has, members) = (describe_conf(last), describe_conf(members));
+        let (actual, members) = (describe_conf(last), describe_conf(members));
         return Err(format!(
-            "I-21: node {node} has a snapshot with configuration {has}, expected {members}"
+            "I-21: node {node} has a snapshot with configuration {actual}, expected {members}"
         ));
     }
     let mut disk = facts.nodes[node].record.lock();
@@ -84,15 +84,15 @@ fn check_against_disk(
             "I-15: node {node} has a snapshot up to {id}, but its durable term is {term}"
         ));
     }
-    let in_log = disk.durable_log().get(id.index).map(|fingerprint| fingerprint.id);
-    if installed || !facts.guarantees_durability() || in_log == Some(id) {
+    let log_id = disk.durable_log().get(id.index).map(|fingerprint| fingerprint.id);
+    if installed || !facts.guarantees_durability() || log_id == Some(id) {
         return Ok(());
     }
     let disk = disk.describe();
     Err(format!("I-11: node {node} has a snapshot up to {id}, ahead of its log: {disk}"))
 }
 
-fn in_order(node: usize, view: &dyn NodeView) -> Verdict {
+fn check_index_order(node: usize, view: &dyn NodeView) -> Verdict {
     let (compacted, snapshot) = (view.first_log().0.saturating_sub(1), view.snapshot().index);
     let committed = view.committed();
     if LogIndex(compacted) <= snapshot && snapshot <= committed {
@@ -109,15 +109,16 @@ mod tests {
     use jraft_core::members::Configuration;
     use jraft_core::status::Role;
 
-    use super::super::support::{Fake, World, assert_violates, fingerprint, id, peer};
+    use super::super::support::{FakeNode, World, assert_violates, fingerprint, id, peer};
     use super::*;
 
-    /// Entries 1 to 3 are committed. Entry 2 is a user entry that results in state 7.
+    /// Returns a group in which entries 1 to 3 are committed. Entry 2 is a user entry that results
+    /// in state 7.
     fn world() -> World<Snapshots> {
         let mut world = World::new(Snapshots);
-        world.meta(0, 3, None);
-        world.durable(0, &[1, 1, 3]);
-        world.inspect(0, &Fake::new(Role::Leader, 3, &[1, 1, 3]).committed(3)).unwrap();
+        world.persist_meta(0, 3, None);
+        world.persist_entries(0, &[1, 1, 3]);
+        world.inspect(0, &FakeNode::new(Role::Leader, 3, &[1, 1, 3]).committed(3)).unwrap();
         world
             .observe(&Observation::Applies {
                 node: 0,
@@ -128,7 +129,7 @@ mod tests {
         world
     }
 
-    fn publishes(
+    fn publish(
         world: &mut World<Snapshots>,
         node: usize,
         last: LogId,
@@ -143,18 +144,18 @@ mod tests {
     #[test]
     fn allows_snapshot_of_committed_state() {
         let mut world = world();
-        publishes(&mut world, 0, id(2, 1), 7, false).unwrap();
-        publishes(&mut world, 0, id(3, 3), 7, false).unwrap();
-        world.meta(1, 3, None);
-        publishes(&mut world, 1, id(3, 3), 7, true).unwrap();
+        publish(&mut world, 0, id(2, 1), 7, false).unwrap();
+        publish(&mut world, 0, id(3, 3), 7, false).unwrap();
+        world.persist_meta(1, 3, None);
+        publish(&mut world, 1, id(3, 3), 7, true).unwrap();
         world.observe(&Observation::Loads { node: 1, last: id(3, 3), state: 7 }).unwrap();
     }
 
     #[test]
     fn detects_wrong_snapshot_contents() {
-        assert_violates(&publishes(&mut world(), 0, id(3, 3), 8, false), "I-21");
-        assert_violates(&publishes(&mut world(), 0, id(3, 1), 7, false), "I-21");
-        assert_violates(&publishes(&mut world(), 0, id(4, 3), 7, false), "I-21");
+        assert_violates(&publish(&mut world(), 0, id(3, 3), 8, false), "I-21");
+        assert_violates(&publish(&mut world(), 0, id(3, 1), 7, false), "I-21");
+        assert_violates(&publish(&mut world(), 0, id(4, 3), 7, false), "I-21");
         assert_violates(
             &world().observe(&Observation::Loads { node: 1, last: id(3, 3), state: 8 }),
             "I-21",
@@ -163,18 +164,18 @@ mod tests {
             &world().observe(&Observation::Loads { node: 0, last: id(1, 1), state: 7 }),
             "I-21",
         );
-        let nobody = ConfigurationEntry { id: id(3, 3), ..ConfigurationEntry::default() };
+        let empty_conf = ConfigurationEntry { id: id(3, 3), ..ConfigurationEntry::default() };
         let observation =
-            Observation::Publishes { node: 0, last: &nobody, state: 7, installed: false };
+            Observation::Publishes { node: 0, last: &empty_conf, state: 7, installed: false };
         assert_violates(&world().observe(&observation), "I-21");
     }
 
     #[test]
     fn detects_snapshot_ahead_of_disk() {
         let mut world = world();
-        assert_violates(&publishes(&mut world, 1, id(3, 3), 7, true), "I-15");
-        world.meta(1, 3, None);
-        assert_violates(&publishes(&mut world, 1, id(3, 3), 7, false), "I-11");
+        assert_violates(&publish(&mut world, 1, id(3, 3), 7, true), "I-15");
+        world.persist_meta(1, 3, None);
+        assert_violates(&publish(&mut world, 1, id(3, 3), 7, false), "I-11");
     }
 
     #[test]
@@ -184,20 +185,20 @@ mod tests {
         disk.snapshot_sealed(id(2, 1));
         disk.snapshot_published(5);
         drop(disk);
-        let compacts = |next| Observation::Compacts { node: 0, first_kept: LogIndex(next) };
-        world.observe(&compacts(3)).unwrap();
-        assert_violates(&world.observe(&compacts(4)), "I-11");
+        let compaction = |next| Observation::Compacts { node: 0, first_kept: LogIndex(next) };
+        world.observe(&compaction(3)).unwrap();
+        assert_violates(&world.observe(&compaction(4)), "I-11");
         world.observe(&Observation::Resets { node: 0, next: LogIndex(3) }).unwrap();
         assert_violates(
             &world.observe(&Observation::Resets { node: 0, next: LogIndex(4) }),
             "I-11",
         );
-        let log = Fake::new(Role::Follower, 3, &[1, 1, 3]).committed(2);
-        world.inspect(0, &Fake { first: 3, snapshot: id(2, 1), ..log.clone() }).unwrap();
+        let log = FakeNode::new(Role::Follower, 3, &[1, 1, 3]).committed(2);
+        world.inspect(0, &FakeNode { first: 3, snapshot: id(2, 1), ..log.clone() }).unwrap();
         assert_violates(
-            &world.inspect(0, &Fake { first: 4, snapshot: id(2, 1), ..log.clone() }),
+            &world.inspect(0, &FakeNode { first: 4, snapshot: id(2, 1), ..log.clone() }),
             "I-11",
         );
-        assert_violates(&world.inspect(0, &Fake { snapshot: id(3, 3), ..log }), "I-11");
+        assert_violates(&world.inspect(0, &FakeNode { snapshot: id(3, 3), ..log }), "I-11");
     }
 }

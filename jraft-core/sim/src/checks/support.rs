@@ -29,7 +29,7 @@ pub(super) struct FakeDisk(Arc<AtomicU64>);
 
 impl FakeDisk {
     /// Marks all operations before `floor` as durable.
-    pub(super) fn set(&self, floor: u64) {
+    pub(super) fn set_durable_floor(&self, floor: u64) {
         self.0.store(floor, Ordering::Relaxed);
     }
 }
@@ -48,7 +48,7 @@ impl Durability for FakeDisk {
 
 /// A node whose state is set by the test.
 #[derive(Clone)]
-pub(super) struct Fake {
+pub(super) struct FakeNode {
     pub(super) role: Role,
     pub(super) term: u64,
     pub(super) vote: Option<PeerId>,
@@ -64,7 +64,7 @@ pub(super) struct Fake {
     pub(super) conf: ConfigurationEntry,
 }
 
-impl Fake {
+impl FakeNode {
     pub(super) fn new(role: Role, term: u64, log: &[u64]) -> Self {
         let conf = Configuration::new((0..3).map(peer).collect(), Vec::new());
         Self {
@@ -93,7 +93,7 @@ impl Fake {
     }
 }
 
-impl NodeView for Fake {
+impl NodeView for FakeNode {
     fn role(&self) -> Role {
         self.role
     }
@@ -146,15 +146,15 @@ impl NodeView for Fake {
         self.deferred
     }
 
-    fn each_peer(&self, show: &mut dyn FnMut(PeerProgress<'_>)) {
+    fn each_peer(&self, visit: &mut dyn FnMut(PeerProgress<'_>)) {
         for (peer, matched, next, inflight) in &self.peers {
             let (matched, next) = (LogIndex(*matched), LogIndex(*next));
-            show(PeerProgress { peer, matched, next, inflight: *inflight });
+            visit(PeerProgress { peer, matched, next, inflight: *inflight });
         }
     }
 }
 
-/// Three nodes, one check and the facts.
+/// A test fixture: three nodes, the check under test, and the shared [`Facts`].
 pub(super) struct World<C> {
     pub(super) check: C,
     pub(super) facts: Facts,
@@ -178,7 +178,7 @@ impl<C: Check> World<C> {
         Ok(())
     }
 
-    pub(super) fn inspect(&mut self, node: usize, view: &Fake) -> Verdict {
+    pub(super) fn inspect(&mut self, node: usize, view: &FakeNode) -> Verdict {
         self.observe(&Observation::Inspected { node, view })
     }
 
@@ -196,7 +196,7 @@ impl<C: Check> World<C> {
         self.observe(&Observation::Sends { node, request })
     }
 
-    /// Sends a response, timed as if to the request that arrived last.
+    /// Observes a response, and uses the arrival time of the most recent request as `received_at`.
     pub(super) fn responds(
         &mut self,
         node: usize,
@@ -217,7 +217,7 @@ impl<C: Check> World<C> {
     }
 
     /// Appends entries of these terms to a node's disk, durably.
-    pub(super) fn durable(&self, node: usize, terms: &[u64]) {
+    pub(super) fn persist_entries(&self, node: usize, terms: &[u64]) {
         let mut record = self.facts.nodes[node].record.lock();
         let from = record.durable_log().last().0;
         record.log_appends(&entries(from, terms));
@@ -225,7 +225,7 @@ impl<C: Check> World<C> {
     }
 
     /// Durably saves a node's term and vote.
-    pub(super) fn meta(&self, node: usize, term: u64, vote: Option<usize>) {
+    pub(super) fn persist_meta(&self, node: usize, term: u64, vote: Option<usize>) {
         let mut record = self.facts.nodes[node].record.lock();
         record.meta_saving(&RaftMeta::new(Term(term), vote.map(peer)));
         record.meta_saved(1, &Ok(()));
@@ -235,7 +235,7 @@ impl<C: Check> World<C> {
 /// Asserts that `verdict` is a violation of `invariant`.
 #[track_caller]
 pub(super) fn assert_violates(verdict: &Verdict, invariant: &str) {
-    let text = verdict.as_ref().expect_err("expected a violation");
+    let text = verdict.as_ref().expect_err("the check must report a violation");
     assert!(text.starts_with(&format!("{invariant}: ")), "{text}");
 }
 
@@ -245,10 +245,10 @@ pub(super) fn peer(node: usize) -> PeerId {
 
 /// Returns the configuration in entry `index@term`. It is joint if `old` is not empty.
 pub(super) fn conf(index: u64, term: u64, voters: &[usize], old: &[usize]) -> ConfigurationEntry {
-    let of = |nodes: &[usize]| {
+    let configuration = |nodes: &[usize]| {
         Configuration::new(nodes.iter().map(|&node| peer(node)).collect(), Vec::new())
     };
-    ConfigurationEntry::new(id(index, term), of(voters), of(old))
+    ConfigurationEntry::new(id(index, term), configuration(voters), configuration(old))
 }
 
 pub(super) fn id(index: u64, term: u64) -> LogId {
@@ -266,7 +266,7 @@ pub(super) fn entries(from: u64, terms: &[u64]) -> Vec<LogEntry> {
 }
 
 pub(super) fn fingerprint(index: u64, term: u64, data: &'static str) -> Fingerprint {
-    Fingerprint::of(&entry(index, term, data))
+    Fingerprint::from_entry(&entry(index, term, data))
 }
 
 fn group() -> GroupId {
@@ -291,7 +291,7 @@ pub(super) fn append(leader: usize, term: u64, prev: (u64, u64), terms: &[u64]) 
     })
 }
 
-pub(super) fn accepted(term: u64) -> RaftResponse {
+pub(super) fn append_response(term: u64) -> RaftResponse {
     let response = AppendEntriesResponse {
         term: Term(term),
         success: true,
@@ -305,7 +305,7 @@ pub(super) fn accepted(term: u64) -> RaftResponse {
 
 /// Returns a request to install a snapshot up to `last`.
 pub(super) fn install(leader: usize, term: u64, last: (u64, u64)) -> RaftRequest {
-    let at = peer(leader).endpoint().clone();
+    let endpoint = peer(leader).endpoint().clone();
     RaftRequest::InstallSnapshot(InstallSnapshotRequest {
         cluster_id: Default::default(),
         group: group(),
@@ -313,11 +313,11 @@ pub(super) fn install(leader: usize, term: u64, last: (u64, u64)) -> RaftRequest
         peer: peer(0),
         term: Term(term),
         last: ConfigurationEntry { id: id(last.0, last.1), ..ConfigurationEntry::default() }.into(),
-        uri: SnapshotUri { endpoint: at, reader_id: 1 },
+        uri: SnapshotUri { endpoint, reader_id: 1 },
     })
 }
 
-pub(super) fn installed(term: u64) -> RaftResponse {
+pub(super) fn install_response(term: u64) -> RaftResponse {
     let response = InstallSnapshotResponse { term: Term(term), success: true };
     RaftResponse::InstallSnapshot(response)
 }
@@ -335,7 +335,7 @@ pub(super) fn vote(candidate: usize, term: u64, last: (u64, u64), pre_vote: bool
     })
 }
 
-pub(super) fn voted(term: u64, granted: bool) -> RaftResponse {
+pub(super) fn vote_response(term: u64, granted: bool) -> RaftResponse {
     RaftResponse::RequestVote(RequestVoteResponse {
         term: Term(term),
         granted,

@@ -41,14 +41,14 @@ mod tests {
     use jraft_core::rpc::message::TimeoutNowRequest;
     use jraft_core::storage::Term;
 
-    use super::super::support::{Fake, World, assert_violates, peer};
+    use super::super::support::{FakeNode, World, assert_violates, peer};
     use super::*;
 
     fn transfer(role: Role, committed: u64, target_log: &[u64]) -> Verdict {
         let mut world = World::new(Transfer);
         world.start(0)?;
-        world.durable(1, target_log);
-        world.inspect(0, &Fake::new(role, 2, &[1, 2]).committed(committed))?;
+        world.persist_entries(1, target_log);
+        world.inspect(0, &FakeNode::new(role, 2, &[1, 2]).committed(committed))?;
         let (group, server, term) = ("g".parse().unwrap(), peer(0), Term(2));
         let (cluster_id, cause) = (Default::default(), Default::default());
         let peer = peer(1);

@@ -1,10 +1,11 @@
 //! I-7: no node truncates a committed entry.
 //!
-//! The check applies when the node decides to truncate, not when its disk follows. A heartbeat can
-//! commit an index at which a slow disk still holds the replaced entry.
+//! The check applies when the node truncates its in-memory log, not when the truncation reaches the
+//! disk. A heartbeat can commit an index at which a slow disk still holds the replaced entry.
 //!
 //! A node may truncate a committed entry at the request of a leader whose term is older than the
-//! one that committed it. Such a node was not part of the quorum and will receive the entry again.
+//! term in which the entry was committed. Such a node was not part of the quorum and will receive
+//! the entry again.
 
 use jraft_core::storage::{LogIndex, Term};
 
@@ -26,9 +27,9 @@ impl Truncation {
         if log.len() as u64 == last.index.0 && log.last().is_none_or(|&term| term == last.term) {
             return Ok(());
         }
-        let before = &facts.nodes[node];
+        let previous = &facts.nodes[node];
         // A lower bound on the term of the leader that caused the truncation.
-        let leader = before.term.max(last.term);
+        let leader_term = previous.term.max(last.term);
         while let Some(&term) = log.last() {
             let index = LogIndex(log.len() as u64);
             // Compacted entries are in a snapshot, which the `snapshots` module checks (I-21).
@@ -37,23 +38,23 @@ impl Truncation {
                 break;
             }
             log.pop();
-            if index <= before.committed {
+            if index <= previous.committed {
                 return Err(format!(
                     "I-7: node {node} truncated {index}@{term} despite its commit index {}",
-                    before.committed
+                    previous.committed
                 ));
             }
-            let needed = facts.committed_at(index).filter(|entry| entry.id.term == term);
-            if let Some(entry) = needed.filter(|entry| entry.commit_term <= leader) {
+            let committed_entry = facts.committed_at(index).filter(|entry| entry.id.term == term);
+            if let Some(entry) = committed_entry.filter(|entry| entry.commit_term <= leader_term) {
                 return Err(format!(
-                    "I-7: node {node} truncated {} in term {leader}, but it was committed \
+                    "I-7: node {node} truncated {} in term {leader_term}, but it was committed \
                      in term {}",
                     entry.id, entry.commit_term
                 ));
             }
         }
-        let more = (log.len() as u64 + 1..=last.index.0).map(LogIndex);
-        log.extend(more.map(|index| view.term_of(index).unwrap_or_default()));
+        let new_indexes = (log.len() as u64 + 1..=last.index.0).map(LogIndex);
+        log.extend(new_indexes.map(|index| view.term_of(index).unwrap_or_default()));
         Ok(())
     }
 }
@@ -73,18 +74,18 @@ impl Check for Truncation {
 mod tests {
     use jraft_core::status::Role;
 
-    use super::super::support::{Fake, World, assert_violates};
+    use super::super::support::{FakeNode, World, assert_violates};
     use super::*;
 
-    /// Entry 2 of term 1 is committed, in term 3.
+    /// Returns a group in which entry 2, of term 1, was committed in term 3.
     fn world() -> World<Truncation> {
         let mut world = World::new(Truncation::new(3));
-        world.inspect(0, &Fake::new(Role::Leader, 3, &[1, 1, 3]).committed(2)).unwrap();
+        world.inspect(0, &FakeNode::new(Role::Leader, 3, &[1, 1, 3]).committed(2)).unwrap();
         world
     }
 
-    fn follower(term: u64, log: &[u64]) -> Fake {
-        Fake::new(Role::Follower, term, log)
+    fn follower(term: u64, log: &[u64]) -> FakeNode {
+        FakeNode::new(Role::Follower, term, log)
     }
 
     #[test]
@@ -92,7 +93,7 @@ mod tests {
         let mut world = world();
         world.inspect(1, &follower(3, &[1, 2, 2])).unwrap();
         world.inspect(1, &follower(3, &[1, 1])).unwrap();
-        world.inspect(0, &Fake::new(Role::Follower, 4, &[1, 1, 4]).committed(2)).unwrap();
+        world.inspect(0, &FakeNode::new(Role::Follower, 4, &[1, 1, 4]).committed(2)).unwrap();
     }
 
     #[test]
@@ -112,15 +113,15 @@ mod tests {
 
     #[test]
     fn detects_truncation_of_committed_entry() {
-        let mut one = world();
-        one.inspect(1, &follower(3, &[1, 1])).unwrap();
-        assert_violates(&one.inspect(1, &follower(3, &[1])), "I-7");
-        let mut other = world();
-        other.inspect(1, &follower(2, &[1, 1])).unwrap();
-        assert_violates(&other.inspect(1, &follower(4, &[1, 4])), "I-7");
-        let mut own = World::new(Truncation::new(3));
-        own.inspect(0, &follower(2, &[1, 1]).committed(2)).unwrap();
-        own.facts.committed.clear();
-        assert_violates(&own.inspect(0, &follower(2, &[1]).committed(2)), "I-7");
+        let mut shortened = world();
+        shortened.inspect(1, &follower(3, &[1, 1])).unwrap();
+        assert_violates(&shortened.inspect(1, &follower(3, &[1])), "I-7");
+        let mut replaced = world();
+        replaced.inspect(1, &follower(2, &[1, 1])).unwrap();
+        assert_violates(&replaced.inspect(1, &follower(4, &[1, 4])), "I-7");
+        let mut self_committed = World::new(Truncation::new(3));
+        self_committed.inspect(0, &follower(2, &[1, 1]).committed(2)).unwrap();
+        self_committed.facts.committed.clear();
+        assert_violates(&self_committed.inspect(0, &follower(2, &[1]).committed(2)), "I-7");
     }
 }

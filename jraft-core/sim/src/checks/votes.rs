@@ -19,22 +19,22 @@ pub struct Votes(BTreeMap<(usize, Term), PeerId>);
 
 /// Checks that a vote is not changed or cleared within a term, and that a durable vote is
 /// recovered.
-fn keeps_vote(node: usize, view: &dyn NodeView, facts: &Facts) -> Verdict {
-    let (before, now) = (&facts.nodes[node], view.voted_for());
-    if before.role != Role::Uninitialized && before.voted_for.as_ref() == now {
+fn check_vote_unchanged(node: usize, view: &dyn NodeView, facts: &Facts) -> Verdict {
+    let (previous, current_vote) = (&facts.nodes[node], view.voted_for());
+    if previous.role != Role::Uninitialized && previous.voted_for.as_ref() == current_vote {
         return Ok(());
     }
-    let durable = before.record.lock().durable_meta();
-    let known =
-        [(before.term, before.voted_for.as_ref()), (durable.term, durable.voted_for.as_ref())];
-    for (_, vote) in known.into_iter().filter(|(term, _)| *term == view.term()) {
-        if vote.is_some() && vote != now {
+    let durable = previous.record.lock().durable_meta();
+    let known_votes =
+        [(previous.term, previous.voted_for.as_ref()), (durable.term, durable.voted_for.as_ref())];
+    for (_, vote) in known_votes.into_iter().filter(|(term, _)| *term == view.term()) {
+        if vote.is_some() && vote != current_vote {
             let term = view.term();
             let name =
                 |vote: Option<&PeerId>| vote.map_or_else(|| "none".to_owned(), PeerId::to_string);
-            let (was, is) = (name(vote), name(now));
+            let (old, new) = (name(vote), name(current_vote));
             return Err(format!(
-                "I-9: node {node} changed its vote in term {term} from {was} to {is}"
+                "I-9: node {node} changed its vote in term {term} from {old} to {new}"
             ));
         }
     }
@@ -43,7 +43,7 @@ fn keeps_vote(node: usize, view: &dyn NodeView, facts: &Facts) -> Verdict {
 
 impl Votes {
     /// Checks and records an outgoing vote of `node` for the request's sender.
-    fn votes(&mut self, node: usize, request: &RequestVoteRequest, facts: &Facts) -> Verdict {
+    fn record_vote(&mut self, node: usize, request: &RequestVoteRequest, facts: &Facts) -> Verdict {
         let (term, candidate) = (request.term, &request.server);
         let mut record = facts.nodes[node].record.lock();
         if !record.was_durable(term, candidate) {
@@ -54,8 +54,8 @@ impl Votes {
             ));
         }
         match self.0.get(&(node, term)) {
-            Some(first) if first != candidate => Err(format!(
-                "I-9: node {node} voted for both {first} and {candidate} in term {term}"
+            Some(first_vote) if first_vote != candidate => Err(format!(
+                "I-9: node {node} voted for both {first_vote} and {candidate} in term {term}"
             )),
             Some(_) => Ok(()),
             None => {
@@ -67,17 +67,17 @@ impl Votes {
 }
 
 /// Checks the conditions on a grant that do not depend on earlier votes.
-fn is_in_order(node: usize, request: &RequestVoteRequest, term: Term, facts: &Facts) -> Verdict {
-    let me = &facts.nodes[node];
+fn check_grant(node: usize, request: &RequestVoteRequest, term: Term, facts: &Facts) -> Verdict {
+    let voter = &facts.nodes[node];
     if term != request.term {
         return Err(format!(
             "I-9: node {node} in term {term} granted a vote for term {}",
             request.term
         ));
     }
-    let campaigns = me.role == Role::Candidate || me.role.is_leader_like();
-    if campaigns && me.term == term && request.server != facts.peers[node] {
-        let (role, other) = (me.role, &request.server);
+    let is_campaigning = voter.role == Role::Candidate || voter.role.is_leader_like();
+    if is_campaigning && voter.term == term && request.server != facts.peers[node] {
+        let (role, other) = (voter.role, &request.server);
         return Err(format!("I-9: node {node}, {role} of term {term}, voted for {other}"));
     }
     Ok(())
@@ -86,12 +86,12 @@ fn is_in_order(node: usize, request: &RequestVoteRequest, term: Term, facts: &Fa
 impl Check for Votes {
     fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
         match observation {
-            // Its earlier votes no longer count, so the wiped node may vote again.
+            // A wiped node has lost its earlier votes, so it may vote again.
             Observation::Wiped { node } => {
                 self.0.retain(|(other, _), _| other != node);
                 Ok(())
             }
-            Observation::Inspected { node, view } => keeps_vote(*node, *view, facts),
+            Observation::Inspected { node, view } => check_vote_unchanged(*node, *view, facts),
             Observation::Sends { node, request: RaftRequest::RequestVote(request) }
                 if !request.pre_vote =>
             {
@@ -99,7 +99,7 @@ impl Check for Votes {
                     let other = &request.server;
                     return Err(format!("I-9: node {node} requested votes on behalf of {other}"));
                 }
-                self.votes(*node, request, facts)
+                self.record_vote(*node, request, facts)
             }
             Observation::Responds {
                 node,
@@ -107,8 +107,8 @@ impl Check for Votes {
                 response: RaftResponse::RequestVote(response),
                 ..
             } if response.granted && !request.pre_vote => {
-                is_in_order(*node, request, response.term, facts)?;
-                self.votes(*node, request, facts)
+                check_grant(*node, request, response.term, facts)?;
+                self.record_vote(*node, request, facts)
             }
             _ => Ok(()),
         }
@@ -117,75 +117,75 @@ impl Check for Votes {
 
 #[cfg(test)]
 mod tests {
-    use super::super::support::{Fake, World, assert_violates, peer, vote, voted};
+    use super::super::support::{FakeNode, World, assert_violates, peer, vote, vote_response};
     use super::*;
 
-    fn grants(world: &mut World<Votes>, candidate: usize, term: u64) -> Verdict {
-        world.responds(0, &vote(candidate, term, (0, 0), false), &voted(term, true))
+    fn grant_vote(world: &mut World<Votes>, candidate: usize, term: u64) -> Verdict {
+        world.responds(0, &vote(candidate, term, (0, 0), false), &vote_response(term, true))
     }
 
     #[test]
     fn allows_repeated_and_delayed_votes() {
         let mut world = World::new(Votes::default());
-        world.meta(0, 3, Some(1));
-        grants(&mut world, 1, 3).unwrap();
+        world.persist_meta(0, 3, Some(1));
+        grant_vote(&mut world, 1, 3).unwrap();
         world.start(0).unwrap();
-        grants(&mut world, 1, 3).unwrap();
-        world.meta(0, 4, Some(0));
-        grants(&mut world, 1, 3).unwrap();
+        grant_vote(&mut world, 1, 3).unwrap();
+        world.persist_meta(0, 4, Some(0));
+        grant_vote(&mut world, 1, 3).unwrap();
         world.sends(0, &vote(0, 4, (0, 0), false)).unwrap();
         world.sends(0, &vote(0, 5, (0, 0), true)).unwrap();
-        world.responds(0, &vote(2, 9, (0, 0), true), &voted(4, true)).unwrap();
+        world.responds(0, &vote(2, 9, (0, 0), true), &vote_response(4, true)).unwrap();
     }
 
     #[test]
     fn detects_non_durable_vote() {
         let mut world = World::new(Votes::default());
-        assert_violates(&grants(&mut world, 1, 3), "I-13");
-        world.meta(0, 3, Some(2));
-        assert_violates(&grants(&mut world, 1, 3), "I-13");
-        world.disks[0].set(0);
-        world.meta(0, 4, Some(0));
+        assert_violates(&grant_vote(&mut world, 1, 3), "I-13");
+        world.persist_meta(0, 3, Some(2));
+        assert_violates(&grant_vote(&mut world, 1, 3), "I-13");
+        world.disks[0].set_durable_floor(0);
+        world.persist_meta(0, 4, Some(0));
         assert_violates(&world.sends(0, &vote(0, 4, (0, 0), false)), "I-13");
     }
 
     #[test]
     fn detects_two_votes_in_one_term() {
         let mut world = World::new(Votes::default());
-        world.meta(0, 3, Some(1));
-        grants(&mut world, 1, 3).unwrap();
+        world.persist_meta(0, 3, Some(1));
+        grant_vote(&mut world, 1, 3).unwrap();
         world.start(0).unwrap();
-        world.meta(0, 3, Some(2));
-        assert_violates(&grants(&mut world, 2, 3), "I-9");
+        world.persist_meta(0, 3, Some(2));
+        assert_violates(&grant_vote(&mut world, 2, 3), "I-9");
     }
 
     #[test]
     fn detects_lost_or_changed_vote() {
-        let voted = |term, vote: Option<usize>| Fake {
+        let follower = |term, vote: Option<usize>| FakeNode {
             vote: vote.map(peer),
-            ..Fake::new(Role::Follower, term, &[])
+            ..FakeNode::new(Role::Follower, term, &[])
         };
         let mut world = World::new(Votes::default());
-        world.inspect(0, &voted(3, None)).unwrap();
-        world.inspect(0, &voted(3, Some(1))).unwrap();
-        assert_violates(&world.inspect(0, &voted(3, Some(2))), "I-9");
-        assert_violates(&world.inspect(0, &voted(3, None)), "I-9");
-        world.inspect(0, &voted(4, None)).unwrap();
-        world.meta(0, 4, Some(2));
+        world.inspect(0, &follower(3, None)).unwrap();
+        world.inspect(0, &follower(3, Some(1))).unwrap();
+        assert_violates(&world.inspect(0, &follower(3, Some(2))), "I-9");
+        assert_violates(&world.inspect(0, &follower(3, None)), "I-9");
+        world.inspect(0, &follower(4, None)).unwrap();
+        world.persist_meta(0, 4, Some(2));
         world.start(0).unwrap();
-        assert_violates(&world.inspect(0, &voted(4, None)), "I-9");
-        world.inspect(0, &voted(4, Some(2))).unwrap();
+        assert_violates(&world.inspect(0, &follower(4, None)), "I-9");
+        world.inspect(0, &follower(4, Some(2))).unwrap();
     }
 
     #[test]
-    fn detects_vote_by_candidate_or_for_other_term() {
+    fn detects_candidate_grant_and_term_mismatch() {
         let mut world = World::new(Votes::default());
-        world.meta(0, 3, Some(1));
-        let vote_kept = Fake { vote: Some(peer(1)), ..Fake::new(Role::Candidate, 3, &[]) };
-        world.inspect(0, &vote_kept).unwrap();
-        assert_violates(&grants(&mut world, 1, 3), "I-9");
+        world.persist_meta(0, 3, Some(1));
+        let candidate = FakeNode { vote: Some(peer(1)), ..FakeNode::new(Role::Candidate, 3, &[]) };
+        world.inspect(0, &candidate).unwrap();
+        assert_violates(&grant_vote(&mut world, 1, 3), "I-9");
         let request = vote(1, 3, (0, 0), false);
-        assert_violates(&world.responds(0, &request, &voted(4, true)), "I-9");
+        assert_violates(&world.responds(0, &request, &vote_response(4, true)), "I-9");
         assert_violates(&world.sends(0, &request), "I-9");
     }
 }

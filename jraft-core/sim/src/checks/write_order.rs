@@ -27,10 +27,16 @@ mod tests {
     #[test]
     fn term_must_be_durable_before_entries() {
         let mut world = World::new(WriteOrder);
-        world.meta(0, 3, None);
-        let (good, bad) = (entries(0, &[2, 3]), entries(2, &[3, 4]));
-        world.observe(&Observation::Appends { node: 0, before: None, entries: &good }).unwrap();
-        let bad = Observation::Appends { node: 0, before: None, entries: &bad };
-        assert_violates(&world.observe(&bad), "I-15");
+        world.persist_meta(0, 3, None);
+        let (current_term_entries, newer_entries) = (entries(0, &[2, 3]), entries(2, &[3, 4]));
+        world
+            .observe(&Observation::Appends {
+                node: 0,
+                before: None,
+                entries: &current_term_entries,
+            })
+            .unwrap();
+        let newer_entries = Observation::Appends { node: 0, before: None, entries: &newer_entries };
+        assert_violates(&world.observe(&newer_entries), "I-15");
     }
 }

@@ -1,6 +1,6 @@
 //! The counter model: a monotonic number whose additions return the new total.
 
-use super::{Budget, End, Model, Operation, Verdict, check, describe};
+use super::{Budget, Completion, Model, Operation, Verdict, check, describe};
 
 /// A counter that starts at zero.
 #[derive(Clone, Copy, Debug)]
@@ -16,9 +16,9 @@ pub enum CounterCall {
 }
 
 impl CounterCall {
-    fn adds(&self) -> u64 {
+    fn amount(&self) -> u64 {
         match *self {
-            Self::Add(more) => more,
+            Self::Add(amount) => amount,
             Self::Read => 0,
         }
     }
@@ -27,15 +27,15 @@ impl CounterCall {
 impl Model for Counter {
     type State = u64;
     type Call = CounterCall;
-    type Answer = u64;
+    type Response = u64;
 
     fn initial(&self) -> u64 {
         0
     }
 
-    fn step(&self, state: &u64, call: &CounterCall, answer: Option<&u64>) -> Option<u64> {
-        let after = state.checked_add(call.adds())?;
-        answer.is_none_or(|answer| *answer == after).then_some(after)
+    fn step(&self, state: &u64, call: &CounterCall, response: Option<&u64>) -> Option<u64> {
+        let after = state.checked_add(call.amount())?;
+        response.is_none_or(|response| *response == after).then_some(after)
     }
 }
 
@@ -47,7 +47,7 @@ type Op = Operation<CounterCall, u64>;
 ///
 /// Panics if an operation ends before it is invoked, which is a bug in the recorder.
 pub fn check_counter(history: &[Op], budget: Budget) -> Verdict {
-    match add_up(history) {
+    match check_totals(history) {
         Ok(()) => check(&Counter, history, budget),
         Err(explanation) => Verdict::Violation { explanation },
     }
@@ -55,8 +55,9 @@ pub fn check_counter(history: &[Op], budget: Budget) -> Verdict {
 
 /// A completed operation, with the totals before and after it.
 #[derive(Clone, Copy)]
-struct Move<'a> {
+struct Transition<'a> {
     from: u64,
+    /// The return time.
     to: u64,
     at: u64,
     operation: &'a Op,
@@ -65,95 +66,100 @@ struct Move<'a> {
 /// Finds contradictions without a search, since each result fixes the totals before and after its
 /// operation.
 ///
-/// If every addition is 1, this finds all violations and so cross-checks the search: sorting by
-/// total orders the completed operations, and the earliest additions with unknown outcome fill the
-/// gaps.
-pub(super) fn add_up(history: &[Op]) -> Result<(), Vec<String>> {
-    let mut moves = Vec::new();
+/// If every addition is 1, this function finds all violations and therefore cross-checks the
+/// search. Sorting by total orders the completed operations, and the earliest additions with
+/// unknown outcome fill the gaps.
+pub(super) fn check_totals(history: &[Op]) -> Result<(), Vec<String>> {
+    let mut transitions = Vec::new();
     for operation in history {
-        let End::Answered { at, answer: to } = operation.ended else { continue };
-        let more = operation.call.adds();
-        let Some(from) = to.checked_sub(more) else {
+        let Completion::Returned { at, response: to } = operation.completion else { continue };
+        let amount = operation.call.amount();
+        let Some(from) = to.checked_sub(amount) else {
             return Err(vec![format!(
                 "the total is less than the amount added: {}",
                 describe::line(operation)
             )]);
         };
-        moves.push(Move { from, to, at, operation });
+        transitions.push(Transition { from, to, at, operation });
     }
-    in_real_time(&moves)?;
+    check_real_time_order(&transitions)?;
     // Sort a read after the addition that produced its total.
-    moves.sort_by_key(|step| (step.to, step.from));
-    without_overlap(&moves)?;
-    gaps_are_covered(&moves, history)
+    transitions.sort_by_key(|transition| (transition.to, transition.from));
+    check_no_overlap(&transitions)?;
+    check_gaps(&transitions, history)
 }
 
 /// Checks that no operation starts from a lower total than one returned before its invocation.
-fn in_real_time(moves: &[Move<'_>]) -> Result<(), Vec<String>> {
-    let mut calls: Vec<&Move<'_>> = moves.iter().collect();
-    calls.sort_by_key(|step| step.operation.invoked);
+fn check_real_time_order(transitions: &[Transition<'_>]) -> Result<(), Vec<String>> {
+    let mut calls: Vec<&Transition<'_>> = transitions.iter().collect();
+    calls.sort_by_key(|transition| transition.operation.invoked);
     let mut returns = calls.clone();
-    returns.sort_by_key(|step| step.at);
+    returns.sort_by_key(|transition| transition.at);
     let mut returns = returns.into_iter().peekable();
-    let mut highest: Option<&Move<'_>> = None;
+    let mut highest: Option<&Transition<'_>> = None;
     for call in calls {
-        while let Some(over) = returns.next_if(|over| over.at < call.operation.invoked) {
-            if highest.is_none_or(|highest| highest.to < over.to) {
-                highest = Some(over);
+        while let Some(finished) = returns.next_if(|finished| finished.at < call.operation.invoked)
+        {
+            if highest.is_none_or(|highest| highest.to < finished.to) {
+                highest = Some(finished);
             }
         }
-        if let Some(before) = highest.filter(|before| call.from < before.to) {
-            return Err(both("stale total", before, call));
+        if let Some(earlier) = highest.filter(|earlier| call.from < earlier.to) {
+            return Err(explain_pair("an operation started from a stale total", earlier, call));
         }
     }
     Ok(())
 }
 
-/// Checks that additions do not overlap and that no total falls inside one. `moves` must be sorted.
-fn without_overlap(moves: &[Move<'_>]) -> Result<(), Vec<String>> {
-    let mut highest: Option<&Move<'_>> = None;
-    for step in moves {
-        if let Some(before) = highest.filter(|before| step.from < before.to) {
-            return Err(both("the same total twice", before, step));
+/// Checks that additions do not overlap and that no total falls inside one. `transitions` must be sorted.
+fn check_no_overlap(transitions: &[Transition<'_>]) -> Result<(), Vec<String>> {
+    let mut highest: Option<&Transition<'_>> = None;
+    for transition in transitions {
+        if let Some(earlier) = highest.filter(|earlier| transition.from < earlier.to) {
+            return Err(explain_pair(
+                "two operations cover the same range of totals",
+                earlier,
+                transition,
+            ));
         }
-        highest = Some(step);
+        highest = Some(transition);
     }
     Ok(())
 }
 
-/// Checks that additions with unknown outcome, invoked early enough, account for every gap. `moves`
+/// Checks that additions with unknown outcome, invoked early enough, account for every gap. `transitions`
 /// must be sorted.
-fn gaps_are_covered(moves: &[Move<'_>], history: &[Op]) -> Result<(), Vec<String>> {
-    let mut unknown: Vec<(u64, u64)> = history
+fn check_gaps(transitions: &[Transition<'_>], history: &[Op]) -> Result<(), Vec<String>> {
+    let mut unknown_additions: Vec<(u64, u64)> = history
         .iter()
-        .filter(|operation| operation.ended == End::Unknown)
-        .map(|operation| (operation.invoked, operation.call.adds()))
+        .filter(|operation| operation.completion == Completion::Unknown)
+        .map(|operation| (operation.invoked, operation.call.amount()))
         .collect();
-    unknown.sort_unstable();
+    unknown_additions.sort_unstable();
     let mut sum = 0_u64;
-    for (_, more) in &mut unknown {
-        sum = sum.saturating_add(*more);
-        *more = sum;
+    for (_, amount) in &mut unknown_additions {
+        sum = sum.saturating_add(*amount);
+        *amount = sum;
     }
-    let mut known = 0;
-    for step in moves {
-        let missing = step.from - known;
-        let invoked = unknown.partition_point(|(invoked, _)| *invoked <= step.at);
-        let covered = invoked.checked_sub(1).map_or(0, |last| unknown[last].1);
+    let mut acknowledged_sum = 0;
+    for transition in transitions {
+        let missing = transition.from - acknowledged_sum;
+        let invoked = unknown_additions.partition_point(|(invoked, _)| *invoked <= transition.at);
+        let covered = invoked.checked_sub(1).map_or(0, |last| unknown_additions[last].1);
         if missing > covered {
             return Err(vec![
                 format!(
-                    "the total exceeds the acknowledged additions by {missing}, but unknown \
-                     additions explain only {covered}"
+                    "the total exceeds the acknowledged additions by {missing}, but \
+                     additions with unknown outcome explain only {covered}"
                 ),
-                describe::line(step.operation),
+                describe::line(transition.operation),
             ]);
         }
-        known += step.to - step.from;
+        acknowledged_sum += transition.to - transition.from;
     }
     Ok(())
 }
 
-fn both(kind: &str, one: &Move<'_>, other: &Move<'_>) -> Vec<String> {
-    vec![kind.to_owned(), describe::line(one.operation), describe::line(other.operation)]
+fn explain_pair(reason: &str, a: &Transition<'_>, b: &Transition<'_>) -> Vec<String> {
+    vec![reason.to_owned(), describe::line(a.operation), describe::line(b.operation)]
 }

@@ -2,51 +2,55 @@
 
 use std::fmt::Debug;
 
-use super::{End, Model, OpOf, Operation};
+use super::{Completion, Model, ModelOp, Operation};
 
 /// Maximum number of operations shown from the end of the longest order.
 const MAX_LINES: usize = 12;
 
 /// Formats an operation as one line.
 pub(super) fn line<C: Debug, A: Debug>(operation: &Operation<C, A>) -> String {
-    let Operation { client, call, invoked, ended } = operation;
-    match ended {
-        End::Answered { at, answer } => {
-            format!("client {client}, {invoked} to {at}: {call:?} -> {answer:?}")
+    let Operation { client, call, invoked, completion } = operation;
+    match completion {
+        Completion::Returned { at, response } => {
+            format!("client {client}, {invoked} to {at}: {call:?} -> {response:?}")
         }
-        End::Unknown => format!("client {client}, from {invoked}: {call:?} -> unknown"),
-        End::Failed => format!("client {client}, at {invoked}: {call:?} -> failed"),
+        Completion::Unknown => format!("client {client}, from {invoked}: {call:?} -> unknown"),
+        Completion::Failed => format!("client {client}, at {invoked}: {call:?} -> failed"),
     }
 }
 
-/// Describes the `longest` order, given as history positions, and the operations that cannot follow
-/// it.
-pub(super) fn explain<M: Model>(model: &M, history: &[OpOf<M>], longest: &[usize]) -> Vec<String> {
+/// Describes `longest_order`, given as history positions, and the operations that cannot follow it.
+pub(super) fn explain<M: Model>(
+    model: &M,
+    history: &[ModelOp<M>],
+    longest_order: &[usize],
+) -> Vec<String> {
     let mut order = Vec::new();
     let mut state = model.initial();
-    for &position in longest {
+    for &position in longest_order {
         let operation = &history[position];
-        state = model.step(&state, &operation.call, operation.answer()).unwrap_or(state);
+        state = model.step(&state, &operation.call, operation.response()).unwrap_or(state);
         order.push(format!("  {} => {state:?}", line(operation)));
     }
-    let mut left: Vec<(u64, &OpOf<M>)> = Vec::new();
+    let mut remaining: Vec<(u64, &ModelOp<M>)> = Vec::new();
     for (position, operation) in history.iter().enumerate() {
-        let at = operation.answered_at().filter(|_| !longest.contains(&position));
-        left.extend(at.map(|at| (at, operation)));
+        let at = operation.returned_at().filter(|_| !longest_order.contains(&position));
+        remaining.extend(at.map(|at| (at, operation)));
     }
-    left.sort_by_key(|(at, _)| *at);
-    let deadline = left.first().map_or(0, |(at, _)| *at);
+    remaining.sort_by_key(|(at, _)| *at);
+    let deadline = remaining.first().map_or(0, |(at, _)| *at);
 
-    let hidden = order.len().saturating_sub(MAX_LINES);
+    let skipped_count = order.len().saturating_sub(MAX_LINES);
     let mut explanation = vec![format!(
         "not linearizable: the longest order has {} operations, omits {}, and ends with",
         order.len(),
-        left.len()
+        remaining.len()
     )];
-    explanation.extend(order.drain(hidden..));
-    explanation
-        .push(format!("in state {state:?} none of these can follow, but one must by {deadline}:"));
-    let next = left.iter().filter(|(_, operation)| operation.invoked <= deadline);
+    explanation.extend(order.drain(skipped_count..));
+    explanation.push(format!(
+        "no pending operation is legal in state {state:?}, but one returns at time {deadline}:"
+    ));
+    let next = remaining.iter().filter(|(_, operation)| operation.invoked <= deadline);
     explanation.extend(next.map(|(_, operation)| format!("  {}", line(operation))));
     explanation
 }

@@ -73,22 +73,22 @@ impl Events {
     }
 
     /// Returns the position of the call of `operation`.
-    pub(super) fn call_of(&self, operation: usize) -> usize {
+    pub(super) fn call_position(&self, operation: usize) -> usize {
         self.positions[operation].0
     }
 
     /// Removes the call and return of `operation`.
-    pub(super) fn lift(&mut self, operation: usize) {
-        let (call, answer) = self.positions[operation];
-        self.unlink(call);
-        self.unlink(answer);
+    pub(super) fn remove(&mut self, operation: usize) {
+        let (call_position, return_position) = self.positions[operation];
+        self.unlink(call_position);
+        self.unlink(return_position);
     }
 
     /// Restores `operation`. Operations must be restored in reverse order of removal.
-    pub(super) fn put_back(&mut self, operation: usize) {
-        let (call, answer) = self.positions[operation];
-        self.link(answer);
-        self.link(call);
+    pub(super) fn restore(&mut self, operation: usize) {
+        let (call_position, return_position) = self.positions[operation];
+        self.link(return_position);
+        self.link(call_position);
     }
 
     fn unlink(&mut self, position: usize) {
@@ -123,16 +123,16 @@ impl Bits {
         self.0[number / 64] ^= 1 << (number % 64);
     }
 
-    /// Returns whether this is a subset of `of`, which must have the same capacity.
-    pub(super) fn is_subset(&self, of: &Self) -> bool {
-        self.0.iter().zip(&of.0).all(|(one, other)| one & !other == 0)
+    /// Returns whether this is a subset of `superset`, which must have the same capacity.
+    pub(super) fn is_subset(&self, superset: &Self) -> bool {
+        self.0.iter().zip(&superset.0).all(|(a, b)| a & !b == 0)
     }
 
     /// Returns the set as a map key. Operations are removed nearly in order, so most words are full
     /// or empty.
     pub(super) fn packed(&self) -> Packed {
-        let full = self.0.iter().take_while(|word| **word == u64::MAX).count();
+        let full_words = self.0.iter().take_while(|word| **word == u64::MAX).count();
         let end = self.0.iter().rposition(|word| *word != 0).map_or(0, |last| last + 1);
-        (full, self.0[full.min(end)..end].into())
+        (full_words, self.0[full_words.min(end)..end].into())
     }
 }

@@ -20,7 +20,7 @@ mod zones;
 use std::fmt::Debug;
 
 pub use counter::{Counter, CounterCall, check_counter};
-pub use register::{Register, RegisterAnswer, RegisterCall, check_registers};
+pub use register::{Register, RegisterCall, RegisterResponse, check_registers};
 
 /// The sequential specification of an object.
 pub trait Model {
@@ -29,18 +29,18 @@ pub trait Model {
     /// An operation. Equal calls have the same effect.
     type Call: Ord + Debug;
     /// The result of an operation.
-    type Answer: Debug;
+    type Response: Debug;
 
     /// Returns the initial state.
     fn initial(&self) -> Self::State;
 
-    /// Returns the state after `call`, or `None` if `call` cannot return `answer` in `state`. If
-    /// `answer` is `None`, any result is accepted.
+    /// Returns the state after `call`, or `None` if `call` cannot return `response` in `state`. If
+    /// `response` is `None`, any result is accepted.
     fn step(
         &self,
         state: &Self::State,
         call: &Self::Call,
-        answer: Option<&Self::Answer>,
+        response: Option<&Self::Response>,
     ) -> Option<Self::State>;
 }
 
@@ -58,39 +58,39 @@ pub struct Operation<C, A> {
     /// The invocation time.
     pub invoked: u64,
     /// The outcome.
-    pub ended: End<A>,
+    pub completion: Completion<A>,
 }
 
 /// An operation of a model.
-type OpOf<M> = Operation<<M as Model>::Call, <M as Model>::Answer>;
+type ModelOp<M> = Operation<<M as Model>::Call, <M as Model>::Response>;
 
 impl<C, A> Operation<C, A> {
     /// Returns the result, if the client received one.
-    pub fn answer(&self) -> Option<&A> {
-        match &self.ended {
-            End::Answered { answer, .. } => Some(answer),
-            End::Unknown | End::Failed => None,
+    pub fn response(&self) -> Option<&A> {
+        match &self.completion {
+            Completion::Returned { response, .. } => Some(response),
+            Completion::Unknown | Completion::Failed => None,
         }
     }
 
     /// Returns when the client received the result.
-    pub fn answered_at(&self) -> Option<u64> {
-        match self.ended {
-            End::Answered { at, .. } => Some(at),
-            End::Unknown | End::Failed => None,
+    pub fn returned_at(&self) -> Option<u64> {
+        match self.completion {
+            Completion::Returned { at, .. } => Some(at),
+            Completion::Unknown | Completion::Failed => None,
         }
     }
 }
 
 /// How an operation ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum End<A> {
+pub enum Completion<A> {
     /// The client received a result.
-    Answered {
+    Returned {
         /// The response time.
         at: u64,
         /// The result.
-        answer: A,
+        response: A,
     },
     /// The operation takes effect at most once, at any time after its invocation.
     Unknown,
@@ -106,7 +106,7 @@ pub struct Budget {
 }
 
 impl Default for Budget {
-    /// At worst one to three seconds in a debug build, and about 100 MiB.
+    /// Returns a budget that costs at most about three seconds in a debug build, and 100 MiB.
     fn default() -> Self {
         Self { steps: 2_000_000 }
     }
@@ -150,7 +150,7 @@ impl Verdict {
 /// Panics if an operation ends before it is invoked, which is a bug in the recorder.
 pub fn check<M: Model>(
     model: &M,
-    operations: &[Operation<M::Call, M::Answer>],
+    operations: &[Operation<M::Call, M::Response>],
     budget: Budget,
 ) -> Verdict {
     search::Search::new(model, operations).run(budget)

@@ -37,7 +37,7 @@ impl RegisterCall {
 
 /// The result of a register operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RegisterAnswer {
+pub enum RegisterResponse {
     /// The value read.
     Value(Option<u64>),
     /// The write completed.
@@ -49,7 +49,7 @@ pub enum RegisterAnswer {
 impl Model for Register {
     type State = Option<u64>;
     type Call = RegisterCall;
-    type Answer = RegisterAnswer;
+    type Response = RegisterResponse;
 
     fn initial(&self) -> Self::State {
         None
@@ -59,17 +59,17 @@ impl Model for Register {
         &self,
         state: &Self::State,
         call: &RegisterCall,
-        answer: Option<&RegisterAnswer>,
+        response: Option<&RegisterResponse>,
     ) -> Option<Self::State> {
-        let (after, right) = match *call {
-            RegisterCall::Read => (*state, RegisterAnswer::Value(*state)),
-            RegisterCall::Write(value) => (Some(value), RegisterAnswer::Written),
+        let (next_state, actual) = match *call {
+            RegisterCall::Read => (*state, RegisterResponse::Value(*state)),
+            RegisterCall::Write(value) => (Some(value), RegisterResponse::Written),
             RegisterCall::CompareAndSet { expected, new } => {
                 let swapped = *state == expected;
-                (if swapped { Some(new) } else { *state }, RegisterAnswer::Swapped(swapped))
+                (if swapped { Some(new) } else { *state }, RegisterResponse::Swapped(swapped))
             }
         };
-        answer.is_none_or(|answer| *answer == right).then_some(after)
+        response.is_none_or(|response| *response == actual).then_some(next_state)
     }
 }
 
@@ -84,7 +84,7 @@ impl Model for Register {
 /// Panics if values are not unique or an operation ends before it is invoked, which is a bug in the
 /// workload or the recorder.
 pub fn check_registers<K: Ord + Debug>(
-    history: impl IntoIterator<Item = (K, Operation<RegisterCall, RegisterAnswer>)>,
+    history: impl IntoIterator<Item = (K, Operation<RegisterCall, RegisterResponse>)>,
     budget: Budget,
 ) -> Verdict {
     let mut keys: BTreeMap<K, Vec<_>> = BTreeMap::new();

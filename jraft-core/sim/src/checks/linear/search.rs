@@ -3,28 +3,28 @@
 use std::collections::BTreeMap;
 
 use super::events::{Bits, Event, Events, Packed};
-use super::{Budget, End, Model, OpOf, Verdict, describe};
+use super::{Budget, Completion, Model, ModelOp, Verdict, describe};
 
 /// Operations with unknown outcome and equal calls, sorted by invocation time.
 ///
 /// They are interchangeable, so trying them in this order suffices. If a linearization uses `n` of
-/// them, the first `n` invoked can replace those, because among the first `k` that it uses, one was
-/// invoked no earlier than the `k`th overall. Without this, `n` lost increments would give `2^n`
-/// equivalent sets.
+/// them, it can use the first `n` instead: among the first `k` that it uses, one was invoked no
+/// earlier than the `k`th of the group. Without this rule, `n` increments with unknown outcome
+/// would give `2^n` equivalent sets.
 struct UnknownGroup {
     /// Their positions in the history.
     operations: Vec<usize>,
     /// How many of them are linearized.
-    taken: usize,
+    used_count: usize,
     /// The offset of this group in the bit set of operations with unknown outcome.
-    first: usize,
+    bit_offset: usize,
 }
 
 /// A candidate for the next operation.
 #[derive(Clone, Copy)]
 enum Choice {
     /// A completed operation, by its number among the completed ones.
-    Answered(usize),
+    Returned(usize),
     /// The next operation of this group. It must have been invoked by the given time.
     Unknown(usize, u64),
 }
@@ -33,7 +33,7 @@ enum Choice {
 #[derive(Clone, Copy)]
 enum Cursor {
     /// At this position in the event list.
-    Answered(usize),
+    Returned(usize),
     /// At this group, among operations invoked by the given time.
     Unknown(usize, u64),
 }
@@ -41,176 +41,183 @@ enum Cursor {
 /// The state of a search.
 pub(super) struct Search<'a, M: Model> {
     model: &'a M,
-    history: &'a [OpOf<M>],
+    history: &'a [ModelOp<M>],
     /// History positions of the completed operations, sorted by invocation time.
-    answered: Vec<usize>,
+    completed: Vec<usize>,
     events: Events,
-    kinds: Vec<UnknownGroup>,
+    groups: Vec<UnknownGroup>,
     /// The linearized operations: the completed ones, and those with unknown outcome.
-    taken: (Bits, Bits),
+    linearized: (Bits, Bits),
     /// Visited configurations: maps the linearized completed operations and the state to the sets
     /// of operations with unknown outcome that were used. A visit that uses a superset of one of
     /// those sets cannot find anything new. Keys are stored in full, since a hash collision could
     /// hide a linearization.
     visited: BTreeMap<(Packed, M::State), Vec<Bits>>,
     /// The choices so far, each with the state before it.
-    trail: Vec<(Choice, M::State)>,
+    stack: Vec<(Choice, M::State)>,
     state: M::State,
-    /// The longest order so far. `fewest_left` is the number of completed operations that it omits.
+    /// The longest order so far. `min_remaining` is the number of completed operations that it omits.
     longest: Vec<usize>,
-    fewest_left: usize,
-    left: usize,
+    min_remaining: usize,
+    remaining: usize,
 }
 
 impl<'a, M: Model> Search<'a, M> {
-    pub(super) fn new(model: &'a M, history: &'a [OpOf<M>]) -> Self {
+    pub(super) fn new(model: &'a M, history: &'a [ModelOp<M>]) -> Self {
         let mut spans = Vec::new();
         let mut unknown: BTreeMap<&M::Call, Vec<usize>> = BTreeMap::new();
         for (position, operation) in history.iter().enumerate() {
-            match operation.ended {
-                End::Answered { at, .. } => spans.push((operation.invoked, at, position)),
-                End::Unknown => unknown.entry(&operation.call).or_default().push(position),
-                End::Failed => {}
+            match operation.completion {
+                Completion::Returned { at, .. } => spans.push((operation.invoked, at, position)),
+                Completion::Unknown => unknown.entry(&operation.call).or_default().push(position),
+                Completion::Failed => {}
             }
         }
         spans.sort_unstable();
-        let answered: Vec<usize> = spans.iter().map(|&(_, _, position)| position).collect();
+        let completed: Vec<usize> = spans.iter().map(|&(_, _, position)| position).collect();
         let spans: Vec<(u64, u64)> =
             spans.into_iter().map(|(invoked, at, _)| (invoked, at)).collect();
-        let (mut kinds, mut first) = (Vec::new(), 0);
+        let (mut groups, mut bit_offset) = (Vec::new(), 0);
         for mut operations in unknown.into_values() {
             operations.sort_by_key(|&position| history[position].invoked);
             let length = operations.len();
-            kinds.push(UnknownGroup { operations, taken: 0, first });
-            first += length;
+            groups.push(UnknownGroup { operations, used_count: 0, bit_offset });
+            bit_offset += length;
         }
-        let left = answered.len();
+        let remaining = completed.len();
         Self {
             model,
             history,
             events: Events::new(&spans),
-            kinds,
-            taken: (Bits::new(left), Bits::new(first)),
+            groups,
+            linearized: (Bits::new(remaining), Bits::new(bit_offset)),
             visited: BTreeMap::new(),
-            trail: Vec::new(),
+            stack: Vec::new(),
             state: model.initial(),
             longest: Vec::new(),
-            fewest_left: left + 1,
-            left,
-            answered,
+            min_remaining: remaining + 1,
+            remaining,
+            completed,
         }
     }
 
     /// Runs the search.
     pub(super) fn run(mut self, budget: Budget) -> Verdict {
         let mut steps = 0;
-        let mut cursor = Cursor::Answered(self.events.first());
+        let mut cursor = Cursor::Returned(self.events.first());
         // Operations with unknown outcome need not be linearized.
-        while self.left > 0 {
+        while self.remaining > 0 {
             let Some(choice) = self.next_choice(&mut cursor) else {
-                self.keep_longest();
-                let Some(back) = self.backtrack() else {
+                self.update_longest();
+                let Some(resume_at) = self.backtrack() else {
                     return Verdict::Violation {
                         explanation: describe::explain(self.model, self.history, &self.longest),
                     };
                 };
-                cursor = back;
+                cursor = resume_at;
                 continue;
             };
             if steps == budget.steps {
                 return Verdict::Inconclusive { steps };
             }
             steps += 1;
-            if self.take(choice) {
-                cursor = Cursor::Answered(self.events.first());
+            if self.try_linearize(choice) {
+                cursor = Cursor::Returned(self.events.first());
             }
         }
         Verdict::Linearizable
     }
 
-    /// Returns the next candidate. It must be invoked before the earliest remaining return, to
-    /// respect real-time order. Unknown operations are tried last: most are not needed, and the
-    /// rest can wait until they are.
+    /// Returns the next candidate. To respect real-time order, it must have been invoked before the
+    /// earliest remaining return. Operations with unknown outcome are tried last, because most are
+    /// not needed and the others can be linearized as late as necessary.
     fn next_choice(&self, cursor: &mut Cursor) -> Option<Choice> {
-        if let Cursor::Answered(position) = *cursor {
+        if let Cursor::Returned(position) = *cursor {
             match self.events.at(position) {
                 Event::Call(operation) => {
-                    *cursor = Cursor::Answered(self.events.next(position));
-                    return Some(Choice::Answered(operation));
+                    *cursor = Cursor::Returned(self.events.next(position));
+                    return Some(Choice::Returned(operation));
                 }
                 Event::Return(at) => *cursor = Cursor::Unknown(0, at),
             }
         }
         let Cursor::Unknown(from, deadline) = *cursor else { return None };
-        let invoked = |kind: &UnknownGroup| {
-            let next = kind.operations.get(kind.taken);
+        let is_ready = |group: &UnknownGroup| {
+            let next = group.operations.get(group.used_count);
             next.is_some_and(|&position| self.history[position].invoked <= deadline)
         };
-        let kind = from + self.kinds[from..].iter().position(invoked)?;
-        *cursor = Cursor::Unknown(kind + 1, deadline);
-        Some(Choice::Unknown(kind, deadline))
+        let group = from + self.groups[from..].iter().position(is_ready)?;
+        *cursor = Cursor::Unknown(group + 1, deadline);
+        Some(Choice::Unknown(group, deadline))
     }
 
     /// Linearizes `choice` if the model allows it and the resulting configuration is new.
-    fn take(&mut self, choice: Choice) -> bool {
+    fn try_linearize(&mut self, choice: Choice) -> bool {
         let history = self.history;
-        let operation = &history[self.place_of(choice)];
-        let Some(after) = self.step(&self.state, operation) else { return false };
-        let unknown = operation.answer().is_none();
+        let operation = &history[self.history_position(choice)];
+        let Some(next_state) = self.step(&self.state, operation) else { return false };
+        let is_unknown = operation.response().is_none();
         // An operation with unknown outcome can be omitted if it changes nothing.
-        if unknown && after == self.state || !self.depends_on_previous(operation, &after) {
+        if is_unknown && next_state == self.state
+            || !self.depends_on_previous(operation, &next_state)
+        {
             return false;
         }
         self.flip(choice);
-        let visits = self.visited.entry((self.taken.0.packed(), after.clone())).or_default();
-        if visits.iter().any(|fewer| fewer.is_subset(&self.taken.1)) {
+        let visits =
+            self.visited.entry((self.linearized.0.packed(), next_state.clone())).or_default();
+        if visits.iter().any(|visited_set| visited_set.is_subset(&self.linearized.1)) {
             self.flip(choice);
             return false;
         }
-        visits.push(self.taken.1.clone());
+        visits.push(self.linearized.1.clone());
         match choice {
-            Choice::Answered(number) => {
-                self.events.lift(number);
-                self.left -= 1;
+            Choice::Returned(number) => {
+                self.events.remove(number);
+                self.remaining -= 1;
             }
-            Choice::Unknown(kind, _) => self.kinds[kind].taken += 1,
+            Choice::Unknown(group, _) => self.groups[group].used_count += 1,
         }
-        self.trail.push((choice, std::mem::replace(&mut self.state, after)));
+        self.stack.push((choice, std::mem::replace(&mut self.state, next_state)));
         true
     }
 
-    /// Returns false if the previous operation has an unknown outcome and `operation` could reach
-    /// `after` without it or ahead of it.
+    /// Returns `false` if the previous operation has an unknown outcome, and `next_state` can also
+    /// be reached by omitting that operation or by placing it after `operation`.
     ///
-    /// Pruning that case loses nothing. The search also tries `operation` before the unknown one,
-    /// which has no return and so can still follow where it is needed.
-    fn depends_on_previous(&self, operation: &OpOf<M>, after: &M::State) -> bool {
-        let Some((Choice::Unknown(kind, _), before)) = self.trail.last() else { return true };
-        let kind = &self.kinds[*kind];
-        let unknown = &self.history[kind.operations[kind.taken - 1]];
-        let Some(without) = self.step(before, operation) else { return true };
-        let changes_places =
-            || operation.answer().is_some() && self.step(&without, unknown).as_ref() == Some(after);
-        without != *after && !changes_places()
+    /// Pruning that case loses no linearization. The search also tries `operation` first, and the
+    /// operation with unknown outcome has no return, so it can still follow where it is needed.
+    fn depends_on_previous(&self, operation: &ModelOp<M>, next_state: &M::State) -> bool {
+        let Some((Choice::Unknown(group, _), previous_state)) = self.stack.last() else {
+            return true;
+        };
+        let group = &self.groups[*group];
+        let previous = &self.history[group.operations[group.used_count - 1]];
+        let Some(state_without) = self.step(previous_state, operation) else { return true };
+        let commutes = || {
+            operation.response().is_some()
+                && self.step(&state_without, previous).as_ref() == Some(next_state)
+        };
+        state_without != *next_state && !commutes()
     }
 
-    fn step(&self, state: &M::State, operation: &OpOf<M>) -> Option<M::State> {
-        self.model.step(state, &operation.call, operation.answer())
+    fn step(&self, state: &M::State, operation: &ModelOp<M>) -> Option<M::State> {
+        self.model.step(state, &operation.call, operation.response())
     }
 
     /// Undoes the last choice. Returns where to resume, or `None` if there is nothing to undo.
     fn backtrack(&mut self) -> Option<Cursor> {
-        let (choice, before) = self.trail.pop()?;
-        self.state = before;
+        let (choice, previous_state) = self.stack.pop()?;
+        self.state = previous_state;
         let cursor = match choice {
-            Choice::Answered(number) => {
-                self.events.put_back(number);
-                self.left += 1;
-                Cursor::Answered(self.events.next(self.events.call_of(number)))
+            Choice::Returned(number) => {
+                self.events.restore(number);
+                self.remaining += 1;
+                Cursor::Returned(self.events.next(self.events.call_position(number)))
             }
-            Choice::Unknown(kind, deadline) => {
-                self.kinds[kind].taken -= 1;
-                Cursor::Unknown(kind + 1, deadline)
+            Choice::Unknown(group, deadline) => {
+                self.groups[group].used_count -= 1;
+                Cursor::Unknown(group + 1, deadline)
             }
         };
         self.flip(choice);
@@ -218,37 +225,41 @@ impl<'a, M: Model> Search<'a, M> {
     }
 
     /// Returns the history position of the operation that `choice` selects.
-    fn place_of(&self, choice: Choice) -> usize {
+    fn history_position(&self, choice: Choice) -> usize {
         match choice {
-            Choice::Answered(number) => self.answered[number],
-            Choice::Unknown(kind, _) => self.kinds[kind].operations[self.kinds[kind].taken],
+            Choice::Returned(number) => self.completed[number],
+            Choice::Unknown(group, _) => {
+                self.groups[group].operations[self.groups[group].used_count]
+            }
         }
     }
 
     /// Toggles the operation that `choice` selects in the linearized sets.
     fn flip(&mut self, choice: Choice) {
         match choice {
-            Choice::Answered(number) => self.taken.0.flip(number),
-            Choice::Unknown(kind, _) => {
-                self.taken.1.flip(self.kinds[kind].first + self.kinds[kind].taken);
+            Choice::Returned(number) => self.linearized.0.flip(number),
+            Choice::Unknown(group, _) => {
+                self.linearized
+                    .1
+                    .flip(self.groups[group].bit_offset + self.groups[group].used_count);
             }
         }
     }
 
     /// Saves the current order if it is the longest so far.
-    fn keep_longest(&mut self) {
-        if self.left >= self.fewest_left {
+    fn update_longest(&mut self) {
+        if self.remaining >= self.min_remaining {
             return;
         }
-        self.fewest_left = self.left;
-        let mut taken = vec![0; self.kinds.len()];
+        self.min_remaining = self.remaining;
+        let mut used_counts = vec![0; self.groups.len()];
         self.longest.clear();
-        for (choice, _) in &self.trail {
+        for (choice, _) in &self.stack {
             self.longest.push(match *choice {
-                Choice::Answered(number) => self.answered[number],
-                Choice::Unknown(kind, _) => {
-                    taken[kind] += 1;
-                    self.kinds[kind].operations[taken[kind] - 1]
+                Choice::Returned(number) => self.completed[number],
+                Choice::Unknown(group, _) => {
+                    used_counts[group] += 1;
+                    self.groups[group].operations[used_counts[group] - 1]
                 }
             });
         }

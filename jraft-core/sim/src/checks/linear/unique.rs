@@ -6,20 +6,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::register::{RegisterAnswer, RegisterCall};
-use super::{End, Operation, describe};
+use super::register::{RegisterCall, RegisterResponse};
+use super::{Completion, Operation, describe};
 
 /// A register operation.
-pub(super) type Op = Operation<RegisterCall, RegisterAnswer>;
+pub(super) type Op = Operation<RegisterCall, RegisterResponse>;
 
 /// Maps each value to the operation that writes it.
-type Sources<'a> = BTreeMap<u64, &'a Op>;
+type Writers<'a> = BTreeMap<u64, &'a Op>;
 
 /// Maps each observed value to a time by which it had been written.
 type Observed = BTreeMap<u64, u64>;
 
 /// Maps each value to the latest time at which a compare-and-set that expected it returned failure.
-type Rejections = BTreeMap<Option<u64>, u64>;
+type CasFailures = BTreeMap<Option<u64>, u64>;
 
 /// Returns an equivalent history with few unknown outcomes, or an explanation of a violation.
 ///
@@ -41,60 +41,63 @@ type Rejections = BTreeMap<Option<u64>, u64>;
 /// fail. Hence each unobserved operation is followed by a failed compare-and-set that expects the
 /// value it overwrote.
 pub(super) fn resolve_unknown(history: &[Op]) -> Result<Vec<Op>, Vec<String>> {
-    let observed = observed(history, &sources(history))?;
-    let rejections = rejections(history);
+    let observed = observed(history, &writers(history))?;
+    let cas_failures = cas_failures(history);
     let mut resolved = Vec::with_capacity(history.len());
     for operation in history {
         let observed_at =
             operation.call.written_value().and_then(|value| observed.get(&value).copied());
-        let ended = match (operation.ended, observed_at) {
-            (End::Answered { at, answer }, Some(observed_at)) => {
-                End::Answered { at: at.min(observed_at), answer }
+        let completion = match (operation.completion, observed_at) {
+            (Completion::Returned { at, response }, Some(observed_at)) => {
+                Completion::Returned { at: at.min(observed_at), response }
             }
-            (End::Unknown, Some(at)) => End::Answered { at, answer: effect(&operation.call) },
-            (End::Unknown, None) if !may_explain(operation, &rejections) => continue,
-            (as_it_is, _) => as_it_is,
+            (Completion::Unknown, Some(at)) => {
+                Completion::Returned { at, response: success_response(&operation.call) }
+            }
+            (Completion::Unknown, None) if !may_cause_failure(operation, &cas_failures) => continue,
+            (unchanged, _) => unchanged,
         };
-        resolved.push(Op { ended, ..*operation });
+        resolved.push(Op { completion, ..*operation });
     }
-    is_taken_once(&resolved)?;
-    merge_unobserved(&mut resolved, &rejections);
+    check_replaced_once(&resolved)?;
+    merge_unobserved(&mut resolved, &cas_failures);
     Ok(resolved)
 }
 
-fn rejections(history: &[Op]) -> Rejections {
-    let mut rejections = Rejections::new();
+fn cas_failures(history: &[Op]) -> CasFailures {
+    let mut cas_failures = CasFailures::new();
     for operation in history {
         if let RegisterCall::CompareAndSet { expected, .. } = operation.call
-            && let End::Answered { at, answer: RegisterAnswer::Swapped(false) } = operation.ended
+            && let Completion::Returned { at, response: RegisterResponse::Swapped(false) } =
+                operation.completion
         {
-            let last = rejections.entry(expected).or_insert(at);
+            let last = cas_failures.entry(expected).or_insert(at);
             *last = at.max(*last);
         }
     }
-    rejections
+    cas_failures
 }
 
 /// Returns whether `operation` could have caused one of the failed compare-and-sets.
-fn may_explain(operation: &Op, rejections: &Rejections) -> bool {
-    let in_time = |at: &u64| operation.invoked <= *at;
+fn may_cause_failure(operation: &Op, cas_failures: &CasFailures) -> bool {
+    let is_invoked_by = |at: &u64| operation.invoked <= *at;
     match operation.call {
         RegisterCall::Read => false,
-        RegisterCall::Write(_) => rejections.values().any(in_time),
+        RegisterCall::Write(_) => cas_failures.values().any(is_invoked_by),
         RegisterCall::CompareAndSet { expected, .. } => {
-            rejections.get(&expected).is_some_and(in_time)
+            cas_failures.get(&expected).is_some_and(is_invoked_by)
         }
     }
 }
 
 /// Checks that no two successful compare-and-sets expect the same value, since a replaced value is
 /// never written again.
-fn is_taken_once(resolved: &[Op]) -> Result<(), Vec<String>> {
-    let mut winners = BTreeMap::new();
+fn check_replaced_once(resolved: &[Op]) -> Result<(), Vec<String>> {
+    let mut successful = BTreeMap::new();
     for operation in resolved {
         if let RegisterCall::CompareAndSet { expected, .. } = operation.call
-            && operation.answer() == Some(&RegisterAnswer::Swapped(true))
-            && let Some(other) = winners.insert(expected, operation)
+            && operation.response() == Some(&RegisterResponse::Swapped(true))
+            && let Some(other) = successful.insert(expected, operation)
         {
             let message = format!("{expected:?} was replaced twice");
             return Err(vec![message, describe::line(other), describe::line(operation)]);
@@ -105,62 +108,73 @@ fn is_taken_once(resolved: &[Op]) -> Result<(), Vec<String>> {
 
 /// Gives the remaining operations with unknown outcome one shared, unused value. Skips an operation
 /// if a later failed compare-and-set expects its value.
-fn merge_unobserved(resolved: &mut [Op], rejections: &Rejections) {
-    let named: BTreeSet<u64> = resolved
+fn merge_unobserved(resolved: &mut [Op], cas_failures: &CasFailures) {
+    let used_values: BTreeSet<u64> = resolved
         .iter()
-        .flat_map(|operation| [operation.call.written_value(), expects(&operation.call)])
+        .flat_map(|operation| [operation.call.written_value(), expected_value(&operation.call)])
         .flatten()
         .collect();
-    let Some(shared) = (0..).find(|value| !named.contains(value)) else { return };
-    for operation in resolved.iter_mut().filter(|operation| operation.ended == End::Unknown) {
-        let rejected = rejections.get(&operation.call.written_value());
-        if rejected.is_none_or(|last| *last < operation.invoked) {
+    let Some(shared) = (0..).find(|value| !used_values.contains(value)) else { return };
+    for operation in
+        resolved.iter_mut().filter(|operation| operation.completion == Completion::Unknown)
+    {
+        let last_failure = cas_failures.get(&operation.call.written_value());
+        if last_failure.is_none_or(|last| *last < operation.invoked) {
             operation.call = with_value(operation.call, shared);
         }
     }
 }
 
 /// Maps each value to its writer. Panics on a duplicate value.
-fn sources(history: &[Op]) -> Sources<'_> {
-    let mut sources = Sources::new();
+fn writers(history: &[Op]) -> Writers<'_> {
+    let mut writers = Writers::new();
     for operation in history {
         let Some(value) = operation.call.written_value() else { continue };
-        if let Some(other) = sources.insert(value, operation) {
-            panic!("{value} twice: {} and {}", describe::line(other), describe::line(operation));
+        if let Some(other) = writers.insert(value, operation) {
+            panic!(
+                "value {value} is written twice: {} and {}",
+                describe::line(other),
+                describe::line(operation)
+            );
         }
     }
-    sources
+    writers
 }
 
 /// Returns the observed values, each with a time by which it had been written.
-fn observed(history: &[Op], sources: &Sources<'_>) -> Result<Observed, Vec<String>> {
+fn observed(history: &[Op], writers: &Writers<'_>) -> Result<Observed, Vec<String>> {
     let mut observed = Observed::new();
-    let mut open = Vec::new();
+    let mut worklist = Vec::new();
     for operation in history {
-        let End::Answered { at, answer } = operation.ended else { continue };
-        let value = match answer {
-            RegisterAnswer::Value(value) => value,
-            RegisterAnswer::Swapped(true) => expects(&operation.call),
-            RegisterAnswer::Swapped(false) | RegisterAnswer::Written => None,
+        let Completion::Returned { at, response } = operation.completion else { continue };
+        let value = match response {
+            RegisterResponse::Value(value) => value,
+            RegisterResponse::Swapped(true) => expected_value(&operation.call),
+            RegisterResponse::Swapped(false) | RegisterResponse::Written => None,
         };
-        open.extend(value.map(|value| (value, at, operation)));
+        worklist.extend(value.map(|value| (value, at, operation)));
     }
-    while let Some((value, at, by)) = open.pop() {
+    while let Some((value, at, observer)) = worklist.pop() {
         if observed.get(&value).is_some_and(|earlier| *earlier <= at) {
             continue;
         }
         observed.insert(value, at);
-        let source = sources.get(&value).copied();
-        let came_from = source.filter(|source| may_have_effect(source) && source.invoked <= at);
-        let Some(came_from) = came_from else {
-            let source = source.map_or_else(|| "no operation wrote it".to_owned(), describe::line);
+        let candidate = writers.get(&value).copied();
+        let writer =
+            candidate.filter(|candidate| may_have_effect(candidate) && candidate.invoked <= at);
+        let Some(writer) = writer else {
+            let candidate =
+                candidate.map_or_else(|| "no operation wrote it".to_owned(), describe::line);
             return Err(vec![
-                format!("{value} was observed by {at}: {}", describe::line(by)),
-                source,
+                format!(
+                    "value {value} was observed no later than time {at}: {}",
+                    describe::line(observer)
+                ),
+                candidate,
             ]);
         };
         // If the writer was a compare-and-set, it observed its expected value by the same time.
-        open.extend(expects(&came_from.call).map(|expected| (expected, at, came_from)));
+        worklist.extend(expected_value(&writer.call).map(|expected| (expected, at, writer)));
     }
     Ok(observed)
 }
@@ -168,13 +182,14 @@ fn observed(history: &[Op], sources: &Sources<'_>) -> Result<Observed, Vec<Strin
 /// Returns false if the operation is known to have had no effect.
 fn may_have_effect(operation: &Op) -> bool {
     !matches!(
-        operation.ended,
-        End::Failed | End::Answered { answer: RegisterAnswer::Swapped(false), .. }
+        operation.completion,
+        Completion::Failed
+            | Completion::Returned { response: RegisterResponse::Swapped(false), .. }
     )
 }
 
 /// Returns the value that a compare-and-set expects.
-fn expects(call: &RegisterCall) -> Option<u64> {
+fn expected_value(call: &RegisterCall) -> Option<u64> {
     match *call {
         RegisterCall::CompareAndSet { expected, .. } => expected,
         RegisterCall::Read | RegisterCall::Write(_) => None,
@@ -182,10 +197,10 @@ fn expects(call: &RegisterCall) -> Option<u64> {
 }
 
 /// Returns the result of a call that took effect.
-fn effect(call: &RegisterCall) -> RegisterAnswer {
+fn success_response(call: &RegisterCall) -> RegisterResponse {
     match call {
-        RegisterCall::CompareAndSet { .. } => RegisterAnswer::Swapped(true),
-        RegisterCall::Read | RegisterCall::Write(_) => RegisterAnswer::Written,
+        RegisterCall::CompareAndSet { .. } => RegisterResponse::Swapped(true),
+        RegisterCall::Read | RegisterCall::Write(_) => RegisterResponse::Written,
     }
 }
 

@@ -9,17 +9,17 @@
 
 use std::collections::BTreeMap;
 
-use super::register::{RegisterAnswer, RegisterCall};
+use super::register::{RegisterCall, RegisterResponse};
 use super::unique::Op;
-use super::{End, describe};
+use super::{Completion, describe};
 
 /// The operations that write or read one value.
 struct Zone {
     value: Option<u64>,
     /// Time and position of the earliest return and of the latest invocation.
-    first_over: (u64, usize),
-    last_begun: (u64, usize),
-    /// The interval in which they can take effect, given the other values.
+    first_return: (u64, usize),
+    last_invocation: (u64, usize),
+    /// The interval in which the operations can take effect, given the other zones.
     from: u64,
     to: u64,
 }
@@ -28,7 +28,7 @@ impl Zone {
     /// Returns whether all operations of this zone precede those of `other`. The empty register
     /// precedes every value.
     fn is_before(&self, other: &Self) -> bool {
-        self.value.is_none() || self.first_over.0 < other.last_begun.0
+        self.value.is_none() || self.first_return.0 < other.last_invocation.0
     }
 }
 
@@ -36,23 +36,23 @@ impl Zone {
 /// violation.
 pub(super) fn narrow(mut history: Vec<Op>) -> Result<Vec<Op>, Vec<String>> {
     let mut zones: Vec<Zone> = zones(&history).into_values().collect();
-    for one in 0..zones.len() {
-        for other in 0..zones.len() {
-            if one == other || !zones[one].is_before(&zones[other]) {
+    for a in 0..zones.len() {
+        for b in 0..zones.len() {
+            if a == b || !zones[a].is_before(&zones[b]) {
                 continue;
             }
-            if zones[other].is_before(&zones[one]) {
-                return Err(divergence(&history, &zones[one], &zones[other]));
+            if zones[b].is_before(&zones[a]) {
+                return Err(explain_cycle(&history, &zones[a], &zones[b]));
             }
-            zones[one].to = zones[one].to.min(zones[other].first_over.0);
-            zones[other].from = zones[other].from.max(zones[one].last_begun.0);
+            zones[a].to = zones[a].to.min(zones[b].first_return.0);
+            zones[b].from = zones[b].from.max(zones[a].last_invocation.0);
         }
     }
     let zones: BTreeMap<Option<u64>, Zone> =
         zones.into_iter().map(|zone| (zone.value, zone)).collect();
     for operation in &mut history {
-        if let Some(zone) = value_of(operation).and_then(|value| zones.get(&value))
-            && let End::Answered { at, .. } = &mut operation.ended
+        if let Some(zone) = value_after(operation).and_then(|value| zones.get(&value))
+            && let Completion::Returned { at, .. } = &mut operation.completion
         {
             *at = zone.to.min(*at);
             operation.invoked = zone.from.max(operation.invoked);
@@ -64,36 +64,36 @@ pub(super) fn narrow(mut history: Vec<Op>) -> Result<Vec<Op>, Vec<String>> {
 fn zones(history: &[Op]) -> BTreeMap<Option<u64>, Zone> {
     let mut zones = BTreeMap::new();
     for (position, operation) in history.iter().enumerate() {
-        let (Some(value), Some(at)) = (value_of(operation), operation.answered_at()) else {
+        let (Some(value), Some(at)) = (value_after(operation), operation.returned_at()) else {
             continue;
         };
-        let (over, begun) = ((at, position), (operation.invoked, position));
+        let (returned, invoked) = ((at, position), (operation.invoked, position));
         let zone = zones.entry(value).or_insert(Zone {
             value,
-            first_over: over,
-            last_begun: begun,
+            first_return: returned,
+            last_invocation: invoked,
             from: 0,
             to: u64::MAX,
         });
-        zone.first_over = over.min(zone.first_over);
-        zone.last_begun = begun.max(zone.last_begun);
+        zone.first_return = returned.min(zone.first_return);
+        zone.last_invocation = invoked.max(zone.last_invocation);
     }
     zones
 }
 
 /// Returns the register's value right after the operation, if its result determines it.
-fn value_of(operation: &Op) -> Option<Option<u64>> {
-    match (operation.call, operation.answer()?) {
-        (RegisterCall::Read, RegisterAnswer::Value(value)) => Some(*value),
-        (RegisterCall::CompareAndSet { .. }, RegisterAnswer::Swapped(false)) => None,
+fn value_after(operation: &Op) -> Option<Option<u64>> {
+    match (operation.call, operation.response()?) {
+        (RegisterCall::Read, RegisterResponse::Value(value)) => Some(*value),
+        (RegisterCall::CompareAndSet { .. }, RegisterResponse::Swapped(false)) => None,
         (call, _) => Some(call.written_value()),
     }
 }
 
-fn divergence(history: &[Op], one: &Zone, other: &Zone) -> Vec<String> {
+fn explain_cycle(history: &[Op], a: &Zone, b: &Zone) -> Vec<String> {
     let mut lines =
-        vec![format!("{:?} and {:?} would each have to precede the other", one.value, other.value)];
-    for position in [one.first_over, other.last_begun, other.first_over, one.last_begun] {
+        vec![format!("{:?} and {:?} would each have to precede the other", a.value, b.value)];
+    for position in [a.first_return, b.last_invocation, b.first_return, a.last_invocation] {
         let line = describe::line(&history[position.1]);
         if !lines.contains(&line) {
             lines.push(line);

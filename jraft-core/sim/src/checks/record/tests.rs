@@ -13,18 +13,18 @@ fn terms(record: &mut Record) -> Vec<u64> {
     record.durable_log().fingerprints.iter().map(|fingerprint| fingerprint.id.term.0).collect()
 }
 
-fn found(fingerprints: &[Fingerprint]) -> DiskLog {
+fn disk_log(fingerprints: &[Fingerprint]) -> DiskLog {
     DiskLog::new(LogIndex(1), fingerprints.to_vec())
 }
 
 #[test]
 fn flushed_entries_are_durable_without_power_loss() {
     let (mut record, disk) = record();
-    disk.set(0);
+    disk.set_durable_floor(0);
     record.log_appends(&entries(0, &[1, 1]));
     record.log_flushed(5, &Ok(()));
-    assert!(terms(&mut record).is_empty(), "power may fail");
-    record.kills_only();
+    assert!(terms(&mut record).is_empty(), "a flush must not be durable while power can fail");
+    record.assume_no_power_loss();
     record.log_flushed(5, &Ok(()));
     assert_eq!(terms(&mut record), [1, 1]);
     record.log_appends(&entries(2, &[1]));
@@ -34,11 +34,11 @@ fn flushed_entries_are_durable_without_power_loss() {
 #[test]
 fn entry_is_durable_after_fsync() {
     let (mut record, disk) = record();
-    disk.set(5);
+    disk.set_durable_floor(5);
     record.log_appends(&entries(0, &[1, 1]));
     record.log_synced(5, &Ok(()));
     assert!(terms(&mut record).is_empty());
-    disk.set(6);
+    disk.set_durable_floor(6);
     assert_eq!(terms(&mut record), [1, 1]);
     assert_eq!(record.durable_term(LogIndex(3)), None);
     assert_eq!(record.durable_term(LogIndex(0)), Some(Term::ZERO));
@@ -52,11 +52,11 @@ fn entries_under_pending_truncation_are_not_durable() {
     record.log_truncates(LogIndex(1));
     record.log_appends(&entries(1, &[2]));
     assert_eq!(terms(&mut record), [1]);
-    disk.set(0);
-    record.log_opened(&found(&[fingerprint(1, 1, "x"), fingerprint(2, 2, "x")]), 7);
-    assert!(!record.torn());
+    disk.set_durable_floor(0);
+    record.log_opened(&disk_log(&[fingerprint(1, 1, "x"), fingerprint(2, 2, "x")]), 7);
+    assert!(!record.is_torn());
     assert_eq!(terms(&mut record), [1]);
-    disk.set(u64::MAX);
+    disk.set_durable_floor(u64::MAX);
     assert_eq!(terms(&mut record), [1, 2]);
 }
 
@@ -65,11 +65,11 @@ fn allows_torn_tail_but_not_lost_entries() {
     let (mut record, disk) = record();
     record.log_appends(&entries(0, &[1]));
     record.log_synced(1, &Ok(()));
-    disk.set(2);
+    disk.set_durable_floor(2);
     record.log_appends(&entries(1, &[1, 1]));
-    record.log_opened(&found(&[fingerprint(1, 1, "x"), fingerprint(2, 1, "x")]), 2);
-    assert!(record.torn() && record.take_violation().is_none());
-    record.log_opened(&found(&[]), 3);
+    record.log_opened(&disk_log(&[fingerprint(1, 1, "x"), fingerprint(2, 1, "x")]), 2);
+    assert!(record.is_torn() && record.take_violation().is_none());
+    record.log_opened(&disk_log(&[]), 3);
     assert!(record.take_violation().unwrap().starts_with("I-15: "));
 }
 
@@ -81,16 +81,16 @@ fn crash_may_undo_unsynced_compaction_or_reset() {
         let (mut record, disk) = record();
         record.log_appends(&entries(0, &[1, 1]));
         record.log_synced(1, &Ok(()));
-        disk.set(2);
+        disk.set_durable_floor(2);
         change(&mut record, LogIndex(first));
         record.log_synced(2, &Ok(()));
         assert_eq!(record.durable_log().first, LogIndex(first));
-        record.log_opened(&found(&[fingerprint(1, 1, "x"), fingerprint(2, 1, "x")]), 3);
-        assert!(record.torn() && record.take_violation().is_none());
-        disk.set(u64::MAX);
+        record.log_opened(&disk_log(&[fingerprint(1, 1, "x"), fingerprint(2, 1, "x")]), 3);
+        assert!(record.is_torn() && record.take_violation().is_none());
+        disk.set_durable_floor(u64::MAX);
         change(&mut record, LogIndex(first));
         record.log_synced(4, &Ok(()));
-        record.log_opened(&found(&[fingerprint(1, 1, "x"), fingerprint(2, 1, "x")]), 5);
+        record.log_opened(&disk_log(&[fingerprint(1, 1, "x"), fingerprint(2, 1, "x")]), 5);
         assert!(record.take_violation().unwrap().starts_with("I-15: "));
     }
 }
@@ -98,45 +98,45 @@ fn crash_may_undo_unsynced_compaction_or_reset() {
 #[test]
 fn tracks_durable_snapshot() {
     let (mut record, disk) = record();
-    let end = |index| LogId::new(LogIndex(index), Term(1));
-    disk.set(3);
-    record.snapshot_sealed(end(4));
+    let last_id = |index| LogId::new(LogIndex(index), Term(1));
+    disk.set_durable_floor(3);
+    record.snapshot_sealed(last_id(4));
     record.snapshot_published(3);
     assert_eq!((record.durable_snapshot(), record.durable_last()), (LogId::NONE, LogIndex(0)));
-    record.snapshot_opened(end(4), 3);
+    record.snapshot_opened(last_id(4), 3);
     assert!(record.take_violation().is_none());
-    disk.set(4);
-    assert_eq!((record.durable_snapshot(), record.durable_last()), (end(4), LogIndex(4)));
+    disk.set_durable_floor(4);
+    assert_eq!((record.durable_snapshot(), record.durable_last()), (last_id(4), LogIndex(4)));
     assert_eq!(record.durable_term(LogIndex(4)), Some(Term(1)));
     record.snapshot_opened(LogId::NONE, 5);
     assert!(record.take_violation().unwrap().starts_with("I-15: "));
 }
 
 #[test]
-fn remembers_votes_of_older_terms() {
+fn retains_votes_of_older_terms() {
     let (mut record, disk) = record();
     let meta = |term, vote: Option<usize>| RaftMeta::new(Term(term), vote.map(peer));
     record.meta_saving(&meta(3, Some(1)));
     assert!(!record.was_durable(Term(3), &peer(1)));
     record.meta_saved(1, &Ok(()));
     assert!(record.was_durable(Term(3), &peer(1)));
-    disk.set(2);
+    disk.set_durable_floor(2);
     record.meta_saving(&meta(4, None));
     record.meta_saved(2, &Ok(()));
     assert_eq!(record.durable_meta_term(), Term(3));
-    disk.set(u64::MAX);
+    disk.set_durable_floor(u64::MAX);
     assert_eq!(record.durable_meta(), meta(4, None));
     assert!(record.was_durable(Term(3), &peer(1)) && !record.was_durable(Term(3), &peer(2)));
 }
 
 #[test]
 fn fingerprint_covers_members() {
-    let of = |node| {
+    let fingerprint_with_member = |node| {
         let peers = jraft_core::members::Configuration::new(vec![peer(node)], Vec::new());
         let conf =
             jraft_core::members::ConfigurationEntry::new(LogId::NONE, peers, Default::default());
-        Fingerprint::of(&LogEntry::configuration(LogId::NONE, conf.to_peers()))
+        Fingerprint::from_entry(&LogEntry::configuration(LogId::NONE, conf.to_peers()))
     };
-    assert_eq!(of(1), of(1));
-    assert_ne!(of(1), of(2));
+    assert_eq!(fingerprint_with_member(1), fingerprint_with_member(1));
+    assert_ne!(fingerprint_with_member(1), fingerprint_with_member(2));
 }

@@ -72,8 +72,10 @@ impl Interceptor {
             member,
         };
         match checker.check(result).await {
-            AttemptOutcome::Answered(answer) => history.end(number, End::Answered { at, answer }),
-            AttemptOutcome::Refused if !has_id => history.end(number, End::Failed),
+            AttemptOutcome::Answered(answer) => {
+                history.end(number, Completion::Returned { at, response: answer })
+            }
+            AttemptOutcome::Refused if !has_id => history.end(number, Completion::Failed),
             // The client may retry.
             AttemptOutcome::Refused | AttemptOutcome::Unknown => {}
         }
@@ -118,7 +120,10 @@ impl ClientInterceptor for Interceptor {
         Box::new(move || {
             if let Some(answer) = observer.table(pid).and_then(|table| table.read(0, Call::AppRead))
             {
-                history.end(number, End::Answered { at: observer.executor.now(), answer });
+                history.end(
+                    number,
+                    Completion::Returned { at: observer.executor.now(), response: answer },
+                );
             }
         })
     }

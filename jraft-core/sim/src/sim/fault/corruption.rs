@@ -51,7 +51,7 @@ impl World {
 
     fn mark_damaged(&self, node: usize, kind: &'static str) {
         *self.nodes[node].damaged.lock() = true;
-        self.nodes[node].record.lock().corrupt();
+        self.nodes[node].record.lock().mark_corrupt();
         // The durability record does not model corruption.
         self.observer.checker.lock().facts.nodes[node].lost_data = true;
         self.faults.lock().count(kind);

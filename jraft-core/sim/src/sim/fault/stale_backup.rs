@@ -33,7 +33,7 @@ impl World {
             return;
         }
         let disk = self.nodes[node].disk.fork().crash(Crash::Lose);
-        let copied = self.nodes[node].record.lock().copy();
+        let copied = self.nodes[node].record.lock().backup();
         *self.nodes[node].backup.lock() = Some(Backup { disk, copied, members });
     }
 
@@ -47,7 +47,7 @@ impl World {
         let Some((incarnation, Backup { disk, copied, .. })) = old else { return false };
         self.lose_disk(node, incarnation);
         self.nodes[node].disk.restore(&disk);
-        self.nodes[node].record.lock().replaced(copied);
+        self.nodes[node].record.lock().replace_contents(copied);
         self.faults.lock().count("stale backup");
         self.boot(node);
         true

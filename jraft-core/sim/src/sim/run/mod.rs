@@ -382,7 +382,7 @@ fn check_same_state(world: &World) -> Result<(), String> {
             let log = record.durable_log();
             DiskLog::new(log.first, log.fingerprints.to_vec())
         } else {
-            record.written()
+            record.written_log()
         };
         drop(record);
         match &first {
@@ -391,8 +391,8 @@ fn check_same_state(world: &World) -> Result<(), String> {
                 if *state != table {
                     return Err(format!("I-27: nodes {other} and {node} have different states"));
                 }
-                if let Some(index) = entries.part().differs_at(log.part()) {
-                    let (a, b) = (entries.part().get(index), log.part().get(index));
+                if let Some(index) = entries.as_slice().differs_at(log.as_slice()) {
+                    let (a, b) = (entries.as_slice().get(index), log.as_slice().get(index));
                     return Err(format!(
                         "I-27: the logs of {other} and {node} differ on disk: {a:?}, {b:?}"
                     ));

@@ -195,7 +195,7 @@ impl LogEngine for SimLogEngine {
         let found = DiskLog::new(first, read_all(&*inner.reader, first, last)?);
         let context = &self.context;
         context.record.lock().log_opened(&found, context.disk.last_op());
-        context.observer.trace.log_read(context.executor.now(), context.pid.node, found.part());
+        context.observer.trace.log_read(context.executor.now(), context.pid.node, found.as_slice());
         // The term before the first entry of a compacted log is unknown.
         let newest = inner.recovered.terms.last().map(|&(_, term)| term);
         let newest = newest.or_else(|| (first == LogIndex(1)).then_some(Term::ZERO));
@@ -241,7 +241,7 @@ fn read_all(
         reader.read(next, ALL, &mut some)?;
         let Some(newest) = some.last() else { break };
         next = newest.id.index.next();
-        fingerprints.extend(some.iter().map(Fingerprint::of));
+        fingerprints.extend(some.iter().map(Fingerprint::from_entry));
     }
     Ok(fingerprints)
 }

@@ -169,7 +169,7 @@ impl Trace {
                 let first = fingerprints.first().map_or(0, |fingerprint| fingerprint.id.index.0);
                 Event::LogAppended { first, terms: terms(fingerprints) }
             }
-            Durable::LogCut(last) => Event::LogTruncated { last: last.0 },
+            Durable::LogTruncated(last) => Event::LogTruncated { last: last.0 },
             Durable::LogCompacted(first) => Event::LogCompacted { first: first.0 },
             Durable::LogReset(next) => Event::LogReset { next: next.0 },
             Durable::Snapshot(last) => {

@@ -67,7 +67,7 @@ pub fn submit(
     let on_outcome =
         move |outcome| shared_history.end(number, end_of(&shared_observer, number, outcome));
     let Some(node) = observer.node(to) else {
-        history.end(number, End::Failed);
+        history.end(number, Completion::Failed);
         return number;
     };
     let pid = observer.executor.pid(to);
@@ -113,22 +113,22 @@ fn task(
     })
 }
 
-fn end_of(observer: &Observer, number: u64, outcome: Outcome) -> End<Output> {
+fn end_of(observer: &Observer, number: u64, outcome: Outcome) -> Completion<Output> {
     match outcome {
         Outcome::Committed(mut committed) => match committed.reply.take::<(u64, Output)>() {
             Some((of, answer)) if of == number => {
-                End::Answered { at: observer.executor.now(), answer }
+                Completion::Returned { at: observer.executor.now(), response: answer }
             }
             other => {
                 let of = other.map(|(of, _)| of);
                 observer.executor.fail(format!(
                     "I-24: operation {number} received the reply to operation {of:?}"
                 ));
-                End::Unknown
+                Completion::Unknown
             }
         },
-        Outcome::Rejected(_) => End::Failed,
-        Outcome::Unknown(_) => End::Unknown,
+        Outcome::Rejected(_) => Completion::Failed,
+        Outcome::Unknown(_) => Completion::Unknown,
     }
 }
 
@@ -228,7 +228,10 @@ impl Client {
         }
         let now = self.observer.executor.now();
         // A failed read has no effect, so its outcome is never unknown.
-        let end = answer.map_or(End::Failed, |answer| End::Answered { at: now, answer });
+        let end = answer.map_or(Completion::Failed, |answer| Completion::Returned {
+            at: now,
+            response: answer,
+        });
         self.history.end(number, end);
         if self.last_call_failed && at == self.target {
             self.switch_target();
@@ -249,7 +252,7 @@ impl Client {
         let executor = &observer.executor;
         let number = self.history.begin(self.number, key, call, executor.now());
         let Some(node) = self.observer.node(self.target) else {
-            self.history.end(number, End::Failed);
+            self.history.end(number, Completion::Failed);
             self.switch_target();
             return false;
         };
@@ -262,7 +265,7 @@ impl Client {
             .apply(task(&self.observer, &self.history, pid, number, command, on_outcome))
             .is_err()
         {
-            self.history.end(number, End::Failed);
+            self.history.end(number, Completion::Failed);
             self.switch_target();
             return false;
         }
@@ -273,11 +276,12 @@ impl Client {
             outcome = ended => outcome.ok(),
             () = deadline => None,
         };
-        let end = outcome.map_or(End::Unknown, |outcome| end_of(&self.observer, number, outcome));
-        if let End::Answered { answer: Output::Value(value), .. } = end {
+        let end =
+            outcome.map_or(Completion::Unknown, |outcome| end_of(&self.observer, number, outcome));
+        if let Completion::Returned { response: Output::Value(value), .. } = end {
             self.last_read = value;
         }
-        let answered = matches!(end, End::Answered { .. });
+        let answered = matches!(end, Completion::Returned { .. });
         self.history.end(number, end);
         if !answered {
             self.switch_target();

@@ -43,15 +43,16 @@ impl Client {
         let number = self.history.begin(self.number, key, call, self.observer.executor.now());
         let command = self.command(Command { number, key, call });
         let id = self.rng.chance(600).then(|| self.new_request_id());
-        let mut end = End::Failed;
+        let mut end = Completion::Failed;
         for _ in 0..if id.is_some() { MAX_ATTEMPTS } else { 1 } {
             match self.attempt(requests, number, id, &command).await {
                 AttemptOutcome::Answered(answer) => {
-                    end = End::Answered { at: self.observer.executor.now(), answer };
+                    end =
+                        Completion::Returned { at: self.observer.executor.now(), response: answer };
                     break;
                 }
                 AttemptOutcome::Refused => {}
-                AttemptOutcome::Unknown => end = End::Unknown,
+                AttemptOutcome::Unknown => end = Completion::Unknown,
             }
             self.next_member();
             if self.history.is_paused() {
@@ -60,7 +61,7 @@ impl Client {
             self.pause().await;
         }
         self.history.end(number, end);
-        let End::Answered { answer, .. } = end else { return false };
+        let Completion::Returned { response: answer, .. } = end else { return false };
         if let Output::Value(value) = answer {
             self.last_read = value;
         }

@@ -10,8 +10,8 @@ use tokio::sync::Notify;
 use super::command::{Call, Output};
 use super::requests::Requests;
 use crate::checks::linear::{
-    Budget, CounterCall, End, Operation, RegisterAnswer, RegisterCall, Verdict, check_counter,
-    check_registers,
+    Budget, Completion, CounterCall, Operation, RegisterCall, RegisterResponse, Verdict,
+    check_counter, check_registers,
 };
 use crate::sim::app::order::{LogPosition, check_order};
 use crate::sim::executor::ProcessId;
@@ -24,7 +24,7 @@ struct Op {
     key: u64,
     call: Call,
     invoked: u64,
-    end: Option<End<Output>>,
+    end: Option<Completion<Output>>,
     /// The number of times its closure ran.
     closure_runs: u32,
     /// The process that accepted the task.
@@ -94,7 +94,7 @@ impl History {
     }
 
     /// Records the outcome, unless there already is one. A client timeout is recorded as unknown.
-    pub(crate) fn end(&self, number: u64, end: End<Output>) {
+    pub(crate) fn end(&self, number: u64, end: Completion<Output>) {
         self.ops.lock()[number as usize].end.get_or_insert(end);
     }
 
@@ -117,8 +117,8 @@ impl History {
     /// Marks an operation as failed if its client had timed out before the rejection.
     pub(crate) fn refused(&self, number: u64) {
         let end = &mut self.ops.lock()[number as usize].end;
-        if end.as_ref().is_some_and(|end| *end == End::Unknown) {
-            *end = Some(End::Failed);
+        if end.as_ref().is_some_and(|end| *end == Completion::Unknown) {
+            *end = Some(Completion::Failed);
         }
     }
 
@@ -188,9 +188,9 @@ impl History {
         let end = self.ops.lock()[number as usize].end;
         match end {
             None => OperationState::Open,
-            Some(End::Answered { .. }) => OperationState::Answered,
-            Some(End::Failed) => OperationState::Failed,
-            Some(End::Unknown) => OperationState::Unknown,
+            Some(Completion::Returned { .. }) => OperationState::Answered,
+            Some(Completion::Failed) => OperationState::Failed,
+            Some(Completion::Unknown) => OperationState::Unknown,
         }
     }
 
@@ -200,9 +200,9 @@ impl History {
         for op in &*self.ops.lock() {
             counts.begun += 1;
             match &op.end {
-                Some(End::Answered { .. }) => counts.answered += 1,
-                Some(End::Failed) => counts.failed += 1,
-                Some(End::Unknown) | None => counts.unknown += 1,
+                Some(Completion::Returned { .. }) => counts.answered += 1,
+                Some(Completion::Failed) => counts.failed += 1,
+                Some(Completion::Unknown) | None => counts.unknown += 1,
             }
         }
         counts
@@ -272,15 +272,15 @@ impl History {
 /// unknown outcomes, the search would exceed its budget.
 fn resolve_unknown(ops: &mut [Op], requests: &Requests) {
     for (number, op) in (0..).zip(ops) {
-        if matches!(op.end, None | Some(End::Unknown)) {
-            let answered = |(answer, at)| End::Answered { at, answer };
-            op.end = Some(requests.outcome(number).map_or(End::Failed, answered));
+        if matches!(op.end, None | Some(Completion::Unknown)) {
+            let answered = |(answer, at)| Completion::Returned { at, response: answer };
+            op.end = Some(requests.outcome(number).map_or(Completion::Failed, answered));
         }
     }
 }
 
 impl Op {
-    fn on_register(&self) -> Option<Operation<RegisterCall, RegisterAnswer>> {
+    fn on_register(&self) -> Option<Operation<RegisterCall, RegisterResponse>> {
         let call = match self.call {
             Call::Read => RegisterCall::Read,
             Call::Write(value) => RegisterCall::Write(value),
@@ -288,9 +288,9 @@ impl Op {
             Call::Add(_) | Call::App | Call::AppRead => return None,
         };
         let answer = |output| match output {
-            Output::Written => RegisterAnswer::Written,
-            Output::Value(value) => RegisterAnswer::Value(value),
-            Output::Swapped(swapped) => RegisterAnswer::Swapped(swapped),
+            Output::Written => RegisterResponse::Written,
+            Output::Value(value) => RegisterResponse::Value(value),
+            Output::Swapped(swapped) => RegisterResponse::Swapped(swapped),
             Output::Total(_) | Output::App(_) | Output::AppliedIndex(_) => {
                 unreachable!("not a register output")
             }
@@ -314,7 +314,7 @@ impl Op {
     /// Returns the log position of an operation on the application under test.
     fn log_position(&self, number: u64, requests: &Requests) -> Option<LogPosition> {
         let ended = match self.end {
-            Some(End::Answered { at, answer }) => Some((at, answer)),
+            Some(Completion::Returned { at, response: answer }) => Some((at, answer)),
             _ => None,
         };
         let at = match (self.call, ended) {
@@ -327,13 +327,13 @@ impl Op {
     }
 
     fn operation<C, A>(&self, call: C, answer: impl FnOnce(Output) -> A) -> Operation<C, A> {
-        let ended = match self.end {
-            Some(End::Answered { at, answer: output }) => {
-                End::Answered { at, answer: answer(output) }
+        let completion = match self.end {
+            Some(Completion::Returned { at, response: output }) => {
+                Completion::Returned { at, response: answer(output) }
             }
-            Some(End::Failed) => End::Failed,
-            Some(End::Unknown) | None => End::Unknown,
+            Some(Completion::Failed) => Completion::Failed,
+            Some(Completion::Unknown) | None => Completion::Unknown,
         };
-        Operation { client: self.client, call, invoked: self.invoked, ended }
+        Operation { client: self.client, call, invoked: self.invoked, completion }
     }
 }

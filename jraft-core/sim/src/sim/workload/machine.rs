@@ -298,7 +298,8 @@ impl StateMachine for Machine {
             None => {}
         }
         for entry in entries {
-            let fingerprint = Fingerprint::of(&LogEntry::data(entry.id(), entry.data().clone()));
+            let fingerprint =
+                Fingerprint::from_entry(&LogEntry::data(entry.id(), entry.data().clone()));
             let command = Command::decode(entry.data())
                 .ok_or_else(|| ApplyError::new("the entry is not a proposed command"))?;
             let app_reply = if command.call == Call::App {

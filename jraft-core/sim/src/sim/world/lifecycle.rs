@@ -191,7 +191,7 @@ impl World {
             CrashMode::Tear(seed) => Crash::Tear(seed),
         };
         let disk = sim_node.disk.crash(how);
-        sim_node.record.lock().died(disk);
+        sim_node.record.lock().process_exited(disk);
         self.observer.observe(&Observation::Exited { node });
         self.observer.unregister_node(node);
         self.dead_services.lock().extend(sim_node.service.lock().take());

@@ -39,7 +39,7 @@ use super::workload::requests::Requests;
 use crate::checks::Checker;
 use crate::checks::confs::Confs;
 use crate::checks::facts::Facts;
-use crate::checks::progress::timeouts;
+use crate::checks::progress::max_election_timeouts;
 use crate::checks::record::Record;
 
 /// The parts of a node that outlive its processes.
@@ -215,7 +215,7 @@ impl World {
             sim_node.disk.set_read_fault(Some(Arc::new(move |_, _, _| {
                 let fails = armed.lock().on_read();
                 // An unreadable sector counts as corruption.
-                fails.then(|| record.lock().corrupt());
+                fails.then(|| record.lock().mark_corrupt());
                 fails.then_some(ErrorKind::Other)
             })));
             self.observer.trace.subscribe_to_disk(&sim_node.record, node, &self.executor);
@@ -380,7 +380,7 @@ impl World {
     /// Returns the time limit for a healthy quorum to elect a leader and commit an entry, in
     /// nanoseconds.
     pub fn election_bound(&self) -> u64 {
-        timeouts(&self.peers) * self.election_timeout().as_nanos() as u64
+        max_election_timeouts(&self.peers) * self.election_timeout().as_nanos() as u64
     }
 
     /// Returns whether `leader` may transfer leadership by itself, to a member of higher priority.

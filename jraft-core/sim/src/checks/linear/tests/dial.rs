@@ -1,8 +1,8 @@
 //! Tests the search's memoization with a model whose few states recur along many paths.
 
-use super::agree::{assert_mixed, brute, load, mutate};
-use super::support::{Load, Object, SimRng, play};
-use crate::checks::linear::{Budget, Model, OpOf, Verdict, check};
+use super::agree::{assert_mixed_verdicts, brute_force, load, mutate};
+use super::support::{Load, Object, SimRng, generate_history};
+use crate::checks::linear::{Budget, Model, ModelOp, Verdict, check};
 
 /// A number modulo 3.
 struct Dial;
@@ -19,30 +19,30 @@ impl Model for Dial {
     type State = u64;
     type Call = DialCall;
     /// The value, for reads.
-    type Answer = Option<u64>;
+    type Response = Option<u64>;
 
     fn initial(&self) -> u64 {
         0
     }
 
-    fn step(&self, state: &u64, call: &DialCall, answer: Option<&Option<u64>>) -> Option<u64> {
-        let (after, right) = self.act(state, call);
-        answer.is_none_or(|answer| *answer == right).then_some(after)
+    fn step(&self, state: &u64, call: &DialCall, response: Option<&Option<u64>>) -> Option<u64> {
+        let (after, actual) = self.execute(state, call);
+        response.is_none_or(|response| *response == actual).then_some(after)
     }
 }
 
 impl Object for Dial {
-    fn act(&self, state: &u64, call: &DialCall) -> (u64, Option<u64>) {
+    fn execute(&self, state: &u64, call: &DialCall) -> (u64, Option<u64>) {
         match call {
             DialCall::Read => (*state, Some(*state)),
-            DialCall::Turn(by) => ((state + by) % 3, None),
-            DialCall::Set(to) => (*to, None),
+            DialCall::Turn(amount) => ((state + amount) % 3, None),
+            DialCall::Set(value) => (*value, None),
         }
     }
 }
 
-fn dial(load: Load, rng: &mut SimRng) -> Vec<OpOf<Dial>> {
-    play(&Dial, load, rng, |rng, _, _| match rng.below(10) {
+fn dial_history(load: Load, rng: &mut SimRng) -> Vec<ModelOp<Dial>> {
+    generate_history(&Dial, load, rng, |rng, _, _| match rng.below(10) {
         0..4 => DialCall::Read,
         4..8 => DialCall::Turn(1 + rng.below(2)),
         _ => DialCall::Set(rng.below(3)),
@@ -51,10 +51,10 @@ fn dial(load: Load, rng: &mut SimRng) -> Vec<OpOf<Dial>> {
 
 #[test]
 fn search_matches_brute_force_with_recurring_states() {
-    let (rounds, mut right) = (20_000, 0);
+    let (rounds, mut linearizable_count) = (20_000, 0);
     for seed in 0..rounds {
         let rng = &mut SimRng::new(seed);
-        let mut history = dial(Load { unknown: 15, ..load(rng) }, rng);
+        let mut history = dial_history(Load { unknown: 15, ..load(rng) }, rng);
         // One in three random results happens to be correct.
         for _ in 0..3 {
             mutate(&mut history, rng, |rng, call| match call {
@@ -62,19 +62,19 @@ fn search_matches_brute_force_with_recurring_states() {
                 DialCall::Turn(_) | DialCall::Set(_) => None,
             });
         }
-        let expected = brute(&Dial, &history);
-        right += u64::from(expected);
-        let searched = check(&Dial, &history, Budget::default());
-        assert_eq!(searched.is_linearizable(), expected, "{seed}: {searched:?}\n{history:#?}");
+        let expected = brute_force(&Dial, &history);
+        linearizable_count += u64::from(expected);
+        let verdict = check(&Dial, &history, Budget::default());
+        assert_eq!(verdict.is_linearizable(), expected, "{seed}: {verdict:?}\n{history:#?}");
     }
-    assert_mixed(right, rounds);
+    assert_mixed_verdicts(linearizable_count, rounds);
 }
 
 #[test]
 fn accepts_long_history_with_recurring_states() {
     for seed in 0..20 {
         let load = Load { clients: 3, operations: 400, unknown: 0, failed: 0 };
-        let history = dial(load, &mut SimRng::new(seed));
+        let history = dial_history(load, &mut SimRng::new(seed));
         assert_eq!(check(&Dial, &history, Budget::default()), Verdict::Linearizable, "{seed}");
     }
 }

@@ -2,95 +2,112 @@
 
 use super::support::{CounterOp, RegisterOp};
 use crate::checks::linear::{
-    Budget, Counter, CounterCall, End, Operation, Register, RegisterAnswer, RegisterCall, Verdict,
-    check, check_counter, check_registers,
+    Budget, Completion, Counter, CounterCall, Operation, Register, RegisterCall, RegisterResponse,
+    Verdict, check, check_counter, check_registers,
 };
 
-fn answered<C, A>(client: u32, call: C, times: (u64, u64), answer: A) -> Operation<C, A> {
+fn completed<C, A>(client: u32, call: C, times: (u64, u64), response: A) -> Operation<C, A> {
     let (invoked, at) = times;
-    Operation { client, call, invoked, ended: End::Answered { at, answer } }
+    Operation { client, call, invoked, completion: Completion::Returned { at, response } }
 }
 
 fn write(client: u32, value: u64, times: (u64, u64)) -> RegisterOp {
-    answered(client, RegisterCall::Write(value), times, RegisterAnswer::Written)
+    completed(client, RegisterCall::Write(value), times, RegisterResponse::Written)
 }
 
 fn read(client: u32, value: u64, times: (u64, u64)) -> RegisterOp {
-    answered(client, RegisterCall::Read, times, RegisterAnswer::Value(Some(value)))
+    completed(client, RegisterCall::Read, times, RegisterResponse::Value(Some(value)))
 }
 
-fn swap(client: u32, old: u64, new: u64, times: (u64, u64), done: bool) -> RegisterOp {
+fn cas(client: u32, old: u64, new: u64, times: (u64, u64), swapped: bool) -> RegisterOp {
     let call = RegisterCall::CompareAndSet { expected: Some(old), new };
-    answered(client, call, times, RegisterAnswer::Swapped(done))
+    completed(client, call, times, RegisterResponse::Swapped(swapped))
 }
 
-fn lost(client: u32, value: u64, invoked: u64) -> RegisterOp {
-    Operation { client, call: RegisterCall::Write(value), invoked, ended: End::Unknown }
+fn unknown_write(client: u32, value: u64, invoked: u64) -> RegisterOp {
+    Operation { client, call: RegisterCall::Write(value), invoked, completion: Completion::Unknown }
 }
 
 fn add(client: u32, times: (u64, u64), total: u64) -> CounterOp {
-    answered(client, CounterCall::Add(1), times, total)
+    completed(client, CounterCall::Add(1), times, total)
 }
 
 /// Returns the verdict, asserting that it is the same with and without preprocessing.
 fn is_linearizable(history: &[RegisterOp]) -> bool {
-    let searched = check(&Register, history, Budget::default());
+    let verdict = check(&Register, history, Budget::default());
     let keyed = history.iter().cloned().map(|operation| (1, operation));
-    let resolved = check_registers(keyed, Budget::default());
-    assert_eq!(searched.is_linearizable(), resolved.is_linearizable(), "{searched:?} {resolved:?}");
-    searched.is_linearizable()
+    let keyed_verdict = check_registers(keyed, Budget::default());
+    assert_eq!(
+        verdict.is_linearizable(),
+        keyed_verdict.is_linearizable(),
+        "{verdict:?} {keyed_verdict:?}"
+    );
+    verdict.is_linearizable()
 }
 
 fn counter_is_linearizable(history: &[CounterOp]) -> bool {
-    let searched = check(&Counter, history, Budget::default());
-    let both = check_counter(history, Budget::default());
-    assert_eq!(searched.is_linearizable(), both.is_linearizable(), "{searched:?} {both:?}");
-    searched.is_linearizable()
+    let verdict = check(&Counter, history, Budget::default());
+    let combined_verdict = check_counter(history, Budget::default());
+    assert_eq!(
+        verdict.is_linearizable(),
+        combined_verdict.is_linearizable(),
+        "{verdict:?} {combined_verdict:?}"
+    );
+    verdict.is_linearizable()
 }
 
-fn stale() -> [RegisterOp; 3] {
+fn stale_read_history() -> [RegisterOp; 3] {
     [write(1, 10, (1, 2)), write(1, 11, (3, 4)), read(2, 10, (5, 6))]
 }
 
 #[test]
 fn detects_stale_and_future_reads() {
     let writes = [write(1, 10, (1, 2)), write(1, 11, (5, 8))];
-    let with = |more: RegisterOp| [writes.to_vec(), vec![more]].concat();
-    assert!(is_linearizable(&with(read(2, 10, (3, 4)))));
-    assert!(is_linearizable(&with(read(2, 10, (6, 7)))), "the second write may come later");
-    assert!(is_linearizable(&with(read(2, 11, (6, 7)))), "or earlier");
-    assert!(!is_linearizable(&with(read(2, 11, (3, 4)))), "from the future");
-    assert!(!is_linearizable(&with(read(2, 10, (9, 10)))), "stale");
+    let with_read = |operation: RegisterOp| [writes.to_vec(), vec![operation]].concat();
+    assert!(is_linearizable(&with_read(read(2, 10, (3, 4)))));
     assert!(
-        is_linearizable(&with(read(2, 10, (8, 10)))),
-        "invoked at the instant the write returns"
+        is_linearizable(&with_read(read(2, 10, (6, 7)))),
+        "a read may precede a concurrent write"
+    );
+    assert!(
+        is_linearizable(&with_read(read(2, 11, (6, 7)))),
+        "a read may follow a concurrent write"
+    );
+    assert!(
+        !is_linearizable(&with_read(read(2, 11, (3, 4)))),
+        "a read cannot return a later write"
+    );
+    assert!(!is_linearizable(&with_read(read(2, 10, (9, 10)))), "a read cannot be stale");
+    assert!(
+        is_linearizable(&with_read(read(2, 10, (8, 10)))),
+        "a read invoked at the instant that a write returns is concurrent with it"
     );
 }
 
 #[test]
 fn detects_non_monotonic_reads() {
     let history = [write(1, 10, (1, 2)), write(1, 11, (3, 9))];
-    let then = |one, other| [history.to_vec(), vec![one, other]].concat();
-    assert!(is_linearizable(&then(read(2, 10, (4, 5)), read(3, 11, (6, 7)))));
-    assert!(!is_linearizable(&then(read(2, 11, (4, 5)), read(3, 10, (6, 7)))));
+    let with_reads = |a, b| [history.to_vec(), vec![a, b]].concat();
+    assert!(is_linearizable(&with_reads(read(2, 10, (4, 5)), read(3, 11, (6, 7)))));
+    assert!(!is_linearizable(&with_reads(read(2, 11, (4, 5)), read(3, 10, (6, 7)))));
 }
 
 #[test]
 fn detects_lost_and_duplicated_writes() {
-    let absent = answered(2, RegisterCall::Read, (3, 4), RegisterAnswer::Value(None));
-    assert!(!is_linearizable(&[write(1, 10, (1, 2)), absent]));
+    let empty_read = completed(2, RegisterCall::Read, (3, 4), RegisterResponse::Value(None));
+    assert!(!is_linearizable(&[write(1, 10, (1, 2)), empty_read]));
     let (first, second) = (write(1, 10, (1, 2)), write(1, 11, (3, 4)));
-    let again = [first, second, read(2, 11, (5, 6)), read(2, 10, (7, 8))];
-    assert!(!is_linearizable(&again));
+    let history = [first, second, read(2, 11, (5, 6)), read(2, 10, (7, 8))];
+    assert!(!is_linearizable(&history));
 }
 
 #[test]
 fn exactly_one_compare_and_set_succeeds() {
-    let race = |one, other| {
+    let race = |a, b| {
         is_linearizable(&[
             write(1, 10, (1, 2)),
-            swap(2, 10, 11, (3, 6), one),
-            swap(3, 10, 12, (4, 5), other),
+            cas(2, 10, 11, (3, 6), a),
+            cas(3, 10, 12, (4, 5), b),
         ])
     };
     assert!(race(true, false));
@@ -103,46 +120,62 @@ fn exactly_one_compare_and_set_succeeds() {
 fn unknown_write_takes_effect_at_most_once() {
     let history = |values: [u64; 3]| {
         let reads = values.iter().zip(5..).map(|(value, at)| read(2, *value, (2 * at, 2 * at)));
-        [vec![write(1, 10, (1, 2)), lost(3, 99, 3), write(1, 11, (4, 5))], reads.collect()].concat()
+        [vec![write(1, 10, (1, 2)), unknown_write(3, 99, 3), write(1, 11, (4, 5))], reads.collect()]
+            .concat()
     };
     assert!(is_linearizable(&history([11, 11, 11])));
     assert!(is_linearizable(&history([99, 99, 99])));
     assert!(is_linearizable(&history([11, 99, 99])));
-    assert!(!is_linearizable(&history([11, 99, 11])), "twice, or undone");
-    assert!(!is_linearizable(&[read(2, 99, (1, 2)), lost(3, 99, 3)]), "before its invocation");
+    assert!(!is_linearizable(&history([11, 99, 11])), "a write cannot be undone");
+    assert!(
+        !is_linearizable(&[read(2, 99, (1, 2)), unknown_write(3, 99, 3)]),
+        "a write cannot take effect before its invocation"
+    );
 }
 
 #[test]
 fn unobserved_unknown_write_explains_failed_swap() {
-    let rejected = swap(2, 10, 11, (5, 6), false);
-    assert!(!is_linearizable(&[write(1, 10, (1, 2)), rejected]));
-    assert!(is_linearizable(&[write(1, 10, (1, 2)), lost(3, 99, 3), rejected]));
-    assert!(!is_linearizable(&[write(1, 10, (1, 2)), rejected, lost(3, 99, 7)]), "too late");
+    let failed_cas = cas(2, 10, 11, (5, 6), false);
+    assert!(!is_linearizable(&[write(1, 10, (1, 2)), failed_cas]));
+    assert!(is_linearizable(&[write(1, 10, (1, 2)), unknown_write(3, 99, 3), failed_cas]));
+    assert!(
+        !is_linearizable(&[write(1, 10, (1, 2)), failed_cas, unknown_write(3, 99, 7)]),
+        "a later write cannot explain the failure"
+    );
     // Each write with unknown outcome explains one failed compare-and-set.
-    let twice =
-        [write(1, 10, (1, 2)), rejected, write(1, 12, (7, 8)), swap(2, 12, 13, (9, 10), false)];
-    assert!(!is_linearizable(&[twice.to_vec(), vec![lost(3, 99, 3)]].concat()));
-    assert!(is_linearizable(&[twice.to_vec(), vec![lost(3, 99, 3), lost(4, 98, 4)]].concat()));
-    assert!(!is_linearizable(&[twice.to_vec(), vec![lost(3, 99, 3), lost(4, 98, 11)]].concat()));
+    let two_failures =
+        [write(1, 10, (1, 2)), failed_cas, write(1, 12, (7, 8)), cas(2, 12, 13, (9, 10), false)];
+    assert!(!is_linearizable(&[two_failures.to_vec(), vec![unknown_write(3, 99, 3)]].concat()));
+    assert!(is_linearizable(
+        &[two_failures.to_vec(), vec![unknown_write(3, 99, 3), unknown_write(4, 98, 4)]].concat()
+    ));
+    assert!(!is_linearizable(
+        &[two_failures.to_vec(), vec![unknown_write(3, 99, 3), unknown_write(4, 98, 11)]].concat()
+    ));
     // The latest failed compare-and-set counts, not the first.
-    let early = swap(5, 10, 14, (0, 0), false);
-    assert!(is_linearizable(&[early, write(1, 10, (1, 2)), lost(3, 99, 3), rejected]));
+    let early = cas(5, 10, 14, (0, 0), false);
+    assert!(is_linearizable(&[early, write(1, 10, (1, 2)), unknown_write(3, 99, 3), failed_cas]));
     // A compare-and-set that expects the value of the write with unknown outcome can fail only
     // while the register has another value.
-    let expects_it = swap(2, 99, 11, (5, 6), false);
-    let other = swap(2, 10, 14, (7, 8), false);
-    assert!(is_linearizable(&[write(1, 10, (1, 2)), lost(3, 99, 3), expects_it, other]));
+    let expects_unknown = cas(2, 99, 11, (5, 6), false);
+    let other = cas(2, 10, 14, (7, 8), false);
+    assert!(is_linearizable(&[
+        write(1, 10, (1, 2)),
+        unknown_write(3, 99, 3),
+        expects_unknown,
+        other
+    ]));
     assert!(!is_linearizable(&[
         write(1, 10, (1, 2)),
-        lost(3, 99, 3),
+        unknown_write(3, 99, 3),
         other,
-        swap(2, 99, 15, (9, 10), false)
+        cas(2, 99, 15, (9, 10), false)
     ]));
 }
 
 #[test]
 fn detects_read_of_failed_write() {
-    let failed = Operation { ended: End::Failed, ..lost(3, 99, 3) };
+    let failed = Operation { completion: Completion::Failed, ..unknown_write(3, 99, 3) };
     let history = [write(1, 10, (1, 2)), failed, read(2, 99, (5, 6))];
     assert!(!is_linearizable(&history));
     let keyed = history.map(|operation| ("k", operation));
@@ -154,9 +187,13 @@ fn detects_read_of_failed_write() {
 
 #[test]
 fn checks_keys_independently() {
-    let of = |keys: [u32; 3]| check_registers(keys.into_iter().zip(stale()), Budget::default());
-    assert_eq!(of([1, 2, 1]), Verdict::Linearizable);
-    let Verdict::Violation { explanation } = of([7, 7, 7]) else { panic!("stale") };
+    let check_with_keys = |keys: [u32; 3]| {
+        check_registers(keys.into_iter().zip(stale_read_history()), Budget::default())
+    };
+    assert_eq!(check_with_keys([1, 2, 1]), Verdict::Linearizable);
+    let Verdict::Violation { explanation } = check_with_keys([7, 7, 7]) else {
+        panic!("the stale read must be detected")
+    };
     assert_eq!(
         explanation,
         [
@@ -175,7 +212,7 @@ fn explanation_shows_longest_order() {
     let history =
         [write(1, 10, (1, 4)), write(2, 11, (2, 3)), read(3, 10, (5, 6)), read(3, 11, (7, 8))];
     let Verdict::Violation { explanation } = check(&Register, &history, Budget::default()) else {
-        panic!("backwards")
+        panic!("the non-monotonic reads must be detected")
     };
     assert_eq!(
         explanation,
@@ -184,7 +221,7 @@ fn explanation_shows_longest_order() {
             "  client 2, 2 to 3: Write(11) -> Written => Some(11)",
             "  client 1, 1 to 4: Write(10) -> Written => Some(10)",
             "  client 3, 5 to 6: Read -> Value(Some(10)) => Some(10)",
-            "in state Some(10) none of these can follow, but one must by 8:",
+            "no pending operation is legal in state Some(10), but one returns at time 8:",
             "  client 3, 7 to 8: Read -> Value(Some(11))",
         ]
     );
@@ -193,7 +230,7 @@ fn explanation_shows_longest_order() {
 #[test]
 fn explanation_names_both_successful_swaps() {
     let history =
-        [write(1, 10, (1, 2)), swap(2, 10, 11, (3, 6), true), swap(3, 10, 12, (4, 5), true)];
+        [write(1, 10, (1, 2)), cas(2, 10, 11, (3, 6), true), cas(3, 10, 12, (4, 5), true)];
     let keyed = history.map(|operation| ((), operation));
     let Verdict::Violation { explanation } = check_registers(keyed, Budget::default()) else {
         panic!()
@@ -206,43 +243,62 @@ fn explanation_names_both_successful_swaps() {
 fn violation_takes_precedence_over_inconclusive_key() {
     let slow = (1..=9).map(|value| (1, write(1, value, (value, 20 - value))));
     let slow = slow.chain([(1, read(2, 3, (30, 31)))]);
-    let wrong = [(2, read(2, 77, (1, 2)))];
+    let invalid = [(2, read(2, 77, (1, 2)))];
     let budget = Budget { steps: 5 };
     assert_eq!(check_registers(slow.clone(), budget), Verdict::Inconclusive { steps: 5 });
-    assert!(check_registers(slow.clone().chain(wrong), budget).is_violation());
+    assert!(check_registers(slow.clone().chain(invalid), budget).is_violation());
     assert!(check_registers(slow, Budget::default()).is_linearizable());
 }
 
 #[test]
 fn totals_must_be_distinct_ordered_and_gapless() {
-    let unknown =
-        |invoked| Operation { client: 9, call: CounterCall::Add(1), invoked, ended: End::Unknown };
-    let total = |times, total| answered(3, CounterCall::Read, times, total);
+    let unknown = |invoked| Operation {
+        client: 9,
+        call: CounterCall::Add(1),
+        invoked,
+        completion: Completion::Unknown,
+    };
+    let total = |times, total| completed(3, CounterCall::Read, times, total);
     assert!(counter_is_linearizable(&[add(1, (1, 4), 2), add(2, (2, 3), 1), total((5, 6), 2)]));
-    assert!(!counter_is_linearizable(&[add(1, (1, 4), 1), add(2, (2, 3), 1)]), "the same twice");
-    assert!(!counter_is_linearizable(&[add(1, (1, 2), 2), add(2, (3, 4), 1)]), "against real time");
-    assert!(!counter_is_linearizable(&[add(1, (1, 2), 1), total((3, 4), 0)]), "lost");
-    assert!(!counter_is_linearizable(&[add(1, (1, 2), 1), total((3, 4), 2)]), "applied twice");
+    assert!(
+        !counter_is_linearizable(&[add(1, (1, 4), 1), add(2, (2, 3), 1)]),
+        "two additions cannot return the same total"
+    );
+    assert!(
+        !counter_is_linearizable(&[add(1, (1, 2), 2), add(2, (3, 4), 1)]),
+        "totals must follow real-time order"
+    );
+    assert!(
+        !counter_is_linearizable(&[add(1, (1, 2), 1), total((3, 4), 0)]),
+        "an addition cannot be lost"
+    );
+    assert!(
+        !counter_is_linearizable(&[add(1, (1, 2), 1), total((3, 4), 2)]),
+        "an addition cannot be applied twice"
+    );
     assert!(counter_is_linearizable(&[add(1, (1, 2), 1), unknown(1), total((3, 4), 2)]));
     assert!(
         !counter_is_linearizable(&[add(1, (1, 2), 1), unknown(5), total((3, 4), 2)]),
-        "too early"
+        "an addition cannot take effect before its invocation"
     );
     assert!(
         !counter_is_linearizable(&[add(1, (1, 2), 1), unknown(1), total((3, 4), 3)]),
-        "one unknown addition cannot add 2"
+        "one addition with unknown outcome cannot add 2"
     );
-    let failed = Operation { ended: End::Failed, ..unknown(1) };
+    let failed = Operation { completion: Completion::Failed, ..unknown(1) };
     assert!(
         !counter_is_linearizable(&[add(1, (1, 2), 1), failed, total((3, 4), 2)]),
-        "the addition failed"
+        "a failed addition cannot take effect"
     );
 }
 
 #[test]
-#[should_panic(expected = "7 twice")]
+#[should_panic(expected = "value 7 is written twice")]
 fn panics_on_duplicate_values() {
-    let history = [write(1, 7, (1, 2)), Operation { ended: End::Failed, ..lost(2, 7, 3) }];
+    let history = [
+        write(1, 7, (1, 2)),
+        Operation { completion: Completion::Failed, ..unknown_write(2, 7, 3) },
+    ];
     let _ = check_registers(history.map(|operation| (1, operation)), Budget::default());
 }
 

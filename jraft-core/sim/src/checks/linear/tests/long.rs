@@ -2,39 +2,41 @@
 
 use std::time::{Duration, Instant};
 
-use super::support::{CounterOp, Load, RegisterOp, SimRng, counter, register};
+use super::support::{CounterOp, Load, RegisterOp, SimRng, counter_history, register_history};
 use crate::checks::linear::{
-    Budget, Counter, End, Register, RegisterAnswer, RegisterCall, Verdict, check, check_counter,
-    check_registers,
+    Budget, Completion, Counter, Register, RegisterCall, RegisterResponse, Verdict, check,
+    check_counter, check_registers,
 };
 
 const LONG: Load = Load { clients: 5, operations: 2_000, unknown: 5, failed: 5 };
 
-/// Prints the elapsed time, to make regressions visible. It is not asserted.
+/// Runs `check` and prints the elapsed time, to make regressions visible. The time is not asserted.
 #[expect(clippy::disallowed_methods, reason = "measures real elapsed time")]
-fn timed(kind: &str, check: impl FnOnce() -> Verdict) -> Verdict {
+fn timed(label: &str, check: impl FnOnce() -> Verdict) -> Verdict {
     let start = Instant::now();
     let verdict = check();
-    let took: Duration = start.elapsed();
-    println!("{kind}: {took:?}");
+    let elapsed: Duration = start.elapsed();
+    println!("{label}: {elapsed:?}");
     verdict
 }
 
-fn timed_check(kind: &str, history: &[RegisterOp]) -> Verdict {
+fn timed_check(label: &str, history: &[RegisterOp]) -> Verdict {
     let keyed = history.iter().cloned().map(|operation| (1, operation));
-    timed(kind, || check_registers(keyed, Budget::default()))
+    timed(label, || check_registers(keyed, Budget::default()))
 }
 
-/// Returns the workloads for which the checker must be conclusive.
+/// Returns the workloads for which the checker must be conclusive, each as label, load, percentage
+/// of compare-and-sets, and seed.
 fn loads() -> impl Iterator<Item = (String, Load, u64, u64)> {
     let seeds = 0..2;
     seeds.flat_map(|seed| {
         [(5, 0, 0), (5, 20, 0), (5, 5, 30), (5, 20, 30), (8, 5, 30), (8, 20, 0)].map(
-            |(clients, unknown, swaps)| {
-                let kind = format!(
-                    "seed {seed}, {clients} clients, {unknown} % unknown, {swaps} % compare and set"
+            |(clients, unknown, cas_percent)| {
+                let label = format!(
+                    "seed {seed}, {clients} clients, {unknown} % unknown, {cas_percent} % \
+                     compare-and-set"
                 );
-                (kind, Load { clients, unknown, ..LONG }, swaps, seed)
+                (label, Load { clients, unknown, ..LONG }, cas_percent, seed)
             },
         )
     })
@@ -42,12 +44,12 @@ fn loads() -> impl Iterator<Item = (String, Load, u64, u64)> {
 
 #[test]
 fn accepts_long_linearizable_histories() {
-    for (kind, load, swaps, seed) in loads() {
-        let history = register(load, swaps, &mut SimRng::new(seed));
+    for (label, load, cas_percent, seed) in loads() {
+        let history = register_history(load, cas_percent, &mut SimRng::new(seed));
         assert_eq!(
-            timed_check(&format!("right, {kind}"), &history),
+            timed_check(&format!("linearizable, {label}"), &history),
             Verdict::Linearizable,
-            "{kind}"
+            "{label}"
         );
     }
 }
@@ -58,74 +60,84 @@ fn make_stale(history: &mut [RegisterOp]) {
     let read = history
         .iter()
         .rposition(|operation| {
-            operation.call == RegisterCall::Read && operation.answered_at().is_some()
+            operation.call == RegisterCall::Read && operation.returned_at().is_some()
         })
         .unwrap();
-    let mut before = history[read].invoked;
-    let mut writes = history.iter().rev().filter(is_write).filter(|w| w.answered_at().is_some());
+    let mut deadline = history[read].invoked;
+    let mut writes = history.iter().rev().filter(is_write).filter(|w| w.returned_at().is_some());
     // Find two sequential writes that both precede the read.
-    let over = writes.find(|write| write.answered_at().unwrap() < before).unwrap();
-    before = over.invoked;
-    let stale = writes.find(|write| write.answered_at().unwrap() < before).unwrap();
+    let overwrite = writes.find(|write| write.returned_at().unwrap() < deadline).unwrap();
+    deadline = overwrite.invoked;
+    let stale = writes.find(|write| write.returned_at().unwrap() < deadline).unwrap();
     let value = stale.call.written_value();
-    if let End::Answered { answer, .. } = &mut history[read].ended {
-        *answer = RegisterAnswer::Value(value);
+    if let Completion::Returned { response, .. } = &mut history[read].completion {
+        *response = RegisterResponse::Value(value);
     }
 }
 
 #[test]
 fn detects_stale_read_at_end() {
-    for (kind, load, swaps, seed) in loads() {
-        let mut history = register(load, swaps, &mut SimRng::new(seed));
+    for (label, load, cas_percent, seed) in loads() {
+        let mut history = register_history(load, cas_percent, &mut SimRng::new(seed));
         make_stale(&mut history);
-        assert!(timed_check(&format!("stale, {kind}"), &history).is_violation(), "{kind}");
+        assert!(timed_check(&format!("stale, {label}"), &history).is_violation(), "{label}");
     }
 }
 
 #[test]
-fn detects_future_read_with_and_without_preprocessing() {
-    let mut history = register(Load { unknown: 0, ..LONG }, 30, &mut SimRng::new(4));
+fn detects_future_read_regardless_of_preprocessing() {
+    let mut history = register_history(Load { unknown: 0, ..LONG }, 30, &mut SimRng::new(4));
     let last = history.iter().rev().find_map(|operation| operation.call.written_value());
     let read = history.iter().position(|operation| operation.call == RegisterCall::Read).unwrap();
     let at = history[read].invoked + 1;
-    history[read].ended = End::Answered { at, answer: RegisterAnswer::Value(last) };
-    assert!(timed_check("early", &history).is_violation());
+    history[read].completion = Completion::Returned { at, response: RegisterResponse::Value(last) };
+    assert!(timed_check("future read", &history).is_violation());
     assert!(check(&Register, &history, Budget::default()).is_violation());
 }
 
 #[test]
 fn detects_two_successful_swaps() {
-    let mut history = register(LONG, 40, &mut SimRng::new(5));
-    let winner = |operation: &&RegisterOp| {
-        matches!(operation.ended, End::Answered { answer: RegisterAnswer::Swapped(true), .. })
+    let mut history = register_history(LONG, 40, &mut SimRng::new(5));
+    let is_successful_cas = |operation: &&RegisterOp| {
+        matches!(
+            operation.completion,
+            Completion::Returned { response: RegisterResponse::Swapped(true), .. }
+        )
     };
-    let (position, won) = history.iter().enumerate().rfind(|(_, o)| winner(o)).unwrap();
-    let RegisterCall::CompareAndSet { expected, .. } = won.call else { panic!() };
+    let (position, successful_cas) =
+        history.iter().enumerate().rfind(|(_, o)| is_successful_cas(o)).unwrap();
+    let RegisterCall::CompareAndSet { expected, .. } = successful_cas.call else { panic!() };
     let second = RegisterCall::CompareAndSet { expected, new: 1_000_000 };
-    let second = RegisterOp { client: 77, call: second, ..*won };
+    let second = RegisterOp { client: 77, call: second, ..*successful_cas };
     history.insert(position, second);
-    assert!(timed_check("two winners", &history).is_violation());
+    assert!(timed_check("two successful compare-and-sets", &history).is_violation());
 }
 
 #[test]
 fn detects_unexplained_failed_swaps() {
     // The search's worst case: it tries every assignment of the operations with unknown outcome, so
     // use the lighter loads.
-    let bearable = |load: &Load, swaps| load.clients == 5 && load.unknown + swaps < 50;
-    for (kind, load, swaps, seed) in loads().filter(|(_, load, swaps, _)| bearable(load, *swaps)) {
-        let mut history = register(load, swaps, &mut SimRng::new(seed));
-        let unknown = history.iter().filter(|operation| operation.ended == End::Unknown).count();
-        let mut now = history.iter().filter_map(RegisterOp::answered_at).max().unwrap();
+    let is_light = |load: &Load, cas_percent| load.clients == 5 && load.unknown + cas_percent < 50;
+    for (label, load, cas_percent, seed) in
+        loads().filter(|(_, load, cas_percent, _)| is_light(load, *cas_percent))
+    {
+        let mut history = register_history(load, cas_percent, &mut SimRng::new(seed));
+        let unknown =
+            history.iter().filter(|operation| operation.completion == Completion::Unknown).count();
+        let mut now = history.iter().filter_map(RegisterOp::returned_at).max().unwrap();
         for value in (10_000_u64..).step_by(2).take(unknown + 1) {
-            let write = (RegisterCall::Write(value), RegisterAnswer::Written);
+            let write = (RegisterCall::Write(value), RegisterResponse::Written);
             let swap = RegisterCall::CompareAndSet { expected: Some(value), new: value + 1 };
-            for (call, answer) in [write, (swap, RegisterAnswer::Swapped(false))] {
-                let ended = End::Answered { at: now + 2, answer };
-                history.push(RegisterOp { client: 1, call, invoked: now + 1, ended });
+            for (call, response) in [write, (swap, RegisterResponse::Swapped(false))] {
+                let completion = Completion::Returned { at: now + 2, response };
+                history.push(RegisterOp { client: 1, call, invoked: now + 1, completion });
                 now += 3;
             }
         }
-        assert!(timed_check(&format!("refused, {kind}"), &history).is_violation(), "{kind}");
+        assert!(
+            timed_check(&format!("failed compare-and-sets, {label}"), &history).is_violation(),
+            "{label}"
+        );
     }
 }
 
@@ -133,9 +145,9 @@ fn detects_unexplained_failed_swaps() {
 fn second_half(history: &mut [CounterOp]) -> impl Iterator<Item = &mut u64> {
     let middle = history[history.len() / 2].invoked;
     history.iter_mut().filter(move |operation| operation.invoked > middle).filter_map(|operation| {
-        match &mut operation.ended {
-            End::Answered { answer, .. } => Some(answer),
-            End::Unknown | End::Failed => None,
+        match &mut operation.completion {
+            Completion::Returned { response, .. } => Some(response),
+            Completion::Unknown | Completion::Failed => None,
         }
     })
 }
@@ -143,32 +155,33 @@ fn second_half(history: &mut [CounterOp]) -> impl Iterator<Item = &mut u64> {
 #[test]
 fn detects_lost_or_duplicated_addition() {
     for (unknown, max) in [(0, 1), (5, 1), (20, 1), (0, 5), (5, 5)] {
-        let label = |kind: &str| format!("count {kind}, {unknown} % unknown, up to {max}");
+        let label =
+            |kind: &str| format!("counter, {kind}, {unknown} % unknown, amounts up to {max}");
         let timed_check = |kind: &str, history: &[CounterOp]| {
             timed(&label(kind), || check_counter(history, Budget::default()))
         };
         let search = |kind: &str, history: &[CounterOp]| {
             timed(&label(kind), || check(&Counter, history, Budget::default()))
         };
-        let history = counter(Load { unknown, ..LONG }, max, &mut SimRng::new(6));
-        assert_eq!(timed_check("right", &history), Verdict::Linearizable);
+        let history = counter_history(Load { unknown, ..LONG }, max, &mut SimRng::new(6));
+        assert_eq!(timed_check("linearizable", &history), Verdict::Linearizable);
 
-        let mut less = history.clone();
-        second_half(&mut less).for_each(|total| *total -= 1);
-        assert!(timed_check("lost", &less).is_violation());
-        assert!(search("lost, searched", &less).is_violation());
+        let mut with_lost = history.clone();
+        second_half(&mut with_lost).for_each(|total| *total -= 1);
+        assert!(timed_check("lost addition", &with_lost).is_violation());
+        assert!(search("lost addition, search only", &with_lost).is_violation());
 
-        let mut more = history.clone();
-        second_half(&mut more).for_each(|total| *total += 1_000_000);
-        assert!(timed_check("twice", &more).is_violation());
-        assert!(search("twice, searched", &more).is_violation());
+        let mut with_extra = history.clone();
+        second_half(&mut with_extra).for_each(|total| *total += 1_000_000);
+        assert!(timed_check("extra addition", &with_extra).is_violation());
+        assert!(search("extra addition, search only", &with_extra).is_violation());
     }
 }
 
 #[test]
 fn exhausted_budget_is_inconclusive() {
     // 23 concurrent writes and a read of an unwritten value force the search to try every subset.
-    let mut history = register(
+    let mut history = register_history(
         Load { clients: 1, unknown: 0, failed: 0, operations: 24 },
         0,
         &mut SimRng::new(7),
@@ -176,10 +189,12 @@ fn exhausted_budget_is_inconclusive() {
     for (value, operation) in (1..).zip(&mut history) {
         operation.call = RegisterCall::Write(value);
         operation.invoked = 1;
-        operation.ended = End::Answered { at: 100, answer: RegisterAnswer::Written };
+        operation.completion =
+            Completion::Returned { at: 100, response: RegisterResponse::Written };
     }
     history[23].call = RegisterCall::Read;
-    history[23].ended = End::Answered { at: 100, answer: RegisterAnswer::Value(Some(99)) };
+    history[23].completion =
+        Completion::Returned { at: 100, response: RegisterResponse::Value(Some(99)) };
     let budget = Budget { steps: 20_000 };
     assert_eq!(check(&Register, &history, budget), Verdict::Inconclusive { steps: 20_000 });
 }

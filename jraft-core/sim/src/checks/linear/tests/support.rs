@@ -3,11 +3,12 @@
 use jraft_core::env::{Rng as _, SeededRng};
 
 use crate::checks::linear::{
-    Counter, CounterCall, End, Model, OpOf, Operation, Register, RegisterAnswer, RegisterCall,
+    Completion, Counter, CounterCall, Model, ModelOp, Operation, Register, RegisterCall,
+    RegisterResponse,
 };
 
-pub(super) type RegisterOp = OpOf<Register>;
-pub(super) type CounterOp = OpOf<Counter>;
+pub(super) type RegisterOp = ModelOp<Register>;
+pub(super) type CounterOp = ModelOp<Counter>;
 
 /// A seeded random generator.
 pub(super) struct SimRng(Box<dyn FnMut() -> u64 + Send>);
@@ -32,26 +33,26 @@ impl SimRng {
 
 /// A model that also computes results.
 pub(super) trait Object: Model {
-    fn act(&self, state: &Self::State, call: &Self::Call) -> (Self::State, Self::Answer);
+    fn execute(&self, state: &Self::State, call: &Self::Call) -> (Self::State, Self::Response);
 }
 
 impl Object for Register {
-    fn act(&self, state: &Option<u64>, call: &RegisterCall) -> (Option<u64>, RegisterAnswer) {
+    fn execute(&self, state: &Option<u64>, call: &RegisterCall) -> (Option<u64>, RegisterResponse) {
         match *call {
-            RegisterCall::Read => (*state, RegisterAnswer::Value(*state)),
-            RegisterCall::Write(value) => (Some(value), RegisterAnswer::Written),
+            RegisterCall::Read => (*state, RegisterResponse::Value(*state)),
+            RegisterCall::Write(value) => (Some(value), RegisterResponse::Written),
             RegisterCall::CompareAndSet { expected, new } if *state == expected => {
-                (Some(new), RegisterAnswer::Swapped(true))
+                (Some(new), RegisterResponse::Swapped(true))
             }
-            RegisterCall::CompareAndSet { .. } => (*state, RegisterAnswer::Swapped(false)),
+            RegisterCall::CompareAndSet { .. } => (*state, RegisterResponse::Swapped(false)),
         }
     }
 }
 
 impl Object for Counter {
-    fn act(&self, state: &u64, call: &CounterCall) -> (u64, u64) {
+    fn execute(&self, state: &u64, call: &CounterCall) -> (u64, u64) {
         let after = match call {
-            CounterCall::Add(more) => state + more,
+            CounterCall::Add(amount) => state + amount,
             CounterCall::Read => *state,
         };
         (after, after)
@@ -69,16 +70,16 @@ pub(super) struct Load {
 }
 
 /// Generates a linearizable history. `next_call` receives the state and an increasing number.
-pub(super) fn play<M: Object>(
+pub(super) fn generate_history<M: Object>(
     model: &M,
     load: Load,
     rng: &mut SimRng,
     mut next_call: impl FnMut(&mut SimRng, &M::State, u64) -> M::Call,
-) -> Vec<OpOf<M>> {
-    let mut history: Vec<OpOf<M>> = Vec::new();
+) -> Vec<ModelOp<M>> {
+    let mut history: Vec<ModelOp<M>> = Vec::new();
     let mut state = model.initial();
     // Each client's pending operation, and its response if that is in flight.
-    let mut clients: Vec<Option<(usize, Option<M::Answer>)>> = Vec::new();
+    let mut clients: Vec<Option<(usize, Option<M::Response>)>> = Vec::new();
     clients.resize_with(load.clients, || None);
     // Operations that their clients abandoned but that may still take effect.
     let mut abandoned: Vec<usize> = Vec::new();
@@ -87,7 +88,7 @@ pub(super) fn play<M: Object>(
         now += 1;
         if !abandoned.is_empty() && rng.percent(5) {
             let operation = abandoned.swap_remove(rng.index(abandoned.len()));
-            state = model.act(&state, &history[operation].call).0;
+            state = model.execute(&state, &history[operation].call).0;
         }
         let client = rng.index(load.clients);
         clients[client] = match clients[client].take() {
@@ -95,11 +96,16 @@ pub(super) fn play<M: Object>(
             None => {
                 let call = next_call(rng, &state, history.len() as u64 + 1);
                 let client = u32::try_from(client).unwrap();
-                history.push(Operation { client, call, invoked: now, ended: End::Unknown });
+                history.push(Operation {
+                    client,
+                    call,
+                    invoked: now,
+                    completion: Completion::Unknown,
+                });
                 Some((history.len() - 1, None))
             }
             Some((operation, None)) if rng.percent(load.failed) => {
-                history[operation].ended = End::Failed;
+                history[operation].completion = Completion::Failed;
                 None
             }
             Some((operation, None)) if rng.percent(load.unknown.div_ceil(2)) => {
@@ -107,13 +113,13 @@ pub(super) fn play<M: Object>(
                 None
             }
             Some((operation, None)) => {
-                let (after, answer) = model.act(&state, &history[operation].call);
+                let (after, response) = model.execute(&state, &history[operation].call);
                 state = after;
-                Some((operation, Some(answer)))
+                Some((operation, Some(response)))
             }
             Some((_, Some(_))) if rng.percent(load.unknown / 2) => None,
-            Some((operation, Some(answer))) => {
-                history[operation].ended = End::Answered { at: now, answer };
+            Some((operation, Some(response))) => {
+                history[operation].completion = Completion::Returned { at: now, response };
                 None
             }
         };
@@ -121,24 +127,24 @@ pub(super) fn play<M: Object>(
     history
 }
 
-/// Generates reads, writes, and `swaps` percent compare-and-sets.
-pub(super) fn register(load: Load, swaps: u64, rng: &mut SimRng) -> Vec<RegisterOp> {
-    play(&Register, load, rng, |rng, state, fresh| {
-        if rng.percent(swaps) {
-            let guess = Some(fresh.saturating_sub(1 + rng.below(20)).max(1));
+/// Generates a history of reads, writes, and `cas_percent` percent compare-and-sets.
+pub(super) fn register_history(load: Load, cas_percent: u64, rng: &mut SimRng) -> Vec<RegisterOp> {
+    generate_history(&Register, load, rng, |rng, state, unique_value| {
+        if rng.percent(cas_percent) {
+            let guess = Some(unique_value.saturating_sub(1 + rng.below(20)).max(1));
             let expected = if rng.percent(70) { *state } else { guess };
-            RegisterCall::CompareAndSet { expected, new: fresh }
+            RegisterCall::CompareAndSet { expected, new: unique_value }
         } else if rng.percent(50) {
             RegisterCall::Read
         } else {
-            RegisterCall::Write(fresh)
+            RegisterCall::Write(unique_value)
         }
     })
 }
 
-/// Generates reads and additions of 1 to `max`.
-pub(super) fn counter(load: Load, max: u64, rng: &mut SimRng) -> Vec<CounterOp> {
-    play(&Counter, load, rng, |rng, _, _| match rng.percent(30) {
+/// Generates a history of reads, and additions of 1 to `max`.
+pub(super) fn counter_history(load: Load, max: u64, rng: &mut SimRng) -> Vec<CounterOp> {
+    generate_history(&Counter, load, rng, |rng, _, _| match rng.percent(30) {
         true => CounterCall::Read,
         false => CounterCall::Add(1 + rng.below(max)),
     })
