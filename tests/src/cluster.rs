@@ -26,7 +26,7 @@ impl History {
     }
 }
 
-/// A state machine that records each number and replies with the count.
+/// A state machine that records each number and replies with the count of recorded numbers.
 struct Recorder {
     history: History,
     /// False if the options disable snapshots.
@@ -60,12 +60,18 @@ impl StateMachine for Recorder {
     }
 }
 
-/// Prepares a runtime with production threads and the real clock that discards its log lines.
+/// Returns a runtime builder that uses production threads and the real clock, and discards log
+/// messages.
 pub fn silent_runtime() -> RuntimeBuilder {
     Runtime::builder().logger(slog::Logger::root(slog::Discard, slog::o!()))
 }
 
-/// Starts a node in the given data directory. Without peers, it waits to be added to a group.
+/// Starts a node in the given data directory. If `peers` is empty, the node waits to be added to a
+/// group.
+///
+/// # Errors
+///
+/// Returns the [`StartError`] of the runtime or the node.
 pub fn start(
     world: &World,
     group: &str,
@@ -78,6 +84,10 @@ pub fn start(
 }
 
 /// Like [`start`], but on the given runtime.
+///
+/// # Errors
+///
+/// Returns the [`StartError`] of the node.
 pub fn start_on(
     world: &World,
     runtime: &Runtime,
@@ -117,9 +127,9 @@ pub struct TestCluster {
     group: &'static str,
     members: Vec<Member>,
     /// All acknowledged numbers, in order.
-    added: Vec<i64>,
+    acknowledged: Vec<i64>,
     world: World,
-    _folder: tempfile::TempDir,
+    _dir: tempfile::TempDir,
 }
 
 impl TestCluster {
@@ -130,14 +140,14 @@ impl TestCluster {
 
     /// Like [`Self::empty`], but in the given world.
     pub fn empty_in(world: &World, group: &'static str) -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let member = |(at, address): (usize, String)| Member {
+        let dir = tempfile::tempdir().unwrap();
+        let member = |(index, address): (usize, String)| Member {
             address,
-            data: folder.path().join(at.to_string()),
+            data: dir.path().join(index.to_string()),
             running: None,
         };
         let members = world.addresses::<3>().into_iter().enumerate().map(member).collect();
-        Self { group, members, added: Vec::new(), world: world.clone(), _folder: folder }
+        Self { group, members, acknowledged: Vec::new(), world: world.clone(), _dir: dir }
     }
 
     /// Starts three nodes over TCP and waits for a leader.
@@ -148,46 +158,46 @@ impl TestCluster {
     /// Like [`Self::start`], but in the given world.
     pub fn start_in(world: &World, group: &'static str, options: &NodeOptions) -> Self {
         let mut cluster = Self::empty_in(world, group);
-        (0..3).for_each(|at| cluster.start_one(at, options));
+        (0..3).for_each(|index| cluster.start_one(index, options));
         cluster.await_leader();
         cluster
     }
 
-    /// Starts the node of member `at`.
-    pub fn start_one(&mut self, at: usize, options: &NodeOptions) {
-        self.start_one_on(&self.world.runtime().build().unwrap(), at, options);
+    /// Starts the node of member `index`.
+    pub fn start_one(&mut self, index: usize, options: &NodeOptions) {
+        self.start_one_on(&self.world.runtime().build().unwrap(), index, options);
     }
 
     /// Like [`Self::start_one`], but on the given runtime.
-    pub fn start_one_on(&mut self, runtime: &Runtime, at: usize, options: &NodeOptions) {
-        let addresses: Vec<&str> = self.members.iter().map(|one| one.address.as_str()).collect();
+    pub fn start_one_on(&mut self, runtime: &Runtime, index: usize, options: &NodeOptions) {
+        let addresses: Vec<&str> = self.members.iter().map(|member| member.address.as_str()).collect();
         let peers = addresses.join(",");
-        let member = &mut self.members[at];
+        let member = &mut self.members[index];
         let addresses = (&*member.address, &*peers);
         let started = start_on(&self.world, runtime, self.group, addresses, &member.data, options);
         member.running = Some(started.unwrap());
     }
 
-    /// Stops the node of member `at`.
-    pub fn stop(&mut self, at: usize) {
-        let (service, _) = self.members[at].running.take().unwrap();
+    /// Stops the node of member `index`.
+    pub fn stop(&mut self, index: usize) {
+        let (service, _) = self.members[index].running.take().unwrap();
         self.world.block_on(service.shutdown());
         if !self.world.has_virtual_time() {
             // A child process that another test is spawning shares the socket until its `exec`.
-            let is_closed = || TcpStream::connect(self.address(at)).is_err();
+            let is_closed = || TcpStream::connect(self.address(index)).is_err();
             self.world.until("the port is closed", is_closed);
         }
     }
 
-    /// Deletes the data of member `at`, which must be stopped.
-    pub fn wipe(&mut self, at: usize) {
-        assert!(self.members[at].running.is_none(), "cannot wipe a running node");
-        fs::remove_dir_all(&self.members[at].data).unwrap();
+    /// Deletes the data of member `index`, which must be stopped.
+    pub fn wipe(&mut self, index: usize) {
+        assert!(self.members[index].running.is_none(), "cannot wipe a running node");
+        fs::remove_dir_all(&self.members[index].data).unwrap();
     }
 
-    /// Removes member `at` from the group and adds it again, to readmit it after data loss.
-    pub fn admit_again(&self, at: usize) {
-        let (leader, peer) = (self.await_leader(), self.address(at).parse::<PeerId>().unwrap());
+    /// Removes member `index` from the group and adds it again, to readmit it after data loss.
+    pub fn readmit(&self, index: usize) {
+        let (leader, peer) = (self.await_leader(), self.address(index).parse::<PeerId>().unwrap());
         self.world.block_on(self.node(leader).remove_peer(peer.clone())).unwrap();
         self.world.block_on(self.node(leader).add_peer(peer)).unwrap();
     }
@@ -202,32 +212,32 @@ impl TestCluster {
         self.group
     }
 
-    /// Returns the listen address of member `at`.
-    pub fn address(&self, at: usize) -> &str {
-        &self.members[at].address
+    /// Returns the listen address of member `index`.
+    pub fn address(&self, index: usize) -> &str {
+        &self.members[index].address
     }
 
-    /// Returns the data directory of member `at`.
-    pub fn data(&self, at: usize) -> &Path {
-        &self.members[at].data
+    /// Returns the data directory of member `index`.
+    pub fn data(&self, index: usize) -> &Path {
+        &self.members[index].data
     }
 
-    /// Returns the node of member `at`, which must be running.
-    pub fn node(&self, at: usize) -> &Node {
-        self.members[at].running.as_ref().unwrap().0.node()
+    /// Returns the node of member `index`, which must be running.
+    pub fn node(&self, index: usize) -> &Node {
+        self.members[index].running.as_ref().unwrap().0.node()
     }
 
     /// Returns the index of the leader, if there is one.
     pub fn leader(&self) -> Option<usize> {
-        let leads = |member: &Member| {
+        let is_leader = |member: &Member| {
             member.running.as_ref().is_some_and(|(service, _)| service.node().is_leader())
         };
-        self.members.iter().position(leads)
+        self.members.iter().position(is_leader)
     }
 
     /// Waits for a leader and returns its index.
     pub fn await_leader(&self) -> usize {
-        self.world.until_some("a leader", || self.leader())
+        self.world.until_some("a leader is elected", || self.leader())
     }
 
     /// Returns the status of each running node.
@@ -242,19 +252,19 @@ impl TestCluster {
     /// Proposes a number to the leader, and asserts that the reply matches the count of
     /// acknowledged numbers.
     pub fn add(&mut self, number: i64) {
-        self.added.push(number);
+        self.acknowledged.push(number);
         let count = self.world.until_some("a leader commits the proposal", || {
             match self.propose(self.leader()?, number) {
                 Ok(count) => Some(count),
                 Err(ProposeError::Rejected(_)) => None,
-                // Nodes on production threads lose their leader if the machine is overloaded.
+                // Nodes on production threads can lose their leader if the machine is overloaded.
                 Err(ProposeError::Unknown { .. }) if !self.world.has_virtual_time() => {
-                    Some(self.committed_count()).filter(|count| count + 1 != self.added.len())
+                    Some(self.committed_count()).filter(|count| count + 1 != self.acknowledged.len())
                 }
                 Err(error) => panic!("{error}"),
             }
         });
-        assert_eq!(count, self.added.len(), "a command was lost or applied twice");
+        assert_eq!(count, self.acknowledged.len(), "every command must be applied exactly once");
     }
 
     /// Returns the count of committed numbers, using a linearizable read on the leader.
@@ -266,35 +276,39 @@ impl TestCluster {
         })
     }
 
-    /// Proposes a number to member `at`.
-    pub fn propose(&self, at: usize, number: i64) -> Result<usize, ProposeError> {
-        self.world.block_on(self.node(at).propose::<usize>(number.to_be_bytes().to_vec()))
+    /// Proposes a number to member `index`, and returns the count of applied numbers.
+    ///
+    /// # Errors
+    ///
+    /// Returns the [`ProposeError`] of [`Node::propose`].
+    pub fn propose(&self, index: usize, number: i64) -> Result<usize, ProposeError> {
+        self.world.block_on(self.node(index).propose::<usize>(number.to_be_bytes().to_vec()))
     }
 
     /// Waits until every running node has applied exactly the acknowledged numbers, in order.
-    pub fn agree(&self) {
+    pub fn await_convergence(&self) {
         self.world.until("all nodes apply the acknowledged numbers", || {
-            self.running().all(|(_, history)| history.numbers() == self.added)
+            self.running().all(|(_, history)| history.numbers() == self.acknowledged)
         });
     }
 
     /// Waits until the last log, commit and applied indexes of all running nodes are equal and at
-    /// least `least`. The leader may append an extra entry that records the members' incarnations.
-    pub fn reach(&self, least: u64) {
+    /// least `min_index`. The leader may append an extra entry that records the members' incarnations.
+    pub fn await_index(&self, min_index: u64) {
         self.world.until("all indexes are equal", || {
-            let all = self.status();
-            let last = all[0].last_log.index;
-            let is_there =
-                |one: &NodeStatus| [one.last_log.index, one.committed, one.applied] == [last; 3];
-            last >= LogIndex(least) && all.iter().all(is_there)
+            let statuses = self.status();
+            let last = statuses[0].last_log.index;
+            let is_caught_up =
+                |status: &NodeStatus| [status.last_log.index, status.committed, status.applied] == [last; 3];
+            last >= LogIndex(min_index) && statuses.iter().all(is_caught_up)
         });
     }
 
     /// Shuts down all running nodes.
     pub fn shutdown(mut self) {
-        for at in 0..3 {
-            if self.members[at].running.is_some() {
-                self.stop(at);
+        for index in 0..3 {
+            if self.members[index].running.is_some() {
+                self.stop(index);
             }
         }
     }

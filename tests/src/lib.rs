@@ -29,8 +29,8 @@ pub fn setting(name: &str) -> Option<String> {
 /// tests.
 pub fn record(text: &str) {
     let mut out = std::io::stderr().lock();
-    let told = writeln!(out, "{text}");
-    told.expect("standard error is open");
+    let result = writeln!(out, "{text}");
+    result.expect("standard error must be writable");
 }
 
 /// Sleeps in real time. Tests of in-process nodes use the clock of their [`world::World`] instead.
@@ -39,21 +39,22 @@ pub fn wait(time: Duration) {
     std::thread::sleep(time);
 }
 
-/// Waits until `done` returns true. Panics with `what` after `limit`.
-pub fn until(what: &str, limit: Duration, mut done: impl FnMut() -> bool) {
-    until_some(what, limit, || done().then_some(()));
+/// Waits until `condition` returns true. Panics with `description` after `timeout`.
+pub fn until(description: &str, timeout: Duration, mut condition: impl FnMut() -> bool) {
+    until_some(description, timeout, || condition().then_some(()));
 }
 
-/// Waits until `find` returns a value, and returns that value. A second lookup could fail, because
-/// a leader may step down at any time.
-pub fn until_some<T>(what: &str, limit: Duration, mut find: impl FnMut() -> Option<T>) -> T {
+/// Waits until `find` returns a value, and returns that value. Use it to avoid a second lookup,
+/// which could fail because a leader may step down at any time. Panics with `description` after
+/// `timeout`.
+pub fn until_some<T>(description: &str, timeout: Duration, mut find: impl FnMut() -> Option<T>) -> T {
     let step = Duration::from_millis(20);
     let mut waited = Duration::ZERO;
     loop {
         if let Some(found) = find() {
             return found;
         }
-        assert!(waited < limit, "not within {limit:?}: {what}");
+        assert!(waited < timeout, "timed out after {timeout:?} waiting until {description}");
         wait(step);
         waited += step;
     }

@@ -19,13 +19,13 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// The binary from `cargo test --workspace` has the simulator hooks enabled by feature unification,
 /// so the program is rebuilt separately.
 pub fn program(name: &str) -> PathBuf {
-    static FOLDER: OnceLock<PathBuf> = OnceLock::new();
-    let folder = FOLDER.get_or_init(|| {
+    static DIR: OnceLock<PathBuf> = OnceLock::new();
+    let dir = DIR.get_or_init(|| {
         let output = cargo(&["build", "-p", "jraft-example", "-p", "jraft-bench", "--bins"]);
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        profile_of(&std::env::current_exe().unwrap()).to_owned()
+        profile_dir(&std::env::current_exe().unwrap()).to_owned()
     });
-    folder.join(name)
+    dir.join(name)
 }
 
 /// Builds `jraft-admin` and returns its path.
@@ -34,13 +34,13 @@ pub fn admin() -> PathBuf {
     let built = BUILT.get_or_init(|| {
         let output = cargo(&["build", "-p", "jraft-admin"]);
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        profile_of(&std::env::current_exe().unwrap()).join("jraft-admin")
+        profile_dir(&std::env::current_exe().unwrap()).join("jraft-admin")
     });
     built.clone()
 }
 
 /// Returns the profile directory of a test binary at `target/PROFILE/deps/TEST`.
-fn profile_of(test: &Path) -> &Path {
+fn profile_dir(test: &Path) -> &Path {
     test.ancestors().nth(2).unwrap()
 }
 
@@ -55,7 +55,7 @@ pub fn cargo_in(workspace: &Path, target: &Path, arguments: &[&str]) -> Output {
     let (name, rest) = arguments.split_first().unwrap();
     // With the lock file, Cargo needs the network only for packages that are not cached.
     command.args([name, "--locked", "--target-dir"]).arg(target);
-    if profile_of(&std::env::current_exe().unwrap()).ends_with("release") {
+    if profile_dir(&std::env::current_exe().unwrap()).ends_with("release") {
         command.arg("--release");
     }
     // Third-party packages are built once and shared by all workspaces.
@@ -65,7 +65,7 @@ pub fn cargo_in(workspace: &Path, target: &Path, arguments: &[&str]) -> Output {
 
 /// Returns the target directory of this test.
 pub fn target() -> PathBuf {
-    profile_of(&std::env::current_exe().unwrap()).parent().unwrap().to_owned()
+    profile_dir(&std::env::current_exe().unwrap()).parent().unwrap().to_owned()
 }
 
 /// Builds the simulator in release mode, regardless of the test profile, and returns its path.
@@ -74,12 +74,12 @@ pub fn simulator() -> PathBuf {
     let built = BUILT.get_or_init(|| {
         let test = std::env::current_exe().unwrap();
         let mut arguments = vec!["build", "-p", "jraft-tests", "--bin", "sim"];
-        if !profile_of(&test).ends_with("release") {
+        if !profile_dir(&test).ends_with("release") {
             arguments.push("--release");
         }
         let output = cargo(&arguments);
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        profile_of(&test).with_file_name("release").join("sim")
+        profile_dir(&test).with_file_name("release").join("sim")
     });
     built.clone()
 }
@@ -100,7 +100,7 @@ pub fn free_addresses<const N: usize>() -> [String; N] {
     ports.map(|port| format!("127.0.0.1:{port}"))
 }
 
-/// A `counter-server`. Killed when dropped.
+/// A `counter-server` process, which is killed on drop.
 pub struct Server {
     child: Child,
     out: BufReader<ChildStdout>,
@@ -108,13 +108,13 @@ pub struct Server {
 
 impl Server {
     /// Starts a server with its own data directory.
-    pub fn start(data: &Path, me: &str, peers: &str, set: &[&str]) -> Self {
-        let quick = ["election_timeout_ms=300", "max_election_delay_ms=200"];
-        let set = quick.iter().chain(set).flat_map(|pair| ["--set", pair]);
+    pub fn start(data: &Path, me: &str, peers: &str, settings: &[&str]) -> Self {
+        let short_timeouts = ["election_timeout_ms=300", "max_election_delay_ms=200"];
+        let settings = short_timeouts.iter().chain(settings).flat_map(|pair| ["--set", pair]);
         let mut child = Command::new(program("counter-server"))
             .arg(data)
             .args(["counter", me, peers])
-            .args(set)
+            .args(settings)
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
@@ -125,17 +125,17 @@ impl Server {
     }
 
     /// Waits until the server prints that it is ready.
-    pub fn ready(mut self) -> Self {
+    pub fn wait_until_ready(mut self) -> Self {
         let mut line = String::new();
         while !line.starts_with("ready ") {
             line.clear();
             let read = self.out.read_line(&mut line).unwrap();
-            assert!(read > 0, "the server exited before it was ready:\n{}", self.end().1);
+            assert!(read > 0, "the server exited before it was ready:\n{}", self.wait_for_exit().1);
         }
         self
     }
 
-    /// Sends a signal through a command, because this package forbids unsafe code.
+    /// Sends a signal with the `kill` program, because this crate forbids unsafe code.
     pub fn signal(&self, name: &str) {
         let pid = self.child.id().to_string();
         assert!(Command::new("kill").args([name, &pid]).status().unwrap().success());
@@ -143,14 +143,14 @@ impl Server {
 
     /// Waits for the process to exit. Returns its exit code (`None` if killed by a signal) and its
     /// standard output and error.
-    pub fn end(&mut self) -> (Option<i32>, String) {
+    pub fn wait_for_exit(&mut self) -> (Option<i32>, String) {
         until("the process exits", TIMEOUT, || self.child.try_wait().unwrap().is_some());
-        let mut said = String::new();
-        self.out.read_to_string(&mut said).unwrap();
+        let mut output = String::new();
+        self.out.read_to_string(&mut output).unwrap();
         if let Some(mut err) = self.child.stderr.take() {
-            err.read_to_string(&mut said).unwrap();
+            err.read_to_string(&mut output).unwrap();
         }
-        (self.child.wait().unwrap().code(), said)
+        (self.child.wait().unwrap().code(), output)
     }
 
     /// Kills the process and waits for it to exit.

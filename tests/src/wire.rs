@@ -17,21 +17,21 @@ use crate::world::World;
 /// Timeout for a response.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to wait before concluding that there is no response.
-const SILENCE: Duration = Duration::from_millis(300);
+const SILENCE_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// The result of reading from a connection.
 #[derive(Debug)]
-pub enum Answer {
+pub enum ReadOutcome {
     /// A frame.
     Frame(Frame),
     /// The node closed the connection.
     Closed,
     /// Nothing arrived, and the connection is still open.
-    Nothing,
+    TimedOut,
 }
 
 /// A connection that sends arbitrary bytes, without an RPC client.
-pub struct Raw {
+pub struct RawConnection {
     stream: Box<dyn Stream>,
     world: World,
     /// Received bytes that have not been decoded yet.
@@ -40,10 +40,10 @@ pub struct Raw {
     pub received: Vec<u8>,
 }
 
-impl Raw {
-    /// Connects, in a world with virtual time.
-    pub fn connect(world: &World, to: &str) -> Self {
-        let stream = world.block_on(world.net().connect(&to.parse().unwrap())).unwrap();
+impl RawConnection {
+    /// Connects to `address`. The world must have virtual time.
+    pub fn connect(world: &World, address: &str) -> Self {
+        let stream = world.block_on(world.net().connect(&address.parse().unwrap())).unwrap();
         Self { stream, world: world.clone(), buffer: BytesMut::new(), received: Vec::new() }
     }
 
@@ -54,24 +54,24 @@ impl Raw {
     }
 
     /// Waits for a frame or for the connection to close.
-    pub fn answer(&mut self) -> Answer {
-        self.answer_within(TIMEOUT)
+    pub fn read_frame(&mut self) -> ReadOutcome {
+        self.read_within(TIMEOUT)
     }
 
-    /// Waits briefly, for cases in which no response is expected.
-    pub fn silence(&mut self) -> Answer {
-        self.answer_within(SILENCE)
+    /// Reads with a short timeout, for cases in which no response is expected.
+    pub fn read_briefly(&mut self) -> ReadOutcome {
+        self.read_within(SILENCE_TIMEOUT)
     }
 
-    fn answer_within(&mut self, limit: Duration) -> Answer {
+    fn read_within(&mut self, timeout: Duration) -> ReadOutcome {
         let mut bytes = [0; 4096];
         loop {
             if let Some(frame) = codec().decode(&mut self.buffer).unwrap() {
-                return Answer::Frame(frame);
+                return ReadOutcome::Frame(frame);
             }
-            match self.world.timeout(limit, self.stream.read(&mut bytes)) {
-                None => return Answer::Nothing,
-                Some(Ok(0) | Err(_)) => return Answer::Closed,
+            match self.world.timeout(timeout, self.stream.read(&mut bytes)) {
+                None => return ReadOutcome::TimedOut,
+                Some(Ok(0) | Err(_)) => return ReadOutcome::Closed,
                 Some(Ok(count)) => {
                     self.buffer.extend_from_slice(&bytes[..count]);
                     self.received.extend_from_slice(&bytes[..count]);
@@ -82,9 +82,9 @@ impl Raw {
 
     /// Waits for a response.
     pub fn response(&mut self) -> ResponseFrame {
-        match self.answer() {
-            Answer::Frame(Frame::Response(response)) => response,
-            other => panic!("no response: {other:?}"),
+        match self.read_frame() {
+            ReadOutcome::Frame(Frame::Response(response)) => response,
+            other => panic!("expected a response, got {other:?}"),
         }
     }
 
@@ -122,9 +122,9 @@ pub fn class(class: Class) -> &'static [u8] {
 
 /// Returns a recorded frame, for example `recorded("1.4.1/ping.request")`.
 pub fn recorded(name: &str) -> Vec<u8> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../jraft-rpc/tests/vectors");
-    let text = fs::read_to_string(folder.join(format!("{name}.txt"))).unwrap();
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../jraft-rpc/tests/vectors");
+    let text = fs::read_to_string(dir.join(format!("{name}.txt"))).unwrap();
     let hex: String = text.lines().filter(|line| !line.starts_with('#')).collect();
-    let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
+    let byte = |offset| u8::from_str_radix(&hex[offset..offset + 2], 16).unwrap();
     (0..hex.len()).step_by(2).map(byte).collect()
 }

@@ -20,8 +20,8 @@ use tokio::sync::oneshot;
 use crate::programs::free_addresses;
 use crate::setting;
 
-/// The time after which a wait fails the test, on the clock of its world.
-const LIMIT: Duration = Duration::from_secs(60);
+/// The timeout of every wait, measured on the world's clock.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often [`World::until`] checks its condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The virtual wall clock at the start of a test (2026-01-01), as time since the Unix epoch.
@@ -55,7 +55,7 @@ impl World {
     /// the next timer whenever no task can run. `JRAFT_TEST_SEED` sets the random seed.
     pub fn with_virtual_time() -> Self {
         let seed = setting("JRAFT_TEST_SEED")
-            .map_or(1, |seed| seed.parse().expect("JRAFT_TEST_SEED is an unsigned integer"));
+            .map_or(1, |seed| seed.parse().expect("JRAFT_TEST_SEED must be an unsigned integer"));
         let runtime = paused_runtime();
         let env = {
             let _context = runtime.enter();
@@ -144,29 +144,29 @@ impl World {
     /// Waits for `future`. Panics after a minute.
     #[track_caller]
     pub fn block_on<T>(&self, future: impl Future<Output = T>) -> T {
-        self.timeout(LIMIT, future).expect("the future completes within a minute")
+        self.timeout(WAIT_TIMEOUT, future).expect("the future must complete within a minute")
     }
 
-    /// Lets `time` pass for the nodes.
+    /// Waits for `time` on the nodes' clock.
     pub fn wait(&self, time: Duration) {
         self.timeout(time, std::future::pending::<()>());
     }
 
-    /// Waits until `done` returns true. Panics with `what` after a minute.
+    /// Waits until `condition` returns true. Panics with `description` after a minute.
     #[track_caller]
-    pub fn until(&self, what: &str, mut done: impl FnMut() -> bool) {
-        self.until_some(what, || done().then_some(()));
+    pub fn until(&self, description: &str, mut condition: impl FnMut() -> bool) {
+        self.until_some(description, || condition().then_some(()));
     }
 
-    /// Waits until `find` returns a value. Panics with `what` after a minute.
+    /// Waits until `find` returns a value. Panics with `description` after a minute.
     #[track_caller]
-    pub fn until_some<T>(&self, what: &str, mut find: impl FnMut() -> Option<T>) -> T {
-        let deadline = self.now() + LIMIT;
+    pub fn until_some<T>(&self, description: &str, mut find: impl FnMut() -> Option<T>) -> T {
+        let deadline = self.now() + WAIT_TIMEOUT;
         loop {
             if let Some(found) = find() {
                 return found;
             }
-            assert!(self.now() < deadline, "not within {LIMIT:?}: {what}");
+            assert!(self.now() < deadline, "timed out after {WAIT_TIMEOUT:?} waiting until {description}");
             self.wait(POLL_INTERVAL);
         }
     }
@@ -192,7 +192,7 @@ fn new_env(seed: u64, wall: SystemTime) -> Env {
     tokio_env::tokio_env(seed, wall, slog::Logger::root(slog::Discard, slog::o!()))
 }
 
-/// Uses the system wall clock, which other processes compare with their own.
+/// A clock that reports the system's wall time, because other processes compare it with their own.
 struct RealWallClock(Arc<dyn Clock>);
 
 impl Clock for RealWallClock {
@@ -204,7 +204,7 @@ impl Clock for RealWallClock {
         SystemTime::now()
     }
 
-    fn sleep_until(&self, at: MonoTime) -> BoxFuture<'static, ()> {
-        self.0.sleep_until(at)
+    fn sleep_until(&self, deadline: MonoTime) -> BoxFuture<'static, ()> {
+        self.0.sleep_until(deadline)
     }
 }

@@ -1,4 +1,4 @@
-//! Access control of whole groups with TLS, over in-memory pipes and on virtual time.
+//! Tests access control in groups that use TLS, over in-memory pipes and on virtual time.
 
 #[path = "../../jraft-core/spi/tests/support/tokio_env.rs"]
 mod tokio_env;
@@ -87,7 +87,7 @@ fn documented_access() -> BTreeMap<String, [bool; 4]> {
 }
 
 /// Sends a request with an empty body, and returns whether it passes the access check. That check
-/// comes before decoding, so any other rejection by the server means that it has passed.
+/// precedes decoding, so any other error from the server means that access was granted.
 async fn is_allowed(client: &dyn RaftClientService, name: &str) -> bool {
     match client.invoke(&endpoint(0), UserMessage::new(name, ""), TIMEOUT).await {
         Err(RpcError::Remote(status)) => !status.is(RaftError::EACCES),
@@ -103,16 +103,16 @@ async fn is_allowed(client: &dyn RaftClientService, name: &str) -> bool {
 }
 
 #[test]
-fn a_client_certificate_cannot_forward_a_command() {
+fn client_certificate_cannot_forward_commands() {
     run(|world| async move {
         let (node, _) = world.start(0, 1, &NAMES).await;
         assert_eq!(node.handle().propose(5).await.unwrap(), 5);
         // An envelope without flags around the MessagePack encoding of 100.
-        let add_100 = || call(0, node.node().status().term.0, 0, &[1, 0, 100]);
+        let add_100 = || forward_request(0, node.node().status().term.0, 0, &[1, 0, 100]);
         let client = world.transport(world.files(&["client.corp.test"])).client();
         let response = client.invoke(&endpoint(0), add_100(), TIMEOUT).await;
         assert_eq!(node.handle().read(|counter| counter.0).await.unwrap(), 5);
-        assert!(matches!(response, Err(RpcError::Remote(why)) if why.is(RaftError::EACCES)));
+        assert!(matches!(response, Err(RpcError::Remote(status)) if status.is(RaftError::EACCES)));
 
         let member = world.transport(world.files(&[NAMES[1]])).client();
         member.invoke(&endpoint(0), add_100(), TIMEOUT).await.unwrap();
@@ -121,13 +121,13 @@ fn a_client_certificate_cannot_forward_a_command() {
 }
 
 #[test]
-fn a_fence_from_a_future_term_does_not_block_forwarding() {
+fn future_term_fence_does_not_block_forwarding() {
     run(|world| async move {
         let nodes = world.start_three().await;
         let member = world.transport(world.files(&[NAMES[1]])).client();
         let fence = [&[1, 0x40][..], &[7; 16]].concat();
-        for at in 0..3 {
-            member.invoke(&endpoint(at), call(at, u64::MAX, 1, &fence), TIMEOUT).await.unwrap();
+        for index in 0..3 {
+            member.invoke(&endpoint(index), forward_request(index, u64::MAX, 1, &fence), TIMEOUT).await.unwrap();
         }
         for (node, expected) in nodes.iter().zip(2..) {
             assert_eq!(node.handle().propose(1).await.unwrap(), expected);
@@ -136,7 +136,7 @@ fn a_fence_from_a_future_term_does_not_block_forwarding() {
 }
 
 #[test]
-fn an_unlisted_member_gets_no_entries_and_does_not_count_for_the_quorum() {
+fn unlisted_member_is_excluded_from_replication() {
     run(|world| async move {
         let (n0, transport) = world.start(0, 3, &NAMES).await;
         let (n1, _) = world.start(1, 3, &NAMES).await;
@@ -149,37 +149,37 @@ fn an_unlisted_member_gets_no_entries_and_does_not_count_for_the_quorum() {
         assert_eq!(n0.handle().propose(1).await.unwrap(), 2);
         assert_eq!(n2.handle().read(|counter| counter.0).await.unwrap(), 2);
 
-        // This closes the open connections to n2, and the new ones must fail.
+        // Removing n2 from the member list closes its open connections, and new ones must fail.
         transport.tls.change(world.files(&[NAMES[0]]).members(NAMES[..2].to_vec())).unwrap();
         world.env.sleep(Duration::from_millis(100)).await;
         n1.shutdown().await;
-        let before = n2.node().status().last_log;
+        let last_log = n2.node().status().last_log;
         n0.handle().propose(1).await.unwrap_err();
-        assert_eq!(n2.node().status().last_log, before);
+        assert_eq!(n2.node().status().last_log, last_log);
     });
 }
 
 #[test]
-fn raw_proposals_are_rejected_in_an_app_group() {
+fn app_group_rejects_raw_proposals() {
     run(|world| async move {
         let (node, _) = world.start(0, 1, &NAMES).await;
         assert_eq!(node.handle().propose(5).await.unwrap(), 5);
-        let error = node.node().propose::<()>("junk").await.unwrap_err();
+        let error = node.node().propose::<()>("raw").await.unwrap_err();
         assert!(error.is_rejected() && error.to_string().contains("raw proposals"), "{error}");
-        let rejected = node.node().apply(Task::new("junk")).unwrap_err();
+        let rejected = node.node().apply(Task::new("raw")).unwrap_err();
         assert!(matches!(rejected.reason, Rejection::Invalid(_)), "{rejected}");
         assert_eq!(node.handle().propose(1).await.unwrap(), 6);
     });
 }
 
 /// Encodes the request with which a follower forwards an envelope to member `to`.
-fn call(to: usize, term: u64, epoch: u64, envelope: &[u8]) -> UserMessage {
+fn forward_request(index: usize, term: u64, epoch: u64, envelope: &[u8]) -> UserMessage {
     let body = [&term.to_be_bytes()[..], &epoch.to_be_bytes(), envelope].concat();
-    UserMessage::new(format!("jraft.Call/g/{}", endpoint(to)), body)
+    UserMessage::new(format!("jraft.Call/g/{}", endpoint(index)), body)
 }
 
-fn endpoint(at: usize) -> Endpoint {
-    Endpoint::new(NAMES[at], 1)
+fn endpoint(index: usize) -> Endpoint {
+    Endpoint::new(NAMES[index], 1)
 }
 
 #[expect(clippy::disallowed_methods, reason = "this is the clock of the test")]
@@ -188,8 +188,8 @@ fn run<F: Future<Output = ()>>(test: impl FnOnce(World) -> F) {
     builder.enable_time().start_paused(true).build().unwrap().block_on(async {
         let log = slog::Logger::root(slog::Discard, slog::o!());
         let env = tokio_env::tokio_env(1, SystemTime::now(), log);
-        let folder = tempfile::tempdir().unwrap();
-        let world = World { env, pipes: PipeNet::new(), ca: Authority::new("corp"), folder };
+        let dir = tempfile::tempdir().unwrap();
+        let world = World { env, pipes: PipeNet::new(), ca: Authority::new("corp"), dir };
         tokio::time::timeout(Duration::from_secs(600), test(world)).await.unwrap();
     });
 }
@@ -201,25 +201,25 @@ impl App for Counter {
     type Cmd = i64;
     type Out = i64;
 
-    fn apply(&mut self, add: i64) -> i64 {
-        self.0 += add;
+    fn apply(&mut self, delta: i64) -> i64 {
+        self.0 += delta;
         self.0
     }
 }
 
 type Member = RaftGroupService<AppHandle<Counter>>;
 
-/// A network and a CA.
+/// A clock, an in-memory network and a CA.
 struct World {
     env: Env,
     pipes: PipeNet,
     ca: Authority,
-    folder: TempDir,
+    dir: TempDir,
 }
 
 impl World {
     fn directory(&self, name: &str) -> std::path::PathBuf {
-        let path = self.folder.path().join(name);
+        let path = self.dir.path().join(name);
         std::fs::create_dir_all(&path).unwrap();
         path
     }
@@ -235,12 +235,12 @@ impl World {
         Arc::new(Transport { bolt, tls, processors: OnceLock::new() })
     }
 
-    /// Starts member `at` of a group of `size`, with one application request per kind of access.
-    async fn start(&self, at: usize, size: usize, members: &[&str]) -> (Member, Arc<Transport>) {
-        let files = self.files(&[NAMES[at]]).members(members.to_vec()).admins([ADMIN]);
+    /// Starts member `index` of a group of `size`, with one application request per kind of access.
+    async fn start(&self, index: usize, size: usize, members: &[&str]) -> (Member, Arc<Transport>) {
+        let files = self.files(&[NAMES[index]]).members(members.to_vec()).admins([ADMIN]);
         let transport = self.transport(files);
-        let peers: Vec<_> = (0..size).map(|at| endpoint(at).to_string()).collect();
-        let mut builder = RaftGroupService::builder("g", peers[at].as_str())
+        let peers: Vec<_> = (0..size).map(|index| endpoint(index).to_string()).collect();
+        let mut builder = RaftGroupService::builder("g", peers[index].as_str())
             .initial_conf(peers.join(","))
             .runtime(&Runtime::builder().env(self.env.clone()).build().unwrap())
             .in_memory(&Network::new())
@@ -255,8 +255,8 @@ impl World {
     /// Starts three members, and adds 1 to the counter.
     async fn start_three(&self) -> Vec<Member> {
         let mut nodes = Vec::new();
-        for at in 0..3 {
-            nodes.push(self.start(at, 3, &NAMES).await.0);
+        for index in 0..3 {
+            nodes.push(self.start(index, 3, &NAMES).await.0);
         }
         nodes[0].handle().propose(1).await.unwrap();
         nodes
@@ -277,11 +277,11 @@ impl RaftRpcFactory for Transport {
 
     fn listen(
         &self,
-        at: &Endpoint,
+        endpoint: &Endpoint,
         raft: Arc<dyn RaftServerService>,
         user: Arc<dyn UserProcessors>,
     ) -> BoxFuture<'static, Result<Box<dyn RpcListener>, RpcError>> {
         self.processors.get_or_init(|| Arc::clone(&user));
-        self.bolt.listen(at, raft, user)
+        self.bolt.listen(endpoint, raft, user)
     }
 }

@@ -15,7 +15,7 @@ use jraft_tests::world::World;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-/// Runs commands on the group `unit`.
+/// A `jraft-admin` invocation for the group `unit`.
 struct Admin {
     peers: String,
 }
@@ -23,26 +23,26 @@ struct Admin {
 impl Admin {
     /// Runs a command and returns its exit code, standard output and standard error.
     fn run(&self, command: &[&str]) -> (i32, String, String) {
-        let ended = Command::new(admin())
+        let output = Command::new(admin())
             .args(["unit", &self.peers])
             .args(command)
             .stdin(Stdio::null())
             .output()
             .unwrap();
         let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap().trim_end().to_owned();
-        (ended.status.code().unwrap(), text(ended.stdout), text(ended.stderr))
+        (output.status.code().unwrap(), text(output.stdout), text(output.stderr))
     }
 
     /// Runs a command that must succeed, and returns its output lines.
-    fn done(&self, command: &[&str]) -> Vec<String> {
+    fn run_ok(&self, command: &[&str]) -> Vec<String> {
         let (exit, out, err) = self.run(command);
         assert_eq!((exit, &err[..]), (0, ""), "{command:?}");
         out.lines().map(str::to_owned).collect()
     }
 
-    /// Runs a membership change and returns the new voters, which operators need for their start
-    /// commands.
-    fn changed(&self, command: &[&str]) -> Vec<String> {
+    /// Runs a membership change, checks that it prints the member list for future start commands,
+    /// and returns the new voters.
+    fn change_members(&self, command: &[&str]) -> Vec<String> {
         let (exit, out, err) = self.run(command);
         let voters: Vec<String> = out.lines().map(str::to_owned).collect();
         let list = format!("start the members with the list {}, or with `-`", voters.join(","));
@@ -59,61 +59,61 @@ impl Admin {
 }
 
 /// Starts a node that waits to be added to a group.
-fn newcomer(world: &World, me: &str, folder: &tempfile::TempDir) -> RaftGroupService {
-    cluster::start(world, "unit", me, "", &folder.path().join("new"), &cluster::options(1000))
+fn start_new_node(world: &World, me: &str, dir: &tempfile::TempDir) -> RaftGroupService {
+    cluster::start(world, "unit", me, "", &dir.path().join("new"), &cluster::options(1000))
         .unwrap()
         .0
 }
 
 #[test]
-#[ignore = "builds the tool"]
-fn members_and_leadership_are_administered_from_the_command_line() {
+#[ignore = "builds jraft-admin"]
+fn commands_change_members_and_leadership() {
     let mut cluster = TestCluster::start("unit", &cluster::options(1000));
     cluster.add(1);
-    let peers = [0, 1, 2].map(|at| cluster.address(at).to_owned());
+    let peers = [0, 1, 2].map(|index| cluster.address(index).to_owned());
     let admin = Admin { peers: peers.join(",") };
     let leader = cluster.address(cluster.await_leader()).to_owned();
-    assert_eq!(admin.done(&["leader"]), [&leader[..]]);
-    assert_eq!(admin.done(&["peers"]), peers);
+    assert_eq!(admin.run_ok(&["leader"]), [&leader[..]]);
+    assert_eq!(admin.run_ok(&["peers"]), peers);
     assert_eq!(admin.json(&["peers", "--alive"]), (0, json!({ "peers": peers })));
-    assert!(admin.done(&["learners"]).is_empty());
+    assert!(admin.run_ok(&["learners"]).is_empty());
 
-    let (folder, [new]) = (tempfile::tempdir().unwrap(), free_addresses());
-    let service = newcomer(cluster.world(), &new, &folder);
+    let (dir, [new]) = (tempfile::tempdir().unwrap(), free_addresses());
+    let service = start_new_node(cluster.world(), &new, &dir);
     let (exit, _, err) = Admin { peers: new.clone() }.run(&["reset-peers", &new, "--yes"]);
     assert!(exit == 1 && err.contains(&format!("{new} has no data")), "{err}");
-    assert_eq!(admin.done(&["add-learner", &new]), [&new[..]]);
-    cluster.world().until("it is alive", || admin.done(&["learners", "--alive"]) == [&new[..]]);
-    assert!(admin.done(&["remove-learner", &new]).is_empty());
-    assert_eq!(admin.done(&["add-learner", &new]), [&new[..]]);
-    let four = [&peers[..], std::slice::from_ref(&new)].concat();
+    assert_eq!(admin.run_ok(&["add-learner", &new]), [&new[..]]);
+    cluster.world().until("the learner is alive", || admin.run_ok(&["learners", "--alive"]) == [&new[..]]);
+    assert!(admin.run_ok(&["remove-learner", &new]).is_empty());
+    assert_eq!(admin.run_ok(&["add-learner", &new]), [&new[..]]);
+    let four_voters = [&peers[..], std::slice::from_ref(&new)].concat();
     for _ in 0..2 {
-        assert_eq!(admin.changed(&["promote", &new]), four);
+        assert_eq!(admin.change_members(&["promote", &new]), four_voters);
     }
-    assert_eq!(admin.changed(&["remove", &new]), peers);
-    assert_eq!(admin.changed(&["add", &new]), four);
-    assert_eq!(admin.changed(&["change", &admin.peers]), peers);
+    assert_eq!(admin.change_members(&["remove", &new]), peers);
+    assert_eq!(admin.change_members(&["add", &new]), four_voters);
+    assert_eq!(admin.change_members(&["change", &admin.peers]), peers);
     let (exit, _, err) = admin.run(&["change", &leader]);
     assert!(exit == 1 && err.contains("lowers its failure tolerance from 1 to 0"), "{err}");
-    assert_eq!(admin.done(&["peers"]), peers);
+    assert_eq!(admin.run_ok(&["peers"]), peers);
 
     // Replace one of the original members with the new one, then repeat the completed command.
     let old = cluster.await_leader();
     let others = || peers.iter().filter(|peer| *peer != cluster.address(old)).cloned();
-    let after: Vec<String> = others().chain([new.clone()]).collect();
+    let new_voters: Vec<String> = others().chain([new.clone()]).collect();
     for _ in 0..2 {
-        assert_eq!(admin.changed(&["replace", cluster.address(old), &new]), after);
+        assert_eq!(admin.change_members(&["replace", cluster.address(old), &new]), new_voters);
     }
-    let admin = Admin { peers: after.join(",") };
-    assert_eq!(admin.done(&["transfer", &new]), [&new[..]]);
+    let admin = Admin { peers: new_voters.join(",") };
+    assert_eq!(admin.run_ok(&["transfer", &new]), [&new[..]]);
     assert!(service.node().is_leader());
-    assert_ne!(admin.done(&["transfer", "best"]), [&new[..]]);
+    assert_ne!(admin.run_ok(&["transfer", "best"]), [&new[..]]);
     assert_eq!(
         admin.json(&["rebalance"]).1["leaders"]["unit"],
         admin.json(&["leader"]).1["leader"]
     );
     // The last entries of the new leader may still be in flight.
-    let (exit, status) = cluster.world().until_some("all have the same log", || {
+    let (exit, status) = cluster.world().until_some("all members have the same log", || {
         let (exit, status) = admin.json(&["status"]);
         let last = json!(service.node().status().last_log.index.0);
         let rows = status["members"].as_array().unwrap();
@@ -127,22 +127,22 @@ fn members_and_leadership_are_administered_from_the_command_line() {
 }
 
 #[test]
-#[ignore = "builds the tool"]
-fn the_status_names_members_whose_state_machines_have_halted() {
+#[ignore = "builds jraft-admin"]
+fn status_reports_halted_state_machines() {
     let cluster = TestCluster::start("unit", &cluster::options(1000));
-    let admin = Admin { peers: [0, 1, 2].map(|at| cluster.address(at).to_owned()).join(",") };
+    let admin = Admin { peers: [0, 1, 2].map(|index| cluster.address(index).to_owned()).join(",") };
     // A command that does not decode as a number.
     let command = cluster.node(cluster.await_leader()).propose::<usize>(vec![7]);
     block_on(command).unwrap_err();
-    let all = || cluster.status().iter().all(|status| status.halted.is_some());
-    until("all have halted", Duration::from_secs(60), all);
-    let at = cluster.status()[0].applied.0 + 1;
+    let all_halted = || cluster.status().iter().all(|status| status.halted.is_some());
+    until("all state machines have halted", Duration::from_secs(60), all_halted);
+    let halt_index = cluster.status()[0].applied.0 + 1;
     let (exit, status, _) = admin.run(&["status"]);
-    let says = format!("the state machine has halted at entry {at}: ");
-    assert_eq!((exit, status.matches(&says).count()), (1, 3), "{status}");
+    let expected = format!("the state machine has halted at entry {halt_index}: ");
+    assert_eq!((exit, status.matches(&expected).count()), (1, 3), "{status}");
     let (_, status) = admin.json(&["status"]);
     let rows = status["members"].as_array().unwrap();
-    assert!(rows.iter().all(|row| row["halted_at"] == at && row["unhealthy"] == true), "{status}");
+    assert!(rows.iter().all(|row| row["halted_at"] == halt_index && row["unhealthy"] == true), "{status}");
     cluster.shutdown();
 }
 
@@ -155,22 +155,22 @@ impl<const VERSION: u32> App for Number<VERSION> {
     type Out = u64;
     const VERSION: u32 = VERSION;
 
-    fn apply(&mut self, by: u64) -> u64 {
-        self.0 += by;
+    fn apply(&mut self, delta: u64) -> u64 {
+        self.0 += delta;
         self.0
     }
 }
 
 #[test]
-#[ignore = "builds the tool"]
-fn the_status_shows_the_versions_of_members_while_they_differ() {
+#[ignore = "builds jraft-admin"]
+fn status_shows_versions_only_while_they_differ() {
     let world = World::with_tcp();
     let [old, new] = world.addresses();
     let admin = Admin { peers: format!("{old},{new}") };
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let builder = |me: &str, data: &str| {
         let builder = RaftGroupService::builder("unit", me).initial_conf(&*admin.peers);
-        builder.data_dir(folder.path().join(data)).runtime(&world.runtime().build().unwrap())
+        builder.data_dir(dir.path().join(data)).runtime(&world.runtime().build().unwrap())
     };
     let first = block_on(builder(&old, "old").start_app(Number::<1>(0))).unwrap();
     let second = block_on(builder(&new, "new").start_app(Number::<2>(0))).unwrap();
@@ -191,79 +191,79 @@ fn the_status_shows_the_versions_of_members_while_they_differ() {
 }
 
 #[test]
-#[ignore = "builds the tool"]
-fn failed_commands_report_a_reason_and_distinct_exit_code() {
+#[ignore = "builds jraft-admin"]
+fn failed_commands_report_reason_and_exit_code() {
     let mut options = cluster::options(1000);
     options.snapshot_interval_secs = 0;
     let mut cluster = TestCluster::start("unit", &options);
-    let admin = Admin { peers: [0, 1, 2].map(|at| cluster.address(at).to_owned()).join(",") };
-    let [nobody] = free_addresses();
-    for wrong in [&["leader", "x"][..], &["add", "nonsense"], &[], &["peers", "--wait", "0"]] {
-        assert_eq!(admin.run(wrong).0, 2, "{wrong:?}");
+    let admin = Admin { peers: [0, 1, 2].map(|index| cluster.address(index).to_owned()).join(",") };
+    let [unused] = free_addresses();
+    for arguments in [&["leader", "x"][..], &["add", "nonsense"], &[], &["peers", "--wait", "0"]] {
+        assert_eq!(admin.run(arguments).0, 2, "{arguments:?}");
     }
-    let (exit, out, err) = admin.run(&["remove", &nobody]);
+    let (exit, out, err) = admin.run(&["remove", &unused]);
     assert_eq!((exit, &out[..]), (1, ""));
-    assert_eq!(err, format!("rejected: {nobody} not found in current configuration (EINVAL)"));
-    let (exit, refused) = admin.json(&["replace", &nobody, "127.0.0.1:1"]);
+    assert_eq!(err, format!("rejected: {unused} not found in current configuration (EINVAL)"));
+    let (exit, rejection) = admin.json(&["replace", &unused, "127.0.0.1:1"]);
     assert_eq!(
-        (exit, &refused["outcome"], &refused["code"]),
+        (exit, &rejection["outcome"], &rejection["code"]),
         (1, &json!("rejected"), &json!("EINVAL"))
     );
-    assert_eq!(admin.json(&["add", &nobody]).1["code"], "ECATCHUP");
-    assert!(admin.run(&["promote", &nobody]).2.contains("is not a learner of unit: use `add`"));
+    assert_eq!(admin.json(&["add", &unused]).1["code"], "ECATCHUP");
+    assert!(admin.run(&["promote", &unused]).2.contains("is not a learner of unit: use `add`"));
     assert!(
         admin.run(&["remove-learner", cluster.address(0)]).2.contains("is a voter: use `remove`")
     );
-    assert!(admin.run(&["remove-learner", &nobody]).2.contains("is not a learner of unit"));
-    admin.done(&["add-learner", &nobody]);
+    assert!(admin.run(&["remove-learner", &unused]).2.contains("is not a learner of unit"));
+    admin.run_ok(&["add-learner", &unused]);
     assert!(
-        admin.run(&["promote", &nobody]).2.contains("must be running and following the leader")
+        admin.run(&["promote", &unused]).2.contains("must be running and following the leader")
     );
-    admin.done(&["remove-learner", &nobody]);
+    admin.run_ok(&["remove-learner", &unused]);
     // The state machine does not support snapshots.
     assert_eq!(admin.run(&["snapshot", cluster.address(0)]).0, 1);
     // This change blocks while it waits for the new voter.
-    let (exit, _, err) = admin.run(&["add", &nobody, "--wait", "1"]);
+    let (exit, _, err) = admin.run(&["add", &unused, "--wait", "1"]);
     assert!(exit == 3 && err.starts_with("outcome unknown: "), "{exit} {err}");
 
     // Two members are permanently lost. The third may continue alone, but only with confirmation
     // and only if the group has no leader.
     let survivor = cluster.address(0).to_owned();
-    let alone = Admin { peers: survivor.clone() };
-    let (exit, _, err) = alone.run(&["reset-peers", &survivor, "--yes"]);
+    let survivor_admin = Admin { peers: survivor.clone() };
+    let (exit, _, err) = survivor_admin.run(&["reset-peers", &survivor, "--yes"]);
     let leader = cluster.address(cluster.await_leader());
     assert_eq!(exit, 1);
     assert_eq!(err, format!("rejected: the group has a leader, {leader}: use `change` (EINVAL)"));
     cluster.stop(1);
     cluster.stop(2);
-    let is_alone = || cluster.node(0).status().leader.is_none();
-    until("it knows no leader", Duration::from_secs(60), is_alone);
+    let has_no_leader = || cluster.node(0).status().leader.is_none();
+    until("the remaining node has no leader", Duration::from_secs(60), has_no_leader);
     let (exit, status, _) = admin.run(&["status"]);
     assert_eq!((exit, &admin.json(&["status"]).1["leader"]), (1, &Value::Null));
     for part in ["No leader. 1 of 3 members reachable", "  unreachable; ", "  no leader; "] {
         assert!(status.contains(part), "{part} is not in:\n{status}");
     }
-    assert_eq!(alone.run(&["status"]).1.lines().count(), 4, "it names the members that it knows");
+    assert_eq!(survivor_admin.run(&["status"]).1.lines().count(), 4, "the status must list all known members");
     let reset = ["reset-peers", &survivor];
     assert_eq!(
         admin.json(&[&reset[..], &["--yes"]].concat()).1["code"],
         "EINVAL",
-        "three are named"
+        "the command must reject a PEERS argument with three members"
     );
-    let admin = alone;
+    let admin = survivor_admin;
     let (exit, _, err) = admin.run(&reset);
     assert!(exit == 1 && err.contains("there will be two groups"), "{err}");
     assert!(err.contains("Run it again and type yes, or add --yes"), "{err}");
     assert_eq!(cluster.node(0).status().conf.peers().len(), 3);
-    admin.done(&[&reset[..], &["--yes"]].concat());
+    admin.run_ok(&[&reset[..], &["--yes"]].concat());
     assert_eq!(cluster.await_leader(), 0);
-    assert_eq!(admin.done(&["peers"]), [&survivor[..]]);
-    admin.done(&reset);
+    assert_eq!(admin.run_ok(&["peers"]), [&survivor[..]]);
+    admin.run_ok(&reset);
     cluster.shutdown();
 }
 
 #[test]
-#[ignore = "builds the tool"]
+#[ignore = "builds jraft-admin"]
 fn misspelled_group_name_is_reported() {
     let cluster = TestCluster::start("units", &cluster::options(1000));
     let admin = Admin { peers: cluster.address(0).to_owned() };
@@ -274,28 +274,28 @@ fn misspelled_group_name_is_reported() {
 }
 
 #[test]
-#[ignore = "builds the tool"]
-fn groups_with_the_same_name_are_distinguished() {
-    let twins = [(); 2].map(|()| TestCluster::start("unit", &cluster::options(1000)));
-    let peers = twins.each_ref().map(|cluster| {
+#[ignore = "builds jraft-admin"]
+fn distinguishes_groups_with_same_name() {
+    let clusters = [(); 2].map(|()| TestCluster::start("unit", &cluster::options(1000)));
+    let peers = clusters.each_ref().map(|cluster| {
         cluster.await_leader();
-        [0, 1, 2].map(|at| cluster.address(at).to_owned())
+        [0, 1, 2].map(|index| cluster.address(index).to_owned())
     });
     let (exit, status, _) = Admin { peers: peers.concat().join(",") }.run(&["status"]);
     assert_eq!(exit, 1, "{status}");
     assert_eq!(status.matches(", leader;").count(), 2, "{status}");
     assert_eq!(status.matches("another group with the same name").count(), 3, "{status}");
-    let (exit, why, _) = Admin { peers: peers.concat().join(",") }.run(&["why"]);
-    assert_eq!((exit, why.matches(": it belongs to another group").count()), (1, 3), "{why}");
+    let (exit, out, _) = Admin { peers: peers.concat().join(",") }.run(&["why"]);
+    assert_eq!((exit, out.matches(": it belongs to another group").count()), (1, 3), "{out}");
 
     // A node of another group that has a member's address and no leader.
-    let [cluster, mut other] = twins;
+    let [cluster, mut other] = clusters;
     other.stop(1);
     other.stop(2);
-    let is_alone = || other.node(0).status().leader.is_none();
-    until("it knows no leader", Duration::from_secs(60), is_alone);
+    let has_no_leader = || other.node(0).status().leader.is_none();
+    until("the remaining node has no leader", Duration::from_secs(60), has_no_leader);
     let (admin, foreign) = (Admin { peers: peers[0].join(",") }, &peers[1][0]);
-    assert_eq!(admin.done(&["add-learner", foreign]), [&foreign[..]]);
+    assert_eq!(admin.run_ok(&["add-learner", foreign]), [&foreign[..]]);
     let (exit, status) = admin.json(&["status"]);
     assert_eq!((exit, &status["members"][3]["peer"]), (1, &json!(foreign)), "{status}");
     assert_eq!(status["members"][3]["kind"], "other_group", "{status}");
@@ -303,79 +303,79 @@ fn groups_with_the_same_name_are_distinguished() {
 }
 
 #[test]
-#[ignore = "builds the tool"]
-fn unhealthy_member_is_reported_in_output_and_exit_code() {
+#[ignore = "builds jraft-admin"]
+fn status_reports_unhealthy_member() {
     let mut cluster = TestCluster::start("unit", &cluster::options(1000));
-    let admin = Admin { peers: [0, 1, 2].map(|at| cluster.address(at).to_owned()).join(",") };
+    let admin = Admin { peers: [0, 1, 2].map(|index| cluster.address(index).to_owned()).join(",") };
     let all_follow = || cluster.status().iter().all(|status| status.leader.is_some());
-    until("all follow", Duration::from_secs(60), all_follow);
+    until("all members know the leader", Duration::from_secs(60), all_follow);
     assert_eq!(admin.run(&["status"]).0, 0);
-    let down = (cluster.await_leader() + 1) % 3;
-    cluster.stop(down);
+    let stopped = (cluster.await_leader() + 1) % 3;
+    cluster.stop(stopped);
     let (exit, status, _) = admin.run(&["status"]);
-    let look = format!(" Unhealthy: {}", cluster.address(down));
-    assert!(exit == 1 && status.lines().next().unwrap().ends_with(&look), "{exit}: {status}");
+    let expected = format!(" Unhealthy: {}", cluster.address(stopped));
+    assert!(exit == 1 && status.lines().next().unwrap().ends_with(&expected), "{exit}: {status}");
     cluster.shutdown();
 }
 
 /// Simulates a hung member: the kernel accepts connections, but nothing responds.
-fn hang(cluster: &mut TestCluster, at: usize) -> TcpListener {
-    cluster.stop(at);
-    TcpListener::bind(cluster.address(at)).unwrap()
+fn hang(cluster: &mut TestCluster, index: usize) -> TcpListener {
+    cluster.stop(index);
+    TcpListener::bind(cluster.address(index)).unwrap()
 }
 
-/// The suite `cluster` checks on virtual time how long these commands take.
+/// The `cluster` suite checks the duration of these commands on virtual time.
 #[test]
-#[ignore = "builds the tool"]
-fn commands_work_while_members_hang_and_name_them() {
+#[ignore = "builds jraft-admin"]
+fn commands_tolerate_and_report_hung_members() {
     let mut cluster = TestCluster::start("unit", &cluster::options(1000));
-    let admin = Admin { peers: [0, 1, 2].map(|at| cluster.address(at).to_owned()).join(",") };
+    let admin = Admin { peers: [0, 1, 2].map(|index| cluster.address(index).to_owned()).join(",") };
     let first = hang(&mut cluster, 0);
     let leader = cluster.address(cluster.await_leader()).to_owned();
     for command in [&["leader"][..], &["peers"], &["transfer", &leader]] {
         assert_eq!(admin.run(command).0, 0, "{command:?}");
     }
     let (exit, status, _) = admin.run(&["status"]);
-    let silent = format!("{}  voter, unreachable", cluster.address(0));
-    assert!(exit == 1 && status.contains(&silent), "{status}");
+    let expected = format!("{}  voter, unreachable", cluster.address(0));
+    assert!(exit == 1 && status.contains(&expected), "{status}");
 
     let second = hang(&mut cluster, 1);
-    until("no leader", Duration::from_secs(60), || cluster.leader().is_none());
+    until("the leader steps down", Duration::from_secs(60), || cluster.leader().is_none());
     let (exit, status, _) = admin.run(&["status"]);
     assert!(exit == 1 && status.matches("  unreachable; ").count() == 2, "{status}");
-    let (exit, _, why) = admin.run(&["leader"]);
-    for at in [0, 1] {
-        let silent = format!("{} did not respond", cluster.address(at));
-        assert!(exit == 1 && why.contains(&silent), "{why}");
+    let (exit, _, err) = admin.run(&["leader"]);
+    for index in [0, 1] {
+        let expected = format!("{} did not respond", cluster.address(index));
+        assert!(exit == 1 && err.contains(&expected), "{err}");
     }
     drop((first, second));
     cluster.shutdown();
 }
 
 #[test]
-#[ignore = "builds the tool"]
+#[ignore = "builds jraft-admin"]
 fn admin_tool_explains_leader_changes() {
     let mut cluster = TestCluster::start("unit", &cluster::options(1000));
-    let admin = Admin { peers: [0, 1, 2].map(|at| cluster.address(at).to_owned()).join(",") };
+    let admin = Admin { peers: [0, 1, 2].map(|index| cluster.address(index).to_owned()).join(",") };
     let old = cluster.await_leader();
-    admin.done(&["transfer", "best"]);
-    let (exit, told) = admin.json(&["why"]);
-    assert_eq!((exit, &told["changes"][0]["code"]), (0, &json!("transfer")), "{told}");
+    admin.run_ok(&["transfer", "best"]);
+    let (exit, report) = admin.json(&["why"]);
+    assert_eq!((exit, &report["changes"][0]["code"]), (0, &json!("transfer")), "{report}");
     let (exit, text, _) = admin.run(&["why", "--since", "1h"]);
     assert!(exit == 0 && text.contains("127.0.0.1 requested a leadership transfer to"), "{text}");
     assert!(text.contains("What to do: see `transfer` in docs/operations.md"), "{text}");
 
     // Read the records from files, one of which was truncated by a power failure.
-    let (_, all) = admin.json(&["why", "--timeline"]);
+    let (_, timeline) = admin.json(&["why", "--timeline"]);
     let lines: Vec<String> =
-        all["records"].as_array().unwrap().iter().map(Value::to_string).collect();
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("x.jsonl");
-    let why = |text: &str| {
+        timeline["records"].as_array().unwrap().iter().map(Value::to_string).collect();
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("x.jsonl");
+    let run_why = |text: &str| {
         std::fs::write(&file, text).unwrap();
         admin.run(&["why", "--file", file.to_str().unwrap()])
     };
-    let (exit, text, _) = why(&format!("{}\n\n{}", lines.join("\n"), &lines[0][..20]));
+    let (exit, text, _) = run_why(&format!("{}\n\n{}", lines.join("\n"), &lines[0][..20]));
     assert!(
         exit == 0 && text.contains("leadership transfer to") && text.contains("1 lines skipped"),
         "{text}"
@@ -384,9 +384,9 @@ fn admin_tool_explains_leader_changes() {
         let fact = json!({ "kind": "follows", "leader": leader, "term": term });
         json!({ "at": term * 1000, "by": "a:1", "text": "it follows", "fact": fact }).to_string()
     };
-    let (exit, text, _) = why(&format!("{}\n{}\n", follows("b:1", 1), follows("c:1", 2)));
+    let (exit, text, _) = run_why(&format!("{}\n{}\n", follows("b:1", 1), follows("c:1", 2)));
     assert!(exit == 3 && text.contains("the cause is unknown; b:1 provided no records"), "{text}");
-    assert_eq!(why("").0, 1);
+    assert_eq!(run_why("").0, 1);
 
     // The successor knows the reason for the transfer, even after the old leader has stopped.
     cluster.stop(old);

@@ -54,30 +54,30 @@ const UPGRADE: [(&str, &str); 5] = [
 ];
 
 /// A source edit that makes `apply` nondeterministic by reading the system clock.
-const CLOCK: [(&str, &str); 1] = [(
+const READ_CLOCK: [(&str, &str); 1] = [(
     "let new = Lock { owner: owner.clone(), token: self.index,",
     "let new = Lock { owner: owner.clone(), token: std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap().as_nanos() as u64,",
 )];
 
 /// Builds the example twice: unmodified, and with `changes` applied to its source.
-fn build(folder: &Path, changes: &[(&str, &str)]) -> [PathBuf; 2] {
-    let built =
+fn build(dir: &Path, changes: &[(&str, &str)]) -> [PathBuf; 2] {
+    let output =
         cargo(&["build", "-p", "jraft-example", "--example", "locks", "--message-format=json"]);
-    assert!(built.status.success(), "{}", String::from_utf8_lossy(&built.stderr));
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let mut source = fs::read_to_string(root().join("jraft-example/examples/locks.rs")).unwrap();
     for (old, new) in changes {
         assert_eq!(source.matches(old).count(), 1, "{old}");
         source = source.replace(old, new);
     }
-    let [changed, program] = ["changed.rs", "changed"].map(|name| folder.join(name));
-    fs::write(&changed, source).unwrap();
+    let [changed_source, program] = ["changed.rs", "changed"].map(|name| dir.join(name));
+    fs::write(&changed_source, source).unwrap();
     let mut compiler = Command::new("rustc");
-    compiler.args(["--edition", "2024", "--cap-lints", "allow", "-o"]).args([&program, &changed]);
+    compiler.args(["--edition", "2024", "--cap-lints", "allow", "-o"]).args([&program, &changed_source]);
     let mut example = None;
-    for line in String::from_utf8(built.stdout).unwrap().lines() {
-        let told: Value = serde_json::from_str(line).unwrap();
-        let name = told["target"]["name"].as_str().unwrap_or_default();
-        let files = told["filenames"].as_array().into_iter().flatten().filter_map(Value::as_str);
+    for line in String::from_utf8(output.stdout).unwrap().lines() {
+        let message: Value = serde_json::from_str(line).unwrap();
+        let name = message["target"]["name"].as_str().unwrap_or_default();
+        let files = message["filenames"].as_array().into_iter().flatten().filter_map(Value::as_str);
         let library = files.clone().find(|file| file.ends_with(".rlib"));
         if name == "locks" {
             example = files.map(PathBuf::from).next();
@@ -85,12 +85,12 @@ fn build(folder: &Path, changes: &[(&str, &str)]) -> [PathBuf; 2] {
             && ["axum", "jraft_core", "serde", "tokio"].contains(&name)
         {
             compiler.arg("--extern").arg(format!("{name}={library}"));
-            let folder = Path::new(library).parent().unwrap();
-            compiler.arg("-L").arg(format!("dependency={}", folder.display()));
+            let dir = Path::new(library).parent().unwrap();
+            compiler.arg("-L").arg(format!("dependency={}", dir.display()));
         }
     }
-    let compiled = compiler.output().unwrap();
-    assert!(compiled.status.success(), "{}", String::from_utf8_lossy(&compiled.stderr));
+    let compiler_output = compiler.output().unwrap();
+    assert!(compiler_output.status.success(), "{}", String::from_utf8_lossy(&compiler_output.stderr));
     [example.unwrap(), program]
 }
 
@@ -99,42 +99,42 @@ struct Members {
     processes: [Child; 3],
     http_addresses: [String; 3],
     peers: [String; 3],
-    folder: TempDir,
+    dir: TempDir,
 }
 
 impl Members {
-    fn start(folder: TempDir, programs: [&Path; 3]) -> Self {
+    fn start(dir: TempDir, programs: [&Path; 3]) -> Self {
         let (http_addresses, peers) = (free_addresses(), free_addresses());
-        let run = |at: usize| run(programs[at], at, &http_addresses, &peers, folder.path());
-        let members = Self { processes: [run(0), run(1), run(2)], http_addresses, peers, folder };
-        (0..3).for_each(|at| members.answers(at));
+        let run = |index: usize| run(programs[index], index, &http_addresses, &peers, dir.path());
+        let members = Self { processes: [run(0), run(1), run(2)], http_addresses, peers, dir };
+        (0..3).for_each(|index| members.wait_until_responsive(index));
         members
     }
 
     /// Stops a member as systemd would, and restarts it with another program.
-    fn replace(&mut self, at: usize, program: &Path) {
-        let pid = self.processes[at].id().to_string();
+    fn replace(&mut self, index: usize, program: &Path) {
+        let pid = self.processes[index].id().to_string();
         assert!(Command::new("kill").args(["-TERM", &pid]).status().unwrap().success());
-        assert!(self.processes[at].wait().unwrap().success());
-        self.processes[at] =
-            run(program, at, &self.http_addresses, &self.peers, self.folder.path());
-        self.answers(at);
+        assert!(self.processes[index].wait().unwrap().success());
+        self.processes[index] =
+            run(program, index, &self.http_addresses, &self.peers, self.dir.path());
+        self.wait_until_responsive(index);
     }
 
-    /// Waits until member `at` responds.
-    fn answers(&self, at: usize) {
-        let is_free = Some((200, "free".to_owned()));
-        until("it answers", TIMEOUT, || {
-            ask(&self.http_addresses[at], "GET /free/nothing", "") == is_free
+    /// Waits until member `index` responds.
+    fn wait_until_responsive(&self, index: usize) {
+        let expected = Some((200, "free".to_owned()));
+        until("the member responds", TIMEOUT, || {
+            http_request(&self.http_addresses[index], "GET /free/nothing", "") == expected
         });
     }
 
     /// Runs `jraft-admin` and returns whether it succeeded, and its output.
     fn admin(&self, command: &[&str]) -> (bool, String) {
         let group = ["locks", &self.peers.join(",")];
-        let ended = Command::new(admin()).args(group).args(command).output().unwrap();
-        let printed = String::from_utf8([ended.stdout, ended.stderr].concat()).unwrap();
-        (ended.status.success(), printed)
+        let output = Command::new(admin()).args(group).args(command).output().unwrap();
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        (output.status.success(), text)
     }
 }
 
@@ -148,33 +148,33 @@ impl Drop for Members {
 
 fn run(
     program: &Path,
-    at: usize,
+    index: usize,
     http_addresses: &[String; 3],
     peers: &[String; 3],
     data: &Path,
 ) -> Child {
     let mut command = Command::new(program);
     command
-        .args([&http_addresses[at], &peers[at], &peers.join(",")])
-        .arg(data.join(at.to_string()));
+        .args([&http_addresses[index], &peers[index], &peers.join(",")])
+        .arg(data.join(index.to_string()));
     command.stdout(Stdio::null()).spawn().unwrap()
 }
 
 /// Sends an HTTP request and returns the status and body, or `None` if there is no response.
-fn ask(http_address: &str, request: &str, key: &str) -> Option<(u16, String)> {
+fn http_request(http_address: &str, request: &str, key: &str) -> Option<(u16, String)> {
     let mut socket = TcpStream::connect(http_address).ok()?;
     let head = format!("{request} HTTP/1.1\r\nHost: a\r\nConnection: close\r\n{key}\r\n");
     socket.write_all(head.as_bytes()).ok()?;
-    let mut answer = String::new();
-    socket.read_to_string(&mut answer).ok()?;
-    let (head, body) = answer.split_once("\r\n\r\n")?;
+    let mut response = String::new();
+    socket.read_to_string(&mut response).ok()?;
+    let (head, body) = response.split_once("\r\n\r\n")?;
     Some((head.get(9..12)?.parse().ok()?, body.trim_end().to_owned()))
 }
 
 /// Stops the clients on drop, so that a failing test can still join them.
-struct End<'a>(&'a AtomicBool);
+struct StopOnDrop<'a>(&'a AtomicBool);
 
-impl Drop for End<'_> {
+impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
@@ -183,10 +183,10 @@ impl Drop for End<'_> {
 /// The statistics of one client.
 #[derive(Default)]
 struct ClientStats {
-    answered: usize,
+    completed: usize,
     slowest: Duration,
     /// How often a member did not respond and the client tried the next one.
-    unanswered: usize,
+    no_responses: usize,
     errors: BTreeMap<String, usize>,
 }
 
@@ -198,30 +198,30 @@ fn client(
     stop: &AtomicBool,
     served: &AtomicUsize,
 ) -> ClientStats {
-    let (mut seen, mut token) = (ClientStats::default(), None);
-    let mut at = number;
+    let (mut stats, mut token) = (ClientStats::default(), None);
+    let mut index = number;
     while !stop.load(Ordering::Relaxed) {
-        let begun = Instant::now();
-        let key = new_key(number, seen.answered);
+        let start = Instant::now();
+        let key = new_key(number, stats.completed);
         loop {
             let request = format!("PUT /locks/{number}/{number}/600");
-            match ask(&http_addresses[at % 3], &request, &key) {
-                Some((200, answer)) => {
-                    assert_eq!(*token.get_or_insert_with(|| answer.clone()), answer);
+            match http_request(&http_addresses[index % 3], &request, &key) {
+                Some((200, response)) => {
+                    assert_eq!(*token.get_or_insert_with(|| response.clone()), response);
                     break;
                 }
-                Some((_, error)) => *seen.errors.entry(error).or_default() += 1,
-                None => seen.unanswered += 1,
+                Some((_, error)) => *stats.errors.entry(error).or_default() += 1,
+                None => stats.no_responses += 1,
             }
-            at += 1;
+            index += 1;
             wait(Duration::from_millis(5));
         }
-        seen.answered += 1;
+        stats.completed += 1;
         served.fetch_add(1, Ordering::Relaxed);
-        seen.slowest = seen.slowest.max(begun.elapsed());
-        at += 1;
+        stats.slowest = stats.slowest.max(start.elapsed());
+        index += 1;
     }
-    seen
+    stats
 }
 
 /// Returns a header line with a new UUIDv7.
@@ -235,54 +235,55 @@ fn new_key(client: usize, number: usize) -> String {
 /// Upgrades the members one at a time. An upgraded leader rejects the new command until all members
 /// can decode it.
 fn upgrade(members: &mut Members, new: &Path, served: &AtomicUsize) {
-    let serve_more = || {
-        let goal = served.load(Ordering::Relaxed) + 100;
-        until("100 more requests are served", TIMEOUT, || served.load(Ordering::Relaxed) >= goal);
+    let await_requests = || {
+        let target = served.load(Ordering::Relaxed) + 100;
+        until("100 more requests are served", TIMEOUT, || served.load(Ordering::Relaxed) >= target);
     };
-    let seize = |members: &Members, at: usize| {
-        ask(&members.http_addresses[at], "PUT /seize/nothing/all", "").unwrap()
+    let seize = |members: &Members, index: usize| {
+        http_request(&members.http_addresses[index], "PUT /seize/nothing/all", "").unwrap()
     };
-    for at in 0..3 {
-        serve_more();
-        members.replace(at, new);
-        if at < 2 {
-            let me = members.peers[at].clone();
-            until("it leads", TIMEOUT, || members.admin(&["transfer", &me]).0);
-            let (code, why) = seize(members, at);
-            let text = "the command needs version 2; 127.0.0.1:";
-            assert!(code == 400 && why.contains(text) && why.contains(" first"), "{code} {why}");
+    for index in 0..3 {
+        await_requests();
+        members.replace(index, new);
+        if index < 2 {
+            let me = members.peers[index].clone();
+            until("the upgraded member is the leader", TIMEOUT, || members.admin(&["transfer", &me]).0);
+            let (code, body) = seize(members, index);
+            let expected = "the command needs version 2; 127.0.0.1:";
+            assert!(code == 400 && body.contains(expected) && body.contains(" first"), "{code} {body}");
         }
     }
-    until("it is taken", TIMEOUT, || seize(members, 0) == (200, "None".to_owned()));
-    serve_more();
+    until("the new command is accepted", TIMEOUT, || seize(members, 0) == (200, "None".to_owned()));
+    await_requests();
 }
 
 #[test]
-#[ignore = "builds an example twice, and runs it for some seconds"]
-fn rolling_upgrade_adds_a_command_without_client_errors() {
-    let folder = tempfile::tempdir().unwrap();
-    let [old, new] = build(folder.path(), &UPGRADE);
-    let mut members = Members::start(folder, [&old; 3]);
+#[ignore = "builds an example twice and runs it for several seconds"]
+fn rolling_upgrade_causes_no_client_errors() {
+    let dir = tempfile::tempdir().unwrap();
+    let [old, new] = build(dir.path(), &UPGRADE);
+    let mut members = Members::start(dir, [&old; 3]);
     let (http_addresses, stop) = (&members.http_addresses.clone(), &AtomicBool::new(false));
     let served = &AtomicUsize::new(0);
-    let seen = std::thread::scope(|scope| {
+    let stats = std::thread::scope(|scope| {
         let client = |number| scope.spawn(move || client(number, http_addresses, stop, served));
         let clients: Vec<_> = (0..7).map(client).collect();
-        let end = End(stop);
+        let stop_guard = StopOnDrop(stop);
         upgrade(&mut members, &new, served);
-        drop(end);
+        drop(stop_guard);
         clients.into_iter().map(|client| client.join().unwrap()).collect::<Vec<_>>()
     });
-    let answered: usize = seen.iter().map(|seen| seen.answered).sum();
-    let unanswered: usize = seen.iter().map(|seen| seen.unanswered).sum();
-    let slowest = seen.iter().map(|seen| seen.slowest).max().unwrap();
+    let completed: usize = stats.iter().map(|stats| stats.completed).sum();
+    let no_responses: usize = stats.iter().map(|stats| stats.no_responses).sum();
+    let slowest = stats.iter().map(|stats| stats.slowest).max().unwrap();
     record(&format!(
-        "{answered} requests, the slowest took {slowest:?}; {unanswered} times a member did not answer"
+        "{completed} requests, the slowest took {slowest:?}; {no_responses} attempts got no \
+         response"
     ));
-    let errors: BTreeMap<_, _> = seen.iter().flat_map(|seen| &seen.errors).collect();
+    let errors: BTreeMap<_, _> = stats.iter().flat_map(|stats| &stats.errors).collect();
     assert!(errors.is_empty(), "{errors:?}");
     for process in &mut members.processes {
-        assert!(process.try_wait().unwrap().is_none(), "a member exited");
+        assert!(process.try_wait().unwrap().is_none(), "no member may exit");
     }
     until("`status` reports a healthy group", TIMEOUT, || members.admin(&["status"]).0);
 }
@@ -290,24 +291,24 @@ fn rolling_upgrade_adds_a_command_without_client_errors() {
 #[test]
 #[ignore = "builds an example twice"]
 fn nondeterministic_member_is_identified() {
-    let folder = tempfile::tempdir().unwrap();
-    let [right, wrong] = build(folder.path(), &CLOCK);
-    // Exclude the build time of the tool from the measurement.
+    let dir = tempfile::tempdir().unwrap();
+    let [deterministic, nondeterministic] = build(dir.path(), &READ_CLOCK);
+    // Build `jraft-admin` now, to exclude its build time from the measurement.
     admin();
-    let members = Members::start(folder, [&right, &wrong, &right]);
+    let members = Members::start(dir, [&deterministic, &nondeterministic, &deterministic]);
     let compare = || {
-        let begun = Instant::now();
-        let (is_equal, printed) = members.admin(&["check-hash"]);
-        record(&format!("after {:?}: {printed}", begun.elapsed()));
-        (is_equal, printed)
+        let start = Instant::now();
+        let (is_equal, text) = members.admin(&["check-hash"]);
+        record(&format!("after {:?}: {text}", start.elapsed()));
+        (is_equal, text)
     };
-    let (is_equal, printed) = compare();
-    assert!(is_equal, "{printed}");
-    let taken = ask(&members.http_addresses[0], "PUT /locks/printer/alice/600", "").unwrap();
-    assert_eq!(taken.0, 200, "{taken:?}");
-    let (is_equal, printed) = compare();
-    let [first, odd, last] = &members.peers;
-    let text = format!("{odd} diverged from {first} and {last} at index ");
-    assert!(!is_equal && printed.contains(&text), "{printed}");
-    assert!(printed.contains("; all states matched at index "), "{printed}");
+    let (is_equal, text) = compare();
+    assert!(is_equal, "{text}");
+    let response = http_request(&members.http_addresses[0], "PUT /locks/printer/alice/600", "").unwrap();
+    assert_eq!(response.0, 200, "{response:?}");
+    let (is_equal, text) = compare();
+    let [first, diverged, last] = &members.peers;
+    let expected = format!("{diverged} diverged from {first} and {last} at index ");
+    assert!(!is_equal && text.contains(&expected), "{text}");
+    assert!(text.contains("; all states matched at index "), "{text}");
 }

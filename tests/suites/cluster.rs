@@ -1,5 +1,5 @@
-//! SOFAJRaft's node scenarios through the public API, with file storage and the Bolt transport, on
-//! virtual time.
+//! Runs SOFAJRaft's node scenarios through the public API, with file storage and the Bolt
+//! transport, on virtual time.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,60 +15,60 @@ use jraft_tests::world::World;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-fn quick() -> NodeOptions {
+fn test_options() -> NodeOptions {
     cluster::options(1000)
 }
 
 #[test]
 fn node_starts_and_shuts_down() {
     let world = World::with_virtual_time();
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let [me] = world.addresses();
     for _ in 0..2 {
         let (service, _) =
-            cluster::start(&world, "unit", &me, "", folder.path(), &quick()).unwrap();
+            cluster::start(&world, "unit", &me, "", dir.path(), &test_options()).unwrap();
         let status = service.node().status();
         assert_eq!((status.role, status.leader), (Role::Follower, None));
         let node = service.node().clone();
         world.block_on(service.shutdown());
         assert_eq!(node.status().role, Role::Shutdown);
-        let refused = node.apply(Task::new(vec![0; 8])).unwrap_err();
-        assert!(matches!(refused.reason, Rejection::ShuttingDown(_)), "{refused}");
+        let rejected = node.apply(Task::new(vec![0; 8])).unwrap_err();
+        assert!(matches!(rejected.reason, Rejection::ShuttingDown(_)), "{rejected}");
     }
 }
 
 #[test]
 fn overloaded_node_completes_every_task() {
     let world = World::with_virtual_time();
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let [me] = world.addresses();
-    let mut options = quick();
+    let mut options = test_options();
     options.raft.disruptor_buffer_size = 2;
     let (service, history) =
-        cluster::start(&world, "unit", &me, &me, folder.path(), &options).unwrap();
+        cluster::start(&world, "unit", &me, &me, dir.path(), &options).unwrap();
     let node = service.node();
     world.block_on(node.watch().until(|status| status.role == Role::Leader));
-    let (ended, committed) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
+    let (completed, committed) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
     for number in 0..10_i64 {
-        let (ended, committed) = (Arc::clone(&ended), Arc::clone(&committed));
+        let (completed, committed) = (Arc::clone(&completed), Arc::clone(&committed));
         let task = Task::new(number.to_be_bytes().to_vec()).done(move |outcome| {
-            ended.fetch_add(1, Ordering::SeqCst);
+            completed.fetch_add(1, Ordering::SeqCst);
             match outcome {
                 Outcome::Committed(_) => {
                     committed.fetch_add(1, Ordering::SeqCst);
                 }
-                Outcome::Rejected(why) => {
-                    let expected = matches!(why, Rejection::Busy(_) | Rejection::NotLeader { .. });
-                    assert!(expected, "{why}");
+                Outcome::Rejected(reason) => {
+                    let expected = matches!(reason, Rejection::Busy(_) | Rejection::NotLeader { .. });
+                    assert!(expected, "{reason}");
                 }
-                Outcome::Unknown(why) => panic!("{why}"),
+                Outcome::Unknown(reason) => panic!("{reason}"),
             }
         });
         node.apply(task).unwrap_or_else(RejectedTask::run_callback);
     }
-    world.until("every closure has run", || ended.load(Ordering::SeqCst) == 10);
+    world.until("every callback has run", || completed.load(Ordering::SeqCst) == 10);
     world.wait(Duration::from_millis(50));
-    assert_eq!(ended.load(Ordering::SeqCst), 10, "once each");
+    assert_eq!(completed.load(Ordering::SeqCst), 10, "each callback must run exactly once");
     assert_eq!(history.numbers().len() as u64, committed.load(Ordering::SeqCst));
     world.block_on(service.shutdown());
 }
@@ -76,10 +76,10 @@ fn overloaded_node_completes_every_task() {
 #[test]
 fn single_node_group_commits() {
     let world = World::with_virtual_time();
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let [me] = world.addresses();
     let (service, history) =
-        cluster::start(&world, "unit", &me, &me, folder.path(), &quick()).unwrap();
+        cluster::start(&world, "unit", &me, &me, dir.path(), &test_options()).unwrap();
     world.block_on(service.node().watch().until(|status| status.role == Role::Leader));
     for number in 0..10_i64 {
         let reply = service.node().propose::<usize>(number.to_be_bytes().to_vec());
@@ -93,7 +93,7 @@ fn single_node_group_commits() {
 fn node_without_quorum_has_no_leader() {
     let world = World::with_virtual_time();
     let mut cluster = TestCluster::empty_in(&world, "unit");
-    cluster.start_one(0, &quick());
+    cluster.start_one(0, &test_options());
     world.wait(Duration::from_secs(1));
     for number in 0..10 {
         match cluster.propose(0, number) {
@@ -107,14 +107,14 @@ fn node_without_quorum_has_no_leader() {
 #[test]
 fn isolated_leader_steps_down_and_keeps_its_term() {
     let world = World::with_virtual_time();
-    let mut cluster = TestCluster::start_in(&world, "unit", &quick());
+    let mut cluster = TestCluster::start_in(&world, "unit", &test_options());
     cluster.add(1);
     let leader = cluster.await_leader();
     let term = cluster.node(leader).status().term;
     let followers = [(leader + 1) % 3, (leader + 2) % 3];
-    followers.iter().for_each(|&at| cluster.stop(at));
-    world.until("it steps down", || cluster.leader().is_none());
-    // Time for two more elections.
+    followers.iter().for_each(|&index| cluster.stop(index));
+    world.until("the leader steps down", || cluster.leader().is_none());
+    // Wait for two more election timeouts.
     world.wait(Duration::from_millis(2500));
     let status = cluster.node(leader).status();
     assert_eq!(
@@ -122,66 +122,66 @@ fn isolated_leader_steps_down_and_keeps_its_term() {
         (Role::Follower, term),
         "an isolated node must not increase its term"
     );
-    followers.iter().for_each(|&at| cluster.start_one(at, &quick()));
+    followers.iter().for_each(|&index| cluster.start_one(index, &test_options()));
     cluster.await_leader();
     cluster.add(2);
-    cluster.agree();
+    cluster.await_convergence();
     cluster.shutdown();
 }
 
 #[test]
 fn three_nodes_replicate_tasks() {
     let world = World::with_virtual_time();
-    let mut cluster = TestCluster::start_in(&world, "unit", &quick());
-    cluster.reach(1);
+    let mut cluster = TestCluster::start_in(&world, "unit", &test_options());
+    cluster.await_index(1);
     for number in 0..10 {
         cluster.add(number);
     }
-    cluster.reach(11);
-    cluster.agree();
+    cluster.await_index(11);
+    cluster.await_convergence();
     // One task without a callback, and one with a callback.
     let leader = cluster.await_leader();
-    let (told, heard) = std::sync::mpsc::channel();
-    let with_closure = Task::new(vec![0; 8]).done(move |outcome| told.send(outcome).unwrap());
+    let (tx, rx) = std::sync::mpsc::channel();
+    let with_callback = Task::new(vec![0; 8]).done(move |outcome| tx.send(outcome).unwrap());
     cluster.node(leader).apply(Task::new(vec![0; 8])).unwrap();
-    cluster.node(leader).apply(with_closure).unwrap();
-    let outcome = world.until_some("an outcome", || heard.try_recv().ok());
+    cluster.node(leader).apply(with_callback).unwrap();
+    let outcome = world.until_some("the callback runs", || rx.try_recv().ok());
     let Outcome::Committed(committed) = outcome else { panic!("{outcome:?}") };
     // The leader may have appended an entry that records the members' incarnations.
     assert!(committed.id.index >= LogIndex(13), "{committed:?}");
-    cluster.reach(committed.id.index.0);
+    cluster.await_index(committed.id.index.0);
     cluster.shutdown();
 }
 
 #[test]
 fn three_nodes_replicate_with_soft_memory_limit() {
     let world = World::with_virtual_time();
-    let mut options = quick();
+    let mut options = test_options();
     options.raft.max_logs_in_memory_bytes = 100;
     let mut cluster = TestCluster::start_in(&world, "unit", &options);
     for number in 0..10 {
         cluster.add(number);
     }
-    cluster.reach(11);
-    cluster.agree();
+    cluster.await_index(11);
+    cluster.await_convergence();
     cluster.shutdown();
 }
 
 #[test]
 fn group_replicates_with_checksums() {
     let world = World::with_virtual_time();
-    let with = |on: bool| {
-        let mut options = quick();
-        options.raft.enable_log_entry_checksum = on;
+    let with_checksums = |enabled: bool| {
+        let mut options = test_options();
+        options.raft.enable_log_entry_checksum = enabled;
         options
     };
     let mut cluster = TestCluster::empty_in(&world, "unit");
-    for on in [[true; 3], [false, true, true], [false; 3], [true; 3]] {
-        (0..3).for_each(|at| cluster.start_one(at, &with(on[at])));
+    for enabled in [[true; 3], [false, true, true], [false; 3], [true; 3]] {
+        (0..3).for_each(|index| cluster.start_one(index, &with_checksums(enabled[index])));
         cluster.await_leader();
         cluster.add(5);
-        cluster.agree();
-        (0..3).for_each(|at| cluster.stop(at));
+        cluster.await_convergence();
+        (0..3).for_each(|index| cluster.stop(index));
     }
     cluster.shutdown();
 }
@@ -189,27 +189,27 @@ fn group_replicates_with_checksums() {
 #[test]
 fn group_survives_leader_failure() {
     let world = World::with_virtual_time();
-    let mut cluster = TestCluster::start_in(&world, "unit", &quick());
+    let mut cluster = TestCluster::start_in(&world, "unit", &test_options());
     (0..10).for_each(|number| cluster.add(number));
     let old = cluster.await_leader();
     cluster.stop(old);
     (10..20).for_each(|number| cluster.add(number));
     cluster.wipe(old);
-    cluster.start_one(old, &quick());
-    cluster.admit_again(old);
+    cluster.start_one(old, &test_options());
+    cluster.readmit(old);
     (20..30).for_each(|number| cluster.add(number));
-    cluster.agree();
+    cluster.await_convergence();
     cluster.shutdown();
 }
 
 #[test]
 fn leader_remains_stable() {
     let world = World::with_virtual_time();
-    let cluster = TestCluster::start_in(&world, "unit", &quick());
-    cluster.reach(1);
-    let before: Vec<_> = cluster.status().into_iter().map(|one| (one.term, one.leader)).collect();
+    let cluster = TestCluster::start_in(&world, "unit", &test_options());
+    cluster.await_index(1);
+    let before: Vec<_> = cluster.status().into_iter().map(|status| (status.term, status.leader)).collect();
     world.wait(Duration::from_millis(2500));
-    let after: Vec<_> = cluster.status().into_iter().map(|one| (one.term, one.leader)).collect();
+    let after: Vec<_> = cluster.status().into_iter().map(|status| (status.term, status.leader)).collect();
     assert_eq!(before, after);
     cluster.shutdown();
 }
@@ -217,12 +217,12 @@ fn leader_remains_stable() {
 #[test]
 fn restarted_follower_recovers() {
     let world = World::with_virtual_time();
-    let mut cluster = TestCluster::start_in(&world, "unit", &quick());
+    let mut cluster = TestCluster::start_in(&world, "unit", &test_options());
     let follower = (cluster.await_leader() + 1) % 3;
     cluster.stop(follower);
     (0..30).for_each(|number| cluster.add(number));
-    cluster.start_one(follower, &quick());
-    cluster.agree();
+    cluster.start_one(follower, &test_options());
+    cluster.await_convergence();
     cluster.shutdown();
 }
 
@@ -231,59 +231,61 @@ fn restarted_follower_recovers() {
 #[test]
 fn group_stays_available_during_rolling_restart() {
     let world = World::with_virtual_time();
-    let mut cluster = TestCluster::start_in(&world, "unit", &quick());
+    let mut cluster = TestCluster::start_in(&world, "unit", &test_options());
     for round in 0..3_i64 {
         cluster.add(round);
         let old = cluster.await_leader();
         let term = cluster.node(old).status().term;
         cluster.stop(old);
-        let next = cluster.leader().expect("the successor leads when the old leader is down");
+        let next = cluster.leader().expect("the successor must be leader once the old leader has stopped");
         assert_eq!(
             cluster.node(next).status().term,
             term.next(),
-            "one election, without a pre-vote"
+            "the transfer must take exactly one term"
         );
         cluster.add(round + 100);
-        cluster.start_one(old, &quick());
+        cluster.start_one(old, &test_options());
     }
     cluster.shutdown();
 }
 
-/// The leader's connection for entries is up again while the one for TimeoutNow is in its backoff.
+/// The leader has reconnected its connection for entries, while its connection for TimeoutNow is
+/// still in reconnect backoff.
 #[test]
-fn a_member_that_has_just_restarted_takes_over_leadership() {
+fn leadership_transfers_to_just_restarted_member() {
     let world = World::with_virtual_time();
-    let mut cluster = TestCluster::start_in(&world, "unit", &quick());
+    let mut cluster = TestCluster::start_in(&world, "unit", &test_options());
     let old = cluster.await_leader();
     let next = (old + 1) % 3;
-    // A connection for entries that has been idle for a second reconnects on demand, immediately.
+    // A connection for entries that has been idle for a second reconnects as soon as it is needed.
     world.wait(Duration::from_secs(3));
     cluster.stop(next);
     world.wait(Duration::from_millis(1));
-    cluster.start_one(next, &quick());
+    cluster.start_one(next, &test_options());
     cluster.add(1);
     let peer = cluster.node(next).id().clone();
     let transfer = cluster.node(old).transfer_leadership(Some(peer.clone()), TIMEOUT);
     assert_eq!(world.block_on(transfer).unwrap(), peer);
-    cluster.agree();
+    cluster.await_convergence();
     cluster.shutdown();
 }
 
-/// A member hangs if the kernel accepts connections for it and nothing responds.
+/// A member is hung if the kernel accepts its connections but it never responds. Each admin call
+/// may be delayed by at most two seconds.
 #[test]
-fn members_that_hang_delay_an_admin_client_by_two_seconds_at_most() {
+fn hung_members_delay_admin_client_only_briefly() {
     let world = World::with_virtual_time();
-    let mut cluster = TestCluster::start_in(&world, "unit", &quick());
+    let mut cluster = TestCluster::start_in(&world, "unit", &test_options());
     let (group, conf) = (cluster.group().parse().unwrap(), cluster.node(0).status().conf);
     let cli = CliService::new(&world.runtime().build().unwrap());
-    let hang = |cluster: &mut TestCluster, at: usize| {
-        cluster.stop(at);
-        world.block_on(world.net().listen(&cluster.address(at).parse().unwrap())).unwrap()
+    let hang = |cluster: &mut TestCluster, index: usize| {
+        cluster.stop(index);
+        world.block_on(world.net().listen(&cluster.address(index).parse().unwrap())).unwrap()
     };
     let limit = Duration::from_millis(2010);
-    let responding = || {
-        let answers = world.timeout(limit, cli.get_member_statuses(&group, &conf)).unwrap();
-        answers.iter().filter(|answer| answer.status().is_some()).count()
+    let count_responding = || {
+        let responses = world.timeout(limit, cli.get_member_statuses(&group, &conf)).unwrap();
+        responses.iter().filter(|response| response.status().is_some()).count()
     };
 
     let _first = hang(&mut cluster, 0);
@@ -293,48 +295,48 @@ fn members_that_hang_delay_an_admin_client_by_two_seconds_at_most() {
     assert_eq!(peers, Some(Ok(conf.peers().to_vec())));
     let transfer = cli.transfer_leader(&group, &conf, Some(&leader));
     assert_eq!(world.timeout(limit, transfer), Some(Ok(())));
-    assert_eq!(responding(), 2);
+    assert_eq!(count_responding(), 2);
 
     let _second = hang(&mut cluster, 1);
-    world.until("no leader", || cluster.leader().is_none());
-    assert_eq!(responding(), 1);
+    world.until("the leader steps down", || cluster.leader().is_none());
+    assert_eq!(count_responding(), 1);
     world.timeout(limit, cli.get_leader(&group, &conf)).unwrap().unwrap_err();
     cluster.shutdown();
 }
 
 #[test]
-fn leadership_transfers_to_the_requested_peer() {
+fn leadership_transfers_to_requested_peer() {
     let world = World::with_virtual_time();
-    let cluster = TestCluster::start_in(&world, "unit", &quick());
+    let cluster = TestCluster::start_in(&world, "unit", &test_options());
     let group = cluster.group().parse().unwrap();
     let cli = CliService::new(&world.runtime().build().unwrap());
     for _ in 0..3 {
         let old = cluster.await_leader();
-        let (conf, to) = (cluster.node(old).status().conf, (old + 1) % 3);
-        let peer = cluster.node(to).id().clone();
+        let (conf, target) = (cluster.node(old).status().conf, (old + 1) % 3);
+        let peer = cluster.node(target).id().clone();
         world.block_on(cli.transfer_leader(&group, &conf, Some(&peer))).unwrap();
-        assert!(cluster.node(to).is_leader());
-        let back = cluster.node(old).id().clone();
-        let asked = cluster.node(to).transfer_leadership(Some(back.clone()), TIMEOUT);
-        assert_eq!(world.block_on(asked).unwrap(), back);
+        assert!(cluster.node(target).is_leader());
+        let old_peer = cluster.node(old).id().clone();
+        let transfer = cluster.node(target).transfer_leadership(Some(old_peer.clone()), TIMEOUT);
+        assert_eq!(world.block_on(transfer).unwrap(), old_peer);
     }
     let outsider = "127.0.0.1:1".parse().unwrap();
     let leader = cluster.node(cluster.await_leader());
-    let refused = world.block_on(leader.transfer_leadership(Some(outsider), TIMEOUT)).unwrap_err();
-    assert!(matches!(refused, AdminError::Rejected(Rejection::Invalid(_))), "{refused}");
+    let rejected = world.block_on(leader.transfer_leadership(Some(outsider), TIMEOUT)).unwrap_err();
+    assert!(matches!(rejected, AdminError::Rejected(Rejection::Invalid(_))), "{rejected}");
     cluster.shutdown();
 }
 
-/// The records are written to a file, so the cause can be diagnosed after the process exits.
+/// The flight recorder is written to a file, so the cause can be diagnosed after the process exits.
 #[test]
 fn leader_saves_its_records_on_step_down() {
     let world = World::with_virtual_time();
-    let mut cluster = TestCluster::start_in(&world, "unit", &quick());
+    let mut cluster = TestCluster::start_in(&world, "unit", &test_options());
     let leader = cluster.await_leader();
-    (0..3).filter(|at| *at != leader).for_each(|at| cluster.stop(at));
-    let folder = cluster.data(leader).join("recorder");
-    let records: Vec<Record> = world.until_some("a file", || {
-        let file = std::fs::read_dir(&folder).ok()?.next()?.unwrap().path();
+    (0..3).filter(|index| *index != leader).for_each(|index| cluster.stop(index));
+    let dir = cluster.data(leader).join("recorder");
+    let records: Vec<Record> = world.until_some("the records are saved", || {
+        let file = std::fs::read_dir(&dir).ok()?.next()?.unwrap().path();
         assert!(file.to_str().unwrap().ends_with("-quorum_lost.jsonl"), "{}", file.display());
         let text = std::fs::read_to_string(file).unwrap();
         // The file may be partially written.

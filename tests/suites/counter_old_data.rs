@@ -20,9 +20,9 @@ fn state(value: i64) -> Vec<u8> {
 }
 
 /// A state machine that writes the old on-disk format, without computing sums.
-struct Old(i64);
+struct OldCounter(i64);
 
-impl StateMachine for Old {
+impl StateMachine for OldCounter {
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
         entries.for_each(|entry| entry.reply(()));
         Ok(())
@@ -35,44 +35,45 @@ impl StateMachine for Old {
 }
 
 /// Returns the builder of a single-node group.
-fn builder(world: &World, folder: &Path) -> RaftGroupBuilder {
-    let folder = folder.to_str().unwrap();
-    let args = ServerArgs::parse_from(["counter-server", folder, "counter", "a:1", "a:1"]);
+fn builder(world: &World, dir: &Path) -> RaftGroupBuilder {
+    let dir = dir.to_str().unwrap();
+    let args = ServerArgs::parse_from(["counter-server", dir, "counter", "a:1", "a:1"]);
     server::builder(&args, NodeOptions::default(), &world.runtime().build().unwrap())
 }
 
-/// Runs the old program once.
-async fn leave(world: &World, folder: &Path, value: i64, saves: bool) {
-    let service = builder(world, folder).start(Old(value)).await.unwrap();
+/// Runs the old program once. It commits one addition and, if `saves_snapshot` is set, saves
+/// `value` in a snapshot.
+async fn write_old_data(world: &World, dir: &Path, value: i64, saves_snapshot: bool) {
+    let service = builder(world, dir).start(OldCounter(value)).await.unwrap();
     service.node().wait_for_leader(Duration::from_secs(30)).await.unwrap();
     service.node().propose::<()>(ADDITION.to_vec()).await.unwrap();
-    if saves {
+    if saves_snapshot {
         service.node().snapshot().await.unwrap();
     }
     service.shutdown().await;
 }
 
 #[test]
-fn an_old_addition_halts_the_counter() {
-    let (world, folder) = (World::with_virtual_time(), tempfile::tempdir().unwrap());
+fn old_addition_halts_counter() {
+    let (world, dir) = (World::with_virtual_time(), tempfile::tempdir().unwrap());
     world.block_on(async {
-        leave(&world, folder.path(), 0, false).await;
-        let service = builder(&world, folder.path()).start_app(Counter::default()).await.unwrap();
+        write_old_data(&world, dir.path(), 0, false).await;
+        let service = builder(&world, dir.path()).start_app(Counter::default()).await.unwrap();
         let status = service.node().watch().until(|status| status.halted.is_some()).await;
-        let why = status.halted.expect("it halts").reason.to_string();
-        assert!(why.contains("22 trailing bytes after the value"), "{why}");
+        let reason = status.halted.expect("the state machine must halt").reason.to_string();
+        assert!(reason.contains("22 trailing bytes after the value"), "{reason}");
         service.shutdown().await;
     });
 }
 
 #[test]
-#[ignore = "takes some seconds"]
+#[ignore = "takes several seconds"]
 fn old_snapshot_is_rejected_at_startup() {
     for value in [0, 5, 300, i64::MAX, -1, i64::MIN] {
-        let (world, folder) = (World::with_virtual_time(), tempfile::tempdir().unwrap());
-        world.block_on(leave(&world, folder.path(), value, true));
-        let started = world.block_on(builder(&world, folder.path()).start_app(Counter::default()));
-        let why = started.expect_err("the old snapshot must be rejected").to_string();
-        assert!(why.contains("cannot load the snapshot"), "{value}: {why}");
+        let (world, dir) = (World::with_virtual_time(), tempfile::tempdir().unwrap());
+        world.block_on(write_old_data(&world, dir.path(), value, true));
+        let started = world.block_on(builder(&world, dir.path()).start_app(Counter::default()));
+        let reason = started.expect_err("the old snapshot must be rejected").to_string();
+        assert!(reason.contains("cannot load the snapshot"), "{value}: {reason}");
     }
 }

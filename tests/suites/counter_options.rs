@@ -20,7 +20,7 @@ use jraft_tests::world::World;
 /// A network whose other members grant every pre-vote and reject every vote.
 #[derive(Default)]
 struct PreVoteOnlyPeers {
-    asked: Mutex<Vec<SentRequest>>,
+    sent: Mutex<Vec<SentRequest>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,11 +38,11 @@ impl RaftRpcFactory for Factory {
 
     fn listen(
         &self,
-        at: &Endpoint,
+        endpoint: &Endpoint,
         _raft: Arc<dyn RaftServerService>,
         _user: Arc<dyn UserProcessors>,
     ) -> BoxFuture<'static, Result<Box<dyn RpcListener>, RpcError>> {
-        let port: Box<dyn RpcListener> = Box::new(Port(at.clone()));
+        let port: Box<dyn RpcListener> = Box::new(Port(endpoint.clone()));
         Box::pin(async { Ok(port) })
     }
 }
@@ -66,17 +66,17 @@ impl RaftClientService for PreVoteOnlyPeers {
         request: RaftRequest,
         _timeout: Duration,
     ) -> BoxFuture<'static, Result<RaftResponse, RpcError>> {
-        let answer = match request {
+        let response = match request {
             RaftRequest::RequestVote(vote) => {
-                let what =
+                let sent_request =
                     if vote.pre_vote { SentRequest::PreVote } else { SentRequest::Vote(vote.term) };
-                let mut asked = self.asked.lock().unwrap();
+                let mut sent = self.sent.lock().unwrap();
                 // Both peers receive the same requests, so recording one of them is enough.
                 if to.port() == 2 {
-                    asked.push(what);
+                    sent.push(sent_request);
                 }
-                let own = if vote.pre_vote { vote.term.0 - 1 } else { vote.term.0 };
-                let (term, granted) = (Term(own), vote.pre_vote);
+                let response_term = if vote.pre_vote { vote.term.0 - 1 } else { vote.term.0 };
+                let (term, granted) = (Term(response_term), vote.pre_vote);
                 Ok(RaftResponse::RequestVote(RequestVoteResponse {
                     term,
                     granted,
@@ -86,9 +86,9 @@ impl RaftClientService for PreVoteOnlyPeers {
                 }))
             }
             RaftRequest::Ping => Ok(RaftResponse::Ping),
-            _ => Err(RpcError::NotConnected { to: to.clone(), reason: "never".to_owned() }),
+            _ => Err(RpcError::NotConnected { to: to.clone(), reason: "unsupported".to_owned() }),
         };
-        Box::pin(async { answer })
+        Box::pin(async { response })
     }
 
     fn invoke(
@@ -97,50 +97,50 @@ impl RaftClientService for PreVoteOnlyPeers {
         _request: UserMessage,
         _timeout: Duration,
     ) -> BoxFuture<'static, Result<UserMessage, RpcError>> {
-        let error = RpcError::NotConnected { to: to.clone(), reason: "never".to_owned() };
+        let error = RpcError::NotConnected { to: to.clone(), reason: "unsupported".to_owned() };
         Box::pin(async { Err(error) })
     }
 }
 
 /// Returns the requests that a server sends, up to its third vote request.
-fn vote_requests_sent(set: &[&str]) -> Vec<SentRequest> {
+fn vote_requests_sent(settings: &[&str]) -> Vec<SentRequest> {
     let world = World::with_virtual_time();
-    let folder = tempfile::tempdir().unwrap();
-    let data = folder.path().to_str().unwrap();
-    let line = [&["counter-server", data, "counter", "a:1", "a:1,b:2,c:3"], set].concat();
+    let dir = tempfile::tempdir().unwrap();
+    let data = dir.path().to_str().unwrap();
+    let line = [&["counter-server", data, "counter", "a:1", "a:1,b:2,c:3"], settings].concat();
     let args = ServerArgs::parse_from(line);
     let options = args.settings.apply_to(NodeOptions::default()).unwrap();
     let peer_stub = Arc::new(PreVoteOnlyPeers::default());
     let builder = server::builder(&args, options, &world.runtime().build().unwrap())
         .rpc(Arc::new(Factory(Arc::clone(&peer_stub))));
     let service = world.block_on(builder.start_app(Counter::default())).unwrap();
-    let votes = |asked: &[SentRequest]| {
-        asked.iter().filter(|asked| **asked != SentRequest::PreVote).count()
+    let count_votes = |sent: &[SentRequest]| {
+        sent.iter().filter(|sent| **sent != SentRequest::PreVote).count()
     };
-    world.until("three votes", || votes(&peer_stub.asked.lock().unwrap()) >= 3);
+    world.until("three vote requests are sent", || count_votes(&peer_stub.sent.lock().unwrap()) >= 3);
     world.block_on(service.shutdown());
-    peer_stub.asked.lock().unwrap().clone()
+    peer_stub.sent.lock().unwrap().clone()
 }
 
-const QUICK: [&str; 4] = ["--set", "election_timeout_ms=100", "--set", "max_election_delay_ms=50"];
+const SHORT_TIMEOUTS: [&str; 4] = ["--set", "election_timeout_ms=100", "--set", "max_election_delay_ms=50"];
 
 #[test]
 fn lost_election_returns_to_pre_vote_by_default() {
-    let asked = vote_requests_sent(&QUICK);
-    let in_a_row = asked.windows(2).any(|two| !two.contains(&SentRequest::PreVote));
-    assert!(!in_a_row, "{asked:?}");
+    let sent = vote_requests_sent(&SHORT_TIMEOUTS);
+    let has_consecutive_votes = sent.windows(2).any(|pair| !pair.contains(&SentRequest::PreVote));
+    assert!(!has_consecutive_votes, "{sent:?}");
 }
 
 #[test]
-fn lost_election_skips_pre_vote_if_step_down_is_disabled() {
-    let set = [&QUICK[..], &["--set", "step_down_when_vote_timedout=false"]].concat();
-    let asked = vote_requests_sent(&set);
-    let first = asked.iter().position(|asked| *asked != SentRequest::PreVote).unwrap();
-    let SentRequest::Vote(term) = asked[first] else { unreachable!() };
+fn lost_election_skips_pre_vote_without_step_down() {
+    let settings = [&SHORT_TIMEOUTS[..], &["--set", "step_down_when_vote_timedout=false"]].concat();
+    let sent = vote_requests_sent(&settings);
+    let first = sent.iter().position(|sent| *sent != SentRequest::PreVote).unwrap();
+    let SentRequest::Vote(term) = sent[first] else { unreachable!() };
     let next = [
         SentRequest::Vote(term),
         SentRequest::Vote(term.next()),
         SentRequest::Vote(term.next().next()),
     ];
-    assert_eq!(asked[first..first + 3], next, "{asked:?}");
+    assert_eq!(sent[first..first + 3], next, "{sent:?}");
 }

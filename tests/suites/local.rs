@@ -18,10 +18,10 @@ use jraft_tests::{record, setting, until_some};
 
 /// Runs `kill-loop`, which fails if an acknowledged command is lost or duplicated.
 fn check_kill_loop(victim: &str, rounds: &str) {
-    let set = ["--set", "election_timeout_ms=300", "--set", "max_election_delay_ms=200"];
+    let settings = ["--set", "election_timeout_ms=300", "--set", "max_election_delay_ms=200"];
     // Failover is slow on a loaded machine, and its duration is not under test.
-    let patient = ["--max-ms", "60000", "--p50-ms", "60000", "--p99-ms", "60000"];
-    let arguments = [&["--rounds", rounds, victim], &set[..], &patient[..]].concat();
+    let relaxed_limits = ["--max-ms", "60000", "--p50-ms", "60000", "--p99-ms", "60000"];
+    let arguments = [&["--rounds", rounds, victim], &settings[..], &relaxed_limits[..]].concat();
     let output = run("kill-loop", &arguments);
     let (out, err) =
         (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
@@ -30,24 +30,24 @@ fn check_kill_loop(victim: &str, rounds: &str) {
     assert_eq!(line["rounds"].to_string(), rounds, "{line}");
     assert_eq!(line["consistent"], true, "{line}");
     assert_eq!(line["non_monotonic_responses"], 0, "{line}");
-    assert!(line["acked"].as_u64().unwrap() > 0, "nothing was added: {line}");
+    assert!(line["acked"].as_u64().unwrap() > 0, "at least one command must be acknowledged: {line}");
 }
 
 #[test]
-#[ignore = "builds the programs again, and kills them for minutes"]
+#[ignore = "rebuilds the example programs and takes minutes"]
 fn kills_neither_lose_nor_duplicate_commands() {
     let rounds = setting("JRAFT_KILL_ROUNDS").unwrap_or_else(|| "10".to_owned());
     check_kill_loop("--leader", &rounds);
     check_kill_loop("--random", &rounds);
 }
 
-/// Clients on the other members write and read continuously. They may see a pause, but no error or
-/// unknown outcome.
+/// Clients on the other members write and read continuously while the leader crashes or hangs. They
+/// may see a pause, but no error or unknown outcome.
 ///
 /// The simulator scripts check the failover duration.
 #[test]
 #[ignore = "kills processes for half a minute"]
-fn clients_see_no_error_when_the_leader_crashes_or_hangs() {
+fn leader_failure_causes_no_client_errors() {
     for arguments in [&["--rounds", "5"][..], &["--rounds", "2", "--stop-ms", "2500"]] {
         let output = run("failover", arguments);
         let (out, err) =
@@ -57,123 +57,124 @@ fn clients_see_no_error_when_the_leader_crashes_or_hangs() {
     }
 }
 
-/// Runs `counter-client` against a single-node group.
-fn ask(me: &str, command: &[&str]) -> String {
+/// Runs `counter-client` and returns its output. `peers` lists the group's members.
+fn run_client(peers: &str, command: &[&str]) -> String {
     let output =
-        run("counter-client", &[&["counter", me, "--timeout-ms", "20000"], command].concat());
+        run("counter-client", &[&["counter", peers, "--timeout-ms", "20000"], command].concat());
     let err = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{command:?}: {err}");
     String::from_utf8_lossy(&output.stdout).trim().to_owned()
 }
 
 #[test]
-#[ignore = "builds the programs again, and kills them for minutes"]
-fn a_restart_keeps_the_value() {
-    let folder = tempfile::tempdir().unwrap();
+#[ignore = "rebuilds the example programs and takes minutes"]
+fn restart_keeps_value() {
+    let dir = tempfile::tempdir().unwrap();
     let [me] = free_addresses();
-    let start = || Server::start(folder.path(), &me, &me, &[]).ready();
+    let start = || Server::start(dir.path(), &me, &me, &[]).wait_until_ready();
     let server = start();
-    assert_eq!(ask(&me, &["add", "5"]), "5");
+    assert_eq!(run_client(&me, &["add", "5"]), "5");
     server.kill();
     let mut server = start();
-    assert_eq!(ask(&me, &["get"]), "5");
-    assert_eq!(ask(&me, &["add", "2"]), "7");
+    assert_eq!(run_client(&me, &["get"]), "5");
+    assert_eq!(run_client(&me, &["add", "2"]), "7");
     server.signal("-TERM");
-    let (status, printed) = server.end();
-    assert_eq!(status, Some(0), "{printed}");
-    assert!(printed.contains("exiting: SIGTERM"), "{printed}");
+    let (status, text) = server.wait_for_exit();
+    assert_eq!(status, Some(0), "{text}");
+    assert!(text.contains("exiting: SIGTERM"), "{text}");
     let _server = start();
-    assert_eq!(ask(&me, &["get"]), "7");
+    assert_eq!(run_client(&me, &["get"]), "7");
 }
 
 #[test]
-#[ignore = "builds the programs again, and kills them for minutes"]
-fn a_restart_of_all_three_keeps_the_value() {
-    let folder = tempfile::tempdir().unwrap();
+#[ignore = "rebuilds the example programs and takes minutes"]
+fn restart_of_whole_group_keeps_value() {
+    let dir = tempfile::tempdir().unwrap();
     let addresses: [String; 3] = free_addresses();
     let peers = addresses.join(",");
     let start = || {
         let server =
-            |me: &String| Server::start(&folder.path().join(me.replace(':', "_")), me, &peers, &[]);
-        addresses.each_ref().map(server).map(Server::ready)
+            |me: &String| Server::start(&dir.path().join(me.replace(':', "_")), me, &peers, &[]);
+        addresses.each_ref().map(server).map(Server::wait_until_ready)
     };
     let servers = start();
-    assert_eq!(ask(&peers, &["add", "11"]), "11");
+    assert_eq!(run_client(&peers, &["add", "11"]), "11");
     servers.into_iter().for_each(Server::kill);
     let _servers = start();
-    assert_eq!(ask(&peers, &["get"]), "11");
+    assert_eq!(run_client(&peers, &["get"]), "11");
 }
 
 #[test]
-#[ignore = "builds the programs again, and kills them for minutes"]
-fn a_data_directory_has_one_owner() {
-    let folder = tempfile::tempdir().unwrap();
+#[ignore = "rebuilds the example programs and takes minutes"]
+fn data_directory_has_one_owner() {
+    let dir = tempfile::tempdir().unwrap();
     let [me, other] = free_addresses();
-    let server = Server::start(folder.path(), &me, &me, &[]).ready();
-    assert_eq!(ask(&me, &["add", "1"]), "1");
-    let (status, printed) = Server::start(folder.path(), &other, &other, &[]).end();
-    assert_eq!(status, Some(1), "{printed}");
-    let says_why = printed.contains("lock") && printed.contains(&*folder.path().to_string_lossy());
-    assert!(says_why, "the output lacks the reason or the path:\n{printed}");
+    let server = Server::start(dir.path(), &me, &me, &[]).wait_until_ready();
+    assert_eq!(run_client(&me, &["add", "1"]), "1");
+    let (status, text) = Server::start(dir.path(), &other, &other, &[]).wait_for_exit();
+    assert_eq!(status, Some(1), "{text}");
+    let has_reason = text.contains("lock") && text.contains(&*dir.path().to_string_lossy());
+    assert!(has_reason, "the output must include the reason and the path:\n{text}");
     // The first server is unaffected, and releases the directory when it exits.
-    assert_eq!(ask(&me, &["add", "1"]), "2");
+    assert_eq!(run_client(&me, &["add", "1"]), "2");
     server.kill();
-    let _server = Server::start(folder.path(), &me, &me, &[]).ready();
-    assert_eq!(ask(&me, &["get"]), "2");
+    let _server = Server::start(dir.path(), &me, &me, &[]).wait_until_ready();
+    assert_eq!(run_client(&me, &["get"]), "2");
 }
 
-/// Starts a server, counts to three, kills it, and returns the path of its metadata file.
-fn killed_with_three(start: impl Fn() -> Server, me: &str, folder: &Path) -> std::path::PathBuf {
-    let server = start().ready();
-    assert_eq!(ask(me, &["add", "3"]), "3");
+/// Starts a server, adds 3 to the counter, kills the server, and returns the path of its metadata
+/// file.
+fn add_three_and_kill(start: impl Fn() -> Server, me: &str, dir: &Path) -> std::path::PathBuf {
+    let server = start().wait_until_ready();
+    assert_eq!(run_client(me, &["add", "3"]), "3");
     server.kill();
-    only_file_named(folder, "raft_meta")
+    only_file_named(dir, "raft_meta")
 }
 
 #[test]
-#[ignore = "builds the programs again, and kills them for minutes"]
+#[ignore = "rebuilds the example programs and takes minutes"]
 fn log_without_metadata_is_rejected() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let [me] = free_addresses();
-    let start = || Server::start(folder.path(), &me, &me, &[]);
-    let meta = killed_with_three(start, &me, folder.path());
+    let start = || Server::start(dir.path(), &me, &me, &[]);
+    let meta = add_three_and_kill(start, &me, dir.path());
     let bytes = fs::read(&meta).unwrap();
     fs::remove_file(&meta).unwrap();
-    let (status, printed) = start().end();
-    assert_eq!(status, Some(1), "{printed}");
-    assert!(printed.contains("could vote twice"), "{printed}");
+    let (status, text) = start().wait_for_exit();
+    assert_eq!(status, Some(1), "{text}");
+    assert!(text.contains("could vote twice"), "{text}");
     // The failed start modified nothing: restoring the file restores the node.
     assert!(!meta.exists());
     fs::write(&meta, bytes).unwrap();
-    let _server = start().ready();
-    assert_eq!(ask(&me, &["get"]), "3");
+    let _server = start().wait_until_ready();
+    assert_eq!(run_client(&me, &["get"]), "3");
 }
 
 #[test]
-#[ignore = "builds the programs again, and kills them for minutes"]
+#[ignore = "rebuilds the example programs and takes minutes"]
 fn corrupt_metadata_is_rejected() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let [me] = free_addresses();
-    let start = || Server::start(folder.path(), &me, &me, &[]);
-    let meta = killed_with_three(start, &me, folder.path());
+    let start = || Server::start(dir.path(), &me, &me, &[]);
+    let meta = add_three_and_kill(start, &me, dir.path());
     let mut bytes = fs::read(&meta).unwrap();
     let last = bytes.len() - 1;
     bytes.truncate(last);
     fs::write(&meta, bytes).unwrap();
-    let (status, printed) = start().end();
-    assert_eq!(status, Some(1), "{printed}");
-    assert!(printed.contains("raft_meta"), "{printed}");
+    let (status, text) = start().wait_for_exit();
+    assert_eq!(status, Some(1), "{text}");
+    assert!(text.contains("raft_meta"), "{text}");
 }
 
-/// Returns the only file named `name` below `folder`.
-fn only_file_named(folder: &Path, name: &str) -> std::path::PathBuf {
+/// Returns the only file named `name` below `dir`.
+fn only_file_named(dir: &Path, name: &str) -> std::path::PathBuf {
     let mut found = Vec::new();
-    let mut folders = vec![folder.to_owned()];
-    while let Some(folder) = folders.pop() {
-        for entry in fs::read_dir(folder).unwrap() {
+    let mut dirs = vec![dir.to_owned()];
+    while let Some(dir) = dirs.pop() {
+        for entry in fs::read_dir(dir).unwrap() {
             let path = entry.unwrap().path();
             if path.is_dir() {
-                folders.push(path);
+                dirs.push(path);
             } else if path.file_name().is_some_and(|found| found == name) {
                 found.push(path);
             }
@@ -184,22 +185,22 @@ fn only_file_named(folder: &Path, name: &str) -> std::path::PathBuf {
 }
 
 /// Responds to one exporter request and returns its body.
-fn collected(listener: &TcpListener) -> String {
+fn receive_export(listener: &TcpListener) -> String {
     let limit = Duration::from_secs(60);
-    let (mut socket, _) = until_some("a request", limit, || listener.accept().ok());
+    let (mut socket, _) = until_some("the exporter connects", limit, || listener.accept().ok());
     socket.set_nonblocking(false).unwrap();
     let mut request = Vec::new();
     let body = loop {
-        let mut part = [0; 4096];
-        let read = socket.read(&mut part).unwrap();
-        assert!(read > 0, "truncated request");
-        request.extend_from_slice(&part[..read]);
+        let mut chunk = [0; 4096];
+        let read = socket.read(&mut chunk).unwrap();
+        assert!(read > 0, "the request must be complete");
+        request.extend_from_slice(&chunk[..read]);
         let text = String::from_utf8_lossy(&request).to_lowercase();
         let Some((head, _)) = text.split_once("\r\n\r\n") else { continue };
         let length = head.split("content-length: ").nth(1).unwrap().lines().next().unwrap();
-        let begin = head.len() + 4;
-        if request.len() >= begin + length.parse::<usize>().unwrap() {
-            break request.split_off(begin);
+        let body_start = head.len() + 4;
+        if request.len() >= body_start + length.parse::<usize>().unwrap() {
+            break request.split_off(body_start);
         }
     };
     socket.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\nConnection: close\r\n\r\n").unwrap();
@@ -207,10 +208,10 @@ fn collected(listener: &TcpListener) -> String {
 }
 
 #[test]
-#[ignore = "builds an example with packages that nothing else needs"]
+#[ignore = "builds an example with extra dependencies"]
 fn opentelemetry_collector_receives_node_and_application_logs() {
-    let built = cargo(&["build", "-p", "jraft-example", "--features", "otel", "--example", "otel"]);
-    assert!(built.status.success(), "{}", String::from_utf8_lossy(&built.stderr));
+    let output = cargo(&["build", "-p", "jraft-example", "--features", "otel", "--example", "otel"]);
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let profile = if cfg!(debug_assertions) { "debug" } else { "release" };
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     listener.set_nonblocking(true).unwrap();
@@ -226,7 +227,7 @@ fn opentelemetry_collector_receives_node_and_application_logs() {
     program.stdin.take().unwrap().write_all(b"5\n").unwrap();
     let mut lines = String::new();
     while !(lines.contains("leader of term 1") && lines.contains("counted")) {
-        lines += &collected(&listener);
+        lines += &receive_export(&listener);
     }
     // The process may send more before it exits.
     drop(program.kill());

@@ -7,23 +7,23 @@ use std::path::PathBuf;
 use jraft_tests::setting;
 use jraft_tests::sim::script::{rewrite, run_script};
 
-fn folder() -> PathBuf {
+fn scripts_dir() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("sim/scripts")
 }
 
-fn text_of(name: &str) -> String {
-    fs::read_to_string(folder().join(name).with_extension("txt")).unwrap()
+fn read_script(name: &str) -> String {
+    fs::read_to_string(scripts_dir().join(name).with_extension("txt")).unwrap()
 }
 
 /// Runs a script. With `JRAFT_WRITE_SCRIPTS=1`, first rewrites its expected output.
 #[track_caller]
 fn check_script(name: &str) {
-    let text = text_of(name);
+    let text = read_script(name);
     if setting("JRAFT_WRITE_SCRIPTS").is_some() {
-        let written = rewrite(&text).unwrap_or_else(|error| panic!("{name}: {error}"));
-        fs::write(folder().join(name).with_extension("txt"), written).unwrap();
+        let rewritten = rewrite(&text).unwrap_or_else(|error| panic!("{name}: {error}"));
+        fs::write(scripts_dir().join(name).with_extension("txt"), rewritten).unwrap();
     }
-    run_script(&text_of(name)).unwrap_or_else(|error| panic!("{name}: {error}"));
+    run_script(&read_script(name)).unwrap_or_else(|error| panic!("{name}: {error}"));
 }
 
 /// Defines one test per script, with the name of the script.
@@ -113,8 +113,8 @@ scripts! {
 }
 
 #[test]
-fn every_script_has_a_test() {
-    let files = fs::read_dir(folder()).unwrap().map(|file| file.unwrap().path());
+fn every_script_has_test() {
+    let files = fs::read_dir(scripts_dir()).unwrap().map(|file| file.unwrap().path());
     let scripts = files.filter(|path| path.extension().is_some_and(|kind| kind == "txt"));
     let mut found: Vec<String> =
         scripts.map(|path| path.file_stem().unwrap().to_str().unwrap().to_owned()).collect();
@@ -125,8 +125,8 @@ fn every_script_has_a_test() {
 }
 
 #[test]
-fn every_script_starts_with_a_description() {
+fn every_script_starts_with_description() {
     for name in NAMES {
-        assert!(text_of(name).starts_with("# "), "{name}");
+        assert!(read_script(name).starts_with("# "), "{name}");
     }
 }

@@ -21,12 +21,12 @@ const HOURS: f64 = 10.0;
 const RARE: [(&str, &str); 2] = [
     ("late_leaders", "a vote would have to be delayed for longer than a whole later election"),
     (
-        "overtaken_entries",
+        "superseded_entries",
         "a state machine would have to read its log more slowly than a snapshot arrives",
     ),
 ];
 
-/// The faults that ten hours must inject at least once.
+/// The faults that a ten-hour simulation must inject at least once.
 const FAULTS: [&str; 37] = [
     "foreign group",
     "bit flip",
@@ -73,7 +73,7 @@ fn sim(arguments: &[&str]) -> Output {
     command.args(arguments).current_dir(root()).stdin(Stdio::null()).output().unwrap()
 }
 
-fn code(output: &Output) -> i32 {
+fn exit_code(output: &Output) -> i32 {
     output.status.code().expect("the simulator was killed by a signal")
 }
 
@@ -85,21 +85,22 @@ fn text(output: &Output) -> String {
 /// Parses the JSON object in the last line of the output.
 fn json(output: &Output) -> Value {
     let out = String::from_utf8_lossy(&output.stdout);
-    serde_json::from_str(out.lines().next_back().expect("no output")).unwrap()
+    serde_json::from_str(out.lines().next_back().expect("the simulator must print a summary")).unwrap()
 }
 
 fn corpus() -> Vec<PathBuf> {
-    let folder = root().join("tests/sim/corpus");
-    let paths = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+    let dir = root().join("tests/sim/corpus");
+    let paths = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
     let mut plans: Vec<PathBuf> =
-        paths.filter(|path| path.extension().is_some_and(|end| end == "plan")).collect();
+        paths.filter(|path| path.extension().is_some_and(|extension| extension == "plan")).collect();
     plans.sort();
     plans
 }
 
-/// The corpus has the plans of fixed bugs, and plans that fail only with a mutant (`mutants.rs`).
+/// The corpus contains the plans of fixed bugs, and plans that fail only with a mutant
+/// (`mutants.rs`).
 #[test]
-#[ignore = "builds the simulator, and takes minutes"]
+#[ignore = "builds the simulator and takes minutes"]
 fn corpus_replays_without_violation() {
     let plans = corpus();
     assert!(!plans.is_empty());
@@ -107,37 +108,37 @@ fn corpus_replays_without_violation() {
         let plan: Plan = fs::read_to_string(&path).unwrap().parse().unwrap();
         assert!(!plan.comments.is_empty(), "{}: the plan has no description", path.display());
         let output = sim(&["replay", path.to_str().unwrap(), "--timeline", "60"]);
-        assert_eq!(code(&output), 0, "{}:\n{}", path.display(), text(&output));
+        assert_eq!(exit_code(&output), 0, "{}:\n{}", path.display(), text(&output));
     }
 }
 
-/// With more drift than leases tolerate, a partitioned leader serves stale reads, and the simulator
-/// detects them.
+/// With more clock drift than leases tolerate, a partitioned leader serves stale reads, and the
+/// simulator detects them.
 #[test]
-#[ignore = "builds the simulator, and takes minutes"]
+#[ignore = "builds the simulator and takes minutes"]
 fn excessive_clock_drift_breaks_lease_reads() {
-    let within = fs::read_to_string(root().join("tests/sim/corpus/leases-within-their-bound.plan"));
-    let mut plan: Plan = within.unwrap().parse().unwrap();
+    let plan_text = fs::read_to_string(root().join("tests/sim/corpus/leases-within-their-bound.plan"));
+    let mut plan: Plan = plan_text.unwrap().parse().unwrap();
     // The other checks tolerate voters whose clocks run up to 1.3 times as fast.
     plan.drifts = vec![-500_000, 290_000, 290_000];
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(file.path(), plan.to_string()).unwrap();
     let output = sim(&["replay", file.path().to_str().unwrap()]);
-    assert_eq!(code(&output), 1);
+    assert_eq!(exit_code(&output), 1);
     assert!(text(&output).contains("I-22"), "{}", text(&output));
 }
 
 /// Results depend neither on the process nor on concurrent runs (I-34).
 #[test]
-#[ignore = "builds the simulator, and takes minutes"]
+#[ignore = "builds the simulator and takes minutes"]
 fn runs_are_deterministic_across_processes() {
     let run = |threads: &str| {
         let output = sim(&["run", "--seeds", "1..21", "--threads", threads, "--json"]);
-        let mut all = json(&output);
-        let object = all.as_object_mut().unwrap();
+        let mut summary = json(&output);
+        let object = summary.as_object_mut().unwrap();
         let speed = object.remove("speed");
         assert!(speed.is_some() && object["seeds"] == 20 && object["digest"] != "0000000000000000");
-        all
+        summary
     };
     assert_eq!(run("1"), run("2"));
 }
@@ -145,23 +146,23 @@ fn runs_are_deterministic_across_processes() {
 /// Logs the simulated time, the injected faults and the coverage. Rare states are required only
 /// with the full ten hours.
 #[test]
-#[ignore = "builds the simulator, and takes minutes"]
+#[ignore = "builds the simulator and takes minutes"]
 fn ten_simulated_hours_pass_with_full_coverage() {
     let hours: f64 = setting("JRAFT_SIM_HOURS").map_or(HOURS, |hours| hours.parse().unwrap());
     let output = sim(&["run", "--hours", &hours.to_string(), "--json"]);
     record(&String::from_utf8_lossy(&output.stdout));
-    let all = json(&output);
+    let summary = json(&output);
     assert_eq!(
-        all["violations"].as_array().unwrap().len(),
+        summary["violations"].as_array().unwrap().len(),
         0,
-        "see the output above for the next steps"
+        "there must be no violations; see the output above for the next steps"
     );
-    assert_eq!(code(&output), 0);
-    assert!(all["simulated_hours"].as_f64().unwrap() >= hours);
+    assert_eq!(exit_code(&output), 0);
+    assert!(summary["simulated_hours"].as_f64().unwrap() >= hours);
     if hours < HOURS {
         return;
     }
-    for (name, count) in all["coverage"].as_object().unwrap() {
+    for (name, count) in summary["coverage"].as_object().unwrap() {
         let rare = RARE.iter().find(|(other, _)| other == name);
         match rare.filter(|_| count == 0) {
             Some((_, reason)) => record(&format!("{name} was not reached: {reason}")),
@@ -169,38 +170,38 @@ fn ten_simulated_hours_pass_with_full_coverage() {
         }
     }
     for kind in FAULTS {
-        assert!(all["faults"][kind].as_u64().is_some_and(|count| count > 0), "no {kind}");
+        assert!(summary["faults"][kind].as_u64().is_some_and(|count| count > 0), "fault {kind:?} was never injected");
     }
-    assert_eq!(all["points_missed"], serde_json::json!([]));
+    assert_eq!(summary["points_missed"], serde_json::json!([]));
 }
 
 /// Deposes 500 leaders with one fault each, and logs the results.
 #[test]
-#[ignore = "builds the simulator, and takes a minute"]
+#[ignore = "builds the simulator and takes a minute"]
 fn diagnoses_leader_changes() {
     let output = sim(&["causes", "0..500"]);
     record(&text(&output));
-    assert_eq!(code(&output), 0, "incorrect diagnosis: see above");
-    let all = text(&output);
-    let all = all.lines().next_back().unwrap().split_whitespace().skip(1);
-    let counts: Vec<u64> = all.map(|count| count.parse().unwrap()).collect();
-    let [right, 0, unknown, _] = counts[..] else { panic!("{counts:?}") };
-    assert!(right > 450 && unknown < 5, "{counts:?}");
+    assert_eq!(exit_code(&output), 0, "incorrect diagnosis: see above");
+    let stdout = text(&output);
+    let totals = totals.lines().next_back().unwrap().split_whitespace().skip(1);
+    let counts: Vec<u64> = totals.map(|count| count.parse().unwrap()).collect();
+    let [correct, 0, unknown, _] = counts[..] else { panic!("{counts:?}") };
+    assert!(correct > 450 && unknown < 5, "{counts:?}");
 }
 
 #[test]
-#[ignore = "builds the simulator, and takes minutes"]
+#[ignore = "builds the simulator and takes minutes"]
 fn invalid_input_exits_with_status_2() {
-    let folder = tempfile::tempdir().unwrap();
-    let invalid = folder.path().join("invalid.plan");
+    let dir = tempfile::tempdir().unwrap();
+    let invalid = dir.path().join("invalid.plan");
     fs::write(&invalid, "seed 1\nat 5 explode 1\n").unwrap();
-    let unknown = folder.path().join("unknown.plan");
+    let unknown = dir.path().join("unknown.plan");
     fs::write(&unknown, "seed 1\noption no_such_option 1\n").unwrap();
-    let clean = folder.path().join("clean.plan");
+    let clean = dir.path().join("clean.plan");
     fs::write(&clean, "seed 1\nfault-ms 100\n").unwrap();
     let path = |path: &Path| path.to_str().unwrap().to_owned();
-    assert_eq!(code(&sim(&["run", "--seed", "1"])), 0);
-    assert_eq!(code(&sim(&["--help"])), 0);
+    assert_eq!(exit_code(&sim(&["run", "--seed", "1"])), 0);
+    assert_eq!(exit_code(&sim(&["--help"])), 0);
     for (arguments, expected) in [
         (vec!["run".to_owned(), "--seeds".to_owned(), "9..3".to_owned()], "9..3"),
         (vec!["replay".to_owned(), "nothing.plan".to_owned()], "nothing.plan"),
@@ -211,13 +212,13 @@ fn invalid_input_exits_with_status_2() {
     ] {
         let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
         let output = sim(&arguments);
-        assert_eq!(code(&output), 2, "{arguments:?}:\n{}", text(&output));
+        assert_eq!(exit_code(&output), 2, "{arguments:?}:\n{}", text(&output));
         assert!(text(&output).contains(expected), "{arguments:?}:\n{}", text(&output));
     }
 }
 
-/// Returns the text between `begin` and the next quote, for each occurrence in the library.
-fn named_in_code(begin: &str) -> BTreeSet<String> {
+/// Returns the text between `prefix` and the next quote, for each occurrence in the library.
+fn names_in_source(prefix: &str) -> BTreeSet<String> {
     let packages = ["jraft-core/src", "jraft-core/spi/src", "jraft-storage/src", "jraft-rpc/src"];
     let is_code = |path: &PathBuf| {
         let name = path.to_string_lossy();
@@ -229,7 +230,7 @@ fn named_in_code(begin: &str) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
     for path in files(&root()).into_iter().filter(is_code) {
         let text = fs::read_to_string(root().join(path)).unwrap();
-        let parts = text.split(begin).skip(1);
+        let parts = text.split(prefix).skip(1);
         names.extend(parts.filter_map(|part| Some(part.split_once('"')?.0.to_owned())));
     }
     names
@@ -237,13 +238,13 @@ fn named_in_code(begin: &str) -> BTreeSet<String> {
 
 /// The simulator must be able to crash a node at every `sim_point!`.
 #[test]
-fn crash_points_match_the_source() {
+fn crash_points_match_source() {
     let listed: BTreeSet<String> = POINTS.iter().map(|point| (*point).to_owned()).collect();
-    let mut named = named_in_code("sim_point!(\"");
-    named.extend(named_in_code("(\"before ").into_iter().map(|name| format!("before {name}")));
-    let after = named_in_code("\", \"after ").into_iter().map(|name| format!("after {name}"));
+    let mut named = names_in_source("sim_point!(\"");
+    named.extend(names_in_source("(\"before ").into_iter().map(|name| format!("before {name}")));
+    let after = names_in_source("\", \"after ").into_iter().map(|name| format!("after {name}"));
     named.extend(after);
-    // These are reached only after a broken invariant, so no run reaches them.
+    // These points are reached only after an invariant violation, so no run reaches them.
     named.retain(|point| !point.ends_with(" abandoned"));
     assert_eq!(listed, named);
 }

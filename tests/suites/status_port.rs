@@ -22,20 +22,20 @@ fn send(port: &StatusPort, request: &str) -> String {
     let mut stream = TcpStream::connect(port.address().to_string()).unwrap();
     // The server may respond and close before it has read the whole request.
     let _ = stream.write_all(request.as_bytes());
-    let mut answer = Vec::new();
-    let _ = stream.read_to_end(&mut answer);
-    String::from_utf8_lossy(&answer).into_owned()
+    let mut response = Vec::new();
+    let _ = stream.read_to_end(&mut response);
+    String::from_utf8_lossy(&response).into_owned()
 }
 
 /// Sends a GET request and returns the status and body.
 fn get(port: &StatusPort, path: &str) -> (u16, String) {
-    let answer = send(port, &format!("GET {path} HTTP/1.1\r\nHost: {}\r\n\r\n", port.address()));
-    let (head, body) = answer.split_once("\r\n\r\n").unwrap_or((&answer, ""));
+    let response = send(port, &format!("GET {path} HTTP/1.1\r\nHost: {}\r\n\r\n", port.address()));
+    let (head, body) = response.split_once("\r\n\r\n").unwrap_or((&response, ""));
     (status(head), body.to_owned())
 }
 
-fn status(answer: &str) -> u16 {
-    answer.split(' ').nth(1).and_then(|status| status.parse().ok()).unwrap_or(0)
+fn status(response: &str) -> u16 {
+    response.split(' ').nth(1).and_then(|status| status.parse().ok()).unwrap_or(0)
 }
 
 #[derive(Default, serde::Serialize, serde::Deserialize)]
@@ -45,8 +45,8 @@ impl App for Counter {
     type Cmd = i64;
     type Out = i64;
 
-    fn apply(&mut self, add: i64) -> i64 {
-        self.0 += add;
+    fn apply(&mut self, delta: i64) -> i64 {
+        self.0 += delta;
         self.0
     }
 }
@@ -54,17 +54,17 @@ impl App for Counter {
 /// Returns the name and value of each Prometheus counter.
 fn counters(metrics: &str) -> Vec<(&str, f64)> {
     let lines = metrics.lines().filter(|line| !line.starts_with('#'));
-    let pairs = lines.map(|line| line.rsplit_once(' ').expect("a name and a value"));
-    let parsed = pairs.map(|(name, value)| (name, value.parse().expect("a number")));
+    let pairs = lines.map(|line| line.rsplit_once(' ').expect("a sample must have a name and a value"));
+    let parsed = pairs.map(|(name, value)| (name, value.parse().expect("a sample's value must be a number")));
     parsed.filter(|(name, _)| name.contains("_total") || name.contains("_count")).collect()
 }
 
 #[test]
-fn a_process_is_ready_while_it_has_a_leader_and_live_without_one() {
+fn readiness_requires_leader_but_liveness_does_not() {
     let world = World::with_tcp();
     let runtime = world.runtime().build().unwrap();
     let port = block_on(runtime.serve_status("127.0.0.1:0")).unwrap();
-    assert_eq!(get(&port, "/readyz").0, 503, "there is no node yet");
+    assert_eq!(get(&port, "/readyz").0, 503, "a process without nodes must not be ready");
     assert_eq!(get(&port, "/livez").0, 200);
     let network = Network::new();
     let mut services: Vec<_> = ["a:1", "b:1", "c:1"]
@@ -75,55 +75,55 @@ fn a_process_is_ready_while_it_has_a_leader_and_live_without_one() {
             block_on(builder.start_app(Counter::default())).unwrap()
         })
         .collect();
-    until("ready", TIMEOUT, || get(&port, "/readyz?group=unit").0 == 200);
+    until("the process is ready", TIMEOUT, || get(&port, "/readyz?group=unit").0 == 200);
     for _ in 0..10 {
         block_on(services[0].handle().propose(1)).unwrap();
     }
-    let (_, early) = get(&port, "/metrics");
-    assert!(early.contains("jraft_committed_index{group=\"unit\",node=\"a:1\"}"), "{early}");
+    let (_, first_scrape) = get(&port, "/metrics");
+    assert!(first_scrape.contains("jraft_committed_index{group=\"unit\",node=\"a:1\"}"), "{first_scrape}");
     block_on(services[1].handle().propose(1)).unwrap();
     // The response is cached for 100 ms.
-    let late = until_some("new metrics", TIMEOUT, || {
-        Some(get(&port, "/metrics").1).filter(|late| *late != early)
+    let second_scrape = until_some("the metrics change", TIMEOUT, || {
+        Some(get(&port, "/metrics").1).filter(|second_scrape| *second_scrape != first_scrape)
     });
-    let [early, late] = [&early, &late].map(|text| counters(text));
-    assert!(early.len() > 50);
-    for (name, before) in early {
-        let found = late.iter().find(|(other, _)| *other == name);
-        assert!(found.is_some_and(|(_, after)| *after >= before), "{name} fell from {before}");
+    let [first_scrape, second_scrape] = [&first_scrape, &second_scrape].map(|text| counters(text));
+    assert!(first_scrape.len() > 50);
+    for (name, before) in first_scrape {
+        let found = second_scrape.iter().find(|(other, _)| *other == name);
+        assert!(found.is_some_and(|(_, after)| *after >= before), "counter {name} must not decrease from {before}");
     }
     let (status, page) = get(&port, "/");
     assert!(status == 200 && page.contains("Leader is"), "{page}");
     for _ in 0..2 {
         block_on(services.remove(0).shutdown());
     }
-    until("not ready", TIMEOUT, || {
+    until("the process is no longer ready", TIMEOUT, || {
         let (status, checks) = get(&port, "/readyz");
         status == 503 && checks.contains("[-]unit c:1 leader")
     });
-    assert_eq!(get(&port, "/livez").0, 200, "a restart would not help");
+    assert_eq!(get(&port, "/livez").0, 200, "a process without a leader must stay live");
     block_on(runtime.shutdown());
 }
 
 #[test]
 fn status_port_rejects_invalid_requests() {
     let runtime = Runtime::new().unwrap();
-    // After an ephemeral port is closed, another process could open it.
+    // Use a reserved port, because another process could take an ephemeral port once it is closed.
     let [address] = free_addresses();
     let port = block_on(runtime.serve_status(&address)).unwrap();
     let port = port.allow_host("status.example");
-    let refused = [
+    let invalid_requests = [
         ("GET / HTTP/1.1\r\nHost: evil.example\r\n\r\n", 421),
         ("POST / HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1000000000\r\n\r\n", 405),
         ("GET //../../etc/passwd HTTP/1.1\r\nHost: localhost\r\n\r\n", 404),
         ("SSH-2.0-OpenSSH\r\n\r\n", 400),
     ];
-    for (request, expected) in refused {
-        let answer = send(&port, request);
-        assert_eq!(status(&answer), expected, "{request}: {answer}");
+    for (request, expected) in invalid_requests {
+        let response = send(&port, request);
+        assert_eq!(status(&response), expected, "{request}: {response}");
     }
-    let long = format!("GET / HTTP/1.1\r\nHost: localhost\r\nX: {}\r\n\r\n", "x".repeat(1 << 20));
-    assert_ne!(status(&send(&port, &long)), 200);
+    let oversized = format!("GET / HTTP/1.1\r\nHost: localhost\r\nX: {}\r\n\r\n", "x".repeat(1 << 20));
+    assert_ne!(status(&send(&port, &oversized)), 200);
     let allowed = send(&port, "GET / HTTP/1.1\r\nHost: status.example:80\r\n\r\n");
     assert_eq!(status(&allowed), 200);
     drop(port);
@@ -132,33 +132,34 @@ fn status_port_rejects_invalid_requests() {
 
 /// Loads a page in a browser and returns the DOM after its scripts have run.
 fn browse(url: &str) -> Option<String> {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let mut browser = Command::new("chromium");
-    let quiet = ["--disable-quic", "--no-first-run", "--disable-background-networking"];
+    let offline_flags = ["--disable-quic", "--no-first-run", "--disable-background-networking"];
     browser.args(["--headless", "--disable-gpu", "--disable-component-update", "--disable-sync"]);
-    browser.args(quiet).arg(format!("--user-data-dir={}", folder.path().display()));
+    browser.args(offline_flags).arg(format!("--user-data-dir={}", dir.path().display()));
     if Command::new("id").arg("-u").output().is_ok_and(|id| id.stdout == b"0\n") {
         // Chromium refuses to run as root otherwise.
         browser.arg("--no-sandbox");
     }
-    let shown = browser.args(["--virtual-time-budget=6000", "--dump-dom", url]);
-    let output = shown.stderr(Stdio::null()).output().ok()?;
+    let command = browser.args(["--virtual-time-budget=6000", "--dump-dom", url]);
+    let output = command.stderr(Stdio::null()).output().ok()?;
     Some(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// Proxies the browser's requests to the port. Signals `loaded` once the page and its scripts are
-/// served, then blocks until `go`.
-fn relay(from: &TcpListener, to: &str, loaded: &Sender<()>, go: &Receiver<()>) {
+/// Proxies the browser's requests to the status port. Signals `loaded` once the page and its
+/// scripts have been served, then blocks further page requests until `release` is signalled or
+/// dropped.
+fn relay(listener: &TcpListener, address: &str, loaded: &Sender<()>, release: &Receiver<()>) {
     let mut has_scripts = false;
-    for stream in from.incoming() {
+    for stream in listener.incoming() {
         let mut browser = stream.unwrap();
         let mut request = [0; 8192];
         let length = browser.read(&mut request).unwrap_or(0);
         if has_scripts && request.starts_with(b"GET / ") {
             // An error means that the test has released the proxy permanently.
-            let _ = go.recv();
+            let _ = release.recv();
         }
-        let mut port = TcpStream::connect(to).unwrap();
+        let mut port = TcpStream::connect(address).unwrap();
         port.write_all(&request[..length]).unwrap();
         // The browser may have disconnected.
         let _ = std::io::copy(&mut port, &mut browser);
@@ -171,31 +172,31 @@ fn relay(from: &TcpListener, to: &str, loaded: &Sender<()>, go: &Receiver<()>) {
 
 /// The status port monitors a remote group.
 #[test]
-#[ignore = "takes some seconds"]
+#[ignore = "takes several seconds"]
 #[expect(clippy::disallowed_methods, reason = "the browser and the proxy use real time")]
-fn page_shows_the_new_leader_without_reloading() {
+fn page_shows_new_leader_without_reloading() {
     if Command::new("chromium").arg("--version").stdout(Stdio::null()).status().is_err() {
-        return record("NOT TESTED: the scripts of the status page, since there is no `chromium`");
+        return record("NOT TESTED: the scripts of the status page, because `chromium` is not installed");
     }
     let mut cluster = TestCluster::start("unit", &cluster::options(300));
     let runtime = cluster.world().runtime().build().unwrap();
     let port = block_on(runtime.serve_status("127.0.0.1:0")).unwrap();
-    let members = [0, 1, 2].map(|at| cluster.address(at).to_owned()).join(",");
+    let members = [0, 1, 2].map(|index| cluster.address(index).to_owned()).join(",");
     let port = port.watch("unit".parse().unwrap(), members.parse().unwrap());
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}/", listener.local_addr().unwrap());
     let address = port.address().to_string();
-    let (loaded, has_loaded) = channel();
-    let (go, may_go) = channel();
-    thread::spawn(move || relay(&listener, &address, &loaded, &may_go));
+    let (loaded, loaded_rx) = channel();
+    let (release, release_rx) = channel();
+    thread::spawn(move || relay(&listener, &address, &loaded, &release_rx));
     let browser = thread::spawn(move || browse(&url));
-    has_loaded.recv_timeout(TIMEOUT).unwrap();
+    loaded_rx.recv_timeout(TIMEOUT).unwrap();
     cluster.stop(cluster.await_leader());
     let next = cluster.address(cluster.await_leader()).to_owned();
-    let knows = || get(&port, "/").1.contains(&format!("Leader is {next}"));
-    until("the port knows the next leader", TIMEOUT, knows);
-    drop(go);
+    let shows_new_leader = || get(&port, "/").1.contains(&format!("Leader is {next}"));
+    until("the status port reports the new leader", TIMEOUT, shows_new_leader);
+    drop(release);
     let page = browser.join().unwrap().unwrap();
-    assert!(page.contains(&format!("Leader is {next}")), "{next} leads: {page}");
+    assert!(page.contains(&format!("Leader is {next}")), "the page must show leader {next}: {page}");
     cluster.shutdown();
 }

@@ -9,26 +9,26 @@ use jraft_tests::programs::cargo;
 const MIN_TESTS: usize = 16;
 
 /// Parses the count from `test result: ok. 12 passed; ..`.
-fn passed(out: &str) -> Option<usize> {
+fn passed_count(out: &str) -> Option<usize> {
     let result = out.split("test result: ok. ").nth(1)?;
     result.split(" passed").next()?.parse().ok()
 }
 
 #[test]
-#[ignore = "builds the core again, and takes minutes"]
+#[ignore = "rebuilds jraft-core and takes minutes"]
 fn core_concurrency_tests_pass_under_shuttle() {
     let package = ["-p", "jraft-core", "--features", "shuttle", "--lib"];
     let output = cargo(&[&["test"], &package[..], &["threads::"]].concat());
     let (out, err) =
         (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success(), "{out}\n{err}");
-    let passed = passed(&out).unwrap_or_default();
+    let passed = passed_count(&out).unwrap_or_default();
     assert!(passed >= MIN_TESTS, "only {passed} tests ran:\n{out}\n{err}");
 }
 
 #[test]
-fn parses_the_count_of_passed_tests() {
-    assert_eq!(passed("x\ntest result: ok. 12 passed; 0 failed"), Some(12));
-    assert_eq!(passed("test result: ok. 0 passed; 0 failed"), Some(0));
-    assert_eq!(passed("test result: FAILED. 12 passed; 1 failed"), None);
+fn parses_count_of_passed_tests() {
+    assert_eq!(passed_count("x\ntest result: ok. 12 passed; 0 failed"), Some(12));
+    assert_eq!(passed_count("test result: ok. 0 passed; 0 failed"), Some(0));
+    assert_eq!(passed_count("test result: FAILED. 12 passed; 1 failed"), None);
 }

@@ -40,16 +40,16 @@ const HOST: &str = "127.0.0.1";
 /// A certificate directory for each member.
 struct Certificates {
     authority: Authority,
-    folder: TempDir,
+    dir: TempDir,
 }
 
 impl Certificates {
     fn new() -> Self {
-        Self { authority: Authority::new("first"), folder: tempfile::tempdir().unwrap() }
+        Self { authority: Authority::new("first"), dir: tempfile::tempdir().unwrap() }
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        let path = self.folder.path().join(name);
+        let path = self.dir.path().join(name);
         std::fs::create_dir_all(&path).unwrap();
         path
     }
@@ -69,7 +69,7 @@ fn runtime_in(world: &World, files: TlsFiles) -> Runtime {
 
 /// Starts three TLS members on production threads and the real clock. Also returns their runtimes.
 fn group(name: &'static str, files: impl Fn(usize) -> TlsFiles) -> (TestCluster, [Runtime; 3]) {
-    start_all(TestCluster::empty(name), |at| runtime(files(at)))
+    start_all(TestCluster::empty(name), |index| runtime(files(index)))
 }
 
 /// Like [`group`], but in a world, where machine load cannot cause elections.
@@ -78,16 +78,16 @@ fn group_in(
     name: &'static str,
     files: impl Fn(usize) -> TlsFiles,
 ) -> (TestCluster, [Runtime; 3]) {
-    start_all(TestCluster::empty_in(world, name), |at| runtime_in(world, files(at)))
+    start_all(TestCluster::empty_in(world, name), |index| runtime_in(world, files(index)))
 }
 
 fn start_all(
     mut cluster: TestCluster,
     runtime: impl Fn(usize) -> Runtime,
 ) -> (TestCluster, [Runtime; 3]) {
-    let runtimes = [0, 1, 2].map(|at| {
-        let runtime = runtime(at);
-        cluster.start_one_on(&runtime, at, &cluster::options(1000));
+    let runtimes = [0, 1, 2].map(|index| {
+        let runtime = runtime(index);
+        cluster.start_one_on(&runtime, index, &cluster::options(1000));
         runtime
     });
     cluster.await_leader();
@@ -97,11 +97,11 @@ fn start_all(
 /// Rotates the certificates, then the CA in three steps. Every connection is replaced, and no
 /// proposal fails.
 #[test]
-#[ignore = "takes some seconds"]
+#[ignore = "takes several seconds"]
 fn certificates_and_cas_rotate_under_load() {
     let (world, certificates) = (World::with_virtual_time(), Certificates::new());
-    let name = |at: usize| format!("m{at}");
-    let (mut cluster, runtimes) = group_in(&world, "reload", |at| certificates.files(&name(at)));
+    let name = |index: usize| format!("m{index}");
+    let (mut cluster, runtimes) = group_in(&world, "reload", |index| certificates.files(&name(index)));
     cluster.add(1);
     let leader = cluster.await_leader();
     let term = cluster.node(leader).status().term;
@@ -110,21 +110,21 @@ fn certificates_and_cas_rotate_under_load() {
         count += 1;
         let proposal = cluster.node(leader).propose::<usize>(vec![0; 8]);
         let reply = world.timeout(Duration::from_secs(1), proposal);
-        assert_eq!(reply.expect("a proposal takes less than a second").unwrap(), count);
+        assert_eq!(reply.expect("a proposal must take less than a second").unwrap(), count);
     };
     let first = &certificates.authority;
     let second = Authority::new("second");
-    let both = first.pem() + &second.pem();
-    for (signs, trusted) in [
-        (first, first.pem()), // New certificates of the same authority.
-        (first, both.clone()),
-        (&second, both),
+    let both_cas = first.pem() + &second.pem();
+    for (signer, trusted) in [
+        (first, first.pem()), // New certificates from the same CA.
+        (first, both_cas.clone()),
+        (&second, both_cas),
         (&second, second.pem()),
     ] {
-        for (at, runtime) in runtimes.iter().enumerate() {
-            let pair = signs.sign(&certificate_params(&[HOST, &name(at)]));
-            let files = write_tls_files(&certificates.path(&name(at)), &pair, &trusted);
-            // The runtime would reload the files within 10 s.
+        for (index, runtime) in runtimes.iter().enumerate() {
+            let pair = signer.sign(&certificate_params(&[HOST, &name(index)]));
+            let files = write_tls_files(&certificates.path(&name(index)), &pair, &trusted);
+            // Reload now. Otherwise the runtime reloads the files within 10 s.
             runtime.change_tls(files).unwrap();
             for _ in 0..5 {
                 propose();
@@ -132,20 +132,20 @@ fn certificates_and_cas_rotate_under_load() {
             }
         }
     }
-    // Long enough for an election if heartbeats had stopped.
+    // Wait long enough for an election to occur if heartbeats have stopped.
     world.wait(Duration::from_secs(3));
     propose();
     let status = cluster.node(leader).status();
-    assert_eq!((cluster.leader(), status.term), (Some(leader), term), "the leader has changed");
-    cluster.reach(1);
+    assert_eq!((cluster.leader(), status.term), (Some(leader), term), "the leader and term must not change");
+    cluster.await_index(1);
     cluster.shutdown();
 }
 
 #[test]
-#[ignore = "takes some seconds"]
+#[ignore = "takes several seconds"]
 fn group_migrates_to_tls_without_downtime() {
     let (world, certificates) = (World::with_virtual_time(), Certificates::new());
-    let mut cluster = TestCluster::start_in(&world, "moves", &cluster::options(1000));
+    let mut cluster = TestCluster::start_in(&world, "migration", &cluster::options(1000));
     cluster.add(1);
     let steps: [fn(TlsFiles) -> TlsFiles; 3] = [
         |files| files.plain(PlainRule::Accept).connect_plain(true),
@@ -154,96 +154,96 @@ fn group_migrates_to_tls_without_downtime() {
     ];
     let mut number = 1;
     for step in steps {
-        for at in 0..3 {
-            cluster.stop(at);
+        for index in 0..3 {
+            cluster.stop(index);
             cluster.add(number + 1);
-            let files = step(certificates.files(&at.to_string()));
-            cluster.start_one_on(&runtime_in(&world, files), at, &cluster::options(1000));
+            let files = step(certificates.files(&index.to_string()));
+            cluster.start_one_on(&runtime_in(&world, files), index, &cluster::options(1000));
             number += 2;
             cluster.add(number);
             // Wait for this member to catch up before stopping the next one.
             let last = cluster.node(cluster.await_leader()).status().last_log.index;
-            world.until("it has caught up", || cluster.node(at).status().applied >= last);
+            world.until("the member has caught up", || cluster.node(index).status().applied >= last);
         }
     }
-    let mut answer = Vec::new();
+    let mut response = Vec::new();
     world.block_on(async {
         let mut plain = world.net().connect(&cluster.address(0).parse().unwrap()).await.unwrap();
         plain.write_all(&request_frame(&RaftRequest::Ping, 1)).await.unwrap();
-        plain.read_to_end(&mut answer).await.unwrap();
+        plain.read_to_end(&mut response).await.unwrap();
     });
-    assert_eq!(answer[..2], [0x15, 3], "expected a TLS alert");
+    assert_eq!(response[..2], [0x15, 3], "expected a TLS alert");
     cluster.shutdown();
 }
 
 #[test]
-fn only_admins_change_a_group() {
+fn only_admins_can_transfer_leadership() {
     let (world, certificates) = (World::with_virtual_time(), Certificates::new());
-    let (mut cluster, runtimes) = group_in(&world, "rights", |at| {
-        certificates.files(&format!("m{at}")).members(["m0", "m1", "m2"]).admins(["boss"])
+    let (mut cluster, runtimes) = group_in(&world, "access", |index| {
+        certificates.files(&format!("m{index}")).members(["m0", "m1", "m2"]).admins(["admin"])
     });
     cluster.add(1);
-    let peers = [0, 1, 2].map(|at| cluster.address(at).to_owned()).join(",");
+    let peers = [0, 1, 2].map(|index| cluster.address(index).to_owned()).join(",");
     let peers: Configuration = peers.parse().unwrap();
     let group = cluster.group().parse().unwrap();
-    let [boss, nobody] = ["boss", "x"].map(|name| runtime_in(&world, certificates.files(name)));
+    let [admin, outsider] = ["admin", "x"].map(|name| runtime_in(&world, certificates.files(name)));
     world.block_on(async {
-        for (who, is_admin, is_member) in
-            [(&boss, true, false), (&runtimes[0], false, true), (&nobody, false, false)]
+        for (runtime, is_admin, is_member) in
+            [(&admin, true, false), (&runtimes[0], false, true), (&outsider, false, false)]
         {
-            let cli = CliService::new(who);
+            let cli = CliService::new(runtime);
             cli.get_leader(&group, &peers).await.unwrap();
             let peer = &peers.peers()[0];
-            let is_refused = |error: String| error.contains("may send this request");
-            let moved = cli.transfer_leader(&group, &peers, None).await;
-            let moved = moved.map_err(|error| error.to_string());
-            assert_eq!(moved.is_err_and(is_refused), !is_admin);
+            let is_denied = |error: String| error.contains("may send this request");
+            let transfer = cli.transfer_leader(&group, &peers, None).await;
+            let transfer = transfer.map_err(|error| error.to_string());
+            assert_eq!(transfer.is_err_and(is_denied), !is_admin);
             let status = cli.node_status(&group, peer).await;
             assert_eq!(status.is_ok(), is_admin || is_member, "{status:?}");
         }
     });
     cluster.add(2);
-    cluster.agree();
+    cluster.await_convergence();
     cluster.shutdown();
 }
 
-/// Followers campaign if they get no heartbeat for a second.
+/// Followers campaign if they receive no heartbeat for a second.
 ///
-/// Handshakes take no virtual time. The tests of `Gate` check their share of the CPU.
+/// Handshakes take no virtual time. The tests of `HandshakeLimiter` check their share of the CPU.
 #[test]
-#[ignore = "takes some seconds"]
+#[ignore = "takes several seconds"]
 fn handshake_flood_causes_no_election() {
     let (world, certificates) = (World::with_virtual_time(), Certificates::new());
     let (mut cluster, _runtimes) =
-        group_in(&world, "flood", |at| certificates.files(&format!("m{at}")));
+        group_in(&world, "flood", |index| certificates.files(&format!("m{index}")));
     cluster.add(1);
     let leader = cluster.await_leader();
     let term = cluster.node(leader).status().term;
     let handshakes = flood(&cluster, &certificates, world.env(), Duration::from_secs(1));
     for number in 2..52 {
         world.wait(Duration::from_millis(100));
-        let proposed = world.now();
+        let start = world.now();
         cluster.add(number);
-        assert!(world.now().since(proposed) < Duration::from_secs(1), "{number}");
+        assert!(world.now().since(start) < Duration::from_secs(1), "{number}");
     }
     assert!(handshakes.load(Ordering::Relaxed) >= 200, "{handshakes:?}");
     assert_eq!((cluster.leader(), cluster.node(leader).status().term), (Some(leader), term));
     cluster.shutdown();
 }
 
-/// On production threads, where handshakes compete with the nodes for the CPU.
+/// Runs on production threads, where handshakes compete with the nodes for the CPU.
 #[test]
-#[ignore = "takes some seconds"]
-fn a_group_commits_during_a_flood_of_handshakes() {
+#[ignore = "takes several seconds"]
+fn group_commits_during_handshake_flood() {
     let certificates = Certificates::new();
-    let (mut cluster, _runtimes) = group("flood", |at| certificates.files(&format!("m{at}")));
+    let (mut cluster, _runtimes) = group("flood", |index| certificates.files(&format!("m{index}")));
     let attacker = cluster::silent_runtime().build().unwrap();
     let handshakes = flood(&cluster, &certificates, &attacker.env(), Duration::ZERO);
-    until("the flood goes on for 200 handshakes", TIMEOUT, || {
+    until("the flood reaches 200 handshakes", TIMEOUT, || {
         cluster.add(1);
         handshakes.load(Ordering::Relaxed) >= 200
     });
-    cluster.agree();
+    cluster.await_convergence();
     cluster.shutdown();
 }
 
@@ -256,20 +256,20 @@ fn flood(
     pause: Duration,
 ) -> Arc<AtomicU64> {
     let untrusted = Authority::new("untrusted");
-    let both = untrusted.pem() + &certificates.authority.pem();
+    let both_cas = untrusted.pem() + &certificates.authority.pem();
     let files = write_tls_files(
         &certificates.path("untrusted"),
         &untrusted.sign(&certificate_params(&["x"])),
-        &both,
+        &both_cas,
     );
     let net = TlsNet::new(env, cluster.world().net(), files).unwrap();
     let handshakes = Arc::new(AtomicU64::new(0));
-    for (at, client) in (0..3).flat_map(|at| (0..320).map(move |client| (at, client))) {
-        let to: Endpoint = cluster.address(at).parse().unwrap();
+    for (index, client) in (0..3).flat_map(|index| (0..320).map(move |client| (index, client))) {
+        let endpoint: Endpoint = cluster.address(index).parse().unwrap();
         let (net, clock, handshakes) = (net.clone(), env.clone(), Arc::clone(&handshakes));
         env.spawn_on_loop("flood", async move {
             loop {
-                let Ok(mut stream) = net.connect(&to).await else {
+                let Ok(mut stream) = net.connect(&endpoint).await else {
                     // The backlog is full, or the member has shut down.
                     clock.sleep(Duration::from_millis(10)).await;
                     continue;
@@ -278,7 +278,7 @@ fn flood(
                     drop(stream.write_all(&[0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc]).await);
                     return std::future::pending().await;
                 }
-                drop(net.client_handshake(stream, &to).await);
+                drop(net.client_handshake(stream, &endpoint).await);
                 handshakes.fetch_add(1, Ordering::Relaxed);
                 clock.sleep(pause).await;
             }
@@ -288,11 +288,11 @@ fn flood(
 }
 
 #[test]
-#[ignore = "builds the tool"]
+#[ignore = "builds jraft-admin"]
 fn admin_tool_supports_tls() {
     let (world, certificates) = (World::with_tcp(), Certificates::new());
     let (mut cluster, _runtimes) =
-        group_in(&world, "tool", |at| certificates.files(&format!("m{at}")));
+        group_in(&world, "tool", |index| certificates.files(&format!("m{index}")));
     cluster.add(1);
     let run = |arguments: &[&str]| {
         let mut command = Command::new(admin());
@@ -301,25 +301,25 @@ fn admin_tool_supports_tls() {
     let path = certificates.path("m0");
     let file = |name| path.join(name).display().to_string();
     let [cert, key, ca] = ["own.pem", "own.key", "ca.pem"].map(file);
-    let told = run(&["--cert", &cert, "--key", &key, "--ca", &ca]);
+    let output = run(&["--cert", &cert, "--key", &key, "--ca", &ca]);
     let leader = cluster.address(cluster.await_leader());
-    assert_eq!(String::from_utf8_lossy(&told.stdout).trim(), leader);
-    let told = run(&[]);
-    let complaint = String::from_utf8_lossy(&told.stderr);
-    assert!(complaint.contains("requires TLS, but this process has no certificate"), "{complaint}");
-    assert_eq!(run(&["--cert", &cert]).status.code(), Some(2), "the key is missing");
+    assert_eq!(String::from_utf8_lossy(&output.stdout).trim(), leader);
+    let output = run(&[]);
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(stderr.contains("requires TLS, but this process has no certificate"), "{stderr}");
+    assert_eq!(run(&["--cert", &cert]).status.code(), Some(2), "`--cert` without `--key` must be a usage error");
     cluster.shutdown();
 }
 
 #[test]
-#[ignore = "builds the tool"]
-fn the_tool_fails_if_it_is_denied_or_the_server_is_not_listed() {
+#[ignore = "builds jraft-admin"]
+fn admin_tool_reports_access_errors() {
     let (world, certificates) = (World::with_tcp(), Certificates::new());
-    let files = |at| certificates.files(&format!("m{at}")).members(["m0", "m1", "m2"]);
+    let files = |index| certificates.files(&format!("m{index}")).members(["m0", "m1", "m2"]);
     let (mut cluster, _runtimes) = group_in(&world, "denied", files);
     cluster.add(1);
     drop(certificates.files("client"));
-    let voters = [0, 1, 2].map(|at| cluster.address(at)).join(",");
+    let voters = [0, 1, 2].map(|index| cluster.address(index)).join(",");
     for (name, arguments, expected) in [
         (
             "client",
@@ -344,19 +344,19 @@ fn the_tool_fails_if_it_is_denied_or_the_server_is_not_listed() {
 fn get(files: TlsFiles, port: &StatusPort, path: &'static str) -> String {
     let client = cluster::silent_runtime().build().unwrap();
     let net = TlsNet::new(&client.env(), Arc::new(TcpNet), files).unwrap();
-    let to = port.address().clone();
-    let (sender, answer) = std::sync::mpsc::channel();
+    let endpoint = port.address().clone();
+    let (sender, response) = std::sync::mpsc::channel();
     client.env().spawn_on_loop("browser", async move {
-        let stream = net.connect(&to).await.unwrap();
-        let mut answer = String::new();
-        if let Ok(mut stream) = net.client_handshake(stream, &to).await {
-            let request = format!("GET {path} HTTP/1.1\r\nHost: {to}\r\n\r\n");
+        let stream = net.connect(&endpoint).await.unwrap();
+        let mut response = String::new();
+        if let Ok(mut stream) = net.client_handshake(stream, &endpoint).await {
+            let request = format!("GET {path} HTTP/1.1\r\nHost: {endpoint}\r\n\r\n");
             drop(stream.write_all(request.as_bytes()).await);
-            drop(stream.read_to_string(&mut answer).await);
+            drop(stream.read_to_string(&mut response).await);
         }
-        sender.send(answer).unwrap();
+        sender.send(response).unwrap();
     });
-    answer.recv_timeout(TIMEOUT).unwrap()
+    response.recv_timeout(TIMEOUT).unwrap()
 }
 
 /// Like [`get`], but without a client certificate, as in a Kubernetes probe.
@@ -372,20 +372,20 @@ fn get_without_certificate(authority: &Authority, address: &str, path: &str) -> 
     socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     let mut stream = StreamOwned::new(session, socket);
     write!(stream, "GET {path} HTTP/1.1\r\nHost: {address}\r\n\r\n").unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).unwrap();
-    answer
+    let mut response = String::new();
+    stream.read_to_string(&mut response).unwrap();
+    response
 }
 
 #[test]
-fn status_port_requires_a_member_or_admin_certificate() {
+fn status_port_requires_member_or_admin_certificate() {
     let (world, certificates) = (World::with_tcp(), Certificates::new());
-    let runtime = runtime_in(&world, certificates.files("m0").members(["m0"]).admins(["boss"]));
+    let runtime = runtime_in(&world, certificates.files("m0").members(["m0"]).admins(["admin"]));
     let port = block_on(runtime.serve_status_with_tls("127.0.0.1:0")).unwrap();
     assert!(port.url().starts_with("https://127.0.0.1:"), "{}", port.url());
     for path in ["/", "/metrics", "/status.json", "/livez", "/readyz"] {
-        let shown = ["m0", "boss"].map(|name| get(certificates.files(name), &port, path));
-        let hidden = [
+        let authorized = ["m0", "admin"].map(|name| get(certificates.files(name), &port, path));
+        let unauthorized = [
             get(certificates.files("x"), &port, path),
             get_without_certificate(&certificates.authority, &port.address().to_string(), path),
         ];
@@ -393,28 +393,28 @@ fn status_port_requires_a_member_or_admin_certificate() {
             "/readyz" => 503, // There is no node yet.
             _ => 200,
         };
-        for answer in shown {
-            assert!(answer.starts_with(&format!("HTTP/1.1 {status} ")), "{path}: {answer}");
+        for response in authorized {
+            assert!(response.starts_with(&format!("HTTP/1.1 {status} ")), "{path}: {response}");
         }
-        for answer in hidden {
-            let (head, body) = answer.split_once("\r\n\r\n").unwrap();
+        for response in unauthorized {
+            let (head, body) = response.split_once("\r\n\r\n").unwrap();
             let (status, text) = match path {
                 "/livez" => (200, "ok\n"),
                 "/readyz" => (503, "not ok: details require a member or admin certificate\n"),
                 _ => (403, "a member or admin certificate is required\n"),
             };
-            assert!(head.starts_with(&format!("HTTP/1.1 {status} ")), "{path}: {answer}");
+            assert!(head.starts_with(&format!("HTTP/1.1 {status} ")), "{path}: {response}");
             assert_eq!(body, text, "{path}");
         }
     }
-    let without = cluster::silent_runtime().build().unwrap();
-    assert!(block_on(without.serve_status_with_tls("127.0.0.1:0")).is_err());
+    let plain_runtime = cluster::silent_runtime().build().unwrap();
+    assert!(block_on(plain_runtime.serve_status_with_tls("127.0.0.1:0")).is_err());
 }
 
 /// A clock whose timers never fire.
-struct Frozen(Arc<dyn Clock>);
+struct FrozenClock(Arc<dyn Clock>);
 
-impl Clock for Frozen {
+impl Clock for FrozenClock {
     fn now(&self) -> MonoTime {
         MonoTime::ZERO
     }
@@ -428,13 +428,14 @@ impl Clock for Frozen {
     }
 }
 
-/// No timeout can close a connection here, so a probe that has to wait for one is never served.
+/// The frozen clock disables timeouts, so a probe that had to wait for an idle connection to time
+/// out would never be served.
 #[test]
 fn silent_connections_do_not_block_health_probes() {
     let certificates = Certificates::new();
     let threads = cluster::silent_runtime().build().unwrap();
     let mut env = threads.env();
-    env.clock = Arc::new(Frozen(env.clock));
+    env.clock = Arc::new(FrozenClock(env.clock));
     let runtime = Runtime::builder().env(env).tls(certificates.files("m0")).build().unwrap();
     let port = block_on(runtime.serve_status_with_tls("127.0.0.1:0")).unwrap();
     let address = port.address().to_string();
@@ -454,12 +455,12 @@ fn manifest(file: &str) -> Vec<Value> {
 
 /// Runs the container commands as plain processes, so that no container runtime is needed.
 #[test]
-#[ignore = "builds the programs again"]
+#[ignore = "rebuilds the example programs"]
 fn kubernetes_probes_work_with_tls() {
     let certificates = Certificates::new();
     drop(certificates.authority.issue_files(&certificates.path("tls"), &["orders", HOST]));
     let files = certificates.path("tls").display().to_string();
-    let set = manifest("kubernetes.yaml").into_iter().find(|one| one["kind"] == "StatefulSet");
+    let set = manifest("kubernetes.yaml").into_iter().find(|document| document["kind"] == "StatefulSet");
     let container = &set.unwrap()["spec"]["template"]["spec"]["containers"][0];
     let patch = &manifest("kubernetes-tls.yaml")[0]["spec"]["template"]["spec"]["containers"][0];
     assert_eq!(container["name"], patch["name"]);
@@ -469,7 +470,7 @@ fn kubernetes_probes_work_with_tls() {
         patch["env"][0]["value"].as_str().unwrap(),
         container["args"][0].as_str().unwrap()
     );
-    for (name, here) in [
+    for (name, replacement) in [
         ("$HOSTNAME.orders:8081", me.as_str()),
         ("0.0.0.0:8081", &me),
         ("0.0.0.0:9090", &status),
@@ -479,7 +480,7 @@ fn kubernetes_probes_work_with_tls() {
         ("/tls/ca.crt", &format!("{files}/ca.pem")),
     ] {
         assert!(script.contains(name), "{name} is not in {script}");
-        script = script.replace(name, here);
+        script = script.replace(name, replacement);
     }
     // The process is killed when the test ends, even if it fails.
     let mut pod = Command::new("sh");

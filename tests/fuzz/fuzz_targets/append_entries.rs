@@ -15,7 +15,7 @@ use prost::Message;
 fuzz_target!(|message: &[u8]| {
     let Some(actual) = decode(message) else { return };
     let mut expected =
-        pb::AppendEntriesRequest::decode(message).expect("prost rejects the message");
+        pb::AppendEntriesRequest::decode(message).expect("prost must accept the message");
 
     assert_eq!(actual.group, expected.group_id().parse().unwrap());
     assert_eq!(actual.server, expected.server_id().parse().unwrap());

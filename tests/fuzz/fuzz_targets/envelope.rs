@@ -1,4 +1,5 @@
-//! Decodes the formats of a forwarding group: envelopes, forwarded requests and the dedup table.
+//! Decodes the formats of proposal forwarding: envelopes, forwarded requests and the deduplication
+//! table.
 //!
 //! These types are private, so the checks are in `jraft-core/src/forwarding/fuzz.rs`.
 #![no_main]

@@ -30,7 +30,7 @@ struct Input<'a> {
     close: bool,
     recompute_checksums: bool,
     operations: Vec<Operation>,
-    /// Each corruption applies to the segment with the given position, modulo their number.
+    /// Each corruption applies to the segment at the given position, modulo the number of segments.
     corruptions: Vec<(u8, Corruption<'a>)>,
 }
 
@@ -80,19 +80,19 @@ fuzz_target!(|input: Input<'_>| {
         }
     }
 
-    // Recomputing checksums also revives the stale records in a recycled segment.
-    let intact = input.corruptions.is_empty() && !input.recompute_checksums;
+    // Recomputing checksums also makes the stale records in a recycled segment valid again.
+    let is_intact = input.corruptions.is_empty() && !input.recompute_checksums;
     let recovered = open(&disk).and_then(|(engine, log)| Ok((read_all(&log)?, engine, log)));
     let (mut entries, mut engine, mut log) = match recovered {
         Ok(recovered) => recovered,
-        Err(error) => return assert!(!intact, "intact log: {error}"),
+        Err(error) => return assert!(!is_intact, "an intact log must be recovered: {error}"),
     };
-    if intact {
+    if is_intact {
         assert_eq!(entries, expected);
     }
     // The fuzzer can learn a checksum from comparisons and forge a record with `Overwrite`.
-    let overwritten = input.corruptions.iter().any(|c| matches!(c.1, Corruption::Overwrite { .. }));
-    if !input.recompute_checksums && !overwritten {
+    let is_overwritten = input.corruptions.iter().any(|c| matches!(c.1, Corruption::Overwrite { .. }));
+    if !input.recompute_checksums && !is_overwritten {
         assert!(entries.iter().all(|entry| written.contains(entry)), "{entries:?}");
     }
 

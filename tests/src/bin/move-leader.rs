@@ -1,4 +1,4 @@
-//! `move-leader GROUP PEERS TO`: requests a leadership transfer over Bolt.
+//! `move-leader GROUP PEERS TARGET`: requests a leadership transfer over Bolt.
 
 #![allow(clippy::print_stderr, reason = "a command-line tool reports errors on stderr")]
 
@@ -14,20 +14,20 @@ use jraft_example::certificates::Certificates;
 struct Args {
     group: GroupId,
     peers: Configuration,
-    to: PeerId,
+    target: PeerId,
     #[command(flatten)]
     certificates: Certificates,
 }
 
 fn main() -> ExitCode {
-    if let Err(error) = ask(&Args::parse()) {
+    if let Err(error) = transfer_leadership(&Args::parse()) {
         eprintln!("{error}");
         return ExitCode::FAILURE;
     }
     ExitCode::SUCCESS
 }
 
-fn ask(args: &Args) -> Result<(), Box<dyn std::error::Error>> {
+fn transfer_leadership(args: &Args) -> Result<(), Box<dyn std::error::Error>> {
     let cli = CliService::new(&args.certificates.runtime().build()?);
-    Ok(block_on(cli.transfer_leader(&args.group, &args.peers, Some(&args.to)))?)
+    Ok(block_on(cli.transfer_leader(&args.group, &args.peers, Some(&args.target)))?)
 }

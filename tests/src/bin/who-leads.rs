@@ -22,7 +22,7 @@ struct Args {
 }
 
 fn main() -> ExitCode {
-    match ask(&Args::parse()) {
+    match find_leader(&Args::parse()) {
         Ok(Some(leader)) => println!("{leader}"),
         Ok(None) => return ExitCode::FAILURE,
         Err(error) => {
@@ -33,7 +33,7 @@ fn main() -> ExitCode {
     ExitCode::SUCCESS
 }
 
-fn ask(Args { group, peers, certificates }: &Args) -> Result<Option<PeerId>, Box<dyn Error>> {
+fn find_leader(Args { group, peers, certificates }: &Args) -> Result<Option<PeerId>, Box<dyn Error>> {
     let runtime = certificates.runtime().build()?;
     let cli = CliService::new(&runtime);
     let mut votes = BTreeMap::<PeerId, usize>::new();

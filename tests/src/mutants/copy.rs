@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use serde_json::Value;
 
 use super::weave::weave;
-use super::{BUGS, Bug, Edit};
+use super::{MUTANTS_FILE, Mutant, Edit};
 use crate::programs::{cargo_in, root, target};
 use crate::sources::files;
 
@@ -34,30 +34,31 @@ pub struct Programs {
 }
 
 /// Returns the directory of the copy, next to the profile directories. It has its own `target`.
-pub fn folder() -> PathBuf {
+pub fn copy_dir() -> PathBuf {
     target().join("mutants")
 }
 
 /// Updates and builds the copy. Unchanged files are neither rewritten nor recompiled.
 ///
 /// # Errors
+///
 /// Returns the edits that do not match their files, or the compiler output.
-pub fn build(bugs: &[Bug]) -> Result<Programs, String> {
-    let mutated = mutate(&root(), bugs)?;
-    let folder = folder();
-    write(&folder, &mutated).map_err(|error| format!("{}: {error}", folder.display()))?;
+pub fn build(mutants: &[Mutant]) -> Result<Programs, String> {
+    let mutated = mutate(&root(), mutants)?;
+    let dir = copy_dir();
+    write(&dir, &mutated).map_err(|error| format!("{}: {error}", dir.display()))?;
     let packages = ["-p", "jraft-core", "-p", "jraft-tests", "--lib", "--test", "scripts"];
     let arguments =
         [&["test", "--no-run", "--message-format=json-render-diagnostics"], &packages[..]];
-    let output = cargo_in(&folder, &folder.join("target"), &arguments.concat());
+    let output = cargo_in(&dir, &dir.join("target"), &arguments.concat());
     if !output.status.success() {
-        let said = String::from_utf8_lossy(&output.stderr);
-        return Err(format!("the sources do not compile with the mutants in {BUGS}:\n{said}"));
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        return Err(format!("the sources do not compile with the mutants in {MUTANTS_FILE}:\n{stderr}"));
     }
-    let built = String::from_utf8_lossy(&output.stdout);
+    let stdout = String::from_utf8_lossy(&output.stdout);
     let program = |kind: &str, name: &str| {
-        let program = built.lines().find_map(|line| executable(line, kind, name));
-        program.ok_or_else(|| format!("cargo has not built the {kind} {name}"))
+        let program = stdout.lines().find_map(|line| executable(line, kind, name));
+        program.ok_or_else(|| format!("Cargo did not build the {kind} target {name}"))
     };
     Ok(Programs {
         sim: program("bin", "sim")?,
@@ -68,83 +69,83 @@ pub fn build(bugs: &[Bug]) -> Result<Programs, String> {
 
 /// Returns the executable in a Cargo JSON message, if it matches `kind` and `name`.
 fn executable(line: &str, kind: &str, name: &str) -> Option<PathBuf> {
-    let told: Value = serde_json::from_str(line).ok()?;
-    let target = &told["target"];
-    let is_it = target["name"] == name && target["kind"][0] == kind;
-    told["executable"].as_str().filter(|_| is_it).map(PathBuf::from)
+    let message: Value = serde_json::from_str(line).ok()?;
+    let target = &message["target"];
+    let is_match = target["name"] == name && target["kind"][0] == kind;
+    message["executable"].as_str().filter(|_| is_match).map(PathBuf::from)
 }
 
 /// Returns the mutated contents of all files below `root`, keyed by relative path.
-fn mutate(root: &Path, bugs: &[Bug]) -> Result<BTreeMap<PathBuf, Vec<u8>>, String> {
+fn mutate(root: &Path, mutants: &[Mutant]) -> Result<BTreeMap<PathBuf, Vec<u8>>, String> {
     let mut edits: BTreeMap<&Path, Vec<(&str, &Edit)>> = BTreeMap::new();
-    for bug in bugs {
-        for edit in &bug.edits {
-            edits.entry(Path::new(&edit.file)).or_default().push((&bug.name, edit));
+    for mutant in mutants {
+        for edit in &mutant.edits {
+            edits.entry(Path::new(&edit.file)).or_default().push((&mutant.name, edit));
         }
     }
     let mut mutated = BTreeMap::new();
-    let mut wrong = Vec::new();
+    let mut errors = Vec::new();
     for path in files(root) {
         let mut text =
             fs::read(root.join(&path)).map_err(|error| format!("{}: {error}", path.display()))?;
         if let Some(edits) = edits.remove(&*path) {
             match weave(&String::from_utf8_lossy(&text), &edits) {
                 Ok(woven) => text = woven.into_bytes(),
-                Err(why) => wrong.push(why),
+                Err(error) => errors.push(error),
             }
         }
         if path == Path::new(SWITCH_FILE) {
-            text.extend(switch(bugs).into_bytes());
+            text.extend(switch_source(mutants).into_bytes());
         }
         if path == Path::new(LINTS_FILE) {
-            let silent = format!("{LINTS}warnings = \"allow\"\n");
-            text = String::from_utf8_lossy(&text).replace(LINTS, &silent).into_bytes();
+            let relaxed_lints = format!("{LINTS}warnings = \"allow\"\n");
+            text = String::from_utf8_lossy(&text).replace(LINTS, &relaxed_lints).into_bytes();
         }
         mutated.insert(path, text);
     }
     for (path, edits) in edits {
-        wrong.extend(edits.iter().map(|(bug, edit)| {
-            format!("{bug}: there is no file {} ({BUGS}:{})", path.display(), edit.line)
+        errors.extend(edits.iter().map(|(mutant, edit)| {
+            format!("{mutant}: there is no file {} ({MUTANTS_FILE}:{})", path.display(), edit.line)
         }));
     }
-    if wrong.is_empty() { Ok(mutated) } else { Err(wrong.join("\n")) }
+    if errors.is_empty() { Ok(mutated) } else { Err(errors.join("\n")) }
 }
 
 /// Returns the source of the function that tests whether a mutant is active.
-fn switch(bugs: &[Bug]) -> String {
-    let names: Vec<&str> = bugs.iter().map(|bug| bug.name.as_str()).collect();
+fn switch_source(mutants: &[Mutant]) -> String {
+    let names: Vec<&str> = mutants.iter().map(|mutant| mutant.name.as_str()).collect();
     format!(
         "
 extern crate self as jraft_spi;
 
 /// Returns whether this mutant is active.
-pub fn is_mutant_active(bug: &str) -> bool {{
+pub fn is_mutant_active(mutant: &str) -> bool {{
     static NAME: std::sync::LazyLock<Option<String>> = std::sync::LazyLock::new(|| {{
-        // Not `env::var`: the simulator catches nodes that ask for one.
+        // Avoid `env::var`, which the simulator reports as a source of nondeterminism.
         let (_, name) = std::env::vars().find(|(name, _)| name == {SWITCH:?})?;
         if !{names:?}.contains(&&*name) {{
-            eprintln!(\"{SWITCH}: there is no bug {{name}}\");
+            eprintln!(\"{SWITCH}: unknown mutant {{name}}\");
             std::process::exit(2);
         }}
         Some(name)
     }});
-    NAME.as_deref() == Some(bug)
+    NAME.as_deref() == Some(mutant)
 }}
 "
     )
 }
 
-/// Writes changed files and removes obsolete ones. Others are untouched, because Cargo compares
-/// modification times.
-fn write(folder: &Path, mutated: &BTreeMap<PathBuf, Vec<u8>>) -> std::io::Result<()> {
-    fs::create_dir_all(folder)?;
-    let old: BTreeSet<PathBuf> = files(folder).into_iter().collect();
-    for gone in old.iter().filter(|path| !mutated.contains_key(*path)) {
-        fs::remove_file(folder.join(gone))?;
+/// Writes changed files and removes obsolete ones. Unchanged files are not rewritten, because Cargo
+/// compares modification times.
+fn write(dir: &Path, mutated: &BTreeMap<PathBuf, Vec<u8>>) -> std::io::Result<()> {
+    fs::create_dir_all(dir)?;
+    let existing: BTreeSet<PathBuf> = files(dir).into_iter().collect();
+    for obsolete in existing.iter().filter(|path| !mutated.contains_key(*path)) {
+        fs::remove_file(dir.join(obsolete))?;
     }
     for (path, text) in mutated {
-        let path = folder.join(path);
-        if fs::read(&path).is_ok_and(|old| old == *text) {
+        let path = dir.join(path);
+        if fs::read(&path).is_ok_and(|existing| existing == *text) {
             continue;
         }
         if let Some(parent) = path.parent() {
@@ -159,11 +160,11 @@ fn write(folder: &Path, mutated: &BTreeMap<PathBuf, Vec<u8>>) -> std::io::Result
 mod tests {
     use super::*;
 
-    /// Detects stale mutant patterns immediately. Running the mutants takes minutes.
+    /// Detects stale patterns quickly, whereas the `mutants` suite takes minutes.
     #[test]
-    fn every_mutant_matches_the_sources() {
-        let text = fs::read_to_string(root().join(BUGS)).unwrap();
-        let bugs = super::super::parse(&text).unwrap();
-        mutate(&root(), &bugs).unwrap_or_else(|wrong| panic!("{wrong}"));
+    fn every_mutant_matches_sources() {
+        let text = fs::read_to_string(root().join(MUTANTS_FILE)).unwrap();
+        let mutants = super::super::parse(&text).unwrap();
+        mutate(&root(), &mutants).unwrap_or_else(|error| panic!("{error}"));
     }
 }

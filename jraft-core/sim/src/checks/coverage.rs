@@ -44,7 +44,7 @@ counters! {
     /// Leaders that were elected after a higher term already had a leader.
     late_leaders,
     /// Leaders elected with older entries that are not known to be committed.
-    leaders_with_open_entries,
+    leaders_with_uncommitted_entries,
     /// Pre-votes rejected.
     pre_votes_rejected,
     /// Pre-votes rejected only because of recent contact with a leader.
@@ -96,7 +96,7 @@ counters! {
     /// ReadIndex requests that a leader served for followers and learners.
     read_indexes,
     /// Entries that were committed on learners.
-    learned_entries,
+    learner_commits,
     /// Voter changes that began with a joint configuration.
     joint_changes,
     /// Joint changes completed by a later leader.
@@ -116,7 +116,7 @@ counters! {
     /// Log resets after a snapshot.
     log_resets,
     /// Unapplied entries that an installed snapshot superseded.
-    overtaken_entries,
+    superseded_entries,
     /// Client operations that were committed.
     committed,
     /// Proposals whose callback reported a rejection.
@@ -236,7 +236,7 @@ impl CoverageTracker {
             self.coverage.committed_entries += newly_committed;
         }
         if newly_committed > 0 && view.conf().is_learner(&facts.peers[node]) {
-            self.coverage.learned_entries += newly_committed;
+            self.coverage.learner_commits += newly_committed;
         }
         self.count_membership_changes(node, view, facts);
     }
@@ -276,7 +276,7 @@ impl CoverageTracker {
         let skipped = node_facts.applied.0 as usize..self.nodes[node].committed.0 as usize;
         let skipped = facts.committed.get(skipped).unwrap_or_default().iter();
         let skipped = skipped.filter(|entry| entry.fingerprint.is_some()).count();
-        self.coverage.overtaken_entries += skipped as u64;
+        self.coverage.superseded_entries += skipped as u64;
     }
 
     /// Counts a change of role or term.
@@ -315,7 +315,7 @@ impl CoverageTracker {
         }
         // The leader has already appended its first entry.
         let has_uncommitted = facts.committed.len() as u64 + 1 < view.last_log().index.0;
-        self.coverage.leaders_with_open_entries += u64::from(has_uncommitted);
+        self.coverage.leaders_with_uncommitted_entries += u64::from(has_uncommitted);
         self.newest_leader = self.newest_leader.max(term);
         self.open_elections.remove(&term);
         let later_elections = self.open_elections.split_off(&term);
@@ -431,7 +431,7 @@ mod tests {
         inspect(&mut world, 2, Role::Follower, 4, &[1, 4]);
         let coverage = &world.check.coverage;
         assert_eq!((coverage.elections, coverage.candidacies, coverage.split_votes), (2, 5, 1));
-        assert_eq!((coverage.late_leaders, coverage.leaders_with_open_entries), (1, 2));
+        assert_eq!((coverage.late_leaders, coverage.leaders_with_uncommitted_entries), (1, 2));
         assert_eq!((coverage.deposed_leaders, coverage.check_quorum_step_downs), (1, 1));
     }
 
@@ -539,7 +539,7 @@ mod tests {
         let coverage = &world.check.coverage;
         assert_eq!((coverage.snapshots_saved, coverage.snapshots_installed), (1, 1));
         assert_eq!((coverage.installs_interrupted, coverage.log_resets), (2, 1));
-        assert_eq!((coverage.starts_from_snapshot, coverage.overtaken_entries), (1, 1));
+        assert_eq!((coverage.starts_from_snapshot, coverage.superseded_entries), (1, 1));
     }
 
     #[test]

@@ -87,13 +87,13 @@ pub(crate) enum Command {
 #[derive(Args, Debug)]
 pub(crate) struct RunArgs {
     /// Run only this seed
-    #[arg(long, group = "which")]
+    #[arg(long, group = "selection")]
     pub(crate) seed: Option<u64>,
     /// Run the seeds from A up to, but not including, B
-    #[arg(long, group = "which", value_name = "A..B", value_parser = seeds)]
+    #[arg(long, group = "selection", value_name = "A..B", value_parser = seeds)]
     pub(crate) seeds: Option<Seeds>,
     /// Run seeds from 1 until this many hours have been simulated
-    #[arg(long, group = "which", value_name = "H", value_parser = hours)]
+    #[arg(long, group = "selection", value_name = "H", value_parser = hours)]
     pub(crate) hours: Option<f64>,
     /// With --seed: write a JSON trace to this file (see tests/sim/TRACE.md)
     #[arg(long, value_name = "FILE", requires = "seed", conflicts_with_all = ["seeds", "hours"])]
@@ -191,8 +191,8 @@ fn seeds(text: &str) -> Result<Seeds, String> {
 
 fn hours(text: &str) -> Result<f64, String> {
     let hours: f64 = text.parse().map_err(|_| format!("{text:?} is not a number of hours"))?;
-    let some = hours > 0.0 && hours <= 1e6;
-    if some { Ok(hours) } else { Err(format!("{text} is not between 0 and 1000000 hours")) }
+    let is_valid = hours > 0.0 && hours <= 1e6;
+    if is_valid { Ok(hours) } else { Err(format!("{text} is not between 0 and 1000000 hours")) }
 }
 
 #[cfg(test)]
@@ -201,7 +201,7 @@ mod tests {
 
     use super::*;
 
-    fn parsed(line: &str) -> Option<Command> {
+    fn parse(line: &str) -> Option<Command> {
         Arguments::try_parse_from(line.split(' ')).ok().map(|arguments| arguments.command)
     }
 
@@ -212,9 +212,9 @@ mod tests {
 
     #[test]
     fn rejects_invalid_and_conflicting_arguments() {
-        let Some(Command::Run(args)) = parsed("sim run --seeds 3..7") else { panic!("not parsed") };
+        let Some(Command::Run(args)) = parse("sim run --seeds 3..7") else { panic!("the range of seeds must parse") };
         assert_eq!(args.seeds, Some(Seeds { first: 3, end: 7 }));
-        for error in [
+        for line in [
             "sim run --seeds 7..3",
             "sim run --seeds 7",
             "sim run --seed 1 --hours 2",
@@ -226,7 +226,7 @@ mod tests {
             "sim show",
             "sim",
         ] {
-            assert!(parsed(error).is_none(), "{error}");
+            assert!(parse(line).is_none(), "{line}");
         }
     }
 }

@@ -17,7 +17,7 @@ use crate::progress::Progress;
 use crate::real_time::{Stopwatch, thread_cpu_time};
 use crate::summary::Summary;
 
-/// When to stop.
+/// The condition that ends a batch.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Until {
     /// Before this seed.
@@ -33,7 +33,7 @@ pub(crate) enum Until {
 pub(crate) struct Batch {
     /// Generates the plan of a seed.
     pub(crate) plan: fn(u64) -> Plan,
-    pub(crate) first: u64,
+    pub(crate) first_seed: u64,
     pub(crate) until: Until,
     pub(crate) threads: usize,
     /// Stop after the first violation.
@@ -67,34 +67,34 @@ impl Batch {
         progress: &mut Progress,
         mut on_result: impl FnMut(&RunResult, &mut Progress),
     ) -> Summary {
-        let (next, stop) = (AtomicU64::new(self.first), AtomicBool::new(false));
+        let (next, stop) = (AtomicU64::new(self.first_seed), AtomicBool::new(false));
         let (sender, results) = channel();
         let stopwatch = Stopwatch::start();
         let mut summary = std::thread::scope(|scope| {
             for _ in 0..self.threads {
                 let (sender, next, stop) = (sender.clone(), &next, &stop);
-                scope.spawn(move || self.work(next, stop, &sender));
+                scope.spawn(move || self.run_worker(next, stop, &sender));
             }
             drop(sender);
             let summary = self.collect(&results, &stopwatch, &stop, progress, &mut on_result);
             stop.store(true, Ordering::Relaxed);
             summary
         });
-        summary.real = stopwatch.elapsed();
+        summary.real_time = stopwatch.elapsed();
         summary.threads = self.threads;
         summary
     }
 
-    fn work(&self, next: &AtomicU64, stop: &AtomicBool, results: &Sender<RunResult>) {
+    fn run_worker(&self, next: &AtomicU64, stop: &AtomicBool, results: &Sender<RunResult>) {
         while !stop.load(Ordering::Relaxed) {
             let seed = next.fetch_add(1, Ordering::Relaxed);
             if matches!(self.until, Until::Seed(end) if seed >= end) {
                 return;
             }
-            let begun = thread_cpu_time();
+            let cpu_start = thread_cpu_time();
             let outcome = run_plan(&(self.plan)(seed), false, &self.trace);
             let outcome = outcome.map_err(|error| error.to_string());
-            let cpu_time = thread_cpu_time().saturating_sub(begun);
+            let cpu_time = thread_cpu_time().saturating_sub(cpu_start);
             if results.send(RunResult { seed, outcome, cpu_time }).is_err() {
                 return;
             }
@@ -109,7 +109,7 @@ impl Batch {
         progress: &mut Progress,
         on_result: &mut impl FnMut(&RunResult, &mut Progress),
     ) -> Summary {
-        let mut summary = Summary::new(self.first);
+        let mut summary = Summary::new(self.first_seed);
         let mut out_of_order = BTreeMap::new();
         loop {
             match results.recv_timeout(Duration::from_millis(250)) {
@@ -118,17 +118,17 @@ impl Batch {
                 Err(RecvTimeoutError::Disconnected) => return summary,
             }
             while let Some(result) = out_of_order.remove(&summary.next_seed()) {
-                summary.take(&result);
+                summary.add_result(&result);
                 on_result(&result, progress);
                 if self.is_done(&summary) {
                     return summary;
                 }
             }
             if matches!(self.until, Until::Real(limit) if stopwatch.elapsed() >= limit) {
-                // Runs in progress still count.
+                // Start no new runs, but wait for those in progress.
                 stop.store(true, Ordering::Relaxed);
             }
-            progress.tick(&summary, stopwatch.elapsed(), self.share(&summary, stopwatch));
+            progress.tick(&summary, stopwatch.elapsed(), self.completed_fraction(&summary, stopwatch));
         }
     }
 
@@ -138,9 +138,9 @@ impl Batch {
     }
 
     /// Returns the completed fraction, from 0 to 1.
-    fn share(&self, summary: &Summary, stopwatch: &Stopwatch) -> f64 {
+    fn completed_fraction(&self, summary: &Summary, stopwatch: &Stopwatch) -> f64 {
         match self.until {
-            Until::Seed(end) => summary.seeds as f64 / (end - self.first) as f64,
+            Until::Seed(end) => summary.seeds as f64 / (end - self.first_seed) as f64,
             Until::Simulated(time) => summary.time as f64 / time as f64,
             Until::Real(limit) => stopwatch.elapsed().as_secs_f64() / limit.as_secs_f64(),
         }

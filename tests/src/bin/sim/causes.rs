@@ -10,11 +10,11 @@ use crate::args::CausesArgs;
 
 /// The results for one kind of fault.
 #[derive(Default)]
-struct Count {
-    right: u64,
-    wrong: u64,
+struct Counts {
+    correct: u64,
+    incorrect: u64,
     unknown: u64,
-    /// The leader did not change.
+    /// Runs in which the leader did not change.
     unchanged: u64,
 }
 
@@ -38,21 +38,21 @@ pub(crate) fn run(args: &CausesArgs, threads: usize) -> Result<bool, String> {
         results.iter().collect::<Vec<_>>()
     });
     results_by_seed.sort_by_key(|(seed, _)| *seed);
-    let mut counts = BTreeMap::<Fault, Count>::new();
+    let mut counts = BTreeMap::<Fault, Counts>::new();
     for (seed, result) in results_by_seed {
         let result = result.map_err(|reason| format!("seed {seed}: {reason}"))?;
         let count = counts.entry(result.fault).or_default();
         match () {
-            () if result.is_wrong() => count.wrong += 1,
+            () if result.is_wrong() => count.incorrect += 1,
             () if result.is_unknown() => count.unknown += 1,
             () if result.reported.is_none() => count.unchanged += 1,
-            () => count.right += 1,
+            () => count.correct += 1,
         }
         if args.all || result.is_wrong() {
             print_result(seed, &result);
         }
     }
-    Ok(table(&counts))
+    Ok(print_table(&counts))
 }
 
 fn print_result(seed: u64, result: &CauseResult) {
@@ -70,19 +70,20 @@ fn print_result(seed: u64, result: &CauseResult) {
     }
 }
 
-fn table(counts: &BTreeMap<Fault, Count>) -> bool {
-    outln!("{:<12} {:>5} {:>5} {:>7} {:>9}", "fault", "right", "wrong", "unknown", "unchanged");
-    let mut total = Count::default();
+/// Prints the summary table. Returns whether any diagnosis was incorrect.
+fn print_table(counts: &BTreeMap<Fault, Counts>) -> bool {
+    outln!("{:<12} {:>7} {:>9} {:>7} {:>9}", "fault", "correct", "incorrect", "unknown", "unchanged");
+    let mut total = Counts::default();
     for (fault, count) in counts {
         let name = format!("{fault:?}");
-        let Count { right, wrong, unknown, unchanged } = count;
-        outln!("{name:<12} {right:>5} {wrong:>5} {unknown:>7} {unchanged:>9}");
-        total.right += right;
-        total.wrong += wrong;
+        let Counts { correct, incorrect, unknown, unchanged } = count;
+        outln!("{name:<12} {correct:>7} {incorrect:>9} {unknown:>7} {unchanged:>9}");
+        total.correct += correct;
+        total.incorrect += incorrect;
         total.unknown += unknown;
         total.unchanged += unchanged;
     }
-    let Count { right, wrong, unknown, unchanged } = total;
-    outln!("{:<12} {right:>5} {wrong:>5} {unknown:>7} {unchanged:>9}", "all");
-    wrong > 0
+    let Counts { correct, incorrect, unknown, unchanged } = total;
+    outln!("{:<12} {correct:>7} {incorrect:>9} {unknown:>7} {unchanged:>9}", "total");
+    incorrect > 0
 }

@@ -15,27 +15,27 @@ use crate::batch::run_plan;
 pub(crate) const COMMAND: &str = "cargo run --release -p jraft-tests --bin sim --";
 
 /// Returns the default directory for failing plans: `target/sim` for `target/release/sim`.
-pub(crate) fn default_folder() -> PathBuf {
+pub(crate) fn default_dir() -> PathBuf {
     let program = std::env::current_exe().ok();
     let target = program.as_deref().and_then(|program| program.ancestors().nth(2));
     target.map_or_else(|| Path::new("target").join("sim"), |target| target.join("sim"))
 }
 
 /// Saves a failing plan, and returns its path for display.
-pub(crate) fn save_plan(plan: &Plan, violation: &str, folder: &Path) -> io::Result<PathBuf> {
+pub(crate) fn save_plan(plan: &Plan, violation: &str, dir: &Path) -> io::Result<PathBuf> {
     let mut plan = plan.clone();
     plan.comments.extend(violation.lines().map(str::to_owned));
     plan.expect = Some(invariant_of(violation));
-    fs::create_dir_all(folder)?;
-    let path = folder.join(format!("seed-{}.plan", plan.seed));
+    fs::create_dir_all(dir)?;
+    let path = dir.join(format!("seed-{}.plan", plan.seed));
     fs::write(&path, plan.to_string())?;
-    Ok(short(&path))
+    Ok(relative_path(&path))
 }
 
 /// Returns `path` relative to the current directory, if it is inside it.
-pub(crate) fn short(path: &Path) -> PathBuf {
-    let here = std::env::current_dir().unwrap_or_default();
-    path.strip_prefix(&here).unwrap_or(path).to_owned()
+pub(crate) fn relative_path(path: &Path) -> PathBuf {
+    let current_dir = std::env::current_dir().unwrap_or_default();
+    path.strip_prefix(&current_dir).unwrap_or(path).to_owned()
 }
 
 /// Returns the commands that replay and shrink a plan.
@@ -44,14 +44,14 @@ pub(crate) fn next_steps(path: &Path) -> String {
     format!("replay: {COMMAND} replay {path}\nshrink: {COMMAND} shrink {path}")
 }
 
-/// Reruns the plan and returns the end of its timeline. A different digest is reported too, since
-/// nondeterminism is the more serious bug.
-pub(crate) fn rerun_with_timeline(plan: &Plan, before: Option<&Report>, lines: usize) -> String {
+/// Reruns the plan and returns the end of its timeline. Also reports whether the digest differs
+/// from that of `first_report`, since nondeterminism is the more serious bug.
+pub(crate) fn rerun_with_timeline(plan: &Plan, first_report: Option<&Report>, lines: usize) -> String {
     match run_plan(plan, true, &Trace::off()) {
         Err(error) => error.to_string(),
         Ok(report) => {
             let timeline = report.timeline.show(lines);
-            match before.filter(|before| before.digest != report.digest) {
+            match first_report.filter(|first_report| first_report.digest != report.digest) {
                 None => timeline,
                 Some(_) => format!("I-34: the rerun of the same plan diverged\n{timeline}"),
             }

@@ -48,8 +48,8 @@ const EXIT_USAGE: u8 = 2;
 const MAX_REPORTED: usize = 20;
 
 fn main() -> ExitCode {
-    let done = match Arguments::parse().command {
-        Command::Run(args) => batch_of(&args).and_then(|batch| run_batch(&batch, &args.common)),
+    let result = match Arguments::parse().command {
+        Command::Run(args) => batch_from_args(&args).and_then(|batch| run_batch(&batch, &args.common)),
         Command::Soak(args) => soak(&args),
         Command::Replay(args) => replay(&args),
         Command::Shrink(args) => shrink_plan(&args),
@@ -59,7 +59,7 @@ fn main() -> ExitCode {
             Ok(false)
         }
     };
-    match done {
+    match result {
         Ok(false) => ExitCode::SUCCESS,
         Ok(true) => ExitCode::from(EXIT_VIOLATION),
         Err(error) => {
@@ -70,32 +70,32 @@ fn main() -> ExitCode {
 }
 
 /// Creates the trace file, if one was requested.
-fn trace_to(path: Option<&Path>) -> Result<Trace, String> {
+fn create_trace(path: Option<&Path>) -> Result<Trace, String> {
     let Some(path) = path else { return Ok(Trace::off()) };
     Trace::create(path)
         .map_err(|error| format!("cannot create the trace {}: {error}", path.display()))
 }
 
-fn finish(trace: &Trace) -> Result<(), String> {
+fn finish_trace(trace: &Trace) -> Result<(), String> {
     trace.finish().map_err(|error| format!("the trace is incomplete: {error}"))
 }
 
-fn batch_of(args: &RunArgs) -> Result<Batch, String> {
+fn batch_from_args(args: &RunArgs) -> Result<Batch, String> {
     let RunArgs { seed, seeds, hours, common, trace } = args;
-    let one = seed.map(|seed| Seeds { first: seed, end: seed.saturating_add(1) });
-    let seeds = one.or(*seeds).unwrap_or(Seeds { first: 1, end: 101 });
-    let (first, until) = match hours {
+    let single_seed = seed.map(|seed| Seeds { first: seed, end: seed.saturating_add(1) });
+    let seeds = single_seed.or(*seeds).unwrap_or(Seeds { first: 1, end: 101 });
+    let (first_seed, until) = match hours {
         None => (seeds.first, Until::Seed(seeds.end)),
         Some(hours) => (1, Until::Simulated((hours * 3600e9) as u64)),
     };
     let max_runs = if hours.is_some() { u64::MAX } else { seeds.end - seeds.first };
     let threads = threads(common).min(usize::try_from(max_runs).unwrap_or(usize::MAX));
-    let trace = trace_to(trace.as_deref())?;
-    let plan = plans(common);
-    Ok(Batch { plan, first, until, threads, fail_fast: common.fail_fast, trace })
+    let trace = create_trace(trace.as_deref())?;
+    let plan = plan_generator(common);
+    Ok(Batch { plan, first_seed, until, threads, fail_fast: common.fail_fast, trace })
 }
 
-fn plans(common: &CommonArgs) -> fn(u64) -> Plan {
+fn plan_generator(common: &CommonArgs) -> fn(u64) -> Plan {
     if common.members { plan_with_changes } else { plan_of }
 }
 
@@ -108,13 +108,13 @@ fn thread_count(requested: Option<NonZeroUsize>) -> usize {
 }
 
 fn soak(args: &SoakArgs) -> Result<bool, String> {
-    let first = args.from.unwrap_or_else(real_time::fresh_seed);
-    eprintln!("seeds from {first}");
+    let first_seed = args.from.unwrap_or_else(real_time::fresh_seed);
+    eprintln!("starting at seed {first_seed}");
     let until = Until::Real(Duration::from_secs(args.minutes * 60));
     let (threads, fail_fast) = (threads(&args.common), args.common.fail_fast);
     let trace = Trace::off();
     run_batch(
-        &Batch { plan: plans(&args.common), first, until, threads, fail_fast, trace },
+        &Batch { plan: plan_generator(&args.common), first_seed, until, threads, fail_fast, trace },
         &args.common,
     )
 }
@@ -122,7 +122,7 @@ fn soak(args: &SoakArgs) -> Result<bool, String> {
 /// Runs a batch, printing failures immediately and a summary at the end. Returns whether there was
 /// a violation.
 fn run_batch(batch: &Batch, common: &CommonArgs) -> Result<bool, String> {
-    let folder = common.out.clone().unwrap_or_else(failure::default_folder);
+    let dir = common.out.clone().unwrap_or_else(failure::default_dir);
     let mut failures = 0;
     let mut progress = Progress::new();
     let summary = batch.run(&mut progress, |result, progress| {
@@ -131,11 +131,11 @@ fn run_batch(batch: &Batch, common: &CommonArgs) -> Result<bool, String> {
         if failures <= MAX_REPORTED {
             progress.clear();
             let lines = if failures == 1 { common.timeline } else { 0 };
-            print_failure(&(batch.plan)(result.seed), result, error, &folder, lines);
+            print_failure(&(batch.plan)(result.seed), result, error, &dir, lines);
         }
     });
     progress.clear();
-    finish(&batch.trace)?;
+    finish_trace(&batch.trace)?;
     out!("{}", summary.table());
     if common.json {
         outln!("{}", summary.json());
@@ -143,14 +143,14 @@ fn run_batch(batch: &Batch, common: &CommonArgs) -> Result<bool, String> {
     Ok(!summary.violations.is_empty())
 }
 
-fn print_failure(plan: &Plan, result: &RunResult, error: &str, folder: &Path, lines: usize) {
+fn print_failure(plan: &Plan, result: &RunResult, error: &str, dir: &Path, lines: usize) {
     outln!("seed {}: {error}", result.seed);
     if lines > 0 {
         outln!("{}", failure::rerun_with_timeline(plan, result.outcome.as_ref().ok(), lines));
     }
-    match failure::save_plan(plan, error, folder) {
+    match failure::save_plan(plan, error, dir) {
         Ok(path) => outln!("{}\n", failure::next_steps(&path)),
-        Err(error) => outln!("cannot write the plan to {}: {error}\n", folder.display()),
+        Err(error) => outln!("cannot write the plan to {}: {error}\n", dir.display()),
     }
 }
 
@@ -162,7 +162,7 @@ fn read_plan(path: &Path) -> Result<Plan, String> {
 
 fn replay(args: &ReplayArgs) -> Result<bool, String> {
     let plan = read_plan(&args.plan)?;
-    let trace = trace_to(args.trace.as_deref())?;
+    let trace = create_trace(args.trace.as_deref())?;
     let report = match run_plan(&plan, true, &trace) {
         Ok(report) => report,
         Err(RunError::Plan(reason)) => return Err(format!("{}: {reason}", args.plan.display())),
@@ -171,7 +171,7 @@ fn replay(args: &ReplayArgs) -> Result<bool, String> {
             return Ok(true);
         }
     };
-    finish(&trace)?;
+    finish_trace(&trace)?;
     let lines = args.timeline.or_else(|| report.violation.as_ref().map(|_| 60));
     if let Some(lines) = lines {
         outln!("{}", report.timeline.show(lines));
@@ -204,16 +204,16 @@ fn shrink_plan(args: &ShrinkArgs) -> Result<bool, String> {
         Err(RunError::Plan(_)) => None,
     };
     let mut report = |line: &str| eprintln!("{line}");
-    let small = shrink(&plan, args.budget, &mut run, &mut report);
-    let small = small.map_err(|reason| format!("{}: {reason}", args.plan.display()))?;
-    let path = args.out.clone().unwrap_or_else(|| small_name(&args.plan));
-    let written = fs::write(&path, small.plan.to_string());
-    written.map_err(|error| format!("{}: {error}", path.display()))?;
-    out!("{}", small.plan);
+    let shrunk = shrink(&plan, args.budget, &mut run, &mut report);
+    let shrunk = shrunk.map_err(|reason| format!("{}: {reason}", args.plan.display()))?;
+    let path = args.out.clone().unwrap_or_else(|| shrunk_path(&args.plan));
+    let result = fs::write(&path, shrunk.plan.to_string());
+    result.map_err(|error| format!("{}: {error}", path.display()))?;
+    out!("{}", shrunk.plan);
     outln!("written to {}\n{}", path.display(), failure::next_steps(&path));
     Ok(false)
 }
 
-fn small_name(plan: &Path) -> PathBuf {
+fn shrunk_path(plan: &Path) -> PathBuf {
     plan.with_extension("small.plan")
 }

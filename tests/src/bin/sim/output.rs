@@ -12,6 +12,6 @@ pub(crate) fn write(args: Arguments<'_>) {
     match out.write_fmt(args).and_then(|()| out.flush()) {
         Ok(()) => {}
         Err(error) if error.kind() == ErrorKind::BrokenPipe => std::process::exit(EXIT_BROKEN_PIPE),
-        Err(error) => panic!("standard output: {error}"),
+        Err(error) => panic!("cannot write to standard output: {error}"),
     }
 }

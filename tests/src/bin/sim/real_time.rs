@@ -1,4 +1,4 @@
-//! Real time, for speed measurements and deadlines. Simulations never see it.
+//! Real time, for speed measurements and deadlines. Simulated runs never use it.
 #![expect(clippy::disallowed_methods, reason = "simulation speed is measured in real time")]
 
 use std::time::{Duration, Instant, SystemTime};
@@ -16,7 +16,8 @@ impl Stopwatch {
     }
 }
 
-/// Returns a first seed derived from the wall clock, leaving a million seeds per second.
+/// Returns a first seed derived from the wall clock. The value grows by a million per second, so
+/// that successive soak runs do not overlap.
 pub(crate) fn fresh_seed() -> u64 {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     now.as_millis() as u64 * 1000

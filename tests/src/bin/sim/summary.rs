@@ -17,7 +17,7 @@ use crate::batch::RunResult;
 /// The totals of a batch.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Summary {
-    pub(crate) first: u64,
+    pub(crate) first_seed: u64,
     /// The number of runs.
     pub(crate) seeds: u64,
     /// Simulated nanoseconds.
@@ -34,23 +34,23 @@ pub(crate) struct Summary {
     /// The CPU time of all threads.
     cpu_time: Duration,
     /// The elapsed wall-clock time.
-    pub(crate) real: Duration,
+    pub(crate) real_time: Duration,
     pub(crate) threads: usize,
 }
 
 impl Summary {
-    /// Creates an empty summary that starts at seed `first`.
-    pub(crate) fn new(first: u64) -> Self {
-        Self { first, ..Self::default() }
+    /// Creates an empty summary that starts at seed `first_seed`.
+    pub(crate) fn new(first_seed: u64) -> Self {
+        Self { first_seed, ..Self::default() }
     }
 
     /// Returns the seed of the next run.
     pub(crate) const fn next_seed(&self) -> u64 {
-        self.first + self.seeds
+        self.first_seed + self.seeds
     }
 
     /// Adds a run. Runs must be added in seed order.
-    pub(crate) fn take(&mut self, result: &RunResult) {
+    pub(crate) fn add_result(&mut self, result: &RunResult) {
         self.seeds += 1;
         self.cpu_time += result.cpu_time;
         if let Some(error) = result.violation() {
@@ -66,11 +66,11 @@ impl Summary {
         self.time += report.time;
         self.messages += report.messages;
         self.polls += report.polls;
-        let (sum, more) = (&mut self.operations, &report.operations);
-        sum.begun += more.begun;
-        sum.answered += more.answered;
-        sum.failed += more.failed;
-        sum.unknown += more.unknown;
+        let (sum, counts) = (&mut self.operations, &report.operations);
+        sum.begun += counts.begun;
+        sum.answered += counts.answered;
+        sum.failed += counts.failed;
+        sum.unknown += counts.unknown;
         self.faults.add(&report.faults);
         self.coverage.add(&report.coverage);
         for (name, count) in &report.points {
@@ -86,23 +86,23 @@ impl Summary {
 
     /// Returns the simulated seconds per second of real time, and of CPU time.
     fn speeds(&self) -> (f64, f64) {
-        let over = |time: Duration| self.time as f64 / 1e9 / time.as_secs_f64().max(1e-9);
-        (over(self.real), over(self.cpu_time))
+        let speed_ratio = |time: Duration| self.time as f64 / 1e9 / time.as_secs_f64().max(1e-9);
+        (speed_ratio(self.real_time), speed_ratio(self.cpu_time))
     }
 
     /// Formats the full summary as a table.
     pub(crate) fn table(&self) -> String {
         let last = self.next_seed().saturating_sub(1);
         let mut text = String::new();
-        row(&mut text, "seeds", format!("{} ({} to {last})", thousands(self.seeds), self.first));
+        row(&mut text, "seeds", format!("{} ({} to {last})", thousands(self.seeds), self.first_seed));
         text.push_str(&self.counts());
-        let missed = self.missed_points();
-        let (passed, of) = (POINTS.len() - missed.len(), POINTS.len());
-        row(&mut text, "crash points reached", format!("{passed} of {of}{}", never(&missed)));
-        let (real, core) = self.speeds();
-        let (real, core) = (thousands(real as u64), thousands(core as u64));
-        row(&mut text, "speed", format!("{real} x real time with {} threads", self.threads));
-        row(&mut text, "speed per core", format!("{core} x CPU time"));
+        let missed_points = self.missed_points();
+        let (reached, total) = (POINTS.len() - missed_points.len(), POINTS.len());
+        row(&mut text, "crash points reached", format!("{reached} of {total}{}", describe_missed(&missed_points)));
+        let (real_time_ratio, cpu_time_ratio) = self.speeds();
+        let (real_time_ratio, cpu_time_ratio) = (thousands(real_time_ratio as u64), thousands(cpu_time_ratio as u64));
+        row(&mut text, "speed", format!("{real_time_ratio} x real time with {} threads", self.threads));
+        row(&mut text, "speed per core", format!("{cpu_time_ratio} x CPU time"));
         row(&mut text, "violations", thousands(self.violations.len() as u64));
         for (seed, error) in &self.violations {
             row(&mut text, &format!("  seed {seed}"), error.clone());
@@ -149,12 +149,12 @@ impl Summary {
 
     /// Returns the summary as JSON.
     pub(crate) fn json(&self) -> Value {
-        let (real, core) = self.speeds();
+        let (real_time_ratio, cpu_time_ratio) = self.speeds();
         let violations = self.violations.iter();
         let violations: Vec<Value> =
             violations.map(|(seed, text)| json!({ "seed": seed, "text": text })).collect();
         json!({
-            "first_seed": self.first,
+            "first_seed": self.first_seed,
             "seeds": self.seeds,
             "simulated_hours": self.hours(),
             "messages": self.messages,
@@ -168,10 +168,10 @@ impl Summary {
             "digest": self.digest(),
             "speed": {
                 "real_seconds": self.real.as_secs_f64(),
-                "core_seconds": self.cpu_time.as_secs_f64(),
+                "cpu_seconds": self.cpu_time.as_secs_f64(),
                 "threads": self.threads,
-                "over_real_time": real,
-                "over_core_time": core,
+                "real_time_ratio": real_time_ratio,
+                "cpu_time_ratio": cpu_time_ratio,
             },
         })
     }
@@ -181,16 +181,16 @@ fn row(text: &mut String, name: &str, value: String) {
     let _ = writeln!(text, "{name:<40} {value}");
 }
 
-fn never(points: &[&str]) -> String {
-    if points.is_empty() { String::new() } else { format!("; never: {}", points.join(", ")) }
+fn describe_missed(points: &[&str]) -> String {
+    if points.is_empty() { String::new() } else { format!("; not reached: {}", points.join(", ")) }
 }
 
 /// Formats a number as `1,234,567`.
 pub(crate) fn thousands(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::new();
-    for (place, digit) in digits.chars().enumerate() {
-        if place > 0 && (digits.len() - place).is_multiple_of(3) {
+    for (position, digit) in digits.chars().enumerate() {
+        if position > 0 && (digits.len() - position).is_multiple_of(3) {
             text.push(',');
         }
         text.push(digit);
@@ -212,7 +212,7 @@ mod tests {
     fn counts_run_error_as_violation() {
         let mut summary = Summary::new(7);
         let outcome = Err("no such option".to_owned());
-        summary.take(&RunResult { seed: 7, outcome, cpu_time: Duration::ZERO });
+        summary.add_result(&RunResult { seed: 7, outcome, cpu_time: Duration::ZERO });
         assert_eq!(summary.next_seed(), 8);
         assert_eq!(summary.json()["violations"][0]["seed"], 7);
         assert!(summary.table().contains("no such option"), "{}", summary.table());
