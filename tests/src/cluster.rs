@@ -170,7 +170,8 @@ impl TestCluster {
 
     /// Like [`Self::start_one`], but on the given runtime.
     pub fn start_one_on(&mut self, runtime: &Runtime, index: usize, options: &NodeOptions) {
-        let addresses: Vec<&str> = self.members.iter().map(|member| member.address.as_str()).collect();
+        let addresses: Vec<&str> =
+            self.members.iter().map(|member| member.address.as_str()).collect();
         let peers = addresses.join(",");
         let member = &mut self.members[index];
         let addresses = (&*member.address, &*peers);
@@ -259,7 +260,8 @@ impl TestCluster {
                 Err(ProposeError::Rejected(_)) => None,
                 // Nodes on production threads can lose their leader if the machine is overloaded.
                 Err(ProposeError::Unknown { .. }) if !self.world.has_virtual_time() => {
-                    Some(self.committed_count()).filter(|count| count + 1 != self.acknowledged.len())
+                    Some(self.committed_count())
+                        .filter(|count| count + 1 != self.acknowledged.len())
                 }
                 Err(error) => panic!("{error}"),
             }
@@ -298,8 +300,9 @@ impl TestCluster {
         self.world.until("all indexes are equal", || {
             let statuses = self.status();
             let last = statuses[0].last_log.index;
-            let is_caught_up =
-                |status: &NodeStatus| [status.last_log.index, status.committed, status.applied] == [last; 3];
+            let is_caught_up = |status: &NodeStatus| {
+                [status.last_log.index, status.committed, status.applied] == [last; 3]
+            };
             last >= LogIndex(min_index) && statuses.iter().all(is_caught_up)
         });
     }

@@ -47,7 +47,11 @@ pub fn until(description: &str, timeout: Duration, mut condition: impl FnMut() -
 /// Waits until `find` returns a value, and returns that value. Use it to avoid a second lookup,
 /// which could fail because a leader may step down at any time. Panics with `description` after
 /// `timeout`.
-pub fn until_some<T>(description: &str, timeout: Duration, mut find: impl FnMut() -> Option<T>) -> T {
+pub fn until_some<T>(
+    description: &str,
+    timeout: Duration,
+    mut find: impl FnMut() -> Option<T>,
+) -> T {
     let step = Duration::from_millis(20);
     let mut waited = Duration::ZERO;
     loop {

@@ -166,7 +166,10 @@ impl World {
             if let Some(found) = find() {
                 return found;
             }
-            assert!(self.now() < deadline, "timed out after {WAIT_TIMEOUT:?} waiting until {description}");
+            assert!(
+                self.now() < deadline,
+                "timed out after {WAIT_TIMEOUT:?} waiting until {description}"
+            );
             self.wait(POLL_INTERVAL);
         }
     }

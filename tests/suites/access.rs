@@ -127,7 +127,10 @@ fn future_term_fence_does_not_block_forwarding() {
         let member = world.transport(world.files(&[NAMES[1]])).client();
         let fence = [&[1, 0x40][..], &[7; 16]].concat();
         for index in 0..3 {
-            member.invoke(&endpoint(index), forward_request(index, u64::MAX, 1, &fence), TIMEOUT).await.unwrap();
+            member
+                .invoke(&endpoint(index), forward_request(index, u64::MAX, 1, &fence), TIMEOUT)
+                .await
+                .unwrap();
         }
         for (node, expected) in nodes.iter().zip(2..) {
             assert_eq!(node.handle().propose(1).await.unwrap(), expected);

@@ -83,7 +83,9 @@ fn commands_change_members_and_leadership() {
     let (exit, _, err) = Admin { peers: new.clone() }.run(&["reset-peers", &new, "--yes"]);
     assert!(exit == 1 && err.contains(&format!("{new} has no data")), "{err}");
     assert_eq!(admin.run_ok(&["add-learner", &new]), [&new[..]]);
-    cluster.world().until("the learner is alive", || admin.run_ok(&["learners", "--alive"]) == [&new[..]]);
+    cluster
+        .world()
+        .until("the learner is alive", || admin.run_ok(&["learners", "--alive"]) == [&new[..]]);
     assert!(admin.run_ok(&["remove-learner", &new]).is_empty());
     assert_eq!(admin.run_ok(&["add-learner", &new]), [&new[..]]);
     let four_voters = [&peers[..], std::slice::from_ref(&new)].concat();
@@ -142,7 +144,10 @@ fn status_reports_halted_state_machines() {
     assert_eq!((exit, status.matches(&expected).count()), (1, 3), "{status}");
     let (_, status) = admin.json(&["status"]);
     let rows = status["members"].as_array().unwrap();
-    assert!(rows.iter().all(|row| row["halted_at"] == halt_index && row["unhealthy"] == true), "{status}");
+    assert!(
+        rows.iter().all(|row| row["halted_at"] == halt_index && row["unhealthy"] == true),
+        "{status}"
+    );
     cluster.shutdown();
 }
 
@@ -243,7 +248,11 @@ fn failed_commands_report_reason_and_exit_code() {
     for part in ["No leader. 1 of 3 members reachable", "  unreachable; ", "  no leader; "] {
         assert!(status.contains(part), "{part} is not in:\n{status}");
     }
-    assert_eq!(survivor_admin.run(&["status"]).1.lines().count(), 4, "the status must list all known members");
+    assert_eq!(
+        survivor_admin.run(&["status"]).1.lines().count(),
+        4,
+        "the status must list all known members"
+    );
     let reset = ["reset-peers", &survivor];
     assert_eq!(
         admin.json(&[&reset[..], &["--yes"]].concat()).1["code"],

@@ -72,7 +72,9 @@ fn build(dir: &Path, changes: &[(&str, &str)]) -> [PathBuf; 2] {
     let [changed_source, program] = ["changed.rs", "changed"].map(|name| dir.join(name));
     fs::write(&changed_source, source).unwrap();
     let mut compiler = Command::new("rustc");
-    compiler.args(["--edition", "2024", "--cap-lints", "allow", "-o"]).args([&program, &changed_source]);
+    compiler
+        .args(["--edition", "2024", "--cap-lints", "allow", "-o"])
+        .args([&program, &changed_source]);
     let mut example = None;
     for line in String::from_utf8(output.stdout).unwrap().lines() {
         let message: Value = serde_json::from_str(line).unwrap();
@@ -90,7 +92,11 @@ fn build(dir: &Path, changes: &[(&str, &str)]) -> [PathBuf; 2] {
         }
     }
     let compiler_output = compiler.output().unwrap();
-    assert!(compiler_output.status.success(), "{}", String::from_utf8_lossy(&compiler_output.stderr));
+    assert!(
+        compiler_output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&compiler_output.stderr)
+    );
     [example.unwrap(), program]
 }
 
@@ -247,10 +253,15 @@ fn upgrade(members: &mut Members, new: &Path, served: &AtomicUsize) {
         members.replace(index, new);
         if index < 2 {
             let me = members.peers[index].clone();
-            until("the upgraded member is the leader", TIMEOUT, || members.admin(&["transfer", &me]).0);
+            until("the upgraded member is the leader", TIMEOUT, || {
+                members.admin(&["transfer", &me]).0
+            });
             let (code, body) = seize(members, index);
             let expected = "the command needs version 2; 127.0.0.1:";
-            assert!(code == 400 && body.contains(expected) && body.contains(" first"), "{code} {body}");
+            assert!(
+                code == 400 && body.contains(expected) && body.contains(" first"),
+                "{code} {body}"
+            );
         }
     }
     until("the new command is accepted", TIMEOUT, || seize(members, 0) == (200, "None".to_owned()));
@@ -304,7 +315,8 @@ fn nondeterministic_member_is_identified() {
     };
     let (is_equal, text) = compare();
     assert!(is_equal, "{text}");
-    let response = http_request(&members.http_addresses[0], "PUT /locks/printer/alice/600", "").unwrap();
+    let response =
+        http_request(&members.http_addresses[0], "PUT /locks/printer/alice/600", "").unwrap();
     assert_eq!(response.0, 200, "{response:?}");
     let (is_equal, text) = compare();
     let [first, diverged, last] = &members.peers;

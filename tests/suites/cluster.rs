@@ -58,7 +58,8 @@ fn overloaded_node_completes_every_task() {
                     committed.fetch_add(1, Ordering::SeqCst);
                 }
                 Outcome::Rejected(reason) => {
-                    let expected = matches!(reason, Rejection::Busy(_) | Rejection::NotLeader { .. });
+                    let expected =
+                        matches!(reason, Rejection::Busy(_) | Rejection::NotLeader { .. });
                     assert!(expected, "{reason}");
                 }
                 Outcome::Unknown(reason) => panic!("{reason}"),
@@ -207,9 +208,11 @@ fn leader_remains_stable() {
     let world = World::with_virtual_time();
     let cluster = TestCluster::start_in(&world, "unit", &test_options());
     cluster.await_index(1);
-    let before: Vec<_> = cluster.status().into_iter().map(|status| (status.term, status.leader)).collect();
+    let before: Vec<_> =
+        cluster.status().into_iter().map(|status| (status.term, status.leader)).collect();
     world.wait(Duration::from_millis(2500));
-    let after: Vec<_> = cluster.status().into_iter().map(|status| (status.term, status.leader)).collect();
+    let after: Vec<_> =
+        cluster.status().into_iter().map(|status| (status.term, status.leader)).collect();
     assert_eq!(before, after);
     cluster.shutdown();
 }
@@ -237,7 +240,8 @@ fn group_stays_available_during_rolling_restart() {
         let old = cluster.await_leader();
         let term = cluster.node(old).status().term;
         cluster.stop(old);
-        let next = cluster.leader().expect("the successor must be leader once the old leader has stopped");
+        let next =
+            cluster.leader().expect("the successor must be leader once the old leader has stopped");
         assert_eq!(
             cluster.node(next).status().term,
             term.next(),

@@ -114,15 +114,17 @@ fn vote_requests_sent(settings: &[&str]) -> Vec<SentRequest> {
     let builder = server::builder(&args, options, &world.runtime().build().unwrap())
         .rpc(Arc::new(Factory(Arc::clone(&peer_stub))));
     let service = world.block_on(builder.start_app(Counter::default())).unwrap();
-    let count_votes = |sent: &[SentRequest]| {
-        sent.iter().filter(|sent| **sent != SentRequest::PreVote).count()
-    };
-    world.until("three vote requests are sent", || count_votes(&peer_stub.sent.lock().unwrap()) >= 3);
+    let count_votes =
+        |sent: &[SentRequest]| sent.iter().filter(|sent| **sent != SentRequest::PreVote).count();
+    world.until("three vote requests are sent", || {
+        count_votes(&peer_stub.sent.lock().unwrap()) >= 3
+    });
     world.block_on(service.shutdown());
     peer_stub.sent.lock().unwrap().clone()
 }
 
-const SHORT_TIMEOUTS: [&str; 4] = ["--set", "election_timeout_ms=100", "--set", "max_election_delay_ms=50"];
+const SHORT_TIMEOUTS: [&str; 4] =
+    ["--set", "election_timeout_ms=100", "--set", "max_election_delay_ms=50"];
 
 #[test]
 fn lost_election_returns_to_pre_vote_by_default() {

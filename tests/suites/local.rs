@@ -30,7 +30,10 @@ fn check_kill_loop(victim: &str, rounds: &str) {
     assert_eq!(line["rounds"].to_string(), rounds, "{line}");
     assert_eq!(line["consistent"], true, "{line}");
     assert_eq!(line["non_monotonic_responses"], 0, "{line}");
-    assert!(line["acked"].as_u64().unwrap() > 0, "at least one command must be acknowledged: {line}");
+    assert!(
+        line["acked"].as_u64().unwrap() > 0,
+        "at least one command must be acknowledged: {line}"
+    );
 }
 
 #[test]
@@ -210,7 +213,8 @@ fn receive_export(listener: &TcpListener) -> String {
 #[test]
 #[ignore = "builds an example with extra dependencies"]
 fn opentelemetry_collector_receives_node_and_application_logs() {
-    let output = cargo(&["build", "-p", "jraft-example", "--features", "otel", "--example", "otel"]);
+    let output =
+        cargo(&["build", "-p", "jraft-example", "--features", "otel", "--example", "otel"]);
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let profile = if cfg!(debug_assertions) { "debug" } else { "release" };
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();

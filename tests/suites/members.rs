@@ -43,8 +43,14 @@ impl<const N: usize> TestGroup<N> {
 
     fn start_node(&mut self, index: usize, peers: &str) {
         let data = self.dir.path().join(index.to_string());
-        let started =
-            cluster::start(&self.world, "unit", &self.addresses[index], peers, &data, &self.options);
+        let started = cluster::start(
+            &self.world,
+            "unit",
+            &self.addresses[index],
+            peers,
+            &data,
+            &self.options,
+        );
         self.running[index] = Some(started.unwrap());
     }
 
@@ -78,8 +84,9 @@ impl<const N: usize> TestGroup<N> {
 
     /// Waits for a leader and returns its index.
     fn leader_index(&self) -> usize {
-        let is_leader =
-            |index: &usize| self.running[*index].as_ref().is_some_and(|(s, _)| s.node().is_leader());
+        let is_leader = |index: &usize| {
+            self.running[*index].as_ref().is_some_and(|(s, _)| s.node().is_leader())
+        };
         self.world.until_some("a leader", || (0..N).find(is_leader))
     }
 
@@ -104,7 +111,10 @@ impl<const N: usize> TestGroup<N> {
             self.world.until("the proposal is acknowledged", || {
                 let data = number.to_be_bytes().to_vec();
                 match self.world.block_on(self.leader().propose::<usize>(data)) {
-                    Ok(count) => count == self.added.len() || panic!("unexpected count of applied numbers: {count}"),
+                    Ok(count) => {
+                        count == self.added.len()
+                            || panic!("unexpected count of applied numbers: {count}")
+                    }
                     Err(error) => !error.is_rejected() && panic!("{error}"),
                 }
             });
@@ -114,7 +124,9 @@ impl<const N: usize> TestGroup<N> {
     /// Waits until these nodes have applied everything.
     fn await_convergence(&self, members: &[usize]) {
         for &index in members {
-            self.world.until("the member has applied all acknowledged numbers", || self.numbers(index) == self.added);
+            self.world.until("the member has applied all acknowledged numbers", || {
+                self.numbers(index) == self.added
+            });
         }
     }
 }
@@ -194,11 +206,17 @@ fn removing_leader_lowers_target_priority() {
     let [a, b, c] = &group.addresses;
     let conf = format!("{a}::100,{b}::60,{c}::10");
     (0..3).for_each(|index| group.start_node(index, &conf));
-    group.world.until("the member with the highest priority is leader", || group.node(0).is_leader());
+    group
+        .world
+        .until("the member with the highest priority is leader", || group.node(0).is_leader());
     group.add(0..10);
     group.change(&ConfigurationChange::remove_peers([group.peer(0)]));
-    group.world.until("another member is leader", || (1..3).any(|index| group.node(index).is_leader()));
-    group.world.until("the target priority is lowered", || group.node(0).status().target_priority == 60);
+    group
+        .world
+        .until("another member is leader", || (1..3).any(|index| group.node(index).is_leader()));
+    group
+        .world
+        .until("the target priority is lowered", || group.node(0).status().target_priority == 60);
     group.add(10..20);
     group.await_convergence(&[1, 2]);
 }
@@ -216,7 +234,9 @@ fn nodes_join_and_leader_is_removed() {
         group.world.block_on(group.leader().remove_peer(first)).unwrap(),
         group.conf(&[1, 2])
     );
-    group.world.until("the removed leader steps down", || group.node(0).status().role == Role::Follower);
+    group
+        .world
+        .until("the removed leader steps down", || group.node(0).status().role == Role::Follower);
     group.add(20..30);
     group.await_convergence(&[1, 2]);
 }
@@ -306,9 +326,10 @@ fn random_membership_changes_under_load() {
 fn node_outside_initial_configuration_fails_to_start() {
     let group = TestGroup::<2>::empty(NodeOptions::default());
     let [me, other] = &group.addresses;
-    let started =
-        cluster::start(&group.world, "unit", me, other, group.dir.path(), &group.options);
-    let Err(error @ StartError::Identity { .. }) = started else { panic!("the start must fail with an identity error") };
+    let started = cluster::start(&group.world, "unit", me, other, group.dir.path(), &group.options);
+    let Err(error @ StartError::Identity { .. }) = started else {
+        panic!("the start must fail with an identity error")
+    };
     assert!(error.to_string().contains("localhost is not 127.0.0.1"), "{error}");
 }
 

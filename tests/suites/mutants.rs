@@ -15,7 +15,7 @@ use std::sync::{Mutex, OnceLock};
 use std::thread::available_parallelism;
 
 use jraft_tests::mutants::copy::{Programs, SWITCH, build, copy_dir};
-use jraft_tests::mutants::{MUTANTS_FILE, Mutant, Detector, DetectorKind, parse};
+use jraft_tests::mutants::{Detector, DetectorKind, MUTANTS_FILE, Mutant, parse};
 use jraft_tests::programs::root;
 use jraft_tests::record;
 
@@ -24,7 +24,8 @@ const SCHEDULES_TEST: &str = "raft::tests::random::random_schedules_preserve_inv
 const SEEDS: &str = "4000";
 
 fn mutants() -> Vec<Mutant> {
-    parse(&fs::read_to_string(root().join(MUTANTS_FILE)).unwrap()).unwrap_or_else(|error| panic!("{error}"))
+    parse(&fs::read_to_string(root().join(MUTANTS_FILE)).unwrap())
+        .unwrap_or_else(|error| panic!("{error}"))
 }
 
 /// Builds the mutated programs once, and prints any build error once.
@@ -46,10 +47,16 @@ fn text(output: &Output) -> String {
 }
 
 /// Returns the failure message of a detector, or `None` if it passes.
-fn failure_message(programs: &Programs, detector: &Detector, mutant: Option<&str>) -> Option<String> {
+fn failure_message(
+    programs: &Programs,
+    detector: &Detector,
+    mutant: Option<&str>,
+) -> Option<String> {
     let Programs { sim, scripts, core } = programs;
     match detector.kind {
-        DetectorKind::Plan => replay_violation(sim, &format!("tests/sim/corpus/{}.plan", detector.name), mutant),
+        DetectorKind::Plan => {
+            replay_violation(sim, &format!("tests/sim/corpus/{}.plan", detector.name), mutant)
+        }
         DetectorKind::Script => panic_message(scripts, &detector.name, mutant),
         DetectorKind::Test => panic_message(core, &test_path(&detector.name), mutant),
         DetectorKind::Schedules => panic_message(core, SCHEDULES_TEST, mutant),
@@ -113,22 +120,31 @@ fn run_in_parallel<T: Sync, R: Send>(jobs: &[T], run: impl Fn(&T) -> R + Sync) -
 #[ignore = "rebuilds the workspace with mutants"]
 fn every_mutant_is_detected() {
     let (mutants, programs) = (mutants(), programs());
-    let trials = mutants.iter().flat_map(|mutant| mutant.detectors.iter().map(move |detector| (mutant, detector)));
+    let trials = mutants
+        .iter()
+        .flat_map(|mutant| mutant.detectors.iter().map(move |detector| (mutant, detector)));
     let trials: Vec<(&Mutant, &Detector)> = trials.collect();
-    let printed =
-        run_in_parallel(&trials, |(mutant, detector)| failure_message(programs, detector, Some(&mutant.name)));
+    let printed = run_in_parallel(&trials, |(mutant, detector)| {
+        failure_message(programs, detector, Some(&mutant.name))
+    });
     let (mut survivors, mut table) = (Vec::new(), String::new());
     for ((Mutant { name, description, .. }, detector), printed) in trials.iter().zip(printed) {
         let text: String = printed.as_deref().unwrap_or("SURVIVES").chars().take(90).collect();
         let detector_name = detector.to_string();
         writeln!(table, "{name:<4} {description:<48} {detector_name:<42} {text}").unwrap();
         if !printed.is_some_and(|printed| printed.starts_with(&detector.expected_prefix)) {
-            survivors.push(format!("{name} by {detector_name}: expected {:?}, got: {text}", detector.expected_prefix));
+            survivors.push(format!(
+                "{name} by {detector_name}: expected {:?}, got: {text}",
+                detector.expected_prefix
+            ));
         }
     }
     record(&table);
     assert!(survivors.is_empty(), "surviving mutants:\n{}", survivors.join("\n"));
-    assert!(mutants.iter().all(|mutant| !mutant.detectors.is_empty()), "every mutant must have a detector");
+    assert!(
+        mutants.iter().all(|mutant| !mutant.detectors.is_empty()),
+        "every mutant must have a detector"
+    );
 }
 
 /// The schedule test already runs without mutants as part of `jraft-core`.
@@ -137,7 +153,8 @@ fn every_mutant_is_detected() {
 fn detectors_pass_without_mutants() {
     let programs = programs();
     let detectors = mutants().into_iter().flat_map(|mutant| mutant.detectors);
-    let detectors: BTreeSet<Detector> = detectors.filter(|detector| detector.kind != DetectorKind::Schedules).collect();
+    let detectors: BTreeSet<Detector> =
+        detectors.filter(|detector| detector.kind != DetectorKind::Schedules).collect();
     let detectors: Vec<Detector> = detectors.into_iter().collect();
     let printed = run_in_parallel(&detectors, |detector| failure_message(programs, detector, None));
     let failures = detectors

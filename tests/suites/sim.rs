@@ -85,14 +85,16 @@ fn text(output: &Output) -> String {
 /// Parses the JSON object in the last line of the output.
 fn json(output: &Output) -> Value {
     let out = String::from_utf8_lossy(&output.stdout);
-    serde_json::from_str(out.lines().next_back().expect("the simulator must print a summary")).unwrap()
+    serde_json::from_str(out.lines().next_back().expect("the simulator must print a summary"))
+        .unwrap()
 }
 
 fn corpus() -> Vec<PathBuf> {
     let dir = root().join("tests/sim/corpus");
     let paths = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
-    let mut plans: Vec<PathBuf> =
-        paths.filter(|path| path.extension().is_some_and(|extension| extension == "plan")).collect();
+    let mut plans: Vec<PathBuf> = paths
+        .filter(|path| path.extension().is_some_and(|extension| extension == "plan"))
+        .collect();
     plans.sort();
     plans
 }
@@ -117,7 +119,8 @@ fn corpus_replays_without_violation() {
 #[test]
 #[ignore = "builds the simulator and takes minutes"]
 fn excessive_clock_drift_breaks_lease_reads() {
-    let plan_text = fs::read_to_string(root().join("tests/sim/corpus/leases-within-their-bound.plan"));
+    let plan_text =
+        fs::read_to_string(root().join("tests/sim/corpus/leases-within-their-bound.plan"));
     let mut plan: Plan = plan_text.unwrap().parse().unwrap();
     // The other checks tolerate voters whose clocks run up to 1.3 times as fast.
     plan.drifts = vec![-500_000, 290_000, 290_000];
@@ -170,7 +173,10 @@ fn ten_simulated_hours_pass_with_full_coverage() {
         }
     }
     for kind in FAULTS {
-        assert!(summary["faults"][kind].as_u64().is_some_and(|count| count > 0), "fault {kind:?} was never injected");
+        assert!(
+            summary["faults"][kind].as_u64().is_some_and(|count| count > 0),
+            "fault {kind:?} was never injected"
+        );
     }
     assert_eq!(summary["points_missed"], serde_json::json!([]));
 }

@@ -54,8 +54,10 @@ impl App for Counter {
 /// Returns the name and value of each Prometheus counter.
 fn counters(metrics: &str) -> Vec<(&str, f64)> {
     let lines = metrics.lines().filter(|line| !line.starts_with('#'));
-    let pairs = lines.map(|line| line.rsplit_once(' ').expect("a sample must have a name and a value"));
-    let parsed = pairs.map(|(name, value)| (name, value.parse().expect("a sample's value must be a number")));
+    let pairs =
+        lines.map(|line| line.rsplit_once(' ').expect("a sample must have a name and a value"));
+    let parsed = pairs
+        .map(|(name, value)| (name, value.parse().expect("a sample's value must be a number")));
     parsed.filter(|(name, _)| name.contains("_total") || name.contains("_count")).collect()
 }
 
@@ -80,7 +82,10 @@ fn readiness_requires_leader_but_liveness_does_not() {
         block_on(services[0].handle().propose(1)).unwrap();
     }
     let (_, first_scrape) = get(&port, "/metrics");
-    assert!(first_scrape.contains("jraft_committed_index{group=\"unit\",node=\"a:1\"}"), "{first_scrape}");
+    assert!(
+        first_scrape.contains("jraft_committed_index{group=\"unit\",node=\"a:1\"}"),
+        "{first_scrape}"
+    );
     block_on(services[1].handle().propose(1)).unwrap();
     // The response is cached for 100 ms.
     let second_scrape = until_some("the metrics change", TIMEOUT, || {
@@ -90,7 +95,10 @@ fn readiness_requires_leader_but_liveness_does_not() {
     assert!(first_scrape.len() > 50);
     for (name, before) in first_scrape {
         let found = second_scrape.iter().find(|(other, _)| *other == name);
-        assert!(found.is_some_and(|(_, after)| *after >= before), "counter {name} must not decrease from {before}");
+        assert!(
+            found.is_some_and(|(_, after)| *after >= before),
+            "counter {name} must not decrease from {before}"
+        );
     }
     let (status, page) = get(&port, "/");
     assert!(status == 200 && page.contains("Leader is"), "{page}");
@@ -122,7 +130,8 @@ fn status_port_rejects_invalid_requests() {
         let response = send(&port, request);
         assert_eq!(status(&response), expected, "{request}: {response}");
     }
-    let oversized = format!("GET / HTTP/1.1\r\nHost: localhost\r\nX: {}\r\n\r\n", "x".repeat(1 << 20));
+    let oversized =
+        format!("GET / HTTP/1.1\r\nHost: localhost\r\nX: {}\r\n\r\n", "x".repeat(1 << 20));
     assert_ne!(status(&send(&port, &oversized)), 200);
     let allowed = send(&port, "GET / HTTP/1.1\r\nHost: status.example:80\r\n\r\n");
     assert_eq!(status(&allowed), 200);
@@ -176,7 +185,9 @@ fn relay(listener: &TcpListener, address: &str, loaded: &Sender<()>, release: &R
 #[expect(clippy::disallowed_methods, reason = "the browser and the proxy use real time")]
 fn page_shows_new_leader_without_reloading() {
     if Command::new("chromium").arg("--version").stdout(Stdio::null()).status().is_err() {
-        return record("NOT TESTED: the scripts of the status page, because `chromium` is not installed");
+        return record(
+            "NOT TESTED: the scripts of the status page, because `chromium` is not installed",
+        );
     }
     let mut cluster = TestCluster::start("unit", &cluster::options(300));
     let runtime = cluster.world().runtime().build().unwrap();
@@ -197,6 +208,9 @@ fn page_shows_new_leader_without_reloading() {
     until("the status port reports the new leader", TIMEOUT, shows_new_leader);
     drop(release);
     let page = browser.join().unwrap().unwrap();
-    assert!(page.contains(&format!("Leader is {next}")), "the page must show leader {next}: {page}");
+    assert!(
+        page.contains(&format!("Leader is {next}")),
+        "the page must show leader {next}: {page}"
+    );
     cluster.shutdown();
 }

@@ -101,7 +101,8 @@ fn start_all(
 fn certificates_and_cas_rotate_under_load() {
     let (world, certificates) = (World::with_virtual_time(), Certificates::new());
     let name = |index: usize| format!("m{index}");
-    let (mut cluster, runtimes) = group_in(&world, "reload", |index| certificates.files(&name(index)));
+    let (mut cluster, runtimes) =
+        group_in(&world, "reload", |index| certificates.files(&name(index)));
     cluster.add(1);
     let leader = cluster.await_leader();
     let term = cluster.node(leader).status().term;
@@ -136,7 +137,11 @@ fn certificates_and_cas_rotate_under_load() {
     world.wait(Duration::from_secs(3));
     propose();
     let status = cluster.node(leader).status();
-    assert_eq!((cluster.leader(), status.term), (Some(leader), term), "the leader and term must not change");
+    assert_eq!(
+        (cluster.leader(), status.term),
+        (Some(leader), term),
+        "the leader and term must not change"
+    );
     cluster.await_index(1);
     cluster.shutdown();
 }
@@ -163,7 +168,8 @@ fn group_migrates_to_tls_without_downtime() {
             cluster.add(number);
             // Wait for this member to catch up before stopping the next one.
             let last = cluster.node(cluster.await_leader()).status().last_log.index;
-            world.until("the member has caught up", || cluster.node(index).status().applied >= last);
+            world
+                .until("the member has caught up", || cluster.node(index).status().applied >= last);
         }
     }
     let mut response = Vec::new();
@@ -307,7 +313,11 @@ fn admin_tool_supports_tls() {
     let output = run(&[]);
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(stderr.contains("requires TLS, but this process has no certificate"), "{stderr}");
-    assert_eq!(run(&["--cert", &cert]).status.code(), Some(2), "`--cert` without `--key` must be a usage error");
+    assert_eq!(
+        run(&["--cert", &cert]).status.code(),
+        Some(2),
+        "`--cert` without `--key` must be a usage error"
+    );
     cluster.shutdown();
 }
 
@@ -460,7 +470,8 @@ fn kubernetes_probes_work_with_tls() {
     let certificates = Certificates::new();
     drop(certificates.authority.issue_files(&certificates.path("tls"), &["orders", HOST]));
     let files = certificates.path("tls").display().to_string();
-    let set = manifest("kubernetes.yaml").into_iter().find(|document| document["kind"] == "StatefulSet");
+    let set =
+        manifest("kubernetes.yaml").into_iter().find(|document| document["kind"] == "StatefulSet");
     let container = &set.unwrap()["spec"]["template"]["spec"]["containers"][0];
     let patch = &manifest("kubernetes-tls.yaml")[0]["spec"]["template"]["spec"]["containers"][0];
     assert_eq!(container["name"], patch["name"]);

@@ -18,7 +18,7 @@ use jraft_core::storage::{LogEntry, LogId, LogIndex, Term};
 use jraft_core::{RaftError, RaftGroupService};
 use jraft_rpc::bolt::{Class, Frame, ResponseStatus};
 use jraft_tests::cluster::{self, TestCluster};
-use jraft_tests::wire::{ReadOutcome, RawConnection, class, frame, recorded, request_frame};
+use jraft_tests::wire::{RawConnection, ReadOutcome, class, frame, recorded, request_frame};
 use jraft_tests::world::World;
 
 /// Maximum proposal latency. On virtual time, a proposal takes no time unless it waits for a timer.
@@ -227,9 +227,17 @@ fn invalid_requests_are_rejected_without_side_effects() {
         &frame(class(Class::RequestVoteRequest), b"", b"\x0a\x05group"),
         &parse_error,
     );
-    fixture.send("invalid protobuf", &frame(class(Class::TimeoutNowRequest), b"", &[0xff; 40]), &parse_error);
+    fixture.send(
+        "invalid protobuf",
+        &frame(class(Class::TimeoutNowRequest), b"", &[0xff; 40]),
+        &parse_error,
+    );
     fixture.send("no content", &frame(class(Class::PingRequest), b"", b""), &parse_error);
-    fixture.send("an invalid ReadIndex request", &frame(class(Class::ReadIndexRequest), b"", b"x"), &parse_error);
+    fixture.send(
+        "an invalid ReadIndex request",
+        &frame(class(Class::ReadIndexRequest), b"", b"x"),
+        &parse_error,
+    );
 
     let with_data_len = |len: u8| {
         let mut bytes =
@@ -374,7 +382,10 @@ fn check_recorded(connection: &mut RawConnection, name: &str) {
     assert!(matches!(connection.read_frame(), ReadOutcome::Frame(_)), "{name}");
     let expected = recorded(&format!("{name}.response"));
     let extension = connection.received.split_off(expected.len().min(connection.received.len()));
-    assert!(extension.is_empty() || extension.starts_with(&INCARNATION_KEY), "{name}: {extension:?}");
+    assert!(
+        extension.is_empty() || extension.starts_with(&INCARNATION_KEY),
+        "{name}: {extension:?}"
+    );
     connection.received[CONTENT_LEN].copy_from_slice(&expected[CONTENT_LEN]);
     assert_eq!(connection.received, expected, "{name}");
 }

@@ -33,7 +33,9 @@ fn main() -> ExitCode {
     ExitCode::SUCCESS
 }
 
-fn find_leader(Args { group, peers, certificates }: &Args) -> Result<Option<PeerId>, Box<dyn Error>> {
+fn find_leader(
+    Args { group, peers, certificates }: &Args,
+) -> Result<Option<PeerId>, Box<dyn Error>> {
     let runtime = certificates.runtime().build()?;
     let cli = CliService::new(&runtime);
     let mut votes = BTreeMap::<PeerId, usize>::new();

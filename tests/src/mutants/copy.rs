@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use serde_json::Value;
 
 use super::weave::weave;
-use super::{MUTANTS_FILE, Mutant, Edit};
+use super::{Edit, MUTANTS_FILE, Mutant};
 use crate::programs::{cargo_in, root, target};
 use crate::sources::files;
 
@@ -53,7 +53,9 @@ pub fn build(mutants: &[Mutant]) -> Result<Programs, String> {
     let output = cargo_in(&dir, &dir.join("target"), &arguments.concat());
     if !output.status.success() {
         let stderr = String::from_utf8_lossy(&output.stderr);
-        return Err(format!("the sources do not compile with the mutants in {MUTANTS_FILE}:\n{stderr}"));
+        return Err(format!(
+            "the sources do not compile with the mutants in {MUTANTS_FILE}:\n{stderr}"
+        ));
     }
     let stdout = String::from_utf8_lossy(&output.stdout);
     let program = |kind: &str, name: &str| {

@@ -82,10 +82,17 @@ pub fn parse(text: &str) -> Result<Vec<Mutant>, String> {
         let parsed = match (depth, mutants.last_mut()) {
             (0, _) => line.split_once(": ").map(|(name, description)| {
                 let (name, description) = (name.to_owned(), description.to_owned());
-                mutants.push(Mutant { name, description, detectors: Vec::new(), edits: Vec::new() });
+                mutants.push(Mutant {
+                    name,
+                    description,
+                    detectors: Vec::new(),
+                    edits: Vec::new(),
+                });
             }),
             (2, Some(mutant)) => match line.trim().strip_prefix("found by ") {
-                Some(detector) => parse_detector(detector).map(|detector| mutant.detectors.push(detector)),
+                Some(detector) => {
+                    parse_detector(detector).map(|detector| mutant.detectors.push(detector))
+                }
                 None => {
                     let file = line.trim().to_owned();
                     mutant.edits.push(Edit { file, line: number, text: String::new() });
@@ -115,7 +122,11 @@ fn parse_detector(text: &str) -> Option<Detector> {
         _ => return None,
     };
     let is_valid = name.is_empty() == (kind == DetectorKind::Schedules);
-    is_valid.then(|| Detector { kind, name: name.to_owned(), expected_prefix: expected_prefix.to_owned() })
+    is_valid.then(|| Detector {
+        kind,
+        name: name.to_owned(),
+        expected_prefix: expected_prefix.to_owned(),
+    })
 }
 
 #[cfg(test)]
@@ -126,7 +137,10 @@ mod tests {
     fn parses_detectors_and_edits() {
         let text = "# Note\n\nM1: too early\n  found by plan early: I-2\n  found by schedules\n  a.rs\n    if [-a-]\n      {+b+}\n";
         let mutants = parse(text).unwrap();
-        assert_eq!((mutants[0].name.as_str(), mutants[0].description.as_str()), ("M1", "too early"));
+        assert_eq!(
+            (mutants[0].name.as_str(), mutants[0].description.as_str()),
+            ("M1", "too early")
+        );
         let detectors: Vec<_> = mutants[0].detectors.iter().map(ToString::to_string).collect();
         assert_eq!(
             (detectors, mutants[0].detectors[0].expected_prefix.as_str()),

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::ops::Range;
 
-use super::{MUTANTS_FILE, Edit};
+use super::{Edit, MUTANTS_FILE};
 
 /// A range of a file and the mutant's replacement for it.
 struct Change<'a> {
@@ -123,8 +123,9 @@ fn switch(mutant: &str, original: &str, unmutated: &str, mutated_code: &str) -> 
     if original.is_empty() && is_preparation {
         return format!(" {mutated_code} ");
     }
-    let switch =
-        format!("if jraft_spi::is_mutant_active({mutant:?}) {{ {mutated_code} }} else {{ {unmutated} }}");
+    let switch = format!(
+        "if jraft_spi::is_mutant_active({mutant:?}) {{ {mutated_code} }} else {{ {unmutated} }}"
+    );
     let is_statement = original.is_empty() || original.ends_with([';', '}']);
     if is_statement { format!(" {switch} ") } else { format!("({switch})") }
 }
@@ -169,7 +170,8 @@ mod tests {
 
     #[test]
     fn mutants_may_be_identical_in_range_or_nested() {
-        let woven = apply_mutants("x = a + b;", &["[-a + b-]{+1+}", "[-a + b-]{+2+}", "[-a-]{+3+} + b"]);
+        let woven =
+            apply_mutants("x = a + b;", &["[-a + b-]{+1+}", "[-a + b-]{+2+}", "[-a-]{+3+} + b"]);
         let part = "(if jraft_spi::is_mutant_active(\"M3\") { 3 } else { a }) + b";
         let second = format!("(if jraft_spi::is_mutant_active(\"M2\") {{ 2 }} else {{ {part} }})");
         let expected =

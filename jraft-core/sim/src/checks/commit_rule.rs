@@ -61,7 +61,8 @@ fn check_quorum(node: usize, id: LogId, term: Term, view: &dyn NodeView, facts: 
             "I-10: leader {node} of term {term} committed {id} of another term by counting replicas"
         ));
     }
-    let has_entry = |peer: &PeerId| facts.node_of(peer).is_some_and(|node| facts.holds(node, id));
+    let has_entry =
+        |peer: &PeerId| facts.node_index(peer).is_some_and(|node| facts.holds(node, id));
     let Some((count, voters)) = find_minority(facts.conf_at(view, id.index), has_entry) else {
         return Ok(());
     };

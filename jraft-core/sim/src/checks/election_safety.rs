@@ -37,7 +37,7 @@ impl Check for ElectionSafety {
 fn check_vote_quorum(node: usize, view: &dyn NodeView, facts: &Facts) -> Verdict {
     let (term, candidate) = (view.term(), &facts.peers[node]);
     let has_voted = |peer: &PeerId| {
-        let voter = facts.node_of(peer);
+        let voter = facts.node_index(peer);
         voter.is_some_and(|voter| facts.nodes[voter].record.lock().was_durable(term, candidate))
     };
     match find_minority(view.conf(), has_voted) {

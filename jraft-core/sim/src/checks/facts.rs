@@ -115,7 +115,7 @@ impl Facts {
     }
 
     /// Returns the number of the node with this peer ID.
-    pub fn node_of(&self, peer: &PeerId) -> Option<usize> {
+    pub fn node_index(&self, peer: &PeerId) -> Option<usize> {
         self.peers.iter().position(|other| other == peer)
     }
 

@@ -45,7 +45,7 @@ impl Installs {
             RaftRequest::AppendEntries(append) => (&append.peer, append.term, None),
             _ => return,
         };
-        let Some(peer) = facts.node_of(peer) else { return };
+        let Some(peer) = facts.node_index(peer) else { return };
         self.forget_unresponsive(node, peer, facts);
         if let Some(tracked) = self.0.get_mut(&(node, peer)).filter(|tracked| tracked.term == term)
         {
@@ -69,7 +69,7 @@ impl Installs {
     /// Drops the installs of nodes that the leader no longer replicates to.
     fn forget_removed(&mut self, node: usize, view: &dyn NodeView, facts: &Facts) {
         let mut members = Vec::new();
-        view.each_peer(&mut |progress| members.extend(facts.node_of(progress.peer)));
+        view.each_peer(&mut |progress| members.extend(facts.node_index(progress.peer)));
         self.0.retain(|(leader, peer), _| *leader != node || members.contains(peer));
     }
 
@@ -80,7 +80,7 @@ impl Installs {
         facts: &Facts,
     ) -> Verdict {
         let (term, last) = (install.term, install.last.id);
-        let Some(peer) = facts.node_of(&install.peer) else { return Ok(()) };
+        let Some(peer) = facts.node_index(&install.peer) else { return Ok(()) };
         self.forget_unresponsive(node, peer, facts);
         let new = Install { term, last, last_contact: facts.now, is_complete: false };
         let Some(old) = self.0.insert((node, peer), new) else { return Ok(()) };

@@ -108,7 +108,7 @@ impl Check for Progress {
             return Ok(());
         };
         window.check_term(*node, view.term(), facts.now >= facts.quiet_at)?;
-        let is_up = |peer: &PeerId| facts.node_of(peer).is_some_and(|node| facts.nodes[node].up);
+        let is_up = |peer: &PeerId| facts.node_index(peer).is_some_and(|node| facts.nodes[node].up);
         let conf = facts.committed_conf(LogIndex(facts.committed.len() as u64));
         // Bootstrap needs all voters. Afterwards a quorum is enough.
         let is_bootstrapping = facts.committed.is_empty() && !conf.conf.peers().iter().all(is_up);

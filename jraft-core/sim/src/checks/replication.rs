@@ -65,7 +65,8 @@ impl Leadership {
         match offset {
             Some(removed) => drop(self.peers.drain(position..position + removed)),
             None => {
-                let (peer, matched, next) = (facts.node_of(id), LogIndex::ZERO, LogIndex(u64::MAX));
+                let (peer, matched, next) =
+                    (facts.node_index(id), LogIndex::ZERO, LogIndex(u64::MAX));
                 self.peers.insert(position, PeerState { id: id.clone(), peer, matched, next });
             }
         }

@@ -27,7 +27,7 @@ impl Check for Transfer {
         if committed < last.index {
             return Err(format!("I-37: node {node} sent TimeoutNow before committing {last}"));
         }
-        match facts.node_of(&request.peer) {
+        match facts.node_index(&request.peer) {
             Some(target) if !facts.nodes[target].lost_data && !facts.holds(target, last) => Err(
                 format!("I-37: node {node} sent TimeoutNow to node {target}, which lacks {last}"),
             ),

@@ -212,7 +212,9 @@ mod tests {
 
     #[test]
     fn rejects_invalid_and_conflicting_arguments() {
-        let Some(Command::Run(args)) = parse("sim run --seeds 3..7") else { panic!("the range of seeds must parse") };
+        let Some(Command::Run(args)) = parse("sim run --seeds 3..7") else {
+            panic!("the range of seeds must parse")
+        };
         assert_eq!(args.seeds, Some(Seeds { first: 3, end: 7 }));
         for line in [
             "sim run --seeds 7..3",

@@ -128,7 +128,11 @@ impl Batch {
                 // Start no new runs, but wait for those in progress.
                 stop.store(true, Ordering::Relaxed);
             }
-            progress.tick(&summary, stopwatch.elapsed(), self.completed_fraction(&summary, stopwatch));
+            progress.tick(
+                &summary,
+                stopwatch.elapsed(),
+                self.completed_fraction(&summary, stopwatch),
+            );
         }
     }
 

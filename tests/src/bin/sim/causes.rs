@@ -72,7 +72,14 @@ fn print_result(seed: u64, result: &CauseResult) {
 
 /// Prints the summary table. Returns whether any diagnosis was incorrect.
 fn print_table(counts: &BTreeMap<Fault, Counts>) -> bool {
-    outln!("{:<12} {:>7} {:>9} {:>7} {:>9}", "fault", "correct", "incorrect", "unknown", "unchanged");
+    outln!(
+        "{:<12} {:>7} {:>9} {:>7} {:>9}",
+        "fault",
+        "correct",
+        "incorrect",
+        "unknown",
+        "unchanged"
+    );
     let mut total = Counts::default();
     for (fault, count) in counts {
         let name = format!("{fault:?}");

@@ -46,7 +46,11 @@ pub(crate) fn next_steps(path: &Path) -> String {
 
 /// Reruns the plan and returns the end of its timeline. Also reports whether the digest differs
 /// from that of `first_report`, since nondeterminism is the more serious bug.
-pub(crate) fn rerun_with_timeline(plan: &Plan, first_report: Option<&Report>, lines: usize) -> String {
+pub(crate) fn rerun_with_timeline(
+    plan: &Plan,
+    first_report: Option<&Report>,
+    lines: usize,
+) -> String {
     match run_plan(plan, true, &Trace::off()) {
         Err(error) => error.to_string(),
         Ok(report) => {

@@ -49,7 +49,9 @@ const MAX_REPORTED: usize = 20;
 
 fn main() -> ExitCode {
     let result = match Arguments::parse().command {
-        Command::Run(args) => batch_from_args(&args).and_then(|batch| run_batch(&batch, &args.common)),
+        Command::Run(args) => {
+            batch_from_args(&args).and_then(|batch| run_batch(&batch, &args.common))
+        }
         Command::Soak(args) => soak(&args),
         Command::Replay(args) => replay(&args),
         Command::Shrink(args) => shrink_plan(&args),

@@ -17,7 +17,11 @@ pub(crate) struct Progress {
 impl Progress {
     /// Creates the progress output, which starts after two seconds.
     pub(crate) fn new() -> Self {
-        Self { is_terminal: stderr().is_terminal(), next_due: Duration::from_secs(2), is_visible: false }
+        Self {
+            is_terminal: stderr().is_terminal(),
+            next_due: Duration::from_secs(2),
+            is_visible: false,
+        }
     }
 
     /// Prints a line if one is due. `fraction` is the completed fraction.
@@ -25,7 +29,8 @@ impl Progress {
         if elapsed < self.next_due {
             return;
         }
-        let interval = if self.is_terminal { Duration::from_millis(500) } else { Duration::from_secs(5) };
+        let interval =
+            if self.is_terminal { Duration::from_millis(500) } else { Duration::from_secs(5) };
         self.next_due = elapsed + interval;
         let speed = summary.time as f64 / 1e9 / elapsed.as_secs_f64();
         let line = format!(

@@ -94,14 +94,27 @@ impl Summary {
     pub(crate) fn table(&self) -> String {
         let last = self.next_seed().saturating_sub(1);
         let mut text = String::new();
-        row(&mut text, "seeds", format!("{} ({} to {last})", thousands(self.seeds), self.first_seed));
+        row(
+            &mut text,
+            "seeds",
+            format!("{} ({} to {last})", thousands(self.seeds), self.first_seed),
+        );
         text.push_str(&self.counts());
         let missed_points = self.missed_points();
         let (reached, total) = (POINTS.len() - missed_points.len(), POINTS.len());
-        row(&mut text, "crash points reached", format!("{reached} of {total}{}", describe_missed(&missed_points)));
+        row(
+            &mut text,
+            "crash points reached",
+            format!("{reached} of {total}{}", describe_missed(&missed_points)),
+        );
         let (real_time_ratio, cpu_time_ratio) = self.speeds();
-        let (real_time_ratio, cpu_time_ratio) = (thousands(real_time_ratio as u64), thousands(cpu_time_ratio as u64));
-        row(&mut text, "speed", format!("{real_time_ratio} x real time with {} threads", self.threads));
+        let (real_time_ratio, cpu_time_ratio) =
+            (thousands(real_time_ratio as u64), thousands(cpu_time_ratio as u64));
+        row(
+            &mut text,
+            "speed",
+            format!("{real_time_ratio} x real time with {} threads", self.threads),
+        );
         row(&mut text, "speed per core", format!("{cpu_time_ratio} x CPU time"));
         row(&mut text, "violations", thousands(self.violations.len() as u64));
         for (seed, error) in &self.violations {

@@ -10,7 +10,7 @@ use jraft_core::{ProposeError, Rejection, RequestId};
 use parking_lot::Mutex;
 
 use super::checker::hash_of;
-use crate::checks::linear::End;
+use crate::checks::linear::Completion;
 use crate::sim::executor::ProcessId;
 use crate::sim::observer::Observer;
 use crate::sim::workload::command::{Call, Command, Output};

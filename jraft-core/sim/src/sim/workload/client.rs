@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 use super::command::{Call, Command, Output};
 use super::history::History;
 use super::machine::Table;
-use crate::checks::linear::End;
+use crate::checks::linear::Completion;
 use crate::sim::executor::ProcessId;
 use crate::sim::observer::Observer;
 use crate::sim::plan::Load;
@@ -297,7 +297,7 @@ impl Client {
         let nodes = self.observer.checker.lock().facts.peers.len();
         let leader_hint = self.observer.node(self.target).and_then(|node| node.leader());
         let leader_hint =
-            leader_hint.and_then(|peer| self.observer.checker.lock().facts.node_of(&peer));
+            leader_hint.and_then(|peer| self.observer.checker.lock().facts.node_index(&peer));
         let other =
             leader_hint.filter(|&leader_hint| leader_hint != self.target && self.rng.chance(900));
         self.target = other.unwrap_or_else(|| self.rng.index(nodes));

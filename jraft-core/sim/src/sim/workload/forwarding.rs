@@ -15,7 +15,7 @@ use super::client::Client;
 use super::command::{Call, Command, Output};
 use super::history::History;
 use super::requests::{Attempt, Requests};
-use crate::checks::linear::End;
+use crate::checks::linear::Completion;
 use crate::sim::executor::ProcessId;
 use crate::sim::observer::Observer;
 
