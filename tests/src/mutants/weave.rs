@@ -104,7 +104,7 @@ fn with_switches(
         let (inner, following) = others.split_at(nested_count);
         if let Some(other) = inner.iter().find(|other| other.range.end > span.end) {
             let overlap = &source[span.start..other.range.end];
-            let other = other.bug;
+            let other = other.mutant;
             return Err(format!("{mutant} and {other} overlap: both must mark all of\n{overlap}"));
         }
         let unmutated = with_switches(source, span.clone(), inner)?;
