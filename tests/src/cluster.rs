@@ -295,7 +295,8 @@ impl TestCluster {
     }
 
     /// Waits until the last log, commit and applied indexes of all running nodes are equal and at
-    /// least `min_index`. The leader may append an extra entry that records the members' incarnations.
+    /// least `min_index`. The leader may append an extra entry that records the members'
+    /// incarnations.
     pub fn await_index(&self, min_index: u64) {
         self.world.until("all indexes are equal", || {
             let statuses = self.status();

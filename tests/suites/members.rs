@@ -20,7 +20,7 @@ struct TestGroup<const N: usize> {
     world: World,
     dir: tempfile::TempDir,
     /// All acknowledged numbers, in order.
-    added: Vec<i64>,
+    acknowledged: Vec<i64>,
 }
 
 impl<const N: usize> TestGroup<N> {
@@ -38,7 +38,14 @@ impl<const N: usize> TestGroup<N> {
         let running = (0..N).map(|_| None).collect();
         let dir = tempfile::tempdir().unwrap();
         let world = World::with_virtual_time();
-        Self { addresses: world.addresses(), running, options, world, dir, added: Vec::new() }
+        Self {
+            addresses: world.addresses(),
+            running,
+            options,
+            world,
+            dir,
+            acknowledged: Vec::new(),
+        }
     }
 
     fn start_node(&mut self, index: usize, peers: &str) {
@@ -107,12 +114,12 @@ impl<const N: usize> TestGroup<N> {
 
     fn add(&mut self, numbers: std::ops::Range<i64>) {
         for number in numbers {
-            self.added.push(number);
+            self.acknowledged.push(number);
             self.world.until("the proposal is acknowledged", || {
                 let data = number.to_be_bytes().to_vec();
                 match self.world.block_on(self.leader().propose::<usize>(data)) {
                     Ok(count) => {
-                        count == self.added.len()
+                        count == self.acknowledged.len()
                             || panic!("unexpected count of applied numbers: {count}")
                     }
                     Err(error) => !error.is_rejected() && panic!("{error}"),
@@ -125,7 +132,7 @@ impl<const N: usize> TestGroup<N> {
     fn await_convergence(&self, members: &[usize]) {
         for &index in members {
             self.world.until("the member has applied all acknowledged numbers", || {
-                self.numbers(index) == self.added
+                self.numbers(index) == self.acknowledged
             });
         }
     }

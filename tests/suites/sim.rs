@@ -189,7 +189,7 @@ fn diagnoses_leader_changes() {
     record(&text(&output));
     assert_eq!(exit_code(&output), 0, "incorrect diagnosis: see above");
     let stdout = text(&output);
-    let totals = totals.lines().next_back().unwrap().split_whitespace().skip(1);
+    let totals = stdout.lines().next_back().unwrap().split_whitespace().skip(1);
     let counts: Vec<u64> = totals.map(|count| count.parse().unwrap()).collect();
     let [correct, 0, unknown, _] = counts[..] else { panic!("{counts:?}") };
     assert!(correct > 450 && unknown < 5, "{counts:?}");

@@ -107,24 +107,24 @@ fn with_switches(
             let other = other.mutant;
             return Err(format!("{mutant} and {other} overlap: both must mark all of\n{overlap}"));
         }
-        let unmutated = with_switches(source, span.clone(), inner)?;
+        let fallback = with_switches(source, span.clone(), inner)?;
         text.push_str(&source[offset..span.start]);
-        text.push_str(&switch(mutant, &source[span.clone()], &unmutated, mutated_code));
+        text.push_str(&switch(mutant, &source[span.clone()], &fallback, mutated_code));
         (offset, rest) = (span.end, following);
     }
     text.push_str(&source[offset..range.end]);
     Ok(text)
 }
 
-/// Returns code that selects `mutated_code` or `unmutated`. `unmutated` is `original` with any switches of other
-/// mutants.
-fn switch(mutant: &str, original: &str, unmutated: &str, mutated_code: &str) -> String {
+/// Returns code that runs `mutated_code` if the mutant is active, and `fallback` otherwise.
+/// `fallback` is `original` with the switches of any nested mutants.
+fn switch(mutant: &str, original: &str, fallback: &str, mutated_code: &str) -> String {
     let is_preparation = ["let ", "pub"].iter().any(|word| mutated_code.starts_with(word));
     if original.is_empty() && is_preparation {
         return format!(" {mutated_code} ");
     }
     let switch = format!(
-        "if jraft_spi::is_mutant_active({mutant:?}) {{ {mutated_code} }} else {{ {unmutated} }}"
+        "if jraft_spi::is_mutant_active({mutant:?}) {{ {mutated_code} }} else {{ {fallback} }}"
     );
     let is_statement = original.is_empty() || original.ends_with([';', '}']);
     if is_statement { format!(" {switch} ") } else { format!("({switch})") }

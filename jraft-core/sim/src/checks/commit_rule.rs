@@ -68,7 +68,8 @@ fn check_quorum(node: usize, id: LogId, term: Term, view: &dyn NodeView, facts: 
     };
     let disk = facts.nodes[node].record.lock().describe();
     Err(format!(
-        "I-10: leader {node} committed {id}, durable on only {count} of {voters}; its own disk: {disk}"
+        "I-10: leader {node} committed {id}, durable on only {count} of {voters}; its own \
+         disk: {disk}"
     ))
 }
 

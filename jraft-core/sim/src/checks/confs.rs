@@ -60,14 +60,15 @@ fn has_same_peers(a: &[PeerId], b: &[PeerId]) -> bool {
     a == b || a.len() == b.len() && is_permuted()
 }
 
-/// Returns whether the voters selected by `includes` form a quorum, which in a joint configuration means
-/// a majority of both the old and the new voters. Deliberately independent of the code under test.
+/// Returns whether the voters selected by `includes` form a quorum, which in a joint configuration
+/// means a majority of both the old and the new voters. Deliberately independent of the code under
+/// test.
 pub fn is_majority(conf: &ConfigurationEntry, includes: impl Fn(&PeerId) -> bool) -> bool {
     find_minority(conf, includes).is_none()
 }
 
-/// Returns the voter set of `conf` (new or old) in which `includes` selects no majority, and the number
-/// of voters that it selects there.
+/// Returns the voter set of `conf` (new or old) in which `includes` selects no majority, and the
+/// number of voters that it selects there.
 pub fn find_minority(
     conf: &ConfigurationEntry,
     includes: impl Fn(&PeerId) -> bool,

@@ -42,7 +42,8 @@ impl Failure {
             if process.failed_at.is_some() && view.committed() > previous_commit {
                 let commit_index = view.committed();
                 return Err(format!(
-                    "I-14: failed node {node} advanced its commit index from {previous_commit} to {commit_index}"
+                    "I-14: failed node {node} advanced its commit index from \
+                     {previous_commit} to {commit_index}"
                 ));
             }
             process.failed_at.get_or_insert(facts.now);

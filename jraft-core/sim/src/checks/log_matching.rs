@@ -60,7 +60,8 @@ impl LogMatching {
             (Some(known_term), Some(term)) if known_term != term => {
                 let id = fingerprint.id;
                 Err(format!(
-                    "I-3: entry {id} follows term {term} on node {node}, but term {known_term} on others"
+                    "I-3: entry {id} follows term {term} on node {node}, but term \
+                     {known_term} on others"
                 ))
             }
             _ => {

@@ -45,7 +45,8 @@ impl Order {
         if committed < previous.committed {
             let previous_commit = previous.committed;
             return Err(format!(
-                "I-6: the commit index of node {node} decreased from {previous_commit} to {committed}"
+                "I-6: the commit index of node {node} decreased from {previous_commit} to \
+                 {committed}"
             ));
         }
         check_index_order(node, view)

@@ -76,7 +76,8 @@ impl Window {
         if term.0 > self.term.0 + MAX_NEW_TERMS {
             let initial_term = self.term;
             return Err(format!(
-                "I-28: elections do not terminate: term {term}, was {initial_term} when faults ended"
+                "I-28: elections do not terminate: term {term}, was {initial_term} when \
+                 faults ended"
             ));
         }
         Ok(())

@@ -220,8 +220,8 @@ impl Record {
             self.pending.iter().map(|(change, op)| format!("{change}, op {op:?}")).collect();
         let (total, snapshot) = (self.durable.as_slice().fingerprints.len(), self.snapshot);
         format!(
-            "{durable_count} of {total} entries durable from index {first}, snapshot {snapshot}, pending \
-         {pending:?}"
+            "{durable_count} of {total} entries durable from index {first}, snapshot \
+             {snapshot}, pending {pending:?}"
         )
     }
 
@@ -327,8 +327,8 @@ impl Record {
         log
     }
 
-    /// Returns whether `recovered` results from a prefix of the pending changes, the last of which may
-    /// be partial.
+    /// Returns whether `recovered` results from a prefix of the pending changes, the last of which
+    /// may be partial.
     fn is_valid_after_crash(&self, recovered: &DiskLog) -> bool {
         let mut log = self.durable.clone();
         for (change, _) in &self.pending {

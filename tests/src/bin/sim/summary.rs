@@ -180,7 +180,7 @@ impl Summary {
             "violations": violations,
             "digest": self.digest(),
             "speed": {
-                "real_seconds": self.real.as_secs_f64(),
+                "real_seconds": self.real_time.as_secs_f64(),
                 "cpu_seconds": self.cpu_time.as_secs_f64(),
                 "threads": self.threads,
                 "real_time_ratio": real_time_ratio,

@@ -111,7 +111,8 @@ fn check_real_time_order(transitions: &[Transition<'_>]) -> Result<(), Vec<Strin
     Ok(())
 }
 
-/// Checks that additions do not overlap and that no total falls inside one. `transitions` must be sorted.
+/// Checks that additions do not overlap and that no total falls inside one. `transitions` must be
+/// sorted.
 fn check_no_overlap(transitions: &[Transition<'_>]) -> Result<(), Vec<String>> {
     let mut highest: Option<&Transition<'_>> = None;
     for transition in transitions {
@@ -127,8 +128,8 @@ fn check_no_overlap(transitions: &[Transition<'_>]) -> Result<(), Vec<String>> {
     Ok(())
 }
 
-/// Checks that additions with unknown outcome, invoked early enough, account for every gap. `transitions`
-/// must be sorted.
+/// Checks that additions with unknown outcome, invoked early enough, account for every gap.
+/// `transitions` must be sorted.
 fn check_gaps(transitions: &[Transition<'_>], history: &[Op]) -> Result<(), Vec<String>> {
     let mut unknown_additions: Vec<(u64, u64)> = history
         .iter()

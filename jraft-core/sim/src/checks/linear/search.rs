@@ -56,7 +56,8 @@ pub(super) struct Search<'a, M: Model> {
     /// The choices so far, each with the state before it.
     stack: Vec<(Choice, M::State)>,
     state: M::State,
-    /// The longest order so far. `min_remaining` is the number of completed operations that it omits.
+    /// The longest order so far. `min_remaining` is the number of completed operations that it
+    /// omits.
     longest: Vec<usize>,
     min_remaining: usize,
     remaining: usize,
