@@ -203,7 +203,7 @@ impl HttpMember {
 }
 
 #[tokio::test]
-async fn kv_serves_everywhere_and_recovers_from_snapshots() {
+async fn kv_replicates_and_recovers_from_snapshots() {
     let dir = tempfile::tempdir().unwrap();
     let peers = three_addresses();
     let start = |me: &String| HttpMember::start("kv", me, &peers.join(","), dir.path());

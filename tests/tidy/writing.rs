@@ -61,8 +61,8 @@ fn wide_comments(files: &[Source]) -> Vec<String> {
         let mut is_in_code_block = false;
         for (number, line) in (1..).zip(file.text.lines()) {
             let Some(comment) = line.trim_start().strip_prefix("//") else {
-                // The shared preamble of the doc examples opens a code block.
-                is_in_code_block = line.contains("#[doc") && line.contains("example.txt");
+                // A `#[doc]` attribute continues the comment. Any other line ends it.
+                is_in_code_block &= line.trim_start().starts_with("#[doc");
                 continue;
             };
             let comment = comment.trim_start_matches(['/', '!', ' ']);
@@ -106,7 +106,7 @@ fn comments_respect_column_limit() {
         (0, padded("    // ", MAX_COMMENT_COLUMNS)),
         (3, wide("    // ") + &wide("/// ") + &wide("//! a | b ")),
         (0, wide("// https://") + &wide("/// | ") + &wide("let a = ")),
-        (1, format!("/// ```\n{0}/// ```\n{0}", wide("/// "))),
+        (1, format!("/// ```\n#[doc = x]\n{0}/// ```\n{0}", wide("/// "))),
     ] {
         assert_finds(count, "x.rs", &text, wide_comments);
     }
