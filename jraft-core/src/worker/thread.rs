@@ -46,7 +46,8 @@ impl<W> Default for WorkerThread<W> {
 }
 
 impl<W: Work> WorkerThread<W> {
-    /// Spawns the worker. With [`SpawnTarget::Loop`] it runs as an event loop task and must not block.
+    /// Spawns the worker. With [`SpawnTarget::Loop`] it runs as an event loop task and must not
+    /// block.
     pub(crate) fn start(
         &self,
         env: &Env,
