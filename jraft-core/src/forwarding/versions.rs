@@ -74,10 +74,10 @@ impl Requirements {
             return Err(Status::new(RaftError::EBUSY, text));
         }
         let common = shared.cluster_version();
-        let Some(last) = common.last else {
+        let Some(last) = common.limiting_member else {
             let text = "not all members have reported their versions yet";
             let unknown = || Status::new(RaftError::EBUSY, text);
-            return Err(common.silent.as_ref().map_or_else(unknown, not_reported));
+            return Err(common.unreported_member.as_ref().map_or_else(unknown, not_reported));
         };
         let text = if self.version > common.app_version {
             let version = self.version;
@@ -103,7 +103,7 @@ fn check_protocol_is_known(leader: &Member) -> Result<(), Status> {
     if !leader.forwarding.has_replayed() {
         return Err(Status::new(RaftError::EBUSY, "the leader is still replaying its log"));
     }
-    leader.node.inner().cluster_version().silent.map_or(Ok(()), |peer| Err(not_reported(&peer)))
+    leader.node.inner().cluster_version().unreported_member.map_or(Ok(()), |peer| Err(not_reported(&peer)))
 }
 
 fn not_reported(peer: &PeerId) -> Status {

@@ -104,7 +104,7 @@ impl NodeDriver {
         let applied = self.node.view.applied();
         self.update_state(|state, step| {
             for event in events.drain(..) {
-                run_handler(state, step, |state, step| state.on(event, step));
+                run_handler(state, step, |state, step| state.handle_event(event, step));
             }
             if !tasks.is_empty() {
                 run_handler(state, step, |state, step| state.on_apply(&mut tasks, step));
@@ -145,7 +145,7 @@ impl NodeDriver {
         let mut effects = mem::take(&mut self.effects);
         for effect in effects.drain(..) {
             #[cfg(feature = "sim")]
-            let (before, after) = effect.points();
+            let (before, after) = effect.crash_points();
             #[cfg(feature = "sim")]
             sim_point!(before);
             self.execute(effect);
@@ -203,14 +203,14 @@ impl NodeDriver {
             }
             Effect::StopFetch(job_id) => self.snapshots().interrupt(job_id),
             // The caller may have been cancelled.
-            Effect::RespondSnapshot { to, result } => {
-                drop(to.0.send(result.map_err(|reason| reason.status())));
+            Effect::RespondSnapshot { responder, result } => {
+                drop(responder.0.send(result.map_err(|reason| reason.status())));
             }
-            Effect::Respond { to, result } => {
-                drop(to.0.send(result.map_err(|reason| reason.status())));
+            Effect::Respond { responder, result } => {
+                drop(responder.0.send(result.map_err(|reason| reason.status())));
             }
-            Effect::RespondChange { to, result } => drop(to.0.send(result)),
-            Effect::RespondReads { to, result } => self.node.respond_to_reads(to, result),
+            Effect::RespondChange { responder, result } => drop(responder.0.send(result)),
+            Effect::RespondReads { responders, result } => self.node.respond_to_reads(responders, result),
             Effect::Compact { first_kept } => {
                 self.node.storage.log.compact(self.node.storage.slot, first_kept);
             }

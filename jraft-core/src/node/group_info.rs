@@ -7,7 +7,7 @@ impl NodeImpl {
     /// Returns the versions that all members support. They can decrease when an older member joins
     /// or a member is downgraded.
     pub(crate) fn cluster_version(&self) -> ClusterVersion {
-        self.view.group_info().common.clone()
+        self.view.group_info().cluster_version.clone()
     }
 
     /// Returns the protocol version that all members support, without locking.
@@ -27,7 +27,7 @@ impl NodeImpl {
     /// It can move backwards slightly after a clock adjustment or a leader change.
     pub(crate) fn group_clock(&self) -> u64 {
         let clock = self.view.group_info().clock;
-        clock.map_or(0, |clock| clock.at(self.env.clock.now(), self.env.wall_ms()))
+        clock.map_or(0, |clock| clock.time_ms(self.env.clock.now(), self.env.wall_ms()))
     }
 }
 

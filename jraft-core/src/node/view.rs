@@ -83,8 +83,8 @@ impl ViewCell {
             next_watch_id: 0,
         };
         Self {
-            cluster_protocol_version: AtomicU32::new(cell.group_info.common.level),
-            cluster_app_version: AtomicU32::new(cell.group_info.common.app_version),
+            cluster_protocol_version: AtomicU32::new(cell.group_info.cluster_version.protocol_version),
+            cluster_app_version: AtomicU32::new(cell.group_info.cluster_version.app_version),
             cell: Mutex::new(cell),
             applied: AtomicU64::new(0),
             snapshot_bytes,
@@ -109,8 +109,8 @@ impl ViewCell {
             | clone_if_changed(&mut view.halted, state.halted())
             | clone_if_changed(&mut view.disk_full, state.disk_full_status())
             | clone_if_changed(&mut view.no_leader, state.no_leader());
-        if view.awaiting_readmission != state.restoring() {
-            view.awaiting_readmission = state.restoring().to_vec();
+        if view.awaiting_readmission != state.awaiting_readmission() {
+            view.awaiting_readmission = state.awaiting_readmission().to_vec();
             changed = true;
         }
         if leader_changed {
@@ -127,8 +127,8 @@ impl ViewCell {
         }
         if !Arc::ptr_eq(&cell.group_info, state.group_info()) {
             cell.group_info = Arc::clone(state.group_info());
-            let versions = &cell.group_info.common;
-            self.cluster_protocol_version.store(versions.level, Ordering::Relaxed);
+            let versions = &cell.group_info.cluster_version;
+            self.cluster_protocol_version.store(versions.protocol_version, Ordering::Relaxed);
             self.cluster_app_version.store(versions.app_version, Ordering::Relaxed);
         }
         if !changed {

@@ -63,7 +63,7 @@ impl NodeView for Inspector<'_> {
     }
 
     fn term_of(&self, index: LogIndex) -> Option<Term> {
-        Inspector::term_of(self, index)
+        Inspector::term_at(self, index)
     }
 
     fn committed(&self) -> LogIndex {

@@ -425,7 +425,7 @@ impl Node {
                 let task = async move { reply.send(response.await.map(RaftResponse::Cli)) };
                 node.env.spawn_on_loop("admin request", task);
             }
-            request => node.inbox.send(Event::Request { request, reply, arrived }),
+            request => node.inbox.send(Event::Request { request, reply, arrived_at: arrived }),
         }
     }
 

@@ -116,11 +116,11 @@ pub(super) fn shorten(mut text: String) -> String {
 pub(super) fn event_text(event: &LogEvent) -> String {
     match event {
         LogEvent::Role { reason, peer_health, .. } => {
-            let peers = peer_health.iter().flat_map(|peer_health| peer_health.silent());
+            let peers = peer_health.iter().flat_map(|peer_health| peer_health.unresponsive());
             let silent_peers = peers.map(|peer| {
-                let PeerHealth { peer, silent, lag, .. } = peer;
+                let PeerHealth { peer, since_contact, lag, .. } = peer;
                 let lag_text = lag.map(|lag| format!(" (lag {lag} entries)")).unwrap_or_default();
-                format!("; no response from {peer} for {} ms{lag_text}", in_millis(*silent))
+                format!("; no response from {peer} for {} ms{lag_text}", in_millis(*since_contact))
             });
             format!("{event}: {reason}{}", silent_peers.collect::<String>())
         }
@@ -149,10 +149,10 @@ pub(super) fn record_kind(event: &LogEvent) -> RecordKind {
         LogEvent::StartFollowing { leader, term } => {
             RecordKind::StartedFollowing { leader: leader.clone(), term: term.0 }
         }
-        LogEvent::StopFollowing { leader, term, silent, reason } => RecordKind::StoppedFollowing {
+        LogEvent::StopFollowing { leader, term, since_contact, reason } => RecordKind::StoppedFollowing {
             leader: leader.clone(),
             term: term.0,
-            last_contact_ms: in_millis(*silent),
+            last_contact_ms: in_millis(*since_contact),
             cause: reason.cause(),
         },
         LogEvent::VoteGranted { candidate, term } => {
@@ -164,8 +164,8 @@ pub(super) fn record_kind(event: &LogEvent) -> RecordKind {
         LogEvent::TimeoutNowReceived { leader, cause } => {
             RecordKind::TimeoutNowReceived { leader: leader.clone(), cause: *cause }
         }
-        LogEvent::PeerUnresponsive { peer, silent, .. } => {
-            RecordKind::PeerUnresponsive { peer: peer.clone(), last_contact_ms: in_millis(*silent) }
+        LogEvent::PeerUnresponsive { peer, since_contact, .. } => {
+            RecordKind::PeerUnresponsive { peer: peer.clone(), last_contact_ms: in_millis(*since_contact) }
         }
         LogEvent::Halted(halted) => {
             RecordKind::StateMachineFailed { reason: shorten(halted.reason.message().to_owned()) }
@@ -187,9 +187,9 @@ fn step_down(term: u64, reason: &Reason, peer_health: Option<&PeerHealthSummary>
     let peers = peer_health.iter().flat_map(|peer_health| &peer_health.peers);
     let last_contacts = peers.map(|peer| {
         let error = peer.error.as_ref().map(|error| shorten(error.to_string()));
-        (peer.peer.clone(), in_millis(peer.silent), error)
+        (peer.peer.clone(), in_millis(peer.since_contact), error)
     });
-    let unresponsive_peers = peer_health.iter().flat_map(|peer_health| peer_health.silent());
+    let unresponsive_peers = peer_health.iter().flat_map(|peer_health| peer_health.unresponsive());
     let certificate_error = unresponsive_peers
         .filter_map(|peer| peer.error.as_ref())
         .find(|error| matches!(error, RpcError::Certificate { .. }));
@@ -197,7 +197,7 @@ fn step_down(term: u64, reason: &Reason, peer_health: Option<&PeerHealthSummary>
         term,
         cause: reason.cause(),
         reason: shorten(reason.to_string()),
-        timeout_ms: peer_health.map_or(0, |peer_health| in_millis(peer_health.limit)),
+        timeout_ms: peer_health.map_or(0, |peer_health| in_millis(peer_health.timeout)),
         peers: last_contacts.collect(),
         certificate_error: certificate_error.map(|error| shorten(error.to_string())),
     }

@@ -10,22 +10,22 @@ use crate::raft::state::node_state::NodeState;
 
 impl NodeState {
     /// Handles one event, and appends the resulting effects to `step`.
-    pub(crate) fn on(&mut self, event: Event, step: &mut Step) {
+    pub(crate) fn handle_event(&mut self, event: Event, step: &mut Step) {
         match event {
             Event::Start => self.on_start(step),
             Event::Shutdown => self.on_shutdown(step),
             Event::Failed(status) => self.on_error(&status, step),
             Event::Halted(halted) => self.on_halted(halted, step),
-            Event::Applied(sum) => self.health.applied_hashes.add(sum),
+            Event::Applied(hash) => self.health.applied_hashes.add(hash),
             Event::Timer(kind) => self.on_timer(kind, step),
             // The node driver drains the proposal queue itself, in one batch.
             Event::Tasks => {}
-            Event::Request { request, reply, arrived } => {
-                self.on_request(request, reply, arrived, step);
+            Event::Request { request, reply, arrived_at } => {
+                self.on_request(request, reply, arrived_at, step);
             }
             Event::Response(sent, result) => self.on_response(&sent, result, step),
-            Event::LeaderExited(leader, tried) => {
-                if let Some(rank) = self.on_leader_exited(&leader, tried, step) {
+            Event::LeaderExited(leader, refused_at) => {
+                if let Some(rank) = self.on_leader_exited(&leader, refused_at, step) {
                     step.push(Effect::CampaignEarly { rank });
                 }
             }
@@ -39,8 +39,8 @@ impl NodeState {
                 Ok(entries) => self.on_log_read(&peer, version, entries, step),
                 Err(status) => self.on_error(&status, step),
             },
-            Event::Snapshot(number, snapshot_event) => {
-                self.on_snapshot_event(number, snapshot_event, step)
+            Event::Snapshot(job_id, snapshot_event) => {
+                self.on_snapshot_event(job_id, snapshot_event, step)
             }
             Event::LongCall(method, elapsed) => {
                 if self.on_long_call(elapsed, step) {
@@ -51,20 +51,20 @@ impl NodeState {
             Event::SaveSnapshot(responder, applied) => {
                 self.on_snapshot_request(responder, applied, step)
             }
-            Event::Transfer { to, within, cause, responder } => {
-                self.on_transfer(to, within, cause, responder, step);
+            Event::Transfer { target, timeout, cause, responder } => {
+                self.on_transfer(target, timeout, cause, responder, step);
             }
             Event::ChangeMembers(change, responder) => {
                 self.on_change_members(&change, responder, step)
             }
-            Event::CancelChange(to) => {
+            Event::CancelChange(responder) => {
                 let result = self.on_cancel_change(step);
-                step.push(Effect::Respond { to, result });
+                step.push(Effect::Respond { responder, result });
             }
-            Event::StateDiverged(at) => self.health.state_diverged_at = at,
-            Event::ResetPeers(conf, to) => {
+            Event::StateDiverged(index) => self.health.state_diverged_at = index,
+            Event::ResetPeers(conf, responder) => {
                 let result = self.on_reset_peers(conf, step);
-                step.push(Effect::Respond { to, result });
+                step.push(Effect::Respond { responder, result });
             }
         }
     }
@@ -83,18 +83,18 @@ impl NodeState {
         &mut self,
         request: RaftRequest,
         reply: ReplyTo,
-        arrived: MonoTime,
+        arrived_at: MonoTime,
         step: &mut Step,
     ) {
         match request {
             RaftRequest::RequestVote(request) => self.on_request_vote(&request, reply, step),
             RaftRequest::AppendEntries(request) => {
-                self.on_append_entries(&request, reply, arrived, step);
+                self.on_append_entries(&request, reply, arrived_at, step);
             }
             RaftRequest::TimeoutNow(request) => self.on_timeout_now(&request, reply, step),
             RaftRequest::ReadIndex(request) => self.on_read_index_request(&request, reply, step),
             RaftRequest::InstallSnapshot(request) => {
-                self.on_install_snapshot(request, reply, arrived, step);
+                self.on_install_snapshot(request, reply, arrived_at, step);
             }
             RaftRequest::Ping
             | RaftRequest::GetLeader(_)

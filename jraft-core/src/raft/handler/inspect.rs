@@ -55,8 +55,8 @@ impl Inspector<'_> {
     }
 
     /// Returns the term of the entry at `index`, or `None` if it is not in the log.
-    pub fn term_of(&self, index: LogIndex) -> Option<Term> {
-        self.0.log.term_of(index)
+    pub fn term_at(&self, index: LogIndex) -> Option<Term> {
+        self.0.log.term_at(index)
     }
 
     /// Returns the commit index.
@@ -81,7 +81,7 @@ impl Inspector<'_> {
 
     /// Returns the number of messages that are waiting for a write to become durable.
     pub fn deferred_messages(&self) -> usize {
-        self.0.persist.writes.held()
+        self.0.persist.writes.queue_len()
     }
 
     /// Returns the replication progress of each peer. Empty unless this node is the leader.

@@ -57,17 +57,17 @@ impl NodeState {
             step.record(LogEvent::AwaitingMembership);
             return;
         }
-        let known = &self.conf;
-        let initial = &self.membership.initial_conf;
-        if known.id != LogId::NONE && !initial.is_empty() && !known.conf.has_same_members(initial) {
-            step.record(LogEvent::InitialConfIgnored(Arc::clone(known), initial.clone()));
+        let conf = &self.conf;
+        let initial_conf = &self.membership.initial_conf;
+        if conf.id != LogId::NONE && !initial_conf.is_empty() && !conf.conf.has_same_members(initial_conf) {
+            step.record(LogEvent::InitialConfIgnored(Arc::clone(conf), initial_conf.clone()));
         }
         if let Some(owner) = self.directory_owner(self.me(), self.membership.incarnation) {
             step.record(LogEvent::ForeignDirectory(owner));
         }
         self.restart_election_timer(step);
-        let alone = self.conf.is_stable() && self.conf.conf.peers() == [self.me().clone()];
-        if alone {
+        let is_single_voter = self.conf.is_stable() && self.conf.conf.peers() == [self.me().clone()];
+        if is_single_voter {
             self.elect_self(Reason::SingleVoter, step);
         } else if !self.has_log() && !self.election.priority.has_mixed_priorities() {
             // Bootstrap as soon as the last member is up, without waiting for an election timeout.
@@ -112,11 +112,11 @@ impl NodeState {
             self.election.priority = Priority::new(&self.setup, &self.conf, Some(&leader));
             let term = self.term;
             let reason = reason.clone();
-            let silent = step.now.since(self.election.last_leader_contact);
+            let since_contact = step.now.since(self.election.last_leader_contact);
             step.record(LogEvent::StopFollowing {
                 leader: leader.clone(),
                 term,
-                silent,
+                since_contact,
                 reason: reason.clone(),
             });
             step.notify_fsm(FsmNotice::StopFollowing { leader, term, reason });
@@ -164,8 +164,8 @@ impl NodeState {
 
     /// Stops the node after an invariant violation. Its state cannot be trusted, so the pending
     /// effects are abandoned and no more requests are sent to peers.
-    pub(crate) fn on_invariant_violation(&mut self, broken: &str, step: &mut Step) {
-        let reason = Reason::InvariantViolated(broken.to_owned());
+    pub(crate) fn on_invariant_violation(&mut self, description: &str, step: &mut Step) {
+        let reason = Reason::InvariantViolated(description.to_owned());
         let from = (self.role, self.term);
         self.role = Role::Error;
         let mut readers = self.read.pending.take_readers();
@@ -179,9 +179,9 @@ impl NodeState {
         self.drop_deferred(step);
         self.drop_snapshots(step);
         self.discard_unwritten();
-        let abandoned = std::mem::take(&mut step.effects);
-        step.push(Effect::Abandoned(abandoned));
-        step.push(Effect::RespondReads { to: readers, result: Err(reason.clone()) });
+        let abandoned_effects = std::mem::take(&mut step.effects);
+        step.push(Effect::Abandoned(abandoned_effects));
+        step.push(Effect::RespondReads { responders: readers, result: Err(reason.clone()) });
         let status = reason.status();
         let to = (self.role, self.term);
         step.record(LogEvent::Role { from, to, reason: reason.clone(), peer_health: None });

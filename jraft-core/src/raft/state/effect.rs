@@ -77,13 +77,13 @@ pub(crate) enum Effect {
     /// Runs work on the snapshot worker, which reports progress with `Event::Snapshot`.
     Snapshot(JobId, SnapshotWork),
     /// Completes a snapshot request.
-    RespondSnapshot { to: SnapshotResponder, result: Result<LogId, Reason> },
+    RespondSnapshot { responder: SnapshotResponder, result: Result<LogId, Reason> },
     /// Completes an admin request that returns no value.
-    Respond { to: Responder, result: Result<(), Reason> },
+    Respond { responder: Responder, result: Result<(), Reason> },
     /// Completes a membership change.
-    RespondChange { to: ChangeResponder, result: Result<Configuration, ChangeError> },
+    RespondChange { responder: ChangeResponder, result: Result<Configuration, ChangeError> },
     /// Returns the read index to readers.
-    RespondReads { to: Vec<ReadResponder>, result: Result<LogIndex, Reason> },
+    RespondReads { responders: Vec<ReadResponder>, result: Result<LogIndex, Reason> },
     /// Compacts the log on disk: removes the entries before `first_kept`.
     Compact { first_kept: LogIndex },
     /// Responds to an RPC.
@@ -117,7 +117,7 @@ pub(crate) enum Effect {
 impl Effect {
     /// Returns the names of the simulator's crash points before and after this effect.
     #[cfg(feature = "sim")]
-    pub(crate) const fn points(&self) -> (&'static str, &'static str) {
+    pub(crate) const fn crash_points(&self) -> (&'static str, &'static str) {
         match self {
             Self::Write { .. } => ("before write", "after write"),
             Self::ReadLog { .. } => ("before read log", "after read log"),
@@ -126,22 +126,22 @@ impl Effect {
             Self::SaveState(_) | Self::LoadState(_) | Self::StopFetch(_) | Self::Snapshot(..) => {
                 ("before snapshot work", "after snapshot work")
             }
-            Self::RespondSnapshot { .. } => ("before answer snapshot", "after answer snapshot"),
-            Self::Respond { .. } => ("before answer", "after answer"),
-            Self::RespondChange { .. } => ("before answer change", "after answer change"),
-            Self::RespondReads { .. } => ("before answer reads", "after answer reads"),
+            Self::RespondSnapshot { .. } => ("before respond snapshot", "after respond snapshot"),
+            Self::Respond { .. } => ("before respond", "after respond"),
+            Self::RespondChange { .. } => ("before respond change", "after respond change"),
+            Self::RespondReads { .. } => ("before respond reads", "after respond reads"),
             Self::Compact { .. } => ("before compact", "after compact"),
             Self::Reply { .. } | Self::ReplyHeartbeat { .. } => ("before reply", "after reply"),
             Self::Commit { .. } => ("before commit", "after commit"),
             Self::Fsm(_) => ("before notice", "after notice"),
             Self::Accepted(_) => ("before accepted", "after accepted"),
-            Self::Rejected { .. } => ("before refused", "after refused"),
-            Self::OrphanPending { .. } => ("before give up", "after give up"),
+            Self::Rejected { .. } => ("before rejected", "after rejected"),
+            Self::OrphanPending { .. } => ("before orphan pending", "after orphan pending"),
             Self::Abandoned(_) => ("before abandoned", "after abandoned"),
             Self::CampaignEarly { .. } => ("before early election", "after early election"),
-            Self::RetryDisk => ("before pause of disk", "after pause of disk"),
+            Self::RetryDisk => ("before retry disk", "after retry disk"),
             Self::Timer(..) => ("before timer", "after timer"),
-            Self::LogEvent(..) => ("before note", "after note"),
+            Self::LogEvent(..) => ("before log event", "after log event"),
         }
     }
 }
@@ -189,12 +189,12 @@ pub(crate) enum LogChange {
 }
 
 impl Write {
-    /// Returns whether this write supersedes `earlier`, which directly precedes it.
+    /// Returns whether this write supersedes `previous`, which directly precedes it.
     ///
     /// Only the last of consecutive metadata writes matters, so the queue does not grow if the term
     /// keeps rising while the disk is stalled or full.
-    pub(crate) const fn replaces(&self, earlier: &Self) -> bool {
-        matches!((earlier, self), (Self::Meta(_), Self::Meta(_)))
+    pub(crate) const fn replaces(&self, previous: &Self) -> bool {
+        matches!((previous, self), (Self::Meta(_), Self::Meta(_)))
     }
 
     /// Removes the first `entries` entries from an append, because they are already written.

@@ -34,8 +34,8 @@ pub(crate) enum Event {
     /// The proposal queue is not empty.
     Tasks,
 
-    /// An RPC from another member. `arrived` may be earlier than the time at which it is handled.
-    Request { request: RaftRequest, reply: ReplyTo, arrived: MonoTime },
+    /// An RPC from another member. `arrived_at` may be earlier than the time at which it is handled.
+    Request { request: RaftRequest, reply: ReplyTo, arrived_at: MonoTime },
     /// The response to a request from this node, or its failure.
     Response(SentRequest, Result<RaftResponse, RpcError>),
     /// A connection to the leader was refused at this time, so its process has exited.
@@ -58,8 +58,8 @@ pub(crate) enum Event {
     Reads(Vec<ReadResponder>),
     /// A request for a snapshot, with the applied index at that time.
     SaveSnapshot(SnapshotResponder, LogIndex),
-    /// A request to transfer leadership to `to`, or to the best successor.
-    Transfer { to: Option<PeerId>, within: Duration, cause: Cause, responder: Responder },
+    /// A request to transfer leadership to `target`, or to the best successor.
+    Transfer { target: Option<PeerId>, timeout: Duration, cause: Cause, responder: Responder },
     /// A request for a membership change.
     ChangeMembers(ConfigurationChange, ChangeResponder),
     /// A request to cancel the current membership change.

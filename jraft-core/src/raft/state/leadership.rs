@@ -30,10 +30,10 @@ pub(crate) struct Leadership {
     pub(crate) reports: PeerReports,
     pub(crate) log_hash_check: LogHashCheck,
     /// The last [`Version`] number issued.
-    versions: u64,
+    last_version_number: u64,
     pub(crate) ballot_box: BallotBox,
     /// The index of this leader's first entry, until it commits and the state machine is notified.
-    start_at: Option<LogIndex>,
+    start_index: Option<LogIndex>,
     /// The commit index to broadcast when the timer fires, or `None` if the timer is stopped.
     pub(crate) commit_broadcast: Option<LogIndex>,
     /// Reads that wait for confirmation by a quorum, in arrival order.
@@ -41,12 +41,12 @@ pub(crate) struct Leadership {
     pub(crate) transfer: Option<Transfer>,
     pub(crate) change: Option<Box<Change>>,
     /// The incarnations that peers reported in this term.
-    pub(crate) known: Incarnations,
+    pub(crate) incarnations: Incarnations,
     /// Voters that lost their data and are not readmitted yet.
-    pub(crate) restoring: Vec<PeerId>,
-    /// Callers of a no-op change, such as replacing a member by itself. They wait until `restoring`
+    pub(crate) awaiting_readmission: Vec<PeerId>,
+    /// Callers of a no-op change, such as replacing a member by itself. They wait until `awaiting_readmission`
     /// is empty.
-    pub(crate) restore_waiters: Vec<ChangeResponder>,
+    pub(crate) readmission_waiters: Vec<ChangeResponder>,
     /// The earliest time of the next readmission.
     pub(crate) next_readmission: MonoTime,
     /// After a failed transfer, the successor may still campaign and need votes until this time.
@@ -64,27 +64,27 @@ impl Leadership {
         last: LogIndex,
         now: MonoTime,
     ) -> Self {
-        let mut new = Self {
+        let mut leadership = Self {
             replicators: BTreeMap::new(),
             reports: PeerReports::default(),
             log_hash_check: LogHashCheck::default(),
-            versions: 0,
+            last_version_number: 0,
             ballot_box: BallotBox::new(last.next()),
-            start_at: Some(last.next()),
+            start_index: Some(last.next()),
             commit_broadcast: None,
             reads: VecDeque::new(),
             transfer: None,
             change: None,
-            known: Incarnations::default(),
-            restoring: Vec::new(),
-            restore_waiters: Vec::new(),
+            incarnations: Incarnations::default(),
+            awaiting_readmission: Vec::new(),
+            readmission_waiters: Vec::new(),
             next_readmission: now + setup.timing.election_timeout,
             no_lease_before: now,
             checks_without_lease: 0,
             sender: Sender::new(setup, term),
         };
-        new.sync_conf(conf, last, now);
-        new
+        leadership.sync_conf(conf, last, now);
+        leadership
     }
 
     /// Adds replicators for all other members, including learners. Those of removed members remain
@@ -97,25 +97,25 @@ impl Leadership {
     pub(crate) fn replicate_to(&mut self, peers: Vec<PeerId>, last: LogIndex, now: MonoTime) {
         for peer in peers {
             if peer != *self.sender.setup.me() && !self.replicators.contains_key(&peer) {
-                let new = Replicator::new(peer.clone(), self.next_version(), last, now);
-                self.replicators.insert(peer, new);
+                let replicator = Replicator::new(peer.clone(), self.next_version(), last, now);
+                self.replicators.insert(peer, replicator);
             }
         }
     }
 
     /// Sends the commit index to the members that `conf` removes, so that they stop campaigning.
     pub(crate) fn notify_removed(&mut self, conf: &ConfigurationEntry, log: &Log, step: &mut Step) {
-        let keep = |peer: &PeerId| conf.contains(peer) || conf.is_learner(peer);
-        for to in self.replicators.values_mut().filter(|to| !keep(&to.peer)) {
-            self.sender.send_heartbeat(to, log, step);
+        let is_member = |peer: &PeerId| conf.contains(peer) || conf.is_learner(peer);
+        for replicator in self.replicators.values_mut().filter(|replicator| !is_member(&replicator.peer)) {
+            self.sender.send_heartbeat(replicator, log, step);
         }
     }
 
     /// Drops the replicators of peers that are neither in `conf` nor joining in the current change.
     pub(crate) fn drop_removed(&mut self, conf: &ConfigurationEntry) {
-        let new = self.change.as_ref().map(|change| &change.new);
+        let new_conf = self.change.as_ref().map(|change| &change.new_conf);
         self.replicators.retain(|peer, _| {
-            let is_joining = new.is_some_and(|new| new.contains(peer) || new.is_learner(peer));
+            let is_joining = new_conf.is_some_and(|new_conf| new_conf.contains(peer) || new_conf.is_learner(peer));
             is_joining || conf.contains(peer) || conf.is_learner(peer)
         });
         self.reports.retain(|peer| self.replicators.contains_key(peer));
@@ -123,8 +123,8 @@ impl Leadership {
     }
 
     pub(crate) const fn next_version(&mut self) -> Version {
-        self.versions += 1;
-        Version { term: self.sender.term, number: self.versions }
+        self.last_version_number += 1;
+        Version { term: self.sender.term, number: self.last_version_number }
     }
 
     /// Returns the limit for a batch that fits into one request to any peer.
@@ -132,35 +132,35 @@ impl Leadership {
         let limits = self
             .replicators
             .values()
-            .map(|to| self.sender.batch_limit(to.flow_control().request()));
-        let smallest = limits.min_by_key(|limit| limit.bytes);
-        smallest.unwrap_or_else(|| self.sender.batch_limit(usize::MAX))
+            .map(|replicator| self.sender.batch_limit(replicator.flow_control().request_bytes()));
+        let smallest_limit = limits.min_by_key(|limit| limit.bytes);
+        smallest_limit.unwrap_or_else(|| self.sender.batch_limit(usize::MAX))
     }
 
     /// Returns the index of this leader's first entry, once, when `committed` reaches it.
     pub(crate) fn take_start_index(&mut self, committed: LogIndex) -> Option<LogIndex> {
-        self.start_at.take_if(|start| *start <= committed)
+        self.start_index.take_if(|start| *start <= committed)
     }
 
     /// Returns whether this leader's first entry is committed.
-    pub(crate) const fn has_started(&self) -> bool {
-        self.start_at.is_none()
+    pub(crate) const fn is_first_entry_committed(&self) -> bool {
+        self.start_index.is_none()
     }
 
     /// Returns the index of this leader's first entry, unless it is committed.
     pub(crate) const fn first_uncommitted(&self) -> Option<LogIndex> {
-        self.start_at
+        self.start_index
     }
 
     /// Summarizes the health of the peers. `last` is the leader's last index.
     pub(crate) fn peer_health(&self, last: LogIndex, now: MonoTime) -> PeerHealthSummary {
-        let peers = self.replicators.values().map(|to| PeerHealth {
-            peer: to.peer.clone(),
-            silent: now.since(to.contact.last_response()),
-            lag: (to.matched() > LogIndex::ZERO).then(|| last.0.saturating_sub(to.matched().0)),
-            error: to.contact.last_error(),
+        let peers = self.replicators.values().map(|replicator| PeerHealth {
+            peer: replicator.peer.clone(),
+            since_contact: now.since(replicator.contact.last_response()),
+            lag: (replicator.matched() > LogIndex::ZERO).then(|| last.0.saturating_sub(replicator.matched().0)),
+            error: replicator.contact.last_error(),
         });
-        PeerHealthSummary { limit: self.sender.setup.timing.leader_lease, peers: peers.collect() }
+        PeerHealthSummary { timeout: self.sender.setup.timing.leader_lease, peers: peers.collect() }
     }
 
     pub(crate) fn has_reads(&self) -> bool {
@@ -179,7 +179,7 @@ impl Leadership {
 #[derive(Debug)]
 pub(crate) struct Change {
     /// The target configuration.
-    pub(crate) new: Configuration,
+    pub(crate) new_conf: Configuration,
     pub(crate) stage: ChangeStage,
     /// Whether to proceed even if no quorum of the new voters is responsive.
     pub(crate) forced: bool,
@@ -198,7 +198,7 @@ pub(crate) enum ChangeStage {
 /// A leadership transfer in progress.
 #[derive(Debug)]
 pub(crate) struct Transfer {
-    pub(crate) to: PeerId,
+    pub(crate) target: PeerId,
     pub(crate) stage: TransferStage,
     /// The last index when the transfer began.
     pub(crate) catch_up_index: LogIndex,

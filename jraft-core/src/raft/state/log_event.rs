@@ -38,19 +38,19 @@ pub(crate) enum LogEvent {
     },
     #[error("following {leader} in term {term}")]
     StartFollowing { leader: PeerId, term: Term },
-    /// `silent` is the time since the last leader contact.
-    #[error("stopped following leader; leader={leader} term={term} last_contact_ms={} reason={reason}", silent.as_millis())]
-    StopFollowing { leader: PeerId, term: Term, silent: Duration, reason: Reason },
+    /// `since_contact` is the time since the last leader contact.
+    #[error("stopped following leader; leader={leader} term={term} last_contact_ms={} reason={reason}", since_contact.as_millis())]
+    StopFollowing { leader: PeerId, term: Term, since_contact: Duration, reason: Reason },
     #[error("granted vote; candidate={candidate} term={term}")]
     VoteGranted { candidate: PeerId, term: Term },
     #[error("rejected vote request from {candidate} for term {term}{}", rejection_suffix(Some(*reason)))]
     VoteRejected { candidate: PeerId, term: Term, reason: VoteRejection },
     #[error("received leadership transfer; leader={leader} cause={cause}")]
     TimeoutNowReceived { leader: PeerId, cause: Cause },
-    #[error("peer {peer} has not responded for {} ms{}", silent.as_millis(), error_suffix(error))]
-    PeerUnresponsive { peer: PeerId, silent: Duration, error: Option<RpcError> },
-    #[error("peer is responding again; peer={peer} last_contact_ms={}", silent.as_millis())]
-    PeerRecovered { peer: PeerId, silent: Duration },
+    #[error("peer {peer} has not responded for {} ms{}", since_contact.as_millis(), error_suffix(error))]
+    PeerUnresponsive { peer: PeerId, since_contact: Duration, error: Option<RpcError> },
+    #[error("peer is responding again; peer={peer} last_contact_ms={}", since_contact.as_millis())]
+    PeerRecovered { peer: PeerId, since_contact: Duration },
     /// The leader's log conflicts with these entries.
     #[error(
         "truncating conflicting entries {} to {} of terms {} to {} for leader {leader}{}",
@@ -58,14 +58,14 @@ pub(crate) enum LogEvent {
     )]
     LogTruncated { first: LogId, last: LogId, leader: PeerId },
     /// A follower lacks entries that it had acknowledged.
-    #[error("log mismatch, probing; peer={peer} last_index={after}")]
-    Mismatch { peer: PeerId, after: LogIndex },
-    /// `times` counts consecutive failures of the same kind.
+    #[error("log mismatch, probing; peer={peer} last_index={peer_last}")]
+    Mismatch { peer: PeerId, peer_last: LogIndex },
+    /// `failures` counts consecutive failures of the same kind.
     #[error(
-        "replication failed; peer={peer} failures={times} error={}",
+        "replication failed; peer={peer} failures={failures} error={}",
         error.as_ref().map_or_else(|| "unexpected response".to_owned(), ToString::to_string)
     )]
-    ReplicationFailed { peer: PeerId, times: u32, error: Option<RpcError> },
+    ReplicationFailed { peer: PeerId, failures: u32, error: Option<RpcError> },
     /// A member that lost its data voted for this node, or responded to it.
     #[error(
         "voter lost its data or runs with another member's directory, and is excluded from \

@@ -60,8 +60,8 @@ pub(crate) struct NodeState {
 
 impl NodeState {
     /// Creates a node that has not started yet.
-    pub(crate) fn new(setup: Setup, opened: RecoveredState, now: MonoTime) -> Self {
-        let RecoveredState { meta, mut recovered, initial_conf, snapshot } = opened;
+    pub(crate) fn new(setup: Setup, recovered_state: RecoveredState, now: MonoTime) -> Self {
+        let RecoveredState { meta, mut recovered, initial_conf, snapshot } = recovered_state;
         let directory_id = recovered.incarnation;
         let mut interrupted_install = None;
         if snapshot.installed {
@@ -95,21 +95,21 @@ impl NodeState {
 
     fn active_conf(
         log: &Log,
-        initial: &Configuration,
-        reset: Option<&ForcedConfiguration>,
+        initial_conf: &Configuration,
+        forced_conf: Option<&ForcedConfiguration>,
     ) -> ConfigurationEntry {
-        let newest = log.last_conf();
+        let last_conf = log.last_conf();
         // A forced configuration records no incarnations, so each member counts with its current
         // data directory.
-        if let Some(reset) = reset.filter(|reset| is_forced_conf_active(reset, log)) {
-            let conf = reset.members.clone();
-            let old = Configuration::default();
-            return ConfigurationEntry::new(newest.id, conf, old);
+        if let Some(forced_conf) = forced_conf.filter(|forced_conf| is_forced_conf_active(forced_conf, log)) {
+            let conf = forced_conf.members.clone();
+            let old_conf = Configuration::default();
+            return ConfigurationEntry::new(last_conf.id, conf, old_conf);
         }
-        if newest.id == LogId::NONE {
-            return ConfigurationEntry { conf: initial.clone(), ..ConfigurationEntry::default() };
+        if last_conf.id == LogId::NONE {
+            return ConfigurationEntry { conf: initial_conf.clone(), ..ConfigurationEntry::default() };
         }
-        newest.clone()
+        last_conf.clone()
     }
 
     /// Activates the latest configuration in the log, after an append or a truncation.
@@ -125,13 +125,13 @@ impl NodeState {
             &self.membership.initial_conf,
             self.membership.forced_conf.as_ref(),
         );
-        let old = std::mem::replace(&mut self.conf, Arc::new(conf));
-        self.conf_changed(&old, step);
+        let old_conf = std::mem::replace(&mut self.conf, Arc::new(conf));
+        self.on_conf_changed(&old_conf, step);
     }
 
     /// Updates timers, priorities and replicators after a configuration change.
-    fn conf_changed(&mut self, old: &ConfigurationEntry, step: &mut Step) {
-        match (old.is_learner(self.me()), self.conf.is_learner(self.me())) {
+    fn on_conf_changed(&mut self, old_conf: &ConfigurationEntry, step: &mut Step) {
+        match (old_conf.is_learner(self.me()), self.conf.is_learner(self.me())) {
             // A learner was promoted, and has no election timer yet.
             (true, false) if self.role == Role::Follower => self.restart_election_timer(step),
             (false, true) => step.timer(TimerKind::Election, TimerAction::Stop),
@@ -254,7 +254,7 @@ impl NodeState {
         self.membership
             .forced_conf
             .as_ref()
-            .is_some_and(|reset| is_forced_conf_active(reset, &self.log))
+            .is_some_and(|forced_conf| is_forced_conf_active(forced_conf, &self.log))
     }
 
     /// Returns the ballot for an election, which normally needs a quorum.
@@ -264,11 +264,11 @@ impl NodeState {
     /// data, which the recorded incarnations no longer reveal, and only the most complete log gets
     /// every vote.
     pub(in crate::raft) fn ballot(&self) -> Ballot {
-        let old = (!self.conf.is_stable()).then_some(&self.conf.old_conf);
+        let old_conf = (!self.conf.is_stable()).then_some(&self.conf.old_conf);
         if !self.has_log() || self.has_forced_conf() {
-            return Ballot::unanimous(&self.conf.conf, old);
+            return Ballot::unanimous(&self.conf.conf, old_conf);
         }
-        Ballot::new(&self.conf.conf, old)
+        Ballot::new(&self.conf.conf, old_conf)
     }
 
     /// Ends a step: persists the metadata if it changed, and checks the invariants.
@@ -286,18 +286,18 @@ impl NodeState {
         let last = self.log.last();
         assert!(self.committed() <= last.index, "commit index must not exceed the last index");
         assert!(last.term <= self.term, "last log term must not exceed the current term");
-        let leads = self.role.is_leader_like();
+        let is_leader = self.role.is_leader_like();
         assert!(
-            !leads || self.leader.as_ref() == Some(self.me()),
+            !is_leader || self.leader.as_ref() == Some(self.me()),
             "a leader must record itself as the leader"
         );
         assert!(
-            leads == self.leadership.is_some(),
+            is_leader == self.leadership.is_some(),
             "leadership must exist exactly in the leader roles"
         );
-        let candidate = self.role == Role::Candidate;
+        let is_candidate = self.role == Role::Candidate;
         assert!(
-            !candidate || self.voted_for.as_ref() == Some(self.me()),
+            !is_candidate || self.voted_for.as_ref() == Some(self.me()),
             "a candidate must have voted for itself"
         );
     }
@@ -327,7 +327,7 @@ impl NodeState {
         self.commit_range(from, upto, step);
         if has_conf {
             self.adopt_committed_cluster_id();
-            self.conf_committed(step);
+            self.on_conf_committed(step);
         }
     }
 
@@ -336,13 +336,13 @@ impl NodeState {
             return;
         }
         let slices = self.log.slices(from, upto);
-        let in_memory = slices.first().map_or_else(|| upto.next(), EntrySlice::first);
-        let from_disk = (from < in_memory).then(|| (from, in_memory.prev()));
+        let first_in_memory = slices.first().map_or_else(|| upto.next(), EntrySlice::first);
+        let from_disk = (from < first_in_memory).then(|| (from, first_in_memory.prev()));
         step.push(Effect::Commit { from_disk, slices, upto });
     }
 }
 
 /// A forced configuration applies until a leader of a later term appends a configuration.
-fn is_forced_conf_active(reset: &ForcedConfiguration, log: &Log) -> bool {
-    log.last_conf().id.term <= reset.up_to_term
+fn is_forced_conf_active(forced_conf: &ForcedConfiguration, log: &Log) -> bool {
+    log.last_conf().id.term <= forced_conf.up_to_term
 }

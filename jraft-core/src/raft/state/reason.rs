@@ -63,18 +63,18 @@ pub(crate) enum Reason {
     /// Pending proposals may or may not commit.
     #[error("Leader stepped down: {0}")]
     SteppedDownBecause(Box<Self>),
-    #[error("Majority of the group dies: {dead}/{of}")]
-    QuorumLost { dead: usize, of: usize },
+    #[error("Majority of the group dies: {dead}/{total}")]
+    QuorumLost { dead: usize, total: usize },
     #[error("disk completed no write for {} ms while followers made progress{}", stalled_for.as_millis(), error_suffix(full))]
     DiskStalled { stalled_for: Duration, full: Option<Status> },
     #[error("Raft leader is transferring leadership to {0}")]
     TransferringTo(PeerId, Cause),
 
     // Failed leadership transfers.
-    #[error("leadership transfer to {to} timed out after {} ms{}", after.as_millis(), error_suffix(error))]
+    #[error("leadership transfer to {target} timed out after {} ms{}", elapsed.as_millis(), error_suffix(error))]
     TransferTimedOut {
-        to: PeerId,
-        after: Duration,
+        target: PeerId,
+        elapsed: Duration,
         error: Option<RpcError>,
         /// If so, the successor may still win.
         timeout_now_sent: bool,
@@ -97,8 +97,8 @@ pub(crate) enum Reason {
     InvalidChange(String),
     #[error("Peer {} failed to catch up{}", .0, error_suffix(.1))]
     NotCaughtUp(PeerId, Option<RpcError>),
-    #[error("only {alive} of the {of} new voters are responsive{}", error_suffix(errors))]
-    NoNewQuorum { alive: usize, of: usize, errors: Vec<RpcError> },
+    #[error("only {alive} of the {total} new voters are responsive{}", error_suffix(errors))]
+    NoNewQuorum { alive: usize, total: usize, errors: Vec<RpcError> },
     #[error("the change was cancelled")]
     Cancelled,
     #[error("This node was removed.")]
@@ -305,8 +305,8 @@ impl Reason {
 const USE_CHANGE_ADVICE: &str =
     "Use `jraft-admin .. change`; `reset-peers` is only for a group without a leader";
 
-fn describe_divergence(found: &LogDivergence) -> String {
-    let LogDivergence { leader, index } = found;
+fn describe_divergence(divergence: &LogDivergence) -> String {
+    let LogDivergence { leader, index } = divergence;
     format!(
         "log divergence: entry {index} is committed on this node, but leader {leader} has a \
          different one. Keep the data directories of all members, because each side may have \
@@ -341,14 +341,14 @@ impl ErrorText for RpcError {
 
 /// Returns a message suffix that lists the underlying errors, if any.
 pub(super) fn error_suffix<'a>(
-    known: impl IntoIterator<Item = &'a (impl ErrorText + 'a)>,
+    errors: impl IntoIterator<Item = &'a (impl ErrorText + 'a)>,
 ) -> String {
-    let texts: Vec<String> = known.into_iter().map(ErrorText::text).collect();
+    let texts: Vec<String> = errors.into_iter().map(ErrorText::text).collect();
     if texts.is_empty() { String::new() } else { format!(": {}", texts.join("; ")) }
 }
 
 /// Returns a message suffix with the target of the pending change, and when to retry.
-fn describe_pending_change(new: &Option<Configuration>) -> String {
-    let Some(new) = new else { return ".".to_owned() };
-    format!(", to {new}. Retry after the new members have caught up or timed out")
+fn describe_pending_change(new_conf: &Option<Configuration>) -> String {
+    let Some(new_conf) = new_conf else { return ".".to_owned() };
+    format!(", to {new_conf}. Retry after the new members have caught up or timed out")
 }

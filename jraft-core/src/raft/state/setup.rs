@@ -22,9 +22,9 @@ pub(crate) struct Setup {
 
 impl Setup {
     pub(crate) fn new(id: NodeId, options: Arc<NodeOptions>) -> Self {
-        let names = 2 * (id.group.as_str().len() + id.peer.to_string().len());
-        let frame = options.rpc.max_frame_bytes as usize;
-        let max_entry_bytes = frame.saturating_sub(names + REQUEST_BYTES);
+        let name_bytes = 2 * (id.group.as_str().len() + id.peer.to_string().len());
+        let frame_bytes = options.rpc.max_frame_bytes as usize;
+        let max_entry_bytes = frame_bytes.saturating_sub(name_bytes + REQUEST_BYTES);
         Self { max_entry_bytes, timing: Timing::new(&options), app_version: 1, id, options }
     }
 
@@ -50,14 +50,14 @@ pub(crate) struct Timing {
 
 impl Timing {
     pub(crate) fn new(options: &NodeOptions) -> Self {
-        let election = options.election_timeout_ms;
-        let heartbeat =
-            (election / u64::from(options.raft.election_heartbeat_factor.max(1))).max(10);
+        let election_ms = options.election_timeout_ms;
+        let heartbeat_ms =
+            (election_ms / u64::from(options.raft.election_heartbeat_factor.max(1))).max(10);
         Self {
-            election_timeout: Duration::from_millis(election),
-            heartbeat: Duration::from_millis(heartbeat),
+            election_timeout: Duration::from_millis(election_ms),
+            heartbeat: Duration::from_millis(heartbeat_ms),
             leader_lease: Duration::from_millis(
-                election * u64::from(options.leader_lease_time_ratio) / 100,
+                election_ms * u64::from(options.leader_lease_time_ratio) / 100,
             ),
             rpc: Duration::from_millis(options.rpc.rpc_default_timeout),
             install: Duration::from_millis(options.rpc.rpc_install_snapshot_timeout),

@@ -22,7 +22,7 @@ pub(crate) struct OpenedSnapshot {
     pub(crate) last: ConfigurationEntry,
     pub(crate) bytes: u64,
     /// The last indexes of the older retained snapshots.
-    pub(crate) older: Vec<LogIndex>,
+    pub(crate) older_indexes: Vec<LogIndex>,
     /// Whether the install marker exists: a crash interrupted an install before the log was
     /// adjusted.
     pub(crate) installed: bool,
@@ -30,13 +30,13 @@ pub(crate) struct OpenedSnapshot {
 
 impl From<jraft_spi::snapshot::OpenedSnapshot> for OpenedSnapshot {
     fn from(opened: jraft_spi::snapshot::OpenedSnapshot) -> Self {
-        let table = opened.newest.as_ref().map(|newest| newest.table());
+        let table = opened.newest.as_ref().map(|snapshot| snapshot.table());
         Self {
             supported: true,
             last: table.map(|table| table.last.clone()).unwrap_or_default(),
             bytes: table.map(SnapshotTable::bytes).unwrap_or_default(),
             installed: opened.installed,
-            older: opened.older,
+            older_indexes: opened.older_indexes,
         }
     }
 }
@@ -49,16 +49,16 @@ pub(crate) struct Snapshots {
     /// The size of that snapshot.
     pub(crate) bytes: u64,
     /// The last indexes of the older retained snapshots, newest first.
-    older: Vec<LogIndex>,
+    older_indexes: Vec<LogIndex>,
     /// `false` if there is no snapshot storage, or the state machine does not support snapshots.
     pub(crate) supported: bool,
     pub(crate) job: Option<Job>,
-    jobs: u64,
+    job_count: u64,
     pub(crate) responders: Vec<SnapshotResponder>,
     /// No automatic snapshot is saved before this time.
-    pub(crate) not_before: MonoTime,
+    pub(crate) no_save_before: MonoTime,
     /// When the last snapshot was saved or installed, or the node started.
-    pub(crate) since: MonoTime,
+    pub(crate) last_completed_at: MonoTime,
     /// The duration of the last save.
     pub(crate) save_duration: Option<Duration>,
     /// The duration of the last install, from download to load.
@@ -83,8 +83,8 @@ pub(crate) enum InterruptedInstall {
 /// A save or an install in progress.
 #[derive(Debug)]
 pub(crate) struct Job {
-    pub(crate) number: JobId,
-    pub(crate) began: MonoTime,
+    pub(crate) job_id: JobId,
+    pub(crate) started_at: MonoTime,
     pub(crate) stage: Stage,
     /// `None` for a save.
     pub(crate) install: Option<Install>,
@@ -117,13 +117,13 @@ impl Snapshots {
         Self {
             last: opened.last.id,
             bytes: opened.bytes,
-            older: opened.older,
+            older_indexes: opened.older_indexes,
             supported: opened.supported,
             job: None,
-            jobs: 0,
+            job_count: 0,
             responders: Vec::new(),
-            not_before: now,
-            since: now,
+            no_save_before: now,
+            last_completed_at: now,
             save_duration: None,
             install_duration: None,
             retention,
@@ -136,15 +136,15 @@ impl Snapshots {
     pub(crate) fn push(&mut self, last: LogId, bytes: u64, max_snapshots: usize) {
         assert!(last.index > self.last.index, "a snapshot must be newer than the previous one");
         if self.last.index > LogIndex::ZERO {
-            self.older.insert(0, self.last.index);
+            self.older_indexes.insert(0, self.last.index);
         }
-        self.older.truncate(max_snapshots - 1);
+        self.older_indexes.truncate(max_snapshots - 1);
         (self.last, self.bytes) = (last, bytes);
     }
 
     /// Returns the last index of the oldest retained snapshot. Compaction must not pass it.
-    pub(crate) fn oldest(&self) -> LogIndex {
-        self.older.last().copied().unwrap_or(self.last.index)
+    pub(crate) fn oldest_index(&self) -> LogIndex {
+        self.older_indexes.last().copied().unwrap_or(self.last.index)
     }
 
     pub(crate) const fn is_idle(&self) -> bool {
@@ -156,26 +156,26 @@ impl Snapshots {
         self.job.as_ref().map(|job| SnapshotProgress::new(job.install.is_some()))
     }
 
-    pub(crate) fn begin(&mut self, install: Option<Install>, now: MonoTime) -> JobId {
-        self.jobs += 1;
-        let number = JobId(self.jobs);
-        self.job = Some(Job { number, began: now, stage: Stage::Draft, install });
-        number
+    pub(crate) fn start_job(&mut self, install: Option<Install>, now: MonoTime) -> JobId {
+        self.job_count += 1;
+        let job_id = JobId(self.job_count);
+        self.job = Some(Job { job_id, started_at: now, stage: Stage::Draft, install });
+        job_id
     }
 
     /// Completes the running job and records its duration. Returns the install, if it was one.
-    pub(crate) fn finish(&mut self, now: MonoTime) -> Option<Install> {
+    pub(crate) fn finish_job(&mut self, now: MonoTime) -> Option<Install> {
         let job = self.job.take()?;
-        let took = if job.install.is_some() {
+        let duration = if job.install.is_some() {
             &mut self.install_duration
         } else {
             &mut self.save_duration
         };
-        *took = Some(now.since(job.began));
+        *duration = Some(now.last_completed_at(job.started_at));
         job.install
     }
 
-    pub(crate) fn current(&mut self, number: JobId) -> Option<&mut Job> {
-        self.job.as_mut().filter(|job| job.number == number)
+    pub(crate) fn current_job(&mut self, job_id: JobId) -> Option<&mut Job> {
+        self.job.as_mut().filter(|job| job.job_id == job_id)
     }
 }

@@ -13,13 +13,13 @@ const HOUR_MS: i64 = 3_600_000;
 
 impl Group {
     /// Creates a group with these application versions. Node 0 leads and has all members' reports.
-    fn versions(versions: &[u32]) -> Self {
+    fn with_versions(versions: &[u32]) -> Self {
         let mut group = Self::bootstrapped(versions.len(), NodeOptions::default());
         for (i, version) in versions.iter().enumerate() {
             group.upgrade(i, *version);
         }
         group.elect(0);
-        group.rounds(0, &[]);
+        group.exchange_reports(0, &[]);
         group
     }
 
@@ -30,13 +30,13 @@ impl Group {
     }
 
     /// Runs two heartbeat rounds: one collects the members' reports, the next distributes the
-    /// result. Members in `silent` send empty reports, like SOFAJRaft or protocol version 1.
-    fn rounds(&mut self, leader: usize, silent: &[usize]) {
+    /// result. Members in `sofajraft_members` send empty reports, like SOFAJRaft or protocol version 1.
+    fn exchange_reports(&mut self, leader: usize, sofajraft_members: &[usize]) {
         for _ in 0..2 {
             self.advance_ms(100);
             self.fire(leader, TimerKind::Heartbeat);
             self.deliver_if(Packet::is_request);
-            for packet in self.net.iter_mut().filter(|packet| silent.contains(&packet.from)) {
+            for packet in self.net.iter_mut().filter(|packet| sofajraft_members.contains(&packet.from)) {
                 if let Payload::Response(Ok(RaftResponse::AppendEntries(response))) =
                     &mut packet.payload
                 {
@@ -48,134 +48,134 @@ impl Group {
     }
 
     #[track_caller]
-    fn check(&self, i: usize, level: u32, app_version: u32, last: Option<usize>) {
-        let common = &self.state(i).group_info().common;
-        assert_eq!(common.readable(), SupportedVersions { protocol_version: level, app_version });
-        assert_eq!(common.last, last.map(peer));
+    fn assert_version(&self, i: usize, protocol_version: u32, app_version: u32, limiting_member: Option<usize>) {
+        let cluster_version = &self.state(i).group_info().cluster_version;
+        assert_eq!(cluster_version.versions(), SupportedVersions { protocol_version, app_version });
+        assert_eq!(cluster_version.limiting_member, limiting_member.map(peer));
     }
 
     /// Returns the offset of the group time on node `i` from the test clock, in milliseconds.
     fn clock_error(&self, i: usize) -> Option<i64> {
         let clock = self.state(i).group_info().clock?;
-        let shown = clock.at(self.now, self.members[i].wall_ms(self.now));
-        let right = START_MS + self.now.as_nanos() / 1_000_000;
-        Some(shown.cast_signed() - right.cast_signed())
+        let group_ms = clock.time_ms(self.now, self.members[i].wall_ms(self.now));
+        let true_ms = START_MS + self.now.as_nanos() / 1_000_000;
+        Some(group_ms.cast_signed() - true_ms.cast_signed())
     }
 }
 
 #[test]
 fn cluster_version_is_minimum_of_members() {
-    let mut group = Group::versions(&[3, 3, 2]);
-    group.check(0, PROTOCOL_VERSION, 2, Some(2));
-    group.check(1, PROTOCOL_VERSION, 2, None);
-    group.rounds(0, &[1]);
-    group.check(0, 1, 1, Some(1));
-    group.check(2, 1, 1, None);
+    let mut group = Group::with_versions(&[3, 3, 2]);
+    group.assert_version(0, PROTOCOL_VERSION, 2, Some(2));
+    group.assert_version(1, PROTOCOL_VERSION, 2, None);
+    group.exchange_reports(0, &[1]);
+    group.assert_version(0, 1, 1, Some(1));
+    group.assert_version(2, 1, 1, None);
     group.upgrade(2, 3);
-    group.rounds(0, &[]);
-    group.check(0, PROTOCOL_VERSION, 3, None);
-    group.check(2, PROTOCOL_VERSION, 3, None);
+    group.exchange_reports(0, &[]);
+    group.assert_version(0, PROTOCOL_VERSION, 3, None);
+    group.assert_version(2, PROTOCOL_VERSION, 3, None);
     // A downgraded member caps the cluster version at its own, without waiting for the leader.
     group.upgrade(1, 2);
     group.fire(0, TimerKind::Heartbeat);
     group.deliver_if(Packet::is_request);
-    group.check(1, PROTOCOL_VERSION, 2, None);
+    group.assert_version(1, PROTOCOL_VERSION, 2, None);
     group.settle();
-    group.check(0, PROTOCOL_VERSION, 2, Some(1));
+    group.assert_version(0, PROTOCOL_VERSION, 2, Some(1));
 }
 
 #[test]
 fn cluster_version_stays_minimal_until_all_members_respond() {
     let mut group = Group::bootstrapped(3, NodeOptions::default());
     group.elect(0);
-    group.check(0, 1, 1, None);
+    group.assert_version(0, 1, 1, None);
     group.isolate(2);
-    group.rounds(0, &[]);
-    group.check(0, 1, 1, None);
+    group.exchange_reports(0, &[]);
+    group.assert_version(0, 1, 1, None);
     group.heal();
-    group.rounds(0, &[]);
-    group.check(0, PROTOCOL_VERSION, 1, None);
+    group.exchange_reports(0, &[]);
+    group.assert_version(0, PROTOCOL_VERSION, 1, None);
 }
 
 #[test]
 fn new_leader_inherits_cluster_version_until_members_respond() {
-    let mut group = Group::versions(&[3, 3, 3]);
+    let mut group = Group::with_versions(&[3, 3, 3]);
     group.isolate(0);
     group.elect(1);
-    group.check(1, PROTOCOL_VERSION, 3, None);
-    group.rounds(1, &[2]);
-    group.check(1, 1, 1, Some(2));
-    group.rounds(1, &[]);
-    group.check(1, PROTOCOL_VERSION, 3, None);
+    group.assert_version(1, PROTOCOL_VERSION, 3, None);
+    group.exchange_reports(1, &[2]);
+    group.assert_version(1, 1, 1, Some(2));
+    group.exchange_reports(1, &[]);
+    group.assert_version(1, PROTOCOL_VERSION, 3, None);
     // The reports that node 1 collected as leader supersede the version announced by node 0.
-    group.rounds(1, &[2]);
+    group.exchange_reports(1, &[2]);
     group.isolate(1);
     group.advance_ms(3000);
     group.fire(1, TimerKind::StepDown);
-    group.check(1, 1, 1, None);
+    group.assert_version(1, 1, 1, None);
     group.heal();
     group.elect(1);
-    group.check(1, 1, 1, None);
+    group.assert_version(1, 1, 1, None);
 }
 
 #[test]
 fn unresponsive_member_holds_cluster_version_back() {
-    let mut group = Group::versions(&[2, 2, 1]);
+    let mut group = Group::with_versions(&[2, 2, 1]);
     group.isolate(2);
-    (0..200).for_each(|_| group.rounds(0, &[]));
-    group.check(0, PROTOCOL_VERSION, 1, Some(2));
+    (0..200).for_each(|_| group.exchange_reports(0, &[]));
+    group.assert_version(0, PROTOCOL_VERSION, 1, Some(2));
     // After a restart, only the log records which version the group has reached.
     (0..2).for_each(|i| group.restart(i));
     group.elect(1);
-    (0..200).for_each(|_| group.rounds(1, &[]));
-    group.check(1, 1, 1, None);
-    assert_eq!(group.state(1).group_info().common.silent, Some(peer(2)));
+    (0..200).for_each(|_| group.exchange_reports(1, &[]));
+    group.assert_version(1, 1, 1, None);
+    assert_eq!(group.state(1).group_info().cluster_version.unreported_member, Some(peer(2)));
 }
 
 #[test]
 fn cluster_version_follows_membership() {
-    let mut group = Group::versions(&[3, 3, 3, 3]);
+    let mut group = Group::with_versions(&[3, 3, 3, 3]);
     let remove = ConfigurationChange::remove_peers([peer(3)]);
     let add = ConfigurationChange::add_learners([peer(3)]);
     group.upgrade(3, 2);
-    group.rounds(0, &[]);
-    group.check(0, PROTOCOL_VERSION, 2, Some(3));
+    group.exchange_reports(0, &[]);
+    group.assert_version(0, PROTOCOL_VERSION, 2, Some(3));
     drop(group.change(0, &remove));
     group.settle();
-    group.check(0, PROTOCOL_VERSION, 3, None);
-    group.rounds(0, &[]);
+    group.assert_version(0, PROTOCOL_VERSION, 3, None);
+    group.exchange_reports(0, &[]);
     // The version that it reported before its removal is discarded.
     group.isolate(3);
     drop(group.change(0, &add));
     group.settle();
-    group.check(0, 1, 1, None);
+    group.assert_version(0, 1, 1, None);
     // Node 1 has received no heartbeat since the learner was added.
-    group.check(1, PROTOCOL_VERSION, 3, None);
-    group.cut.extend([(0, 1), (0, 2)]);
+    group.assert_version(1, PROTOCOL_VERSION, 3, None);
+    group.cut_links.extend([(0, 1), (0, 2)]);
     group.elect(1);
-    group.check(1, 1, 1, None);
+    group.assert_version(1, 1, 1, None);
     group.heal();
-    group.rounds(1, &[]);
-    group.check(1, PROTOCOL_VERSION, 2, Some(3));
+    group.exchange_reports(1, &[]);
+    group.assert_version(1, PROTOCOL_VERSION, 2, Some(3));
 }
 
 #[test]
 fn single_clock_jump_does_not_move_group_time() {
     for jump in [HOUR_MS, -HOUR_MS, 63 * 365 * 24 * HOUR_MS, -(START_MS.cast_signed()), i64::MAX] {
-        for jumping in 0..3 {
-            let mut group = Group::versions(&[1, 1, 1]);
-            group.members[1].clock_ahead = 300;
-            group.members[2].clock_ahead = -300;
-            group.rounds(0, &[]);
+        for node in 0..3 {
+            let mut group = Group::with_versions(&[1, 1, 1]);
+            group.members[1].clock_offset_ms = 300;
+            group.members[2].clock_offset_ms = -300;
+            group.exchange_reports(0, &[]);
             assert_eq!(group.clock_error(0), Some(0));
-            group.members[jumping].clock_ahead = jump;
+            group.members[node].clock_offset_ms = jump;
             for _ in 0..3 {
                 let error = group.clock_error(0).expect("a majority reports its clock");
                 assert!(
                     error.abs() <= 300,
-                    "clock of node {jumping} jumped by {jump}, group time by {error}"
+                    "clock of node {node} jumped by {jump}, group time by {error}"
                 );
-                group.rounds(0, &[]);
+                group.exchange_reports(0, &[]);
             }
         }
     }
@@ -184,38 +184,38 @@ fn single_clock_jump_does_not_move_group_time() {
 #[test]
 fn new_leader_does_not_use_own_clock_as_group_time() {
     let mut group = Group::bootstrapped(3, NodeOptions::default());
-    group.members[0].clock_ahead = HOUR_MS;
+    group.members[0].clock_offset_ms = HOUR_MS;
     group.elect(0);
     assert_eq!(group.clock_error(0), None);
-    group.rounds(0, &[]);
+    group.exchange_reports(0, &[]);
     assert_eq!(group.clock_error(0), Some(0));
     assert_eq!(group.clock_error(1), None, "only the leader has the group time");
     // A voter is ignored if its last response is too old or its report is empty.
     group.isolate(1);
     group.advance_ms(1000);
-    group.rounds(0, &[]);
+    group.exchange_reports(0, &[]);
     assert_eq!(group.clock_error(0), Some(0), "the lower of two clocks");
-    group.rounds(0, &[2]);
+    group.exchange_reports(0, &[2]);
     assert_eq!(group.clock_error(0), None);
 }
 
 #[test]
 fn group_time_is_lower_of_two_clocks() {
-    let mut group = Group::versions(&[1, 1]);
-    for (ahead, error) in [([0, HOUR_MS], 0), ([HOUR_MS, 0], 0), ([5, -7], -7)] {
-        [group.members[0].clock_ahead, group.members[1].clock_ahead] = ahead;
-        group.rounds(0, &[]);
+    let mut group = Group::with_versions(&[1, 1]);
+    for (offsets, error) in [([0, HOUR_MS], 0), ([HOUR_MS, 0], 0), ([5, -7], -7)] {
+        [group.members[0].clock_offset_ms, group.members[1].clock_offset_ms] = offsets;
+        group.exchange_reports(0, &[]);
         assert_eq!(group.clock_error(0), Some(error));
     }
-    let mut alone = Group::versions(&[1]);
-    alone.check(0, PROTOCOL_VERSION, 1, None);
-    alone.members[0].clock_ahead = HOUR_MS;
-    assert_eq!(alone.clock_error(0), Some(HOUR_MS), "a single node uses its own clock");
+    let mut single_node = Group::with_versions(&[1]);
+    single_node.assert_version(0, PROTOCOL_VERSION, 1, None);
+    single_node.members[0].clock_offset_ms = HOUR_MS;
+    assert_eq!(single_node.clock_error(0), Some(HOUR_MS), "a single node uses its own clock");
 }
 
 #[test]
 fn only_heartbeats_carry_versions_and_reports() {
-    let mut group = Group::versions(&[2, 2, 2]);
+    let mut group = Group::with_versions(&[2, 2, 2]);
     group.propose(0, 1);
     for _ in 0..2 {
         assert!(!group.net.is_empty());

@@ -13,10 +13,10 @@ use crate::raft::state::reason::Reason;
 impl Group {
     /// Creates nodes with data directories. Node 0 leads and has recorded their incarnations.
     pub(super) fn with_directories(size: usize) -> Self {
-        Self::new(size).in_directories()
+        Self::new(size).assign_directories()
     }
 
-    pub(super) fn in_directories(mut self) -> Self {
+    pub(super) fn assign_directories(mut self) -> Self {
         for i in 0..self.members.len() {
             self.members[i].directory = i as u64 + 1;
             self.restart(i);
@@ -43,7 +43,7 @@ impl Group {
 
 #[test]
 fn leader_records_incarnations_once() {
-    let mut group = Group::bootstrapped(3, NodeOptions::default()).in_directories();
+    let mut group = Group::bootstrapped(3, NodeOptions::default()).assign_directories();
     assert_eq!(group.incarnations(0), [1, 2, 3]);
     assert_eq!(group.incarnations(2), [1, 2, 3]);
     let last = group.state(0).last_log();
@@ -96,7 +96,7 @@ fn vote_of_wiped_member_does_not_count() {
 /// and waits to be added again.
 #[test]
 fn wiped_node_does_not_elect_candidate_with_stale_configuration() {
-    let mut group = Group::with_non_members(4, &[0, 1, 2]).in_directories();
+    let mut group = Group::with_non_members(4, &[0, 1, 2]).assign_directories();
     group.crash(2, 0, false);
     let change = ConfigurationChange::set_peers([peer(0), peer(2), peer(3)]);
     let mut response = group.change(0, &change);
@@ -230,7 +230,7 @@ fn swapped_directories_are_reported_with_owner() {
     let (left, right) = group.members.split_at_mut(2);
     std::mem::swap(&mut left[1].disk, &mut right[0].disk);
     std::mem::swap(&mut left[1].directory, &mut right[0].directory);
-    (0..3).for_each(|i| group.members[i].wiped = true);
+    (0..3).for_each(|i| group.members[i].is_wiped = true);
     (0..3).for_each(|i| group.start(i));
     for i in [1, 1, 1] {
         group.advance_ms(3000);
@@ -255,15 +255,15 @@ fn swapped_directories_are_reported_with_owner() {
 #[test]
 fn initial_configuration_with_foreign_node_is_reported() {
     let mut group = Group::new(3);
-    let mut rejected = vote_response(0, false);
-    if let RaftResponse::RequestVote(response) = &mut rejected {
+    let mut rejection = vote_response(0, false);
+    if let RaftResponse::RequestVote(response) = &mut rejection {
         response.rejection = Some(VoteRejection::NotMember);
     }
     for _ in 0..3 {
         group.advance_ms(3000);
         group.fire(0, TimerKind::Election);
         for packet in group.take(|packet| packet.is_request() && packet.to == 2) {
-            group.respond(packet, Ok(rejected.clone()));
+            group.respond(packet, Ok(rejection.clone()));
         }
         group.settle();
     }
@@ -371,7 +371,7 @@ fn leader_readmits_member_after_data_loss() {
 fn replacing_member_with_itself_readmits_it() {
     let mut options = NodeOptions::default();
     options.raft.readmit_after_data_loss = false;
-    let mut group = Group::bootstrapped(3, options).in_directories();
+    let mut group = Group::bootstrapped(3, options).assign_directories();
     group.wipe(2);
     for _ in 0..40 {
         group.advance_ms(100);
@@ -395,13 +395,13 @@ fn late_vote_of_old_incarnation_loses_no_committed_entry() {
         group.advance_ms(100);
         group.tick(0);
     }
-    group.cut.extend([(0, 2), (2, 0)]);
+    group.cut_links.extend([(0, 2), (2, 0)]);
     group.act(2, |state, step| state.elect_self(Reason::TimeoutNow, step));
     group.deliver_if(|packet| packet.is_request() && packet.to == 1 && packet.from == 2);
     let votes = group.take(|packet| packet.to == 2 && packet.from == 1);
     assert_eq!(votes.len(), 1);
     group.wipe(1);
-    group.cut.extend([(1, 2), (2, 1)]);
+    group.cut_links.extend([(1, 2), (2, 1)]);
     for _ in 0..8 {
         group.advance_ms(50);
         group.tick(0);
@@ -428,29 +428,29 @@ fn stale_directory_copy_does_not_count_until_readmitted() {
     group.tick(0);
     assert_eq!(group.outcome(task), "committed");
     group.crash(2, 0, false);
-    group.members[2].disk = Disk::of(copy);
-    group.members[2].wiped = true;
+    group.members[2].disk = Disk::from_image(copy);
+    group.members[2].is_wiped = true;
     group.start(2);
-    group.slow(2);
+    group.pause_disk(2);
     // The node must persist its new incarnation before it responds.
     group.advance_ms(200);
     group.fire(0, TimerKind::Heartbeat);
     group.settle();
     let mut response = group.pre_vote(1, 2, 9, at(99, 9));
     assert!(response.get().expect("a response").unwrap_err().message().contains("stale copy"));
-    group.quick(2);
+    group.resume_disk(2);
     group.isolate(1);
-    let open = group.propose(0, 1);
+    let task = group.propose(0, 1);
     group.settle();
-    assert_eq!(group.outcome(open), "pending", "the stale copy does not count");
+    assert_eq!(group.outcome(task), "pending", "the stale copy does not count");
     group.heal();
     for _ in 0..40 {
         group.advance_ms(100);
         group.tick(0);
     }
-    let known = group.incarnations(0);
-    assert!(known[..2] == [1, 2] && known[2] != 3, "{known:?}");
-    assert_eq!(group.disk(2).durable.meta.incarnation, known[2]);
+    let incarnations = group.incarnations(0);
+    assert!(incarnations[..2] == [1, 2] && incarnations[2] != 3, "{incarnations:?}");
+    assert_eq!(group.disk(2).durable.meta.incarnation, incarnations[2]);
     group.restart(2);
     group.isolate(1);
     let task = group.propose(0, 1);
@@ -467,8 +467,8 @@ fn stale_copy_is_detected_by_append_before_heartbeat() {
         group.settle();
     }
     group.crash(2, 0, false);
-    group.members[2].disk = Disk::of(copy);
-    group.members[2].wiped = true;
+    group.members[2].disk = Disk::from_image(copy);
+    group.members[2].is_wiped = true;
     group.start(2);
     group.propose(0, 9);
     group.settle();
@@ -487,11 +487,11 @@ fn stale_copy_is_detected_despite_equal_log_length() {
         group.settle();
     }
     // Entries that a later leader overwrote.
-    let replaced = last.index.0 + 1..=group.state(2).last_log().index.0;
-    copy.log.extend(replaced.map(|index| data(index, last.term.0)));
+    let overwritten_indexes = last.index.0 + 1..=group.state(2).last_log().index.0;
+    copy.log.extend(overwritten_indexes.map(|index| data(index, last.term.0)));
     group.crash(2, 0, false);
-    group.members[2].disk = Disk::of(copy);
-    group.members[2].wiped = true;
+    group.members[2].disk = Disk::from_image(copy);
+    group.members[2].is_wiped = true;
     group.start(2);
     group.propose(1, 9);
     group.settle();

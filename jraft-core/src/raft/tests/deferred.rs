@@ -13,66 +13,66 @@ use crate::raft::state::replication::after_persist::MAX_DEFERRED;
 /// Returns a follower in term 1 with a slow disk, whose log entries have the given `terms`.
 fn follower(terms: &[u64]) -> Group {
     let image = Image { meta: voted(1, None), log: log(terms) };
-    let mut group = Group::from(NodeOptions::default(), vec![image], "a:1,b:1,c:1");
-    group.slow(0);
+    let mut group = Group::from_images(NodeOptions::default(), vec![image], "a:1,b:1,c:1");
+    group.pause_disk(0);
     group
 }
 
-const YES: Option<(u64, bool, Option<u64>)> = Some((1, true, None));
+const ACCEPTED: Option<(u64, bool, Option<u64>)> = Some((1, true, None));
 
 #[test]
 fn entries_are_acknowledged_only_when_durable() {
     let mut group = follower(&[]);
     let mut response = group.append(append((1, 0), 1, LogId::NONE, &[data(1, 1)], 0));
-    assert_eq!(response.accepted(), None);
+    assert_eq!(response.append_result(), None);
     assert!(group.write(0));
-    assert_eq!(response.accepted(), None, "written but not synced");
+    assert_eq!(response.append_result(), None, "written but not synced");
     assert!(group.sync(0));
-    assert_eq!(response.accepted(), YES);
+    assert_eq!(response.append_result(), ACCEPTED);
 }
 
 #[test]
 fn responses_in_new_term_wait_for_term_to_persist() {
     let mut group = follower(&[1]);
-    let mut raising = group.heartbeat(1, 0, 4);
+    let mut first_heartbeat = group.heartbeat(1, 0, 4);
     let mut heartbeat = group.heartbeat(1, 0, 4);
-    let mut known = group.append(append((1, 0), 4, LogId::NONE, &[data(1, 1)], 0));
-    let all = [raising.accepted(), heartbeat.accepted(), known.accepted()];
-    assert_eq!(all, [None; 3]);
+    let mut duplicate = group.append(append((1, 0), 4, LogId::NONE, &[data(1, 1)], 0));
+    let responses = [first_heartbeat.append_result(), heartbeat.append_result(), duplicate.append_result()];
+    assert_eq!(responses, [None; 3]);
     assert!(group.save(0));
-    assert_eq!(raising.accepted(), Some((4, true, Some(1))));
-    assert_eq!(heartbeat.accepted(), Some((4, true, Some(1))));
-    assert_eq!(known.accepted(), Some((4, true, None)));
+    assert_eq!(first_heartbeat.append_result(), Some((4, true, Some(1))));
+    assert_eq!(heartbeat.append_result(), Some((4, true, Some(1))));
+    assert_eq!(duplicate.append_result(), Some((4, true, None)));
 }
 
 #[test]
 fn duplicate_append_waits_for_original_write() {
     let mut group = follower(&[]);
     let request = append((1, 0), 1, LogId::NONE, &[data(1, 1), data(2, 1)], 0);
-    let (mut original, mut again) = (group.append(request.clone()), group.append(request));
-    let mut part = group.append(append((1, 0), 1, LogId::NONE, &[data(1, 1)], 0));
+    let (mut original, mut duplicate) = (group.append(request.clone()), group.append(request));
+    let mut partial_duplicate = group.append(append((1, 0), 1, LogId::NONE, &[data(1, 1)], 0));
     let mut heartbeat = group.append(append((1, 0), 1, at(2, 1), &[], 0));
     assert_eq!(
-        heartbeat.accepted(),
+        heartbeat.append_result(),
         Some((1, true, Some(2))),
         "a heartbeat acknowledges no entries"
     );
-    assert_eq!([original.accepted(), again.accepted(), part.accepted()], [None; 3]);
-    group.quick(0);
-    assert_eq!([original.accepted(), again.accepted(), part.accepted()], [YES; 3]);
+    assert_eq!([original.append_result(), duplicate.append_result(), partial_duplicate.append_result()], [None; 3]);
+    group.resume_disk(0);
+    assert_eq!([original.append_result(), duplicate.append_result(), partial_duplicate.append_result()], [ACCEPTED; 3]);
 }
 
 #[test]
 fn deferred_acknowledgement_becomes_rejection_in_higher_term() {
     let mut group = follower(&[]);
-    let mut old = group.append(append((1, 0), 1, LogId::NONE, &[data(1, 1)], 1));
-    let mut new = group.append(append((2, 0), 3, LogId::NONE, &[data(1, 3)], 0));
+    let mut old_response = group.append(append((1, 0), 1, LogId::NONE, &[data(1, 1)], 1));
+    let mut new_response = group.append(append((2, 0), 3, LogId::NONE, &[data(1, 3)], 0));
     group.write(0);
     group.sync(0);
-    assert_eq!(old.accepted(), Some((3, false, None)), "the entries were overwritten");
-    assert_eq!((new.accepted(), group.state(0).committed()), (None, LogIndex::ZERO));
-    group.quick(0);
-    assert_eq!(new.accepted(), Some((3, true, None)));
+    assert_eq!(old_response.append_result(), Some((3, false, None)), "the entries were overwritten");
+    assert_eq!((new_response.append_result(), group.state(0).committed()), (None, LogIndex::ZERO));
+    group.resume_disk(0);
+    assert_eq!(new_response.append_result(), Some((3, true, None)));
     assert_eq!(group.disk(0).durable.log, [data(1, 3)]);
 }
 
@@ -84,14 +84,14 @@ fn entries_are_written_after_their_term() {
     group.save(0);
     assert!(group.write(0) && group.sync(0));
     // No crash leaves an entry with a term above the persisted term, so the node can restart.
-    for (reached, with_save) in [(0, false), (0, true), (1, true)] {
+    for (surviving_writes, keeps_meta) in [(0, false), (0, true), (1, true)] {
         let mut group = follower(&[1]);
         group.append(append((1, 0), 6, at(1, 1), &[data(2, 6)], 0));
-        if reached > 0 {
+        if surviving_writes > 0 {
             group.save(0);
             group.write(0);
         }
-        group.crash(0, reached, with_save);
+        group.crash(0, surviving_writes, keeps_meta);
         let image = group.disk(0).durable.clone();
         assert!(image.log.last().unwrap().id.term <= image.meta.term);
         group.start(0);
@@ -103,7 +103,7 @@ fn truncation_invalidates_writes_in_flight() {
     let mut group = follower(&[1]);
     // A new leader overwrites entries 2 and 3 while their write is in flight.
     group.append(append((1, 0), 1, at(1, 1), &[data(2, 1), data(3, 1)], 0));
-    let mut new = group.append(append((2, 0), 2, at(1, 1), &[data(2, 2), data(3, 2)], 0));
+    let mut new_response = group.append(append((2, 0), 2, at(1, 1), &[data(2, 2), data(3, 2)], 0));
     group.write(0);
     group.sync(0);
     assert_eq!(
@@ -115,11 +115,11 @@ fn truncation_invalidates_writes_in_flight() {
     group.write(0);
     group.sync(0);
     assert_eq!(group.state(0).log.durable(), LogIndex(1), "only the truncation is durable");
-    assert_eq!(new.accepted(), None);
+    assert_eq!(new_response.append_result(), None);
     group.write(0);
     group.sync(0);
     assert_eq!(
-        (group.state(0).log.durable(), new.accepted()),
+        (group.state(0).log.durable(), new_response.append_result()),
         (LogIndex(3), Some((2, true, None)))
     );
     // The durable index now refers to the new entries.
@@ -146,7 +146,7 @@ fn storage_error_fails_deferred_responses() {
 fn leader_acknowledges_nothing_after_disk_failure() {
     let mut group = Group::new(3);
     group.elect(0);
-    group.slow(0);
+    group.pause_disk(0);
     let task = group.propose(0, 1);
     let error = Status::new(RaftError::EIO, "fsync failed");
     group.act(0, |state, step| state.on_error(&error, step));
@@ -162,7 +162,7 @@ fn full_queue_fails_oldest_deferred_response() {
     assert!(responses[0].get().unwrap().is_err(), "the oldest response fails");
     assert!(responses[1].get().is_none());
     group.save(0);
-    let completed = responses[1..].iter_mut().filter_map(|response| response.accepted());
+    let completed = responses[1..].iter_mut().filter_map(|response| response.append_result());
     assert_eq!(completed.filter(|&(term, success, _)| success && term == 2).count(), MAX_DEFERRED);
 }
 
@@ -172,6 +172,6 @@ fn shutdown_fails_deferred_responses() {
     let mut vote = group.vote(1, 0, 2, LogId::NONE);
     group.act(0, |state, step| state.on_shutdown(step));
     assert!(vote.get().unwrap().is_err());
-    assert_eq!(group.state(0).persist.writes.held(), 0);
+    assert_eq!(group.state(0).persist.writes.queue_len(), 0);
     assert_eq!(group.state(0).term(), Term(2));
 }

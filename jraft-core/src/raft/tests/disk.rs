@@ -26,7 +26,7 @@ impl Image {
         LogIndex(self.log.len() as u64)
     }
 
-    pub(super) fn term_of(&self, index: LogIndex) -> Option<Term> {
+    pub(super) fn term_at(&self, index: LogIndex) -> Option<Term> {
         match index.0.checked_sub(1) {
             None => Some(Term::ZERO),
             Some(position) => self.log.get(position as usize).map(|entry| entry.id.term),
@@ -35,15 +35,15 @@ impl Image {
 
     /// Reads entries starting at `from`, as the read worker would.
     pub(super) fn read(&self, from: LogIndex, limit: ReadLimit) -> Vec<LogEntry> {
-        let (mut bytes, mut found) = (0, Vec::new());
+        let (mut bytes, mut entries) = (0, Vec::new());
         for entry in self.log.iter().skip(from.prev().0 as usize).take(limit.entries) {
-            found.push(entry.clone());
+            entries.push(entry.clone());
             bytes += entry.data.len();
             if bytes > limit.bytes {
                 break;
             }
         }
-        found
+        entries
     }
 
     fn execute(&mut self, write: &Write) {
@@ -75,7 +75,7 @@ pub(super) struct Disk {
 }
 
 impl Disk {
-    pub(super) fn of(image: Image) -> Self {
+    pub(super) fn from_image(image: Image) -> Self {
         Self { durable: image.clone(), written: image, ..Self::default() }
     }
 
@@ -116,25 +116,25 @@ impl Disk {
 
     /// Makes all written changes durable. Returns the ID of the last one.
     pub(super) fn sync(&mut self) -> Option<WriteId> {
-        let mut newest = None;
+        let mut last_write_id = None;
         for (write, write_id) in self.unsynced.drain(..) {
             self.durable.execute(&write);
-            newest = Some(write_id);
+            last_write_id = Some(write_id);
         }
-        newest
+        last_write_id
     }
 
-    /// Returns the contents after a crash: the durable state plus the first `reached` unsynced
-    /// writes. If `in_save` is set and a metadata save is next, all unsynced writes and that save
+    /// Returns the contents after a crash: the durable state plus the first `surviving_writes` unsynced
+    /// writes. If `keeps_meta` is set and a metadata save is next, all unsynced writes and that save
     /// survive.
-    pub(super) fn crash(&mut self, reached: usize, in_save: bool) -> Image {
-        let in_save = in_save && self.is_meta_next();
-        let reached = if in_save { self.unsynced.len() } else { reached };
+    pub(super) fn crash(&mut self, surviving_writes: usize, keeps_meta: bool) -> Image {
+        let keeps_meta = keeps_meta && self.is_meta_next();
+        let surviving_writes = if keeps_meta { self.unsynced.len() } else { surviving_writes };
         let mut image = self.durable.clone();
-        self.unsynced.iter().take(reached).for_each(|(write, _)| image.execute(write));
+        self.unsynced.iter().take(surviving_writes).for_each(|(write, _)| image.execute(write));
         self.queue
             .front()
-            .filter(|_| in_save)
+            .filter(|_| keeps_meta)
             .into_iter()
             .for_each(|(save, _)| image.execute(save));
         image

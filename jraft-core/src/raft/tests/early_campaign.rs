@@ -11,8 +11,8 @@ use crate::node_status::Role;
 use crate::raft::state::effect::TimerKind;
 
 /// Returns a group in which all members follow node 0.
-fn led(size: usize, options: NodeOptions) -> Group {
-    let mut group = Group::with(size, options);
+fn group_with_leader(size: usize, options: NodeOptions) -> Group {
+    let mut group = Group::with_options(size, options);
     group.elect(0);
     group.heartbeat_round();
     group.advance_ms(1);
@@ -23,9 +23,9 @@ impl Group {
     /// Reports to node `i` that node 0 refuses connections. Returns `false` if the report is
     /// ignored.
     fn detect_leader_exit(&mut self, i: usize) -> bool {
-        let tried = self.now;
-        let at = peer(0).endpoint().clone();
-        self.act(i, |state, step| state.on_leader_exited(&at, tried, step)).is_some()
+        let refused_at = self.now;
+        let endpoint = peer(0).endpoint().clone();
+        self.act(i, |state, step| state.on_leader_exited(&endpoint, refused_at, step)).is_some()
     }
 
     /// Triggers an early campaign on node `i`. Returns whether it still has no leader.
@@ -39,7 +39,7 @@ impl Group {
 #[test]
 fn exited_leader_is_replaced_in_next_term() {
     for all_campaign in [false, true] {
-        let mut group = led(5, NodeOptions::default());
+        let mut group = group_with_leader(5, NodeOptions::default());
         let term = group.state(0).term();
         group.crash(0, 0, false);
         for i in 1..5 {
@@ -57,7 +57,7 @@ fn exited_leader_is_replaced_in_next_term() {
 
 #[test]
 fn early_campaign_needs_quorum_to_detect_exit() {
-    let mut group = led(3, NodeOptions::default());
+    let mut group = group_with_leader(3, NodeOptions::default());
     group.crash(0, 0, false);
     assert!(group.detect_leader_exit(1));
     group.campaign_early(1);
@@ -71,7 +71,7 @@ fn early_campaign_needs_quorum_to_detect_exit() {
 
 #[test]
 fn false_exit_detection_does_not_disrupt_leader() {
-    let mut group = led(3, NodeOptions::default());
+    let mut group = group_with_leader(3, NodeOptions::default());
     let term = group.state(0).term();
     for _ in 0..20 {
         assert!(group.detect_leader_exit(1));
@@ -89,37 +89,37 @@ fn false_exit_detection_does_not_disrupt_leader() {
 
 #[test]
 fn newer_heartbeat_overrides_exit_detection() {
-    let mut group = led(3, NodeOptions::default());
-    let (tried, at) = (group.now, peer(0).endpoint().clone());
+    let mut group = group_with_leader(3, NodeOptions::default());
+    let (refused_at, endpoint) = (group.now, peer(0).endpoint().clone());
     group.advance_ms(1);
     group.heartbeat_round();
-    assert_eq!(group.act(1, |state, step| state.on_leader_exited(&at, tried, step)), None);
+    assert_eq!(group.act(1, |state, step| state.on_leader_exited(&endpoint, refused_at, step)), None);
     assert_eq!(group.state(1).leader(), Some(&peer(0)));
 }
 
 #[test]
 fn queued_request_does_not_override_exit_detection() {
-    let mut group = led(3, NodeOptions::default());
+    let mut group = group_with_leader(3, NodeOptions::default());
     group.fire(0, TimerKind::Heartbeat);
-    let queued = group.take(|packet| packet.to == 1).remove(0);
-    let Payload::Request(RaftRequest::AppendEntries(request)) = queued.payload else {
-        panic!("{queued:?}")
+    let heartbeat = group.take(|packet| packet.to == 1).remove(0);
+    let Payload::Request(RaftRequest::AppendEntries(request)) = heartbeat.payload else {
+        panic!("{heartbeat:?}")
     };
-    let arrived = group.now;
+    let arrived_at = group.now;
     group.crash(0, 0, false);
     group.advance_ms(1);
-    let (tried, at) = (group.now, peer(0).endpoint().clone());
+    let (refused_at, endpoint) = (group.now, peer(0).endpoint().clone());
     group.advance_ms(1);
     let (reply, _) = reply_to();
-    group.act(1, |state, step| state.on_append_entries(&request, reply, arrived, step));
-    assert!(group.act(1, |state, step| state.on_leader_exited(&at, tried, step)).is_some());
+    group.act(1, |state, step| state.on_append_entries(&request, reply, arrived_at, step));
+    assert!(group.act(1, |state, step| state.on_leader_exited(&endpoint, refused_at, step)).is_some());
 }
 
 #[test]
 fn lease_delays_early_campaign() {
     let mut options = NodeOptions::default();
     options.raft.read_only_options = ReadOnlyOption::LeaseBased;
-    let mut group = led(3, options);
+    let mut group = group_with_leader(3, options);
     (0..3).for_each(|_| group.heartbeat_round());
     group.crash(0, 0, false);
     assert!(group.detect_leader_exit(1) && group.detect_leader_exit(2));
@@ -135,7 +135,7 @@ fn lease_delays_early_campaign() {
 
 #[test]
 fn early_campaign_is_cancelled_by_newer_leader_contact() {
-    let mut group = led(3, NodeOptions::default());
+    let mut group = group_with_leader(3, NodeOptions::default());
     let since = group.now;
     group.advance_ms(10);
     group.heartbeat_round();
@@ -151,11 +151,11 @@ fn early_campaign_is_cancelled_by_newer_leader_contact() {
 #[test]
 fn only_new_group_without_priorities_campaigns_at_start() {
     let mut group = Group::new(3);
-    assert_eq!(group.early, [0, 1, 2]);
-    group.early.clear();
+    assert_eq!(group.early_campaigners, [0, 1, 2]);
+    group.early_campaigners.clear();
     group.elect(0);
     group.restart(1);
-    assert!(group.early.is_empty(), "a node with a log waits for its timeout");
-    let group = Group::from(NodeOptions::default(), vec![Image::default(); 3], "a:1:0:9,b:1,c:1");
-    assert!(group.early.is_empty(), "the preferred member might be the last to start");
+    assert!(group.early_campaigners.is_empty(), "a node with a log waits for its timeout");
+    let group = Group::from_images(NodeOptions::default(), vec![Image::default(); 3], "a:1:0:9,b:1,c:1");
+    assert!(group.early_campaigners.is_empty(), "the preferred member might be the last to start");
 }

@@ -27,8 +27,8 @@ fn candidate(size: usize) -> (Group, Vec<Packet>) {
     (group, requests)
 }
 
-fn reply(group: &mut Group, to: &Packet, term: u64, granted: bool) {
-    group.respond(to.clone(), Ok(vote_response(term, granted)));
+fn reply(group: &mut Group, request: &Packet, term: u64, granted: bool) {
+    group.respond(request.clone(), Ok(vote_response(term, granted)));
     group.deliver_if(|packet| !packet.is_request());
 }
 
@@ -41,18 +41,18 @@ fn assert_role(group: &Group, i: usize, role: Role, term: u64) {
 #[test]
 fn election_timeout_alone_does_not_change_term() {
     let mut group = Group::bootstrapped(3, NodeOptions::default());
-    let before = group.disk(0).durable.clone();
+    let original_image = group.disk(0).durable.clone();
     for _ in 0..100 {
         group.advance_ms(2000);
         group.fire(0, TimerKind::Election);
         assert_role(&group, 0, Role::Follower, 0);
     }
-    assert_eq!(group.disk(0).durable, before);
-    let old = group.take(|_| true);
+    assert_eq!(group.disk(0).durable, original_image);
+    let old_requests = group.take(|_| true);
     group.fire(0, TimerKind::Election);
     group.deliver_if(Packet::is_request);
     // Responses to earlier rounds do not count.
-    for packet in old.iter().filter(|packet| packet.to == 1) {
+    for packet in old_requests.iter().filter(|packet| packet.to == 1) {
         group.deliver_packet(Packet {
             from: 1,
             to: 0,
@@ -82,11 +82,11 @@ fn election_timer_runs_during_pre_vote_but_not_candidacy() {
 #[test]
 fn role_term_and_vote_change_in_one_step() {
     let mut group = Group::new(3);
-    group.slow(0);
+    group.pause_disk(0);
     group.step(0, |state, step| {
         state.elect_self(Reason::TimeoutNow, step);
-        let own = state.voted_for == Some(peer(0));
-        assert!(own && state.role() == Role::Candidate && state.term().0 == 1);
+        let has_own_vote = state.voted_for == Some(peer(0));
+        assert!(has_own_vote && state.role() == Role::Candidate && state.term().0 == 1);
     });
     group.run_iteration(0);
     assert!(
@@ -98,16 +98,16 @@ fn role_term_and_vote_change_in_one_step() {
 #[test]
 fn vote_requests_wait_for_own_vote_to_persist() {
     let mut group = Group::new(3);
-    group.slow(0);
+    group.pause_disk(0);
     group.advance_ms(2000);
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
     assert!(group.net.is_empty());
     group.save(0);
-    let sent = group.take(|packet| packet.kind() == "Vote");
-    assert_eq!(sent.len(), 2);
+    let requests = group.take(|packet| packet.kind() == "Vote");
+    assert_eq!(requests.len(), 2);
     // If persisting fails, no request is sent, so the other nodes keep their term.
     let mut group = Group::new(3);
-    group.slow(0);
+    group.pause_disk(0);
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
     let error = Status::new(RaftError::EIO, "no space");
     group.act(0, |state, step| state.on_error(&error, step));
@@ -118,10 +118,10 @@ fn vote_requests_wait_for_own_vote_to_persist() {
 
 #[test]
 fn vote_timeout_steps_down_or_campaigns_again() {
-    for (options, grows, kind) in
+    for (options, expected_term, kind) in
         [(NodeOptions::default(), 1, "PreVote"), (without_step_down(), 21, "Vote")]
     {
-        let mut group = Group::with(3, options);
+        let mut group = Group::with_options(3, options);
         group.advance_ms(2000);
         group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
         group.net.clear();
@@ -132,13 +132,13 @@ fn vote_timeout_steps_down_or_campaigns_again() {
             group.fire(0, kind);
         }
         assert!(group.net.iter().all(|packet| packet.kind() == kind), "only {kind}");
-        assert_eq!(group.state(0).term().0, grows);
+        assert_eq!(group.state(0).term().0, expected_term);
         group.net.clear();
         group.advance_ms(9000);
         let kind = *group.members[0].timers.keys().next().unwrap();
         group.fire(0, kind);
         group.settle();
-        assert_role(&group, 0, Role::Leader, grows + 1);
+        assert_role(&group, 0, Role::Leader, expected_term + 1);
     }
 }
 
@@ -158,7 +158,7 @@ fn vote_timeout_affects_only_candidates() {
 #[test]
 fn vote_timer_stops_when_candidacy_ends() {
     let (mut group, _) = candidate(3);
-    group.heartbeat(1, 0, 1).accepted();
+    group.heartbeat(1, 0, 1).append_result();
     assert_role(&group, 0, Role::Follower, 1);
     let (mut group, _) = candidate(3);
     group.act(0, |state, step| state.on_shutdown(step));
@@ -181,11 +181,11 @@ fn late_grant_after_higher_term_does_not_elect() {
 #[test]
 fn grants_count_once_and_only_for_current_candidacy() {
     // A grant from an earlier candidacy.
-    let (mut group, old) = candidate(3);
+    let (mut group, old_requests) = candidate(3);
     group.fire(0, TimerKind::Vote);
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
     assert_role(&group, 0, Role::Candidate, 2);
-    for packet in &old {
+    for packet in &old_requests {
         reply(&mut group, packet, 1, true);
     }
     assert_role(&group, 0, Role::Candidate, 2);
@@ -203,7 +203,7 @@ fn grants_count_once_and_only_for_current_candidacy() {
     assert_role(&group, 0, Role::Leader, 1);
     // A follower does not count votes.
     let (mut group, requests) = candidate(3);
-    group.heartbeat(1, 0, 1).accepted();
+    group.heartbeat(1, 0, 1).append_result();
     reply(&mut group, &requests[1], 1, true);
     assert_role(&group, 0, Role::Follower, 1);
 }
@@ -246,10 +246,10 @@ fn single_node_leads_immediately_and_after_restart() {
 
 #[test]
 fn own_vote_counts_only_when_durable() {
-    let mut group = Group::from(NodeOptions::default(), vec![Image::default()], "b:1");
+    let mut group = Group::from_images(NodeOptions::default(), vec![Image::default()], "b:1");
     assert_eq!(group.state(0).role(), Role::Follower, "not a member");
     group = Group::bootstrapped(3, NodeOptions::default());
-    group.slow(0);
+    group.pause_disk(0);
     group.advance_ms(2000);
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
     group.step(0, |state, _step| {
@@ -264,12 +264,12 @@ fn own_vote_counts_only_when_durable() {
 #[test]
 fn non_member_never_campaigns() {
     let options = NodeOptions::default();
-    let mut group = Group::from(options, vec![Image::default()], "b:1,c:1,d:1");
+    let mut group = Group::from_images(options, vec![Image::default()], "b:1,c:1,d:1");
     for _ in 0..50 {
         group.advance_ms(2000);
         group.fire(0, TimerKind::Election);
     }
-    assert_eq!(group.timeout_now(1, 0, 0).campaigned(), Some((0, false)));
+    assert_eq!(group.timeout_now(1, 0, 0).timeout_now_result(), Some((0, false)));
     assert_role(&group, 0, Role::Follower, 0);
     assert!(group.net.is_empty());
 }
@@ -307,7 +307,7 @@ fn leader_contact_cancels_pre_vote() {
     group.advance_ms(2000);
     group.fire(0, TimerKind::Election);
     group.deliver_if(Packet::is_request);
-    group.heartbeat(2, 0, 0).accepted();
+    group.heartbeat(2, 0, 0).append_result();
     group.settle();
     assert_role(&group, 0, Role::Follower, 0);
     assert_eq!(group.state(0).leader(), Some(&peer(2)));
@@ -318,28 +318,28 @@ fn partitioned_leader_is_replaced_and_rejoins() {
     for size in [3, 5] {
         let mut group = Group::new(size);
         group.elect(0);
-        let earlier = group.propose(0, 1);
+        let committed_task = group.propose(0, 1);
         group.settle();
         group.isolate(0);
-        let lost = group.propose(0, 2);
+        let lost_task = group.propose(0, 2);
         group.settle();
         group.elect(1);
         // The old leader steps down, and the outcome of its uncommitted tasks is unknown.
         group.fire(0, TimerKind::StepDown);
         assert_role(&group, 0, Role::Follower, 1);
-        assert_eq!((group.outcome(earlier), group.outcome(lost)), ("committed", "unknown"));
+        assert_eq!((group.outcome(committed_task), group.outcome(lost_task)), ("committed", "unknown"));
         let stops = group.members[0].notices.iter();
         let stops = stops.filter(|notice| matches!(notice, FsmNotice::LeaderStop(_))).count();
         assert_eq!(stops, 1);
         group.heal();
-        let new = group.propose(1, 1);
+        let new_task = group.propose(1, 1);
         group.settle();
         group.advance_ms(200);
         group.fire(1, TimerKind::Heartbeat);
         group.settle();
         assert_role(&group, 0, Role::Follower, 2);
         assert_role(&group, 1, Role::Leader, 2);
-        assert_eq!(group.outcome(new), "committed");
+        assert_eq!(group.outcome(new_task), "committed");
         assert_eq!(group.disk(0).durable.log, group.disk(1).durable.log);
     }
 }
@@ -393,7 +393,7 @@ fn joint_election_needs_both_majorities() {
         (vec![2, 4], Role::Leader),
     ] {
         let images = (0..5).map(|_| image()).collect();
-        let mut group = Group::from(NodeOptions::default(), images, "a:1,b:1,c:1");
+        let mut group = Group::from_images(NodeOptions::default(), images, "a:1,b:1,c:1");
         group.advance_ms(2000);
         group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
         let requests = group.take(|packet| packet.kind() == "Vote");
@@ -411,8 +411,8 @@ fn disk_slower_than_vote_timeout_does_not_inflate_term() {
     for step_down in [true, false] {
         let mut options = NodeOptions::default();
         options.raft.step_down_when_vote_timedout = step_down;
-        let mut group = Group::with(3, options);
-        group.slow(0);
+        let mut group = Group::with_options(3, options);
+        group.pause_disk(0);
         group.advance_ms(3000);
         group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
         for _ in 0..5 {
@@ -420,7 +420,7 @@ fn disk_slower_than_vote_timeout_does_not_inflate_term() {
         }
         let state = group.state(0);
         assert_eq!((state.role(), state.term().0), (Role::Candidate, 1), "{step_down}");
-        group.quick(0);
+        group.resume_disk(0);
         group.settle();
         assert_eq!(group.state(0).role(), Role::Leader, "{step_down}");
     }

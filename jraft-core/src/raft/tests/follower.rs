@@ -15,49 +15,49 @@ use crate::raft::state::reason::Reason;
 /// Returns a follower in `term` whose log entries have the given `terms`.
 fn follower(term: u64, terms: &[u64]) -> Group {
     let image = Image { meta: voted(term, None), log: log(terms) };
-    Group::from(NodeOptions::default(), vec![image], "a:1,b:1,c:1")
+    Group::from_images(NodeOptions::default(), vec![image], "a:1,b:1,c:1")
 }
 
 fn terms(group: &Group) -> Vec<u64> {
     group.disk(0).durable.log.iter().map(|entry| entry.id.term.0).collect()
 }
 
-/// Appends entries with the terms `sent` after `prev`, and asserts the response and the resulting
+/// Appends entries with the terms `sent_terms` after `prev`, and asserts the response and the resulting
 /// log.
 #[track_caller]
 fn check(
-    before: &[u64],
+    initial_terms: &[u64],
     prev: LogId,
-    sent: &[u64],
+    sent_terms: &[u64],
     response: (u64, bool, Option<u64>),
-    after: &[u64],
+    final_terms: &[u64],
 ) {
-    let mut group = follower(9, before);
+    let mut group = follower(9, initial_terms);
     let entries: Vec<LogEntry> =
-        (prev.index.0 + 1..).zip(sent).map(|(index, &term)| data(index, term)).collect();
-    let found = group.append(append((1, 0), 9, prev, &entries, 0)).accepted();
-    assert_eq!(found, Some(response), "{sent:?} after {prev}");
-    assert_eq!(terms(&group), after, "{sent:?} after {prev}");
+        (prev.index.0 + 1..).zip(sent_terms).map(|(index, &term)| data(index, term)).collect();
+    let actual = group.append(append((1, 0), 9, prev, &entries, 0)).append_result();
+    assert_eq!(actual, Some(response), "{sent_terms:?} after {prev}");
+    assert_eq!(terms(&group), final_terms, "{sent_terms:?} after {prev}");
 }
 
 #[test]
 fn append_checks_previous_entry_and_truncates_only_conflicts() {
-    let yes = (9, true, None);
-    check(&[], LogId::NONE, &[1, 1], yes, &[1, 1]);
-    check(&[1, 1], at(2, 1), &[2], yes, &[1, 1, 2]);
+    let accepted = (9, true, None);
+    check_append(&[], LogId::NONE, &[1, 1], accepted, &[1, 1]);
+    check_append(&[1, 1], at(2, 1), &[2], accepted, &[1, 1, 2]);
     // Entries that are already in the log do not truncate later ones.
-    check(&[1, 1, 2, 2], LogId::NONE, &[1, 1], yes, &[1, 1, 2, 2]);
-    check(&[1, 1, 2, 2], at(1, 1), &[1], yes, &[1, 1, 2, 2]);
-    check(&[1, 1], LogId::NONE, &[1, 1, 2], yes, &[1, 1, 2]);
+    check_append(&[1, 1, 2, 2], LogId::NONE, &[1, 1], accepted, &[1, 1, 2, 2]);
+    check_append(&[1, 1, 2, 2], at(1, 1), &[1], accepted, &[1, 1, 2, 2]);
+    check_append(&[1, 1], LogId::NONE, &[1, 1, 2], accepted, &[1, 1, 2]);
     // Conflicts: in the middle, at the start, at the end.
-    check(&[1, 1, 2, 2], at(1, 1), &[1, 3], yes, &[1, 1, 3]);
-    check(&[1, 1, 2, 2], LogId::NONE, &[5], yes, &[5]);
-    check(&[1, 1, 2], at(2, 1), &[3, 3], yes, &[1, 1, 3, 3]);
+    check_append(&[1, 1, 2, 2], at(1, 1), &[1, 3], accepted, &[1, 1, 3]);
+    check_append(&[1, 1, 2, 2], LogId::NONE, &[5], accepted, &[5]);
+    check_append(&[1, 1, 2], at(2, 1), &[3, 3], accepted, &[1, 1, 3, 3]);
     // A mismatch changes nothing and reports the last index.
-    check(&[1, 1], at(3, 1), &[1], (9, false, Some(2)), &[1, 1]);
-    check(&[1, 1], at(2, 3), &[3], (9, false, Some(2)), &[1, 1]);
-    check(&[1, 1], at(1, 2), &[3], (9, false, Some(2)), &[1, 1]);
-    check(&[], at(1, 1), &[1], (9, false, Some(0)), &[]);
+    check_append(&[1, 1], at(3, 1), &[1], (9, false, Some(2)), &[1, 1]);
+    check_append(&[1, 1], at(2, 3), &[3], (9, false, Some(2)), &[1, 1]);
+    check_append(&[1, 1], at(1, 2), &[3], (9, false, Some(2)), &[1, 1]);
+    check_append(&[], at(1, 1), &[1], (9, false, Some(0)), &[]);
 }
 
 #[test]
@@ -72,13 +72,13 @@ fn every_role_adopts_higher_term() {
         enter_role(&mut group);
         group.advance_ms(500);
         let mut response = group.heartbeat(1, 0, 8);
-        assert!(response.accepted().unwrap().1);
+        assert!(response.append_result().unwrap().1);
         assert_eq!((group.state(0).role(), group.state(0).term().0), (Role::Follower, 8));
         assert_eq!(group.state(0).leader(), Some(&peer(1)));
         assert_eq!(group.disk(0).durable.meta, voted(8, None));
         check_timers(&group);
         assert!(group.members[0].timers[&TimerKind::Election].since(group.now).as_millis() >= 1000);
-        assert_eq!(group.heartbeat(2, 0, 7).accepted(), Some((8, false, None)));
+        assert_eq!(group.heartbeat(2, 0, 7).append_result(), Some((8, false, None)));
     }
 }
 
@@ -87,7 +87,7 @@ fn lower_term_does_not_reset_election_timer() {
     let mut group = follower(5, &[]);
     let timers = group.members[0].timers.clone();
     group.advance_ms(900);
-    assert_eq!(group.heartbeat(1, 0, 4).accepted(), Some((5, false, None)));
+    assert_eq!(group.heartbeat(1, 0, 4).append_result(), Some((5, false, None)));
     assert_eq!(group.members[0].timers, timers);
     group.advance_ms(900);
     group.fire(0, TimerKind::Election);
@@ -106,7 +106,7 @@ fn lower_term_does_not_reset_election_timer() {
 fn candidate_steps_down_for_leader_of_same_term() {
     let mut group = Group::new(3);
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
-    assert!(group.heartbeat(2, 0, 1).accepted().unwrap().1);
+    assert!(group.heartbeat(2, 0, 1).append_result().unwrap().1);
     assert_eq!((group.state(0).role(), group.state(0).term().0), (Role::Follower, 1));
     check_timers(&group);
 }
@@ -114,26 +114,26 @@ fn candidate_steps_down_for_leader_of_same_term() {
 #[test]
 fn two_leaders_in_one_term_force_new_term() {
     let mut group = follower(5, &[]);
-    group.heartbeat(1, 0, 5).accepted();
-    assert_eq!(group.heartbeat(2, 0, 5).accepted(), Some((6, false, None)));
+    group.heartbeat(1, 0, 5).append_result();
+    assert_eq!(group.heartbeat(2, 0, 5).append_result(), Some((6, false, None)));
     assert_eq!(group.state(0).leader(), None);
     let mut group = Group::new(3);
     group.elect(0);
-    assert_eq!(group.heartbeat(2, 0, 1).accepted(), Some((2, false, None)));
+    assert_eq!(group.heartbeat(2, 0, 1).append_result(), Some((2, false, None)));
     assert_eq!((group.state(0).role(), group.state(0).term().0), (Role::Follower, 2));
 }
 
 /// Asserts the commit index after one request: the leader's, capped at the last matched index.
 #[track_caller]
-fn check_commit(prev: LogId, sent: &[u64], leader_commit: u64, committed: u64) {
+fn check_commit(prev: LogId, sent_terms: &[u64], leader_commit: u64, committed: u64) {
     let mut group = follower(9, &[1, 1, 2, 2]);
     // The checker must know that an earlier leader committed these entries.
     group.checker.committed =
         [at(1, 1), at(2, 1), at(3, 2), at(4, 2)].map(|id| (id, Term(3))).into();
     let entries: Vec<LogEntry> =
-        (prev.index.0 + 1..).zip(sent).map(|(index, &term)| data(index, term)).collect();
-    group.append(append((1, 0), 9, prev, &entries, leader_commit)).accepted();
-    assert_eq!(group.state(0).committed(), LogIndex(committed), "{sent:?} after {prev}");
+        (prev.index.0 + 1..).zip(sent_terms).map(|(index, &term)| data(index, term)).collect();
+    group.append(append((1, 0), 9, prev, &entries, leader_commit)).append_result();
+    assert_eq!(group.state(0).committed(), LogIndex(committed), "{sent_terms:?} after {prev}");
     assert_eq!(group.members[0].applied, LogIndex(committed));
 }
 
@@ -152,9 +152,9 @@ fn commit_index_is_bounded_by_matched_prefix() {
 fn commit_index_never_decreases() {
     let mut group = follower(9, &[1, 1]);
     group.checker.committed = vec![(at(1, 1), Term(3)), (at(2, 1), Term(3))];
-    group.append(append((1, 0), 9, at(2, 1), &[], 2)).accepted();
-    group.append(append((1, 0), 9, at(2, 1), &[], 1)).accepted();
-    group.append(append((1, 0), 9, at(1, 1), &[data(2, 1)], 2)).accepted();
+    group.append(append((1, 0), 9, at(2, 1), &[], 2)).append_result();
+    group.append(append((1, 0), 9, at(2, 1), &[], 1)).append_result();
+    group.append(append((1, 0), 9, at(1, 1), &[data(2, 1)], 2)).append_result();
     assert_eq!(group.state(0).committed(), LogIndex(2));
 }
 
@@ -162,7 +162,7 @@ fn commit_index_never_decreases() {
 fn conflict_with_committed_entry_is_fatal() {
     let mut group = follower(9, &[1, 1, 2]);
     group.checker.committed = vec![(at(1, 1), Term(3)), (at(2, 1), Term(3))];
-    group.append(append((1, 0), 9, at(2, 1), &[], 2)).accepted();
+    group.append(append((1, 0), 9, at(2, 1), &[], 2)).append_result();
     let mut response = group.append(append((1, 0), 9, at(1, 1), &[data(2, 5)], 0));
     assert!(response.get().unwrap().is_err());
     assert_eq!(group.state(0).role(), Role::Error);
@@ -170,10 +170,10 @@ fn conflict_with_committed_entry_is_fatal() {
     check_timers(&group);
 }
 
-/// Returns the truncation log lines of a follower with the log `before` when its leader has a
+/// Returns the truncation log lines of a follower with the log `initial_terms` when its leader has a
 /// different entry at index 2.
-fn lines(before: &[u64]) -> Vec<(String, Level)> {
-    let mut group = follower(9, before);
+fn truncation_logs(initial_terms: &[u64]) -> Vec<(String, Level)> {
+    let mut group = follower(9, initial_terms);
     let request = append((1, 0), 9, at(1, 1), &[data(2, 5)], 0);
     let (reply, _) = reply_to();
     group.step(0, |state, step| state.on_append_entries(&request, reply, step.now, step));
@@ -188,38 +188,38 @@ fn lines(before: &[u64]) -> Vec<(String, Level)> {
 
 #[test]
 fn truncation_logs_removed_range() {
-    let few = "truncating conflicting entries 2 to 4 of terms 1 to 3 for leader b:1".to_owned();
-    assert_eq!(lines(&[1, 1, 2, 3]), [(few, Level::Info)]);
-    let (many, level) = lines(&[1; 1100]).remove(0);
-    assert!(level == Level::Warning && many.contains("stale copies"), "{many}");
-    assert_eq!(lines(&[1]), []);
+    let short_message = "truncating conflicting entries 2 to 4 of terms 1 to 3 for leader b:1".to_owned();
+    assert_eq!(truncation_logs(&[1, 1, 2, 3]), [(short_message, Level::Info)]);
+    let (long_message, level) = truncation_logs(&[1; 1100]).remove(0);
+    assert!(level == Level::Warning && long_message.contains("stale copies"), "{long_message}");
+    assert_eq!(truncation_logs(&[1]), []);
 }
 
 #[test]
 fn log_divergence_persists_until_forced_configuration() {
     let mut group = follower(9, &[1, 1, 2]);
     group.checker.committed = vec![(at(1, 1), Term(3)), (at(2, 1), Term(3))];
-    group.append(append((1, 0), 9, at(2, 1), &[], 2)).accepted();
-    let other = append((1, 0), 9, at(1, 1), &[data(2, 5)], 0);
-    group.slow(0);
-    assert!(group.append(other.clone()).get().unwrap().is_err());
+    group.append(append((1, 0), 9, at(2, 1), &[], 2)).append_result();
+    let conflicting_request = append((1, 0), 9, at(1, 1), &[data(2, 5)], 0);
+    group.pause_disk(0);
+    assert!(group.append(conflicting_request.clone()).get().unwrap().is_err());
     assert_eq!(
         group.state(0).role(),
         Role::Follower,
         "the node fails only after persisting the divergence"
     );
-    group.quick(0);
+    group.resume_disk(0);
     assert_eq!(group.state(0).role(), Role::Error);
     // A supervisor restarts the node.
     group.restart(0);
-    let rejected = group.append(other.clone()).get().expect("a response").unwrap_err();
-    assert!(rejected.message().contains("its log has diverged"), "{rejected}");
+    let rejection = group.append(conflicting_request.clone()).get().expect("a response").unwrap_err();
+    assert!(rejection.message().contains("its log has diverged"), "{rejection}");
     assert_eq!(terms(&group), [1, 1, 2]);
     assert!(group.members[0].timers.is_empty(), "the node does not campaign");
     let status = group.state(0).no_leader().expect("the status has a reason");
     assert!(status.message().contains("log divergence: entry 2"), "{status}");
-    let alone = "a:1".parse().unwrap();
-    group.act(0, |state, step| state.on_reset_peers(alone, step)).unwrap();
+    let single_voter = "a:1".parse().unwrap();
+    group.act(0, |state, step| state.on_reset_peers(single_voter, step)).unwrap();
     group.restart(0);
     assert_eq!(group.state(0).role(), Role::Leader);
     assert_eq!(terms(&group)[..3], [1, 1, 2]);
@@ -228,36 +228,36 @@ fn log_divergence_persists_until_forced_configuration() {
 #[test]
 fn check_request_rejects_malformed_entries() {
     let request = |prev, entries: &[LogEntry]| append((1, 0), 5, prev, entries, 0);
-    let bad = |request| check_request(&request, true).is_err();
-    assert!(!bad(request(at(1, 1), &[data(2, 1), data(3, 5)])));
-    assert!(bad(request(at(1, 1), &[data(3, 1)])), "index gap");
-    assert!(bad(request(at(1, 1), &[data(2, 6)])), "entry term above the request term");
-    assert!(bad(request(at(1, 3), &[data(2, 2)])), "decreasing term");
+    let is_rejected = |request| check_request(&request, true).is_err();
+    assert!(!is_rejected(request(at(1, 1), &[data(2, 1), data(3, 5)])));
+    assert!(is_rejected(request(at(1, 1), &[data(3, 1)])), "index gap");
+    assert!(is_rejected(request(at(1, 1), &[data(2, 6)])), "entry term above the request term");
+    assert!(is_rejected(request(at(1, 3), &[data(2, 2)])), "decreasing term");
     let mut corrupt = data(2, 1);
     corrupt.checksum = Some(7);
-    assert!(bad(request(at(1, 1), &[corrupt.clone()])), "wrong checksum");
+    assert!(is_rejected(request(at(1, 1), &[corrupt.clone()])), "wrong checksum");
     assert!(check_request(&request(at(1, 1), &[corrupt]), false).is_ok());
 }
 
 #[test]
 fn configuration_applies_on_append_and_reverts_on_truncation() {
-    let of = |index, term, voters: &[usize], old: &[usize]| {
-        let list = |of: &[usize]| of.iter().map(|&i| peer(i)).collect();
+    let conf_entry = |index, term, voters: &[usize], old_voters: &[usize]| {
+        let list = |nodes: &[usize]| nodes.iter().map(|&i| peer(i)).collect();
         let peers =
-            EntryPeers { peers: list(voters), old_peers: list(old), ..EntryPeers::default() };
+            EntryPeers { peers: list(voters), old_peers: list(old_voters), ..EntryPeers::default() };
         LogEntry::configuration(at(index, term), peers).with_checksum()
     };
     let mut group = follower(1, &[]);
     let conf = |group: &Group| group.state(0).conf().conf.to_string();
-    let joint = of(2, 1, &[0, 3], &[0, 1, 2]);
-    group.append(append((1, 0), 1, LogId::NONE, &[data(1, 1), joint], 0)).accepted();
+    let joint = conf_entry(2, 1, &[0, 3], &[0, 1, 2]);
+    group.append(append((1, 0), 1, LogId::NONE, &[data(1, 1), joint], 0)).append_result();
     assert_eq!(conf(&group), "a:1,d:1");
     assert!(!group.state(0).conf().is_stable());
-    group.append(append((1, 0), 1, at(2, 1), &[of(3, 1, &[0, 3], &[])], 0)).accepted();
+    group.append(append((1, 0), 1, at(2, 1), &[conf_entry(3, 1, &[0, 3], &[])], 0)).append_result();
     assert!(group.state(0).conf().is_stable());
-    group.append(append((2, 0), 2, at(2, 1), &[data(3, 2)], 0)).accepted();
+    group.append(append((2, 0), 2, at(2, 1), &[data(3, 2)], 0)).append_result();
     assert!(!group.state(0).conf().is_stable(), "reverts to the joint configuration");
-    group.append(append((2, 0), 3, at(1, 1), &[data(2, 3)], 0)).accepted();
+    group.append(append((2, 0), 3, at(1, 1), &[data(2, 3)], 0)).append_result();
     assert_eq!(conf(&group), "a:1,b:1,c:1", "reverts to the initial configuration");
     group.restart(0);
     assert_eq!(conf(&group), "a:1,b:1,c:1");
@@ -265,35 +265,35 @@ fn configuration_applies_on_append_and_reverts_on_truncation() {
 
 #[test]
 fn promoted_learner_campaigns() {
-    let of = |index, voters: &[usize], learners: &[usize]| {
-        let list = |of: &[usize]| of.iter().map(|&i| peer(i)).collect();
+    let conf_entry = |index, voters: &[usize], learners: &[usize]| {
+        let list = |nodes: &[usize]| nodes.iter().map(|&i| peer(i)).collect();
         let peers =
             EntryPeers { peers: list(voters), learners: list(learners), ..EntryPeers::default() };
         LogEntry::configuration(at(index, 1), peers).with_checksum()
     };
     let image = vec![Image { meta: voted(1, None), log: Vec::new() }];
-    let mut group = Group::from(NodeOptions::default(), image, "b:1,c:1,a:1/learner");
-    group.append(append((1, 0), 1, LogId::NONE, &[data(1, 1)], 0)).accepted();
+    let mut group = Group::from_images(NodeOptions::default(), image, "b:1,c:1,a:1/learner");
+    group.append(append((1, 0), 1, LogId::NONE, &[data(1, 1)], 0)).append_result();
     assert!(group.members[0].timers.is_empty(), "a learner has no timer");
-    group.append(append((1, 0), 1, at(1, 1), &[of(2, &[0, 1, 2], &[])], 0)).accepted();
+    group.append(append((1, 0), 1, at(1, 1), &[conf_entry(2, &[0, 1, 2], &[])], 0)).append_result();
     check_timers(&group);
     group.advance_ms(10_000);
     group.fire(0, TimerKind::Election);
     assert!(group.state(0).election.pre_vote.is_some(), "the new voter campaigns");
-    group.append(append((1, 0), 1, at(2, 1), &[of(3, &[1, 2], &[0])], 0)).accepted();
+    group.append(append((1, 0), 1, at(2, 1), &[conf_entry(3, &[1, 2], &[0])], 0)).append_result();
     assert!(group.members[0].timers.is_empty(), "demoted to learner");
 }
 
 #[test]
 fn start_and_stop_following_alternate() {
     let mut group = follower(1, &[]);
-    group.heartbeat(1, 0, 2).accepted();
-    group.heartbeat(1, 0, 2).accepted();
-    group.heartbeat(2, 0, 3).accepted();
+    group.heartbeat(1, 0, 2).append_result();
+    group.heartbeat(1, 0, 2).append_result();
+    group.heartbeat(2, 0, 3).append_result();
     group.advance_ms(2000);
     group.fire(0, TimerKind::Election);
     group.fire(0, TimerKind::Election);
-    group.heartbeat(2, 0, 3).accepted();
+    group.heartbeat(2, 0, 3).append_result();
     group.act(0, |state, step| state.on_shutdown(step));
     let events: Vec<String> = (group.members[0].notices.iter())
         .map(|notice| match notice {
@@ -310,36 +310,36 @@ fn start_and_stop_following_alternate() {
 fn full_log_rejects_entries_until_persisted() {
     let mut options = NodeOptions::default();
     options.raft.max_logs_in_memory_bytes = 1000;
-    let mut group = Group::from(options, vec![Image::default()], "a:1,b:1,c:1");
-    group.slow(0);
+    let mut group = Group::from_images(options, vec![Image::default()], "a:1,b:1,c:1");
+    group.pause_disk(0);
     let entries = log(&[1; 6]);
     let mut first = group.append(append((1, 0), 1, LogId::NONE, &entries, 0));
     let mut second = group.append(append((1, 0), 1, at(6, 1), &[data(7, 1)], 0));
     assert!(second.get().unwrap().is_err(), "busy");
-    group.quick(0);
-    assert_eq!(first.accepted(), Some((1, true, None)));
+    group.resume_disk(0);
+    assert_eq!(first.append_result(), Some((1, true, None)));
     // Persisted entries are evicted even if uncommitted: committing them may require a new leader's
     // first entry.
     let mut third = group.append(append((2, 0), 2, at(6, 1), &[data(7, 2)], 0));
-    assert_eq!(third.accepted(), Some((2, true, None)));
+    assert_eq!(third.append_result(), Some((2, true, None)));
     group.checker.committed = (1..8).map(|i| (at(i, 1 + i / 7), Term(2))).collect();
-    group.append(append((2, 0), 2, at(7, 2), &[], 7)).accepted();
+    group.append(append((2, 0), 2, at(7, 2), &[], 7)).append_result();
     assert_eq!(group.members[0].applied, LogIndex(7), "evicted entries are read from disk");
 }
 
 #[test]
 fn compacted_previous_entry_matches() {
     let images = vec![Image { meta: voted(1, None), log: log(&[1, 1, 1, 1]) }; 3];
-    let mut group = Group::from(NodeOptions::default(), images, "a:1,b:1,c:1");
+    let mut group = Group::from_images(NodeOptions::default(), images, "a:1,b:1,c:1");
     // The checker must know that an earlier leader committed these entries.
     group.checker.committed = (1..=4).map(|index| (at(index, 1), Term(1))).collect();
     group.append(append((1, 0), 1, at(4, 1), &[], 4));
     group.members[0].state.as_mut().unwrap().log.compact(LogIndex(3));
     for prev in [at(1, 1), at(3, 1), at(4, 1)] {
-        let response = group.append(append((1, 0), 1, prev, &[], 4)).accepted();
+        let response = group.append(append((1, 0), 1, prev, &[], 4)).append_result();
         assert_eq!(response, Some((1, true, Some(4))), "{prev}");
     }
-    let again = append((1, 0), 1, at(1, 1), &log(&[1, 1, 1, 1])[1..], 4);
-    assert_eq!(group.append(again).accepted(), Some((1, true, None)));
-    assert!(!group.append(append((1, 0), 1, at(3, 2), &[], 4)).accepted().unwrap().1);
+    let duplicate = append((1, 0), 1, at(1, 1), &log(&[1, 1, 1, 1])[1..], 4);
+    assert_eq!(group.append(duplicate).append_result(), Some((1, true, None)));
+    assert!(!group.append(append((1, 0), 1, at(3, 2), &[], 4)).append_result().unwrap().1);
 }

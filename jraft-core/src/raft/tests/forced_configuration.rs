@@ -7,7 +7,7 @@ use jraft_spi::{ClusterId, Configuration, LogEntry, LogId, LogIndex, NodeOptions
 use super::disk::{Disk, Image, voted};
 use super::messages::append;
 use super::random::{
-    DataLoss, Swarm, TestRng, act, give_directories, heal, newest_leader, schedule,
+    DataLoss, Swarm, TestRng, run_random_action, give_directories, heal_and_converge, latest_leader, run_schedule,
 };
 use super::support::{Group, at, data, peer};
 use crate::node_status::Role;
@@ -21,16 +21,16 @@ const SEEDS: u64 = 150;
 #[test]
 fn first_leader_generates_cluster_id_and_all_persist_it() {
     let mut group = Group::with_directories(3);
-    let named = group.state(0).conf().cluster_id;
-    assert!(named.current != 0 && named.parent == 0, "{named:?}");
+    let cluster_id = group.state(0).conf().cluster_id;
+    assert!(cluster_id.current != 0 && cluster_id.parent == 0, "{cluster_id:?}");
     group.tick(0);
     group.elect(1);
     group.tick(1);
     for i in 0..3 {
-        assert_eq!(group.state(i).conf().cluster_id, named);
+        assert_eq!(group.state(i).conf().cluster_id, cluster_id);
         assert_eq!(
             group.disk(i).durable.meta.cluster_id,
-            named,
+            cluster_id,
             "cluster ID persisted by node {i}"
         );
     }
@@ -38,12 +38,12 @@ fn first_leader_generates_cluster_id_and_all_persist_it() {
 
 #[test]
 fn follower_accepts_leader_whose_log_lacks_cluster_id() {
-    let mut group = Group::bootstrapped(3, NodeOptions::default()).in_directories();
+    let mut group = Group::bootstrapped(3, NodeOptions::default()).assign_directories();
     // Only node 1 has the cluster ID, as if a SOFAJRaft leader had omitted it from the other logs.
     let mut image = group.disk(1).durable.clone();
     image.meta.cluster_id = ClusterId { current: 7, parent: 0 };
     group.crash(1, 0, false);
-    group.members[1].disk = Disk::of(image);
+    group.members[1].disk = Disk::from_image(image);
     group.start(1);
     group.crash(2, 0, false);
     let task = group.propose(0, 1);
@@ -56,29 +56,29 @@ fn request_with_other_cluster_id_is_rejected() {
     let mut group = Group::with_directories(3);
     group.tick(0);
     let (term, last) = (group.state(1).term(), group.state(1).last_log());
-    let other = ClusterId { current: 99, parent: 0 };
+    let other_id = ClusterId { current: 99, parent: 0 };
     let next = last.index.0 + 1;
     let mut entries = append((0, 1), term.0 + 9, last, &[data(next, term.0 + 9)], last.index.0);
-    entries.cluster_id = other;
-    let rejected = group.append(entries.clone()).get().expect("a response").unwrap_err();
-    assert_eq!(rejected.error(), jraft_spi::RaftError::ESTALE, "{rejected}");
+    entries.cluster_id = other_id;
+    let rejection = group.append(entries.clone()).get().expect("a response").unwrap_err();
+    assert_eq!(rejection.error(), jraft_spi::RaftError::ESTALE, "{rejection}");
     assert_eq!((group.state(1).term(), group.state(1).last_log()), (term, last));
     // SOFAJRaft members send no cluster ID.
     entries.cluster_id = ClusterId::UNKNOWN;
-    assert!(group.append(entries).accepted().expect("a response").1);
+    assert!(group.append(entries).append_result().expect("a response").1);
     assert_eq!(group.state(1).last_log(), at(next, term.0 + 9));
 }
 
 #[test]
 fn returning_members_do_not_disrupt_survivor() {
     let mut group = Group::with_directories(3);
-    let old = group.state(0).conf().cluster_id;
+    let old_id = group.state(0).conf().cluster_id;
     group.crash(0, 0, false);
     group.crash(1, 0, false);
     group.reset(2, &[2]);
     group.elect(2);
-    let (new, term) = (group.state(2).conf().cluster_id, group.state(2).term());
-    assert!(new.current != old.current && new.parent == old.current, "{new:?} after {old:?}");
+    let (new_id, term) = (group.state(2).conf().cluster_id, group.state(2).term());
+    assert!(new_id.current != old_id.current && new_id.parent == old_id.current, "{new_id:?} after {old_id:?}");
     // Old and new entries may share an index, but never a term.
     assert!(term.0 > 1 << 16, "{term}");
     group.start(0);
@@ -109,18 +109,18 @@ fn new_member_replays_all_forced_configurations() {
     group.restart(2);
     group.reset(2, &[2]);
     group.elect(2);
-    let (now, term) = (group.state(2).conf().cluster_id, group.state(2).term());
+    let (cluster_id, term) = (group.state(2).conf().cluster_id, group.state(2).term());
     let log = group.disk(2).durable.log.clone();
     group.wipe(0);
     let mut prev = LogId::NONE;
     for entry in log {
         let id = entry.id;
         let mut request = append((2, 0), term.0, prev, &[entry], id.index.0);
-        request.cluster_id = now;
-        assert!(group.append(request).accepted().expect("a response").1, "entry {id}");
+        request.cluster_id = cluster_id;
+        assert!(group.append(request).append_result().expect("a response").1, "entry {id}");
         prev = id;
     }
-    assert_eq!(group.disk(0).durable.meta.cluster_id, now);
+    assert_eq!(group.disk(0).durable.meta.cluster_id, cluster_id);
 }
 
 /// A healthy group keeps its configuration, whichever member receives the request.
@@ -128,19 +128,19 @@ fn new_member_replays_all_forced_configurations() {
 fn healthy_group_rejects_forced_configuration() {
     let mut group = Group::with_directories(3);
     group.tick(0);
-    let before = group.state(0).conf().clone();
+    let original_conf = group.state(0).conf().clone();
     for i in 0..3 {
-        let rejected = group.try_reset(i, &[i]).unwrap_err().to_string();
-        assert!(rejected.contains("has a live leader, a:1"), "{rejected}");
+        let rejection = group.try_reset(i, &[i]).unwrap_err().to_string();
+        assert!(rejection.contains("has a live leader, a:1"), "{rejection}");
         group.try_reset(i, &[0, 1, 2]).expect("the current configuration is accepted");
     }
-    assert_eq!((group.state(0).conf(), group.state(0).role()), (&before, Role::Leader));
+    assert_eq!((group.state(0).conf(), group.state(0).role()), (&original_conf, Role::Leader));
     // The leader has lost its quorum, but has not stepped down yet.
     group.isolate(0);
     group.advance_ms(3000);
     assert_eq!(group.state(0).role(), Role::Leader);
-    let rejected = group.try_reset(0, &[1]).unwrap_err().to_string();
-    assert!(rejected.contains("a:1 is not a voter in b:1"), "{rejected}");
+    let rejection = group.try_reset(0, &[1]).unwrap_err().to_string();
+    assert!(rejection.contains("a:1 is not a voter in b:1"), "{rejection}");
     group.reset(0, &[0]);
     group.elect(0);
 }
@@ -152,13 +152,13 @@ fn forced_configuration_recovers_swapped_directories() {
     let task = group.propose(0, 1);
     group.settle();
     (0..3).for_each(|i| group.crash(i, 0, false));
-    let first = std::mem::take(&mut group.members[0].disk);
+    let first_disk = std::mem::take(&mut group.members[0].disk);
     for i in 0..3 {
         let next = group.members.get_mut(i + 1).map(|next| std::mem::take(&mut next.disk));
         group.members[i].disk = next.unwrap_or_default();
         group.members[i].directory = (i as u64 + 1) % 3 + 1;
     }
-    group.members[2].disk = first;
+    group.members[2].disk = first_disk;
     (0..3).for_each(|i| group.start(i));
     group.advance_ms(3000);
     group.fire(0, TimerKind::Election);
@@ -218,52 +218,52 @@ fn wiped_member_leads_after_forced_configuration() {
 /// each, the group recovers and keeps every entry of the intact member.
 #[test]
 fn forced_members_follow_most_complete_log() {
-    let mut stuck = 0;
+    let mut stuck_groups = 0;
     for seed in 0..SEEDS {
-        let mut group = schedule(seed, 400, DataLoss::AllButOne);
-        let all: Vec<usize> = (0..group.members.len()).collect();
+        let mut group = run_schedule(seed, 400, DataLoss::AllButOne);
+        let all_nodes: Vec<usize> = (0..group.members.len()).collect();
         group.heal();
-        for &i in &all {
+        for &i in &all_nodes {
             group.revive(i);
             group.run_iteration(i);
-            group.quick(i);
+            group.resume_disk(i);
         }
         (0..100).for_each(|_| {
             group.next_timer();
             group.settle();
         });
-        if newest_leader(&group).is_some() {
+        if latest_leader(&group).is_some() {
             continue;
         }
-        stuck += 1;
+        stuck_groups += 1;
         let mut rng = TestRng(SeededRng::new(seed).stream("told"));
-        group.restore_in_part(&mut rng);
+        group.restore_log_prefixes(&mut rng);
         let swarm = Swarm::without_changes(&mut rng);
-        for &i in &all {
+        for &i in &all_nodes {
             group.revive(i);
             group.advance_ms(2000);
             // This fails if the other members have elected a leader in the meantime.
-            drop(group.try_reset(i, &all));
+            drop(group.try_reset(i, &all_nodes));
             let steps = [0, 5, 30][rng.below(3)];
-            group.play(&swarm, &mut rng, steps, &[]);
+            group.run_random_actions(&swarm, &mut rng, steps, &[]);
         }
-        heal(&mut group);
+        heal_and_converge(&mut group);
     }
-    assert!(stuck > SEEDS / 4, "only {stuck} groups lost their quorum");
+    assert!(stuck_groups > SEEDS / 4, "only {stuck_groups} groups lost their quorum");
 }
 
 impl Group {
     /// Gives each wiped member a prefix of the log, as if a leader had been restoring it.
-    fn restore_in_part(&mut self, rng: &mut TestRng) {
-        let intact = self.members.iter().filter(|member| !member.wiped);
-        let logs = intact.map(|member| member.disk.durable.log.clone());
-        let newest = |log: &Vec<LogEntry>| log.last().map(|entry| entry.id);
-        let longest = logs.max_by_key(newest).expect("one member is intact");
-        for i in (0..self.members.len()).filter(|&i| self.members[i].wiped).collect::<Vec<_>>() {
+    fn restore_log_prefixes(&mut self, rng: &mut TestRng) {
+        let intact_members = self.members.iter().filter(|member| !member.is_wiped);
+        let logs = intact_members.map(|member| member.disk.durable.log.clone());
+        let last_id = |log: &Vec<LogEntry>| log.last().map(|entry| entry.id);
+        let longest_log = logs.max_by_key(last_id).expect("one member is intact");
+        for i in (0..self.members.len()).filter(|&i| self.members[i].is_wiped).collect::<Vec<_>>() {
             self.crash(i, 0, false);
-            let log = longest[..rng.below(longest.len() + 1)].to_vec();
-            let term = self.disk(i).durable.meta.term.max(newest(&log).unwrap_or_default().term);
-            self.members[i].disk = Disk::of(Image { meta: voted(term.0, None), log });
+            let log = longest_log[..rng.below(longest_log.len() + 1)].to_vec();
+            let term = self.disk(i).durable.meta.term.max(last_id(&log).unwrap_or_default().term);
+            self.members[i].disk = Disk::from_image(Image { meta: voted(term.0, None), log });
             self.start(i);
         }
     }
@@ -293,35 +293,35 @@ impl Group {
 
     /// Asserts that each follower's log equals its leader's up to the match index.
     fn check_followers(&self) {
-        let up = || self.members.iter().filter_map(|member| member.state.as_ref());
-        for leader in up() {
-            for to in leader.replicators() {
-                let follows = |state: &&NodeState| {
-                    *state.me() == to.peer
+        let live_states = || self.members.iter().filter_map(|member| member.state.as_ref());
+        for leader in live_states() {
+            for replicator in leader.replicators() {
+                let is_follower = |state: &&NodeState| {
+                    *state.me() == replicator.peer
                         && state.term() == leader.term()
                         && state.leader() == Some(leader.me())
                 };
-                let Some(follower) = up().find(follows) else { continue };
-                for index in (1..=to.matched().0).map(LogIndex) {
-                    let data = |state: &NodeState| {
+                let Some(follower) = live_states().find(is_follower) else { continue };
+                for index in (1..=replicator.matched().0).map(LogIndex) {
+                    let entry_in = |state: &NodeState| {
                         state.log.slices(index, index).first().map(|slice| {
                             let entry = &slice.entries()[0];
                             (entry.id, entry.data.clone())
                         })
                     };
-                    let (ours, theirs) = (data(leader), data(follower));
-                    let known = ours.is_some() && theirs.is_some();
-                    assert!(!known || ours == theirs, "{} has {theirs:?}, not {ours:?}", to.peer);
+                    let (leader_entry, follower_entry) = (entry_in(leader), entry_in(follower));
+                    let are_both_in_memory = leader_entry.is_some() && follower_entry.is_some();
+                    assert!(!are_both_in_memory || leader_entry == follower_entry, "{} has {follower_entry:?}, not {leader_entry:?}", replicator.peer);
                 }
             }
         }
     }
 
-    fn play(&mut self, swarm: &Swarm, rng: &mut TestRng, steps: usize, down: &[usize]) {
+    fn run_random_actions(&mut self, swarm: &Swarm, rng: &mut TestRng, steps: usize, down_nodes: &[usize]) {
         for _ in 0..steps {
-            act(self, swarm, rng);
+            run_random_action(self, swarm, rng);
             self.check_followers();
-            for &i in down.iter().filter(|&&i| self.is_up(i)).collect::<Vec<_>>() {
+            for &i in down_nodes.iter().filter(|&&i| self.is_up(i)).collect::<Vec<_>>() {
                 self.crash(i, 0, false);
             }
         }
@@ -335,14 +335,14 @@ impl Group {
 fn survivors_and_returning_members_never_mix_logs() {
     for seed in 0..SEEDS {
         let mut rng = TestRng(SeededRng::new(seed).stream("histories"));
-        let mut group = Group::with(5, NodeOptions::default());
+        let mut group = Group::with_options(5, NodeOptions::default());
         give_directories(&mut group);
         // Distribute the cluster ID to all members.
         group.tick(0);
         let swarm = Swarm::without_changes(&mut rng);
-        group.play(&swarm, &mut rng, 100, &[]);
-        let down = [2, 3, 4];
-        group.play(&swarm, &mut rng, 10, &down);
+        group.run_random_actions(&swarm, &mut rng, 100, &[]);
+        let down_nodes = [2, 3, 4];
+        group.run_random_actions(&swarm, &mut rng, 10, &down_nodes);
         group.checker.has_several_groups = true;
         let survivors = if rng.chance(30) { &[0][..] } else { &[0, 1] };
         survivors.iter().for_each(|&i| group.revive(i));
@@ -355,44 +355,44 @@ fn survivors_and_returning_members_never_mix_logs() {
                     group.revive(i);
                     group.reset(i, survivors);
                     let steps = [0, 5, 30][rng.below(3)];
-                    group.play(&swarm, &mut rng, steps, &down);
+                    group.run_random_actions(&swarm, &mut rng, steps, &down_nodes);
                 }
             }
             // The other survivor stays in the old group until the new leader contacts it.
             mode => {
-                let newest = survivors.iter().max_by_key(|&&i| group.state(i).last_log());
-                let newest = *newest.expect("at least one survivor");
-                group.reset(newest, survivors);
+                let most_current_survivor = survivors.iter().max_by_key(|&&i| group.state(i).last_log());
+                let most_current_survivor = *most_current_survivor.expect("at least one survivor");
+                group.reset(most_current_survivor, survivors);
                 if mode == 1 {
                     group.check_survivors(seed, survivors, survivors);
                 } else {
                     // Both groups compete for the other survivor, which may fail as a result.
-                    group.play(&swarm, &mut rng, 400, &[]);
+                    group.run_random_actions(&swarm, &mut rng, 400, &[]);
                     continue;
                 }
             }
         }
-        group.play(&swarm, &mut rng, 100, &[]);
+        group.run_random_actions(&swarm, &mut rng, 100, &[]);
         group.check_survivors(seed, survivors, &[0, 1, 2, 3, 4]);
     }
 }
 
 impl Group {
-    /// Starts the members in `up`, and asserts that the survivors elect one of them and converge.
-    fn check_survivors(&mut self, seed: u64, survivors: &[usize], up: &[usize]) {
+    /// Starts the members in `live_nodes`, and asserts that the survivors elect one of them and converge.
+    fn check_survivors(&mut self, seed: u64, survivors: &[usize], live_nodes: &[usize]) {
         self.heal();
-        for &i in up {
+        for &i in live_nodes {
             self.revive(i);
-            self.quick(i);
+            self.resume_disk(i);
         }
         for _ in 0..300 {
             self.next_timer();
             self.settle();
-            let leads = |i: &&usize| {
-                let (state, all) = (self.state(**i), survivors.len());
-                state.role() == Role::Leader && state.conf().conf.peers().len() == all
+            let is_leader = |i: &&usize| {
+                let (state, survivor_count) = (self.state(**i), survivors.len());
+                state.role() == Role::Leader && state.conf().conf.peers().len() == survivor_count
             };
-            if let Some(&leader) = survivors.iter().find(leads) {
+            if let Some(&leader) = survivors.iter().find(is_leader) {
                 let last = self.state(leader).last_log();
                 if survivors.iter().all(|&i| self.state(i).last_log() == last) {
                     return;

@@ -13,7 +13,7 @@ use crate::raft::state::ids::WriteId;
 const DISK_FULL_MESSAGE: &str = "no space left for /data/log: free some disk space";
 
 /// Reports that the latest write of node `i` is blocked by a full disk. Returns its ID.
-fn fill(group: &mut Group, i: usize) -> WriteId {
+fn fill_disk(group: &mut Group, i: usize) -> WriteId {
     let write_id = group.state(i).persist.writes.last_write_id();
     group.act(i, |state, step| state.on_full_disk(write_id, DISK_FULL_MESSAGE, step));
     write_id
@@ -27,13 +27,13 @@ fn is_disk_full(status: &Status) -> bool {
 fn leader_rejects_tasks_until_disk_has_space() {
     let mut group = Group::new(3);
     group.elect(0);
-    group.slow(0);
-    let earlier = group.propose(0, 1);
-    fill(&mut group, 0);
+    group.pause_disk(0);
+    let earlier_task = group.propose(0, 1);
+    fill_disk(&mut group, 0);
     group.settle();
-    assert_eq!(group.outcome(earlier), "committed", "the followers form a quorum");
-    let late = group.propose(0, 1);
-    let outcomes = group.outcomes.lock().remove(&late);
+    assert_eq!(group.outcome(earlier_task), "committed", "the followers form a quorum");
+    let rejected_task = group.propose(0, 1);
+    let outcomes = group.outcomes.lock().remove(&rejected_task);
     let Some([Outcome::Rejected(reason)]) = outcomes.as_deref() else { panic!("{outcomes:?}") };
     assert!(is_disk_full(reason.status()), "{reason}");
     assert!(group.state(0).disk_full_status().is_some_and(is_disk_full));
@@ -41,7 +41,7 @@ fn leader_rejects_tasks_until_disk_has_space() {
     group.fire(0, TimerKind::Heartbeat);
     assert_eq!(group.net.len(), 2, "heartbeats are still sent");
     group.settle();
-    group.quick(0);
+    group.resume_disk(0);
     assert_eq!(group.state(0).disk_full_status(), None);
     let next = group.propose(0, 1);
     group.settle();
@@ -52,9 +52,9 @@ fn leader_rejects_tasks_until_disk_has_space() {
 fn leader_steps_down_if_only_its_disk_is_full() {
     let mut group = Group::new(3);
     group.elect(0);
-    group.slow(0);
+    group.pause_disk(0);
     group.propose(0, 1);
-    fill(&mut group, 0);
+    fill_disk(&mut group, 0);
     group.settle();
     for _ in 0..3 {
         group.advance_ms(500);
@@ -79,22 +79,22 @@ fn leader_steps_down_if_only_its_disk_is_full() {
 #[test]
 fn follower_rejects_entries_but_serves_other_requests() {
     let mut group = Group::new(3);
-    assert_eq!(group.heartbeat(0, 1, 1).accepted(), Some((1, true, Some(0))));
-    group.slow(1);
+    assert_eq!(group.heartbeat(0, 1, 1).append_result(), Some((1, true, Some(0))));
+    group.pause_disk(1);
     let entry = |index| data(index, 1);
-    let mut earlier = group.append(append((0, 1), 1, at(0, 0), &[entry(1)], 0));
-    let first = fill(&mut group, 1);
-    let rejected = group.append(append((0, 1), 1, at(1, 1), &[entry(2)], 0)).get();
-    assert!(matches!(&rejected, Some(Err(status)) if is_disk_full(status)), "{rejected:?}");
-    assert_eq!(group.heartbeat(0, 1, 1).accepted(), Some((1, true, Some(1))));
+    let mut earlier_response = group.append(append((0, 1), 1, at(0, 0), &[entry(1)], 0));
+    let first = fill_disk(&mut group, 1);
+    let rejection = group.append(append((0, 1), 1, at(1, 1), &[entry(2)], 0)).get();
+    assert!(matches!(&rejection, Some(Err(status)) if is_disk_full(status)), "{rejection:?}");
+    assert_eq!(group.heartbeat(0, 1, 1).append_result(), Some((1, true, Some(1))));
     group.advance_ms(3000);
-    assert_eq!(group.pre_vote(2, 1, 2, at(1, 1)).granted(), Some((1, true)));
-    assert_eq!(earlier.get(), None, "only durable entries are acknowledged");
-    group.quick(1);
-    assert_eq!(earlier.accepted(), Some((1, true, None)));
+    assert_eq!(group.pre_vote(2, 1, 2, at(1, 1)).vote_result(), Some((1, true)));
+    assert_eq!(earlier_response.get(), None, "only durable entries are acknowledged");
+    group.resume_disk(1);
+    assert_eq!(earlier_response.append_result(), Some((1, true, None)));
     assert_eq!(group.state(1).disk_full_status(), None);
     let next = append((0, 1), 1, at(1, 1), &[entry(2)], 0);
-    assert_eq!(group.append(next).accepted(), Some((1, true, None)));
+    assert_eq!(group.append(next).append_result(), Some((1, true, None)));
     // A stale report is ignored.
     group.act(1, |state, step| state.on_full_disk(first, DISK_FULL_MESSAGE, step));
     assert_eq!(group.state(1).disk_full_status(), None);
@@ -104,7 +104,7 @@ fn follower_rejects_entries_but_serves_other_requests() {
 #[test]
 fn candidate_resumes_campaign_when_disk_has_space() {
     let mut group = Group::new(3);
-    group.slow(0);
+    group.pause_disk(0);
     group.advance_ms(3000);
     group.fire(0, TimerKind::Election);
     group.settle();
@@ -113,7 +113,7 @@ fn candidate_resumes_campaign_when_disk_has_space() {
     group.settle();
     assert_eq!(group.state(0).role(), Role::Candidate);
     assert!(group.state(0).disk_full_status().is_some_and(is_disk_full));
-    group.quick(0);
+    group.resume_disk(0);
     group.settle();
     assert_eq!(group.state(0).role(), Role::Leader);
     assert_eq!(group.state(0).disk_full_status(), None);
@@ -123,7 +123,7 @@ fn candidate_resumes_campaign_when_disk_has_space() {
 fn disk_stays_full_until_last_blocked_write_is_durable() {
     let mut group = Group::new(3);
     group.elect(0);
-    group.slow(0);
+    group.pause_disk(0);
     let [first, second] = [(); 2].map(|()| {
         group.propose(0, 1);
         group.state(0).persist.writes.last_write_id()

@@ -12,15 +12,15 @@ use crate::raft::state::effect::{Effect, SentRequest, TimerKind};
 use crate::raft::state::event::Event;
 
 impl Group {
-    /// Halts the state machine of node `i` at index `at`.
-    fn halt(&mut self, i: usize, at: u64) {
-        let halted = Halted::new(LogIndex(at), Status::new(RaftError::ESTATEMACHINE, "too new"));
+    /// Halts the state machine of node `i` at index `index`.
+    fn halt(&mut self, i: usize, index: u64) {
+        let halted = Halted::new(LogIndex(index), Status::new(RaftError::ESTATEMACHINE, "too new"));
         self.act(i, |state, step| state.on_halted(halted, step));
         self.settle();
     }
 
     /// Fires the election timer of node `i` the given number of times.
-    fn time_out(&mut self, i: usize, timeouts: usize) {
+    fn fire_election_timeouts(&mut self, i: usize, timeouts: usize) {
         for _ in 0..timeouts {
             self.advance_ms(3000);
             self.fire(i, TimerKind::Election);
@@ -29,7 +29,7 @@ impl Group {
     }
 }
 
-fn three() -> Group {
+fn three_node_group() -> Group {
     let mut group = Group::new(3);
     group.elect(0);
     group.propose(0, 3);
@@ -40,7 +40,7 @@ fn three() -> Group {
 #[test]
 fn halted_leader_tries_each_transfer_target() {
     for halted in [&[0][..], &[2, 0], &[1, 0]] {
-        let mut group = three();
+        let mut group = three_node_group();
         halted.iter().for_each(|&i| group.halt(i, 3));
         let leader = group.leader().expect("a leader");
         assert!(!halted.contains(&leader), "halted node {leader} is the leader");
@@ -49,7 +49,7 @@ fn halted_leader_tries_each_transfer_target() {
 
 #[test]
 fn leader_stays_and_rejects_tasks_if_all_are_halted() {
-    let mut group = three();
+    let mut group = three_node_group();
     [2, 1, 0].into_iter().for_each(|i| group.halt(i, 3));
     assert_eq!(group.leader(), Some(0));
     let task = group.propose(0, 1);
@@ -64,23 +64,23 @@ fn leader_stays_and_rejects_tasks_if_all_are_halted() {
 
 #[test]
 fn halted_node_votes_and_campaigns_as_last_resort() {
-    let mut group = three();
+    let mut group = three_node_group();
     group.halt(1, 3);
     group.crash(0, 0, false);
-    group.time_out(1, 9);
+    group.fire_election_timeouts(1, 9);
     assert_eq!(group.leader(), None);
-    group.time_out(1, 1);
+    group.fire_election_timeouts(1, 1);
     assert_eq!(group.leader(), Some(1), "the other node may be unable to lead");
-    let mut group = three();
+    let mut group = three_node_group();
     group.halt(1, 3);
     group.crash(0, 0, false);
-    group.time_out(2, 1);
+    group.fire_election_timeouts(2, 1);
     assert_eq!(group.leader(), Some(2), "the halted node votes");
 }
 
 #[test]
 fn halted_node_evicts_unapplied_entries() {
-    let mut group = three();
+    let mut group = three_node_group();
     group.halt(1, 3);
     group.propose(0, 1000);
     group.settle();
@@ -93,7 +93,7 @@ fn halted_node_evicts_unapplied_entries() {
 #[test]
 fn transfer_skips_members_known_to_be_halted() {
     for halted in [1, 2] {
-        let mut group = three();
+        let mut group = three_node_group();
         group.halt(halted, 3);
         group.fire(0, TimerKind::Heartbeat);
         group.settle();
@@ -101,7 +101,7 @@ fn transfer_skips_members_known_to_be_halted() {
         group.settle();
         assert_eq!(group.leader(), Some(3 - halted));
     }
-    let mut group = three();
+    let mut group = three_node_group();
     [1, 2].into_iter().for_each(|i| group.halt(i, 3));
     group.fire(0, TimerKind::Heartbeat);
     group.settle();
@@ -117,9 +117,9 @@ fn transfer_skips_members_known_to_be_halted() {
 /// that caused it.
 #[test]
 fn unrepairable_divergence_does_not_block_replication() {
-    for (at, is_halted) in [(99, false), (3, true)] {
-        let mut group = three();
-        group.diverge_at(at);
+    for (index, is_halted) in [(99, false), (3, true)] {
+        let mut group = three_node_group();
+        group.diverge_at(index);
         if is_halted {
             [2, 1, 0].into_iter().for_each(|i| group.halt(i, 3));
         }
@@ -129,25 +129,25 @@ fn unrepairable_divergence_does_not_block_replication() {
             group.tick(0);
             group.settle();
         });
-        assert_eq!(group.state(2).last_log(), group.state(0).last_log(), "{at}");
+        assert_eq!(group.state(2).last_log(), group.state(0).last_log(), "{index}");
     }
 }
 
 impl Group {
     /// Reports a state divergence to the leader. It supports snapshots but saves none during the
     /// test, so only the divergence makes it withhold entries from a wiped member.
-    fn diverge_at(&mut self, at: u64) {
+    fn diverge_at(&mut self, index: u64) {
         self.step(0, |state, step| {
             state.snapshots.supported = true;
-            state.snapshots.not_before = step.now + Duration::from_secs(3600);
-            state.on(Event::StateDiverged(LogIndex(at)), step);
+            state.snapshots.no_save_before = step.now + Duration::from_secs(3600);
+            state.handle_event(Event::StateDiverged(LogIndex(index)), step);
         });
     }
 
-    /// Gives the leader a snapshot up to `end`. Returns the request that sends it, if any.
-    fn offer_snapshot(&mut self, end: u64) -> Option<SentRequest> {
+    /// Gives the leader a snapshot up to `last_index`. Returns the request that sends it, if any.
+    fn add_snapshot(&mut self, last_index: u64) -> Option<SentRequest> {
         self.step(0, |state, step| {
-            state.snapshots.push(at(end, 1), 5, 1);
+            state.snapshots.push(at(last_index, 1), 5, 1);
             state.on_iteration_end(LogIndex::ZERO, step);
         });
         self.members[0].outbox.drain(..).find_map(|effect| match effect {
@@ -159,22 +159,22 @@ impl Group {
 
 #[test]
 fn diverged_member_is_repaired_by_snapshot_past_divergence() {
-    let mut group = three();
+    let mut group = three_node_group();
     group.diverge_at(3);
     group.wipe(2);
     (0..5).for_each(|_| group.run(1));
     assert_eq!(group.state(2).last_log(), LogId::NONE, "the log is withheld");
-    assert_eq!(group.offer_snapshot(2), None);
-    let sent = group.offer_snapshot(3).expect("the snapshot covers the divergence");
+    assert_eq!(group.add_snapshot(2), None);
+    let sent = group.add_snapshot(3).expect("the snapshot covers the divergence");
 
-    let sum = |sum| AppliedHash { after: LogIndex(0), last: LogIndex(4096), hash: sum };
+    let applied_hash = |hash| AppliedHash { after: LogIndex(0), last: LogIndex(4096), hash };
     let differences = |group: &Group| {
-        group.state(0).leadership.as_ref().and_then(|leader| leader.log_hash_check.differences())
+        group.state(0).leadership.as_ref().and_then(|leadership| leadership.log_hash_check.differences())
     };
     group.step(0, |state, _| {
-        state.health.applied_hashes.add(sum(1));
+        state.health.applied_hashes.add(applied_hash(1));
         let leadership = state.leadership.as_mut().unwrap();
-        leadership.log_hash_check.record(&sent.peer, sum(2), &state.health.applied_hashes);
+        leadership.log_hash_check.record(&sent.peer, applied_hash(2), &state.health.applied_hashes);
     });
     assert!(differences(&group).is_some());
     let response = InstallSnapshotResponse { term: group.state(0).term(), success: true };

@@ -16,18 +16,18 @@ fn image(term: u64, terms: &[u64]) -> Image {
     Image { meta: voted(term, None), log: log(terms) }
 }
 
-fn group_of(images: Vec<Image>) -> Group {
+fn group_from_images(images: Vec<Image>) -> Group {
     let size = images.len();
-    Group::from(NodeOptions::default(), images, &super::support::NAMES[..size].join(","))
+    Group::from_images(NodeOptions::default(), images, &super::support::NAMES[..size].join(","))
 }
 
-/// Responds to the request `to` on behalf of its receiver, and delivers the response.
-fn reply(group: &mut Group, to: &Packet, term: u64, success: bool, last: Option<u64>) {
-    group.respond(to.clone(), Ok(append_response(term, success, last)));
+/// Responds to the request `request` on behalf of its receiver, and delivers the response.
+fn reply(group: &mut Group, request: &Packet, term: u64, success: bool, last: Option<u64>) {
+    group.respond(request.clone(), Ok(append_response(term, success, last)));
     group.deliver_if(|packet| !packet.is_request());
 }
 
-fn prev_of(packet: &Packet) -> u64 {
+fn prev_index(packet: &Packet) -> u64 {
     match &packet.payload {
         Payload::Request(RaftRequest::AppendEntries(request)) => request.prev.index.0,
         _ => panic!("expected an AppendEntries request"),
@@ -38,7 +38,7 @@ fn prev_of(packet: &Packet) -> u64 {
 fn leader_counts_itself_only_after_fsync() {
     let mut group = Group::new(3);
     group.elect(0);
-    group.slow(0);
+    group.pause_disk(0);
     group.crash(2, 0, false);
     let task = group.propose(0, 1);
     group.settle();
@@ -56,18 +56,18 @@ fn older_term_entries_are_not_committed_by_counting() {
     let mut options = NodeOptions::default();
     options.raft.max_entries_size = 1;
     let images = vec![image(3, &[1, 2]), image(3, &[1]), image(3, &[1])];
-    let mut group = Group::from(options, images, "a:1,b:1,c:1");
+    let mut group = Group::from_images(options, images, "a:1,b:1,c:1");
     group.advance_ms(3000);
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
-    let is_third = |packet: &Packet| packet.append_kind().is_some() && prev_of(packet) >= 2;
+    let is_third = |packet: &Packet| packet.append_kind().is_some() && prev_index(packet) >= 2;
     group.deliver_if(|packet| packet.kind() == "Vote");
     group.deliver_if(|packet| packet.kind() == "Vote");
     assert_eq!(group.state(0).role(), Role::Leader);
     // The first probes have entry 2 as their previous entry. They fail, so entry 2 is sent.
     group.deliver_if(Packet::is_request);
     group.settle_except(is_third);
-    let has = |i: usize| group.disk(i).durable.log.len();
-    assert!(has(1) == 2 && has(2) == 2, "the old entry is on all disks");
+    let log_len = |i: usize| group.disk(i).durable.log.len();
+    assert!(log_len(1) == 2 && log_len(2) == 2, "the old entry is on all disks");
     assert_eq!(group.state(0).committed(), LogIndex::ZERO);
     group.settle();
     assert_eq!(
@@ -80,7 +80,7 @@ fn older_term_entries_are_not_committed_by_counting() {
 #[test]
 fn probes_and_heartbeats_acknowledge_no_entries() {
     // All nodes have entry 2 from an earlier term. Only the leader has its first entry, entry 3.
-    let mut group = group_of(vec![image(3, &[1, 2]), image(3, &[1, 2]), image(3, &[1, 2])]);
+    let mut group = group_from_images(vec![image(3, &[1, 2]), image(3, &[1, 2]), image(3, &[1, 2])]);
     group.advance_ms(3000);
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
     group.deliver_if(|packet| packet.kind() == "Vote");
@@ -97,7 +97,7 @@ fn probes_and_heartbeats_acknowledge_no_entries() {
     }
     assert_eq!(group.state(0).committed(), LogIndex::ZERO);
     let state = group.state(0);
-    assert!(state.replicators().all(|to| to.matched() == LogIndex::ZERO));
+    assert!(state.replicators().all(|replicator| replicator.matched() == LogIndex::ZERO));
 }
 
 #[test]
@@ -105,22 +105,22 @@ fn responses_to_earlier_leadership_are_ignored() {
     let mut group = Group::new(3);
     group.elect(0);
     group.propose(0, 1);
-    let old = group.take(|packet| packet.append_kind() == Some(AppendKind::Entries));
-    assert_eq!(old.len(), 2);
+    let old_requests = group.take(|packet| packet.append_kind() == Some(AppendKind::Entries));
+    assert_eq!(old_requests.len(), 2);
     // The leader steps down, entry 2 is overwritten, and the node is elected again.
-    group.heartbeat(1, 0, 2).accepted();
-    let replaced = super::messages::append((1, 0), 2, at(1, 1), &[data(2, 2)], 1);
-    group.append(replaced).accepted();
+    group.heartbeat(1, 0, 2).append_result();
+    let overwrite = super::messages::append((1, 0), 2, at(1, 1), &[data(2, 2)], 1);
+    group.append(overwrite).append_result();
     group.advance_ms(3000);
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
     group.settle_except(|packet| packet.append_kind() == Some(AppendKind::Entries));
     assert_eq!((group.state(0).role(), group.state(0).term().0), (Role::Leader, 3));
     // After two probes, the new append requests have the same sequence number as the old ones.
     group.net.clear();
-    for to in group.state(0).replicators() {
-        assert!(to.awaits(2), "the sequence number of the old request is in flight");
+    for replicator in group.state(0).replicators() {
+        assert!(replicator.is_in_flight(2), "the sequence number of the old request is in flight");
     }
-    for packet in &old {
+    for packet in &old_requests {
         reply(&mut group, packet, 1, true, None);
         reply(&mut group, packet, 3, true, None);
     }
@@ -140,8 +140,8 @@ fn higher_term_in_any_append_response_steps_down() {
             group.deliver_if(|packet| !packet.is_request());
         }
         group.fire(0, TimerKind::Heartbeat);
-        let sent = group.take(|packet| packet.append_kind() == Some(kind));
-        reply(&mut group, &sent[0], 4, false, None);
+        let requests = group.take(|packet| packet.append_kind() == Some(kind));
+        reply(&mut group, &requests[0], 4, false, None);
         assert_eq!((group.state(0).role(), group.state(0).term().0), (Role::Follower, 4));
         assert_eq!(group.disk(0).durable.meta, voted(4, None));
         assert!(group.state(0).leadership.is_none());
@@ -153,24 +153,24 @@ fn log_read_from_earlier_term_is_discarded() {
     // Node 0 leads and reads entries 1 to 3 for an empty peer. Before the read completes, another
     // leader overwrites entry 2 and node 0 is elected again.
     let images = vec![image(1, &[1, 1, 1]), image(1, &[]), image(1, &[1, 1])];
-    let mut group = group_of(images);
-    group.slow(0);
+    let mut group = group_from_images(images);
+    group.pause_disk(0);
     group.advance_ms(3000);
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
     group.save(0);
     group.settle();
     assert_eq!((group.state(0).role(), group.state(0).term().0), (Role::Leader, 2));
     let Read { peer, version, from, limit } = group.members[0].reads.pop_front().unwrap();
-    let old = group.disk(0).written.read(from, limit);
-    assert_eq!(old[..2], [data(1, 1), data(2, 1)]);
+    let old_entries = group.disk(0).written.read(from, limit);
+    assert_eq!(old_entries[..2], [data(1, 1), data(2, 1)]);
     group.append(super::messages::append((2, 0), 3, at(1, 1), &[data(2, 3)], 0));
-    group.quick(0);
+    group.resume_disk(0);
     group.net.clear();
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
     group.deliver_if(|packet| packet.sent.kind == RequestKind::Vote);
     group.deliver_if(|packet| packet.sent.kind == RequestKind::Vote);
     assert_eq!((group.state(0).role(), group.state(0).term().0), (Role::Leader, 4));
-    group.act(0, |state, step| state.on_log_read(&peer, version, old, step));
+    group.act(0, |state, step| state.on_log_read(&peer, version, old_entries, step));
     group.settle();
     let logs: Vec<_> = (0..3).map(|i| group.disk(i).durable.log.clone()).collect();
     assert_eq!(logs[0][..2], [data(1, 1), data(2, 3)]);
@@ -181,7 +181,7 @@ fn log_read_from_earlier_term_is_discarded() {
 fn cached_batch_is_dropped_on_truncation() {
     let mut options = NodeOptions::default();
     options.raft.max_entries_size = 2;
-    let mut group = Group::with(3, options);
+    let mut group = Group::with_options(3, options);
     group.elect(0);
     // Entries 2 and 3 are proposed separately and sent as one batch. The batch is lost, and a
     // leader of term 2 overwrites both.
@@ -200,19 +200,19 @@ fn cached_batch_is_dropped_on_truncation() {
 
 #[test]
 fn lagging_peer_is_replicated_from_disk() {
-    let mut group = group_of(vec![image(1, &[1; 40]), image(1, &[1; 40]), Image::default()]);
+    let mut group = group_from_images(vec![image(1, &[1; 40]), image(1, &[1; 40]), Image::default()]);
     group.elect(0);
     assert_eq!(group.disk(2).durable.log, group.disk(0).durable.log);
-    assert!(group.checker.stats.reads > 0);
+    assert!(group.checker.stats.log_reads > 0);
     assert_eq!(group.members[0].applied, LogIndex(41));
 }
 
 /// Returns the bytes that a leader with this `budget` holds in memory after committing `entries`
 /// entries that one of its two peers lacks.
-fn held(entries: usize, budget: usize) -> usize {
+fn queue_len(entries: usize, budget: usize) -> usize {
     let mut options = NodeOptions::default();
     options.raft.max_logs_in_memory_bytes = budget as i64;
-    let mut group = Group::with(3, options);
+    let mut group = Group::with_options(3, options);
     group.elect(0);
     group.crash(2, 0, false);
     for _ in 0..entries {
@@ -226,13 +226,13 @@ fn held(entries: usize, budget: usize) -> usize {
 
 #[test]
 fn entries_for_lagging_peer_use_at_most_quarter_of_budget() {
-    let each = held(1, 1 << 20);
-    assert!(each > 0);
-    let budget = 4 * 3 * each;
-    assert_eq!((held(0, budget), held(2, budget)), (0, 2 * each));
+    let entry_bytes = retained_bytes(1, 1 << 20);
+    assert!(entry_bytes > 0);
+    let budget = 4 * 3 * entry_bytes;
+    assert_eq!((retained_bytes(0, budget), retained_bytes(2, budget)), (0, 2 * entry_bytes));
     // The third entry exceeds the limit: the applied entries are evicted and the third remains.
-    assert_eq!(held(3, budget), each);
-    assert_eq!(held(3, budget + 4), 3 * each);
+    assert_eq!(retained_bytes(3, budget), entry_bytes);
+    assert_eq!(retained_bytes(3, budget + 4), 3 * entry_bytes);
 }
 
 #[test]
@@ -240,8 +240,8 @@ fn log_read_from_before_reset_is_discarded() {
     let mut options = NodeOptions::default();
     options.raft.max_entries_size = 8;
     let images = vec![image(1, &[1; 40]), image(1, &[1; 40]), Image::default()];
-    let mut group = Group::from(options, images, "a:1,b:1,c:1");
-    group.slow(0);
+    let mut group = Group::from_images(options, images, "a:1,b:1,c:1");
+    group.pause_disk(0);
     group.advance_ms(3000);
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
     group.save(0);
@@ -262,15 +262,15 @@ fn log_read_from_before_reset_is_discarded() {
         (Role::Leader, 0),
         "the first read is stale"
     );
-    group.quick(0);
+    group.resume_disk(0);
     group.settle();
     assert_eq!(group.disk(2).durable.log, group.disk(0).durable.log);
 }
 
 #[test]
 fn probe_backtracks_through_longer_conflicting_log() {
-    let theirs = [1, 1, 2, 2, 2, 2];
-    let mut group = group_of(vec![image(3, &[1, 1, 3]), image(3, &[1, 1, 3]), image(2, &theirs)]);
+    let conflicting_terms = [1, 1, 2, 2, 2, 2];
+    let mut group = group_from_images(vec![image(3, &[1, 1, 3]), image(3, &[1, 1, 3]), image(2, &conflicting_terms)]);
     group.elect(0);
     assert_eq!(group.disk(2).durable.log, group.disk(0).durable.log);
     assert_eq!(group.checker.stats.truncations, 1);
@@ -323,10 +323,10 @@ fn one_heartbeat_is_in_flight_per_peer() {
     for _ in 0..3 {
         group.fire(0, TimerKind::Heartbeat);
     }
-    let out = group.take(|packet| packet.kind() == "Heartbeat");
-    assert_eq!(out.len(), 2);
-    for packet in out {
-        group.respond(packet, Err(RpcError::Remote(super::outcomes::status())));
+    let heartbeats = group.take(|packet| packet.kind() == "Heartbeat");
+    assert_eq!(heartbeats.len(), 2);
+    for packet in heartbeats {
+        group.respond(packet, Err(RpcError::Remote(super::outcomes::io_error())));
     }
     group.settle();
     group.fire(0, TimerKind::Heartbeat);
@@ -377,22 +377,22 @@ fn backward_clock_jump_expires_no_lease() {
 /// Asserts whether node 0 wins in the joint configuration of {a, b, c} and {a, d, e} if only the
 /// peers in `alive` respond.
 #[track_caller]
-fn check_joint(alive: &[usize], leads: bool) {
-    let list = |of: [usize; 3]| of.into_iter().map(peer).collect();
+fn check_joint(alive: &[usize], should_win: bool) {
+    let list = |nodes: [usize; 3]| nodes.into_iter().map(peer).collect();
     let peers =
         EntryPeers { peers: list([0, 3, 4]), old_peers: list([0, 1, 2]), ..EntryPeers::default() };
     let joint = LogEntry::configuration(at(1, 1), peers).with_checksum();
     let image = Image { meta: voted(1, None), log: vec![joint] };
     let options = NodeOptions::default();
-    let mut group = Group::from(options, vec![image; 5], "a:1,b:1,c:1");
+    let mut group = Group::from_images(options, vec![image; 5], "a:1,b:1,c:1");
     for i in (1..5).filter(|i| !alive.contains(i)) {
         group.isolate(i);
     }
     group.advance_ms(3000);
     group.fire(0, TimerKind::Election);
     group.settle();
-    assert_eq!(group.state(0).role() == Role::Leader, leads, "{alive:?}");
-    assert_eq!(group.state(0).conf().is_stable(), leads, "{alive:?}: a leader finishes the change");
+    assert_eq!(group.state(0).role() == Role::Leader, should_win, "{alive:?}");
+    assert_eq!(group.state(0).conf().is_stable(), should_win, "{alive:?}: a leader finishes the change");
 }
 
 #[test]
@@ -406,7 +406,7 @@ fn joint_leader_needs_both_majorities() {
 #[test]
 fn learners_are_replicated_but_not_counted() {
     let options = NodeOptions::default();
-    let mut group = Group::from(options, vec![Image::default(); 3], "a:1,b:1,c:1/learner");
+    let mut group = Group::from_images(options, vec![Image::default(); 3], "a:1,b:1,c:1/learner");
     group.elect(0);
     let task = group.propose(0, 1);
     group.settle();
@@ -427,7 +427,7 @@ fn learners_are_replicated_but_not_counted() {
 #[test]
 fn single_node_commits_recovered_log() {
     let options = NodeOptions::default();
-    let mut group = Group::from(options, vec![image(3, &[1, 1, 3])], "a:1");
+    let mut group = Group::from_images(options, vec![image(3, &[1, 1, 3])], "a:1");
     assert_eq!((group.state(0).role(), group.state(0).term().0), (Role::Leader, 4));
     assert_eq!((group.state(0).committed(), group.members[0].applied), (LogIndex(4), LogIndex(4)));
     group.restart(0);
@@ -439,15 +439,15 @@ fn window_bounds_requests_in_flight() {
     let mut options = NodeOptions::default();
     options.raft.max_replicator_inflight_msgs = 3;
     options.raft.max_entries_size = 1;
-    let mut group = Group::with(2, options);
+    let mut group = Group::with_options(2, options);
     group.elect(0);
     let task = group.propose(0, 10);
-    let out = |group: &Group| {
+    let in_flight = |group: &Group| {
         group.net.iter().filter(|packet| packet.append_kind() == Some(AppendKind::Entries)).count()
     };
-    assert_eq!(out(&group), 3);
+    assert_eq!(in_flight(&group), 3);
     group.propose(0, 5);
-    assert_eq!(out(&group), 3);
+    assert_eq!(in_flight(&group), 3);
     group.settle();
     assert!((task..task + 15).all(|task| group.outcome(task) == "committed"));
 }
@@ -457,8 +457,8 @@ fn max_entries(max_frame_bytes: u32) -> usize {
     let mut options = NodeOptions::default();
     options.rpc.max_frame_bytes = max_frame_bytes;
     let images = vec![image(1, &[1; 6]), image(1, &[1; 6]), Image::default()];
-    let mut group = Group::from(options, images, "a:1,b:1,c:1");
-    group.cut = vec![(2, 0)];
+    let mut group = Group::from_images(options, images, "a:1,b:1,c:1");
+    group.cut_links = vec![(2, 0)];
     group.elect(0);
     group.propose(0, 4);
     group.heal();
@@ -491,10 +491,10 @@ fn higher_term_in_unexpected_response_steps_down() {
     let mut group = Group::new(3);
     group.elect(0);
     group.propose(0, 1);
-    let sent = group.take(|packet| packet.append_kind() == Some(AppendKind::Entries));
+    let requests = group.take(|packet| packet.append_kind() == Some(AppendKind::Entries));
     // The first response completes the request, so the second matches no request in flight.
-    reply(&mut group, &sent[0], 1, false, Some(1));
-    reply(&mut group, &sent[0], 4, false, None);
+    reply(&mut group, &requests[0], 1, false, Some(1));
+    reply(&mut group, &requests[0], 4, false, None);
     assert_eq!((group.state(0).role(), group.state(0).term().0), (Role::Follower, 4));
 }
 

@@ -19,18 +19,18 @@ fn options() -> NodeOptions {
 }
 
 /// Returns a group whose leader, node 0, has just been granted a lease.
-fn leased(size: usize) -> Group {
-    let mut group = Group::with(size, options());
+fn group_with_lease(size: usize) -> Group {
+    let mut group = Group::with_options(size, options());
     group.elect(0);
     group.propose(0, 1);
     group.settle();
-    assert_eq!(group.leased(), Some(2));
+    assert_eq!(group.lease_index(), Some(2));
     group
 }
 
 impl Group {
     /// Returns the read index that node 0 can serve from its lease.
-    fn leased(&self) -> Option<u64> {
+    fn lease_index(&self) -> Option<u64> {
         self.state(0).leased_index(self.now).map(|index| index.0)
     }
 
@@ -46,7 +46,7 @@ impl Group {
         self.heartbeat_round();
         self.fire(0, TimerKind::StepDown);
         self.heartbeat_round();
-        assert_eq!((self.state(0).role(), self.leased()), (Role::Leader, Some(2)));
+        assert_eq!((self.state(0).role(), self.lease_index()), (Role::Leader, Some(2)));
     }
 
     /// Delivers one round of messages in which `members` act like SOFAJRaft, which grants no lease.
@@ -64,7 +64,7 @@ impl Group {
 
     /// Returns a group that node 0 leads and in which `members` act like SOFAJRaft.
     fn led_with_sofajraft(members: &[usize]) -> Self {
-        let mut group = Self::with(3, options());
+        let mut group = Self::with_options(3, options());
         group.advance_ms(3000);
         group.fire(0, TimerKind::Election);
         for _ in 0..20 {
@@ -84,7 +84,7 @@ impl Group {
 
 #[test]
 fn partitioned_leader_stops_local_reads_when_lease_expires() {
-    let mut group = leased(3);
+    let mut group = group_with_lease(3);
     let read = group.read_index(0);
     assert_eq!(
         (Group::read_result(&read), group.net.len()),
@@ -93,9 +93,9 @@ fn partitioned_leader_stops_local_reads_when_lease_expires() {
     );
     group.isolate(0);
     group.advance_ms(899);
-    assert_eq!(group.leased(), Some(2));
+    assert_eq!(group.lease_index(), Some(2));
     group.advance_ms(1);
-    assert_eq!(group.leased(), None, "90 percent of the election timeout");
+    assert_eq!(group.lease_index(), None, "90 percent of the election timeout");
     let read = group.read_index(0);
     assert_eq!(Group::read_result(&read), None);
     group.settle();
@@ -103,25 +103,25 @@ fn partitioned_leader_stops_local_reads_when_lease_expires() {
     let read = group.read_index(0);
     group.settle();
     assert_eq!(Group::read_result(&read), Some(Ok(2)));
-    assert_eq!(group.leased(), Some(2), "the heartbeats for the read renewed the lease");
+    assert_eq!(group.lease_index(), Some(2), "the heartbeats for the read renewed the lease");
 }
 
 #[test]
 fn lease_starts_when_request_is_sent() {
-    let mut group = leased(3);
+    let mut group = group_with_lease(3);
     group.advance_ms(800);
     group.fire(0, TimerKind::Heartbeat);
     group.deliver_if(Packet::is_request);
     group.advance_ms(800);
     group.deliver_if(|_| true);
-    assert_eq!(group.leased(), Some(2));
+    assert_eq!(group.lease_index(), Some(2));
     group.advance_ms(100);
-    assert_eq!(group.leased(), None);
+    assert_eq!(group.lease_index(), None);
 }
 
 #[test]
 fn follower_reads_use_leader_lease() {
-    let mut group = leased(3);
+    let mut group = group_with_lease(3);
     let read = group.read_index(1);
     assert_eq!(group.deliver_if(|packet| packet.kind() == "ReadIndex"), 1);
     assert_eq!(
@@ -134,9 +134,9 @@ fn follower_reads_use_leader_lease() {
 
 #[test]
 fn voter_bound_by_lease_rejects_late_vote_request() {
-    let mut group = leased(3);
+    let mut group = group_with_lease(3);
     // Node 1 won a pre-vote long ago. The lease that it granted has expired, but node 2's has not.
-    group.cut = vec![(0, 1), (1, 0)];
+    group.cut_links = vec![(0, 1), (1, 0)];
     for _ in 0..10 {
         group.advance_ms(100);
         group.heartbeat_round();
@@ -145,7 +145,7 @@ fn voter_bound_by_lease_rejects_late_vote_request() {
     assert_eq!(group.deliver_if(|packet| packet.kind() == "Vote" && packet.to == 2), 1);
     group.settle();
     assert_eq!((group.state(1).role(), group.state(2).term()), (Role::Candidate, Term(1)));
-    assert!(group.leased().is_some());
+    assert!(group.lease_index().is_some());
     // Node 2 votes once it has lost contact with the leader.
     group.isolate(0);
     group.advance_ms(1000);
@@ -157,14 +157,14 @@ fn voter_bound_by_lease_rejects_late_vote_request() {
 
 #[test]
 fn restarted_voter_honors_earlier_lease() {
-    let mut group = leased(3);
+    let mut group = group_with_lease(3);
     group.isolate(0);
     group.restart(1);
     group.restart(2);
     group.campaign(1);
     group.settle();
     assert_eq!((group.state(1).role(), group.state(1).term()), (Role::Follower, Term(1)));
-    assert!(group.leased().is_some());
+    assert!(group.lease_index().is_some());
     group.advance_ms(999);
     group.campaign(1);
     assert_eq!(
@@ -180,7 +180,7 @@ fn restarted_voter_honors_earlier_lease() {
 
 #[test]
 fn persisted_lease_bound_is_cleared_after_expiry() {
-    let mut group = leased(3);
+    let mut group = group_with_lease(3);
     group.isolate(0);
     group.restart(1);
     assert_eq!(group.disk(1).durable.meta.longest_lease_ms, 1000);
@@ -194,16 +194,16 @@ fn persisted_lease_bound_is_cleared_after_expiry() {
 #[test]
 fn longer_lease_is_granted_only_when_bound_is_durable() {
     let mut group = Group::new(3);
-    group.slow(1);
+    group.pause_disk(1);
     let mut request_lease = |ms: u64| {
         let mut heartbeat = append((0, 1), 1, LogId::NONE, &[], 0);
         heartbeat.lease = Some(LeaseRequest { number: 1, ms });
         let mut response = group.request(1, RaftRequest::AppendEntries(heartbeat));
-        let early = response.get();
-        let at_once = early.is_some();
+        let immediate_response = response.get();
+        let is_immediate = immediate_response.is_some();
         group.run_disks(1);
-        match early.or_else(|| response.get()) {
-            Some(Ok(RaftResponse::AppendEntries(response))) => (at_once, response.lease),
+        match immediate_response.or_else(|| response.get()) {
+            Some(Ok(RaftResponse::AppendEntries(response))) => (is_immediate, response.lease),
             other => panic!("{other:?}"),
         }
     };
@@ -216,44 +216,44 @@ fn longer_lease_is_granted_only_when_bound_is_durable() {
 #[test]
 fn wall_clock_jumps_do_not_affect_lease() {
     for jump in [-3_600_000, 3_600_000] {
-        let mut group = leased(3);
-        group.members[0].clock_ahead = jump;
-        group.members[1].clock_ahead = -jump;
+        let mut group = group_with_lease(3);
+        group.members[0].clock_offset_ms = jump;
+        group.members[1].clock_offset_ms = -jump;
         group.heartbeat_round();
         group.advance_ms(899);
-        assert_eq!(group.leased(), Some(2));
+        assert_eq!(group.lease_index(), Some(2));
         group.advance_ms(1);
-        assert_eq!(group.leased(), None);
+        assert_eq!(group.lease_index(), None);
     }
 }
 
 #[test]
 fn transfer_suspends_lease_until_quorum_grants_again() {
-    let mut group = leased(3);
+    let mut group = group_with_lease(3);
     let _response = group.transfer(0, Some(1));
     assert_eq!(group.state(0).role(), Role::Transferring);
-    assert_eq!(group.leased(), None);
+    assert_eq!(group.lease_index(), None);
     assert!(!group.net.iter().any(is_timeout_now), "the followers have not released the lease");
     group.settle_except(is_timeout_now);
-    let late = group.take(is_timeout_now);
-    assert_eq!(late.len(), 1);
+    let late_requests = group.take(is_timeout_now);
+    assert_eq!(late_requests.len(), 1);
     group.advance_ms(1000);
     group.fire(0, TimerKind::Heartbeat);
     assert_eq!(
-        (group.state(0).role(), group.leased()),
+        (group.state(0).role(), group.lease_index()),
         (Role::Leader, None),
         "no voter has granted a new lease"
     );
     group.settle();
     group.regain_lease();
-    late.into_iter().for_each(|packet| group.deliver_packet(packet));
+    late_requests.into_iter().for_each(|packet| group.deliver_packet(packet));
     group.settle();
     assert_eq!(group.state(1).role(), Role::Follower, "the target has granted a new lease");
 }
 
 #[test]
 fn reordered_release_does_not_free_voter() {
-    let mut group = leased(3);
+    let mut group = group_with_lease(3);
     let _response = group.transfer(0, Some(1));
     let releases = group.take(|packet| packet.kind() == "Heartbeat");
     assert_eq!(releases.len(), 2);
@@ -269,7 +269,7 @@ fn reordered_release_does_not_free_voter() {
 
 #[test]
 fn transfer_waits_for_restarted_target() {
-    let mut group = leased(3);
+    let mut group = group_with_lease(3);
     group.restart(1);
     group.advance_ms(500);
     group.heartbeat_round();
@@ -290,7 +290,7 @@ fn transfer_waits_for_restarted_target() {
 
 #[test]
 fn new_leader_transfer_waits_for_restarted_target() {
-    let mut group = leased(3);
+    let mut group = group_with_lease(3);
     group.members[1].directory = 1;
     group.restart(1);
     group.advance_ms(500);
@@ -313,7 +313,7 @@ fn new_leader_transfer_waits_for_restarted_target() {
 #[test]
 fn transfer_prefers_member_that_has_not_just_restarted() {
     for restarted in 1..3 {
-        let mut group = leased(3);
+        let mut group = group_with_lease(3);
         group.members[restarted].directory = 1;
         group.restart(restarted);
         group.advance_ms(500);
@@ -326,7 +326,7 @@ fn transfer_prefers_member_that_has_not_just_restarted() {
 
 #[test]
 fn leader_shutdown_releases_lease() {
-    let mut group = leased(3);
+    let mut group = group_with_lease(3);
     group.act(0, NodeState::on_shutdown);
     group.settle();
     assert!((1..3).any(|i| group.state(i).role() == Role::Leader));
@@ -334,22 +334,22 @@ fn leader_shutdown_releases_lease() {
 
 #[test]
 fn lease_needs_both_majorities_in_joint_configuration() {
-    let mut group = leased(5);
+    let mut group = group_with_lease(5);
     let change = ConfigurationChange::set_peers([peer(0), peer(1), peer(2)].to_vec());
     drop(group.change(0, &change));
     group.take(|packet| packet.append_kind().is_some());
     assert!(!group.state(0).conf().is_stable());
-    group.cut = vec![(0, 2), (0, 3), (0, 4)];
+    group.cut_links = vec![(0, 2), (0, 3), (0, 4)];
     group.advance_ms(900);
     group.fire(0, TimerKind::Heartbeat);
     group.settle_except(|packet| packet.kind() == "Append");
-    assert_eq!(group.leased(), None, "nodes 0 and 1 are a majority of three, but not of five");
+    assert_eq!(group.lease_index(), None, "nodes 0 and 1 are a majority of three, but not of five");
 }
 
 #[test]
 fn sofajraft_members_grant_no_lease() {
     let mut group = Group::led_with_sofajraft(&[1, 2]);
-    assert_eq!(group.leased(), None);
+    assert_eq!(group.lease_index(), None);
     let read = group.read_index(0);
     group.round_with_sofajraft(&[1, 2]);
     assert_eq!(Group::read_result(&read), Some(Ok(group.state(0).committed().0)));
@@ -369,7 +369,7 @@ fn transfer_picks_sofajraft_member_with_longest_log() {
     group.round_with_sofajraft(&[1]);
     group.fire(0, TimerKind::Heartbeat);
     group.round_with_sofajraft(&[1]);
-    assert!(group.leased().is_some(), "node 2 grants the lease");
+    assert!(group.lease_index().is_some(), "node 2 grants the lease");
     let _response = group.transfer(0, None);
     group.round_with_sofajraft(&[1]);
     assert_eq!(group.state(1).role(), Role::Candidate);
@@ -377,7 +377,7 @@ fn transfer_picks_sofajraft_member_with_longest_log() {
 
 #[test]
 fn lease_longer_than_election_timeout_is_not_granted() {
-    let mut group = leased(3);
+    let mut group = group_with_lease(3);
     group.advance_ms(900);
     group.fire(0, TimerKind::Heartbeat);
     for packet in &mut group.net {
@@ -386,6 +386,6 @@ fn lease_longer_than_election_timeout_is_not_granted() {
         }
     }
     group.settle();
-    assert_eq!(group.leased(), None);
+    assert_eq!(group.lease_index(), None);
     assert_eq!(group.state(0).committed(), LogIndex(2));
 }

@@ -8,12 +8,12 @@ use crate::raft::state::log::Log;
 
 /// Installs a snapshot over a log with the terms 1, 1 and 2. Returns whether the log was retained,
 /// its first index and its last log ID.
-fn install(end: LogId) -> (bool, LogIndex, LogId) {
-    let mut found = Recovered::empty();
-    log(&[1, 1, 2]).iter().for_each(|entry| found.push(entry));
-    let mut log = Log::new(&found, &ConfigurationEntry::default());
-    let stays = log.install(end, ConfigurationEntry { id: end, ..ConfigurationEntry::default() });
-    (stays, log.first(), log.last())
+fn install(snapshot_id: LogId) -> (bool, LogIndex, LogId) {
+    let mut recovered = Recovered::empty();
+    log(&[1, 1, 2]).iter().for_each(|entry| recovered.push(entry));
+    let mut log = Log::new(&recovered, &ConfigurationEntry::default());
+    let is_retained = log.install(snapshot_id, ConfigurationEntry { id: snapshot_id, ..ConfigurationEntry::default() });
+    (is_retained, log.first(), log.last())
 }
 
 #[test]

@@ -4,7 +4,7 @@ use jraft_spi::{Configuration, ConfigurationChange, NodeOptions, RaftError, Stat
 use tokio::sync::oneshot;
 
 use super::disk::Image;
-use super::net::{Packet, lost};
+use super::net::{Packet, connection_lost};
 use super::support::{Group, peer};
 use crate::node_status::Role;
 use crate::raft::state::effect::{ChangeError, ChangeResponder, TimerKind};
@@ -19,19 +19,19 @@ impl Group {
     /// Creates `size` nodes, of which only `members` are in the initial configuration.
     pub(super) fn with_non_members(size: usize, members: &[usize]) -> Self {
         let conf = conf(members).to_string();
-        Self::from(NodeOptions::default(), vec![Image::default(); size], &conf)
+        Self::from_images(NodeOptions::default(), vec![Image::default(); size], &conf)
     }
 
     pub(super) fn change(&mut self, i: usize, change: &Change) -> ResponseReceiver {
         let (sender, response) = oneshot::channel();
-        let caller = ChangeResponder(sender);
-        self.act(i, |state, step| state.on_change_members(change, caller, step));
+        let responder = ChangeResponder(sender);
+        self.act(i, |state, step| state.on_change_members(change, responder, step));
         response
     }
 
     /// Runs a membership change to completion and returns the new configuration.
     #[track_caller]
-    pub(super) fn changes(&mut self, i: usize, change: &Change) -> Configuration {
+    pub(super) fn complete_change(&mut self, i: usize, change: &Change) -> Configuration {
         let mut response = self.change(i, change);
         self.settle();
         response.try_recv().expect("the change has completed").expect("the change succeeded")
@@ -42,15 +42,15 @@ pub(super) fn conf(members: &[usize]) -> Configuration {
     Configuration::new(members.iter().map(|&i| peer(i)).collect(), Vec::new())
 }
 
-pub(super) fn rejection_of(mut response: ResponseReceiver) -> Status {
+pub(super) fn rejection_status(mut response: ResponseReceiver) -> Status {
     match response.try_recv().expect("a response") {
         Err(ChangeError::Rejected(reason)) => reason.status(),
         other => panic!("{other:?}"),
     }
 }
 
-pub(super) fn error_of(response: ResponseReceiver) -> RaftError {
-    rejection_of(response).error()
+pub(super) fn error_code(response: ResponseReceiver) -> RaftError {
+    rejection_status(response).error()
 }
 
 #[test]
@@ -59,7 +59,7 @@ fn added_peer_counts_toward_quorum() {
     group.elect(0);
     group.propose(0, 5);
     group.settle();
-    assert_eq!(group.changes(0, &Change::add_peers([peer(3)])), conf(&[0, 1, 2, 3]));
+    assert_eq!(group.complete_change(0, &Change::add_peers([peer(3)])), conf(&[0, 1, 2, 3]));
     assert_eq!(group.state(3).last_log(), group.state(0).last_log());
     // The quorum is now three of four.
     group.crash(1, 0, false);
@@ -76,9 +76,9 @@ fn added_peer_counts_toward_quorum() {
 fn peer_removal_takes_two_entries() {
     let mut group = Group::new(3);
     group.elect(0);
-    let before = group.state(0).last_log().index.0;
-    assert_eq!(group.changes(0, &Change::remove_peers([peer(2)])), conf(&[0, 1]));
-    assert_eq!(group.state(0).last_log().index.0, before + 2);
+    let last_index = group.state(0).last_log().index.0;
+    assert_eq!(group.complete_change(0, &Change::remove_peers([peer(2)])), conf(&[0, 1]));
+    assert_eq!(group.state(0).last_log().index.0, last_index + 2);
     group.isolate(2);
     group.advance_ms(3000);
     group.fire(2, TimerKind::Election);
@@ -89,8 +89,8 @@ fn peer_removal_takes_two_entries() {
 fn leader_removing_itself_transfers_immediately() {
     let mut group = Group::new(3);
     group.elect(0);
-    let mut removed = group.change(0, &Change::remove_peers([peer(0)]));
-    while removed.try_recv().is_err() {
+    let mut response = group.change(0, &Change::remove_peers([peer(0)]));
+    while response.try_recv().is_err() {
         // Tasks that the leader accepts before its removal commits are committed too.
         group.propose(0, 1);
         assert!(group.deliver_if(|_| true) > 0);
@@ -99,8 +99,8 @@ fn leader_removing_itself_transfers_immediately() {
     assert_eq!(group.state(0).role(), Role::Follower);
     assert!((1..=group.tasks).all(|task| ["committed", "rejected"].contains(&group.outcome(task))));
     assert_eq!(group.outcome(1), "committed");
-    let leads = |i: usize| group.state(i).role() == Role::Leader;
-    assert!(leads(1) || leads(2), "a successor is elected without a timeout");
+    let is_leader = |i: usize| group.state(i).role() == Role::Leader;
+    assert!(is_leader(1) || is_leader(2), "a successor is elected without a timeout");
 }
 
 #[test]
@@ -123,9 +123,9 @@ fn voters_can_change_to_disjoint_set() {
     let mut group = Group::with_non_members(5, &[0, 1, 2]);
     group.elect(0);
     let task = group.propose(0, 3);
-    assert_eq!(group.changes(0, &Change::set_peers([peer(3), peer(4)])), conf(&[3, 4]));
-    let leads = |i: &usize| group.state(*i).role() == Role::Leader;
-    let leader = (3..5).find(leads).expect("a new voter is the leader");
+    assert_eq!(group.complete_change(0, &Change::set_peers([peer(3), peer(4)])), conf(&[3, 4]));
+    let is_leader = |i: &usize| group.state(*i).role() == Role::Leader;
+    let leader = (3..5).find(is_leader).expect("a new voter is the leader");
     assert_eq!(group.outcome(task), "committed");
     let task = group.propose(leader, 1);
     group.settle();
@@ -182,9 +182,9 @@ fn next_leader_finishes_change_before_accepting_another() {
         assert!(group.deliver_if(|_| true) > 0, "node 1 is elected and continues the change");
     }
     assert!(group.state(1).committed() < group.state(1).conf().id.index);
-    assert_eq!(error_of(group.change(1, &Change::remove_peers([peer(2)]))), RaftError::EBUSY);
+    assert_eq!(error_code(group.change(1, &Change::remove_peers([peer(2)]))), RaftError::EBUSY);
     group.settle();
-    assert_eq!(group.changes(1, &Change::remove_peers([peer(0)])), conf(&[1, 2, 3]));
+    assert_eq!(group.complete_change(1, &Change::remove_peers([peer(0)])), conf(&[1, 2, 3]));
 }
 
 #[test]
@@ -236,13 +236,13 @@ fn step_down_reports_whether_change_may_commit() {
     let mut group = Group::with_non_members(4, &[0, 1, 2]);
     group.elect(0);
     group.crash(3, 0, false);
-    let pending = group.change(0, &Change::add_peers([peer(3)]));
+    let pending_change = group.change(0, &Change::add_peers([peer(3)]));
     group.act(0, |state, step| state.step_down(state.term().next(), Reason::VoteTimeout, step));
-    assert_eq!(error_of(pending), RaftError::EPERM, "nothing was written");
+    assert_eq!(error_code(pending_change), RaftError::EPERM, "nothing was written");
     group.elect(0);
-    let mut logged = group.change(0, &Change::remove_peers([peer(2)]));
+    let mut logged_change = group.change(0, &Change::remove_peers([peer(2)]));
     group.act(0, |state, step| state.step_down(state.term().next(), Reason::VoteTimeout, step));
-    assert!(matches!(logged.try_recv(), Ok(Err(ChangeError::Unknown(_)))));
+    assert!(matches!(logged_change.try_recv(), Ok(Err(ChangeError::Unknown(_)))));
 }
 
 #[test]
@@ -253,9 +253,9 @@ fn change_is_rejected_until_first_entry_of_term_commits() {
     while group.state(0).role() != Role::Leader {
         group.deliver_if(|_| true);
     }
-    assert_eq!(error_of(group.change(0, &Change::remove_peers([peer(2)]))), RaftError::EBUSY);
+    assert_eq!(error_code(group.change(0, &Change::remove_peers([peer(2)]))), RaftError::EBUSY);
     group.settle();
-    group.changes(0, &Change::remove_peers([peer(2)]));
+    group.complete_change(0, &Change::remove_peers([peer(2)]));
 }
 
 #[test]
@@ -264,15 +264,15 @@ fn unreachable_peer_is_not_added() {
     group.elect(0);
     group.crash(3, 0, false);
     let response = group.change(0, &Change::add_peers([peer(3)]));
-    assert_eq!(error_of(group.change(0, &Change::remove_peers([peer(2)]))), RaftError::EBUSY);
+    assert_eq!(error_code(group.change(0, &Change::remove_peers([peer(2)]))), RaftError::EBUSY);
     for _ in 0..60 {
         group.advance_ms(100);
         group.fire(0, TimerKind::Heartbeat);
         group.settle();
     }
-    let reason = rejection_of(response);
+    let reason = rejection_status(response);
     assert_eq!(reason.error(), RaftError::ECATCHUP);
-    assert!(reason.message().ends_with(&format!("failed to catch up: {}", lost())), "{reason}");
+    assert!(reason.message().ends_with(&format!("failed to catch up: {}", connection_lost())), "{reason}");
     assert_eq!(group.state(0).conf().conf, conf(&[0, 1, 2]));
     assert_eq!(group.state(0).replicators().count(), 2);
 }
@@ -284,8 +284,8 @@ fn change_can_be_cancelled_during_catch_up() {
     group.crash(3, 0, false);
     let response = group.change(0, &Change::add_peers([peer(3)]));
     group.act(0, |state, step| state.on_cancel_change(step)).unwrap();
-    assert_eq!(error_of(response), RaftError::ECANCELED);
-    group.changes(0, &Change::remove_peers([peer(2)]));
+    assert_eq!(error_code(response), RaftError::ECANCELED);
+    group.complete_change(0, &Change::remove_peers([peer(2)]));
 }
 
 #[test]
@@ -297,29 +297,29 @@ fn change_to_unreachable_quorum_is_rejected_unless_forced() {
     group.fire(0, TimerKind::Heartbeat);
     group.settle();
     let shrink = Change::remove_peers([peer(1)]);
-    let reason = rejection_of(group.change(0, &shrink));
+    let reason = rejection_status(group.change(0, &shrink));
     assert_eq!(reason.error(), RaftError::ECATCHUP);
     assert!(
-        reason.message().ends_with(&format!("new voters are responsive: {}", lost())),
+        reason.message().ends_with(&format!("new voters are responsive: {}", connection_lost())),
         "{reason}"
     );
-    let mut forced = group.change(0, &shrink.force());
+    let mut forced_change = group.change(0, &shrink.force());
     group.settle();
-    assert!(forced.try_recv().is_err(), "the change waits for the stopped voter");
+    assert!(forced_change.try_recv().is_err(), "the change waits for the stopped voter");
     group.start(2);
     group.advance_ms(2000);
     group.fire(0, TimerKind::Heartbeat);
     group.settle();
-    assert_eq!(forced.try_recv().unwrap().unwrap(), conf(&[0, 2]));
+    assert_eq!(forced_change.try_recv().unwrap().unwrap(), conf(&[0, 2]));
 }
 
 #[test]
 fn learners_are_added_promoted_and_never_counted() {
     let mut group = Group::with_non_members(4, &[0, 1, 2]);
     group.elect(0);
-    let before = group.state(0).last_log().index.0;
-    group.changes(0, &Change::add_learners([peer(3)]));
-    assert_eq!(group.state(0).last_log().index.0, before + 1, "one entry is enough");
+    let last_index = group.state(0).last_log().index.0;
+    group.complete_change(0, &Change::add_learners([peer(3)]));
+    assert_eq!(group.state(0).last_log().index.0, last_index + 1, "one entry is enough");
     group.crash(1, 0, false);
     group.crash(2, 0, false);
     let task = group.propose(0, 1);
@@ -330,8 +330,8 @@ fn learners_are_added_promoted_and_never_counted() {
     group.fire(0, TimerKind::Heartbeat);
     group.settle();
     assert_eq!(group.outcome(task), "committed");
-    assert_eq!(group.changes(0, &Change::promote(peer(3))), conf(&[0, 1, 2, 3]));
-    group.changes(0, &Change::remove_peers([peer(3)]));
+    assert_eq!(group.complete_change(0, &Change::promote(peer(3))), conf(&[0, 1, 2, 3]));
+    group.complete_change(0, &Change::remove_peers([peer(3)]));
     assert_eq!(group.state(0).replicators().count(), 2);
 }
 

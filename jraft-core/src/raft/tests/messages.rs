@@ -96,7 +96,7 @@ impl Group {
 
 impl PendingResponse {
     /// Returns `(term, granted)`, or `None` if there is no response yet.
-    pub(super) fn granted(&mut self) -> Option<(u64, bool)> {
+    pub(super) fn vote_result(&mut self) -> Option<(u64, bool)> {
         match self.get()? {
             Ok(RaftResponse::RequestVote(RequestVoteResponse { term, granted, .. })) => {
                 Some((term.0, granted))
@@ -106,7 +106,7 @@ impl PendingResponse {
     }
 
     /// Returns `(term, success, last index)`, or `None` if there is no response yet.
-    pub(super) fn accepted(&mut self) -> Option<(u64, bool, Option<u64>)> {
+    pub(super) fn append_result(&mut self) -> Option<(u64, bool, Option<u64>)> {
         match self.get()? {
             Ok(RaftResponse::AppendEntries(response)) => {
                 let AppendEntriesResponse { term, success, last_log_index, .. } = response;
@@ -117,7 +117,7 @@ impl PendingResponse {
     }
 
     /// Returns `(term, success)` of a TimeoutNow response, or `None` if there is none yet.
-    pub(super) fn campaigned(&mut self) -> Option<(u64, bool)> {
+    pub(super) fn timeout_now_result(&mut self) -> Option<(u64, bool)> {
         match self.get()? {
             Ok(RaftResponse::TimeoutNow(TimeoutNowResponse { term, success })) => {
                 Some((term.0, success))

@@ -18,7 +18,7 @@ pub(super) struct Packet {
     pub(super) payload: Payload,
     pub(super) sent: SentRequest,
     /// Generation of the requesting node. A response to an earlier generation is dropped.
-    pub(super) caller: u64,
+    pub(super) caller_generation: u64,
 }
 
 #[derive(Clone, Debug)]
@@ -56,18 +56,18 @@ impl Packet {
 
 impl Group {
     fn is_cut(&self, from: usize, to: usize) -> bool {
-        self.cut.contains(&(from, to))
+        self.cut_links.contains(&(from, to))
     }
 
     /// Partitions node `i` from all others.
     pub(super) fn isolate(&mut self, i: usize) {
         for other in (0..self.members.len()).filter(|&other| other != i) {
-            self.cut.extend([(i, other), (other, i)]);
+            self.cut_links.extend([(i, other), (other, i)]);
         }
     }
 
     pub(super) fn heal(&mut self) {
-        self.cut.clear();
+        self.cut_links.clear();
     }
 
     /// Delivers the packet at this position in the queue.
@@ -82,11 +82,11 @@ impl Group {
     pub(super) fn deliver_packet(&mut self, packet: Packet) {
         let to = packet.to;
         match packet.payload.clone() {
-            Payload::Request(_) if !self.is_up(to) => self.respond(packet, Err(lost())),
+            Payload::Request(_) if !self.is_up(to) => self.respond(packet, Err(connection_lost())),
             Payload::Request(request) => self.deliver_request(to, request, packet),
             Payload::Response(response) => {
                 let member = &self.members[to];
-                if member.state.is_some() && member.generation == packet.caller {
+                if member.state.is_some() && member.generation == packet.caller_generation {
                     let sent = packet.sent;
                     self.act(to, |state, step| state.on_response(&sent, response, step));
                 }
@@ -105,7 +105,7 @@ impl Group {
 
     /// Drops a packet. The requesting node eventually gets an RPC error.
     pub(super) fn lose(&mut self, packet: Packet) {
-        let error = Err(lost());
+        let error = Err(connection_lost());
         match packet.payload {
             Payload::Request(_) => self.respond(packet, error),
             // The requester detects this locally, so the error bypasses the network.
@@ -117,9 +117,9 @@ impl Group {
 
     /// Removes and returns the packets that match `predicate`.
     pub(super) fn take(&mut self, predicate: impl Fn(&Packet) -> bool) -> Vec<Packet> {
-        let all = std::mem::take(&mut self.net).into_iter();
-        let (taken, left): (VecDeque<Packet>, VecDeque<Packet>) = all.partition(|p| predicate(p));
-        self.net = left;
+        let packets = std::mem::take(&mut self.net).into_iter();
+        let (taken, remaining): (VecDeque<Packet>, VecDeque<Packet>) = packets.partition(|p| predicate(p));
+        self.net = remaining;
         taken.into()
     }
 
@@ -143,10 +143,10 @@ impl Group {
         self.settle_except(|_| false);
     }
 
-    /// Delivers packets until only those that match `held` are in flight.
-    pub(super) fn settle_except(&mut self, held: impl Fn(&Packet) -> bool) {
+    /// Delivers packets until only those that match `is_held` are in flight.
+    pub(super) fn settle_except(&mut self, is_held: impl Fn(&Packet) -> bool) {
         for _ in 0..20_000 {
-            let Some(position) = self.net.iter().position(|packet| !held(packet)) else { return };
+            let Some(position) = self.net.iter().position(|packet| !is_held(packet)) else { return };
             self.deliver(position);
         }
         panic!("the network does not quiesce");
@@ -179,6 +179,6 @@ pub(super) fn dispatch_request(
     }
 }
 
-pub(super) fn lost() -> RpcError {
+pub(super) fn connection_lost() -> RpcError {
     RpcError::ConnectionLost { to: "x:1".parse().unwrap(), reason: "test".to_owned() }
 }

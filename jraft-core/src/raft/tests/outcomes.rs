@@ -12,13 +12,13 @@ use crate::raft::state::effect::{Effect, FsmNotice, Step, TimerKind};
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
 
-pub(super) fn status() -> Status {
+pub(super) fn io_error() -> Status {
     Status::new(RaftError::EIO, "test")
 }
 
 /// Asserts the outcome and error code of a task.
 #[track_caller]
-fn check(group: &Group, task: u64, outcome: &str, code: RaftError) {
+fn assert_outcome(group: &Group, task: u64, outcome: &str, code: RaftError) {
     assert_eq!(group.outcome(task), outcome);
     let outcomes = group.outcomes.lock();
     assert_eq!(outcomes[&task][0].status().error(), code);
@@ -28,15 +28,15 @@ fn check(group: &Group, task: u64, outcome: &str, code: RaftError) {
 fn non_leader_rejects_tasks() {
     let mut group = Group::new(3);
     let task = group.propose(0, 2);
-    check(&group, task, "rejected", RaftError::EPERM);
-    check(&group, task + 1, "rejected", RaftError::EPERM);
+    assert_outcome(&group, task, "rejected", RaftError::EPERM);
+    assert_outcome(&group, task + 1, "rejected", RaftError::EPERM);
     group.elect(0);
     group.act(0, |state, step| state.on_shutdown(step));
     let task = group.propose(0, 1);
-    check(&group, task, "rejected", RaftError::ENODESHUTDOWN);
-    group.act(1, |state, step| state.on_error(&status(), step));
+    assert_outcome(&group, task, "rejected", RaftError::ENODESHUTDOWN);
+    group.act(1, |state, step| state.on_error(&io_error(), step));
     let task = group.propose(1, 1);
-    check(&group, task, "rejected", RaftError::EPERM);
+    assert_outcome(&group, task, "rejected", RaftError::EPERM);
 }
 
 #[test]
@@ -48,7 +48,7 @@ fn expected_term_mismatch_rejects_only_that_task() {
     });
     let mut tasks = tasks.collect();
     group.act(0, |state, step| state.on_apply(&mut tasks, step));
-    check(&group, 2, "rejected", RaftError::EPERM);
+    assert_outcome(&group, 2, "rejected", RaftError::EPERM);
     assert_eq!((group.outcome(1), group.outcome(3)), ("committed", "committed"));
     let outcomes = group.outcomes.lock();
     let index = |task: u64| match &outcomes[&task][0] {
@@ -66,31 +66,31 @@ fn step_down_makes_pending_outcomes_unknown() {
     let task = group.propose(0, 2);
     group.settle();
     group.act(0, |state, step| state.step_down(Term(1), Reason::VoteTimeout, step));
-    check(&group, task, "unknown", RaftError::EPERM);
-    check(&group, task + 1, "unknown", RaftError::EPERM);
+    assert_outcome(&group, task, "unknown", RaftError::EPERM);
+    assert_outcome(&group, task + 1, "unknown", RaftError::EPERM);
     // The entries may still commit, but their tasks are not completed again.
     group.heal();
     group.elect(0);
     assert!(group.state(0).committed().0 >= 4);
-    check(&group, task, "unknown", RaftError::EPERM);
+    assert_outcome(&group, task, "unknown", RaftError::EPERM);
 }
 
 #[test]
 fn commit_before_step_down_in_same_iteration_is_reported() {
     let mut group = Group::new(1);
-    group.slow(0);
+    group.pause_disk(0);
     let task = group.queue(0, 1);
-    let other = group.queue(0, 1);
+    let second_task = group.queue(0, 1);
     group.run_iteration(0);
     // The entries become durable and the leader steps down within one iteration.
     while group.write(0) {}
     let write_id = group.members[0].disk.sync().unwrap();
     group.step(0, |state, step| state.on_durable(write_id, step));
-    let late = group.queue(0, 1);
+    let late_task = group.queue(0, 1);
     group.step(0, |state, step| state.step_down(Term(5), Reason::VoteTimeout, step));
     group.run_iteration(0);
-    assert_eq!((group.outcome(task), group.outcome(other)), ("committed", "committed"));
-    check(&group, late, "unknown", RaftError::EPERM);
+    assert_eq!((group.outcome(task), group.outcome(second_task)), ("committed", "committed"));
+    assert_outcome(&group, late_task, "unknown", RaftError::EPERM);
 }
 
 #[test]
@@ -98,17 +98,17 @@ fn leader_writes_queued_entries_when_stepping_down() {
     let mut group = Group::new(3);
     group.elect(0);
     let task = group.queue(0, 3);
-    group.heartbeat(1, 0, 4).accepted();
+    group.heartbeat(1, 0, 4).append_result();
     assert_eq!(group.outcome(task), "unknown");
     assert_eq!(group.disk(0).durable.log.len(), 4, "the persisted log has no gap");
-    let replaced = super::messages::append(
+    let overwrite = super::messages::append(
         (1, 0),
         4,
         super::support::at(1, 1),
         &[super::support::data(2, 4)],
         1,
     );
-    assert!(group.append(replaced).accepted().unwrap().1);
+    assert!(group.append(overwrite).append_result().unwrap().1);
     assert_eq!(group.disk(0).durable.log.len(), 2);
 }
 
@@ -133,7 +133,7 @@ fn leader_error_stops_timers_and_replication() {
     let mut group = Group::new(3);
     group.elect(0);
     let task = group.queue(0, 1);
-    group.act(0, |state, step| state.on_error(&status(), step));
+    group.act(0, |state, step| state.on_error(&io_error(), step));
     assert_eq!(group.outcome(task), "unknown");
     let events: Vec<&str> = (group.members[0].notices.iter())
         .map(|notice| match notice {
@@ -156,7 +156,7 @@ fn leader_error_stops_timers_and_replication() {
 #[test]
 fn shutdown_cancels_candidacy() {
     let mut group = Group::new(3);
-    group.slow(0);
+    group.pause_disk(0);
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
     group.act(0, |state, step| state.on_shutdown(step));
     group.save(0);
@@ -179,7 +179,7 @@ fn node_can_shut_down_after_invariant_violation() {
     state.on_invariant_violation("test", &mut step);
     state.finish_step(&mut step);
     state.on_iteration_end(LogIndex::ZERO, &mut step);
-    let reaches_disk = |one: &Effect| matches!(one, Effect::Write { .. });
+    let reaches_disk = |effect: &Effect| matches!(effect, Effect::Write { .. });
     assert!(!step.effects.iter().any(reaches_disk), "{step:?}");
     state.on_shutdown(&mut step);
     state.finish_step(&mut step);
@@ -207,7 +207,7 @@ fn invariant_violation_drops_tasks_outside_lock() {
 #[test]
 fn invariant_violation_responds_outside_lock() {
     let mut group = Group::new(3);
-    group.slow(0);
+    group.pause_disk(0);
     let mut vote = group.vote(1, 0, 5, LogId::NONE);
     assert!(vote.get().is_none(), "the response waits for the disk");
     group.step(0, |state, step| state.on_invariant_violation("test", step));
@@ -220,20 +220,20 @@ fn invariant_violation_responds_outside_lock() {
 fn full_log_rejects_tasks_until_applied() {
     let mut options = NodeOptions::default();
     options.raft.max_logs_in_memory_bytes = 1500;
-    let mut group = Group::with(3, options);
+    let mut group = Group::with_options(3, options);
     group.elect(0);
     let first = group.propose(0, 8);
-    let busy = group.propose(0, 1);
-    check(&group, busy, "rejected", RaftError::EBUSY);
+    let rejected_task = group.propose(0, 1);
+    assert_outcome(&group, rejected_task, "rejected", RaftError::EBUSY);
     group.settle();
     assert_eq!(group.outcome(first), "committed");
-    let again = group.propose(0, 1);
+    let retried_task = group.propose(0, 1);
     group.settle();
     // The followers' logs are also full until they receive the commit index.
     group.advance_ms(200);
     group.fire(0, TimerKind::Heartbeat);
     group.settle();
-    assert_eq!(group.outcome(again), "committed");
+    assert_eq!(group.outcome(retried_task), "committed");
 }
 
 #[test]
@@ -241,11 +241,11 @@ fn node_that_fails_before_start_stays_failed() {
     let mut group = Group::new(3);
     group.crash(0, 0, false);
     group.open(0);
-    group.act(0, |state, step| state.on_error(&status(), step));
+    group.act(0, |state, step| state.on_error(&io_error(), step));
     group.act(0, NodeState::on_start);
     assert_eq!(group.state(0).role(), Role::Error);
     let task = group.propose(0, 1);
-    check(&group, task, "rejected", RaftError::EPERM);
+    assert_outcome(&group, task, "rejected", RaftError::EPERM);
 }
 
 #[test]
@@ -253,11 +253,11 @@ fn batch_exceeds_log_limit_by_at_most_one_request() {
     let mut options = NodeOptions::default();
     options.raft.max_logs_in_memory_bytes = 1500;
     options.raft.max_entries_size = 2;
-    let mut group = Group::with(3, options);
+    let mut group = Group::with_options(3, options);
     group.elect(0);
     let first = group.propose(0, 100);
     group.settle();
-    let committed = (first..first + 100).filter(|&task| group.outcome(task) == "committed").count();
-    assert!((6..=10).contains(&committed), "{committed}");
-    check(&group, first + 99, "rejected", RaftError::EBUSY);
+    let committed_count = (first..first + 100).filter(|&task| group.outcome(task) == "committed").count();
+    assert!((6..=10).contains(&committed_count), "{committed_count}");
+    assert_outcome(&group, first + 99, "rejected", RaftError::EBUSY);
 }

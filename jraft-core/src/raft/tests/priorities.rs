@@ -5,7 +5,7 @@ use std::time::Duration;
 use jraft_spi::{ConfigurationChange, NodeOptions};
 
 use super::disk::Image;
-use super::net::{Packet, Payload, lost};
+use super::net::{Packet, Payload, connection_lost};
 use super::support::{Group, log, peer};
 use super::transfer::is_timeout_now;
 use crate::node_status::Role;
@@ -16,10 +16,10 @@ fn with_priorities(priorities: &[i32], options: NodeOptions) -> Group {
         .map(|(i, priority)| format!("{}:{}:{priority}", peer(i), 0))
         .collect();
     let image = Image { log: log(&[0]), ..Image::default() };
-    Group::from(options, vec![image; priorities.len()], &conf.join(","))
+    Group::from_images(options, vec![image; priorities.len()], &conf.join(","))
 }
 
-fn preferring() -> NodeOptions {
+fn priority_transfer_options() -> NodeOptions {
     let mut options = NodeOptions::default();
     options.raft.prefer_higher_priority = true;
     options
@@ -28,32 +28,32 @@ fn preferring() -> NodeOptions {
 impl Group {
     /// Runs the group for `secs` seconds, firing timers in order and delivering all packets.
     pub(super) fn run(&mut self, secs: u64) {
-        let until = self.now + Duration::from_secs(secs);
-        while self.now < until {
+        let deadline = self.now + Duration::from_secs(secs);
+        while self.now < deadline {
             self.next_timer();
             self.settle();
         }
     }
 
     pub(super) fn leader(&self) -> Option<usize> {
-        let leads = |i: &usize| self.is_up(*i) && self.state(*i).role() == Role::Leader;
-        (0..self.members.len()).find(leads)
+        let is_leader = |i: &usize| self.is_up(*i) && self.state(*i).role() == Role::Leader;
+        (0..self.members.len()).find(is_leader)
     }
 
     /// Crashes the leader. Returns its successor and the failover time.
     fn kill_leader(&mut self) -> (usize, Duration) {
-        let (leader, since) = (self.leader().expect("a leader"), self.now);
+        let (leader, crashed_at) = (self.leader().expect("a leader"), self.now);
         self.crash(leader, 0, false);
         while self.leader().is_none() {
-            assert!(self.now.since(since) < Duration::from_secs(60), "no leader was elected");
+            assert!(self.now.since(crashed_at) < Duration::from_secs(60), "no leader was elected");
             self.next_timer();
             self.settle();
         }
-        (self.leader().expect("a leader"), self.now.since(since))
+        (self.leader().expect("a leader"), self.now.since(crashed_at))
     }
 }
 
-fn leader_of(priorities: [i32; 3]) -> Option<usize> {
+fn elected_leader(priorities: [i32; 3]) -> Option<usize> {
     let mut group = with_priorities(&priorities, NodeOptions::default());
     group.run(20);
     group.leader()
@@ -62,12 +62,12 @@ fn leader_of(priorities: [i32; 3]) -> Option<usize> {
 /// Unlike in SOFAJRaft, a group whose priorities are all zero elects a leader.
 #[test]
 fn election_respects_priorities() {
-    assert_eq!(leader_of([100, 40, 40]), Some(0));
-    assert_eq!(leader_of([40, 40, 100]), Some(2));
-    assert!(leader_of([100, 40, -1]).is_some());
-    assert_eq!(leader_of([0, 0, -1]), Some(2));
-    assert_eq!(leader_of([50, 0, 0]), Some(0));
-    assert!(leader_of([0, 0, 0]).is_some());
+    assert_eq!(elected_leader([100, 40, 40]), Some(0));
+    assert_eq!(elected_leader([40, 40, 100]), Some(2));
+    assert!(elected_leader([100, 40, -1]).is_some());
+    assert_eq!(elected_leader([0, 0, -1]), Some(2));
+    assert_eq!(elected_leader([50, 0, 0]), Some(0));
+    assert!(elected_leader([0, 0, 0]).is_some());
 }
 
 #[test]
@@ -88,14 +88,14 @@ fn next_highest_priority_succeeds_stopped_leader() {
     assert_eq!(group.kill_leader().0, 1);
 }
 
-/// Crashes the leader after 10 to 40 seconds, in steps of `one_of` seconds.
-fn kill_leaders(one_of: usize) {
+/// Crashes the leader after 10 to 40 seconds, in steps of `step_secs` seconds.
+fn kill_leaders(step_secs: usize) {
     for priorities in [[100, 50, 0], [100, 10, 10], [-1, -1, -1]] {
-        for secs in (10..40).step_by(one_of) {
+        for secs in (10..40).step_by(step_secs) {
             let mut group = with_priorities(&priorities, NodeOptions::default());
             group.run(secs);
-            let (leader, after) = group.kill_leader();
-            assert!(after <= Duration::from_secs(2), "{priorities:?}: {after:?}");
+            let (leader, failover_time) = group.kill_leader();
+            assert!(failover_time <= Duration::from_secs(2), "{priorities:?}: {failover_time:?}");
             assert!(priorities[leader] != 0, "{priorities:?}");
         }
     }
@@ -118,8 +118,8 @@ fn each_dead_higher_priority_member_costs_one_timeout() {
     group.run(10);
     group.crash(1, 0, false);
     group.run(10);
-    let (leader, after) = group.kill_leader();
-    assert!(leader == 2 && after <= Duration::from_secs(4), "{leader} after {after:?}");
+    let (leader, failover_time) = group.kill_leader();
+    assert!(leader == 2 && failover_time <= Duration::from_secs(4), "{leader} after {failover_time:?}");
 }
 
 #[test]
@@ -132,9 +132,9 @@ fn zero_priority_member_replicates_missing_entries_then_transfers() {
     assert_eq!(group.outcome(task), "committed");
     let last = group.state(0).last_log();
     group.heal();
-    let (leader, after) = group.kill_leader();
+    let (leader, failover_time) = group.kill_leader();
     assert_eq!(leader, 2, "node 1 lacks the entry");
-    assert!((1..=3).contains(&after.as_secs()), "{after:?}");
+    assert!((1..=3).contains(&failover_time.as_secs()), "{failover_time:?}");
     group.run(2);
     assert_eq!(group.leader(), Some(1));
     assert!(group.state(1).committed() > last.index);
@@ -185,7 +185,7 @@ fn transfer_target_among_equal_logs_is_chosen_by_priority() {
 
 #[test]
 fn preferred_member_regains_leadership_after_catching_up() {
-    let mut group = with_priorities(&[100, 60, 10], preferring());
+    let mut group = with_priorities(&[100, 60, 10], priority_transfer_options());
     group.run(10);
     assert_eq!(group.kill_leader().0, 1);
     group.propose(1, 3);
@@ -196,12 +196,12 @@ fn preferred_member_regains_leadership_after_catching_up() {
 
 #[test]
 fn manual_transfer_delays_priority_transfer() {
-    let mut group = with_priorities(&[100, 60, 0], preferring());
+    let mut group = with_priorities(&[100, 60, 0], priority_transfer_options());
     group.run(10);
-    for to in [1, 2] {
-        let _response = group.transfer(0, Some(to));
+    for target in [1, 2] {
+        let _response = group.transfer(0, Some(target));
         group.run(9);
-        assert_eq!(group.leader(), Some(to));
+        assert_eq!(group.leader(), Some(target));
         group.run(3);
         assert_eq!(group.leader(), Some(0));
     }
@@ -209,7 +209,7 @@ fn manual_transfer_delays_priority_transfer() {
 
 #[test]
 fn failed_priority_transfer_backs_off() {
-    let mut group = with_priorities(&[10, 100, 10], preferring());
+    let mut group = with_priorities(&[10, 100, 10], priority_transfer_options());
     group.force_election(0);
     let mut attempts = 0;
     for _ in 0..200 {
@@ -217,7 +217,7 @@ fn failed_priority_transfer_backs_off() {
         for packet in group.take(is_timeout_now) {
             attempts += 1;
             group.deliver_packet(Packet {
-                payload: Payload::Response(Err(lost())),
+                payload: Payload::Response(Err(connection_lost())),
                 to: 0,
                 from: 1,
                 ..packet
@@ -231,12 +231,12 @@ fn failed_priority_transfer_backs_off() {
 
 #[test]
 fn priority_transfer_to_partitioned_member_backs_off() {
-    let mut group = with_priorities(&[50, 100, 10, 10, 10], preferring());
-    group.cut = (2..5).flat_map(|other| [(1, other), (other, 1)]).collect();
+    let mut group = with_priorities(&[50, 100, 10, 10, 10], priority_transfer_options());
+    group.cut_links = (2..5).flat_map(|other| [(1, other), (other, 1)]).collect();
     group.run(10);
-    let before = group.checker.stats.elections;
+    let initial_elections = group.checker.stats.elections;
     group.run(300);
     // Attempts follow after 10, 20, 40, 80 and 160 election timeouts.
-    let elections = group.checker.stats.elections - before;
+    let elections = group.checker.stats.elections - initial_elections;
     assert!((3..=8).contains(&elections), "{elections} elections");
 }

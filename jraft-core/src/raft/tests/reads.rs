@@ -54,12 +54,12 @@ impl Group {
     pub(super) fn respond_reads(
         &mut self,
         i: usize,
-        to: Vec<ReadResponder>,
+        responders: Vec<ReadResponder>,
         response: &Result<LogIndex, Reason>,
     ) {
         let response = response.clone().map_err(|reason| reason.status());
-        for caller in to {
-            match caller {
+        for responder in responders {
+            match responder {
                 ReadResponder::Local(reader) => reader.complete(response.clone()),
                 ReadResponder::Remote(reply) => {
                     let response = response.clone().map(|index| {
@@ -79,7 +79,7 @@ impl Group {
                     index >= min_index,
                     "I-22: a read sees {index}, but {min_index} was committed"
                 );
-                stats.indexes += 1;
+                stats.read_indexes += 1;
             }
             *pending.result.lock() = Some(response);
             false
@@ -93,7 +93,7 @@ impl Group {
     }
 }
 
-fn three_with(entries: u64) -> Group {
+fn group_with_entries(entries: u64) -> Group {
     let mut group = Group::new(3);
     group.elect(0);
     if entries > 0 {
@@ -105,7 +105,7 @@ fn three_with(entries: u64) -> Group {
 
 #[test]
 fn read_sees_committed_entries_on_every_member() {
-    let mut group = three_with(10);
+    let mut group = group_with_entries(10);
     for (i, name) in NAMES[..3].iter().enumerate() {
         let read = group.read_index(i);
         assert_eq!(Group::read_result(&read), None, "leadership is not confirmed yet");
@@ -116,7 +116,7 @@ fn read_sees_committed_entries_on_every_member() {
 
 #[test]
 fn read_is_confirmed_only_by_later_requests() {
-    let mut group = three_with(1);
+    let mut group = group_with_entries(1);
     group.advance_ms(100);
     group.fire(0, TimerKind::Heartbeat);
     let read = group.read_index(0);
@@ -135,7 +135,7 @@ fn read_is_confirmed_only_by_later_requests() {
 
 #[test]
 fn append_requests_confirm_reads() {
-    let mut group = three_with(1);
+    let mut group = group_with_entries(1);
     group.queue(0, 1);
     let read = group.read_index(0);
     let heartbeats = group.net.iter().filter(|packet| packet.kind() == "Heartbeat").count();
@@ -148,7 +148,7 @@ fn append_requests_confirm_reads() {
 #[test]
 fn new_leader_serves_reads_after_committing_in_own_term() {
     let image = Image { meta: voted(1, None), log: log(&[1, 1]) };
-    let mut group = Group::from(Default::default(), vec![image; 3], &NAMES[..3].join(","));
+    let mut group = Group::from_images(Default::default(), vec![image; 3], &NAMES[..3].join(","));
     group.advance_ms(3000);
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
     group.settle_except(|packet| packet.append_kind().is_some());
@@ -179,14 +179,14 @@ fn single_node_serves_reads_locally_and_after_restart() {
 
 #[test]
 fn reads_need_both_majorities_in_joint_configuration() {
-    let mut group = Group::with(5, Default::default());
+    let mut group = Group::with_options(5, Default::default());
     group.elect(0);
     // From {a, b, c, d, e} to {a, b, c}: a majority of the new voters may be a minority of the old.
     let change = ConfigurationChange::set_peers([peer(0), peer(1), peer(2)].to_vec());
     drop(group.change(0, &change));
     group.take(|packet| packet.append_kind().is_some());
     assert!(!group.state(0).conf().is_stable());
-    group.cut = [(0, 2), (0, 3), (0, 4)].to_vec();
+    group.cut_links = [(0, 2), (0, 3), (0, 4)].to_vec();
     let read = group.read_index(0);
     for _ in 0..5 {
         group.advance_ms(100);
@@ -198,7 +198,7 @@ fn reads_need_both_majorities_in_joint_configuration() {
         None,
         "nodes 0 and 1 are a majority of three, but not of five"
     );
-    group.cut = [(0, 3), (0, 4)].to_vec();
+    group.cut_links = [(0, 3), (0, 4)].to_vec();
     group.fire(0, TimerKind::Heartbeat);
     group.settle();
     assert!(matches!(Group::read_result(&read), Some(Ok(_))));
@@ -206,7 +206,7 @@ fn reads_need_both_majorities_in_joint_configuration() {
 
 #[test]
 fn leader_without_quorum_fails_reads() {
-    let mut group = three_with(1);
+    let mut group = group_with_entries(1);
     group.isolate(0);
     let read = [group.read_index(0), group.read_index(0)];
     for _ in 0..19 {
@@ -218,8 +218,8 @@ fn leader_without_quorum_fails_reads() {
     group.advance_ms(101);
     group.fire(0, TimerKind::Heartbeat);
     for read in read {
-        let late = "read-index request timeout: no quorum responded to the leader".to_owned();
-        assert_eq!(Group::read_result(&read), Some(Err(late)));
+        let timeout_message = "read-index request timeout: no quorum responded to the leader".to_owned();
+        assert_eq!(Group::read_result(&read), Some(Err(timeout_message)));
     }
     // Stepping down fails the pending reads too.
     let read = group.read_index(0);
@@ -229,8 +229,8 @@ fn leader_without_quorum_fails_reads() {
 
 #[test]
 fn read_survives_one_peer_failure() {
-    let mut group = three_with(1);
-    group.cut = vec![(0, 2)];
+    let mut group = group_with_entries(1);
+    group.cut_links = vec![(0, 2)];
     let read = group.read_index(0);
     group.deliver_if(|packet| packet.to == 2);
     group.deliver_if(|packet| packet.from == 2);
@@ -241,7 +241,7 @@ fn read_survives_one_peer_failure() {
 
 #[test]
 fn follower_batches_read_index_requests() {
-    let mut group = three_with(1);
+    let mut group = group_with_entries(1);
     let read: Vec<_> = (0..10).map(|_| group.read_index(1)).collect();
     let requests = |group: &Group| group.net.iter().filter(|p| p.kind() == "ReadIndex").count();
     assert_eq!(
@@ -262,15 +262,15 @@ fn follower_batches_read_index_requests() {
 
 #[test]
 fn follower_fails_reads_without_leader() {
-    let mut group = three_with(1);
+    let mut group = group_with_entries(1);
     group.isolate(1);
     let read = group.read_index(1);
     assert_eq!(Group::read_result(&read), None);
     group.advance_ms(3000);
     group.fire(1, TimerKind::Election);
-    let none = "No leader at term 1.".to_owned();
-    assert_eq!(Group::read_result(&read), Some(Err(none.clone())));
-    assert_eq!(Group::read_result(&group.read_index(1)), Some(Err(none)));
+    let no_leader_message = "No leader at term 1.".to_owned();
+    assert_eq!(Group::read_result(&read), Some(Err(no_leader_message.clone())));
+    assert_eq!(Group::read_result(&group.read_index(1)), Some(Err(no_leader_message)));
     // The late response is ignored.
     group.heal();
     group.settle();
@@ -278,7 +278,7 @@ fn follower_fails_reads_without_leader() {
 
 #[test]
 fn read_index_request_needs_member_and_leader() {
-    let mut group = three_with(1);
+    let mut group = group_with_entries(1);
     let request = |server: &str, to: usize| {
         RaftRequest::ReadIndex(ReadIndexRequest {
             group: "g".parse().unwrap(),
@@ -287,20 +287,20 @@ fn read_index_request_needs_member_and_leader() {
             option: ReadOnlyOption::Safe,
         })
     };
-    let mut text = |server, to| {
+    let mut rejection = |server, to| {
         let mut response = group.request(to, request(server, to));
-        let rejected = response.get().expect("an immediate rejection").unwrap_err();
-        (rejected.code(), rejected.message().to_owned())
+        let status = response.get().expect("an immediate rejection").unwrap_err();
+        (status.code(), status.message().to_owned())
     };
     let not_member = "Peer x:1 is not in current configuration: a:1,b:1,c:1".to_owned();
-    assert_eq!(text("x:1", 0), (1008, not_member));
-    assert_eq!(text("a:1", 1), (1008, "Is not leader.".to_owned()));
+    assert_eq!(rejection("x:1", 0), (1008, not_member));
+    assert_eq!(rejection("a:1", 1), (1008, "Is not leader.".to_owned()));
 }
 
 #[test]
 fn failed_node_fails_its_reads() {
     for i in 0..2 {
-        let mut group = three_with(1);
+        let mut group = group_with_entries(1);
         let read = group.read_index(i);
         let error = jraft_spi::Status::new(jraft_spi::RaftError::EIO, "the disk is gone");
         group.act(i, |state, step| state.on_error(&error, step));
@@ -315,8 +315,8 @@ fn failed_node_fails_its_reads() {
 
 #[test]
 fn read_lag_is_checked_against_maximum() {
-    let lags = |max_lag, index, applied| {
+    let exceeds_lag = |max_lag, index, applied| {
         NodeState::exceeds_read_lag(max_lag, LogIndex(index), LogIndex(applied))
     };
-    assert!(lags(50, 52, 1) && !lags(50, 51, 1) && !lags(-1, 1 << 40, 0) && lags(0, 1, 0));
+    assert!(exceeds_lag(50, 52, 1) && !exceeds_lag(50, 51, 1) && !exceeds_lag(-1, 1 << 40, 0) && exceeds_lag(0, 1, 0));
 }

@@ -3,7 +3,7 @@
 use jraft_spi::{Configuration, ConfigurationChange as Change, NodeOptions, RaftError, Status};
 
 use super::disk::Image;
-use super::membership::{ResponseReceiver, conf, error_of, rejection_of};
+use super::membership::{ResponseReceiver, conf, error_code, rejection_status};
 use super::support::{Group, peer};
 use crate::node_status::Role;
 use crate::raft::state::effect::{ChangeError, TimerKind};
@@ -20,7 +20,7 @@ fn commit(group: &mut Group, leader: usize, count: u64) {
 
 /// Asserts that these members have the same log, with `commands` commands, and have applied it.
 #[track_caller]
-fn assert_same(group: &mut Group, members: &[usize], commands: usize) {
+fn assert_same_log(group: &mut Group, members: &[usize], commands: usize) {
     group.run(1);
     let log = &group.disk(members[0]).durable.log;
     assert_eq!(log.iter().filter(|entry| entry.conf.is_none()).count(), commands);
@@ -31,7 +31,7 @@ fn assert_same(group: &mut Group, members: &[usize], commands: usize) {
 }
 
 /// Waits for a change, which takes five election timeouts if a new voter is down.
-fn finish(group: &mut Group, response: ResponseReceiver) -> ResponseReceiver {
+fn wait_for_change(group: &mut Group, response: ResponseReceiver) -> ResponseReceiver {
     group.settle();
     group.run(7);
     response
@@ -39,15 +39,15 @@ fn finish(group: &mut Group, response: ResponseReceiver) -> ResponseReceiver {
 
 #[track_caller]
 fn assert_changed(group: &mut Group, response: ResponseReceiver, voters: &[usize]) {
-    assert_eq!(finish(group, response).try_recv().unwrap().unwrap(), conf(voters));
+    assert_eq!(wait_for_change(group, response).try_recv().unwrap().unwrap(), conf(voters));
 }
 
 #[test]
 fn membership_change_without_leader_fails_with_eperm() {
-    let mut group = Group::from(NodeOptions::default(), vec![Image::default()], "a:1,b:1,c:1");
+    let mut group = Group::from_images(NodeOptions::default(), vec![Image::default()], "a:1,b:1,c:1");
     group.run(5);
     for change in [Change::add_peers([peer(3)]), Change::remove_peers([peer(1)])] {
-        assert_eq!(error_of(group.change(0, &change)), RaftError::EPERM);
+        assert_eq!(error_code(group.change(0, &change)), RaftError::EPERM);
     }
 }
 
@@ -56,20 +56,20 @@ fn peers_join_one_at_a_time_and_only_when_up() {
     let mut group = Group::with_non_members(4, &[0]);
     commit(&mut group, 0, 10);
     let add = |i| Change::add_peers([peer(i)]);
-    group.changes(0, &add(1));
-    assert_same(&mut group, &[0, 1], 10);
+    group.complete_change(0, &add(1));
+    assert_same_log(&mut group, &[0, 1], 10);
 
     group.crash(2, 0, false);
     let response = group.change(0, &add(2));
-    assert_eq!(error_of(finish(&mut group, response)), RaftError::ECATCHUP);
+    assert_eq!(error_code(wait_for_change(&mut group, response)), RaftError::ECATCHUP);
 
     let response = group.change(0, &add(2));
-    assert_eq!(error_of(group.change(0, &add(3))), RaftError::EBUSY);
+    assert_eq!(error_code(group.change(0, &add(3))), RaftError::EBUSY);
     group.start(2);
     assert_changed(&mut group, response, &[0, 1, 2]);
     let duplicate = Status::new(RaftError::EINVAL, "c:1 already exists in current configuration");
-    assert_eq!(rejection_of(group.change(0, &add(2))), duplicate);
-    assert_same(&mut group, &[0, 1, 2], 10);
+    assert_eq!(rejection_status(group.change(0, &add(2))), duplicate);
+    assert_same_log(&mut group, &[0, 1, 2], 10);
 }
 
 #[test]
@@ -77,13 +77,13 @@ fn removed_leader_is_wiped_and_added_again() {
     let mut group = Group::new(3);
     group.elect(0);
     commit(&mut group, 0, 10);
-    group.changes(0, &Change::remove_peers([peer(0)]));
+    group.complete_change(0, &Change::remove_peers([peer(0)]));
     let leader = group.leader().expect("a successor");
     assert_ne!(leader, 0);
     commit(&mut group, leader, 10);
     group.wipe(0);
-    assert_eq!(group.changes(leader, &Change::add_peers([peer(0)])).peers().len(), 3);
-    assert_same(&mut group, &[0, 1, 2], 20);
+    assert_eq!(group.complete_change(leader, &Change::add_peers([peer(0)])).peers().len(), 3);
+    assert_same_log(&mut group, &[0, 1, 2], 20);
 }
 
 #[test]
@@ -107,9 +107,9 @@ fn survivor_resets_group_and_adds_wiped_members() {
     assert_eq!(group.leader(), Some(0));
     for i in [1, 2] {
         group.wipe(i);
-        group.changes(0, &Change::add_peers([peer(i)]));
+        group.complete_change(0, &Change::add_peers([peer(i)]));
     }
-    assert_same(&mut group, &[0, 1, 2], 20);
+    assert_same_log(&mut group, &[0, 1, 2], 20);
 }
 
 #[test]
@@ -121,13 +121,13 @@ fn several_voters_are_added_only_when_all_are_up() {
     group.crash(2, 0, false);
     for (started, voters) in [(1, &[0, 1][..]), (2, &[0, 1, 2])] {
         let response = group.change(0, &set(voters));
-        assert_eq!(error_of(finish(&mut group, response)), RaftError::ECATCHUP);
+        assert_eq!(error_code(wait_for_change(&mut group, response)), RaftError::ECATCHUP);
         assert_eq!(group.state(0).conf().conf, conf(&[0]));
         group.start(started);
     }
     let response = group.change(0, &set(&[0, 1, 2]));
     assert_changed(&mut group, response, &[0, 1, 2]);
-    assert_same(&mut group, &[0, 1, 2], 10);
+    assert_same_log(&mut group, &[0, 1, 2], 10);
 }
 
 #[test]
@@ -136,7 +136,7 @@ fn joint_configuration_waits_for_new_quorum() {
     group.elect(0);
     group.crash(3, 0, false);
     let response = group.change(0, &Change::set_all(conf(&[2, 3])).force());
-    let outcome = finish(&mut group, response).try_recv();
+    let outcome = wait_for_change(&mut group, response).try_recv();
     assert!(matches!(outcome, Ok(Err(ChangeError::Unknown(_)))), "{outcome:?}");
     assert!(!group.state(0).conf().is_stable());
     assert_eq!(group.leader(), None);
@@ -151,7 +151,7 @@ fn joint_configuration_waits_for_new_quorum() {
 /// Callers wait on a oneshot channel, so a second response is impossible.
 #[test]
 fn every_catch_up_outcome_reaches_caller() {
-    let pending = || {
+    let start_change = || {
         let mut group = Group::with_non_members(4, &[0, 1, 2]);
         group.elect(0);
         group.crash(3, 0, false);
@@ -159,20 +159,20 @@ fn every_catch_up_outcome_reaches_caller() {
         group.settle();
         (group, response)
     };
-    let (mut group, response) = pending();
+    let (mut group, response) = start_change();
     group.start(3);
     assert_changed(&mut group, response, &[0, 1, 2, 3]);
 
-    let (mut group, response) = pending();
-    assert_eq!(error_of(finish(&mut group, response)), RaftError::ECATCHUP);
+    let (mut group, response) = start_change();
+    assert_eq!(error_code(wait_for_change(&mut group, response)), RaftError::ECATCHUP);
 
-    let (mut group, response) = pending();
+    let (mut group, response) = start_change();
     group.heartbeat(1, 0, 2);
-    assert_eq!(error_of(response), RaftError::EPERM);
+    assert_eq!(error_code(response), RaftError::EPERM);
 
-    let (mut group, response) = pending();
+    let (mut group, response) = start_change();
     group.act(0, NodeState::on_shutdown);
-    assert_eq!(error_of(response), RaftError::EPERM);
+    assert_eq!(error_code(response), RaftError::EPERM);
 }
 
 #[test]
@@ -181,7 +181,7 @@ fn new_learner_reads_at_index_of_its_addition() {
     group.elect(0);
     commit(&mut group, 0, 10);
     let members: Configuration = "a:1,b:1,c:1,d:1/learner".parse().unwrap();
-    assert_eq!(group.changes(0, &Change::add_learners([peer(3)])), members);
+    assert_eq!(group.complete_change(0, &Change::add_learners([peer(3)])), members);
     let read = group.read_index(3);
     group.settle();
     assert_eq!(Group::read_result(&read), Some(Ok(12)));

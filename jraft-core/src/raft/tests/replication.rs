@@ -13,7 +13,7 @@ use jraft_spi::{
 
 use super::disk::{Image, voted};
 use super::messages::{append, append_response, vote_response};
-use super::net::{Packet, Payload, lost};
+use super::net::{Packet, Payload, connection_lost};
 use super::random::check_timers;
 use super::support::{Group, at, log, peer};
 use super::transfer::is_timeout_now;
@@ -26,17 +26,17 @@ use crate::raft::state::setup::Setup;
 use crate::raft::state::snapshot::OpenedSnapshot;
 
 /// Node 0 has just won term 2. All logs had ten entries, and the first probes are in flight.
-fn probing(size: usize) -> Group {
+fn probing_group(size: usize) -> Group {
     let image = Image { meta: voted(1, None), log: log(&[1; 10]) };
     let conf = super::support::NAMES[..size].join(",");
-    let mut group = Group::from(NodeOptions::default(), vec![image; size], &conf);
+    let mut group = Group::from_images(NodeOptions::default(), vec![image; size], &conf);
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
     group.settle_except(|packet| packet.kind() == "Append");
     assert_eq!(group.state(0).role(), Role::Leader);
     group
 }
 
-fn request(packet: &Packet) -> &AppendEntriesRequest {
+fn append_request(packet: &Packet) -> &AppendEntriesRequest {
     match &packet.payload {
         Payload::Request(RaftRequest::AppendEntries(request)) => request,
         other => panic!("{other:?}"),
@@ -45,15 +45,15 @@ fn request(packet: &Packet) -> &AppendEntriesRequest {
 
 /// Returns the kind, previous index and entry count of each AppendEntries request in flight.
 fn in_flight(group: &Group) -> Vec<(AppendKind, u64, usize)> {
-    let requests = group.net.iter().map(request);
-    requests.map(|one| (one.kind, one.prev.index.0, one.entries.len())).collect()
+    let requests = group.net.iter().map(append_request);
+    requests.map(|request| (request.kind, request.prev.index.0, request.entries.len())).collect()
 }
 
 #[test]
 fn replication_starts_with_probe_and_stops_on_step_down() {
-    let mut group = probing(4);
+    let mut group = probing_group(4);
     assert_eq!(in_flight(&group), [(AppendKind::Probe, 10, 0); 3]);
-    assert!(group.state(0).replicators().all(|to| to.matched() == LogIndex::ZERO));
+    assert!(group.state(0).replicators().all(|replicator| replicator.matched() == LogIndex::ZERO));
     assert!(group.members[0].timers.contains_key(&TimerKind::Heartbeat));
 
     group.act(0, |state, step| state.step_down(state.term(), Reason::VoteTimeout, step));
@@ -65,9 +65,9 @@ fn replication_starts_with_probe_and_stops_on_step_down() {
 
 #[test]
 fn failed_probe_is_retried_after_pause() {
-    let mut group = probing(2);
+    let mut group = probing_group(2);
     let timeout = RpcError::TimedOut { to: peer(1).endpoint().clone(), after: Duration::ZERO };
-    for error in [lost(), timeout] {
+    for error in [connection_lost(), timeout] {
         let probe = group.take(|_| true).remove(0);
         // The second failure arrives during the pause, and does not extend it.
         for millis in [99, 1] {
@@ -83,10 +83,10 @@ fn failed_probe_is_retried_after_pause() {
 
 #[test]
 fn idle_replicator_sends_new_entries_in_one_request() {
-    let mut group = probing(2);
+    let mut group = probing_group(2);
     let progress = |group: &Group| {
-        let to = group.state(0).replicator(&peer(1));
-        (to.matched().0, to.next_index().0, to.inflight())
+        let replicator = group.state(0).replicator(&peer(1));
+        (replicator.matched().0, replicator.next_index().0, replicator.inflight())
     };
     assert_eq!(progress(&group), (0, 11, 1));
     group.propose(0, 1);
@@ -102,7 +102,7 @@ fn idle_replicator_sends_new_entries_in_one_request() {
 
 #[test]
 fn heartbeats_continue_after_any_response() {
-    let mut group = probing(2);
+    let mut group = probing_group(2);
     group.settle();
     for success in [true, false, true] {
         group.fire(0, TimerKind::Heartbeat);
@@ -117,7 +117,7 @@ fn heartbeats_continue_after_any_response() {
 #[test]
 fn timeout_now_waits_for_target_until_transfer_expires() {
     for expires in [false, true] {
-        let mut group = probing(3);
+        let mut group = probing_group(3);
         group.settle_except(|packet| packet.to == 2);
         let _response = group.transfer(0, Some(2));
         assert!(!group.net.iter().any(is_timeout_now), "the target lacks entry 11");
@@ -133,7 +133,7 @@ fn timeout_now_waits_for_target_until_transfer_expires() {
 
 #[test]
 fn stopping_leader_sends_timeout_now_and_ignores_failure() {
-    let mut group = probing(2);
+    let mut group = probing_group(2);
     group.settle();
     group.act(0, NodeState::on_shutdown);
     assert_eq!(group.state(0).replicators().count(), 0);
@@ -149,9 +149,9 @@ fn stopping_leader_sends_timeout_now_and_ignores_failure() {
 fn every_member_has_replicator_even_if_unreachable() {
     let conf = "a:1,b:1,c:1,d:1/learner,e:1/learner";
     let image = Image { meta: voted(1, None), log: log(&[1]) };
-    let mut group = Group::from(NodeOptions::default(), vec![image; 5], conf);
+    let mut group = Group::from_images(NodeOptions::default(), vec![image; 5], conf);
     let matched = |group: &Group| -> Vec<u64> {
-        group.state(0).replicators().map(|to| to.matched().0).collect()
+        group.state(0).replicators().map(|replicator| replicator.matched().0).collect()
     };
     group.crash(2, 0, false);
     group.crash(4, 0, false);
@@ -161,15 +161,15 @@ fn every_member_has_replicator_even_if_unreachable() {
     group.start(4);
     group.run(1);
     assert_eq!(matched(&group), [2; 4]);
-    group.changes(0, &ConfigurationChange::remove_peers([peer(2)]));
-    assert!(group.state(0).replicators().all(|to| to.peer != peer(2)));
+    group.complete_change(0, &ConfigurationChange::remove_peers([peer(2)]));
+    assert!(group.state(0).replicators().all(|replicator| replicator.peer != peer(2)));
 }
 
 #[test]
 fn only_leader_has_pending_entries_and_only_quorum_commits() {
     let mut group = Group::new(3);
-    let early = group.propose(0, 1);
-    assert_eq!(group.outcome(early), "rejected");
+    let early_task = group.propose(0, 1);
+    assert_eq!(group.outcome(early_task), "rejected");
     group.elect(0);
     let task = group.propose(0, 1);
     let requests = group.take(|_| true);
@@ -186,12 +186,12 @@ fn only_leader_has_pending_entries_and_only_quorum_commits() {
 }
 
 /// A leader whose log starts after a snapshot at index 11. [`Group`] does not support snapshots.
-struct Compacted {
+struct CompactedLeader {
     state: NodeState,
     now: MonoTime,
 }
 
-impl Compacted {
+impl CompactedLeader {
     fn open() -> Self {
         let conf = "a:1,b:1".parse().unwrap();
         let last = ConfigurationEntry { conf, id: at(11, 1), ..Default::default() };
@@ -224,10 +224,10 @@ impl Compacted {
     /// Runs one step and completes its writes. Returns the requests that were sent.
     fn run_iteration(
         &mut self,
-        decide: impl FnOnce(&mut NodeState, &mut Step),
+        handler: impl FnOnce(&mut NodeState, &mut Step),
     ) -> Vec<SentRequest> {
         let mut step = Step { now: self.now, effects: Vec::new() };
-        decide(&mut self.state, &mut step);
+        handler(&mut self.state, &mut step);
         self.state.on_iteration_end(LogIndex(11), &mut step);
         self.state.finish_step(&mut step);
         let mut requests = Vec::new();
@@ -258,19 +258,19 @@ impl Compacted {
     }
 }
 
-fn installed(term: u64, success: bool) -> Result<RaftResponse, RpcError> {
+fn install_response(term: u64, success: bool) -> Result<RaftResponse, RpcError> {
     Ok(RaftResponse::InstallSnapshot(InstallSnapshotResponse { term: Term(term), success }))
 }
 
 #[test]
 fn commit_index_starts_at_snapshot() {
-    assert_eq!(Compacted::open().state.committed(), LogIndex(11));
+    assert_eq!(CompactedLeader::open().state.committed(), LogIndex(11));
 }
 
 #[test]
 fn replication_continues_after_installed_snapshot() {
-    let (mut node, install) = Compacted::installing();
-    let sent = node.respond(&install, installed(2, true));
+    let (mut node, install) = CompactedLeader::installing();
+    let sent = node.respond(&install, install_response(2, true));
     assert!(matches!(sent[..], [SentRequest { kind: RequestKind::Append { .. }, .. }]), "{sent:?}");
     assert_eq!(node.state.replicator(&peer(1)).matched(), LogIndex(11));
 }
@@ -278,9 +278,9 @@ fn replication_continues_after_installed_snapshot() {
 #[test]
 fn failed_install_is_retried_after_pause() {
     // The first error is what a leader reports to itself if its snapshot is missing.
-    let missing = RpcError::Remote(Status::new(RaftError::ENOENT, "there is no snapshot"));
-    for failure in [Err(missing), Err(lost()), installed(2, false)] {
-        let (mut node, install) = Compacted::installing();
+    let missing_snapshot = RpcError::Remote(Status::new(RaftError::ENOENT, "there is no snapshot"));
+    for failure in [Err(missing_snapshot), Err(connection_lost()), install_response(2, false)] {
+        let (mut node, install) = CompactedLeader::installing();
         assert!(node.respond(&install, failure).is_empty());
         assert_eq!(node.state.replicator(&peer(1)).matched(), LogIndex::ZERO);
         node.now = node.now + Duration::from_millis(100);
@@ -291,8 +291,8 @@ fn failed_install_is_retried_after_pause() {
 
 #[test]
 fn higher_term_in_install_response_steps_down() {
-    let (mut node, install) = Compacted::installing();
-    node.respond(&install, installed(5, false));
+    let (mut node, install) = CompactedLeader::installing();
+    node.respond(&install, install_response(5, false));
     assert_eq!((node.state.role(), node.state.term()), (Role::Follower, Term(5)));
     assert_eq!(node.state.replicators().count(), 0);
 }

@@ -18,9 +18,9 @@ fn is_entries(packet: &Packet) -> bool {
     packet.append_kind() == Some(AppendKind::Entries)
 }
 
-/// Delivers `response` as the response to the request `to`.
-fn reply(group: &mut Group, to: &Packet, response: jraft_spi::message::RaftResponse) {
-    group.respond(to.clone(), Ok(response));
+/// Delivers `response` as the response to the request `request`.
+fn reply(group: &mut Group, request: &Packet, response: jraft_spi::message::RaftResponse) {
+    group.respond(request.clone(), Ok(response));
     group.deliver_if(|packet| !packet.is_request());
 }
 
@@ -57,7 +57,7 @@ fn pre_vote_rejections_do_not_count() {
 #[test]
 fn pre_vote_grants_from_older_term_do_not_count() {
     let (mut group, requests) = pre_votes();
-    group.heartbeat(4, 0, 1).accepted();
+    group.heartbeat(4, 0, 1).append_result();
     for packet in &requests {
         reply(&mut group, packet, vote_response(0, true));
     }
@@ -69,15 +69,15 @@ fn error_after_response_does_not_block_replicator() {
     let mut group = Group::new(3);
     group.elect(0);
     group.propose(0, 1);
-    let sent = group.take(is_entries);
-    group.deliver_packet(sent[0].clone());
+    let requests = group.take(is_entries);
+    group.deliver_packet(requests[0].clone());
     assert_eq!(group.deliver_if(|packet| !packet.is_request()), 1);
-    group.lose(sent[0].clone());
+    group.lose(requests[0].clone());
     group.settle_except(is_entries);
     group.propose(0, 1);
-    let again = group.take(is_entries);
+    let next_requests = group.take(is_entries);
     assert!(
-        again.iter().any(|packet| packet.to == sent[0].to),
+        next_requests.iter().any(|packet| packet.to == requests[0].to),
         "the next entry is sent immediately"
     );
 }
@@ -113,21 +113,21 @@ fn unreadable_log_fails_leader() {
 
 #[test]
 fn repeated_peer_failures_are_logged_with_backoff() {
-    assert_eq!(logged_failures(&[super::net::lost()], 12), [1, 2, 4, 8]);
+    assert_eq!(logged_failures(&[super::net::connection_lost()], 12), [1, 2, 4, 8]);
 }
 
 #[test]
 fn peer_failure_of_new_kind_is_logged_immediately() {
-    let to: Endpoint = "b:1".parse().unwrap();
-    let after =
-        |millis| RpcError::TimedOut { to: to.clone(), after: Duration::from_millis(millis) };
+    let endpoint: Endpoint = "b:1".parse().unwrap();
+    let timed_out =
+        |millis| RpcError::TimedOut { to: endpoint.clone(), after: Duration::from_millis(millis) };
     let reason = || "connection refused".to_owned();
-    let refused = RpcError::NotConnected { to: to.clone(), reason: reason() };
+    let refused = RpcError::NotConnected { to: endpoint.clone(), reason: reason() };
     assert_eq!(
-        logged_failures(&[after(1), after(2), after(3), after(4), after(5), refused], 6),
+        logged_failures(&[timed_out(1), timed_out(2), timed_out(3), timed_out(4), timed_out(5), refused], 6),
         [1, 2, 4, 6]
     );
-    let alternating = [after(1), RpcError::ConnectionLost { to: to.clone(), reason: reason() }];
+    let alternating = [timed_out(1), RpcError::ConnectionLost { to: endpoint.clone(), reason: reason() }];
     assert_eq!(
         logged_failures(&alternating, 16),
         [1, 2, 3, 4, 7, 8, 15, 16],
@@ -177,7 +177,7 @@ fn timeouts(group: &Group, kind: AppendKind) -> Vec<Duration> {
 fn heartbeats_and_probes_have_own_timeouts() {
     let options = NodeOptions::default();
     let (election, rpc) = (options.election_timeout_ms, options.rpc.rpc_default_timeout);
-    let mut group = Group::with(2, options);
+    let mut group = Group::with_options(2, options);
     group.advance_ms(3000);
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
     group.deliver_if(|packet| packet.kind() == "Vote");

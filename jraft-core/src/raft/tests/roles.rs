@@ -20,7 +20,7 @@ fn bootstrapped(size: usize) -> Group {
     Group::bootstrapped(size, NodeOptions::default())
 }
 
-fn led_by_0() -> Group {
+fn group_with_leader() -> Group {
     let mut group = Group::new(3);
     group.elect(0);
     group
@@ -38,7 +38,7 @@ fn assert_role(group: &Group, i: usize, role: Role, term: u64) {
 
 #[test]
 fn leader_without_followers_cannot_force_reelection() {
-    let mut group = led_by_0();
+    let mut group = group_with_leader();
     group.crash(1, 0, false);
     group.crash(2, 0, false);
     group.run(2);
@@ -57,8 +57,8 @@ fn leader_without_followers_cannot_force_reelection() {
 /// Returns how often the state machine of node `i` started and stopped following.
 fn follow_counts(group: &Group, i: usize) -> (usize, usize) {
     let notices = group.members[i].notices.iter();
-    let starts = notices.clone().filter(|one| matches!(one, FsmNotice::StartFollowing { .. }));
-    let stops = notices.filter(|one| matches!(one, FsmNotice::StopFollowing { .. }));
+    let starts = notices.clone().filter(|notice| matches!(notice, FsmNotice::StartFollowing { .. }));
+    let stops = notices.filter(|notice| matches!(notice, FsmNotice::StopFollowing { .. }));
     (starts.count(), stops.count())
 }
 
@@ -79,7 +79,7 @@ fn leader_change_stops_and_starts_following_once() {
 #[test]
 fn simultaneous_candidates_elect_leader_in_any_message_order() {
     for seed in 0..1000 {
-        let mut random = SeededRng::new(seed).stream("order");
+        let mut next_random = SeededRng::new(seed).stream("order");
         let mut group = bootstrapped(3);
         group.jitter_seed = seed;
         group.crash(2, 0, false);
@@ -93,7 +93,7 @@ fn simultaneous_candidates_elect_leader_in_any_message_order() {
             assert!(group.now < deadline, "no leader with seed {seed}");
             match group.net.len() {
                 0 => group.next_timer(),
-                len => group.deliver(random() as usize % len),
+                len => group.deliver(next_random() as usize % len),
             }
         }
     }
@@ -115,24 +115,24 @@ impl Voter {
 
     fn request_vote(&mut self, from: usize, term: u64, last: LogId) -> bool {
         self.observe(term);
-        let grants = term == self.term && last >= at(2, 1) && self.vote.is_none_or(|to| to == from);
-        if grants {
+        let is_granted = term == self.term && last >= at(2, 1) && self.vote.is_none_or(|candidate| candidate == from);
+        if is_granted {
             self.vote = Some(from);
         }
-        grants
+        is_granted
     }
 }
 
 #[test]
 fn role_term_and_vote_follow_sequential_model() {
     for seed in 0..100 {
-        let mut random = SeededRng::new(seed).stream("events");
+        let mut next_random = SeededRng::new(seed).stream("events");
         let image = Image { meta: voted(1, None), log: log(&[1, 1]) };
-        let mut group = Group::from(NodeOptions::default(), vec![image], "a:1,b:1,c:1");
+        let mut group = Group::from_images(NodeOptions::default(), vec![image], "a:1,b:1,c:1");
         let mut model = Voter { role: Role::Follower, term: 1, vote: None };
         for _ in 0..100 {
-            let term = (model.term + random() % 3 - 1).max(1);
-            match random() % 6 {
+            let term = (model.term + next_random() % 3 - 1).max(1);
+            match next_random() % 6 {
                 0 => {
                     group.restart(0);
                     model.role = Role::Follower;
@@ -149,10 +149,10 @@ fn role_term_and_vote_follow_sequential_model() {
                     }
                 }
                 _ => {
-                    let (from, last) = (1 + random() as usize % 2, at(1 + random() % 3, 1));
-                    let grants = model.request_vote(from, term, last);
-                    let response = group.vote(from, 0, term, last).granted();
-                    assert_eq!(response, Some((model.term, grants)), "seed {seed}");
+                    let (from, last) = (1 + next_random() as usize % 2, at(1 + next_random() % 3, 1));
+                    let is_granted = model.request_vote(from, term, last);
+                    let response = group.vote(from, 0, term, last).vote_result();
+                    assert_eq!(response, Some((model.term, is_granted)), "seed {seed}");
                 }
             }
             assert_role(&group, 0, model.role, model.term);
@@ -165,19 +165,19 @@ fn role_term_and_vote_follow_sequential_model() {
 
 #[test]
 fn transferring_leader_adopts_higher_term() {
-    let mut group = led_by_0();
+    let mut group = group_with_leader();
     let _response = group.transfer(0, Some(2));
     assert_role(&group, 0, Role::Transferring, 1);
-    assert_eq!(group.heartbeat(1, 0, 8).accepted(), Some((8, true, Some(1))));
+    assert_eq!(group.heartbeat(1, 0, 8).append_result(), Some((8, true, Some(1))));
     assert_role(&group, 0, Role::Follower, 8);
     assert_eq!(group.state(0).leader(), Some(&peer(1)));
     assert_eq!(group.disk(0).durable.meta.term, Term(8));
-    assert_eq!(group.heartbeat(2, 0, 7).accepted(), Some((8, false, None)));
+    assert_eq!(group.heartbeat(2, 0, 7).append_result(), Some((8, false, None)));
 }
 
 #[test]
 fn heartbeat_of_same_term_postpones_election() {
-    let mut group = led_by_0();
+    let mut group = group_with_leader();
     group.advance_ms(900);
     group.heartbeat(0, 1, 1);
     group.advance_ms(999);
@@ -205,11 +205,11 @@ fn higher_term_in_vote_response_is_adopted_and_not_counted() {
 
 #[test]
 fn higher_term_in_timeout_now_response_steps_down() {
-    let mut group = led_by_0();
+    let mut group = group_with_leader();
     let _response = group.transfer(0, Some(2));
     let request = group.take(is_timeout_now).remove(0);
-    let rejected = TimeoutNowResponse { term: Term(12), success: false };
-    group.respond(request, Ok(RaftResponse::TimeoutNow(rejected)));
+    let rejection = TimeoutNowResponse { term: Term(12), success: false };
+    group.respond(request, Ok(RaftResponse::TimeoutNow(rejection)));
     group.settle();
     assert_role(&group, 0, Role::Follower, 12);
     assert_eq!(group.disk(0).durable.meta.term, Term(12));
@@ -267,13 +267,13 @@ fn vote_timeout_reports_etimedout_and_is_ignored_after_failure() {
 #[test]
 fn unpersisted_vote_is_free_after_crash() {
     let mut group = bootstrapped(3);
-    group.slow(0);
+    group.pause_disk(0);
     let mut response = group.vote(1, 0, 2, at(1, 0));
-    assert_eq!(response.granted(), None);
+    assert_eq!(response.vote_result(), None);
     group.restart(0);
-    group.quick(0);
+    group.resume_disk(0);
     assert!(response.get().unwrap().is_err(), "the first candidate never got the vote");
-    assert_eq!(group.vote(2, 0, 2, at(1, 0)).granted(), Some((2, true)));
+    assert_eq!(group.vote(2, 0, 2, at(1, 0)).vote_result(), Some((2, true)));
 }
 
 /// One task handles all events of a node, so the race has only these two outcomes.
@@ -288,11 +288,11 @@ fn campaign_and_vote_request_share_one_vote_in_either_order() {
     };
     let mut group = start();
     group.deliver_if(|packet| packet.from == 2);
-    assert_eq!(group.vote(1, 0, 1, at(1, 0)).granted(), Some((1, false)));
+    assert_eq!(group.vote(1, 0, 1, at(1, 0)).vote_result(), Some((1, false)));
     assert_role(&group, 0, Role::Candidate, 1);
 
     let mut group = start();
-    assert_eq!(group.vote(1, 0, 1, at(1, 0)).granted(), Some((1, true)));
+    assert_eq!(group.vote(1, 0, 1, at(1, 0)).vote_result(), Some((1, true)));
     group.deliver_if(|packet| packet.from == 2);
     group.fire(0, TimerKind::Election);
     assert_role(&group, 0, Role::Follower, 1);
@@ -303,7 +303,7 @@ fn campaign_and_vote_request_share_one_vote_in_either_order() {
 /// Runs `cause`, and returns the status of the last `on_leader_stop` or `on_stop_following` of node
 /// `i`.
 fn stop_reason(i: usize, cause: impl FnOnce(&mut Group)) -> Status {
-    let mut group = led_by_0();
+    let mut group = group_with_leader();
     cause(&mut group);
     let reason = group.members[i].notices.iter().rev().find_map(|notice| match notice {
         FsmNotice::LeaderStop(reason) | FsmNotice::StopFollowing { reason, .. } => {
@@ -322,8 +322,8 @@ fn callbacks_get_sofajraft_status_codes() {
             group.fire(i, timer);
         })
     };
-    let lost = Status::new(RaftError::ERAFTTIMEDOUT, "Lost connection from leader a:1.");
-    assert_eq!(after_timeout(1, TimerKind::Election), lost);
+    let leader_lost = Status::new(RaftError::ERAFTTIMEDOUT, "Lost connection from leader a:1.");
+    assert_eq!(after_timeout(1, TimerKind::Election), leader_lost);
     assert_eq!(after_timeout(0, TimerKind::StepDown).error(), RaftError::ERAFTTIMEDOUT);
 
     let higher_response = stop_reason(0, |group| {

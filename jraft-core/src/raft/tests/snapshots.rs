@@ -29,7 +29,7 @@ struct SingleNode {
 
 type ResponseReceiver = oneshot::Receiver<Result<RaftResponse, Status>>;
 
-fn members(index: u64, term: u64) -> ConfigurationEntry {
+fn snapshot_conf(index: u64, term: u64) -> ConfigurationEntry {
     ConfigurationEntry {
         conf: "a:1,b:1,c:1".parse().unwrap(),
         id: at(index, term),
@@ -44,22 +44,22 @@ impl SingleNode {
         for (index, &term) in (snapshot.id.index.0 + 1..).zip(terms) {
             recovered.push(&data(index, term));
         }
-        Self::from(recovered, snapshot, installed)
+        Self::recover(recovered, snapshot, installed)
     }
 
-    fn from(recovered: Recovered, last: ConfigurationEntry, installed: bool) -> Self {
-        Self::with(recovered, last, installed, |_| {})
+    fn recover(recovered: Recovered, last: ConfigurationEntry, installed: bool) -> Self {
+        Self::recover_with(recovered, last, installed, |_| {})
     }
 
-    fn with(
+    fn recover_with(
         recovered: Recovered,
         last: ConfigurationEntry,
         installed: bool,
-        change: impl FnOnce(&mut NodeOptions),
+        configure: impl FnOnce(&mut NodeOptions),
     ) -> Self {
         let mut options = NodeOptions::default();
         options.raft.log_retention_bytes = 0;
-        change(&mut options);
+        configure(&mut options);
         let meta = RaftMeta::new(Term(3), None);
         let snapshot = OpenedSnapshot { supported: true, last, installed, ..Default::default() };
         Self::open(meta, recovered, snapshot, options)
@@ -78,9 +78,9 @@ impl SingleNode {
         Self { state, now }
     }
 
-    fn step(&mut self, decide: impl FnOnce(&mut NodeState, &mut Step)) -> Vec<Effect> {
+    fn step(&mut self, handler: impl FnOnce(&mut NodeState, &mut Step)) -> Vec<Effect> {
         let mut step = Step { now: self.now, effects: Vec::new() };
-        decide(&mut self.state, &mut step);
+        handler(&mut self.state, &mut step);
         self.state.finish_step(&mut step);
         step.effects.retain(|effect| !matches!(effect, Effect::LogEvent(..) | Effect::Timer(..)));
         step.effects
@@ -102,7 +102,7 @@ impl SingleNode {
             server: peer(1),
             peer: peer(0),
             term: Term(3),
-            last: members(index, 3).into(),
+            last: snapshot_conf(index, 3).into(),
             uri: "remote://b:1/7".parse().unwrap(),
         };
         let effects =
@@ -110,8 +110,8 @@ impl SingleNode {
         (effects, response)
     }
 
-    fn on_event(&mut self, job: JobId, event: SnapshotEvent) -> Vec<Effect> {
-        self.step(|state, step| state.on_snapshot_event(job, event, step))
+    fn on_event(&mut self, job_id: JobId, event: SnapshotEvent) -> Vec<Effect> {
+        self.step(|state, step| state.on_snapshot_event(job_id, event, step))
     }
 
     /// Reports that all writes up to `write_id` are durable.
@@ -135,8 +135,8 @@ fn responses(effects: &mut Vec<Effect>) -> Vec<Result<bool, i32>> {
 }
 
 /// Describes the effects that concern snapshots.
-fn work(effects: &[Effect]) -> Vec<String> {
-    let works = effects.iter().filter_map(|effect| match effect {
+fn snapshot_actions(effects: &[Effect]) -> Vec<String> {
+    let actions = effects.iter().filter_map(|effect| match effect {
         Effect::SaveState(_) => Some("save".to_owned()),
         Effect::LoadState(_) => Some("load".to_owned()),
         Effect::StopFetch(_) => Some("interrupt".to_owned()),
@@ -150,15 +150,15 @@ fn work(effects: &[Effect]) -> Vec<String> {
         Effect::Compact { first_kept } => Some(format!("compact {first_kept}")),
         _ => None,
     });
-    works.collect()
+    actions.collect()
 }
 
-fn job(effects: &[Effect]) -> JobId {
-    let number = effects.iter().find_map(|effect| match effect {
-        Effect::SaveState(number) | Effect::Snapshot(number, _) => Some(*number),
+fn job_id(effects: &[Effect]) -> JobId {
+    let job_id = effects.iter().find_map(|effect| match effect {
+        Effect::SaveState(job_id) | Effect::Snapshot(job_id, _) => Some(*job_id),
         _ => None,
     });
-    number.expect("a snapshot job")
+    job_id.expect("a snapshot job")
 }
 
 #[test]
@@ -172,23 +172,23 @@ fn snapshot_is_published_once_log_is_durable_to_its_index() {
     let effects = node.step(|state, step| {
         state.on_snapshot_request(SnapshotResponder(sender), LogIndex(4), step);
     });
-    assert_eq!(work(&effects), ["save"]);
-    let job = job(&effects);
+    assert_eq!(snapshot_actions(&effects), ["save"]);
+    let job_id = job_id(&effects);
     let written = SnapshotEvent::Written(LogIndex(4));
-    assert_eq!(work(&node.on_event(job, written)), [""; 0], "entry 4 is not durable yet");
+    assert_eq!(snapshot_actions(&node.on_event(job_id, written)), [""; 0], "entry 4 is not durable yet");
     assert_eq!(
-        work(&node.sync(1)),
+        snapshot_actions(&node.sync(1)),
         ["publish { installed: false }"],
         "entry 5 need not be durable"
     );
     assert!(response.try_recv().is_err());
-    let done = node.on_event(job, SnapshotEvent::Published { last: members(4, 3), bytes: 9 });
+    let effects = node.on_event(job_id, SnapshotEvent::Published { last: snapshot_conf(4, 3), bytes: 9 });
     assert!(
-        matches!(&done[..], [Effect::RespondSnapshot { result: Ok(last), .. }] if *last == at(4, 3))
+        matches!(&effects[..], [Effect::RespondSnapshot { result: Ok(last), .. }] if *last == at(4, 3))
     );
     assert_eq!(node.state.snapshot(), at(4, 3));
     assert!(
-        node.on_event(job, SnapshotEvent::Written(LogIndex(4))).is_empty(),
+        node.on_event(job_id, SnapshotEvent::Written(LogIndex(4))).is_empty(),
         "a stale event is ignored"
     );
 }
@@ -199,13 +199,13 @@ fn log_is_compacted_only_up_to_snapshot() {
     node.step(NodeState::on_start);
     node.step(|state, step| state.commit_as_follower(LogIndex(3), step));
     let save = node.step(|state, step| state.save_snapshot(step));
-    node.on_event(job(&save), SnapshotEvent::Written(LogIndex(2)));
-    node.on_event(job(&save), SnapshotEvent::Published { last: members(2, 3), bytes: 9 });
+    node.on_event(job_id(&save), SnapshotEvent::Written(LogIndex(2)));
+    node.on_event(job_id(&save), SnapshotEvent::Published { last: snapshot_conf(2, 3), bytes: 9 });
     node.now = node.now + Duration::from_secs(1);
     let effects = node.step(|state, step| state.on_iteration_end(LogIndex(3), step));
-    assert_eq!(work(&effects), ["compact 3"]);
+    assert_eq!(snapshot_actions(&effects), ["compact 3"]);
     node.now = node.now + Duration::from_secs(1);
-    assert_eq!(work(&node.step(|state, step| state.on_iteration_end(LogIndex(3), step))), [""; 0]);
+    assert_eq!(snapshot_actions(&node.step(|state, step| state.on_iteration_end(LogIndex(3), step))), [""; 0]);
 }
 
 #[test]
@@ -213,20 +213,20 @@ fn install_replaces_shorter_log_and_responds_when_durable() {
     let mut node = SingleNode::new(ConfigurationEntry::default(), &[1, 3], false);
     node.step(NodeState::on_start);
     let (mut effects, _response) = node.install(9);
-    assert_eq!((work(&effects), responses(&mut effects)), (vec!["fetch 9".to_owned()], vec![]));
-    let job = job(&effects);
+    assert_eq!((snapshot_actions(&effects), responses(&mut effects)), (vec!["fetch 9".to_owned()], vec![]));
+    let job_id = job_id(&effects);
     assert_eq!(
-        work(&node.on_event(job, SnapshotEvent::Written(LogIndex(9)))),
+        snapshot_actions(&node.on_event(job_id, SnapshotEvent::Written(LogIndex(9)))),
         ["publish { installed: true }"]
     );
-    let effects = node.on_event(job, SnapshotEvent::Published { last: members(9, 3), bytes: 5 });
-    assert_eq!(work(&effects), ["reset 10", "load"]);
+    let effects = node.on_event(job_id, SnapshotEvent::Published { last: snapshot_conf(9, 3), bytes: 5 });
+    assert_eq!(snapshot_actions(&effects), ["reset 10", "load"]);
     assert_eq!((node.state.last_log(), node.state.committed()), (at(9, 3), LogIndex(9)));
-    let mut loaded = node.on_event(job, SnapshotEvent::Loaded);
-    assert_eq!(responses(&mut loaded), [], "the log reset is not durable yet");
-    let mut durable = node.sync(1);
-    assert_eq!(work(&durable), ["clearmarker"]);
-    assert_eq!(responses(&mut durable), [Ok(true)]);
+    let mut load_effects = node.on_event(job_id, SnapshotEvent::Loaded);
+    assert_eq!(responses(&mut load_effects), [], "the log reset is not durable yet");
+    let mut sync_effects = node.sync(1);
+    assert_eq!(snapshot_actions(&sync_effects), ["clearmarker"]);
+    assert_eq!(responses(&mut sync_effects), [Ok(true)]);
 }
 
 #[test]
@@ -234,10 +234,10 @@ fn install_keeps_later_log_entries() {
     let mut node = SingleNode::new(ConfigurationEntry::default(), &[1, 3, 3, 3], false);
     node.step(NodeState::on_start);
     let (effects, _response) = node.install(3);
-    let job = job(&effects);
-    node.on_event(job, SnapshotEvent::Written(LogIndex(3)));
-    let effects = node.on_event(job, SnapshotEvent::Published { last: members(3, 3), bytes: 5 });
-    assert_eq!(work(&effects), ["clearmarker", "load"]);
+    let job_id = job_id(&effects);
+    node.on_event(job_id, SnapshotEvent::Written(LogIndex(3)));
+    let effects = node.on_event(job_id, SnapshotEvent::Published { last: snapshot_conf(3, 3), bytes: 5 });
+    assert_eq!(snapshot_actions(&effects), ["clearmarker", "load"]);
     assert_eq!((node.state.last_log(), node.state.committed()), (at(4, 3), LogIndex(3)));
     // A retry succeeds immediately.
     assert_eq!(responses(&mut node.install(3).0), [Ok(true)]);
@@ -259,9 +259,9 @@ fn install_is_discarded_if_commit_index_passes_it() {
     node.step(NodeState::on_start);
     let (effects, _response) = node.install(3);
     node.step(|state, step| state.commit_as_follower(LogIndex(4), step));
-    let mut effects = node.on_event(job(&effects), SnapshotEvent::Written(LogIndex(3)));
+    let mut effects = node.on_event(job_id(&effects), SnapshotEvent::Written(LogIndex(3)));
     assert_eq!(
-        (work(&effects), responses(&mut effects)),
+        (snapshot_actions(&effects), responses(&mut effects)),
         (vec!["discard".to_owned()], vec![Ok(true)])
     );
 }
@@ -272,7 +272,7 @@ fn concurrent_install_requests_are_arbitrated() {
     let code = RaftError::number;
     let mut node = SingleNode::new(ConfigurationEntry::default(), &[1], false);
     node.step(NodeState::on_start);
-    let (first, _one) = node.install(5);
+    let (first, _first_response) = node.install(5);
     assert_eq!(
         responses(&mut node.install(5).0),
         [Err(code(RaftError::EINTR))],
@@ -283,16 +283,16 @@ fn concurrent_install_requests_are_arbitrated() {
         [Err(code(RaftError::EINVAL))],
         "a newer install is in progress"
     );
-    let (mut newer, _two) = node.install(8);
-    assert_eq!(responses(&mut newer), [Err(code(RaftError::EBUSY))]);
-    assert_eq!(work(&newer), ["interrupt"], "the older install is interrupted");
+    let (mut newer_effects, _second_response) = node.install(8);
+    assert_eq!(responses(&mut newer_effects), [Err(code(RaftError::EBUSY))]);
+    assert_eq!(snapshot_actions(&newer_effects), ["interrupt"], "the older install is interrupted");
     let cancelled = Status::new(RaftError::ECANCELED, "Cancel the copier manually.");
-    let mut ended = node.on_event(job(&first), SnapshotEvent::Failed(cancelled));
-    assert_eq!(responses(&mut ended), [Err(code(RaftError::ECANCELED))]);
-    let (effects, _three) = node.install(8);
-    assert_eq!(work(&effects), ["fetch 8"]);
-    node.on_event(job(&effects), SnapshotEvent::Written(LogIndex(8)));
-    assert_eq!(work(&node.install(9).0), [""; 0], "publishing is not interrupted");
+    let mut failure_effects = node.on_event(job_id(&first), SnapshotEvent::Failed(cancelled));
+    assert_eq!(responses(&mut failure_effects), [Err(code(RaftError::ECANCELED))]);
+    let (effects, _third_response) = node.install(8);
+    assert_eq!(snapshot_actions(&effects), ["fetch 8"]);
+    node.on_event(job_id(&effects), SnapshotEvent::Written(LogIndex(8)));
+    assert_eq!(snapshot_actions(&node.install(9).0), [""; 0], "publishing is not interrupted");
 }
 
 #[test]
@@ -301,7 +301,7 @@ fn install_is_rejected_while_saving_or_if_unsupported() {
     node.step(NodeState::on_start);
     let save = node.step(|state, step| state.save_snapshot(step));
     assert_eq!(responses(&mut node.install(5).0), [Err(RaftError::EBUSY.number())]);
-    node.on_event(job(&save), SnapshotEvent::NotSupported);
+    node.on_event(job_id(&save), SnapshotEvent::NotSupported);
     assert_eq!(responses(&mut node.install(5).0), [Err(RaftError::EINVAL.number())]);
 }
 
@@ -311,9 +311,9 @@ fn higher_term_interrupts_snapshot_fetch() {
     node.step(NodeState::on_start);
     let (_effects, _response) = node.install(5);
     let reason = || crate::raft::state::reason::Reason::NewLeader(peer(2));
-    assert_eq!(work(&node.step(|state, step| state.step_down(Term(3), reason(), step))), [""; 0]);
+    assert_eq!(snapshot_actions(&node.step(|state, step| state.step_down(Term(3), reason(), step))), [""; 0]);
     assert_eq!(
-        work(&node.step(|state, step| state.step_down(Term(4), reason(), step))),
+        snapshot_actions(&node.step(|state, step| state.step_down(Term(4), reason(), step))),
         ["interrupt"]
     );
 }
@@ -321,56 +321,56 @@ fn higher_term_interrupts_snapshot_fetch() {
 #[test]
 fn interrupted_install_is_finished_at_startup() {
     // The log ends before the snapshot.
-    let mut short = Recovered::empty();
-    [1, 3].iter().zip(1..).for_each(|(&term, index)| short.push(&data(index, term)));
-    let mut node = SingleNode::from(short.clone(), members(9, 3), true);
-    assert_eq!(work(&node.step(NodeState::on_start)), ["reset 10"]);
-    assert_eq!(work(&node.sync(1)), ["clearmarker"]);
+    let mut short_log = Recovered::empty();
+    [1, 3].iter().zip(1..).for_each(|(&term, index)| short_log.push(&data(index, term)));
+    let mut node = SingleNode::recover(short_log.clone(), snapshot_conf(9, 3), true);
+    assert_eq!(snapshot_actions(&node.step(NodeState::on_start)), ["reset 10"]);
+    assert_eq!(snapshot_actions(&node.sync(1)), ["clearmarker"]);
     assert_eq!((node.state.last_log(), node.state.committed()), (at(9, 3), LogIndex(9)));
     // The log conflicts with the snapshot.
-    let mut node = SingleNode::from(short.clone(), members(2, 2), true);
-    assert_eq!(work(&node.step(NodeState::on_start)), ["reset 3"]);
+    let mut node = SingleNode::recover(short_log.clone(), snapshot_conf(2, 2), true);
+    assert_eq!(snapshot_actions(&node.step(NodeState::on_start)), ["reset 3"]);
     // The log already matches the snapshot.
-    let mut node = SingleNode::from(short, members(2, 3), true);
-    assert_eq!(work(&node.step(NodeState::on_start)), ["clearmarker"]);
+    let mut node = SingleNode::recover(short_log, snapshot_conf(2, 3), true);
+    assert_eq!(snapshot_actions(&node.step(NodeState::on_start)), ["clearmarker"]);
     assert_eq!(node.state.last_log(), at(2, 3));
 }
 
 /// Returns the seconds until a follower with 20 entries of 100 bytes saves a snapshot
 /// automatically, or `None` if it saves none within 100 seconds.
-fn saves_after(applied: u64, change: impl FnOnce(&mut NodeOptions)) -> Option<u64> {
+fn secs_until_save(applied: u64, configure: impl FnOnce(&mut NodeOptions)) -> Option<u64> {
     let mut recovered = Recovered::empty();
     (1..=20).for_each(|index| recovered.push(&data(index, 3)));
     recovered.bytes = 2000;
-    let mut node = SingleNode::with(recovered, ConfigurationEntry::default(), false, change);
+    let mut node = SingleNode::recover_with(recovered, ConfigurationEntry::default(), false, configure);
     node.step(NodeState::on_start);
     (1..=100).find(|_| {
         node.now = node.now + Duration::from_secs(1);
         let effects = node.step(|state, step| state.on_iteration_end(LogIndex(applied), step));
-        work(&effects) == ["save"]
+        snapshot_actions(&effects) == ["save"]
     })
 }
 
 #[test]
 fn snapshot_is_saved_when_enough_entries_are_applied() {
-    let with = |margin| {
+    let with_margin = |margin| {
         move |options: &mut NodeOptions| {
             options.snapshot_interval_secs = 10;
             options.snapshot_log_index_margin = margin;
         }
     };
-    assert_eq!(saves_after(1, with(10)), None);
-    assert_eq!(saves_after(6, with(5)), Some(10));
-    assert_eq!(saves_after(0, with(0)), None, "there is nothing to save");
-    assert_eq!(saves_after(6, |options| options.snapshot_interval_secs = 0), None);
+    assert_eq!(secs_until_save(1, with_margin(10)), None);
+    assert_eq!(secs_until_save(6, with_margin(5)), Some(10));
+    assert_eq!(secs_until_save(0, with_margin(0)), None, "there is nothing to save");
+    assert_eq!(secs_until_save(6, |options| options.snapshot_interval_secs = 0), None);
 }
 
 #[test]
 fn snapshot_is_saved_when_log_reaches_size_limit() {
-    let with = |bytes| move |options: &mut NodeOptions| options.raft.snapshot_log_bytes = bytes;
-    assert_eq!(saves_after(20, with(2000)), Some(1));
-    assert_eq!(saves_after(20, with(2500)), None);
-    assert_eq!(saves_after(20, with(0)), None, "disabled");
+    let with_size_limit = |bytes| move |options: &mut NodeOptions| options.raft.snapshot_log_bytes = bytes;
+    assert_eq!(secs_until_save(20, with_size_limit(2000)), Some(1));
+    assert_eq!(secs_until_save(20, with_size_limit(2500)), None);
+    assert_eq!(secs_until_save(20, with_size_limit(0)), None, "disabled");
 }
 
 #[test]
@@ -381,41 +381,41 @@ fn failed_save_does_not_block_later_saves() {
     let save = node.step(|state, step| {
         state.on_snapshot_request(SnapshotResponder(sender), LogIndex(2), step);
     });
-    let full = || Status::new(RaftError::EIO, "no space left");
-    let effects = node.on_event(job(&save), SnapshotEvent::Failed(full()));
+    let disk_full = || Status::new(RaftError::EIO, "no space left");
+    let effects = node.on_event(job_id(&save), SnapshotEvent::Failed(disk_full()));
     let is_failure = |effect: &Effect| match effect {
-        Effect::RespondSnapshot { result: Err(reason), .. } => reason.status() == full(),
+        Effect::RespondSnapshot { result: Err(reason), .. } => reason.status() == disk_full(),
         _ => false,
     };
     assert!(effects.iter().any(is_failure), "{effects:?}");
-    let again = node.step(|state, step| state.save_snapshot(step));
-    assert_eq!(work(&again), ["save"]);
-    assert_ne!(job(&again), job(&save));
+    let second_save = node.step(|state, step| state.save_snapshot(step));
+    assert_eq!(snapshot_actions(&second_save), ["save"]);
+    assert_ne!(job_id(&second_save), job_id(&save));
 }
 
 #[test]
 fn forced_configuration_overrides_snapshot_configuration() {
     let mut node = SingleNode::new(ConfigurationEntry::default(), &[1, 3, 3], false);
     node.step(NodeState::on_start);
-    let alone: Configuration = "a:1".parse().unwrap();
+    let single_voter: Configuration = "a:1".parse().unwrap();
     let effects = node.step(|state, step| {
-        state.on_reset_peers(alone.clone(), step).unwrap();
+        state.on_reset_peers(single_voter.clone(), step).unwrap();
     });
-    let saved = effects.into_iter().find_map(|effect| match effect {
+    let saved_meta = effects.into_iter().find_map(|effect| match effect {
         Effect::Write { write: Write::Meta(meta), .. } => Some(meta),
         _ => None,
     });
     // A snapshot stores the configuration at its last index, but not the index of the configuration
     // entry.
-    let snapshot = OpenedSnapshot { supported: true, last: members(3, 3), ..Default::default() };
+    let snapshot = OpenedSnapshot { supported: true, last: snapshot_conf(3, 3), ..Default::default() };
     let (recovered, options) = (Recovered::empty_after(LogIndex(3)), NodeOptions::default());
-    let again =
-        SingleNode::open(saved.expect("the metadata is saved"), recovered, snapshot, options);
-    assert_eq!(again.state.conf().conf, alone);
+    let restarted_node =
+        SingleNode::open(saved_meta.expect("the metadata is saved"), recovered, snapshot, options);
+    assert_eq!(restarted_node.state.conf().conf, single_voter);
 }
 
 /// Returns a node that has committed four entries and whose state machine has halted at entry 2.
-fn halted() -> SingleNode {
+fn halted_node() -> SingleNode {
     let mut node = SingleNode::new(ConfigurationEntry::default(), &[3; 4], false);
     node.step(NodeState::on_start);
     node.step(|state, step| state.commit(LogIndex(4), step));
@@ -426,7 +426,7 @@ fn halted() -> SingleNode {
 
 #[test]
 fn halted_node_does_not_fetch_snapshot_covered_by_log() {
-    let (mut effects, _response) = halted().install(3);
+    let (mut effects, _response) = halted_node().install(3);
     assert_eq!(responses(&mut effects), [Ok(true)]);
-    assert_eq!(work(&effects), [""; 0]);
+    assert_eq!(snapshot_actions(&effects), [""; 0]);
 }

@@ -26,7 +26,7 @@ fn run_heartbeats(group: &mut Group, leader: usize, millis: u64) {
 fn leader_with_stalled_disk_transfers_leadership() {
     let mut group = Group::new(3);
     group.elect(0);
-    group.slow(0);
+    group.pause_disk(0);
     let task = group.propose(0, 1);
     for _ in 0..12 {
         group.propose(0, 1);
@@ -40,7 +40,7 @@ fn leader_with_stalled_disk_transfers_leadership() {
     assert_eq!(group.state(0).role(), Role::Follower);
     let leaders = [1, 2].map(|i| group.state(i).role() == Role::Leader);
     assert_eq!(
-        leaders.iter().filter(|&&leads| leads).count(),
+        leaders.iter().filter(|&&is_leader| is_leader).count(),
         1,
         "a successor is elected without a timeout"
     );
@@ -50,7 +50,7 @@ fn leader_with_stalled_disk_transfers_leadership() {
     group.fire(0, TimerKind::Election);
     assert!(group.state(0).election.pre_vote.is_none());
     group.heal();
-    group.quick(0);
+    group.resume_disk(0);
     let leader = if leaders[0] { 1 } else { 2 };
     run_heartbeats(&mut group, leader, 300);
     assert_eq!(group.disk(0).durable.log, group.disk(leader).durable.log);
@@ -62,12 +62,12 @@ fn leader_with_stalled_disk_transfers_leadership() {
 fn leader_with_stalled_log_reads_transfers_leadership() {
     let mut options = NodeOptions::default();
     options.raft.max_logs_in_memory_bytes = 1000;
-    let mut group = Group::with(3, options);
+    let mut group = Group::with_options(3, options);
     group.elect(0);
     group.isolate(2);
     group.propose(0, 20);
     group.settle();
-    group.slow(0);
+    group.pause_disk(0);
     group.heal();
     let task = group.propose(0, 1);
     run_heartbeats(&mut group, 0, 4500);
@@ -87,15 +87,15 @@ fn leader_with_stalled_log_reads_transfers_leadership() {
 fn stall_of_all_disks_causes_no_step_down() {
     let mut group = Group::new(3);
     group.elect(0);
-    group.slow(0);
-    let ahead = group.propose(0, 1);
+    group.pause_disk(0);
+    let task = group.propose(0, 1);
     group.settle();
-    assert_eq!(group.outcome(ahead), "committed");
-    (1..3).for_each(|i| group.slow(i));
+    assert_eq!(group.outcome(task), "committed");
+    (1..3).for_each(|i| group.pause_disk(i));
     group.propose(0, 1);
     run_heartbeats(&mut group, 0, 5000);
     assert_eq!(group.state(0).role(), Role::Leader);
-    (0..3).for_each(|i| group.quick(i));
+    (0..3).for_each(|i| group.resume_disk(i));
     group.settle();
     assert_eq!(group.state(0).committed(), group.state(0).last_log().index);
 }
@@ -104,7 +104,7 @@ fn stall_of_all_disks_causes_no_step_down() {
 fn slow_but_progressing_disk_causes_no_step_down() {
     let mut group = Group::new(3);
     group.elect(0);
-    group.slow(0);
+    group.pause_disk(0);
     for _ in 0..5 {
         for _ in 0..9 {
             group.propose(0, 1);
@@ -120,13 +120,13 @@ fn slow_but_progressing_disk_causes_no_step_down() {
 fn leader_with_stalled_disk_and_full_log_steps_down() {
     let mut options = NodeOptions::default();
     options.raft.max_logs_in_memory_bytes = 5000;
-    let mut group = Group::with(3, options);
+    let mut group = Group::with_options(3, options);
     group.elect(0);
-    group.slow(0);
+    group.pause_disk(0);
     group.propose(0, 100);
     group.settle();
-    let rejected = group.propose(0, 1);
-    assert_eq!(group.outcome(rejected), "rejected");
+    let rejected_task = group.propose(0, 1);
+    assert_eq!(group.outcome(rejected_task), "rejected");
     run_heartbeats(&mut group, 0, 1700);
     assert_eq!(group.state(0).role(), Role::Follower);
 }
@@ -134,11 +134,11 @@ fn leader_with_stalled_disk_and_full_log_steps_down() {
 /// Responds for the leader's only peer: accepts heartbeats and probes, and fails requests with
 /// entries with `rejection`. Returns the number of failed requests.
 fn reject_entries(group: &mut Group, rejection: &Status) -> usize {
-    let mut rejected = 0;
+    let mut rejections = 0;
     while let Some(position) = group.net.iter().position(Packet::is_request) {
         let packet = group.net.remove(position).unwrap();
         let response = if packet.append_kind() == Some(AppendKind::Entries) {
-            rejected += 1;
+            rejections += 1;
             Err(RpcError::Remote(rejection.clone()))
         } else {
             let (term, last) = (packet.sent.term, Some(LogIndex(1)));
@@ -155,14 +155,14 @@ fn reject_entries(group: &mut Group, rejection: &Status) -> usize {
         group.respond(packet, response);
         group.deliver_if(|packet| !packet.is_request());
     }
-    rejected
+    rejections
 }
 
 #[test]
 fn busy_peer_is_retried_with_backoff_and_single_request() {
     let mut options = NodeOptions::default();
     options.raft.max_entries_size = 1;
-    let mut group = Group::with(2, options);
+    let mut group = Group::with_options(2, options);
     group.elect(0);
     group.propose(0, 50);
     let busy = Status::new(RaftError::EBUSY, "the log is full");
@@ -232,17 +232,17 @@ fn commit_broadcast_skips_followers_receiving_entries() {
 
 /// Reports a stuck state machine call to node `i` once per second. Returns the seconds at which it
 /// is logged.
-fn stuck_for(group: &mut Group, i: usize, seconds: std::ops::Range<u64>) -> Vec<u64> {
-    let mut lines = Vec::new();
+fn report_stuck_call(group: &mut Group, i: usize, seconds: std::ops::Range<u64>) -> Vec<u64> {
+    let mut logged_at = Vec::new();
     for second in seconds {
         run_heartbeats(group, 0, 1000);
-        let lasting = Duration::from_secs(second);
-        if group.act(i, |state, step| state.on_long_call(lasting, step)) {
-            lines.push(second);
+        let elapsed = Duration::from_secs(second);
+        if group.act(i, |state, step| state.on_long_call(elapsed, step)) {
+            logged_at.push(second);
         }
         group.settle();
     }
-    lines
+    logged_at
 }
 
 #[test]
@@ -250,10 +250,10 @@ fn leader_with_stuck_state_machine_transfers_leadership() {
     let mut group = Group::new(3);
     group.elect(0);
     run_heartbeats(&mut group, 0, 100);
-    assert_eq!(stuck_for(&mut group, 0, 0..10), [5]);
+    assert_eq!(report_stuck_call(&mut group, 0, 0..10), [5]);
     assert_eq!(group.state(0).role(), Role::Leader, "the followers may be stuck on the same entry");
     run_heartbeats(&mut group, 0, 100);
-    assert_eq!(stuck_for(&mut group, 0, 10..50), [10, 20, 40], "logging backs off");
+    assert_eq!(report_stuck_call(&mut group, 0, 10..50), [10, 20, 40], "logging backs off");
     assert_eq!(group.state(0).role(), Role::Follower);
 }
 
@@ -262,15 +262,15 @@ fn stuck_members_are_not_transfer_targets() {
     let mut group = Group::new(3);
     group.elect(0);
     for i in [1, 2] {
-        stuck_for(&mut group, i, 5..6);
+        report_stuck_call(&mut group, i, 5..6);
     }
     run_heartbeats(&mut group, 0, 100);
-    stuck_for(&mut group, 0, 5..11);
+    report_stuck_call(&mut group, 0, 5..11);
     assert_eq!(group.state(0).role(), Role::Leader);
     for i in [1, 2] {
         assert!(!group.act(i, |state, step| state.on_long_call(Duration::ZERO, step)));
     }
     run_heartbeats(&mut group, 0, 100);
-    stuck_for(&mut group, 0, 20..21);
+    report_stuck_call(&mut group, 0, 20..21);
     assert_eq!(group.state(0).role(), Role::Follower, "the followers' calls have returned");
 }

@@ -12,9 +12,9 @@ use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
 
 /// Applies `mutate` to a follower that voted for node 1 in term 3, and finishes the step.
-fn after(mutate: impl FnOnce(&mut NodeState)) {
+fn mutate_follower(mutate: impl FnOnce(&mut NodeState)) {
     let image = Image { meta: voted(3, Some(&peer(1))), log: log(&[1, 3]) };
-    let mut group = Group::from(NodeOptions::default(), vec![image; 3], "a:1,b:1,c:1");
+    let mut group = Group::from_images(NodeOptions::default(), vec![image; 3], "a:1,b:1,c:1");
     let state = group.members[0].state.as_mut().unwrap();
     mutate(state);
     state.finish_step(&mut Step { now: MonoTime::ZERO, effects: Vec::new() });
@@ -22,7 +22,7 @@ fn after(mutate: impl FnOnce(&mut NodeState)) {
 
 #[test]
 fn vote_is_idempotent_and_cleared_by_new_term() {
-    after(|state| {
+    mutate_follower(|state| {
         state.set_term_and_vote(Term(3), Some(peer(1)));
         state.set_term_and_vote(Term(4), None);
         state.set_term_and_vote(Term(4), Some(peer(2)));
@@ -32,50 +32,50 @@ fn vote_is_idempotent_and_cleared_by_new_term() {
 #[test]
 #[should_panic(expected = "a node must not vote twice in one term")]
 fn second_vote_in_term_panics() {
-    after(|state| state.set_term_and_vote(Term(3), Some(peer(2))));
+    mutate_follower(|state| state.set_term_and_vote(Term(3), Some(peer(2))));
 }
 
 #[test]
 #[should_panic(expected = "a node must not vote twice in one term")]
 fn retracting_vote_panics() {
-    after(|state| state.set_term_and_vote(Term(3), None));
+    mutate_follower(|state| state.set_term_and_vote(Term(3), None));
 }
 
 #[test]
 #[should_panic(expected = "term must not decrease")]
 fn decreasing_term_panics() {
-    after(|state| state.set_term_and_vote(Term(2), Some(peer(1))));
+    mutate_follower(|state| state.set_term_and_vote(Term(2), Some(peer(1))));
 }
 
 #[test]
 #[should_panic(expected = "last log term must not exceed the current term")]
 fn entry_newer_than_term_panics() {
-    after(|state| state.term = Term(2));
+    mutate_follower(|state| state.term = Term(2));
 }
 
 #[test]
 #[should_panic(expected = "a candidate must have voted for itself")]
 fn candidate_without_own_vote_panics() {
-    after(|state| state.role = Role::Candidate);
+    mutate_follower(|state| state.role = Role::Candidate);
 }
 
 #[test]
 #[should_panic(expected = "a leader must record itself as the leader")]
 fn leader_with_wrong_leader_id_panics() {
-    after(|state| state.role = Role::Leader);
+    mutate_follower(|state| state.role = Role::Leader);
 }
 
 #[test]
 fn invariants_are_not_checked_after_shutdown() {
-    after(|state| (state.role, state.term) = (Role::Shutdown, Term(2)));
+    mutate_follower(|state| (state.role, state.term) = (Role::Shutdown, Term(2)));
 }
 
 #[test]
 fn role_event_is_logged_only_on_change() {
     let mut group = Group::new(3);
     let state = group.members[0].state.as_mut().unwrap();
-    let role_events = |step: &[Effect]| {
-        step.iter()
+    let role_events = |effects: &[Effect]| {
+        effects.iter()
             .filter(|effect| matches!(effect, Effect::LogEvent(_, LogEvent::Role { .. })))
             .count()
     };
@@ -90,11 +90,11 @@ fn role_event_is_logged_only_on_change() {
 
 /// Proposes one entry on a single leader with a slow disk and a log budget of `budget` bytes.
 /// Returns the bytes in memory and whether the log is full.
-fn holding(budget: usize) -> (usize, bool) {
+fn log_usage(budget: usize) -> (usize, bool) {
     let mut options = NodeOptions::default();
     options.raft.max_logs_in_memory_bytes = budget as i64;
-    let mut group = Group::with(1, options);
-    group.slow(0);
+    let mut group = Group::with_options(1, options);
+    group.pause_disk(0);
     // The first entry is applied, and is evicted at the end of an iteration.
     group.run_iteration(0);
     group.propose(0, 1);
@@ -104,7 +104,7 @@ fn holding(budget: usize) -> (usize, bool) {
 
 #[test]
 fn log_is_full_only_above_its_budget() {
-    let (held, _) = holding(1 << 20);
-    assert_eq!(holding(held), (held, false));
-    assert_eq!(holding(held - 1), (held, true));
+    let (entry_bytes, _) = log_usage(1 << 20);
+    assert_eq!(log_usage(entry_bytes), (entry_bytes, false));
+    assert_eq!(log_usage(entry_bytes - 1), (entry_bytes, true));
 }

@@ -2,7 +2,7 @@
 //!
 //! [`Group`] executes effects as the node driver does, one node at a time, and checks the
 //! invariants after every step. By default each write is durable when the call returns; see
-//! [`Group::slow`].
+//! [`Group::pause_disk`].
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
@@ -20,7 +20,7 @@ use tokio::sync::oneshot;
 
 use super::disk::{Disk, Image};
 use super::invariants::{InvariantChecker, StateBeforeStep};
-use super::net::{Packet, Payload, dispatch_request, lost};
+use super::net::{Packet, Payload, dispatch_request, connection_lost};
 use super::reads::PendingRead;
 use crate::closure::{AcceptedTask, Committed, Done, Outcome, Rejection, Reply, Task};
 use crate::node_status::Role;
@@ -63,11 +63,11 @@ pub(super) struct Member {
     pub(super) applied: LogIndex,
     pub(super) notices: Vec<FsmNotice>,
     /// Offset of the node's wall clock from the test clock, in milliseconds.
-    pub(super) clock_ahead: i64,
+    pub(super) clock_offset_ms: i64,
     pub(super) app_version: u32,
     /// Whether the node has lost its disk, which exempts it from the durability checks.
-    pub(super) wiped: bool,
-    pub(super) slow: bool,
+    pub(super) is_wiped: bool,
+    pub(super) is_disk_paused: bool,
     /// Number of times that the node has started.
     pub(super) generation: u64,
     /// The ID of the node's data directory, or 0 if it has none.
@@ -85,9 +85,9 @@ pub(super) struct Group {
     pub(super) checker: InvariantChecker,
     pub(super) outcomes: Outcomes,
     /// Directed links that drop all packets.
-    pub(super) cut: Vec<(usize, usize)>,
+    pub(super) cut_links: Vec<(usize, usize)>,
     /// Nodes that have requested an early campaign.
-    pub(super) early: Vec<usize>,
+    pub(super) early_campaigners: Vec<usize>,
     pub(super) tasks: u64,
     pub(super) options: Arc<NodeOptions>,
     conf: Configuration,
@@ -117,38 +117,38 @@ pub(super) fn log(terms: &[u64]) -> Vec<LogEntry> {
 
 impl Group {
     pub(super) fn new(size: usize) -> Self {
-        Self::with(size, NodeOptions::default())
+        Self::with_options(size, NodeOptions::default())
     }
 
-    pub(super) fn with(size: usize, options: NodeOptions) -> Self {
-        Self::from(options, vec![Image::default(); size], &NAMES[..size].join(","))
+    pub(super) fn with_options(size: usize, options: NodeOptions) -> Self {
+        Self::from_images(options, vec![Image::default(); size], &NAMES[..size].join(","))
     }
 
     /// Creates nodes with one log entry each, so that a majority can elect a leader. With empty
     /// logs, the first election must be unanimous.
     pub(super) fn bootstrapped(size: usize, options: NodeOptions) -> Self {
         let image = Image { log: log(&[0]), ..Image::default() };
-        Self::from(options, vec![image; size], &NAMES[..size].join(","))
+        Self::from_images(options, vec![image; size], &NAMES[..size].join(","))
     }
 
     /// Starts one node from each disk image, with the initial configuration `conf`.
-    pub(super) fn from(options: NodeOptions, images: Vec<Image>, conf: &str) -> Self {
+    pub(super) fn from_images(options: NodeOptions, images: Vec<Image>, conf: &str) -> Self {
         let mut group = Self {
             members: Vec::new(),
             net: VecDeque::new(),
             now: MonoTime::from_nanos(1_000_000_000),
             checker: InvariantChecker::default(),
             outcomes: Outcomes::default(),
-            cut: Vec::new(),
-            early: Vec::new(),
+            cut_links: Vec::new(),
+            early_campaigners: Vec::new(),
             tasks: 0,
             options: Arc::new(options),
             conf: conf.parse().unwrap(),
             jitter_seed: 0,
         };
         for (i, image) in images.into_iter().enumerate() {
-            let before = Term::ZERO;
-            group.checker.saw_entries(before, &image.log);
+            let prev_term = Term::ZERO;
+            group.checker.check_log_matching(prev_term, &image.log);
             group.members.push(Member::new(peer(i), image));
             group.start(i);
         }
@@ -193,27 +193,27 @@ impl Group {
         member.state = Some(NodeState::new(setup, opened, self.now));
     }
 
-    /// Simulates a power failure. The first `reached` unsynced writes survive, and so does a
-    /// pending metadata save if `with_save` is set.
-    pub(super) fn crash(&mut self, i: usize, reached: usize, with_save: bool) {
+    /// Simulates a power failure. The first `surviving_writes` unsynced writes survive, and so does a
+    /// pending metadata save if `keeps_meta` is set.
+    pub(super) fn crash(&mut self, i: usize, surviving_writes: usize, keeps_meta: bool) {
         let member = &mut self.members[i];
-        let image = member.disk.crash(reached, with_save);
-        let (id, generation, slow) = (member.id.clone(), member.generation, member.slow);
-        let (wiped, directory) = (member.wiped, member.directory);
-        let (clock_ahead, app_version) = (member.clock_ahead, member.app_version);
+        let image = member.disk.crash(surviving_writes, keeps_meta);
+        let (id, generation, slow) = (member.id.clone(), member.generation, member.is_disk_paused);
+        let (is_wiped, directory) = (member.is_wiped, member.directory);
+        let (clock_offset_ms, app_version) = (member.clock_offset_ms, member.app_version);
         // Requests in progress fail with a lost connection.
         let calls = std::mem::take(&mut member.calls);
         *member = Member {
             generation,
-            wiped,
-            slow,
+            is_wiped,
+            is_disk_paused: slow,
             directory,
-            clock_ahead,
+            clock_offset_ms,
             app_version,
             ..Member::new(id, image)
         };
         for call in calls {
-            self.respond(call.packet, Err(lost()));
+            self.respond(call.packet, Err(connection_lost()));
         }
     }
 
@@ -226,7 +226,7 @@ impl Group {
     pub(super) fn wipe(&mut self, i: usize) {
         self.crash(i, 0, false);
         self.members[i].disk = Disk::default();
-        self.members[i].wiped = true;
+        self.members[i].is_wiped = true;
         // A node with a data directory gets a new directory ID.
         let directory = self.members[i].directory;
         self.members[i].directory =
@@ -236,13 +236,13 @@ impl Group {
 
     /// Makes the disk of node `i` progress only through [`Self::save`], [`Self::write`] and
     /// [`Self::sync`].
-    pub(super) fn slow(&mut self, i: usize) {
-        self.members[i].slow = true;
+    pub(super) fn pause_disk(&mut self, i: usize) {
+        self.members[i].is_disk_paused = true;
     }
 
-    /// Undoes [`Self::slow`] and completes all pending disk operations.
-    pub(super) fn quick(&mut self, i: usize) {
-        self.members[i].slow = false;
+    /// Undoes [`Self::pause_disk`] and completes all pending disk operations.
+    pub(super) fn resume_disk(&mut self, i: usize) {
+        self.members[i].is_disk_paused = false;
         self.run_disks(i);
     }
 
@@ -252,16 +252,16 @@ impl Group {
     pub(super) fn step<R>(
         &mut self,
         i: usize,
-        decide: impl FnOnce(&mut NodeState, &mut Step) -> R,
+        handler: impl FnOnce(&mut NodeState, &mut Step) -> R,
     ) -> R {
         let member = &mut self.members[i];
         let state = member.state.as_mut().expect("the node is up");
-        let before = StateBeforeStep::of(state);
+        let before = StateBeforeStep::capture(state);
         let mut step = Step { now: self.now, effects: std::mem::take(&mut member.outbox) };
-        DECIDES.set(true);
-        let result = decide(state, &mut step);
+        IS_IN_STEP.set(true);
+        let result = handler(state, &mut step);
         state.finish_step(&mut step);
-        DECIDES.set(false);
+        IS_IN_STEP.set(false);
         member.outbox = step.effects;
         self.checker.after_step(i, self.now, before, &self.members);
         result
@@ -282,11 +282,11 @@ impl Group {
     pub(super) fn act<R>(
         &mut self,
         i: usize,
-        decide: impl FnOnce(&mut NodeState, &mut Step) -> R,
+        handler: impl FnOnce(&mut NodeState, &mut Step) -> R,
     ) -> R {
-        let result = self.step(i, decide);
+        let result = self.step(i, handler);
         self.run_iteration(i);
-        if !self.members[i].slow {
+        if !self.members[i].is_disk_paused {
             self.run_disks(i);
         }
         result
@@ -307,8 +307,8 @@ impl Group {
     /// Writes the next log change without syncing it. Returns `false` if there is none.
     pub(super) fn write(&mut self, i: usize) -> bool {
         if let Some(Write::Log(LogChange::Append(slice))) = self.members[i].disk.next_write() {
-            let before = self.members[i].disk.written.term_of(slice.first().prev());
-            self.checker.saw_entries(before.expect("the log has no gaps"), slice.entries());
+            let prev_term = self.members[i].disk.written.term_at(slice.first().prev());
+            self.checker.check_log_matching(prev_term.expect("the log has no gaps"), slice.entries());
         }
         self.members[i].disk.write_one()
     }
@@ -328,7 +328,7 @@ impl Group {
             return false;
         };
         let entries = member.disk.written.read(from, limit);
-        self.checker.stats.reads += 1;
+        self.checker.stats.log_reads += 1;
         self.step(i, |state, step| state.on_log_read(&peer, version, entries, step));
         self.run_iteration(i);
         true
@@ -339,7 +339,7 @@ impl Group {
         match effect {
             Effect::Write { write, write_id } => {
                 if let Write::Log(LogChange::TruncateSuffix(last_kept)) = &write {
-                    self.checker.truncates(member, *last_kept);
+                    self.checker.check_truncation(member, *last_kept);
                 }
                 member.disk.enqueue(write, write_id);
             }
@@ -360,24 +360,24 @@ impl Group {
             Effect::Fsm(notice) => member.notices.push(notice),
             Effect::Accepted(tasks) => member.pending.extend(tasks),
             Effect::Rejected { task, reason } => {
-                end(task.done, Outcome::Rejected(Rejection::Busy(reason.status())));
+                complete_task(task.done, Outcome::Rejected(Rejection::Busy(reason.status())));
             }
             Effect::OrphanPending { reason } => {
                 for task in std::mem::take(&mut member.pending) {
-                    self.checker.stats.unknown += 1;
-                    end(task.done, Outcome::Unknown(reason.status()));
+                    self.checker.stats.unknown_outcomes += 1;
+                    complete_task(task.done, Outcome::Unknown(reason.status()));
                 }
             }
             Effect::Respond { to, result: response } => {
-                drop(to.0.send(response.map_err(|reason| reason.status())));
+                drop(responder.0.send(response.map_err(|reason| reason.status())));
             }
-            Effect::RespondChange { to, result: response } => drop(to.0.send(response)),
-            Effect::RespondReads { to, result: response } => self.respond_reads(i, to, &response),
+            Effect::RespondChange { responder, result: response } => drop(responder.0.send(response)),
+            Effect::RespondReads { responders, result: response } => self.respond_reads(i, responders, &response),
             Effect::Abandoned(effects) => drop(effects),
             Effect::Timer(kind, TimerAction::Stop) => drop(member.timers.remove(&kind)),
             Effect::Timer(kind, TimerAction::Restart) => self.arm(i, kind, Duration::ZERO),
             Effect::Timer(kind, TimerAction::RestartSince(elapsed)) => self.arm(i, kind, elapsed),
-            Effect::CampaignEarly { .. } => self.early.push(i),
+            Effect::CampaignEarly { .. } => self.early_campaigners.push(i),
             Effect::LogEvent(..) | Effect::RetryDisk => {}
             Effect::SendSnapshot { .. }
             | Effect::SaveState(_)
@@ -390,8 +390,8 @@ impl Group {
     }
 
     fn send(&mut self, i: usize, to: &PeerId, request: RaftRequest, sent: SentRequest) {
-        self.checker.sends(i, &self.members, &request);
-        let caller = self.members[i].generation;
+        self.checker.check_request(i, &self.members, &request);
+        let caller_generation = self.members[i].generation;
         // Requests to peers outside the test are dropped without an error.
         let Some(to) = self.members.iter().position(|member| member.id == *to) else { return };
         self.net.push_back(Packet {
@@ -399,19 +399,19 @@ impl Group {
             to,
             payload: Payload::Request(request),
             sent,
-            caller,
+            caller_generation,
         });
     }
 
     pub(super) fn collect_responses(&mut self, i: usize) {
         let mut calls = std::mem::take(&mut self.members[i].calls);
-        let mut at = 0;
-        while at < calls.len() {
-            let Ok(response) = calls[at].response.try_recv() else {
-                at += 1;
+        let mut position = 0;
+        while position < calls.len() {
+            let Ok(response) = calls[position].response.try_recv() else {
+                position += 1;
                 continue;
             };
-            let call = calls.remove(at);
+            let call = calls.remove(position);
             if let Ok(response) = &response {
                 self.checker.check_response(i, &self.members[i], &call.request, response);
             }
@@ -442,13 +442,13 @@ impl Group {
         slices.iter().for_each(|slice| entries.extend_from_slice(slice.entries()));
         for entry in &entries {
             assert_eq!(entry.id.index, member.applied.next(), "entries are applied in order");
-            self.checker.applies(entry);
+            self.checker.check_apply(entry);
             member.applied = entry.id.index;
             let is_due = |task: &mut AcceptedTask| task.id.index <= entry.id.index;
             let Some(task) = member.pending.pop_front_if(is_due) else { continue };
             assert_eq!(task.id, entry.id, "a task's entry was skipped or overwritten");
             let committed = Committed { id: entry.id, reply: Reply::default() };
-            end(task.done, Outcome::Committed(committed));
+            complete_task(task.done, Outcome::Committed(committed));
         }
         assert_eq!(member.applied, upto, "everything committed is applied");
     }
@@ -459,7 +459,7 @@ impl Group {
     pub(super) fn propose(&mut self, i: usize, count: u64) -> u64 {
         let first = self.queue(i, count);
         self.run_iteration(i);
-        if !self.members[i].slow {
+        if !self.members[i].is_disk_paused {
             self.run_disks(i);
         }
         first
@@ -513,14 +513,14 @@ impl Group {
 
 thread_local! {
     /// Set while this thread runs a step, during which a real node holds its lock.
-    static DECIDES: Cell<bool> = const { Cell::new(false) };
+    static IS_IN_STEP: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Returns a responder and the receiver of its response.
 pub(super) fn reply_to() -> (ReplyTo, oneshot::Receiver<Result<RaftResponse, Status>>) {
     let (sender, response) = oneshot::channel();
     let reply = ReplyTo::new(move |result| {
-        assert!(!DECIDES.get(), "responded under the node lock: {result:?}");
+        assert!(!IS_IN_STEP.get(), "responded under the node lock: {result:?}");
         drop(sender.send(result));
     });
     (reply, response)
@@ -541,16 +541,16 @@ impl Member {
         Self {
             id,
             state: None,
-            disk: Disk::of(image),
+            disk: Disk::from_image(image),
             timers: BTreeMap::new(),
             outbox: Vec::new(),
             reads: VecDeque::new(),
             applied: LogIndex::ZERO,
             notices: Vec::new(),
-            clock_ahead: 0,
+            clock_offset_ms: 0,
             app_version: 1,
-            wiped: false,
-            slow: false,
+            is_wiped: false,
+            is_disk_paused: false,
             generation: 0,
             directory: 0,
             pending: VecDeque::new(),
@@ -565,7 +565,7 @@ impl Member {
     }
 }
 
-fn end(done: Option<Done>, outcome: Outcome) {
+fn complete_task(done: Option<Done>, outcome: Outcome) {
     if let Some(done) = done {
         done.run(outcome);
     }
@@ -578,6 +578,6 @@ impl NodeState {
     }
 
     pub(super) fn replicator(&self, peer: &PeerId) -> &Replicator {
-        self.replicators().find(|to| to.peer == *peer).expect("the peer has a replicator")
+        self.replicators().find(|replicator| replicator.peer == *peer).expect("the peer has a replicator")
     }
 }

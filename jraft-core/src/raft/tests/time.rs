@@ -13,26 +13,26 @@ pub(super) const START_MS: u64 = 1_800_000_000_000;
 impl Member {
     /// Returns the node's wall-clock time.
     pub(super) fn wall_ms(&self, now: MonoTime) -> u64 {
-        (START_MS + now.as_nanos() / 1_000_000).saturating_add_signed(self.clock_ahead)
+        (START_MS + now.as_nanos() / 1_000_000).saturating_add_signed(self.clock_offset_ms)
     }
 }
 
 impl Group {
     pub(super) fn arm(&mut self, i: usize, kind: TimerKind, elapsed: Duration) {
         let timing = *self.state(i).timing();
-        let random = matches!(kind, TimerKind::Election | TimerKind::Vote);
+        let has_jitter = matches!(kind, TimerKind::Election | TimerKind::Vote);
         self.jitter_seed =
             self.jitter_seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(i as u64 + 1);
-        let extra = if random { (self.jitter_seed >> 33) % 1000 } else { 0 };
+        let jitter_ms = if has_jitter { (self.jitter_seed >> 33) % 1000 } else { 0 };
         let period = match kind {
             TimerKind::Election | TimerKind::Vote => timing.election_timeout,
             TimerKind::StepDown => timing.election_timeout / 2,
             TimerKind::Heartbeat => timing.heartbeat,
             TimerKind::CommitBroadcast => timing.commit_broadcast,
         };
-        let delay = period + Duration::from_millis(extra);
-        let at = self.now + delay.saturating_sub(elapsed);
-        self.members[i].timers.insert(kind, at);
+        let delay = period + Duration::from_millis(jitter_ms);
+        let deadline = self.now + delay.saturating_sub(elapsed);
+        self.members[i].timers.insert(kind, deadline);
     }
 
     /// Fires a timer regardless of its deadline. A running timer restarts unless the node stops it.
@@ -55,10 +55,10 @@ impl Group {
 
     /// Advances the clock to the earliest deadline and fires that timer.
     pub(super) fn next_timer(&mut self) {
-        let all = self.members.iter().enumerate();
-        let due = all.flat_map(|(i, member)| member.timers.iter().map(move |(k, at)| (*at, i, *k)));
-        let Some((at, i, kind)) = due.min() else { return };
-        self.now = self.now.max(at);
+        let members = self.members.iter().enumerate();
+        let deadlines = members.flat_map(|(i, member)| member.timers.iter().map(move |(kind, deadline)| (*deadline, i, *kind)));
+        let Some((deadline, i, kind)) = deadlines.min() else { return };
+        self.now = self.now.max(deadline);
         self.fire(i, kind);
     }
 }

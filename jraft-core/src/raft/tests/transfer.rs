@@ -5,7 +5,7 @@ use std::time::Duration;
 use jraft_spi::{Cause, RaftError, Status};
 use tokio::sync::oneshot;
 
-use super::net::{Packet, lost};
+use super::net::{Packet, connection_lost};
 use super::support::{Group, peer};
 use crate::node_status::Role;
 use crate::raft::state::effect::{FsmNotice, Responder, TimerKind};
@@ -15,14 +15,14 @@ use crate::raft::state::reason::Reason;
 /// Receives the result of a transfer.
 pub(super) type ResponseReceiver = oneshot::Receiver<Result<(), Status>>;
 
-const WITHIN: Duration = Duration::from_secs(10);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Group {
-    pub(super) fn transfer(&mut self, i: usize, to: Option<usize>) -> ResponseReceiver {
+    pub(super) fn transfer(&mut self, i: usize, target: Option<usize>) -> ResponseReceiver {
         let (sender, response) = oneshot::channel();
-        let caller = Responder(sender);
+        let responder = Responder(sender);
         self.act(i, |state, step| {
-            state.on_transfer(to.map(peer), WITHIN, Cause::Transfer, caller, step)
+            state.on_transfer(target.map(peer), TRANSFER_TIMEOUT, Cause::Transfer, responder, step)
         });
         response
     }
@@ -39,7 +39,7 @@ impl Group {
     }
 }
 
-fn error_of(mut response: ResponseReceiver) -> RaftError {
+fn error_code(mut response: ResponseReceiver) -> RaftError {
     response.try_recv().expect("a response").unwrap_err().error()
 }
 
@@ -47,7 +47,7 @@ pub(super) fn is_timeout_now(packet: &Packet) -> bool {
     packet.kind() == "TimeoutNow" && packet.is_request()
 }
 
-fn three_with_a_leader() -> Group {
+fn group_with_leader() -> Group {
     let mut group = Group::new(3);
     group.elect(0);
     group.propose(0, 3);
@@ -57,16 +57,16 @@ fn three_with_a_leader() -> Group {
 
 #[test]
 fn transfer_makes_target_leader() {
-    let mut group = three_with_a_leader();
+    let mut group = group_with_leader();
     let mut response = group.transfer(0, Some(2));
     assert_eq!(group.state(0).role(), Role::Transferring);
     group.settle();
     assert_eq!(group.roles(), [Role::Follower, Role::Follower, Role::Leader]);
     assert_eq!(response.try_recv(), Ok(Ok(())));
     assert_eq!(group.state(2).replicators().count(), 2);
-    let stops = |notice: &&FsmNotice| matches!(notice, FsmNotice::LeaderStop(_));
+    let is_stop = |notice: &&FsmNotice| matches!(notice, FsmNotice::LeaderStop(_));
     assert_eq!(
-        group.members[0].notices.iter().filter(stops).count(),
+        group.members[0].notices.iter().filter(is_stop).count(),
         1,
         "the state machine is notified once"
     );
@@ -78,53 +78,53 @@ fn transfer_makes_target_leader() {
 /// SOFAJRaft instead rejects tasks until the target is back or the transfer has failed.
 #[test]
 fn leader_serves_while_target_catches_up() {
-    let mut group = three_with_a_leader();
+    let mut group = group_with_leader();
     group.crash(1, 0, false);
-    let missed = group.propose(0, 5);
+    let missed_task = group.propose(0, 5);
     group.settle();
     let mut response = group.transfer(0, Some(1));
-    let meanwhile = group.propose(0, 1);
+    let concurrent_task = group.propose(0, 1);
     group.settle();
-    assert_eq!(group.outcome(meanwhile), "committed", "the leader serves");
+    assert_eq!(group.outcome(concurrent_task), "committed", "the leader serves");
     assert_eq!(group.state(0).role(), Role::Leader);
     group.start(1);
     group.advance_ms(1000);
     group.fire(0, TimerKind::Heartbeat);
     group.settle();
     assert_eq!(group.roles(), [Role::Follower, Role::Leader, Role::Follower]);
-    assert_eq!((group.outcome(missed), response.try_recv()), ("committed", Ok(Ok(()))));
+    assert_eq!((group.outcome(missed_task), response.try_recv()), ("committed", Ok(Ok(()))));
 }
 
 #[test]
 fn transfer_to_dead_member_reports_connection_error() {
-    let mut group = three_with_a_leader();
+    let mut group = group_with_leader();
     group.crash(2, 0, false);
     group.propose(0, 1);
     let mut response = group.transfer(0, Some(2));
-    for _ in 0..=WITHIN.as_millis() / 100 {
+    for _ in 0..=TRANSFER_TIMEOUT.as_millis() / 100 {
         group.advance_ms(100);
         group.fire(0, TimerKind::Heartbeat);
         group.settle();
     }
     let reason = response.try_recv().expect("a response").unwrap_err();
     assert!(reason.message().starts_with("leadership transfer to c:1 timed out after"), "{reason}");
-    assert!(reason.message().ends_with(&format!(" ms: {}", lost())), "{reason}");
+    assert!(reason.message().ends_with(&format!(" ms: {}", connection_lost())), "{reason}");
     assert_eq!(reason.error(), RaftError::ECATCHUP, "the leadership has definitely not moved");
 }
 
 #[test]
 fn leader_resumes_after_failed_transfer() {
-    let mut group = three_with_a_leader();
+    let mut group = group_with_leader();
     let response = group.transfer(0, Some(2));
     assert_eq!(group.take(is_timeout_now).len(), 1, "the request is lost");
-    let rejected = group.propose(0, 1);
-    assert_eq!(group.outcome(rejected), "rejected");
+    let rejected_task = group.propose(0, 1);
+    assert_eq!(group.outcome(rejected_task), "rejected");
     group.advance_ms(1000);
     group.fire(0, TimerKind::Heartbeat);
     assert_eq!(group.state(0).role(), Role::Leader);
-    assert_eq!(error_of(response), RaftError::ETIMEDOUT);
-    let starts = |notice: &&FsmNotice| matches!(notice, FsmNotice::LeaderStart(_));
-    assert_eq!(group.members[0].notices.iter().filter(starts).count(), 2, "the node leads again");
+    assert_eq!(error_code(response), RaftError::ETIMEDOUT);
+    let is_start = |notice: &&FsmNotice| matches!(notice, FsmNotice::LeaderStart(_));
+    assert_eq!(group.members[0].notices.iter().filter(is_start).count(), 2, "the node leads again");
     let task = group.propose(0, 1);
     group.settle();
     assert_eq!(group.outcome(task), "committed");
@@ -132,16 +132,16 @@ fn leader_resumes_after_failed_transfer() {
 
 #[test]
 fn late_timeout_now_loses_no_entries() {
-    let mut group = three_with_a_leader();
+    let mut group = group_with_leader();
     let _response = group.transfer(0, Some(2));
-    let late = group.take(is_timeout_now);
+    let late_requests = group.take(is_timeout_now);
     group.advance_ms(1000);
     group.fire(0, TimerKind::Heartbeat);
     group.isolate(2);
     let task = group.propose(0, 1);
     group.settle();
     group.heal();
-    late.into_iter().for_each(|packet| group.deliver_packet(packet));
+    late_requests.into_iter().for_each(|packet| group.deliver_packet(packet));
     group.settle();
     assert_eq!(group.state(2).role(), Role::Candidate, "node 2 lacks an entry");
     group.elect(1);
@@ -153,8 +153,8 @@ fn late_timeout_now_loses_no_entries() {
 
 #[test]
 fn timeout_now_waits_for_commit_and_catch_up() {
-    let mut group = three_with_a_leader();
-    group.slow(2);
+    let mut group = group_with_leader();
+    group.pause_disk(2);
     group.propose(0, 1);
     group.settle();
     let _response = group.transfer(0, Some(2));
@@ -168,25 +168,25 @@ fn timeout_now_waits_for_commit_and_catch_up() {
         Role::Transferring,
         "the target has not persisted the entry yet"
     );
-    group.quick(2);
+    group.resume_disk(2);
     group.settle();
     assert_eq!(group.state(2).role(), Role::Leader);
 }
 
 #[test]
 fn transfer_fails_immediately_if_target_rejects() {
-    let mut group = three_with_a_leader();
+    let mut group = group_with_leader();
     let response = group.transfer(0, Some(2));
-    let disk = Status::new(RaftError::EIO, "the disk has failed");
-    group.act(2, |state, step| state.on_error(&disk, step));
+    let disk_error = Status::new(RaftError::EIO, "the disk has failed");
+    group.act(2, |state, step| state.on_error(&disk_error, step));
     group.settle();
     assert_eq!(group.state(0).role(), Role::Leader);
-    assert_eq!(error_of(response), RaftError::EBUSY);
+    assert_eq!(error_code(response), RaftError::EBUSY);
 }
 
 #[test]
 fn transfer_completes_when_leadership_ends() {
-    let mut group = three_with_a_leader();
+    let mut group = group_with_leader();
     let mut response = group.transfer(0, Some(2));
     group.take(is_timeout_now);
     group.force_election(1);
@@ -199,21 +199,21 @@ fn transfer_completes_when_leadership_ends() {
 
 #[test]
 fn invalid_transfer_is_rejected() {
-    let mut group = three_with_a_leader();
-    assert_eq!(error_of(group.transfer(1, Some(2))), RaftError::EPERM, "not the leader");
-    assert_eq!(error_of(group.transfer(0, Some(4))), RaftError::EINVAL, "not a member");
+    let mut group = group_with_leader();
+    assert_eq!(error_code(group.transfer(1, Some(2))), RaftError::EPERM, "not the leader");
+    assert_eq!(error_code(group.transfer(0, Some(4))), RaftError::EINVAL, "not a member");
     assert_eq!(group.transfer(0, Some(0)).try_recv(), Ok(Ok(())), "already the leader");
     group.take(|_| true);
     let _first = group.transfer(0, Some(2));
-    assert_eq!(error_of(group.transfer(0, Some(1))), RaftError::EBUSY, "a transfer is in progress");
-    let mut alone = Group::new(1);
-    alone.next_timer();
-    assert_eq!(error_of(alone.transfer(0, None)), RaftError::UNKNOWN, "no target");
+    assert_eq!(error_code(group.transfer(0, Some(1))), RaftError::EBUSY, "a transfer is in progress");
+    let mut single_node = Group::new(1);
+    single_node.next_timer();
+    assert_eq!(error_code(single_node.transfer(0, None)), RaftError::UNKNOWN, "no target");
 }
 
 #[test]
 fn leader_shutdown_sends_timeout_now() {
-    let mut group = three_with_a_leader();
+    let mut group = group_with_leader();
     group.isolate(1);
     group.propose(0, 1);
     group.settle();
@@ -225,9 +225,9 @@ fn leader_shutdown_sends_timeout_now() {
 
 #[test]
 fn failed_leader_sends_timeout_now() {
-    let mut group = three_with_a_leader();
-    let disk = Status::new(RaftError::EIO, "the disk has failed");
-    group.act(0, |state, step| state.on_error(&disk, step));
+    let mut group = group_with_leader();
+    let disk_error = Status::new(RaftError::EIO, "the disk has failed");
+    group.act(0, |state, step| state.on_error(&disk_error, step));
     group.settle();
     assert!(group.roles().contains(&Role::Leader));
 }

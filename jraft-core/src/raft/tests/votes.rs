@@ -15,13 +15,13 @@ use crate::raft::state::reason::Reason;
 fn voter(term: u64, vote: Option<usize>, terms: &[u64]) -> Group {
     let meta = voted(term, vote.map(peer).as_ref());
     let image = Image { meta, log: log(terms) };
-    Group::from(NodeOptions::default(), vec![image], "a:1,b:1,c:1")
+    Group::from_images(NodeOptions::default(), vec![image], "a:1,b:1,c:1")
 }
 
 /// Requests a vote, and asserts the response and the persisted term and vote.
 #[track_caller]
-fn check(group: &mut Group, from: usize, term: u64, last: LogId, granted: bool) {
-    let response = group.vote(from, 0, term, last).granted();
+fn check_vote(group: &mut Group, from: usize, term: u64, last: LogId, granted: bool) {
+    let response = group.vote(from, 0, term, last).vote_result();
     let current = group.state(0).term().0;
     assert_eq!(response, Some((current, granted)), "{from} in {term} with {last}");
     let meta = &group.disk(0).durable.meta;
@@ -34,14 +34,14 @@ fn check(group: &mut Group, from: usize, term: u64, last: LogId, granted: bool) 
 #[test]
 fn grants_one_vote_per_term() {
     let mut group = voter(4, None, &[]);
-    check(&mut group, 1, 4, LogId::NONE, true);
-    check(&mut group, 1, 4, LogId::NONE, true);
-    check(&mut group, 2, 4, LogId::NONE, false);
-    check(&mut group, 2, 3, LogId::NONE, false);
+    check_vote(&mut group, 1, 4, LogId::NONE, true);
+    check_vote(&mut group, 1, 4, LogId::NONE, true);
+    check_vote(&mut group, 2, 4, LogId::NONE, false);
+    check_vote(&mut group, 2, 3, LogId::NONE, false);
     assert_eq!(group.state(0).term().0, 4);
     let mut group = voter(4, None, &[]);
-    group.heartbeat(2, 0, 6).accepted();
-    check(&mut group, 1, 6, LogId::NONE, true);
+    group.heartbeat(2, 0, 6).append_result();
+    check_vote(&mut group, 1, 6, LogId::NONE, true);
 }
 
 #[test]
@@ -54,25 +54,25 @@ fn rejects_vote_for_stale_log() {
         (at(9, 1), false),
         (LogId::NONE, false),
     ] {
-        check(&mut voter(5, None, &[1, 2, 2]), 1, 6, last, granted);
-        check(&mut voter(5, None, &[1, 2, 2]), 1, 5, last, granted);
+        check_vote(&mut voter(5, None, &[1, 2, 2]), 1, 6, last, granted);
+        check_vote(&mut voter(5, None, &[1, 2, 2]), 1, 5, last, granted);
     }
 }
 
 #[test]
 fn repeats_vote_only_for_up_to_date_log() {
     let mut group = voter(5, Some(1), &[1, 2, 2]);
-    check(&mut group, 1, 5, at(3, 2), true);
-    check(&mut group, 1, 5, at(2, 2), false);
+    check_vote(&mut group, 1, 5, at(3, 2), true);
+    check_vote(&mut group, 1, 5, at(2, 2), false);
     assert_eq!(group.disk(0).durable.meta.voted_for, Some(peer(1)));
 }
 
 #[test]
 fn adopts_higher_term_before_deciding_vote() {
     let mut group = voter(2, Some(2), &[1, 2]);
-    check(&mut group, 1, 7, at(2, 2), true);
+    check_vote(&mut group, 1, 7, at(2, 2), true);
     let mut group = voter(2, Some(2), &[1, 2]);
-    check(&mut group, 1, 7, at(1, 1), false);
+    check_vote(&mut group, 1, 7, at(1, 1), false);
     assert_eq!(group.disk(0).durable.meta, voted(7, None));
 }
 
@@ -80,21 +80,21 @@ fn adopts_higher_term_before_deciding_vote() {
 fn vote_request_of_same_term_causes_no_step_down() {
     let mut group = Group::new(3);
     group.advance_ms(2000);
-    group.cut = vec![(1, 0), (2, 0)];
+    group.cut_links = vec![(1, 0), (2, 0)];
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
     assert_eq!(group.state(0).role(), Role::Candidate);
-    check(&mut group, 1, 1, at(9, 1), false);
+    check_vote(&mut group, 1, 1, at(9, 1), false);
     assert_eq!(group.state(0).role(), Role::Candidate);
     let mut group = Group::new(3);
     group.elect(0);
-    check(&mut group, 1, 1, at(9, 1), false);
+    check_vote(&mut group, 1, 1, at(9, 1), false);
     assert_eq!(group.state(0).role(), Role::Leader);
 }
 
 #[test]
 fn grants_no_vote_if_persisting_fails() {
     let mut group = voter(2, None, &[]);
-    group.slow(0);
+    group.pause_disk(0);
     let mut response = group.vote(1, 0, 3, LogId::NONE);
     let error = Status::new(RaftError::EIO, "no space");
     group.act(0, |state, step| state.on_error(&error, step));
@@ -110,21 +110,21 @@ fn grants_no_vote_if_persisting_fails() {
 #[test]
 fn vote_survives_restart() {
     let mut group = voter(1, None, &[]);
-    check(&mut group, 1, 100, LogId::NONE, true);
+    check_vote(&mut group, 1, 100, LogId::NONE, true);
     group.restart(0);
-    check(&mut group, 2, 100, LogId::NONE, false);
-    check(&mut group, 1, 100, LogId::NONE, true);
+    check_vote(&mut group, 2, 100, LogId::NONE, false);
+    check_vote(&mut group, 1, 100, LogId::NONE, true);
 }
 
 #[test]
 fn own_vote_survives_crash_right_after_save() {
     let mut group = voter(1, None, &[1]);
-    group.slow(0);
+    group.pause_disk(0);
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
     group.crash(0, 0, true);
     group.start(0);
-    group.quick(0);
-    check(&mut group, 1, 2, at(9, 1), false);
+    group.resume_disk(0);
+    check_vote(&mut group, 1, 2, at(9, 1), false);
     assert_eq!(group.state(0).role(), Role::Follower);
     // The next campaign uses a new term.
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
@@ -134,81 +134,81 @@ fn own_vote_survives_crash_right_after_save() {
 #[test]
 fn repeated_vote_request_waits_for_first_save() {
     let mut group = voter(1, None, &[]);
-    group.slow(0);
+    group.pause_disk(0);
     let mut first = group.vote(1, 0, 2, LogId::NONE);
-    let mut again = group.vote(1, 0, 2, LogId::NONE);
+    let mut duplicate = group.vote(1, 0, 2, LogId::NONE);
     let mut other = group.vote(2, 0, 2, LogId::NONE);
-    assert_eq!((first.granted(), again.granted()), (None, None));
-    assert_eq!(other.granted(), Some((2, false)));
-    group.quick(0);
-    assert_eq!((first.granted(), again.granted()), (Some((2, true)), Some((2, true))));
+    assert_eq!((first.vote_result(), duplicate.vote_result()), (None, None));
+    assert_eq!(other.vote_result(), Some((2, false)));
+    group.resume_disk(0);
+    assert_eq!((first.vote_result(), duplicate.vote_result()), (Some((2, true)), Some((2, true))));
 }
 
 #[test]
 fn higher_term_cancels_deferred_grant() {
     let mut group = voter(1, None, &[]);
-    group.slow(0);
-    let mut old = group.vote(1, 0, 2, LogId::NONE);
-    let mut new = group.vote(2, 0, 3, LogId::NONE);
+    group.pause_disk(0);
+    let mut old_vote = group.vote(1, 0, 2, LogId::NONE);
+    let mut new_vote = group.vote(2, 0, 3, LogId::NONE);
     group.save(0);
-    assert_eq!(old.granted(), Some((3, false)));
-    assert_eq!(new.granted(), None);
+    assert_eq!(old_vote.vote_result(), Some((3, false)));
+    assert_eq!(new_vote.vote_result(), None);
     group.save(0);
-    assert_eq!(new.granted(), Some((3, true)));
+    assert_eq!(new_vote.vote_result(), Some((3, true)));
     assert_eq!(group.disk(0).durable.meta, voted(3, Some(&peer(2))));
 }
 
 #[test]
 fn stalled_disk_defers_only_responses_that_need_durability() {
     let mut group = voter(1, None, &[]);
-    group.slow(0);
+    group.pause_disk(0);
     let mut vote = group.vote(1, 0, 2, LogId::NONE);
     let mut entries = group.append(append((2, 0), 3, LogId::NONE, &[data(1, 3)], 0));
     let mut heartbeat = group.heartbeat(2, 0, 3);
     assert!(vote.get().is_none() && entries.get().is_none() && heartbeat.get().is_none());
     assert_eq!(
-        group.pre_vote(1, 0, 9, at(9, 9)).granted(),
+        group.pre_vote(1, 0, 9, at(9, 9)).vote_result(),
         Some((3, false)),
         "a rejection is not deferred"
     );
     assert_eq!(
-        group.vote(1, 0, 2, at(9, 1)).granted(),
+        group.vote(1, 0, 2, at(9, 1)).vote_result(),
         Some((3, false)),
         "a rejection is not deferred"
     );
     assert_eq!(
-        group.append(append((1, 0), 2, LogId::NONE, &[], 0)).accepted(),
+        group.append(append((1, 0), 2, LogId::NONE, &[], 0)).append_result(),
         Some((3, false, None))
     );
-    assert_eq!(group.timeout_now(1, 0, 2).campaigned(), Some((3, false)));
+    assert_eq!(group.timeout_now(1, 0, 2).timeout_now_result(), Some((3, false)));
     assert_eq!(group.state(0).term().0, 3, "both terms were adopted immediately");
-    group.quick(0);
-    assert_eq!(vote.granted(), Some((3, false)));
-    assert_eq!(entries.accepted(), Some((3, true, None)));
-    assert_eq!(heartbeat.accepted(), Some((3, true, Some(1))));
+    group.resume_disk(0);
+    assert_eq!(vote.vote_result(), Some((3, false)));
+    assert_eq!(entries.append_result(), Some((3, true, None)));
+    assert_eq!(heartbeat.append_result(), Some((3, true, Some(1))));
 }
 
 #[test]
 fn granting_vote_resets_election_timer() {
     let mut group = voter(1, None, &[]);
     group.advance_ms(999);
-    check(&mut group, 1, 2, LogId::NONE, true);
+    check_vote(&mut group, 1, 2, LogId::NONE, true);
     let deadline = group.members[0].timers[&TimerKind::Election];
     assert!(deadline.since(group.now).as_millis() >= 1000, "the timer restarts");
     group.advance_ms(999);
     group.fire(0, TimerKind::Election);
     assert!(group.net.is_empty(), "a timeout that was queued before the grant is ignored");
-    check(&mut group, 2, 2, LogId::NONE, false);
+    check_vote(&mut group, 2, 2, LogId::NONE, false);
 }
 
 #[test]
 fn rejecting_vote_does_not_reset_election_timer() {
     let mut group = voter(5, None, &[1, 2]);
-    let before = group.members[0].timers.clone();
+    let original_timers = group.members[0].timers.clone();
     group.advance_ms(500);
-    check(&mut group, 1, 5, at(1, 1), false);
-    check(&mut group, 1, 4, at(9, 4), false);
-    assert_eq!(group.members[0].timers, before);
+    check_vote(&mut group, 1, 5, at(1, 1), false);
+    check_vote(&mut group, 1, 4, at(9, 4), false);
+    assert_eq!(group.members[0].timers, original_timers);
 }
 
 #[test]
@@ -219,8 +219,8 @@ fn pre_vote_changes_no_state() {
     // both before capturing the state.
     group.pre_vote(1, 0, 6, at(1, 2));
     group.pre_vote(1, 0, 6, at(2, 2));
-    let (before, timers) = (format!("{:?}", group.state(0)), group.members[0].timers.clone());
-    let since = group.now;
+    let (original_state, timers) = (format!("{:?}", group.state(0)), group.members[0].timers.clone());
+    let granted_at = group.now;
     for (from, term, last, granted) in [
         (1, 6, at(2, 2), true),
         (1, 60, at(1, 3), true),
@@ -229,12 +229,12 @@ fn pre_vote_changes_no_state() {
         (1, 6, at(1, 2), false),
         (1, 6, at(9, 1), false),
     ] {
-        let response = group.pre_vote(from, 0, term, last).granted();
+        let response = group.pre_vote(from, 0, term, last).vote_result();
         assert_eq!(response, Some((5, granted)), "{from} in {term} with {last}");
     }
     // A grant only makes the node postpone its own campaign briefly.
-    group.members[0].state.as_mut().unwrap().election.pre_vote_grant.grant(&peer(1), since);
-    assert_eq!(format!("{:?}", group.state(0)), before);
+    group.members[0].state.as_mut().unwrap().election.pre_vote_grant.grant(&peer(1), granted_at);
+    assert_eq!(format!("{:?}", group.state(0)), original_state);
     assert_eq!(group.members[0].timers, timers);
     assert!(!group.disk(0).is_meta_next());
 }
@@ -242,16 +242,16 @@ fn pre_vote_changes_no_state() {
 #[test]
 fn rejects_pre_vote_while_leader_is_alive() {
     let mut group = voter(1, None, &[]);
-    group.heartbeat(2, 0, 3).accepted();
+    group.heartbeat(2, 0, 3).append_result();
     group.advance_ms(999);
-    assert_eq!(group.pre_vote(1, 0, 4, at(5, 3)).granted(), Some((3, false)));
+    assert_eq!(group.pre_vote(1, 0, 4, at(5, 3)).vote_result(), Some((3, false)));
     group.advance_ms(1);
-    assert_eq!(group.pre_vote(1, 0, 4, at(5, 3)).granted(), Some((3, true)));
+    assert_eq!(group.pre_vote(1, 0, 4, at(5, 3)).vote_result(), Some((3, true)));
     let mut group = Group::new(3);
     group.elect(0);
     group.advance_ms(5000);
     assert_eq!(
-        group.pre_vote(1, 0, 9, at(9, 9)).granted(),
+        group.pre_vote(1, 0, 9, at(9, 9)).vote_result(),
         Some((1, false)),
         "a leader rejects pre-votes"
     );
@@ -261,33 +261,33 @@ fn rejects_pre_vote_while_leader_is_alive() {
 fn grants_pre_vote_to_non_member_only_with_longer_log() {
     let mut group = voter(5, None, &[1, 2]);
     group.advance_ms(2000);
-    assert_eq!(group.pre_vote(4, 0, 6, at(2, 2)).granted(), Some((5, false)));
-    assert_eq!(group.pre_vote(4, 0, 6, at(3, 2)).granted(), Some((5, true)));
+    assert_eq!(group.pre_vote(4, 0, 6, at(2, 2)).vote_result(), Some((5, false)));
+    assert_eq!(group.pre_vote(4, 0, 6, at(3, 2)).vote_result(), Some((5, true)));
 }
 
 #[test]
 fn only_follower_of_same_term_accepts_timeout_now() {
     let mut group = voter(5, None, &[1]);
-    assert_eq!(group.timeout_now(1, 0, 4).campaigned(), Some((5, false)));
-    assert_eq!(group.timeout_now(1, 0, 7).campaigned(), Some((7, false)));
+    assert_eq!(group.timeout_now(1, 0, 4).timeout_now_result(), Some((5, false)));
+    assert_eq!(group.timeout_now(1, 0, 7).timeout_now_result(), Some((7, false)));
     assert_eq!(group.state(0).role(), Role::Follower);
-    assert_eq!(group.timeout_now(1, 0, 7).campaigned(), Some((8, true)));
+    assert_eq!(group.timeout_now(1, 0, 7).timeout_now_result(), Some((8, true)));
     assert_eq!((group.state(0).role(), group.state(0).term().0), (Role::Candidate, 8));
-    assert_eq!(group.timeout_now(1, 0, 8).campaigned(), Some((8, false)), "already a candidate");
+    assert_eq!(group.timeout_now(1, 0, 8).timeout_now_result(), Some((8, false)), "already a candidate");
 }
 
 #[test]
 fn learner_never_campaigns() {
     let mut group =
-        Group::from(NodeOptions::default(), vec![Image::default()], "b:1,c:1,a:1/learner");
+        Group::from_images(NodeOptions::default(), vec![Image::default()], "b:1,c:1,a:1/learner");
     assert!(group.members[0].timers.is_empty(), "no timer");
     group.advance_ms(60_000);
     group.fire(0, TimerKind::Election);
     assert!(group.state(0).election.pre_vote.is_none());
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
     assert_eq!((group.state(0).role(), group.state(0).term().0), (Role::Follower, 0));
-    group.heartbeat(1, 0, 3).accepted();
-    assert_eq!(group.timeout_now(1, 0, 3).campaigned(), Some((3, false)));
+    group.heartbeat(1, 0, 3).append_result();
+    assert_eq!(group.timeout_now(1, 0, 3).timeout_now_result(), Some((3, false)));
     assert!(group.members[0].timers.is_empty() && group.net.is_empty());
     assert_eq!((group.state(0).role(), group.state(0).term().0), (Role::Follower, 3));
 }
@@ -303,16 +303,16 @@ fn empty_node_votes_for_bootstrap_only_if_unanimous() {
         request
     };
     assert_eq!(
-        group.request(0, request(false)).granted(),
+        group.request(0, request(false)).vote_result(),
         Some((1, false)),
         "SOFAJRaft does not require unanimity"
     );
-    assert_eq!(group.request(0, request(true)).granted(), Some((1, true)));
+    assert_eq!(group.request(0, request(true)).vote_result(), Some((1, true)));
     // A candidate with a log shows that the group already exists.
     let mut group = voter(0, None, &[]);
     group.advance_ms(2000);
-    assert_eq!(group.pre_vote(2, 0, 5, at(7, 4)).granted(), Some((0, true)));
-    assert_eq!(group.request(0, request(true)).granted(), Some((1, false)));
+    assert_eq!(group.pre_vote(2, 0, 5, at(7, 4)).vote_result(), Some((0, true)));
+    assert_eq!(group.request(0, request(true)).vote_result(), Some((1, false)));
     group.advance_ms(10_000);
-    assert_eq!(group.request(0, request(true)).granted(), Some((1, true)));
+    assert_eq!(group.request(0, request(true)).vote_result(), Some((1, true)));
 }

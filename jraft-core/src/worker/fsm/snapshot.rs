@@ -78,7 +78,7 @@ impl FsmWorker {
         self.term = last.id.term;
         let id = last.id;
         self.set_configuration(last);
-        self.hasher.begin(id.index);
+        self.hasher.restart(id.index);
         self.publish_applied(id.index);
         sim_point!("after snapshot load");
         self.inbox.send(Event::Snapshot(job_id, SnapshotEvent::Loaded));

@@ -78,7 +78,7 @@ impl World {
         let handle = self.observer.node(leader).filter(|handle| handle.is_leader())?;
         let found = handle.inspect(|inside| {
             let matched = inside.peers().find(|to| *to.peer == self.peers()[node])?.matched;
-            inside.term_of(matched).map(|_| matched)
+            inside.term_at(matched).map(|_| matched)
         });
         found.filter(|_| !self.may_transfer(leader))
     }

@@ -88,7 +88,7 @@ impl Scenario {
             let Some(handle) = self.node(*node) else { return format!("{name} down") };
             let terms = handle.inspect(|inside| {
                 let indexes = inside.first_log().0..=inside.last_log().index.0;
-                indexes.filter_map(|index| inside.term_of(LogIndex(index))).collect::<Vec<_>>()
+                indexes.filter_map(|index| inside.term_at(LogIndex(index))).collect::<Vec<_>>()
             });
             format!("{name}: {}", format_terms(terms.into_iter().map(|term| term.0)))
         };

@@ -32,7 +32,7 @@ impl NodeState {
         let conf = Arc::clone(&self.conf);
         let setup = Arc::clone(&self.setup);
         let mut leadership = Leadership::new(setup, self.term, &self.conf, last, step.now);
-        leadership.known = candidacy.known;
+        leadership.incarnations = candidacy.incarnations;
         leadership.reports = self.initial_peer_reports();
         leadership.reports.add(candidacy.reports);
         leadership.sender.cluster_id = self.cluster_id_for_leader(step.now);
@@ -106,8 +106,8 @@ impl NodeState {
         if let Some(leadership) = &mut self.leadership {
             leadership.sender.state_diverged_at = state_diverged_at;
             leadership.sender.can_save = can_save;
-            for peer in leadership.replicators.values_mut() {
-                leadership.sender.fill_window(peer, &mut self.log, step);
+            for replicator in leadership.replicators.values_mut() {
+                leadership.sender.fill_window(replicator, &mut self.log, step);
             }
             leadership.send_snapshots(self.snapshots.last.index, step);
             leadership.schedule_commit_broadcast(&self.log, step);
@@ -130,9 +130,9 @@ impl NodeState {
         let has_spare_memory =
             self.log.bytes_in_memory() < (budget / 4).min(MAX_BYTES_FOR_LAGGING_PEERS);
         let peers = self.leadership.as_ref().map(|leadership| leadership.replicators.values());
-        let lagging = peers.and_then(|peers| peers.map(Replicator::matched).min());
-        let needed = lagging.filter(|_| has_spare_memory).unwrap_or(applied);
-        self.log.release(needed.min(applied));
+        let min_matched = peers.and_then(|peers| peers.map(Replicator::matched).min());
+        let evictable_index = min_matched.filter(|_| has_spare_memory).unwrap_or(applied);
+        self.log.release(evictable_index.min(applied));
         // A follower whose memory is full of uncommitted entries must still accept more. Otherwise
         // a new leader's first entry never reaches it, and nothing commits again. Durable entries
         // can be read back from disk. A leader retains them, which applies backpressure to

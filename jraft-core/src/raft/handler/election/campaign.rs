@@ -47,7 +47,7 @@ impl NodeState {
         let context = ElectionContext {
             me: self.me().clone(),
             is_excluded: !is_member && self.has_log() && directory_owner.is_none(),
-            others: self.other_voters(),
+            other_voters: self.other_voters(),
             blocker: self
                 .campaign_blocker(step.now)
                 .or_else(|| defers.then_some(CampaignBlocker::LowPriority)),
@@ -76,7 +76,7 @@ impl NodeState {
     /// full disk cannot append entries, and one with a halted state machine cannot return results.
     /// A node that granted a lease must honor it.
     fn campaign_blocker(&self, now: MonoTime) -> Option<CampaignBlocker> {
-        let obstacles = [
+        let conditions = [
             (!self.promotable(), CampaignBlocker::NotVoter),
             (self.membership.divergence.is_some(), CampaignBlocker::LogDiverged),
             // The other members would not count this node's votes or acknowledgements.
@@ -93,9 +93,9 @@ impl NodeState {
             ),
             (self.read.lease.is_active(now), CampaignBlocker::LeaseActive),
         ];
-        obstacles
+        conditions
             .into_iter()
-            .find_map(|(applies, campaign_blocker)| applies.then_some(campaign_blocker))
+            .find_map(|(applies, blocker)| applies.then_some(blocker))
     }
 
     /// Returns whether this node is a voter in the last committed configuration or any later one.
@@ -103,8 +103,8 @@ impl NodeState {
     /// A voter whose removal is not committed must still campaign: the removed members may be the
     /// only ones that have the entry that removes them (Raft thesis 4.2.2).
     fn promotable(&self) -> bool {
-        let votes = |conf: &ConfigurationEntry| conf.contains(self.me());
-        votes(&self.conf) || self.log.confs_since(self.committed()).any(votes)
+        let is_voter = |conf: &ConfigurationEntry| conf.contains(self.me());
+        is_voter(&self.conf) || self.log.confs_since(self.committed()).any(is_voter)
     }
 
     /// Starts a pre-vote, which tests whether an election could be won without changing any term.
@@ -115,10 +115,10 @@ impl NodeState {
         self.election.pre_vote_round += 1;
         let round = self.election.pre_vote_round;
         let mut ballot = self.ballot();
-        let won = ballot.grant(self.me());
+        let has_won = ballot.grant(self.me());
         self.election.pre_vote = Some(PreVoteRound { ballot, round });
         self.election.pre_vote_grant.grant(self.setup.me(), step.now);
-        if won {
+        if has_won {
             return self.elect_self(Reason::SingleVoter, step);
         }
         self.send_vote_requests(
@@ -161,12 +161,12 @@ impl NodeState {
             let reason = Reason::HigherTermResponse(sent.peer.clone());
             return self.step_down(response.term, reason, step);
         }
-        let admitted = self.conf.matches_incarnation(&sent.peer, response.incarnation);
+        let has_same_incarnation = self.conf.matches_incarnation(&sent.peer, response.incarnation);
         self.election.no_leader.record(
             &sent.peer,
             match response.granted {
                 false => VoteResult::Rejected(response.rejection),
-                true if admitted => VoteResult::Granted,
+                true if has_same_incarnation => VoteResult::Granted,
                 true => match self.directory_owner(&sent.peer, response.incarnation) {
                     Some(owner) => VoteResult::GrantedWithDirectoryOf(owner),
                     None => VoteResult::GrantedAfterDataLoss,
@@ -181,7 +181,7 @@ impl NodeState {
         if !response.granted {
             // Allow another candidate to try.
             self.election.pre_vote_grant.withdraw();
-        } else if admitted && pre_vote.ballot.grant(&sent.peer) {
+        } else if has_same_incarnation && pre_vote.ballot.grant(&sent.peer) {
             self.elect_self(Reason::PreVoteWon, step);
         }
     }
@@ -203,9 +203,9 @@ impl NodeState {
         step.timer(TimerKind::Vote, TimerAction::Restart);
         let own_vote = self.persist.writes.meta_write_id();
         let ballot = self.ballot();
-        let known = Incarnations::default();
+        let incarnations = Incarnations::default();
         let reports = PeerReports::default();
-        self.election.candidacy = Some(Candidacy { ballot, own_vote, known, reports });
+        self.election.candidacy = Some(Candidacy { ballot, own_vote, incarnations, reports });
         let request_votes = Deferred::RequestVotes { term, last_log: self.log.last() };
         self.defer_until_persisted(own_vote, request_votes, step);
     }
@@ -267,7 +267,7 @@ impl NodeState {
         if !self.conf.matches_incarnation(&sent.peer, response.incarnation) {
             return step.record(LogEvent::DataLoss(sent.peer.clone()));
         }
-        candidacy.known.learn(&sent.peer, response.incarnation);
+        candidacy.incarnations.record(&sent.peer, response.incarnation);
         candidacy.reports.record(sent.peer.clone(), response.report, sent.at, step.now);
         if candidacy.ballot.grant(&sent.peer) {
             self.become_leader(step);

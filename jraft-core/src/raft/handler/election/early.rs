@@ -16,19 +16,19 @@ use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
 
 impl NodeState {
-    /// Handles a connection to the leader that was refused at time `tried`.
+    /// Handles a connection to the leader that was refused at time `refused_at`.
     ///
     /// Returns this node's rank, the number of rounds that it must leave to members of higher
     /// priority. Returns `None` if the leader may be alive, for example because a request arrived
-    /// after `tried`.
+    /// after `refused_at`.
     pub(in crate::raft) fn on_leader_exited(
         &mut self,
-        at: &Endpoint,
-        tried: MonoTime,
+        endpoint: &Endpoint,
+        refused_at: MonoTime,
         step: &mut Step,
     ) -> Option<u32> {
-        let leader = self.leader.clone().filter(|leader| leader.endpoint() == at)?;
-        if self.role != Role::Follower || self.election.last_leader_request > tried {
+        let leader = self.leader.clone().filter(|leader| leader.endpoint() == endpoint)?;
+        if self.role != Role::Follower || self.election.last_leader_request > refused_at {
             return None;
         }
         self.forget_leader(&Reason::LeaderExited(leader), step);
@@ -42,7 +42,7 @@ impl NodeState {
     /// Called repeatedly, starting a few milliseconds after [`Self::on_leader_exited`] or after
     /// startup with an empty log.
     pub(in crate::raft) fn on_early_campaign(&mut self, since: MonoTime, step: &mut Step) {
-        let is_free = self
+        let has_no_rival = self
             .election
             .pre_vote_grant
             .candidate(step.now)
@@ -52,7 +52,7 @@ impl NodeState {
         let is_due = self.role == Role::Follower
             && self.leader.is_none()
             && self.election.last_leader_request <= since;
-        if is_due && is_free && !defers_to_others {
+        if is_due && has_no_rival && !defers_to_others {
             self.start_pre_vote(step);
         }
     }

@@ -37,7 +37,7 @@ impl NodeState {
         }
         self.transfer_if_halted(step);
         self.prefer_higher_priority(step);
-        self.log_known_incarnations(step);
+        self.append_known_incarnations(step);
         self.readmit_voter(step);
         self.check_lease(step);
     }
@@ -48,21 +48,21 @@ impl NodeState {
             step.record(LogEvent::DiskStalled(elapsed));
         }
         let Some(leadership) = &mut self.leadership else { return };
-        for to in leadership.replicators.values_mut() {
-            if let Some(silent) = to.contact.detect_unresponsive(limit, step.now) {
-                let error = to.contact.last_error();
-                step.record(LogEvent::PeerUnresponsive { peer: to.peer.clone(), silent, error });
+        for replicator in leadership.replicators.values_mut() {
+            if let Some(since_contact) = replicator.contact.detect_unresponsive(limit, step.now) {
+                let error = replicator.contact.last_error();
+                step.record(LogEvent::PeerUnresponsive { peer: replicator.peer.clone(), since_contact, error });
             }
         }
     }
 
     /// Returns the reason to step down if no quorum responded within the leader lease.
     pub(in crate::raft::handler) fn check_quorum(&self, now: MonoTime) -> Option<Reason> {
-        [&self.conf.conf, &self.conf.old_conf].into_iter().find_map(|part| {
-            let alive = part.peers().iter().filter(|peer| self.is_alive(peer, now)).count();
-            let of = part.peers().len();
-            let is_lost = of > 0 && alive < part.quorum();
-            is_lost.then(|| Reason::QuorumLost { dead: of - alive, of })
+        [&self.conf.conf, &self.conf.old_conf].into_iter().find_map(|voters| {
+            let alive_count = voters.peers().iter().filter(|peer| self.is_alive(peer, now)).count();
+            let total = voters.peers().len();
+            let is_lost = total > 0 && alive_count < voters.quorum();
+            is_lost.then(|| Reason::QuorumLost { dead: total - alive_count, total })
         })
     }
 
@@ -119,8 +119,8 @@ impl NodeState {
         let replicator =
             self.leadership.as_ref().and_then(|leadership| leadership.replicators.get(peer));
         let lease = self.timing().leader_lease;
-        let is_alive = |other: &Replicator| {
-            other.pending_incarnation() == 0 && other.contact.has_responded_within(lease, now)
+        let is_alive = |replicator: &Replicator| {
+            replicator.pending_incarnation() == 0 && replicator.contact.has_responded_within(lease, now)
         };
         peer == self.me() || replicator.is_some_and(is_alive)
     }

@@ -38,35 +38,35 @@ impl NodeState {
 
     /// Returns whether the peer's state machine has halted, according to its heartbeat responses or
     /// because it rejected a transfer.
-    fn is_halted(&self, peer: &Replicator) -> bool {
+    fn is_halted(&self, replicator: &Replicator) -> bool {
         let reports = self.leadership.as_ref().map(|leadership| &leadership.reports);
-        let reported_halt = reports.is_some_and(|reports| reports.halted_at(&peer.peer).is_some());
-        reported_halt || self.health.halt.as_ref().is_some_and(|halt| halt.has_rejected(&peer.peer))
+        let reported_halt = reports.is_some_and(|reports| reports.halted_at(&replicator.peer).is_some());
+        reported_halt || self.health.halt.as_ref().is_some_and(|halt| halt.has_rejected(&replicator.peer))
     }
 
     /// Transfers leadership to the caught-up voter with the highest priority, if that exceeds this
     /// node's. Applies if `prefer_higher_priority` is set or this node has priority 0.
     pub(super) fn prefer_higher_priority(&mut self, step: &mut Step) {
-        let prefers = self.setup.options.raft.prefer_higher_priority
+        let is_enabled = self.setup.options.raft.prefer_higher_priority
             || self.election.priority.is_last_resort();
         let timeout = self.timing().election_timeout;
         let Some(leadership) = &self.leadership else { return };
-        if !prefers || !self.election.priority_transfer.is_due(step.now, timeout) {
+        if !is_enabled || !self.election.priority_transfer.is_due(step.now, timeout) {
             return;
         }
         let last = self.log.last().index;
         let is_ready = |peer: &&PeerId| {
             let replicator = leadership.replicators.get(peer);
-            replicator.is_some_and(|to| to.is_sent(last) && !self.is_halted(to))
+            replicator.is_some_and(|replicator| replicator.has_been_sent(last) && !self.is_halted(replicator))
                 && self.is_alive(peer, step.now)
         };
-        let ready = self.conf.conf.peers().iter().filter(is_ready);
-        let best = ready.max_by_key(|peer| rank(peer.priority()));
-        let own = rank(self.election.priority.own());
-        let Some(to) = best.filter(|best| rank(best.priority()) > own).cloned() else { return };
-        if self.successor(Some(to.clone()), step.now).is_ok() {
+        let ready_peers = self.conf.conf.peers().iter().filter(is_ready);
+        let best_peer = ready_peers.max_by_key(|peer| rank(peer.priority()));
+        let own_rank = rank(self.election.priority.own());
+        let Some(target) = best_peer.filter(|best_peer| rank(best_peer.priority()) > own_rank).cloned() else { return };
+        if self.successor(Some(target.clone()), step.now).is_ok() {
             self.election.priority_transfer.record_attempt(step.now, timeout);
-            self.start_transfer(to, timeout, Cause::Priority, None, step);
+            self.start_transfer(target, timeout, Cause::Priority, None, step);
         }
     }
 

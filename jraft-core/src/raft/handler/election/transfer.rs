@@ -26,27 +26,27 @@ use crate::raft::state::reason::Reason;
 use crate::raft::state::replication::replicator::Replicator;
 
 impl NodeState {
-    /// Transfers leadership to `to`, or to the best successor. Resumes serving if the transfer does
-    /// not complete `within` the given time.
+    /// Transfers leadership to `target`, or to the best successor. Resumes serving if the transfer does
+    /// not complete `timeout` the given time.
     pub(in crate::raft) fn on_transfer(
         &mut self,
-        to: Option<PeerId>,
-        within: Duration,
+        target: Option<PeerId>,
+        timeout: Duration,
         cause: Cause,
         responder: Responder,
         step: &mut Step,
     ) {
-        match self.successor(to, step.now) {
-            Ok(to) if to == *self.me() => {
-                step.push(Effect::Respond { to: responder, result: Ok(()) });
+        match self.successor(target, step.now) {
+            Ok(target) if target == *self.me() => {
+                step.push(Effect::Respond { responder, result: Ok(()) });
             }
-            Ok(to) => self.start_transfer(to, within, cause, Some(responder), step),
-            Err(reason) => step.push(Effect::Respond { to: responder, result: Err(reason) }),
+            Ok(target) => self.start_transfer(target, timeout, cause, Some(responder), step),
+            Err(reason) => step.push(Effect::Respond { responder, result: Err(reason) }),
         }
     }
 
     /// Checks that a transfer can start now, and returns its target.
-    pub(super) fn successor(&self, to: Option<PeerId>, now: MonoTime) -> Result<PeerId, Reason> {
+    pub(super) fn successor(&self, target: Option<PeerId>, now: MonoTime) -> Result<PeerId, Reason> {
         let Some(leadership) = &self.leadership else { return Err(Reason::NotLeader) };
         if leadership.transfer.is_some() {
             return Err(Reason::TransferInProgress);
@@ -55,31 +55,31 @@ impl NodeState {
         if !self.conf.is_stable() {
             return Err(Reason::JointConf);
         }
-        match to {
+        match target {
             None => self
                 .best_successor(now)
                 .map(|successor| successor.peer.clone())
                 .ok_or(Reason::NoSuccessor),
-            Some(to) if self.conf.contains(&to) => Ok(to),
-            Some(to) => Err(Reason::NotMember(to)),
+            Some(target) if self.conf.contains(&target) => Ok(target),
+            Some(target) => Err(Reason::NotMember(target)),
         }
     }
 
     pub(in crate::raft::handler) fn start_transfer(
         &mut self,
-        to: PeerId,
-        within: Duration,
+        target: PeerId,
+        timeout: Duration,
         cause: Cause,
         responder: Option<Responder>,
         step: &mut Step,
     ) {
         let leadership = self.leadership.as_mut().expect("only a leader can transfer leadership");
         let started = step.now;
-        let deadline = step.now + within;
+        let deadline = step.now + timeout;
         let stage = TransferStage::CatchingUp;
         let catch_up_index = self.log.last().index;
         leadership.transfer =
-            Some(Transfer { to, stage, catch_up_index, started, deadline, cause, responder });
+            Some(Transfer { target, stage, catch_up_index, started, deadline, cause, responder });
     }
 
     /// Moves the transfer to its next stage if possible, or aborts it at its deadline.
@@ -87,16 +87,16 @@ impl NodeState {
         let Some((transfer, is_lagging, is_draining)) = self.transfer_progress(step.now) else {
             return;
         };
-        let to = transfer.to.clone();
+        let target = transfer.target.clone();
         let cause = transfer.cause;
         let timeout_now_sent = transfer.stage == TransferStage::TimeoutNowSent;
         if step.now >= transfer.deadline {
-            let after = step.now.since(transfer.started);
+            let elapsed = step.now.since(transfer.started);
             let successor =
-                self.leadership.as_ref().and_then(|leadership| leadership.replicators.get(&to));
-            let error = successor.and_then(|to: &Replicator| to.contact.last_error());
+                self.leadership.as_ref().and_then(|leadership| leadership.replicators.get(&replicator));
+            let error = successor.and_then(|replicator: &Replicator| replicator.contact.last_error());
             return self.abort_transfer(
-                Reason::TransferTimedOut { to, after, error, timeout_now_sent },
+                Reason::TransferTimedOut { target, elapsed, error, timeout_now_sent },
                 step,
             );
         }
@@ -106,7 +106,7 @@ impl NodeState {
                 let transfer = self.transfer_mut();
                 transfer.stage = TransferStage::Draining;
                 transfer.deadline = transfer.deadline.min(drain_deadline);
-                let reason = Reason::TransferringTo(to, cause);
+                let reason = Reason::TransferringTo(target, cause);
                 self.change_role(Role::Transferring, self.term, reason.clone(), step);
                 step.notify_fsm(FsmNotice::LeaderStop(reason));
                 if let Some(leadership) = &mut self.leadership {
@@ -116,7 +116,7 @@ impl NodeState {
             }
             TransferStage::Draining if !is_draining => {
                 self.transfer_mut().stage = TransferStage::TimeoutNowSent;
-                self.send_timeout_now(to, cause, step);
+                self.send_timeout_now(target, cause, step);
             }
             _ => {}
         }
@@ -130,12 +130,12 @@ impl NodeState {
         let leadership = self.leadership.as_ref()?;
         let transfer = leadership.transfer.as_ref()?;
         let last = self.log.last().index;
-        let successor = leadership.replicators.get(&transfer.to);
-        let is_near = |to: &Replicator| to.matched() >= transfer.catch_up_index && to.is_sent(last);
-        let is_lagging = !successor.is_some_and(is_near) || !leadership.has_started();
-        let is_draining = successor.is_none_or(|to| to.matched() < last)
+        let successor = leadership.replicators.get(&transfer.target);
+        let is_caught_up = |replicator: &Replicator| replicator.matched() >= transfer.catch_up_index && replicator.has_been_sent(last);
+        let is_lagging = !successor.is_some_and(is_caught_up) || !leadership.is_first_entry_committed();
+        let is_draining = successor.is_none_or(|replicator| replicator.matched() < last)
             || self.committed() < last
-            || !leadership.is_lease_released(&transfer.to, &self.conf, now);
+            || !leadership.is_lease_released(&transfer.target, &self.conf, now);
         Some((transfer, is_lagging, is_draining))
     }
 
@@ -157,8 +157,8 @@ impl NodeState {
                 leadership.no_lease_before = step.now + self.setup.timing.election_timeout;
             }
         }
-        if let Some(to) = transfer.and_then(|transfer| transfer.responder) {
-            step.push(Effect::Respond { to, result: Err(reason) });
+        if let Some(responder) = transfer.and_then(|transfer| transfer.responder) {
+            step.push(Effect::Respond { responder, result: Err(reason) });
         }
     }
 
@@ -172,8 +172,8 @@ impl NodeState {
     /// leader may be a node other than the target.
     pub(super) fn end_transfer(&mut self, step: &mut Step) {
         let transfer = self.leadership.as_mut().and_then(|leadership| leadership.transfer.take());
-        if let Some(to) = transfer.and_then(|transfer| transfer.responder) {
-            step.push(Effect::Respond { to, result: Ok(()) });
+        if let Some(responder) = transfer.and_then(|transfer| transfer.responder) {
+            step.push(Effect::Respond { responder, result: Ok(()) });
         }
     }
 
@@ -187,21 +187,21 @@ impl NodeState {
     ) {
         let Some((transfer, ..)) = self.transfer_progress(step.now) else { return };
         if sent.term != self.term
-            || transfer.to != sent.peer
+            || transfer.target != sent.peer
             || transfer.stage != TransferStage::TimeoutNowSent
         {
             return;
         }
-        let to = sent.peer.clone();
+        let target = sent.peer.clone();
         match result {
             // The successor sends no vote request to a removed member.
-            Ok(RaftResponse::TimeoutNow(result)) if result.success => {
+            Ok(RaftResponse::TimeoutNow(response)) if response.success => {
                 if !self.conf.contains(self.me()) {
                     self.step_down(self.term, Reason::Removed, step);
                 }
             }
-            Ok(RaftResponse::TimeoutNow(result)) if result.term > self.term => {
-                self.step_down(result.term, Reason::HigherTermResponse(to), step);
+            Ok(RaftResponse::TimeoutNow(response)) if response.term > self.term => {
+                self.step_down(response.term, Reason::HigherTermResponse(target), step);
             }
             // Only the response may have been lost, so the successor may be campaigning.
             Err(
@@ -210,8 +210,8 @@ impl NodeState {
                 | RpcError::Certificate { maybe_sent: true, .. },
             ) => {}
             other => {
-                self.abort_transfer(Reason::TimeoutNowRejected(to.clone(), other.err()), step);
-                self.on_successor_rejected(to, step);
+                self.abort_transfer(Reason::TimeoutNowRejected(target.clone(), other.err()), step);
+                self.on_successor_rejected(target, step);
             }
         }
     }

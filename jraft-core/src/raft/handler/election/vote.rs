@@ -31,13 +31,13 @@ impl NodeState {
             self.election.nonempty_log_seen_at = Some(step.now);
         }
         if request.pre_vote {
-            let refusal = self.check_pre_vote(request, step.now);
-            match refusal {
+            let rejection = self.check_pre_vote(request, step.now);
+            match rejection {
                 None => self.grant_pre_vote(&request.server, step.now),
                 Some(VoteRejection::NewerLog) => self.election.priority.stop_deferring(),
                 Some(_) => {}
             }
-            return match refusal {
+            return match rejection {
                 None => self.respond_to_vote(reply, None, step),
                 Some(reason) => self.reject_vote(request, reason, reply, step),
             };
@@ -57,14 +57,14 @@ impl NodeState {
         self.respond_to_vote(reply, Some(reason), step);
     }
 
-    fn respond_to_vote(&self, reply: ReplyTo, refusal: Option<VoteRejection>, step: &mut Step) {
+    fn respond_to_vote(&self, reply: ReplyTo, rejection: Option<VoteRejection>, step: &mut Step) {
         let term = self.term;
         let incarnation = self.membership.incarnation;
-        let granted = refusal.is_none();
+        let granted = rejection.is_none();
         // The node driver adds the wall clock when it sends the response.
         let report = self.report();
         let response =
-            RequestVoteResponse { term, granted, incarnation, rejection: refusal, report };
+            RequestVoteResponse { term, granted, incarnation, rejection, report };
         step.reply(reply, RaftResponse::RequestVote(response));
     }
 
@@ -140,8 +140,8 @@ impl NodeState {
         }
         // Check the log for retries too: SOFAJRaft 1.3.14 can request a vote twice in one term, the
         // second time with a shorter log.
-        if let Some(refusal) = self.check_candidate_log(request, step.now) {
-            return self.reject_vote(request, refusal, reply, step);
+        if let Some(rejection) = self.check_candidate_log(request, step.now) {
+            return self.reject_vote(request, rejection, reply, step);
         }
         if self.voted_for.is_none() {
             let candidate = request.server.clone();

@@ -28,12 +28,12 @@ impl NodeState {
         if !self.role.is_active() || self.persist.writes.is_durable(blocked_write) {
             return;
         }
-        if let Some(full) = &mut self.health.disk.full {
-            full.blocked_write = full.blocked_write.max(blocked_write);
+        if let Some(full_disk) = &mut self.health.disk.full {
+            full_disk.blocked_write = full_disk.blocked_write.max(blocked_write);
             return;
         }
-        let text = format!("{reason}; this node rejects new entries until there is space");
-        let reason = Status::new(RaftError::EBUSY, text);
+        let message = format!("{reason}; this node rejects new entries until there is space");
+        let reason = Status::new(RaftError::EBUSY, message);
         step.record(LogEvent::DiskFull(reason.clone()));
         self.health.disk.full = Some(FullDisk { blocked_write, reason });
     }
@@ -45,7 +45,7 @@ impl NodeState {
             .disk
             .full
             .as_ref()
-            .is_some_and(|full| self.persist.writes.is_durable(full.blocked_write))
+            .is_some_and(|full_disk| self.persist.writes.is_durable(full_disk.blocked_write))
         {
             self.health.disk.full = None;
             step.record(LogEvent::DiskSpaceAvailable);
@@ -54,12 +54,12 @@ impl NodeState {
 
     /// Returns the error if the disk is currently full.
     pub(crate) fn disk_full_status(&self) -> Option<&Status> {
-        self.health.disk.full.as_ref().map(|full| &full.reason)
+        self.health.disk.full.as_ref().map(|full_disk| &full_disk.reason)
     }
 
     /// Returns the rejection for a full log, which is either the disk or the memory budget.
     pub(in crate::raft::handler) fn log_full_reason(&self) -> Reason {
-        let full = self.disk_full_status().cloned().map(Reason::DiskFull);
-        full.unwrap_or_else(|| Reason::LogFull(self.id().clone()))
+        let disk_reason = self.disk_full_status().cloned().map(Reason::DiskFull);
+        disk_reason.unwrap_or_else(|| Reason::LogFull(self.id().clone()))
     }
 }

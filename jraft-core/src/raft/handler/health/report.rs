@@ -14,10 +14,10 @@ impl NodeState {
     pub(crate) fn add_to_report(&self, now: MonoTime, applied: LogIndex, report: &mut NodeReport) {
         report.app_version = self.setup.app_version;
         if self.leader.is_some() && self.leadership.is_none() {
-            report.leader_last_contact_ms = Some(millis(now, self.election.last_leader_contact));
+            report.leader_last_contact_ms = Some(elapsed_ms(now, self.election.last_leader_contact));
         }
-        let halted = self.halted().map(|halted| &halted.reason);
-        let warnings = [self.error(), halted, self.disk_full_status(), self.no_leader()];
+        let halt_reason = self.halted().map(|halt_reason| &halt_reason.reason);
+        let warnings = [self.error(), halt_reason, self.disk_full_status(), self.no_leader()];
         report.warnings =
             warnings.into_iter().flatten().map(|reason| reason.message().to_owned()).collect();
         report.log.applied = applied.0;
@@ -42,7 +42,7 @@ impl NodeState {
         report.snapshot_install_ms = self.snapshots.install_duration.map(in_millis);
         report.memory_bytes = self.log.bytes_in_memory() as u64;
         report.disk_bytes = self.snapshots.retention.bytes_after(self.log.first().prev());
-        report.oldest_entry_age_ms = millis(now, self.snapshots.retention.oldest().unwrap_or(now));
+        report.oldest_entry_age_ms = elapsed_ms(now, self.snapshots.retention.oldest().unwrap_or(now));
     }
 
     /// Returns how many more live voters can fail without losing the quorum. In a joint
@@ -50,18 +50,18 @@ impl NodeState {
     fn failure_tolerance(&self, leadership: &Leadership, now: MonoTime) -> u64 {
         let is_live = |peer: &&PeerId| {
             let limit = self.timing().leader_lease;
-            let known = leadership.replicators.get(*peer);
+            let replicator = leadership.replicators.get(*peer);
             *peer == self.me()
-                || known.is_some_and(|peer| {
+                || replicator.is_some_and(|peer| {
                     peer.pending_incarnation() == 0 && peer.contact.has_responded_within(limit, now)
                 })
         };
-        let spare = |conf: &Configuration| {
-            let alive = conf.peers().iter().filter(is_live).count();
-            alive.saturating_sub(conf.quorum()) as u64
+        let tolerance = |conf: &Configuration| {
+            let alive_count = conf.peers().iter().filter(is_live).count();
+            alive_count.saturating_sub(conf.quorum()) as u64
         };
-        let new = spare(&self.conf.conf);
-        if self.conf.is_stable() { new } else { new.min(spare(&self.conf.old_conf)) }
+        let new_tolerance = tolerance(&self.conf.conf);
+        if self.conf.is_stable() { new_tolerance } else { new_tolerance.min(tolerance(&self.conf.old_conf)) }
     }
 
     /// Returns the readiness checks, which show whether clients and a rolling restart can rely on
@@ -82,16 +82,16 @@ impl NodeState {
         let leader_problem = match &self.leader {
             None => Some("no known leader".to_owned()),
             Some(leader) if self.leadership.is_none() => {
-                let silent = now.since(self.election.last_leader_contact);
-                (silent > self.timing().election_timeout).then(|| {
-                    format!("no contact with leader {leader} for {} ms", silent.as_millis())
+                let since_contact = now.since(self.election.last_leader_contact);
+                (since_contact > self.timing().election_timeout).then(|| {
+                    format!("no contact with leader {leader} for {} ms", since_contact.as_millis())
                 })
             }
             Some(_) => None,
         };
-        let goal = self.health.initial_commit_index.unwrap_or(LogIndex::ZERO);
-        let behind = goal.0.saturating_sub(applied.0);
-        let apply_problem = (behind > 0).then(|| format!("{behind} entries behind"));
+        let ready_index = self.health.initial_commit_index.unwrap_or(LogIndex::ZERO);
+        let apply_lag = ready_index.0.saturating_sub(applied.0);
+        let apply_problem = (apply_lag > 0).then(|| format!("{apply_lag} entries behind"));
         let has_restart_lease =
             self.read.lease.is_active_from_restart(now) && !self.conf.is_learner(self.me());
         let vote_problem =
@@ -106,21 +106,21 @@ impl NodeState {
     }
 }
 
-fn peer_report(peer: &Replicator, last: u64, limit: Duration, now: MonoTime) -> PeerReport {
+fn peer_report(replicator: &Replicator, last: u64, limit: Duration, now: MonoTime) -> PeerReport {
     PeerReport {
-        peer: peer.peer.to_string(),
-        state: peer.replication_state(),
-        lag: last.saturating_sub(peer.matched().0),
-        last_contact_ms: millis(now, peer.contact.last_response()),
-        reachable: peer.contact.has_responded_within(limit, now),
-        round_trip_us: peer.flow_control().round_trip().map(|nanos| nanos / 1000),
-        inflight_bytes: peer.inflight_bytes() as u64,
-        window_bytes: peer.flow_control().window() as u64,
-        errors: peer.errors().into(),
-        error: peer.contact.last_error().map(|error| error.to_string()),
+        peer: replicator.peer.to_string(),
+        state: replicator.replication_state(),
+        lag: last.saturating_sub(replicator.matched().0),
+        last_contact_ms: elapsed_ms(now, replicator.contact.last_response()),
+        reachable: replicator.contact.has_responded_within(limit, now),
+        round_trip_us: replicator.flow_control().round_trip().map(|nanos| nanos / 1000),
+        inflight_bytes: replicator.inflight_bytes() as u64,
+        window_bytes: replicator.flow_control().window() as u64,
+        errors: replicator.errors().into(),
+        error: replicator.contact.last_error().map(|error| error.to_string()),
     }
 }
 
-fn millis(now: MonoTime, since: MonoTime) -> u64 {
+fn elapsed_ms(now: MonoTime, since: MonoTime) -> u64 {
     in_millis(now.since(since))
 }

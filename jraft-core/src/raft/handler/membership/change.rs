@@ -26,13 +26,13 @@ use crate::raft::state::replication::replicator::Replicator;
 /// Election timeouts without a response after which a new voter has failed to catch up.
 const CATCH_UP_TIMEOUTS: u32 = 5;
 /// Maximum number of callers that may wait for all voters to be readmitted.
-const MAX_RESTORE_WAITERS: usize = 64;
+const MAX_READMISSION_WAITERS: usize = 64;
 
 impl Leadership {
     /// Fails if a membership change is in progress. That excludes both other changes and transfers.
     pub(in crate::raft::handler) fn check_no_change(&self) -> Result<(), Reason> {
-        let in_progress = self.change.as_ref().map(|change| change.new.clone());
-        in_progress.map_or(Ok(()), |new| Err(Reason::ChangeInProgress(Some(new))))
+        let pending_conf = self.change.as_ref().map(|change| change.new_conf.clone());
+        pending_conf.map_or(Ok(()), |new_conf| Err(Reason::ChangeInProgress(Some(new_conf))))
     }
 }
 
@@ -48,11 +48,11 @@ impl NodeState {
             return Err(Reason::NotLeader);
         }
         let conf = &self.conf.conf;
-        let listed = |peers: &[PeerId]| {
-            let listed = peers.iter().filter(|peer| !only_alive || self.is_alive(peer, now));
-            listed.cloned().collect()
+        let filter_peers = |peers: &[PeerId]| {
+            let filtered = peers.iter().filter(|peer| !only_alive || self.is_alive(peer, now));
+            filtered.cloned().collect()
         };
-        Ok(Configuration::new(listed(conf.peers()), listed(conf.learners())))
+        Ok(Configuration::new_conf(filter_peers(conf.peers()), filter_peers(conf.learners())))
     }
 
     /// Starts a membership change. `responder` receives the outcome.
@@ -62,21 +62,21 @@ impl NodeState {
         responder: ChangeResponder,
         step: &mut Step,
     ) {
-        let new = match self.plan_change(change) {
-            Ok(new) => new,
+        let new_conf = match self.plan_change(change) {
+            Ok(new_conf) => new_conf,
             Err(reason) => {
                 return respond_to_change(responder, Err(ChangeError::Rejected(reason)), step);
             }
         };
         let last = self.log.last().index;
-        let forced = change.is_forced();
+        let is_forced = change.is_forced();
         let leadership = self.leadership.as_mut().expect("only a leader can plan a change");
         // Equality ignores priorities, so compare the string forms too.
-        if new == self.conf.conf && new.to_string() == self.conf.conf.to_string() {
-            return match leadership.restoring.is_empty() {
-                true => respond_to_change(responder, Ok(new), step),
-                false if leadership.restore_waiters.len() < MAX_RESTORE_WAITERS => {
-                    leadership.restore_waiters.push(responder);
+        if new_conf == self.conf.conf && new_conf.to_string() == self.conf.conf.to_string() {
+            return match leadership.awaiting_readmission.is_empty() {
+                true => respond_to_change(responder, Ok(new_conf), step),
+                false if leadership.readmission_waiters.len() < MAX_READMISSION_WAITERS => {
+                    leadership.readmission_waiters.push(responder);
                 }
                 false => respond_to_change(
                     responder,
@@ -85,9 +85,9 @@ impl NodeState {
                 ),
             };
         }
-        leadership.replicate_to([new.peers(), new.learners()].concat(), last, step.now);
+        leadership.replicate_to([new_conf.peers(), new_conf.learners()].concat(), last, step.now);
         let stage = ChangeStage::CatchingUp;
-        leadership.change = Some(Box::new(Change { new, stage, forced, responder }));
+        leadership.change = Some(Box::new_conf(Change { new_conf, stage, forced: is_forced, responder }));
     }
 
     /// Returns the configuration that results from `change`, if the change can start now.
@@ -104,14 +104,14 @@ impl NodeState {
         if !self.is_conf_settled() {
             return Err(Reason::ChangeInProgress(None));
         }
-        let new = change
+        let new_conf = change
             .apply(&self.conf.conf)
             .map_err(|error| Reason::InvalidChange(error.to_string()))?;
-        match self.conf.conf.peers().iter().find(|peer| new.is_learner(peer)) {
+        match self.conf.conf.peers().iter().find(|peer| new_conf.is_learner(peer)) {
             Some(peer) => Err(Reason::InvalidChange(format!(
                 "{peer} is a voter; remove it before adding it as a learner"
             ))),
-            None => Ok(new),
+            None => Ok(new_conf),
         }
     }
 
@@ -134,35 +134,35 @@ impl NodeState {
         }
         let last = self.log.last().index;
         let margin = self.setup.options.catchup_margin;
-        let goal = LogIndex(last.0.saturating_sub(margin));
-        let (added, removed) = change.new.diff(&self.conf.conf);
-        let of = |peer: &PeerId| leadership.replicators.get(peer);
+        let catch_up_index = LogIndex(last.0.saturating_sub(margin));
+        let (added, removed) = change.new_conf.diff(&self.conf.conf);
+        let replicator = |peer: &PeerId| leadership.replicators.get(peer);
         let timeout = self.timing().election_timeout * CATCH_UP_TIMEOUTS;
         let is_unresponsive =
-            |to: &Replicator| step.now.since(to.contact.last_response()) > timeout;
-        if let Some(peer) = added.iter().find(|peer| of(peer).is_none_or(is_unresponsive)) {
+            |replicator: &Replicator| step.now.since(replicator.contact.last_response()) > timeout;
+        if let Some(peer) = added.iter().find(|peer| replicator(peer).is_none_or(is_unresponsive)) {
             let reason = Reason::NotCaughtUp(
                 peer.clone(),
-                of(peer).and_then(|to: &Replicator| to.contact.last_error()),
+                replicator(peer).and_then(|replicator: &Replicator| replicator.contact.last_error()),
             );
             return self.abort_change(reason, step);
         }
-        if !added.iter().all(|peer| of(peer).is_some_and(|to| to.has_reached(goal))) {
+        if !added.iter().all(|peer| replicator(peer).is_some_and(|replicator| replicator.has_reached(catch_up_index))) {
             return;
         }
-        let voters = change.new.peers();
-        let alive = voters.iter().filter(|peer| self.is_alive(peer, step.now)).count();
-        if alive < change.new.quorum() && !change.forced {
-            let errors = voters.iter().filter_map(|peer| of(peer)?.contact.last_error()).collect();
-            let reason = Reason::NoNewQuorum { alive, of: voters.len(), errors };
+        let voters = change.new_conf.peers();
+        let alive_count = voters.iter().filter(|peer| self.is_alive(peer, step.now)).count();
+        if alive_count < change.new_conf.quorum() && !change.forced {
+            let errors = voters.iter().filter_map(|peer| total(peer)?.contact.last_error()).collect();
+            let reason = Reason::NoNewQuorum { alive: alive_count, total: voters.len(), errors };
             return self.abort_change(reason, step);
         }
-        let new = change.new.clone();
+        let new_conf = change.new_conf.clone();
         let is_joint = !(added.is_empty() && removed.is_empty());
-        let old = if is_joint { self.conf.conf.clone() } else { Configuration::default() };
+        let old_conf = if is_joint { self.conf.conf.clone() } else { Configuration::default() };
         let change = self.leadership.as_mut().and_then(|leadership| leadership.change.as_mut());
         change.expect("a change must be in progress").stage = ChangeStage::Logged;
-        self.append_conf(new, old, step);
+        self.append_conf(new_conf, old_conf, step);
     }
 
     /// Aborts a change that is not in the log yet.
@@ -192,15 +192,15 @@ impl NodeState {
     pub(in crate::raft::handler) fn append_conf(
         &mut self,
         conf: Configuration,
-        old: Configuration,
+        old_conf: Configuration,
         step: &mut Step,
     ) {
-        self.log_conf(ConfigurationEntry::new(LogId::NONE, conf, old), step);
+        self.append_conf_entry(ConfigurationEntry::new_conf(LogId::NONE, conf, old_conf), step);
     }
 
     /// Appends `entry`, keeping any incarnations that it already records.
-    pub(super) fn log_conf(&mut self, mut entry: ConfigurationEntry, step: &mut Step) {
-        let id = LogId::new(self.log.last().index.next(), self.term);
+    pub(super) fn append_conf_entry(&mut self, mut entry: ConfigurationEntry, step: &mut Step) {
+        let id = LogId::new_conf(self.log.last().index.next(), self.term);
         self.record_incarnations(&mut entry);
         let entry = LogEntry::configuration(id, entry.to_peers());
         self.append_as_leader(vec![self.with_checksum(entry)], step);
@@ -208,7 +208,7 @@ impl NodeState {
 
     /// Continues a membership change after the active configuration has committed, even if an
     /// earlier leader began it. Does nothing on a follower.
-    pub(in crate::raft) fn conf_committed(&mut self, step: &mut Step) {
+    pub(in crate::raft) fn on_conf_committed(&mut self, step: &mut Step) {
         let Some(leadership) = &mut self.leadership else { return };
         leadership.notify_removed(&self.conf, &self.log, step);
         leadership.drop_removed(&self.conf);
@@ -243,7 +243,7 @@ impl NodeState {
     /// Fails the callers of a change because the leadership has ended.
     pub(in crate::raft::handler) fn abandon_change(&mut self, step: &mut Step) {
         let Some(leadership) = &mut self.leadership else { return };
-        for responder in leadership.restore_waiters.drain(..) {
+        for responder in leadership.readmission_waiters.drain(..) {
             respond_to_change(responder, Err(ChangeError::Unknown(Reason::SteppedDown)), step);
         }
         let Some(change) = leadership.change.take() else { return };
@@ -281,9 +281,9 @@ impl NodeState {
             )));
         }
         if !conf.contains(self.me()) {
-            let text =
+            let message =
                 format!("{} is not a voter in {conf}; send the request to one that is", self.me());
-            return Err(Reason::InvalidChange(text));
+            return Err(Reason::InvalidChange(message));
         }
         let is_same = self.conf.is_stable() && self.conf.conf.to_string() == conf.to_string();
         match self.live_leader(step.now) {
@@ -304,9 +304,9 @@ impl NodeState {
 }
 
 pub(super) fn respond_to_change(
-    to: ChangeResponder,
+    responder: ChangeResponder,
     result: Result<Configuration, ChangeError>,
     step: &mut Step,
 ) {
-    step.push(Effect::RespondChange { to, result });
+    step.push(Effect::RespondChange { responder, result });
 }

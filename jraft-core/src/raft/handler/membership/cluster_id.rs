@@ -57,8 +57,8 @@ impl NodeState {
     /// A node with an uncommitted entry of a fork has left the old history, although another leader
     /// may still give the fork a different ID.
     pub(in crate::raft) fn cluster_id(&self) -> ClusterId {
-        let in_log = self.conf.cluster_id;
-        if in_log.parent != 0 && in_log.parent == self.membership.cluster_id.current {
+        let log_cluster_id = self.conf.cluster_id;
+        if log_cluster_id.parent != 0 && log_cluster_id.parent == self.membership.cluster_id.current {
             return self.membership.cluster_id.child();
         }
         self.membership.cluster_id
@@ -67,38 +67,38 @@ impl NodeState {
     /// Returns the cluster ID that a new leader records in its log: the known one, or a newly
     /// generated one.
     pub(in crate::raft::handler) fn cluster_id_for_leader(&self, now: MonoTime) -> ClusterId {
-        let known = [self.conf.cluster_id, self.membership.cluster_id];
+        let known_ids = [self.conf.cluster_id, self.membership.cluster_id];
         // With any other log, a SOFAJRaft leader may have stripped an ID that other members know.
         let is_first = self.log.last() == LogId::NONE || self.is_forking();
         // Without a data directory the group does not outlive its processes, and needs no ID.
-        let generated =
+        let generated_id =
             if is_first && self.membership.incarnation != 0 { self.generate_id(now) } else { 0 };
-        let is_ours =
-            |known: &ClusterId| known.current != 0 && self.membership.cluster_id.accepts(*known);
-        let new = ClusterId { current: generated, parent: self.membership.cluster_id.parent };
-        known.into_iter().find(is_ours).unwrap_or(new)
+        let is_usable =
+            |known_id: &ClusterId| known_id.current != 0 && self.membership.cluster_id.accepts(*known_id);
+        let new_id = ClusterId { current: generated_id, parent: self.membership.cluster_id.parent };
+        known_ids.into_iter().find(is_usable).unwrap_or(new_id)
     }
 
     /// Adopts the cluster ID of the committed configuration, and drops a forced configuration that
     /// it supersedes.
     pub(in crate::raft) fn adopt_committed_cluster_id(&mut self) {
-        let committed = self.log.conf_at(self.committed());
-        let named = committed.cluster_id;
-        let term = committed.id.term;
-        if self.membership.forced_conf.take_if(|reset| reset.up_to_term < term).is_some() {
+        let committed_conf = self.log.conf_at(self.committed());
+        let committed_id = committed_conf.cluster_id;
+        let term = committed_conf.id.term;
+        if self.membership.forced_conf.take_if(|forced_conf| forced_conf.up_to_term < term).is_some() {
             self.persist.membership_changed = true;
         }
         // A member that catches up replays the IDs of histories that have ended. Adopting one would
         // make it reject its leader.
         let has_ended =
-            self.leadership.is_none() && !named.accepts(self.membership.leader_cluster_id);
+            self.leadership.is_none() && !committed_id.accepts(self.membership.leader_cluster_id);
         // Never revert to the parent history.
-        let is_new = named.current != 0
-            && named != self.membership.cluster_id
-            && self.membership.cluster_id.accepts(named);
+        let is_new = committed_id.current != 0
+            && committed_id != self.membership.cluster_id
+            && self.membership.cluster_id.accepts(committed_id);
         if is_new && !has_ended {
             self.persist.membership_changed = true;
-            self.membership.cluster_id = named;
+            self.membership.cluster_id = committed_id;
         }
     }
 
@@ -106,10 +106,10 @@ impl NodeState {
     /// rejects them from now on.
     pub(super) fn fork_cluster_id(&mut self, step: &mut Step) {
         // Prefer the ID in the log, which may be committed without this node knowing.
-        let in_log = self.log.last_conf().cluster_id;
-        let known = if in_log.current == 0 { self.membership.cluster_id } else { in_log };
+        let log_cluster_id = self.log.last_conf().cluster_id;
+        let known_id = if log_cluster_id.current == 0 { self.membership.cluster_id } else { log_cluster_id };
         self.mark_meta_changed();
-        self.membership.cluster_id = known.child();
+        self.membership.cluster_id = known_id.child();
         self.step_down(self.next_term(step.now), Reason::ResetPeers, step);
     }
 

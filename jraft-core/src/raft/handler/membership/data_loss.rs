@@ -49,13 +49,13 @@ impl NodeState {
         let peer = &sent.peer;
         let incarnation = response.incarnation;
         if self.conf.contains(peer) {
-            let before = leadership.known.of(peer).filter(|_| incarnation != 0);
-            let is_other = before.is_some_and(|known| known != incarnation);
-            if is_other || !self.conf.matches_incarnation(peer, incarnation) {
+            let previous_incarnation = leadership.incarnations.get(peer).filter(|_| incarnation != 0);
+            let has_changed = previous_incarnation.is_some_and(|previous| previous != incarnation);
+            if has_changed || !self.conf.matches_incarnation(peer, incarnation) {
                 if replicator.pending_incarnation() != incarnation {
                     step.record(LogEvent::DataLoss(peer.clone()));
-                    if !leadership.restoring.contains(peer) {
-                        leadership.restoring.push(peer.clone());
+                    if !leadership.awaiting_readmission.contains(peer) {
+                        leadership.awaiting_readmission.push(peer.clone());
                     }
                     let last = self.log.last().index;
                     let new_version = leadership.next_version();
@@ -69,7 +69,7 @@ impl NodeState {
                 return Some(false);
             }
         }
-        leadership.known.learn(peer, incarnation);
+        leadership.incarnations.record(peer, incarnation);
         Some(true)
     }
 
@@ -85,39 +85,39 @@ impl NodeState {
         let incarnation = replicator.pending_incarnation();
         replicator.readmit();
         leadership.next_readmission = step.now + self.setup.timing.election_timeout;
-        leadership.known.learn(&peer, incarnation);
+        leadership.incarnations.record(&peer, incarnation);
         leadership.log_hash_check.forget(&peer);
         self.membership.data_losses.record_readmission(&peer, step.now);
         let conf = self.conf.conf.clone();
         let learners = self.conf.conf.learners().to_vec();
-        let others = conf.peers().iter().filter(|other| **other != peer).cloned().collect();
+        let other_voters = conf.peers().iter().filter(|other| **other != peer).cloned().collect();
         let mut entry =
-            ConfigurationEntry::new(LogId::NONE, conf, Configuration::new(others, learners));
+            ConfigurationEntry::new(LogId::NONE, conf, Configuration::new(other_voters, learners));
         entry.record_incarnation(&peer, incarnation);
         step.record(LogEvent::VoterReadmitted(peer));
-        self.log_conf(entry, step);
+        self.append_conf_entry(entry, step);
     }
 
     /// Returns a voter that has caught up after data loss and can be readmitted now. Readmissions
     /// happen one at a time, at least an election timeout apart.
     fn voter_to_readmit(&self, now: MonoTime) -> Option<PeerId> {
         let leadership = self.leadership.as_ref()?;
-        let is_requested = !leadership.restore_waiters.is_empty();
+        let is_requested = !leadership.readmission_waiters.is_empty();
         let is_idle = leadership.change.is_none() && leadership.transfer.is_none();
         let is_settled = self.is_conf_settled() && self.committed() >= self.conf.id.index;
-        let restores = self.setup.options.raft.readmit_after_data_loss || is_requested;
-        if !(restores && is_idle && is_settled) || now < leadership.next_readmission {
+        let is_enabled = self.setup.options.raft.readmit_after_data_loss || is_requested;
+        if !(is_enabled && is_idle && is_settled) || now < leadership.next_readmission {
             return None;
         }
         let timing = self.timing();
         let margin = self.setup.options.catchup_margin;
-        let goal = LogIndex(self.log.last().index.0.saturating_sub(margin));
+        let catch_up_index = LogIndex(self.log.last().index.0.saturating_sub(margin));
         let is_ready = |replicator: &&Replicator| {
             replicator.pending_incarnation() != 0
                 && replicator.contact.has_responded_within(timing.leader_lease, now)
-                && replicator.has_reached(goal)
+                && replicator.has_reached(catch_up_index)
                 && (is_requested
-                    || self.membership.data_losses.allow(
+                    || self.membership.data_losses.has_backoff_elapsed(
                         &replicator.peer,
                         now,
                         timing.election_timeout,
@@ -128,8 +128,8 @@ impl NodeState {
 
     /// Returns the voters that lost their data and are not readmitted yet. Until this is empty, the
     /// group tolerates fewer failures.
-    pub(crate) fn restoring(&self) -> &[PeerId] {
-        self.leadership.as_ref().map_or(&[], |leadership| &leadership.restoring)
+    pub(crate) fn awaiting_readmission(&self) -> &[PeerId] {
+        self.leadership.as_ref().map_or(&[], |leadership| &leadership.awaiting_readmission)
     }
 
     /// Completes the readmissions in the configuration that has just committed.
@@ -137,11 +137,11 @@ impl NodeState {
         self.membership.data_losses.retain(|peer| self.conf.contains(peer));
         let Some(leadership) = &mut self.leadership else { return };
         let replicators = &leadership.replicators;
-        leadership.restoring.retain(|peer| {
+        leadership.awaiting_readmission.retain(|peer| {
             replicators.get(peer).is_some_and(|replicator| replicator.pending_incarnation() != 0)
         });
-        if leadership.restoring.is_empty() {
-            for responder in leadership.restore_waiters.drain(..) {
+        if leadership.awaiting_readmission.is_empty() {
+            for responder in leadership.readmission_waiters.drain(..) {
                 respond_to_change(responder, Ok(self.conf.conf.clone()), step);
             }
         }
@@ -154,29 +154,29 @@ impl NodeState {
         let Some(leadership) = &self.leadership else { return };
         entry.cluster_id = leadership.sender.cluster_id;
         for peer in entry.list_peers() {
-            entry.record_incarnation(&peer, leadership.known.of(&peer).unwrap_or_default());
+            entry.record_incarnation(&peer, leadership.incarnations.get(&peer).unwrap_or_default());
         }
     }
 
     /// Appends the unchanged configuration again if the leader has learned more incarnations. Its
     /// first entry records only the voters that elected it.
-    pub(in crate::raft::handler) fn log_known_incarnations(&mut self, step: &mut Step) {
+    pub(in crate::raft::handler) fn append_known_incarnations(&mut self, step: &mut Step) {
         let Some(leadership) = &self.leadership else { return };
         let is_idle = leadership.change.is_none() && leadership.transfer.is_none();
         if !is_idle || !self.conf.is_stable() || self.committed() < self.conf.id.index {
             return;
         }
-        let mut named = ConfigurationEntry::clone(&self.conf);
-        self.record_incarnations(&mut named);
-        if named != *self.conf {
-            self.append_conf(named.conf, named.old_conf, step);
+        let mut entry = ConfigurationEntry::clone(&self.conf);
+        self.record_incarnations(&mut entry);
+        if entry != *self.conf {
+            self.append_conf(entry.conf, entry.old_conf, step);
         }
     }
 
     /// Returns whether the active configuration is stable and committed in the current term. A
     /// later, uncommitted entry may add incarnations.
     pub(super) fn is_conf_settled(&self) -> bool {
-        let settled = self.log.conf_at(self.committed());
-        settled.id.term == self.term && settled.is_stable() && settled.conf == self.conf.conf
+        let committed_conf = self.log.conf_at(self.committed());
+        committed_conf.id.term == self.term && committed_conf.is_stable() && committed_conf.conf == self.conf.conf
     }
 }

@@ -23,15 +23,15 @@ impl NodeState {
         reply: ReplyTo,
         step: &mut Step,
     ) {
-        let found = LogDivergence { leader: leader.clone(), index };
+        let divergence = LogDivergence { leader: leader.clone(), index };
         self.mark_meta_changed();
-        self.membership.divergence = Some(found.clone());
+        self.membership.divergence = Some(divergence.clone());
         self.defer_until_persisted(
             self.persist.writes.meta_write_id(),
-            Deferred::Fail(found.clone()),
+            Deferred::Fail(divergence.clone()),
             step,
         );
-        step.reject(reply, Reason::CommittedConflict(found));
+        step.reject(reply, Reason::CommittedConflict(divergence));
     }
 
     /// Returns `reply`, or rejects the request and returns `None` if the log has diverged.
@@ -45,8 +45,8 @@ impl NodeState {
 
     /// Reports a persisted divergence at startup. Returns whether there is one.
     pub(in crate::raft::handler) fn report_divergence(&mut self, step: &mut Step) -> bool {
-        let Some(found) = &self.membership.divergence else { return false };
-        let reason = Reason::CommittedConflict(found.clone()).status();
+        let Some(divergence) = &self.membership.divergence else { return false };
+        let reason = Reason::CommittedConflict(divergence.clone()).status();
         self.election.no_leader.set_diagnosis(reason.clone());
         step.record(LogEvent::NoLeader(reason, Cause::Unknown));
         true

@@ -13,11 +13,11 @@ use crate::raft::state::node_state::NodeState;
 impl NodeState {
     /// Returns the other member for which `incarnation` is recorded, if any. That happens when two
     /// directories were swapped, or a node's address changed.
-    pub(in crate::raft) fn directory_owner(&self, of: &PeerId, incarnation: u64) -> Option<PeerId> {
-        let named = |(peer, number): (&PeerId, &u64)| {
-            (*number == incarnation && peer != of).then(|| peer.clone())
+    pub(in crate::raft) fn directory_owner(&self, node: &PeerId, incarnation: u64) -> Option<PeerId> {
+        let as_owner = |(peer, recorded): (&PeerId, &u64)| {
+            (*recorded == incarnation && peer != node).then(|| peer.clone())
         };
-        self.conf.incarnations.iter().find_map(named)
+        self.conf.incarnations.iter().find_map(as_owner)
     }
 
     /// Returns whether a heartbeat shows that this node lacks an entry that it acknowledged.
@@ -33,7 +33,7 @@ impl NodeState {
             && request.cluster_id.current != 0
             && self.conf.incarnation(self.me()) == Some(self.membership.incarnation)
             && self.setup.options.raft.sync
-            && !self.log.holds(request.prev)
+            && !self.log.matches(request.prev)
     }
 
     /// Generates a new incarnation, so that the leader excludes this node and later readmits it.

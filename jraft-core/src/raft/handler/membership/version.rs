@@ -42,7 +42,7 @@ impl NodeState {
             return step.reply(to, RaftResponse::AppendEntries(response));
         }
         response.report =
-            MemberReport { applied: self.health.applied_hashes.newest(), ..self.report() };
+            MemberReport { applied: self.health.applied_hashes.latest(), ..self.report() };
         step.push(Effect::ReplyHeartbeat { to, response });
     }
 
@@ -70,15 +70,15 @@ impl NodeState {
         now: MonoTime,
     ) {
         self.membership.announced_version =
-            AnnouncedVersion { readable: heartbeat.versions, committed: heartbeat.committed };
+            AnnouncedVersion { versions: heartbeat.versions, committed: heartbeat.committed };
         self.update_group_info(now);
     }
 
     /// Returns what a new leader assumes about the members until they respond.
     pub(in crate::raft::handler) fn initial_peer_reports(&self) -> PeerReports {
-        let counted = self.log.conf_at(self.membership.announced_version.committed);
-        let members = [counted.list_peers(), counted.list_learners()].concat();
-        PeerReports::inherited(members, self.membership.announced_version.readable)
+        let covered_conf = self.log.conf_at(self.membership.announced_version.committed);
+        let members = [covered_conf.list_peers(), covered_conf.list_learners()].concat();
+        PeerReports::inherited(members, self.membership.announced_version.versions)
     }
 
     /// Records the report in a heartbeat response, and runs the log hash check on it.
@@ -90,9 +90,9 @@ impl NodeState {
     ) {
         let is_heartbeat = matches!(sent.kind, RequestKind::Heartbeat { .. });
         let Some(leadership) = self.leadership.as_mut().filter(|_| is_heartbeat) else { return };
-        if let Some(applied) = response.report.applied
+        if let Some(applied_hash) = response.report.applied
             && let Some(range) =
-                leadership.log_hash_check.record(&sent.peer, applied, &self.health.applied_hashes)
+                leadership.log_hash_check.record(&sent.peer, applied_hash, &self.health.applied_hashes)
         {
             step.record(LogEvent::LogHashMismatch(sent.peer.clone(), range));
         }
@@ -103,7 +103,7 @@ impl NodeState {
     /// Retains the cluster version on step down, until the next leader announces one.
     pub(in crate::raft::handler) fn retain_cluster_version(&mut self, now: MonoTime) {
         self.membership.announced_version = AnnouncedVersion {
-            readable: self.membership.group_info.common.readable(),
+            versions: self.membership.group_info.cluster_version.versions(),
             committed: self.committed(),
         };
         self.update_group_info(now);
@@ -111,9 +111,9 @@ impl NodeState {
 
     /// Recomputes the cluster version and the group clock, after a report or a membership change.
     pub(in crate::raft) fn update_group_info(&mut self, now: MonoTime) {
-        let own = self.supported_versions();
+        let own_versions = self.supported_versions();
         let mut info = GroupInfo {
-            common: ClusterVersion::new(self.membership.announced_version.readable.min(own), None),
+            cluster_version: ClusterVersion::new(self.membership.announced_version.versions.min(own_versions), None),
             clock: None,
         };
         if let Some(leadership) = &mut self.leadership {
@@ -121,9 +121,9 @@ impl NodeState {
             let voters = self.conf.list_peers();
             let members = [&voters[..], &self.conf.list_learners()].concat();
             let max_age = self.setup.timing.election_timeout;
-            info.common = leadership.reports.cluster_version(&members, me, own);
+            info.cluster_version = leadership.reports.cluster_version(&members, me, own_versions);
             info.clock = leadership.reports.clock(&voters, me, now, max_age);
-            leadership.sender.readable = info.common.readable();
+            leadership.sender.versions = info.cluster_version.versions();
         }
         if *self.membership.group_info != info {
             self.membership.group_info = Arc::new(info);

@@ -25,8 +25,8 @@ impl Leadership {
     ) {
         let index = self.first_uncommitted().unwrap_or(committed);
         match self.reads.back_mut() {
-            Some(last) if last.at == now && last.index == index => {
-                last.responders.extend(responders)
+            Some(last_batch) if last_batch.at == now && last_batch.index == index => {
+                last_batch.responders.extend(responders)
             }
             _ => self.reads.push_back(ReadBatch { at: now, index, responders }),
         }
@@ -34,81 +34,81 @@ impl Leadership {
 
     /// Removes and returns all queued reads.
     pub(in crate::raft::handler) fn take_readers(&mut self) -> Vec<ReadResponder> {
-        std::mem::take(&mut self.reads).into_iter().flat_map(|round| round.responders).collect()
+        std::mem::take(&mut self.reads).into_iter().flat_map(|batch| batch.responders).collect()
     }
 
     /// Completes the reads that a quorum has confirmed, and fails those that have timed out.
     fn release_reads(&mut self, conf: &ConfigurationEntry, log: &Log, step: &mut Step) {
-        let followed = self.quorum_time(conf, step.now, |to: &Replicator| to.contact.followed());
-        let ready =
-            |round: &mut ReadBatch| Some(round.at) <= followed && round.index <= log.committed();
-        while let Some(ReadBatch { index, responders, .. }) = self.reads.pop_front_if(ready) {
+        let confirmed_at = self.quorum_time(conf, step.now, |replicator: &Replicator| replicator.contact.followed_at());
+        let is_confirmed =
+            |batch: &mut ReadBatch| Some(batch.at) <= confirmed_at && batch.index <= log.committed();
+        while let Some(ReadBatch { index, responders, .. }) = self.reads.pop_front_if(is_confirmed) {
             self.respond_to_reads(responders, index, log, step);
         }
         let now = step.now;
         let timeout = self.sender.setup.timing.read;
-        let late = |round: &mut ReadBatch| now.since(round.at) >= timeout;
-        while let Some(ReadBatch { responders: to, .. }) = self.reads.pop_front_if(late) {
-            step.push(Effect::RespondReads { to, result: Err(Reason::ReadTimedOut) });
+        let has_timed_out = |batch: &mut ReadBatch| now.since(batch.at) >= timeout;
+        while let Some(ReadBatch { responders, .. }) = self.reads.pop_front_if(has_timed_out) {
+            step.push(Effect::RespondReads { responders, result: Err(Reason::ReadTimedOut) });
         }
     }
 
     /// Returns the read index to the readers.
     pub(super) fn respond_to_reads(
         &mut self,
-        to: Vec<ReadResponder>,
+        responders: Vec<ReadResponder>,
         index: LogIndex,
         log: &Log,
         step: &mut Step,
     ) {
-        let has_remote = to.iter().any(|responder| matches!(responder, ReadResponder::Remote(_)));
-        step.push(Effect::RespondReads { to, result: Ok(index) });
+        let has_remote = responders.iter().any(|responder| matches!(responder, ReadResponder::Remote(_)));
+        step.push(Effect::RespondReads { responders, result: Ok(index) });
         if has_remote {
             // A follower cannot apply the read index until it learns that it is committed.
             self.broadcast_commit(log.committed(), log, step);
         }
     }
 
-    /// Returns the latest time that a quorum has reached, where `time_of` gives each peer's time
+    /// Returns the latest time that a quorum has reached, where `peer_time` gives each peer's time
     /// and the leader's is `now`. A joint configuration needs a majority of both the old and the
     /// new voters.
     pub(super) fn quorum_time(
         &self,
         conf: &ConfigurationEntry,
         now: MonoTime,
-        time_of: fn(&Replicator) -> Option<MonoTime>,
+        peer_time: fn(&Replicator) -> Option<MonoTime>,
     ) -> Option<MonoTime> {
-        let new = self.majority_time(&conf.conf, now, time_of);
+        let new_majority_time = self.majority_time(&conf.conf, now, peer_time);
         if conf.is_stable() {
-            new
+            new_majority_time
         } else {
-            new.min(self.majority_time(&conf.old_conf, now, time_of))
+            new_majority_time.min(self.majority_time(&conf.old_conf, now, peer_time))
         }
     }
 
     fn majority_time(
         &self,
-        part: &Configuration,
+        voters: &Configuration,
         now: MonoTime,
-        time_of: fn(&Replicator) -> Option<MonoTime>,
+        peer_time: fn(&Replicator) -> Option<MonoTime>,
     ) -> Option<MonoTime> {
-        let since = |peer| {
+        let voter_time = |peer| {
             if peer == self.sender.setup.me() {
                 return Some(now);
             }
-            self.replicators.get(peer).and_then(time_of)
+            self.replicators.get(peer).and_then(peer_time)
         };
-        let mut times: Vec<Option<MonoTime>> = part.peers().iter().map(since).collect();
+        let mut times: Vec<Option<MonoTime>> = voters.peers().iter().map(voter_time).collect();
         times.sort_unstable();
-        times.get(times.len().checked_sub(part.quorum())?).copied().flatten()
+        times.get(times.len().checked_sub(voters.quorum())?).copied().flatten()
     }
 
     /// Sends a heartbeat to each voter that has been sent no request since the latest read arrived.
     fn confirm_leadership(&mut self, conf: &ConfigurationEntry, log: &Log, step: &mut Step) {
-        let Some(newest) = self.reads.back().map(|round| round.at) else { return };
-        let voters = self.replicators.values_mut().filter(|to| conf.contains(&to.peer));
-        for to in voters.filter(|to| !to.contact.was_sent_since(newest)) {
-            self.sender.send_heartbeat(to, log, step);
+        let Some(last_read_at) = self.reads.back().map(|batch| batch.at) else { return };
+        let voters = self.replicators.values_mut().filter(|replicator| conf.contains(&replicator.peer));
+        for replicator in voters.filter(|replicator| !replicator.contact.was_sent_since(last_read_at)) {
+            self.sender.send_heartbeat(replicator, log, step);
         }
     }
 }

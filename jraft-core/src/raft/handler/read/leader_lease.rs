@@ -28,11 +28,11 @@ const NO_LEASE_WARNING_CHECKS: u32 = 3;
 
 impl Leadership {
     /// Starts requesting the lease, or releases it. Invalidates all earlier grants.
-    fn want_lease(&mut self, wanted: bool) {
+    fn set_lease_wanted(&mut self, is_wanted: bool) {
         let Some(lease) = &mut self.sender.lease else { return };
         lease.number += 1;
-        lease.ms = if wanted { self.sender.setup.options.election_timeout_ms } else { 0 };
-        self.replicators.values_mut().for_each(|to| to.contact.forget_lease());
+        lease.ms = if is_wanted { self.sender.setup.options.election_timeout_ms } else { 0 };
+        self.replicators.values_mut().for_each(|replicator| replicator.contact.forget_lease());
     }
 
     /// Releases the lease, so that a successor need not wait for it to expire.
@@ -40,11 +40,11 @@ impl Leadership {
         if self.sender.lease.is_none() {
             return;
         }
-        self.want_lease(false);
-        for to in self.replicators.values_mut() {
+        self.set_lease_wanted(false);
+        for replicator in self.replicators.values_mut() {
             // Send even if a heartbeat is in flight, because that one still requests the lease.
-            to.end_heartbeat();
-            self.sender.send_heartbeat(to, log, step);
+            replicator.end_heartbeat();
+            self.sender.send_heartbeat(replicator, log, step);
         }
     }
 
@@ -58,11 +58,11 @@ impl Leadership {
         let can_campaign = || {
             self.replicators
                 .get(successor)
-                .and_then(|to: &Replicator| to.contact.lease_released())
+                .and_then(|replicator: &Replicator| replicator.contact.lease_released_at())
                 .is_some()
         };
         let may_vote =
-            || self.quorum_time(conf, now, |to: &Replicator| to.contact.lease_released()).is_some();
+            || self.quorum_time(conf, now, |replicator: &Replicator| replicator.contact.lease_released_at()).is_some();
         self.sender.lease.is_none() || can_campaign() && may_vote()
     }
 
@@ -72,9 +72,9 @@ impl Leadership {
 
     /// Returns whether a quorum currently honors the lease, so that no other leader can be elected.
     fn has_lease(&self, conf: &ConfigurationEntry, now: MonoTime) -> bool {
-        let since = || self.quorum_time(conf, now, |to: &Replicator| to.contact.leased());
+        let granted_at = || self.quorum_time(conf, now, |replicator: &Replicator| replicator.contact.leased_at());
         self.wants_lease()
-            && since().is_some_and(|since| now.since(since) < self.sender.setup.timing.leader_lease)
+            && granted_at().is_some_and(|granted_at| now.since(granted_at) < self.sender.setup.timing.leader_lease)
     }
 }
 
@@ -82,19 +82,19 @@ impl NodeState {
     /// Returns the read index if this leader holds a valid lease.
     pub(crate) fn leased_index(&self, now: MonoTime) -> Option<LogIndex> {
         let leadership = self.leadership.as_ref().filter(|_| self.role == Role::Leader)?;
-        let knows = leadership.has_started() && leadership.has_lease(&self.conf, now);
-        knows.then(|| self.committed())
+        let is_valid = leadership.is_first_entry_committed() && leadership.has_lease(&self.conf, now);
+        is_valid.then(|| self.committed())
     }
 
     /// Requests the lease again after a failed transfer. Warns once per term if the quorum follows
     /// this leader but grants no lease.
     pub(in crate::raft::handler) fn check_lease(&mut self, step: &mut Step) {
         let Some(leadership) = &mut self.leadership else { return };
-        let wanted = leadership.wants_lease();
-        if !wanted && leadership.transfer.is_none() && leadership.no_lease_before <= step.now {
-            leadership.want_lease(true);
+        let is_wanted = leadership.wants_lease();
+        if !is_wanted && leadership.transfer.is_none() && leadership.no_lease_before <= step.now {
+            leadership.set_lease_wanted(true);
         }
-        if !wanted || !leadership.has_started() || leadership.has_lease(&self.conf, step.now) {
+        if !is_wanted || !leadership.is_first_entry_committed() || leadership.has_lease(&self.conf, step.now) {
             return;
         }
         leadership.checks_without_lease += 1;

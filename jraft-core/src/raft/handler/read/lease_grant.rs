@@ -28,13 +28,13 @@ impl NodeState {
         now: MonoTime,
     ) -> u64 {
         let Some(lease) = request.lease else { return 0 };
-        let length = Duration::from_millis(lease.ms);
-        let newest = (request.term, lease.number);
-        if length > self.timing().election_timeout || newest < self.read.lease.newest {
+        let duration = Duration::from_millis(lease.ms);
+        let latest_request = (request.term, lease.number);
+        if duration > self.timing().election_timeout || latest_request < self.read.lease.latest_request {
             return 0;
         }
-        self.read.lease.newest = newest;
-        self.read.lease.until = now + length;
+        self.read.lease.latest_request = latest_request;
+        self.read.lease.expires_at = now + duration;
         self.read.lease.longest_ms = self.read.lease.longest_ms.max(lease.ms);
         self.persist_lease_duration(lease.ms);
         // A lease granted before the restart still applies, even if the leader releases its own.

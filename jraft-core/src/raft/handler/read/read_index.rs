@@ -18,21 +18,21 @@ const MAX_READ_INDEX_IN_FLIGHT: usize = 4;
 
 impl NodeState {
     /// Determines the read index for local readers.
-    pub(in crate::raft) fn on_read_index(&mut self, mut to: Vec<ReadResponder>, step: &mut Step) {
+    pub(in crate::raft) fn on_read_index(&mut self, mut responders: Vec<ReadResponder>, step: &mut Step) {
         if let Some(reason) = self.halt_reason() {
-            return step.push(Effect::RespondReads { to, result: Err(reason) });
+            return step.push(Effect::RespondReads { responders, result: Err(reason) });
         }
         if self.leadership.is_some() {
-            let by_lease =
+            let allows_lease =
                 |responder: &mut ReadResponder| responder.option() == ReadOnlyOption::LeaseBased;
-            let leased = to.extract_if(.., by_lease).collect();
-            self.read_as_leader(leased, ReadOnlyOption::LeaseBased, step);
-            return self.read_as_leader(to, ReadOnlyOption::Safe, step);
+            let lease_reads = responders.extract_if(.., allows_lease).collect();
+            self.read_as_leader(lease_reads, ReadOnlyOption::LeaseBased, step);
+            return self.read_as_leader(responders, ReadOnlyOption::Safe, step);
         }
         if self.role != Role::Follower || self.leader.is_none() {
-            return step.push(Effect::RespondReads { to, result: Err(self.read_rejection()) });
+            return step.push(Effect::RespondReads { responders, result: Err(self.read_rejection()) });
         }
-        self.read.pending.waiting.extend(to);
+        self.read.pending.waiting.extend(responders);
         self.send_read_index(step);
     }
 
@@ -51,18 +51,18 @@ impl NodeState {
         if pending.waiting.is_empty() || pending.in_flight.len() >= MAX_READ_INDEX_IN_FLIGHT {
             return;
         }
-        pending.last += 1;
-        let waiting = std::mem::take(&mut pending.waiting);
+        pending.last_number += 1;
+        let batch = std::mem::take(&mut pending.waiting);
         // A leader that requests no lease, such as SOFAJRaft, only assumes one. Do not rely on it.
-        let by_lease = self.read.lease.is_wanted_in(self.term)
-            && waiting.iter().all(|responder| responder.option() == ReadOnlyOption::LeaseBased);
-        pending.in_flight.insert(pending.last, waiting);
-        let kind = RequestKind::ReadIndex { number: pending.last };
+        let allows_lease = self.read.lease.is_wanted_in(self.term)
+            && batch.iter().all(|responder| responder.option() == ReadOnlyOption::LeaseBased);
+        pending.in_flight.insert(pending.last_number, batch);
+        let kind = RequestKind::ReadIndex { number: pending.last_number };
         let request = RaftRequest::ReadIndex(ReadIndexRequest {
             group: self.id().group.clone(),
             server: self.me().clone(),
             peer: Some(leader.clone()),
-            option: if by_lease { ReadOnlyOption::LeaseBased } else { ReadOnlyOption::Safe },
+            option: if allows_lease { ReadOnlyOption::LeaseBased } else { ReadOnlyOption::Safe },
         });
         let sent = SentRequest { peer: leader.clone(), term: self.term, at: step.now, kind };
         let timeout = self.timing().read;
@@ -76,14 +76,14 @@ impl NodeState {
         result: Result<RaftResponse, RpcError>,
         step: &mut Step,
     ) {
-        let Some(to) = self.read.pending.in_flight.remove(&number) else { return };
+        let Some(responders) = self.read.pending.in_flight.remove(&number) else { return };
         let result = match result {
             Ok(RaftResponse::ReadIndex(result)) if result.success => Ok(result.index),
             Ok(_) => Err(Reason::NotConfirmed),
             Err(RpcError::Remote(status)) => Err(Reason::LeaderRejected(status)),
             Err(error) => Err(Reason::LeaderUnreachable(error.to_string())),
         };
-        step.push(Effect::RespondReads { to, result });
+        step.push(Effect::RespondReads { responders, result });
         self.send_read_index(step);
     }
 
@@ -108,27 +108,27 @@ impl NodeState {
 
     /// Responds immediately if the reads allow a lease and this leader holds one. Otherwise queues
     /// them for confirmation by a quorum.
-    fn read_as_leader(&mut self, to: Vec<ReadResponder>, option: ReadOnlyOption, step: &mut Step) {
-        let by_lease = option == ReadOnlyOption::LeaseBased;
-        let leased = if by_lease { self.leased_index(step.now) } else { None };
+    fn read_as_leader(&mut self, responders: Vec<ReadResponder>, option: ReadOnlyOption, step: &mut Step) {
+        let allows_lease = option == ReadOnlyOption::LeaseBased;
+        let lease_index = if allows_lease { self.leased_index(step.now) } else { None };
         let committed = self.committed();
-        match (&mut self.leadership, leased) {
-            _ if to.is_empty() => {}
+        match (&mut self.leadership, lease_index) {
+            _ if responders.is_empty() => {}
             (Some(leadership), Some(index)) => {
-                leadership.respond_to_reads(to, index, &self.log, step)
+                leadership.respond_to_reads(responders, index, &self.log, step)
             }
-            (Some(leadership), None) => leadership.add_reads(to, committed, step.now),
+            (Some(leadership), None) => leadership.add_reads(responders, committed, step.now),
             (None, _) => unreachable!("caller checked that this node is the leader"),
         }
     }
 
     /// Fails all pending reads, because the leader has changed. Reads are always safe to retry.
     pub(in crate::raft::handler) fn reject_reads(&mut self, reason: &Reason, step: &mut Step) {
-        let mut to = self.read.pending.take_readers();
+        let mut responders = self.read.pending.take_readers();
         if let Some(leadership) = &mut self.leadership {
-            to.append(&mut leadership.take_readers());
+            responders.append(&mut leadership.take_readers());
         }
-        if to.is_empty() {
+        if responders.is_empty() {
             return;
         }
         let reason = match reason {
@@ -136,7 +136,7 @@ impl NodeState {
             _ if self.leadership.is_some() => Reason::SteppedDown,
             _ => Reason::NoLeader(self.term),
         };
-        step.push(Effect::RespondReads { to, result: Err(reason) });
+        step.push(Effect::RespondReads { responders, result: Err(reason) });
     }
 
     /// Returns whether `applied` trails `index` by more than `max_lag`. A negative limit disables

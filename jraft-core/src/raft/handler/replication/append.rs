@@ -16,30 +16,30 @@ use crate::raft::state::replication::after_persist::{Accept, Deferred};
 
 /// Validates indexes, terms and checksums. Runs before the request is queued, so checksums are not
 /// computed under the node lock.
-pub(crate) fn check_request(request: &AppendEntriesRequest, checksums: bool) -> Result<(), Status> {
-    let invalid = |text: String| Err(Status::new(RaftError::EINVAL, text));
+pub(crate) fn check_request(request: &AppendEntriesRequest, verify_checksums: bool) -> Result<(), Status> {
+    let invalid_request = |message: String| Err(Status::new(RaftError::EINVAL, message));
     let mut index = request.prev.index;
     let mut term = request.prev.term;
     for entry in request.entries.entries() {
         index = index.next();
         let LogEntry { id, .. } = entry;
         if id.index != index {
-            return invalid(format!(
+            return invalid_request(format!(
                 "non-contiguous entries: expected index {index}, got {}",
                 id.index
             ));
         }
         if id.term < term || id.term > request.term {
-            let after = term;
-            let of = request.term;
-            return invalid(format!(
-                "invalid term in entry {index}: expected {after} to {of}, got {}",
+            let min_term = term;
+            let max_term = request.term;
+            return invalid_request(format!(
+                "invalid term in entry {index}: expected {min_term} to {max_term}, got {}",
                 id.term
             ));
         }
         term = id.term;
-        if checksums {
-            entry.verify_checksum().or_else(|wrong| invalid(wrong.to_string()))?;
+        if verify_checksums {
+            entry.verify_checksum().or_else(|mismatch| invalid_request(mismatch.to_string()))?;
         }
     }
     Ok(())
@@ -51,7 +51,7 @@ impl NodeState {
         &mut self,
         request: &AppendEntriesRequest,
         reply: ReplyTo,
-        arrived: MonoTime,
+        arrived_at: MonoTime,
         step: &mut Step,
     ) {
         let sender = (&request.server, request.cluster_id);
@@ -61,7 +61,7 @@ impl NodeState {
         }
         self.membership.leader_cluster_id = request.cluster_id;
         self.election.last_leader_contact = step.now;
-        self.election.last_leader_request = arrived;
+        self.election.last_leader_request = arrived_at;
         self.health.initial_commit_index.get_or_insert(request.committed);
         if request.kind == AppendKind::Heartbeat {
             self.on_announced_version(request, step.now);
@@ -70,7 +70,7 @@ impl NodeState {
             self.renew_incarnation(step);
             return step.reject(reply, Reason::RenewingIncarnation);
         }
-        if !self.log.holds(request.prev) {
+        if !self.log.matches(request.prev) {
             let last = self.log.last().index;
             return self.reject_append(request, reply, Some(last), step);
         }
@@ -106,13 +106,13 @@ impl NodeState {
         server: &PeerId,
         step: &mut Step,
     ) -> bool {
-        let newer = term > self.term;
-        if let Some(known) = self.leader.as_ref().filter(|known| !newer && *known != server) {
-            let reason = Reason::LeaderConflict(known.clone(), server.clone());
+        let is_newer_term = term > self.term;
+        if let Some(leader) = self.leader.as_ref().filter(|leader| !is_newer_term && *leader != server) {
+            let reason = Reason::LeaderConflict(leader.clone(), server.clone());
             self.step_down(term.next(), reason, step);
             return false;
         }
-        if newer || self.role != Role::Follower {
+        if is_newer_term || self.role != Role::Follower {
             self.step_down(term, Reason::NewLeader(server.clone()), step);
         }
         if self.leader.is_none() {
@@ -172,27 +172,27 @@ impl NodeState {
     ) -> Result<(), LogIndex> {
         let last = self.log.last().index;
         let committed = self.committed();
-        let differs = |entry: &&LogEntry| {
+        let is_new_or_conflicting = |entry: &&LogEntry| {
             // Compacted entries were committed, so they match.
             entry.id.index >= self.log.first()
-                && self.log.term_of(entry.id.index) != Some(entry.id.term)
+                && self.log.term_at(entry.id.index) != Some(entry.id.term)
         };
-        let Some(from) = entries.entries().iter().find(differs).map(|entry| entry.id.index) else {
+        let Some(first_new) = entries.entries().iter().find(is_new_or_conflicting).map(|entry| entry.id.index) else {
             return Ok(());
         };
-        if from <= committed {
-            return Err(from);
+        if first_new <= committed {
+            return Err(first_new);
         }
-        if from <= last {
-            let first = LogId::new(from, self.log.term_of(from).unwrap_or_default());
+        if first_new <= last {
+            let first = LogId::new(first_new, self.log.term_at(first_new).unwrap_or_default());
             let last = self.log.last();
             let leader = leader.clone();
             step.record(LogEvent::LogTruncated { first, last, leader });
-            self.log.truncate_suffix(from.prev());
-            let change = LogChange::TruncateSuffix(from.prev());
-            self.persist_log_change(Write::Log(change), from.prev(), step);
+            self.log.truncate_suffix(first_new.prev());
+            let change = LogChange::TruncateSuffix(first_new.prev());
+            self.persist_log_change(Write::Log(change), first_new.prev(), step);
         }
-        if let Some(new_entries) = entries.between(from, entries.last()) {
+        if let Some(new_entries) = entries.between(first_new, entries.last()) {
             self.log.append(new_entries);
             self.persist_new_entries(step);
         }

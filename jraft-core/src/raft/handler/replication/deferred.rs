@@ -15,17 +15,17 @@ use crate::raft::state::replication::after_persist::{Accept, Deferred, MAX_DEFER
 const SLOW_WRITE_DIVISOR: u32 = 10;
 
 impl NodeState {
-    /// Releases `deferred` once the write `after` is durable, which may be immediately.
+    /// Releases `deferred` once the write `write_id` is durable, which may be immediately.
     pub(in crate::raft::handler) fn defer_until_persisted(
         &mut self,
-        after: WriteId,
+        write_id: WriteId,
         deferred: Deferred,
         step: &mut Step,
     ) {
-        if self.persist.writes.is_durable(after) {
+        if self.persist.writes.is_durable(write_id) {
             return self.release_deferred(deferred, step);
         }
-        if let Some(oldest) = self.persist.writes.hold(after, deferred) {
+        if let Some(oldest) = self.persist.writes.hold(write_id, deferred) {
             cancel_deferred(oldest, Reason::TooManyDeferred(MAX_DEFERRED), step);
         }
     }
@@ -36,11 +36,11 @@ impl NodeState {
             return;
         }
         self.health.disk.on_write_completed();
-        let slow = self.timing().election_timeout / SLOW_WRITE_DIVISOR;
-        if let Some(took) =
-            self.health.disk.finish_timing(write_id, step.now).filter(|took| *took > slow)
+        let slow_threshold = self.timing().election_timeout / SLOW_WRITE_DIVISOR;
+        if let Some(duration) =
+            self.health.disk.finish_timing(write_id, step.now).filter(|duration| *duration > slow_threshold)
         {
-            step.record(LogEvent::SlowDisk(took));
+            step.record(LogEvent::SlowDisk(duration));
         }
         self.log.on_durable(write_id);
         self.acknowledge_own(step);
@@ -58,16 +58,16 @@ impl NodeState {
             Deferred::Vote { term, candidate, reply } => {
                 self.release_vote(term, &candidate, reply, step);
             }
-            Deferred::Fail(found) => {
-                self.on_error(&Reason::CommittedConflict(found).status(), step)
+            Deferred::Fail(divergence) => {
+                self.on_error(&Reason::CommittedConflict(divergence).status(), step)
             }
             Deferred::Accept(accept) => self.release_accept(accept, step),
             Deferred::RequestVotes { term, last_log } => self.request_votes(term, last_log, step),
-            Deferred::Publish { number, installed } => {
-                step.push(Effect::Snapshot(number, SnapshotWork::Publish { installed }));
+            Deferred::Publish { job_id, installed } => {
+                step.push(Effect::Snapshot(job_id, SnapshotWork::Publish { installed }));
             }
-            Deferred::ClearMarker(number) => {
-                step.push(Effect::Snapshot(number, SnapshotWork::ClearMarker))
+            Deferred::ClearMarker(job_id) => {
+                step.push(Effect::Snapshot(job_id, SnapshotWork::ClearMarker))
             }
             Deferred::Installed { term, reply } => self.release_install(term, reply, step),
         }
@@ -102,8 +102,8 @@ fn cancel_deferred(deferred: Deferred, reason: Reason, step: &mut Step) {
         Deferred::Vote { reply, .. }
         | Deferred::Accept(Accept { reply, .. })
         | Deferred::Installed { reply, .. } => step.reject(reply, reason),
-        Deferred::Publish { number, .. } => {
-            step.push(Effect::Snapshot(number, SnapshotWork::Discard));
+        Deferred::Publish { job_id, .. } => {
+            step.push(Effect::Snapshot(job_id, SnapshotWork::Discard));
         }
         // The install marker remains until the next startup, which finds that the log matches.
         Deferred::ClearMarker(_) | Deferred::RequestVotes { .. } | Deferred::Fail(_) => {}

@@ -21,12 +21,12 @@ impl NodeState {
         self.voted_for = voted_for;
     }
 
-    /// Persists `ms` as the maximum lease duration if it is larger. The next response waits for
+    /// Persists `duration_ms` as the maximum lease duration if it is larger. The next response waits for
     /// that.
-    pub(in crate::raft::handler) fn persist_lease_duration(&mut self, ms: u64) {
-        if ms > self.read.persisted_lease_ms {
+    pub(in crate::raft::handler) fn persist_lease_duration(&mut self, duration_ms: u64) {
+        if duration_ms > self.read.persisted_lease_ms {
             self.mark_meta_changed();
-            self.read.persisted_lease_ms = ms;
+            self.read.persisted_lease_ms = duration_ms;
         }
     }
 
@@ -49,15 +49,15 @@ impl NodeState {
         if !self.read.lease.is_active_from_restart(step.now) {
             self.read.persisted_lease_ms = self.read.lease.longest_ms;
         }
-        let is_directory = self.membership.incarnation == self.membership.directory_id;
-        let incarnation = if is_directory { 0 } else { self.membership.incarnation };
+        let is_directory_id = self.membership.incarnation == self.membership.directory_id;
+        let incarnation = if is_directory_id { 0 } else { self.membership.incarnation };
         let mut meta = RaftMeta::new(self.term, self.voted_for.clone());
         meta.longest_lease_ms = self.read.persisted_lease_ms;
         meta.cluster_id = self.membership.cluster_id;
         meta.forced_conf = self.membership.forced_conf.clone();
         meta.incarnation = incarnation;
         meta.divergence = self.membership.divergence.clone();
-        self.health.disk.writes(write_id, step.now);
+        self.health.disk.start_timing(write_id, step.now);
         step.push(Effect::Write { write: Write::Meta(meta), write_id });
     }
 
@@ -72,7 +72,7 @@ impl NodeState {
         self.persist_meta(step);
         let write_id = self.persist.writes.issue();
         self.log.record_write(write_id, last);
-        self.health.disk.writes(write_id, step.now);
+        self.health.disk.start_timing(write_id, step.now);
         step.push(Effect::Write { write, write_id });
     }
 
@@ -88,8 +88,8 @@ impl NodeState {
     pub(in crate::raft::handler) fn finish_interrupted_install(&mut self, step: &mut Step) {
         let Some(install) = self.snapshots.interrupted_install.take() else { return };
         if install == InterruptedInstall::LogNeedsReset {
-            let end = self.log.last().index;
-            self.persist_log_change(Write::Log(LogChange::Reset(end.next())), end, step);
+            let last_index = self.log.last().index;
+            self.persist_log_change(Write::Log(LogChange::Reset(last_index.next())), last_index, step);
         }
         let deferred = Deferred::ClearMarker(JobId::default());
         self.defer_until_persisted(self.persist.writes.last_write_id(), deferred, step);

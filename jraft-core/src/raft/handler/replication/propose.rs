@@ -14,7 +14,7 @@ impl NodeState {
     /// loop iteration.
     pub(crate) fn on_apply(&mut self, tasks: &mut Vec<Task>, step: &mut Step) {
         if let Some(reason) = self.check_proposal() {
-            return step.effects.extend(tasks.drain(..).map(|task| rejected(task, reason.clone())));
+            return step.effects.extend(tasks.drain(..).map(|task| rejection_effect(task, reason.clone())));
         }
         // Split at the request size limit, so that the disk and all peers can share each batch.
         let limit =
@@ -22,15 +22,15 @@ impl NodeState {
         let mut sizer = BatchSizer::new(limit);
         let mut id = LogId::new(self.log.last().index, self.term);
         let mut entries = Vec::new();
-        let mut accepted = Vec::with_capacity(tasks.len());
-        let mut full = None;
+        let mut accepted_tasks = Vec::with_capacity(tasks.len());
+        let mut full_reason = None;
         for task in tasks.drain(..) {
-            if let Some(reason) = &full {
-                step.push(rejected(task, Reason::clone(reason)));
+            if let Some(reason) = &full_reason {
+                step.push(rejection_effect(task, Reason::clone(reason)));
                 continue;
             }
             if let Some(expected) = task.expected_term.filter(|&expected| expected != self.term) {
-                step.push(rejected(task, Reason::TermMismatch { expected, current: self.term }));
+                step.push(rejection_effect(task, Reason::TermMismatch { expected, current: self.term }));
                 continue;
             }
             id.index = id.index.next();
@@ -38,16 +38,16 @@ impl NodeState {
             entry.checksum = task.data_checksum.map(|data| entry.checksum_with(data));
             if !sizer.try_add(&entry) {
                 self.append_as_leader(std::mem::take(&mut entries), step);
-                full = self.is_log_full().then(|| self.log_full_reason());
+                full_reason = self.is_log_full().then(|| self.log_full_reason());
                 sizer = BatchSizer::new(limit);
                 sizer.try_add(&entry);
             }
             entries.push(entry);
-            accepted.push(AcceptedTask { id, done: task.done, context: task.context });
+            accepted_tasks.push(AcceptedTask { id, done: task.done, context: task.context });
         }
         if !entries.is_empty() {
             self.append_as_leader(entries, step);
-            step.push(Effect::Accepted(accepted));
+            step.push(Effect::Accepted(accepted_tasks));
         }
     }
 
@@ -67,6 +67,6 @@ impl NodeState {
 
 /// Moves the whole task into the effect, so that application destructors do not run under the node
 /// lock.
-fn rejected(task: Task, reason: Reason) -> Effect {
+fn rejection_effect(task: Task, reason: Reason) -> Effect {
     Effect::Rejected { task, reason }
 }

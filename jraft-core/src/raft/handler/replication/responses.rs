@@ -38,13 +38,13 @@ impl Leadership {
         let new_version = self.next_version();
         let replicator = self.replicators.get_mut(&sent.peer)?;
         let response = result.as_ref().ok().filter(|response| response.term == self.sender.term);
-        let follows = response.is_some();
+        let is_current_term = response.is_some();
         if let Some(response) = response {
             replicator.on_response(step);
             if replicator.pending_incarnation() == 0 {
-                replicator.contact.followed_at(sent.at, response.incarnation);
+                replicator.contact.record_following(sent.at, response.incarnation);
                 if self.sender.lease.is_some_and(|lease| lease.number == response.lease) {
-                    replicator.contact.leased_at(sent.at);
+                    replicator.contact.record_lease(sent.at);
                 }
             }
         } else if let Err(error) = &result {
@@ -53,32 +53,32 @@ impl Leadership {
         match (sent.kind, result) {
             (RequestKind::Heartbeat { version }, result) => {
                 replicator.end_heartbeat();
-                if follows {
+                if is_current_term {
                     replicator.on_heartbeat_response(sent.at, step.now);
                 }
                 on_heartbeat_response(replicator, version, new_version, result.ok()?, step);
                 None
             }
             (RequestKind::Append { version, seq }, result) => {
-                if replicator.version() != version || !replicator.awaits(seq) {
+                if replicator.version() != version || !replicator.is_in_flight(seq) {
                     return None;
                 }
                 match result {
-                    Ok(result) if result.success && follows => replicator.accepted(seq, step.now),
-                    Ok(result) if follows => {
-                        let peer_last = result.last_log_index.unwrap_or_default();
+                    Ok(response) if response.success && is_current_term => replicator.on_accepted(seq, step.now),
+                    Ok(response) if is_current_term => {
+                        let peer_last = response.last_log_index.unwrap_or_default();
                         if replicator.must_notify_of_loss(seq, peer_last, step.now) {
                             // The peer must learn of its data loss from a heartbeat before it
                             // catches up. A heartbeat in flight may have gone to its previous
                             // process.
                             replicator
-                                .wait(new_version, step.now + self.sender.setup.timing.heartbeat);
+                                .pause(new_version, step.now + self.sender.setup.timing.heartbeat);
                             replicator.end_heartbeat();
                             self.sender.send_heartbeat(replicator, log, step);
                             return None;
                         }
                         replicator.detect_emptied_log(peer_last, log.committed());
-                        replicator.mismatch(seq, peer_last, log.first().prev(), new_version);
+                        replicator.on_mismatch(seq, peer_last, log.first().prev(), new_version);
                         None
                     }
                     // A response with a lower term is not from a follower of this leader. Probe
@@ -107,20 +107,20 @@ impl Leadership {
         log: &Log,
         step: &mut Step,
     ) -> bool {
-        let current = |replicator: &&mut Replicator| replicator.version() == version;
-        let Some(replicator) = self.replicators.get_mut(peer).filter(current) else { return true };
+        let is_current = |replicator: &&mut Replicator| replicator.version() == version;
+        let Some(replicator) = self.replicators.get_mut(peer).filter(is_current) else { return true };
         replicator.end_reading();
         if replicator.next_index() < log.first() {
-            replicator.needs_snapshot();
+            replicator.mark_needs_snapshot();
             return true;
         }
         let mut sizer =
-            BatchSizer::new(self.sender.batch_limit(replicator.flow_control().request()));
-        let ours = (replicator.next_index().0..).zip(&entries).take_while(|&(index, entry)| {
-            let is_ours = log.term_of(entry.id.index) == Some(entry.id.term);
-            entry.id.index.0 == index && is_ours && sizer.try_add(entry)
+            BatchSizer::new(self.sender.batch_limit(replicator.flow_control().request_bytes()));
+        let matching_entries = (replicator.next_index().0..).zip(&entries).take_while(|&(index, entry)| {
+            let is_in_log = log.term_at(entry.id.index) == Some(entry.id.term);
+            entry.id.index.0 == index && is_in_log && sizer.try_add(entry)
         });
-        let count = ours.count();
+        let count = matching_entries.count();
         entries.truncate(count);
         if count > 0 {
             self.sender.send_entries(replicator, EntryBatch::new(entries), log, step);
@@ -136,11 +136,11 @@ fn on_heartbeat_response(
     result: AppendEntriesResponse,
     step: &mut Step,
 ) {
-    if let Some(after) = result.last_log_index.filter(|_| !result.success)
+    if let Some(peer_last) = result.last_log_index.filter(|_| !result.success)
         && replicator.version() == version
-        && replicator.heartbeat_mismatch(new_version, after)
+        && replicator.on_heartbeat_mismatch(new_version, peer_last)
     {
-        step.record(LogEvent::Mismatch { peer: replicator.peer.clone(), after });
+        step.record(LogEvent::Mismatch { peer: replicator.peer.clone(), peer_last });
     }
 }
 
@@ -153,16 +153,16 @@ pub(in crate::raft::handler) fn on_failure(
     step: &mut Step,
 ) {
     // An error response is backpressure from a peer whose log is full: back off exponentially.
-    let rejected = matches!(error, Some(RpcError::Remote(_)));
-    let doublings = if rejected { replicator.errors().min(MAX_BACKOFF_DOUBLINGS) } else { 0 };
+    let is_rejected = matches!(error, Some(RpcError::Remote(_)));
+    let doublings = if is_rejected { replicator.errors().min(MAX_BACKOFF_DOUBLINGS) } else { 0 };
     let max_backoff = timing.election_timeout.max(timing.heartbeat);
     replicator
         .block(new_version, step.now + (timing.heartbeat * (1 << doublings)).min(max_backoff));
-    let times = replicator
+    let failures = replicator
         .contact
         .count_failure(&error.as_ref().map_or_else(String::new, ToString::to_string));
-    if times.is_power_of_two() {
-        step.record(LogEvent::ReplicationFailed { peer: replicator.peer.clone(), times, error });
+    if failures.is_power_of_two() {
+        step.record(LogEvent::ReplicationFailed { peer: replicator.peer.clone(), failures, error });
     }
 }
 
@@ -219,17 +219,17 @@ impl NodeState {
             return;
         }
         // A higher term forces a step down, however old the request is.
-        if let Some(higher) = result.as_ref().ok().filter(|result| result.term > self.term) {
+        if let Some(response) = result.as_ref().ok().filter(|result| result.term > self.term) {
             let reason = Reason::HigherTermResponse(sent.peer.clone());
-            return self.step_down(higher.term, reason, step);
+            return self.step_down(response.term, reason, step);
         }
-        let Some(counts) = self.check_incarnation(sent, &result, step) else { return };
+        let Some(counts_toward_quorum) = self.check_incarnation(sent, &result, step) else { return };
         if let Some(response) = result.as_ref().ok().filter(|response| response.term == self.term) {
             self.on_peer_report(sent, response, step);
         }
         let Some(leadership) = &mut self.leadership else { return };
-        let acknowledged = leadership.on_response(sent, result, &self.log, step);
-        if let Some(last) = acknowledged.filter(|_| counts) {
+        let match_index = leadership.on_response(sent, result, &self.log, step);
+        if let Some(last) = match_index.filter(|_| counts_toward_quorum) {
             self.acknowledge(last, &sent.peer, step);
         }
     }
@@ -244,8 +244,8 @@ impl NodeState {
     ) {
         let Some(leadership) = &mut self.leadership else { return };
         if !leadership.on_log_read(peer, version, entries, &self.log, step) {
-            let text = format!("the entries read from disk for {peer} do not match the log");
-            self.on_error(&Status::new(RaftError::EIO, text), step);
+            let message = format!("the entries read from disk for {peer} do not match the log");
+            self.on_error(&Status::new(RaftError::EIO, message), step);
         }
     }
 
@@ -262,11 +262,11 @@ impl NodeState {
     fn acknowledge(&mut self, last: LogIndex, peer: &PeerId, step: &mut Step) {
         let Some(leadership) = &mut self.leadership else { return };
         if last > self.log.durable() && self.conf.contains(peer) {
-            self.health.disk.peer_ahead_of_own_disk(step.now);
+            self.health.disk.record_peer_ahead(step.now);
         }
         if let Some(committed) = leadership.ballot_box.commit_at(last, peer) {
             if committed > self.log.durable() {
-                self.health.disk.committed_without_own_disk(step.now);
+                self.health.disk.record_commit_without_own_disk(step.now);
             }
             self.commit(committed, step);
         }

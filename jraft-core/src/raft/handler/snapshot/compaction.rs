@@ -25,8 +25,8 @@ impl NodeState {
         }
         self.snapshots.next_check = step.now + COMPACTION_CHECK_INTERVAL;
         let last = self.log.last().index;
-        let total = self.log.appended_bytes();
-        self.snapshots.retention.update(last, total, self.retention_limit(), step.now);
+        let total_bytes = self.log.appended_bytes();
+        self.snapshots.retention.update(last, total_bytes, self.retention_limit(), step.now);
         if self.may_save(applied, step)
             && (self.peer_awaits_snapshot(applied, step) || self.is_snapshot_due(applied, step))
         {
@@ -47,9 +47,9 @@ impl NodeState {
     /// withheld from it.
     fn peer_awaits_snapshot(&self, applied: LogIndex, step: &Step) -> bool {
         let Some(leadership) = &self.leadership else { return false };
-        let waiting = leadership.replicators.values().filter(|to| to.wants_snapshot(step.now));
-        let mut withheld = waiting.map(|to| leadership.sender.withheld(to));
-        withheld.any(|upto| self.snapshots.last.index < upto && upto <= applied)
+        let waiting_peers = leadership.replicators.values().filter(|replicator| replicator.wants_snapshot(step.now));
+        let mut withheld_indexes = waiting_peers.map(|replicator| leadership.sender.withheld_index(replicator));
+        withheld_indexes.any(|upto| self.snapshots.last.index < upto && upto <= applied)
     }
 
     /// Returns the index at which member states diverged. Returns zero if they did not, or if this
@@ -65,7 +65,7 @@ impl NodeState {
 
     /// Returns `false` without snapshot support, after a halt, and for a while after a failure.
     pub(in crate::raft) fn can_save(&self, now: MonoTime) -> bool {
-        self.snapshots.supported && self.health.halt.is_none() && now >= self.snapshots.not_before
+        self.snapshots.supported && self.health.halt.is_none() && now >= self.snapshots.no_save_before
     }
 
     fn may_save(&self, applied: LogIndex, step: &Step) -> bool {
@@ -81,11 +81,11 @@ impl NodeState {
         let percent = self.threshold_percent();
         let interval = u64::try_from(options.snapshot_interval_secs).unwrap_or_default();
         let interval = Duration::from_secs(interval) * percent / 100;
-        let by_time = interval > Duration::ZERO && step.now.since(snapshots.since) >= interval;
+        let is_due_by_time = interval > Duration::ZERO && step.now.last_completed_at(snapshots.last_completed_at) >= interval;
         let bytes = options.raft.snapshot_log_bytes;
         let limit = bytes.max(snapshots.bytes) / 100 * u64::from(percent);
-        let grown = self.snapshots.retention.bytes_after(snapshots.last.index);
-        by_time || (bytes > 0 && grown >= limit)
+        let log_growth = self.snapshots.retention.bytes_after(snapshots.last.index);
+        is_due_by_time || (bytes > 0 && log_growth >= limit)
     }
 
     /// Returns the percentage by which to scale the snapshot interval and size threshold.
@@ -97,8 +97,8 @@ impl NodeState {
             return 200;
         }
         let members = self.conf.list_peers();
-        let place = members.iter().position(|peer| peer == self.me()).unwrap_or_default();
-        100 + (place * 100 / members.len().max(1)) as u32
+        let position = members.iter().position(|peer| peer == self.me()).unwrap_or_default();
+        100 + (position * 100 / members.len().max(1)) as u32
     }
 
     /// Removes entries that the oldest retained snapshot covers.
@@ -108,12 +108,12 @@ impl NodeState {
     fn compact(&mut self, applied: LogIndex, step: &mut Step) {
         let compactable =
             self.snapshots.retention.compactable_index(self.retention_limit(), step.now);
-        let mut upto = compactable.min(self.snapshots.oldest()).min(applied);
-        let needed = self.leadership.as_ref().and_then(|leader| leader.retention_floor(step.now));
-        if let Some(needed) = needed.filter(|needed| *needed < upto) {
+        let mut upto = compactable.min(self.snapshots.oldest_index()).min(applied);
+        let retention_floor = self.leadership.as_ref().and_then(|leadership| leadership.retention_floor(step.now));
+        if let Some(retention_floor) = retention_floor.filter(|retention_floor| *retention_floor < upto) {
             let limit = self.setup.options.raft.log_retention_for_peer_bytes;
-            if self.snapshots.retention.bytes_after(needed) <= limit {
-                upto = needed;
+            if self.snapshots.retention.bytes_after(retention_floor) <= limit {
+                upto = retention_floor;
             }
         }
         if upto >= self.log.first() {

@@ -27,9 +27,9 @@ pub(crate) fn check_install(request: &InstallSnapshotRequest) -> Result<(), Stat
     if last.term <= term {
         return Ok(());
     }
-    let of = last.term;
-    let text = format!("the snapshot's last term {of} exceeds the leader's term {term}");
-    Err(Status::new(RaftError::EINVAL, text))
+    let last_term = last.term;
+    let message = format!("the snapshot's last term {last_term} exceeds the leader's term {term}");
+    Err(Status::new(RaftError::EINVAL, message))
 }
 
 impl NodeState {
@@ -41,14 +41,14 @@ impl NodeState {
         step: &mut Step,
     ) {
         if let Some(reason) = self.halt_reason() {
-            return step.push(Effect::RespondSnapshot { to: responder, result: Err(reason) });
+            return step.push(Effect::RespondSnapshot { responder, result: Err(reason) });
         }
         let last = self.snapshots.last;
-        let busy = self.snapshots.job.as_ref().is_some_and(|job| job.install.is_some());
+        let is_installing = self.snapshots.job.as_ref().is_some_and(|job| job.install.is_some());
         let result = match () {
             () if !self.role.is_active() => Err(Reason::NotActive(self.id().clone(), self.role)),
             () if !self.snapshots.supported => Err(Reason::SnapshotsUnsupported),
-            () if busy => Err(Reason::InstallingSnapshot),
+            () if is_installing => Err(Reason::InstallingSnapshot),
             () if applied <= last.index && self.snapshots.is_idle() => Ok(last),
             () => {
                 self.snapshots.responders.push(responder);
@@ -58,45 +58,45 @@ impl NodeState {
                 return;
             }
         };
-        step.push(Effect::RespondSnapshot { to: responder, result });
+        step.push(Effect::RespondSnapshot { responder, result });
     }
 
     pub(in crate::raft) fn save_snapshot(&mut self, step: &mut Step) {
-        let number = self.snapshots.begin(None, step.now);
-        step.push(Effect::SaveState(number));
+        let job_id = self.snapshots.start_job(None, step.now);
+        step.push(Effect::SaveState(job_id));
     }
 
     /// Advances the current job. Events of earlier jobs are ignored.
     pub(in crate::raft) fn on_snapshot_event(
         &mut self,
-        number: JobId,
+        job_id: JobId,
         event: SnapshotEvent,
         step: &mut Step,
     ) {
         if !self.role.is_active() {
             return;
         }
-        let Some(job) = self.snapshots.current(number) else { return };
+        let Some(job) = self.snapshots.current_job(job_id) else { return };
         match event {
-            SnapshotEvent::Written(end) => {
+            SnapshotEvent::Written(last_index) => {
                 job.stage = Stage::Publishing;
                 let installed = job.install.is_some();
-                if installed && !self.is_beyond_commit(end) {
+                if installed && !self.is_beyond_commit(last_index) {
                     // Replication has caught up in the meantime.
-                    step.push(Effect::Snapshot(number, SnapshotWork::Discard));
-                    return self.installed(step);
+                    step.push(Effect::Snapshot(job_id, SnapshotWork::Discard));
+                    return self.complete_install(step);
                 }
                 // Do not wait for later writes: on a full disk, they may need the space that this
                 // snapshot frees.
-                let after = if installed {
+                let write_id = if installed {
                     self.persist.writes.meta_write_id()
                 } else {
-                    self.log.write_id_for(end)
+                    self.log.write_id_for(last_index)
                 };
-                self.defer_until_persisted(after, Deferred::Publish { number, installed }, step);
+                self.defer_until_persisted(write_id, Deferred::Publish { job_id, installed }, step);
             }
             SnapshotEvent::Published { last, bytes } => self.on_published(last, bytes, step),
-            SnapshotEvent::Loaded => self.installed(step),
+            SnapshotEvent::Loaded => self.complete_install(step),
             SnapshotEvent::NotSupported => {
                 self.snapshots.supported = false;
                 self.on_snapshot_failed(Reason::SnapshotsUnsupported, step);
@@ -110,26 +110,26 @@ impl NodeState {
     fn on_published(&mut self, last: ConfigurationEntry, bytes: u64, step: &mut Step) {
         let id = last.id;
         self.snapshots.push(id, bytes, self.setup.options.raft.max_snapshots as usize);
-        (self.snapshots.since, self.snapshots.not_before) = (step.now, step.now);
+        (self.snapshots.last_completed_at, self.snapshots.no_save_before) = (step.now, step.now);
         let Some(job) = &mut self.snapshots.job else { return };
         if job.install.is_none() {
-            self.snapshots.finish(step.now);
+            self.snapshots.finish_job(step.now);
             step.record(LogEvent::SnapshotSaved(id));
             return self.respond_to_snapshot_requests(&Ok(id), step);
         }
-        let number = job.number;
+        let job_id = job.job_id;
         job.stage = Stage::Loading;
         let is_new = self.is_beyond_commit(id.index);
         self.align_log_with_snapshot(last, step);
         self.defer_until_persisted(
             self.persist.writes.last_write_id(),
-            Deferred::ClearMarker(number),
+            Deferred::ClearMarker(job_id),
             step,
         );
         if is_new {
-            step.push(Effect::LoadState(number));
+            step.push(Effect::LoadState(job_id));
         } else {
-            self.installed(step);
+            self.complete_install(step);
         }
     }
 
@@ -151,7 +151,7 @@ impl NodeState {
 
     fn on_snapshot_failed(&mut self, reason: Reason, step: &mut Step) {
         step.record(LogEvent::SnapshotFailed(reason.status()));
-        self.snapshots.not_before = step.now + SNAPSHOT_RETRY_DELAY;
+        self.snapshots.no_save_before = step.now + SNAPSHOT_RETRY_DELAY;
         match self.snapshots.job.take().and_then(|job| job.install) {
             Some(install) => step.reject(install.reply, reason),
             None => self.respond_to_snapshot_requests(&Err(reason), step),
@@ -159,8 +159,8 @@ impl NodeState {
     }
 
     fn respond_to_snapshot_requests(&mut self, result: &Result<LogId, Reason>, step: &mut Step) {
-        for to in std::mem::take(&mut self.snapshots.responders) {
-            step.push(Effect::RespondSnapshot { to, result: result.clone() });
+        for responder in std::mem::take(&mut self.snapshots.responders) {
+            step.push(Effect::RespondSnapshot { responder, result: result.clone() });
         }
     }
 
@@ -169,7 +169,7 @@ impl NodeState {
         &mut self,
         request: InstallSnapshotRequest,
         reply: ReplyTo,
-        arrived: MonoTime,
+        arrived_at: MonoTime,
         step: &mut Step,
     ) {
         let sender = (&request.server, request.cluster_id);
@@ -179,10 +179,10 @@ impl NodeState {
         }
         self.membership.leader_cluster_id = request.cluster_id;
         self.election.last_leader_contact = step.now;
-        self.election.last_leader_request = arrived;
+        self.election.last_leader_request = arrived_at;
         let last = request.last.id;
         if last.index <= self.committed()
-            && self.log.term_of(last.index).is_some_and(|ours| ours != last.term)
+            && self.log.term_at(last.index).is_some_and(|local_term| local_term != last.term)
         {
             return self.on_log_divergence(&request.server, last.index, reply, step);
         }
@@ -195,9 +195,9 @@ impl NodeState {
         }
         if let Some(reply) = self.join_install(last, reply, step) {
             step.record(LogEvent::SnapshotFetching { last, from: request.server });
-            let number = self.snapshots.begin(Some(Install { last, reply }), step.now);
+            let job_id = self.snapshots.start_job(Some(Install { last, reply }), step.now);
             let work = SnapshotWork::Fetch { last: *request.last, uri: request.uri };
-            step.push(Effect::Snapshot(number, work));
+            step.push(Effect::Snapshot(job_id, work));
         }
     }
 
@@ -205,7 +205,7 @@ impl NodeState {
     /// running install of the same snapshot.
     fn join_install(&mut self, last: LogId, reply: ReplyTo, step: &mut Step) -> Option<ReplyTo> {
         let Some(job) = &mut self.snapshots.job else { return Some(reply) };
-        let number = job.number;
+        let job_id = job.job_id;
         let stage = job.stage;
         let Some(install) = &mut job.install else {
             step.reject(reply, Reason::SavingSnapshot);
@@ -213,14 +213,14 @@ impl NodeState {
         };
         if install.last == last {
             // The leader has retried. Only the latest request gets the result.
-            let old = std::mem::replace(&mut install.reply, reply);
-            step.reject(old, Reason::InstallRetried);
+            let old_reply = std::mem::replace(&mut install.reply, reply);
+            step.reject(old_reply, Reason::InstallRetried);
         } else if install.last.index > last.index {
             step.reject(reply, Reason::InstallingNewer);
         } else {
             step.reject(reply, Reason::InstallingSnapshot);
             if stage == Stage::Draft {
-                step.push(Effect::StopFetch(number));
+                step.push(Effect::StopFetch(job_id));
             }
         }
         None
@@ -229,15 +229,15 @@ impl NodeState {
     /// Stops fetching from the previous leader after a term change. The next leader sends its own
     /// snapshot if necessary.
     pub(in crate::raft::handler) fn cancel_snapshot_fetch(&self, step: &mut Step) {
-        let fetches = |job: &&Job| job.install.is_some() && job.stage == Stage::Draft;
-        if let Some(number) = self.snapshots.job.as_ref().filter(fetches).map(|job| job.number) {
-            step.push(Effect::StopFetch(number));
+        let is_fetching = |job: &&Job| job.install.is_some() && job.stage == Stage::Draft;
+        if let Some(job_id) = self.snapshots.job.as_ref().filter(is_fetching).map(|job| job.job_id) {
+            step.push(Effect::StopFetch(job_id));
         }
     }
 
     /// Completes the install. The response is sent once the log changes are durable.
-    fn installed(&mut self, step: &mut Step) {
-        let Some(Install { last, reply }) = self.snapshots.finish(step.now) else { return };
+    fn complete_install(&mut self, step: &mut Step) {
+        let Some(Install { last, reply }) = self.snapshots.finish_job(step.now) else { return };
         step.record(LogEvent::SnapshotInstalled(last));
         let deferred = Deferred::Installed { term: self.term, reply };
         self.defer_until_persisted(self.persist.writes.last_write_id(), deferred, step);

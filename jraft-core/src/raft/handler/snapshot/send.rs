@@ -18,19 +18,19 @@ use crate::raft::state::replication::replicator::Replicator;
 impl Leadership {
     /// Sends the latest snapshot, which ends at `last`, to each responsive peer that needs it.
     pub(in crate::raft::handler) fn send_snapshots(&mut self, last: LogIndex, step: &mut Step) {
-        let alive = self.responsive(step.now);
-        let wanting = self.replicators.values().filter(|to| {
-            to.wants_snapshot(step.now) && alive(to) && last >= self.sender.withheld(to)
+        let is_responsive = self.responsive_filter(step.now);
+        let recipients = self.replicators.values().filter(|replicator| {
+            replicator.wants_snapshot(step.now) && is_responsive(replicator) && last >= self.sender.withheld_index(replicator)
         });
-        for peer in wanting.map(|to| to.peer.clone()).collect::<Vec<_>>() {
+        for peer in recipients.map(|replicator| replicator.peer.clone()).collect::<Vec<_>>() {
             let version = self.next_version();
-            let Some(to) = self.replicators.get_mut(&peer) else { continue };
+            let Some(replicator) = self.replicators.get_mut(&peer) else { continue };
             if last == LogIndex::ZERO {
                 // The snapshot that the peer waited for could not be saved, so the log is still
                 // complete.
-                to.reset(version);
+                replicator.reset(version);
             } else {
-                to.start_install(last, version);
+                replicator.start_install(last, version);
                 self.send_snapshot(peer, version, last, step);
             }
         }
@@ -47,27 +47,27 @@ impl Leadership {
     /// Returns the highest index that can be compacted without removing entries that a responsive
     /// peer needs.
     pub(super) fn retention_floor(&self, now: MonoTime) -> Option<LogIndex> {
-        let alive = self.responsive(now);
-        let needed = self.replicators.values().filter(|to| alive(to));
-        needed.filter_map(Replicator::needs_after).min()
+        let is_responsive = self.responsive_filter(now);
+        let responsive_peers = self.replicators.values().filter(|replicator| is_responsive(replicator));
+        responsive_peers.filter_map(Replicator::needs_log_after).min()
     }
 
     /// Returns a predicate for peers that responded within two election timeouts.
-    fn responsive(&self, now: MonoTime) -> impl Fn(&Replicator) -> bool + use<> {
+    fn responsive_filter(&self, now: MonoTime) -> impl Fn(&Replicator) -> bool + use<> {
         let timeout = self.sender.setup.timing.election_timeout * 2;
-        move |to| now.since(to.contact.last_response()) < timeout
+        move |replicator| now.since(replicator.contact.last_response()) < timeout
     }
 
     /// Aborts installs on unresponsive peers that end before `base`, up to which the log was just
     /// compacted. Such a peer would need a second snapshot at once, so it gets a newer one instead.
     pub(super) fn abort_stale_installs(&mut self, base: LogIndex, now: MonoTime) {
-        let alive = self.responsive(now);
+        let is_responsive = self.responsive_filter(now);
         let new_version = self.next_version();
-        for to in self.replicators.values_mut() {
-            if to.installs_before(base) && !alive(to) {
+        for replicator in self.replicators.values_mut() {
+            if replicator.installs_before(base) && !is_responsive(replicator) {
                 // This also invalidates the old request, which would otherwise be retried.
-                to.reset(new_version);
-                to.needs_snapshot();
+                replicator.reset(new_version);
+                replicator.mark_needs_snapshot();
             }
         }
     }
@@ -80,17 +80,17 @@ impl Leadership {
         step: &mut Step,
     ) {
         let new_version = self.next_version();
-        let current = |to: &&mut Replicator| to.version() == version;
-        let Some(to) = self.replicators.get_mut(&sent.peer).filter(current) else { return };
+        let is_current = |replicator: &&mut Replicator| replicator.version() == version;
+        let Some(replicator) = self.replicators.get_mut(&sent.peer).filter(is_current) else { return };
         match result {
             Ok(result) if result.success && result.term == self.sender.term => {
-                to.on_response(step);
-                to.installed(last, new_version);
+                replicator.on_response(step);
+                replicator.on_installed(last, new_version);
                 self.log_hash_check.forget(&sent.peer);
                 step.record(LogEvent::SnapshotSent { peer: sent.peer.clone(), last });
             }
-            Ok(_) => on_failure(to, new_version, None, &self.sender.setup.timing, step),
-            Err(error) => on_failure(to, new_version, error, &self.sender.setup.timing, step),
+            Ok(_) => on_failure(replicator, new_version, None, &self.sender.setup.timing, step),
+            Err(error) => on_failure(replicator, new_version, error, &self.sender.setup.timing, step),
         }
     }
 }
@@ -99,9 +99,9 @@ impl NodeState {
     /// Returns whether this leader is still waiting for the response to this InstallSnapshot.
     pub(crate) fn is_install_in_flight(&self, sent: &SentRequest) -> bool {
         let leadership = self.leadership.as_ref().filter(|_| sent.term == self.term);
-        let to = leadership.and_then(|leader| leader.replicators.get(&sent.peer));
+        let replicator = leadership.and_then(|leadership| leadership.replicators.get(&sent.peer));
         let RequestKind::Snapshot { version, .. } = sent.kind else { return false };
-        to.is_some_and(|to| to.version() == version)
+        replicator.is_some_and(|replicator| replicator.version() == version)
     }
 
     pub(in crate::raft::handler) fn on_snapshot_response(
@@ -119,9 +119,9 @@ impl NodeState {
             other => Err(other.err()),
         };
         // SOFAJRaft ignores a higher term here, and continues as a stale leader.
-        if let Some(higher) = result.as_ref().ok().filter(|result| result.term > self.term) {
+        if let Some(response) = result.as_ref().ok().filter(|result| result.term > self.term) {
             let reason = Reason::HigherTermResponse(sent.peer.clone());
-            return self.step_down(higher.term, reason, step);
+            return self.step_down(response.term, reason, step);
         }
         leadership.on_snapshot_response(sent, install, result, step);
     }

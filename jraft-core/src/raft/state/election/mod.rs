@@ -70,7 +70,7 @@ pub(in crate::raft) struct Candidacy {
     /// The candidate's own vote counts once this write is durable.
     pub(in crate::raft) own_vote: WriteId,
     /// The incarnations of the voters that granted their vote.
-    pub(in crate::raft) known: Incarnations,
+    pub(in crate::raft) incarnations: Incarnations,
     /// The versions and clocks that those voters reported.
     pub(in crate::raft) reports: PeerReports,
 }

@@ -11,7 +11,7 @@ pub(crate) struct NoLeader {
     /// The number of election timeouts so far.
     timeouts: u32,
     /// The result of the last vote request to each voter.
-    result: BTreeMap<PeerId, VoteResult>,
+    results: BTreeMap<PeerId, VoteResult>,
     diagnosis: Option<Status>,
 }
 
@@ -51,7 +51,7 @@ pub(crate) enum CampaignBlocker {
 /// The facts about the local node that the diagnosis needs.
 pub(crate) struct ElectionContext {
     pub(crate) me: PeerId,
-    pub(crate) others: Vec<PeerId>,
+    pub(crate) other_voters: Vec<PeerId>,
     pub(crate) blocker: Option<CampaignBlocker>,
     pub(crate) has_log: bool,
     /// The latest configuration in its log excludes it.
@@ -64,12 +64,12 @@ pub(crate) struct ElectionContext {
 
 impl NoLeader {
     pub(crate) fn record(&mut self, peer: &PeerId, result: VoteResult) {
-        self.result.insert(peer.clone(), result);
+        self.results.insert(peer.clone(), result);
     }
 
     /// Returns whether any vote request has completed or failed.
     pub(crate) fn has_results(&self) -> bool {
-        !self.result.is_empty()
+        !self.results.is_empty()
     }
 
     pub(crate) const fn on_election_timeout(&mut self) {
@@ -103,7 +103,7 @@ impl NoLeader {
 
     /// Updates and returns the diagnosis.
     pub(crate) fn diagnose(&mut self, context: &ElectionContext) -> Status {
-        let text = match self.was_removed(context) {
+        let message = match self.was_removed(context) {
             true => format!(
                 "{} was removed from the group; stop it, or add it again with `jraft-admin \
                  .. add`",
@@ -111,7 +111,7 @@ impl NoLeader {
             ),
             false => self.explain(context),
         };
-        let reason = Status::new(RaftError::EAGAIN, text);
+        let reason = Status::new(RaftError::EAGAIN, message);
         self.diagnosis = Some(reason.clone());
         reason
     }
@@ -121,10 +121,10 @@ impl NoLeader {
         if let Some(blocker) = context.blocker {
             return blocker.cause();
         }
-        let count = |predicate: fn(Option<&VoteResult>) -> bool| {
-            context.others.iter().filter(|peer| predicate(self.result.get(*peer))).count()
+        let count_voters = |predicate: fn(Option<&VoteResult>) -> bool| {
+            context.other_voters.iter().filter(|peer| predicate(self.results.get(*peer))).count()
         };
-        let silent = count(|result| {
+        let unresponsive_voters = count_voters(|result| {
             matches!(
                 result,
                 None | Some(
@@ -134,23 +134,23 @@ impl NoLeader {
                 )
             )
         });
-        let lost = count(|result| {
+        let voters_without_data = count_voters(|result| {
             matches!(
                 result,
                 Some(VoteResult::GrantedAfterDataLoss | VoteResult::GrantedWithDirectoryOf(_))
             )
         });
-        let voters = context.others.len() + 1;
+        let voters = context.other_voters.len() + 1;
         // Bootstrap and forced configurations need all votes.
         let needs_all_votes = !context.has_log || context.has_forced_conf;
-        let needed = if needs_all_votes { voters } else { voters / 2 + 1 };
-        if voters - silent - lost < needed {
-            return if silent > 0 { Cause::NoQuorum } else { Cause::DataLoss };
+        let votes_needed = if needs_all_votes { voters } else { voters / 2 + 1 };
+        if voters - unresponsive_voters - voters_without_data < votes_needed {
+            return if unresponsive_voters > 0 { Cause::NoQuorum } else { Cause::DataLoss };
         }
-        let is_rejected = |wanted: &[VoteRejection]| {
-            let result = context.others.iter().filter_map(|peer| self.result.get(peer));
+        let is_rejected = |reasons: &[VoteRejection]| {
+            let results = context.other_voters.iter().filter_map(|peer| self.results.get(peer));
             result.into_iter().any(|result| match result {
-                VoteResult::Rejected(Some(reason)) => wanted.contains(reason),
+                VoteResult::Rejected(Some(reason)) => reasons.contains(reason),
                 _ => false,
             })
         };
@@ -176,7 +176,7 @@ impl NoLeader {
         let is_unknown = |result: &VoteResult| {
             matches!(result, VoteResult::Rejected(Some(VoteRejection::NotMember)))
         };
-        self.result.values().any(is_unknown)
+        self.results.values().any(is_unknown)
     }
 
     /// Returns whether a voter has entries that this node lacks, or knows of a member that has.
@@ -189,37 +189,37 @@ impl NoLeader {
                 ))
             )
         };
-        self.result.values().any(has_data)
+        self.results.values().any(has_data)
     }
 
     fn explain(&self, context: &ElectionContext) -> String {
         let mut parts = vec![format!("no leader for {} election timeouts", self.timeouts)];
         match context.blocker {
             Some(blocker) => {
-                parts.push(format!("{} cannot campaign: {}", context.me, blocker.text()));
+                parts.push(format!("{} cannot campaign: {}", context.me, blocker.description()));
             }
             None => {
-                parts.extend(context.others.iter().filter_map(|peer| self.describe_result(peer)))
+                parts.extend(context.other_voters.iter().filter_map(|peer| self.describe_result(peer)))
             }
         }
         if let Some(owner) = &context.directory_owner {
             parts.push(format!("its data directory belongs to {owner}"));
         }
-        let lost = |result: &VoteResult| matches!(result, VoteResult::GrantedAfterDataLoss);
-        let swapped = |result: &VoteResult| matches!(result, VoteResult::GrantedWithDirectoryOf(_));
+        let has_lost_data = |result: &VoteResult| matches!(result, VoteResult::GrantedAfterDataLoss);
+        let has_swapped_directory = |result: &VoteResult| matches!(result, VoteResult::GrantedWithDirectoryOf(_));
         let is_other_cluster =
             |result: &VoteResult| matches!(result, VoteResult::ClusterIdMismatch(_));
         let advice = match () {
             () if !context.has_log => self.bootstrap_advice(context),
             () if context.has_forced_conf && self.is_rejected_for_stale_log() => STALE_LOG_ADVICE,
             () if context.has_forced_conf => FORCED_CONF_ADVICE,
-            () if context.directory_owner.is_some() || self.result.values().any(swapped) => {
+            () if context.directory_owner.is_some() || self.results.values().any(has_swapped_directory) => {
                 SWAP_ADVICE
             }
-            () if self.result.values().any(lost) => DATA_LOSS_ADVICE,
+            () if self.results.values().any(has_lost_data) => DATA_LOSS_ADVICE,
             () if context.blocker == Some(CampaignBlocker::DataLoss) => DATA_LOSS_ADVICE,
             () if self.is_unknown_to_others() => REMOVED_ADVICE,
-            () if self.result.values().any(is_other_cluster) => CLUSTER_ID_ADVICE,
+            () if self.results.values().any(is_other_cluster) => CLUSTER_ID_ADVICE,
             () => "",
         };
         parts.join("; ") + advice
@@ -227,7 +227,7 @@ impl NoLeader {
 
     /// Describes a voter's last result. Returns `None` if it granted a valid vote.
     fn describe_result(&self, peer: &PeerId) -> Option<String> {
-        Some(match self.result.get(peer) {
+        Some(match self.results.get(peer) {
             Some(VoteResult::Granted) => return None,
             Some(VoteResult::Rejected(reason)) => {
                 format!("{peer} rejected the vote request{}", rejection_suffix(*reason))
@@ -280,7 +280,7 @@ impl CampaignBlocker {
         }
     }
 
-    const fn text(self) -> &'static str {
+    const fn description(self) -> &'static str {
         match self {
             Self::NotVoter => "its peer ID is not a voter in the configuration",
             Self::LogDiverged => "a leader's log conflicts with its committed entries",

@@ -30,7 +30,7 @@ impl PreVoteGrant {
 
     /// Returns the candidate whose grant is still active.
     pub(crate) fn candidate(&self, now: MonoTime) -> Option<&PeerId> {
-        let (candidate, since) = self.candidate.as_ref()?;
-        (now.since(*since) < self.duration).then_some(candidate)
+        let (candidate, granted_at) = self.candidate.as_ref()?;
+        (now.since(*granted_at) < self.duration).then_some(candidate)
     }
 }

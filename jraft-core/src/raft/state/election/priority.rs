@@ -15,7 +15,7 @@ const PRIORITY_ZERO_DELAY: usize = 5;
 /// Decides in which rounds this node may campaign.
 #[derive(Debug)]
 pub(crate) struct Priority {
-    own: i32,
+    own_priority: i32,
     /// The target of each round.
     targets: Vec<i32>,
     round: usize,
@@ -24,19 +24,19 @@ pub(crate) struct Priority {
 
 impl Priority {
     /// Builds the rounds from the priorities in `conf`. The `election_priority` option overrides
-    /// this node's entry. The leader that was `lost` gets no round, because it is probably down.
-    pub(crate) fn new(setup: &Setup, conf: &ConfigurationEntry, lost: Option<&PeerId>) -> Self {
+    /// this node's entry. The leader that was `lost_leader` gets no round, because it is probably down.
+    pub(crate) fn new(setup: &Setup, conf: &ConfigurationEntry, lost_leader: Option<&PeerId>) -> Self {
         let peers = conf.conf.peers();
-        let option = setup.options.election_priority;
-        let listed = peers.iter().find(|peer| *peer == setup.me()).map(PeerId::priority);
-        let own =
-            if option == PeerId::PRIORITY_DISABLED { listed.unwrap_or(option) } else { option };
-        Self { own, targets: targets(own, peers, lost), round: 0, never_defers: false }
+        let configured_priority = setup.options.election_priority;
+        let listed_priority = peers.iter().find(|peer| *peer == setup.me()).map(PeerId::priority);
+        let own_priority =
+            if configured_priority == PeerId::PRIORITY_DISABLED { listed_priority.unwrap_or(configured_priority) } else { configured_priority };
+        Self { own_priority, targets: targets(own_priority, peers, lost_leader), round: 0, never_defers: false }
     }
 
     /// Returns this node's priority.
-    pub(crate) const fn own(&self) -> i32 {
-        self.own
+    pub(crate) const fn own_priority(&self) -> i32 {
+        self.own_priority
     }
 
     /// Returns the priority that a member needs to campaign in the current round.
@@ -46,7 +46,7 @@ impl Priority {
 
     /// Returns whether this node has priority 0, and so leads only if no other member can.
     pub(crate) const fn is_last_resort(&self) -> bool {
-        self.own == PeerId::PRIORITY_NEVER
+        self.own_priority == PeerId::PRIORITY_NEVER
     }
 
     /// Returns whether the current round is reserved for higher priorities.
@@ -55,15 +55,15 @@ impl Priority {
     }
 
     fn defers_to(&self, target: i32) -> bool {
-        match self.own {
+        match self.own_priority {
             PeerId::PRIORITY_NEVER => target != PeerId::PRIORITY_NEVER,
-            own => own > PeerId::PRIORITY_NEVER && own < target,
+            own_priority => own_priority > PeerId::PRIORITY_NEVER && own_priority < target,
         }
     }
 
     /// Returns whether any round has a target other than this node's priority.
     pub(crate) fn has_mixed_priorities(&self) -> bool {
-        self.targets.iter().any(|target| *target != self.own)
+        self.targets.iter().any(|target| *target != self.own_priority)
     }
 
     /// Returns the number of rounds before the first in which this node may campaign.
@@ -85,46 +85,46 @@ impl Priority {
     }
 }
 
-/// Returns the target of each round, for a member with priority `own`.
-fn targets(own: i32, peers: &[PeerId], lost: Option<&PeerId>) -> Vec<i32> {
+/// Returns the target of each round, for a member with priority `own_priority`.
+fn targets(own_priority: i32, peers: &[PeerId], lost_leader: Option<&PeerId>) -> Vec<i32> {
     let may_lead = |peer: &&PeerId| peer.priority() != PeerId::PRIORITY_NEVER;
-    let others = peers.iter().filter(may_lead).filter(|peer| Some(*peer) != lost);
-    let mut targets: Vec<i32> = others.map(PeerId::priority).collect();
+    let eligible_peers = peers.iter().filter(may_lead).filter(|peer| Some(*peer) != lost_leader);
+    let mut targets: Vec<i32> = eligible_peers.map(PeerId::priority).collect();
     targets.sort_unstable();
     targets.dedup();
     targets.reverse();
-    if own == PeerId::PRIORITY_NEVER {
-        if let Some(lowest) = peers.iter().filter(may_lead).map(PeerId::priority).min() {
-            targets.extend([lowest; PRIORITY_ZERO_DELAY]);
+    if own_priority == PeerId::PRIORITY_NEVER {
+        if let Some(lowest_priority) = peers.iter().filter(may_lead).map(PeerId::priority).min() {
+            targets.extend([lowest_priority; PRIORITY_ZERO_DELAY]);
         }
-        targets.push(own);
+        targets.push(own_priority);
     }
     targets
 }
 
 /// Returns a sort key for priorities in which 0 is the lowest.
-pub(crate) const fn rank(peer: i32) -> (bool, i32) {
-    (peer != PeerId::PRIORITY_NEVER, peer)
+pub(crate) const fn rank(priority: i32) -> (bool, i32) {
+    (priority != PeerId::PRIORITY_NEVER, priority)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Returns the election timeout at which a member with priority `own` first campaigns, after
-    /// the leader at position `lost` has failed.
-    fn timeouts_until_campaign(own: i32, all: &[i32], lost: Option<usize>) -> usize {
+    /// Returns the election timeout at which a member with priority `own_priority` first campaigns, after
+    /// the leader at position `lost_leader` has failed.
+    fn timeouts_until_campaign(own_priority: i32, priorities: &[i32], lost_leader: Option<usize>) -> usize {
         let peer = |(i, priority): (usize, &i32)| format!("a:{}:0:{priority}", i + 1).parse();
-        let peers: Vec<PeerId> = all.iter().enumerate().map(|one| peer(one).unwrap()).collect();
-        let targets = targets(own, &peers, lost.map(|place| &peers[place]));
-        let mut priority = Priority { own, targets, round: 0, never_defers: false };
+        let peers: Vec<PeerId> = priorities.iter().enumerate().map(|member| peer(member).unwrap()).collect();
+        let targets = targets(own_priority, &peers, lost_leader.map(|position| &peers[position]));
+        let mut priority = Priority { own_priority, targets, round: 0, never_defers: false };
         (1..).find(|_| priority.allows_election()).unwrap()
     }
 
     #[test]
     fn waits_one_timeout_per_higher_priority() {
-        let all = [100, 50, 50, 10, 1];
-        assert_eq!(all.map(|own| timeouts_until_campaign(own, &all, None)), [1, 2, 2, 3, 4]);
+        let priorities = [100, 50, 50, 10, 1];
+        assert_eq!(priorities.map(|own_priority| timeouts_until_campaign(own_priority, &priorities, None)), [1, 2, 2, 3, 4]);
     }
 
     #[test]

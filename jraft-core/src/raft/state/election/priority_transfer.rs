@@ -16,31 +16,31 @@ const MAX_BACKOFF: u32 = 3600;
 #[derive(Debug)]
 pub(crate) struct PriorityTransfer {
     /// The time of the last attempt, or of the last transfer to this node.
-    last: MonoTime,
-    /// Election timeouts to wait after `last`.
+    last_transfer_at: MonoTime,
+    /// Election timeouts to wait after `last_transfer_at`.
     backoff: u32,
 }
 
 impl PriorityTransfer {
     pub(crate) const fn new(now: MonoTime) -> Self {
-        Self { last: now, backoff: 0 }
+        Self { last_transfer_at: now, backoff: 0 }
     }
 
     pub(crate) fn is_due(&self, now: MonoTime, timeout: Duration) -> bool {
-        now.since(self.last) >= timeout * self.backoff
+        now.since(self.last_transfer_at) >= timeout * self.backoff
     }
 
     /// Records an attempt. The backoff doubles if the previous one was recent, and so did not last.
     pub(crate) fn record_attempt(&mut self, now: MonoTime, timeout: Duration) {
-        let lasted = now.since(self.last) > timeout * self.backoff * 2;
-        self.backoff = if lasted { MIN_BACKOFF } else { (self.backoff * 2).min(MAX_BACKOFF) };
-        self.last = now;
+        let has_lasted = now.since(self.last_transfer_at) > timeout * self.backoff * 2;
+        self.backoff = if has_lasted { MIN_BACKOFF } else { (self.backoff * 2).min(MAX_BACKOFF) };
+        self.last_transfer_at = now;
     }
 
     /// Delays the next attempt after a transfer to this node, which the operator may have requested
     /// in order to work on the preferred member.
     pub(crate) fn on_timeout_now(&mut self, now: MonoTime) {
-        self.last = now;
+        self.last_transfer_at = now;
         self.backoff = self.backoff.max(MIN_BACKOFF);
     }
 }
@@ -56,31 +56,31 @@ mod tests {
     }
 
     /// Returns the first second, starting at `now`, at which a transfer is due.
-    fn next(transfer: &PriorityTransfer, now: u64) -> u64 {
+    fn next_due_secs(transfer: &PriorityTransfer, now: u64) -> u64 {
         (now..).find(|secs| transfer.is_due(at(*secs), TIMEOUT)).unwrap()
     }
 
     #[test]
     fn backoff_doubles_until_a_transfer_lasts() {
         let (mut transfer, mut now) = (PriorityTransfer::new(at(5)), 6);
-        let mut pauses = Vec::new();
+        let mut delays = Vec::new();
         for _ in 0..11 {
             transfer.record_attempt(at(now), TIMEOUT);
-            let again = next(&transfer, now);
-            pauses.push(again - now);
-            now = again;
+            let next_attempt = next_due_secs(&transfer, now);
+            delays.push(next_attempt - now);
+            now = next_attempt;
         }
-        assert_eq!(pauses, [10, 20, 40, 80, 160, 320, 640, 1280, 2560, 3600, 3600]);
+        assert_eq!(delays, [10, 20, 40, 80, 160, 320, 640, 1280, 2560, 3600, 3600]);
         // The preferred member led for a long time, so the backoff resets.
         transfer.record_attempt(at(now + 10_000), TIMEOUT);
-        assert_eq!(next(&transfer, now + 10_000), now + 10_010);
+        assert_eq!(next_due_secs(&transfer, now + 10_000), now + 10_010);
     }
 
     #[test]
     fn delays_transfer_after_timeout_now() {
         let mut transfer = PriorityTransfer::new(at(5));
-        assert_eq!(next(&transfer, 5), 5);
+        assert_eq!(next_due_secs(&transfer, 5), 5);
         transfer.on_timeout_now(at(5));
-        assert_eq!(next(&transfer, 5), 15);
+        assert_eq!(next_due_secs(&transfer, 5), 15);
     }
 }

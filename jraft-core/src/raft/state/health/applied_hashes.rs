@@ -19,23 +19,23 @@ const MAX_HASHES: usize = 64;
 pub(crate) struct AppliedHashes(VecDeque<AppliedHash>);
 
 impl AppliedHashes {
-    pub(crate) fn add(&mut self, sum: AppliedHash) {
-        if self.newest().is_some_and(|newest| newest.after != sum.after) {
+    pub(crate) fn add(&mut self, hash: AppliedHash) {
+        if self.latest().is_some_and(|latest| latest.after != hash.after) {
             self.0.clear();
         }
-        self.0.push_back(sum);
+        self.0.push_back(hash);
         if self.0.len() > MAX_HASHES {
             self.0.pop_front();
         }
     }
 
-    pub(crate) fn newest(&self) -> Option<AppliedHash> {
+    pub(crate) fn latest(&self) -> Option<AppliedHash> {
         self.0.back().copied()
     }
 
     /// Returns the hash that ends at `index`.
-    pub(crate) fn upto(&self, index: LogIndex) -> Option<&AppliedHash> {
-        self.0.iter().rev().find(|sum| sum.last == index)
+    pub(crate) fn hash_at(&self, index: LogIndex) -> Option<&AppliedHash> {
+        self.0.iter().rev().find(|hash| hash.last == index)
     }
 }
 
@@ -45,7 +45,7 @@ pub(crate) struct AppliedHasher(AppliedHash);
 
 impl AppliedHasher {
     /// Restarts the sum after a snapshot that ends at `after`.
-    pub(crate) const fn begin(&mut self, after: LogIndex) {
+    pub(crate) const fn restart(&mut self, after: LogIndex) {
         self.0 = AppliedHash { after, last: after, hash: 0 };
     }
 
@@ -54,8 +54,8 @@ impl AppliedHasher {
         let interval = interval();
         for entry in entries {
             // Without checksums, use the term, which still differs between two histories.
-            let sum = entry.checksum.unwrap_or(entry.id.term.0);
-            self.0.hash = self.0.hash.wrapping_add(sum);
+            let checksum = entry.checksum.unwrap_or(entry.id.term.0);
+            self.0.hash = self.0.hash.wrapping_add(checksum);
             self.0.last = entry.id.index;
             if entry.id.index.0 % interval == 0 {
                 report(self.0);

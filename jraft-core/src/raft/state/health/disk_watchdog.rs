@@ -19,14 +19,14 @@ pub(crate) struct DiskWatchdog {
     /// Set while a write is blocked for lack of space.
     pub(crate) full: Option<FullDisk>,
     /// Only one write is timed at a time.
-    timed: Option<TimedWrite>,
+    timed_write: Option<TimedWrite>,
 }
 
 /// A write in progress.
 #[derive(Debug)]
 struct TimedWrite {
     write_id: WriteId,
-    since: MonoTime,
+    started_at: MonoTime,
     /// Whether it was already reported as stalled.
     is_reported: bool,
 }
@@ -34,7 +34,7 @@ struct TimedWrite {
 /// A period in which a follower's disk is ahead of the local one, which has completed no write.
 #[derive(Clone, Copy, Debug)]
 struct DiskLag {
-    since: MonoTime,
+    started_at: MonoTime,
     /// The time of the last commit in that period.
     last_commit: MonoTime,
 }
@@ -50,32 +50,32 @@ pub(crate) struct FullDisk {
 
 impl DiskWatchdog {
     /// Records that a follower has persisted entries that are not durable locally.
-    pub(crate) fn peer_ahead_of_own_disk(&mut self, now: MonoTime) {
-        self.lag.get_or_insert(DiskLag { since: now, last_commit: now });
+    pub(crate) fn record_peer_ahead(&mut self, now: MonoTime) {
+        self.lag.get_or_insert(DiskLag { started_at: now, last_commit: now });
     }
 
     /// Records the commit of entries that are not durable locally.
-    pub(crate) fn committed_without_own_disk(&mut self, now: MonoTime) {
-        self.peer_ahead_of_own_disk(now);
+    pub(crate) fn record_commit_without_own_disk(&mut self, now: MonoTime) {
+        self.record_peer_ahead(now);
         self.lag = self.lag.map(|lag| DiskLag { last_commit: now, ..lag });
     }
 
     /// Starts timing a write, unless one is already being timed.
-    pub(crate) fn writes(&mut self, write_id: WriteId, now: MonoTime) {
-        self.timed.get_or_insert(TimedWrite { write_id, since: now, is_reported: false });
+    pub(crate) fn start_timing(&mut self, write_id: WriteId, now: MonoTime) {
+        self.timed_write.get_or_insert(TimedWrite { write_id, started_at: now, is_reported: false });
     }
 
     /// Returns the duration of the timed write, if it is among those completed up to `write_id`.
     pub(crate) fn finish_timing(&mut self, write_id: WriteId, now: MonoTime) -> Option<Duration> {
-        self.timed.take_if(|timed| timed.write_id <= write_id).map(|timed| now.since(timed.since))
+        self.timed_write.take_if(|timed_write| timed_write.write_id <= write_id).map(|timed_write| now.started_at(timed_write.started_at))
     }
 
     /// Returns the age of the timed write, once, when it exceeds `limit`.
     pub(crate) fn detect_stall(&mut self, limit: Duration, now: MonoTime) -> Option<Duration> {
-        let timed = self.timed.as_mut().filter(|timed| !timed.is_reported)?;
-        let elapsed = now.since(timed.since);
-        timed.is_reported = elapsed > limit;
-        timed.is_reported.then_some(elapsed)
+        let timed_write = self.timed_write.as_mut().filter(|timed_write| !timed_write.is_reported)?;
+        let elapsed = now.started_at(timed_write.started_at);
+        timed_write.is_reported = elapsed > limit;
+        timed_write.is_reported.then_some(elapsed)
     }
 
     pub(crate) const fn on_write_completed(&mut self) {
@@ -84,13 +84,13 @@ impl DiskWatchdog {
 
     /// Returns how long a follower has been ahead while no local write completed.
     pub(crate) fn lag_duration(&self, now: MonoTime) -> Duration {
-        self.lag.map_or(Duration::ZERO, |lag| now.since(lag.since))
+        self.lag.map_or(Duration::ZERO, |lag| now.started_at(lag.started_at))
     }
 
     /// Returns for how much of that time the quorum kept committing. This is short if all disks
     /// stall.
     pub(crate) fn quorum_progress_duration(&self) -> Duration {
-        self.lag.map_or(Duration::ZERO, |lag| lag.last_commit.since(lag.since))
+        self.lag.map_or(Duration::ZERO, |lag| lag.last_commit.started_at(lag.started_at))
     }
 
     /// Blocks campaigns until the disk completes a write.

@@ -18,34 +18,34 @@ const TRANSFER_RETRY_TIMEOUTS: u32 = 10;
 pub(crate) struct Halt {
     pub(crate) halted: Halted,
     /// The time of the next transfer attempt.
-    due: MonoTime,
+    next_attempt_at: MonoTime,
     /// The peers that rejected the current attempt.
-    rejected: Vec<PeerId>,
+    rejecting_peers: Vec<PeerId>,
 }
 
 impl Halt {
     pub(crate) const fn new(halted: Halted, now: MonoTime) -> Self {
-        Self { halted, due: now, rejected: Vec::new() }
+        Self { halted, next_attempt_at: now, rejecting_peers: Vec::new() }
     }
 
     /// Returns whether a transfer attempt is due. If so, makes all peers eligible again.
     pub(crate) fn is_due(&mut self, now: MonoTime) -> bool {
-        let is_due = now >= self.due;
+        let is_due = now >= self.next_attempt_at;
         if is_due {
-            self.rejected.clear();
+            self.rejecting_peers.clear();
         }
         is_due
     }
 
     pub(crate) fn record_attempt(&mut self, now: MonoTime, timeout: Duration) {
-        self.due = now + timeout * TRANSFER_RETRY_TIMEOUTS;
+        self.next_attempt_at = now + timeout * TRANSFER_RETRY_TIMEOUTS;
     }
 
     pub(crate) fn record_rejection(&mut self, peer: PeerId) {
-        self.rejected.push(peer);
+        self.rejecting_peers.push(peer);
     }
 
     pub(crate) fn has_rejected(&self, peer: &PeerId) -> bool {
-        self.rejected.contains(peer)
+        self.rejecting_peers.contains(peer)
     }
 }

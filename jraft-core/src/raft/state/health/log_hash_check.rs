@@ -17,12 +17,12 @@ pub(crate) struct LogHashCheck(BTreeMap<PeerId, Comparison>);
 #[derive(Debug)]
 struct Comparison {
     /// The indexes after which the leader's and the member's sums start.
-    begin: (LogIndex, LogIndex),
+    start_indexes: (LogIndex, LogIndex),
     /// The member's sum minus the leader's. It is constant while both apply the same entries.
     offset: u64,
     /// The highest index up to which the entries are known to match.
     equal_upto: LogIndex,
-    differs: Option<HashMismatch>,
+    mismatch: Option<HashMismatch>,
 }
 
 /// The member applied a different entry at some index in `(after, upto]`.
@@ -39,37 +39,37 @@ impl LogHashCheck {
         &mut self,
         peer: &PeerId,
         peer_hash: AppliedHash,
-        own: &AppliedHashes,
+        leader_hashes: &AppliedHashes,
     ) -> Option<HashMismatch> {
         // Either side may lag too far to compare. The next hash covers these entries too.
-        let own = own.upto(peer_hash.last)?;
-        let begin = (own.after, peer_hash.after);
-        let offset = peer_hash.hash.wrapping_sub(own.hash);
-        let known = self.0.get(peer);
-        let before = known.filter(|known| known.begin == begin);
-        let (expected, after) = match before {
-            Some(known) if known.equal_upto < peer_hash.last => (known.offset, known.equal_upto),
+        let leader_hashes = leader_hashes.upto(peer_hash.last)?;
+        let start_indexes = (leader_hash.after, peer_hash.after);
+        let offset = peer_hash.hash.wrapping_sub(leader_hash.hash);
+        let previous = self.0.get(peer);
+        let comparable = previous.filter(|previous| previous.start_indexes == start_indexes);
+        let (expected, after) = match comparable {
+            Some(previous) if previous.equal_upto < peer_hash.last => (previous.offset, previous.equal_upto),
             // The member restarted, and applied these entries again.
-            Some(known) => (known.offset, peer_hash.after),
-            None if own.after == peer_hash.after => (0, peer_hash.after),
+            Some(previous) => (previous.offset, peer_hash.after),
+            None if leader_hash.after == peer_hash.after => (0, peer_hash.after),
             None => (offset, peer_hash.last),
         };
-        let old = known.and_then(|known| known.differs);
+        let old_mismatch = previous.and_then(|previous| previous.mismatch);
         let is_equal = offset == expected;
-        let differs =
-            old.or_else(|| (!is_equal).then_some(HashMismatch { after, upto: peer_hash.last }));
+        let mismatch =
+            old_mismatch.or_else(|| (!is_equal).then_some(HashMismatch { after, upto: peer_hash.last }));
         let equal_upto = if is_equal { peer_hash.last } else { after };
-        let compared = Comparison { begin, offset: expected, equal_upto, differs };
-        self.0.insert(peer.clone(), compared);
-        differs.filter(|_| old.is_none())
+        let comparison = Comparison { start_indexes, offset: expected, equal_upto, mismatch };
+        self.0.insert(peer.clone(), comparison);
+        mismatch.filter(|_| old_mismatch.is_none())
     }
 
     /// Describes all mismatches, or returns `None` if there are none.
     pub(crate) fn differences(&self) -> Option<String> {
-        let differ =
-            |(peer, compared): (_, &Comparison)| Some(format!("{peer} {}", compared.differs?));
-        let all: Vec<String> = self.0.iter().filter_map(differ).collect();
-        (!all.is_empty()).then(|| all.join("; "))
+        let describe =
+            |(peer, comparison): (_, &Comparison)| Some(format!("{peer} {}", comparison.mismatch?));
+        let descriptions: Vec<String> = self.0.iter().filter_map(describe).collect();
+        (!descriptions.is_empty()).then(|| descriptions.join("; "))
     }
 
     /// Clears the state of a member that installed a snapshot or was replaced.
@@ -90,83 +90,83 @@ mod tests {
     use crate::raft::state::health::applied_hashes::AppliedHasher;
 
     /// Returns the hashes that a member reports at 4096, 8192 and so on if it starts after `after`.
-    /// The entry at index `odd` has a different payload.
-    fn sums(after: u64, last: u64, odd: Option<u64>) -> Vec<AppliedHash> {
+    /// The entry at index `corrupt_index` has a different payload.
+    fn reported_hashes(after: u64, last: u64, corrupt_index: Option<u64>) -> Vec<AppliedHash> {
         let entry = |index: u64| {
-            let data = if odd == Some(index) { "odd" } else { "even" };
+            let data = if corrupt_index == Some(index) { "odd" } else { "even" };
             LogEntry::data(LogId::new(LogIndex(index), Term(1)), data.into()).with_checksum()
         };
         let entries: Vec<LogEntry> = (after + 1..=last).map(entry).collect();
         let (mut hasher, mut reported) = (AppliedHasher::default(), Vec::new());
-        hasher.begin(LogIndex(after));
+        hasher.restart(LogIndex(after));
         entries.chunks(1000).for_each(|entries| hasher.add(entries, |sum| reported.push(sum)));
         reported
     }
 
-    fn history(sums: &[AppliedHash]) -> AppliedHashes {
+    fn history(reported_hashes: &[AppliedHash]) -> AppliedHashes {
         let mut history = AppliedHashes::default();
-        sums.iter().for_each(|sum| history.add(*sum));
+        reported_hashes.iter().for_each(|sum| history.add(*sum));
         history
     }
 
-    fn record_all(peer_hash: &[AppliedHash], own: &AppliedHashes) -> Vec<Option<HashMismatch>> {
+    fn record_all(peer_hashes: &[AppliedHash], leader_hashes: &AppliedHashes) -> Vec<Option<HashMismatch>> {
         let (mut log_hash_check, peer) = (LogHashCheck::default(), "b:1".parse().unwrap());
-        peer_hash.iter().map(|sum| log_hash_check.record(&peer, *sum, own)).collect()
+        peer_hashes.iter().map(|sum| log_hash_check.record(&peer, *sum, leader_hashes)).collect()
     }
 
-    fn between(after: u64, upto: u64) -> Option<HashMismatch> {
+    fn mismatch(after: u64, upto: u64) -> Option<HashMismatch> {
         Some(HashMismatch { after: LogIndex(after), upto: LogIndex(upto) })
     }
 
     #[test]
     fn reports_mismatch_once_with_its_range() {
-        let own = history(&sums(0, 5 * 4096, None));
-        assert_eq!(record_all(&sums(0, 5 * 4096, None), &own), [None; 5]);
-        let odd = sums(0, 5 * 4096, Some(9000));
-        assert_eq!(record_all(&odd, &own), [None, None, between(8192, 12288), None, None]);
+        let leader_hashes = history(&reported_hashes(0, 5 * 4096, None));
+        assert_eq!(record_all(&reported_hashes(0, 5 * 4096, None), &leader_hashes), [None; 5]);
+        let corrupt_hashes = reported_hashes(0, 5 * 4096, Some(9000));
+        assert_eq!(record_all(&corrupt_hashes, &leader_hashes), [None, None, mismatch(8192, 12288), None, None]);
         // A heartbeat response carries only the latest hash.
-        assert_eq!(record_all(&odd[3..], &own), [between(0, 16384), None]);
+        assert_eq!(record_all(&corrupt_hashes[3..], &leader_hashes), [mismatch(0, 16384), None]);
     }
 
     #[test]
     fn compares_member_that_started_from_snapshot() {
-        let own = history(&sums(0, 5 * 4096, None));
-        assert_eq!(record_all(&sums(5000, 5 * 4096, None), &own), [None; 4]);
-        let odd = sums(5000, 5 * 4096, Some(9000));
-        assert_eq!(record_all(&odd, &own), [None, between(8192, 12288), None, None]);
+        let leader_hashes = history(&reported_hashes(0, 5 * 4096, None));
+        assert_eq!(record_all(&reported_hashes(5000, 5 * 4096, None), &leader_hashes), [None; 4]);
+        let corrupt_hashes = reported_hashes(5000, 5 * 4096, Some(9000));
+        assert_eq!(record_all(&corrupt_hashes, &leader_hashes), [None, mismatch(8192, 12288), None, None]);
     }
 
     #[test]
     fn restart_from_snapshot_neither_causes_nor_hides_mismatch() {
-        let own = history(&sums(0, 5 * 4096, None));
-        let restarted = |odd| [&sums(0, 2 * 4096, odd)[..], &sums(9000, 5 * 4096, None)].concat();
-        assert_eq!(record_all(&restarted(None), &own), [None; 5]);
+        let leader_hashes = history(&reported_hashes(0, 5 * 4096, None));
+        let restarted = |corrupt_index| [&reported_hashes(0, 2 * 4096, corrupt_index)[..], &reported_hashes(9000, 5 * 4096, None)].concat();
+        assert_eq!(record_all(&restarted(None), &leader_hashes), [None; 5]);
         let (mut log_hash_check, peer) = (LogHashCheck::default(), "b:1".parse().unwrap());
         for sum in restarted(Some(5000)) {
-            log_hash_check.record(&peer, sum, &own);
+            log_hash_check.record(&peer, sum, &leader_hashes);
         }
-        let reported = log_hash_check.differences();
-        let text = "b:1 applied different entries than the leader between indexes 4096 and 8192";
-        assert_eq!(reported.as_deref(), Some(text));
+        let differences = log_hash_check.differences();
+        let expected = "b:1 applied different entries than the leader between indexes 4096 and 8192";
+        assert_eq!(differences.as_deref(), Some(expected));
         log_hash_check.forget(&peer);
         assert_eq!(log_hash_check.differences(), None);
     }
 
     #[test]
     fn detects_entries_that_differ_on_replay() {
-        let own = history(&sums(0, 2 * 4096, None));
-        let restarted = [sums(0, 4096, None), sums(0, 2 * 4096, Some(5))].concat();
-        assert_eq!(record_all(&restarted, &own), [None, between(0, 4096), None]);
+        let leader_hashes = history(&reported_hashes(0, 2 * 4096, None));
+        let restarted = [reported_hashes(0, 4096, None), reported_hashes(0, 2 * 4096, Some(5))].concat();
+        assert_eq!(record_all(&restarted, &leader_hashes), [None, mismatch(0, 4096), None]);
     }
 
     #[test]
     fn skips_hash_that_leader_does_not_have() {
         let sum =
             |upto, sum| AppliedHash { after: LogIndex(0), last: LogIndex(upto * 4096), hash: sum };
-        let peer_hash: Vec<_> = (1..=70).map(|upto| sum(upto, upto + 1)).collect();
-        let own: Vec<_> = (1..=70).map(|upto| sum(upto, upto)).collect();
-        assert_eq!(record_all(&peer_hash[3..4], &history(&own[..3])), [None], "behind");
-        assert_eq!(record_all(&peer_hash[3..4], &history(&own)), [None], "far ahead");
-        assert_eq!(record_all(&peer_hash[69..], &history(&own)), [between(0, 70 * 4096)]);
+        let peer_hashes: Vec<_> = (1..=70).map(|upto| sum(upto, upto + 1)).collect();
+        let leader_hashes: Vec<_> = (1..=70).map(|upto| sum(upto, upto)).collect();
+        assert_eq!(record_all(&peer_hashes[3..4], &history(&leader_hashes[..3])), [None], "behind");
+        assert_eq!(record_all(&peer_hashes[3..4], &history(&leader_hashes)), [None], "far ahead");
+        assert_eq!(record_all(&peer_hashes[69..], &history(&leader_hashes)), [mismatch(0, 70 * 4096)]);
     }
 }

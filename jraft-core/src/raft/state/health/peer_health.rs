@@ -9,7 +9,7 @@ use jraft_spi::rpc::RpcError;
 #[derive(Debug)]
 pub(crate) struct PeerHealthSummary {
     /// A peer is unresponsive after this long without a response.
-    pub(crate) limit: Duration,
+    pub(crate) timeout: Duration,
     pub(crate) peers: Vec<PeerHealth>,
 }
 
@@ -18,7 +18,7 @@ pub(crate) struct PeerHealthSummary {
 pub(crate) struct PeerHealth {
     pub(crate) peer: PeerId,
     /// The time since its last response.
-    pub(crate) silent: Duration,
+    pub(crate) since_contact: Duration,
     /// The number of entries that it lacked, or `None` if it had acknowledged none to this leader.
     pub(crate) lag: Option<u64>,
     /// The error of the last request, unless a response has arrived since.
@@ -27,7 +27,7 @@ pub(crate) struct PeerHealth {
 
 impl PeerHealthSummary {
     /// Returns the unresponsive peers.
-    pub(crate) fn silent(&self) -> impl Iterator<Item = &PeerHealth> {
-        self.peers.iter().filter(|peer| peer.silent > self.limit)
+    pub(crate) fn unresponsive(&self) -> impl Iterator<Item = &PeerHealth> {
+        self.peers.iter().filter(|peer| peer.since_contact > self.timeout)
     }
 }

@@ -12,20 +12,20 @@ use jraft_spi::{LogEntry, LogIndex};
 #[derive(Clone, Debug)]
 pub(crate) struct EntrySlice {
     batch: EntryBatch,
-    from: usize,
-    to: usize,
+    start_offset: usize,
+    end_offset: usize,
 }
 
 impl EntrySlice {
     /// Creates a slice that covers `batch`, which must not be empty.
     pub(crate) fn new(batch: EntryBatch) -> Self {
         assert!(!batch.is_empty(), "a slice must not be empty");
-        let to = batch.len();
-        Self { batch, from: 0, to }
+        let end_offset = batch.len();
+        Self { batch, start_offset: 0, end_offset }
     }
 
     pub(crate) fn entries(&self) -> &[LogEntry] {
-        &self.batch.entries()[self.from..self.to]
+        &self.batch.entries()[self.start_offset..self.end_offset]
     }
 
     pub(crate) fn first(&self) -> LogIndex {
@@ -33,7 +33,7 @@ impl EntrySlice {
     }
 
     pub(crate) fn last(&self) -> LogIndex {
-        self.entries()[self.to - self.from - 1].id.index
+        self.entries()[self.end_offset - self.start_offset - 1].id.index
     }
 
     /// Returns the intersection with `first..=last`, or `None` if it is empty.
@@ -43,14 +43,14 @@ impl EntrySlice {
         if start > end {
             return None;
         }
-        let from = self.from + (start.0 - self.first().0) as usize;
-        let to = from + (end.0 - start.0) as usize + 1;
-        Some(Self { batch: self.batch.clone(), from, to })
+        let start_offset = self.start_offset + (start.0 - self.first().0) as usize;
+        let end_offset = start_offset + (end.0 - start.0) as usize + 1;
+        Some(Self { batch: self.batch.clone(), start_offset, end_offset })
     }
 
     /// Returns the underlying batch if the slice covers all of it.
     fn as_batch(&self) -> Option<&EntryBatch> {
-        (self.from == 0 && self.to == self.batch.len()).then_some(&self.batch)
+        (self.start_offset == 0 && self.end_offset == self.batch.len()).then_some(&self.batch)
     }
 
     pub(crate) fn estimated_bytes(&self) -> usize {
@@ -86,8 +86,8 @@ impl BatchSizer {
     pub(crate) fn try_add(&mut self, entry: &LogEntry) -> bool {
         let limit = self.limit;
         let frame = self.frame + entry.estimated_bytes();
-        let full = self.count >= limit.entries || self.bytes >= limit.bytes || frame > limit.frame;
-        if self.count > 0 && full {
+        let is_full = self.count >= limit.entries || self.bytes >= limit.bytes || frame > limit.frame;
+        if self.count > 0 && is_full {
             return false;
         }
         self.count += 1;
@@ -118,7 +118,7 @@ pub(crate) struct LogBuffer {
 impl LogBuffer {
     /// Returns the first index in memory.
     pub(crate) fn first(&self) -> Option<LogIndex> {
-        self.slices.front().map(|stored| stored.slice.first())
+        self.slices.front().map(|buffered| buffered.slice.first())
     }
 
     /// Returns the estimated memory usage.
@@ -143,20 +143,20 @@ impl LogBuffer {
     /// Removes the entries after `last_kept`.
     pub(crate) fn truncate_suffix(&mut self, last_kept: LogIndex) {
         self.last_built = None;
-        while self.slices.back().is_some_and(|stored| stored.slice.last() > last_kept) {
+        while self.slices.back().is_some_and(|buffered| buffered.slice.last() > last_kept) {
             let Some(BufferedSlice { slice, bytes, .. }) = self.slices.pop_back() else { return };
             self.bytes -= bytes;
-            if let Some(kept) = slice.between(slice.first(), last_kept) {
-                self.push(kept);
+            if let Some(retained_slice) = slice.between(slice.first(), last_kept) {
+                self.push(retained_slice);
             }
         }
     }
 
     /// Evicts the batches that end at or before `upto`.
     pub(crate) fn release(&mut self, upto: LogIndex) {
-        while self.slices.front().is_some_and(|stored| stored.slice.last() <= upto) {
-            if let Some(stored) = self.slices.pop_front() {
-                self.bytes -= stored.bytes;
+        while self.slices.front().is_some_and(|buffered| buffered.slice.last() <= upto) {
+            if let Some(buffered) = self.slices.pop_front() {
+                self.bytes -= buffered.bytes;
             }
         }
         if self.slices.is_empty() {
@@ -166,9 +166,9 @@ impl LogBuffer {
 
     /// Returns the slices that cover `first..=last`, all of which must be in memory.
     pub(crate) fn slices(&self, first: LogIndex, last: LogIndex) -> Vec<EntrySlice> {
-        let at = self.position(first);
-        let from_here = self.slices.range(at..).map(|stored| &stored.slice);
-        from_here
+        let position = self.position(first);
+        let later_slices = self.slices.range(position..).map(|buffered| &buffered.slice);
+        later_slices
             .take_while(|slice| slice.first() <= last)
             .filter_map(|slice| slice.between(first, last))
             .collect()
@@ -177,9 +177,9 @@ impl LogBuffer {
     /// Returns a batch that starts at `from`, which must be in memory. Reuses the stored batch if
     /// it is exactly what fits, and builds a new one otherwise.
     pub(crate) fn batch(&mut self, from: LogIndex, limit: BatchLimit) -> EntryBatch {
-        let at = self.position(from);
-        let count = self.count(at, from, limit);
-        let BufferedSlice { slice, encoding, .. } = &mut self.slices[at];
+        let position = self.position(from);
+        let count = self.count_fitting(position, from, limit);
+        let BufferedSlice { slice, encoding, .. } = &mut self.slices[position];
         if let Some(stored_batch) =
             slice.as_batch().filter(|stored_batch| stored_batch.len() == count)
             && slice.first() == from
@@ -192,27 +192,27 @@ impl LogBuffer {
         {
             return last_built.clone();
         }
-        let batch = EntryBatch::new(self.entries_from(at, from).take(count).cloned().collect());
+        let batch = EntryBatch::new(self.entries_from(position, from).take(count).cloned().collect());
         self.last_built = Some(batch.clone());
         batch
     }
 
-    /// Iterates from index `from`, which is in the slice at position `at`.
-    fn entries_from(&self, at: usize, from: LogIndex) -> impl Iterator<Item = &LogEntry> {
-        let skipped = (from.0 - self.slices[at].slice.first().0) as usize;
-        self.slices.range(at..).flat_map(|stored| stored.slice.entries()).skip(skipped)
+    /// Iterates from index `from`, which is in the slice at position `position`.
+    fn entries_from(&self, position: usize, from: LogIndex) -> impl Iterator<Item = &LogEntry> {
+        let skipped = (from.0 - self.slices[position].slice.first().0) as usize;
+        self.slices.range(position..).flat_map(|buffered| buffered.slice.entries()).skip(skipped)
     }
 
     /// Returns how many entries, starting at `from`, fit into one batch.
-    fn count(&self, at: usize, from: LogIndex, limit: BatchLimit) -> usize {
+    fn count_fitting(&self, position: usize, from: LogIndex, limit: BatchLimit) -> usize {
         let mut sizer = BatchSizer::new(limit);
-        self.entries_from(at, from).take_while(|entry| sizer.try_add(entry)).count()
+        self.entries_from(position, from).take_while(|entry| sizer.try_add(entry)).count()
     }
 
     fn position(&self, index: LogIndex) -> usize {
-        let after = self.slices.partition_point(|stored| stored.slice.first() <= index);
-        assert!(after > 0, "index {index} must be in memory");
-        after - 1
+        let next_position = self.slices.partition_point(|buffered| buffered.slice.first() <= index);
+        assert!(next_position > 0, "index {index} must be in memory");
+        next_position - 1
     }
 }
 
@@ -224,7 +224,7 @@ mod tests {
 
     use super::*;
 
-    const WIDE: BatchLimit = BatchLimit { entries: 100, bytes: 1 << 20, frame: 1 << 20 };
+    const LARGE_LIMIT: BatchLimit = BatchLimit { entries: 100, bytes: 1 << 20, frame: 1 << 20 };
 
     fn slice(first: u64, count: u64) -> EntrySlice {
         let entry =
@@ -247,28 +247,28 @@ mod tests {
     #[test]
     fn batches_cross_slices_and_stop_at_the_limits() {
         let mut buffer = buffer(&[(1, 2), (3, 3), (6, 1)]);
-        assert_eq!(indexes(&buffer.batch(LogIndex(2), WIDE)), [2, 3, 4, 5, 6]);
-        let two = BatchLimit { entries: 2, ..WIDE };
-        assert_eq!(indexes(&buffer.batch(LogIndex(4), two)), [4, 5]);
-        let soft = BatchLimit { bytes: 15, ..WIDE };
-        assert_eq!(indexes(&buffer.batch(LogIndex(1), soft)), [1, 2]);
-        let frame = BatchLimit { frame: 3 * (196 + 10), ..WIDE };
+        assert_eq!(indexes(&buffer.batch(LogIndex(2), LARGE_LIMIT)), [2, 3, 4, 5, 6]);
+        let two_entries = BatchLimit { entries: 2, ..LARGE_LIMIT };
+        assert_eq!(indexes(&buffer.batch(LogIndex(4), two_entries)), [4, 5]);
+        let byte_limit = BatchLimit { bytes: 15, ..LARGE_LIMIT };
+        assert_eq!(indexes(&buffer.batch(LogIndex(1), byte_limit)), [1, 2]);
+        let frame = BatchLimit { frame: 3 * (196 + 10), ..LARGE_LIMIT };
         assert_eq!(indexes(&buffer.batch(LogIndex(2), frame)), [2, 3, 4], "exactly full");
-        let frame = BatchLimit { frame: frame.frame - 1, ..WIDE };
+        let frame = BatchLimit { frame: frame.frame - 1, ..LARGE_LIMIT };
         assert_eq!(indexes(&buffer.batch(LogIndex(2), frame)), [2, 3]);
-        let tiny = BatchLimit { entries: 1, bytes: 0, frame: 0 };
-        assert_eq!(indexes(&buffer.batch(LogIndex(6), tiny)), [6], "the first entry always fits");
+        let tiny_limit = BatchLimit { entries: 1, bytes: 0, frame: 0 };
+        assert_eq!(indexes(&buffer.batch(LogIndex(6), tiny_limit)), [6], "the first entry always fits");
     }
 
     #[test]
     fn tracks_memory_usage() {
         let mut buffer = buffer(&[(1, 2), (3, 4)]);
-        let each = 196 + 10;
-        assert_eq!(buffer.bytes(), 6 * each);
+        let entry_bytes = 196 + 10;
+        assert_eq!(buffer.bytes(), 6 * entry_bytes);
         buffer.truncate_suffix(LogIndex(4));
-        assert_eq!(buffer.bytes(), 4 * each);
+        assert_eq!(buffer.bytes(), 4 * entry_bytes);
         buffer.release(LogIndex(2));
-        assert_eq!((buffer.bytes(), buffer.first()), (2 * each, Some(LogIndex(3))));
+        assert_eq!((buffer.bytes(), buffer.first()), (2 * entry_bytes, Some(LogIndex(3))));
         buffer.release(LogIndex(3));
         assert_eq!(buffer.first(), Some(LogIndex(3)), "whole batches only");
         buffer.truncate_suffix(LogIndex(2));
@@ -278,37 +278,37 @@ mod tests {
     #[test]
     fn shares_built_batch_until_truncation() {
         let mut buffer = buffer(&[(1, 2), (3, 2)]);
-        let shared = |a: &EntryBatch, b: &EntryBatch| std::ptr::eq(a.entries(), b.entries());
-        let (a, b) = (buffer.batch(LogIndex(1), WIDE), buffer.batch(LogIndex(1), WIDE));
-        assert!(shared(&a, &b));
+        let is_shared = |a: &EntryBatch, b: &EntryBatch| std::ptr::eq(a.entries(), b.entries());
+        let (a, b) = (buffer.batch(LogIndex(1), LARGE_LIMIT), buffer.batch(LogIndex(1), LARGE_LIMIT));
+        assert!(is_shared(&a, &b));
         buffer.truncate_suffix(LogIndex(3));
-        assert_eq!(indexes(&buffer.batch(LogIndex(1), WIDE)), [1, 2, 3]);
+        assert_eq!(indexes(&buffer.batch(LogIndex(1), LARGE_LIMIT)), [1, 2, 3]);
     }
 
     #[test]
     fn reuses_stored_batch_if_it_fits_exactly() {
         let mut buffer = buffer(&[(1, 2), (3, 3)]);
-        let stored = |buffer: &LogBuffer, first: u64| {
+        let stored_entries = |buffer: &LogBuffer, first: u64| {
             let slice = buffer.slices(LogIndex(first), LogIndex(first)).remove(0);
             std::ptr::from_ref(slice.batch.entries())
         };
         for (first, count) in [(1, 2), (3, 3)] {
-            let limit = BatchLimit { entries: count, ..WIDE };
+            let limit = BatchLimit { entries: count, ..LARGE_LIMIT };
             let stored_batch = buffer.batch(LogIndex(first), limit);
-            assert!(std::ptr::eq(stored_batch.entries(), stored(&buffer, first)), "{first}");
+            assert!(std::ptr::eq(stored_batch.entries(), stored_entries(&buffer, first)), "{first}");
         }
         // A partial slice must not reuse the stored batch.
         buffer.truncate_suffix(LogIndex(4));
-        let part = buffer.batch(LogIndex(3), WIDE);
+        let part = buffer.batch(LogIndex(3), LARGE_LIMIT);
         assert_eq!(indexes(&part), [3, 4]);
-        assert!(!std::ptr::eq(part.entries(), stored(&buffer, 3)));
+        assert!(!std::ptr::eq(part.entries(), stored_entries(&buffer, 3)));
         let slice = slice(1, 4);
         for (first, last) in [(1, 3), (2, 4), (2, 3)] {
             let part = slice.between(LogIndex(first), LogIndex(last)).unwrap();
             assert!(part.as_batch().is_none(), "{first} to {last}");
         }
-        let all = slice.between(LogIndex(1), LogIndex(4)).unwrap();
-        assert_eq!(all.as_batch().map(EntryBatch::len), Some(4));
+        let full_slice = slice.between(LogIndex(1), LogIndex(4)).unwrap();
+        assert_eq!(full_slice.as_batch().map(EntryBatch::len), Some(4));
     }
 
     #[test]
@@ -317,11 +317,11 @@ mod tests {
         let data = Bytes::from(vec![7; 20]);
         let encode = |_: &[LogEntry]| EncodedBatch { metas: Bytes::new(), data: data.clone() };
         for _ in 0..2 {
-            let (one, other) = (buffer.batch(LogIndex(1), WIDE), buffer.batch(LogIndex(1), WIDE));
-            one.encoded(encode);
-            drop(one);
-            other.encoded(|_| panic!("encoded twice"));
-            drop(other);
+            let (first_request, second_request) = (buffer.batch(LogIndex(1), LARGE_LIMIT), buffer.batch(LogIndex(1), LARGE_LIMIT));
+            first_request.encoded(encode);
+            drop(first_request);
+            second_request.encoded(|_| panic!("encoded twice"));
+            drop(second_request);
             assert!(data.is_unique(), "an uncounted copy of the payloads remains in memory");
         }
     }
@@ -329,9 +329,9 @@ mod tests {
     #[test]
     fn slices_cover_requested_range() {
         let buffer = buffer(&[(1, 2), (3, 3), (6, 2)]);
-        let found = buffer.slices(LogIndex(2), LogIndex(6));
+        let slices = buffer.slices(LogIndex(2), LogIndex(6));
         let ranges: Vec<(u64, u64)> =
-            found.iter().map(|part| (part.first().0, part.last().0)).collect();
+            slices.iter().map(|part| (part.first().0, part.last().0)).collect();
         assert_eq!(ranges, [(2, 2), (3, 5), (6, 6)]);
     }
 }

@@ -18,23 +18,23 @@ impl ConfigurationManager {
     #[must_use = "a rejected configuration means that the log is inconsistent"]
     pub(crate) fn add(&mut self, mut entry: ConfigurationEntry) -> bool {
         entry.inherit_missing(self.last());
-        let newest = self.entries.back().is_none_or(|last| last.id.index < entry.id.index);
-        if newest {
+        let is_latest = self.entries.back().is_none_or(|last| last.id.index < entry.id.index);
+        if is_latest {
             self.entries.push_back(entry);
         }
-        newest
+        is_latest
     }
 
     /// Removes the configurations before `first_kept`.
     pub(crate) fn truncate_prefix(&mut self, first_kept: LogIndex) {
-        let removed = self.entries.partition_point(|entry| entry.id.index < first_kept);
-        self.entries.drain(..removed);
+        let remove_count = self.entries.partition_point(|entry| entry.id.index < first_kept);
+        self.entries.drain(..remove_count);
     }
 
     /// Removes the configurations after `last_kept`.
     pub(crate) fn truncate_suffix(&mut self, last_kept: LogIndex) {
-        let kept = self.entries.partition_point(|entry| entry.id.index <= last_kept);
-        self.entries.truncate(kept);
+        let keep_count = self.entries.partition_point(|entry| entry.id.index <= last_kept);
+        self.entries.truncate(keep_count);
     }
 
     /// Sets the configuration of the latest snapshot. `entry.id` is the snapshot's last entry.
@@ -50,20 +50,20 @@ impl ConfigurationManager {
     /// Returns the latest configuration at or before `index`, or the snapshot's if the log has
     /// none.
     pub(crate) fn get(&self, index: LogIndex) -> &ConfigurationEntry {
-        match self.newest(index) {
-            Some(newest) => &self.entries[newest],
+        match self.latest_position(index) {
+            Some(position) => &self.entries[position],
             None => &self.snapshot,
         }
     }
 
     /// Returns the configuration in effect at `index`, followed by all later ones.
     pub(crate) fn since(&self, index: LogIndex) -> impl Iterator<Item = &ConfigurationEntry> {
-        let next = self.newest(index).map_or(0, |newest| newest + 1);
+        let next = self.latest_position(index).map_or(0, |position| position + 1);
         std::iter::once(self.get(index)).chain(self.entries.range(next..))
     }
 
     /// Returns the position in `entries` of the latest configuration at or before `index`.
-    fn newest(&self, index: LogIndex) -> Option<usize> {
+    fn latest_position(&self, index: LogIndex) -> Option<usize> {
         self.entries.partition_point(|entry| entry.id.index <= index).checked_sub(1)
     }
 }
@@ -73,45 +73,45 @@ mod tests {
     use super::*;
     use jraft_spi::{Configuration, LogId, Term};
 
-    fn at(index: u64) -> ConfigurationEntry {
+    fn conf_at(index: u64) -> ConfigurationEntry {
         let conf = format!("a:{index}").parse().unwrap();
         let id = LogId::new(LogIndex(index), Term(1));
         ConfigurationEntry::new(id, conf, Configuration::default())
     }
 
-    fn with(indices: &[u64]) -> ConfigurationManager {
+    fn manager_with(indices: &[u64]) -> ConfigurationManager {
         let mut manager = ConfigurationManager::default();
         for index in indices {
-            assert!(manager.add(at(*index)));
+            assert!(manager.add(conf_at(*index)));
         }
         manager
     }
 
     /// Returns the index of the configuration in effect at each of `indices`.
-    fn found<const N: usize>(manager: &ConfigurationManager, indices: [u64; N]) -> [u64; N] {
+    fn conf_indexes<const N: usize>(manager: &ConfigurationManager, indices: [u64; N]) -> [u64; N] {
         indices.map(|index| manager.get(LogIndex(index)).id.index.0)
     }
 
     #[test]
     fn finds_latest_configuration_at_or_before_index() {
-        let mut manager = with(&[10, 20, 30]);
-        assert_eq!(found(&manager, [9, 10, 19, 20, 29, 30, 99]), [0, 10, 10, 20, 20, 30, 30]);
-        manager.set_snapshot(at(5));
-        assert_eq!(found(&manager, [9, 10]), [5, 10]);
+        let mut manager = manager_with(&[10, 20, 30]);
+        assert_eq!(conf_indexes(&manager, [9, 10, 19, 20, 29, 30, 99]), [0, 10, 10, 20, 20, 30, 30]);
+        manager.set_snapshot(conf_at(5));
+        assert_eq!(conf_indexes(&manager, [9, 10]), [5, 10]);
         let since = |index| manager.since(LogIndex(index)).map(|conf| conf.id.index.0);
         assert_eq!(since(9).collect::<Vec<_>>(), [5, 10, 20, 30]);
         assert_eq!(since(25).collect::<Vec<_>>(), [20, 30]);
-        assert_eq!(manager.snapshot, at(5));
-        assert_eq!(manager.last(), &at(30));
+        assert_eq!(manager.snapshot, conf_at(5));
+        assert_eq!(manager.last(), &conf_at(30));
     }
 
     #[test]
     fn rejects_out_of_order_configurations() {
-        let mut manager = with(&[10]);
-        assert!(!manager.add(at(10)));
-        assert!(!manager.add(at(9)));
-        assert!(manager.add(at(11)));
-        assert_eq!(found(&manager, [9, 10, 11]), [0, 10, 11]);
+        let mut manager = manager_with(&[10]);
+        assert!(!manager.add(conf_at(10)));
+        assert!(!manager.add(conf_at(9)));
+        assert!(manager.add(conf_at(11)));
+        assert_eq!(conf_indexes(&manager, [9, 10, 11]), [0, 10, 11]);
     }
 
     #[test]
@@ -132,15 +132,15 @@ mod tests {
 
     #[test]
     fn truncates_configurations_at_both_ends() {
-        let mut manager = with(&[10, 20, 30, 40]);
+        let mut manager = manager_with(&[10, 20, 30, 40]);
         manager.truncate_prefix(LogIndex(20));
-        assert_eq!(found(&manager, [19, 20]), [0, 20]);
+        assert_eq!(conf_indexes(&manager, [19, 20]), [0, 20]);
         manager.truncate_prefix(LogIndex(21));
-        assert_eq!(found(&manager, [20, 30]), [0, 30]);
+        assert_eq!(conf_indexes(&manager, [20, 30]), [0, 30]);
         manager.truncate_suffix(LogIndex(30));
-        assert_eq!(manager.last(), &at(30));
+        assert_eq!(manager.last(), &conf_at(30));
         manager.truncate_suffix(LogIndex(29));
         assert_eq!(manager.last(), &ConfigurationEntry::default());
-        assert!(manager.add(at(15)), "a truncated log may continue below its old end");
+        assert!(manager.add(conf_at(15)), "a truncated log may continue below its old end");
     }
 }

@@ -36,43 +36,43 @@ pub(crate) struct Log {
     /// The last durable index.
     durable: LogIndex,
     /// The estimated bytes appended since startup.
-    appended: u64,
+    appended_bytes: u64,
 }
 
 impl Log {
     /// Creates the log from its recovered, durable state. It must continue `snapshot` without a
     /// gap.
     pub(crate) fn new(recovered: &Recovered, snapshot: &ConfigurationEntry) -> Self {
-        let end = snapshot.id;
-        assert!(recovered.first <= end.index.next(), "log must not start after the snapshot");
-        assert!(recovered.last >= end.index, "log must reach the last index of the snapshot");
+        let snapshot_id = snapshot.id;
+        assert!(recovered.first <= snapshot_id.index.next(), "log must not start after the snapshot");
+        assert!(recovered.last >= snapshot_id.index, "log must reach the last index of the snapshot");
         let mut confs = ConfigurationManager::default();
         confs.set_snapshot(snapshot.clone());
-        for conf in recovered.configurations.iter().filter(|conf| conf.id.index > end.index) {
+        for conf in recovered.configurations.iter().filter(|conf| conf.id.index > snapshot_id.index) {
             assert!(confs.add(conf.clone()), "recovered configurations must be in index order");
         }
         Self {
-            terms: Self::recovered_terms(recovered, end),
+            terms: Self::recovered_terms(recovered, snapshot_id),
             buffer: LogBuffer::default(),
             confs,
-            committed: end.index,
+            committed: snapshot_id.index,
             submitted: recovered.last,
             writes: VecDeque::new(),
             durable: recovered.last,
-            appended: 0,
+            appended_bytes: 0,
         }
     }
 
     /// The term of the entry before the first is unknown, unless the snapshot ends there. If it is
     /// unknown, the first entry becomes the base.
-    fn recovered_terms(recovered: &Recovered, end: LogId) -> TermIndex {
-        let before = recovered.first.prev();
-        if before == end.index {
-            return TermIndex::new(end, recovered.last, &recovered.terms);
+    fn recovered_terms(recovered: &Recovered, snapshot_id: LogId) -> TermIndex {
+        let base_index = recovered.first.prev();
+        if base_index == snapshot_id.index {
+            return TermIndex::new(snapshot_id, recovered.last, &recovered.terms);
         }
-        let base = LogId::new(before, Term::ZERO);
+        let base = LogId::new(base_index, Term::ZERO);
         let mut terms = TermIndex::new(base, recovered.last, &recovered.terms);
-        if before > LogIndex::ZERO {
+        if base_index > LogIndex::ZERO {
             terms.compact(recovered.first);
         }
         terms
@@ -96,13 +96,13 @@ impl Log {
     }
 
     /// Returns the term at `index`, which may also be the last compacted entry.
-    pub(crate) fn term_of(&self, index: LogIndex) -> Option<Term> {
-        self.terms.term_of(index)
+    pub(crate) fn term_at(&self, index: LogIndex) -> Option<Term> {
+        self.terms.term_at(index)
     }
 
     /// Returns whether the log matches `id`. A compacted entry was committed, so it always matches.
-    pub(crate) fn holds(&self, id: LogId) -> bool {
-        id.index < self.terms.base().index || self.term_of(id.index) == Some(id.term)
+    pub(crate) fn matches(&self, id: LogId) -> bool {
+        id.index < self.terms.base().index || self.term_at(id.index) == Some(id.term)
     }
 
     /// Returns the latest configuration in the log or the snapshot. Its ID is `NONE` if there is
@@ -140,14 +140,14 @@ impl Log {
                 assert!(self.confs.add(conf), "configurations must be appended in index order");
             }
         }
-        let before = self.buffer.bytes();
+        let bytes_before = self.buffer.bytes();
         self.buffer.push(slice);
-        self.appended += (self.buffer.bytes() - before) as u64;
+        self.appended_bytes += (self.buffer.bytes() - bytes_before) as u64;
     }
 
     /// Returns the estimated size of all entries appended since startup.
     pub(crate) const fn appended_bytes(&self) -> u64 {
-        self.appended
+        self.appended_bytes
     }
 
     /// Advances the commit index.
@@ -214,17 +214,17 @@ impl Log {
         if upto <= self.terms.base().index {
             return;
         }
-        let kept = upto.min(self.committed).min(self.durable);
-        assert_eq!(upto, kept, "compacted entries must be committed and durable");
+        let safe_index = upto.min(self.committed).min(self.durable);
+        assert_eq!(upto, safe_index, "compacted entries must be committed and durable");
         self.set_snapshot_conf(upto);
         self.terms.compact(upto);
         self.buffer.release(upto);
     }
 
-    fn set_snapshot_conf(&mut self, at: LogIndex) {
-        let conf = self.confs.get(at).clone();
+    fn set_snapshot_conf(&mut self, index: LogIndex) {
+        let conf = self.confs.get(index).clone();
         self.confs.set_snapshot(conf);
-        self.confs.truncate_prefix(at.next());
+        self.confs.truncate_prefix(index.next());
     }
 
     /// Adjusts the log to an installed snapshot that ends at `base`.
@@ -235,8 +235,8 @@ impl Log {
         if base.index <= self.committed {
             return true;
         }
-        let holds = self.holds(base);
-        if holds {
+        let is_match = self.matches(base);
+        if is_match {
             self.terms.compact(base.index);
             self.buffer.release(base.index);
             self.confs.truncate_prefix(base.index.next());
@@ -249,9 +249,9 @@ impl Log {
         }
         self.confs.set_snapshot(conf);
         self.committed = base.index;
-        self.durable = if holds { self.durable.max(base.index) } else { base.index };
+        self.durable = if is_match { self.durable.max(base.index) } else { base.index };
         self.submitted = self.submitted.max(base.index);
-        holds
+        is_match
     }
 
     /// Evicts durable entries up to `upto` from memory.
@@ -261,8 +261,8 @@ impl Log {
 
     /// Returns a batch that starts at `from`, if that entry is in memory.
     pub(crate) fn batch(&mut self, from: LogIndex, limit: BatchLimit) -> Option<EntryBatch> {
-        let there = from >= self.first_in_memory() && from <= self.last().index;
-        there.then(|| self.buffer.batch(from, limit))
+        let is_in_memory = from >= self.first_in_memory() && from <= self.last().index;
+        is_in_memory.then(|| self.buffer.batch(from, limit))
     }
 
     /// Returns the in-memory part of `first..=last`. Earlier entries must be read from disk.

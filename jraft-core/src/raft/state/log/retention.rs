@@ -13,16 +13,16 @@ use jraft_spi::storage::Recovered;
 pub(crate) struct Retention {
     checkpoints: VecDeque<Checkpoint>,
     /// The bytes recovered at startup plus those appended since.
-    total: u64,
+    total_bytes: u64,
     /// The bytes recovered at startup.
-    before: u64,
+    recovered_bytes: u64,
 }
 
 /// The last index and the cumulative size of the log at one time.
 #[derive(Clone, Copy, Debug)]
 struct Checkpoint {
     last: LogIndex,
-    total: u64,
+    total_bytes: u64,
     at: MonoTime,
 }
 
@@ -40,48 +40,48 @@ impl Retention {
     pub(crate) fn new(recovered: &Recovered, now: MonoTime) -> Self {
         let base = recovered.first.prev();
         let last = recovered.last;
-        let total = recovered.bytes;
-        let steps = (total / MAX_CHECKPOINT_BYTES).clamp(1, MAX_RECOVERED_CHECKPOINTS);
+        let total_bytes = recovered.bytes;
+        let steps = (total_bytes / MAX_CHECKPOINT_BYTES).clamp(1, MAX_RECOVERED_CHECKPOINTS);
         let checkpoint = |step| {
             let index = base.0 + (last.0 - base.0) / steps * step;
             let last = if step == steps { last } else { LogIndex(index) };
-            Checkpoint { last, total: total / steps * step, at: now }
+            Checkpoint { last, total_bytes: total_bytes / steps * step, at: now }
         };
         Self {
             checkpoints: (0..=steps).map(checkpoint).collect(),
-            total: total / steps * steps,
-            before: total / steps * steps,
+            total_bytes: total_bytes / steps * steps,
+            recovered_bytes: total_bytes / steps * steps,
         }
     }
 
-    /// Records that the log ends at `last`, and that `appended` bytes were appended since startup.
+    /// Records that the log ends at `last`, and that `appended_bytes` bytes were appended since startup.
     pub(crate) fn update(
         &mut self,
         last: LogIndex,
-        appended: u64,
+        appended_bytes: u64,
         limit: RetentionLimit,
         now: MonoTime,
     ) {
-        let total = self.before + appended;
-        self.total = total;
+        let total_bytes = self.recovered_bytes + appended_bytes;
+        self.total_bytes = total_bytes;
         while self.checkpoints.back().is_some_and(|checkpoint| checkpoint.last > last) {
             self.checkpoints.pop_back();
         }
         let spacing = (limit.bytes / CHECKPOINTS_PER_LIMIT).clamp(1, MAX_CHECKPOINT_BYTES);
         let is_new = |checkpoint: &Checkpoint| {
             checkpoint.last < last
-                && (total - checkpoint.total >= spacing
+                && (total_bytes - checkpoint.total_bytes >= spacing
                     || now.since(checkpoint.at) >= limit.age / CHECKPOINTS_PER_LIMIT as u32)
         };
         if self.checkpoints.back().is_none_or(is_new) {
-            self.checkpoints.push_back(Checkpoint { last, total, at: now });
+            self.checkpoints.push_back(Checkpoint { last, total_bytes, at: now });
         }
     }
 
     /// Returns the last index outside `limit`: it is too old, or too many bytes follow it.
     pub(crate) fn compactable_index(&self, limit: RetentionLimit, now: MonoTime) -> LogIndex {
         let is_expired = |checkpoint: &&Checkpoint| {
-            self.total - checkpoint.total >= limit.bytes || now.since(checkpoint.at) >= limit.age
+            self.total_bytes - checkpoint.total_bytes >= limit.bytes || now.since(checkpoint.at) >= limit.age
         };
         self.checkpoints
             .iter()
@@ -93,13 +93,13 @@ impl Retention {
 
     /// Returns the approximate number of bytes after `index`.
     pub(crate) fn bytes_after(&self, index: LogIndex) -> u64 {
-        let before = self.checkpoints.partition_point(|checkpoint| checkpoint.last <= index);
-        let checkpoint = before.checked_sub(1).map(|newest| self.checkpoints[newest].total);
-        self.total - checkpoint.unwrap_or_default()
+        let next_position = self.checkpoints.partition_point(|checkpoint| checkpoint.last <= index);
+        let checkpoint = next_position.checked_sub(1).map(|position| self.checkpoints[position].total_bytes);
+        self.total_bytes - checkpoint.unwrap_or_default()
     }
 
     /// Returns the approximate time at which the oldest entries were written.
-    pub(crate) fn oldest(&self) -> Option<MonoTime> {
+    pub(crate) fn oldest_write_time(&self) -> Option<MonoTime> {
         self.checkpoints.get(1).or_else(|| self.checkpoints.front()).map(|checkpoint| checkpoint.at)
     }
 

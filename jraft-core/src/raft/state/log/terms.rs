@@ -36,7 +36,7 @@ impl TermIndex {
 
     /// Returns the term at `index`, including the base. Returns `Term::ZERO` for index 0, and
     /// `None` for other indexes outside the log.
-    pub(crate) fn term_of(&self, index: LogIndex) -> Option<Term> {
+    pub(crate) fn term_at(&self, index: LogIndex) -> Option<Term> {
         if index == self.base.index {
             return Some(self.base.term);
         }
@@ -46,15 +46,15 @@ impl TermIndex {
         if index < self.base.index || index > self.last {
             return None;
         }
-        let after = self.starts.partition_point(|&(start, _)| start <= index);
-        Some(self.starts[after - 1].1)
+        let next_position = self.starts.partition_point(|&(start, _)| start <= index);
+        Some(self.starts[next_position - 1].1)
     }
 
     /// Appends `count` entries of one term.
     pub(crate) fn push(&mut self, term: Term, count: u64) {
-        let newest = self.last().term;
-        assert!(term >= newest, "log terms must not decrease: {term} after {newest}");
-        if self.starts.back().is_none_or(|&(_, newest)| newest != term) {
+        let last_term = self.last().term;
+        assert!(term >= last_term, "log terms must not decrease: {term} after {last_term}");
+        if self.starts.back().is_none_or(|&(_, last_term)| last_term != term) {
             self.starts.push_back((self.last.next(), term));
         }
         self.last = LogIndex(self.last.0 + count);
@@ -71,7 +71,7 @@ impl TermIndex {
 
     /// Removes the entries up to `base`, which must be in the log.
     pub(crate) fn compact(&mut self, base: LogIndex) {
-        let term = self.term_of(base).expect("compaction index must be in the log");
+        let term = self.term_at(base).expect("compaction index must be in the log");
         self.base = LogId::new(base, term);
         while self.starts.get(1).is_some_and(|&(start, _)| start <= base.next()) {
             self.starts.pop_front();
@@ -93,33 +93,33 @@ impl TermIndex {
 mod tests {
     use super::*;
 
-    fn index(of: &[(u64, u64)]) -> TermIndex {
+    fn term_index(runs: &[(u64, u64)]) -> TermIndex {
         let mut terms = TermIndex::new(LogId::NONE, LogIndex::ZERO, &[]);
-        for &(term, count) in of {
+        for &(term, count) in runs {
             terms.push(Term(term), count);
         }
         terms
     }
 
-    fn found(terms: &TermIndex, upto: u64) -> Vec<Option<u64>> {
-        (0..=upto).map(|i| terms.term_of(LogIndex(i)).map(|term| term.0)).collect()
+    fn all_terms(terms: &TermIndex, upto: u64) -> Vec<Option<u64>> {
+        (0..=upto).map(|i| terms.term_at(LogIndex(i)).map(|term| term.0)).collect()
     }
 
     #[test]
     fn returns_term_of_every_index() {
-        let terms = index(&[(1, 3), (1, 1), (4, 2), (9, 1)]);
+        let terms = term_index(&[(1, 3), (1, 1), (4, 2), (9, 1)]);
         let expected =
             [Some(0), Some(1), Some(1), Some(1), Some(1), Some(4), Some(4), Some(9), None];
-        assert_eq!(found(&terms, 8), expected);
+        assert_eq!(all_terms(&terms, 8), expected);
         assert_eq!(terms.last(), LogId::new(LogIndex(7), Term(9)));
     }
 
     #[test]
     fn truncates_suffix() {
-        let mut terms = index(&[(1, 3), (4, 2), (9, 1)]);
+        let mut terms = term_index(&[(1, 3), (4, 2), (9, 1)]);
         terms.truncate_suffix(LogIndex(4));
         assert_eq!(terms.last(), LogId::new(LogIndex(4), Term(4)));
-        assert_eq!(terms.term_of(LogIndex(5)), None);
+        assert_eq!(terms.term_at(LogIndex(5)), None);
         terms.truncate_suffix(LogIndex(0));
         assert_eq!(terms.last(), LogId::NONE);
         terms.push(Term(7), 1);
@@ -129,24 +129,24 @@ mod tests {
     #[test]
     fn compaction_retains_base_term() {
         for base in 0..=6 {
-            let mut terms = index(&[(1, 3), (4, 2), (9, 1)]);
-            let before = found(&terms, 7);
+            let mut terms = term_index(&[(1, 3), (4, 2), (9, 1)]);
+            let original_terms = all_terms(&terms, 7);
             terms.compact(LogIndex(base));
-            let kept = |i: usize| if i > 0 && i < base as usize { None } else { before[i] };
-            assert_eq!(found(&terms, 7), (0..=7).map(kept).collect::<Vec<_>>(), "{base}");
+            let expected_term = |i: usize| if i > 0 && i < base as usize { None } else { original_terms[i] };
+            assert_eq!(all_terms(&terms, 7), (0..=7).map(expected_term).collect::<Vec<_>>(), "{base}");
             assert_eq!(terms.last(), LogId::new(LogIndex(6), Term(9)));
             terms.push(Term(9), 1);
-            assert_eq!(terms.term_of(LogIndex(7)), Some(Term(9)));
+            assert_eq!(terms.term_at(LogIndex(7)), Some(Term(9)));
         }
     }
 
     #[test]
     fn resets_to_snapshot() {
-        let mut terms = index(&[(1, 3)]);
+        let mut terms = term_index(&[(1, 3)]);
         let base = LogId::new(LogIndex(8), Term(5));
         terms.reset(base);
-        assert_eq!((terms.last(), terms.term_of(LogIndex(8))), (base, Some(Term(5))));
-        assert_eq!((terms.term_of(LogIndex(3)), terms.term_of(LogIndex(9))), (None, None));
+        assert_eq!((terms.last(), terms.term_at(LogIndex(8))), (base, Some(Term(5))));
+        assert_eq!((terms.term_at(LogIndex(3)), terms.term_at(LogIndex(9))), (None, None));
         terms.push(Term(6), 1);
         assert_eq!(terms.last(), LogId::new(LogIndex(9), Term(6)));
     }
@@ -154,6 +154,6 @@ mod tests {
     #[test]
     #[should_panic(expected = "log terms must not decrease")]
     fn panics_on_decreasing_term() {
-        index(&[(4, 1), (3, 1)]);
+        term_index(&[(4, 1), (3, 1)]);
     }
 }

@@ -8,8 +8,8 @@ fn entry(index: u64, term: u64) -> LogEntry {
     LogEntry::data(LogId::new(LogIndex(index), Term(term)), vec![1].into())
 }
 
-fn conf(at: (u64, u64), peers: &str) -> ConfigurationEntry {
-    let id = LogId::new(LogIndex(at.0), Term(at.1));
+fn conf(log_id: (u64, u64), peers: &str) -> ConfigurationEntry {
+    let id = LogId::new(LogIndex(log_id.0), Term(log_id.1));
     ConfigurationEntry::new(id, peers.parse().unwrap(), Default::default())
 }
 
@@ -35,7 +35,7 @@ fn compaction_retains_base_and_configuration() {
     let mut log = log();
     log.compact(LogIndex(3));
     assert_eq!((log.first(), log.last()), (LogIndex(4), LogId::new(LogIndex(6), Term(3))));
-    assert_eq!([2, 3, 4].map(|i| log.term_of(LogIndex(i))), [None, Some(Term(2)), Some(Term(2))]);
+    assert_eq!([2, 3, 4].map(|i| log.term_at(LogIndex(i))), [None, Some(Term(2)), Some(Term(2))]);
     assert_eq!(log.last_conf(), &conf((3, 2), "a:1,b:1"));
     assert_eq!(log.first_in_memory(), LogIndex(4));
     log.truncate_suffix(LogIndex(4));
@@ -70,7 +70,7 @@ fn install_resets_conflicting_or_short_log() {
         let mut log = log();
         assert!(!log.install(base, conf((8, 4), "a:1")), "{base}");
         assert_eq!((log.last(), log.committed(), log.durable()), (base, base.index, base.index));
-        assert_eq!(log.term_of(base.index), Some(Term(4)));
+        assert_eq!(log.term_at(base.index), Some(Term(4)));
         assert_eq!((log.bytes_in_memory(), log.last_conf()), (0, &conf((8, 4), "a:1")));
         let next = base.index.0 + 1;
         log.append(EntrySlice::new(EntryBatch::new(vec![entry(next, 4)])));
@@ -93,7 +93,7 @@ fn in_memory(log: &Log) -> Vec<u64> {
 fn appends_to_empty_log() {
     let mut log = Log::new(&Recovered::empty(), &ConfigurationEntry::default());
     assert_eq!((log.first(), log.last(), log.durable()), (LogIndex(1), LogId::NONE, LogIndex(0)));
-    assert_eq!((log.term_of(LogIndex(1)), in_memory(&log)), (None, vec![]));
+    assert_eq!((log.term_at(LogIndex(1)), in_memory(&log)), (None, vec![]));
     append(&mut log, 1..=1, 1);
     assert_eq!((log.first(), log.last()), (LogIndex(1), entry(1, 1).id));
     append(&mut log, 2..=10, 1);

@@ -14,48 +14,48 @@ pub(crate) const PROTOCOL_VERSION: u32 = 2;
 /// followers learn them from the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ClusterVersion {
-    pub(crate) level: u32,
+    pub(crate) protocol_version: u32,
     pub(crate) app_version: u32,
     /// The member known to hold the version back. Set only on the leader, once that member has
     /// responded.
-    pub(crate) last: Option<PeerId>,
+    pub(crate) limiting_member: Option<PeerId>,
     /// A member that may hold the version back, because it has not responded to this leader yet.
-    pub(crate) silent: Option<PeerId>,
+    pub(crate) unreported_member: Option<PeerId>,
 }
 
 impl ClusterVersion {
-    pub(crate) const fn new(readable: SupportedVersions, last: Option<PeerId>) -> Self {
+    pub(crate) const fn new(versions: SupportedVersions, limiting_member: Option<PeerId>) -> Self {
         Self {
-            level: readable.protocol_version,
-            app_version: readable.app_version,
-            last,
-            silent: None,
+            protocol_version: versions.protocol_version,
+            app_version: versions.app_version,
+            limiting_member,
+            unreported_member: None,
         }
     }
 
-    pub(crate) const fn readable(&self) -> SupportedVersions {
-        SupportedVersions { protocol_version: self.level, app_version: self.app_version }
+    pub(crate) const fn versions(&self) -> SupportedVersions {
+        SupportedVersions { protocol_version: self.protocol_version, app_version: self.app_version }
     }
 }
 
 /// The cluster version and the group clock, published to other threads.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct GroupInfo {
-    pub(crate) common: ClusterVersion,
+    pub(crate) cluster_version: ClusterVersion,
     /// Set only on a leader that knows the clocks of a majority.
     pub(crate) clock: Option<GroupClock>,
 }
 
 impl Default for GroupInfo {
     fn default() -> Self {
-        Self { common: ClusterVersion::new(SupportedVersions::MIN, None), clock: None }
+        Self { cluster_version: ClusterVersion::new(SupportedVersions::MIN, None), clock: None }
     }
 }
 
 /// The cluster version that the last leader announced.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct AnnouncedVersion {
-    pub(crate) readable: SupportedVersions,
+    pub(crate) versions: SupportedVersions,
     /// The commit index at that time. The announcement covers the members of that configuration,
     /// but not necessarily later ones.
     pub(crate) committed: LogIndex,

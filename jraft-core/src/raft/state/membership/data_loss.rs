@@ -18,23 +18,23 @@ pub(crate) struct DataLossHistory(BTreeMap<PeerId, Loss>);
 
 #[derive(Debug)]
 struct Loss {
-    times: u32,
+    doublings: u32,
     /// The time of the last readmission.
     readmitted_at: MonoTime,
 }
 
 impl DataLossHistory {
     pub(crate) fn record_readmission(&mut self, peer: &PeerId, now: MonoTime) {
-        let loss = self.0.entry(peer.clone()).or_insert(Loss { times: 0, readmitted_at: now });
-        *loss = Loss { times: (loss.times + 1).min(MAX_BACKOFF_DOUBLINGS), readmitted_at: now };
+        let loss = self.0.entry(peer.clone()).or_insert(Loss { doublings: 0, readmitted_at: now });
+        *loss = Loss { doublings: (loss.doublings + 1).min(MAX_BACKOFF_DOUBLINGS), readmitted_at: now };
     }
 
     /// Returns whether the backoff since the member's last readmission has elapsed. It doubles with
     /// each readmission.
-    pub(crate) fn allow(&self, peer: &PeerId, now: MonoTime, backoff: Duration) -> bool {
+    pub(crate) fn has_backoff_elapsed(&self, peer: &PeerId, now: MonoTime, backoff: Duration) -> bool {
         self.0
             .get(peer)
-            .is_none_or(|loss| now.since(loss.readmitted_at) >= backoff * (1 << loss.times))
+            .is_none_or(|loss| now.since(loss.readmitted_at) >= backoff * (1 << loss.doublings))
     }
 
     pub(crate) fn retain(&mut self, is_member: impl Fn(&PeerId) -> bool) {
@@ -48,17 +48,17 @@ mod tests {
 
     #[test]
     fn backoff_doubles_with_each_readmission() {
-        let (mut losses, peer) = (DataLossHistory::default(), "a:1".parse().unwrap());
+        let (mut history, peer) = (DataLossHistory::default(), "a:1".parse().unwrap());
         let at = |seconds: u64| MonoTime::from_nanos(seconds * 1_000_000_000);
-        let allows = |losses: &DataLossHistory, seconds| {
-            losses.allow(&peer, at(seconds), Duration::from_secs(1))
+        let is_allowed = |history: &DataLossHistory, seconds| {
+            history.has_backoff_elapsed(&peer, at(seconds), Duration::from_secs(1))
         };
-        assert!(allows(&losses, 5));
-        losses.record_readmission(&peer, at(5));
-        assert_eq!([6, 7].map(|now| allows(&losses, now)), [false, true]);
-        losses.record_readmission(&peer, at(10));
-        assert_eq!([13, 14].map(|now| allows(&losses, now)), [false, true]);
-        losses.retain(|_| false);
-        assert!(allows(&losses, 10));
+        assert!(is_allowed(&history, 5));
+        history.record_readmission(&peer, at(5));
+        assert_eq!([6, 7].map(|now| is_allowed(&history, now)), [false, true]);
+        history.record_readmission(&peer, at(10));
+        assert_eq!([13, 14].map(|now| is_allowed(&history, now)), [false, true]);
+        history.retain(|_| false);
+        assert!(is_allowed(&history, 10));
     }
 }

@@ -17,17 +17,17 @@ pub(crate) struct GroupClock {
 impl GroupClock {
     /// Creates the clock from the other voters' offsets. With an even number of voters, the lower
     /// of the two middle clocks is the median.
-    pub(crate) fn new(mut others: Vec<i64>) -> Self {
-        others.sort_unstable();
-        let middle = others.len() / 2;
+    pub(crate) fn new(mut offsets: Vec<i64>) -> Self {
+        offsets.sort_unstable();
+        let middle = offsets.len() / 2;
         Self {
-            low: middle.checked_sub(1).map_or(i64::MIN, |below| others[below]),
-            high: others.get(middle).copied().unwrap_or(i64::MAX),
+            low: middle.checked_sub(1).map_or(i64::MIN, |index| offsets[index]),
+            high: offsets.get(middle).copied().unwrap_or(i64::MAX),
         }
     }
 
     /// Returns the group time in milliseconds since the Unix epoch, given the local clock readings.
-    pub(crate) fn at(self, now: MonoTime, wall_ms: u64) -> u64 {
+    pub(crate) fn time_ms(self, now: MonoTime, wall_ms: u64) -> u64 {
         let offset = offset(wall_ms, now).clamp(self.low, self.high);
         offset.saturating_add(millis(now)).max(0).cast_unsigned()
     }
@@ -51,14 +51,14 @@ mod tests {
         let now = MonoTime::from_nanos(5_000_000_000);
         let clocks = [7_000, 9_000, 1, 8_000, u64::MAX, 8_500, 0];
         for count in 1..=clocks.len() {
-            for own in 0..count {
-                let mut all = clocks[..count].to_vec();
-                let wall = all.remove(own);
-                let clock = GroupClock::new(all.iter().map(|wall| offset(*wall, now)).collect());
-                all.push(wall);
-                all.sort_unstable();
-                let median = all[(count - 1) / 2].min(i64::MAX as u64);
-                assert_eq!(clock.at(now, wall), median, "{wall} of {all:?}");
+            for leader in 0..count {
+                let mut wall_clocks = clocks[..count].to_vec();
+                let wall_ms = wall_clocks.remove(leader);
+                let clock = GroupClock::new(wall_clocks.iter().map(|wall_ms| offset(*wall_ms, now)).collect());
+                wall_clocks.push(wall_ms);
+                wall_clocks.sort_unstable();
+                let median = wall_clocks[(count - 1) / 2].min(i64::MAX as u64);
+                assert_eq!(clock.time_ms(now, wall_ms), median, "{wall_ms} of {wall_clocks:?}");
             }
         }
     }

@@ -14,14 +14,14 @@ pub(crate) struct Incarnations(BTreeMap<PeerId, u64>);
 
 impl Incarnations {
     /// Records a peer's incarnation. Ignores 0, which means that it has none.
-    pub(crate) fn learn(&mut self, peer: &PeerId, incarnation: u64) {
+    pub(crate) fn record(&mut self, peer: &PeerId, incarnation: u64) {
         if incarnation != 0 {
             self.0.insert(peer.clone(), incarnation);
         }
     }
 
     /// Returns the incarnation that the peer reported last.
-    pub(crate) fn of(&self, peer: &PeerId) -> Option<u64> {
+    pub(crate) fn get(&self, peer: &PeerId) -> Option<u64> {
         self.0.get(peer).copied()
     }
 }

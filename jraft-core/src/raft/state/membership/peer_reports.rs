@@ -32,28 +32,28 @@ struct Receipt {
 impl PeerReports {
     /// Creates reports from the previous leader's announcement that `members` support these
     /// versions.
-    pub(crate) fn inherited(members: Vec<PeerId>, readable: SupportedVersions) -> Self {
-        let report = MemberReport { versions: readable, ..MemberReport::default() };
+    pub(crate) fn inherited(members: Vec<PeerId>, versions: SupportedVersions) -> Self {
+        let report = MemberReport { versions, ..MemberReport::default() };
         Self(members.into_iter().map(|peer| (peer, Reported { report, receipt: None })).collect())
     }
 
-    /// Records the response to a request sent at `sent`. Assumes that the member read its clock
+    /// Records the response to a request sent at `sent_at`. Assumes that the member read its clock
     /// halfway through the round trip, so the error is at most half of it.
     pub(crate) fn record(
         &mut self,
         peer: PeerId,
         report: MemberReport,
-        sent: MonoTime,
+        sent_at: MonoTime,
         now: MonoTime,
     ) {
-        let read_at = sent + now.since(sent) / 2;
+        let read_at = sent_at + now.since(sent_at) / 2;
         let offset = (report.wall_ms != 0).then(|| offset(report.wall_ms, read_at));
         self.0.insert(peer, Reported { report, receipt: Some(Receipt { at: now, offset }) });
     }
 
     /// Merges newer reports, such as those in vote responses.
-    pub(crate) fn add(&mut self, newer: Self) {
-        self.0.extend(newer.0);
+    pub(crate) fn add(&mut self, newer_reports: Self) {
+        self.0.extend(newer_reports.0);
     }
 
     /// Returns the index at which the member reported that its state machine halted.
@@ -70,29 +70,29 @@ impl PeerReports {
         &self,
         members: &[PeerId],
         me: &PeerId,
-        own: SupportedVersions,
+        own_versions: SupportedVersions,
     ) -> ClusterVersion {
-        let each = members.iter().map(|peer| {
+        let member_versions = members.iter().map(|peer| {
             let report = self.0.get(peer);
             let has_responded = peer == me || report.is_some_and(|report| report.receipt.is_some());
             let report = report.map_or(SupportedVersions::MIN, |report| report.report.versions);
-            (if peer == me { own } else { report }, has_responded, peer)
+            (if peer == me { own_versions } else { report }, has_responded, peer)
         });
-        let all: Vec<_> = each.collect();
-        let common = all.iter().fold(own, |common, (readable, ..)| common.min(*readable));
-        let lowest = all.iter().min_by_key(|(readable, has_responded, _)| {
-            (readable.app_version, readable.protocol_version, !has_responded)
+        let member_versions: Vec<_> = member_versions.collect();
+        let min_versions = member_versions.iter().fold(own_versions, |min_versions, (versions, ..)| min_versions.min(*versions));
+        let lowest_member = member_versions.iter().min_by_key(|(versions, has_responded, _)| {
+            (versions.app_version, versions.protocol_version, !has_responded)
         });
         // A member that has not responded yet may support more than is assumed.
-        let last = lowest.filter(|(readable, has_responded, _)| {
-            let holds_back = all.iter().any(|(other, ..)| other.min(*readable) != *other);
-            *has_responded && holds_back
+        let limiting_member = lowest_member.filter(|(versions, has_responded, _)| {
+            let is_limiting = member_versions.iter().any(|(other, ..)| other.min(*versions) != *other);
+            *has_responded && is_limiting
         });
-        let silent =
-            lowest.filter(|(_, has_responded, _)| !has_responded).map(|(.., peer)| (*peer).clone());
+        let unreported_member =
+            lowest_member.filter(|(_, has_responded, _)| !has_responded).map(|(.., peer)| (*peer).clone());
         ClusterVersion {
-            silent,
-            ..ClusterVersion::new(common, last.map(|(.., peer)| (*peer).clone()))
+            unreported_member,
+            ..ClusterVersion::new(min_versions, limiting_member.map(|(.., peer)| (*peer).clone()))
         }
     }
 
@@ -109,8 +109,8 @@ impl PeerReports {
             let receipt = self.0.get(peer)?.receipt?;
             receipt.offset.filter(|_| now.since(receipt.at) <= max_age)
         };
-        let others: Vec<i64> =
+        let offsets: Vec<i64> =
             voters.iter().filter(|peer| *peer != me).filter_map(offset).collect();
-        (2 * (others.len() + 1) > voters.len()).then(|| GroupClock::new(others))
+        (2 * (offsets.len() + 1) > voters.len()).then(|| GroupClock::new(offsets))
     }
 }

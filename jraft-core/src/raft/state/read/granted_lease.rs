@@ -9,34 +9,34 @@ use jraft_spi::env::MonoTime;
 #[derive(Debug)]
 pub(crate) struct GrantedLease {
     /// The term and number of the latest lease request. Older requests are ignored.
-    pub(crate) newest: (Term, u64),
-    pub(crate) until: MonoTime,
+    pub(crate) latest_request: (Term, u64),
+    pub(crate) expires_at: MonoTime,
     /// The longest lease that this process has granted, in milliseconds.
     pub(crate) longest_ms: u64,
     /// Any lease granted before the last restart has expired by this time. A release does not
     /// shorten it, because the release may refer to a different lease.
-    before_start: MonoTime,
+    restart_lease_expires_at: MonoTime,
 }
 
 impl GrantedLease {
     /// Creates the state at startup. `longest_ms` bounds the leases granted before the restart.
     pub(crate) fn new(longest_ms: u64, now: MonoTime) -> Self {
-        let before_start = now + Duration::from_millis(longest_ms);
-        Self { newest: (Term(0), 0), until: now, longest_ms: 0, before_start }
+        let restart_lease_expires_at = now + Duration::from_millis(longest_ms);
+        Self { latest_request: (Term(0), 0), expires_at: now, longest_ms: 0, restart_lease_expires_at }
     }
 
     /// Returns whether the leader of `term` requests leases.
     pub(crate) fn is_wanted_in(&self, term: Term) -> bool {
-        self.newest.0 == term && self.newest.1 > 0
+        self.latest_request.0 == term && self.latest_request.1 > 0
     }
 
     /// Returns whether this node must neither vote nor campaign.
     pub(crate) fn is_active(&self, now: MonoTime) -> bool {
-        now < self.until.max(self.before_start)
+        now < self.expires_at.max(self.restart_lease_expires_at)
     }
 
     /// Returns whether a lease granted before the restart may still be active.
     pub(crate) fn is_active_from_restart(&self, now: MonoTime) -> bool {
-        now < self.before_start
+        now < self.restart_lease_expires_at
     }
 }

@@ -7,7 +7,7 @@ use crate::raft::state::effect::ReadResponder;
 /// A follower's ReadIndex requests, and the reads that wait for the next one.
 #[derive(Debug, Default)]
 pub(crate) struct PendingReads {
-    pub(crate) last: u64,
+    pub(crate) last_number: u64,
     /// The reads of each request in flight, by request number.
     pub(crate) in_flight: BTreeMap<u64, Vec<ReadResponder>>,
     /// Reads that arrived later. They cannot join a request in flight, whose result may be stale.

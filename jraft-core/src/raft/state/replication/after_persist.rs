@@ -26,7 +26,7 @@ pub(crate) enum Deferred {
     /// Sends this node's RequestVote messages.
     RequestVotes { term: Term, last_log: LogId },
     /// Publishes a complete snapshot draft.
-    Publish { number: JobId, installed: bool },
+    Publish { job_id: JobId, installed: bool },
     /// Removes the install marker, because the log now continues the snapshot.
     ClearMarker(JobId),
     /// Acknowledges InstallSnapshot.
@@ -58,7 +58,7 @@ pub(crate) struct AfterPersist {
     /// The ID of the latest metadata write.
     meta: WriteId,
     /// Sorted by write ID.
-    held: VecDeque<(WriteId, Deferred)>,
+    queue: VecDeque<(WriteId, Deferred)>,
 }
 
 impl AfterPersist {
@@ -91,9 +91,9 @@ impl AfterPersist {
             "{write_id:?} was never issued; the last is {:?}",
             self.issued
         );
-        let advanced = write_id > self.durable;
+        let has_advanced = write_id > self.durable;
         self.durable = self.durable.max(write_id);
-        advanced
+        has_advanced
     }
 
     pub(crate) fn is_durable(&self, write_id: WriteId) -> bool {
@@ -102,11 +102,11 @@ impl AfterPersist {
 
     /// Queues a message. If the queue overflows, returns the oldest one, which must be rejected.
     #[must_use]
-    pub(crate) fn hold(&mut self, after: WriteId, deferred: Deferred) -> Option<Deferred> {
-        let place = self.held.partition_point(|&(write_id, _)| write_id <= after);
-        self.held.insert(place, (after, deferred));
-        if self.held.len() > MAX_DEFERRED {
-            self.held.pop_front().map(|(_, oldest)| oldest)
+    pub(crate) fn hold(&mut self, write_id: WriteId, deferred: Deferred) -> Option<Deferred> {
+        let position = self.queue.partition_point(|&(write_id, _)| write_id <= write_id);
+        self.queue.insert(position, (write_id, deferred));
+        if self.queue.len() > MAX_DEFERRED {
+            self.queue.pop_front().map(|(_, oldest)| oldest)
         } else {
             None
         }
@@ -115,18 +115,18 @@ impl AfterPersist {
     /// Removes and returns the next message whose write is durable.
     pub(crate) fn release(&mut self) -> Option<Deferred> {
         let durable = self.durable;
-        self.held.pop_front_if(|(after, _)| *after <= durable).map(|(_, deferred)| deferred)
+        self.queue.pop_front_if(|(write_id, _)| *write_id <= durable).map(|(_, deferred)| deferred)
     }
 
     /// Removes and returns all messages.
     pub(crate) fn drain(&mut self) -> impl Iterator<Item = Deferred> {
-        std::mem::take(&mut self.held).into_iter().map(|(_, deferred)| deferred)
+        std::mem::take(&mut self.queue).into_iter().map(|(_, deferred)| deferred)
     }
 
     /// Returns the number of deferred messages.
     #[cfg(any(test, feature = "sim"))]
-    pub(crate) fn held(&self) -> usize {
-        self.held.len()
+    pub(crate) fn queue_len(&self) -> usize {
+        self.queue.len()
     }
 }
 
@@ -138,7 +138,7 @@ mod tests {
         Deferred::RequestVotes { term: Term(term), last_log: LogId::NONE }
     }
 
-    fn term_of(deferred: Option<Deferred>) -> Option<u64> {
+    fn vote_term(deferred: Option<Deferred>) -> Option<u64> {
         match deferred? {
             Deferred::RequestVotes { term, .. } => Some(term.0),
             _ => None,
@@ -156,14 +156,14 @@ mod tests {
         assert!(writes.hold(meta, request_votes(3)).is_none());
         assert!(writes.release().is_none());
         assert!(writes.mark_durable(meta));
-        assert_eq!([term_of(writes.release()), term_of(writes.release())], [Some(2), Some(3)]);
-        assert!(writes.release().is_none() && writes.held() == 1);
+        assert_eq!([vote_term(writes.release()), vote_term(writes.release())], [Some(2), Some(3)]);
+        assert!(writes.release().is_none() && writes.queue_len() == 1);
         assert!(
             writes.mark_durable(log) && !writes.mark_durable(meta) && !writes.mark_durable(log),
             "already durable"
         );
-        assert_eq!(term_of(writes.release()), Some(1));
-        assert_eq!(writes.held(), 0);
+        assert_eq!(vote_term(writes.release()), Some(1));
+        assert_eq!(writes.queue_len(), 0);
     }
 
     #[test]
@@ -173,8 +173,8 @@ mod tests {
         for term in 0..MAX_DEFERRED as u64 {
             assert!(writes.hold(write_id, request_votes(term)).is_none());
         }
-        assert_eq!(term_of(writes.hold(write_id, request_votes(9999))), Some(0));
-        assert_eq!(writes.held(), MAX_DEFERRED);
+        assert_eq!(vote_term(writes.hold(write_id, request_votes(9999))), Some(0));
+        assert_eq!(writes.queue_len(), MAX_DEFERRED);
     }
 
     #[test]

@@ -20,15 +20,15 @@ struct Range {
 pub(crate) struct BallotBox {
     /// The first uncommitted index of this term. Entries of earlier terms commit with it, never by
     /// counting replicas (Raft thesis 3.6.2).
-    pending: LogIndex,
+    pending_index: LogIndex,
     ranges: VecDeque<Range>,
-    acknowledged: BTreeMap<PeerId, LogIndex>,
+    match_indexes: BTreeMap<PeerId, LogIndex>,
 }
 
 impl BallotBox {
-    /// Creates a ballot box for the entries starting at `pending`.
-    pub(crate) const fn new(pending: LogIndex) -> Self {
-        Self { pending, ranges: VecDeque::new(), acknowledged: BTreeMap::new() }
+    /// Creates a ballot box for the entries starting at `pending_index`.
+    pub(crate) const fn new(pending_index: LogIndex) -> Self {
+        Self { pending_index, ranges: VecDeque::new(), match_indexes: BTreeMap::new() }
     }
 
     /// Adds the entries up to `last`, which need a quorum of `conf`.
@@ -42,28 +42,28 @@ impl BallotBox {
     /// Records that `peer` has persisted the log up to `last`. Returns the commit index if it
     /// advanced.
     pub(crate) fn commit_at(&mut self, last: LogIndex, peer: &PeerId) -> Option<LogIndex> {
-        match self.acknowledged.get_mut(peer) {
-            Some(known) if *known >= last => return None,
-            Some(known) => *known = last,
-            None => drop(self.acknowledged.insert(peer.clone(), last)),
+        match self.match_indexes.get_mut(peer) {
+            Some(match_index) if *match_index >= last => return None,
+            Some(match_index) => *match_index = last,
+            None => drop(self.match_indexes.insert(peer.clone(), last)),
         }
-        if last < self.pending { None } else { self.advance() }
+        if last < self.pending_index { None } else { self.advance() }
     }
 
     /// Commits everything up to the highest index that has a quorum in its own configuration.
     fn advance(&mut self) -> Option<LogIndex> {
-        let mut first = self.pending;
-        let mut granted = None;
+        let mut first = self.pending_index;
+        let mut commit_index = None;
         for range in &self.ranges {
-            let reached = self.quorum_index(&range.conf).min(range.last);
-            if reached >= first {
-                granted = Some(reached);
+            let quorum_index = self.quorum_index(&range.conf).min(range.last);
+            if quorum_index >= first {
+                commit_index = Some(quorum_index);
             }
             first = range.last.next();
         }
         // A pending index is always above the commit index.
-        let committed = granted?;
-        self.pending = committed.next();
+        let committed = commit_index?;
+        self.pending_index = committed.next();
         while self.ranges.front().is_some_and(|range| range.last <= committed) {
             self.ranges.pop_front();
         }
@@ -73,27 +73,27 @@ impl BallotBox {
     /// Returns the highest index persisted by a quorum, which in a joint configuration is a
     /// majority of both the old and the new voters.
     fn quorum_index(&self, conf: &ConfigurationEntry) -> LogIndex {
-        let new = self.majority_index(&conf.conf);
-        if conf.is_stable() { new } else { new.min(self.majority_index(&conf.old_conf)) }
+        let new_majority_index = self.majority_index(&conf.conf);
+        if conf.is_stable() { new_majority_index } else { new_majority_index.min(self.majority_index(&conf.old_conf)) }
     }
 
     fn majority_index(&self, conf: &Configuration) -> LogIndex {
-        let mut known = [LogIndex::ZERO; 15];
+        let mut match_indexes = [LogIndex::ZERO; 15];
         let peers = conf.peers();
-        let of = |peer| self.acknowledged.get(peer).copied().unwrap_or_default();
+        let match_index = |peer| self.match_indexes.get(peer).copied().unwrap_or_default();
         if peers.is_empty() {
             return LogIndex::ZERO;
         }
-        let place = peers.len() - conf.quorum();
-        if peers.len() <= known.len() {
-            let known = &mut known[..peers.len()];
-            known.iter_mut().zip(peers).for_each(|(slot, peer)| *slot = of(peer));
-            known.sort_unstable();
-            return known[place];
+        let position = peers.len() - conf.quorum();
+        if peers.len() <= match_indexes.len() {
+            let match_indexes = &mut match_indexes[..peers.len()];
+            match_indexes.iter_mut().zip(peers).for_each(|(slot, peer)| *slot = match_index(peer));
+            match_indexes.sort_unstable();
+            return match_indexes[position];
         }
-        let mut known: Vec<LogIndex> = peers.iter().map(of).collect();
-        known.sort_unstable();
-        known[place]
+        let mut match_indexes: Vec<LogIndex> = peers.iter().map(match_index).collect();
+        match_indexes.sort_unstable();
+        match_indexes[position]
     }
 }
 

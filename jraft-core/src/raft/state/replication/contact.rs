@@ -19,10 +19,10 @@ pub(crate) struct Contact {
     reported_unresponsive: bool,
     /// The send time of the latest request that the peer responded to in this term. It followed
     /// this leader at that time or later.
-    followed: Option<MonoTime>,
+    followed_at: Option<MonoTime>,
     /// The send time of the latest request for which the peer confirmed the current lease number,
     /// which is either a grant or a release.
-    leased: Option<MonoTime>,
+    leased_at: Option<MonoTime>,
     /// Whether the peer is known to honor leases. SOFAJRaft members do not, and have no
     /// incarnation.
     supports_leases: bool,
@@ -33,7 +33,7 @@ pub(crate) struct Contact {
     /// The error of the last request, unless a response has arrived since.
     last_error: Option<RpcError>,
     /// The number of failures of each kind since the peer last accepted entries.
-    pub(crate) reasons: BTreeMap<String, u32>,
+    pub(crate) failure_counts: BTreeMap<String, u32>,
 }
 
 impl Contact {
@@ -42,13 +42,13 @@ impl Contact {
         Self {
             last_response: now,
             reported_unresponsive: false,
-            followed: None,
-            leased: None,
+            followed_at: None,
+            leased_at: None,
             supports_leases: false,
             last_sent: None,
             reachable: true,
             last_error: None,
-            reasons: BTreeMap::new(),
+            failure_counts: BTreeMap::new(),
         }
     }
 
@@ -63,11 +63,11 @@ impl Contact {
     /// Records a response of this term. If the peer was reported as unresponsive, returns for how
     /// long.
     pub(crate) fn on_response(&mut self, now: MonoTime) -> Option<Duration> {
-        let silent = now.since(self.last_response);
+        let since_contact = now.since(self.last_response);
         self.last_response = now;
         self.reachable = true;
         self.last_error = None;
-        std::mem::take(&mut self.reported_unresponsive).then_some(silent)
+        std::mem::take(&mut self.reported_unresponsive).then_some(since_contact)
     }
 
     /// Returns the time since the last response, once, when it exceeds `limit`.
@@ -85,41 +85,41 @@ impl Contact {
         self.last_error.clone()
     }
 
-    /// Records a response in this term to a request sent at `sent`.
-    pub(crate) fn followed_at(&mut self, sent: MonoTime, incarnation: u64) {
-        self.followed = self.followed.max(Some(sent));
+    /// Records a response in this term to a request sent at `sent_at`.
+    pub(crate) fn record_following(&mut self, sent_at: MonoTime, incarnation: u64) {
+        self.followed_at = self.followed_at.max(Some(sent_at));
         self.supports_leases |= incarnation != 0;
     }
 
-    pub(crate) const fn followed(&self) -> Option<MonoTime> {
-        self.followed
+    pub(crate) const fn followed_at(&self) -> Option<MonoTime> {
+        self.followed_at
     }
 
-    /// Records that the response to a request sent at `sent` confirmed the current lease number.
-    pub(crate) fn leased_at(&mut self, sent: MonoTime) {
-        self.leased = self.leased.max(Some(sent));
+    /// Records that the response to a request sent at `sent_at` confirmed the current lease number.
+    pub(crate) fn record_lease(&mut self, sent_at: MonoTime) {
+        self.leased_at = self.leased_at.max(Some(sent_at));
         self.supports_leases = true;
     }
 
     /// Returns since when the peer has honored no lease. Meaningful after the leader released it.
-    pub(crate) const fn lease_released(&self) -> Option<MonoTime> {
-        if self.supports_leases { self.leased } else { self.followed }
+    pub(crate) const fn lease_released_at(&self) -> Option<MonoTime> {
+        if self.supports_leases { self.leased_at } else { self.followed_at }
     }
 
-    pub(crate) const fn leased(&self) -> Option<MonoTime> {
-        self.leased
+    pub(crate) const fn leased_at(&self) -> Option<MonoTime> {
+        self.leased_at
     }
 
     /// Returns whether the peer could campaign once the lease is released. A recently restarted
     /// peer may still be waiting for an earlier lease to expire, in which case its latest response
     /// confirms no lease.
     pub(crate) fn can_campaign(&self) -> bool {
-        self.lease_released() >= self.followed
+        self.lease_released_at() >= self.followed_at
     }
 
     /// Clears the confirmation, because the lease number has changed.
     pub(crate) const fn forget_lease(&mut self) {
-        self.leased = None;
+        self.leased_at = None;
     }
 
     pub(crate) const fn on_request_sent(&mut self, now: MonoTime) {
@@ -144,12 +144,12 @@ impl Contact {
     /// entries. Messages that differ only in their digits count as the same. This only limits the
     /// log rate.
     pub(crate) fn count_failure(&mut self, message: &str) -> u32 {
-        let mut reason = message.replace(|c: char| c.is_ascii_digit(), "");
-        if self.reasons.len() >= MAX_FAILURE_KINDS && !self.reasons.contains_key(&reason) {
-            reason.clear();
+        let mut kind = message.replace(|c: char| c.is_ascii_digit(), "");
+        if self.failure_counts.len() >= MAX_FAILURE_KINDS && !self.failure_counts.contains_key(&kind) {
+            kind.clear();
         }
-        let times = self.reasons.entry(reason).or_default();
-        *times = times.saturating_add(1);
-        *times
+        let count = self.failure_counts.entry(kind).or_default();
+        *count = count.saturating_add(1);
+        *count
     }
 }

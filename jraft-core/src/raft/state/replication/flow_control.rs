@@ -41,7 +41,7 @@ impl FlowControl {
         Self {
             round_trip: WindowedFilter::new(now, u64::min),
             rate: WindowedFilter::new(now, u64::max),
-            since: now,
+            sample_start: now,
             bytes: 0,
         }
     }
@@ -53,11 +53,11 @@ impl FlowControl {
     }
 
     /// Records that the peer has persisted `bytes` of entries.
-    pub(crate) fn acknowledged(&mut self, bytes: usize, now: MonoTime) {
+    pub(crate) fn record_acknowledged(&mut self, bytes: usize, now: MonoTime) {
         self.bytes += bytes as u64;
-        let taken = now.since(self.since);
-        if taken >= RATE_INTERVAL {
-            let micros = u64::try_from(taken.as_micros()).unwrap_or(u64::MAX);
+        let elapsed = now.since(self.since);
+        if elapsed >= RATE_INTERVAL {
+            let micros = u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX);
             self.rate.record(self.bytes.saturating_mul(1_000_000) / micros, now);
             (self.since, self.bytes) = (now, 0);
         }
@@ -79,7 +79,7 @@ impl FlowControl {
 
     /// Returns the target size of a request: about 2 ms of throughput, so that the peer's writes
     /// overlap with the transfer. It is a power of two, so that peers tend to share batches.
-    pub(crate) fn request(&self) -> usize {
+    pub(crate) fn request_bytes(&self) -> usize {
         let bytes = usize::try_from(self.rate.best().unwrap_or(0) / 512).unwrap_or(MAX_WINDOW);
         bytes.min(MAX_WINDOW).next_power_of_two().max(MIN_REQUEST_BYTES)
     }
@@ -93,35 +93,35 @@ pub(crate) const fn transmission_timeout(bytes: usize) -> Duration {
 /// The minimum or maximum of recent samples.
 #[derive(Debug)]
 struct WindowedFilter {
-    better: fn(u64, u64) -> u64,
-    began: MonoTime,
-    now: Option<u64>,
-    before: Option<u64>,
+    pick_best: fn(u64, u64) -> u64,
+    period_start: MonoTime,
+    current_best: Option<u64>,
+    previous_best: Option<u64>,
 }
 
 impl WindowedFilter {
-    const fn new(now: MonoTime, better: fn(u64, u64) -> u64) -> Self {
-        Self { better, began: now, now: None, before: None }
+    const fn new(now: MonoTime, pick_best: fn(u64, u64) -> u64) -> Self {
+        Self { pick_best, period_start: now, current_best: None, previous_best: None }
     }
 
     fn record(&mut self, value: u64, now: MonoTime) {
         self.expire(now);
-        self.now = Some(self.now.map_or(value, |best| (self.better)(best, value)));
+        self.current_best = Some(self.current_best.map_or(value, |best| (self.pick_best)(best, value)));
     }
 
     /// Discards expired samples.
     fn expire(&mut self, now: MonoTime) {
-        let old = now.since(self.began);
-        if old >= FILTER_PERIOD {
-            self.before = if old < 2 * FILTER_PERIOD { self.now } else { None };
-            (self.now, self.began) = (None, now);
+        let age = now.since(self.period_start);
+        if age >= FILTER_PERIOD {
+            self.previous_best = if age < 2 * FILTER_PERIOD { self.current_best } else { None };
+            (self.current_best, self.period_start) = (None, now);
         }
     }
 
     fn best(&self) -> Option<u64> {
-        match (self.now, self.before) {
-            (Some(now), Some(before)) => Some((self.better)(now, before)),
-            (now, before) => now.or(before),
+        match (self.current_best, self.previous_best) {
+            (Some(current), Some(previous)) => Some((self.pick_best)(current, previous)),
+            (current, previous) => current.or(previous),
         }
     }
 }
@@ -132,14 +132,14 @@ mod tests {
 
     const START: MonoTime = MonoTime::from_nanos(1_000_000_000);
 
-    fn after(millis: u64) -> MonoTime {
+    fn time_at(millis: u64) -> MonoTime {
         START + Duration::from_millis(millis)
     }
 
     /// Acknowledges `rate` bytes per second for `millis`, once every 10 ms.
-    fn acknowledge_at_rate(flow_control: &mut FlowControl, from: u64, millis: u64, rate: usize) {
-        for at in (from..from + millis).step_by(10) {
-            flow_control.acknowledged(rate / 100, after(at + 10));
+    fn acknowledge_at_rate(flow_control: &mut FlowControl, start_ms: u64, millis: u64, rate: usize) {
+        for time_ms in (start_ms..start_ms + millis).step_by(10) {
+            flow_control.record_acknowledged(rate / 100, time_at(time_ms + 10));
         }
     }
 
@@ -149,16 +149,16 @@ mod tests {
         assert_eq!(flow_control.window(), MIN_WINDOW, "initial window");
         acknowledge_at_rate(&mut flow_control, 0, 1000, 5_000_000);
         assert_eq!(flow_control.window(), 1_000_000);
-        flow_control.record_round_trip(Duration::from_millis(300), after(1000));
+        flow_control.record_round_trip(Duration::from_millis(300), time_at(1000));
         assert_eq!(flow_control.window(), 2_500_000);
-        flow_control.record_round_trip(Duration::from_millis(100), after(1100));
-        flow_control.record_round_trip(Duration::from_millis(900), after(1200));
+        flow_control.record_round_trip(Duration::from_millis(100), time_at(1100));
+        flow_control.record_round_trip(Duration::from_millis(900), time_at(1200));
         assert_eq!(
             flow_control.window(),
             1_500_000,
             "a delayed heartbeat must not raise the round-trip estimate"
         );
-        assert_eq!(flow_control.request(), MIN_REQUEST_BYTES);
+        assert_eq!(flow_control.request_bytes(), MIN_REQUEST_BYTES);
     }
 
     #[test]
@@ -167,9 +167,9 @@ mod tests {
         acknowledge_at_rate(&mut flow_control, 0, 1000, 10_000);
         assert_eq!(flow_control.window(), MIN_WINDOW);
         acknowledge_at_rate(&mut flow_control, 1000, 1000, 60_000_000);
-        assert_eq!((flow_control.window(), flow_control.request()), (12_000_000, 128 << 10));
+        assert_eq!((flow_control.window(), flow_control.request_bytes()), (12_000_000, 128 << 10));
         acknowledge_at_rate(&mut flow_control, 2000, 1000, 1 << 40);
-        assert_eq!((flow_control.window(), flow_control.request()), (MAX_WINDOW, MAX_WINDOW));
+        assert_eq!((flow_control.window(), flow_control.request_bytes()), (MAX_WINDOW, MAX_WINDOW));
     }
 
     #[test]
@@ -181,7 +181,7 @@ mod tests {
         acknowledge_at_rate(&mut flow_control, 5000, 10_000, 5_000_000);
         assert_eq!(flow_control.window(), 1_000_000);
         // Heartbeats expire the samples of an idle link.
-        flow_control.record_round_trip(Duration::ZERO, after(40_000));
+        flow_control.record_round_trip(Duration::ZERO, time_at(40_000));
         assert_eq!(flow_control.window(), MIN_WINDOW);
     }
 

@@ -37,7 +37,7 @@ struct Inflight {
     count: u64,
     bytes: usize,
     /// The match index when it was sent.
-    known: LogIndex,
+    matched_when_sent: LogIndex,
 }
 
 /// Whether the peer lacks entries that it has acknowledged.
@@ -63,7 +63,7 @@ pub(crate) struct Replicator {
     inflight_bytes: usize,
     blocked_until: Option<MonoTime>,
     /// Entries are being read from disk.
-    reading: bool,
+    is_reading: bool,
     heartbeat_in_flight: bool,
     loss: Loss,
     pub(crate) contact: Contact,
@@ -100,7 +100,7 @@ impl Replicator {
             inflights: VecDeque::new(),
             inflight_bytes: 0,
             blocked_until: None,
-            reading: false,
+            is_reading: false,
             heartbeat_in_flight: false,
             loss: Loss::None,
             contact: Contact::new(now),
@@ -117,8 +117,8 @@ impl Replicator {
 
     /// Records a response of the current term.
     pub(crate) fn on_response(&mut self, step: &mut Step) {
-        if let Some(silent) = self.contact.on_response(step.now) {
-            step.record(LogEvent::PeerRecovered { peer: self.peer.clone(), silent });
+        if let Some(since_contact) = self.contact.on_response(step.now) {
+            step.record(LogEvent::PeerRecovered { peer: self.peer.clone(), since_contact });
         }
     }
 
@@ -130,8 +130,8 @@ impl Replicator {
         last_log: LogIndex,
         now: MonoTime,
     ) {
-        let new = Self::new(self.peer.clone(), version, last_log, now);
-        *self = Self { pending_incarnation, lost_at: last_log, ..new };
+        let replicator = Self::new(self.peer.clone(), version, last_log, now);
+        *self = Self { pending_incarnation, lost_at: last_log, ..replicator };
     }
 
     /// Detects data loss that no incarnation reveals, such as a learner's: the peer has
@@ -207,7 +207,7 @@ impl Replicator {
     }
 
     /// Records that the peer can only catch up from a snapshot.
-    pub(crate) fn needs_snapshot(&mut self) {
+    pub(crate) fn mark_needs_snapshot(&mut self) {
         self.state = ReplicatorState::NeedsSnapshot;
     }
 
@@ -231,24 +231,24 @@ impl Replicator {
 
     /// Records that the peer has persisted a snapshot ending at `last`. A probe then finds out
     /// whether it has more.
-    pub(crate) fn installed(&mut self, last: LogIndex, version: Version) {
+    pub(crate) fn on_installed(&mut self, last: LogIndex, version: Version) {
         self.reset(version);
         self.matched = self.matched.max(last);
         self.next_index = last.next().max(self.matched.next());
         self.errors = 0;
-        self.contact.reasons.clear();
+        self.contact.failure_counts.clear();
         self.stride = 1;
     }
 
     /// Returns the index after which the peer still needs the log, or `None` if it needs a
     /// snapshot.
-    pub(crate) fn needs_after(&self) -> Option<LogIndex> {
+    pub(crate) fn needs_log_after(&self) -> Option<LogIndex> {
         match self.state {
             ReplicatorState::NeedsSnapshot => None,
             ReplicatorState::Installing(last) => Some(last),
             ReplicatorState::Probe | ReplicatorState::Replicate => {
-                let oldest = self.inflights.front().map_or(self.next_index, |oldest| oldest.first);
-                Some(oldest.prev())
+                let oldest_request = self.inflights.front().map_or(self.next_index, |oldest_request| oldest_request.first);
+                Some(oldest_request.prev())
             }
         }
     }
@@ -260,23 +260,23 @@ impl Replicator {
 
     /// Returns whether the window allows more entries; this is the per-peer backpressure.
     ///
-    /// At most `requests` may be in flight, and fewer after a failure, because a peer with a full
+    /// At most `max_requests` may be in flight, and fewer after a failure, because a peer with a full
     /// log would reject them all again.
-    pub(crate) fn wants_entries(&self, now: MonoTime, requests: usize) -> bool {
+    pub(crate) fn wants_entries(&self, now: MonoTime, max_requests: usize) -> bool {
         self.state == ReplicatorState::Replicate
-            && !self.reading
+            && !self.is_reading
             && !self.is_blocked(now)
-            && self.inflights.len() < requests.min(self.max_in_flight)
+            && self.inflights.len() < max_requests.min(self.max_in_flight)
             && (self.inflight_bytes < self.flow_control.window() || self.inflights.is_empty())
     }
 
-    /// Returns whether the peer is replicating, and has matched or been sent the log up to `goal`.
-    pub(crate) fn has_reached(&self, goal: LogIndex) -> bool {
-        self.state == ReplicatorState::Replicate && self.next_index.prev() >= goal
+    /// Returns whether the peer is replicating, and has matched or been sent the log up to `index`.
+    pub(crate) fn has_reached(&self, index: LogIndex) -> bool {
+        self.state == ReplicatorState::Replicate && self.next_index.prev() >= index
     }
 
     /// Returns whether the peer is replicating, and has been sent everything up to `last`.
-    pub(crate) fn is_sent(&self, last: LogIndex) -> bool {
+    pub(crate) fn has_been_sent(&self, last: LogIndex) -> bool {
         self.state == ReplicatorState::Replicate && self.next_index > last
     }
 
@@ -300,12 +300,12 @@ impl Replicator {
 
     /// Records a probe or entries as in flight, and advances the next index. Returns the request's
     /// sequence number.
-    pub(crate) fn sent(&mut self, count: u64, bytes: usize) -> u64 {
+    pub(crate) fn record_sent(&mut self, count: u64, bytes: usize) -> u64 {
         let seq = self.next_seq;
         self.next_seq += 1;
         let first = self.next_index;
-        let known = self.matched;
-        self.inflights.push_back(Inflight { seq, first, count, bytes, known });
+        let matched_when_sent = self.matched;
+        self.inflights.push_back(Inflight { seq, first, count, bytes, matched_when_sent });
         self.inflight_bytes += bytes;
         self.next_index = LogIndex(self.next_index.0 + count);
         seq
@@ -313,9 +313,9 @@ impl Replicator {
 
     /// Marks a heartbeat as in flight. Returns `false` if one already is.
     pub(crate) const fn start_heartbeat(&mut self) -> bool {
-        let free = !self.heartbeat_in_flight;
+        let is_idle = !self.heartbeat_in_flight;
         self.heartbeat_in_flight = true;
-        free
+        is_idle
     }
 
     /// Records that the heartbeat completed or was abandoned.
@@ -323,22 +323,22 @@ impl Replicator {
         self.heartbeat_in_flight = false;
     }
 
-    /// Records the response, in this term, to a heartbeat sent at `sent`. The caller has already
+    /// Records the response, in this term, to a heartbeat sent at `sent_at`. The caller has already
     /// called `on_response`.
-    pub(crate) fn on_heartbeat_response(&mut self, sent: MonoTime, now: MonoTime) {
-        self.flow_control.record_round_trip(now.since(sent), now);
-        if matches!(self.loss, Loss::Detected(at) if at <= sent) {
+    pub(crate) fn on_heartbeat_response(&mut self, sent_at: MonoTime, now: MonoTime) {
+        self.flow_control.record_round_trip(now.since(sent_at), now);
+        if matches!(self.loss, Loss::Detected(at) if at <= sent_at) {
             self.loss = Loss::Notified;
             self.blocked_until = None;
         }
     }
 
     pub(crate) const fn start_reading(&mut self) {
-        self.reading = true;
+        self.is_reading = true;
     }
 
     pub(crate) const fn end_reading(&mut self) {
-        self.reading = false;
+        self.is_reading = false;
     }
 
     /// Records that the peer has persisted the entries of request `seq`. Returns the match index if
@@ -346,29 +346,29 @@ impl Replicator {
     ///
     /// A probe proves that the logs match but not that they are durable, so it never raises the
     /// match index.
-    pub(crate) fn accepted(&mut self, seq: u64, now: MonoTime) -> Option<LogIndex> {
-        let place = self.inflights.iter().position(|inflight| inflight.seq == seq)?;
-        let done = self.inflights.remove(place)?;
-        self.inflight_bytes -= done.bytes;
+    pub(crate) fn on_accepted(&mut self, seq: u64, now: MonoTime) -> Option<LogIndex> {
+        let position = self.inflights.iter().position(|inflight| inflight.seq == seq)?;
+        let request = self.inflights.remove(position)?;
+        self.inflight_bytes -= request.bytes;
         self.state = ReplicatorState::Replicate;
         self.blocked_until = None;
         self.loss = Loss::None;
         self.stride = 1;
-        if done.count == 0 {
+        if request.count == 0 {
             return None;
         }
         self.errors = 0;
-        self.contact.reasons.clear();
+        self.contact.failure_counts.clear();
         self.max_in_flight = self.max_in_flight.saturating_mul(2);
-        self.flow_control.acknowledged(done.bytes, now);
-        let last = LogIndex(done.first.0 + done.count - 1);
-        let rose = last > self.matched;
+        self.flow_control.record_acknowledged(request.bytes, now);
+        let last = LogIndex(request.first.0 + request.count - 1);
+        let has_advanced = last > self.matched;
         self.matched = self.matched.max(last);
-        rose.then_some(last)
+        has_advanced.then_some(last)
     }
 
     /// Returns whether request `seq` is in flight.
-    pub(crate) fn awaits(&self, seq: u64) -> bool {
+    pub(crate) fn is_in_flight(&self, seq: u64) -> bool {
         self.inflights.iter().any(|inflight| inflight.seq == seq)
     }
 
@@ -384,48 +384,48 @@ impl Replicator {
     ///
     /// If a step passes `base`, the leader's last compacted index, the base is probed before a
     /// snapshot is sent.
-    pub(crate) fn mismatch(
+    pub(crate) fn on_mismatch(
         &mut self,
         seq: u64,
         peer_last: LogIndex,
         base: LogIndex,
         version: Version,
     ) {
-        let Some(place) = self.inflights.iter().position(|inflight| inflight.seq == seq) else {
+        let Some(position) = self.inflights.iter().position(|inflight| inflight.seq == seq) else {
             return;
         };
-        let Inflight { first: tried, known, .. } = self.inflights[place];
+        let Inflight { first: rejected_first, matched_when_sent, .. } = self.inflights[position];
         self.reset(version);
-        let back = LogIndex(tried.0.saturating_sub(self.stride));
-        if peer_last.next() > back {
+        let backtracked_index = LogIndex(rejected_first.0.saturating_sub(self.stride));
+        if peer_last.next() > backtracked_index {
             self.stride = self.stride.saturating_mul(2);
         }
-        let next = peer_last.next().min(back).max(LogIndex(1));
-        if tried.prev() <= known {
+        let next = peer_last.next().min(backtracked_index).max(LogIndex(1));
+        if rejected_first.prev() <= matched_when_sent {
             self.matched = self.matched.min(next.prev());
         }
         self.next_index = next.max(self.matched.next());
-        if self.next_index <= base && peer_last >= base && tried > base.next() {
+        if self.next_index <= base && peer_last >= base && rejected_first > base.next() {
             self.next_index = base.next();
         }
     }
 
     /// Drops the requests in flight, and returns to probing at the first unacknowledged entry.
     pub(crate) fn reset(&mut self, version: Version) {
-        if let Some(oldest) = self.inflights.front() {
+        if let Some(oldest_request) = self.inflights.front() {
             // Responses can be reordered, so the match index may be higher.
-            self.next_index = oldest.first.max(self.matched.next());
+            self.next_index = oldest_request.first.max(self.matched.next());
         }
         self.state = ReplicatorState::Probe;
         self.version = version;
         self.inflights.clear();
         self.inflight_bytes = 0;
-        self.reading = false;
+        self.is_reading = false;
     }
 
     /// Records a failure, and pauses until `until`.
     pub(crate) fn block(&mut self, version: Version, until: MonoTime) {
-        self.wait(version, until);
+        self.pause(version, until);
         self.errors = self.errors.saturating_add(1);
         self.max_in_flight = 1;
     }
@@ -438,8 +438,8 @@ impl Replicator {
         peer_last: LogIndex,
         now: MonoTime,
     ) -> bool {
-        let had = |tried: &Inflight| tried.seq == seq && tried.first.prev() <= tried.known;
-        if peer_last >= self.matched && !self.inflights.iter().any(had) {
+        let follows_acknowledged = |request: &Inflight| request.seq == seq && request.first.prev() <= request.matched_when_sent;
+        if peer_last >= self.matched && !self.inflights.iter().any(follows_acknowledged) {
             return false;
         }
         if self.loss == Loss::None {
@@ -449,14 +449,14 @@ impl Replicator {
     }
 
     /// Pauses until `until`, and then probes again.
-    pub(crate) fn wait(&mut self, version: Version, until: MonoTime) {
+    pub(crate) fn pause(&mut self, version: Version, until: MonoTime) {
         self.reset(version);
         self.blocked_until = Some(until);
     }
 
     /// Handles a rejected heartbeat, which means that the peer lost acknowledged entries. Returns
     /// `true` if this starts a new probe.
-    pub(crate) fn heartbeat_mismatch(&mut self, version: Version, peer_last: LogIndex) -> bool {
+    pub(crate) fn on_heartbeat_mismatch(&mut self, version: Version, peer_last: LogIndex) -> bool {
         self.loss = Loss::Notified;
         if self.state == ReplicatorState::Probe {
             return false;

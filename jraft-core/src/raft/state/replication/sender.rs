@@ -26,7 +26,7 @@ pub(crate) struct Sender {
     /// The cluster ID in this leader's log.
     pub(crate) cluster_id: ClusterId,
     /// The cluster version, which heartbeats announce.
-    pub(crate) readable: SupportedVersions,
+    pub(crate) versions: SupportedVersions,
     /// Where the states of members were found to differ; zero if the leader cannot repair that.
     pub(crate) state_diverged_at: LogIndex,
     /// Whether the leader can expect to save a snapshot.
@@ -36,14 +36,14 @@ pub(crate) struct Sender {
 impl Sender {
     pub(crate) fn new(setup: Arc<Setup>, term: Term) -> Self {
         let ms = setup.options.election_timeout_ms;
-        let by_lease = setup.options.raft.read_only_options == ReadOnlyOption::LeaseBased;
-        let lease = by_lease.then_some(LeaseRequest { number: 1, ms });
+        let uses_leases = setup.options.raft.read_only_options == ReadOnlyOption::LeaseBased;
+        let lease = uses_leases.then_some(LeaseRequest { number: 1, ms });
         Self {
             setup,
             term,
             lease,
             cluster_id: ClusterId::UNKNOWN,
-            readable: SupportedVersions::MIN,
+            versions: SupportedVersions::MIN,
             state_diverged_at: LogIndex::ZERO,
             can_save: false,
         }
@@ -54,7 +54,7 @@ impl Sender {
     /// Replaying those entries could repeat what made a member diverge, or the halt for which the
     /// operator emptied its directory. A leader that cannot save a snapshot sends an emptied member
     /// whatever it has, since most directories are lost for other reasons.
-    pub(crate) fn withheld(&self, replicator: &Replicator) -> LogIndex {
+    pub(crate) fn withheld_index(&self, replicator: &Replicator) -> LogIndex {
         if self.can_save {
             self.state_diverged_at.max(replicator.emptied_at())
         } else {
@@ -68,18 +68,18 @@ impl Sender {
             return self.send_probe(replicator, log, step);
         }
         let raft = &self.setup.options.raft;
-        let requests =
+        let max_requests =
             if raft.replicator_pipeline { raft.max_replicator_inflight_msgs as usize } else { 1 };
         while replicator.next_index() <= log.last().index
-            && replicator.wants_entries(step.now, requests)
+            && replicator.wants_entries(step.now, max_requests)
         {
-            if replicator.next_index() <= self.withheld(replicator) {
-                return replicator.needs_snapshot();
+            if replicator.next_index() <= self.withheld_index(replicator) {
+                return replicator.mark_needs_snapshot();
             }
-            let limit = self.batch_limit(replicator.flow_control().request());
+            let limit = self.batch_limit(replicator.flow_control().request_bytes());
             match log.batch(replicator.next_index(), limit) {
                 Some(batch) => self.send_entries(replicator, batch, log, step),
-                None if replicator.next_index() < log.first() => replicator.needs_snapshot(),
+                None if replicator.next_index() < log.first() => replicator.mark_needs_snapshot(),
                 None => read_entries(replicator, limit, step),
             }
         }
@@ -97,9 +97,9 @@ impl Sender {
 
     fn send_probe(&self, replicator: &mut Replicator, log: &Log, step: &mut Step) {
         let prev = replicator.next_index().prev();
-        let Some(term) = log.term_of(prev) else { return replicator.needs_snapshot() };
+        let Some(term) = log.term_at(prev) else { return replicator.mark_needs_snapshot() };
         let request_kind =
-            RequestKind::Append { version: replicator.version(), seq: replicator.sent(0, 0) };
+            RequestKind::Append { version: replicator.version(), seq: replicator.record_sent(0, 0) };
         let request = (AppendKind::Probe, LogId::new(prev, term), EntryBatch::default());
         // A probe blocks all entries, so use a short timeout in case it is lost.
         self.send(replicator, request, request_kind, self.setup.timing.election_timeout, log, step);
@@ -114,9 +114,9 @@ impl Sender {
         step: &mut Step,
     ) {
         let prev = replicator.next_index().prev();
-        let Some(term) = log.term_of(prev) else { return replicator.needs_snapshot() };
+        let Some(term) = log.term_at(prev) else { return replicator.mark_needs_snapshot() };
         let bytes = entries.entries().iter().map(|entry| entry.data.len()).sum();
-        let seq = replicator.sent(entries.len() as u64, bytes);
+        let seq = replicator.record_sent(entries.len() as u64, bytes);
         let request_kind = RequestKind::Append { version: replicator.version(), seq };
         // The response queues behind those of all requests in flight.
         let timeout = self.setup.timing.rpc + transmission_timeout(replicator.inflight_bytes());
@@ -134,7 +134,7 @@ impl Sender {
         // A heartbeat can overtake entries, so `prev` is the match index. If that is compacted, the
         // heartbeat only signals liveness.
         let matched = replicator.matched();
-        let prev = log.term_of(matched).map_or(LogId::NONE, |term| LogId::new(matched, term));
+        let prev = log.term_at(matched).map_or(LogId::NONE, |term| LogId::new(matched, term));
         let request = (AppendKind::Heartbeat, prev, EntryBatch::default());
         self.send(
             replicator,
@@ -157,8 +157,8 @@ impl Sender {
     ) {
         let committed = log.committed();
         let peer = replicator.peer.clone();
-        let proven = entries.entries().last().map_or(prev.index, |last| last.id.index);
-        replicator.record_commit_sent(committed.min(proven));
+        let verified_index = entries.entries().last().map_or(prev.index, |last| last.id.index);
+        replicator.record_commit_sent(committed.min(verified_index));
         replicator.contact.on_request_sent(step.now);
         let request = RaftRequest::AppendEntries(AppendEntriesRequest {
             group: self.setup.id.group.clone(),
@@ -172,7 +172,7 @@ impl Sender {
             lease: self.lease,
             cluster_id: self.cluster_id,
             versions: if kind == AppendKind::Heartbeat {
-                self.readable
+                self.versions
             } else {
                 SupportedVersions::MIN
             },
@@ -183,11 +183,11 @@ impl Sender {
     }
 }
 
-fn read_entries(to: &mut Replicator, limit: BatchLimit, step: &mut Step) {
-    to.start_reading();
+fn read_entries(replicator: &mut Replicator, limit: BatchLimit, step: &mut Step) {
+    replicator.start_reading();
     let limit = ReadLimit { entries: limit.entries, bytes: limit.bytes };
-    let peer = to.peer.clone();
-    let version = to.version();
-    let from = to.next_index();
+    let peer = replicator.peer.clone();
+    let version = replicator.version();
+    let from = replicator.next_index();
     step.push(Effect::ReadLog { peer, version, from, limit });
 }

@@ -2,14 +2,14 @@
 
 use super::*;
 
-fn conf(text: &str) -> Arc<ConfigurationEntry> {
-    let conf = text.parse().unwrap();
+fn conf(peers: &str) -> Arc<ConfigurationEntry> {
+    let conf = peers.parse().unwrap();
     let old_conf = Configuration::default();
     Arc::new(ConfigurationEntry::new(Default::default(), conf, old_conf))
 }
 
-fn joint(new: &str, old: &str) -> Arc<ConfigurationEntry> {
-    let (conf, old_conf) = (new.parse().unwrap(), old.parse().unwrap());
+fn joint(new_peers: &str, old_peers: &str) -> Arc<ConfigurationEntry> {
+    let (conf, old_conf) = (new_peers.parse().unwrap(), old_peers.parse().unwrap());
     Arc::new(ConfigurationEntry::new(Default::default(), conf, old_conf))
 }
 
@@ -18,7 +18,7 @@ fn peer(text: &str) -> PeerId {
 }
 
 /// Returns a ballot box with `last` pending entries in one configuration.
-fn leading(text: &str, last: u64) -> BallotBox {
+fn ballot_box(text: &str, last: u64) -> BallotBox {
     let mut ballots = BallotBox::new(LogIndex(1));
     ballots.append_pending(LogIndex(last), &conf(text));
     ballots
@@ -31,7 +31,7 @@ fn acknowledge(ballots: &mut BallotBox, voter: &str, last: u64, committed: Optio
 
 #[test]
 fn commits_with_majority() {
-    let mut ballots = leading("a:1,b:1,c:1", 1);
+    let mut ballots = ballot_box("a:1,b:1,c:1", 1);
     acknowledge(&mut ballots, "a:1", 1, None);
     acknowledge(&mut ballots, "a:1", 1, None);
     acknowledge(&mut ballots, "x:1", 1, None);
@@ -41,7 +41,7 @@ fn commits_with_majority() {
 
 #[test]
 fn smaller_configuration_commits_earlier_entries() {
-    let mut ballots = leading("a:1,b:1,c:1,d:1", 2);
+    let mut ballots = ballot_box("a:1,b:1,c:1,d:1", 2);
     acknowledge(&mut ballots, "a:1", 2, None);
     ballots.append_pending(LogIndex(3), &conf("a:1,b:1,c:1"));
     acknowledge(&mut ballots, "a:1", 3, None);
@@ -50,7 +50,7 @@ fn smaller_configuration_commits_earlier_entries() {
 
 #[test]
 fn ignores_stale_acknowledgement() {
-    let mut ballots = leading("a:1,b:1,c:1", 3);
+    let mut ballots = ballot_box("a:1,b:1,c:1", 3);
     acknowledge(&mut ballots, "a:1", 3, None);
     acknowledge(&mut ballots, "a:1", 1, None);
     acknowledge(&mut ballots, "b:1", 3, Some(3));
@@ -58,7 +58,7 @@ fn ignores_stale_acknowledgement() {
 
 #[test]
 fn entries_of_one_configuration_share_a_range() {
-    let mut ballots = leading("a:1", 1);
+    let mut ballots = ballot_box("a:1", 1);
     let conf = conf("a:1,b:1");
     for last in 2..=9 {
         ballots.append_pending(LogIndex(last), &conf);
@@ -88,7 +88,7 @@ fn entries_of_earlier_terms_are_never_committed_by_counting() {
 
 #[test]
 fn counts_learner_from_its_promotion() {
-    let mut ballots = leading("a:1,b:1,c:1/learner", 1);
+    let mut ballots = ballot_box("a:1,b:1,c:1/learner", 1);
     acknowledge(&mut ballots, "c:1", 2, None);
     acknowledge(&mut ballots, "a:1", 1, None);
     ballots.append_pending(LogIndex(2), &conf("a:1,b:1,c:1"));
@@ -99,9 +99,9 @@ fn counts_learner_from_its_promotion() {
 fn groups_of_every_size_need_a_majority() {
     for size in 1..=21usize {
         let peers: Vec<String> = (0..size).map(|i| format!("n{i}:1")).collect();
-        let mut ballots = leading(&peers.join(","), 1);
-        for (done, voter) in peers.iter().enumerate() {
-            let expected = (done + 1 == size / 2 + 1).then_some(1);
+        let mut ballots = ballot_box(&peers.join(","), 1);
+        for (i, voter) in peers.iter().enumerate() {
+            let expected = (i + 1 == size / 2 + 1).then_some(1);
             acknowledge(&mut ballots, voter, 1, expected);
         }
     }

@@ -17,8 +17,8 @@ const fn version(number: u64) -> Version {
 fn replicating(last: u64) -> Replicator {
     let peer = "b:1".parse().unwrap();
     let mut replicator = Replicator::new(peer, version(1), LogIndex(last), NOW);
-    let probe = replicator.sent(0, 0);
-    assert_eq!(replicator.accepted(probe, NOW), None);
+    let probe = replicator.record_sent(0, 0);
+    assert_eq!(replicator.on_accepted(probe, NOW), None);
     replicator
 }
 
@@ -27,9 +27,9 @@ fn starts_with_one_probe_at_last_index() {
     let peer = "b:1".parse().unwrap();
     let mut replicator = Replicator::new(peer, version(1), LogIndex(10), NOW);
     assert!(replicator.wants_probe(NOW) && !replicator.wants_entries(NOW, WINDOW));
-    let probe = replicator.sent(0, 0);
+    let probe = replicator.record_sent(0, 0);
     assert!(!replicator.wants_probe(NOW), "one at a time");
-    assert_eq!(replicator.accepted(probe, NOW), None, "a probe acknowledges no entries");
+    assert_eq!(replicator.on_accepted(probe, NOW), None, "a probe acknowledges no entries");
     assert!(replicator.wants_entries(NOW, WINDOW));
     assert_eq!((replicator.next_index(), replicator.matched()), (LogIndex(11), LogIndex(0)));
 }
@@ -37,50 +37,50 @@ fn starts_with_one_probe_at_last_index() {
 #[test]
 fn the_window_is_bounded_by_count_and_bytes() {
     let mut replicator = replicating(0);
-    replicator.sent(1, 10);
+    replicator.record_sent(1, 10);
     assert!(replicator.wants_entries(NOW, WINDOW));
-    let second = replicator.sent(1, 10);
+    let second = replicator.record_sent(1, 10);
     assert!(!replicator.wants_entries(NOW, WINDOW), "by count");
-    assert_eq!(replicator.accepted(second, NOW), Some(LogIndex(2)));
+    assert_eq!(replicator.on_accepted(second, NOW), Some(LogIndex(2)));
     let mut replicator = replicating(0);
-    replicator.sent(1, BYTES + 1);
+    replicator.record_sent(1, BYTES + 1);
     assert!(!replicator.wants_entries(NOW, WINDOW), "by bytes");
 }
 
 #[test]
 fn handles_reordered_and_duplicate_responses() {
     let mut replicator = replicating(0);
-    let (first, second) = (replicator.sent(2, 1), replicator.sent(3, 1));
-    assert_eq!(replicator.accepted(second, NOW), Some(LogIndex(5)));
-    assert_eq!(replicator.accepted(first, NOW), None);
-    assert_eq!(replicator.accepted(second, NOW), None);
+    let (first, second) = (replicator.record_sent(2, 1), replicator.record_sent(3, 1));
+    assert_eq!(replicator.on_accepted(second, NOW), Some(LogIndex(5)));
+    assert_eq!(replicator.on_accepted(first, NOW), None);
+    assert_eq!(replicator.on_accepted(second, NOW), None);
     assert_eq!(replicator.matched(), LogIndex(5));
 }
 
 #[test]
 fn mismatch_decreases_next_index_down_to_one() {
-    let step = |last, peer_last| {
+    let next_index_after_mismatch = |last, peer_last| {
         let peer = "b:1".parse().unwrap();
         let mut replicator = Replicator::new(peer, version(1), LogIndex(last), NOW);
-        let probe = replicator.sent(0, 0);
-        replicator.mismatch(probe, LogIndex(peer_last), LogIndex::ZERO, version(2));
+        let probe = replicator.record_sent(0, 0);
+        replicator.on_mismatch(probe, LogIndex(peer_last), LogIndex::ZERO, version(2));
         replicator.next_index().0
     };
-    assert_eq!((step(10, 10), step(10, 99), step(10, 4), step(0, 0)), (10, 10, 5, 1));
+    assert_eq!((next_index_after_mismatch(10, 10), next_index_after_mismatch(10, 99), next_index_after_mismatch(10, 4), next_index_after_mismatch(0, 0)), (10, 10, 5, 1));
 }
 
 #[test]
 fn backtracks_exponentially() {
     let peer = "b:1".parse().unwrap();
     let mut replicator = Replicator::new(peer, version(1), LogIndex(1_000_000), NOW);
-    let mut steps = |common: u64| {
+    let mut steps = |common_index: u64| {
         for steps in 0.. {
-            let probe = replicator.sent(0, 0);
-            if replicator.next_index().0 <= common {
-                replicator.accepted(probe, NOW);
+            let probe = replicator.record_sent(0, 0);
+            if replicator.next_index().0 <= common_index {
+                replicator.on_accepted(probe, NOW);
                 return (steps, replicator.next_index().0);
             }
-            replicator.mismatch(probe, LogIndex(2_000_000), LogIndex::ZERO, version(2));
+            replicator.on_mismatch(probe, LogIndex(2_000_000), LogIndex::ZERO, version(2));
         }
         unreachable!("the loop returns");
     };
@@ -91,8 +91,8 @@ fn backtracks_exponentially() {
 #[test]
 fn resumes_from_oldest_request_after_failure() {
     let mut replicator = replicating(4);
-    replicator.sent(2, 1);
-    replicator.sent(2, 1);
+    replicator.record_sent(2, 1);
+    replicator.record_sent(2, 1);
     let until = MonoTime::from_nanos(2_000);
     replicator.block(version(2), until);
     assert_eq!((replicator.next_index(), replicator.errors()), (LogIndex(5), 1));
@@ -102,56 +102,56 @@ fn resumes_from_oldest_request_after_failure() {
 #[test]
 fn a_peer_that_lost_its_log_is_probed_again() {
     let mut replicator = replicating(0);
-    let entries = replicator.sent(5, 1);
-    assert_eq!(replicator.accepted(entries, NOW), Some(LogIndex(5)));
-    assert!(replicator.heartbeat_mismatch(version(2), LogIndex(0)));
+    let entries = replicator.record_sent(5, 1);
+    assert_eq!(replicator.on_accepted(entries, NOW), Some(LogIndex(5)));
+    assert!(replicator.on_heartbeat_mismatch(version(2), LogIndex(0)));
     assert_eq!((replicator.next_index(), replicator.matched()), (LogIndex(6), LogIndex(5)));
-    let probe = replicator.sent(0, 0);
-    replicator.mismatch(probe, LogIndex(0), LogIndex::ZERO, version(3));
+    let probe = replicator.record_sent(0, 0);
+    replicator.on_mismatch(probe, LogIndex(0), LogIndex::ZERO, version(3));
     assert_eq!((replicator.next_index(), replicator.matched()), (LogIndex(1), LogIndex(0)));
 }
 
 #[test]
 fn full_window_opens_on_response() {
     let mut replicator = replicating(0);
-    let full = replicator.sent(1, BYTES);
+    let full_request = replicator.record_sent(1, BYTES);
     assert!(!replicator.wants_entries(NOW, WINDOW));
-    replicator.accepted(full, NOW);
-    replicator.sent(1, BYTES - 1);
+    replicator.on_accepted(full_request, NOW);
+    replicator.record_sent(1, BYTES - 1);
     assert!(replicator.wants_entries(NOW, WINDOW), "acknowledged bytes leave the window");
 }
 
 #[test]
 fn repeated_acknowledgement_keeps_match_index() {
     let mut replicator = replicating(0);
-    let (first, second) = (replicator.sent(2, 1), replicator.sent(2, 1));
-    assert_eq!(replicator.accepted(first, NOW), Some(LogIndex(2)));
-    assert!(replicator.awaits(second));
+    let (first, second) = (replicator.record_sent(2, 1), replicator.record_sent(2, 1));
+    assert_eq!(replicator.on_accepted(first, NOW), Some(LogIndex(2)));
+    assert!(replicator.is_in_flight(second));
     replicator.next_index = LogIndex(2);
-    let again = replicator.sent(1, 1);
-    assert_eq!(replicator.accepted(again, NOW), None);
+    let duplicate = replicator.record_sent(1, 1);
+    assert_eq!(replicator.on_accepted(duplicate, NOW), None);
 }
 
 #[test]
 fn sends_one_request_at_a_time_after_rejection() {
     let mut replicator = replicating(0);
     for failures in 1..=3 {
-        replicator.sent(1, 1);
+        replicator.record_sent(1, 1);
         replicator.block(version(1 + u64::from(failures)), NOW);
         assert_eq!(replicator.errors(), failures);
-        let probe = replicator.sent(0, 0);
-        replicator.accepted(probe, NOW);
+        let probe = replicator.record_sent(0, 0);
+        replicator.on_accepted(probe, NOW);
         assert_eq!(
             replicator.errors(),
             failures,
             "a probe does not show that the peer has capacity"
         );
     }
-    let entries = replicator.sent(1, 1);
+    let entries = replicator.record_sent(1, 1);
     assert!(!replicator.wants_entries(NOW, WINDOW));
-    replicator.accepted(entries, NOW);
+    replicator.on_accepted(entries, NOW);
     assert_eq!(replicator.errors(), 0);
-    replicator.sent(1, 1);
+    replicator.record_sent(1, 1);
     assert!(replicator.wants_entries(NOW, WINDOW));
 }
 
@@ -159,59 +159,59 @@ fn sends_one_request_at_a_time_after_rejection() {
 fn request_limit_doubles_after_rejection() {
     let mut replicator = replicating(0);
     replicator.block(version(2), NOW);
-    let probe = replicator.sent(0, 0);
-    assert_eq!(replicator.accepted(probe, NOW), None);
+    let probe = replicator.record_sent(0, 0);
+    assert_eq!(replicator.on_accepted(probe, NOW), None);
     let mut in_flight = Vec::new();
     for _ in 0..4 {
         while replicator.wants_entries(NOW, 100) {
-            in_flight.push(replicator.sent(1, 1));
+            in_flight.push(replicator.record_sent(1, 1));
         }
-        replicator.accepted(in_flight.remove(0), NOW);
+        replicator.on_accepted(in_flight.remove(0), NOW);
     }
     assert_eq!(in_flight.len() + 1, 8, "1, 2, 4, 8");
 }
 
 #[test]
 fn heartbeat_mismatch_starts_one_probe() {
-    for open in [false, true] {
+    for has_request_in_flight in [false, true] {
         let mut replicator = replicating(0);
-        let entries = replicator.sent(5, 1);
-        replicator.accepted(entries, NOW);
-        if open {
-            replicator.sent(1, 1);
+        let entries = replicator.record_sent(5, 1);
+        replicator.on_accepted(entries, NOW);
+        if has_request_in_flight {
+            replicator.record_sent(1, 1);
         }
-        assert!(replicator.heartbeat_mismatch(version(2), LogIndex(4)), "it lost entry 5");
+        assert!(replicator.on_heartbeat_mismatch(version(2), LogIndex(4)), "it lost entry 5");
         assert!(replicator.wants_probe(NOW));
-        assert!(!replicator.heartbeat_mismatch(version(3), LogIndex(4)), "already probing");
+        assert!(!replicator.on_heartbeat_mismatch(version(3), LogIndex(4)), "already probing");
     }
 }
 
 #[test]
 fn idle_peer_lacks_commit_index_until_sent() {
     let mut replicator = replicating(0);
-    let entries = replicator.sent(5, 1);
+    let entries = replicator.record_sent(5, 1);
     assert!(!replicator.lacks_commit(LogIndex(3)), "no entries are acknowledged yet");
-    replicator.accepted(entries, NOW);
+    replicator.on_accepted(entries, NOW);
     assert!(replicator.lacks_commit(LogIndex(3)));
     replicator.record_commit_sent(LogIndex(3));
     assert!(!replicator.lacks_commit(LogIndex(3)) && replicator.lacks_commit(LogIndex(9)));
     replicator.record_commit_sent(LogIndex(5));
     assert!(!replicator.lacks_commit(LogIndex(9)), "the peer has no later entries");
-    let next = replicator.sent(1, 1);
-    replicator.accepted(next, NOW);
-    replicator.sent(1, 1);
+    let next = replicator.record_sent(1, 1);
+    replicator.on_accepted(next, NOW);
+    replicator.record_sent(1, 1);
     assert!(!replicator.lacks_commit(LogIndex(9)), "entries are in flight");
 }
 
 #[test]
 fn stale_mismatch_keeps_match_index() {
     let mut replicator = replicating(0);
-    let (first, second) = (replicator.sent(2, 1), replicator.sent(2, 1));
-    let third = replicator.sent(1, 1);
-    assert_eq!(replicator.accepted(second, NOW), Some(LogIndex(4)));
-    replicator.mismatch(third, LogIndex(0), LogIndex::ZERO, version(2));
+    let (first, second) = (replicator.record_sent(2, 1), replicator.record_sent(2, 1));
+    let third = replicator.record_sent(1, 1);
+    assert_eq!(replicator.on_accepted(second, NOW), Some(LogIndex(4)));
+    replicator.on_mismatch(third, LogIndex(0), LogIndex::ZERO, version(2));
     assert_eq!((replicator.next_index(), replicator.matched()), (LogIndex(5), LogIndex(4)));
-    assert!(!replicator.awaits(first));
+    assert!(!replicator.is_in_flight(first));
 }
 
 #[test]
