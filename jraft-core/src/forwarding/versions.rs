@@ -103,7 +103,12 @@ fn check_protocol_is_known(leader: &Member) -> Result<(), Status> {
     if !leader.forwarding.has_replayed() {
         return Err(Status::new(RaftError::EBUSY, "the leader is still replaying its log"));
     }
-    leader.node.inner().cluster_version().unreported_member.map_or(Ok(()), |peer| Err(not_reported(&peer)))
+    leader
+        .node
+        .inner()
+        .cluster_version()
+        .unreported_member
+        .map_or(Ok(()), |peer| Err(not_reported(&peer)))
 }
 
 fn not_reported(peer: &PeerId) -> Status {

@@ -210,7 +210,9 @@ impl NodeDriver {
                 drop(responder.0.send(result.map_err(|reason| reason.status())));
             }
             Effect::RespondChange { responder, result } => drop(responder.0.send(result)),
-            Effect::RespondReads { responders, result } => self.node.respond_to_reads(responders, result),
+            Effect::RespondReads { responders, result } => {
+                self.node.respond_to_reads(responders, result)
+            }
             Effect::Compact { first_kept } => {
                 self.node.storage.log.compact(self.node.storage.slot, first_kept);
             }

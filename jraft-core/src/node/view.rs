@@ -83,7 +83,9 @@ impl ViewCell {
             next_watch_id: 0,
         };
         Self {
-            cluster_protocol_version: AtomicU32::new(cell.group_info.cluster_version.protocol_version),
+            cluster_protocol_version: AtomicU32::new(
+                cell.group_info.cluster_version.protocol_version,
+            ),
             cluster_app_version: AtomicU32::new(cell.group_info.cluster_version.app_version),
             cell: Mutex::new(cell),
             applied: AtomicU64::new(0),

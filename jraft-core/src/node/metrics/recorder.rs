@@ -149,12 +149,14 @@ pub(super) fn record_kind(event: &LogEvent) -> RecordKind {
         LogEvent::StartFollowing { leader, term } => {
             RecordKind::StartedFollowing { leader: leader.clone(), term: term.0 }
         }
-        LogEvent::StopFollowing { leader, term, since_contact, reason } => RecordKind::StoppedFollowing {
-            leader: leader.clone(),
-            term: term.0,
-            last_contact_ms: in_millis(*since_contact),
-            cause: reason.cause(),
-        },
+        LogEvent::StopFollowing { leader, term, since_contact, reason } => {
+            RecordKind::StoppedFollowing {
+                leader: leader.clone(),
+                term: term.0,
+                last_contact_ms: in_millis(*since_contact),
+                cause: reason.cause(),
+            }
+        }
         LogEvent::VoteGranted { candidate, term } => {
             RecordKind::VoteGranted { candidate: candidate.clone(), term: term.0 }
         }
@@ -164,9 +166,10 @@ pub(super) fn record_kind(event: &LogEvent) -> RecordKind {
         LogEvent::TimeoutNowReceived { leader, cause } => {
             RecordKind::TimeoutNowReceived { leader: leader.clone(), cause: *cause }
         }
-        LogEvent::PeerUnresponsive { peer, since_contact, .. } => {
-            RecordKind::PeerUnresponsive { peer: peer.clone(), last_contact_ms: in_millis(*since_contact) }
-        }
+        LogEvent::PeerUnresponsive { peer, since_contact, .. } => RecordKind::PeerUnresponsive {
+            peer: peer.clone(),
+            last_contact_ms: in_millis(*since_contact),
+        },
         LogEvent::Halted(halted) => {
             RecordKind::StateMachineFailed { reason: shorten(halted.reason.message().to_owned()) }
         }

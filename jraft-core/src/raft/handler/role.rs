@@ -59,14 +59,18 @@ impl NodeState {
         }
         let conf = &self.conf;
         let initial_conf = &self.membership.initial_conf;
-        if conf.id != LogId::NONE && !initial_conf.is_empty() && !conf.conf.has_same_members(initial_conf) {
+        if conf.id != LogId::NONE
+            && !initial_conf.is_empty()
+            && !conf.conf.has_same_members(initial_conf)
+        {
             step.record(LogEvent::InitialConfIgnored(Arc::clone(conf), initial_conf.clone()));
         }
         if let Some(owner) = self.directory_owner(self.me(), self.membership.incarnation) {
             step.record(LogEvent::ForeignDirectory(owner));
         }
         self.restart_election_timer(step);
-        let is_single_voter = self.conf.is_stable() && self.conf.conf.peers() == [self.me().clone()];
+        let is_single_voter =
+            self.conf.is_stable() && self.conf.conf.peers() == [self.me().clone()];
         if is_single_voter {
             self.elect_self(Reason::SingleVoter, step);
         } else if !self.has_log() && !self.election.priority.has_mixed_priorities() {
@@ -127,7 +131,7 @@ impl NodeState {
         let term = self.term;
         let reason = Reason::NewLeader(leader.clone());
         step.record(LogEvent::StartFollowing { leader: leader.clone(), term });
-        // There is a leader, so late pre-vote responses must not start an election.
+        // A leader is known, so late pre-vote responses must not start an election.
         self.election.pre_vote = None;
         self.election.no_leader = NoLeader::default();
         self.election.priority = Priority::new(&self.setup, &self.conf, None);

@@ -98,8 +98,8 @@ pub(crate) enum Effect {
     Accepted(Vec<AcceptedTask>),
     /// Fails a task that was not appended.
     Rejected { task: Task, reason: Reason },
-    /// Orphans the tasks whose entries are not known to be committed, because the leadership has
-    /// ended.
+    /// Orphans the tasks whose entries are not known to be committed, because this node has stepped
+    /// down. Their outcome is unknown for now.
     OrphanPending { reason: Reason },
     /// Drops effects without executing them. That runs application destructors, so it must happen
     /// outside the node lock.
@@ -220,7 +220,7 @@ pub(crate) enum SnapshotWork {
     Publish { installed: bool },
     /// Deletes the draft.
     Discard,
-    /// Removes the install marker, because the durable log now continues the snapshot.
+    /// Removes the install marker, because the durable log now follows the snapshot.
     ClearMarker,
 }
 
@@ -334,7 +334,7 @@ impl TimerKind {
         [Self::Election, Self::Vote, Self::StepDown, Self::Heartbeat, Self::CommitBroadcast];
 }
 
-/// See [`Effect::Timer`].
+/// An operation on a timer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TimerAction {
     Stop,

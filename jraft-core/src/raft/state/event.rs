@@ -40,7 +40,7 @@ pub(crate) enum Event {
     Response(SentRequest, Result<RaftResponse, RpcError>),
     /// A connection to the leader was refused at this time, so its process has exited.
     LeaderExited(Endpoint, MonoTime),
-    /// It is time to campaign, unless a leader request has arrived since this time.
+    /// Triggers an early campaign, unless a leader request has arrived since the given time.
     EarlyCampaign(MonoTime),
 
     /// All writes up to this one are durable.
@@ -51,7 +51,8 @@ pub(crate) enum Event {
     LogRead { peer: PeerId, version: Version, entries: Result<Vec<LogEntry>, Status> },
     /// A snapshot job made progress or ended.
     Snapshot(JobId, SnapshotEvent),
-    /// This state machine method has been running for this long. Zero means that it has returned.
+    /// The named state machine method has been running for the given duration. Zero means that it
+    /// has returned.
     LongCall(&'static str, Duration),
 
     /// Local readers need a read index.

@@ -106,7 +106,9 @@ impl Leadership {
     /// Sends the commit index to the members that `conf` removes, so that they stop campaigning.
     pub(crate) fn notify_removed(&mut self, conf: &ConfigurationEntry, log: &Log, step: &mut Step) {
         let is_member = |peer: &PeerId| conf.contains(peer) || conf.is_learner(peer);
-        for replicator in self.replicators.values_mut().filter(|replicator| !is_member(&replicator.peer)) {
+        for replicator in
+            self.replicators.values_mut().filter(|replicator| !is_member(&replicator.peer))
+        {
             self.sender.send_heartbeat(replicator, log, step);
         }
     }
@@ -115,7 +117,8 @@ impl Leadership {
     pub(crate) fn drop_removed(&mut self, conf: &ConfigurationEntry) {
         let new_conf = self.change.as_ref().map(|change| &change.new_conf);
         self.replicators.retain(|peer, _| {
-            let is_joining = new_conf.is_some_and(|new_conf| new_conf.contains(peer) || new_conf.is_learner(peer));
+            let is_joining = new_conf
+                .is_some_and(|new_conf| new_conf.contains(peer) || new_conf.is_learner(peer));
             is_joining || conf.contains(peer) || conf.is_learner(peer)
         });
         self.reports.retain(|peer| self.replicators.contains_key(peer));
@@ -137,7 +140,8 @@ impl Leadership {
         smallest_limit.unwrap_or_else(|| self.sender.batch_limit(usize::MAX))
     }
 
-    /// Returns the index of this leader's first entry, once, when `committed` reaches it.
+    /// Returns the index of this leader's first entry when `committed` first reaches it, and `None`
+    /// otherwise.
     pub(crate) fn take_start_index(&mut self, committed: LogIndex) -> Option<LogIndex> {
         self.start_index.take_if(|start| *start <= committed)
     }
@@ -157,7 +161,8 @@ impl Leadership {
         let peers = self.replicators.values().map(|replicator| PeerHealth {
             peer: replicator.peer.clone(),
             since_contact: now.since(replicator.contact.last_response()),
-            lag: (replicator.matched() > LogIndex::ZERO).then(|| last.0.saturating_sub(replicator.matched().0)),
+            lag: (replicator.matched() > LogIndex::ZERO)
+                .then(|| last.0.saturating_sub(replicator.matched().0)),
             error: replicator.contact.last_error(),
         });
         PeerHealthSummary { timeout: self.sender.setup.timing.leader_lease, peers: peers.collect() }
@@ -175,7 +180,7 @@ impl Leadership {
 
 /// A membership change in progress (`NodeImpl.ConfigurationCtx` in SOFAJRaft).
 ///
-/// If the leadership ends, the next leader completes the change from the configuration in its log.
+/// If the leader steps down, the next one completes the change from the configuration in its log.
 #[derive(Debug)]
 pub(crate) struct Change {
     /// The target configuration.

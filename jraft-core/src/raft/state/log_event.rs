@@ -18,7 +18,7 @@ use crate::node_status::{Halted, Role};
 /// An entry for the flight recorder and the log.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LogEvent {
-    /// An admin request. `ends` is the cause to report if it ends the leadership.
+    /// An admin request. `ends` is the cause to report if it makes the leader step down.
     #[error("admin request: {request}; from={by}")]
     AdminRequest { by: String, request: String, ends: Option<Cause> },
     #[error("slow disk write; duration_ms={}", .0.as_millis())]
@@ -187,7 +187,7 @@ const STALE_COPY_ADVICE: &str = ". So many entries are rarely uncommitted: they 
  may be running on stale copies of their data directories. See \"Log divergence\" in \
  docs/operations.md";
 
-/// A deposed leader rarely leaves this many entries uncommitted.
+/// Returns whether more entries are truncated than a deposed leader normally leaves uncommitted.
 const fn is_large_truncation(first: &LogId, last: &LogId) -> bool {
     last.index.0 - first.index.0 >= 1000
 }

@@ -101,13 +101,18 @@ impl NodeState {
         let last_conf = log.last_conf();
         // A forced configuration records no incarnations, so each member counts with its current
         // data directory.
-        if let Some(forced_conf) = forced_conf.filter(|forced_conf| is_forced_conf_active(forced_conf, log)) {
+        if let Some(forced_conf) =
+            forced_conf.filter(|forced_conf| is_forced_conf_active(forced_conf, log))
+        {
             let conf = forced_conf.members.clone();
             let old_conf = Configuration::default();
             return ConfigurationEntry::new(last_conf.id, conf, old_conf);
         }
         if last_conf.id == LogId::NONE {
-            return ConfigurationEntry { conf: initial_conf.clone(), ..ConfigurationEntry::default() };
+            return ConfigurationEntry {
+                conf: initial_conf.clone(),
+                ..ConfigurationEntry::default()
+            };
         }
         last_conf.clone()
     }
@@ -342,7 +347,8 @@ impl NodeState {
     }
 }
 
-/// A forced configuration applies until a leader of a later term appends a configuration.
+/// Returns whether a forced configuration still applies, which it does until a leader of a later
+/// term appends a configuration.
 fn is_forced_conf_active(forced_conf: &ForcedConfiguration, log: &Log) -> bool {
     log.last_conf().id.term <= forced_conf.up_to_term
 }

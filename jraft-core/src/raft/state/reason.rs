@@ -76,7 +76,7 @@ pub(crate) enum Reason {
         target: PeerId,
         elapsed: Duration,
         error: Option<RpcError>,
-        /// If so, the successor may still win.
+        /// Whether TimeoutNow was sent, in which case the successor may still win.
         timeout_now_sent: bool,
     },
     #[error("{} did not accept the leadership transfer{}", .0, error_suffix(.1))]

@@ -74,7 +74,7 @@ pub(crate) struct Snapshots {
 /// An install whose snapshot was published, but whose marker was not removed before a crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum InterruptedInstall {
-    /// The log already continues the snapshot.
+    /// The log already follows the snapshot without a gap.
     LogMatches,
     /// The log ends before the snapshot, or conflicts with it.
     LogNeedsReset,

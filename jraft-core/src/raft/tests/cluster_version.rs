@@ -36,7 +36,9 @@ impl Group {
             self.advance_ms(100);
             self.fire(leader, TimerKind::Heartbeat);
             self.deliver_if(Packet::is_request);
-            for packet in self.net.iter_mut().filter(|packet| sofajraft_members.contains(&packet.from)) {
+            for packet in
+                self.net.iter_mut().filter(|packet| sofajraft_members.contains(&packet.from))
+            {
                 if let Payload::Response(Ok(RaftResponse::AppendEntries(response))) =
                     &mut packet.payload
                 {
@@ -48,7 +50,13 @@ impl Group {
     }
 
     #[track_caller]
-    fn assert_version(&self, i: usize, protocol_version: u32, app_version: u32, limiting_member: Option<usize>) {
+    fn assert_version(
+        &self,
+        i: usize,
+        protocol_version: u32,
+        app_version: u32,
+        limiting_member: Option<usize>,
+    ) {
         let cluster_version = &self.state(i).group_info().cluster_version;
         assert_eq!(cluster_version.versions(), SupportedVersions { protocol_version, app_version });
         assert_eq!(cluster_version.limiting_member, limiting_member.map(peer));
@@ -170,7 +178,7 @@ fn single_clock_jump_does_not_move_group_time() {
             assert_eq!(group.clock_error(0), Some(0));
             group.members[node].clock_offset_ms = jump;
             for _ in 0..3 {
-                let error = group.clock_error(0).expect("a majority reports its clock");
+                let error = group.clock_error(0).expect("a majority must have reported its clock");
                 assert!(
                     error.abs() <= 300,
                     "clock of node {node} jumped by {jump}, group time by {error}"
@@ -182,19 +190,19 @@ fn single_clock_jump_does_not_move_group_time() {
 }
 
 #[test]
-fn new_leader_does_not_use_own_clock_as_group_time() {
+fn group_time_needs_majority_of_clocks() {
     let mut group = Group::bootstrapped(3, NodeOptions::default());
     group.members[0].clock_offset_ms = HOUR_MS;
     group.elect(0);
     assert_eq!(group.clock_error(0), None);
     group.exchange_reports(0, &[]);
     assert_eq!(group.clock_error(0), Some(0));
-    assert_eq!(group.clock_error(1), None, "only the leader has the group time");
+    assert_eq!(group.clock_error(1), None, "only the leader must have the group time");
     // A voter is ignored if its last response is too old or its report is empty.
     group.isolate(1);
     group.advance_ms(1000);
     group.exchange_reports(0, &[]);
-    assert_eq!(group.clock_error(0), Some(0), "the lower of two clocks");
+    assert_eq!(group.clock_error(0), Some(0), "the group time must be the lower of two clocks");
     group.exchange_reports(0, &[2]);
     assert_eq!(group.clock_error(0), None);
 }

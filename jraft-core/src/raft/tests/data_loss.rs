@@ -47,11 +47,11 @@ fn leader_records_incarnations_once() {
     assert_eq!(group.incarnations(0), [1, 2, 3]);
     assert_eq!(group.incarnations(2), [1, 2, 3]);
     let last = group.state(0).last_log();
-    assert_eq!(last.index.0, 3, "one entry for the election and one for the incarnations");
+    assert_eq!(last.index.0, 3, "the election and the incarnations must take one entry each");
     group.tick(0);
     assert_eq!(group.state(0).last_log(), last);
     // The next leader reads them from its log.
-    group.crash(0, 0, false);
+    group.crash(0);
     group.advance_ms(3000);
     group.elect(1);
     assert_eq!(group.incarnations(1), [1, 2, 3]);
@@ -78,7 +78,7 @@ fn vote_of_wiped_member_does_not_count() {
     let task = group.propose(0, 1);
     group.settle();
     assert_eq!(group.outcome(task), "committed", "nodes 0 and 2 have the entry");
-    group.crash(0, 0, false);
+    group.crash(0);
     group.wipe(2);
     group.heal();
     group.advance_ms(3000);
@@ -95,18 +95,18 @@ fn vote_of_wiped_member_does_not_count() {
 /// Node 2 was down when node 1 was replaced, and still counts it as a voter. Node 1 is then wiped,
 /// and waits to be added again.
 #[test]
-fn wiped_node_does_not_elect_candidate_with_stale_configuration() {
+fn wiped_node_does_not_elect_stale_candidate() {
     let mut group = Group::with_non_members(4, &[0, 1, 2]).assign_directories();
-    group.crash(2, 0, false);
+    group.crash(2);
     let change = ConfigurationChange::set_peers([peer(0), peer(2), peer(3)]);
     let mut response = group.change(0, &change);
     group.settle();
-    response.try_recv().expect("the change has completed").expect("the change succeeded");
+    response.try_recv().expect("the change must complete").expect("the change must succeed");
     let task = group.propose(0, 1);
     group.settle();
     assert_eq!(group.outcome(task), "committed");
     group.wipe(1);
-    group.crash(0, 0, false);
+    group.crash(0);
     group.start(2);
     for _ in 0..3 {
         group.advance_ms(3000);
@@ -137,7 +137,7 @@ fn wiped_member_counts_after_removal_and_addition() {
     {
         let mut response = group.change(0, &change);
         group.settle();
-        response.try_recv().expect("the change has completed").expect("the change succeeded");
+        response.try_recv().expect("the change must complete").expect("the change must succeed");
     }
     assert_eq!(group.incarnations(0), [1, 2, 30]);
     group.isolate(1);
@@ -147,9 +147,9 @@ fn wiped_member_counts_after_removal_and_addition() {
 }
 
 #[test]
-fn wiped_member_does_not_campaign_if_log_has_old_incarnation() {
+fn member_with_unrecorded_incarnation_does_not_campaign() {
     let mut group = Group::with_directories(3);
-    // As if a SOFAJRaft leader had replicated the log to it.
+    // Simulate a SOFAJRaft leader that replicated the log to the wiped member.
     group.members[2].directory = 30;
     group.restart(2);
     group.isolate(2);
@@ -172,7 +172,7 @@ fn change_is_accepted_while_incarnation_entry_is_uncommitted() {
     assert!(group.state(0).committed() < group.state(0).conf().id.index);
     let mut response = group.change(0, &ConfigurationChange::remove_peers([peer(3)]));
     group.settle();
-    response.try_recv().expect("the change has completed").expect("the change succeeded");
+    response.try_recv().expect("the change must complete").expect("the change must succeed");
     assert_eq!(group.incarnations(0), [1, 2, 3]);
 }
 
@@ -182,7 +182,7 @@ fn wiped_majority_does_not_bootstrap_second_group() {
     let task = group.propose(0, 1);
     group.settle();
     assert_eq!(group.outcome(task), "committed");
-    group.crash(0, 0, false);
+    group.crash(0);
     group.wipe(1);
     group.wipe(2);
     for round in 0..6 {
@@ -205,7 +205,7 @@ fn wiped_majority_does_not_bootstrap_second_group() {
         group.settle();
     }
     assert_eq!(group.state(0).role(), Role::Follower, "node 0 alone is not a quorum");
-    let message = group.state(0).no_leader().expect("the status has a reason").message();
+    let message = group.state(0).no_leader().expect("there must be a diagnosis").message();
     assert!(
         message.contains("b:1 is excluded from the quorum because it lost its data"),
         "{message}"
@@ -213,7 +213,7 @@ fn wiped_majority_does_not_bootstrap_second_group() {
     group.fire(1, TimerKind::Election);
     group.fire(1, TimerKind::Election);
     group.fire(1, TimerKind::Election);
-    let message = group.state(1).no_leader().expect("the status has a reason").message();
+    let message = group.state(1).no_leader().expect("there must be a diagnosis").message();
     assert!(
         message.contains("it has no data, but another member does")
             && message.contains("reset-peers"),
@@ -226,25 +226,25 @@ fn swapped_directories_are_reported_with_owner() {
     let mut group = Group::with_directories(3);
     group.propose(0, 1);
     group.settle();
-    (0..3).for_each(|i| group.crash(i, 0, false));
+    (0..3).for_each(|i| group.crash(i));
     let (left, right) = group.members.split_at_mut(2);
     std::mem::swap(&mut left[1].disk, &mut right[0].disk);
     std::mem::swap(&mut left[1].directory, &mut right[0].directory);
     (0..3).for_each(|i| group.members[i].is_wiped = true);
     (0..3).for_each(|i| group.start(i));
-    for i in [1, 1, 1] {
+    for i in [1; 3] {
         group.advance_ms(3000);
         group.fire(i, TimerKind::Election);
         group.settle();
     }
-    let message = group.state(1).no_leader().expect("the status has a reason").message();
+    let message = group.state(1).no_leader().expect("there must be a diagnosis").message();
     assert!(message.contains("its data directory belongs to c:1. Stop the nodes"), "{message}");
     for _ in 0..3 {
         group.advance_ms(3000);
         group.fire(0, TimerKind::Election);
         group.settle();
     }
-    let message = group.state(0).no_leader().expect("the status has a reason").message();
+    let message = group.state(0).no_leader().expect("there must be a diagnosis").message();
     assert!(
         message
             .contains("b:1 is excluded from the quorum because it has the data directory of c:1"),
@@ -267,7 +267,7 @@ fn initial_configuration_with_foreign_node_is_reported() {
         }
         group.settle();
     }
-    let message = group.state(0).no_leader().expect("the status has a reason").message();
+    let message = group.state(0).no_leader().expect("there must be a diagnosis").message();
     assert!(
         message.contains("c:1 rejected") && message.contains("correct the peer list"),
         "{message}"
@@ -290,7 +290,7 @@ fn removed_member_reports_its_removal() {
             group.settle();
             group.tick(0);
         }
-        let message = group.state(2).no_leader().expect("the status has a reason").message();
+        let message = group.state(2).no_leader().expect("there must be a diagnosis").message();
         assert!(message.starts_with("c:1 was removed from the group; stop it"), "{message}");
     }
 }
@@ -308,12 +308,12 @@ fn wiped_member_outside_forced_configuration_reports_remedy() {
     group.heal();
     for _ in 0..4 {
         group.advance_ms(2000);
-        // Node 2 sees a pre-vote from a node with data, and reports that to node 1.
+        // Node 2 receives a pre-vote from a node with data, and reports that to node 1.
         group.pre_vote(0, 2, 1, at(1, 1));
         group.fire(1, TimerKind::Election);
         group.settle();
     }
-    let message = group.state(1).no_leader().expect("the status has a reason").message();
+    let message = group.state(1).no_leader().expect("there must be a diagnosis").message();
     assert!(message.contains("add this node with `jraft-admin .. add`"), "{message}");
 }
 
@@ -327,7 +327,8 @@ fn bootstrap_waits_for_all_members_and_reports_missing_ones() {
         group.settle();
         assert_eq!(group.state(0).role(), Role::Follower);
     }
-    let message = group.state(0).no_leader().expect("the status has a reason").message().to_owned();
+    let message =
+        group.state(0).no_leader().expect("there must be a diagnosis").message().to_owned();
     assert!(message.contains("; c:1 is unreachable (") && !message.contains("b:1"), "{message}");
     assert!(message.contains("If a missing member has data, start it."), "{message}");
     group.heal();
@@ -383,13 +384,13 @@ fn replacing_member_with_itself_readmits_it() {
     assert!(response.try_recv().is_err(), "the member is not readmitted yet");
     group.tick(0);
     assert_eq!(group.incarnations(0), [1, 2, 30]);
-    response.try_recv().expect("the change has completed").expect("the change succeeded");
+    response.try_recv().expect("the change must complete").expect("the change must succeed");
 }
 
 /// Node 1 votes for node 2 and is then wiped. The vote arrives after the leader has started to
 /// readmit the new incarnation.
 #[test]
-fn late_vote_of_old_incarnation_loses_no_committed_entry() {
+fn old_incarnation_vote_loses_no_committed_entry() {
     let mut group = Group::with_directories(3);
     for _ in 0..12 {
         group.advance_ms(100);
@@ -427,7 +428,7 @@ fn stale_directory_copy_does_not_count_until_readmitted() {
     group.settle();
     group.tick(0);
     assert_eq!(group.outcome(task), "committed");
-    group.crash(2, 0, false);
+    group.crash(2);
     group.members[2].disk = Disk::from_image(copy);
     group.members[2].is_wiped = true;
     group.start(2);
@@ -437,7 +438,14 @@ fn stale_directory_copy_does_not_count_until_readmitted() {
     group.fire(0, TimerKind::Heartbeat);
     group.settle();
     let mut response = group.pre_vote(1, 2, 9, at(99, 9));
-    assert!(response.get().expect("a response").unwrap_err().message().contains("stale copy"));
+    assert!(
+        response
+            .get()
+            .expect("a response must have been sent")
+            .unwrap_err()
+            .message()
+            .contains("stale copy")
+    );
     group.resume_disk(2);
     group.isolate(1);
     let task = group.propose(0, 1);
@@ -466,7 +474,7 @@ fn stale_copy_is_detected_by_append_before_heartbeat() {
         group.propose(0, i);
         group.settle();
     }
-    group.crash(2, 0, false);
+    group.crash(2);
     group.members[2].disk = Disk::from_image(copy);
     group.members[2].is_wiped = true;
     group.start(2);
@@ -486,10 +494,10 @@ fn stale_copy_is_detected_despite_equal_log_length() {
         group.propose(1, i);
         group.settle();
     }
-    // Entries that a later leader overwrote.
+    // Add entries that a later leader has since overwritten.
     let overwritten_indexes = last.index.0 + 1..=group.state(2).last_log().index.0;
     copy.log.extend(overwritten_indexes.map(|index| data(index, last.term.0)));
-    group.crash(2, 0, false);
+    group.crash(2);
     group.members[2].disk = Disk::from_image(copy);
     group.members[2].is_wiped = true;
     group.start(2);

@@ -26,7 +26,11 @@ fn entries_are_acknowledged_only_when_durable() {
     let mut response = group.append(append((1, 0), 1, LogId::NONE, &[data(1, 1)], 0));
     assert_eq!(response.append_result(), None);
     assert!(group.write(0));
-    assert_eq!(response.append_result(), None, "written but not synced");
+    assert_eq!(
+        response.append_result(),
+        None,
+        "entries that are written but not synced must not be acknowledged"
+    );
     assert!(group.sync(0));
     assert_eq!(response.append_result(), ACCEPTED);
 }
@@ -37,7 +41,8 @@ fn responses_in_new_term_wait_for_term_to_persist() {
     let mut first_heartbeat = group.heartbeat(1, 0, 4);
     let mut heartbeat = group.heartbeat(1, 0, 4);
     let mut duplicate = group.append(append((1, 0), 4, LogId::NONE, &[data(1, 1)], 0));
-    let responses = [first_heartbeat.append_result(), heartbeat.append_result(), duplicate.append_result()];
+    let responses =
+        [first_heartbeat.append_result(), heartbeat.append_result(), duplicate.append_result()];
     assert_eq!(responses, [None; 3]);
     assert!(group.save(0));
     assert_eq!(first_heartbeat.append_result(), Some((4, true, Some(1))));
@@ -57,9 +62,15 @@ fn duplicate_append_waits_for_original_write() {
         Some((1, true, Some(2))),
         "a heartbeat acknowledges no entries"
     );
-    assert_eq!([original.append_result(), duplicate.append_result(), partial_duplicate.append_result()], [None; 3]);
+    assert_eq!(
+        [original.append_result(), duplicate.append_result(), partial_duplicate.append_result()],
+        [None; 3]
+    );
     group.resume_disk(0);
-    assert_eq!([original.append_result(), duplicate.append_result(), partial_duplicate.append_result()], [ACCEPTED; 3]);
+    assert_eq!(
+        [original.append_result(), duplicate.append_result(), partial_duplicate.append_result()],
+        [ACCEPTED; 3]
+    );
 }
 
 #[test]
@@ -69,7 +80,11 @@ fn deferred_acknowledgement_becomes_rejection_in_higher_term() {
     let mut new_response = group.append(append((2, 0), 3, LogId::NONE, &[data(1, 3)], 0));
     group.write(0);
     group.sync(0);
-    assert_eq!(old_response.append_result(), Some((3, false, None)), "the entries were overwritten");
+    assert_eq!(
+        old_response.append_result(),
+        Some((3, false, None)),
+        "the entries were overwritten"
+    );
     assert_eq!((new_response.append_result(), group.state(0).committed()), (None, LogIndex::ZERO));
     group.resume_disk(0);
     assert_eq!(new_response.append_result(), Some((3, true, None)));
@@ -91,7 +106,7 @@ fn entries_are_written_after_their_term() {
             group.save(0);
             group.write(0);
         }
-        group.crash(0, surviving_writes, keeps_meta);
+        group.crash_keeping(0, surviving_writes, keeps_meta);
         let image = group.disk(0).durable.clone();
         assert!(image.log.last().unwrap().id.term <= image.meta.term);
         group.start(0);

@@ -54,7 +54,10 @@ impl Image {
                 self.log.extend_from_slice(slice.entries());
             }
             Write::Log(LogChange::TruncateSuffix(last_kept)) => {
-                assert!(*last_kept <= self.last(), "truncation beyond the end of the log");
+                assert!(
+                    *last_kept <= self.last(),
+                    "a truncation must not be beyond the end of the log"
+                );
                 self.log.truncate(last_kept.0 as usize);
             }
             Write::Log(LogChange::Reset(next)) => panic!("log reset to {next} without a snapshot"),

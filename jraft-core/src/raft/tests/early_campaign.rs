@@ -41,7 +41,7 @@ fn exited_leader_is_replaced_in_next_term() {
     for all_campaign in [false, true] {
         let mut group = group_with_leader(5, NodeOptions::default());
         let term = group.state(0).term();
-        group.crash(0, 0, false);
+        group.crash(0);
         for i in 1..5 {
             assert!(group.detect_leader_exit(i));
             assert!(!group.detect_leader_exit(i), "a repeated report is ignored");
@@ -58,7 +58,7 @@ fn exited_leader_is_replaced_in_next_term() {
 #[test]
 fn early_campaign_needs_quorum_to_detect_exit() {
     let mut group = group_with_leader(3, NodeOptions::default());
-    group.crash(0, 0, false);
+    group.crash(0);
     assert!(group.detect_leader_exit(1));
     group.campaign_early(1);
     group.settle();
@@ -93,7 +93,10 @@ fn newer_heartbeat_overrides_exit_detection() {
     let (refused_at, endpoint) = (group.now, peer(0).endpoint().clone());
     group.advance_ms(1);
     group.heartbeat_round();
-    assert_eq!(group.act(1, |state, step| state.on_leader_exited(&endpoint, refused_at, step)), None);
+    assert_eq!(
+        group.act(1, |state, step| state.on_leader_exited(&endpoint, refused_at, step)),
+        None
+    );
     assert_eq!(group.state(1).leader(), Some(&peer(0)));
 }
 
@@ -106,13 +109,15 @@ fn queued_request_does_not_override_exit_detection() {
         panic!("{heartbeat:?}")
     };
     let arrived_at = group.now;
-    group.crash(0, 0, false);
+    group.crash(0);
     group.advance_ms(1);
     let (refused_at, endpoint) = (group.now, peer(0).endpoint().clone());
     group.advance_ms(1);
     let (reply, _) = reply_to();
     group.act(1, |state, step| state.on_append_entries(&request, reply, arrived_at, step));
-    assert!(group.act(1, |state, step| state.on_leader_exited(&endpoint, refused_at, step)).is_some());
+    assert!(
+        group.act(1, |state, step| state.on_leader_exited(&endpoint, refused_at, step)).is_some()
+    );
 }
 
 #[test]
@@ -121,7 +126,7 @@ fn lease_delays_early_campaign() {
     options.raft.read_only_options = ReadOnlyOption::LeaseBased;
     let mut group = group_with_leader(3, options);
     (0..3).for_each(|_| group.heartbeat_round());
-    group.crash(0, 0, false);
+    group.crash(0);
     assert!(group.detect_leader_exit(1) && group.detect_leader_exit(2));
     group.advance_ms(900);
     assert!(group.campaign_early(1));
@@ -139,7 +144,7 @@ fn early_campaign_is_cancelled_by_newer_leader_contact() {
     let since = group.now;
     group.advance_ms(10);
     group.heartbeat_round();
-    group.crash(0, 0, false);
+    group.crash(0);
     let endpoint = peer(0).endpoint().clone();
     let now = group.now;
     assert!(group.act(1, |state, step| state.on_leader_exited(&endpoint, now, step)).is_some());
@@ -156,6 +161,7 @@ fn only_new_group_without_priorities_campaigns_at_start() {
     group.elect(0);
     group.restart(1);
     assert!(group.early_campaigners.is_empty(), "a node with a log waits for its timeout");
-    let group = Group::from_images(NodeOptions::default(), vec![Image::default(); 3], "a:1:0:9,b:1,c:1");
+    let group =
+        Group::from_images(NodeOptions::default(), vec![Image::default(); 3], "a:1:0:9,b:1,c:1");
     assert!(group.early_campaigners.is_empty(), "the preferred member might be the last to start");
 }

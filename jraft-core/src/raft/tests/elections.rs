@@ -66,7 +66,7 @@ fn election_timeout_alone_does_not_change_term() {
 }
 
 #[test]
-fn election_timer_runs_during_pre_vote_but_not_candidacy() {
+fn election_timer_stops_when_candidacy_starts() {
     let mut group = Group::new(3);
     group.advance_ms(2000);
     group.fire(0, TimerKind::Election);
@@ -131,7 +131,10 @@ fn vote_timeout_steps_down_or_campaigns_again() {
             let kind = *timers.keys().next().unwrap();
             group.fire(0, kind);
         }
-        assert!(group.net.iter().all(|packet| packet.kind() == kind), "only {kind}");
+        assert!(
+            group.net.iter().all(|packet| packet.kind() == kind),
+            "all requests must be of kind {kind}"
+        );
         assert_eq!(group.state(0).term().0, expected_term);
         group.net.clear();
         group.advance_ms(9000);
@@ -180,7 +183,7 @@ fn late_grant_after_higher_term_does_not_elect() {
 
 #[test]
 fn grants_count_once_and_only_for_current_candidacy() {
-    // A grant from an earlier candidacy.
+    // A grant from an earlier candidacy does not count.
     let (mut group, old_requests) = candidate(3);
     group.fire(0, TimerKind::Vote);
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
@@ -189,12 +192,12 @@ fn grants_count_once_and_only_for_current_candidacy() {
         reply(&mut group, packet, 1, true);
     }
     assert_role(&group, 0, Role::Candidate, 2);
-    // The same voter twice.
+    // Two grants from the same voter count once.
     let (mut group, requests) = candidate(5);
     reply(&mut group, &requests[0], 1, true);
     reply(&mut group, &requests[0], 1, true);
     assert_role(&group, 0, Role::Candidate, 1);
-    // A rejection and a lost response.
+    // A rejection and a lost response do not count.
     reply(&mut group, &requests[1], 1, false);
     group.lose(requests[2].clone());
     group.deliver_if(|packet| !packet.is_request());
@@ -220,13 +223,13 @@ fn duplicate_grants_start_leadership_once() {
 }
 
 #[test]
-fn unanswered_pre_votes_do_not_accumulate() {
+fn lost_pre_votes_do_not_accumulate() {
     let mut group = Group::new(3);
     group.advance_ms(2000);
     for _ in 0..60 {
         group.advance_ms(2000);
         group.fire(0, TimerKind::Election);
-        assert!(group.net.len() <= 2, "one round of requests per timeout");
+        assert!(group.net.len() <= 2, "each timeout must send one round of requests");
         group.net.clear();
         assert_role(&group, 0, Role::Follower, 0);
     }
@@ -247,7 +250,7 @@ fn single_node_leads_immediately_and_after_restart() {
 #[test]
 fn own_vote_counts_only_when_durable() {
     let mut group = Group::from_images(NodeOptions::default(), vec![Image::default()], "b:1");
-    assert_eq!(group.state(0).role(), Role::Follower, "not a member");
+    assert_eq!(group.state(0).role(), Role::Follower, "a non-member must not campaign");
     group = Group::bootstrapped(3, NodeOptions::default());
     group.pause_disk(0);
     group.advance_ms(2000);
@@ -294,7 +297,7 @@ fn granted_pre_vote_is_not_binding() {
 #[test]
 fn five_nodes_tolerate_one_failure() {
     let mut group = Group::bootstrapped(5, NodeOptions::default());
-    group.crash(4, 0, false);
+    group.crash(4);
     group.elect(0);
     let task = group.propose(0, 1);
     group.settle();
@@ -327,7 +330,10 @@ fn partitioned_leader_is_replaced_and_rejoins() {
         // The old leader steps down, and the outcome of its uncommitted tasks is unknown.
         group.fire(0, TimerKind::StepDown);
         assert_role(&group, 0, Role::Follower, 1);
-        assert_eq!((group.outcome(committed_task), group.outcome(lost_task)), ("committed", "unknown"));
+        assert_eq!(
+            (group.outcome(committed_task), group.outcome(lost_task)),
+            ("committed", "unknown")
+        );
         let stops = group.members[0].notices.iter();
         let stops = stops.filter(|notice| matches!(notice, FsmNotice::LeaderStop(_))).count();
         assert_eq!(stops, 1);
@@ -347,7 +353,7 @@ fn partitioned_leader_is_replaced_and_rejoins() {
 #[test]
 fn split_vote_is_resolved_by_vote_timeout() {
     let mut group = Group::bootstrapped(3, without_step_down());
-    group.crash(2, 0, false);
+    group.crash(2);
     group.advance_ms(2000);
     for i in [0, 1] {
         group.act(i, |state, step| state.elect_self(Reason::TimeoutNow, step));
@@ -368,7 +374,7 @@ fn wiped_node_cannot_win_against_longer_log() {
     group.propose(0, 2);
     group.settle();
     group.wipe(2);
-    group.crash(0, 0, false);
+    group.crash(0);
     group.advance_ms(3000);
     group.act(2, |state, step| state.elect_self(Reason::TimeoutNow, step));
     group.settle();

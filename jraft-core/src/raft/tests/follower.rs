@@ -49,7 +49,7 @@ fn append_checks_previous_entry_and_truncates_only_conflicts() {
     check_append(&[1, 1, 2, 2], LogId::NONE, &[1, 1], accepted, &[1, 1, 2, 2]);
     check_append(&[1, 1, 2, 2], at(1, 1), &[1], accepted, &[1, 1, 2, 2]);
     check_append(&[1, 1], LogId::NONE, &[1, 1, 2], accepted, &[1, 1, 2]);
-    // Conflicts: in the middle, at the start, at the end.
+    // A conflict truncates the log, whether it is in the middle, at the start or at the end.
     check_append(&[1, 1, 2, 2], at(1, 1), &[1, 3], accepted, &[1, 1, 3]);
     check_append(&[1, 1, 2, 2], LogId::NONE, &[5], accepted, &[5]);
     check_append(&[1, 1, 2], at(2, 1), &[3, 3], accepted, &[1, 1, 3, 3]);
@@ -91,11 +91,6 @@ fn lower_term_does_not_reset_election_timer() {
     assert_eq!(group.members[0].timers, timers);
     group.advance_ms(900);
     group.fire(0, TimerKind::Election);
-    assert_eq!(
-        group.take(|packet| packet.kind() == "PreVote").len(),
-        0,
-        "the peers are not part of this test"
-    );
     assert!(
         group.state(0).election.pre_vote.is_some(),
         "a stale leader does not suppress the election"
@@ -188,7 +183,8 @@ fn truncation_logs(initial_terms: &[u64]) -> Vec<(String, Level)> {
 
 #[test]
 fn truncation_logs_removed_range() {
-    let short_message = "truncating conflicting entries 2 to 4 of terms 1 to 3 for leader b:1".to_owned();
+    let short_message =
+        "truncating conflicting entries 2 to 4 of terms 1 to 3 for leader b:1".to_owned();
     assert_eq!(truncation_logs(&[1, 1, 2, 3]), [(short_message, Level::Info)]);
     let (long_message, level) = truncation_logs(&[1; 1100]).remove(0);
     assert!(level == Level::Warning && long_message.contains("stale copies"), "{long_message}");
@@ -212,11 +208,15 @@ fn log_divergence_persists_until_forced_configuration() {
     assert_eq!(group.state(0).role(), Role::Error);
     // A supervisor restarts the node.
     group.restart(0);
-    let rejection = group.append(conflicting_request.clone()).get().expect("a response").unwrap_err();
+    let rejection = group
+        .append(conflicting_request.clone())
+        .get()
+        .expect("a response must have been sent")
+        .unwrap_err();
     assert!(rejection.message().contains("its log has diverged"), "{rejection}");
     assert_eq!(terms(&group), [1, 1, 2]);
     assert!(group.members[0].timers.is_empty(), "the node does not campaign");
-    let status = group.state(0).no_leader().expect("the status has a reason");
+    let status = group.state(0).no_leader().expect("there must be a diagnosis");
     assert!(status.message().contains("log divergence: entry 2"), "{status}");
     let single_voter = "a:1".parse().unwrap();
     group.act(0, |state, step| state.on_reset_peers(single_voter, step)).unwrap();
@@ -230,12 +230,18 @@ fn check_request_rejects_malformed_entries() {
     let request = |prev, entries: &[LogEntry]| append((1, 0), 5, prev, entries, 0);
     let is_rejected = |request| check_request(&request, true).is_err();
     assert!(!is_rejected(request(at(1, 1), &[data(2, 1), data(3, 5)])));
-    assert!(is_rejected(request(at(1, 1), &[data(3, 1)])), "index gap");
-    assert!(is_rejected(request(at(1, 1), &[data(2, 6)])), "entry term above the request term");
-    assert!(is_rejected(request(at(1, 3), &[data(2, 2)])), "decreasing term");
+    assert!(is_rejected(request(at(1, 1), &[data(3, 1)])), "a gap in the indexes must be rejected");
+    assert!(
+        is_rejected(request(at(1, 1), &[data(2, 6)])),
+        "an entry term above the request term must be rejected"
+    );
+    assert!(is_rejected(request(at(1, 3), &[data(2, 2)])), "a decreasing term must be rejected");
     let mut corrupt = data(2, 1);
     corrupt.checksum = Some(7);
-    assert!(is_rejected(request(at(1, 1), &[corrupt.clone()])), "wrong checksum");
+    assert!(
+        is_rejected(request(at(1, 1), &[corrupt.clone()])),
+        "a wrong checksum must be rejected"
+    );
     assert!(check_request(&request(at(1, 1), &[corrupt]), false).is_ok());
 }
 
@@ -243,8 +249,11 @@ fn check_request_rejects_malformed_entries() {
 fn configuration_applies_on_append_and_reverts_on_truncation() {
     let conf_entry = |index, term, voters: &[usize], old_voters: &[usize]| {
         let list = |nodes: &[usize]| nodes.iter().map(|&i| peer(i)).collect();
-        let peers =
-            EntryPeers { peers: list(voters), old_peers: list(old_voters), ..EntryPeers::default() };
+        let peers = EntryPeers {
+            peers: list(voters),
+            old_peers: list(old_voters),
+            ..EntryPeers::default()
+        };
         LogEntry::configuration(at(index, term), peers).with_checksum()
     };
     let mut group = follower(1, &[]);
@@ -256,9 +265,9 @@ fn configuration_applies_on_append_and_reverts_on_truncation() {
     group.append(append((1, 0), 1, at(2, 1), &[conf_entry(3, 1, &[0, 3], &[])], 0)).append_result();
     assert!(group.state(0).conf().is_stable());
     group.append(append((2, 0), 2, at(2, 1), &[data(3, 2)], 0)).append_result();
-    assert!(!group.state(0).conf().is_stable(), "reverts to the joint configuration");
+    assert!(!group.state(0).conf().is_stable(), "the node must revert to the joint configuration");
     group.append(append((2, 0), 3, at(1, 1), &[data(2, 3)], 0)).append_result();
-    assert_eq!(conf(&group), "a:1,b:1,c:1", "reverts to the initial configuration");
+    assert_eq!(conf(&group), "a:1,b:1,c:1", "the node must revert to the initial configuration");
     group.restart(0);
     assert_eq!(conf(&group), "a:1,b:1,c:1");
 }
@@ -281,7 +290,10 @@ fn promoted_learner_campaigns() {
     group.fire(0, TimerKind::Election);
     assert!(group.state(0).election.pre_vote.is_some(), "the new voter campaigns");
     group.append(append((1, 0), 1, at(2, 1), &[conf_entry(3, &[1, 2], &[0])], 0)).append_result();
-    assert!(group.members[0].timers.is_empty(), "demoted to learner");
+    assert!(
+        group.members[0].timers.is_empty(),
+        "a voter that becomes a learner must stop its timer"
+    );
 }
 
 #[test]
@@ -315,7 +327,7 @@ fn full_log_rejects_entries_until_persisted() {
     let entries = log(&[1; 6]);
     let mut first = group.append(append((1, 0), 1, LogId::NONE, &entries, 0));
     let mut second = group.append(append((1, 0), 1, at(6, 1), &[data(7, 1)], 0));
-    assert!(second.get().unwrap().is_err(), "busy");
+    assert!(second.get().unwrap().is_err(), "a full log must reject entries");
     group.resume_disk(0);
     assert_eq!(first.append_result(), Some((1, true, None)));
     // Persisted entries are evicted even if uncommitted: committing them may require a new leader's

@@ -7,7 +7,8 @@ use jraft_spi::{ClusterId, Configuration, LogEntry, LogId, LogIndex, NodeOptions
 use super::disk::{Disk, Image, voted};
 use super::messages::append;
 use super::random::{
-    DataLoss, Swarm, TestRng, run_random_action, give_directories, heal_and_converge, latest_leader, run_schedule,
+    DataLoss, Swarm, TestRng, give_directories, heal_and_converge, latest_leader,
+    run_random_action, run_schedule,
 };
 use super::support::{Group, at, data, peer};
 use crate::node_status::Role;
@@ -31,7 +32,7 @@ fn first_leader_generates_cluster_id_and_all_persist_it() {
         assert_eq!(
             group.disk(i).durable.meta.cluster_id,
             cluster_id,
-            "cluster ID persisted by node {i}"
+            "node {i} must persist the cluster ID"
         );
     }
 }
@@ -42,10 +43,10 @@ fn follower_accepts_leader_whose_log_lacks_cluster_id() {
     // Only node 1 has the cluster ID, as if a SOFAJRaft leader had omitted it from the other logs.
     let mut image = group.disk(1).durable.clone();
     image.meta.cluster_id = ClusterId { current: 7, parent: 0 };
-    group.crash(1, 0, false);
+    group.crash(1);
     group.members[1].disk = Disk::from_image(image);
     group.start(1);
-    group.crash(2, 0, false);
+    group.crash(2);
     let task = group.propose(0, 1);
     group.tick(0);
     assert_eq!(group.outcome(task), "committed");
@@ -60,12 +61,13 @@ fn request_with_other_cluster_id_is_rejected() {
     let next = last.index.0 + 1;
     let mut entries = append((0, 1), term.0 + 9, last, &[data(next, term.0 + 9)], last.index.0);
     entries.cluster_id = other_id;
-    let rejection = group.append(entries.clone()).get().expect("a response").unwrap_err();
+    let rejection =
+        group.append(entries.clone()).get().expect("a response must have been sent").unwrap_err();
     assert_eq!(rejection.error(), jraft_spi::RaftError::ESTALE, "{rejection}");
     assert_eq!((group.state(1).term(), group.state(1).last_log()), (term, last));
     // SOFAJRaft members send no cluster ID.
     entries.cluster_id = ClusterId::UNKNOWN;
-    assert!(group.append(entries).append_result().expect("a response").1);
+    assert!(group.append(entries).append_result().expect("a response must have been sent").1);
     assert_eq!(group.state(1).last_log(), at(next, term.0 + 9));
 }
 
@@ -73,12 +75,15 @@ fn request_with_other_cluster_id_is_rejected() {
 fn returning_members_do_not_disrupt_survivor() {
     let mut group = Group::with_directories(3);
     let old_id = group.state(0).conf().cluster_id;
-    group.crash(0, 0, false);
-    group.crash(1, 0, false);
+    group.crash(0);
+    group.crash(1);
     group.reset(2, &[2]);
     group.elect(2);
     let (new_id, term) = (group.state(2).conf().cluster_id, group.state(2).term());
-    assert!(new_id.current != old_id.current && new_id.parent == old_id.current, "{new_id:?} after {old_id:?}");
+    assert!(
+        new_id.current != old_id.current && new_id.parent == old_id.current,
+        "{new_id:?} after {old_id:?}"
+    );
     // Old and new entries may share an index, but never a term.
     assert!(term.0 > 1 << 16, "{term}");
     group.start(0);
@@ -100,12 +105,12 @@ fn returning_members_do_not_disrupt_survivor() {
 #[test]
 fn new_member_replays_all_forced_configurations() {
     let mut group = Group::with_directories(3);
-    group.crash(0, 0, false);
+    group.crash(0);
     group.restart(2);
     group.reset(1, &[1, 2]);
     group.reset(2, &[1, 2]);
     group.elect(2);
-    group.crash(1, 0, false);
+    group.crash(1);
     group.restart(2);
     group.reset(2, &[2]);
     group.elect(2);
@@ -117,7 +122,10 @@ fn new_member_replays_all_forced_configurations() {
         let id = entry.id;
         let mut request = append((2, 0), term.0, prev, &[entry], id.index.0);
         request.cluster_id = cluster_id;
-        assert!(group.append(request).append_result().expect("a response").1, "entry {id}");
+        assert!(
+            group.append(request).append_result().expect("a response must have been sent").1,
+            "entry {id}"
+        );
         prev = id;
     }
     assert_eq!(group.disk(0).durable.meta.cluster_id, cluster_id);
@@ -151,7 +159,7 @@ fn forced_configuration_recovers_swapped_directories() {
     let mut group = Group::with_directories(3);
     let task = group.propose(0, 1);
     group.settle();
-    (0..3).for_each(|i| group.crash(i, 0, false));
+    (0..3).for_each(|i| group.crash(i));
     let first_disk = std::mem::take(&mut group.members[0].disk);
     for i in 0..3 {
         let next = group.members.get_mut(i + 1).map(|next| std::mem::take(&mut next.disk));
@@ -163,7 +171,11 @@ fn forced_configuration_recovers_swapped_directories() {
     group.advance_ms(3000);
     group.fire(0, TimerKind::Election);
     group.settle();
-    assert_ne!(group.state(0).role(), Role::Leader, "its own incarnation does not count");
+    assert_ne!(
+        group.state(0).role(),
+        Role::Leader,
+        "a node with another member's directory must not be elected"
+    );
     for i in 0..3 {
         group.reset(i, &[0, 1, 2]);
     }
@@ -177,8 +189,8 @@ fn forced_configuration_recovers_swapped_directories() {
 fn members_blocking_newer_data_report_remedy() {
     let mut group = Group::with_directories(3);
     group.elect(2);
-    group.crash(0, 0, false);
-    group.crash(1, 0, false);
+    group.crash(0);
+    group.crash(1);
     group.propose(2, 1);
     group.restart(2);
     for i in [0, 1] {
@@ -193,7 +205,7 @@ fn members_blocking_newer_data_report_remedy() {
     for (i, advice) in
         [(0, "elects the member with the most recent log"), (2, "If this member has newer data")]
     {
-        let message = group.state(i).no_leader().expect("the status has a reason").message();
+        let message = group.state(i).no_leader().expect("there must be a diagnosis").message();
         assert!(
             message.contains(advice) && message.contains("listing all running members"),
             "{message}"
@@ -208,8 +220,8 @@ fn wiped_member_leads_after_forced_configuration() {
     group.wipe(1);
     group.tick(0);
     assert_ne!(group.state(1).last_log().index, LogIndex(0), "the member is catching up");
-    group.crash(0, 0, false);
-    group.crash(2, 0, false);
+    group.crash(0);
+    group.crash(2);
     group.reset(1, &[1]);
     group.elect(1);
 }
@@ -260,7 +272,7 @@ impl Group {
         let last_id = |log: &Vec<LogEntry>| log.last().map(|entry| entry.id);
         let longest_log = logs.max_by_key(last_id).expect("one member is intact");
         for i in (0..self.members.len()).filter(|&i| self.members[i].is_wiped).collect::<Vec<_>>() {
-            self.crash(i, 0, false);
+            self.crash(i);
             let log = longest_log[..rng.below(longest_log.len() + 1)].to_vec();
             let term = self.disk(i).durable.meta.term.max(last_id(&log).unwrap_or_default().term);
             self.members[i].disk = Disk::from_image(Image { meta: voted(term.0, None), log });
@@ -284,7 +296,7 @@ impl Group {
     fn revive(&mut self, i: usize) {
         if let Some(error) = self.members[i].state.as_ref().and_then(|state| state.error()) {
             assert!(error.message().contains("disk is full"), "{error}");
-            self.crash(i, 0, false);
+            self.crash(i);
         }
         if !self.is_up(i) {
             self.start(i);
@@ -311,18 +323,28 @@ impl Group {
                     };
                     let (leader_entry, follower_entry) = (entry_in(leader), entry_in(follower));
                     let are_both_in_memory = leader_entry.is_some() && follower_entry.is_some();
-                    assert!(!are_both_in_memory || leader_entry == follower_entry, "{} has {follower_entry:?}, not {leader_entry:?}", replicator.peer);
+                    assert!(
+                        !are_both_in_memory || leader_entry == follower_entry,
+                        "{} has {follower_entry:?}, not {leader_entry:?}",
+                        replicator.peer
+                    );
                 }
             }
         }
     }
 
-    fn run_random_actions(&mut self, swarm: &Swarm, rng: &mut TestRng, steps: usize, down_nodes: &[usize]) {
+    fn run_random_actions(
+        &mut self,
+        swarm: &Swarm,
+        rng: &mut TestRng,
+        steps: usize,
+        down_nodes: &[usize],
+    ) {
         for _ in 0..steps {
             run_random_action(self, swarm, rng);
             self.check_followers();
             for &i in down_nodes.iter().filter(|&&i| self.is_up(i)).collect::<Vec<_>>() {
-                self.crash(i, 0, false);
+                self.crash(i);
             }
         }
     }
@@ -360,8 +382,10 @@ fn survivors_and_returning_members_never_mix_logs() {
             }
             // The other survivor stays in the old group until the new leader contacts it.
             mode => {
-                let most_current_survivor = survivors.iter().max_by_key(|&&i| group.state(i).last_log());
-                let most_current_survivor = *most_current_survivor.expect("at least one survivor");
+                let most_current_survivor =
+                    survivors.iter().max_by_key(|&&i| group.state(i).last_log());
+                let most_current_survivor =
+                    *most_current_survivor.expect("there must be a survivor");
                 group.reset(most_current_survivor, survivors);
                 if mode == 1 {
                     group.check_survivors(seed, survivors, survivors);

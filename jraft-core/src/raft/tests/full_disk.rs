@@ -65,7 +65,7 @@ fn leader_steps_down_if_only_its_disk_is_full() {
     }
     assert_eq!(group.state(0).role(), Role::Follower);
     let leader = [1, 2].into_iter().find(|&i| group.state(i).role() == Role::Leader);
-    let task = group.propose(leader.expect("a new leader"), 1);
+    let task = group.propose(leader.expect("a new leader must be elected"), 1);
     group.settle();
     assert_eq!(group.outcome(task), "committed");
     group.advance_ms(3000);
@@ -120,7 +120,7 @@ fn candidate_resumes_campaign_when_disk_has_space() {
 }
 
 #[test]
-fn disk_stays_full_until_last_blocked_write_is_durable() {
+fn disk_stays_full_until_last_blocked_write() {
     let mut group = Group::new(3);
     group.elect(0);
     group.pause_disk(0);

@@ -42,7 +42,7 @@ fn halted_leader_tries_each_transfer_target() {
     for halted in [&[0][..], &[2, 0], &[1, 0]] {
         let mut group = three_node_group();
         halted.iter().for_each(|&i| group.halt(i, 3));
-        let leader = group.leader().expect("a leader");
+        let leader = group.leader().expect("there must be a leader");
         assert!(!halted.contains(&leader), "halted node {leader} is the leader");
     }
 }
@@ -66,14 +66,18 @@ fn leader_stays_and_rejects_tasks_if_all_are_halted() {
 fn halted_node_votes_and_campaigns_as_last_resort() {
     let mut group = three_node_group();
     group.halt(1, 3);
-    group.crash(0, 0, false);
+    group.crash(0);
     group.fire_election_timeouts(1, 9);
     assert_eq!(group.leader(), None);
     group.fire_election_timeouts(1, 1);
-    assert_eq!(group.leader(), Some(1), "the other node may be unable to lead");
+    assert_eq!(
+        group.leader(),
+        Some(1),
+        "the halted node must campaign, because the other may be unable to lead"
+    );
     let mut group = three_node_group();
     group.halt(1, 3);
-    group.crash(0, 0, false);
+    group.crash(0);
     group.fire_election_timeouts(2, 1);
     assert_eq!(group.leader(), Some(2), "the halted node votes");
 }
@@ -108,13 +112,13 @@ fn transfer_skips_members_known_to_be_halted() {
     group.halt(0, 3);
     assert!(
         !group.state(0).health.halt.as_ref().unwrap().has_rejected(&peer(2)),
-        "no transfer was attempted"
+        "no transfer must be attempted"
     );
     assert_eq!(group.leader(), Some(0));
 }
 
 /// A leader that can repair the divergence sends a wiped member a snapshot instead of the commands
-/// that caused it.
+/// that caused it. A leader that cannot must send the log.
 #[test]
 fn unrepairable_divergence_does_not_block_replication() {
     for (index, is_halted) in [(99, false), (3, true)] {
@@ -169,7 +173,11 @@ fn diverged_member_is_repaired_by_snapshot_past_divergence() {
 
     let applied_hash = |hash| AppliedHash { after: LogIndex(0), last: LogIndex(4096), hash };
     let differences = |group: &Group| {
-        group.state(0).leadership.as_ref().and_then(|leadership| leadership.log_hash_check.differences())
+        group
+            .state(0)
+            .leadership
+            .as_ref()
+            .and_then(|leadership| leadership.log_hash_check.differences())
     };
     group.step(0, |state, _| {
         state.health.applied_hashes.add(applied_hash(1));

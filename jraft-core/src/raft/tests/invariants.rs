@@ -85,8 +85,9 @@ pub(super) struct InvariantChecker {
 }
 
 impl InvariantChecker {
-    /// Checks the safety invariants after a step of node `i` (I-1, I-2, I-4, I-5, I-6, I-8, I-10,
-    /// I-25).
+    /// Checks the safety invariants after a step of node `i`: election safety (I-1), append-only
+    /// leaders (I-2), leader completeness (I-4), state machine safety (I-5), monotonicity (I-6),
+    /// replication progress (I-8), the commit rule (I-10) and leases (I-25).
     pub(super) fn after_step(
         &mut self,
         i: usize,
@@ -102,7 +103,8 @@ impl InvariantChecker {
         assert!(term >= before.term, "I-6: the term of {i} decreased");
         assert!(state.committed() >= before.committed, "I-6: the commit index of {i} decreased");
         assert!(state.committed() <= last, "I-6: {i} committed beyond its log");
-        let was_leader = before.role.is_leader_like() && term == before.term && role.is_leader_like();
+        let was_leader =
+            before.role.is_leader_like() && term == before.term && role.is_leader_like();
         assert!(!was_leader || last >= before.last, "I-2: leader {i} shortened its log");
         if role.is_leader_like() {
             self.check_leader(i, was_leader, state, members);
@@ -119,23 +121,40 @@ impl InvariantChecker {
         if !was_leader {
             self.stats.elections += 1;
             for &(id, commit_term) in &self.committed {
-                let has_entry = commit_term >= state.term() || state.log.term_at(id.index) == Some(id.term);
-                assert!(has_entry, "I-4: leader {i} of {} lacks {id}, committed in {commit_term}", state.term());
+                let has_entry =
+                    commit_term >= state.term() || state.log.term_at(id.index) == Some(id.term);
+                assert!(
+                    has_entry,
+                    "I-4: leader {i} of {} lacks {id}, committed in {commit_term}",
+                    state.term()
+                );
             }
         }
         for replicator in state.replicators() {
             let (matched, next) = (replicator.matched(), replicator.next_index());
             let is_ordered = matched < next && next <= state.last_log().index.next();
-            assert!(is_ordered, "I-8: matched {matched}, next {next} of {}", replicator.peer);
-            let Some(peer_member) = members.iter().find(|member| member.id == replicator.peer) else { continue };
+            assert!(
+                is_ordered,
+                "I-8: {} has the inconsistent match index {matched} and next index {next}",
+                replicator.peer
+            );
+            let Some(peer_member) = members.iter().find(|member| member.id == replicator.peer)
+            else {
+                continue;
+            };
             if !peer_member.is_wiped && peer_member.disk.durable.meta.term <= state.term() {
                 let durable_term = peer_member.disk.durable.term_at(matched);
-                assert_eq!(durable_term, state.log.term_at(matched), "I-8: {matched} of {}", replicator.peer);
+                assert_eq!(
+                    durable_term,
+                    state.log.term_at(matched),
+                    "I-8: {} differs from the leader at its match index {matched}",
+                    replicator.peer
+                );
             }
         }
     }
 
-    /// I-25: only the newest leader may hold a lease.
+    /// Checks that only the latest leader holds a lease (I-25).
     fn check_leases(&mut self, i: usize, now: MonoTime, state: &NodeState, members: &[Member]) {
         for (j, member) in members.iter().enumerate() {
             let Some(other) = &member.state else { continue };
@@ -178,7 +197,8 @@ impl InvariantChecker {
         }
     }
 
-    /// I-10: the entry at the commit index is from the leader's term and durable on a quorum.
+    /// Checks that the entry at the commit index is from the leader's term and durable on a quorum
+    /// (I-10).
     fn check_quorum(state: &NodeState, members: &[Member]) {
         let index = state.committed();
         assert_eq!(
@@ -199,7 +219,8 @@ impl InvariantChecker {
         }
     }
 
-    /// I-3: entries with the same index and term have the same payload and previous term.
+    /// Checks that entries with the same index and term have the same payload and previous term
+    /// (I-3).
     pub(super) fn check_log_matching(&mut self, prev_term: Term, entries: &[LogEntry]) {
         if self.has_several_groups {
             return;
@@ -218,14 +239,14 @@ impl InvariantChecker {
         }
     }
 
-    /// I-5: only committed entries are applied.
+    /// Checks that only committed entries are applied (I-5).
     pub(super) fn check_apply(&self, entry: &LogEntry) {
         let known_id = self.committed.get(entry.id.index.0 as usize - 1).map(|&(id, _)| id);
         let is_known = self.has_several_groups || known_id == Some(entry.id);
-        assert!(is_known, "I-5: applied, but not committed");
+        assert!(is_known, "I-5: an uncommitted entry was applied");
     }
 
-    /// I-7: applied entries are never truncated.
+    /// Checks that applied entries are never truncated (I-7).
     pub(super) fn check_truncation(&mut self, member: &Member, last_kept: LogIndex) {
         assert!(last_kept >= member.applied, "I-7: {} truncates applied entries", member.id);
         self.stats.truncations += 1;
@@ -242,7 +263,10 @@ impl InvariantChecker {
             RaftRequest::AppendEntries(request) => {
                 self.check_log_matching(request.prev.term, request.entries.entries());
                 let last_id = request.entries.entries().last().map_or(request.prev, |last| last.id);
-                assert!(last_id.term <= request.term, "an entry's term is above its request's term");
+                assert!(
+                    last_id.term <= request.term,
+                    "an entry's term is above its request's term"
+                );
             }
             RaftRequest::TimeoutNow(request) => {
                 Self::check_timeout_now(member, &request.peer, members)
@@ -251,7 +275,8 @@ impl InvariantChecker {
         }
     }
 
-    /// I-37: the target of TimeoutNow has the whole log, and all of it is committed.
+    /// Checks that the target of TimeoutNow has the whole log, and that all of it is committed
+    /// (I-37).
     fn check_timeout_now(leader: &Member, target: &PeerId, members: &[Member]) {
         let Some(state) = leader.state.as_ref().filter(|state| state.role().is_leader_like())
         else {
@@ -260,7 +285,8 @@ impl InvariantChecker {
         let last = state.last_log();
         assert_eq!(state.committed(), last.index, "I-37: the leader has uncommitted entries");
         let Some(successor) = members.iter().find(|member| member.id == *target) else { return };
-        let has_entry = successor.is_wiped || successor.disk.durable.term_at(last.index) == Some(last.term);
+        let has_entry =
+            successor.is_wiped || successor.disk.durable.term_at(last.index) == Some(last.term);
         assert!(has_entry, "I-37: {target} lacks {last}");
     }
 
@@ -292,7 +318,8 @@ impl InvariantChecker {
 
     fn check_vote(&mut self, i: usize, member: &Member, request: &RequestVoteRequest, kind: &str) {
         let meta = &member.disk.durable.meta;
-        let is_durable = meta.term == request.term && meta.voted_for.as_ref() == Some(&request.server);
+        let is_durable =
+            meta.term == request.term && meta.voted_for.as_ref() == Some(&request.server);
         assert!(
             is_durable,
             "I-13: {kind} was sent by {} in term {}, but its disk has {meta:?}",
@@ -301,11 +328,16 @@ impl InvariantChecker {
         if member.is_wiped {
             return;
         }
-        let first_vote = self.votes.entry((i, request.term)).or_insert_with(|| request.server.clone());
+        let first_vote =
+            self.votes.entry((i, request.term)).or_insert_with(|| request.server.clone());
         assert_eq!(*first_vote, request.server, "I-9: {i} votes twice in term {}", request.term);
     }
 
-    fn check_acknowledgement(member: &Member, request: &AppendEntriesRequest, response: AppendEntriesResponse) {
+    fn check_acknowledgement(
+        member: &Member,
+        request: &AppendEntriesRequest,
+        response: AppendEntriesResponse,
+    ) {
         let (me, durable) = (&member.id, &member.disk.durable);
         assert_eq!(response.term, request.term, "an acknowledgement carries the leader's term");
         assert!(
@@ -318,7 +350,12 @@ impl InvariantChecker {
         }
         if !request.entries.is_empty() {
             let durable_term = durable.term_at(request.prev.index);
-            assert_eq!(durable_term, Some(request.prev.term), "I-12: {me} may lose {}", request.prev);
+            assert_eq!(
+                durable_term,
+                Some(request.prev.term),
+                "I-12: {me} may lose {}",
+                request.prev
+            );
         }
     }
 }

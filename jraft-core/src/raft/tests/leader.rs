@@ -39,10 +39,14 @@ fn leader_counts_itself_only_after_fsync() {
     let mut group = Group::new(3);
     group.elect(0);
     group.pause_disk(0);
-    group.crash(2, 0, false);
+    group.crash(2);
     let task = group.propose(0, 1);
     group.settle();
-    assert_eq!(group.outcome(task), "pending", "durable on one follower, but not on the leader");
+    assert_eq!(
+        group.outcome(task),
+        "pending",
+        "an entry that is durable on only one follower must not commit"
+    );
     group.write(0);
     assert_eq!(group.outcome(task), "pending");
     group.sync(0);
@@ -80,7 +84,8 @@ fn older_term_entries_are_not_committed_by_counting() {
 #[test]
 fn probes_and_heartbeats_acknowledge_no_entries() {
     // All nodes have entry 2 from an earlier term. Only the leader has its first entry, entry 3.
-    let mut group = group_from_images(vec![image(3, &[1, 2]), image(3, &[1, 2]), image(3, &[1, 2])]);
+    let mut group =
+        group_from_images(vec![image(3, &[1, 2]), image(3, &[1, 2]), image(3, &[1, 2])]);
     group.advance_ms(3000);
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
     group.deliver_if(|packet| packet.kind() == "Vote");
@@ -101,7 +106,7 @@ fn probes_and_heartbeats_acknowledge_no_entries() {
 }
 
 #[test]
-fn responses_to_earlier_leadership_are_ignored() {
+fn responses_from_earlier_term_are_ignored() {
     let mut group = Group::new(3);
     group.elect(0);
     group.propose(0, 1);
@@ -124,7 +129,11 @@ fn responses_to_earlier_leadership_are_ignored() {
         reply(&mut group, packet, 1, true, None);
         reply(&mut group, packet, 3, true, None);
     }
-    assert_eq!(group.state(0).committed(), LogIndex(1), "the commit index from term 2");
+    assert_eq!(
+        group.state(0).committed(),
+        LogIndex(1),
+        "the commit index must not have advanced since term 2"
+    );
 }
 
 #[test]
@@ -200,7 +209,8 @@ fn cached_batch_is_dropped_on_truncation() {
 
 #[test]
 fn lagging_peer_is_replicated_from_disk() {
-    let mut group = group_from_images(vec![image(1, &[1; 40]), image(1, &[1; 40]), Image::default()]);
+    let mut group =
+        group_from_images(vec![image(1, &[1; 40]), image(1, &[1; 40]), Image::default()]);
     group.elect(0);
     assert_eq!(group.disk(2).durable.log, group.disk(0).durable.log);
     assert!(group.checker.stats.log_reads > 0);
@@ -214,7 +224,7 @@ fn queue_len(entries: usize, budget: usize) -> usize {
     options.raft.max_logs_in_memory_bytes = budget as i64;
     let mut group = Group::with_options(3, options);
     group.elect(0);
-    group.crash(2, 0, false);
+    group.crash(2);
     for _ in 0..entries {
         group.propose(0, 1);
         group.settle();
@@ -225,7 +235,7 @@ fn queue_len(entries: usize, budget: usize) -> usize {
 }
 
 #[test]
-fn entries_for_lagging_peer_use_at_most_quarter_of_budget() {
+fn lagging_peer_retains_at_most_quarter_budget() {
     let entry_bytes = retained_bytes(1, 1 << 20);
     assert!(entry_bytes > 0);
     let budget = 4 * 3 * entry_bytes;
@@ -270,7 +280,11 @@ fn log_read_from_before_reset_is_discarded() {
 #[test]
 fn probe_backtracks_through_longer_conflicting_log() {
     let conflicting_terms = [1, 1, 2, 2, 2, 2];
-    let mut group = group_from_images(vec![image(3, &[1, 1, 3]), image(3, &[1, 1, 3]), image(2, &conflicting_terms)]);
+    let mut group = group_from_images(vec![
+        image(3, &[1, 1, 3]),
+        image(3, &[1, 1, 3]),
+        image(2, &conflicting_terms),
+    ]);
     group.elect(0);
     assert_eq!(group.disk(2).durable.log, group.disk(0).durable.log);
     assert_eq!(group.checker.stats.truncations, 1);
@@ -297,7 +311,7 @@ fn lost_request_is_retried_after_heartbeat_interval() {
 fn late_response_after_reset_is_ignored() {
     let mut group = Group::new(3);
     group.elect(0);
-    group.crash(2, 0, false);
+    group.crash(2);
     group.propose(0, 1);
     let first =
         group.take(|packet| packet.append_kind() == Some(AppendKind::Entries) && packet.to == 1);
@@ -392,7 +406,11 @@ fn check_joint(alive: &[usize], should_win: bool) {
     group.fire(0, TimerKind::Election);
     group.settle();
     assert_eq!(group.state(0).role() == Role::Leader, should_win, "{alive:?}");
-    assert_eq!(group.state(0).conf().is_stable(), should_win, "{alive:?}: a leader finishes the change");
+    assert_eq!(
+        group.state(0).conf().is_stable(),
+        should_win,
+        "{alive:?}: a leader finishes the change"
+    );
 }
 
 #[test]
@@ -413,7 +431,7 @@ fn learners_are_replicated_but_not_counted() {
     assert_eq!(group.outcome(task), "committed");
     assert_eq!(group.disk(2).durable.log, group.disk(0).durable.log);
     assert_eq!(group.members[2].timers.len(), 0);
-    group.crash(1, 0, false);
+    group.crash(1);
     let task = group.propose(0, 1);
     group.settle();
     assert_eq!(group.outcome(task), "pending", "a learner does not count toward the quorum");
@@ -452,7 +470,8 @@ fn window_bounds_requests_in_flight() {
     assert!((task..task + 15).all(|task| group.outcome(task) == "committed"));
 }
 
-/// Replicates eleven entries to the empty node 2. Returns the most entries in one request.
+/// Replicates eleven entries to the empty node 2. Returns the maximum number of entries in one
+/// request.
 fn max_entries(max_frame_bytes: u32) -> usize {
     let mut options = NodeOptions::default();
     options.rpc.max_frame_bytes = max_frame_bytes;
@@ -505,7 +524,7 @@ fn lag_of_unresponsive_peer_is_unknown() {
     group.elect(0);
     group.propose(0, 5);
     group.settle();
-    let leadership = group.state(0).leadership.as_ref().expect("node 0 is the leader");
+    let leadership = group.state(0).leadership.as_ref().expect("node 0 must be the leader");
     let health = leadership.peer_health(LogIndex(6), group.now);
     let lags: Vec<_> = health.peers.iter().map(|peer| peer.lag).collect();
     assert_eq!(lags, [Some(0), None]);

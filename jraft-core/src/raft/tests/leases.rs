@@ -95,7 +95,11 @@ fn partitioned_leader_stops_local_reads_when_lease_expires() {
     group.advance_ms(899);
     assert_eq!(group.lease_index(), Some(2));
     group.advance_ms(1);
-    assert_eq!(group.lease_index(), None, "90 percent of the election timeout");
+    assert_eq!(
+        group.lease_index(),
+        None,
+        "the lease must expire after 90 percent of the election timeout"
+    );
     let read = group.read_index(0);
     assert_eq!(Group::read_result(&read), None);
     group.settle();
@@ -311,7 +315,7 @@ fn new_leader_transfer_waits_for_restarted_target() {
 }
 
 #[test]
-fn transfer_prefers_member_that_has_not_just_restarted() {
+fn transfer_avoids_recently_restarted_member() {
     for restarted in 1..3 {
         let mut group = group_with_lease(3);
         group.members[restarted].directory = 1;

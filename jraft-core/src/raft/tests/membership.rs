@@ -34,7 +34,7 @@ impl Group {
     pub(super) fn complete_change(&mut self, i: usize, change: &Change) -> Configuration {
         let mut response = self.change(i, change);
         self.settle();
-        response.try_recv().expect("the change has completed").expect("the change succeeded")
+        response.try_recv().expect("the change must complete").expect("the change must succeed")
     }
 }
 
@@ -43,7 +43,7 @@ pub(super) fn conf(members: &[usize]) -> Configuration {
 }
 
 pub(super) fn rejection_status(mut response: ResponseReceiver) -> Status {
-    match response.try_recv().expect("a response") {
+    match response.try_recv().expect("a response must have been sent") {
         Err(ChangeError::Rejected(reason)) => reason.status(),
         other => panic!("{other:?}"),
     }
@@ -62,11 +62,11 @@ fn added_peer_counts_toward_quorum() {
     assert_eq!(group.complete_change(0, &Change::add_peers([peer(3)])), conf(&[0, 1, 2, 3]));
     assert_eq!(group.state(3).last_log(), group.state(0).last_log());
     // The quorum is now three of four.
-    group.crash(1, 0, false);
+    group.crash(1);
     let task = group.propose(0, 1);
     group.settle();
     assert_eq!(group.outcome(task), "committed");
-    group.crash(2, 0, false);
+    group.crash(2);
     let task = group.propose(0, 1);
     group.settle();
     assert_eq!(group.outcome(task), "pending");
@@ -112,10 +112,14 @@ fn removed_leader_sends_one_timeout_now() {
     // Node 3 responds late, so another node becomes the target.
     group.settle_except(|packet| packet.from == 3 || is_transfer(packet));
     group.settle_except(is_transfer);
-    assert_eq!(group.deliver_if(is_transfer), 1, "the request");
-    assert_eq!(group.deliver_if(is_transfer), 1, "the response, which makes the leader step down");
+    assert_eq!(group.deliver_if(is_transfer), 1, "one TimeoutNow request must be sent");
+    assert_eq!(
+        group.deliver_if(is_transfer),
+        1,
+        "its response must arrive and make the leader step down"
+    );
     assert_eq!(group.state(0).role(), Role::Follower);
-    assert_eq!(group.deliver_if(is_transfer), 0, "no second request");
+    assert_eq!(group.deliver_if(is_transfer), 0, "no second request must be sent");
 }
 
 #[test]
@@ -156,9 +160,9 @@ fn next_leader_finishes_membership_change() {
     let mut response = group.change(0, &Change::add_peers([peer(3)]));
     // Stop when the followers have the joint entry, before it commits.
     while group.state(1).conf().is_stable() || group.state(3).conf().is_stable() {
-        assert!(group.deliver_if(|_| true) > 0, "the change makes progress");
+        assert!(group.deliver_if(|_| true) > 0, "the change must make progress");
     }
-    group.crash(0, 0, false);
+    group.crash(0);
     assert!(response.try_recv().is_err(), "the caller crashed with the leader");
     group.net.clear();
     group.elect(1);
@@ -172,9 +176,9 @@ fn next_leader_finishes_change_before_accepting_another() {
     group.elect(0);
     drop(group.change(0, &Change::add_peers([peer(3)])));
     while group.state(1).conf().is_stable() {
-        assert!(group.deliver_if(|_| true) > 0, "the change makes progress");
+        assert!(group.deliver_if(|_| true) > 0, "the change must make progress");
     }
-    group.crash(0, 0, false);
+    group.crash(0);
     group.net.clear();
     group.advance_ms(3000);
     group.fire(1, TimerKind::Election);
@@ -196,7 +200,7 @@ fn removed_leader_campaigns_if_removal_is_unreplicated() {
         assert!(group.deliver_if(|_| true) > 0, "the change starts");
     }
     while !group.state(1).conf().is_stable() {
-        assert!(group.deliver_if(|_| true) > 0, "the change makes progress");
+        assert!(group.deliver_if(|_| true) > 0, "the change must make progress");
     }
     assert!(
         !group.state(0).conf().is_stable(),
@@ -216,7 +220,7 @@ fn removed_leader_campaigns_again_after_unreplicated_term() {
     group.elect(1);
     drop(group.change(1, &Change::remove_peers([peer(1)])));
     while group.state(1).conf().contains(&peer(1)) {
-        assert!(group.deliver_if(|_| true) > 0, "the change makes progress");
+        assert!(group.deliver_if(|_| true) > 0, "the change must make progress");
     }
     for _ in 0..2 {
         group.net.clear();
@@ -235,7 +239,7 @@ fn removed_leader_campaigns_again_after_unreplicated_term() {
 fn step_down_reports_whether_change_may_commit() {
     let mut group = Group::with_non_members(4, &[0, 1, 2]);
     group.elect(0);
-    group.crash(3, 0, false);
+    group.crash(3);
     let pending_change = group.change(0, &Change::add_peers([peer(3)]));
     group.act(0, |state, step| state.step_down(state.term().next(), Reason::VoteTimeout, step));
     assert_eq!(error_code(pending_change), RaftError::EPERM, "nothing was written");
@@ -246,7 +250,7 @@ fn step_down_reports_whether_change_may_commit() {
 }
 
 #[test]
-fn change_is_rejected_until_first_entry_of_term_commits() {
+fn change_requires_commit_in_current_term() {
     let mut group = Group::new(3);
     group.advance_ms(3000);
     group.fire(0, TimerKind::Election);
@@ -262,7 +266,7 @@ fn change_is_rejected_until_first_entry_of_term_commits() {
 fn unreachable_peer_is_not_added() {
     let mut group = Group::with_non_members(4, &[0, 1, 2]);
     group.elect(0);
-    group.crash(3, 0, false);
+    group.crash(3);
     let response = group.change(0, &Change::add_peers([peer(3)]));
     assert_eq!(error_code(group.change(0, &Change::remove_peers([peer(2)]))), RaftError::EBUSY);
     for _ in 0..60 {
@@ -272,7 +276,10 @@ fn unreachable_peer_is_not_added() {
     }
     let reason = rejection_status(response);
     assert_eq!(reason.error(), RaftError::ECATCHUP);
-    assert!(reason.message().ends_with(&format!("failed to catch up: {}", connection_lost())), "{reason}");
+    assert!(
+        reason.message().ends_with(&format!("failed to catch up: {}", connection_lost())),
+        "{reason}"
+    );
     assert_eq!(group.state(0).conf().conf, conf(&[0, 1, 2]));
     assert_eq!(group.state(0).replicators().count(), 2);
 }
@@ -281,7 +288,7 @@ fn unreachable_peer_is_not_added() {
 fn change_can_be_cancelled_during_catch_up() {
     let mut group = Group::with_non_members(4, &[0, 1, 2]);
     group.elect(0);
-    group.crash(3, 0, false);
+    group.crash(3);
     let response = group.change(0, &Change::add_peers([peer(3)]));
     group.act(0, |state, step| state.on_cancel_change(step)).unwrap();
     assert_eq!(error_code(response), RaftError::ECANCELED);
@@ -292,7 +299,7 @@ fn change_can_be_cancelled_during_catch_up() {
 fn change_to_unreachable_quorum_is_rejected_unless_forced() {
     let mut group = Group::new(3);
     group.elect(0);
-    group.crash(2, 0, false);
+    group.crash(2);
     group.advance_ms(1000);
     group.fire(0, TimerKind::Heartbeat);
     group.settle();
@@ -320,8 +327,8 @@ fn learners_are_added_promoted_and_never_counted() {
     let last_index = group.state(0).last_log().index.0;
     group.complete_change(0, &Change::add_learners([peer(3)]));
     assert_eq!(group.state(0).last_log().index.0, last_index + 1, "one entry is enough");
-    group.crash(1, 0, false);
-    group.crash(2, 0, false);
+    group.crash(1);
+    group.crash(2);
     let task = group.propose(0, 1);
     group.settle();
     assert_eq!(group.outcome(task), "pending", "a learner does not count toward the quorum");
@@ -358,8 +365,8 @@ fn survivor_leads_after_forced_configuration() {
     group.elect(0);
     let task = group.propose(0, 3);
     group.settle();
-    group.crash(0, 0, false);
-    group.crash(1, 0, false);
+    group.crash(0);
+    group.crash(1);
     group.advance_ms(2000);
     group.act(2, |state, step| state.on_reset_peers(conf(&[2]), step)).unwrap();
     group.elect(2);
@@ -379,7 +386,7 @@ fn priority_only_change_is_applied() {
     for _ in 0..2 {
         let mut response = group.change(0, &Change::set_peers(voters.clone()));
         group.settle();
-        assert!(response.try_recv().expect("the change has completed").is_ok());
+        assert!(response.try_recv().expect("the change must complete").is_ok());
         for i in 0..3 {
             let conf = group.state(i).conf();
             assert_eq!(

@@ -118,7 +118,8 @@ impl Group {
     /// Removes and returns the packets that match `predicate`.
     pub(super) fn take(&mut self, predicate: impl Fn(&Packet) -> bool) -> Vec<Packet> {
         let packets = std::mem::take(&mut self.net).into_iter();
-        let (taken, remaining): (VecDeque<Packet>, VecDeque<Packet>) = packets.partition(|p| predicate(p));
+        let (taken, remaining): (VecDeque<Packet>, VecDeque<Packet>) =
+            packets.partition(|p| predicate(p));
         self.net = remaining;
         taken.into()
     }
@@ -146,10 +147,12 @@ impl Group {
     /// Delivers packets until only those that match `is_held` are in flight.
     pub(super) fn settle_except(&mut self, is_held: impl Fn(&Packet) -> bool) {
         for _ in 0..20_000 {
-            let Some(position) = self.net.iter().position(|packet| !is_held(packet)) else { return };
+            let Some(position) = self.net.iter().position(|packet| !is_held(packet)) else {
+                return;
+            };
             self.deliver(position);
         }
-        panic!("the network does not quiesce");
+        panic!("the network must become idle");
     }
 }
 
@@ -174,7 +177,7 @@ pub(super) fn dispatch_request(
         | RaftRequest::GetLeader(_)
         | RaftRequest::GetFile(_)
         | RaftRequest::Cli(_) => {
-            unreachable!("not handled by NodeState")
+            unreachable!("this request is not handled by NodeState")
         }
     }
 }

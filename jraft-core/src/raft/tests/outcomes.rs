@@ -55,7 +55,7 @@ fn expected_term_mismatch_rejects_only_that_task() {
         Outcome::Committed(committed) => committed.id.index.0,
         _ => 0,
     };
-    assert_eq!((index(1), index(3)), (2, 3), "no gap");
+    assert_eq!((index(1), index(3)), (2, 3), "the rejected task must leave no gap in the log");
 }
 
 #[test]
@@ -76,7 +76,7 @@ fn step_down_makes_pending_outcomes_unknown() {
 }
 
 #[test]
-fn commit_before_step_down_in_same_iteration_is_reported() {
+fn commit_just_before_step_down_is_reported() {
     let mut group = Group::new(1);
     group.pause_disk(0);
     let task = group.queue(0, 1);
@@ -185,7 +185,11 @@ fn node_can_shut_down_after_invariant_violation() {
     state.finish_step(&mut step);
     state.on_closed();
     state.finish_step(&mut step);
-    assert_eq!(state.role(), Role::Shutdown, "otherwise callers wait for shutdown forever");
+    assert_eq!(
+        state.role(),
+        Role::Shutdown,
+        "the shutdown must complete, or callers would wait forever"
+    );
 }
 
 #[test]
@@ -199,7 +203,7 @@ fn invariant_violation_drops_tasks_outside_lock() {
     state.on_apply(&mut vec![task], &mut step);
     // A real node holds its lock during this call.
     state.on_invariant_violation("test", &mut step);
-    assert_eq!(Arc::strong_count(&context), 2, "the task was dropped under the lock");
+    assert_eq!(Arc::strong_count(&context), 2, "the task must not be dropped under the lock");
     drop(step);
     assert_eq!(Arc::strong_count(&context), 1);
 }
@@ -213,7 +217,7 @@ fn invariant_violation_responds_outside_lock() {
     group.step(0, |state, step| state.on_invariant_violation("test", step));
     assert!(vote.get().is_none());
     group.run_iteration(0);
-    assert!(vote.get().expect("the peer need not wait for its timeout").is_err());
+    assert!(vote.get().expect("the peer must get a response before its timeout").is_err());
 }
 
 #[test]
@@ -239,7 +243,7 @@ fn full_log_rejects_tasks_until_applied() {
 #[test]
 fn node_that_fails_before_start_stays_failed() {
     let mut group = Group::new(3);
-    group.crash(0, 0, false);
+    group.crash(0);
     group.open(0);
     group.act(0, |state, step| state.on_error(&io_error(), step));
     group.act(0, NodeState::on_start);
@@ -249,7 +253,7 @@ fn node_that_fails_before_start_stays_failed() {
 }
 
 #[test]
-fn batch_exceeds_log_limit_by_at_most_one_request() {
+fn log_limit_overshoot_is_one_request() {
     let mut options = NodeOptions::default();
     options.raft.max_logs_in_memory_bytes = 1500;
     options.raft.max_entries_size = 2;
@@ -257,7 +261,8 @@ fn batch_exceeds_log_limit_by_at_most_one_request() {
     group.elect(0);
     let first = group.propose(0, 100);
     group.settle();
-    let committed_count = (first..first + 100).filter(|&task| group.outcome(task) == "committed").count();
+    let committed_count =
+        (first..first + 100).filter(|&task| group.outcome(task) == "committed").count();
     assert!((6..=10).contains(&committed_count), "{committed_count}");
     assert_outcome(&group, first + 99, "rejected", RaftError::EBUSY);
 }

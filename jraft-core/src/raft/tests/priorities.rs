@@ -1,4 +1,5 @@
-//! Priority election: who is elected, who campaigns last, and transfers back to a preferred member.
+//! Priority election: which member is elected, which campaigns last, and transfers back to a
+//! preferred member.
 
 use std::time::Duration;
 
@@ -42,14 +43,14 @@ impl Group {
 
     /// Crashes the leader. Returns its successor and the failover time.
     fn kill_leader(&mut self) -> (usize, Duration) {
-        let (leader, crashed_at) = (self.leader().expect("a leader"), self.now);
-        self.crash(leader, 0, false);
+        let (leader, crashed_at) = (self.leader().expect("there must be a leader"), self.now);
+        self.crash(leader);
         while self.leader().is_none() {
             assert!(self.now.since(crashed_at) < Duration::from_secs(60), "no leader was elected");
             self.next_timer();
             self.settle();
         }
-        (self.leader().expect("a leader"), self.now.since(crashed_at))
+        (self.leader().expect("there must be a leader"), self.now.since(crashed_at))
     }
 }
 
@@ -75,7 +76,7 @@ fn all_follow_leader_and_target_highest_priority() {
     for (priorities, target) in [([100, 40, 40], 100), ([100, 40, -1], 100), ([50, 0, 0], 50)] {
         let mut group = with_priorities(&priorities, NodeOptions::default());
         group.run(20);
-        let leader = group.leader().expect("a leader");
+        let leader = group.leader().expect("there must be a leader");
         assert!((0..3).all(|i| group.state(i).leader() == Some(&peer(leader))), "{priorities:?}");
         assert_eq!(group.state(0).target_priority(), target, "{priorities:?}");
     }
@@ -107,7 +108,7 @@ fn priorities_do_not_delay_failover() {
 }
 
 #[test]
-#[ignore = "takes some seconds"]
+#[ignore = "takes several seconds"]
 fn priorities_do_not_delay_failover_at_any_time() {
     kill_leaders(1);
 }
@@ -116,10 +117,13 @@ fn priorities_do_not_delay_failover_at_any_time() {
 fn each_dead_higher_priority_member_costs_one_timeout() {
     let mut group = with_priorities(&[100, 90, 80, 70, 60], NodeOptions::default());
     group.run(10);
-    group.crash(1, 0, false);
+    group.crash(1);
     group.run(10);
     let (leader, failover_time) = group.kill_leader();
-    assert!(leader == 2 && failover_time <= Duration::from_secs(4), "{leader} after {failover_time:?}");
+    assert!(
+        leader == 2 && failover_time <= Duration::from_secs(4),
+        "node 2 must be elected within 4 s, but node {leader} was after {failover_time:?}"
+    );
 }
 
 #[test]
@@ -144,8 +148,8 @@ fn zero_priority_member_replicates_missing_entries_then_transfers() {
 #[test]
 fn member_deferring_to_higher_priority_reports_reason() {
     let mut group = with_priorities(&[100, 50, 0], NodeOptions::default());
-    group.crash(0, 0, false);
-    group.crash(1, 0, false);
+    group.crash(0);
+    group.crash(1);
     let no_leader = |group: &Group| group.state(2).no_leader().map(ToString::to_string);
     group.run(10);
     assert!(no_leader(&group).unwrap().contains("c:1 cannot campaign: it is waiting for"));
@@ -163,7 +167,7 @@ fn removed_leader_transfers_to_zero_priority_as_last_resort() {
     group.run(10);
     let mut response = group.change(0, &ConfigurationChange::remove_peers([peer(0)]));
     group.settle();
-    assert!(response.try_recv().expect("the change has completed").is_ok());
+    assert!(response.try_recv().expect("the change must complete").is_ok());
     assert!(
         [Some(1), Some(2)].contains(&group.leader()),
         "a successor is elected without a timeout"

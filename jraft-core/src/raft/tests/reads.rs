@@ -173,7 +173,7 @@ fn single_node_serves_reads_locally_and_after_restart() {
     assert_eq!(
         Group::read_result(&read),
         Some(Ok(5)),
-        "the earlier entries and the first entry of the new term"
+        "the read index must cover the earlier entries and the first entry of the new term"
     );
 }
 
@@ -181,7 +181,8 @@ fn single_node_serves_reads_locally_and_after_restart() {
 fn reads_need_both_majorities_in_joint_configuration() {
     let mut group = Group::with_options(5, Default::default());
     group.elect(0);
-    // From {a, b, c, d, e} to {a, b, c}: a majority of the new voters may be a minority of the old.
+    // Change from {a, b, c, d, e} to {a, b, c}. A majority of the new voters may be a minority of
+    // the old ones.
     let change = ConfigurationChange::set_peers([peer(0), peer(1), peer(2)].to_vec());
     drop(group.change(0, &change));
     group.take(|packet| packet.append_kind().is_some());
@@ -218,7 +219,8 @@ fn leader_without_quorum_fails_reads() {
     group.advance_ms(101);
     group.fire(0, TimerKind::Heartbeat);
     for read in read {
-        let timeout_message = "read-index request timeout: no quorum responded to the leader".to_owned();
+        let timeout_message =
+            "read-index request timeout: no quorum responded to the leader".to_owned();
         assert_eq!(Group::read_result(&read), Some(Err(timeout_message)));
     }
     // Stepping down fails the pending reads too.
@@ -289,7 +291,7 @@ fn read_index_request_needs_member_and_leader() {
     };
     let mut rejection = |server, to| {
         let mut response = group.request(to, request(server, to));
-        let status = response.get().expect("an immediate rejection").unwrap_err();
+        let status = response.get().expect("the request must be rejected immediately").unwrap_err();
         (status.code(), status.message().to_owned())
     };
     let not_member = "Peer x:1 is not in current configuration: a:1,b:1,c:1".to_owned();
@@ -304,7 +306,7 @@ fn failed_node_fails_its_reads() {
         let read = group.read_index(i);
         let error = jraft_spi::Status::new(jraft_spi::RaftError::EIO, "the disk is gone");
         group.act(i, |state, step| state.on_error(&error, step));
-        let message = Group::read_result(&read).expect("the read has completed").unwrap_err();
+        let message = Group::read_result(&read).expect("the read must complete").unwrap_err();
         assert!(message.contains("the disk is gone"), "{message}");
         let message = Group::read_result(&group.read_index(i))
             .expect("the read fails immediately")
@@ -318,5 +320,10 @@ fn read_lag_is_checked_against_maximum() {
     let exceeds_lag = |max_lag, index, applied| {
         NodeState::exceeds_read_lag(max_lag, LogIndex(index), LogIndex(applied))
     };
-    assert!(exceeds_lag(50, 52, 1) && !exceeds_lag(50, 51, 1) && !exceeds_lag(-1, 1 << 40, 0) && exceeds_lag(0, 1, 0));
+    assert!(
+        exceeds_lag(50, 52, 1)
+            && !exceeds_lag(50, 51, 1)
+            && !exceeds_lag(-1, 1 << 40, 0)
+            && exceeds_lag(0, 1, 0)
+    );
 }

@@ -44,7 +44,8 @@ fn assert_changed(group: &mut Group, response: ResponseReceiver, voters: &[usize
 
 #[test]
 fn membership_change_without_leader_fails_with_eperm() {
-    let mut group = Group::from_images(NodeOptions::default(), vec![Image::default()], "a:1,b:1,c:1");
+    let mut group =
+        Group::from_images(NodeOptions::default(), vec![Image::default()], "a:1,b:1,c:1");
     group.run(5);
     for change in [Change::add_peers([peer(3)]), Change::remove_peers([peer(1)])] {
         assert_eq!(error_code(group.change(0, &change)), RaftError::EPERM);
@@ -59,7 +60,7 @@ fn peers_join_one_at_a_time_and_only_when_up() {
     group.complete_change(0, &add(1));
     assert_same_log(&mut group, &[0, 1], 10);
 
-    group.crash(2, 0, false);
+    group.crash(2);
     let response = group.change(0, &add(2));
     assert_eq!(error_code(wait_for_change(&mut group, response)), RaftError::ECATCHUP);
 
@@ -78,7 +79,7 @@ fn removed_leader_is_wiped_and_added_again() {
     group.elect(0);
     commit(&mut group, 0, 10);
     group.complete_change(0, &Change::remove_peers([peer(0)]));
-    let leader = group.leader().expect("a successor");
+    let leader = group.leader().expect("a successor must be elected");
     assert_ne!(leader, 0);
     commit(&mut group, leader, 10);
     group.wipe(0);
@@ -95,10 +96,14 @@ fn survivor_resets_group_and_adds_wiped_members() {
     group.elect(0);
     commit(&mut group, 0, 10);
     reset(&mut group, &[0, 1, 2]);
-    assert_eq!((group.leader(), group.state(0).term().0), (Some(0), 1), "a no-op");
-    group.crash(1, 0, false);
+    assert_eq!(
+        (group.leader(), group.state(0).term().0),
+        (Some(0), 1),
+        "forcing the current configuration must change nothing"
+    );
+    group.crash(1);
     commit(&mut group, 0, 10);
-    group.crash(2, 0, false);
+    group.crash(2);
     group.run(3);
     assert_eq!(group.leader(), None);
 
@@ -117,8 +122,8 @@ fn several_voters_are_added_only_when_all_are_up() {
     let mut group = Group::with_non_members(3, &[0]);
     commit(&mut group, 0, 10);
     let set = |voters: &[usize]| Change::set_all(conf(voters));
-    group.crash(1, 0, false);
-    group.crash(2, 0, false);
+    group.crash(1);
+    group.crash(2);
     for (started, voters) in [(1, &[0, 1][..]), (2, &[0, 1, 2])] {
         let response = group.change(0, &set(voters));
         assert_eq!(error_code(wait_for_change(&mut group, response)), RaftError::ECATCHUP);
@@ -134,7 +139,7 @@ fn several_voters_are_added_only_when_all_are_up() {
 fn joint_configuration_waits_for_new_quorum() {
     let mut group = Group::new(4);
     group.elect(0);
-    group.crash(3, 0, false);
+    group.crash(3);
     let response = group.change(0, &Change::set_all(conf(&[2, 3])).force());
     let outcome = wait_for_change(&mut group, response).try_recv();
     assert!(matches!(outcome, Ok(Err(ChangeError::Unknown(_)))), "{outcome:?}");
@@ -154,7 +159,7 @@ fn every_catch_up_outcome_reaches_caller() {
     let start_change = || {
         let mut group = Group::with_non_members(4, &[0, 1, 2]);
         group.elect(0);
-        group.crash(3, 0, false);
+        group.crash(3);
         let response = group.change(0, &Change::add_peers([peer(3)]));
         group.settle();
         (group, response)
@@ -199,7 +204,7 @@ fn read_fails_one_acknowledgement_short_of_quorum() {
     assert_eq!(Group::read_result(&read), None, "two of four have confirmed the leader");
     group.advance_ms(2001);
     group.fire(0, TimerKind::Heartbeat);
-    let error = Group::read_result(&read).expect("the read has completed").unwrap_err();
+    let error = Group::read_result(&read).expect("the read must complete").unwrap_err();
     assert!(error.starts_with("read-index request timeout"), "{error}");
 }
 
@@ -212,7 +217,7 @@ fn follower_read_fails_with_leader_error() {
     let status = Reason::NotLeader.status();
     group.respond(request, Err(jraft_spi::rpc::RpcError::Remote(status.clone())));
     group.settle();
-    let error = Group::read_result(&read).expect("the read has completed").unwrap_err();
+    let error = Group::read_result(&read).expect("the read must complete").unwrap_err();
     assert!(error.contains(status.message()), "{error}");
     assert_eq!(group.state(1).role(), Role::Follower);
 }

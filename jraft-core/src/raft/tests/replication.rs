@@ -25,7 +25,8 @@ use crate::raft::state::reason::Reason;
 use crate::raft::state::setup::Setup;
 use crate::raft::state::snapshot::OpenedSnapshot;
 
-/// Node 0 has just won term 2. All logs had ten entries, and the first probes are in flight.
+/// Returns a group in which node 0 has just won term 2. All logs had ten entries, and the first
+/// probes are in flight.
 fn probing_group(size: usize) -> Group {
     let image = Image { meta: voted(1, None), log: log(&[1; 10]) };
     let conf = super::support::NAMES[..size].join(",");
@@ -153,8 +154,8 @@ fn every_member_has_replicator_even_if_unreachable() {
     let matched = |group: &Group| -> Vec<u64> {
         group.state(0).replicators().map(|replicator| replicator.matched().0).collect()
     };
-    group.crash(2, 0, false);
-    group.crash(4, 0, false);
+    group.crash(2);
+    group.crash(4);
     group.elect(0);
     assert_eq!(matched(&group), [2, 0, 2, 0]);
     group.start(2);
@@ -166,7 +167,7 @@ fn every_member_has_replicator_even_if_unreachable() {
 }
 
 #[test]
-fn only_leader_has_pending_entries_and_only_quorum_commits() {
+fn commit_needs_leader_and_quorum() {
     let mut group = Group::new(3);
     let early_task = group.propose(0, 1);
     assert_eq!(group.outcome(early_task), "rejected");
@@ -277,7 +278,7 @@ fn replication_continues_after_installed_snapshot() {
 
 #[test]
 fn failed_install_is_retried_after_pause() {
-    // The first error is what a leader reports to itself if its snapshot is missing.
+    // The first error is the one that the leader generates locally if its snapshot is missing.
     let missing_snapshot = RpcError::Remote(Status::new(RaftError::ENOENT, "there is no snapshot"));
     for failure in [Err(missing_snapshot), Err(connection_lost()), install_response(2, false)] {
         let (mut node, install) = CompactedLeader::installing();

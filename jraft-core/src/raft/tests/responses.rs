@@ -38,7 +38,7 @@ fn pre_votes() -> (Group, Vec<Packet>) {
 fn pre_vote_needs_quorum_of_grants() {
     let (mut group, requests) = pre_votes();
     reply(&mut group, &requests[0], vote_response(0, true));
-    assert_eq!(group.state(0).role(), Role::Follower, "two of five");
+    assert_eq!(group.state(0).role(), Role::Follower, "two grants of five must not be a quorum");
     reply(&mut group, &requests[0], vote_response(0, true));
     assert_eq!(group.state(0).role(), Role::Follower, "a duplicate grant counts once");
     reply(&mut group, &requests[1], vote_response(0, true));
@@ -124,10 +124,14 @@ fn peer_failure_of_new_kind_is_logged_immediately() {
     let reason = || "connection refused".to_owned();
     let refused = RpcError::NotConnected { to: endpoint.clone(), reason: reason() };
     assert_eq!(
-        logged_failures(&[timed_out(1), timed_out(2), timed_out(3), timed_out(4), timed_out(5), refused], 6),
+        logged_failures(
+            &[timed_out(1), timed_out(2), timed_out(3), timed_out(4), timed_out(5), refused],
+            6
+        ),
         [1, 2, 4, 6]
     );
-    let alternating = [timed_out(1), RpcError::ConnectionLost { to: endpoint.clone(), reason: reason() }];
+    let alternating =
+        [timed_out(1), RpcError::ConnectionLost { to: endpoint.clone(), reason: reason() }];
     assert_eq!(
         logged_failures(&alternating, 16),
         [1, 2, 3, 4, 7, 8, 15, 16],

@@ -39,8 +39,8 @@ fn assert_role(group: &Group, i: usize, role: Role, term: u64) {
 #[test]
 fn leader_without_followers_cannot_force_reelection() {
     let mut group = group_with_leader();
-    group.crash(1, 0, false);
-    group.crash(2, 0, false);
+    group.crash(1);
+    group.crash(2);
     group.run(2);
     assert_role(&group, 0, Role::Follower, 1);
     campaign(&mut group, 0);
@@ -57,7 +57,8 @@ fn leader_without_followers_cannot_force_reelection() {
 /// Returns how often the state machine of node `i` started and stopped following.
 fn follow_counts(group: &Group, i: usize) -> (usize, usize) {
     let notices = group.members[i].notices.iter();
-    let starts = notices.clone().filter(|notice| matches!(notice, FsmNotice::StartFollowing { .. }));
+    let starts =
+        notices.clone().filter(|notice| matches!(notice, FsmNotice::StartFollowing { .. }));
     let stops = notices.filter(|notice| matches!(notice, FsmNotice::StopFollowing { .. }));
     (starts.count(), stops.count())
 }
@@ -68,7 +69,7 @@ fn leader_change_stops_and_starts_following_once() {
     let counts = |group: &Group| [1, 2, 3, 4].map(|i| follow_counts(group, i));
     group.elect(0);
     assert_eq!((follow_counts(&group, 0), counts(&group)), ((0, 0), [(1, 0); 4]));
-    group.crash(0, 0, false);
+    group.crash(0);
     group.elect(1);
     assert_eq!(counts(&group), [(1, 1), (2, 1), (2, 1), (2, 1)]);
     let _response = group.transfer(1, Some(2));
@@ -82,7 +83,7 @@ fn simultaneous_candidates_elect_leader_in_any_message_order() {
         let mut next_random = SeededRng::new(seed).stream("order");
         let mut group = bootstrapped(3);
         group.jitter_seed = seed;
-        group.crash(2, 0, false);
+        group.crash(2);
         group.advance_ms(2000);
         for i in 0..2 {
             // Even seeds split the pre-vote, odd seeds the vote.
@@ -115,7 +116,9 @@ impl Voter {
 
     fn request_vote(&mut self, from: usize, term: u64, last: LogId) -> bool {
         self.observe(term);
-        let is_granted = term == self.term && last >= at(2, 1) && self.vote.is_none_or(|candidate| candidate == from);
+        let is_granted = term == self.term
+            && last >= at(2, 1)
+            && self.vote.is_none_or(|candidate| candidate == from);
         if is_granted {
             self.vote = Some(from);
         }
@@ -149,7 +152,8 @@ fn role_term_and_vote_follow_sequential_model() {
                     }
                 }
                 _ => {
-                    let (from, last) = (1 + next_random() as usize % 2, at(1 + next_random() % 3, 1));
+                    let (from, last) =
+                        (1 + next_random() as usize % 2, at(1 + next_random() % 3, 1));
                     let is_granted = model.request_vote(from, term, last);
                     let response = group.vote(from, 0, term, last).vote_result();
                     assert_eq!(response, Some((model.term, is_granted)), "seed {seed}");
@@ -189,7 +193,7 @@ fn heartbeat_of_same_term_postpones_election() {
 }
 
 #[test]
-fn higher_term_in_vote_response_is_adopted_and_not_counted() {
+fn higher_term_vote_response_steps_down() {
     for kind in ["PreVote", "Vote"] {
         let mut group = bootstrapped(3);
         group.advance_ms(2000);
@@ -217,14 +221,14 @@ fn higher_term_in_timeout_now_response_steps_down() {
 }
 
 #[test]
-fn term_rises_once_per_vote_timeout_without_step_down() {
+fn each_vote_timeout_increments_term_once() {
     let mut options = NodeOptions::default();
     options.raft.step_down_when_vote_timedout = false;
     let mut group = Group::bootstrapped(3, options);
     campaign(&mut group, 0);
     for term in 1..=60 {
         assert_role(&group, 0, Role::Candidate, term);
-        assert_eq!(group.take(|_| true).len(), 2, "one request per peer");
+        assert_eq!(group.take(|_| true).len(), 2, "each peer must be sent one request");
         group.advance_ms(1000);
         group.fire(0, TimerKind::Vote);
     }
@@ -244,7 +248,7 @@ fn unresponsive_peer_does_not_delay_election() {
 }
 
 #[test]
-fn vote_timeout_reports_etimedout_and_is_ignored_after_failure() {
+fn vote_timeout_reports_etimedout_unless_node_failed() {
     let mut group = bootstrapped(3);
     campaign(&mut group, 0);
     group.step(0, |state, step| state.on_vote_timeout(step));
@@ -278,7 +282,7 @@ fn unpersisted_vote_is_free_after_crash() {
 
 /// One task handles all events of a node, so the race has only these two outcomes.
 #[test]
-fn campaign_and_vote_request_share_one_vote_in_either_order() {
+fn concurrent_campaign_and_request_cast_one_vote() {
     let start = || {
         let mut group = bootstrapped(3);
         group.advance_ms(2000);

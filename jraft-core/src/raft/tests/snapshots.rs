@@ -158,11 +158,11 @@ fn job_id(effects: &[Effect]) -> JobId {
         Effect::SaveState(job_id) | Effect::Snapshot(job_id, _) => Some(*job_id),
         _ => None,
     });
-    job_id.expect("a snapshot job")
+    job_id.expect("a snapshot job must have started")
 }
 
 #[test]
-fn snapshot_is_published_once_log_is_durable_to_its_index() {
+fn publishing_snapshot_waits_for_durable_log() {
     let mut node = SingleNode::new(ConfigurationEntry::default(), &[1, 3, 3], false);
     node.step(NodeState::on_start);
     for index in [4, 5] {
@@ -175,14 +175,19 @@ fn snapshot_is_published_once_log_is_durable_to_its_index() {
     assert_eq!(snapshot_actions(&effects), ["save"]);
     let job_id = job_id(&effects);
     let written = SnapshotEvent::Written(LogIndex(4));
-    assert_eq!(snapshot_actions(&node.on_event(job_id, written)), [""; 0], "entry 4 is not durable yet");
+    assert_eq!(
+        snapshot_actions(&node.on_event(job_id, written)),
+        [""; 0],
+        "entry 4 is not durable yet"
+    );
     assert_eq!(
         snapshot_actions(&node.sync(1)),
         ["publish { installed: false }"],
         "entry 5 need not be durable"
     );
     assert!(response.try_recv().is_err());
-    let effects = node.on_event(job_id, SnapshotEvent::Published { last: snapshot_conf(4, 3), bytes: 9 });
+    let effects =
+        node.on_event(job_id, SnapshotEvent::Published { last: snapshot_conf(4, 3), bytes: 9 });
     assert!(
         matches!(&effects[..], [Effect::RespondSnapshot { result: Ok(last), .. }] if *last == at(4, 3))
     );
@@ -205,7 +210,10 @@ fn log_is_compacted_only_up_to_snapshot() {
     let effects = node.step(|state, step| state.on_iteration_end(LogIndex(3), step));
     assert_eq!(snapshot_actions(&effects), ["compact 3"]);
     node.now = node.now + Duration::from_secs(1);
-    assert_eq!(snapshot_actions(&node.step(|state, step| state.on_iteration_end(LogIndex(3), step))), [""; 0]);
+    assert_eq!(
+        snapshot_actions(&node.step(|state, step| state.on_iteration_end(LogIndex(3), step))),
+        [""; 0]
+    );
 }
 
 #[test]
@@ -213,13 +221,17 @@ fn install_replaces_shorter_log_and_responds_when_durable() {
     let mut node = SingleNode::new(ConfigurationEntry::default(), &[1, 3], false);
     node.step(NodeState::on_start);
     let (mut effects, _response) = node.install(9);
-    assert_eq!((snapshot_actions(&effects), responses(&mut effects)), (vec!["fetch 9".to_owned()], vec![]));
+    assert_eq!(
+        (snapshot_actions(&effects), responses(&mut effects)),
+        (vec!["fetch 9".to_owned()], vec![])
+    );
     let job_id = job_id(&effects);
     assert_eq!(
         snapshot_actions(&node.on_event(job_id, SnapshotEvent::Written(LogIndex(9)))),
         ["publish { installed: true }"]
     );
-    let effects = node.on_event(job_id, SnapshotEvent::Published { last: snapshot_conf(9, 3), bytes: 5 });
+    let effects =
+        node.on_event(job_id, SnapshotEvent::Published { last: snapshot_conf(9, 3), bytes: 5 });
     assert_eq!(snapshot_actions(&effects), ["reset 10", "load"]);
     assert_eq!((node.state.last_log(), node.state.committed()), (at(9, 3), LogIndex(9)));
     let mut load_effects = node.on_event(job_id, SnapshotEvent::Loaded);
@@ -236,7 +248,8 @@ fn install_keeps_later_log_entries() {
     let (effects, _response) = node.install(3);
     let job_id = job_id(&effects);
     node.on_event(job_id, SnapshotEvent::Written(LogIndex(3)));
-    let effects = node.on_event(job_id, SnapshotEvent::Published { last: snapshot_conf(3, 3), bytes: 5 });
+    let effects =
+        node.on_event(job_id, SnapshotEvent::Published { last: snapshot_conf(3, 3), bytes: 5 });
     assert_eq!(snapshot_actions(&effects), ["clearmarker", "load"]);
     assert_eq!((node.state.last_log(), node.state.committed()), (at(4, 3), LogIndex(3)));
     // A retry succeeds immediately.
@@ -311,7 +324,10 @@ fn higher_term_interrupts_snapshot_fetch() {
     node.step(NodeState::on_start);
     let (_effects, _response) = node.install(5);
     let reason = || crate::raft::state::reason::Reason::NewLeader(peer(2));
-    assert_eq!(snapshot_actions(&node.step(|state, step| state.step_down(Term(3), reason(), step))), [""; 0]);
+    assert_eq!(
+        snapshot_actions(&node.step(|state, step| state.step_down(Term(3), reason(), step))),
+        [""; 0]
+    );
     assert_eq!(
         snapshot_actions(&node.step(|state, step| state.step_down(Term(4), reason(), step))),
         ["interrupt"]
@@ -342,7 +358,8 @@ fn secs_until_save(applied: u64, configure: impl FnOnce(&mut NodeOptions)) -> Op
     let mut recovered = Recovered::empty();
     (1..=20).for_each(|index| recovered.push(&data(index, 3)));
     recovered.bytes = 2000;
-    let mut node = SingleNode::recover_with(recovered, ConfigurationEntry::default(), false, configure);
+    let mut node =
+        SingleNode::recover_with(recovered, ConfigurationEntry::default(), false, configure);
     node.step(NodeState::on_start);
     (1..=100).find(|_| {
         node.now = node.now + Duration::from_secs(1);
@@ -367,10 +384,15 @@ fn snapshot_is_saved_when_enough_entries_are_applied() {
 
 #[test]
 fn snapshot_is_saved_when_log_reaches_size_limit() {
-    let with_size_limit = |bytes| move |options: &mut NodeOptions| options.raft.snapshot_log_bytes = bytes;
+    let with_size_limit =
+        |bytes| move |options: &mut NodeOptions| options.raft.snapshot_log_bytes = bytes;
     assert_eq!(secs_until_save(20, with_size_limit(2000)), Some(1));
     assert_eq!(secs_until_save(20, with_size_limit(2500)), None);
-    assert_eq!(secs_until_save(20, with_size_limit(0)), None, "disabled");
+    assert_eq!(
+        secs_until_save(20, with_size_limit(0)),
+        None,
+        "a limit of zero must disable the trigger"
+    );
 }
 
 #[test]
@@ -407,7 +429,8 @@ fn forced_configuration_overrides_snapshot_configuration() {
     });
     // A snapshot stores the configuration at its last index, but not the index of the configuration
     // entry.
-    let snapshot = OpenedSnapshot { supported: true, last: snapshot_conf(3, 3), ..Default::default() };
+    let snapshot =
+        OpenedSnapshot { supported: true, last: snapshot_conf(3, 3), ..Default::default() };
     let (recovered, options) = (Recovered::empty_after(LogIndex(3)), NodeOptions::default());
     let restarted_node =
         SingleNode::open(saved_meta.expect("the metadata is saved"), recovered, snapshot, options);

@@ -117,7 +117,7 @@ fn slow_but_progressing_disk_causes_no_step_down() {
 }
 
 #[test]
-fn leader_with_stalled_disk_and_full_log_steps_down() {
+fn stalled_leader_with_full_log_steps_down() {
     let mut options = NodeOptions::default();
     options.raft.max_logs_in_memory_bytes = 5000;
     let mut group = Group::with_options(3, options);

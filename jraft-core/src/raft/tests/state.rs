@@ -75,7 +75,8 @@ fn role_event_is_logged_only_on_change() {
     let mut group = Group::new(3);
     let state = group.members[0].state.as_mut().unwrap();
     let role_events = |effects: &[Effect]| {
-        effects.iter()
+        effects
+            .iter()
             .filter(|effect| matches!(effect, Effect::LogEvent(_, LogEvent::Role { .. })))
             .count()
     };

@@ -20,7 +20,7 @@ use tokio::sync::oneshot;
 
 use super::disk::{Disk, Image};
 use super::invariants::{InvariantChecker, StateBeforeStep};
-use super::net::{Packet, Payload, dispatch_request, connection_lost};
+use super::net::{Packet, Payload, connection_lost, dispatch_request};
 use super::reads::PendingRead;
 use crate::closure::{AcceptedTask, Committed, Done, Outcome, Rejection, Reply, Task};
 use crate::node_status::Role;
@@ -156,7 +156,7 @@ impl Group {
     }
 
     pub(super) fn state(&self, i: usize) -> &NodeState {
-        self.members[i].state.as_ref().expect("the node is up")
+        self.members[i].state.as_ref().expect("the node must be up")
     }
 
     pub(super) fn disk(&self, i: usize) -> &Disk {
@@ -193,9 +193,14 @@ impl Group {
         member.state = Some(NodeState::new(setup, opened, self.now));
     }
 
+    /// Simulates a power failure that loses all unsynced writes.
+    pub(super) fn crash(&mut self, i: usize) {
+        self.crash_keeping(i, 0, false);
+    }
+
     /// Simulates a power failure. The first `surviving_writes` unsynced writes survive, and so does a
     /// pending metadata save if `keeps_meta` is set.
-    pub(super) fn crash(&mut self, i: usize, surviving_writes: usize, keeps_meta: bool) {
+    pub(super) fn crash_keeping(&mut self, i: usize, surviving_writes: usize, keeps_meta: bool) {
         let member = &mut self.members[i];
         let image = member.disk.crash(surviving_writes, keeps_meta);
         let (id, generation, slow) = (member.id.clone(), member.generation, member.is_disk_paused);
@@ -218,13 +223,13 @@ impl Group {
     }
 
     pub(super) fn restart(&mut self, i: usize) {
-        self.crash(i, 0, false);
+        self.crash(i);
         self.start(i);
     }
 
     /// Restarts node `i` with an empty disk.
     pub(super) fn wipe(&mut self, i: usize) {
-        self.crash(i, 0, false);
+        self.crash(i);
         self.members[i].disk = Disk::default();
         self.members[i].is_wiped = true;
         // A node with a data directory gets a new directory ID.
@@ -246,7 +251,7 @@ impl Group {
         self.run_disks(i);
     }
 
-    // Steps and iterations.
+    // Steps and event loop iterations.
 
     /// Runs one step on node `i`, and leaves its effects in the outbox.
     pub(super) fn step<R>(
@@ -255,7 +260,7 @@ impl Group {
         handler: impl FnOnce(&mut NodeState, &mut Step) -> R,
     ) -> R {
         let member = &mut self.members[i];
-        let state = member.state.as_mut().expect("the node is up");
+        let state = member.state.as_mut().expect("the node must be up");
         let before = StateBeforeStep::capture(state);
         let mut step = Step { now: self.now, effects: std::mem::take(&mut member.outbox) };
         IS_IN_STEP.set(true);
@@ -308,7 +313,8 @@ impl Group {
     pub(super) fn write(&mut self, i: usize) -> bool {
         if let Some(Write::Log(LogChange::Append(slice))) = self.members[i].disk.next_write() {
             let prev_term = self.members[i].disk.written.term_at(slice.first().prev());
-            self.checker.check_log_matching(prev_term.expect("the log has no gaps"), slice.entries());
+            self.checker
+                .check_log_matching(prev_term.expect("the log has no gaps"), slice.entries());
         }
         self.members[i].disk.write_one()
     }
@@ -371,8 +377,12 @@ impl Group {
             Effect::Respond { to, result: response } => {
                 drop(responder.0.send(response.map_err(|reason| reason.status())));
             }
-            Effect::RespondChange { responder, result: response } => drop(responder.0.send(response)),
-            Effect::RespondReads { responders, result: response } => self.respond_reads(i, responders, &response),
+            Effect::RespondChange { responder, result: response } => {
+                drop(responder.0.send(response))
+            }
+            Effect::RespondReads { responders, result: response } => {
+                self.respond_reads(i, responders, &response)
+            }
             Effect::Abandoned(effects) => drop(effects),
             Effect::Timer(kind, TimerAction::Stop) => drop(member.timers.remove(&kind)),
             Effect::Timer(kind, TimerAction::Restart) => self.arm(i, kind, Duration::ZERO),
@@ -578,6 +588,8 @@ impl NodeState {
     }
 
     pub(super) fn replicator(&self, peer: &PeerId) -> &Replicator {
-        self.replicators().find(|replicator| replicator.peer == *peer).expect("the peer has a replicator")
+        self.replicators()
+            .find(|replicator| replicator.peer == *peer)
+            .expect("the peer has a replicator")
     }
 }

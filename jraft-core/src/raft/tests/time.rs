@@ -56,7 +56,9 @@ impl Group {
     /// Advances the clock to the earliest deadline and fires that timer.
     pub(super) fn next_timer(&mut self) {
         let members = self.members.iter().enumerate();
-        let deadlines = members.flat_map(|(i, member)| member.timers.iter().map(move |(kind, deadline)| (*deadline, i, *kind)));
+        let deadlines = members.flat_map(|(i, member)| {
+            member.timers.iter().map(move |(kind, deadline)| (*deadline, i, *kind))
+        });
         let Some((deadline, i, kind)) = deadlines.min() else { return };
         self.now = self.now.max(deadline);
         self.fire(i, kind);

@@ -40,7 +40,7 @@ impl Group {
 }
 
 fn error_code(mut response: ResponseReceiver) -> RaftError {
-    response.try_recv().expect("a response").unwrap_err().error()
+    response.try_recv().expect("a response must have been sent").unwrap_err().error()
 }
 
 pub(super) fn is_timeout_now(packet: &Packet) -> bool {
@@ -79,7 +79,7 @@ fn transfer_makes_target_leader() {
 #[test]
 fn leader_serves_while_target_catches_up() {
     let mut group = group_with_leader();
-    group.crash(1, 0, false);
+    group.crash(1);
     let missed_task = group.propose(0, 5);
     group.settle();
     let mut response = group.transfer(0, Some(1));
@@ -98,7 +98,7 @@ fn leader_serves_while_target_catches_up() {
 #[test]
 fn transfer_to_dead_member_reports_connection_error() {
     let mut group = group_with_leader();
-    group.crash(2, 0, false);
+    group.crash(2);
     group.propose(0, 1);
     let mut response = group.transfer(0, Some(2));
     for _ in 0..=TRANSFER_TIMEOUT.as_millis() / 100 {
@@ -106,7 +106,7 @@ fn transfer_to_dead_member_reports_connection_error() {
         group.fire(0, TimerKind::Heartbeat);
         group.settle();
     }
-    let reason = response.try_recv().expect("a response").unwrap_err();
+    let reason = response.try_recv().expect("a response must have been sent").unwrap_err();
     assert!(reason.message().starts_with("leadership transfer to c:1 timed out after"), "{reason}");
     assert!(reason.message().ends_with(&format!(" ms: {}", connection_lost())), "{reason}");
     assert_eq!(reason.error(), RaftError::ECATCHUP, "the leadership has definitely not moved");
@@ -200,15 +200,35 @@ fn transfer_completes_when_leadership_ends() {
 #[test]
 fn invalid_transfer_is_rejected() {
     let mut group = group_with_leader();
-    assert_eq!(error_code(group.transfer(1, Some(2))), RaftError::EPERM, "not the leader");
-    assert_eq!(error_code(group.transfer(0, Some(4))), RaftError::EINVAL, "not a member");
-    assert_eq!(group.transfer(0, Some(0)).try_recv(), Ok(Ok(())), "already the leader");
+    assert_eq!(
+        error_code(group.transfer(1, Some(2))),
+        RaftError::EPERM,
+        "a follower must reject a transfer"
+    );
+    assert_eq!(
+        error_code(group.transfer(0, Some(4))),
+        RaftError::EINVAL,
+        "the target must be a member"
+    );
+    assert_eq!(
+        group.transfer(0, Some(0)).try_recv(),
+        Ok(Ok(())),
+        "a transfer to the leader itself must succeed"
+    );
     group.take(|_| true);
     let _first = group.transfer(0, Some(2));
-    assert_eq!(error_code(group.transfer(0, Some(1))), RaftError::EBUSY, "a transfer is in progress");
+    assert_eq!(
+        error_code(group.transfer(0, Some(1))),
+        RaftError::EBUSY,
+        "a second transfer must be rejected"
+    );
     let mut single_node = Group::new(1);
     single_node.next_timer();
-    assert_eq!(error_code(single_node.transfer(0, None)), RaftError::UNKNOWN, "no target");
+    assert_eq!(
+        error_code(single_node.transfer(0, None)),
+        RaftError::UNKNOWN,
+        "a single node must find no target"
+    );
 }
 
 #[test]
@@ -220,7 +240,11 @@ fn leader_shutdown_sends_timeout_now() {
     group.heal();
     group.act(0, NodeState::on_shutdown);
     group.settle();
-    assert_eq!(group.state(2).role(), Role::Leader, "the follower with the longer log");
+    assert_eq!(
+        group.state(2).role(),
+        Role::Leader,
+        "the follower with the longer log must be elected"
+    );
 }
 
 #[test]

@@ -25,9 +25,9 @@ fn check_vote(group: &mut Group, from: usize, term: u64, last: LogId, granted: b
     let current = group.state(0).term().0;
     assert_eq!(response, Some((current, granted)), "{from} in {term} with {last}");
     let meta = &group.disk(0).durable.meta;
-    assert_eq!(meta.term.0, current, "the persisted term");
+    assert_eq!(meta.term.0, current, "the term must be persisted");
     if granted {
-        assert_eq!(meta.voted_for, Some(peer(from)), "the persisted vote");
+        assert_eq!(meta.voted_for, Some(peer(from)), "the vote must be persisted");
     }
 }
 
@@ -121,7 +121,7 @@ fn own_vote_survives_crash_right_after_save() {
     let mut group = voter(1, None, &[1]);
     group.pause_disk(0);
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
-    group.crash(0, 0, true);
+    group.crash_keeping(0, 0, true);
     group.start(0);
     group.resume_disk(0);
     check_vote(&mut group, 1, 2, at(9, 1), false);
@@ -219,7 +219,8 @@ fn pre_vote_changes_no_state() {
     // both before capturing the state.
     group.pre_vote(1, 0, 6, at(1, 2));
     group.pre_vote(1, 0, 6, at(2, 2));
-    let (original_state, timers) = (format!("{:?}", group.state(0)), group.members[0].timers.clone());
+    let (original_state, timers) =
+        (format!("{:?}", group.state(0)), group.members[0].timers.clone());
     let granted_at = group.now;
     for (from, term, last, granted) in [
         (1, 6, at(2, 2), true),
@@ -258,7 +259,7 @@ fn rejects_pre_vote_while_leader_is_alive() {
 }
 
 #[test]
-fn grants_pre_vote_to_non_member_only_with_longer_log() {
+fn non_member_pre_vote_needs_longer_log() {
     let mut group = voter(5, None, &[1, 2]);
     group.advance_ms(2000);
     assert_eq!(group.pre_vote(4, 0, 6, at(2, 2)).vote_result(), Some((5, false)));
@@ -273,14 +274,18 @@ fn only_follower_of_same_term_accepts_timeout_now() {
     assert_eq!(group.state(0).role(), Role::Follower);
     assert_eq!(group.timeout_now(1, 0, 7).timeout_now_result(), Some((8, true)));
     assert_eq!((group.state(0).role(), group.state(0).term().0), (Role::Candidate, 8));
-    assert_eq!(group.timeout_now(1, 0, 8).timeout_now_result(), Some((8, false)), "already a candidate");
+    assert_eq!(
+        group.timeout_now(1, 0, 8).timeout_now_result(),
+        Some((8, false)),
+        "a candidate must reject TimeoutNow"
+    );
 }
 
 #[test]
 fn learner_never_campaigns() {
     let mut group =
         Group::from_images(NodeOptions::default(), vec![Image::default()], "b:1,c:1,a:1/learner");
-    assert!(group.members[0].timers.is_empty(), "no timer");
+    assert!(group.members[0].timers.is_empty(), "a learner must have no timer");
     group.advance_ms(60_000);
     group.fire(0, TimerKind::Election);
     assert!(group.state(0).election.pre_vote.is_none());
@@ -293,7 +298,7 @@ fn learner_never_campaigns() {
 }
 
 #[test]
-fn empty_node_votes_for_bootstrap_only_if_unanimous() {
+fn bootstrap_vote_requires_unanimity() {
     let mut group = voter(0, None, &[]);
     group.advance_ms(2000);
     let request = |needs_all_votes: bool| {

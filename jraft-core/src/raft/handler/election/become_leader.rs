@@ -134,9 +134,9 @@ impl NodeState {
         let evictable_index = min_matched.filter(|_| has_spare_memory).unwrap_or(applied);
         self.log.release(evictable_index.min(applied));
         // A follower whose memory is full of uncommitted entries must still accept more. Otherwise
-        // a new leader's first entry never reaches it, and nothing commits again. Durable entries
-        // can be read back from disk. A leader retains them, which applies backpressure to
-        // proposals.
+        // a new leader's first entry never reaches it, and nothing commits again. The follower
+        // therefore evicts its durable entries, which can be read back from disk. A leader retains
+        // them, which applies backpressure to proposals.
         let waits_for_commit = applied >= self.committed() && self.leadership.is_none();
         if waits_for_commit && self.is_log_full() {
             self.log.release(self.log.durable());

@@ -93,9 +93,7 @@ impl NodeState {
             ),
             (self.read.lease.is_active(now), CampaignBlocker::LeaseActive),
         ];
-        conditions
-            .into_iter()
-            .find_map(|(applies, blocker)| applies.then_some(blocker))
+        conditions.into_iter().find_map(|(applies, blocker)| applies.then_some(blocker))
     }
 
     /// Returns whether this node is a voter in the last committed configuration or any later one.
@@ -275,7 +273,7 @@ impl NodeState {
     }
 
     /// Retries an election that reached no quorum in time. A node with priority 0 instead steps
-    /// down and waits for its next round.
+    /// down, and waits until its priority allows it to campaign again.
     pub(in crate::raft) fn on_vote_timeout(&mut self, step: &mut Step) {
         if self.role != Role::Candidate || self.is_own_vote_pending() {
             return;

@@ -2,10 +2,10 @@
 //!
 //! When a process exits, its host closes its connections and refuses new ones. The RPC server
 //! reports the closed connection, and `node/leader_probe.rs` tries to reconnect. Only a refused
-//! connection counts, and only if no leader request has arrived since. A false positive is
-//! harmless: the other members still have leader contact and reject the pre-vote, and leases are
-//! honored. A failure that refuses no connection, such as a power loss, costs a full election
-//! timeout.
+//! connection is treated as an exit, and only if no leader request has arrived since. A false
+//! positive is harmless: the other members still have leader contact and reject the pre-vote, and
+//! leases are honored. Failures that do not cause a refused connection, such as a power loss, are
+//! detected only by the election timeout.
 
 use jraft_spi::Endpoint;
 use jraft_spi::env::MonoTime;

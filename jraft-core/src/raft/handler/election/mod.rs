@@ -15,9 +15,9 @@
 //! # Bootstrap
 //!
 //! A candidate with an empty log needs the votes of **all** voters (`NodeState::ballot`), and sets
-//! `needs_all` in its request. A voter only votes for a log at least as up to date as its own, so
-//! each such vote proves that the voter's log is empty too. With a mere majority, two members that
-//! lost their disks could bootstrap a new group beside the third, which has the data.
+//! `needs_all_votes` in its request. A voter only votes for a log at least as up to date as its
+//! own, so each such vote proves that the voter's log is empty too. If a majority were enough, two
+//! members that lost their disks could bootstrap a new group without the third, which has the data.
 //!
 //! A node with an empty log campaigns a few milliseconds after startup, so the group forms as soon
 //! as its last member is up. If priorities differ it waits for the election timeout, because the
@@ -25,12 +25,13 @@
 //!
 //! A forced configuration (`reset_peers`) also elects its first leader unanimously: some members
 //! may have lost data, and only the most complete log gets every vote. SOFAJRaft members bootstrap
-//! with a majority. We never vote for that, but a majority of them does not need our votes.
+//! with a majority. This library never votes for such a bootstrap, but cannot prevent it if
+//! SOFAJRaft members form a majority.
 //!
 //! # Leadership
 //!
 //! All leader-only state is in `Leadership`, which is created in `become_leader` and dropped on
-//! step down, so nothing outlives its term. `step_down` decides when a leader must give up,
+//! step down, so nothing outlives its term. `step_down` decides when a leader must step down,
 //! `transfer` implements leadership transfer, and `successor` selects its target.
 
 mod become_leader;

@@ -1,4 +1,4 @@
-//! Decides when a leader must give up: on quorum loss (Raft thesis 6.2), a stalled disk, or a
+//! Decides when a leader must step down: on quorum loss (Raft thesis 6.2), a stalled disk, or a
 //! halted or stuck state machine.
 //!
 //! Corresponds to `NodeImpl#handleStepDownTimeout` in SOFAJRaft, which only checks the quorum.
@@ -51,7 +51,11 @@ impl NodeState {
         for replicator in leadership.replicators.values_mut() {
             if let Some(since_contact) = replicator.contact.detect_unresponsive(limit, step.now) {
                 let error = replicator.contact.last_error();
-                step.record(LogEvent::PeerUnresponsive { peer: replicator.peer.clone(), since_contact, error });
+                step.record(LogEvent::PeerUnresponsive {
+                    peer: replicator.peer.clone(),
+                    since_contact,
+                    error,
+                });
             }
         }
     }
@@ -69,9 +73,9 @@ impl NodeState {
     /// Handles a state machine call that has run for `elapsed`; zero means that it has returned.
     /// Returns whether to log a warning.
     ///
-    /// A leader starts a transfer at the second warning. Peers that are stuck in the same entry
-    /// have noticed by then, and reject it. The leader then continues, and retries at the next
-    /// warning.
+    /// A leader starts a transfer at the second warning. Peers that are stuck on the same entry
+    /// have detected that by then, and reject the transfer. The leader then continues, and retries
+    /// at the next warning.
     pub(in crate::raft) fn on_long_call(&mut self, elapsed: Duration, step: &mut Step) -> bool {
         let warnings = self.health.fsm.observe(elapsed);
         if warnings > 1
@@ -106,8 +110,8 @@ impl NodeState {
         self.start_transfer(successor, timeout, Cause::StateMachineFailed, None, step);
     }
 
-    /// Tries the next successor after `peer` rejected a transfer from this halted leader. Its state
-    /// machine has most likely halted too.
+    /// Tries the next successor after `peer` rejected a transfer from this halted leader. The
+    /// peer's state machine has most likely halted too.
     pub(super) fn on_successor_rejected(&mut self, peer: PeerId, step: &mut Step) {
         if let Some(halt) = &mut self.health.halt {
             halt.record_rejection(peer);
@@ -120,7 +124,8 @@ impl NodeState {
             self.leadership.as_ref().and_then(|leadership| leadership.replicators.get(peer));
         let lease = self.timing().leader_lease;
         let is_alive = |replicator: &Replicator| {
-            replicator.pending_incarnation() == 0 && replicator.contact.has_responded_within(lease, now)
+            replicator.pending_incarnation() == 0
+                && replicator.contact.has_responded_within(lease, now)
         };
         peer == self.me() || replicator.is_some_and(is_alive)
     }

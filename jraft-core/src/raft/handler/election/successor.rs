@@ -14,8 +14,8 @@ use crate::raft::state::replication::replicator::Replicator;
 impl NodeState {
     /// Returns the voter with the highest match index, breaking ties by priority.
     ///
-    /// Skips voters that are unresponsive or halted, and those with priority 0 unless all have it.
-    /// A voter that cannot campaign yet because of a lease ranks last.
+    /// Skips voters that are unresponsive or halted, and those with priority 0 unless all voters
+    /// have priority 0. A voter that cannot campaign yet because of a lease ranks last.
     pub(in crate::raft::handler) fn best_successor(&self, now: MonoTime) -> Option<&Replicator> {
         let leadership = self.leadership.as_ref()?;
         let voters = self.conf.list_peers();
@@ -40,8 +40,10 @@ impl NodeState {
     /// because it rejected a transfer.
     fn is_halted(&self, replicator: &Replicator) -> bool {
         let reports = self.leadership.as_ref().map(|leadership| &leadership.reports);
-        let reported_halt = reports.is_some_and(|reports| reports.halted_at(&replicator.peer).is_some());
-        reported_halt || self.health.halt.as_ref().is_some_and(|halt| halt.has_rejected(&replicator.peer))
+        let reported_halt =
+            reports.is_some_and(|reports| reports.halted_at(&replicator.peer).is_some());
+        reported_halt
+            || self.health.halt.as_ref().is_some_and(|halt| halt.has_rejected(&replicator.peer))
     }
 
     /// Transfers leadership to the caught-up voter with the highest priority, if that exceeds this
@@ -57,13 +59,18 @@ impl NodeState {
         let last = self.log.last().index;
         let is_ready = |peer: &&PeerId| {
             let replicator = leadership.replicators.get(peer);
-            replicator.is_some_and(|replicator| replicator.has_been_sent(last) && !self.is_halted(replicator))
-                && self.is_alive(peer, step.now)
+            replicator.is_some_and(|replicator| {
+                replicator.has_been_sent(last) && !self.is_halted(replicator)
+            }) && self.is_alive(peer, step.now)
         };
         let ready_peers = self.conf.conf.peers().iter().filter(is_ready);
         let best_peer = ready_peers.max_by_key(|peer| rank(peer.priority()));
         let own_rank = rank(self.election.priority.own());
-        let Some(target) = best_peer.filter(|best_peer| rank(best_peer.priority()) > own_rank).cloned() else { return };
+        let Some(target) =
+            best_peer.filter(|best_peer| rank(best_peer.priority()) > own_rank).cloned()
+        else {
+            return;
+        };
         if self.successor(Some(target.clone()), step.now).is_ok() {
             self.election.priority_transfer.record_attempt(step.now, timeout);
             self.start_transfer(target, timeout, Cause::Priority, None, step);

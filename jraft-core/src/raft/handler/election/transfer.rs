@@ -26,8 +26,8 @@ use crate::raft::state::reason::Reason;
 use crate::raft::state::replication::replicator::Replicator;
 
 impl NodeState {
-    /// Transfers leadership to `target`, or to the best successor. Resumes serving if the transfer does
-    /// not complete `timeout` the given time.
+    /// Transfers leadership to `target`, or to the best successor. Resumes serving if the transfer
+    /// does not complete within `timeout`.
     pub(in crate::raft) fn on_transfer(
         &mut self,
         target: Option<PeerId>,
@@ -46,7 +46,11 @@ impl NodeState {
     }
 
     /// Checks that a transfer can start now, and returns its target.
-    pub(super) fn successor(&self, target: Option<PeerId>, now: MonoTime) -> Result<PeerId, Reason> {
+    pub(super) fn successor(
+        &self,
+        target: Option<PeerId>,
+        now: MonoTime,
+    ) -> Result<PeerId, Reason> {
         let Some(leadership) = &self.leadership else { return Err(Reason::NotLeader) };
         if leadership.transfer.is_some() {
             return Err(Reason::TransferInProgress);
@@ -92,9 +96,12 @@ impl NodeState {
         let timeout_now_sent = transfer.stage == TransferStage::TimeoutNowSent;
         if step.now >= transfer.deadline {
             let elapsed = step.now.since(transfer.started);
-            let successor =
-                self.leadership.as_ref().and_then(|leadership| leadership.replicators.get(&replicator));
-            let error = successor.and_then(|replicator: &Replicator| replicator.contact.last_error());
+            let successor = self
+                .leadership
+                .as_ref()
+                .and_then(|leadership| leadership.replicators.get(&replicator));
+            let error =
+                successor.and_then(|replicator: &Replicator| replicator.contact.last_error());
             return self.abort_transfer(
                 Reason::TransferTimedOut { target, elapsed, error, timeout_now_sent },
                 step,
@@ -131,8 +138,11 @@ impl NodeState {
         let transfer = leadership.transfer.as_ref()?;
         let last = self.log.last().index;
         let successor = leadership.replicators.get(&transfer.target);
-        let is_caught_up = |replicator: &Replicator| replicator.matched() >= transfer.catch_up_index && replicator.has_been_sent(last);
-        let is_lagging = !successor.is_some_and(is_caught_up) || !leadership.is_first_entry_committed();
+        let is_caught_up = |replicator: &Replicator| {
+            replicator.matched() >= transfer.catch_up_index && replicator.has_been_sent(last)
+        };
+        let is_lagging =
+            !successor.is_some_and(is_caught_up) || !leadership.is_first_entry_committed();
         let is_draining = successor.is_none_or(|replicator| replicator.matched() < last)
             || self.committed() < last
             || !leadership.is_lease_released(&transfer.target, &self.conf, now);
@@ -168,7 +178,7 @@ impl NodeState {
         transfer.is_some_and(|transfer| transfer.stage == TransferStage::TimeoutNowSent)
     }
 
-    /// Completes the transfer because the leadership has ended. Reports success, although the new
+    /// Completes the transfer because this node has stepped down. Reports success, although the new
     /// leader may be a node other than the target.
     pub(super) fn end_transfer(&mut self, step: &mut Step) {
         let transfer = self.leadership.as_mut().and_then(|leadership| leadership.transfer.take());
@@ -203,7 +213,8 @@ impl NodeState {
             Ok(RaftResponse::TimeoutNow(response)) if response.term > self.term => {
                 self.step_down(response.term, Reason::HigherTermResponse(target), step);
             }
-            // Only the response may have been lost, so the successor may be campaigning.
+            // The request may have arrived even though its response was lost, so the successor may
+            // be campaigning.
             Err(
                 RpcError::TimedOut { .. }
                 | RpcError::ConnectionLost { .. }

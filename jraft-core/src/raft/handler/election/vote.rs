@@ -63,8 +63,7 @@ impl NodeState {
         let granted = rejection.is_none();
         // The node driver adds the wall clock when it sends the response.
         let report = self.report();
-        let response =
-            RequestVoteResponse { term, granted, incarnation, rejection, report };
+        let response = RequestVoteResponse { term, granted, incarnation, rejection, report };
         step.reply(reply, RaftResponse::RequestVote(response));
     }
 
@@ -185,8 +184,8 @@ impl NodeState {
             self.step_down(request.term, reason, step);
             return respond_to_timeout_now(reply, self.term, false, step);
         }
-        // A node with an empty log would bootstrap a new group, and SOFAJRaft members repeat a vote
-        // without checking the log again.
+        // A node with an empty log must not accept: it would bootstrap a new group, and SOFAJRaft
+        // members repeat a vote without checking the log again.
         let is_eligible = self.role == Role::Follower
             && self.has_log()
             && !self.health.fsm.is_stuck()

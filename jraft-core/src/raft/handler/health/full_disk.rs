@@ -57,7 +57,7 @@ impl NodeState {
         self.health.disk.full.as_ref().map(|full_disk| &full_disk.reason)
     }
 
-    /// Returns the rejection for a full log, which is either the disk or the memory budget.
+    /// Returns the reason for rejecting new entries: a full disk, or an exhausted memory budget.
     pub(in crate::raft::handler) fn log_full_reason(&self) -> Reason {
         let disk_reason = self.disk_full_status().cloned().map(Reason::DiskFull);
         disk_reason.unwrap_or_else(|| Reason::LogFull(self.id().clone()))

@@ -3,17 +3,19 @@
 //! # Peers
 //!
 //! A follower considers its leader alive when a request arrives. A leader considers a follower
-//! alive when a response of the current term arrives, however old the request: on a slow link, a
-//! healthy peer's responses are seconds late. An RPC error proves nothing. Heartbeats use their own
-//! connection, so they never queue behind entries. `election::early` detects a leader process that
-//! has exited, and `election::step_down` detects quorum loss.
+//! alive when a response of the current term arrives, regardless of the age of the request: on a
+//! slow link, a healthy peer's responses are seconds late. An RPC error does not prove that a peer
+//! is down. Heartbeats use their own connection, so they never queue behind entries.
+//! `election::early` detects a leader process that has exited, and `election::step_down` detects
+//! quorum loss.
 //!
 //! # Disks
 //!
 //! Followers can commit without the leader's disk, and heartbeats need no disk. A leader therefore
 //! monitors its own disk: if no write completes for an election timeout while the quorum makes
 //! progress, it steps down and sends TimeoutNow to the most up-to-date follower. If all disks
-//! stall, nothing commits and the leader stays. A full disk does not stop a node (`full_disk`).
+//! stall, nothing commits and the leader does not step down. A full disk does not stop a node
+//! (`full_disk`).
 //!
 //! # State machines
 //!

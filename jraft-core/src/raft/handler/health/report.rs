@@ -14,7 +14,8 @@ impl NodeState {
     pub(crate) fn add_to_report(&self, now: MonoTime, applied: LogIndex, report: &mut NodeReport) {
         report.app_version = self.setup.app_version;
         if self.leader.is_some() && self.leadership.is_none() {
-            report.leader_last_contact_ms = Some(elapsed_ms(now, self.election.last_leader_contact));
+            report.leader_last_contact_ms =
+                Some(elapsed_ms(now, self.election.last_leader_contact));
         }
         let halt_reason = self.halted().map(|halt_reason| &halt_reason.reason);
         let warnings = [self.error(), halt_reason, self.disk_full_status(), self.no_leader()];
@@ -42,7 +43,8 @@ impl NodeState {
         report.snapshot_install_ms = self.snapshots.install_duration.map(in_millis);
         report.memory_bytes = self.log.bytes_in_memory() as u64;
         report.disk_bytes = self.snapshots.retention.bytes_after(self.log.first().prev());
-        report.oldest_entry_age_ms = elapsed_ms(now, self.snapshots.retention.oldest().unwrap_or(now));
+        report.oldest_entry_age_ms =
+            elapsed_ms(now, self.snapshots.retention.oldest().unwrap_or(now));
     }
 
     /// Returns how many more live voters can fail without losing the quorum. In a joint
@@ -61,11 +63,15 @@ impl NodeState {
             alive_count.saturating_sub(conf.quorum()) as u64
         };
         let new_tolerance = tolerance(&self.conf.conf);
-        if self.conf.is_stable() { new_tolerance } else { new_tolerance.min(tolerance(&self.conf.old_conf)) }
+        if self.conf.is_stable() {
+            new_tolerance
+        } else {
+            new_tolerance.min(tolerance(&self.conf.old_conf))
+        }
     }
 
     /// Returns the readiness checks, which show whether clients and a rolling restart can rely on
-    /// this node. They depend on other members only in that a leader must exist.
+    /// this node. Their only dependency on other members is that a leader must exist.
     fn checks(&self, now: MonoTime, applied: LogIndex) -> Vec<Check> {
         let is_member = self.conf.contains(self.me()) || self.conf.is_learner(self.me());
         let member_problem = match () {

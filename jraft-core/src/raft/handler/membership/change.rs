@@ -29,7 +29,8 @@ const CATCH_UP_TIMEOUTS: u32 = 5;
 const MAX_READMISSION_WAITERS: usize = 64;
 
 impl Leadership {
-    /// Fails if a membership change is in progress. That excludes both other changes and transfers.
+    /// Fails if a membership change is in progress, during which neither another change nor a
+    /// transfer may start.
     pub(in crate::raft::handler) fn check_no_change(&self) -> Result<(), Reason> {
         let pending_conf = self.change.as_ref().map(|change| change.new_conf.clone());
         pending_conf.map_or(Ok(()), |new_conf| Err(Reason::ChangeInProgress(Some(new_conf))))
@@ -87,7 +88,8 @@ impl NodeState {
         }
         leadership.replicate_to([new_conf.peers(), new_conf.learners()].concat(), last, step.now);
         let stage = ChangeStage::CatchingUp;
-        leadership.change = Some(Box::new_conf(Change { new_conf, stage, forced: is_forced, responder }));
+        leadership.change =
+            Some(Box::new_conf(Change { new_conf, stage, forced: is_forced, responder }));
     }
 
     /// Returns the configuration that results from `change`, if the change can start now.
@@ -116,7 +118,7 @@ impl NodeState {
     }
 
     /// Returns whether a change is blocked only by the pending commit of this leader's first entry
-    /// or of the previous change. That is brief, so callers can retry.
+    /// or of the previous change. This condition is brief, so callers can retry.
     pub(crate) fn is_conf_settling(&self) -> bool {
         let is_busy =
             |leadership: &Leadership| leadership.change.is_some() || leadership.transfer.is_some();
@@ -143,17 +145,21 @@ impl NodeState {
         if let Some(peer) = added.iter().find(|peer| replicator(peer).is_none_or(is_unresponsive)) {
             let reason = Reason::NotCaughtUp(
                 peer.clone(),
-                replicator(peer).and_then(|replicator: &Replicator| replicator.contact.last_error()),
+                replicator(peer)
+                    .and_then(|replicator: &Replicator| replicator.contact.last_error()),
             );
             return self.abort_change(reason, step);
         }
-        if !added.iter().all(|peer| replicator(peer).is_some_and(|replicator| replicator.has_reached(catch_up_index))) {
+        if !added.iter().all(|peer| {
+            replicator(peer).is_some_and(|replicator| replicator.has_reached(catch_up_index))
+        }) {
             return;
         }
         let voters = change.new_conf.peers();
         let alive_count = voters.iter().filter(|peer| self.is_alive(peer, step.now)).count();
         if alive_count < change.new_conf.quorum() && !change.forced {
-            let errors = voters.iter().filter_map(|peer| total(peer)?.contact.last_error()).collect();
+            let errors =
+                voters.iter().filter_map(|peer| total(peer)?.contact.last_error()).collect();
             let reason = Reason::NoNewQuorum { alive: alive_count, total: voters.len(), errors };
             return self.abort_change(reason, step);
         }
@@ -240,7 +246,7 @@ impl NodeState {
         }
     }
 
-    /// Fails the callers of a change because the leadership has ended.
+    /// Fails the pending change and the readmission waiters, because this node has stepped down.
     pub(in crate::raft::handler) fn abandon_change(&mut self, step: &mut Step) {
         let Some(leadership) = &mut self.leadership else { return };
         for responder in leadership.readmission_waiters.drain(..) {
@@ -292,8 +298,8 @@ impl NodeState {
             None if is_same && self.has_forced_conf() && self.membership.divergence.is_none() => {
                 return Ok(());
             }
-            // Force it even if the members are unchanged: their incarnations may differ from those
-            // in the log.
+            // Force the configuration even if the members are unchanged: their incarnations may
+            // differ from those in the log.
             None => {}
         }
         self.membership.divergence = None;

@@ -1,13 +1,14 @@
-//! The cluster ID, which keeps groups with the same name apart.
+//! The cluster ID, which distinguishes groups with the same name.
 //!
 //! Group names are not unique, so the first leader generates a random cluster ID at bootstrap and
 //! records it in every configuration entry. A node persists it in `raft_meta` once the entry is
 //! committed, and sends it with its requests. A request with another cluster ID is rejected with
 //! `ESTALE` before terms are compared.
 //!
-//! SOFAJRaft members send no ID, and are accepted by everyone. As leaders, they strip the ID from
-//! the entries that they replicate. Therefore, a leader whose log has entries but no ID does not
-//! generate one, because other members may know it. A group bootstrapped by SOFAJRaft has no ID.
+//! SOFAJRaft members send no ID, and every node accepts their requests. As leaders, they strip the
+//! ID from the entries that they replicate. A leader whose log has entries but no ID therefore does
+//! not generate one, because other members may still have the original. A group bootstrapped by
+//! SOFAJRaft has no ID.
 //!
 //! A forced configuration forks the group's history, because the survivors lack entries that only
 //! the lost members had. The next leader generates a new ID and records the old one as its parent.
@@ -54,11 +55,12 @@ impl NodeState {
 
     /// Returns the cluster ID that this node sends and checks against.
     ///
-    /// A node with an uncommitted entry of a fork has left the old history, although another leader
-    /// may still give the fork a different ID.
+    /// A node with an uncommitted entry of a fork no longer belongs to the old history, although
+    /// another leader may still give the fork a different ID.
     pub(in crate::raft) fn cluster_id(&self) -> ClusterId {
         let log_cluster_id = self.conf.cluster_id;
-        if log_cluster_id.parent != 0 && log_cluster_id.parent == self.membership.cluster_id.current {
+        if log_cluster_id.parent != 0 && log_cluster_id.parent == self.membership.cluster_id.current
+        {
             return self.membership.cluster_id.child();
         }
         self.membership.cluster_id
@@ -68,13 +70,15 @@ impl NodeState {
     /// generated one.
     pub(in crate::raft::handler) fn cluster_id_for_leader(&self, now: MonoTime) -> ClusterId {
         let known_ids = [self.conf.cluster_id, self.membership.cluster_id];
-        // With any other log, a SOFAJRaft leader may have stripped an ID that other members know.
+        // If the log is not empty, a SOFAJRaft leader may have stripped an ID that other members
+        // have.
         let is_first = self.log.last() == LogId::NONE || self.is_forking();
         // Without a data directory the group does not outlive its processes, and needs no ID.
         let generated_id =
             if is_first && self.membership.incarnation != 0 { self.generate_id(now) } else { 0 };
-        let is_usable =
-            |known_id: &ClusterId| known_id.current != 0 && self.membership.cluster_id.accepts(*known_id);
+        let is_usable = |known_id: &ClusterId| {
+            known_id.current != 0 && self.membership.cluster_id.accepts(*known_id)
+        };
         let new_id = ClusterId { current: generated_id, parent: self.membership.cluster_id.parent };
         known_ids.into_iter().find(is_usable).unwrap_or(new_id)
     }
@@ -85,11 +89,16 @@ impl NodeState {
         let committed_conf = self.log.conf_at(self.committed());
         let committed_id = committed_conf.cluster_id;
         let term = committed_conf.id.term;
-        if self.membership.forced_conf.take_if(|forced_conf| forced_conf.up_to_term < term).is_some() {
+        if self
+            .membership
+            .forced_conf
+            .take_if(|forced_conf| forced_conf.up_to_term < term)
+            .is_some()
+        {
             self.persist.membership_changed = true;
         }
-        // A member that catches up replays the IDs of histories that have ended. Adopting one would
-        // make it reject its leader.
+        // A member that catches up replays the IDs that preceded a fork. Adopting one would make it
+        // reject its leader.
         let has_ended =
             self.leadership.is_none() && !committed_id.accepts(self.membership.leader_cluster_id);
         // Never revert to the parent history.
@@ -105,9 +114,11 @@ impl NodeState {
     /// Forks the history: this node continues without members that may have newer entries, and
     /// rejects them from now on.
     pub(super) fn fork_cluster_id(&mut self, step: &mut Step) {
-        // Prefer the ID in the log, which may be committed without this node knowing.
+        // Prefer the ID in the log, which may be committed even if the local commit index has not
+        // reached it.
         let log_cluster_id = self.log.last_conf().cluster_id;
-        let known_id = if log_cluster_id.current == 0 { self.membership.cluster_id } else { log_cluster_id };
+        let known_id =
+            if log_cluster_id.current == 0 { self.membership.cluster_id } else { log_cluster_id };
         self.mark_meta_changed();
         self.membership.cluster_id = known_id.child();
         self.step_down(self.next_term(step.now), Reason::ResetPeers, step);
@@ -131,7 +142,7 @@ impl NodeState {
     }
 }
 
-/// The SplitMix64 finalizer.
+/// Applies the SplitMix64 finalizer.
 const fn mix(number: u64) -> u64 {
     let number = (number ^ (number >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let number = (number ^ (number >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

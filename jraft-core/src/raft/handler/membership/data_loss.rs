@@ -8,11 +8,11 @@
 //!
 //! When a voter responds with a new incarnation, the leader resets its progress and sends it a
 //! recent snapshot, or the log if it cannot save one. The snapshot prevents the voter from
-//! replaying an entry that halted it or made it diverge (`Sender::withheld`). Once it has caught
-//! up, a joint configuration readmits it: the old voter set omits the voter, and the new one
+//! replaying an entry that halted it or made it diverge (`Sender::withheld_index`). Once it has
+//! caught up, a joint configuration readmits it: the old voter set omits the voter, and the new one
 //! records its new incarnation. A majority of *n* voters always intersects a majority of the other
-//! *n - 1*. It therefore does not matter what the lost directory acknowledged or voted for, or
-//! whether it reappears.
+//! *n - 1*. It therefore does not matter what the old incarnation acknowledged or voted for, or
+//! whether its directory reappears.
 
 use jraft_spi::env::MonoTime;
 use jraft_spi::{Configuration, ConfigurationEntry, LogId, LogIndex, PeerId};
@@ -25,8 +25,8 @@ use crate::raft::state::node_state::NodeState;
 use crate::raft::state::replication::replicator::Replicator;
 
 impl NodeState {
-    /// Returns whether a response counts toward the quorum. It does not if the voter lost its data,
-    /// which is then replicated to like a learner.
+    /// Returns whether a response counts toward the quorum. It does not if the voter lost its data;
+    /// the leader then treats that voter like a learner.
     ///
     /// Returns `None` if the response must be ignored, because the request predates the peer's
     /// current incarnation.
@@ -49,7 +49,8 @@ impl NodeState {
         let peer = &sent.peer;
         let incarnation = response.incarnation;
         if self.conf.contains(peer) {
-            let previous_incarnation = leadership.incarnations.get(peer).filter(|_| incarnation != 0);
+            let previous_incarnation =
+                leadership.incarnations.get(peer).filter(|_| incarnation != 0);
             let has_changed = previous_incarnation.is_some_and(|previous| previous != incarnation);
             if has_changed || !self.conf.matches_incarnation(peer, incarnation) {
                 if replicator.pending_incarnation() != incarnation {
@@ -177,6 +178,8 @@ impl NodeState {
     /// later, uncommitted entry may add incarnations.
     pub(super) fn is_conf_settled(&self) -> bool {
         let committed_conf = self.log.conf_at(self.committed());
-        committed_conf.id.term == self.term && committed_conf.is_stable() && committed_conf.conf == self.conf.conf
+        committed_conf.id.term == self.term
+            && committed_conf.is_stable()
+            && committed_conf.conf == self.conf.conf
     }
 }

@@ -13,7 +13,11 @@ use crate::raft::state::node_state::NodeState;
 impl NodeState {
     /// Returns the other member for which `incarnation` is recorded, if any. That happens when two
     /// directories were swapped, or a node's address changed.
-    pub(in crate::raft) fn directory_owner(&self, node: &PeerId, incarnation: u64) -> Option<PeerId> {
+    pub(in crate::raft) fn directory_owner(
+        &self,
+        node: &PeerId,
+        incarnation: u64,
+    ) -> Option<PeerId> {
         let as_owner = |(peer, recorded): (&PeerId, &u64)| {
             (*recorded == incarnation && peer != node).then(|| peer.clone())
         };
@@ -22,9 +26,9 @@ impl NodeState {
 
     /// Returns whether a heartbeat shows that this node lacks an entry that it acknowledged.
     ///
-    /// Our heartbeats carry the match index as `prev`. SOFAJRaft's, which have no cluster ID, may
-    /// carry any entry. A node that lost all its data already has a new incarnation. With `sync`
-    /// disabled, a power failure is expected to lose acknowledged entries.
+    /// This library's heartbeats carry the match index as `prev`. SOFAJRaft's heartbeats, which
+    /// have no cluster ID, may carry any entry. A node that lost all its data already has a new
+    /// incarnation. With `sync` disabled, a power failure is expected to lose acknowledged entries.
     pub(in crate::raft::handler) fn lacks_acknowledged(
         &self,
         request: &AppendEntriesRequest,

@@ -1,4 +1,4 @@
-//! The cluster version and the group time. Both travel in heartbeats, and need no log entries.
+//! The cluster version and the group time. Both are exchanged in heartbeats, without log entries.
 //!
 //! During a rolling upgrade, the leader may only write what every member can read. Each member
 //! therefore reports its protocol version, its application version and its wall clock in vote and
@@ -7,9 +7,10 @@
 //! that have not responded yet. A member that reports nothing, such as SOFAJRaft, counts as
 //! version 1.
 //!
-//! An unresponsive member counts indefinitely, because raising a version cannot be undone; the
-//! operator must remove a dead one. Forwarding groups record each version that they reach in the
-//! log (`forwarding/versions.rs`), so it stays in effect across restarts.
+//! An unresponsive member limits the cluster version indefinitely, because raising a version cannot
+//! be undone; the operator must remove a dead member. Groups that use proposal forwarding record
+//! each version that they reach in the log (`forwarding/versions.rs`), so it stays in effect across
+//! restarts.
 //!
 //! The group time is the median of the voters' wall clocks, and only the leader knows it
 //! (`state::membership::group_clock`). A new leader learns it from the votes that elected it.
@@ -91,8 +92,11 @@ impl NodeState {
         let is_heartbeat = matches!(sent.kind, RequestKind::Heartbeat { .. });
         let Some(leadership) = self.leadership.as_mut().filter(|_| is_heartbeat) else { return };
         if let Some(applied_hash) = response.report.applied
-            && let Some(range) =
-                leadership.log_hash_check.record(&sent.peer, applied_hash, &self.health.applied_hashes)
+            && let Some(range) = leadership.log_hash_check.record(
+                &sent.peer,
+                applied_hash,
+                &self.health.applied_hashes,
+            )
         {
             step.record(LogEvent::LogHashMismatch(sent.peer.clone(), range));
         }
@@ -113,7 +117,10 @@ impl NodeState {
     pub(in crate::raft) fn update_group_info(&mut self, now: MonoTime) {
         let own_versions = self.supported_versions();
         let mut info = GroupInfo {
-            cluster_version: ClusterVersion::new(self.membership.announced_version.versions.min(own_versions), None),
+            cluster_version: ClusterVersion::new(
+                self.membership.announced_version.versions.min(own_versions),
+                None,
+            ),
             clock: None,
         };
         if let Some(leadership) = &mut self.leadership {

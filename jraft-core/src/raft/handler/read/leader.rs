@@ -39,10 +39,14 @@ impl Leadership {
 
     /// Completes the reads that a quorum has confirmed, and fails those that have timed out.
     fn release_reads(&mut self, conf: &ConfigurationEntry, log: &Log, step: &mut Step) {
-        let confirmed_at = self.quorum_time(conf, step.now, |replicator: &Replicator| replicator.contact.followed_at());
-        let is_confirmed =
-            |batch: &mut ReadBatch| Some(batch.at) <= confirmed_at && batch.index <= log.committed();
-        while let Some(ReadBatch { index, responders, .. }) = self.reads.pop_front_if(is_confirmed) {
+        let confirmed_at = self.quorum_time(conf, step.now, |replicator: &Replicator| {
+            replicator.contact.followed_at()
+        });
+        let is_confirmed = |batch: &mut ReadBatch| {
+            Some(batch.at) <= confirmed_at && batch.index <= log.committed()
+        };
+        while let Some(ReadBatch { index, responders, .. }) = self.reads.pop_front_if(is_confirmed)
+        {
             self.respond_to_reads(responders, index, log, step);
         }
         let now = step.now;
@@ -61,7 +65,8 @@ impl Leadership {
         log: &Log,
         step: &mut Step,
     ) {
-        let has_remote = responders.iter().any(|responder| matches!(responder, ReadResponder::Remote(_)));
+        let has_remote =
+            responders.iter().any(|responder| matches!(responder, ReadResponder::Remote(_)));
         step.push(Effect::RespondReads { responders, result: Ok(index) });
         if has_remote {
             // A follower cannot apply the read index until it learns that it is committed.
@@ -106,8 +111,11 @@ impl Leadership {
     /// Sends a heartbeat to each voter that has been sent no request since the latest read arrived.
     fn confirm_leadership(&mut self, conf: &ConfigurationEntry, log: &Log, step: &mut Step) {
         let Some(last_read_at) = self.reads.back().map(|batch| batch.at) else { return };
-        let voters = self.replicators.values_mut().filter(|replicator| conf.contains(&replicator.peer));
-        for replicator in voters.filter(|replicator| !replicator.contact.was_sent_since(last_read_at)) {
+        let voters =
+            self.replicators.values_mut().filter(|replicator| conf.contains(&replicator.peer));
+        for replicator in
+            voters.filter(|replicator| !replicator.contact.was_sent_since(last_read_at))
+        {
             self.sender.send_heartbeat(replicator, log, step);
         }
     }
@@ -115,7 +123,7 @@ impl Leadership {
 
 impl NodeState {
     /// Completes and confirms queued reads. Runs after this iteration's entries are sent, because
-    /// they make heartbeats unnecessary.
+    /// their responses can confirm the reads without an extra heartbeat.
     pub(in crate::raft::handler) fn advance_reads(&mut self, step: &mut Step) {
         let Some(leadership) = self.leadership.as_mut().filter(|leadership| leadership.has_reads())
         else {

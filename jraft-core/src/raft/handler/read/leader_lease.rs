@@ -22,8 +22,8 @@ use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::replication::replicator::Replicator;
 
-/// Checks without a lease after which the leader logs a warning. One runs every half election
-/// timeout.
+/// The number of checks without a lease after which the leader logs a warning. A check runs every
+/// half election timeout.
 const NO_LEASE_WARNING_CHECKS: u32 = 3;
 
 impl Leadership {
@@ -61,8 +61,12 @@ impl Leadership {
                 .and_then(|replicator: &Replicator| replicator.contact.lease_released_at())
                 .is_some()
         };
-        let may_vote =
-            || self.quorum_time(conf, now, |replicator: &Replicator| replicator.contact.lease_released_at()).is_some();
+        let may_vote = || {
+            self.quorum_time(conf, now, |replicator: &Replicator| {
+                replicator.contact.lease_released_at()
+            })
+            .is_some()
+        };
         self.sender.lease.is_none() || can_campaign() && may_vote()
     }
 
@@ -72,9 +76,13 @@ impl Leadership {
 
     /// Returns whether a quorum currently honors the lease, so that no other leader can be elected.
     fn has_lease(&self, conf: &ConfigurationEntry, now: MonoTime) -> bool {
-        let granted_at = || self.quorum_time(conf, now, |replicator: &Replicator| replicator.contact.leased_at());
+        let granted_at = || {
+            self.quorum_time(conf, now, |replicator: &Replicator| replicator.contact.leased_at())
+        };
         self.wants_lease()
-            && granted_at().is_some_and(|granted_at| now.since(granted_at) < self.sender.setup.timing.leader_lease)
+            && granted_at().is_some_and(|granted_at| {
+                now.since(granted_at) < self.sender.setup.timing.leader_lease
+            })
     }
 }
 
@@ -82,7 +90,8 @@ impl NodeState {
     /// Returns the read index if this leader holds a valid lease.
     pub(crate) fn leased_index(&self, now: MonoTime) -> Option<LogIndex> {
         let leadership = self.leadership.as_ref().filter(|_| self.role == Role::Leader)?;
-        let is_valid = leadership.is_first_entry_committed() && leadership.has_lease(&self.conf, now);
+        let is_valid =
+            leadership.is_first_entry_committed() && leadership.has_lease(&self.conf, now);
         is_valid.then(|| self.committed())
     }
 
@@ -94,7 +103,10 @@ impl NodeState {
         if !is_wanted && leadership.transfer.is_none() && leadership.no_lease_before <= step.now {
             leadership.set_lease_wanted(true);
         }
-        if !is_wanted || !leadership.is_first_entry_committed() || leadership.has_lease(&self.conf, step.now) {
+        if !is_wanted
+            || !leadership.is_first_entry_committed()
+            || leadership.has_lease(&self.conf, step.now)
+        {
             return;
         }
         leadership.checks_without_lease += 1;

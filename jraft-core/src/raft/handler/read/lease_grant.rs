@@ -4,10 +4,10 @@
 //! In SOFAJRaft the leader only assumes a lease, and its followers may vote for another candidate
 //! before it expires. Here the leader requests the lease, and each voter that grants it honors it.
 //!
-//! A restarted voter does not know what it granted, so it waits for the duration of the longest
-//! lease that it may have granted. That duration is persisted in `raft_meta` before the voter
-//! responds. After a restart of the whole group, the election is therefore delayed by up to an
-//! election timeout.
+//! A restarted voter does not know which leases it granted, so it waits for the duration of the
+//! longest lease that it may have granted. That duration is persisted in `raft_meta` before the
+//! voter responds. After a restart of the whole group, the election is therefore delayed by up to
+//! an election timeout.
 
 use std::time::Duration;
 
@@ -30,7 +30,9 @@ impl NodeState {
         let Some(lease) = request.lease else { return 0 };
         let duration = Duration::from_millis(lease.ms);
         let latest_request = (request.term, lease.number);
-        if duration > self.timing().election_timeout || latest_request < self.read.lease.latest_request {
+        if duration > self.timing().election_timeout
+            || latest_request < self.read.lease.latest_request
+        {
             return 0;
         }
         self.read.lease.latest_request = latest_request;

@@ -7,7 +7,8 @@
 //! 1. The leader records its commit index (`leader`). A new leader uses the index of its first
 //!    entry instead: until that commits, an earlier leader may have committed more.
 //! 2. It confirms its leadership: a quorum must respond, in the current term, to a request **sent
-//!    after *t***. A response to an older request proves nothing, however late it arrives.
+//!    after *t***. A response to an older request is not a confirmation, even if it arrives after
+//!    *t*.
 //! 3. The read completes when that index is applied on the reader's node.
 //!
 //! A follower obtains the index from the leader (`read_index`), with at most four requests in

@@ -18,7 +18,11 @@ const MAX_READ_INDEX_IN_FLIGHT: usize = 4;
 
 impl NodeState {
     /// Determines the read index for local readers.
-    pub(in crate::raft) fn on_read_index(&mut self, mut responders: Vec<ReadResponder>, step: &mut Step) {
+    pub(in crate::raft) fn on_read_index(
+        &mut self,
+        mut responders: Vec<ReadResponder>,
+        step: &mut Step,
+    ) {
         if let Some(reason) = self.halt_reason() {
             return step.push(Effect::RespondReads { responders, result: Err(reason) });
         }
@@ -30,7 +34,8 @@ impl NodeState {
             return self.read_as_leader(responders, ReadOnlyOption::Safe, step);
         }
         if self.role != Role::Follower || self.leader.is_none() {
-            return step.push(Effect::RespondReads { responders, result: Err(self.read_rejection()) });
+            return step
+                .push(Effect::RespondReads { responders, result: Err(self.read_rejection()) });
         }
         self.read.pending.waiting.extend(responders);
         self.send_read_index(step);
@@ -53,7 +58,8 @@ impl NodeState {
         }
         pending.last_number += 1;
         let batch = std::mem::take(&mut pending.waiting);
-        // A leader that requests no lease, such as SOFAJRaft, only assumes one. Do not rely on it.
+        // A leader that requests no lease, such as SOFAJRaft, only assumes that it has one. Such a
+        // lease is not safe to rely on.
         let allows_lease = self.read.lease.is_wanted_in(self.term)
             && batch.iter().all(|responder| responder.option() == ReadOnlyOption::LeaseBased);
         pending.in_flight.insert(pending.last_number, batch);
@@ -108,7 +114,12 @@ impl NodeState {
 
     /// Responds immediately if the reads allow a lease and this leader holds one. Otherwise queues
     /// them for confirmation by a quorum.
-    fn read_as_leader(&mut self, responders: Vec<ReadResponder>, option: ReadOnlyOption, step: &mut Step) {
+    fn read_as_leader(
+        &mut self,
+        responders: Vec<ReadResponder>,
+        option: ReadOnlyOption,
+        step: &mut Step,
+    ) {
         let allows_lease = option == ReadOnlyOption::LeaseBased;
         let lease_index = if allows_lease { self.leased_index(step.now) } else { None };
         let committed = self.committed();
@@ -118,7 +129,7 @@ impl NodeState {
                 leadership.respond_to_reads(responders, index, &self.log, step)
             }
             (Some(leadership), None) => leadership.add_reads(responders, committed, step.now),
-            (None, _) => unreachable!("caller checked that this node is the leader"),
+            (None, _) => unreachable!("only a leader can serve a read locally"),
         }
     }
 

@@ -16,7 +16,10 @@ use crate::raft::state::replication::after_persist::{Accept, Deferred};
 
 /// Validates indexes, terms and checksums. Runs before the request is queued, so checksums are not
 /// computed under the node lock.
-pub(crate) fn check_request(request: &AppendEntriesRequest, verify_checksums: bool) -> Result<(), Status> {
+pub(crate) fn check_request(
+    request: &AppendEntriesRequest,
+    verify_checksums: bool,
+) -> Result<(), Status> {
     let invalid_request = |message: String| Err(Status::new(RaftError::EINVAL, message));
     let mut index = request.prev.index;
     let mut term = request.prev.term;
@@ -99,7 +102,7 @@ impl NodeState {
     }
 
     /// Becomes a follower of `server`. Returns `false` if there are two leaders in one term; this
-    /// node then moves to the next term, which makes both step down.
+    /// node then moves to the next term, which makes both leaders step down.
     pub(in crate::raft::handler) fn check_step_down(
         &mut self,
         term: Term,
@@ -107,7 +110,9 @@ impl NodeState {
         step: &mut Step,
     ) -> bool {
         let is_newer_term = term > self.term;
-        if let Some(leader) = self.leader.as_ref().filter(|leader| !is_newer_term && *leader != server) {
+        if let Some(leader) =
+            self.leader.as_ref().filter(|leader| !is_newer_term && *leader != server)
+        {
             let reason = Reason::LeaderConflict(leader.clone(), server.clone());
             self.step_down(term.next(), reason, step);
             return false;
@@ -177,7 +182,9 @@ impl NodeState {
             entry.id.index >= self.log.first()
                 && self.log.term_at(entry.id.index) != Some(entry.id.term)
         };
-        let Some(first_new) = entries.entries().iter().find(is_new_or_conflicting).map(|entry| entry.id.index) else {
+        let Some(first_new) =
+            entries.entries().iter().find(is_new_or_conflicting).map(|entry| entry.id.index)
+        else {
             return Ok(());
         };
         if first_new <= committed {

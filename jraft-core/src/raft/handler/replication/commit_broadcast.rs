@@ -13,8 +13,8 @@ use crate::raft::state::log::Log;
 use crate::raft::state::node_state::NodeState;
 
 impl Leadership {
-    /// Returns the commit index if a caught-up follower has not been sent it. Returns `None` while
-    /// entries are uncommitted, because later requests will carry it.
+    /// Returns the commit index if it has not been sent to every caught-up follower. Returns `None`
+    /// while entries are uncommitted, because later requests will carry the commit index.
     fn commit_to_broadcast(&self, log: &Log) -> Option<LogIndex> {
         let committed = log.committed();
         let is_idle = committed == log.last().index;

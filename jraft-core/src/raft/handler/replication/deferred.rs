@@ -37,8 +37,11 @@ impl NodeState {
         }
         self.health.disk.on_write_completed();
         let slow_threshold = self.timing().election_timeout / SLOW_WRITE_DIVISOR;
-        if let Some(duration) =
-            self.health.disk.finish_timing(write_id, step.now).filter(|duration| *duration > slow_threshold)
+        if let Some(duration) = self
+            .health
+            .disk
+            .finish_timing(write_id, step.now)
+            .filter(|duration| *duration > slow_threshold)
         {
             step.record(LogEvent::SlowDisk(duration));
         }

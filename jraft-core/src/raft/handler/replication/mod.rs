@@ -11,7 +11,7 @@
 //! decided, each with a `WriteId` (`persist`). The worker finishes persisting the term and vote
 //! before it starts any later write. A crash therefore leaves a prefix of the writes, and the log
 //! is never newer than the term. A node that finds a newer log, or a log without a term, has lost a
-//! file and could vote twice, so it refuses to start.
+//! file and could vote twice, so it fails to start.
 //!
 //! # Persist before responding
 //!

@@ -21,8 +21,8 @@ impl NodeState {
         self.voted_for = voted_for;
     }
 
-    /// Persists `duration_ms` as the maximum lease duration if it is larger. The next response waits for
-    /// that.
+    /// Persists `duration_ms` as the maximum lease duration if it exceeds the persisted value. The
+    /// next response waits for that write.
     pub(in crate::raft::handler) fn persist_lease_duration(&mut self, duration_ms: u64) {
         if duration_ms > self.read.persisted_lease_ms {
             self.mark_meta_changed();
@@ -61,8 +61,8 @@ impl NodeState {
         step.push(Effect::Write { write: Write::Meta(meta), write_id });
     }
 
-    /// Issues a log write, after which the log ends at `last`. A pending `RaftMeta` change goes
-    /// first.
+    /// Issues a log write, after which the log ends at `last`. A pending `RaftMeta` change is
+    /// issued first.
     pub(in crate::raft::handler) fn persist_log_change(
         &mut self,
         write: Write,
@@ -89,7 +89,11 @@ impl NodeState {
         let Some(install) = self.snapshots.interrupted_install.take() else { return };
         if install == InterruptedInstall::LogNeedsReset {
             let last_index = self.log.last().index;
-            self.persist_log_change(Write::Log(LogChange::Reset(last_index.next())), last_index, step);
+            self.persist_log_change(
+                Write::Log(LogChange::Reset(last_index.next())),
+                last_index,
+                step,
+            );
         }
         let deferred = Deferred::ClearMarker(JobId::default());
         self.defer_until_persisted(self.persist.writes.last_write_id(), deferred, step);

@@ -14,11 +14,13 @@ impl NodeState {
     /// loop iteration.
     pub(crate) fn on_apply(&mut self, tasks: &mut Vec<Task>, step: &mut Step) {
         if let Some(reason) = self.check_proposal() {
-            return step.effects.extend(tasks.drain(..).map(|task| rejection_effect(task, reason.clone())));
+            return step
+                .effects
+                .extend(tasks.drain(..).map(|task| rejection_effect(task, reason.clone())));
         }
         // Split at the request size limit, so that the disk and all peers can share each batch.
         let limit =
-            self.leadership.as_ref().expect("a leader must have a leadership").batch_limit();
+            self.leadership.as_ref().expect("a leader must have leader state").batch_limit();
         let mut sizer = BatchSizer::new(limit);
         let mut id = LogId::new(self.log.last().index, self.term);
         let mut entries = Vec::new();
@@ -30,7 +32,10 @@ impl NodeState {
                 continue;
             }
             if let Some(expected) = task.expected_term.filter(|&expected| expected != self.term) {
-                step.push(rejection_effect(task, Reason::TermMismatch { expected, current: self.term }));
+                step.push(rejection_effect(
+                    task,
+                    Reason::TermMismatch { expected, current: self.term },
+                ));
                 continue;
             }
             id.index = id.index.next();

@@ -64,13 +64,15 @@ impl Leadership {
                     return None;
                 }
                 match result {
-                    Ok(response) if response.success && is_current_term => replicator.on_accepted(seq, step.now),
+                    Ok(response) if response.success && is_current_term => {
+                        replicator.on_accepted(seq, step.now)
+                    }
                     Ok(response) if is_current_term => {
                         let peer_last = response.last_log_index.unwrap_or_default();
                         if replicator.must_notify_of_loss(seq, peer_last, step.now) {
-                            // The peer must learn of its data loss from a heartbeat before it
-                            // catches up. A heartbeat in flight may have gone to its previous
-                            // process.
+                            // The peer must detect its data loss from a heartbeat before it catches
+                            // up. A heartbeat that is already in flight may have been sent to the
+                            // peer before it restarted.
                             replicator
                                 .pause(new_version, step.now + self.sender.setup.timing.heartbeat);
                             replicator.end_heartbeat();
@@ -108,7 +110,9 @@ impl Leadership {
         step: &mut Step,
     ) -> bool {
         let is_current = |replicator: &&mut Replicator| replicator.version() == version;
-        let Some(replicator) = self.replicators.get_mut(peer).filter(is_current) else { return true };
+        let Some(replicator) = self.replicators.get_mut(peer).filter(is_current) else {
+            return true;
+        };
         replicator.end_reading();
         if replicator.next_index() < log.first() {
             replicator.mark_needs_snapshot();
@@ -116,10 +120,11 @@ impl Leadership {
         }
         let mut sizer =
             BatchSizer::new(self.sender.batch_limit(replicator.flow_control().request_bytes()));
-        let matching_entries = (replicator.next_index().0..).zip(&entries).take_while(|&(index, entry)| {
-            let is_in_log = log.term_at(entry.id.index) == Some(entry.id.term);
-            entry.id.index.0 == index && is_in_log && sizer.try_add(entry)
-        });
+        let matching_entries =
+            (replicator.next_index().0..).zip(&entries).take_while(|&(index, entry)| {
+                let is_in_log = log.term_at(entry.id.index) == Some(entry.id.term);
+                entry.id.index.0 == index && is_in_log && sizer.try_add(entry)
+            });
         let count = matching_entries.count();
         entries.truncate(count);
         if count > 0 {
@@ -218,12 +223,14 @@ impl NodeState {
         if self.leadership.is_none() || sent.term != self.term {
             return;
         }
-        // A higher term forces a step down, however old the request is.
+        // A higher term forces a step down, regardless of the age of the request.
         if let Some(response) = result.as_ref().ok().filter(|result| result.term > self.term) {
             let reason = Reason::HigherTermResponse(sent.peer.clone());
             return self.step_down(response.term, reason, step);
         }
-        let Some(counts_toward_quorum) = self.check_incarnation(sent, &result, step) else { return };
+        let Some(counts_toward_quorum) = self.check_incarnation(sent, &result, step) else {
+            return;
+        };
         if let Some(response) = result.as_ref().ok().filter(|response| response.term == self.term) {
             self.on_peer_report(sent, response, step);
         }

@@ -44,11 +44,15 @@ impl NodeState {
     }
 
     /// Returns whether a peer needs a snapshot newer than the latest one, because entries are
-    /// withheld from it.
+    /// withheld from it (see `Sender::withheld_index`).
     fn peer_awaits_snapshot(&self, applied: LogIndex, step: &Step) -> bool {
         let Some(leadership) = &self.leadership else { return false };
-        let waiting_peers = leadership.replicators.values().filter(|replicator| replicator.wants_snapshot(step.now));
-        let mut withheld_indexes = waiting_peers.map(|replicator| leadership.sender.withheld_index(replicator));
+        let waiting_peers = leadership
+            .replicators
+            .values()
+            .filter(|replicator| replicator.wants_snapshot(step.now));
+        let mut withheld_indexes =
+            waiting_peers.map(|replicator| leadership.sender.withheld_index(replicator));
         withheld_indexes.any(|upto| self.snapshots.last.index < upto && upto <= applied)
     }
 
@@ -63,9 +67,12 @@ impl NodeState {
         }
     }
 
-    /// Returns `false` without snapshot support, after a halt, and for a while after a failure.
+    /// Returns whether a snapshot can be saved. That requires snapshot support, a running state
+    /// machine, and no recent failure to save.
     pub(in crate::raft) fn can_save(&self, now: MonoTime) -> bool {
-        self.snapshots.supported && self.health.halt.is_none() && now >= self.snapshots.no_save_before
+        self.snapshots.supported
+            && self.health.halt.is_none()
+            && now >= self.snapshots.no_save_before
     }
 
     fn may_save(&self, applied: LogIndex, step: &Step) -> bool {
@@ -81,7 +88,8 @@ impl NodeState {
         let percent = self.threshold_percent();
         let interval = u64::try_from(options.snapshot_interval_secs).unwrap_or_default();
         let interval = Duration::from_secs(interval) * percent / 100;
-        let is_due_by_time = interval > Duration::ZERO && step.now.last_completed_at(snapshots.last_completed_at) >= interval;
+        let is_due_by_time = interval > Duration::ZERO
+            && step.now.last_completed_at(snapshots.last_completed_at) >= interval;
         let bytes = options.raft.snapshot_log_bytes;
         let limit = bytes.max(snapshots.bytes) / 100 * u64::from(percent);
         let log_growth = self.snapshots.retention.bytes_after(snapshots.last.index);
@@ -109,8 +117,11 @@ impl NodeState {
         let compactable =
             self.snapshots.retention.compactable_index(self.retention_limit(), step.now);
         let mut upto = compactable.min(self.snapshots.oldest_index()).min(applied);
-        let retention_floor = self.leadership.as_ref().and_then(|leadership| leadership.retention_floor(step.now));
-        if let Some(retention_floor) = retention_floor.filter(|retention_floor| *retention_floor < upto) {
+        let retention_floor =
+            self.leadership.as_ref().and_then(|leadership| leadership.retention_floor(step.now));
+        if let Some(retention_floor) =
+            retention_floor.filter(|retention_floor| *retention_floor < upto)
+        {
             let limit = self.setup.options.raft.log_retention_for_peer_bytes;
             if self.snapshots.retention.bytes_after(retention_floor) <= limit {
                 upto = retention_floor;

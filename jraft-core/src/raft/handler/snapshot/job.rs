@@ -20,7 +20,7 @@ use crate::raft::state::replication::after_persist::Deferred;
 use crate::raft::state::snapshot::{Install, Job, Stage};
 
 /// Rejects a snapshot whose last term exceeds the leader's term. After installing it, the node
-/// would refuse to restart, because its log would be newer than its term.
+/// would fail to restart, because its log would be newer than its term.
 pub(crate) fn check_install(request: &InstallSnapshotRequest) -> Result<(), Status> {
     let last = request.last.id;
     let term = request.term;
@@ -138,8 +138,8 @@ impl NodeState {
         last > self.committed()
     }
 
-    /// Makes the log continue an installed snapshot. Later entries are retained only if the log
-    /// contains the snapshot's last entry.
+    /// Adjusts the log so that it follows an installed snapshot without a gap. Later entries are
+    /// retained only if the log contains the snapshot's last entry.
     fn align_log_with_snapshot(&mut self, last: ConfigurationEntry, step: &mut Step) {
         let id = last.id;
         if !self.log.install(id, last) {
@@ -230,7 +230,8 @@ impl NodeState {
     /// snapshot if necessary.
     pub(in crate::raft::handler) fn cancel_snapshot_fetch(&self, step: &mut Step) {
         let is_fetching = |job: &&Job| job.install.is_some() && job.stage == Stage::Draft;
-        if let Some(job_id) = self.snapshots.job.as_ref().filter(is_fetching).map(|job| job.job_id) {
+        if let Some(job_id) = self.snapshots.job.as_ref().filter(is_fetching).map(|job| job.job_id)
+        {
             step.push(Effect::StopFetch(job_id));
         }
     }

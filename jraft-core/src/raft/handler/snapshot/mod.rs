@@ -13,15 +13,14 @@
 //! be applied before they are durable locally, and a snapshot ahead of the log would leave a gap
 //! after a crash. Publishing is therefore deferred like a response.
 //!
-//! An installed snapshot is ahead of the log by design. Its marker is removed once the durable log
-//! continues the snapshot. At startup (`node/recovery.rs`), a log that does not continue the latest
-//! snapshot is reset if the marker exists. Otherwise the log was lost, and the node refuses to
-//! start.
+//! An installed snapshot is ahead of the log by design. Its marker file is removed once the durable
+//! log follows the snapshot without a gap. At startup (`node/recovery.rs`), a log that has such a
+//! gap is reset if the marker exists. Otherwise the log was lost, and the node fails to start.
 //!
 //! Compaction (`compaction`) retains some entries before the snapshot for slightly lagging
-//! followers, and the entries needed by a peer that is catching up or installing a snapshot. One
-//! install is therefore not followed by another. On a full disk, compaction overtakes the blocked
-//! writes, because it frees space.
+//! followers, and the entries needed by a peer that is catching up or installing a snapshot. A peer
+//! therefore does not need a second snapshot right after the first. On a full disk, compaction runs
+//! before the blocked writes, because it frees space.
 
 mod compaction;
 pub(crate) mod job;

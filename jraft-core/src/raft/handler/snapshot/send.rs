@@ -20,7 +20,9 @@ impl Leadership {
     pub(in crate::raft::handler) fn send_snapshots(&mut self, last: LogIndex, step: &mut Step) {
         let is_responsive = self.responsive_filter(step.now);
         let recipients = self.replicators.values().filter(|replicator| {
-            replicator.wants_snapshot(step.now) && is_responsive(replicator) && last >= self.sender.withheld_index(replicator)
+            replicator.wants_snapshot(step.now)
+                && is_responsive(replicator)
+                && last >= self.sender.withheld_index(replicator)
         });
         for peer in recipients.map(|replicator| replicator.peer.clone()).collect::<Vec<_>>() {
             let version = self.next_version();
@@ -48,7 +50,8 @@ impl Leadership {
     /// peer needs.
     pub(super) fn retention_floor(&self, now: MonoTime) -> Option<LogIndex> {
         let is_responsive = self.responsive_filter(now);
-        let responsive_peers = self.replicators.values().filter(|replicator| is_responsive(replicator));
+        let responsive_peers =
+            self.replicators.values().filter(|replicator| is_responsive(replicator));
         responsive_peers.filter_map(Replicator::needs_log_after).min()
     }
 
@@ -58,8 +61,9 @@ impl Leadership {
         move |replicator| now.since(replicator.contact.last_response()) < timeout
     }
 
-    /// Aborts installs on unresponsive peers that end before `base`, up to which the log was just
-    /// compacted. Such a peer would need a second snapshot at once, so it gets a newer one instead.
+    /// Aborts the installs of unresponsive peers if their snapshot ends before `base`, the index up
+    /// to which the log was just compacted. Such a peer would immediately need a second snapshot,
+    /// so it gets a newer one instead.
     pub(super) fn abort_stale_installs(&mut self, base: LogIndex, now: MonoTime) {
         let is_responsive = self.responsive_filter(now);
         let new_version = self.next_version();
@@ -81,7 +85,9 @@ impl Leadership {
     ) {
         let new_version = self.next_version();
         let is_current = |replicator: &&mut Replicator| replicator.version() == version;
-        let Some(replicator) = self.replicators.get_mut(&sent.peer).filter(is_current) else { return };
+        let Some(replicator) = self.replicators.get_mut(&sent.peer).filter(is_current) else {
+            return;
+        };
         match result {
             Ok(result) if result.success && result.term == self.sender.term => {
                 replicator.on_response(step);
@@ -90,7 +96,9 @@ impl Leadership {
                 step.record(LogEvent::SnapshotSent { peer: sent.peer.clone(), last });
             }
             Ok(_) => on_failure(replicator, new_version, None, &self.sender.setup.timing, step),
-            Err(error) => on_failure(replicator, new_version, error, &self.sender.setup.timing, step),
+            Err(error) => {
+                on_failure(replicator, new_version, error, &self.sender.setup.timing, step)
+            }
         }
     }
 }

@@ -54,9 +54,9 @@ pub(crate) struct ElectionContext {
     pub(crate) other_voters: Vec<PeerId>,
     pub(crate) blocker: Option<CampaignBlocker>,
     pub(crate) has_log: bool,
-    /// The latest configuration in its log excludes it.
+    /// Whether the latest configuration in this node's log excludes it.
     pub(crate) is_excluded: bool,
-    /// It has a forced configuration that has not elected a leader yet.
+    /// Whether this node has a forced configuration that has not elected a leader yet.
     pub(crate) has_forced_conf: bool,
     /// The other member whose data directory this node has, if any.
     pub(crate) directory_owner: Option<PeerId>,
@@ -81,7 +81,8 @@ impl NoLeader {
         self.timeouts >= 3
     }
 
-    /// Returns whether no other member has won for so long that even a halted node should campaign.
+    /// Returns whether the group has been without a leader for so long that even a halted node
+    /// should campaign.
     pub(crate) const fn allows_halted_candidate(&self) -> bool {
         self.timeouts >= 10
     }
@@ -164,8 +165,8 @@ impl NoLeader {
         }
     }
 
-    /// An uncommitted removal can still be reverted. In that case the other voters still accept
-    /// this node as a member.
+    /// Returns whether this node was removed from the group. An uncommitted removal does not count
+    /// while the other voters still accept this node as a member, because it can be reverted.
     fn was_removed(&self, context: &ElectionContext) -> bool {
         context.is_excluded
             && (context.blocker == Some(CampaignBlocker::NotVoter) || self.is_unknown_to_others())
@@ -198,22 +199,25 @@ impl NoLeader {
             Some(blocker) => {
                 parts.push(format!("{} cannot campaign: {}", context.me, blocker.description()));
             }
-            None => {
-                parts.extend(context.other_voters.iter().filter_map(|peer| self.describe_result(peer)))
-            }
+            None => parts
+                .extend(context.other_voters.iter().filter_map(|peer| self.describe_result(peer))),
         }
         if let Some(owner) = &context.directory_owner {
             parts.push(format!("its data directory belongs to {owner}"));
         }
-        let has_lost_data = |result: &VoteResult| matches!(result, VoteResult::GrantedAfterDataLoss);
-        let has_swapped_directory = |result: &VoteResult| matches!(result, VoteResult::GrantedWithDirectoryOf(_));
+        let has_lost_data =
+            |result: &VoteResult| matches!(result, VoteResult::GrantedAfterDataLoss);
+        let has_swapped_directory =
+            |result: &VoteResult| matches!(result, VoteResult::GrantedWithDirectoryOf(_));
         let is_other_cluster =
             |result: &VoteResult| matches!(result, VoteResult::ClusterIdMismatch(_));
         let advice = match () {
             () if !context.has_log => self.bootstrap_advice(context),
             () if context.has_forced_conf && self.is_rejected_for_stale_log() => STALE_LOG_ADVICE,
             () if context.has_forced_conf => FORCED_CONF_ADVICE,
-            () if context.directory_owner.is_some() || self.results.values().any(has_swapped_directory) => {
+            () if context.directory_owner.is_some()
+                || self.results.values().any(has_swapped_directory) =>
+            {
                 SWAP_ADVICE
             }
             () if self.results.values().any(has_lost_data) => DATA_LOSS_ADVICE,

@@ -24,14 +24,26 @@ pub(crate) struct Priority {
 
 impl Priority {
     /// Builds the rounds from the priorities in `conf`. The `election_priority` option overrides
-    /// this node's entry. The leader that was `lost_leader` gets no round, because it is probably down.
-    pub(crate) fn new(setup: &Setup, conf: &ConfigurationEntry, lost_leader: Option<&PeerId>) -> Self {
+    /// this node's entry. `lost_leader` gets no round, because it is probably down.
+    pub(crate) fn new(
+        setup: &Setup,
+        conf: &ConfigurationEntry,
+        lost_leader: Option<&PeerId>,
+    ) -> Self {
         let peers = conf.conf.peers();
         let configured_priority = setup.options.election_priority;
         let listed_priority = peers.iter().find(|peer| *peer == setup.me()).map(PeerId::priority);
-        let own_priority =
-            if configured_priority == PeerId::PRIORITY_DISABLED { listed_priority.unwrap_or(configured_priority) } else { configured_priority };
-        Self { own_priority, targets: targets(own_priority, peers, lost_leader), round: 0, never_defers: false }
+        let own_priority = if configured_priority == PeerId::PRIORITY_DISABLED {
+            listed_priority.unwrap_or(configured_priority)
+        } else {
+            configured_priority
+        };
+        Self {
+            own_priority,
+            targets: targets(own_priority, peers, lost_leader),
+            round: 0,
+            never_defers: false,
+        }
     }
 
     /// Returns this node's priority.
@@ -111,11 +123,16 @@ pub(crate) const fn rank(priority: i32) -> (bool, i32) {
 mod tests {
     use super::*;
 
-    /// Returns the election timeout at which a member with priority `own_priority` first campaigns, after
+    /// Returns the election timeout at which a member with `own_priority` first campaigns, after
     /// the leader at position `lost_leader` has failed.
-    fn timeouts_until_campaign(own_priority: i32, priorities: &[i32], lost_leader: Option<usize>) -> usize {
+    fn timeouts_until_campaign(
+        own_priority: i32,
+        priorities: &[i32],
+        lost_leader: Option<usize>,
+    ) -> usize {
         let peer = |(i, priority): (usize, &i32)| format!("a:{}:0:{priority}", i + 1).parse();
-        let peers: Vec<PeerId> = priorities.iter().enumerate().map(|member| peer(member).unwrap()).collect();
+        let peers: Vec<PeerId> =
+            priorities.iter().enumerate().map(|member| peer(member).unwrap()).collect();
         let targets = targets(own_priority, &peers, lost_leader.map(|position| &peers[position]));
         let mut priority = Priority { own_priority, targets, round: 0, never_defers: false };
         (1..).find(|_| priority.allows_election()).unwrap()
@@ -124,7 +141,10 @@ mod tests {
     #[test]
     fn waits_one_timeout_per_higher_priority() {
         let priorities = [100, 50, 50, 10, 1];
-        assert_eq!(priorities.map(|own_priority| timeouts_until_campaign(own_priority, &priorities, None)), [1, 2, 2, 3, 4]);
+        assert_eq!(
+            priorities.map(|own_priority| timeouts_until_campaign(own_priority, &priorities, None)),
+            [1, 2, 2, 3, 4]
+        );
     }
 
     #[test]
@@ -134,12 +154,12 @@ mod tests {
         assert_eq!(
             timeouts_until_campaign(10, &[100, 100, 10], Some(0)),
             2,
-            "another member has the same priority"
+            "the round must remain if another member has the same priority"
         );
         assert_eq!(
             timeouts_until_campaign(10, &[100, 50, 10], Some(1)),
             2,
-            "the highest priority may be alive"
+            "the member must wait for the highest priority, which may be alive"
         );
     }
 
@@ -156,14 +176,18 @@ mod tests {
         assert_eq!(
             timeouts_until_campaign(0, &[100, 0, 0], Some(0)),
             6,
-            "the lost leader may return"
+            "the member must wait for the lost leader, which may return"
         );
         assert_eq!(timeouts_until_campaign(0, &[-1, -1, 0], None), 7);
         assert_eq!(
             timeouts_until_campaign(0, &[-1, -1, -1], None),
             7,
-            "priority set by the option"
+            "priority 0 must also apply if only the option sets it"
         );
-        assert_eq!(timeouts_until_campaign(0, &[0, 0, 0], None), 1, "all members have priority 0");
+        assert_eq!(
+            timeouts_until_campaign(0, &[0, 0, 0], None),
+            1,
+            "there must be no delay if all members have priority 0"
+        );
     }
 }

@@ -1,7 +1,8 @@
 //! Backoff for leadership transfers to a member with a higher priority.
 //!
 //! That member may be unable to lead, for example because it can only reach this node. Each attempt
-//! then costs an election. The backoff therefore grows exponentially, and outlives the leadership.
+//! then costs an election. The backoff therefore grows exponentially, and is kept after stepping
+//! down.
 
 use std::time::Duration;
 
@@ -30,7 +31,8 @@ impl PriorityTransfer {
         now.since(self.last_transfer_at) >= timeout * self.backoff
     }
 
-    /// Records an attempt. The backoff doubles if the previous one was recent, and so did not last.
+    /// Records an attempt. The backoff doubles if the previous attempt was recent, which means that
+    /// the preferred member did not remain the leader.
     pub(crate) fn record_attempt(&mut self, now: MonoTime, timeout: Duration) {
         let has_lasted = now.since(self.last_transfer_at) > timeout * self.backoff * 2;
         self.backoff = if has_lasted { MIN_BACKOFF } else { (self.backoff * 2).min(MAX_BACKOFF) };
@@ -38,7 +40,7 @@ impl PriorityTransfer {
     }
 
     /// Delays the next attempt after a transfer to this node, which the operator may have requested
-    /// in order to work on the preferred member.
+    /// for maintenance of the preferred member.
     pub(crate) fn on_timeout_now(&mut self, now: MonoTime) {
         self.last_transfer_at = now;
         self.backoff = self.backoff.max(MIN_BACKOFF);
@@ -61,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn backoff_doubles_until_a_transfer_lasts() {
+    fn backoff_doubles_until_transfer_lasts() {
         let (mut transfer, mut now) = (PriorityTransfer::new(at(5)), 6);
         let mut delays = Vec::new();
         for _ in 0..11 {

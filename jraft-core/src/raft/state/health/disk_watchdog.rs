@@ -14,11 +14,11 @@ use crate::raft::state::ids::WriteId;
 #[derive(Debug, Default)]
 pub(crate) struct DiskWatchdog {
     lag: Option<DiskLag>,
-    /// This node stepped down because of its disk, which has completed no write since.
+    /// Whether this node stepped down because of its disk, which has completed no write since.
     is_stalled: bool,
     /// Set while a write is blocked for lack of space.
     pub(crate) full: Option<FullDisk>,
-    /// Only one write is timed at a time.
+    /// The write that is being timed. There is at most one.
     timed_write: Option<TimedWrite>,
 }
 
@@ -62,17 +62,24 @@ impl DiskWatchdog {
 
     /// Starts timing a write, unless one is already being timed.
     pub(crate) fn start_timing(&mut self, write_id: WriteId, now: MonoTime) {
-        self.timed_write.get_or_insert(TimedWrite { write_id, started_at: now, is_reported: false });
+        self.timed_write.get_or_insert(TimedWrite {
+            write_id,
+            started_at: now,
+            is_reported: false,
+        });
     }
 
     /// Returns the duration of the timed write, if it is among those completed up to `write_id`.
     pub(crate) fn finish_timing(&mut self, write_id: WriteId, now: MonoTime) -> Option<Duration> {
-        self.timed_write.take_if(|timed_write| timed_write.write_id <= write_id).map(|timed_write| now.started_at(timed_write.started_at))
+        self.timed_write
+            .take_if(|timed_write| timed_write.write_id <= write_id)
+            .map(|timed_write| now.started_at(timed_write.started_at))
     }
 
-    /// Returns the age of the timed write, once, when it exceeds `limit`.
+    /// Returns the age of the timed write when it first exceeds `limit`, and `None` otherwise.
     pub(crate) fn detect_stall(&mut self, limit: Duration, now: MonoTime) -> Option<Duration> {
-        let timed_write = self.timed_write.as_mut().filter(|timed_write| !timed_write.is_reported)?;
+        let timed_write =
+            self.timed_write.as_mut().filter(|timed_write| !timed_write.is_reported)?;
         let elapsed = now.started_at(timed_write.started_at);
         timed_write.is_reported = elapsed > limit;
         timed_write.is_reported.then_some(elapsed)
@@ -87,8 +94,8 @@ impl DiskWatchdog {
         self.lag.map_or(Duration::ZERO, |lag| now.started_at(lag.started_at))
     }
 
-    /// Returns for how much of that time the quorum kept committing. This is short if all disks
-    /// stall.
+    /// Returns the part of [`Self::lag_duration`] during which the quorum kept committing. This is
+    /// short if all disks stall.
     pub(crate) fn quorum_progress_duration(&self) -> Duration {
         self.lag.map_or(Duration::ZERO, |lag| lag.last_commit.started_at(lag.started_at))
     }

@@ -48,7 +48,9 @@ impl LogHashCheck {
         let previous = self.0.get(peer);
         let comparable = previous.filter(|previous| previous.start_indexes == start_indexes);
         let (expected, after) = match comparable {
-            Some(previous) if previous.equal_upto < peer_hash.last => (previous.offset, previous.equal_upto),
+            Some(previous) if previous.equal_upto < peer_hash.last => {
+                (previous.offset, previous.equal_upto)
+            }
             // The member restarted, and applied these entries again.
             Some(previous) => (previous.offset, peer_hash.after),
             None if leader_hash.after == peer_hash.after => (0, peer_hash.after),
@@ -56,8 +58,8 @@ impl LogHashCheck {
         };
         let old_mismatch = previous.and_then(|previous| previous.mismatch);
         let is_equal = offset == expected;
-        let mismatch =
-            old_mismatch.or_else(|| (!is_equal).then_some(HashMismatch { after, upto: peer_hash.last }));
+        let mismatch = old_mismatch
+            .or_else(|| (!is_equal).then_some(HashMismatch { after, upto: peer_hash.last }));
         let equal_upto = if is_equal { peer_hash.last } else { after };
         let comparison = Comparison { start_indexes, offset: expected, equal_upto, mismatch };
         self.0.insert(peer.clone(), comparison);
@@ -93,7 +95,7 @@ mod tests {
     /// The entry at index `corrupt_index` has a different payload.
     fn reported_hashes(after: u64, last: u64, corrupt_index: Option<u64>) -> Vec<AppliedHash> {
         let entry = |index: u64| {
-            let data = if corrupt_index == Some(index) { "odd" } else { "even" };
+            let data = if corrupt_index == Some(index) { "corrupt" } else { "valid" };
             LogEntry::data(LogId::new(LogIndex(index), Term(1)), data.into()).with_checksum()
         };
         let entries: Vec<LogEntry> = (after + 1..=last).map(entry).collect();
@@ -109,7 +111,10 @@ mod tests {
         history
     }
 
-    fn record_all(peer_hashes: &[AppliedHash], leader_hashes: &AppliedHashes) -> Vec<Option<HashMismatch>> {
+    fn record_all(
+        peer_hashes: &[AppliedHash],
+        leader_hashes: &AppliedHashes,
+    ) -> Vec<Option<HashMismatch>> {
         let (mut log_hash_check, peer) = (LogHashCheck::default(), "b:1".parse().unwrap());
         peer_hashes.iter().map(|sum| log_hash_check.record(&peer, *sum, leader_hashes)).collect()
     }
@@ -123,7 +128,10 @@ mod tests {
         let leader_hashes = history(&reported_hashes(0, 5 * 4096, None));
         assert_eq!(record_all(&reported_hashes(0, 5 * 4096, None), &leader_hashes), [None; 5]);
         let corrupt_hashes = reported_hashes(0, 5 * 4096, Some(9000));
-        assert_eq!(record_all(&corrupt_hashes, &leader_hashes), [None, None, mismatch(8192, 12288), None, None]);
+        assert_eq!(
+            record_all(&corrupt_hashes, &leader_hashes),
+            [None, None, mismatch(8192, 12288), None, None]
+        );
         // A heartbeat response carries only the latest hash.
         assert_eq!(record_all(&corrupt_hashes[3..], &leader_hashes), [mismatch(0, 16384), None]);
     }
@@ -133,20 +141,30 @@ mod tests {
         let leader_hashes = history(&reported_hashes(0, 5 * 4096, None));
         assert_eq!(record_all(&reported_hashes(5000, 5 * 4096, None), &leader_hashes), [None; 4]);
         let corrupt_hashes = reported_hashes(5000, 5 * 4096, Some(9000));
-        assert_eq!(record_all(&corrupt_hashes, &leader_hashes), [None, mismatch(8192, 12288), None, None]);
+        assert_eq!(
+            record_all(&corrupt_hashes, &leader_hashes),
+            [None, mismatch(8192, 12288), None, None]
+        );
     }
 
     #[test]
     fn restart_from_snapshot_neither_causes_nor_hides_mismatch() {
         let leader_hashes = history(&reported_hashes(0, 5 * 4096, None));
-        let restarted = |corrupt_index| [&reported_hashes(0, 2 * 4096, corrupt_index)[..], &reported_hashes(9000, 5 * 4096, None)].concat();
+        let restarted = |corrupt_index| {
+            [
+                &reported_hashes(0, 2 * 4096, corrupt_index)[..],
+                &reported_hashes(9000, 5 * 4096, None),
+            ]
+            .concat()
+        };
         assert_eq!(record_all(&restarted(None), &leader_hashes), [None; 5]);
         let (mut log_hash_check, peer) = (LogHashCheck::default(), "b:1".parse().unwrap());
         for sum in restarted(Some(5000)) {
             log_hash_check.record(&peer, sum, &leader_hashes);
         }
         let differences = log_hash_check.differences();
-        let expected = "b:1 applied different entries than the leader between indexes 4096 and 8192";
+        let expected =
+            "b:1 applied different entries than the leader between indexes 4096 and 8192";
         assert_eq!(differences.as_deref(), Some(expected));
         log_hash_check.forget(&peer);
         assert_eq!(log_hash_check.differences(), None);
@@ -155,7 +173,8 @@ mod tests {
     #[test]
     fn detects_entries_that_differ_on_replay() {
         let leader_hashes = history(&reported_hashes(0, 2 * 4096, None));
-        let restarted = [reported_hashes(0, 4096, None), reported_hashes(0, 2 * 4096, Some(5))].concat();
+        let restarted =
+            [reported_hashes(0, 4096, None), reported_hashes(0, 2 * 4096, Some(5))].concat();
         assert_eq!(record_all(&restarted, &leader_hashes), [None, mismatch(0, 4096), None]);
     }
 
@@ -165,8 +184,19 @@ mod tests {
             |upto, sum| AppliedHash { after: LogIndex(0), last: LogIndex(upto * 4096), hash: sum };
         let peer_hashes: Vec<_> = (1..=70).map(|upto| sum(upto, upto + 1)).collect();
         let leader_hashes: Vec<_> = (1..=70).map(|upto| sum(upto, upto)).collect();
-        assert_eq!(record_all(&peer_hashes[3..4], &history(&leader_hashes[..3])), [None], "behind");
-        assert_eq!(record_all(&peer_hashes[3..4], &history(&leader_hashes)), [None], "far ahead");
-        assert_eq!(record_all(&peer_hashes[69..], &history(&leader_hashes)), [mismatch(0, 70 * 4096)]);
+        assert_eq!(
+            record_all(&peer_hashes[3..4], &history(&leader_hashes[..3])),
+            [None],
+            "a hash that the leader has not computed yet must be skipped"
+        );
+        assert_eq!(
+            record_all(&peer_hashes[3..4], &history(&leader_hashes)),
+            [None],
+            "a hash that the leader has already evicted must be skipped"
+        );
+        assert_eq!(
+            record_all(&peer_hashes[69..], &history(&leader_hashes)),
+            [mismatch(0, 70 * 4096)]
+        );
     }
 }

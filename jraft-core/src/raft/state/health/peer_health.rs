@@ -1,4 +1,4 @@
-//! The health of the peers at the moment a leader stepped down, which outlives the replicators.
+//! The health of the peers when a leader steps down, captured before its replicators are dropped.
 
 use std::time::Duration;
 

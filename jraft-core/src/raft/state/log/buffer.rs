@@ -86,7 +86,8 @@ impl BatchSizer {
     pub(crate) fn try_add(&mut self, entry: &LogEntry) -> bool {
         let limit = self.limit;
         let frame = self.frame + entry.estimated_bytes();
-        let is_full = self.count >= limit.entries || self.bytes >= limit.bytes || frame > limit.frame;
+        let is_full =
+            self.count >= limit.entries || self.bytes >= limit.bytes || frame > limit.frame;
         if self.count > 0 && is_full {
             return false;
         }
@@ -101,8 +102,8 @@ impl BatchSizer {
 struct BufferedSlice {
     slice: EntrySlice,
     bytes: usize,
-    /// The encoding shared by the requests that carry this slice. The slice must not own it,
-    /// because it copies the payloads, which `bytes` does not count.
+    /// The encoding shared by the requests that carry this slice. It is held weakly, because it
+    /// copies the payloads, which `bytes` does not count.
     encoding: SharedEncoding,
 }
 
@@ -192,7 +193,8 @@ impl LogBuffer {
         {
             return last_built.clone();
         }
-        let batch = EntryBatch::new(self.entries_from(position, from).take(count).cloned().collect());
+        let batch =
+            EntryBatch::new(self.entries_from(position, from).take(count).cloned().collect());
         self.last_built = Some(batch.clone());
         batch
     }
@@ -245,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn batches_cross_slices_and_stop_at_the_limits() {
+    fn batches_cross_slices_and_respect_limits() {
         let mut buffer = buffer(&[(1, 2), (3, 3), (6, 1)]);
         assert_eq!(indexes(&buffer.batch(LogIndex(2), LARGE_LIMIT)), [2, 3, 4, 5, 6]);
         let two_entries = BatchLimit { entries: 2, ..LARGE_LIMIT };
@@ -253,11 +255,19 @@ mod tests {
         let byte_limit = BatchLimit { bytes: 15, ..LARGE_LIMIT };
         assert_eq!(indexes(&buffer.batch(LogIndex(1), byte_limit)), [1, 2]);
         let frame = BatchLimit { frame: 3 * (196 + 10), ..LARGE_LIMIT };
-        assert_eq!(indexes(&buffer.batch(LogIndex(2), frame)), [2, 3, 4], "exactly full");
+        assert_eq!(
+            indexes(&buffer.batch(LogIndex(2), frame)),
+            [2, 3, 4],
+            "a batch must be able to fill the frame exactly"
+        );
         let frame = BatchLimit { frame: frame.frame - 1, ..LARGE_LIMIT };
         assert_eq!(indexes(&buffer.batch(LogIndex(2), frame)), [2, 3]);
         let tiny_limit = BatchLimit { entries: 1, bytes: 0, frame: 0 };
-        assert_eq!(indexes(&buffer.batch(LogIndex(6), tiny_limit)), [6], "the first entry always fits");
+        assert_eq!(
+            indexes(&buffer.batch(LogIndex(6), tiny_limit)),
+            [6],
+            "the first entry must always fit"
+        );
     }
 
     #[test]
@@ -270,7 +280,7 @@ mod tests {
         buffer.release(LogIndex(2));
         assert_eq!((buffer.bytes(), buffer.first()), (2 * entry_bytes, Some(LogIndex(3))));
         buffer.release(LogIndex(3));
-        assert_eq!(buffer.first(), Some(LogIndex(3)), "whole batches only");
+        assert_eq!(buffer.first(), Some(LogIndex(3)), "only whole batches must be evicted");
         buffer.truncate_suffix(LogIndex(2));
         assert_eq!((buffer.bytes(), buffer.first()), (0, None));
     }
@@ -279,7 +289,8 @@ mod tests {
     fn shares_built_batch_until_truncation() {
         let mut buffer = buffer(&[(1, 2), (3, 2)]);
         let is_shared = |a: &EntryBatch, b: &EntryBatch| std::ptr::eq(a.entries(), b.entries());
-        let (a, b) = (buffer.batch(LogIndex(1), LARGE_LIMIT), buffer.batch(LogIndex(1), LARGE_LIMIT));
+        let (a, b) =
+            (buffer.batch(LogIndex(1), LARGE_LIMIT), buffer.batch(LogIndex(1), LARGE_LIMIT));
         assert!(is_shared(&a, &b));
         buffer.truncate_suffix(LogIndex(3));
         assert_eq!(indexes(&buffer.batch(LogIndex(1), LARGE_LIMIT)), [1, 2, 3]);
@@ -295,7 +306,10 @@ mod tests {
         for (first, count) in [(1, 2), (3, 3)] {
             let limit = BatchLimit { entries: count, ..LARGE_LIMIT };
             let stored_batch = buffer.batch(LogIndex(first), limit);
-            assert!(std::ptr::eq(stored_batch.entries(), stored_entries(&buffer, first)), "{first}");
+            assert!(
+                std::ptr::eq(stored_batch.entries(), stored_entries(&buffer, first)),
+                "the batch at {first} must be reused"
+            );
         }
         // A partial slice must not reuse the stored batch.
         buffer.truncate_suffix(LogIndex(4));
@@ -305,7 +319,10 @@ mod tests {
         let slice = slice(1, 4);
         for (first, last) in [(1, 3), (2, 4), (2, 3)] {
             let part = slice.between(LogIndex(first), LogIndex(last)).unwrap();
-            assert!(part.as_batch().is_none(), "{first} to {last}");
+            assert!(
+                part.as_batch().is_none(),
+                "the range {first} to {last} must not count as the whole batch"
+            );
         }
         let full_slice = slice.between(LogIndex(1), LogIndex(4)).unwrap();
         assert_eq!(full_slice.as_batch().map(EntryBatch::len), Some(4));
@@ -317,12 +334,13 @@ mod tests {
         let data = Bytes::from(vec![7; 20]);
         let encode = |_: &[LogEntry]| EncodedBatch { metas: Bytes::new(), data: data.clone() };
         for _ in 0..2 {
-            let (first_request, second_request) = (buffer.batch(LogIndex(1), LARGE_LIMIT), buffer.batch(LogIndex(1), LARGE_LIMIT));
+            let (first_request, second_request) =
+                (buffer.batch(LogIndex(1), LARGE_LIMIT), buffer.batch(LogIndex(1), LARGE_LIMIT));
             first_request.encoded(encode);
             drop(first_request);
-            second_request.encoded(|_| panic!("encoded twice"));
+            second_request.encoded(|_| panic!("the batch must be encoded only once"));
             drop(second_request);
-            assert!(data.is_unique(), "an uncounted copy of the payloads remains in memory");
+            assert!(data.is_unique(), "the encoding must be dropped with the last request");
         }
     }
 

@@ -95,7 +95,10 @@ mod tests {
     #[test]
     fn finds_latest_configuration_at_or_before_index() {
         let mut manager = manager_with(&[10, 20, 30]);
-        assert_eq!(conf_indexes(&manager, [9, 10, 19, 20, 29, 30, 99]), [0, 10, 10, 20, 20, 30, 30]);
+        assert_eq!(
+            conf_indexes(&manager, [9, 10, 19, 20, 29, 30, 99]),
+            [0, 10, 10, 20, 20, 30, 30]
+        );
         manager.set_snapshot(conf_at(5));
         assert_eq!(conf_indexes(&manager, [9, 10]), [5, 10]);
         let since = |index| manager.since(LogIndex(index)).map(|conf| conf.id.index.0);
@@ -127,7 +130,11 @@ mod tests {
         assert!(manager.add(first) && manager.add(entry(2, "a:1")));
         assert!(manager.add(entry(3, "a:1,b:1")));
         assert_eq!(manager.last().incarnation(&a), Some(1));
-        assert_eq!(manager.last().incarnation(&b), None, "b was removed and added again");
+        assert_eq!(
+            manager.last().incarnation(&b),
+            None,
+            "a voter that is added again must not inherit its old incarnation"
+        );
     }
 
     #[test]

@@ -40,15 +40,22 @@ pub(crate) struct Log {
 }
 
 impl Log {
-    /// Creates the log from its recovered, durable state. It must continue `snapshot` without a
+    /// Creates the log from its recovered, durable state, which must follow `snapshot` without a
     /// gap.
     pub(crate) fn new(recovered: &Recovered, snapshot: &ConfigurationEntry) -> Self {
         let snapshot_id = snapshot.id;
-        assert!(recovered.first <= snapshot_id.index.next(), "log must not start after the snapshot");
-        assert!(recovered.last >= snapshot_id.index, "log must reach the last index of the snapshot");
+        assert!(
+            recovered.first <= snapshot_id.index.next(),
+            "log must not start after the snapshot"
+        );
+        assert!(
+            recovered.last >= snapshot_id.index,
+            "log must reach the last index of the snapshot"
+        );
         let mut confs = ConfigurationManager::default();
         confs.set_snapshot(snapshot.clone());
-        for conf in recovered.configurations.iter().filter(|conf| conf.id.index > snapshot_id.index) {
+        for conf in recovered.configurations.iter().filter(|conf| conf.id.index > snapshot_id.index)
+        {
             assert!(confs.add(conf.clone()), "recovered configurations must be in index order");
         }
         Self {
@@ -63,8 +70,8 @@ impl Log {
         }
     }
 
-    /// The term of the entry before the first is unknown, unless the snapshot ends there. If it is
-    /// unknown, the first entry becomes the base.
+    /// Builds the term index of a recovered log. The term of the entry before the first is unknown,
+    /// unless the snapshot ends there. If it is unknown, the first entry becomes the base.
     fn recovered_terms(recovered: &Recovered, snapshot_id: LogId) -> TermIndex {
         let base_index = recovered.first.prev();
         if base_index == snapshot_id.index {
@@ -209,7 +216,7 @@ impl Log {
     }
 
     /// Compacts the entries up to `upto`, retaining the term of the last one. They must be
-    /// committed and durable; being applied does not imply the latter.
+    /// committed and durable. An applied entry is not necessarily durable on this node.
     pub(crate) fn compact(&mut self, upto: LogIndex) {
         if upto <= self.terms.base().index {
             return;

@@ -7,8 +7,8 @@ use jraft_spi::LogIndex;
 use jraft_spi::env::MonoTime;
 use jraft_spi::storage::Recovered;
 
-/// Checkpoints along the log. The entries between two checkpoints take the age and the cumulative
-/// size of the later one.
+/// Checkpoints along the log. The entries between two checkpoints are assigned the age and the
+/// cumulative size of the later one.
 #[derive(Debug, Default)]
 pub(crate) struct Retention {
     checkpoints: VecDeque<Checkpoint>,
@@ -81,7 +81,8 @@ impl Retention {
     /// Returns the last index outside `limit`: it is too old, or too many bytes follow it.
     pub(crate) fn compactable_index(&self, limit: RetentionLimit, now: MonoTime) -> LogIndex {
         let is_expired = |checkpoint: &&Checkpoint| {
-            self.total_bytes - checkpoint.total_bytes >= limit.bytes || now.since(checkpoint.at) >= limit.age
+            self.total_bytes - checkpoint.total_bytes >= limit.bytes
+                || now.since(checkpoint.at) >= limit.age
         };
         self.checkpoints
             .iter()
@@ -94,7 +95,8 @@ impl Retention {
     /// Returns the approximate number of bytes after `index`.
     pub(crate) fn bytes_after(&self, index: LogIndex) -> u64 {
         let next_position = self.checkpoints.partition_point(|checkpoint| checkpoint.last <= index);
-        let checkpoint = next_position.checked_sub(1).map(|position| self.checkpoints[position].total_bytes);
+        let checkpoint =
+            next_position.checked_sub(1).map(|position| self.checkpoints[position].total_bytes);
         self.total_bytes - checkpoint.unwrap_or_default()
     }
 
@@ -144,7 +146,7 @@ mod tests {
         };
         assert_eq!(compactable(160, 99, 20), 4);
         assert_eq!(compactable(999, 16, 20), 4);
-        assert_eq!(compactable(999, 16, 99), 20, "old entries expire");
+        assert_eq!(compactable(999, 16, 99), 20, "old entries must expire");
         assert_eq!(compactable(999, 99, 20), 0);
         assert_eq!(compactable(0, 99, 20), 20);
     }
@@ -156,7 +158,11 @@ mod tests {
         log.compact(LogIndex(7));
         assert_eq!([7, 8].map(|i| log.bytes_after(LogIndex(i))), [130, 120]);
         log.update(LogIndex(10), 210, LIMIT, at(21));
-        assert_eq!(log.bytes_after(LogIndex(10)), 110, "after a truncation and a new append");
+        assert_eq!(
+            log.bytes_after(LogIndex(10)),
+            110,
+            "the size must account for a truncation and a new append"
+        );
     }
 
     #[test]

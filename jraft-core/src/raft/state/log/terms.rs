@@ -132,8 +132,13 @@ mod tests {
             let mut terms = term_index(&[(1, 3), (4, 2), (9, 1)]);
             let original_terms = all_terms(&terms, 7);
             terms.compact(LogIndex(base));
-            let expected_term = |i: usize| if i > 0 && i < base as usize { None } else { original_terms[i] };
-            assert_eq!(all_terms(&terms, 7), (0..=7).map(expected_term).collect::<Vec<_>>(), "{base}");
+            let expected_term =
+                |i: usize| if i > 0 && i < base as usize { None } else { original_terms[i] };
+            assert_eq!(
+                all_terms(&terms, 7),
+                (0..=7).map(expected_term).collect::<Vec<_>>(),
+                "{base}"
+            );
             assert_eq!(terms.last(), LogId::new(LogIndex(6), Term(9)));
             terms.push(Term(9), 1);
             assert_eq!(terms.term_at(LogIndex(7)), Some(Term(9)));

@@ -43,7 +43,7 @@ fn compaction_retains_base_and_configuration() {
     assert_eq!(
         log.last_conf(),
         &conf((3, 2), "a:1,b:1"),
-        "truncation keeps a compacted configuration"
+        "truncation must keep a compacted configuration"
     );
 }
 

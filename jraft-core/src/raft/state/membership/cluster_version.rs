@@ -16,10 +16,10 @@ pub(crate) const PROTOCOL_VERSION: u32 = 2;
 pub(crate) struct ClusterVersion {
     pub(crate) protocol_version: u32,
     pub(crate) app_version: u32,
-    /// The member known to hold the version back. Set only on the leader, once that member has
+    /// The member that is known to limit the version. Set only on the leader, once that member has
     /// responded.
     pub(crate) limiting_member: Option<PeerId>,
-    /// A member that may hold the version back, because it has not responded to this leader yet.
+    /// A member that may limit the version, because it has not responded to this leader yet.
     pub(crate) unreported_member: Option<PeerId>,
 }
 

@@ -26,12 +26,18 @@ struct Loss {
 impl DataLossHistory {
     pub(crate) fn record_readmission(&mut self, peer: &PeerId, now: MonoTime) {
         let loss = self.0.entry(peer.clone()).or_insert(Loss { doublings: 0, readmitted_at: now });
-        *loss = Loss { doublings: (loss.doublings + 1).min(MAX_BACKOFF_DOUBLINGS), readmitted_at: now };
+        *loss =
+            Loss { doublings: (loss.doublings + 1).min(MAX_BACKOFF_DOUBLINGS), readmitted_at: now };
     }
 
     /// Returns whether the backoff since the member's last readmission has elapsed. It doubles with
     /// each readmission.
-    pub(crate) fn has_backoff_elapsed(&self, peer: &PeerId, now: MonoTime, backoff: Duration) -> bool {
+    pub(crate) fn has_backoff_elapsed(
+        &self,
+        peer: &PeerId,
+        now: MonoTime,
+        backoff: Duration,
+    ) -> bool {
         self.0
             .get(peer)
             .is_none_or(|loss| now.since(loss.readmitted_at) >= backoff * (1 << loss.doublings))

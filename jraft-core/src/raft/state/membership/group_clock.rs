@@ -54,11 +54,17 @@ mod tests {
             for leader in 0..count {
                 let mut wall_clocks = clocks[..count].to_vec();
                 let wall_ms = wall_clocks.remove(leader);
-                let clock = GroupClock::new(wall_clocks.iter().map(|wall_ms| offset(*wall_ms, now)).collect());
+                let clock = GroupClock::new(
+                    wall_clocks.iter().map(|wall_ms| offset(*wall_ms, now)).collect(),
+                );
                 wall_clocks.push(wall_ms);
                 wall_clocks.sort_unstable();
                 let median = wall_clocks[(count - 1) / 2].min(i64::MAX as u64);
-                assert_eq!(clock.time_ms(now, wall_ms), median, "{wall_ms} of {wall_clocks:?}");
+                assert_eq!(
+                    clock.time_ms(now, wall_ms),
+                    median,
+                    "leader clock {wall_ms}, all clocks {wall_clocks:?}"
+                );
             }
         }
     }

@@ -38,7 +38,7 @@ impl PeerReports {
     }
 
     /// Records the response to a request sent at `sent_at`. Assumes that the member read its clock
-    /// halfway through the round trip, so the error is at most half of it.
+    /// halfway through the round trip, so the error is at most half the round-trip time.
     pub(crate) fn record(
         &mut self,
         peer: PeerId,
@@ -79,17 +79,21 @@ impl PeerReports {
             (if peer == me { own_versions } else { report }, has_responded, peer)
         });
         let member_versions: Vec<_> = member_versions.collect();
-        let min_versions = member_versions.iter().fold(own_versions, |min_versions, (versions, ..)| min_versions.min(*versions));
+        let min_versions = member_versions
+            .iter()
+            .fold(own_versions, |min_versions, (versions, ..)| min_versions.min(*versions));
         let lowest_member = member_versions.iter().min_by_key(|(versions, has_responded, _)| {
             (versions.app_version, versions.protocol_version, !has_responded)
         });
         // A member that has not responded yet may support more than is assumed.
         let limiting_member = lowest_member.filter(|(versions, has_responded, _)| {
-            let is_limiting = member_versions.iter().any(|(other, ..)| other.min(*versions) != *other);
+            let is_limiting =
+                member_versions.iter().any(|(other, ..)| other.min(*versions) != *other);
             *has_responded && is_limiting
         });
-        let unreported_member =
-            lowest_member.filter(|(_, has_responded, _)| !has_responded).map(|(.., peer)| (*peer).clone());
+        let unreported_member = lowest_member
+            .filter(|(_, has_responded, _)| !has_responded)
+            .map(|(.., peer)| (*peer).clone());
         ClusterVersion {
             unreported_member,
             ..ClusterVersion::new(min_versions, limiting_member.map(|(.., peer)| (*peer).clone()))

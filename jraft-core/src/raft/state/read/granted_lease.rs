@@ -22,7 +22,12 @@ impl GrantedLease {
     /// Creates the state at startup. `longest_ms` bounds the leases granted before the restart.
     pub(crate) fn new(longest_ms: u64, now: MonoTime) -> Self {
         let restart_lease_expires_at = now + Duration::from_millis(longest_ms);
-        Self { latest_request: (Term(0), 0), expires_at: now, longest_ms: 0, restart_lease_expires_at }
+        Self {
+            latest_request: (Term(0), 0),
+            expires_at: now,
+            longest_ms: 0,
+            restart_lease_expires_at,
+        }
     }
 
     /// Returns whether the leader of `term` requests leases.

@@ -1,9 +1,9 @@
 //! The queue of messages that must not be sent until a write is persisted.
 //!
 //! Each write gets a `WriteId`, and writes become durable in that order. A deferred message waits
-//! for the latest write that it depends on. Retries are no exception: the second AppendEntries of a
-//! new term waits like the first. `raft::handler::replication` has the rules. Comparable to
-//! `msgsAfterAppend` in etcd.
+//! for the latest write that it depends on. This includes retries: the second AppendEntries of a
+//! new term waits like the first. `raft::handler::replication` describes the rules. The queue is
+//! comparable to `msgsAfterAppend` in etcd.
 
 use std::collections::VecDeque;
 
@@ -27,7 +27,7 @@ pub(crate) enum Deferred {
     RequestVotes { term: Term, last_log: LogId },
     /// Publishes a complete snapshot draft.
     Publish { job_id: JobId, installed: bool },
-    /// Removes the install marker, because the log now continues the snapshot.
+    /// Removes the install marker, because the log now follows the snapshot without a gap.
     ClearMarker(JobId),
     /// Acknowledges InstallSnapshot.
     Installed { term: Term, reply: ReplyTo },
@@ -160,7 +160,7 @@ mod tests {
         assert!(writes.release().is_none() && writes.queue_len() == 1);
         assert!(
             writes.mark_durable(log) && !writes.mark_durable(meta) && !writes.mark_durable(log),
-            "already durable"
+            "only the first report of a durable write must return true"
         );
         assert_eq!(vote_term(writes.release()), Some(1));
         assert_eq!(writes.queue_len(), 0);

@@ -74,7 +74,11 @@ impl BallotBox {
     /// majority of both the old and the new voters.
     fn quorum_index(&self, conf: &ConfigurationEntry) -> LogIndex {
         let new_majority_index = self.majority_index(&conf.conf);
-        if conf.is_stable() { new_majority_index } else { new_majority_index.min(self.majority_index(&conf.old_conf)) }
+        if conf.is_stable() {
+            new_majority_index
+        } else {
+            new_majority_index.min(self.majority_index(&conf.old_conf))
+        }
     }
 
     fn majority_index(&self, conf: &Configuration) -> LogIndex {

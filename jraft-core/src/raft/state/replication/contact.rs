@@ -60,8 +60,8 @@ impl Contact {
         now.since(self.last_response) <= limit
     }
 
-    /// Records a response of this term. If the peer was reported as unresponsive, returns for how
-    /// long.
+    /// Records a response of this term. If the peer was reported as unresponsive, returns the time
+    /// since its previous response.
     pub(crate) fn on_response(&mut self, now: MonoTime) -> Option<Duration> {
         let since_contact = now.since(self.last_response);
         self.last_response = now;
@@ -70,7 +70,8 @@ impl Contact {
         std::mem::take(&mut self.reported_unresponsive).then_some(since_contact)
     }
 
-    /// Returns the time since the last response, once, when it exceeds `limit`.
+    /// Returns the time since the last response when it first exceeds `limit`, and `None`
+    /// otherwise.
     pub(crate) fn detect_unresponsive(
         &mut self,
         limit: Duration,
@@ -101,7 +102,8 @@ impl Contact {
         self.supports_leases = true;
     }
 
-    /// Returns since when the peer has honored no lease. Meaningful after the leader released it.
+    /// Returns the time since which the peer has honored no lease. The result is only meaningful
+    /// after the leader has released the lease.
     pub(crate) const fn lease_released_at(&self) -> Option<MonoTime> {
         if self.supports_leases { self.leased_at } else { self.followed_at }
     }
@@ -140,12 +142,14 @@ impl Contact {
         self.reachable
     }
 
-    /// Counts a failure, and returns how many like it occurred since the peer last accepted
-    /// entries. Messages that differ only in their digits count as the same. This only limits the
-    /// log rate.
+    /// Counts a failure, and returns how many of its kind occurred since the peer last accepted
+    /// entries. Messages that differ only in their digits are of the same kind. The count is only
+    /// used to limit the log rate.
     pub(crate) fn count_failure(&mut self, message: &str) -> u32 {
         let mut kind = message.replace(|c: char| c.is_ascii_digit(), "");
-        if self.failure_counts.len() >= MAX_FAILURE_KINDS && !self.failure_counts.contains_key(&kind) {
+        if self.failure_counts.len() >= MAX_FAILURE_KINDS
+            && !self.failure_counts.contains_key(&kind)
+        {
             kind.clear();
         }
         let count = self.failure_counts.entry(kind).or_default();

@@ -1,8 +1,8 @@
 //! Per-peer flow control: applies backpressure by limiting the bytes in flight.
 //!
-//! SOFAJRaft limits only the number of requests. On a slow link those hold many seconds of entries,
-//! so they time out and delay all other traffic. Here the window is the measured throughput of the
-//! link and the peer's disk, multiplied by the round-trip time plus 200 ms.
+//! SOFAJRaft limits only the number of requests. On a slow link these requests take many seconds to
+//! transmit, so they time out and delay all other traffic. Here the window is the measured
+//! throughput of the link and the peer's disk, multiplied by the round-trip time plus 200 ms.
 
 use std::time::Duration;
 
@@ -106,7 +106,8 @@ impl WindowedFilter {
 
     fn record(&mut self, value: u64, now: MonoTime) {
         self.expire(now);
-        self.current_best = Some(self.current_best.map_or(value, |best| (self.pick_best)(best, value)));
+        self.current_best =
+            Some(self.current_best.map_or(value, |best| (self.pick_best)(best, value)));
     }
 
     /// Discards expired samples.
@@ -137,7 +138,12 @@ mod tests {
     }
 
     /// Acknowledges `rate` bytes per second for `millis`, once every 10 ms.
-    fn acknowledge_at_rate(flow_control: &mut FlowControl, start_ms: u64, millis: u64, rate: usize) {
+    fn acknowledge_at_rate(
+        flow_control: &mut FlowControl,
+        start_ms: u64,
+        millis: u64,
+        rate: usize,
+    ) {
         for time_ms in (start_ms..start_ms + millis).step_by(10) {
             flow_control.record_acknowledged(rate / 100, time_at(time_ms + 10));
         }
@@ -146,7 +152,7 @@ mod tests {
     #[test]
     fn window_follows_throughput_and_round_trip() {
         let mut flow_control = FlowControl::new(START);
-        assert_eq!(flow_control.window(), MIN_WINDOW, "initial window");
+        assert_eq!(flow_control.window(), MIN_WINDOW, "the initial window must be the minimum");
         acknowledge_at_rate(&mut flow_control, 0, 1000, 5_000_000);
         assert_eq!(flow_control.window(), 1_000_000);
         flow_control.record_round_trip(Duration::from_millis(300), time_at(1000));
@@ -177,7 +183,11 @@ mod tests {
         let mut flow_control = FlowControl::new(START);
         acknowledge_at_rate(&mut flow_control, 0, 1000, 50_000_000);
         acknowledge_at_rate(&mut flow_control, 1000, 4000, 5_000_000);
-        assert_eq!(flow_control.window(), 10_000_000, "the faster sample has not expired");
+        assert_eq!(
+            flow_control.window(),
+            10_000_000,
+            "the faster sample must not have expired yet"
+        );
         acknowledge_at_rate(&mut flow_control, 5000, 10_000, 5_000_000);
         assert_eq!(flow_control.window(), 1_000_000);
         // Heartbeats expire the samples of an idle link.

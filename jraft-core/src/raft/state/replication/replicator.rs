@@ -62,7 +62,7 @@ pub(crate) struct Replicator {
     inflights: VecDeque<Inflight>,
     inflight_bytes: usize,
     blocked_until: Option<MonoTime>,
-    /// Entries are being read from disk.
+    /// Whether entries are being read from disk.
     is_reading: bool,
     heartbeat_in_flight: bool,
     loss: Loss,
@@ -82,7 +82,8 @@ pub(crate) struct Replicator {
     pending_incarnation: u64,
     /// Requests with an older version were sent to a previous incarnation of the peer.
     first_version: Version,
-    /// If the peer lost its data, an upper bound on what it had tried to apply; otherwise zero.
+    /// If the peer lost its data, an upper bound on the indexes that it had tried to apply;
+    /// otherwise zero.
     lost_at: LogIndex,
 }
 
@@ -196,7 +197,7 @@ impl Replicator {
         self.errors
     }
 
-    /// Where replication stands, for reports.
+    /// Returns the replication state, for reports.
     pub(crate) const fn replication_state(&self) -> ReplicationState {
         match self.state {
             ReplicatorState::Probe => ReplicationState::Probe,
@@ -247,7 +248,10 @@ impl Replicator {
             ReplicatorState::NeedsSnapshot => None,
             ReplicatorState::Installing(last) => Some(last),
             ReplicatorState::Probe | ReplicatorState::Replicate => {
-                let oldest_request = self.inflights.front().map_or(self.next_index, |oldest_request| oldest_request.first);
+                let oldest_request = self
+                    .inflights
+                    .front()
+                    .map_or(self.next_index, |oldest_request| oldest_request.first);
                 Some(oldest_request.prev())
             }
         }
@@ -375,15 +379,15 @@ impl Replicator {
     /// Handles a log mismatch for request `seq`: decreases the next index, or jumps to the end of
     /// the peer's log if that is lower.
     ///
-    /// The step doubles each time, because a former leader may have many entries that no other node
-    /// has. Overshooting is harmless, since the peer skips duplicates.
+    /// The stride doubles each time, because a former leader may have many entries that no other
+    /// node has. Overshooting is harmless, since the peer skips duplicates.
     ///
     /// The next index falls below the match index only if the request was sent after that
     /// acknowledgement, which means that the peer lost its log. Otherwise the response may be
     /// stale.
     ///
-    /// If a step passes `base`, the leader's last compacted index, the base is probed before a
-    /// snapshot is sent.
+    /// If the next index would drop below `base`, the leader's last compacted index, the base is
+    /// probed before a snapshot is sent.
     pub(crate) fn on_mismatch(
         &mut self,
         seq: u64,
@@ -438,7 +442,9 @@ impl Replicator {
         peer_last: LogIndex,
         now: MonoTime,
     ) -> bool {
-        let follows_acknowledged = |request: &Inflight| request.seq == seq && request.first.prev() <= request.matched_when_sent;
+        let follows_acknowledged = |request: &Inflight| {
+            request.seq == seq && request.first.prev() <= request.matched_when_sent
+        };
         if peer_last >= self.matched && !self.inflights.iter().any(follows_acknowledged) {
             return false;
         }

@@ -27,7 +27,8 @@ pub(crate) struct Sender {
     pub(crate) cluster_id: ClusterId,
     /// The cluster version, which heartbeats announce.
     pub(crate) versions: SupportedVersions,
-    /// Where the states of members were found to differ; zero if the leader cannot repair that.
+    /// The index at which the members' states were found to differ, or zero if the leader cannot
+    /// repair the divergence.
     pub(crate) state_diverged_at: LogIndex,
     /// Whether the leader can expect to save a snapshot.
     pub(crate) can_save: bool,
@@ -51,9 +52,9 @@ impl Sender {
 
     /// Returns the index up to which the peer gets entries only as part of a snapshot, or zero.
     ///
-    /// Replaying those entries could repeat what made a member diverge, or the halt for which the
-    /// operator emptied its directory. A leader that cannot save a snapshot sends an emptied member
-    /// whatever it has, since most directories are lost for other reasons.
+    /// Replaying those entries could make a member diverge again, or repeat the halt that made the
+    /// operator wipe its directory. A leader that cannot save a snapshot sends a wiped member the
+    /// log instead, since most directories are lost for other reasons.
     pub(crate) fn withheld_index(&self, replicator: &Replicator) -> LogIndex {
         if self.can_save {
             self.state_diverged_at.max(replicator.emptied_at())
@@ -98,8 +99,10 @@ impl Sender {
     fn send_probe(&self, replicator: &mut Replicator, log: &Log, step: &mut Step) {
         let prev = replicator.next_index().prev();
         let Some(term) = log.term_at(prev) else { return replicator.mark_needs_snapshot() };
-        let request_kind =
-            RequestKind::Append { version: replicator.version(), seq: replicator.record_sent(0, 0) };
+        let request_kind = RequestKind::Append {
+            version: replicator.version(),
+            seq: replicator.record_sent(0, 0),
+        };
         let request = (AppendKind::Probe, LogId::new(prev, term), EntryBatch::default());
         // A probe blocks all entries, so use a short timeout in case it is lost.
         self.send(replicator, request, request_kind, self.setup.timing.election_timeout, log, step);

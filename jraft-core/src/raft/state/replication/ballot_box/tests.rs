@@ -57,17 +57,17 @@ fn ignores_stale_acknowledgement() {
 }
 
 #[test]
-fn entries_of_one_configuration_share_a_range() {
+fn entries_of_one_configuration_share_range() {
     let mut ballots = ballot_box("a:1", 1);
     let conf = conf("a:1,b:1");
     for last in 2..=9 {
         ballots.append_pending(LogIndex(last), &conf);
     }
-    assert_eq!(ballots.ranges.len(), 2, "a range per batch would slow down a busy leader");
+    assert_eq!(ballots.ranges.len(), 2, "entries of one configuration must share a range");
 }
 
 #[test]
-fn a_joint_range_needs_both_majorities() {
+fn joint_range_needs_both_majorities() {
     let mut ballots = BallotBox::new(LogIndex(1));
     ballots.append_pending(LogIndex(1), &joint("a:1,b:1,c:1", "d:1,e:1,f:1"));
     for voter in ["a:1", "b:1", "c:1", "d:1"] {
@@ -77,7 +77,7 @@ fn a_joint_range_needs_both_majorities() {
 }
 
 #[test]
-fn entries_of_earlier_terms_are_never_committed_by_counting() {
+fn earlier_terms_are_not_committed_by_counting() {
     let mut ballots = BallotBox::new(LogIndex(6));
     ballots.append_pending(LogIndex(6), &conf("a:1,b:1,c:1"));
     acknowledge(&mut ballots, "a:1", 5, None);
@@ -96,7 +96,7 @@ fn counts_learner_from_its_promotion() {
 }
 
 #[test]
-fn groups_of_every_size_need_a_majority() {
+fn groups_of_every_size_need_majority() {
     for size in 1..=21usize {
         let peers: Vec<String> = (0..size).map(|i| format!("n{i}:1")).collect();
         let mut ballots = ballot_box(&peers.join(","), 1);

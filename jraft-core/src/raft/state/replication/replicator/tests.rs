@@ -28,23 +28,23 @@ fn starts_with_one_probe_at_last_index() {
     let mut replicator = Replicator::new(peer, version(1), LogIndex(10), NOW);
     assert!(replicator.wants_probe(NOW) && !replicator.wants_entries(NOW, WINDOW));
     let probe = replicator.record_sent(0, 0);
-    assert!(!replicator.wants_probe(NOW), "one at a time");
-    assert_eq!(replicator.on_accepted(probe, NOW), None, "a probe acknowledges no entries");
+    assert!(!replicator.wants_probe(NOW), "only one probe must be in flight");
+    assert_eq!(replicator.on_accepted(probe, NOW), None, "a probe must acknowledge no entries");
     assert!(replicator.wants_entries(NOW, WINDOW));
     assert_eq!((replicator.next_index(), replicator.matched()), (LogIndex(11), LogIndex(0)));
 }
 
 #[test]
-fn the_window_is_bounded_by_count_and_bytes() {
+fn window_is_bounded_by_count_and_bytes() {
     let mut replicator = replicating(0);
     replicator.record_sent(1, 10);
     assert!(replicator.wants_entries(NOW, WINDOW));
     let second = replicator.record_sent(1, 10);
-    assert!(!replicator.wants_entries(NOW, WINDOW), "by count");
+    assert!(!replicator.wants_entries(NOW, WINDOW), "the request limit must close the window");
     assert_eq!(replicator.on_accepted(second, NOW), Some(LogIndex(2)));
     let mut replicator = replicating(0);
     replicator.record_sent(1, BYTES + 1);
-    assert!(!replicator.wants_entries(NOW, WINDOW), "by bytes");
+    assert!(!replicator.wants_entries(NOW, WINDOW), "the byte limit must close the window");
 }
 
 #[test]
@@ -66,7 +66,15 @@ fn mismatch_decreases_next_index_down_to_one() {
         replicator.on_mismatch(probe, LogIndex(peer_last), LogIndex::ZERO, version(2));
         replicator.next_index().0
     };
-    assert_eq!((next_index_after_mismatch(10, 10), next_index_after_mismatch(10, 99), next_index_after_mismatch(10, 4), next_index_after_mismatch(0, 0)), (10, 10, 5, 1));
+    assert_eq!(
+        (
+            next_index_after_mismatch(10, 10),
+            next_index_after_mismatch(10, 99),
+            next_index_after_mismatch(10, 4),
+            next_index_after_mismatch(0, 0)
+        ),
+        (10, 10, 5, 1)
+    );
 }
 
 #[test]
@@ -82,10 +90,10 @@ fn backtracks_exponentially() {
             }
             replicator.on_mismatch(probe, LogIndex(2_000_000), LogIndex::ZERO, version(2));
         }
-        unreachable!("the loop returns");
+        unreachable!("the loop must end with a match");
     };
     assert_eq!(steps(900_000), (17, 1_000_001 - (1 << 17) + 1));
-    assert_eq!(steps(868_929), (1, 868_929), "the stride restarts at one");
+    assert_eq!(steps(868_929), (1, 868_929), "the stride must restart at one");
 }
 
 #[test]
@@ -100,7 +108,7 @@ fn resumes_from_oldest_request_after_failure() {
 }
 
 #[test]
-fn a_peer_that_lost_its_log_is_probed_again() {
+fn peer_with_lost_log_is_probed_again() {
     let mut replicator = replicating(0);
     let entries = replicator.record_sent(5, 1);
     assert_eq!(replicator.on_accepted(entries, NOW), Some(LogIndex(5)));
@@ -168,7 +176,7 @@ fn request_limit_doubles_after_rejection() {
         }
         replicator.on_accepted(in_flight.remove(0), NOW);
     }
-    assert_eq!(in_flight.len() + 1, 8, "1, 2, 4, 8");
+    assert_eq!(in_flight.len() + 1, 8, "the limit must double three times");
 }
 
 #[test]
@@ -180,9 +188,15 @@ fn heartbeat_mismatch_starts_one_probe() {
         if has_request_in_flight {
             replicator.record_sent(1, 1);
         }
-        assert!(replicator.on_heartbeat_mismatch(version(2), LogIndex(4)), "it lost entry 5");
+        assert!(
+            replicator.on_heartbeat_mismatch(version(2), LogIndex(4)),
+            "the loss of entry 5 must start a probe"
+        );
         assert!(replicator.wants_probe(NOW));
-        assert!(!replicator.on_heartbeat_mismatch(version(3), LogIndex(4)), "already probing");
+        assert!(
+            !replicator.on_heartbeat_mismatch(version(3), LogIndex(4)),
+            "a second mismatch must not start another probe"
+        );
     }
 }
 
@@ -215,7 +229,7 @@ fn stale_mismatch_keeps_match_index() {
 }
 
 #[test]
-fn an_installed_snapshot_is_an_acknowledgement() {
+fn installed_snapshot_advances_match_index() {
     let mut replicator = replicating(0);
     replicator.installed(LogIndex(7), version(2));
     assert_eq!((replicator.next_index(), replicator.matched()), (LogIndex(8), LogIndex(7)));
