@@ -70,7 +70,7 @@ mod tests {
             let oldest: PeerId = "b:1".parse().unwrap();
             let has_group_info = |node: &&Arc<NodeImpl>| {
                 let error_ms = node.group_clock().abs_diff(node.env.wall_ms());
-                node.cluster_version().last.as_ref() == Some(&oldest) && error_ms < 1000
+                node.cluster_version().limiting_member.as_ref() == Some(&oldest) && error_ms < 1000
             };
             until(|| nodes.iter().any(has_group_info)).await;
             for service in services {

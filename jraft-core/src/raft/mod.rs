@@ -7,8 +7,8 @@
 //!
 //! This module uses no disk, network, clock, random number generator, lock or logger; `tests/tidy`
 //! checks its imports. The node driver (`node/driver.rs`) is the only writer. It passes each event
-//! to `NodeState::handle_event` with the current time, and executes the resulting effects in order after
-//! releasing the node lock. Handlers never wait and return no errors.
+//! to `NodeState::handle_event` with the current time, and executes the resulting effects in order
+//! after releasing the node lock. Handlers never wait and return no errors.
 //!
 //! Invariants are checked after every step, in all builds. A violation stops the node, not the
 //! process, and the effects of that iteration are dropped.

@@ -34,7 +34,8 @@ pub(crate) enum Event {
     /// The proposal queue is not empty.
     Tasks,
 
-    /// An RPC from another member. `arrived_at` may be earlier than the time at which it is handled.
+    /// An RPC from another member. `arrived_at` may be earlier than the time at which it is
+    /// handled.
     Request { request: RaftRequest, reply: ReplyTo, arrived_at: MonoTime },
     /// The response to a request from this node, or its failure.
     Response(SentRequest, Result<RaftResponse, RpcError>),

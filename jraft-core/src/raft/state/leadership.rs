@@ -44,8 +44,8 @@ pub(crate) struct Leadership {
     pub(crate) incarnations: Incarnations,
     /// Voters that lost their data and are not readmitted yet.
     pub(crate) awaiting_readmission: Vec<PeerId>,
-    /// Callers of a no-op change, such as replacing a member by itself. They wait until `awaiting_readmission`
-    /// is empty.
+    /// Callers of a no-op change, such as replacing a member by itself. They wait until
+    /// `awaiting_readmission` is empty.
     pub(crate) readmission_waiters: Vec<ChangeResponder>,
     /// The earliest time of the next readmission.
     pub(crate) next_readmission: MonoTime,

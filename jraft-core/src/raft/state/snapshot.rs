@@ -36,7 +36,7 @@ impl From<jraft_spi::snapshot::OpenedSnapshot> for OpenedSnapshot {
             last: table.map(|table| table.last.clone()).unwrap_or_default(),
             bytes: table.map(SnapshotTable::bytes).unwrap_or_default(),
             installed: opened.installed,
-            older_indexes: opened.older_indexes,
+            older_indexes: opened.older,
         }
     }
 }
@@ -171,7 +171,7 @@ impl Snapshots {
         } else {
             &mut self.save_duration
         };
-        *duration = Some(now.last_completed_at(job.started_at));
+        *duration = Some(now.since(job.started_at));
         job.install
     }
 

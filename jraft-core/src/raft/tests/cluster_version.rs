@@ -30,7 +30,8 @@ impl Group {
     }
 
     /// Runs two heartbeat rounds: one collects the members' reports, the next distributes the
-    /// result. Members in `sofajraft_members` send empty reports, like SOFAJRaft or protocol version 1.
+    /// result. Members in `sofajraft_members` send empty reports, like SOFAJRaft or protocol
+    /// version 1.
     fn exchange_reports(&mut self, leader: usize, sofajraft_members: &[usize]) {
         for _ in 0..2 {
             self.advance_ms(100);

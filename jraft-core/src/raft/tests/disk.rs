@@ -127,9 +127,9 @@ impl Disk {
         last_write_id
     }
 
-    /// Returns the contents after a crash: the durable state plus the first `surviving_writes` unsynced
-    /// writes. If `keeps_meta` is set and a metadata save is next, all unsynced writes and that save
-    /// survive.
+    /// Returns the contents after a crash: the durable state plus the first `surviving_writes`
+    /// unsynced writes. If `keeps_meta` is set and a metadata save is next, all unsynced writes and
+    /// that save survive.
     pub(super) fn crash(&mut self, surviving_writes: usize, keeps_meta: bool) -> Image {
         let keeps_meta = keeps_meta && self.is_meta_next();
         let surviving_writes = if keeps_meta { self.unsynced.len() } else { surviving_writes };

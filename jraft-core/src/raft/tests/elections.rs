@@ -5,7 +5,7 @@ use jraft_spi::{NodeOptions, RaftError, Status};
 use super::disk::Image;
 use super::messages::vote_response;
 use super::net::{Packet, Payload};
-use super::random::check_timers;
+use super::convergence::check_timers;
 use super::support::{Group, at, data, log, peer};
 use crate::node_status::Role;
 use crate::raft::state::effect::{FsmNotice, TimerKind};

@@ -4,7 +4,7 @@ use jraft_spi::{EntryPeers, LogEntry, LogId, LogIndex, NodeOptions, Term};
 
 use super::disk::{Image, voted};
 use super::messages::append;
-use super::random::check_timers;
+use super::convergence::check_timers;
 use super::support::{Group, at, data, log, peer, reply_to};
 use crate::node_status::Role;
 use crate::raft::handler::replication::append::check_request;
@@ -22,10 +22,10 @@ fn terms(group: &Group) -> Vec<u64> {
     group.disk(0).durable.log.iter().map(|entry| entry.id.term.0).collect()
 }
 
-/// Appends entries with the terms `sent_terms` after `prev`, and asserts the response and the resulting
-/// log.
+/// Appends entries with the terms `sent_terms` after `prev`, and asserts the response and the
+/// resulting log.
 #[track_caller]
-fn check(
+fn check_append(
     initial_terms: &[u64],
     prev: LogId,
     sent_terms: &[u64],
@@ -165,8 +165,8 @@ fn conflict_with_committed_entry_is_fatal() {
     check_timers(&group);
 }
 
-/// Returns the truncation log lines of a follower with the log `initial_terms` when its leader has a
-/// different entry at index 2.
+/// Returns the truncation log lines of a follower with the log `initial_terms` when its leader has
+/// a different entry at index 2.
 fn truncation_logs(initial_terms: &[u64]) -> Vec<(String, Level)> {
     let mut group = follower(9, initial_terms);
     let request = append((1, 0), 9, at(1, 1), &[data(2, 5)], 0);

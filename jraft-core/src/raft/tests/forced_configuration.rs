@@ -4,11 +4,11 @@
 use jraft_spi::env::{Rng, SeededRng};
 use jraft_spi::{ClusterId, Configuration, LogEntry, LogId, LogIndex, NodeOptions};
 
+use super::convergence::{heal_and_converge, latest_leader};
 use super::disk::{Disk, Image, voted};
 use super::messages::append;
 use super::random::{
-    DataLoss, Swarm, TestRng, give_directories, heal_and_converge, latest_leader,
-    run_random_action, run_schedule,
+    DataLoss, Swarm, TestRng, give_directories, run_random_action, run_schedule,
 };
 use super::support::{Group, at, data, peer};
 use crate::node_status::Role;
@@ -402,7 +402,8 @@ fn survivors_and_returning_members_never_mix_logs() {
 }
 
 impl Group {
-    /// Starts the members in `live_nodes`, and asserts that the survivors elect one of them and converge.
+    /// Starts the members in `live_nodes`, and asserts that the survivors elect one of them and
+    /// converge.
     fn check_survivors(&mut self, seed: u64, survivors: &[usize], live_nodes: &[usize]) {
         self.heal();
         for &i in live_nodes {

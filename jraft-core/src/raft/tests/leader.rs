@@ -219,7 +219,7 @@ fn lagging_peer_is_replicated_from_disk() {
 
 /// Returns the bytes that a leader with this `budget` holds in memory after committing `entries`
 /// entries that one of its two peers lacks.
-fn queue_len(entries: usize, budget: usize) -> usize {
+fn retained_bytes(entries: usize, budget: usize) -> usize {
     let mut options = NodeOptions::default();
     options.raft.max_logs_in_memory_bytes = budget as i64;
     let mut group = Group::with_options(3, options);

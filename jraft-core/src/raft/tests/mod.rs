@@ -6,6 +6,7 @@
 //! their number.
 
 mod cluster_version;
+mod convergence;
 mod data_loss;
 mod deferred;
 mod disk;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use jraft_spi::{LogId, LogIndex, NodeOptions, RaftError, Status, Term};
 
-use super::random::check_timers;
+use super::convergence::check_timers;
 use super::support::Group;
 use crate::closure::Outcome;
 use crate::node_status::Role;

@@ -8,7 +8,7 @@ use jraft_spi::{LogId, NodeOptions, RaftError, Status, Term};
 
 use super::disk::{Image, voted};
 use super::messages::{append_response, vote_response};
-use super::random::check_timers;
+use super::convergence::check_timers;
 use super::support::{Group, at, log, peer};
 use super::transfer::is_timeout_now;
 use crate::node_status::Role;

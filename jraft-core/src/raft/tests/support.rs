@@ -198,8 +198,8 @@ impl Group {
         self.crash_keeping(i, 0, false);
     }
 
-    /// Simulates a power failure. The first `surviving_writes` unsynced writes survive, and so does a
-    /// pending metadata save if `keeps_meta` is set.
+    /// Simulates a power failure. The first `surviving_writes` unsynced writes survive, and so does
+    /// a pending metadata save if `keeps_meta` is set.
     pub(super) fn crash_keeping(&mut self, i: usize, surviving_writes: usize, keeps_meta: bool) {
         let member = &mut self.members[i];
         let image = member.disk.crash(surviving_writes, keeps_meta);
@@ -374,7 +374,7 @@ impl Group {
                     complete_task(task.done, Outcome::Unknown(reason.status()));
                 }
             }
-            Effect::Respond { to, result: response } => {
+            Effect::Respond { responder, result: response } => {
                 drop(responder.0.send(response.map_err(|reason| reason.status())));
             }
             Effect::RespondChange { responder, result: response } => {

@@ -65,7 +65,7 @@ impl NodeState {
         };
         let ready_peers = self.conf.conf.peers().iter().filter(is_ready);
         let best_peer = ready_peers.max_by_key(|peer| rank(peer.priority()));
-        let own_rank = rank(self.election.priority.own());
+        let own_rank = rank(self.election.priority.own_priority());
         let Some(target) =
             best_peer.filter(|best_peer| rank(best_peer.priority()) > own_rank).cloned()
         else {

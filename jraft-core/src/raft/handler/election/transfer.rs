@@ -99,7 +99,7 @@ impl NodeState {
             let successor = self
                 .leadership
                 .as_ref()
-                .and_then(|leadership| leadership.replicators.get(&replicator));
+                .and_then(|leadership| leadership.replicators.get(&target));
             let error =
                 successor.and_then(|replicator: &Replicator| replicator.contact.last_error());
             return self.abort_transfer(

@@ -17,7 +17,7 @@ impl NodeState {
             report.leader_last_contact_ms =
                 Some(elapsed_ms(now, self.election.last_leader_contact));
         }
-        let halt_reason = self.halted().map(|halt_reason| &halt_reason.reason);
+        let halt_reason = self.halted().map(|halted| &halted.reason);
         let warnings = [self.error(), halt_reason, self.disk_full_status(), self.no_leader()];
         report.warnings =
             warnings.into_iter().flatten().map(|reason| reason.message().to_owned()).collect();
@@ -44,7 +44,7 @@ impl NodeState {
         report.memory_bytes = self.log.bytes_in_memory() as u64;
         report.disk_bytes = self.snapshots.retention.bytes_after(self.log.first().prev());
         report.oldest_entry_age_ms =
-            elapsed_ms(now, self.snapshots.retention.oldest().unwrap_or(now));
+            elapsed_ms(now, self.snapshots.retention.oldest_write_time().unwrap_or(now));
     }
 
     /// Returns how many more live voters can fail without losing the quorum. In a joint

@@ -53,7 +53,7 @@ impl NodeState {
             let filtered = peers.iter().filter(|peer| !only_alive || self.is_alive(peer, now));
             filtered.cloned().collect()
         };
-        Ok(Configuration::new_conf(filter_peers(conf.peers()), filter_peers(conf.learners())))
+        Ok(Configuration::new(filter_peers(conf.peers()), filter_peers(conf.learners())))
     }
 
     /// Starts a membership change. `responder` receives the outcome.
@@ -89,7 +89,7 @@ impl NodeState {
         leadership.replicate_to([new_conf.peers(), new_conf.learners()].concat(), last, step.now);
         let stage = ChangeStage::CatchingUp;
         leadership.change =
-            Some(Box::new_conf(Change { new_conf, stage, forced: is_forced, responder }));
+            Some(Box::new(Change { new_conf, stage, forced: is_forced, responder }));
     }
 
     /// Returns the configuration that results from `change`, if the change can start now.
@@ -138,20 +138,20 @@ impl NodeState {
         let margin = self.setup.options.catchup_margin;
         let catch_up_index = LogIndex(last.0.saturating_sub(margin));
         let (added, removed) = change.new_conf.diff(&self.conf.conf);
-        let replicator = |peer: &PeerId| leadership.replicators.get(peer);
+        let find_replicator = |peer: &PeerId| leadership.replicators.get(peer);
         let timeout = self.timing().election_timeout * CATCH_UP_TIMEOUTS;
         let is_unresponsive =
             |replicator: &Replicator| step.now.since(replicator.contact.last_response()) > timeout;
-        if let Some(peer) = added.iter().find(|peer| replicator(peer).is_none_or(is_unresponsive)) {
+        if let Some(peer) = added.iter().find(|peer| find_replicator(peer).is_none_or(is_unresponsive)) {
             let reason = Reason::NotCaughtUp(
                 peer.clone(),
-                replicator(peer)
+                find_replicator(peer)
                     .and_then(|replicator: &Replicator| replicator.contact.last_error()),
             );
             return self.abort_change(reason, step);
         }
         if !added.iter().all(|peer| {
-            replicator(peer).is_some_and(|replicator| replicator.has_reached(catch_up_index))
+            find_replicator(peer).is_some_and(|replicator| replicator.has_reached(catch_up_index))
         }) {
             return;
         }
@@ -159,7 +159,7 @@ impl NodeState {
         let alive_count = voters.iter().filter(|peer| self.is_alive(peer, step.now)).count();
         if alive_count < change.new_conf.quorum() && !change.forced {
             let errors =
-                voters.iter().filter_map(|peer| total(peer)?.contact.last_error()).collect();
+                voters.iter().filter_map(|peer| find_replicator(peer)?.contact.last_error()).collect();
             let reason = Reason::NoNewQuorum { alive: alive_count, total: voters.len(), errors };
             return self.abort_change(reason, step);
         }
@@ -201,12 +201,12 @@ impl NodeState {
         old_conf: Configuration,
         step: &mut Step,
     ) {
-        self.append_conf_entry(ConfigurationEntry::new_conf(LogId::NONE, conf, old_conf), step);
+        self.append_conf_entry(ConfigurationEntry::new(LogId::NONE, conf, old_conf), step);
     }
 
     /// Appends `entry`, keeping any incarnations that it already records.
     pub(super) fn append_conf_entry(&mut self, mut entry: ConfigurationEntry, step: &mut Step) {
-        let id = LogId::new_conf(self.log.last().index.next(), self.term);
+        let id = LogId::new(self.log.last().index.next(), self.term);
         self.record_incarnations(&mut entry);
         let entry = LogEntry::configuration(id, entry.to_peers());
         self.append_as_leader(vec![self.with_checksum(entry)], step);

@@ -34,17 +34,17 @@ impl NodeState {
     /// Responds to AppendEntries. A heartbeat response also carries this member's report.
     pub(in crate::raft::handler) fn respond_to_append(
         &self,
-        to: ReplyTo,
+        reply: ReplyTo,
         mut response: AppendEntriesResponse,
         is_heartbeat: bool,
         step: &mut Step,
     ) {
         if !is_heartbeat {
-            return step.reply(to, RaftResponse::AppendEntries(response));
+            return step.reply(reply, RaftResponse::AppendEntries(response));
         }
         response.report =
             MemberReport { applied: self.health.applied_hashes.latest(), ..self.report() };
-        step.push(Effect::ReplyHeartbeat { to, response });
+        step.push(Effect::ReplyHeartbeat { to: reply, response });
     }
 
     /// Returns this member's report. The node driver adds the wall clock when it is sent.

@@ -71,8 +71,7 @@ impl Leadership {
                         let peer_last = response.last_log_index.unwrap_or_default();
                         if replicator.must_notify_of_loss(seq, peer_last, step.now) {
                             // The peer must detect its data loss from a heartbeat before it catches
-                            // up. A heartbeat that is already in flight may have been sent to the
-                            // peer before it restarted.
+                            // up. A heartbeat that is already in flight may predate its restart.
                             replicator
                                 .pause(new_version, step.now + self.sender.setup.timing.heartbeat);
                             replicator.end_heartbeat();

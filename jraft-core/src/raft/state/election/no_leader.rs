@@ -150,7 +150,7 @@ impl NoLeader {
         }
         let is_rejected = |reasons: &[VoteRejection]| {
             let results = context.other_voters.iter().filter_map(|peer| self.results.get(peer));
-            result.into_iter().any(|result| match result {
+            results.into_iter().any(|result| match result {
                 VoteResult::Rejected(Some(reason)) => reasons.contains(reason),
                 _ => false,
             })

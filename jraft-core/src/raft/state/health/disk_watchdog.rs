@@ -73,14 +73,14 @@ impl DiskWatchdog {
     pub(crate) fn finish_timing(&mut self, write_id: WriteId, now: MonoTime) -> Option<Duration> {
         self.timed_write
             .take_if(|timed_write| timed_write.write_id <= write_id)
-            .map(|timed_write| now.started_at(timed_write.started_at))
+            .map(|timed_write| now.since(timed_write.started_at))
     }
 
     /// Returns the age of the timed write when it first exceeds `limit`, and `None` otherwise.
     pub(crate) fn detect_stall(&mut self, limit: Duration, now: MonoTime) -> Option<Duration> {
         let timed_write =
             self.timed_write.as_mut().filter(|timed_write| !timed_write.is_reported)?;
-        let elapsed = now.started_at(timed_write.started_at);
+        let elapsed = now.since(timed_write.started_at);
         timed_write.is_reported = elapsed > limit;
         timed_write.is_reported.then_some(elapsed)
     }
@@ -91,13 +91,13 @@ impl DiskWatchdog {
 
     /// Returns how long a follower has been ahead while no local write completed.
     pub(crate) fn lag_duration(&self, now: MonoTime) -> Duration {
-        self.lag.map_or(Duration::ZERO, |lag| now.started_at(lag.started_at))
+        self.lag.map_or(Duration::ZERO, |lag| now.since(lag.started_at))
     }
 
     /// Returns the part of [`Self::lag_duration`] during which the quorum kept committing. This is
     /// short if all disks stall.
     pub(crate) fn quorum_progress_duration(&self) -> Duration {
-        self.lag.map_or(Duration::ZERO, |lag| lag.last_commit.started_at(lag.started_at))
+        self.lag.map_or(Duration::ZERO, |lag| lag.last_commit.since(lag.started_at))
     }
 
     /// Blocks campaigns until the disk completes a write.

@@ -42,7 +42,7 @@ impl LogHashCheck {
         leader_hashes: &AppliedHashes,
     ) -> Option<HashMismatch> {
         // Either side may lag too far to compare. The next hash covers these entries too.
-        let leader_hashes = leader_hashes.upto(peer_hash.last)?;
+        let leader_hash = leader_hashes.hash_at(peer_hash.last)?;
         let start_indexes = (leader_hash.after, peer_hash.after);
         let offset = peer_hash.hash.wrapping_sub(leader_hash.hash);
         let previous = self.0.get(peer);
@@ -101,13 +101,13 @@ mod tests {
         let entries: Vec<LogEntry> = (after + 1..=last).map(entry).collect();
         let (mut hasher, mut reported) = (AppliedHasher::default(), Vec::new());
         hasher.restart(LogIndex(after));
-        entries.chunks(1000).for_each(|entries| hasher.add(entries, |sum| reported.push(sum)));
+        entries.chunks(1000).for_each(|entries| hasher.add(entries, |hash| reported.push(hash)));
         reported
     }
 
-    fn history(reported_hashes: &[AppliedHash]) -> AppliedHashes {
+    fn history(hashes: &[AppliedHash]) -> AppliedHashes {
         let mut history = AppliedHashes::default();
-        reported_hashes.iter().for_each(|sum| history.add(*sum));
+        hashes.iter().for_each(|hash| history.add(*hash));
         history
     }
 
@@ -116,7 +116,7 @@ mod tests {
         leader_hashes: &AppliedHashes,
     ) -> Vec<Option<HashMismatch>> {
         let (mut log_hash_check, peer) = (LogHashCheck::default(), "b:1".parse().unwrap());
-        peer_hashes.iter().map(|sum| log_hash_check.record(&peer, *sum, leader_hashes)).collect()
+        peer_hashes.iter().map(|hash| log_hash_check.record(&peer, *hash, leader_hashes)).collect()
     }
 
     fn mismatch(after: u64, upto: u64) -> Option<HashMismatch> {
@@ -159,8 +159,8 @@ mod tests {
         };
         assert_eq!(record_all(&restarted(None), &leader_hashes), [None; 5]);
         let (mut log_hash_check, peer) = (LogHashCheck::default(), "b:1".parse().unwrap());
-        for sum in restarted(Some(5000)) {
-            log_hash_check.record(&peer, sum, &leader_hashes);
+        for hash in restarted(Some(5000)) {
+            log_hash_check.record(&peer, hash, &leader_hashes);
         }
         let differences = log_hash_check.differences();
         let expected =
@@ -180,10 +180,10 @@ mod tests {
 
     #[test]
     fn skips_hash_that_leader_does_not_have() {
-        let sum =
-            |upto, sum| AppliedHash { after: LogIndex(0), last: LogIndex(upto * 4096), hash: sum };
-        let peer_hashes: Vec<_> = (1..=70).map(|upto| sum(upto, upto + 1)).collect();
-        let leader_hashes: Vec<_> = (1..=70).map(|upto| sum(upto, upto)).collect();
+        let hash_at =
+            |interval, hash| AppliedHash { after: LogIndex(0), last: LogIndex(interval * 4096), hash };
+        let peer_hashes: Vec<_> = (1..=70).map(|i| hash_at(i, i + 1)).collect();
+        let leader_hashes: Vec<_> = (1..=70).map(|i| hash_at(i, i)).collect();
         assert_eq!(
             record_all(&peer_hashes[3..4], &history(&leader_hashes[..3])),
             [None],

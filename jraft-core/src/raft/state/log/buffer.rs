@@ -199,7 +199,7 @@ impl LogBuffer {
         batch
     }
 
-    /// Iterates from index `from`, which is in the slice at position `position`.
+    /// Iterates from index `from`, which is in the slice at `position`.
     fn entries_from(&self, position: usize, from: LogIndex) -> impl Iterator<Item = &LogEntry> {
         let skipped = (from.0 - self.slices[position].slice.first().0) as usize;
         self.slices.range(position..).flat_map(|buffered| buffered.slice.entries()).skip(skipped)

@@ -54,7 +54,8 @@ impl Retention {
         }
     }
 
-    /// Records that the log ends at `last`, and that `appended_bytes` bytes were appended since startup.
+    /// Records that the log ends at `last`, and that `appended_bytes` bytes were appended since
+    /// startup.
     pub(crate) fn update(
         &mut self,
         last: LogIndex,

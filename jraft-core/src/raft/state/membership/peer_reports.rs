@@ -75,8 +75,8 @@ impl PeerReports {
         let member_versions = members.iter().map(|peer| {
             let report = self.0.get(peer);
             let has_responded = peer == me || report.is_some_and(|report| report.receipt.is_some());
-            let report = report.map_or(SupportedVersions::MIN, |report| report.report.versions);
-            (if peer == me { own_versions } else { report }, has_responded, peer)
+            let versions = report.map_or(SupportedVersions::MIN, |report| report.report.versions);
+            (if peer == me { own_versions } else { versions }, has_responded, peer)
         });
         let member_versions: Vec<_> = member_versions.collect();
         let min_versions = member_versions

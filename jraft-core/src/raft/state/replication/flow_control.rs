@@ -31,7 +31,7 @@ pub(crate) struct FlowControl {
     /// The maximum recent throughput, in acknowledged bytes per second.
     rate: WindowedFilter,
     /// The start of the current throughput sample.
-    since: MonoTime,
+    sample_start: MonoTime,
     /// The bytes acknowledged in the current sample.
     bytes: u64,
 }
@@ -55,11 +55,11 @@ impl FlowControl {
     /// Records that the peer has persisted `bytes` of entries.
     pub(crate) fn record_acknowledged(&mut self, bytes: usize, now: MonoTime) {
         self.bytes += bytes as u64;
-        let elapsed = now.since(self.since);
+        let elapsed = now.since(self.sample_start);
         if elapsed >= RATE_INTERVAL {
             let micros = u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX);
             self.rate.record(self.bytes.saturating_mul(1_000_000) / micros, now);
-            (self.since, self.bytes) = (now, 0);
+            (self.sample_start, self.bytes) = (now, 0);
         }
     }
 

@@ -264,8 +264,8 @@ impl Replicator {
 
     /// Returns whether the window allows more entries; this is the per-peer backpressure.
     ///
-    /// At most `max_requests` may be in flight, and fewer after a failure, because a peer with a full
-    /// log would reject them all again.
+    /// At most `max_requests` may be in flight, and fewer after a failure, because a peer with a
+    /// full log would reject them all again.
     pub(crate) fn wants_entries(&self, now: MonoTime, max_requests: usize) -> bool {
         self.state == ReplicatorState::Replicate
             && !self.is_reading

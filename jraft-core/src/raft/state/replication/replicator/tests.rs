@@ -231,6 +231,6 @@ fn stale_mismatch_keeps_match_index() {
 #[test]
 fn installed_snapshot_advances_match_index() {
     let mut replicator = replicating(0);
-    replicator.installed(LogIndex(7), version(2));
+    replicator.on_installed(LogIndex(7), version(2));
     assert_eq!((replicator.next_index(), replicator.matched()), (LogIndex(8), LogIndex(7)));
 }
