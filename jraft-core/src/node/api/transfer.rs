@@ -46,8 +46,7 @@ impl NodeImpl {
         cause: Cause,
     ) -> Result<PeerId, AdminError> {
         let target = to.clone();
-        self.request(|responder| Event::Transfer { target, timeout, cause, responder
- })
+        self.request(|responder| Event::Transfer { target, timeout, cause, responder })
             .await
             .map_err(AdminError::after_submit)?;
         // This node has now stepped down, unless it is the target itself. An error is therefore no

@@ -120,4 +120,3 @@ fn describe(group: &Group) -> String {
         .map(|(i, name)| describe_node((i, name)))
         .collect()
 }
-

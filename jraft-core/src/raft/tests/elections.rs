@@ -2,10 +2,10 @@
 
 use jraft_spi::{NodeOptions, RaftError, Status};
 
+use super::convergence::check_timers;
 use super::disk::Image;
 use super::messages::vote_response;
 use super::net::{Packet, Payload};
-use super::convergence::check_timers;
 use super::support::{Group, at, data, log, peer};
 use crate::node_status::Role;
 use crate::raft::state::effect::{FsmNotice, TimerKind};

@@ -2,9 +2,9 @@
 
 use jraft_spi::{EntryPeers, LogEntry, LogId, LogIndex, NodeOptions, Term};
 
+use super::convergence::check_timers;
 use super::disk::{Image, voted};
 use super::messages::append;
-use super::convergence::check_timers;
 use super::support::{Group, at, data, log, peer, reply_to};
 use crate::node_status::Role;
 use crate::raft::handler::replication::append::check_request;

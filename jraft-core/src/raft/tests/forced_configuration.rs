@@ -7,9 +7,7 @@ use jraft_spi::{ClusterId, Configuration, LogEntry, LogId, LogIndex, NodeOptions
 use super::convergence::{heal_and_converge, latest_leader};
 use super::disk::{Disk, Image, voted};
 use super::messages::append;
-use super::random::{
-    DataLoss, Swarm, TestRng, give_directories, run_random_action, run_schedule,
-};
+use super::random::{DataLoss, Swarm, TestRng, give_directories, run_random_action, run_schedule};
 use super::support::{Group, at, data, peer};
 use crate::node_status::Role;
 use crate::raft::state::effect::TimerKind;

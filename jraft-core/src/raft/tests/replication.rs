@@ -11,10 +11,10 @@ use jraft_spi::{
     ConfigurationChange, ConfigurationEntry, LogIndex, NodeId, NodeOptions, RaftError, Status, Term,
 };
 
+use super::convergence::check_timers;
 use super::disk::{Image, voted};
 use super::messages::{append, append_response, vote_response};
 use super::net::{Packet, Payload, connection_lost};
-use super::convergence::check_timers;
 use super::support::{Group, at, log, peer};
 use super::transfer::is_timeout_now;
 use crate::node_status::Role;

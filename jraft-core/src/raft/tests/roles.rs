@@ -6,9 +6,9 @@ use jraft_spi::env::{Rng, SeededRng};
 use jraft_spi::message::{RaftResponse, TimeoutNowResponse};
 use jraft_spi::{LogId, NodeOptions, RaftError, Status, Term};
 
+use super::convergence::check_timers;
 use super::disk::{Image, voted};
 use super::messages::{append_response, vote_response};
-use super::convergence::check_timers;
 use super::support::{Group, at, log, peer};
 use super::transfer::is_timeout_now;
 use crate::node_status::Role;

@@ -96,10 +96,8 @@ impl NodeState {
         let timeout_now_sent = transfer.stage == TransferStage::TimeoutNowSent;
         if step.now >= transfer.deadline {
             let elapsed = step.now.since(transfer.started);
-            let successor = self
-                .leadership
-                .as_ref()
-                .and_then(|leadership| leadership.replicators.get(&target));
+            let successor =
+                self.leadership.as_ref().and_then(|leadership| leadership.replicators.get(&target));
             let error =
                 successor.and_then(|replicator: &Replicator| replicator.contact.last_error());
             return self.abort_transfer(

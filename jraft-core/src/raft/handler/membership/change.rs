@@ -142,7 +142,9 @@ impl NodeState {
         let timeout = self.timing().election_timeout * CATCH_UP_TIMEOUTS;
         let is_unresponsive =
             |replicator: &Replicator| step.now.since(replicator.contact.last_response()) > timeout;
-        if let Some(peer) = added.iter().find(|peer| find_replicator(peer).is_none_or(is_unresponsive)) {
+        if let Some(peer) =
+            added.iter().find(|peer| find_replicator(peer).is_none_or(is_unresponsive))
+        {
             let reason = Reason::NotCaughtUp(
                 peer.clone(),
                 find_replicator(peer)
@@ -158,8 +160,10 @@ impl NodeState {
         let voters = change.new_conf.peers();
         let alive_count = voters.iter().filter(|peer| self.is_alive(peer, step.now)).count();
         if alive_count < change.new_conf.quorum() && !change.forced {
-            let errors =
-                voters.iter().filter_map(|peer| find_replicator(peer)?.contact.last_error()).collect();
+            let errors = voters
+                .iter()
+                .filter_map(|peer| find_replicator(peer)?.contact.last_error())
+                .collect();
             let reason = Reason::NoNewQuorum { alive: alive_count, total: voters.len(), errors };
             return self.abort_change(reason, step);
         }

@@ -88,8 +88,8 @@ impl NodeState {
         let percent = self.threshold_percent();
         let interval = u64::try_from(options.snapshot_interval_secs).unwrap_or_default();
         let interval = Duration::from_secs(interval) * percent / 100;
-        let is_due_by_time = interval > Duration::ZERO
-            && step.now.since(snapshots.last_completed_at) >= interval;
+        let is_due_by_time =
+            interval > Duration::ZERO && step.now.since(snapshots.last_completed_at) >= interval;
         let bytes = options.raft.snapshot_log_bytes;
         let limit = bytes.max(snapshots.bytes) / 100 * u64::from(percent);
         let log_growth = self.snapshots.retention.bytes_after(snapshots.last.index);

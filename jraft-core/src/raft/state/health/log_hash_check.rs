@@ -180,8 +180,11 @@ mod tests {
 
     #[test]
     fn skips_hash_that_leader_does_not_have() {
-        let hash_at =
-            |interval, hash| AppliedHash { after: LogIndex(0), last: LogIndex(interval * 4096), hash };
+        let hash_at = |interval, hash| AppliedHash {
+            after: LogIndex(0),
+            last: LogIndex(interval * 4096),
+            hash,
+        };
         let peer_hashes: Vec<_> = (1..=70).map(|i| hash_at(i, i + 1)).collect();
         let leader_hashes: Vec<_> = (1..=70).map(|i| hash_at(i, i)).collect();
         assert_eq!(
