@@ -107,7 +107,7 @@ impl Window {
         self.slice(offset, record.length as u64)
     }
 
-    /// Searches every aligned offset at or after `from` for valid batch headers.
+    /// Searches every aligned offset at or after `start` for valid batch headers.
     pub(super) fn scan_tail(&mut self, start: u64) -> Result<TailScan, StorageError> {
         let size = self.segment.header.bytes;
         let seed = self.segment.seed;
