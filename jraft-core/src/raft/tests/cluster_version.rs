@@ -219,7 +219,7 @@ fn group_time_is_lower_of_two_clocks() {
     let mut single_node = Group::with_versions(&[1]);
     single_node.assert_version(0, PROTOCOL_VERSION, 1, None);
     single_node.members[0].clock_offset_ms = HOUR_MS;
-    assert_eq!(single_node.clock_error(0), Some(HOUR_MS), "a single node uses its own clock");
+    assert_eq!(single_node.clock_error(0), Some(HOUR_MS), "a single node must use its own clock");
 }
 
 #[test]

@@ -60,9 +60,9 @@ pub(super) fn heal_and_converge(group: &mut Group) {
             }
             if has_converged(group, leader) {
                 let pending_calls = group.members.iter().map(Member::pending_calls).sum::<usize>();
-                assert_eq!(pending_calls, 0, "a request never got a response");
+                assert_eq!(pending_calls, 0, "every request must get a response");
                 let reads = group.members.iter().map(|member| member.readers.len()).sum::<usize>();
-                assert_eq!(reads, 0, "a read never completed");
+                assert_eq!(reads, 0, "every read must complete");
                 return;
             }
         }

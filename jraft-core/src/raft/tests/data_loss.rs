@@ -77,7 +77,7 @@ fn vote_of_wiped_member_does_not_count() {
     group.isolate(1);
     let task = group.propose(0, 1);
     group.settle();
-    assert_eq!(group.outcome(task), "committed", "nodes 0 and 2 have the entry");
+    assert_eq!(group.outcome(task), "committed", "nodes 0 and 2 must commit the entry");
     group.crash(0);
     group.wipe(2);
     group.heal();
@@ -85,7 +85,11 @@ fn vote_of_wiped_member_does_not_count() {
     for _ in 0..3 {
         group.fire(1, TimerKind::Election);
         group.settle();
-        assert_eq!(group.state(1).role(), Role::Follower, "node 1 lacks a committed entry");
+        assert_eq!(
+            group.state(1).role(),
+            Role::Follower,
+            "node 1 must not win without the committed entry"
+        );
     }
     group.start(0);
     group.elect(0);
@@ -112,7 +116,11 @@ fn wiped_node_does_not_elect_stale_candidate() {
         group.advance_ms(3000);
         group.fire(2, TimerKind::Election);
         group.settle();
-        assert_ne!(group.state(2).role(), Role::Leader, "node 2 lacks a committed entry");
+        assert_ne!(
+            group.state(2).role(),
+            Role::Leader,
+            "node 2 must not win without the committed entry"
+        );
     }
     group.start(0);
     group.elect(0);
@@ -193,7 +201,7 @@ fn wiped_majority_does_not_bootstrap_second_group() {
         assert_eq!(
             group.state(candidate).role(),
             Role::Follower,
-            "bootstrap needs the vote of node 0"
+            "bootstrap must need the vote of node 0"
         );
         if round == 3 {
             group.start(0);
@@ -204,7 +212,7 @@ fn wiped_majority_does_not_bootstrap_second_group() {
         group.fire(0, TimerKind::Election);
         group.settle();
     }
-    assert_eq!(group.state(0).role(), Role::Follower, "node 0 alone is not a quorum");
+    assert_eq!(group.state(0).role(), Role::Follower, "node 0 alone must not form a quorum");
     let message = group.state(0).no_leader().expect("there must be a diagnosis").message();
     assert!(
         message.contains("b:1 is excluded from the quorum because it lost its data"),
@@ -352,7 +360,7 @@ fn leader_readmits_member_after_data_loss() {
     group.isolate(1);
     let task = group.propose(0, 1);
     group.settle();
-    assert_eq!(group.outcome(task), "committed", "the member counts again");
+    assert_eq!(group.outcome(task), "committed", "the member must count toward the quorum again");
     // Repeat with another member.
     group.heal();
     for _ in 0..10 {
@@ -378,10 +386,10 @@ fn replacing_member_with_itself_readmits_it() {
         group.advance_ms(100);
         group.tick(0);
     }
-    assert_eq!(group.incarnations(0), [1, 2, 3], "automatic readmission is disabled");
+    assert_eq!(group.incarnations(0), [1, 2, 3], "the member must not be readmitted automatically");
     let mut response = group.change(0, &ConfigurationChange::replace(peer(2), peer(2)));
     group.settle();
-    assert!(response.try_recv().is_err(), "the member is not readmitted yet");
+    assert!(response.try_recv().is_err(), "the change must wait until the member is readmitted");
     group.tick(0);
     assert_eq!(group.incarnations(0), [1, 2, 30]);
     response.try_recv().expect("the change must complete").expect("the change must succeed");
@@ -410,8 +418,8 @@ fn old_incarnation_vote_loses_no_committed_entry() {
     let task = group.propose(0, 1);
     group.settle();
     assert_eq!(group.state(0).role(), Role::Leader);
-    assert!(!group.state(0).conf().is_stable(), "the change has started");
-    assert_eq!(group.outcome(task), "pending", "the commit needs node 2");
+    assert!(!group.state(0).conf().is_stable(), "the readmission must have started");
+    assert_eq!(group.outcome(task), "pending", "the commit must need node 2");
     for vote in votes {
         group.deliver_packet(vote);
     }
@@ -450,7 +458,7 @@ fn stale_directory_copy_does_not_count_until_readmitted() {
     group.isolate(1);
     let task = group.propose(0, 1);
     group.settle();
-    assert_eq!(group.outcome(task), "pending", "the stale copy does not count");
+    assert_eq!(group.outcome(task), "pending", "the stale copy must not count toward the quorum");
     group.heal();
     for _ in 0..40 {
         group.advance_ms(100);
@@ -463,7 +471,7 @@ fn stale_directory_copy_does_not_count_until_readmitted() {
     group.isolate(1);
     let task = group.propose(0, 1);
     group.settle();
-    assert_eq!(group.outcome(task), "committed", "the member counts again");
+    assert_eq!(group.outcome(task), "committed", "the member must count toward the quorum again");
 }
 
 #[test]
@@ -480,7 +488,7 @@ fn stale_copy_is_detected_by_append_before_heartbeat() {
     group.start(2);
     group.propose(0, 9);
     group.settle();
-    assert_ne!(group.disk(2).durable.meta.incarnation, 0, "the node has a new incarnation");
+    assert_ne!(group.disk(2).durable.meta.incarnation, 0, "the node must have a new incarnation");
 }
 
 #[test]
@@ -503,5 +511,5 @@ fn stale_copy_is_detected_despite_equal_log_length() {
     group.start(2);
     group.propose(1, 9);
     group.settle();
-    assert_ne!(group.disk(2).durable.meta.incarnation, 0, "the node has a new incarnation");
+    assert_ne!(group.disk(2).durable.meta.incarnation, 0, "the node must have a new incarnation");
 }

@@ -60,7 +60,7 @@ fn duplicate_append_waits_for_original_write() {
     assert_eq!(
         heartbeat.append_result(),
         Some((1, true, Some(2))),
-        "a heartbeat acknowledges no entries"
+        "a heartbeat response must not wait for entries"
     );
     assert_eq!(
         [original.append_result(), duplicate.append_result(), partial_duplicate.append_result()],
@@ -83,7 +83,7 @@ fn deferred_acknowledgement_becomes_rejection_in_higher_term() {
     assert_eq!(
         old_response.append_result(),
         Some((3, false, None)),
-        "the entries were overwritten"
+        "overwritten entries must not be acknowledged"
     );
     assert_eq!((new_response.append_result(), group.state(0).committed()), (None, LogIndex::ZERO));
     group.resume_disk(0);
@@ -95,7 +95,10 @@ fn deferred_acknowledgement_becomes_rejection_in_higher_term() {
 fn entries_are_written_after_their_term() {
     let mut group = follower(&[1]);
     group.append(append((1, 0), 6, at(1, 1), &[data(2, 6)], 0));
-    assert!(!group.write(0) && !group.sync(0), "the term is not durable");
+    assert!(
+        !group.write(0) && !group.sync(0),
+        "entries must not be written before their term is durable"
+    );
     group.save(0);
     assert!(group.write(0) && group.sync(0));
     // No crash leaves an entry with a term above the persisted term, so the node can restart.
@@ -124,12 +127,12 @@ fn truncation_invalidates_writes_in_flight() {
     assert_eq!(
         group.state(0).log.durable(),
         LogIndex(1),
-        "the synced entries are no longer in the log"
+        "truncated entries must not count as durable"
     );
     group.save(0);
     group.write(0);
     group.sync(0);
-    assert_eq!(group.state(0).log.durable(), LogIndex(1), "only the truncation is durable");
+    assert_eq!(group.state(0).log.durable(), LogIndex(1), "only the truncation must be durable");
     assert_eq!(new_response.append_result(), None);
     group.write(0);
     group.sync(0);
@@ -174,7 +177,7 @@ fn leader_acknowledges_nothing_after_disk_failure() {
 fn full_queue_fails_oldest_deferred_response() {
     let mut group = follower(&[]);
     let mut responses: Vec<_> = (0..=MAX_DEFERRED).map(|_| group.heartbeat(1, 0, 2)).collect();
-    assert!(responses[0].get().unwrap().is_err(), "the oldest response fails");
+    assert!(responses[0].get().unwrap().is_err(), "the oldest response must fail");
     assert!(responses[1].get().is_none());
     group.save(0);
     let completed = responses[1..].iter_mut().filter_map(|response| response.append_result());

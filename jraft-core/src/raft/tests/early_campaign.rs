@@ -44,14 +44,17 @@ fn exited_leader_is_replaced_in_next_term() {
         group.crash(0);
         for i in 1..5 {
             assert!(group.detect_leader_exit(i));
-            assert!(!group.detect_leader_exit(i), "a repeated report is ignored");
+            assert!(!group.detect_leader_exit(i), "a repeated report must be ignored");
         }
         let candidates = if all_campaign { 1..5 } else { 3..4 };
         candidates.clone().for_each(|i| assert!(group.campaign_early(i)));
         group.settle();
         assert_eq!(group.state(candidates.start).role(), Role::Leader);
-        assert!((1..5).all(|i| group.state(i).term() == term.next()), "one election is enough");
-        assert!((1..5).all(|i| !group.campaign_early(i)), "there is a leader");
+        assert!(
+            (1..5).all(|i| group.state(i).term() == term.next()),
+            "one election must be enough"
+        );
+        assert!((1..5).all(|i| !group.campaign_early(i)), "all members must know the new leader");
     }
 }
 
@@ -62,7 +65,11 @@ fn early_campaign_needs_quorum_to_detect_exit() {
     assert!(group.detect_leader_exit(1));
     group.campaign_early(1);
     group.settle();
-    assert_eq!(group.state(1).role(), Role::Follower, "node 2 still follows the old leader");
+    assert_eq!(
+        group.state(1).role(),
+        Role::Follower,
+        "node 1 must not win while node 2 follows the old leader"
+    );
     assert!(group.detect_leader_exit(2));
     group.campaign_early(2);
     group.settle();
@@ -81,7 +88,7 @@ fn false_exit_detection_does_not_disrupt_leader() {
             group.advance_ms(10);
         }
         group.heartbeat_round();
-        assert_eq!(group.state(1).leader(), Some(&peer(0)), "node 1 follows again");
+        assert_eq!(group.state(1).leader(), Some(&peer(0)), "node 1 must follow the leader again");
         group.advance_ms(1);
     }
     assert_eq!((group.state(0).role(), group.state(0).term()), (Role::Leader, term));
@@ -149,7 +156,10 @@ fn early_campaign_is_cancelled_by_newer_leader_contact() {
     let now = group.now;
     assert!(group.act(1, |state, step| state.on_leader_exited(&endpoint, now, step)).is_some());
     group.act(1, |state, step| state.on_early_campaign(since, step));
-    assert!(group.net.is_empty(), "the campaign predates the last leader contact");
+    assert!(
+        group.net.is_empty(),
+        "a campaign that predates the last leader contact must be ignored"
+    );
     assert!(group.campaign_early(1) && !group.net.is_empty());
 }
 
@@ -160,8 +170,11 @@ fn only_new_group_without_priorities_campaigns_at_start() {
     group.early_campaigners.clear();
     group.elect(0);
     group.restart(1);
-    assert!(group.early_campaigners.is_empty(), "a node with a log waits for its timeout");
+    assert!(group.early_campaigners.is_empty(), "a node with a log must wait for its timeout");
     let group =
         Group::from_images(NodeOptions::default(), vec![Image::default(); 3], "a:1:0:9,b:1,c:1");
-    assert!(group.early_campaigners.is_empty(), "the preferred member might be the last to start");
+    assert!(
+        group.early_campaigners.is_empty(),
+        "members with priorities must wait for the preferred member"
+    );
 }

@@ -91,7 +91,7 @@ fn role_term_and_vote_change_in_one_step() {
     group.run_iteration(0);
     assert!(
         group.members[0].timers.keys().eq(&[TimerKind::Vote]),
-        "the same step starts the vote timer"
+        "the same step must start the vote timer"
     );
 }
 
@@ -218,7 +218,7 @@ fn duplicate_grants_start_leadership_once() {
         reply(&mut group, packet, 1, true);
     }
     assert_role(&group, 0, Role::Leader, 1);
-    assert_eq!(group.state(0).last_log(), at(2, 1), "the leader appends one initial entry");
+    assert_eq!(group.state(0).last_log(), at(2, 1), "the leader must append one initial entry");
     assert_eq!(group.checker.stats.elections, 1);
 }
 

@@ -93,7 +93,7 @@ fn lower_term_does_not_reset_election_timer() {
     group.fire(0, TimerKind::Election);
     assert!(
         group.state(0).election.pre_vote.is_some(),
-        "a stale leader does not suppress the election"
+        "a stale leader must not suppress the election"
     );
 }
 
@@ -161,7 +161,7 @@ fn conflict_with_committed_entry_is_fatal() {
     let mut response = group.append(append((1, 0), 9, at(1, 1), &[data(2, 5)], 0));
     assert!(response.get().unwrap().is_err());
     assert_eq!(group.state(0).role(), Role::Error);
-    assert_eq!(terms(&group), [1, 1, 2], "nothing is truncated");
+    assert_eq!(terms(&group), [1, 1, 2], "nothing must be truncated");
     check_timers(&group);
 }
 
@@ -202,7 +202,7 @@ fn log_divergence_persists_until_forced_configuration() {
     assert_eq!(
         group.state(0).role(),
         Role::Follower,
-        "the node fails only after persisting the divergence"
+        "the node must fail only after persisting the divergence"
     );
     group.resume_disk(0);
     assert_eq!(group.state(0).role(), Role::Error);
@@ -215,7 +215,7 @@ fn log_divergence_persists_until_forced_configuration() {
         .unwrap_err();
     assert!(rejection.message().contains("its log has diverged"), "{rejection}");
     assert_eq!(terms(&group), [1, 1, 2]);
-    assert!(group.members[0].timers.is_empty(), "the node does not campaign");
+    assert!(group.members[0].timers.is_empty(), "the node must not campaign");
     let status = group.state(0).no_leader().expect("there must be a diagnosis");
     assert!(status.message().contains("log divergence: entry 2"), "{status}");
     let single_voter = "a:1".parse().unwrap();
@@ -283,12 +283,12 @@ fn promoted_learner_campaigns() {
     let image = vec![Image { meta: voted(1, None), log: Vec::new() }];
     let mut group = Group::from_images(NodeOptions::default(), image, "b:1,c:1,a:1/learner");
     group.append(append((1, 0), 1, LogId::NONE, &[data(1, 1)], 0)).append_result();
-    assert!(group.members[0].timers.is_empty(), "a learner has no timer");
+    assert!(group.members[0].timers.is_empty(), "a learner must have no timer");
     group.append(append((1, 0), 1, at(1, 1), &[conf_entry(2, &[0, 1, 2], &[])], 0)).append_result();
     check_timers(&group);
     group.advance_ms(10_000);
     group.fire(0, TimerKind::Election);
-    assert!(group.state(0).election.pre_vote.is_some(), "the new voter campaigns");
+    assert!(group.state(0).election.pre_vote.is_some(), "the new voter must campaign");
     group.append(append((1, 0), 1, at(2, 1), &[conf_entry(3, &[1, 2], &[0])], 0)).append_result();
     assert!(
         group.members[0].timers.is_empty(),
@@ -336,7 +336,7 @@ fn full_log_rejects_entries_until_persisted() {
     assert_eq!(third.append_result(), Some((2, true, None)));
     group.checker.committed = (1..8).map(|i| (at(i, 1 + i / 7), Term(2))).collect();
     group.append(append((2, 0), 2, at(7, 2), &[], 7)).append_result();
-    assert_eq!(group.members[0].applied, LogIndex(7), "evicted entries are read from disk");
+    assert_eq!(group.members[0].applied, LogIndex(7), "evicted entries must be read from disk");
 }
 
 #[test]

@@ -94,7 +94,7 @@ fn returning_members_do_not_disrupt_survivor() {
     assert_ne!(
         group.state(0).role(),
         Role::Leader,
-        "the survivor does not vote for the old member"
+        "the survivor must not vote for the old member"
     );
 }
 
@@ -138,7 +138,7 @@ fn healthy_group_rejects_forced_configuration() {
     for i in 0..3 {
         let rejection = group.try_reset(i, &[i]).unwrap_err().to_string();
         assert!(rejection.contains("has a live leader, a:1"), "{rejection}");
-        group.try_reset(i, &[0, 1, 2]).expect("the current configuration is accepted");
+        group.try_reset(i, &[0, 1, 2]).expect("the current configuration must be accepted");
     }
     assert_eq!((group.state(0).conf(), group.state(0).role()), (&original_conf, Role::Leader));
     // The leader has lost its quorum, but has not stepped down yet.
@@ -217,7 +217,11 @@ fn wiped_member_leads_after_forced_configuration() {
     let mut group = Group::with_directories(3);
     group.wipe(1);
     group.tick(0);
-    assert_ne!(group.state(1).last_log().index, LogIndex(0), "the member is catching up");
+    assert_ne!(
+        group.state(1).last_log().index,
+        LogIndex(0),
+        "the member must have received entries"
+    );
     group.crash(0);
     group.crash(2);
     group.reset(1, &[1]);
@@ -268,7 +272,7 @@ impl Group {
         let intact_members = self.members.iter().filter(|member| !member.is_wiped);
         let logs = intact_members.map(|member| member.disk.durable.log.clone());
         let last_id = |log: &Vec<LogEntry>| log.last().map(|entry| entry.id);
-        let longest_log = logs.max_by_key(last_id).expect("one member is intact");
+        let longest_log = logs.max_by_key(last_id).expect("one member must be intact");
         for i in (0..self.members.len()).filter(|&i| self.members[i].is_wiped).collect::<Vec<_>>() {
             self.crash(i);
             let log = longest_log[..rng.below(longest_log.len() + 1)].to_vec();

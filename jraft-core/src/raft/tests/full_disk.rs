@@ -31,7 +31,11 @@ fn leader_rejects_tasks_until_disk_has_space() {
     let earlier_task = group.propose(0, 1);
     fill_disk(&mut group, 0);
     group.settle();
-    assert_eq!(group.outcome(earlier_task), "committed", "the followers form a quorum");
+    assert_eq!(
+        group.outcome(earlier_task),
+        "committed",
+        "the followers must commit without the leader's disk"
+    );
     let rejected_task = group.propose(0, 1);
     let outcomes = group.outcomes.lock().remove(&rejected_task);
     let Some([Outcome::Rejected(reason)]) = outcomes.as_deref() else { panic!("{outcomes:?}") };
@@ -39,7 +43,7 @@ fn leader_rejects_tasks_until_disk_has_space() {
     assert!(group.state(0).disk_full_status().is_some_and(is_disk_full));
     group.advance_ms(100);
     group.fire(0, TimerKind::Heartbeat);
-    assert_eq!(group.net.len(), 2, "heartbeats are still sent");
+    assert_eq!(group.net.len(), 2, "heartbeats must still be sent");
     group.settle();
     group.resume_disk(0);
     assert_eq!(group.state(0).disk_full_status(), None);
@@ -72,7 +76,7 @@ fn leader_steps_down_if_only_its_disk_is_full() {
     group.fire(0, TimerKind::Election);
     assert!(
         group.state(0).election.pre_vote.is_none(),
-        "a node with a full disk does not campaign"
+        "a node with a full disk must not campaign"
     );
 }
 
@@ -89,7 +93,7 @@ fn follower_rejects_entries_but_serves_other_requests() {
     assert_eq!(group.heartbeat(0, 1, 1).append_result(), Some((1, true, Some(1))));
     group.advance_ms(3000);
     assert_eq!(group.pre_vote(2, 1, 2, at(1, 1)).vote_result(), Some((1, true)));
-    assert_eq!(earlier_response.get(), None, "only durable entries are acknowledged");
+    assert_eq!(earlier_response.get(), None, "only durable entries must be acknowledged");
     group.resume_disk(1);
     assert_eq!(earlier_response.append_result(), Some((1, true, None)));
     assert_eq!(group.state(1).disk_full_status(), None);

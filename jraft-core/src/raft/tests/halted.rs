@@ -43,7 +43,7 @@ fn halted_leader_tries_each_transfer_target() {
         let mut group = three_node_group();
         halted.iter().for_each(|&i| group.halt(i, 3));
         let leader = group.leader().expect("there must be a leader");
-        assert!(!halted.contains(&leader), "halted node {leader} is the leader");
+        assert!(!halted.contains(&leader), "halted node {leader} must not be the leader");
     }
 }
 
@@ -79,7 +79,7 @@ fn halted_node_votes_and_campaigns_as_last_resort() {
     group.halt(1, 3);
     group.crash(0);
     group.fire_election_timeouts(2, 1);
-    assert_eq!(group.leader(), Some(2), "the halted node votes");
+    assert_eq!(group.leader(), Some(2), "the halted node must vote");
 }
 
 #[test]
@@ -167,9 +167,9 @@ fn diverged_member_is_repaired_by_snapshot_past_divergence() {
     group.diverge_at(3);
     group.wipe(2);
     (0..5).for_each(|_| group.run(1));
-    assert_eq!(group.state(2).last_log(), LogId::NONE, "the log is withheld");
+    assert_eq!(group.state(2).last_log(), LogId::NONE, "the log must be withheld");
     assert_eq!(group.add_snapshot(2), None);
-    let sent = group.add_snapshot(3).expect("the snapshot covers the divergence");
+    let sent = group.add_snapshot(3).expect("a snapshot that covers the divergence must be sent");
 
     let applied_hash = |hash| AppliedHash { after: LogIndex(0), last: LogIndex(4096), hash };
     let differences = |group: &Group| {

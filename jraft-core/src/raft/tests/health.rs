@@ -37,7 +37,11 @@ fn wiped_member_is_not_ready_until_readmitted() {
     assert_eq!(group.report(0).failure_tolerance, Some(1));
     group.wipe(2);
     group.tick_for_a_second();
-    assert_eq!(group.state(2).last_log(), group.state(0).last_log(), "the member has caught up");
+    assert_eq!(
+        group.state(2).last_log(),
+        group.state(0).last_log(),
+        "the member must have caught up"
+    );
     let problems = group.problems(2);
     assert!(
         problems.len() == 1 && problems[0].contains("excluded from the quorum"),

@@ -177,7 +177,7 @@ impl InvariantChecker {
             let index = LogIndex(index);
             let id = LogId::new(
                 index,
-                state.log.term_at(index).expect("a committed entry is in the log"),
+                state.log.term_at(index).expect("a committed entry must be in the log"),
             );
             match self.committed.get(index.0 as usize - 1) {
                 Some(&(known_id, _)) => {
@@ -265,7 +265,7 @@ impl InvariantChecker {
                 let last_id = request.entries.entries().last().map_or(request.prev, |last| last.id);
                 assert!(
                     last_id.term <= request.term,
-                    "an entry's term is above its request's term"
+                    "an entry's term must not exceed its request's term"
                 );
             }
             RaftRequest::TimeoutNow(request) => {
@@ -303,7 +303,7 @@ impl InvariantChecker {
                 if response.granted && !request.pre_vote =>
             {
                 self.stats.grants += 1;
-                assert_eq!(response.term, request.term, "a grant carries the request's term");
+                assert_eq!(response.term, request.term, "a grant must carry the request's term");
                 self.check_vote(i, member, request, "a grant");
             }
             (RaftRequest::AppendEntries(request), RaftResponse::AppendEntries(response))
@@ -339,7 +339,7 @@ impl InvariantChecker {
         response: AppendEntriesResponse,
     ) {
         let (me, durable) = (&member.id, &member.disk.durable);
-        assert_eq!(response.term, request.term, "an acknowledgement carries the leader's term");
+        assert_eq!(response.term, request.term, "an acknowledgement must carry the leader's term");
         assert!(
             durable.meta.term >= response.term,
             "I-12: {me} acknowledges in a term that is not durable"

@@ -71,13 +71,13 @@ fn older_term_entries_are_not_committed_by_counting() {
     group.deliver_if(Packet::is_request);
     group.settle_except(is_third);
     let log_len = |i: usize| group.disk(i).durable.log.len();
-    assert!(log_len(1) == 2 && log_len(2) == 2, "the old entry is on all disks");
+    assert!(log_len(1) == 2 && log_len(2) == 2, "the old entry must be on all disks");
     assert_eq!(group.state(0).committed(), LogIndex::ZERO);
     group.settle();
     assert_eq!(
         group.state(0).committed(),
         LogIndex(3),
-        "an entry of the current term commits the older ones"
+        "an entry of the current term must commit the older ones"
     );
 }
 
@@ -123,7 +123,10 @@ fn responses_from_earlier_term_are_ignored() {
     // After two probes, the new append requests have the same sequence number as the old ones.
     group.net.clear();
     for replicator in group.state(0).replicators() {
-        assert!(replicator.is_in_flight(2), "the sequence number of the old request is in flight");
+        assert!(
+            replicator.is_in_flight(2),
+            "the sequence number of the old request must be in flight"
+        );
     }
     for packet in &old_requests {
         reply(&mut group, packet, 1, true, None);
@@ -256,7 +259,7 @@ fn log_read_from_before_reset_is_discarded() {
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
     group.save(0);
     group.settle();
-    assert!(group.read(0), "entries 1 to 8 are read, then 9 to 16 are requested");
+    assert!(group.read(0), "the read of entries 1 to 8 must be pending");
     for packet in group.take(|packet| packet.to == 2) {
         group.lose(packet);
     }
@@ -270,7 +273,7 @@ fn log_read_from_before_reset_is_discarded() {
     assert_eq!(
         (group.state(0).role(), group.net.len()),
         (Role::Leader, 0),
-        "the first read is stale"
+        "the stale read must be discarded"
     );
     group.resume_disk(0);
     group.settle();
@@ -300,7 +303,7 @@ fn lost_request_is_retried_after_heartbeat_interval() {
     }
     group.settle();
     assert_eq!(group.outcome(task), "pending");
-    assert!(group.net.is_empty(), "the retry is delayed");
+    assert!(group.net.is_empty(), "the retry must be delayed");
     group.advance_ms(100);
     group.fire(0, TimerKind::Heartbeat);
     group.settle();
@@ -370,7 +373,11 @@ fn leader_steps_down_without_responses_for_lease_timeout() {
     group.deliver_if(|packet| packet.from == 1);
     group.advance_ms(900);
     group.fire(0, TimerKind::StepDown);
-    assert_eq!(group.state(0).role(), Role::Leader, "the last response arrived only 900 ms ago");
+    assert_eq!(
+        group.state(0).role(),
+        Role::Leader,
+        "the leader must not step down 900 ms after a response"
+    );
     group.advance_ms(1);
     group.fire(0, TimerKind::StepDown);
     assert_eq!(group.state(0).role(), Role::Follower);
@@ -434,7 +441,7 @@ fn learners_are_replicated_but_not_counted() {
     group.crash(1);
     let task = group.propose(0, 1);
     group.settle();
-    assert_eq!(group.outcome(task), "pending", "a learner does not count toward the quorum");
+    assert_eq!(group.outcome(task), "pending", "a learner must not count toward the quorum");
     group.advance_ms(950);
     group.fire(0, TimerKind::Heartbeat);
     group.settle();

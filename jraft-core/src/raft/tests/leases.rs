@@ -89,7 +89,7 @@ fn partitioned_leader_stops_local_reads_when_lease_expires() {
     assert_eq!(
         (Group::read_result(&read), group.net.len()),
         (Some(Ok(2)), 0),
-        "no message is sent"
+        "a lease read must send no message"
     );
     group.isolate(0);
     group.advance_ms(899);
@@ -107,7 +107,7 @@ fn partitioned_leader_stops_local_reads_when_lease_expires() {
     let read = group.read_index(0);
     group.settle();
     assert_eq!(Group::read_result(&read), Some(Ok(2)));
-    assert_eq!(group.lease_index(), Some(2), "the heartbeats for the read renewed the lease");
+    assert_eq!(group.lease_index(), Some(2), "the heartbeats for the read must renew the lease");
 }
 
 #[test]
@@ -131,7 +131,7 @@ fn follower_reads_use_leader_lease() {
     assert_eq!(
         group.deliver_if(|packet| packet.kind() == "ReadIndex"),
         1,
-        "the leader responds immediately"
+        "the leader must respond immediately"
     );
     assert_eq!(Group::read_result(&read), Some(Ok(2)));
 }
@@ -174,7 +174,7 @@ fn restarted_voter_honors_earlier_lease() {
     assert_eq!(
         group.state(1).role(),
         Role::Follower,
-        "the persisted lease bound applies, regardless of current options"
+        "the persisted lease bound must apply, regardless of current options"
     );
     group.advance_ms(1);
     group.campaign(1);
@@ -211,7 +211,11 @@ fn longer_lease_is_granted_only_when_bound_is_durable() {
             other => panic!("{other:?}"),
         }
     };
-    assert_eq!(request_lease(0), (false, 1), "the term is new");
+    assert_eq!(
+        request_lease(0),
+        (false, 1),
+        "the response must wait until the new term is durable"
+    );
     assert_eq!(request_lease(500), (false, 1));
     assert_eq!(request_lease(500), (true, 1));
     assert_eq!(request_lease(501), (false, 1));
@@ -237,7 +241,10 @@ fn transfer_suspends_lease_until_quorum_grants_again() {
     let _response = group.transfer(0, Some(1));
     assert_eq!(group.state(0).role(), Role::Transferring);
     assert_eq!(group.lease_index(), None);
-    assert!(!group.net.iter().any(is_timeout_now), "the followers have not released the lease");
+    assert!(
+        !group.net.iter().any(is_timeout_now),
+        "TimeoutNow must wait for the release of the lease"
+    );
     group.settle_except(is_timeout_now);
     let late_requests = group.take(is_timeout_now);
     assert_eq!(late_requests.len(), 1);
@@ -246,13 +253,17 @@ fn transfer_suspends_lease_until_quorum_grants_again() {
     assert_eq!(
         (group.state(0).role(), group.lease_index()),
         (Role::Leader, None),
-        "no voter has granted a new lease"
+        "the lease must be invalid until it is granted again"
     );
     group.settle();
     group.regain_lease();
     late_requests.into_iter().for_each(|packet| group.deliver_packet(packet));
     group.settle();
-    assert_eq!(group.state(1).role(), Role::Follower, "the target has granted a new lease");
+    assert_eq!(
+        group.state(1).role(),
+        Role::Follower,
+        "a target that has granted a new lease must not campaign"
+    );
 }
 
 #[test]
@@ -282,7 +293,7 @@ fn transfer_waits_for_restarted_target() {
     assert_eq!(
         group.state(0).role(),
         Role::Transferring,
-        "node 1 is bound by a lease from before its restart"
+        "the transfer must wait for the lease that node 1 granted before its restart"
     );
     group.advance_ms(499);
     group.heartbeat_round();
@@ -306,7 +317,7 @@ fn new_leader_transfer_waits_for_restarted_target() {
     assert_eq!(
         group.state(2).role(),
         Role::Transferring,
-        "node 1 never granted a lease to this leader"
+        "the transfer must wait, although node 1 granted this leader no lease"
     );
     group.advance_ms(500);
     group.fire(2, TimerKind::Heartbeat);
@@ -347,7 +358,11 @@ fn lease_needs_both_majorities_in_joint_configuration() {
     group.advance_ms(900);
     group.fire(0, TimerKind::Heartbeat);
     group.settle_except(|packet| packet.kind() == "Append");
-    assert_eq!(group.lease_index(), None, "nodes 0 and 1 are a majority of three, but not of five");
+    assert_eq!(
+        group.lease_index(),
+        None,
+        "nodes 0 and 1 must not be a quorum of the five old voters"
+    );
 }
 
 #[test]
@@ -358,7 +373,10 @@ fn sofajraft_members_grant_no_lease() {
     group.round_with_sofajraft(&[1, 2]);
     assert_eq!(Group::read_result(&read), Some(Ok(group.state(0).committed().0)));
     let _response = group.transfer(0, Some(1));
-    assert!(group.net.iter().any(is_timeout_now), "there is no lease to release");
+    assert!(
+        group.net.iter().any(is_timeout_now),
+        "TimeoutNow must be sent immediately without a lease"
+    );
 }
 
 #[test]
@@ -373,7 +391,7 @@ fn transfer_picks_sofajraft_member_with_longest_log() {
     group.round_with_sofajraft(&[1]);
     group.fire(0, TimerKind::Heartbeat);
     group.round_with_sofajraft(&[1]);
-    assert!(group.lease_index().is_some(), "node 2 grants the lease");
+    assert!(group.lease_index().is_some(), "node 2 must grant the lease");
     let _response = group.transfer(0, None);
     group.round_with_sofajraft(&[1]);
     assert_eq!(group.state(1).role(), Role::Candidate);
@@ -386,7 +404,7 @@ fn lease_longer_than_election_timeout_is_not_granted() {
     group.fire(0, TimerKind::Heartbeat);
     for packet in &mut group.net {
         if let Payload::Request(RaftRequest::AppendEntries(request)) = &mut packet.payload {
-            request.lease.as_mut().expect("the heartbeat requests a lease").ms = 1001;
+            request.lease.as_mut().expect("the heartbeat must request a lease").ms = 1001;
         }
     }
     group.settle();

@@ -82,7 +82,7 @@ fn peer_removal_takes_two_entries() {
     group.isolate(2);
     group.advance_ms(3000);
     group.fire(2, TimerKind::Election);
-    assert_eq!(group.state(2).role(), Role::Follower, "the removed peer does not campaign");
+    assert_eq!(group.state(2).role(), Role::Follower, "the removed peer must not campaign");
 }
 
 #[test]
@@ -100,7 +100,7 @@ fn leader_removing_itself_transfers_immediately() {
     assert!((1..=group.tasks).all(|task| ["committed", "rejected"].contains(&group.outcome(task))));
     assert_eq!(group.outcome(1), "committed");
     let is_leader = |i: usize| group.state(i).role() == Role::Leader;
-    assert!(is_leader(1) || is_leader(2), "a successor is elected without a timeout");
+    assert!(is_leader(1) || is_leader(2), "a successor must be elected without a timeout");
 }
 
 #[test]
@@ -129,7 +129,7 @@ fn voters_can_change_to_disjoint_set() {
     let task = group.propose(0, 3);
     assert_eq!(group.complete_change(0, &Change::set_peers([peer(3), peer(4)])), conf(&[3, 4]));
     let is_leader = |i: &usize| group.state(*i).role() == Role::Leader;
-    let leader = (3..5).find(is_leader).expect("a new voter is the leader");
+    let leader = (3..5).find(is_leader).expect("a new voter must be the leader");
     assert_eq!(group.outcome(task), "committed");
     let task = group.propose(leader, 1);
     group.settle();
@@ -146,8 +146,8 @@ fn joint_commit_needs_both_majorities() {
     for _ in 0..20 {
         group.deliver_if(|packet| ![packet.from, packet.to].iter().any(|i| [1, 2].contains(i)));
     }
-    assert!(!group.state(0).conf().is_stable(), "the joint entry is in the log");
-    assert!(response.try_recv().is_err(), "only the new majority has the entry");
+    assert!(!group.state(0).conf().is_stable(), "the joint entry must be in the log");
+    assert!(response.try_recv().is_err(), "the change must not commit with only the new majority");
     let task = group.propose(0, 1);
     group.settle();
     assert_eq!((group.outcome(task), response.try_recv().is_ok()), ("committed", true));
@@ -163,7 +163,7 @@ fn next_leader_finishes_membership_change() {
         assert!(group.deliver_if(|_| true) > 0, "the change must make progress");
     }
     group.crash(0);
-    assert!(response.try_recv().is_err(), "the caller crashed with the leader");
+    assert!(response.try_recv().is_err(), "the caller must get no result from a crashed leader");
     group.net.clear();
     group.elect(1);
     assert_eq!(group.state(1).conf().conf, conf(&[0, 1, 2, 3]));
@@ -183,7 +183,7 @@ fn next_leader_finishes_change_before_accepting_another() {
     group.advance_ms(3000);
     group.fire(1, TimerKind::Election);
     while group.state(1).role() != Role::Leader || !group.state(1).conf().is_stable() {
-        assert!(group.deliver_if(|_| true) > 0, "node 1 is elected and continues the change");
+        assert!(group.deliver_if(|_| true) > 0, "node 1 must be elected and continue the change");
     }
     assert!(group.state(1).committed() < group.state(1).conf().id.index);
     assert_eq!(error_code(group.change(1, &Change::remove_peers([peer(2)]))), RaftError::EBUSY);
@@ -197,21 +197,18 @@ fn removed_leader_campaigns_if_removal_is_unreplicated() {
     group.elect(1);
     drop(group.change(1, &Change::remove_peers([peer(1)])));
     while group.state(1).conf().is_stable() {
-        assert!(group.deliver_if(|_| true) > 0, "the change starts");
+        assert!(group.deliver_if(|_| true) > 0, "the change must start");
     }
     while !group.state(1).conf().is_stable() {
         assert!(group.deliver_if(|_| true) > 0, "the change must make progress");
     }
-    assert!(
-        !group.state(0).conf().is_stable(),
-        "node 0 lacks the last entry, so it cannot be elected"
-    );
+    assert!(!group.state(0).conf().is_stable(), "node 0 must lack the last entry");
     group.net.clear();
     group.restart(1);
     group.advance_ms(3000);
     group.fire(1, TimerKind::Election);
     group.settle();
-    assert!(group.state(0).conf().is_stable(), "node 0 receives the last entry");
+    assert!(group.state(0).conf().is_stable(), "node 0 must receive the last entry");
 }
 
 #[test]
@@ -228,11 +225,11 @@ fn removed_leader_campaigns_again_after_unreplicated_term() {
         group.advance_ms(3000);
         group.fire(1, TimerKind::Election);
         while group.state(1).role() != Role::Leader {
-            assert!(group.deliver_if(|_| true) > 0, "node 1 is elected");
+            assert!(group.deliver_if(|_| true) > 0, "node 1 must be elected");
         }
     }
     group.settle();
-    assert!(group.state(0).conf().is_stable(), "node 0 receives the last entry");
+    assert!(group.state(0).conf().is_stable(), "node 0 must receive the last entry");
 }
 
 #[test]
@@ -242,7 +239,11 @@ fn step_down_reports_whether_change_may_commit() {
     group.crash(3);
     let pending_change = group.change(0, &Change::add_peers([peer(3)]));
     group.act(0, |state, step| state.step_down(state.term().next(), Reason::VoteTimeout, step));
-    assert_eq!(error_code(pending_change), RaftError::EPERM, "nothing was written");
+    assert_eq!(
+        error_code(pending_change),
+        RaftError::EPERM,
+        "a change that is not in the log must be rejected"
+    );
     group.elect(0);
     let mut logged_change = group.change(0, &Change::remove_peers([peer(2)]));
     group.act(0, |state, step| state.step_down(state.term().next(), Reason::VoteTimeout, step));
@@ -312,7 +313,7 @@ fn change_to_unreachable_quorum_is_rejected_unless_forced() {
     );
     let mut forced_change = group.change(0, &shrink.force());
     group.settle();
-    assert!(forced_change.try_recv().is_err(), "the change waits for the stopped voter");
+    assert!(forced_change.try_recv().is_err(), "the change must wait for the stopped voter");
     group.start(2);
     group.advance_ms(2000);
     group.fire(0, TimerKind::Heartbeat);
@@ -326,12 +327,16 @@ fn learners_are_added_promoted_and_never_counted() {
     group.elect(0);
     let last_index = group.state(0).last_log().index.0;
     group.complete_change(0, &Change::add_learners([peer(3)]));
-    assert_eq!(group.state(0).last_log().index.0, last_index + 1, "one entry is enough");
+    assert_eq!(
+        group.state(0).last_log().index.0,
+        last_index + 1,
+        "adding a learner must take one entry"
+    );
     group.crash(1);
     group.crash(2);
     let task = group.propose(0, 1);
     group.settle();
-    assert_eq!(group.outcome(task), "pending", "a learner does not count toward the quorum");
+    assert_eq!(group.outcome(task), "pending", "a learner must not count toward the quorum");
     group.start(1);
     group.advance_ms(2000);
     group.fire(0, TimerKind::Heartbeat);
@@ -375,7 +380,7 @@ fn survivor_leads_after_forced_configuration() {
         ("committed", group.state(2).last_log().index)
     );
     group.restart(2);
-    assert_eq!(group.state(2).conf().conf, conf(&[2]), "the configuration is in the log");
+    assert_eq!(group.state(2).conf().conf, conf(&[2]), "the configuration must survive a restart");
 }
 
 #[test]

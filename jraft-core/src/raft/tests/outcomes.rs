@@ -100,7 +100,7 @@ fn leader_writes_queued_entries_when_stepping_down() {
     let task = group.queue(0, 3);
     group.heartbeat(1, 0, 4).append_result();
     assert_eq!(group.outcome(task), "unknown");
-    assert_eq!(group.disk(0).durable.log.len(), 4, "the persisted log has no gap");
+    assert_eq!(group.disk(0).durable.log.len(), 4, "the persisted log must have no gap");
     let overwrite = super::messages::append(
         (1, 0),
         4,
@@ -160,7 +160,7 @@ fn shutdown_cancels_candidacy() {
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
     group.act(0, |state, step| state.on_shutdown(step));
     group.save(0);
-    assert!(group.net.is_empty(), "no RequestVote is sent");
+    assert!(group.net.is_empty(), "no RequestVote must be sent");
     check_timers(&group);
 }
 
@@ -213,7 +213,7 @@ fn invariant_violation_responds_outside_lock() {
     let mut group = Group::new(3);
     group.pause_disk(0);
     let mut vote = group.vote(1, 0, 5, LogId::NONE);
-    assert!(vote.get().is_none(), "the response waits for the disk");
+    assert!(vote.get().is_none(), "the response must wait for the disk");
     group.step(0, |state, step| state.on_invariant_violation("test", step));
     assert!(vote.get().is_none());
     group.run_iteration(0);

@@ -46,7 +46,10 @@ impl Group {
         let (leader, crashed_at) = (self.leader().expect("there must be a leader"), self.now);
         self.crash(leader);
         while self.leader().is_none() {
-            assert!(self.now.since(crashed_at) < Duration::from_secs(60), "no leader was elected");
+            assert!(
+                self.now.since(crashed_at) < Duration::from_secs(60),
+                "a leader must be elected within a minute"
+            );
             self.next_timer();
             self.settle();
         }
@@ -137,7 +140,7 @@ fn zero_priority_member_replicates_missing_entries_then_transfers() {
     let last = group.state(0).last_log();
     group.heal();
     let (leader, failover_time) = group.kill_leader();
-    assert_eq!(leader, 2, "node 1 lacks the entry");
+    assert_eq!(leader, 2, "node 2 must win, because node 1 lacks the entry");
     assert!((1..=3).contains(&failover_time.as_secs()), "{failover_time:?}");
     group.run(2);
     assert_eq!(group.leader(), Some(1));
@@ -170,10 +173,10 @@ fn removed_leader_transfers_to_zero_priority_as_last_resort() {
     assert!(response.try_recv().expect("the change must complete").is_ok());
     assert!(
         [Some(1), Some(2)].contains(&group.leader()),
-        "a successor is elected without a timeout"
+        "a successor must be elected without a timeout"
     );
     group.run(20);
-    assert_eq!(group.checker.stats.elections, 2, "the successor remains the leader");
+    assert_eq!(group.checker.stats.elections, 2, "the successor must remain the leader");
 }
 
 #[test]

@@ -37,8 +37,8 @@ impl Group {
         let min_index = LogIndex(self.checker.committed.len() as u64);
         let option = self.options.raft.read_only_options;
         let pending_reads = Arc::new(AtomicUsize::new(0));
-        let reader =
-            Reader::new(sender, option, &pending_reads, 1).expect("the read limit is not reached");
+        let reader = Reader::new(sender, option, &pending_reads, 1)
+            .expect("the read limit must not be reached");
         let result = ReadSlot::default();
         self.members[i].readers.push(PendingRead {
             min_index,
@@ -108,7 +108,11 @@ fn read_sees_committed_entries_on_every_member() {
     let mut group = group_with_entries(10);
     for (i, name) in NAMES[..3].iter().enumerate() {
         let read = group.read_index(i);
-        assert_eq!(Group::read_result(&read), None, "leadership is not confirmed yet");
+        assert_eq!(
+            Group::read_result(&read),
+            None,
+            "the read must wait until leadership is confirmed"
+        );
         group.settle();
         assert_eq!(Group::read_result(&read), Some(Ok(11)), "{name}");
     }
@@ -125,7 +129,7 @@ fn read_is_confirmed_only_by_later_requests() {
     assert_eq!(
         (responses, Group::read_result(&read)),
         (2, None),
-        "the heartbeats predate the read"
+        "heartbeats that predate the read must not confirm it"
     );
     // New heartbeats were sent immediately, and one response completes the quorum.
     group.deliver_if(|packet| packet.to == 1);
@@ -197,7 +201,7 @@ fn reads_need_both_majorities_in_joint_configuration() {
     assert_eq!(
         Group::read_result(&read),
         None,
-        "nodes 0 and 1 are a majority of three, but not of five"
+        "nodes 0 and 1 must not be a quorum of the five old voters"
     );
     group.cut_links = [(0, 3), (0, 4)].to_vec();
     group.fire(0, TimerKind::Heartbeat);
@@ -236,7 +240,7 @@ fn read_survives_one_peer_failure() {
     let read = group.read_index(0);
     group.deliver_if(|packet| packet.to == 2);
     group.deliver_if(|packet| packet.from == 2);
-    assert_eq!(Group::read_result(&read), None, "one peer failed and the other has not responded");
+    assert_eq!(Group::read_result(&read), None, "the read must wait for the other peer");
     group.settle();
     assert_eq!(Group::read_result(&read), Some(Ok(2)));
 }
@@ -249,7 +253,7 @@ fn follower_batches_read_index_requests() {
     assert_eq!(
         requests(&group),
         4,
-        "four requests are in flight, and the other reads share the next one"
+        "four requests must be in flight, and the other reads must wait"
     );
     let Some(Packet { payload: Payload::Request(RaftRequest::ReadIndex(request)), .. }) =
         group.net.front()
@@ -309,7 +313,7 @@ fn failed_node_fails_its_reads() {
         let message = Group::read_result(&read).expect("the read must complete").unwrap_err();
         assert!(message.contains("the disk is gone"), "{message}");
         let message = Group::read_result(&group.read_index(i))
-            .expect("the read fails immediately")
+            .expect("the read must fail immediately")
             .unwrap_err();
         assert!(message.starts_with("Invalid state for readIndex"), "{message}");
     }

@@ -148,7 +148,7 @@ fn joint_configuration_waits_for_new_quorum() {
 
     group.start(3);
     group.run(10);
-    let leader = group.leader().expect("both quorums are up");
+    let leader = group.leader().expect("a leader must be elected once both quorums are up");
     assert!(leader >= 2 && group.state(leader).conf().is_stable());
     assert_eq!(group.state(leader).conf().conf, conf(&[2, 3]));
 }
@@ -201,7 +201,7 @@ fn read_fails_one_acknowledgement_short_of_quorum() {
     group.isolate(3);
     let read = group.read_index(0);
     group.settle();
-    assert_eq!(Group::read_result(&read), None, "two of four have confirmed the leader");
+    assert_eq!(Group::read_result(&read), None, "two of four must not confirm the read");
     group.advance_ms(2001);
     group.fire(0, TimerKind::Heartbeat);
     let error = Group::read_result(&read).expect("the read must complete").unwrap_err();

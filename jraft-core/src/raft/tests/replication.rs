@@ -61,7 +61,7 @@ fn replication_starts_with_probe_and_stops_on_step_down() {
     assert_eq!(group.state(0).replicators().count(), 0);
     check_timers(&group);
     group.settle();
-    assert_eq!(group.state(1).last_log(), at(10, 1), "late responses start no replication");
+    assert_eq!(group.state(1).last_log(), at(10, 1), "late responses must not start replication");
 }
 
 #[test]
@@ -91,7 +91,7 @@ fn idle_replicator_sends_new_entries_in_one_request() {
     };
     assert_eq!(progress(&group), (0, 11, 1));
     group.propose(0, 1);
-    assert_eq!(in_flight(&group), [(AppendKind::Probe, 10, 0)], "entries wait for the probe");
+    assert_eq!(in_flight(&group), [(AppendKind::Probe, 10, 0)], "entries must wait for the probe");
     group.settle();
     assert_eq!(progress(&group), (12, 13, 0));
     group.propose(0, 10);
@@ -121,7 +121,10 @@ fn timeout_now_waits_for_target_until_transfer_expires() {
         let mut group = probing_group(3);
         group.settle_except(|packet| packet.to == 2);
         let _response = group.transfer(0, Some(2));
-        assert!(!group.net.iter().any(is_timeout_now), "the target lacks entry 11");
+        assert!(
+            !group.net.iter().any(is_timeout_now),
+            "TimeoutNow must wait until the target has entry 11"
+        );
         if expires {
             group.advance_ms(10_000);
             group.run_iteration(0);

@@ -40,7 +40,7 @@ fn pre_vote_needs_quorum_of_grants() {
     reply(&mut group, &requests[0], vote_response(0, true));
     assert_eq!(group.state(0).role(), Role::Follower, "two grants of five must not be a quorum");
     reply(&mut group, &requests[0], vote_response(0, true));
-    assert_eq!(group.state(0).role(), Role::Follower, "a duplicate grant counts once");
+    assert_eq!(group.state(0).role(), Role::Follower, "a duplicate grant must count once");
     reply(&mut group, &requests[1], vote_response(0, true));
     assert_eq!((group.state(0).role(), group.state(0).term().0), (Role::Candidate, 1));
 }
@@ -78,7 +78,7 @@ fn error_after_response_does_not_block_replicator() {
     let next_requests = group.take(is_entries);
     assert!(
         next_requests.iter().any(|packet| packet.to == requests[0].to),
-        "the next entry is sent immediately"
+        "the next entry must be sent immediately"
     );
 }
 
@@ -135,7 +135,7 @@ fn peer_failure_of_new_kind_is_logged_immediately() {
     assert_eq!(
         logged_failures(&alternating, 16),
         [1, 2, 3, 4, 7, 8, 15, 16],
-        "alternating errors are rate-limited too"
+        "alternating errors must be rate-limited too"
     );
 }
 

@@ -91,7 +91,7 @@ fn simultaneous_candidates_elect_leader_in_any_message_order() {
         }
         let deadline = group.now + Duration::from_secs(10);
         while group.leader().is_none() {
-            assert!(group.now < deadline, "no leader with seed {seed}");
+            assert!(group.now < deadline, "seed {seed}: a leader must be elected");
             match group.net.len() {
                 0 => group.next_timer(),
                 len => group.deliver(next_random() as usize % len),
@@ -276,7 +276,7 @@ fn unpersisted_vote_is_free_after_crash() {
     assert_eq!(response.vote_result(), None);
     group.restart(0);
     group.resume_disk(0);
-    assert!(response.get().unwrap().is_err(), "the first candidate never got the vote");
+    assert!(response.get().unwrap().is_err(), "the first candidate must not get the vote");
     assert_eq!(group.vote(2, 0, 2, at(1, 0)).vote_result(), Some((2, true)));
 }
 
@@ -315,7 +315,7 @@ fn stop_reason(i: usize, cause: impl FnOnce(&mut Group)) -> Status {
         }
         _ => None,
     });
-    reason.expect("the state machine is notified")
+    reason.expect("the state machine must be notified")
 }
 
 #[test]

@@ -178,12 +178,12 @@ fn publishing_snapshot_waits_for_durable_log() {
     assert_eq!(
         snapshot_actions(&node.on_event(job_id, written)),
         [""; 0],
-        "entry 4 is not durable yet"
+        "publishing must wait until entry 4 is durable"
     );
     assert_eq!(
         snapshot_actions(&node.sync(1)),
         ["publish { installed: false }"],
-        "entry 5 need not be durable"
+        "publishing must not wait for entry 5"
     );
     assert!(response.try_recv().is_err());
     let effects =
@@ -194,7 +194,7 @@ fn publishing_snapshot_waits_for_durable_log() {
     assert_eq!(node.state.snapshot(), at(4, 3));
     assert!(
         node.on_event(job_id, SnapshotEvent::Written(LogIndex(4))).is_empty(),
-        "a stale event is ignored"
+        "a stale event must be ignored"
     );
 }
 
@@ -235,7 +235,11 @@ fn install_replaces_shorter_log_and_responds_when_durable() {
     assert_eq!(snapshot_actions(&effects), ["reset 10", "load"]);
     assert_eq!((node.state.last_log(), node.state.committed()), (at(9, 3), LogIndex(9)));
     let mut load_effects = node.on_event(job_id, SnapshotEvent::Loaded);
-    assert_eq!(responses(&mut load_effects), [], "the log reset is not durable yet");
+    assert_eq!(
+        responses(&mut load_effects),
+        [],
+        "the response must wait until the log reset is durable"
+    );
     let mut sync_effects = node.sync(1);
     assert_eq!(snapshot_actions(&sync_effects), ["clearmarker"]);
     assert_eq!(responses(&mut sync_effects), [Ok(true)]);
@@ -289,23 +293,27 @@ fn concurrent_install_requests_are_arbitrated() {
     assert_eq!(
         responses(&mut node.install(5).0),
         [Err(code(RaftError::EINTR))],
-        "the retry replaces the earlier request"
+        "the retry must replace the earlier request"
     );
     assert_eq!(
         responses(&mut node.install(4).0),
         [Err(code(RaftError::EINVAL))],
-        "a newer install is in progress"
+        "an older snapshot must be rejected during an install"
     );
     let (mut newer_effects, _second_response) = node.install(8);
     assert_eq!(responses(&mut newer_effects), [Err(code(RaftError::EBUSY))]);
-    assert_eq!(snapshot_actions(&newer_effects), ["interrupt"], "the older install is interrupted");
+    assert_eq!(
+        snapshot_actions(&newer_effects),
+        ["interrupt"],
+        "the older install must be interrupted"
+    );
     let cancelled = Status::new(RaftError::ECANCELED, "Cancel the copier manually.");
     let mut failure_effects = node.on_event(job_id(&first), SnapshotEvent::Failed(cancelled));
     assert_eq!(responses(&mut failure_effects), [Err(code(RaftError::ECANCELED))]);
     let (effects, _third_response) = node.install(8);
     assert_eq!(snapshot_actions(&effects), ["fetch 8"]);
     node.on_event(job_id(&effects), SnapshotEvent::Written(LogIndex(8)));
-    assert_eq!(snapshot_actions(&node.install(9).0), [""; 0], "publishing is not interrupted");
+    assert_eq!(snapshot_actions(&node.install(9).0), [""; 0], "publishing must not be interrupted");
 }
 
 #[test]
@@ -378,7 +386,11 @@ fn snapshot_is_saved_when_enough_entries_are_applied() {
     };
     assert_eq!(secs_until_save(1, with_margin(10)), None);
     assert_eq!(secs_until_save(6, with_margin(5)), Some(10));
-    assert_eq!(secs_until_save(0, with_margin(0)), None, "there is nothing to save");
+    assert_eq!(
+        secs_until_save(0, with_margin(0)),
+        None,
+        "no snapshot must be saved without applied entries"
+    );
     assert_eq!(secs_until_save(6, |options| options.snapshot_interval_secs = 0), None);
 }
 
@@ -432,8 +444,12 @@ fn forced_configuration_overrides_snapshot_configuration() {
     let snapshot =
         OpenedSnapshot { supported: true, last: snapshot_conf(3, 3), ..Default::default() };
     let (recovered, options) = (Recovered::empty_after(LogIndex(3)), NodeOptions::default());
-    let restarted_node =
-        SingleNode::open(saved_meta.expect("the metadata is saved"), recovered, snapshot, options);
+    let restarted_node = SingleNode::open(
+        saved_meta.expect("the metadata must be saved"),
+        recovered,
+        snapshot,
+        options,
+    );
     assert_eq!(restarted_node.state.conf().conf, single_voter);
 }
 

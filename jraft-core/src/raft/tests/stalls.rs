@@ -35,14 +35,14 @@ fn leader_with_stalled_disk_transfers_leadership() {
     assert_eq!(
         group.outcome(task),
         "committed",
-        "the followers form a quorum without the leader's disk"
+        "the followers must commit without the leader's disk"
     );
     assert_eq!(group.state(0).role(), Role::Follower);
     let leaders = [1, 2].map(|i| group.state(i).role() == Role::Leader);
     assert_eq!(
         leaders.iter().filter(|&&is_leader| is_leader).count(),
         1,
-        "a successor is elected without a timeout"
+        "a successor must be elected without a timeout"
     );
     // Node 0 does not campaign while its disk is stalled, and catches up when the disk recovers.
     group.isolate(0);
@@ -74,7 +74,7 @@ fn leader_with_stalled_log_reads_transfers_leadership() {
     assert_eq!(
         (group.outcome(task), group.state(0).role()),
         ("pending", Role::Leader),
-        "the leader tolerates a short stall"
+        "the leader must tolerate a short stall"
     );
     run_heartbeats(&mut group, 0, 1000);
     assert_eq!((group.outcome(task), group.state(1).role()), ("unknown", Role::Leader));
@@ -167,7 +167,7 @@ fn busy_peer_is_retried_with_backoff_and_single_request() {
     group.propose(0, 50);
     let busy = Status::new(RaftError::EBUSY, "the log is full");
     let first = reject_entries(&mut group, &busy);
-    assert!(first > 1, "the first attempt fills the window");
+    assert!(first > 1, "the first attempt must fill the window");
     let mut requests = Vec::new();
     for _ in 0..5 {
         let mut sent = 0;
@@ -185,7 +185,7 @@ fn busy_peer_is_retried_with_backoff_and_single_request() {
     assert_eq!(
         group.state(0).committed(),
         group.state(0).last_log().index,
-        "the peer accepts entries again"
+        "the peer must catch up once it accepts entries"
     );
 }
 
@@ -206,7 +206,7 @@ fn idle_followers_get_commit_index_before_next_heartbeat() {
     assert!((1..3).all(|i| group.members[i].applied == last));
     assert!(
         !group.members[0].timers.contains_key(&TimerKind::CommitBroadcast),
-        "the timer stops when all followers have the commit index"
+        "the timer must stop when all followers have the commit index"
     );
     // A follower with a pending read gets the commit index immediately.
     group.propose(0, 1);
@@ -251,9 +251,9 @@ fn leader_with_stuck_state_machine_transfers_leadership() {
     group.elect(0);
     run_heartbeats(&mut group, 0, 100);
     assert_eq!(report_stuck_call(&mut group, 0, 0..10), [5]);
-    assert_eq!(group.state(0).role(), Role::Leader, "the followers may be stuck on the same entry");
+    assert_eq!(group.state(0).role(), Role::Leader, "the first warning must not start a transfer");
     run_heartbeats(&mut group, 0, 100);
-    assert_eq!(report_stuck_call(&mut group, 0, 10..50), [10, 20, 40], "logging backs off");
+    assert_eq!(report_stuck_call(&mut group, 0, 10..50), [10, 20, 40], "logging must back off");
     assert_eq!(group.state(0).role(), Role::Follower);
 }
 
@@ -272,5 +272,9 @@ fn stuck_members_are_not_transfer_targets() {
     }
     run_heartbeats(&mut group, 0, 100);
     report_stuck_call(&mut group, 0, 20..21);
-    assert_eq!(group.state(0).role(), Role::Follower, "the followers' calls have returned");
+    assert_eq!(
+        group.state(0).role(),
+        Role::Follower,
+        "the transfer must succeed once the followers' calls return"
+    );
 }

@@ -86,7 +86,7 @@ fn role_event_is_logged_only_on_change() {
     state.change_role(Role::Candidate, state.term, Reason::Started, &mut step);
     assert_eq!(role_events(&step.effects), 1);
     state.change_role(Role::Candidate, state.term.next(), Reason::Started, &mut step);
-    assert_eq!(role_events(&step.effects), 2, "a term change is logged too");
+    assert_eq!(role_events(&step.effects), 2, "a term change must be logged too");
 }
 
 /// Proposes one entry on a single leader with a slow disk and a log budget of `budget` bytes.

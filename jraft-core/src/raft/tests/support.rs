@@ -314,7 +314,7 @@ impl Group {
         if let Some(Write::Log(LogChange::Append(slice))) = self.members[i].disk.next_write() {
             let prev_term = self.members[i].disk.written.term_at(slice.first().prev());
             self.checker
-                .check_log_matching(prev_term.expect("the log has no gaps"), slice.entries());
+                .check_log_matching(prev_term.expect("the log must have no gaps"), slice.entries());
         }
         self.members[i].disk.write_one()
     }
@@ -451,16 +451,16 @@ impl Group {
         }
         slices.iter().for_each(|slice| entries.extend_from_slice(slice.entries()));
         for entry in &entries {
-            assert_eq!(entry.id.index, member.applied.next(), "entries are applied in order");
+            assert_eq!(entry.id.index, member.applied.next(), "entries must be applied in order");
             self.checker.check_apply(entry);
             member.applied = entry.id.index;
             let is_due = |task: &mut AcceptedTask| task.id.index <= entry.id.index;
             let Some(task) = member.pending.pop_front_if(is_due) else { continue };
-            assert_eq!(task.id, entry.id, "a task's entry was skipped or overwritten");
+            assert_eq!(task.id, entry.id, "a task's entry must not be skipped or overwritten");
             let committed = Committed { id: entry.id, reply: Reply::default() };
             complete_task(task.done, Outcome::Committed(committed));
         }
-        assert_eq!(member.applied, upto, "everything committed is applied");
+        assert_eq!(member.applied, upto, "everything committed must be applied");
     }
 
     // Tasks.
@@ -530,7 +530,7 @@ thread_local! {
 pub(super) fn reply_to() -> (ReplyTo, oneshot::Receiver<Result<RaftResponse, Status>>) {
     let (sender, response) = oneshot::channel();
     let reply = ReplyTo::new(move |result| {
-        assert!(!IS_IN_STEP.get(), "responded under the node lock: {result:?}");
+        assert!(!IS_IN_STEP.get(), "a response must not be sent under the node lock: {result:?}");
         drop(sender.send(result));
     });
     (reply, response)
@@ -590,6 +590,6 @@ impl NodeState {
     pub(super) fn replicator(&self, peer: &PeerId) -> &Replicator {
         self.replicators()
             .find(|replicator| replicator.peer == *peer)
-            .expect("the peer has a replicator")
+            .expect("the peer must have a replicator")
     }
 }

@@ -68,7 +68,7 @@ fn transfer_makes_target_leader() {
     assert_eq!(
         group.members[0].notices.iter().filter(is_stop).count(),
         1,
-        "the state machine is notified once"
+        "the state machine must be notified once"
     );
     let task = group.propose(2, 1);
     group.settle();
@@ -85,7 +85,7 @@ fn leader_serves_while_target_catches_up() {
     let mut response = group.transfer(0, Some(1));
     let concurrent_task = group.propose(0, 1);
     group.settle();
-    assert_eq!(group.outcome(concurrent_task), "committed", "the leader serves");
+    assert_eq!(group.outcome(concurrent_task), "committed", "the leader must still accept tasks");
     assert_eq!(group.state(0).role(), Role::Leader);
     group.start(1);
     group.advance_ms(1000);
@@ -109,14 +109,18 @@ fn transfer_to_dead_member_reports_connection_error() {
     let reason = response.try_recv().expect("a response must have been sent").unwrap_err();
     assert!(reason.message().starts_with("leadership transfer to c:1 timed out after"), "{reason}");
     assert!(reason.message().ends_with(&format!(" ms: {}", connection_lost())), "{reason}");
-    assert_eq!(reason.error(), RaftError::ECATCHUP, "the leadership has definitely not moved");
+    assert_eq!(
+        reason.error(),
+        RaftError::ECATCHUP,
+        "the error must show that the leader has not changed"
+    );
 }
 
 #[test]
 fn leader_resumes_after_failed_transfer() {
     let mut group = group_with_leader();
     let response = group.transfer(0, Some(2));
-    assert_eq!(group.take(is_timeout_now).len(), 1, "the request is lost");
+    assert_eq!(group.take(is_timeout_now).len(), 1, "one TimeoutNow request must be sent");
     let rejected_task = group.propose(0, 1);
     assert_eq!(group.outcome(rejected_task), "rejected");
     group.advance_ms(1000);
@@ -124,7 +128,11 @@ fn leader_resumes_after_failed_transfer() {
     assert_eq!(group.state(0).role(), Role::Leader);
     assert_eq!(error_code(response), RaftError::ETIMEDOUT);
     let is_start = |notice: &&FsmNotice| matches!(notice, FsmNotice::LeaderStart(_));
-    assert_eq!(group.members[0].notices.iter().filter(is_start).count(), 2, "the node leads again");
+    assert_eq!(
+        group.members[0].notices.iter().filter(is_start).count(),
+        2,
+        "the node must resume as the leader"
+    );
     let task = group.propose(0, 1);
     group.settle();
     assert_eq!(group.outcome(task), "committed");
@@ -143,7 +151,11 @@ fn late_timeout_now_loses_no_entries() {
     group.heal();
     late_requests.into_iter().for_each(|packet| group.deliver_packet(packet));
     group.settle();
-    assert_eq!(group.state(2).role(), Role::Candidate, "node 2 lacks an entry");
+    assert_eq!(
+        group.state(2).role(),
+        Role::Candidate,
+        "node 2 must not win without the last entry"
+    );
     group.elect(1);
     assert_eq!(
         (group.outcome(task), group.state(2).last_log()),
@@ -162,11 +174,11 @@ fn timeout_now_waits_for_commit_and_catch_up() {
     group.write(2);
     group.sync(2);
     group.settle();
-    assert_eq!(group.outcome(task), "committed", "the other nodes form a quorum");
+    assert_eq!(group.outcome(task), "committed", "the other nodes must commit without the target");
     assert_eq!(
         group.state(0).role(),
         Role::Transferring,
-        "the target has not persisted the entry yet"
+        "the transfer must wait until the target has persisted the entry"
     );
     group.resume_disk(2);
     group.settle();

@@ -98,7 +98,7 @@ fn grants_no_vote_if_persisting_fails() {
     let mut response = group.vote(1, 0, 3, LogId::NONE);
     let error = Status::new(RaftError::EIO, "no space");
     group.act(0, |state, step| state.on_error(&error, step));
-    assert!(response.get().unwrap().is_err(), "the deferred grant fails");
+    assert!(response.get().unwrap().is_err(), "the deferred grant must fail");
     group.save(0);
     assert_eq!(group.state(0).role(), Role::Error);
     for term in [3, 9] {
@@ -169,19 +169,19 @@ fn stalled_disk_defers_only_responses_that_need_durability() {
     assert_eq!(
         group.pre_vote(1, 0, 9, at(9, 9)).vote_result(),
         Some((3, false)),
-        "a rejection is not deferred"
+        "a rejection must not be deferred"
     );
     assert_eq!(
         group.vote(1, 0, 2, at(9, 1)).vote_result(),
         Some((3, false)),
-        "a rejection is not deferred"
+        "a rejection must not be deferred"
     );
     assert_eq!(
         group.append(append((1, 0), 2, LogId::NONE, &[], 0)).append_result(),
         Some((3, false, None))
     );
     assert_eq!(group.timeout_now(1, 0, 2).timeout_now_result(), Some((3, false)));
-    assert_eq!(group.state(0).term().0, 3, "both terms were adopted immediately");
+    assert_eq!(group.state(0).term().0, 3, "both terms must be adopted immediately");
     group.resume_disk(0);
     assert_eq!(vote.vote_result(), Some((3, false)));
     assert_eq!(entries.append_result(), Some((3, true, None)));
@@ -194,10 +194,10 @@ fn granting_vote_resets_election_timer() {
     group.advance_ms(999);
     check_vote(&mut group, 1, 2, LogId::NONE, true);
     let deadline = group.members[0].timers[&TimerKind::Election];
-    assert!(deadline.since(group.now).as_millis() >= 1000, "the timer restarts");
+    assert!(deadline.since(group.now).as_millis() >= 1000, "the timer must restart");
     group.advance_ms(999);
     group.fire(0, TimerKind::Election);
-    assert!(group.net.is_empty(), "a timeout that was queued before the grant is ignored");
+    assert!(group.net.is_empty(), "a timeout that was queued before the grant must be ignored");
     check_vote(&mut group, 2, 2, LogId::NONE, false);
 }
 
@@ -254,7 +254,7 @@ fn rejects_pre_vote_while_leader_is_alive() {
     assert_eq!(
         group.pre_vote(1, 0, 9, at(9, 9)).vote_result(),
         Some((1, false)),
-        "a leader rejects pre-votes"
+        "a leader must reject pre-votes"
     );
 }
 
@@ -310,7 +310,7 @@ fn bootstrap_vote_requires_unanimity() {
     assert_eq!(
         group.request(0, request(false)).vote_result(),
         Some((1, false)),
-        "SOFAJRaft does not require unanimity"
+        "a candidate that does not require unanimity must be rejected"
     );
     assert_eq!(group.request(0, request(true)).vote_result(), Some((1, true)));
     // A candidate with a log shows that the group already exists.

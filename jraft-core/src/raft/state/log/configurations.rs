@@ -148,6 +148,6 @@ mod tests {
         assert_eq!(manager.last(), &conf_at(30));
         manager.truncate_suffix(LogIndex(29));
         assert_eq!(manager.last(), &ConfigurationEntry::default());
-        assert!(manager.add(conf_at(15)), "a truncated log may continue below its old end");
+        assert!(manager.add(conf_at(15)), "a truncated log must accept indexes below its old end");
     }
 }

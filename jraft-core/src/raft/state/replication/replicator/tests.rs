@@ -126,7 +126,7 @@ fn full_window_opens_on_response() {
     assert!(!replicator.wants_entries(NOW, WINDOW));
     replicator.on_accepted(full_request, NOW);
     replicator.record_sent(1, BYTES - 1);
-    assert!(replicator.wants_entries(NOW, WINDOW), "acknowledged bytes leave the window");
+    assert!(replicator.wants_entries(NOW, WINDOW), "acknowledged bytes must leave the window");
 }
 
 #[test]
@@ -149,11 +149,7 @@ fn sends_one_request_at_a_time_after_rejection() {
         assert_eq!(replicator.errors(), failures);
         let probe = replicator.record_sent(0, 0);
         replicator.on_accepted(probe, NOW);
-        assert_eq!(
-            replicator.errors(),
-            failures,
-            "a probe does not show that the peer has capacity"
-        );
+        assert_eq!(replicator.errors(), failures, "a probe must not reset the error count");
     }
     let entries = replicator.record_sent(1, 1);
     assert!(!replicator.wants_entries(NOW, WINDOW));
@@ -204,17 +200,26 @@ fn heartbeat_mismatch_starts_one_probe() {
 fn idle_peer_lacks_commit_index_until_sent() {
     let mut replicator = replicating(0);
     let entries = replicator.record_sent(5, 1);
-    assert!(!replicator.lacks_commit(LogIndex(3)), "no entries are acknowledged yet");
+    assert!(
+        !replicator.lacks_commit(LogIndex(3)),
+        "no broadcast must be due before entries are acknowledged"
+    );
     replicator.on_accepted(entries, NOW);
     assert!(replicator.lacks_commit(LogIndex(3)));
     replicator.record_commit_sent(LogIndex(3));
     assert!(!replicator.lacks_commit(LogIndex(3)) && replicator.lacks_commit(LogIndex(9)));
     replicator.record_commit_sent(LogIndex(5));
-    assert!(!replicator.lacks_commit(LogIndex(9)), "the peer has no later entries");
+    assert!(
+        !replicator.lacks_commit(LogIndex(9)),
+        "no broadcast must be due beyond the match index"
+    );
     let next = replicator.record_sent(1, 1);
     replicator.on_accepted(next, NOW);
     replicator.record_sent(1, 1);
-    assert!(!replicator.lacks_commit(LogIndex(9)), "entries are in flight");
+    assert!(
+        !replicator.lacks_commit(LogIndex(9)),
+        "no broadcast must be due while entries are in flight"
+    );
 }
 
 #[test]
