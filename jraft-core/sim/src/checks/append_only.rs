@@ -16,7 +16,7 @@ impl Check for AppendOnly {
             || !previous.role.is_leader_like()
             || !view.role().is_leader_like()
             || previous.term != view.term()
-            || view.term_of(previous.last.index) == Some(previous.last.term)
+            || view.term_at(previous.last.index) == Some(previous.last.term)
         {
             return Ok(());
         }

@@ -29,7 +29,7 @@ pub(super) fn appended_conf<'a>(
 
 /// Returns whether `conf` is the first entry of its term.
 pub(super) fn is_first_in_term(conf: &ConfigurationEntry, view: &dyn NodeView) -> bool {
-    view.term_of(conf.id.index.prev()) != Some(conf.id.term)
+    view.term_at(conf.id.index.prev()) != Some(conf.id.term)
 }
 
 impl Check for Changes {

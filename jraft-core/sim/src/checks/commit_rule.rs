@@ -19,7 +19,7 @@ impl Check for CommitRule {
         if committed <= previous.committed {
             return Ok(());
         }
-        let Some(term) = view.term_of(committed) else {
+        let Some(term) = view.term_at(committed) else {
             return Err(format!(
                 "I-10: node {node} committed {committed}, which is not in its log"
             ));
@@ -47,7 +47,7 @@ fn check_committed_prefix(node: usize, view: &dyn NodeView, facts: &Facts) -> Ve
     let Some(entry) = prefix_len.checked_sub(1).map(|position| facts.committed[position].id) else {
         return Ok(());
     };
-    match view.term_of(entry.index) {
+    match view.term_at(entry.index) {
         Some(term) if term == entry.term => Ok(()),
         other => Err(format!(
             "I-10: node {node} committed an entry of term {other:?} in place of {entry}"

@@ -33,7 +33,7 @@ impl Check for Completeness {
             let (id, commit_term) = (entry.id, entry.commit_term);
             // Compacted entries are in a snapshot, which the `snapshots` module checks (I-21).
             let is_compacted = id.index < view.first_log().prev();
-            if commit_term < *term && !is_compacted && view.term_of(id.index) != Some(id.term) {
+            if commit_term < *term && !is_compacted && view.term_at(id.index) != Some(id.term) {
                 return Err(format!(
                     "I-4: leader {node} of term {term} lacks {id}, committed in term \
                      {commit_term}"

@@ -245,7 +245,7 @@ impl CoverageTracker {
         let (conf, coverage) = (view.conf(), &mut self.coverage);
         let joint = (!conf.is_stable()).then_some(conf.id);
         let previous_joint = std::mem::replace(&mut self.nodes[node].joint, joint);
-        let is_removed = |id: &LogId| view.term_of(id.index).is_none_or(|term| term != id.term);
+        let is_removed = |id: &LogId| view.term_at(id.index).is_none_or(|term| term != id.term);
         let truncated_joint =
             previous_joint.filter(|id| id.index >= view.first_log() && is_removed(id));
         coverage.joint_changes_truncated += u64::from(truncated_joint.is_some());

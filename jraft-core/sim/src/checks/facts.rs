@@ -186,7 +186,7 @@ impl Facts {
 
     /// Returns the newest configuration up to `index` in a node's log.
     pub fn newest_conf(&self, view: &dyn NodeView, index: LogIndex) -> &ConfigurationEntry {
-        self.confs.newest(index, |id| match view.term_of(id.index) {
+        self.confs.newest(index, |id| match view.term_at(id.index) {
             // Only committed entries are compacted.
             None if id.index < view.first_log() => self.is_committed(id),
             term => term == Some(id.term),
@@ -265,7 +265,7 @@ impl Facts {
         }
         let previous_commit = self.nodes[node].committed;
         for index in previous_commit.next().0..=view.committed().0 {
-            let Some(term) = view.term_of(LogIndex(index)) else { continue };
+            let Some(term) = view.term_at(LogIndex(index)) else { continue };
             let (id, commit_term) = (LogId::new(LogIndex(index), term), view.term());
             let committed_len = self.committed.len() as u64;
             match self.committed.get_mut(index as usize - 1) {

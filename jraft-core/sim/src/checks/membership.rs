@@ -39,7 +39,7 @@ fn check_uses_newest(node: usize, view: &dyn NodeView, facts: &Facts) -> Verdict
     let (current, newest) = (view.conf(), facts.newest_conf(view, view.last_log().index));
     let is_new = current.id.index > view.snapshot().index
         && current.id.index > newest.id.index
-        && view.term_of(current.id.index) == Some(current.id.term);
+        && view.term_at(current.id.index) == Some(current.id.term);
     // A node outside the initial configuration has none until it is added.
     let is_unconfigured = newest.id == LogId::NONE
         && current.conf.is_empty()

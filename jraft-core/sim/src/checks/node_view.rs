@@ -22,7 +22,7 @@ pub trait NodeView {
     /// Returns the last entry, durable or not.
     fn last_log(&self) -> LogId;
     /// Returns the term of an entry, durable or not.
-    fn term_of(&self, index: LogIndex) -> Option<Term>;
+    fn term_at(&self, index: LogIndex) -> Option<Term>;
     /// Returns the commit index.
     fn committed(&self) -> LogIndex;
     /// Returns the last entry included in the newest snapshot.
@@ -62,7 +62,7 @@ impl NodeView for Inspector<'_> {
         Inspector::last_log(self)
     }
 
-    fn term_of(&self, index: LogIndex) -> Option<Term> {
+    fn term_at(&self, index: LogIndex) -> Option<Term> {
         Inspector::term_at(self, index)
     }
 

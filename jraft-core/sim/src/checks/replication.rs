@@ -110,7 +110,7 @@ fn check_progress(
         return Ok(());
     }
     // The leader may have compacted the entry at the match index.
-    let leader_term = view.term_of(matched).or_else(|| Some(facts.committed_at(matched)?.id.term));
+    let leader_term = view.term_at(matched).or_else(|| Some(facts.committed_at(matched)?.id.term));
     if leader_term.is_some_and(|term| facts.holds(peer, LogId::new(matched, term))) {
         return Ok(());
     }

@@ -119,7 +119,7 @@ impl NodeView for FakeNode {
         LogId::new(LogIndex(self.log.len() as u64), Term(term))
     }
 
-    fn term_of(&self, index: LogIndex) -> Option<Term> {
+    fn term_at(&self, index: LogIndex) -> Option<Term> {
         match index.0.checked_sub(1) {
             None => Some(Term::ZERO),
             Some(position) => self.log.get(position as usize).map(|&term| Term(term)),

@@ -34,7 +34,7 @@ impl Truncation {
             let index = LogIndex(log.len() as u64);
             // Compacted entries are in a snapshot, which the `snapshots` module checks (I-21).
             let is_compacted = index < view.first_log().prev();
-            if is_compacted || view.term_of(index) == Some(term) {
+            if is_compacted || view.term_at(index) == Some(term) {
                 break;
             }
             log.pop();
@@ -54,7 +54,7 @@ impl Truncation {
             }
         }
         let new_indexes = (log.len() as u64 + 1..=last.index.0).map(LogIndex);
-        log.extend(new_indexes.map(|index| view.term_of(index).unwrap_or_default()));
+        log.extend(new_indexes.map(|index| view.term_at(index).unwrap_or_default()));
         Ok(())
     }
 }
