@@ -9,7 +9,8 @@ use jraft_core::{PeerId, Runtime, StartError, TlsFiles};
 
 /// How long a query waits for a leader.
 pub(crate) const QUERY_LEADER_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a change waits for a leader. The previous command may have triggered an election.
+/// How long a command that changes the group waits for a leader. Longer than for a query, because
+/// the previous command may have triggered an election.
 const CHANGE_LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Administer a Raft group of jraft or SOFAJRaft nodes: health, membership, leadership, snapshots
@@ -26,7 +27,8 @@ pub(crate) struct Args {
     /// Print the result as one line of JSON
     #[arg(long, global = true)]
     pub(crate) json: bool,
-    /// How long to wait for a membership change or snapshot. A timeout does not cancel it
+    /// How long to wait for a membership change or snapshot. A timeout does not cancel the
+    /// operation
     #[arg(long, global = true, value_name = "SECONDS", default_value_t = 86_400)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=86_400))]
     wait: u32,
@@ -91,13 +93,13 @@ pub(crate) enum Command {
     Leader,
     /// List the voters
     Peers {
-        /// List only those that responded to the leader recently
+        /// List only the voters that responded to the leader recently
         #[arg(long)]
         alive: bool,
     },
     /// List the learners (non-voting members)
     Learners {
-        /// List only those that responded to the leader recently
+        /// List only the learners that responded to the leader recently
         #[arg(long)]
         alive: bool,
     },
@@ -156,7 +158,8 @@ pub(crate) enum Command {
         #[arg(value_parser = parse_peer)]
         peer: PeerId,
     },
-    /// Compare the state hashes of all members. Briefly pauses applying, like a snapshot
+    /// Compare the state hashes of all members. Like a snapshot, this briefly pauses the state
+    /// machines
     CheckHash,
     /// Spread the leaders of several groups evenly over their members
     Rebalance {
@@ -184,11 +187,11 @@ pub(crate) struct WhyArgs {
     #[arg(long, value_name = "DURATION", conflicts_with = "last")]
     #[arg(value_parser = humantime::parse_duration)]
     pub(crate) since: Option<Duration>,
-    /// Print the flight records of all members in causal order
+    /// Print the flight recorder events of all members in causal order
     #[arg(long)]
     pub(crate) timeline: bool,
-    /// Read these files instead of querying the members. Nodes write them to `recorder/` in their
-    /// data directory
+    /// Read these flight recorder dumps instead of querying the members. Nodes write dumps to
+    /// `recorder/` in their data directory
     #[arg(long, value_name = "FILE", num_args = 1..)]
     pub(crate) file: Vec<PathBuf>,
 }
@@ -240,7 +243,8 @@ records that support it, and the section of docs/operations.md with the remedy. 
 converted to this machine's clock.
 
 The command queries the flight recorder of every member, which holds its last 1024 events about
-leaders, membership and disks. A restart clears it, but the other members may have enough evidence.
+leaders, membership and disks. A restart clears a member's recorder, but the records of the other
+members may suffice.
 
 Exit status:
   0  the cause was found

@@ -29,39 +29,51 @@ impl Admin {
             self.wait_for_leader(timeout).await?;
         }
         let Self { cli, group, peers, .. } = self;
-        let voters = |voters: Vec<PeerId>| Output::peers("peers", &voters);
-        let changed = |voters: Vec<PeerId>| Output::new_voters(&voters);
-        let learners = |learners: Vec<PeerId>| Output::peers("learners", &learners);
+        let voters_output = |voters: Vec<PeerId>| Output::peers("peers", &voters);
+        let new_voters_output = |voters: Vec<PeerId>| Output::new_voters(&voters);
+        let learners_output = |learners: Vec<PeerId>| Output::peers("learners", &learners);
         match command {
             Command::Status => Ok(self.status().await),
             Command::Top { once } => self.top(once).await,
             Command::Dashboard { listen } => self.dashboard(&listen).await,
             Command::Leader => self.leader().await,
             Command::Peers { alive: false } => {
-                cli.get_peers(group, peers).await.map(voters).map_err(Failure::rejected)
+                cli.get_peers(group, peers).await.map(voters_output).map_err(Failure::rejected)
             }
-            Command::Peers { alive: true } => {
-                cli.get_alive_peers(group, peers).await.map(voters).map_err(Failure::rejected)
-            }
+            Command::Peers { alive: true } => cli
+                .get_alive_peers(group, peers)
+                .await
+                .map(voters_output)
+                .map_err(Failure::rejected),
             Command::Learners { alive: false } => {
-                cli.get_learners(group, peers).await.map(learners).map_err(Failure::rejected)
+                cli.get_learners(group, peers).await.map(learners_output).map_err(Failure::rejected)
             }
-            Command::Learners { alive: true } => {
-                cli.get_alive_learners(group, peers).await.map(learners).map_err(Failure::rejected)
+            Command::Learners { alive: true } => cli
+                .get_alive_learners(group, peers)
+                .await
+                .map(learners_output)
+                .map_err(Failure::rejected),
+            Command::Add { peer } => cli
+                .add_peer(group, peers, &peer)
+                .await
+                .map(new_voters_output)
+                .map_err(Failure::change),
+            Command::Remove { peer } => cli
+                .remove_peer(group, peers, &peer)
+                .await
+                .map(new_voters_output)
+                .map_err(Failure::change),
+            Command::Change { voters, yes } => {
+                self.change(&voters, yes).await.map(new_voters_output)
             }
-            Command::Add { peer } => {
-                cli.add_peer(group, peers, &peer).await.map(changed).map_err(Failure::change)
-            }
-            Command::Remove { peer } => {
-                cli.remove_peer(group, peers, &peer).await.map(changed).map_err(Failure::change)
-            }
-            Command::Change { voters, yes } => self.change(&voters, yes).await.map(changed),
-            Command::Replace { old, new } => self.replace(&old, &new).await.map(changed),
-            Command::AddLearner { peer } => {
-                cli.add_learners(group, peers, &[peer]).await.map(learners).map_err(Failure::change)
-            }
-            Command::RemoveLearner { peer } => self.remove_learner(peer).await.map(learners),
-            Command::Promote { peer } => self.promote(&peer).await.map(changed),
+            Command::Replace { old, new } => self.replace(&old, &new).await.map(new_voters_output),
+            Command::AddLearner { peer } => cli
+                .add_learners(group, peers, &[peer])
+                .await
+                .map(learners_output)
+                .map_err(Failure::change),
+            Command::RemoveLearner { peer } => self.remove_learner(peer).await.map(learners_output),
+            Command::Promote { peer } => self.promote(&peer).await.map(new_voters_output),
             Command::Transfer { to: TransferTarget(to) } => {
                 cli.transfer_leader(group, peers, to.as_ref()).await.map_err(Failure::change)?;
                 self.leader().await
@@ -101,7 +113,11 @@ impl Admin {
         self.cli.get_members(&self.group, &self.peers).await.map_err(Failure::rejected)
     }
 
-    async fn change(&self, new: &Configuration, yes: bool) -> Result<Vec<PeerId>, Failure> {
+    async fn change(
+        &self,
+        new: &Configuration,
+        is_confirmed: bool,
+    ) -> Result<Vec<PeerId>, Failure> {
         reject_learners(new)?;
         let old = self.members().await?;
         let tolerance = |conf: &Configuration| conf.peers().len() - conf.quorum();
@@ -115,13 +131,13 @@ impl Admin {
                 tolerance(&old),
                 tolerance(new),
             );
-            confirm(yes, &prompt)?;
+            confirm(is_confirmed, &prompt)?;
         }
         let voters = self.cli.change_peers(&self.group, &self.peers, new.peers()).await;
         voters.map_err(Failure::change)
     }
 
-    /// Idempotent: does nothing if `new` has already replaced `old`.
+    /// Replaces the voter `old` with `new`. Does nothing if `new` has already replaced `old`.
     async fn replace(&self, old: &PeerId, new: &PeerId) -> Result<Vec<PeerId>, Failure> {
         let Self { cli, group, peers, .. } = self;
         let members = self.members().await?;
@@ -136,7 +152,8 @@ impl Admin {
             cli.remove_learners(group, peers, learner).await.map_err(Failure::change)?;
         }
         let mut voters = members.peers().to_vec();
-        // Replacing a voter with itself readmits it after data loss, and waits until it catches up.
+        // Replacing a voter with itself readmits it to the quorum after data loss. The leader
+        // responds once the voter has caught up.
         if old != new {
             voters.retain(|voter| voter != old && voter != new);
             voters.push(new.clone());
@@ -157,7 +174,7 @@ impl Admin {
         cli.remove_learners(group, peers, &[peer]).await.map_err(Failure::change)
     }
 
-    /// Idempotent: does nothing if `peer` is already a voter.
+    /// Promotes a learner to voter. Does nothing if `peer` is already a voter.
     async fn promote(&self, peer: &PeerId) -> Result<Vec<PeerId>, Failure> {
         let Self { cli, group, peers, .. } = self;
         let members = self.members().await?;
@@ -188,16 +205,21 @@ impl Admin {
         Ok(Output::new(text, json!({ "leaders": leaders })))
     }
 
-    async fn reset_peers(&self, voters: &Configuration, yes: bool) -> Result<Output, Failure> {
+    async fn reset_peers(
+        &self,
+        voters: &Configuration,
+        is_confirmed: bool,
+    ) -> Result<Output, Failure> {
         reject_learners(voters)?;
         let [survivor] = self.peers.peers() else {
             return Err(Failure::invalid(
-                "PEERS must be the survivor only: jraft-admin GROUP SURVIVOR reset-peers VOTERS",
+                "PEERS must name exactly one surviving member: jraft-admin GROUP SURVIVOR \
+                 reset-peers VOTERS",
             ));
         };
         let status = match self.cli.node_status(&self.group, survivor).await {
             Ok(status) => Some(status),
-            // SOFAJRaft nodes have no status.
+            // SOFAJRaft nodes do not implement the status RPC.
             Err(error) if error.is(RaftError::ENOENT) => None,
             // Without the status, the safety checks below would be skipped silently.
             Err(error) => return Err(Failure::rejected(error)),
@@ -219,14 +241,14 @@ impl Admin {
             )));
         }
         let prompt = format!(
-            "This forces the voters on {survivor} to {voters}. Writes that only the other members \
-             stored will be lost. If they are still running, there will be two groups.\n\
+            "This sets the voters of {survivor} to {voters} without consensus. Writes that only the other members \
+             stored will be lost. If those members are still running, there will be two groups.\n\
              Type yes if they are permanently lost:"
         );
-        confirm(yes, &prompt)?;
+        confirm(is_confirmed, &prompt)?;
         let result = self.cli.reset_peer(&self.group, survivor, voters.peers()).await;
         result.map_err(Failure::change)?;
-        Ok(Output::message(format!("forced the voters on {survivor} to {voters}")))
+        Ok(Output::message(format!("set the voters of {survivor} to {voters} without consensus")))
     }
 
     /// Returns the current leader if a quorum follows it, in which case forcing a configuration
@@ -235,18 +257,18 @@ impl Admin {
         let conf = survivor.map_or(&self.peers, |status| &status.conf);
         let statuses = self.cli.get_member_statuses(&self.group, conf).await;
         // Another group may now use the addresses of the lost members.
-        let is_foreign = |leader: &MemberStatus| match (leader.status(), survivor) {
+        let is_in_other_group = |leader: &MemberStatus| match (leader.status(), survivor) {
             (Some(leader), Some(survivor)) => !leader.cluster_id.accepts(survivor.cluster_id),
             _ => false,
         };
         let has_quorum = |leader: &MemberStatus| {
             let Some(members) = &leader.members else { return false };
-            let follows = |member: &&MemberStatus| {
+            let follows_leader = |member: &&MemberStatus| {
                 members.contains(&member.peer) && member.leader.as_ref() == Ok(&leader.peer)
             };
-            statuses.iter().filter(follows).count() >= members.quorum()
+            statuses.iter().filter(follows_leader).count() >= members.quorum()
         };
-        statuses.iter().find(|member| has_quorum(member) && !is_foreign(member)).cloned()
+        statuses.iter().find(|member| has_quorum(member) && !is_in_other_group(member)).cloned()
     }
 }
 
@@ -261,10 +283,11 @@ fn reject_learners(voters: &Configuration) -> Result<(), Failure> {
     Err(Failure::invalid("VOTERS must not contain learners"))
 }
 
-/// Prompts for confirmation unless `yes` is set. Any input other than `yes` declines, as does EOF.
-fn confirm(yes: bool, prompt: &str) -> Result<(), Failure> {
+/// Prompts for confirmation unless `is_confirmed` is set. Fails on EOF or any input other than
+/// `yes`.
+fn confirm(is_confirmed: bool, prompt: &str) -> Result<(), Failure> {
     let mut input = String::new();
-    if yes
+    if is_confirmed
         || writeln!(io::stderr(), "{prompt}").is_ok()
             && io::stdin().read_line(&mut input).is_ok()
             && input.trim() == "yes"

@@ -39,7 +39,7 @@ async fn main() -> ExitCode {
     // Write whole lines, because other processes may share the stream.
     let mut err = io::LineWriter::new(io::stderr());
     print(result, args.json, &mut io::stdout(), &mut err).unwrap_or_else(|error| {
-        // The command has run, but the caller does not learn its outcome.
+        // The command has run, but its outcome could not be reported.
         eprintln!("cannot print the result: {error}");
         ExitCode::from(EXIT_UNKNOWN)
     })

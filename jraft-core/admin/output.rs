@@ -66,7 +66,7 @@ pub(crate) struct Failure {
 }
 
 impl Failure {
-    /// Creates a failure that changed nothing, such as that of a query.
+    /// Creates the failure of a command that changed nothing, such as a query.
     pub(crate) const fn rejected(status: Status) -> Self {
         Self { status, is_unknown: false, hint: None }
     }
@@ -76,7 +76,8 @@ impl Failure {
         Self::rejected(Status::new(RaftError::EINVAL, message))
     }
 
-    /// Creates the failure of a change, which may still have taken effect.
+    /// Creates the failure of a command that changes the group. The change may still have taken
+    /// effect.
     pub(crate) fn change(error: AdminError) -> Self {
         Self { is_unknown: !error.is_rejected(), status: error.into(), hint: None }
     }

@@ -11,13 +11,14 @@ use serde_json::json;
 use super::commands::Admin;
 use super::output::{Failure, Output};
 
-/// Allows 5 seconds in total. A healthy follower learns the commit index within one heartbeat.
+/// Limits the wait for a follower to 5 seconds. A healthy follower receives the commit index within
+/// one heartbeat.
 const MAX_POLLS: u32 = 50;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Admin {
     pub(crate) async fn snapshot(&self, peer: &PeerId) -> Result<Output, Failure> {
-        // A follower learns the commit index after the leader, so let it catch up first.
+        // A follower's commit index lags the leader's, so wait for the follower to catch up first.
         let commit_index = self.leader_commit_index(peer).await;
         if let Some(commit_index) = commit_index {
             self.wait_until_applied(peer, commit_index).await;
@@ -25,21 +26,25 @@ impl Admin {
         self.cli.snapshot(&self.group, peer).await.map_err(Failure::change)?;
         let conf = Configuration::new(vec![peer.clone()], Vec::new());
         let statuses = self.cli.get_member_statuses(&self.group, &conf).await;
-        let Some(report) = find(&statuses, peer).and_then(|member| member.report.as_ref()) else {
+        let Some(report) = find_member(&statuses, peer).and_then(|member| member.report.as_ref())
+        else {
             return Ok(Output::message(format!("{peer} saved a snapshot")));
         };
         let index = report.log.snapshot;
         let mut text = format!("{peer} saved a snapshot at index {index}");
-        let missing = commit_index.map(|commit_index| commit_index.saturating_sub(index));
-        match missing {
+        let missing_count = commit_index.map(|commit_index| commit_index.saturating_sub(index));
+        match missing_count {
             Some(0) => {}
-            Some(missing) => {
-                text += &format!("; it is missing {missing} committed entries: try another member");
+            Some(missing_count) => {
+                text += &format!(
+                    "; it is missing {missing_count} committed entries: try another member"
+                );
             }
             None => text += "; the commit index is unknown, so other members may have more entries",
         }
-        let json = json!({ "message": text, "index": index, "missing": missing });
-        Ok(Output::new(text, json).fail_if(missing.is_some_and(|missing| missing > 0)))
+        let json = json!({ "message": text, "index": index, "missing": missing_count });
+        Ok(Output::new(text, json)
+            .fail_if(missing_count.is_some_and(|missing_count| missing_count > 0)))
     }
 
     /// Returns the commit index of the leader that `peer` follows.
@@ -50,11 +55,12 @@ impl Admin {
         }
         let conf = Configuration::new(peers, Vec::new());
         let statuses = self.cli.get_member_statuses(&self.group, &conf).await;
-        let leader = find(&statuses, peer)?.leader.as_ref().ok()?;
-        Some(find(&statuses, leader)?.report.as_ref()?.log.committed)
+        let leader = find_member(&statuses, peer)?.leader.as_ref().ok()?;
+        Some(find_member(&statuses, leader)?.report.as_ref()?.log.committed)
     }
 
-    /// Gives up silently on an error or timeout. The caller reports any missing entries.
+    /// Waits until `peer` has applied `index`. Returns silently on an error or timeout, because the
+    /// caller reports any missing entries.
     async fn wait_until_applied(&self, peer: &PeerId, index: u64) {
         for _ in 0..MAX_POLLS {
             let status = self.cli.node_status(&self.group, peer).await;
@@ -66,6 +72,6 @@ impl Admin {
     }
 }
 
-fn find<'a>(statuses: &'a [MemberStatus], peer: &PeerId) -> Option<&'a MemberStatus> {
+fn find_member<'a>(statuses: &'a [MemberStatus], peer: &PeerId) -> Option<&'a MemberStatus> {
     statuses.iter().find(|member| member.peer == *peer)
 }

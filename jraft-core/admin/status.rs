@@ -9,20 +9,20 @@ use super::commands::Admin;
 use super::output::Output;
 
 impl Admin {
-    /// Queries all members. Does not need a leader.
+    /// Queries all members and prints one line for each. Does not need a leader.
     pub(crate) async fn status(&self) -> Output {
         let overview = self.overview(None).await;
         let rows = &overview.members;
         let mut text = format!("{}: {}", overview.group, overview.summary);
-        let unhealthy: Vec<&str> =
+        let unhealthy_peers: Vec<&str> =
             rows.iter().filter(|row| row.unhealthy).map(|row| row.peer.as_str()).collect();
-        if overview.leader.is_some() && !unhealthy.is_empty() {
-            text += &format!(" Unhealthy: {}", unhealthy.join(", "));
+        if overview.leader.is_some() && !unhealthy_peers.is_empty() {
+            text += &format!(" Unhealthy: {}", unhealthy_peers.join(", "));
         }
         let versions: BTreeSet<u32> = rows.iter().filter_map(|row| row.app_version).collect();
         let mut json = json!(overview);
         for (position, row) in rows.iter().enumerate() {
-            let message = describe(row, versions.len() > 1);
+            let message = describe_member(row, versions.len() > 1);
             text += &format!("\n{}  {message}", row.peer);
             json["members"][position]["message"] = json!(message);
         }
@@ -35,7 +35,7 @@ impl Admin {
     }
 }
 
-fn describe(row: &MemberRow, show_version: bool) -> String {
+fn describe_member(row: &MemberRow, show_version: bool) -> String {
     let role = match (row.role, &row.leader) {
         (MemberRole::Follower | MemberRole::Learner, Some(leader)) => {
             format!("follower of {leader}")

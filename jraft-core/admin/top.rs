@@ -9,7 +9,7 @@ use serde_json::json;
 use super::commands::Admin;
 use super::output::{Failure, Output};
 
-/// Also the period over which rates are computed.
+/// The interval between redraws, and the period over which rates are computed.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// Moves the cursor to the top left and clears the screen.
 const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
@@ -24,10 +24,13 @@ impl Admin {
         if once || !io::stdout().is_terminal() {
             self.runtime.env().sleep(REFRESH_INTERVAL).await;
             let overview = self.overview(Some(&overview)).await;
-            return Ok(Output::new(table(&overview), json!(overview)).fail_if(overview.unhealthy));
+            return Ok(
+                Output::new(format_table(&overview), json!(overview)).fail_if(overview.unhealthy)
+            );
         }
         loop {
-            let text = format!("{CLEAR_SCREEN}{}\n\nPress Ctrl-C to exit.\n", table(&overview));
+            let text =
+                format!("{CLEAR_SCREEN}{}\n\nPress Ctrl-C to exit.\n", format_table(&overview));
             let mut out = io::stdout().lock();
             if out.write_all(text.as_bytes()).and_then(|()| out.flush()).is_err() {
                 // The terminal was closed.
@@ -51,7 +54,7 @@ impl Admin {
     }
 }
 
-fn table(overview: &Overview) -> String {
+fn format_table(overview: &Overview) -> String {
     let load = &overview.load;
     let mut text = format!("{}: {}\n", overview.group, overview.summary);
     let commits = load.commits_per_s.map(|rate| format!("{rate:.0} commits/s"));
@@ -60,7 +63,7 @@ fn table(overview: &Overview) -> String {
     let load: Vec<String> = [commits, latency, queued].into_iter().flatten().collect();
     text += &format!("{}\n\n", load.join(", "));
     let mut rows = vec![HEADERS.map(str::to_owned)];
-    rows.extend(overview.members.iter().map(cells));
+    rows.extend(overview.members.iter().map(row_cells));
     let widths: Vec<usize> = (0..HEADERS.len())
         .map(|column| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0))
         .collect();
@@ -81,7 +84,7 @@ fn table(overview: &Overview) -> String {
     text.trim_end().to_owned()
 }
 
-fn cells(member: &MemberRow) -> [String; 7] {
+fn row_cells(member: &MemberRow) -> [String; 7] {
     let duration = |micros: Option<u64>| micros.map_or_else(|| "-".to_owned(), format_micros);
     [
         member.peer.clone(),

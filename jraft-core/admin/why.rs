@@ -26,8 +26,8 @@ impl Admin {
             let message = format!("no member of {} returned any records{missing}", self.group);
             return Err(Failure::rejected(Status::new(RaftError::EAGAIN, message)));
         }
-        let newest = records.iter().map(|record| record.at).max().unwrap_or_default();
-        let start = args.since.map_or(0, |period| newest.saturating_sub(in_millis(period)));
+        let latest_time = records.iter().map(|record| record.at).max().unwrap_or_default();
+        let start = args.since.map_or(0, |period| latest_time.saturating_sub(in_millis(period)));
         if args.timeline {
             let records = timeline(records);
             let lines = records.iter().filter(|record| record.at >= start).map(Record::to_string);
@@ -69,7 +69,8 @@ impl Evidence {
         evidence
     }
 
-    /// Skips malformed lines, because a crash may have torn the last one.
+    /// Reads flight recorder dumps. Skips malformed lines, because a crash may have truncated the
+    /// last one.
     fn from_files(files: &[PathBuf]) -> Result<Self, Failure> {
         let mut evidence = Self::default();
         for path in files {
@@ -77,15 +78,15 @@ impl Evidence {
                 let message = format!("{}: {error}", path.display());
                 Failure::rejected(Status::new(RaftError::ENOENT, message))
             })?;
-            let mut skipped = 0;
+            let mut skipped_lines = 0;
             for line in bytes.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
                 match serde_json::from_slice(line) {
                     Ok(record) => evidence.records.push(record),
-                    Err(_) => skipped += 1,
+                    Err(_) => skipped_lines += 1,
                 }
             }
-            if skipped > 0 {
-                evidence.missing.push(format!("{}: {skipped} lines skipped", path.display()));
+            if skipped_lines > 0 {
+                evidence.missing.push(format!("{}: {skipped_lines} lines skipped", path.display()));
             }
         }
         Ok(evidence)
@@ -98,7 +99,7 @@ impl Evidence {
     fn output(&self, no_leader: Option<&Diagnosis>, changes: &[Diagnosis]) -> Output {
         // An ongoing outage comes first.
         let diagnoses = || no_leader.into_iter().chain(changes);
-        let paragraphs: Vec<String> = diagnoses().map(describe).collect();
+        let paragraphs: Vec<String> = diagnoses().map(describe_diagnosis).collect();
         let text = match &paragraphs[..] {
             [] => "no leader change was recorded; `status` shows the current leader".to_owned(),
             paragraphs => paragraphs.join("\n\n"),
@@ -112,7 +113,7 @@ impl Evidence {
     }
 }
 
-fn describe(diagnosis: &Diagnosis) -> String {
+fn describe_diagnosis(diagnosis: &Diagnosis) -> String {
     let records: String = diagnosis.facts.iter().map(|record| format!("\n  {record}")).collect();
     let remedy = match diagnosis.code {
         Cause::Unknown => String::new(),

@@ -92,7 +92,7 @@ impl<A: App> AppUnderTest for AppAdapter<A> {
     }
 
     fn session(&self) -> Option<Session> {
-        let (run, handle) = (self.run.clone()?, self.app.handles());
+        let (run, handle) = (self.run.clone()?, self.app.handle_factory());
         Some(Arc::new(move |member, rng| run(handle(member), rng)))
     }
 

@@ -27,7 +27,7 @@ pub(super) enum CodecError {
 }
 
 /// Decodes a command or a reply.
-pub(super) fn read<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
+pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
     check_shape(bytes)?;
     Ok(rmp_serde::from_slice(bytes)?)
 }
@@ -45,36 +45,36 @@ pub(super) enum InvalidCommand {
 ///
 /// The decoder rejects some values that the encoder accepts, such as deep nesting. Once committed,
 /// such a command would halt the state machine of every member.
-pub(super) fn write_command<C: Serialize + DeserializeOwned>(
+pub(super) fn encode_command_into<C: Serialize + DeserializeOwned>(
     bytes: &mut Vec<u8>,
     cmd: &C,
 ) -> Result<(), InvalidCommand> {
     let start = bytes.len();
     rmp_serde::encode::write_named(bytes, cmd)?;
-    read::<C>(&bytes[start..])?;
+    decode::<C>(&bytes[start..])?;
     Ok(())
 }
 
-/// Encodes a reply. Local and remote callers both receive it in this form.
-pub(super) fn write_reply(out: &impl Serialize) -> Bytes {
-    match rmp_serde::to_vec_named(out) {
+/// Encodes a reply. Callers receive the encoded reply whether or not their command was forwarded.
+pub(super) fn encode_reply(reply: &impl Serialize) -> Bytes {
+    match rmp_serde::to_vec_named(reply) {
         Ok(bytes) => bytes.into(),
         Err(error) => [&[UNENCODABLE_REPLY][..], error.to_string().as_bytes()].concat().into(),
     }
 }
 
 /// Decodes a reply. Fails with `EINTERNAL` if it could not be encoded or cannot be decoded.
-pub(super) fn read_reply<O: DeserializeOwned>(bytes: &[u8]) -> Result<O, Status> {
-    let text = match bytes.split_first() {
+pub(super) fn decode_reply<O: DeserializeOwned>(bytes: &[u8]) -> Result<O, Status> {
+    let message = match bytes.split_first() {
         Some((&UNENCODABLE_REPLY, error)) => {
             format!("cannot encode the reply: {}", String::from_utf8_lossy(error))
         }
-        _ => match read(bytes) {
-            Ok(out) => return Ok(out),
+        _ => match decode(bytes) {
+            Ok(reply) => return Ok(reply),
             Err(error) => format!("cannot decode the reply: {error}"),
         },
     };
-    Err(Status::new(RaftError::EINTERNAL, text))
+    Err(Status::new(RaftError::EINTERNAL, message))
 }
 
 /// Encodes the state for a snapshot.
@@ -100,7 +100,7 @@ mod tests {
 
     #[derive(Serialize, Deserialize, PartialEq, Debug)]
     struct Add {
-        by: i64,
+        amount: i64,
         #[serde(default)]
         note: String,
     }
@@ -108,19 +108,19 @@ mod tests {
     #[test]
     fn decodes_command_from_older_version() {
         #[derive(Serialize, Deserialize)]
-        struct Older {
-            by: i64,
+        struct OldAdd {
+            amount: i64,
         }
         let mut bytes = Vec::new();
-        write_command(&mut bytes, &Older { by: 5 }).unwrap();
-        assert_eq!(read::<Add>(&bytes).unwrap(), Add { by: 5, note: String::new() });
+        encode_command_into(&mut bytes, &OldAdd { amount: 5 }).unwrap();
+        assert_eq!(decode::<Add>(&bytes).unwrap(), Add { amount: 5, note: String::new() });
     }
 
     #[test]
     fn rejects_malformed_bytes() {
         for bytes in [&[][..], &[0xc1], &[0x93, 1], &[0x90, 1]] {
-            assert!(read::<Add>(bytes).is_err(), "{bytes:?}");
-            assert!(read_reply::<Add>(bytes).is_err(), "{bytes:?}");
+            assert!(decode::<Add>(bytes).is_err(), "{bytes:?}");
+            assert!(decode_reply::<Add>(bytes).is_err(), "{bytes:?}");
             assert!(decode_state::<Add>(bytes).is_err(), "{bytes:?}");
         }
     }

@@ -9,10 +9,10 @@ use std::task::{Context, Poll, ready};
 use jraft_spi::{LogIndex, RaftError, Status};
 
 use super::App;
-use super::codec::{read_reply, write_command};
+use super::codec::{decode_reply, encode_command_into};
 use super::state::State;
 use crate::closure::Rejection;
-use crate::forwarding::{AppliedReply, Delivery, RawHandle, RequestId, begin};
+use crate::forwarding::{AppliedReply, Delivery, RawHandle, RequestId, envelope_header};
 use crate::node::{Node, ProposeError};
 
 /// Proposes commands to an [`App`] and reads its state, on any member.
@@ -49,7 +49,8 @@ impl<A: App> AppHandle<A> {
         Self { raw, state }
     }
 
-    /// Returns the underlying node. Its `apply` and `propose` are rejected in this group.
+    /// Returns the underlying node. [`Node::apply`] and [`Node::propose`] reject all tasks in an
+    /// `App` group.
     pub const fn node(&self) -> &Node {
         self.raw.node()
     }
@@ -146,8 +147,8 @@ impl<A: App> AppHandle<A> {
 
     fn encode(&self, id: Option<RequestId>, cmd: &A::Cmd) -> Result<Vec<u8>, Rejection> {
         self.state.check_caller().map_err(Rejection::Invalid)?;
-        let mut command = begin(id);
-        write_command(&mut command, cmd).map_err(|error| {
+        let mut command = envelope_header(id);
+        encode_command_into(&mut command, cmd).map_err(|error| {
             Rejection::Invalid(Status::new(RaftError::EINVAL, error.to_string()))
         })?;
         Ok(command)
@@ -155,7 +156,7 @@ impl<A: App> AppHandle<A> {
 }
 
 /// The future of a proposed command. See [`AppHandle::propose`].
-#[must_use = "dropping it loses the result of the command"]
+#[must_use = "dropping the future loses the result of the command"]
 pub struct AppProposal<A: App> {
     delivery: Delivery,
     app: PhantomData<fn() -> A>,
@@ -188,8 +189,8 @@ impl<A: App> AppProposal<A> {
     /// # Errors
     /// Returns the [`ProposeError`] described at [`AppHandle::propose`].
     pub async fn with_index(self) -> Result<(A::Out, LogIndex), ProposeError> {
-        let AppliedReply { at, reply } = self.delivery.await?;
-        Ok((decode_reply::<A>(&reply, at)?, at))
+        let AppliedReply { index, reply } = self.delivery.await?;
+        Ok((decode_reply_at::<A>(&reply, index)?, index))
     }
 }
 
@@ -198,10 +199,12 @@ impl<A: App> Future for AppProposal<A> {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let response = ready!(Pin::new(&mut self.delivery).poll(context));
-        Poll::Ready(response.and_then(|AppliedReply { at, reply }| decode_reply::<A>(&reply, at)))
+        Poll::Ready(
+            response.and_then(|AppliedReply { index, reply }| decode_reply_at::<A>(&reply, index)),
+        )
     }
 }
 
-fn decode_reply<A: App>(reply: &[u8], at: LogIndex) -> Result<A::Out, ProposeError> {
-    read_reply(reply).map_err(|status| ProposeError::InvalidReply { at, status })
+fn decode_reply_at<A: App>(reply: &[u8], index: LogIndex) -> Result<A::Out, ProposeError> {
+    decode_reply(reply).map_err(|status| ProposeError::InvalidReply { at: index, status })
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::App;
-use super::codec::{decode_state, encode_state, read, write_reply};
+use super::codec::{decode, decode_state, encode_reply, encode_state};
 use super::state::State;
 use crate::fsm::{
     ApplyContext, ApplyError, Entries, ForwardingStateMachine, GroupTime, SaveSnapshot,
@@ -13,8 +13,8 @@ use crate::sync::atomic::{AtomicBool, Ordering};
 
 pub(super) struct AppMachine<A: App> {
     state: State<A>,
-    /// Whether a snapshot has been decoded successfully. Some types cannot deserialize their own
-    /// output.
+    /// Whether an encoded state has been decoded successfully. Checked once, because some types
+    /// cannot deserialize their own output.
     is_verified: Arc<AtomicBool>,
 }
 
@@ -30,22 +30,22 @@ impl<A: App> StateMachine for AppMachine<A> {
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
         let mut app = self.state.lock();
         for entry in entries {
-            let cmd = read::<A::Cmd>(entry.data())
+            let cmd = decode::<A::Cmd>(entry.data())
                 .map_err(|error| ApplyError::new(format!("cannot decode the command: {error}")))?;
-            let out = app.apply(&entry.apply_context(), cmd);
+            let reply = app.apply(&entry.apply_context(), cmd);
             if entry.needs_reply() {
-                entry.reply(write_reply(&out));
+                entry.reply(encode_reply(&reply));
             }
         }
         Ok(())
     }
 
-    /// Blocks further commands while the state is encoded, unless the app provides a
-    /// [`fork`](App::fork). The first snapshot is test-decoded before it is written.
+    /// Encodes the state. This blocks further commands, unless the app implements
+    /// [`fork`](App::fork). The first snapshot is decoded again as a check before it is written.
     fn on_snapshot_save(&mut self) -> Option<SaveSnapshot> {
         let app = self.state.lock();
         let is_verified = Arc::clone(&self.is_verified);
-        let save = |encode: Box<dyn FnOnce() -> Result<Vec<u8>, ApplyError> + Send>| {
+        let save_with = |encode: Box<dyn FnOnce() -> Result<Vec<u8>, ApplyError> + Send>| {
             SaveSnapshot::new(move |writer| {
                 let bytes = encode()?;
                 if writer.is_hash_check() && !has_stable_encoding::<A>(&bytes)? {
@@ -61,10 +61,10 @@ impl<A: App> StateMachine for AppMachine<A> {
             })
         };
         if let Ok(Some(fork)) = app.read(A::fork) {
-            return Some(save(Box::new(move || Ok(encode_state(&fork)?))));
+            return Some(save_with(Box::new(move || Ok(encode_state(&fork)?))));
         }
         let encoded = app.read(|app| encode_state(app));
-        Some(save(Box::new(move || Ok(encoded??))))
+        Some(save_with(Box::new(move || Ok(encoded??))))
     }
 
     /// Replaces the state atomically with respect to readers.
@@ -80,8 +80,8 @@ impl<A: App> StateMachine for AppMachine<A> {
 }
 
 impl<A: App> ForwardingStateMachine for AppMachine<A> {
-    fn on_time(&mut self, now: &ApplyContext) {
-        self.state.lock().mutate(|app| app.on_time(now));
+    fn on_time(&mut self, context: &ApplyContext) {
+        self.state.lock().mutate(|app| app.on_time(context));
     }
 
     fn wake_at(&self) -> Option<GroupTime> {
@@ -94,11 +94,11 @@ const UNSTABLE_ENCODING: &str = "the encoding of the state is not deterministic,
  or `HashSet`. If `apply` depends on their iteration order, the members diverge silently: \
  use `BTreeMap` and `BTreeSet`";
 
-/// Returns whether decoding and re-encoding reproduces `bytes`. A small state is tried several
-/// times, because a small `HashMap` may repeat its order by chance.
+/// Returns whether decoding and re-encoding reproduces `bytes`. A small state is checked several
+/// times, because a small `HashMap` may have the same iteration order by chance.
 fn has_stable_encoding<A: App>(bytes: &[u8]) -> Result<bool, ApplyError> {
-    let times = ((16 << 20) / bytes.len().max(1)).clamp(1, 8);
-    for _ in 0..times {
+    let attempts = ((16 << 20) / bytes.len().max(1)).clamp(1, 8);
+    for _ in 0..attempts {
         let state = decode_state::<A>(bytes).map_err(|error| {
             ApplyError::new(format!("cannot decode the encoded state: {error}"))
         })?;

@@ -1,6 +1,7 @@
 //! The high-level API: a replicated serde value with automatic encoding, snapshots and forwarding.
 //!
-//! An `App` runs as the state machine of a forwarding group. SOFAJRaft has no equivalent.
+//! An `App` runs as the state machine of a forwarding group, in which every member accepts commands
+//! and forwards them to the leader. SOFAJRaft has no equivalent.
 
 mod codec;
 #[cfg(feature = "sim")]
@@ -40,7 +41,7 @@ use crate::fsm::{ApplyContext, GroupTime};
 ///
 /// #[derive(Serialize, Deserialize)]
 /// enum Order {
-///     Bring(String, u32),
+///     Restock(String, u32),
 ///     Take(String),
 /// }
 ///
@@ -50,7 +51,7 @@ use crate::fsm::{ApplyContext, GroupTime};
 ///
 ///     fn apply(&mut self, order: Order) -> bool {
 ///         match order {
-///             Order::Bring(item, count) => *self.0.entry(item).or_default() += count,
+///             Order::Restock(item, count) => *self.0.entry(item).or_default() += count,
 ///             Order::Take(item) => match self.0.get_mut(&item) {
 ///                 Some(count) if *count > 0 => *count -= 1,
 ///                 _ => return false,
@@ -95,7 +96,7 @@ pub trait App: Serialize + DeserializeOwned + Send + 'static {
     /// #[derive(Default, serde::Serialize, serde::Deserialize)]
     /// struct Locks {
     ///     now: GroupTime,
-    ///     until: BTreeMap<String, GroupTime>,
+    ///     expiries: BTreeMap<String, GroupTime>,
     /// }
     ///
     /// impl App for Locks {
@@ -103,22 +104,22 @@ pub trait App: Serialize + DeserializeOwned + Send + 'static {
     ///     type Out = bool;
     ///
     ///     fn apply(&mut self, name: String) -> bool {
-    ///         let is_free = !self.until.contains_key(&name);
-    ///         self.until.entry(name).or_insert(self.now + Duration::from_secs(10));
+    ///         let is_free = !self.expiries.contains_key(&name);
+    ///         self.expiries.entry(name).or_insert(self.now + Duration::from_secs(10));
     ///         is_free
     ///     }
     ///
-    ///     fn on_time(&mut self, now: &ApplyContext) {
-    ///         self.now = now.time;
-    ///         self.until.retain(|_, until| *until > now.time);
+    ///     fn on_time(&mut self, context: &ApplyContext) {
+    ///         self.now = context.time;
+    ///         self.expiries.retain(|_, expiry| *expiry > context.time);
     ///     }
     ///
     ///     fn wake_at(&self) -> Option<GroupTime> {
-    ///         self.until.values().min().copied()
+    ///         self.expiries.values().min().copied()
     ///     }
     /// }
     /// ```
-    fn on_time(&mut self, _now: &ApplyContext) {}
+    fn on_time(&mut self, _context: &ApplyContext) {}
 
     /// Returns the next time at which the state must change without a command, such as the earliest
     /// expiry.

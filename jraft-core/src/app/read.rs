@@ -45,8 +45,8 @@ impl<A: App> AppHandle<A> {
                 f(app)
             }
         };
-        let at = self.raw.read_barrier().await?;
-        self.read_applied(at, f).await
+        let index = self.raw.read_barrier().await?;
+        self.read_applied(index, f).await
     }
 
     /// Runs `f` on the state once this node has applied the entry at `index`.
@@ -82,11 +82,11 @@ impl<A: App> AppHandle<A> {
         let deadline = shared.env.sleep(timeout);
         tokio::select! {
             biased;
-            read = self.read_on_worker(index, f) => read.map_err(|error| self.rejection(error)),
+            result = self.read_on_worker(index, f) => result.map_err(|error| self.rejection(error)),
             () = deadline => {
                 let applied = self.node().applied();
-                let text = format!("{} has not applied entry {index} yet (applied index {applied})", self.node().id());
-                Err(Rejection::Timeout(Status::new(RaftError::ETIMEDOUT, text)))
+                let message = format!("{} has not applied entry {index} yet (applied index {applied})", self.node().id());
+                Err(Rejection::Timeout(Status::new(RaftError::ETIMEDOUT, message)))
             }
         }
     }
@@ -119,22 +119,22 @@ impl<A: App> AppHandle<A> {
         self.read_applied(LogIndex::ZERO, f).await
     }
 
-    /// Reads on the calling thread if the state is unlocked. Otherwise reads on the FSM worker,
-    /// which is allowed to block.
+    /// Runs `f` on the calling thread if the state is not locked. Otherwise runs it on the FSM
+    /// worker, which is allowed to block.
     async fn read_applied<T: Send + 'static>(
         &self,
-        at: LogIndex,
+        index: LogIndex,
         f: impl FnOnce(&A) -> T + Send + 'static,
     ) -> Result<T, Rejection> {
         if let Some(error) = self.node().inner().view.halt_reason() {
             return Err(self.rejection(error));
         }
-        let read = match self.state.try_read(f) {
-            Err(TryReadError::Locked(f)) => self.read_on_worker(at, f).await,
+        let result = match self.state.try_read(f) {
+            Err(TryReadError::Locked(f)) => self.read_on_worker(index, f).await,
             Err(TryReadError::Rejected(error)) => Err(error),
-            Ok(read) => Ok(read),
+            Ok(result) => Ok(result),
         };
-        read.map_err(|error| self.rejection(error))
+        result.map_err(|error| self.rejection(error))
     }
 
     pub(super) fn rejection(&self, error: Status) -> Rejection {
@@ -143,21 +143,21 @@ impl<A: App> AppHandle<A> {
 
     pub(super) async fn read_on_worker<T: Send + 'static>(
         &self,
-        at: LogIndex,
+        index: LogIndex,
         f: impl FnOnce(&A) -> T + Send + 'static,
     ) -> Result<T, Status> {
         let (sender, result) = oneshot::channel();
         let state = self.state.clone();
-        self.node().when_applied(at, move |applied| {
+        self.node().when_applied(index, move |applied| {
             // The caller may have dropped its future.
             drop(sender.send(applied.and_then(|()| state.lock().read(f))));
         });
-        let dropped = |_| {
+        let on_dropped = |_| {
             Err(Status::new(
                 RaftError::ESHUTDOWN,
                 "the node has stopped, or the read closure panicked",
             ))
         };
-        result.await.unwrap_or_else(dropped)
+        result.await.unwrap_or_else(on_dropped)
     }
 }

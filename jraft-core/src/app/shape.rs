@@ -15,20 +15,20 @@ pub(super) enum ShapeError {
 
 /// Checks that `bytes` holds exactly one value, nested at most [`MAX_DEPTH`] levels deep.
 ///
-/// rmp-serde's own limit is 1,024 and does not count enum levels. It also ignores trailing bytes,
-/// so it would decode unrelated data as a number. Malformed input is left for the decoder to
+/// rmp-serde's own limit is 1,024 and does not count enum levels. rmp-serde also ignores trailing
+/// bytes, so it would decode unrelated data as a number. Malformed input is left for the decoder to
 /// reject.
 pub(super) fn check_shape(mut bytes: &[u8]) -> Result<(), ShapeError> {
     // The number of values remaining at each nesting level.
     let mut pending = vec![1u64];
-    while let Some(left) = pending.last_mut() {
-        if *left == 0 {
+    while let Some(remaining) = pending.last_mut() {
+        if *remaining == 0 {
             pending.pop();
             continue;
         }
-        *left -= 1;
-        let Some((skipped, children)) = next_value(bytes) else { return Ok(()) };
-        bytes = bytes.get(skipped..).unwrap_or_default();
+        *remaining -= 1;
+        let Some((len, children)) = next_value(bytes) else { return Ok(()) };
+        bytes = bytes.get(len..).unwrap_or_default();
         if children > 0 {
             if pending.len() > MAX_DEPTH {
                 return Err(ShapeError::TooDeep);
@@ -42,31 +42,33 @@ pub(super) fn check_shape(mut bytes: &[u8]) -> Result<(), ShapeError> {
 /// Returns the length of the next value, excluding its children, and the number of children.
 fn next_value(bytes: &[u8]) -> Option<(usize, u64)> {
     let (&marker, rest) = bytes.split_first()?;
-    let number = |width: usize| {
-        let digits = rest.get(..width)?;
-        Some(digits.iter().fold(0u64, |value, digit| value << 8 | u64::from(*digit)))
+    let read_length = |width: usize| {
+        let length_bytes = rest.get(..width)?;
+        Some(length_bytes.iter().fold(0u64, |value, byte| value << 8 | u64::from(*byte)))
     };
-    let plain = |width: usize| Some((1 + width, 0));
-    let text = |width: usize, more: usize| {
-        let len = usize::try_from(number(width)?).ok()?;
-        Some(((1 + width + more).saturating_add(len), 0))
+    let fixed_size = |width: usize| Some((1 + width, 0));
+    let length_prefixed = |width: usize, type_len: usize| {
+        let len = usize::try_from(read_length(width)?).ok()?;
+        Some(((1 + width + type_len).saturating_add(len), 0))
     };
-    let list = |width: usize, each: u64| Some((1 + width, number(width)? * each));
+    let collection = |width: usize, values_per_item: u64| {
+        Some((1 + width, read_length(width)? * values_per_item))
+    };
     match marker {
         0x80..=0x8f => Some((1, u64::from(marker & 0x0f) * 2)),
         0x90..=0x9f => Some((1, u64::from(marker & 0x0f))),
-        0xa0..=0xbf => plain(usize::from(marker & 0x1f)),
-        0xc4..=0xc6 => text(1 << (marker - 0xc4), 0),
-        0xc7..=0xc9 => text(1 << (marker - 0xc7), 1),
-        0xca => plain(4),
-        0xcb => plain(8),
-        0xcc..=0xcf => plain(1 << (marker - 0xcc)),
-        0xd0..=0xd3 => plain(1 << (marker - 0xd0)),
-        0xd4..=0xd8 => plain(1 + (1 << (marker - 0xd4))),
-        0xd9..=0xdb => text(1 << (marker - 0xd9), 0),
-        0xdc | 0xdd => list(2 << (marker - 0xdc), 1),
-        0xde | 0xdf => list(2 << (marker - 0xde), 2),
-        _ => plain(0),
+        0xa0..=0xbf => fixed_size(usize::from(marker & 0x1f)),
+        0xc4..=0xc6 => length_prefixed(1 << (marker - 0xc4), 0),
+        0xc7..=0xc9 => length_prefixed(1 << (marker - 0xc7), 1),
+        0xca => fixed_size(4),
+        0xcb => fixed_size(8),
+        0xcc..=0xcf => fixed_size(1 << (marker - 0xcc)),
+        0xd0..=0xd3 => fixed_size(1 << (marker - 0xd0)),
+        0xd4..=0xd8 => fixed_size(1 + (1 << (marker - 0xd4))),
+        0xd9..=0xdb => length_prefixed(1 << (marker - 0xd9), 0),
+        0xdc | 0xdd => collection(2 << (marker - 0xdc), 1),
+        0xde | 0xdf => collection(2 << (marker - 0xde), 2),
+        _ => fixed_size(0),
     }
 }
 
@@ -76,7 +78,7 @@ mod tests {
 
     use super::*;
 
-    fn lists(depth: usize) -> Vec<u8> {
+    fn nested_lists(depth: usize) -> Vec<u8> {
         let mut bytes = vec![0x91; depth];
         bytes.push(0xc0);
         bytes
@@ -84,9 +86,13 @@ mod tests {
 
     #[test]
     fn enforces_depth_limit() {
-        assert_eq!(check_shape(&lists(MAX_DEPTH)), Ok(()));
-        assert_eq!(check_shape(&lists(MAX_DEPTH + 1)), Err(ShapeError::TooDeep));
-        assert_eq!(check_shape(&lists(1_000_000)), Err(ShapeError::TooDeep), "must not recurse");
+        assert_eq!(check_shape(&nested_lists(MAX_DEPTH)), Ok(()));
+        assert_eq!(check_shape(&nested_lists(MAX_DEPTH + 1)), Err(ShapeError::TooDeep));
+        assert_eq!(
+            check_shape(&nested_lists(1_000_000)),
+            Err(ShapeError::TooDeep),
+            "the check must not recurse"
+        );
     }
 
     #[test]
@@ -97,13 +103,13 @@ mod tests {
             Tuple(u8, f32),
             Named { text: String, other: Option<f64> },
         }
-        let wide = |len: usize| "x".repeat(len);
+        let string = |len: usize| "x".repeat(len);
         let numbers = [0, -1, -100, -1000, -100_000, i64::MIN, 200, 60_000, 1 << 30, i64::MAX];
         let values = (
             (true, (), numbers, 'x', 1.5f32, 1.5f64),
-            (wide(3), wide(40), wide(300), wide(70_000)),
+            (string(3), string(40), string(300), string(70_000)),
             (vec![1u8; 20], vec![[7u16; 2]; 70_000], std::collections::BTreeMap::from([(1, 2)])),
-            (Kind::Unit, Kind::Tuple(1, 2.0), Kind::Named { text: wide(1), other: Some(0.5) }),
+            (Kind::Unit, Kind::Tuple(1, 2.0), Kind::Named { text: string(1), other: Some(0.5) }),
         );
         let mut bytes = rmp_serde::to_vec_named(&values).unwrap();
         // Binary and extension types, which serde's built-in types do not produce.
@@ -122,18 +128,18 @@ mod tests {
         // Extends the 4-tuple to 15 elements: nine raw values, one byte, and the value under test.
         raw_values.iter().for_each(|value| bytes.extend_from_slice(value));
         bytes.push(7);
-        let with = |last: &[u8]| [&bytes, last].concat();
-        assert_eq!(check_shape(&with(&lists(MAX_DEPTH - 1))), Ok(()));
+        let ending_with = |last: &[u8]| [&bytes, last].concat();
+        assert_eq!(check_shape(&ending_with(&nested_lists(MAX_DEPTH - 1))), Ok(()));
         assert_eq!(
-            check_shape(&with(&lists(MAX_DEPTH))),
+            check_shape(&ending_with(&nested_lists(MAX_DEPTH))),
             Err(ShapeError::TooDeep),
-            "the tuple adds one level"
+            "the tuple must count as one level"
         );
     }
 
     #[test]
     fn rejects_trailing_bytes() {
-        // An entry in the counter's old format. Its first byte alone would decode as a number.
+        // A raw big-endian integer, not MessagePack. Its first byte alone would decode as a number.
         assert_eq!(check_shape(&[0, 0, 0, 5]), Err(ShapeError::TrailingBytes(3)));
         assert_eq!(check_shape(&[0x92, 1, 2, 3]), Err(ShapeError::TrailingBytes(1)));
     }

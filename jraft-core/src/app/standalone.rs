@@ -2,7 +2,7 @@
 
 use jraft_spi::{RaftError, Status};
 
-use super::codec::write_command;
+use super::codec::encode_command_into;
 use super::machine::AppMachine;
 use super::state::State;
 use super::{App, AppHandle};
@@ -28,9 +28,9 @@ impl<A: App> StandaloneApp<A> {
     }
 
     /// Returns a function that creates handles for a node running this state machine.
-    pub fn handles(&self) -> impl Fn(RawHandle) -> AppHandle<A> + Send + Sync + use<A> {
+    pub fn handle_factory(&self) -> impl Fn(RawHandle) -> AppHandle<A> + Send + Sync + use<A> {
         let state = self.state.clone();
-        move |machine| AppHandle::new(machine, state.clone())
+        move |raw| AppHandle::new(raw, state.clone())
     }
 
     /// Returns the result of [`App::wake_at`].
@@ -53,7 +53,7 @@ impl<A: App> StandaloneApp<A> {
 /// Returns `EINVAL` if the command cannot be encoded, or cannot be decoded again.
 pub fn encode_command<A: App>(cmd: &A::Cmd) -> Result<Vec<u8>, Status> {
     let mut bytes = Vec::new();
-    write_command(&mut bytes, cmd)
+    encode_command_into(&mut bytes, cmd)
         .map_err(|error| Status::new(RaftError::EINVAL, error.to_string()))?;
     Ok(bytes)
 }

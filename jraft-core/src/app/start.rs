@@ -1,6 +1,6 @@
 //! Starts a group that replicates an `App`.
 
-use super::codec::read;
+use super::codec::decode;
 use super::machine::AppMachine;
 use super::{App, AppHandle};
 use crate::forwarding::AppInfo;
@@ -29,17 +29,17 @@ impl RaftGroupBuilder {
     ) -> Result<RaftGroupService<AppHandle<A>>, StartError> {
         let (machine, state) = AppMachine::new(app);
         let app_info = AppInfo {
-            check: required_version::<A>,
+            command_check: required_version::<A>,
             version: A::VERSION,
             periodic_hash_check: true,
         };
         let service = self.start_enveloped(Box::new(machine), app_info).await?;
-        Ok(service.map(|machine| AppHandle::new(machine, state)))
+        Ok(service.map(|raw| AppHandle::new(raw, state)))
     }
 }
 
 /// Decodes a command and returns the application version that it requires.
 fn required_version<A: App>(command: &[u8]) -> Result<u32, String> {
-    let cmd = read::<A::Cmd>(command).map_err(|error| error.to_string())?;
+    let cmd = decode::<A::Cmd>(command).map_err(|error| error.to_string())?;
     Ok(A::required_version(&cmd))
 }

@@ -22,12 +22,12 @@ struct Value<A> {
     app: A,
     /// Set while the application modifies the state. Stays set after a panic, when the state may be
     /// partly updated.
-    in_apply: bool,
+    is_mutating: bool,
 }
 
 /// The reason why [`State::try_read`] did not run its closure.
 pub(super) enum TryReadError<F> {
-    /// The FSM worker or another reader holds the lock. Returns the closure to the caller.
+    /// The FSM worker or another reader holds the lock. Contains the closure, which has not run.
     Locked(F),
     Rejected(Status),
 }
@@ -40,7 +40,7 @@ impl<A> Clone for State<A> {
 
 impl<A: App> State<A> {
     pub(super) fn new(app: A) -> Self {
-        let value = Mutex::new(Value { app, in_apply: false });
+        let value = Mutex::new(Value { app, is_mutating: false });
         Self(Arc::new(Shared { value, holder: Mutex::new(None) }))
     }
 
@@ -63,8 +63,8 @@ impl<A: App> State<A> {
         if *self.0.holder.lock() != Some(current().id()) {
             return Ok(());
         }
-        let text = "not allowed from within `apply` or a read: the call would deadlock";
-        Err(Status::new(RaftError::EINVAL, text))
+        let message = "not allowed from within `apply` or a read: the call would deadlock";
+        Err(Status::new(RaftError::EINVAL, message))
     }
 }
 
@@ -80,18 +80,18 @@ impl<'a, A: App> StateGuard<'a, A> {
         Self { value, holder }
     }
 
-    pub(super) fn apply(&mut self, now: &ApplyContext, cmd: A::Cmd) -> A::Out {
+    pub(super) fn apply(&mut self, context: &ApplyContext, cmd: A::Cmd) -> A::Out {
         self.mutate(|app| {
-            app.on_time(now);
+            app.on_time(context);
             app.apply(cmd)
         })
     }
 
     /// Runs application code that modifies the state. If it panics, later reads fail.
     pub(super) fn mutate<T>(&mut self, call: impl FnOnce(&mut A) -> T) -> T {
-        self.value.in_apply = true;
+        self.value.is_mutating = true;
         let result = call(&mut self.value.app);
-        self.value.in_apply = false;
+        self.value.is_mutating = false;
         result
     }
 
@@ -103,9 +103,9 @@ impl<'a, A: App> StateGuard<'a, A> {
 
     /// Runs `f` on the state. Fails with `ESTATEMACHINE` if `apply` has panicked.
     pub(super) fn read<T>(&self, f: impl FnOnce(&A) -> T) -> Result<T, Status> {
-        if self.value.in_apply {
-            let text = "`apply` panicked: the state may contain a partly applied command";
-            return Err(Status::new(RaftError::ESTATEMACHINE, text));
+        if self.value.is_mutating {
+            let message = "`apply` panicked: the state may contain a partly applied command";
+            return Err(Status::new(RaftError::ESTATEMACHINE, message));
         }
         Ok(f(&self.value.app))
     }

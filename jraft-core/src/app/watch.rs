@@ -20,10 +20,10 @@ impl<A: App> AppHandle<A> {
     ///
     /// ```
     #[doc = include_str!("example.txt")]
-    /// let enough = counter.wait_for(|counter| (counter.0 >= 10).then_some(counter.0));
+    /// let total = counter.wait_for(|counter| (counter.0 >= 10).then_some(counter.0));
     /// counter.propose(7).await?;
     /// counter.propose(5).await?;
-    /// assert_eq!(enough.await?, 12);
+    /// assert_eq!(total.await?, 12);
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// # }).unwrap();
     /// ```
@@ -39,15 +39,15 @@ impl<A: App> AppHandle<A> {
         mut f: impl FnMut(&A) -> Option<T> + Send + 'static,
     ) -> Result<T, Rejection> {
         // A follower may receive the leader's reply before it applies the command.
-        let mut next = self.raw.last_replied();
+        let mut next_index = self.raw.last_replied();
         self.state.check_caller().map_err(|error| self.rejection(error))?;
         loop {
             let node = self.node().clone();
             let query = move |app: &A| (f(app), f, node.applied());
-            let result = self.read_on_worker(next, query).await;
-            let (found, predicate, applied) = result.map_err(|error| self.rejection(error))?;
-            if let Some(found) = found {
-                return Ok(found);
+            let result = self.read_on_worker(next_index, query).await;
+            let (value, predicate, applied) = result.map_err(|error| self.rejection(error))?;
+            if let Some(value) = value {
+                return Ok(value);
             }
             f = predicate;
             next = applied.next();
@@ -56,25 +56,26 @@ impl<A: App> AppHandle<A> {
 
     /// Runs a future each time this node becomes leader.
     ///
-    /// Use it for side effects that only one member should perform, such as sending mail or
-    /// starting jobs. The future starts once all previously committed commands are applied here. It
-    /// is dropped when leadership ends or the state machine
+    /// Use this for side effects that only one member should perform, such as sending mail or
+    /// starting jobs. The future starts once this node has applied all previously committed
+    /// commands. It is dropped when leadership ends or the state machine
     /// [halts](crate::status::NodeStatus::halted). If it completes, it is started again only in
     /// this node's next term as leader.
     ///
-    /// An effect can happen twice, because a deposed leader learns of its replacement with a delay.
-    /// Give the receiver an idempotency key, such as a log index.
+    /// A side effect can happen twice, because a deposed leader detects its replacement only after
+    /// a delay. Pass an idempotency key, such as a log index, to the system that receives the side
+    /// effect.
     ///
     /// Resolves when the node stops, and returns the reason.
     ///
     /// # Cancel safety
-    /// Dropping the returned future also drops the running one.
+    /// Dropping the returned future also drops the future created by `run`.
     ///
     /// # Examples
     ///
     /// ```
     #[doc = include_str!("example.txt")]
-    /// let jobs = counter.while_leading(|term| async move { println!("starts jobs in term {term}") });
+    /// let jobs = counter.while_leading(|term| async move { println!("starting jobs in term {term}") });
     /// # drop(jobs);
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// # }).unwrap();
@@ -94,12 +95,13 @@ impl<A: App> AppHandle<A> {
             if self.read(|_| ()).await.is_err() {
                 continue;
             }
-            let lost = watch.until(|node| has_lost_leadership(node) || node.term != status.term);
-            tokio::pin!(lost);
+            let leadership_lost =
+                watch.until(|node| has_lost_leadership(node) || node.term != status.term);
+            tokio::pin!(leadership_lost);
             tokio::select! {
                 biased;
-                _ = &mut lost => {}
-                () = run(status.term) => drop(lost.await),
+                _ = &mut leadership_lost => {}
+                () = run(status.term) => drop(leadership_lost.await),
             }
         }
     }

@@ -30,7 +30,8 @@ use crate::service::admin::codec::{decode, encode};
 const HASH_TIMEOUT: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Each node registers its own processor, so the name includes the node.
+/// Returns the name of the hash check RPC. It includes the node, because each node registers its
+/// own processor.
 pub(crate) fn hash_check_rpc_name(group: &GroupId, peer: &PeerId) -> String {
     format!("jraft.HashCheck/{group}/{peer}")
 }
@@ -52,14 +53,16 @@ pub(crate) type StateHashes = BTreeMap<LogIndex, StateHash>;
 /// The response to [`HashCheckRequest::Poll`].
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct HashProgress {
-    /// Must be read before `hashes`. Otherwise an entry applied in between would appear skipped.
+    /// The applied index. Must be read before `hashes`, or an entry that is applied between the two
+    /// reads would appear to have been skipped.
     pub(crate) applied: LogIndex,
     pub(crate) halted: Option<Halted>,
     pub(crate) hashes: StateHashes,
 }
 
 impl HashProgress {
-    /// Returns the reason, if the member will never compute a hash at `index`.
+    /// Returns why the member will never compute a hash at `index`, or `None` if it has one or
+    /// still may.
     fn unavailable_reason(&self, index: LogIndex) -> Option<String> {
         if self.hashes.contains_key(&index) {
             return None;
@@ -142,7 +145,8 @@ impl CliService {
         };
         let check = checker.collect(&members, index).await;
         if check.has_diverged() {
-            // The leader does this too, but could miss a member that is stopped once this returns.
+            // The leader also broadcasts the divergence, but could miss a member that the operator
+            // stops as soon as this method returns.
             checker.broadcast_divergence(&members, &check).await;
         }
         Ok(check)
@@ -273,10 +277,10 @@ impl fmt::Display for HashCheck {
         let index = self.index;
         match &self.states()[..] {
             [] => write!(f, "no member returned a state hash at index {index}")?,
-            [all] if all.len() == 1 => {
-                write!(f, "only {} returned a state hash at index {index}", all[0])?;
+            [peers] if peers.len() == 1 => {
+                write!(f, "only {} returned a state hash at index {index}", peers[0])?;
             }
-            [all] => write!(f, "{} have the same state at index {index}", list(all))?,
+            [peers] => write!(f, "{} have the same state at index {index}", format_peers(peers))?,
             _ if self.app_versions().len() > 1 => {
                 for (version, peer) in self.app_versions() {
                     write!(f, "{peer} runs application version {version}; ")?;
@@ -288,8 +292,8 @@ impl fmt::Display for HashCheck {
                     write!(
                         f,
                         "{} diverged from {} at index {index}; ",
-                        list(other),
-                        list(largest)
+                        format_peers(other),
+                        format_peers(largest)
                     )?;
                 }
                 match self.last_match {
@@ -313,7 +317,7 @@ const DIVERGENCE_HINT: &str = ". Check that all members run the same binary and 
     See \"State divergence\" in docs/operations.md";
 
 /// Formats peers as `a, b and c`.
-fn list(peers: &[&PeerId]) -> String {
+fn format_peers(peers: &[&PeerId]) -> String {
     let names: Vec<String> = peers.iter().map(|peer| peer.to_string()).collect();
     match &names[..] {
         [] => String::new(),
@@ -341,8 +345,8 @@ mod tests {
     fn names_diverged_member_and_last_match() {
         let majority = hashes(1, &["x", "y", "z"]);
         let check = check(3, [majority.clone(), majority, hashes(1, &["x", "u", "v"])]);
-        let text = "c:1 diverged from a:1 and b:1 at index 3; all states matched at index 1";
-        assert_eq!(check.to_string(), format!("{text}{DIVERGENCE_HINT}"));
+        let expected = "c:1 diverged from a:1 and b:1 at index 3; all states matched at index 1";
+        assert_eq!(check.to_string(), format!("{expected}{DIVERGENCE_HINT}"));
         assert!(check.has_diverged() && !check.is_consistent());
     }
 
@@ -357,14 +361,14 @@ mod tests {
     #[test]
     fn different_app_versions_are_not_compared() {
         let check = check(1, [hashes(1, &["x"]), hashes(2, &["y"])]);
-        let text = "a:1 runs application version 1; b:1 runs application version 2; \
+        let expected = "a:1 runs application version 1; b:1 runs application version 2; \
                     retry when all members run the same version";
-        assert_eq!(check.to_string(), text);
+        assert_eq!(check.to_string(), expected);
         assert!(!check.has_diverged());
     }
 
     #[test]
-    fn stops_polling_member_that_skipped_the_entry_or_halted() {
+    fn skipped_entry_or_halt_makes_hash_unavailable() {
         let mut progress =
             HashProgress { applied: LogIndex(9), halted: None, hashes: hashes(1, &["x"]) };
         assert_eq!(progress.unavailable_reason(LogIndex(1)), None);

@@ -11,8 +11,8 @@ use super::service::CliService;
 
 /// The total timeout for querying all members of a group.
 pub(super) const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(2);
-/// The delay between the first requests to consecutive members. If the members belong to two groups
-/// with the same name, this selects the group of the first one.
+/// The delay between the initial requests to consecutive members. If the members belong to two
+/// groups with the same name, the delay makes the first member's group respond first.
 const STAGGER_DELAY: Duration = Duration::from_millis(50);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -53,7 +53,7 @@ impl CliService {
         group: &GroupId,
         conf: &Configuration,
         timeout: Duration,
-        retry: bool,
+        should_retry: bool,
     ) -> Result<PeerId, Status> {
         let clock = &self.env.clock;
         let deadline = clock.now() + timeout;
@@ -73,7 +73,7 @@ impl CliService {
         while let Some((peer, response)) = requests.next().await {
             let error = match response {
                 Ok(leader) if leader == peer => return Ok(leader),
-                // The peer's view may be stale, so confirm it with that leader.
+                // The peer's view may be stale, so query the reported leader for confirmation.
                 Ok(leader) => {
                     let message =
                         format!("{peer} follows {leader}, which did not confirm its leadership");
@@ -84,7 +84,7 @@ impl CliService {
                 }
                 Err(error) => error,
             };
-            if retry && !is_non_member(&error) && clock.now() + RETRY_INTERVAL < deadline {
+            if should_retry && !is_non_member(&error) && clock.now() + RETRY_INTERVAL < deadline {
                 requests.push(request(peer.clone(), RETRY_INTERVAL));
             }
             errors.insert(peer, error);
@@ -113,10 +113,12 @@ fn no_leader_error(
     // Errors from non-members matter only if no node is a member.
     let member_errors: Vec<&str> =
         errors.values().filter(|error| !is_non_member(error)).map(Status::message).collect();
-    let first = conf.peers().first().and_then(|peer| errors.get(peer));
-    let (code, reason) = match first {
+    let first_error = conf.peers().first().and_then(|peer| errors.get(peer));
+    let (code, reason) = match first_error {
         None => (RaftError::EAGAIN, "the configuration has no members".to_owned()),
-        Some(first) if member_errors.is_empty() => (first.error(), first.message().to_owned()),
+        Some(first_error) if member_errors.is_empty() => {
+            (first_error.error(), first_error.message().to_owned())
+        }
         Some(_) => (RaftError::EAGAIN, member_errors.join("; ")),
     };
     Status::new(code, format!("Fail to get leader of group {group}: {reason}"))

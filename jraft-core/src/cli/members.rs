@@ -99,22 +99,22 @@ impl MemberStatus {
         self.leader.as_ref() == Ok(&self.peer)
     }
 
-    /// Returns whether the node belongs to a different group than `leader`, despite the same name.
-    /// Such a node may even have the address of a member.
+    /// Returns whether the node belongs to a different group than `leader`, although the group
+    /// names match. A node of another group may even have the address of a member.
     pub(super) fn is_in_other_group(&self, leader: &Self) -> bool {
         if self.leader == leader.leader {
             return false;
         }
         let cluster_id =
             |member: &Self| Some(member.status()?.cluster_id).filter(|id| id.current != 0);
-        if let (Some(ours), Some(theirs)) = (cluster_id(self), cluster_id(leader)) {
-            return ours.conflicts_with(theirs);
+        if let (Some(own_id), Some(leader_id)) = (cluster_id(self), cluster_id(leader)) {
+            return own_id.conflicts_with(leader_id);
         }
         // SOFAJRaft nodes have no cluster ID, so fall back to the configuration.
-        let is_outside = |peer: &PeerId| {
+        let is_non_member = |peer: &PeerId| {
             leader.members.as_ref().is_some_and(|conf| all_members(conf).all(|other| other != peer))
         };
-        is_outside(&self.peer) && self.leader.as_ref().is_ok_and(is_outside)
+        is_non_member(&self.peer) && self.leader.as_ref().is_ok_and(is_non_member)
     }
 }
 
@@ -146,8 +146,8 @@ impl CliService {
                 }
             }
             let Some(member) = requests.next().await else { break };
-            let leaderless = member.status().filter(|_| member.leader.is_err());
-            let confs = member.members.iter().chain(leaderless.map(|status| &status.conf));
+            let leaderless_status = member.status().filter(|_| member.leader.is_err());
+            let confs = member.members.iter().chain(leaderless_status.map(|status| &status.conf));
             discovered.extend(member.leader.iter().chain(confs.flat_map(all_members)).cloned());
             members.push(member);
         }
@@ -157,7 +157,7 @@ impl CliService {
 
     /// Returns the status of exactly these nodes, without discovery.
     #[cfg(feature = "http")]
-    pub(crate) async fn get_statuses_of(
+    pub(crate) async fn get_peer_statuses(
         &self,
         group: &GroupId,
         peers: Vec<PeerId>,
@@ -169,7 +169,7 @@ impl CliService {
         requests.collect().await
     }
 
-    /// Takes one RPC, unless the node provides no report.
+    /// Queries one node. Takes a single RPC if the node provides a report.
     async fn get_member_status(
         &self,
         group: &GroupId,
@@ -196,11 +196,11 @@ impl CliService {
     }
 }
 
-/// Returns the leader of the first node whose leader confirms its role. The order matters if the
-/// nodes belong to several groups with the same name.
+/// Returns the first leader that some node reports and that confirms its own role. The order of
+/// `members` matters if they belong to several groups with the same name.
 pub(super) fn confirmed_leader(members: &[MemberStatus]) -> Option<&MemberStatus> {
-    let mut claimed = members.iter().filter_map(|member| member.leader.as_ref().ok());
-    claimed
+    let mut claimed_leaders = members.iter().filter_map(|member| member.leader.as_ref().ok());
+    claimed_leaders
         .find_map(|peer| members.iter().find(|member| member.peer == *peer && member.is_leader()))
 }
 

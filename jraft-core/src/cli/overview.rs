@@ -15,8 +15,8 @@ use serde::Serialize;
 use super::members::{MemberState, MemberStatus, confirmed_leader, position};
 use crate::report::NodeReport;
 
-/// The maximum tolerated difference from the median clock. It exceeds the time needed to collect
-/// the reports.
+/// The maximum tolerated difference between a member's clock and the median of all members' clocks.
+/// It exceeds the time needed to collect the reports.
 const MAX_CLOCK_SKEW_SECS: i64 = 10;
 
 const OTHER_GROUP_WARNING: &str = "writes to one group are missing from the other; \
@@ -77,7 +77,7 @@ pub struct MemberRow {
     pub warnings: Vec<String>,
 }
 
-/// A node's place in the leader's configuration.
+/// A node's membership according to the leader's configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Membership {
@@ -141,8 +141,8 @@ pub struct LeaderLoad {
 }
 
 impl Overview {
-    /// Assesses the group. Rates are relative to `previous`. If the nodes belong to several groups
-    /// with the same name, the first one that has a leader determines the group.
+    /// Assesses the group. Rates are computed since `previous`. If the nodes belong to several
+    /// groups with the same name, the first node with a confirmed leader determines the group.
     pub fn new(group: &GroupId, statuses: &[MemberStatus], previous: Option<&Self>) -> Self {
         let leader = confirmed_leader(statuses);
         let conf = leader.and_then(|leader| leader.members.as_ref());
@@ -267,14 +267,15 @@ fn warnings(
     warnings
 }
 
-/// Returns `None` for fewer than three clocks, because the wrong one cannot be identified.
+/// Returns the median of the clocks, or `None` for fewer than three, which is too few to identify a
+/// wrong clock.
 fn median_clock(mut clocks_ms: Vec<u64>) -> Option<u64> {
     clocks_ms.sort_unstable();
     (clocks_ms.len() > 2).then(|| clocks_ms[clocks_ms.len() / 2])
 }
 
-/// Group time is the median of the members' clocks, so one wrong clock is harmless. It is reported
-/// so that it can be fixed before a second one goes wrong.
+/// Returns a warning if a clock is far from the median. One wrong clock is harmless, because group
+/// time is the median, but it should be fixed before a second clock drifts.
 fn clock_warning(clock_ms: u64, median_ms: u64) -> Option<String> {
     let skew = clock_ms.wrapping_sub(median_ms).cast_signed() / 1000;
     let direction = if skew < 0 { "slow" } else { "fast" };
@@ -282,7 +283,7 @@ fn clock_warning(clock_ms: u64, median_ms: u64) -> Option<String> {
         .then(|| format!("clock is {} s {direction} relative to the other members", skew.abs()))
 }
 
-fn reachable_count(rows: &[MemberRow]) -> String {
+fn reachability_summary(rows: &[MemberRow]) -> String {
     let members = || rows.iter().filter(|row| row.kind != Membership::NonMember);
     let reachable = members().filter(|row| row.reachable).count();
     format!("{reachable} of {} members reachable", members().count())
@@ -294,12 +295,15 @@ fn summary_with_leader(leader: &MemberStatus, rows: &[MemberRow]) -> String {
         let age = format_duration(Duration::from_millis(report.leader_age_ms));
         format!(" (term {}, for {age})", report.status.term)
     });
-    let others = rows.iter().filter(|row| row.kind == Membership::OtherGroup);
-    let others: Vec<&str> = others.map(|row| row.peer.as_str()).collect();
-    let reachable = reachable_count(rows);
+    let other_group = rows.iter().filter(|row| row.kind == Membership::OtherGroup);
+    let other_group: Vec<&str> = other_group.map(|row| row.peer.as_str()).collect();
+    let reachable = reachability_summary(rows);
     let health = match report.and_then(|report| report.failure_tolerance) {
-        _ if !others.is_empty() => {
-            format!("SPLIT BRAIN: a second group with this name includes {}", others.join(", "))
+        _ if !other_group.is_empty() => {
+            format!(
+                "SPLIT BRAIN: a second group with this name includes {}",
+                other_group.join(", ")
+            )
         }
         Some(0) if rows.len() > 1 => format!("{reachable}; one more failure loses the quorum"),
         Some(1) => format!("{reachable}; tolerates 1 failure"),
@@ -314,14 +318,19 @@ fn summary_without_leader(rows: &[MemberRow]) -> String {
     if reachable.peek().is_some() && reachable.all(|row| row.role == MemberRole::NotFound) {
         return "No node of this group found. Check the group name and the addresses.".to_owned();
     }
-    // The leader may be unreachable only from here, for example because of a stale DNS entry.
+    // The leader may be unreachable only from this machine, for example because of a stale DNS
+    // entry.
     let unreachable_leader = rows.iter().find_map(|follower| {
         let leader = follower.leader.as_ref()?;
         rows.iter()
             .any(|row| row.peer == *leader && !row.reachable)
             .then(|| format!("{} follows {leader}, which is unreachable from here", follower.peer))
     });
-    format!("{}. {}.", unreachable_leader.as_deref().unwrap_or("No leader"), reachable_count(rows))
+    format!(
+        "{}. {}.",
+        unreachable_leader.as_deref().unwrap_or("No leader"),
+        reachability_summary(rows)
+    )
 }
 
 /// Returns a node's load since `baseline`, or since its start if `baseline` is missing or comes
@@ -368,7 +377,7 @@ mod tests {
     use super::*;
 
     /// Returns the statuses of a healthy group `a:1,b:1,c:1` whose leader is `a:1`.
-    fn healthy() -> [MemberStatus; 3] {
+    fn healthy_statuses() -> [MemberStatus; 3] {
         ["a:1", "b:1", "c:1"].map(|peer| member(peer, "a:1", 1))
     }
 
@@ -394,8 +403,8 @@ mod tests {
     }
 
     #[test]
-    fn detects_two_groups_with_the_same_name() {
-        let mut statuses = healthy();
+    fn detects_two_groups_with_same_name() {
+        let mut statuses = healthy_statuses();
         assert!(unhealthy(&statuses).is_empty());
         statuses[2] = member("c:1", "c:1", 2);
         assert_eq!(unhealthy(&statuses), ["c:1"]);
@@ -405,8 +414,8 @@ mod tests {
     }
 
     #[test]
-    fn unreachable_node_is_unhealthy_only_while_it_is_a_member() {
-        let mut statuses = healthy();
+    fn unreachable_node_is_unhealthy_only_as_member() {
+        let mut statuses = healthy_statuses();
         statuses[2].leader = Err(Status::new(RaftError::EHOSTDOWN, "connection refused"));
         assert_eq!(unhealthy(&statuses), ["c:1"]);
         statuses[0].members = Some("a:1,b:1".parse().unwrap());
@@ -432,16 +441,16 @@ mod tests {
 
     #[test]
     fn voter_awaiting_readmission_is_unhealthy() {
-        let mut statuses = healthy();
+        let mut statuses = healthy_statuses();
         let leader = &mut statuses[0].report.as_mut().unwrap().status;
         leader.awaiting_readmission.push("b:1".parse().unwrap());
         assert_eq!(unhealthy(&statuses), ["b:1"]);
     }
 
     #[test]
-    fn clock_far_from_the_median_is_unhealthy() {
+    fn clock_far_from_median_is_unhealthy() {
         let with_clock = |wall_ms| {
-            let mut statuses = healthy();
+            let mut statuses = healthy_statuses();
             statuses[1].report.as_mut().unwrap().wall_ms = wall_ms;
             statuses
         };
@@ -450,7 +459,10 @@ mod tests {
             let statuses = with_clock(wall_ms);
             assert_eq!(unhealthy(&statuses), ["b:1"]);
             assert!(assess(&statuses).members[1].warnings[0].contains(warning));
-            assert!(unhealthy(&statuses[..2]).is_empty(), "two clocks have no median");
+            assert!(
+                unhealthy(&statuses[..2]).is_empty(),
+                "two clocks must be too few for a warning"
+            );
         }
     }
 }

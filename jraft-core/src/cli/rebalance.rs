@@ -28,17 +28,19 @@ impl CliService {
         conf: &Configuration,
         leaders: &mut BTreeMap<GroupId, PeerId>,
     ) -> Result<(), AdminError> {
-        let share = groups.len().div_ceil(conf.peers().len().max(1));
+        let max_leaders = groups.len().div_ceil(conf.peers().len().max(1));
         let mut leader_counts: BTreeMap<PeerId, usize> = BTreeMap::new();
         for group in groups {
             let mut leader = self.get_leader(group, conf).await.map_err(Rejection::remote)?;
             leaders.insert(group.clone(), leader.clone());
-            if leader_counts.get(&leader).is_some_and(|count| *count >= share) {
-                let alive = self.get_alive_peers(group, conf).await.map_err(Rejection::remote)?;
-                let has_capacity =
-                    |peer: &&PeerId| leader_counts.get(peer).is_none_or(|count| *count < share);
-                if let Some(to) = alive.iter().find(has_capacity) {
-                    self.transfer_leader(group, conf, Some(to)).await.map_err(|error| {
+            if leader_counts.get(&leader).is_some_and(|count| *count >= max_leaders) {
+                let alive_peers =
+                    self.get_alive_peers(group, conf).await.map_err(Rejection::remote)?;
+                let has_capacity = |peer: &&PeerId| {
+                    leader_counts.get(peer).is_none_or(|count| *count < max_leaders)
+                };
+                if let Some(target) = alive_peers.iter().find(has_capacity) {
+                    self.transfer_leader(group, conf, Some(target)).await.map_err(|error| {
                         let status = error.status();
                         let message = format!(
                             "Fail to transfer leader of group {group}: {}",
@@ -49,8 +51,8 @@ impl CliService {
                             message,
                         ))
                     })?;
-                    leaders.insert(group.clone(), to.clone());
-                    leader = to.clone();
+                    leaders.insert(group.clone(), target.clone());
+                    leader = target.clone();
                 }
             }
             *leader_counts.entry(leader).or_default() += 1;

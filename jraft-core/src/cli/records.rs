@@ -19,7 +19,7 @@ const CLOCK_SAMPLES: u32 = 5;
 /// may be large and the link slow.
 const RECORDS_TIMEOUT: Duration = Duration::from_secs(5);
 
-const OTHER_GROUP: &str = "it belongs to another group with the same name; \
+const OTHER_GROUP_ERROR: &str = "it belongs to another group with the same name; \
     see \"Split brain\" in docs/operations.md";
 
 /// The flight recorder data of one member, as returned by [`CliService::get_records`].
@@ -50,10 +50,10 @@ impl CliService {
         let requests = FuturesUnordered::new();
         for member in &members {
             let peer = member.peer.clone();
-            let is_foreign = leader.is_some_and(|leader| member.is_in_other_group(leader));
+            let is_in_other_group = leader.is_some_and(|leader| member.is_in_other_group(leader));
             requests.push(async move {
-                let records = match is_foreign {
-                    true => Err(Status::new(RaftError::EINVAL, OTHER_GROUP)),
+                let records = match is_in_other_group {
+                    true => Err(Status::new(RaftError::EINVAL, OTHER_GROUP_ERROR)),
                     false => self.request_records(group, &peer, deadline).await,
                 };
                 MemberRecords { peer, records }
@@ -70,23 +70,24 @@ impl CliService {
         peer: &PeerId,
         deadline: MonoTime,
     ) -> Result<Vec<Record>, Status> {
-        let mut best = (Duration::MAX, 0);
+        let mut best_sample = (Duration::MAX, 0);
         for sample in 0..CLOCK_SAMPLES {
             let start = self.env.clock.now();
-            // On a slow link, settle for fewer samples.
+            // On a slow link, take fewer samples.
             if sample > 0 && start + DISCOVERY_TIMEOUT / 2 > deadline {
                 break;
             }
             let local_ms = self.env.wall_ms();
             let remote_ms: u64 = self.query(CLOCK, group, peer, deadline.since(start)).await?;
             let round_trip = self.env.clock.now().since(start);
-            // Assume that the member read its clock halfway: at most half a round trip off.
+            // Assume that the member read its clock at the midpoint. The error is at most half a
+            // round trip.
             let midpoint_ms = local_ms.saturating_add(in_millis(round_trip / 2));
-            best = best.min((round_trip, clock_offset(midpoint_ms, remote_ms)));
+            best_sample = best_sample.min((round_trip, clock_offset(midpoint_ms, remote_ms)));
         }
         let mut records: Vec<Record> = self.query(RECORDS, group, peer, RECORDS_TIMEOUT).await?;
         for record in &mut records {
-            record.at = record.at.saturating_add_signed(best.1);
+            record.at = record.at.saturating_add_signed(best_sample.1);
         }
         Ok(records)
     }

@@ -70,7 +70,7 @@ impl RouteTable {
         cli: &CliService,
         group: &GroupId,
     ) -> Result<PeerId, Status> {
-        let leader = cli.get_leader(group, &self.registered(group)?).await?;
+        let leader = cli.get_leader(group, &self.registered_conf(group)?).await?;
         self.update_leader(group, Some(leader.clone()));
         Ok(leader)
     }
@@ -85,15 +85,15 @@ impl RouteTable {
         cli: &CliService,
         group: &GroupId,
     ) -> Result<Configuration, Status> {
-        let conf = cli.get_members(group, &self.registered(group)?).await?;
+        let conf = cli.get_members(group, &self.registered_conf(group)?).await?;
         self.update_configuration(group, conf.clone());
         Ok(conf)
     }
 
-    fn registered(&self, group: &GroupId) -> Result<Configuration, Status> {
-        let missing = || {
+    fn registered_conf(&self, group: &GroupId) -> Result<Configuration, Status> {
+        let not_registered = || {
             Status::new(RaftError::ENOENT, format!("Group {group} is not registered in RouteTable"))
         };
-        self.configuration(group).ok_or_else(missing)
+        self.configuration(group).ok_or_else(not_registered)
     }
 }

@@ -20,9 +20,9 @@ use crate::service::{Runtime, UserClient};
 
 /// Timeout for a request that a node can serve immediately.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// Long, because a new voter may have to download a large snapshot. Failures are detected much
-/// earlier: the leader aborts the change if a new voter is unresponsive, and the connection detects
-/// a dead leader.
+/// The default timeout for a membership change or a snapshot. It is long, because a new voter may
+/// have to download a large snapshot. Failures are detected much earlier: the leader aborts the
+/// change if a new voter is unresponsive, and the connection detects a dead leader.
 const DEFAULT_CHANGE_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
 /// A client that administers groups of jraft or SOFAJRaft nodes over the network.
@@ -386,7 +386,7 @@ impl CliService {
         self.add_peer(group, conf, learner).await
     }
 
-    /// Transfers leadership to `to`, or to the most up-to-date follower if `to` is `None`.
+    /// Transfers leadership to `target`, or to the most up-to-date follower if `target` is `None`.
     ///
     /// # Errors
     /// Returns [`AdminError::Rejected`] if there is no leader or the transfer did not take place.
@@ -409,10 +409,10 @@ impl CliService {
         &self,
         group: &GroupId,
         conf: &Configuration,
-        to: Option<&PeerId>,
+        target: Option<&PeerId>,
     ) -> Result<(), AdminError> {
         let leader = self.get_leader(group, conf).await.map_err(Rejection::remote)?;
-        let command = CliCommand::TransferLeader(to.cloned());
+        let command = CliCommand::TransferLeader(target.cloned());
         let response = self.command(group, &leader, command, REQUEST_TIMEOUT).await;
         response.map(drop).map_err(AdminError::from_transfer_response)
     }
@@ -441,7 +441,7 @@ impl CliService {
         response.map(drop).map_err(AdminError::from_response)
     }
 
-    /// Forces the voters on `peer` to `new_peers`, without consensus.
+    /// Sets the voters of `peer` to `new_peers`, without consensus.
     ///
     /// **Use this only after permanent quorum loss: committed writes may be lost.** See
     /// [`Node::reset_peers`](crate::Node::reset_peers).
@@ -497,10 +497,10 @@ impl CliService {
         let leader = self.get_leader(group, conf).await.map_err(Rejection::remote)?;
         let response = self.command(group, &leader, command, self.change_timeout).await;
         match response.map_err(AdminError::from_response)? {
-            CliResponse::AddPeer(changed)
-            | CliResponse::RemovePeer(changed)
-            | CliResponse::ChangePeers(changed)
-            | CliResponse::Learners(changed) => Ok(changed.new),
+            CliResponse::AddPeer(change)
+            | CliResponse::RemovePeer(change)
+            | CliResponse::ChangePeers(change)
+            | CliResponse::Learners(change) => Ok(change.new),
             CliResponse::Done | CliResponse::Members(_) => {
                 Err(AdminError::Unknown { status: unexpected_response(&leader) })
             }
@@ -510,25 +510,25 @@ impl CliService {
     async fn command(
         &self,
         group: &GroupId,
-        to: &PeerId,
+        target: &PeerId,
         command: CliCommand,
         timeout: Duration,
     ) -> Result<CliResponse, Status> {
-        let peer = Some(to.clone());
+        let peer = Some(target.clone());
         let request = CliRequest { group: group.clone(), peer, command, caller: String::new() };
-        match self.call(to, RaftRequest::Cli(request), timeout).await? {
+        match self.call(target, RaftRequest::Cli(request), timeout).await? {
             RaftResponse::Cli(response) => Ok(response),
-            _ => Err(unexpected_response(to)),
+            _ => Err(unexpected_response(target)),
         }
     }
 
     async fn call(
         &self,
-        to: &PeerId,
+        target: &PeerId,
         request: RaftRequest,
         timeout: Duration,
     ) -> Result<RaftResponse, Status> {
-        let response = self.client.call(to.endpoint(), request, timeout).await;
+        let response = self.client.call(target.endpoint(), request, timeout).await;
         response.map_err(rpc_status)
     }
 }
@@ -546,7 +546,8 @@ pub(super) fn no_leader_known(peer: &PeerId) -> Status {
     Status::new(RaftError::EAGAIN, format!("{peer} knows no leader"))
 }
 
-/// Uses `ETIMEDOUT`, because a response of the wrong type leaves the outcome unknown.
+/// Returns the error for a response of the wrong type. It is `ETIMEDOUT`, because the outcome is
+/// unknown.
 fn unexpected_response(peer: &PeerId) -> Status {
     Status::new(RaftError::ETIMEDOUT, format!("unexpected response from {peer}"))
 }

@@ -1,8 +1,8 @@
 //! Writes the group time to the log and wakes the state machine at its `wake_at` time.
 //!
 //! State machines cannot read a clock, so the leader adds a timestamp to a command at most once per
-//! [`TICK_INTERVAL`]. If an alarm is due and no command carries the time, the leader appends a tick
-//! entry.
+//! [`TICK_INTERVAL`]. The *alarm* is the time returned by `wake_at`. If it is due and no command
+//! carries the time, the leader appends a *tick*: an entry that contains only a timestamp.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +23,7 @@ const TICK_INTERVAL: Duration = Duration::from_millis(100);
 /// entry.
 const STUCK_ALARM_INTERVAL: Duration = Duration::from_secs(1);
 /// The value of `alarm` when no alarm is set.
-const NEVER: u64 = u64::MAX;
+const NO_ALARM: u64 = u64::MAX;
 
 /// The leader's timestamp and alarm state.
 #[derive(Debug)]
@@ -33,7 +33,7 @@ pub(super) struct LeaderClock {
     /// The group time at which the state machine wants to be woken.
     alarm: AtomicU64,
     /// Whether a task is waiting for the alarm.
-    is_watched: AtomicBool,
+    has_alarm_task: AtomicBool,
     /// Whether the applied log contains an entry that requires [`envelope::PROTOCOL_VERSION`].
     is_protocol_recorded: AtomicBool,
     /// Whether the warning about a stuck alarm has been logged.
@@ -44,15 +44,15 @@ impl LeaderClock {
     pub(super) fn new() -> Self {
         Self {
             last_timestamp: AtomicU64::new(0),
-            alarm: AtomicU64::new(NEVER),
-            is_watched: AtomicBool::new(false),
+            alarm: AtomicU64::new(NO_ALARM),
+            has_alarm_task: AtomicBool::new(false),
             is_protocol_recorded: AtomicBool::new(false),
             has_warned: AtomicBool::new(false),
         }
     }
 
-    /// Notes that the log contains an entry that older members cannot decode. Their versions need
-    /// no further checks.
+    /// Records that the log contains an entry that requires [`envelope::PROTOCOL_VERSION`]. The
+    /// members' protocol versions need no further checks.
     pub(super) fn mark_protocol_recorded(&self) {
         self.is_protocol_recorded.store(true, Ordering::Relaxed);
     }
@@ -79,7 +79,7 @@ impl LeaderClock {
     /// Adds a timestamp to `command` if one is due. Called on the leader.
     pub(super) fn add_time(&self, node: &Node, command: Bytes) -> Bytes {
         let now = node.inner().env.clock.now();
-        if self.is_fresh(now) {
+        if self.has_recent_timestamp(now) {
             return command;
         }
         let Some(time) = self.time(node) else { return command };
@@ -87,7 +87,7 @@ impl LeaderClock {
         envelope::with_time(&command, time).into()
     }
 
-    fn is_fresh(&self, now: MonoTime) -> bool {
+    fn has_recent_timestamp(&self, now: MonoTime) -> bool {
         let last_timestamp = MonoTime::from_nanos(self.last_timestamp.load(Ordering::Relaxed));
         last_timestamp != MonoTime::ZERO && now.since(last_timestamp) < TICK_INTERVAL
     }
@@ -95,51 +95,53 @@ impl LeaderClock {
     /// Returns whether a command would be applied with a stale time. Runs for every command, so the
     /// cheapest check comes first.
     pub(super) fn is_time_unknown(&self, node: &Node) -> bool {
-        !self.is_fresh(node.inner().env.clock.now())
+        !self.has_recent_timestamp(node.inner().env.clock.now())
             && self.has_full_protocol(node)
             && self.time(node).is_none()
     }
 
-    /// Sets or clears the alarm. Returns `true` if it is set and no task is waiting for it.
-    pub(super) fn set_alarm(&self, at: Option<GroupTime>) -> bool {
-        self.alarm.store(at.map_or(NEVER, |at| at.0), Ordering::Release);
-        at.is_some() && !self.is_watched.load(Ordering::Acquire)
+    /// Sets or clears the alarm. Returns `true` if the alarm is set and no task is waiting for it.
+    pub(super) fn set_alarm(&self, wake_at: Option<GroupTime>) -> bool {
+        self.alarm.store(wake_at.map_or(NO_ALARM, |wake_at| wake_at.0), Ordering::Release);
+        wake_at.is_some() && !self.has_alarm_task.load(Ordering::Acquire)
     }
 
-    /// On the leader, spawns a task that ticks when the alarm is due, unless one is running.
-    pub(super) fn watch(self: &Arc<Self>, node: &Node) {
-        if !node.is_leader() || self.is_watched.swap(true, Ordering::AcqRel) {
+    /// Spawns a task that appends a tick when the alarm is due. Does nothing unless this node is
+    /// leader and no such task is running.
+    pub(super) fn spawn_alarm_task(self: &Arc<Self>, node: &Node) {
+        if !node.is_leader() || self.has_alarm_task.swap(true, Ordering::AcqRel) {
             return;
         }
         let clock = Arc::clone(self);
         let node = node.clone();
         let env = node.inner().env.clone();
         env.spawn_on_loop("alarm", async move {
-            while clock.is_set(&node) {
-                clock.wait(&node).await;
+            while clock.should_keep_waiting(&node) {
+                clock.wait_or_tick(&node).await;
             }
         });
     }
 
-    /// Returns whether the alarm task should continue. If not, the next alarm spawns a new task.
-    fn is_set(&self, node: &Node) -> bool {
-        let is_set = || self.alarm.load(Ordering::Acquire) != NEVER && node.is_leader();
-        if is_set() {
+    /// Returns whether the alarm task should continue. After `false`, the next alarm spawns a new
+    /// task.
+    fn should_keep_waiting(&self, node: &Node) -> bool {
+        let is_needed = || self.alarm.load(Ordering::Acquire) != NO_ALARM && node.is_leader();
+        if is_needed() {
             return true;
         }
-        self.is_watched.store(false, Ordering::Release);
+        self.has_alarm_task.store(false, Ordering::Release);
         // The alarm may have been set concurrently.
-        is_set() && !self.is_watched.swap(true, Ordering::AcqRel)
+        is_needed() && !self.has_alarm_task.swap(true, Ordering::AcqRel)
     }
 
     /// Waits for the alarm for up to one interval, or appends a tick if it is due.
-    async fn wait(&self, node: &Node) {
+    async fn wait_or_tick(&self, node: &Node) {
         let env = &node.inner().env;
         let Some(now) = self.time(node) else { return env.sleep(TICK_INTERVAL).await };
         let alarm = self.alarm.load(Ordering::Acquire);
-        let left = GroupTime(alarm) - now;
-        if !left.is_zero() {
-            return env.sleep(left.min(TICK_INTERVAL)).await;
+        let remaining = GroupTime(alarm) - now;
+        if !remaining.is_zero() {
+            return env.sleep(remaining.min(TICK_INTERVAL)).await;
         }
         // If the tick is rejected or lost, the alarm stays set and the next call retries.
         let outcome = node.submit(envelope::tick(now).into()).await;

@@ -30,7 +30,7 @@ pub(super) enum CommandResult {
 }
 
 impl CommandResult {
-    pub(super) fn of(outcome: Outcome) -> Self {
+    pub(super) fn from_outcome(outcome: Outcome) -> Self {
         match outcome {
             Outcome::Committed(mut committed) => match committed.reply.take::<Self>() {
                 Some(result) => result,
@@ -51,10 +51,10 @@ impl CommandResult {
             response(kind, &status.code().to_be_bytes(), status.message().as_bytes())
         };
         match self {
-            Self::Committed(at, reply) => response(COMMITTED, &at.0.to_be_bytes(), reply),
-            Self::ReplyEvicted(at) => response(REPLY_EVICTED, &at.0.to_be_bytes(), &[]),
-            Self::IdReused(at) => response(ID_REUSED, &at.0.to_be_bytes(), &[]),
-            Self::InvalidReply(at) => response(INVALID_REPLY, &at.0.to_be_bytes(), &[]),
+            Self::Committed(index, reply) => response(COMMITTED, &index.0.to_be_bytes(), reply),
+            Self::ReplyEvicted(index) => response(REPLY_EVICTED, &index.0.to_be_bytes(), &[]),
+            Self::IdReused(index) => response(ID_REUSED, &index.0.to_be_bytes(), &[]),
+            Self::InvalidReply(index) => response(INVALID_REPLY, &index.0.to_be_bytes(), &[]),
             Self::Rejected(status) => with_status(REJECTED, status),
             Self::Unknown(status) => with_status(UNKNOWN, status),
         }
@@ -64,21 +64,21 @@ impl CommandResult {
         let (kind, body) = match &bytes[..] {
             [VERSION, kind, body @ ..] => (*kind, body),
             [version, _, ..] => return Err(EnvelopeError::Version(*version)),
-            short => return Err(EnvelopeError::Length(short.len())),
+            truncated => return Err(EnvelopeError::Length(truncated.len())),
         };
-        let length = EnvelopeError::Length(bytes.len());
+        let length_error = EnvelopeError::Length(bytes.len());
         if matches!(kind, COMMITTED | REPLY_EVICTED | ID_REUSED | INVALID_REPLY) {
-            let (at, reply) = body.split_first_chunk().ok_or(length)?;
-            let at = LogIndex(u64::from_be_bytes(*at));
+            let (index, reply) = body.split_first_chunk().ok_or(length_error)?;
+            let index = LogIndex(u64::from_be_bytes(*index));
             return Ok(match kind {
-                COMMITTED => Self::Committed(at, bytes.slice_ref(reply)),
-                ID_REUSED => Self::IdReused(at),
-                INVALID_REPLY => Self::InvalidReply(at),
-                _ => Self::ReplyEvicted(at),
+                COMMITTED => Self::Committed(index, bytes.slice_ref(reply)),
+                ID_REUSED => Self::IdReused(index),
+                INVALID_REPLY => Self::InvalidReply(index),
+                _ => Self::ReplyEvicted(index),
             });
         }
-        let (code, text) = body.split_first_chunk().ok_or(length)?;
-        let status = Status::from_wire(i32::from_be_bytes(*code), String::from_utf8_lossy(text));
+        let (code, message) = body.split_first_chunk().ok_or(length_error)?;
+        let status = Status::from_wire(i32::from_be_bytes(*code), String::from_utf8_lossy(message));
         match kind {
             REJECTED => Ok(Self::Rejected(status)),
             UNKNOWN => Ok(Self::Unknown(status)),
@@ -92,34 +92,36 @@ pub(super) fn reply_bytes(mut reply: Reply) -> Result<Bytes, Status> {
     match reply.take::<Bytes>() {
         Some(bytes) => Ok(bytes),
         None if reply.is_none() => Ok(Bytes::new()),
-        None => Err(not_bytes()),
+        None => Err(not_bytes_error()),
     }
 }
 
-fn not_bytes() -> Status {
-    let text = "the reply is not of type `Bytes`, which a forwarding group requires";
-    Status::new(RaftError::EINTERNAL, text)
+fn not_bytes_error() -> Status {
+    let message = "the reply is not of type `Bytes`, which a forwarding group requires";
+    Status::new(RaftError::EINTERNAL, message)
 }
 
 /// The log index and reply of an applied command.
 #[derive(Clone, Debug)]
 pub(crate) struct AppliedReply {
-    pub(crate) at: LogIndex,
+    pub(crate) index: LogIndex,
     pub(crate) reply: Bytes,
 }
 
 impl CommandResult {
-    /// Converts to the caller's result. `rejected` turns a status into this node's `Rejection`.
+    /// Converts to the caller's result. `to_rejection` turns a status into this node's `Rejection`.
     pub(super) fn into_result(
         self,
-        rejected: impl FnOnce(Status) -> crate::closure::Rejection,
+        to_rejection: impl FnOnce(Status) -> crate::closure::Rejection,
     ) -> Result<AppliedReply, ProposeError> {
         match self {
-            Self::Committed(at, reply) => Ok(AppliedReply { at, reply }),
-            Self::ReplyEvicted(at) => Err(ProposeError::ReplyEvicted { at }),
-            Self::IdReused(at) => Err(ProposeError::RequestIdReused { at }),
-            Self::InvalidReply(at) => Err(ProposeError::InvalidReply { at, status: not_bytes() }),
-            Self::Rejected(status) => Err(ProposeError::Rejected(rejected(status))),
+            Self::Committed(index, reply) => Ok(AppliedReply { index, reply }),
+            Self::ReplyEvicted(index) => Err(ProposeError::ReplyEvicted { at: index }),
+            Self::IdReused(index) => Err(ProposeError::RequestIdReused { at: index }),
+            Self::InvalidReply(index) => {
+                Err(ProposeError::InvalidReply { at: index, status: not_bytes_error() })
+            }
+            Self::Rejected(status) => Err(ProposeError::Rejected(to_rejection(status))),
             Self::Unknown(status) => Err(ProposeError::Unknown { status }),
         }
     }

@@ -13,20 +13,20 @@ use jraft_spi::{LogIndex, RaftError, Status};
 use super::command_result::CommandResult;
 use super::request_id::RequestId;
 
-/// Returns the capacity of the table. It is part of the log format: members with different
-/// capacities would evict different requests and diverge.
+/// Returns the capacity of the table. The capacity is part of the log format: members with
+/// different capacities would evict different requests and diverge.
 ///
 /// Simulations and tests use a small table, because no run is long enough to fill the real one.
 fn max_requests() -> usize {
     if is_simulated() || cfg!(test) { 200 } else { 262_144 }
 }
 
-/// Returns the maximum total size of stored replies. It may differ between members.
+/// Returns the maximum total size of stored replies. This limit may differ between members.
 fn max_reply_bytes() -> usize {
     if is_simulated() || cfg!(test) { 4 << 20 } else { 32 << 20 }
 }
 
-/// Checked per thread, because real groups may run in the same process.
+/// Returns whether this thread runs a simulation. Other threads of the process may run real groups.
 #[cfg(feature = "sim")]
 fn is_simulated() -> bool {
     jraft_spi::sim::is_strict()
@@ -37,7 +37,7 @@ const fn is_simulated() -> bool {
     false
 }
 
-/// Longer replies are not stored.
+/// The maximum length of a stored reply. Longer replies are not stored.
 const MAX_REPLY_LEN: usize = 64 << 10;
 
 /// The recently applied requests and their replies.
@@ -48,19 +48,19 @@ pub(super) struct DedupTable {
     /// The total size of the stored replies.
     reply_bytes: usize,
     /// Replies up to and including this request have been evicted.
-    last_without_reply: Option<RequestId>,
+    last_evicted_reply: Option<RequestId>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
 struct DedupEntry {
-    at: LogIndex,
+    index: LogIndex,
     /// The command's [`fingerprint`]. `None` if the entry was loaded from a snapshot.
     checksum: Option<u32>,
     reply: Option<Box<[u8]>>,
 }
 
-/// Returns a hash of a command that ignores byte order, so a retry still matches if its maps are
-/// encoded in a different order.
+/// Returns a hash of a command that does not depend on the order of its bytes, so a retry still
+/// matches if its maps are encoded in a different order.
 pub(super) fn fingerprint(command: &[u8]) -> u32 {
     let mix = |byte: &u8| (u32::from(*byte) + 1).wrapping_mul(0x9e37_79b1).rotate_left(13);
     let mix = |byte: &u8| mix(byte).wrapping_mul(mix(byte) | 1);
@@ -74,20 +74,20 @@ impl DedupTable {
         if let Some(horizon) = self.horizon.filter(|horizon| id <= *horizon) {
             return Some(CommandResult::Unknown(evicted_error(id, horizon)));
         }
-        let DedupEntry { at, checksum: known, reply } = self.requests.get(&id)?;
-        if known.is_some_and(|known| known != checksum) {
-            return Some(CommandResult::IdReused(*at));
+        let DedupEntry { index, checksum: stored_checksum, reply } = self.requests.get(&id)?;
+        if stored_checksum.is_some_and(|stored_checksum| stored_checksum != checksum) {
+            return Some(CommandResult::IdReused(*index));
         }
         Some(match reply {
-            Some(reply) => CommandResult::Committed(*at, Bytes::copy_from_slice(reply)),
-            None => CommandResult::ReplyEvicted(*at),
+            Some(reply) => CommandResult::Committed(*index, Bytes::copy_from_slice(reply)),
+            None => CommandResult::ReplyEvicted(*index),
         })
     }
 
-    /// Records that a request is applied at index `at`, and evicts the oldest one if the table is
+    /// Records that a request is applied at `index`, and evicts the oldest request if the table is
     /// full.
-    pub(super) fn insert(&mut self, id: RequestId, at: LogIndex, checksum: Option<u32>) {
-        self.requests.insert(id, DedupEntry { at, checksum, reply: None });
+    pub(super) fn insert(&mut self, id: RequestId, index: LogIndex, checksum: Option<u32>) {
+        self.requests.insert(id, DedupEntry { index, checksum, reply: None });
         if self.requests.len() > max_requests()
             && let Some((oldest, entry)) = self.requests.pop_first()
         {
@@ -98,8 +98,8 @@ impl DedupTable {
 
     /// Stores the reply to a request, within the size limits.
     pub(super) fn store_reply(&mut self, id: RequestId, reply: &[u8]) {
-        let is_late = self.last_without_reply.is_some_and(|last| id <= last);
-        if is_late || reply.len() > MAX_REPLY_LEN {
+        let is_evicted = self.last_evicted_reply.is_some_and(|last| id <= last);
+        if is_evicted || reply.len() > MAX_REPLY_LEN {
             return;
         }
         let Some(entry) = self.requests.get_mut(&id) else { return };
@@ -113,12 +113,12 @@ impl DedupTable {
     /// Evicts the oldest replies until the rest fit.
     fn evict_replies(&mut self) {
         use std::ops::Bound::{Excluded, Unbounded};
-        let after = self.last_without_reply.map_or(Unbounded, Excluded);
-        for (id, entry) in self.requests.range_mut((after, Unbounded)) {
+        let start = self.last_evicted_reply.map_or(Unbounded, Excluded);
+        for (id, entry) in self.requests.range_mut((start, Unbounded)) {
             if self.reply_bytes <= max_reply_bytes() {
                 return;
             }
-            self.last_without_reply = Some(*id);
+            self.last_evicted_reply = Some(*id);
             self.reply_bytes -= entry.reply.take().map_or(0, |reply| reply.len());
         }
     }
@@ -132,9 +132,9 @@ impl DedupTable {
         const ENTRY_HEADER_LEN: usize = 16 + 8 + 4;
         bytes.reserve(16 + self.requests.len() * ENTRY_HEADER_LEN + self.reply_bytes);
         bytes.extend_from_slice(&self.horizon.map_or([0; 16], RequestId::to_bytes));
-        for (id, DedupEntry { at, reply, .. }) in &self.requests {
+        for (id, DedupEntry { index, reply, .. }) in &self.requests {
             bytes.extend_from_slice(&id.to_bytes());
-            bytes.extend_from_slice(&at.0.to_be_bytes());
+            bytes.extend_from_slice(&index.0.to_be_bytes());
             let reply = reply.as_ref().filter(|_| with_replies);
             let len = reply.map_or(u32::MAX, |reply| reply.len() as u32);
             bytes.extend_from_slice(&len.to_be_bytes());
@@ -154,9 +154,9 @@ impl DedupTable {
         let mut dedup = Self { horizon, ..Self::default() };
         while !bytes.is_empty() {
             let id = RequestId::from_bytes(take(&mut bytes)?);
-            let at = LogIndex(u64::from_be_bytes(take(&mut bytes)?));
+            let index = LogIndex(u64::from_be_bytes(take(&mut bytes)?));
             let len = u32::from_be_bytes(take(&mut bytes)?);
-            dedup.insert(id, at, None);
+            dedup.insert(id, index, None);
             if len != u32::MAX {
                 let (reply, rest) = bytes.split_at_checked(usize::try_from(len).ok()?)?;
                 dedup.store_reply(id, reply);
@@ -168,12 +168,12 @@ impl DedupTable {
 }
 
 fn evicted_error(id: RequestId, horizon: RequestId) -> Status {
-    let age = horizon.later_than(id);
-    let text = format!(
+    let age = horizon.duration_since(id);
+    let message = format!(
         "request {id} is {age:?} older than the oldest request in the dedup table: it may \
          or may not have been applied"
     );
-    Status::new(RaftError::ESTALE, text)
+    Status::new(RaftError::ESTALE, message)
 }
 
 #[cfg(test)]
@@ -185,7 +185,7 @@ mod tests {
         RequestId::new(GroupTime(number), 1, 0)
     }
 
-    fn with(ids: impl Iterator<Item = u64>, reply: &[u8]) -> DedupTable {
+    fn table_with(ids: impl Iterator<Item = u64>, reply: &[u8]) -> DedupTable {
         let mut dedup = DedupTable::default();
         for number in ids {
             dedup.insert(id(number), LogIndex(number), Some(0));
@@ -201,27 +201,27 @@ mod tests {
     #[test]
     fn evicted_request_is_never_accepted_again() {
         let max = max_requests() as u64;
-        let mut dedup = with(1..=max, b"");
+        let mut dedup = table_with(1..=max, b"");
         assert_eq!(
             dedup.lookup(id(0), 0),
             None,
-            "an old ID is accepted until something is evicted"
+            "an old ID must be accepted until the first eviction"
         );
         dedup.insert(id(max + 1), LogIndex(1), Some(0));
         assert!(is_evicted(&dedup, 1) && is_evicted(&dedup, 0));
         let second = CommandResult::Committed(LogIndex(2), Bytes::new());
         assert_eq!(dedup.lookup(id(2), 0), Some(second));
         // The horizon survives a snapshot.
-        let mut back = Vec::new();
-        dedup.encode(&mut back, true);
-        assert!(is_evicted(&DedupTable::decode(&back).unwrap(), 1));
+        let mut bytes = Vec::new();
+        dedup.encode(&mut bytes, true);
+        assert!(is_evicted(&DedupTable::decode(&bytes).unwrap(), 1));
     }
 
     #[test]
     fn evicts_oldest_replies_and_skips_large_ones() {
         let reply = vec![7; MAX_REPLY_LEN];
-        let fit = (max_reply_bytes() / MAX_REPLY_LEN) as u64;
-        let mut dedup = with(1..=fit + 3, &reply);
+        let max_replies = (max_reply_bytes() / MAX_REPLY_LEN) as u64;
+        let mut dedup = table_with(1..=max_replies + 3, &reply);
         for number in 1..=3 {
             assert_eq!(
                 dedup.lookup(id(number), 0),
@@ -238,7 +238,7 @@ mod tests {
 
     #[test]
     fn dedup_table_round_trips() {
-        let mut dedup = with([5, 3, 9].into_iter(), b"reply");
+        let mut dedup = table_with([5, 3, 9].into_iter(), b"reply");
         dedup.insert(id(10), LogIndex(10), Some(0));
         dedup.horizon = Some(id(2));
         dedup.requests.values_mut().for_each(|entry| entry.checksum = None);
@@ -253,11 +253,11 @@ mod tests {
         let mut dedup = DedupTable::default();
         let checksum = fingerprint(b"reserve seat 12 for ann");
         dedup.insert(id(1), LogIndex(1), Some(checksum));
-        let other = dedup.lookup(id(1), fingerprint(b"pay seat 12 for ann"));
-        assert_eq!(other, Some(CommandResult::IdReused(LogIndex(1))));
-        for same in ["reserve seat 12 for ann", "for ann reserve seat 12"] {
-            let outcome = dedup.lookup(id(1), fingerprint(same.as_bytes()));
-            assert_eq!(outcome, Some(CommandResult::ReplyEvicted(LogIndex(1))));
+        let result = dedup.lookup(id(1), fingerprint(b"pay seat 12 for ann"));
+        assert_eq!(result, Some(CommandResult::IdReused(LogIndex(1))));
+        for command in ["reserve seat 12 for ann", "for ann reserve seat 12"] {
+            let result = dedup.lookup(id(1), fingerprint(command.as_bytes()));
+            assert_eq!(result, Some(CommandResult::ReplyEvicted(LogIndex(1))));
         }
     }
 }

@@ -49,7 +49,8 @@ pub(crate) enum EnvelopeError {
 pub(super) struct ForwardId {
     /// Identifies the sender. Generated at random each time a member starts.
     pub(super) origin: u64,
-    /// The sequence number of a command, or the epoch that a fence starts.
+    /// The sequence number of a command. For a fence, the sender's new *epoch*: the number of
+    /// fences that it has issued.
     pub(super) number: u64,
 }
 
@@ -76,28 +77,28 @@ pub(super) enum Content {
 }
 
 impl Envelope {
-    pub(super) fn read(bytes: &[u8]) -> Result<Self, EnvelopeError> {
+    pub(super) fn decode(bytes: &[u8]) -> Result<Self, EnvelopeError> {
         let (flags, mut rest) = match bytes {
             [VERSION, flags, rest @ ..] => (*flags, rest),
             [version, _, ..] => return Err(EnvelopeError::Version(*version)),
-            short => return Err(EnvelopeError::Length(short.len())),
+            truncated => return Err(EnvelopeError::Length(truncated.len())),
         };
-        let length = EnvelopeError::Length(bytes.len());
+        let length_error = EnvelopeError::Length(bytes.len());
         if flags == FENCE {
-            let forward_id = take_forward_id(&mut rest).ok_or(length)?;
-            return Ok(Self::bare(Content::Fence(forward_id)));
+            let forward_id = take_forward_id(&mut rest).ok_or(length_error)?;
+            return Ok(Self::without_fields(Content::Fence(forward_id)));
         }
         if flags & !(FORWARDED | REQUEST_ID | TIME | CONTROL) != 0 {
             return Err(EnvelopeError::Kind(flags));
         }
         let has = |flag| flags & flag != 0;
-        let mut read = || {
-            let time = if has(TIME) { Some(GroupTime(take_number(&mut rest)?)) } else { None };
+        let mut read_fields = || {
+            let time = if has(TIME) { Some(GroupTime(take_u64(&mut rest)?)) } else { None };
             let forward_id = if has(FORWARDED) { Some(take_forward_id(&mut rest)?) } else { None };
             let request = if has(REQUEST_ID) { Some(take(&mut rest)?) } else { None };
             Some((time, forward_id, request.map(RequestId::from_bytes)))
         };
-        let (time, forward_id, request) = read().ok_or_else(|| length.clone())?;
+        let (time, forward_id, request) = read_fields().ok_or_else(|| length_error.clone())?;
         let content = match rest {
             body if !has(CONTROL) => Content::Command(bytes.len() - body.len()),
             [TICK] => Content::Tick,
@@ -106,19 +107,19 @@ impl Envelope {
                 Content::RaiseVersion(u32::from_be_bytes([*a, *b, *c, *d]))
             }
             [kind, ..] => return Err(EnvelopeError::Kind(*kind)),
-            [] => return Err(length),
+            [] => return Err(length_error),
         };
         Ok(Self { time, forward_id, request, content })
     }
 
-    const fn bare(content: Content) -> Self {
+    const fn without_fields(content: Content) -> Self {
         Self { time: None, forward_id: None, request: None, content }
     }
 }
 
 /// Returns the command in an entry's payload, or `None` for a fence or a control entry.
-pub(super) fn command_of(payload: Bytes) -> Result<Option<Bytes>, String> {
-    match Envelope::read(&payload).map_err(|error| error.to_string())?.content {
+pub(super) fn extract_command(payload: Bytes) -> Result<Option<Bytes>, String> {
+    match Envelope::decode(&payload).map_err(|error| error.to_string())?.content {
         Content::Command(start) => Ok(Some(payload.slice(start..))),
         Content::Fence(_) | Content::Tick | Content::HashCheck | Content::RaiseVersion(_) => {
             Ok(None)
@@ -132,17 +133,17 @@ fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
     Some(*first)
 }
 
-fn take_number(bytes: &mut &[u8]) -> Option<u64> {
+fn take_u64(bytes: &mut &[u8]) -> Option<u64> {
     take(bytes).map(u64::from_be_bytes)
 }
 
 fn take_forward_id(bytes: &mut &[u8]) -> Option<ForwardId> {
-    let origin = take_number(bytes)?;
-    Some(ForwardId { origin, number: take_number(bytes)? })
+    let origin = take_u64(bytes)?;
+    Some(ForwardId { origin, number: take_u64(bytes)? })
 }
 
 /// Returns an envelope header, to which the caller appends the command.
-pub(crate) fn begin(request: Option<RequestId>) -> Vec<u8> {
+pub(crate) fn header(request: Option<RequestId>) -> Vec<u8> {
     match request {
         None => vec![VERSION, 0],
         Some(request) => [&[VERSION, REQUEST_ID][..], &request.to_bytes()].concat(),
@@ -154,7 +155,8 @@ pub(super) fn tick(time: GroupTime) -> Vec<u8> {
     with_time(&[VERSION, CONTROL, TICK], time)
 }
 
-pub(super) fn raise(version: u32, time: GroupTime) -> Vec<u8> {
+/// Returns a control entry that records that all members run application version `version`.
+pub(super) fn raise_version(version: u32, time: GroupTime) -> Vec<u8> {
     let [a, b, c, d] = version.to_be_bytes();
     with_time(&[VERSION, CONTROL, RAISE_VERSION, a, b, c, d], time)
 }
@@ -165,27 +167,30 @@ pub(super) fn hash_check(time: GroupTime) -> Vec<u8> {
     with_time(&[VERSION, CONTROL, HASH_CHECK], time)
 }
 
+/// Returns a fence entry.
 pub(super) fn fence(fence: ForwardId) -> Vec<u8> {
-    insert(&[VERSION, 0], FENCE, &forward_id_bytes(fence))
+    insert_field(&[VERSION, 0], FENCE, &forward_id_bytes(fence))
 }
 
 /// Adds a forward ID to a command that is sent to the leader.
 pub(super) fn with_forward_id(command: &[u8], forward_id: ForwardId) -> Vec<u8> {
-    insert(command, FORWARDED, &forward_id_bytes(forward_id))
+    insert_field(command, FORWARDED, &forward_id_bytes(forward_id))
 }
 
-/// Adds a timestamp. It is the first field, so it must be added last.
+/// Adds a timestamp. Fields are inserted at the front and the timestamp comes first, so call this
+/// last.
 pub(super) fn with_time(command: &[u8], time: GroupTime) -> Vec<u8> {
-    insert(command, TIME, &time.0.to_be_bytes())
+    insert_field(command, TIME, &time.0.to_be_bytes())
 }
 
 fn forward_id_bytes(forward_id: ForwardId) -> [u8; 16] {
     (u128::from(forward_id.origin) << 64 | u128::from(forward_id.number)).to_be_bytes()
 }
 
-fn insert(command: &[u8], flag: u8, bytes: &[u8]) -> Vec<u8> {
-    let (head, rest) = command.split_at(2);
-    [&[head[0], head[1] | flag][..], bytes, rest].concat()
+/// Sets `flag` and inserts its field directly after the flags byte.
+fn insert_field(command: &[u8], flag: u8, bytes: &[u8]) -> Vec<u8> {
+    let (prefix, rest) = command.split_at(2);
+    [&[prefix[0], prefix[1] | flag][..], bytes, rest].concat()
 }
 
 /// A request to the leader to append a payload to the log.
@@ -204,7 +209,7 @@ impl ForwardRequest {
 
     pub(super) fn decode(bytes: &Bytes) -> Result<Self, EnvelopeError> {
         let mut rest = &bytes[..];
-        let mut number = || take_number(&mut rest).ok_or(EnvelopeError::Length(bytes.len()));
+        let mut number = || take_u64(&mut rest).ok_or(EnvelopeError::Length(bytes.len()));
         let term = Term(number()?);
         let epoch = number()?;
         Ok(Self { term, epoch, payload: bytes.slice_ref(rest) })
@@ -223,53 +228,56 @@ mod tests {
 
     #[test]
     fn envelope_encoding_is_stable() {
-        let command = [begin(None), b"body".to_vec()].concat();
+        let command = [header(None), b"body".to_vec()].concat();
         assert_eq!(command, b"\x01\x00body");
-        assert_eq!(Envelope::read(&command), Ok(Envelope::bare(Content::Command(2))));
-        let sent = with_forward_id(&command, FORWARD_ID);
-        assert_eq!(sent, b"\x01\x01\0\0\0\0\0\0\x01\x02\0\0\0\0\0\0\0\x07body");
+        assert_eq!(Envelope::decode(&command), Ok(Envelope::without_fields(Content::Command(2))));
+        let forwarded = with_forward_id(&command, FORWARD_ID);
+        assert_eq!(forwarded, b"\x01\x01\0\0\0\0\0\0\x01\x02\0\0\0\0\0\0\0\x07body");
         let fence = fence(FORWARD_ID);
         assert_eq!(fence, b"\x01\x40\0\0\0\0\0\0\x01\x02\0\0\0\0\0\0\0\x07");
-        assert_eq!(Envelope::read(&fence), Ok(Envelope::bare(Content::Fence(FORWARD_ID))));
+        assert_eq!(
+            Envelope::decode(&fence),
+            Ok(Envelope::without_fields(Content::Fence(FORWARD_ID)))
+        );
     }
 
     #[test]
     fn all_envelope_fields_round_trip() {
-        let command = [begin(Some(request())), b"body".to_vec()].concat();
-        let full = with_time(&with_forward_id(&command, FORWARD_ID), GroupTime(9));
-        let envelope = Envelope::read(&full).unwrap();
+        let command = [header(Some(request())), b"body".to_vec()].concat();
+        let encoded = with_time(&with_forward_id(&command, FORWARD_ID), GroupTime(9));
+        let envelope = Envelope::decode(&encoded).unwrap();
         let Content::Command(start) = envelope.content else { panic!() };
-        assert_eq!(&full[start..], b"body");
+        assert_eq!(&encoded[start..], b"body");
         assert_eq!(envelope.time, Some(GroupTime(9)));
         assert_eq!(envelope.forward_id, Some(FORWARD_ID));
         assert_eq!(envelope.request, Some(request()));
-        let tick = Envelope::read(&tick(GroupTime(3))).unwrap();
+        let tick = Envelope::decode(&tick(GroupTime(3))).unwrap();
         assert_eq!((tick.content, tick.time), (Content::Tick, Some(GroupTime(3))));
         for len in 0..18 + 8 + 16 {
-            assert!(Envelope::read(&full[..len]).is_err(), "{len}");
+            assert!(Envelope::decode(&encoded[..len]).is_err(), "{len}");
         }
     }
 
     #[test]
     fn only_commands_are_extracted_from_envelopes() {
-        let extract = |payload: Vec<u8>| command_of(payload.into());
-        let command = [begin(Some(request())), b"body".to_vec()].concat();
+        let extract = |payload: Vec<u8>| extract_command(payload.into());
+        let command = [header(Some(request())), b"body".to_vec()].concat();
         let time = GroupTime(9);
         assert_eq!(
             extract(with_time(&with_forward_id(&command, FORWARD_ID), time)),
             Ok(Some("body".into()))
         );
-        for internal in [fence(FORWARD_ID), tick(time), hash_check(time), raise(2, time)] {
-            assert_eq!(extract(internal), Ok(None));
+        for payload in [fence(FORWARD_ID), tick(time), hash_check(time), raise_version(2, time)] {
+            assert_eq!(extract(payload), Ok(None));
         }
         assert_eq!(extract(vec![2, 0]), Err(EnvelopeError::Version(2).to_string()));
     }
 
     #[test]
     fn rejects_unknown_version_and_kind() {
-        assert_eq!(Envelope::read(&[2, 0]), Err(EnvelopeError::Version(2)));
-        assert_eq!(Envelope::read(&[1, 0x08]), Err(EnvelopeError::Kind(8)));
-        assert_eq!(Envelope::read(&[1, 0x41]), Err(EnvelopeError::Kind(0x41)));
-        assert_eq!(Envelope::read(&[1, 0x80, 77]), Err(EnvelopeError::Kind(77)));
+        assert_eq!(Envelope::decode(&[2, 0]), Err(EnvelopeError::Version(2)));
+        assert_eq!(Envelope::decode(&[1, 0x08]), Err(EnvelopeError::Kind(8)));
+        assert_eq!(Envelope::decode(&[1, 0x41]), Err(EnvelopeError::Kind(0x41)));
+        assert_eq!(Envelope::decode(&[1, 0x80, 77]), Err(EnvelopeError::Kind(77)));
     }
 }

@@ -11,8 +11,8 @@ use jraft_spi::{RaftError, Status, Term};
 use super::envelope::ForwardId;
 use crate::sync::{Mutex, MutexGuard};
 
-/// The maximum number of origins with a fence in one term. Each restart of a member is a new
-/// origin.
+/// The maximum number of origins with a fence in one term. An origin is the random ID that a member
+/// generates each time it starts.
 const MAX_ORIGINS: usize = 4096;
 
 /// The fences that the leader has accepted in the current term.
@@ -27,10 +27,12 @@ struct FenceTable {
     epochs: BTreeMap<u64, u64>,
 }
 
-/// Permission to queue one command or fence. Holds the lock, so an admitted command cannot be
-/// overtaken by its fence.
+/// Permission to queue one command or fence. Holds the lock, so that a fence cannot be queued ahead
+/// of a command that was admitted earlier.
 #[must_use = "the lock must be held until the command is queued"]
-pub(super) struct Permit<'a>(#[expect(dead_code, reason = "held")] MutexGuard<'a, FenceTable>);
+pub(super) struct Permit<'a>(
+    #[expect(dead_code, reason = "the guard only needs to be held")] MutexGuard<'a, FenceTable>,
+);
 
 impl Permit<'_> {
     /// Calls `queue` and then releases the lock.
@@ -56,8 +58,8 @@ impl Fences {
         if term > table.term {
             *table = FenceTable { term, epochs: BTreeMap::new() };
         }
-        let fence = table.epochs.get(&origin).copied().unwrap_or_default();
-        if term < table.term || epoch < fence {
+        let fence_epoch = table.epochs.get(&origin).copied().unwrap_or_default();
+        if term < table.term || epoch < fence_epoch {
             return Err(Status::new(
                 RaftError::EPERM,
                 "the request was invalidated by a fence or a later term",
@@ -65,8 +67,8 @@ impl Fences {
         }
         if is_fence {
             if table.epochs.len() >= MAX_ORIGINS && !table.epochs.contains_key(&origin) {
-                let text = "too many members have sent fences in this term";
-                return Err(Status::new(RaftError::EBUSY, text));
+                let message = "too many members have sent fences in this term";
+                return Err(Status::new(RaftError::EBUSY, message));
             }
             table.epochs.insert(origin, epoch);
         }

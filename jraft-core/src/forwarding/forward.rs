@@ -23,8 +23,8 @@ use crate::node::{Node, ProposeError};
 use crate::node_status::Role;
 use crate::sync::atomic::{AtomicBool, Ordering};
 
-/// The delay before the first retry of a rejected command. It doubles with each retry. Elections
-/// are short, so it starts small.
+/// The delay before the first retry of a rejected command. It doubles with each retry, and starts
+/// small because elections are short.
 pub(crate) const INITIAL_BACKOFF: Duration = Duration::from_millis(1);
 
 /// The maximum delay between retries.
@@ -61,28 +61,32 @@ impl ForwardProcessor {
     }
 
     /// Decodes and validates a request. An entry that no member could apply must not enter the log.
-    fn read(&self, request: &Bytes) -> Result<ValidatedRequest, Status> {
-        let unreadable = |error: &dyn std::fmt::Display| {
-            let text = format!("{} cannot decode the command: {error}", self.member.node.id());
-            Status::new(RaftError::EINVAL, text)
+    fn validate(&self, request: &Bytes) -> Result<ValidatedRequest, Status> {
+        let decode_error = |error: &dyn std::fmt::Display| {
+            let message = format!("{} cannot decode the command: {error}", self.member.node.id());
+            Status::new(RaftError::EINVAL, message)
         };
-        let call = ForwardRequest::decode(request).map_err(|error| unreadable(&error))?;
-        let ForwardRequest { term, epoch, payload } = call;
+        let forward_request =
+            ForwardRequest::decode(request).map_err(|error| decode_error(&error))?;
+        let ForwardRequest { term, epoch, payload } = forward_request;
         self.check_term(term)?;
-        let envelope = Envelope::read(&payload).map_err(|error| unreadable(&error))?;
+        let envelope = Envelope::decode(&payload).map_err(|error| decode_error(&error))?;
         let (forward_id, is_fence) = match envelope.content {
             Content::Fence(forward_id) => (Some(forward_id), true),
             Content::Command(start) if envelope.time.is_none() => {
-                let needed = (self.member.forwarding.app_info.check)(&payload[start..]);
-                let needed = needed.map_err(|error| {
-                    let me = self.member.node.id();
-                    unreadable(&format!("{error}; if a newer version sent it, upgrade {me} first"))
+                let required_version =
+                    (self.member.forwarding.app_info.command_check)(&payload[start..]);
+                let required_version = required_version.map_err(|error| {
+                    let node_id = self.member.node.id();
+                    decode_error(&format!(
+                        "{error}; if a newer version sent it, upgrade {node_id} first"
+                    ))
                 })?;
-                Requirements::new(needed, envelope.request).check(&self.member)?;
+                Requirements::new(required_version, envelope.request).check(&self.member)?;
                 (envelope.forward_id, false)
             }
             Content::Command(_) | Content::Tick | Content::HashCheck | Content::RaiseVersion(_) => {
-                return Err(unreadable(
+                return Err(decode_error(
                     &"only the leader may write timestamps and control entries",
                 ));
             }
@@ -96,16 +100,17 @@ impl ForwardProcessor {
         })
     }
 
-    /// Rejects a request for another term. [`Fences`] keeps the highest term that it has seen, so
-    /// one request from a future term would block all forwarding.
+    /// Rejects a request for any term but the current one. [`Fences`] keeps the highest term that
+    /// it has seen, so one request from a future term would block all forwarding.
     fn check_term(&self, term: Term) -> Result<(), Status> {
         let node = &self.member.node;
-        let current = node.inner().view.term();
-        if term == current {
+        let current_term = node.inner().view.term();
+        if term == current_term {
             return Ok(());
         }
-        let text = format!("the call is for term {term}, but {} is in term {current}", node.id());
-        Err(Status::new(RaftError::EPERM, text))
+        let message =
+            format!("the request is for term {term}, but {} is in term {current_term}", node.id());
+        Err(Status::new(RaftError::EPERM, message))
     }
 
     /// Queues the request for the log, unless a fence has invalidated it.
@@ -121,7 +126,8 @@ impl ForwardProcessor {
             self.member.forwarding.clock.add_time(&self.member.node, payload)
         };
         let name = self.name.clone();
-        let done = Done::new(move |outcome| respond(&name, reply, &CommandResult::of(outcome)));
+        let done =
+            Done::new(move |outcome| respond(&name, reply, &CommandResult::from_outcome(outcome)));
         let task = Task::new(payload).expected_term(term).with_done(done);
         if let Err(rejected) = permit.run(|| self.member.node.enqueue(task)) {
             rejected.run_callback();
@@ -134,40 +140,41 @@ impl UserProcessor for ForwardProcessor {
         &self.name
     }
 
-    /// A forwarded command bypasses the application's own access check.
+    /// Only members may forward, because a forwarded command bypasses the application's own access
+    /// check.
     fn access(&self) -> Access {
         Access::Member
     }
 
     fn handle(&self, request: UserRequest, reply: Replier) {
-        match self.read(&request.body) {
+        match self.validate(&request.body) {
             Ok(validated) => self.enqueue(validated, reply),
             Err(error) => respond(&self.name, reply, &CommandResult::Rejected(error)),
         }
     }
 }
 
-fn respond(name: &str, reply: Replier, outcome: &CommandResult) {
-    reply.send(Ok(UserMessage::new(name, outcome.encode())));
+fn respond(name: &str, reply: Replier, result: &CommandResult) {
+    reply.send(Ok(UserMessage::new(name, result.encode())));
 }
 
 /// Sends a command to the leader and returns its result. Retries until `rpc_default_timeout` as
 /// long as the command is known not to be applied.
 ///
-/// `sent` is true while the command may enter the log. If this task is dropped, the caller uses it
-/// to distinguish an unknown outcome from a rejection.
+/// `may_commit` is true while the command may enter the log. If this task is dropped, the caller
+/// uses the flag to distinguish an unknown outcome from a rejection.
 pub(super) async fn forward_with_retry(
     member: Member,
     command: Bytes,
     requirements: Requirements,
-    sent: Arc<AtomicBool>,
+    may_commit: Arc<AtomicBool>,
 ) -> Result<AppliedReply, ProposeError> {
     let shared = member.node.inner();
     let timeout = Duration::from_millis(shared.options.rpc.rpc_default_timeout);
     let started = shared.env.clock.now();
     let deadline = started + timeout;
     // An attempt with no time left for its response would turn a rejection into an unknown outcome.
-    let last_attempt = started + timeout / 10 * 9;
+    let last_attempt_deadline = started + timeout / 10 * 9;
     let forwarder = Forwarder { member: &member, command: &command, requirements, deadline };
     let mut backoff = INITIAL_BACKOFF;
     loop {
@@ -180,27 +187,29 @@ pub(super) async fn forward_with_retry(
         {
             return Err(ProposeError::Rejected(error));
         }
-        let rejected = match status.leader {
+        let rejection = match status.leader {
             None => Status::new(RaftError::EPERM, "no leader is known"),
             Some(leader) => {
-                sent.store(true, Ordering::Release);
+                may_commit.store(true, Ordering::Release);
                 match forwarder.send(&leader, status.term).await {
                     CommandResult::Rejected(status) => status,
-                    known => return known.into_result(|status| shared.rejection(status)),
+                    result => return result.into_result(|status| shared.rejection(status)),
                 }
             }
         };
-        sent.store(false, Ordering::Release);
+        may_commit.store(false, Ordering::Release);
         // Every leader would reject an invalid command.
-        if rejected.is(RaftError::EINVAL) || shared.env.clock.now() + backoff >= last_attempt {
-            return Err(ProposeError::Rejected(shared.rejection(rejected)));
+        if rejection.is(RaftError::EINVAL)
+            || shared.env.clock.now() + backoff >= last_attempt_deadline
+        {
+            return Err(ProposeError::Rejected(shared.rejection(rejection)));
         }
         shared.env.sleep(backoff).await;
         backoff = (backoff * 2).min(MAX_BACKOFF);
     }
 }
 
-/// Makes the attempts for one command.
+/// The state shared by all attempts to forward one command.
 struct Forwarder<'a> {
     member: &'a Member,
     command: &'a Bytes,
@@ -216,30 +225,30 @@ impl Forwarder<'_> {
                 return CommandResult::Rejected(error);
             }
             let command = forwarding.clock.add_time(node, self.command.clone());
-            return CommandResult::of(node.submit(command).await);
+            return CommandResult::from_outcome(node.submit(command).await);
         }
-        let mut sent = forwarding.tracker.open(term);
-        let payload = envelope::with_forward_id(self.command, sent.forward_id).into();
-        let call = ForwardRequest { term, epoch: sent.epoch, payload };
-        let left = self.deadline.since(node.inner().env.clock.now());
-        let response = send_request(node, leader, &call, ATTEMPT_TIMEOUT.min(left));
+        let mut in_flight = forwarding.tracker.register(term);
+        let payload = envelope::with_forward_id(self.command, in_flight.forward_id).into();
+        let request = ForwardRequest { term, epoch: in_flight.epoch, payload };
+        let remaining = self.deadline.since(node.inner().env.clock.now());
+        let response = send_request(node, leader, &request, ATTEMPT_TIMEOUT.min(remaining));
         tokio::pin!(response);
-        let outcome = tokio::select! {
+        let result = tokio::select! {
             biased;
-            resolution = &mut sent.resolution => return match to_result(resolution) {
-                Some(outcome) => outcome,
+            resolution = &mut in_flight.resolution => return match to_result(resolution) {
+                Some(result) => result,
                 None => response.await,
             },
-            outcome = &mut response => outcome,
+            result = &mut response => result,
         };
-        let outcome = match outcome {
-            CommandResult::Unknown(unknown) => {
-                self.await_resolution(&mut sent, leader, term, unknown).await
+        let result = match result {
+            CommandResult::Unknown(error) => {
+                self.await_resolution(&mut in_flight, leader, term, error).await
             }
-            known => known,
+            result => result,
         };
-        forwarding.tracker.close(sent.forward_id);
-        outcome
+        forwarding.tracker.unregister(in_flight.forward_id);
+        result
     }
 
     /// Sends a fence for the commands of `epoch`, unless one was already sent.
@@ -249,13 +258,13 @@ impl Forwarder<'_> {
         let Some(fence) = forwarding.tracker.next_fence(term, epoch, env.clock.now()) else {
             return;
         };
-        let call =
+        let request =
             ForwardRequest { term, epoch: fence.number, payload: envelope::fence(fence).into() };
-        let response = send_request(node, leader, &call, ATTEMPT_TIMEOUT);
+        let response = send_request(node, leader, &request, ATTEMPT_TIMEOUT);
         let forwarding = Arc::clone(forwarding);
         env.spawn_on_loop("fence", async move {
-            // If the fence committed, this member will see it in the log. Otherwise allow another
-            // one.
+            // If the fence committed, this member will see it in the log. Otherwise, allow another
+            // fence to be sent.
             if !matches!(response.await, CommandResult::Committed(..)) {
                 forwarding.tracker.forget_fence(fence);
             }
@@ -265,43 +274,44 @@ impl Forwarder<'_> {
     /// Determines the result of a command that got no definite response.
     ///
     /// Waits until the local log contains either the command or proof that it will never commit: an
-    /// entry of a later term, or a fence if the leader is unchanged. Returns `unknown` at the
-    /// deadline.
+    /// entry of a later term, or a fence if the leader is unchanged. At the deadline, returns an
+    /// unknown outcome with `error`.
     async fn await_resolution(
         &self,
-        sent: &mut InFlight,
+        in_flight: &mut InFlight,
         leader: &PeerId,
         term: Term,
-        unknown: Status,
+        error: Status,
     ) -> CommandResult {
         let node = &self.member.node;
         let env = &node.inner().env;
         while env.clock.now() < self.deadline {
             let status = node.status();
             if status.term == term && status.leader.as_ref() == Some(leader) {
-                self.send_fence(leader, term, sent.epoch);
+                self.send_fence(leader, term, in_flight.epoch);
             }
             tokio::select! {
                 biased;
-                resolution = &mut sent.resolution => return to_result(resolution).unwrap_or(CommandResult::Unknown(unknown)),
+                resolution = &mut in_flight.resolution => return to_result(resolution).unwrap_or(CommandResult::Unknown(error)),
                 () = env.sleep(FENCE_INTERVAL) => {}
             }
-            // A halted member applies no more entries, so it cannot learn the result.
+            // A halted state machine applies no more entries, so this member cannot determine the
+            // result.
             if let Some(halted) = status.halted {
                 return CommandResult::Unknown(halted.reason);
             }
         }
-        CommandResult::Unknown(unknown)
+        CommandResult::Unknown(error)
     }
 }
 
 /// Converts a resolution to a result. Returns `None` if the result cannot be determined locally.
 fn to_result(resolution: Result<Resolution, oneshot::error::RecvError>) -> Option<CommandResult> {
     match resolution {
-        Ok(Resolution::Applied(outcome)) => Some(outcome),
+        Ok(Resolution::Applied(result)) => Some(result),
         Ok(Resolution::Dropped) => {
-            let text = "the command was dropped before it committed: the leader changed or did not respond";
-            Some(CommandResult::Rejected(Status::new(RaftError::EPERM, text)))
+            let message = "the command was dropped before it committed: the leader changed or did not respond";
+            Some(CommandResult::Rejected(Status::new(RaftError::EPERM, message)))
         }
         Ok(Resolution::Unknown) | Err(_) => None,
     }
@@ -311,17 +321,17 @@ fn to_result(resolution: Result<Resolution, oneshot::error::RecvError>) -> Optio
 fn send_request(
     node: &Node,
     leader: &PeerId,
-    call: &ForwardRequest,
+    request: &ForwardRequest,
     timeout: Duration,
 ) -> impl Future<Output = CommandResult> + Send + use<> {
-    let request = UserMessage::new(request_name(node.group(), leader), call.encode());
-    let response = node.inner().client.invoke(leader.endpoint(), request, timeout);
+    let rpc = UserMessage::new(request_name(node.group(), leader), request.encode());
+    let response = node.inner().client.invoke(leader.endpoint(), rpc, timeout);
     let leader = leader.clone();
     async move {
         match response.await {
             Ok(response) => CommandResult::decode(&response.body).unwrap_or_else(|error| {
-                let text = format!("malformed response from {leader}: {error}");
-                CommandResult::Unknown(Status::new(RaftError::EINTERNAL, text))
+                let message = format!("malformed response from {leader}: {error}");
+                CommandResult::Unknown(Status::new(RaftError::EINTERNAL, message))
             }),
             Err(error) if error.is_not_sent() => {
                 CommandResult::Rejected(Status::new(RaftError::EHOSTDOWN, error.to_string()))

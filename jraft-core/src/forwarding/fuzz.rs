@@ -11,10 +11,10 @@ use super::envelope::{self, Content, Envelope, ForwardRequest};
 ///
 /// Panics if a decoded value does not survive a round trip through its encoder.
 pub fn fuzz_forwarding(input: &[u8]) {
-    if let Ok(decoded) = Envelope::read(input)
+    if let Ok(decoded) = Envelope::decode(input)
         && let Content::Command(start) = decoded.content
     {
-        let mut encoded = envelope::begin(decoded.request);
+        let mut encoded = envelope::header(decoded.request);
         encoded.extend_from_slice(&input[start..]);
         if let Some(forward_id) = decoded.forward_id {
             encoded = envelope::with_forward_id(&encoded, forward_id);

@@ -43,7 +43,8 @@ impl RawHandle {
         }
     }
 
-    /// Returns the underlying node. Its `apply` and `propose` are rejected in this group.
+    /// Returns the underlying node. [`Node::apply`] and [`Node::propose`] reject all tasks in a
+    /// forwarding group.
     pub const fn node(&self) -> &Node {
         &self.member.node
     }
@@ -93,7 +94,7 @@ impl RawHandle {
     }
 
     fn send(&self, id: Option<RequestId>, command: &[u8], version: u32) -> RawProposal {
-        let mut bytes = envelope::begin(id);
+        let mut bytes = envelope::header(id);
         bytes.extend_from_slice(command);
         RawProposal::new(self.deliver(id, bytes, version))
     }
@@ -126,7 +127,7 @@ impl RawHandle {
         #[cfg(feature = "sim")]
         if let Some(interceptor) = &self.interceptor {
             let (delivery, callback) = Delivery::intercepted(self.member.clone());
-            interceptor.propose(id, &command[envelope::begin(id).len()..], version, callback);
+            interceptor.propose(id, &command[envelope::header(id).len()..], version, callback);
             return delivery;
         }
         Delivery::start(self.member.clone(), command.into(), Requirements::new(version, id))
@@ -165,7 +166,7 @@ impl RawHandle {
     /// observes the state.
     #[cfg(feature = "app")]
     pub(crate) fn begin_read(&self) -> impl FnOnce() + Send + use<> {
-        let seen = self.interceptor.as_ref().map(|interceptor| interceptor.read());
-        move || seen.into_iter().for_each(|seen| seen())
+        let on_read = self.interceptor.as_ref().map(|interceptor| interceptor.read());
+        move || on_read.into_iter().for_each(|on_read| on_read())
     }
 }

@@ -1,4 +1,4 @@
-//! The state machine that wraps the application's in a forwarding group.
+//! The state machine that wraps the application's state machine in a forwarding group.
 //!
 //! It removes envelopes, executes control entries, filters duplicate requests and resolves this
 //! member's forwarded commands. It owns the library's part of the replicated state: the group time,
@@ -14,7 +14,7 @@ use super::dedup::{DedupTable, fingerprint};
 use super::envelope::{Content, Envelope, VERSION};
 use super::hash_check::processor::spawn_periodic_check;
 use super::member::ForwardingState;
-use super::versions::raise_version;
+use super::versions::spawn_version_recorder;
 use crate::cli::StateHash;
 use crate::closure::Reply;
 use crate::fsm::{
@@ -37,7 +37,7 @@ pub(super) struct EnvelopeMachine {
     dedup: DedupTable,
     /// The envelopes of the batch that is passed to `inner` next.
     envelopes: Vec<Envelope>,
-    /// See [`Commands`].
+    /// The command offset and reply flag of each entry in that batch. See [`Commands`].
     starts: Vec<(usize, bool)>,
 }
 
@@ -70,10 +70,10 @@ impl EnvelopeMachine {
         }
         if envelope.content == Content::HashCheck {
             self.forwarding.clear_divergence();
-            self.hash_check(entry.id.index);
+            self.start_hashing(entry.id.index);
         }
-        if let Some(outcome) = previous_result {
-            self.deliver_result(envelope, slot, outcome);
+        if let Some(result) = previous_result {
+            self.deliver_result(envelope, slot, result);
         }
         true
     }
@@ -84,30 +84,30 @@ impl EnvelopeMachine {
         self.dedup.lookup(envelope.request?, fingerprint(&entry.data[start..]))
     }
 
-    /// Starts hashing the state at index `at`.
-    fn hash_check(&mut self, at: LogIndex) {
-        let missing = |reason: &str| {
-            self.forwarding.digests.put(at, StateHash::Unavailable(reason.to_owned()));
+    /// Starts hashing the state at `index`.
+    fn start_hashing(&mut self, index: LogIndex) {
+        let mark_unavailable = |reason: &str| {
+            self.forwarding.hashes.put(index, StateHash::Unavailable(reason.to_owned()));
         };
         if !self.forwarding.is_recent(self.time) {
-            return missing("it applied the entry too late, or its clock is wrong");
+            return mark_unavailable("it applied the entry too late, or its clock is wrong");
         }
         let encode = || self.inner.on_snapshot_save();
-        let Some(save) = self.forwarding.time_encoding(encode) else {
-            return missing("its state machine does not support snapshots");
+        let Some(save) = self.forwarding.measure_encoding(encode) else {
+            return mark_unavailable("its state machine does not support snapshots");
         };
         let mut metadata = self.time.0.to_be_bytes().to_vec();
         self.dedup.encode(&mut metadata, false);
-        self.forwarding.hash_check(at, save, metadata);
+        self.forwarding.spawn_hashing(index, save, metadata);
     }
 
     /// Batches commands up to the next entry that needs separate handling, and adds their request
     /// IDs to the dedup table.
-    fn gather(&mut self, entries: &[LogEntry]) {
+    fn gather_batch(&mut self, entries: &[LogEntry]) {
         self.envelopes.clear();
         self.starts.clear();
         for entry in entries {
-            let Ok(envelope) = Envelope::read(&entry.data) else { return };
+            let Ok(envelope) = Envelope::decode(&entry.data) else { return };
             let Content::Command(start) = envelope.content else { return };
             if envelope.time.is_some() && !self.starts.is_empty() {
                 return;
@@ -124,43 +124,47 @@ impl EnvelopeMachine {
         }
     }
 
-    /// Applies the next entry, or the next run of commands. Advances `entries` only past what is
-    /// applied, so after an error the next entry is the one that failed.
+    /// Applies the next entry, or the next batch of consecutive commands. Advances `entries` only
+    /// past the applied entries, so after an error the next entry is the one that failed.
     fn apply_next(
         &mut self,
-        run: &[LogEntry],
+        remaining: &[LogEntry],
         entries: &mut Entries<'_>,
     ) -> Result<(), ApplyError> {
-        let first = &run[0];
-        let envelope = Envelope::read(&first.data)
+        let first = &remaining[0];
+        let envelope = Envelope::decode(&first.data)
             .map_err(|error| ApplyError::new(format!("cannot decode the command: {error}")))?;
         if let Some(time) = envelope.time {
-            guard("the time callback", || self.advance_time(time, first.id))?;
+            catch_panic("the time callback", || self.advance_time(time, first.id))?;
         }
         if let Content::RaiseVersion(version) = envelope.content {
-            self.raise(version)?;
+            self.raise_version(version)?;
         }
-        // A hash check calls the state machine.
-        if guard("on_snapshot_save", || {
+        // A hash check entry calls `on_snapshot_save`, which may panic.
+        if catch_panic("on_snapshot_save", || {
             self.handle_internal(first, &envelope, &mut entries.slots()[0])
         })? {
             entries.skip(1);
             return Ok(());
         }
-        self.gather(run);
-        self.apply(run, entries)
+        self.gather_batch(remaining);
+        self.apply_batch(remaining, entries)
     }
 
     /// Passes the gathered batch to `inner`.
-    fn apply(&mut self, run: &[LogEntry], entries: &mut Entries<'_>) -> Result<(), ApplyError> {
+    fn apply_batch(
+        &mut self,
+        remaining: &[LogEntry],
+        entries: &mut Entries<'_>,
+    ) -> Result<(), ApplyError> {
         let commands = Commands { starts: &self.starts, time: self.time, version: self.version };
         let mut unwrapped = entries.without_envelopes(commands);
-        let result =
-            guard("on_apply", || self.inner.on_apply(&mut unwrapped)).and_then(|done| done);
-        let handed_out = self.starts.len() - unwrapped.len();
+        let result = catch_panic("on_apply", || self.inner.on_apply(&mut unwrapped))
+            .and_then(|result| result);
+        let consumed = self.starts.len() - unwrapped.len();
         let rolled_back = result.as_ref().err().map_or(0, ApplyError::rolled_back);
-        let applied = handed_out.saturating_sub(rolled_back);
-        self.complete(&run[..applied], entries.slots());
+        let applied = consumed.saturating_sub(rolled_back);
+        self.complete(&remaining[..applied], entries.slots());
         entries.skip(applied);
         result
     }
@@ -174,7 +178,7 @@ impl EnvelopeMachine {
             if envelope.forward_id.is_none() && envelope.request.is_none() {
                 continue;
             }
-            let outcome = match reply_bytes(Reply::new(slot.reply.take())) {
+            let result = match reply_bytes(Reply::new(slot.reply.take())) {
                 Ok(reply) => {
                     if let Some(request) = envelope.request {
                         self.dedup.store_reply(request, &reply);
@@ -183,17 +187,17 @@ impl EnvelopeMachine {
                 }
                 Err(_) => CommandResult::InvalidReply(entry.id.index),
             };
-            self.deliver_result(envelope, slot, outcome);
+            self.deliver_result(envelope, slot, result);
         }
         self.envelopes = envelopes;
     }
 
-    fn deliver_result(&self, envelope: &Envelope, slot: &mut Slot, outcome: CommandResult) {
+    fn deliver_result(&self, envelope: &Envelope, slot: &mut Slot, result: CommandResult) {
         if let Some(forward_id) = envelope.forward_id {
-            self.forwarding.tracker.applied(forward_id, outcome.clone());
+            self.forwarding.tracker.command_applied(forward_id, result.clone());
         }
         if slot.task.is_some() {
-            slot.reply = Some(Box::new(outcome));
+            slot.reply = Some(Box::new(result));
         }
     }
 
@@ -210,14 +214,14 @@ impl EnvelopeMachine {
     ///
     /// # Errors
     /// Fails if this binary is older, because it was downgraded or given another node's data.
-    fn raise(&mut self, version: u32) -> Result<(), ApplyError> {
-        let own = self.forwarding.app_info.version;
-        if version > own {
-            let text = format!(
+    fn raise_version(&mut self, version: u32) -> Result<(), ApplyError> {
+        let own_version = self.forwarding.app_info.version;
+        if version > own_version {
+            let message = format!(
                 "the group runs version {version} of the application, but this binary is \
-                 version {own}: upgrade it"
+                 version {own_version}: upgrade it"
             );
-            return Err(ApplyError::new(text));
+            return Err(ApplyError::new(message));
         }
         self.version = self.version.max(version);
         self.forwarding.set_version(self.version);
@@ -231,11 +235,12 @@ impl EnvelopeMachine {
 
 impl StateMachine for EnvelopeMachine {
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
-        while let run @ [_, ..] = entries.remaining() {
-            self.apply_next(run, entries).map_err(|error| error.roll_back(0))?;
+        while let remaining @ [_, ..] = entries.remaining() {
+            self.apply_next(remaining, entries).map_err(|error| error.roll_back(0))?;
         }
-        // `wake_at` sees the state after the whole batch, so a halt names the last entry.
-        guard("wake_at", || self.set_alarm())
+        // `wake_at` sees the state after the whole batch, so a panic in it is attributed to the
+        // last entry.
+        catch_panic("wake_at", || self.set_alarm())
     }
 
     fn on_leader_start(&mut self, term: Term) {
@@ -246,7 +251,7 @@ impl StateMachine for EnvelopeMachine {
             if self.forwarding.app_info.periodic_hash_check {
                 spawn_periodic_check(member.clone(), term);
             }
-            raise_version(member, term);
+            spawn_version_recorder(member, term);
         }
     }
 
@@ -262,15 +267,15 @@ impl StateMachine for EnvelopeMachine {
         self.inner.on_stop_following(change);
     }
 
-    /// Every term starts with a configuration entry, so this resolves commands sent in earlier
-    /// terms.
-    fn on_configuration_committed(&mut self, conf: &Configuration, at: LogId) {
-        self.forwarding.tracker.observe_term(at.term);
-        self.inner.on_configuration_committed(conf, at);
+    /// Resolves the commands that were forwarded in earlier terms. Every term starts with a
+    /// configuration entry.
+    fn on_configuration_committed(&mut self, conf: &Configuration, id: LogId) {
+        self.forwarding.tracker.observe_term(id.term);
+        self.inner.on_configuration_committed(conf, id);
     }
 
     fn on_snapshot_save(&mut self) -> Option<SaveSnapshot> {
-        let save = self.forwarding.time_encoding(|| self.inner.on_snapshot_save())?;
+        let save = self.forwarding.measure_encoding(|| self.inner.on_snapshot_save())?;
         if self.time == GroupTime(0) && self.version == 1 && self.dedup == DedupTable::default() {
             return Some(save);
         }
@@ -292,7 +297,7 @@ impl StateMachine for EnvelopeMachine {
         } else {
             (GroupTime(0), 1, DedupTable::default())
         };
-        self.raise(version)?;
+        self.raise_version(version)?;
         self.inner.on_snapshot_load(snapshot)?;
         (self.time, self.dedup) = (time, dedup);
         if time != GroupTime(0) {
@@ -315,15 +320,15 @@ impl StateMachine for EnvelopeMachine {
 }
 
 /// Turns a panic in `method` of the application into an error.
-fn guard<T>(method: &str, call: impl FnOnce() -> T) -> Result<T, ApplyError> {
+fn catch_panic<T>(method: &str, call: impl FnOnce() -> T) -> Result<T, ApplyError> {
     catch_unwind(AssertUnwindSafe(call)).map_err(|panic| ApplyError::from_panic(method, &*panic))
 }
 
 fn decode_metadata(bytes: &[u8]) -> Option<(GroupTime, u32, DedupTable)> {
-    let (head, rest) = bytes.split_first_chunk::<1>()?;
+    let (encoding_version, rest) = bytes.split_first_chunk::<1>()?;
     let (time, rest) = rest.split_first_chunk()?;
     let (version, rest) = rest.split_first_chunk()?;
-    if head != &[VERSION] {
+    if encoding_version != &[VERSION] {
         return None;
     }
     let time = GroupTime(u64::from_be_bytes(*time));

@@ -7,7 +7,7 @@ use jraft_spi::LogIndex;
 use jraft_spi::env::MonoTime;
 
 use super::clock::LeaderClock;
-use super::hash_check::digests::{LocalHashes, digest};
+use super::hash_check::local_hashes::{LocalHashes, compute_hash};
 use super::request_id::RequestId;
 use super::tracker::ForwardTracker;
 use crate::cli::StateHash;
@@ -22,7 +22,7 @@ pub(crate) type CommandCheck = fn(&[u8]) -> Result<u32, String>;
 /// Describes the application to the forwarding layer.
 #[derive(Clone, Copy)]
 pub(crate) struct AppInfo {
-    pub(crate) check: CommandCheck,
+    pub(crate) command_check: CommandCheck,
     /// The application version of this binary.
     pub(crate) version: u32,
     /// Whether the leader runs the state hash check periodically. Set only for an `App`, whose
@@ -39,13 +39,13 @@ pub(crate) struct ForwardingState {
     version: AtomicU32,
     /// Whether this member has finished replaying the log that it had at startup, or has failed.
     has_replayed: AtomicBool,
-    pub(super) digests: Arc<LocalHashes>,
-    /// Set just before the listener opens.
+    pub(super) hashes: Arc<LocalHashes>,
+    /// The local node. Set just before the listener opens.
     node: Mutex<Option<Node>>,
     /// The counter for generated request IDs.
-    requests: AtomicU64,
+    request_counter: AtomicU64,
     /// How long the last snapshot blocked commands, in nanoseconds.
-    encoding: AtomicU64,
+    encoding_nanos: AtomicU64,
     /// The highest index whose reply was returned to a caller on this member.
     last_replied: AtomicU64,
 }
@@ -58,19 +58,20 @@ impl ForwardingState {
             app_info,
             version: AtomicU32::new(1),
             has_replayed: AtomicBool::new(false),
-            digests: Arc::default(),
+            hashes: Arc::default(),
             node: Mutex::new(None),
-            requests: AtomicU64::new(0),
-            encoding: AtomicU64::new(0),
+            request_counter: AtomicU64::new(0),
+            encoding_nanos: AtomicU64::new(0),
             last_replied: AtomicU64::new(0),
         })
     }
 
-    /// Attaches the node and generates the origin for this run.
-    pub(super) fn begin(&self, node: &Node) {
+    /// Attaches the node and generates the origin, the random ID that identifies this member's
+    /// forwarded commands until it restarts.
+    pub(super) fn attach(&self, node: &Node) {
         let env = &node.inner().env;
         let purpose = format!("origin of {} at {}", node.inner().id, env.clock.now().as_nanos());
-        self.tracker.begin(env.rng.stream(&purpose)());
+        self.tracker.set_origin(env.rng.stream(&purpose)());
         *self.node.lock() = Some(node.clone());
     }
 
@@ -91,8 +92,8 @@ impl ForwardingState {
         self.has_replayed.store(true, Ordering::Release);
     }
 
-    pub(super) fn record_reply(&self, at: LogIndex) {
-        self.last_replied.fetch_max(at.0, Ordering::Relaxed);
+    pub(super) fn record_reply(&self, index: LogIndex) {
+        self.last_replied.fetch_max(index.0, Ordering::Relaxed);
     }
 
     #[cfg(feature = "app")]
@@ -101,17 +102,17 @@ impl ForwardingState {
     }
 
     pub(super) fn encoding_time(&self) -> Duration {
-        Duration::from_nanos(self.encoding.load(Ordering::Relaxed))
+        Duration::from_nanos(self.encoding_nanos.load(Ordering::Relaxed))
     }
 
     /// Runs a snapshot call of the state machine and records how long it blocks commands.
-    pub(super) fn time_encoding<T>(&self, call: impl FnOnce() -> T) -> T {
+    pub(super) fn measure_encoding<T>(&self, call: impl FnOnce() -> T) -> T {
         let node = self.node.lock().clone();
         let now = || node.as_ref().map_or(MonoTime::ZERO, |node| node.inner().env.clock.now());
         let started = now();
         let result = call();
         let nanos = u64::try_from(now().since(started).as_nanos()).unwrap_or(u64::MAX);
-        self.encoding.store(nanos, Ordering::Relaxed);
+        self.encoding_nanos.store(nanos, Ordering::Relaxed);
         result
     }
 
@@ -121,8 +122,8 @@ impl ForwardingState {
         node.map(|node| Member { node, forwarding: Arc::clone(self) })
     }
 
-    /// Returns whether `time` is close to the wall clock. If not, this member is probably replaying
-    /// old entries.
+    /// Returns whether `time` is close to the wall clock. Otherwise, this member is probably
+    /// replaying old entries.
     pub(super) fn is_recent(&self, time: GroupTime) -> bool {
         let node = self.node.lock().clone();
         node.is_some_and(|node| {
@@ -142,23 +143,23 @@ impl ForwardingState {
 
     /// Hashes the state on a separate thread. `metadata` is the library's part of the replicated
     /// state.
-    pub(super) fn hash_check(&self, at: LogIndex, save: SaveSnapshot, metadata: Vec<u8>) {
+    pub(super) fn spawn_hashing(&self, index: LogIndex, save: SaveSnapshot, metadata: Vec<u8>) {
         let node = self.node.lock().clone();
         let Some(node) = node else { return };
-        let digests = Arc::clone(&self.digests);
-        digests.put(at, StateHash::Pending);
+        let hashes = Arc::clone(&self.hashes);
+        hashes.put(index, StateHash::Pending);
         let own_version = self.app_info.version;
-        let thread_name = format!("compare {}", node.id());
-        node.inner().env.spawn_on_thread("comparison", thread_name, async move {
-            digests.put(at, digest(save, own_version, &metadata));
+        let thread_name = format!("hash {}", node.id());
+        node.inner().env.spawn_on_thread("state hash", thread_name, async move {
+            hashes.put(index, compute_hash(save, own_version, &metadata));
         });
     }
 
     /// Sets the time at which the state machine is woken.
-    pub(super) fn set_alarm(&self, at: Option<GroupTime>) {
-        if self.clock.set_alarm(at) {
+    pub(super) fn set_alarm(&self, wake_at: Option<GroupTime>) {
+        if self.clock.set_alarm(wake_at) {
             let node = self.node.lock().clone();
-            node.inspect(|node| self.clock.watch(node));
+            node.inspect(|node| self.clock.spawn_alarm_task(node));
         }
     }
 }
@@ -174,13 +175,13 @@ pub(super) struct Member {
 }
 
 impl Member {
-    pub(super) fn wall(&self) -> GroupTime {
+    pub(super) fn wall_time(&self) -> GroupTime {
         self.node.inner().env.clock.wall().into()
     }
 
     /// Generates a request ID from this member's wall clock.
     pub(super) fn new_request_id(&self) -> RequestId {
-        let number = self.forwarding.requests.fetch_add(1, Ordering::Relaxed);
-        RequestId::new(self.wall(), self.forwarding.tracker.origin(), number as u16)
+        let number = self.forwarding.request_counter.fetch_add(1, Ordering::Relaxed);
+        RequestId::new(self.wall_time(), self.forwarding.tracker.origin(), number as u16)
     }
 }

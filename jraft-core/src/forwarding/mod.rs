@@ -7,9 +7,10 @@
 //!
 //! # Exactly-once forwarding
 //!
-//! A forwarded request names the leader's term and the sender's epoch, and the leader appends it
-//! only if both are current. If the response is lost, the sender watches its own applied log for
-//! one of:
+//! A forwarded request names the leader's term and the sender's *epoch*, and the leader appends the
+//! request only if both are current. The sender starts a new epoch with a *fence*, a log entry that
+//! invalidates its earlier requests. If the response is lost, the sender watches its own applied
+//! log for one of:
 //!
 //! - the command, which yields the reply;
 //! - an entry of a later term, or the sender's own fence, which proves that the command will never
@@ -45,7 +46,7 @@ mod versions;
 #[cfg(feature = "app")]
 pub(crate) use self::command_result::AppliedReply;
 #[cfg(feature = "app")]
-pub(crate) use self::envelope::begin;
+pub(crate) use self::envelope::header as envelope_header;
 pub use self::handle::RawHandle;
 #[cfg(feature = "sim")]
 pub use self::interceptor::{ClientInterceptor, ProposalCallback};

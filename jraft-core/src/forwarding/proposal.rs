@@ -21,7 +21,7 @@ use crate::node::{ProposeError, Submitted};
 use crate::sync::atomic::{AtomicBool, Ordering};
 
 /// The future of a proposed command. See [`RawHandle::propose`](super::RawHandle::propose).
-#[must_use = "dropping it loses the result of the command"]
+#[must_use = "dropping the future loses the result of the command"]
 #[derive(Debug)]
 pub struct RawProposal(Delivery);
 
@@ -36,7 +36,7 @@ impl RawProposal {
     /// # Errors
     /// Returns the [`ProposeError`] described at [`RawHandle::propose`](super::RawHandle::propose).
     pub async fn with_index(self) -> Result<(Bytes, LogIndex), ProposeError> {
-        self.0.await.map(|AppliedReply { at, reply }| (reply, at))
+        self.0.await.map(|AppliedReply { index, reply }| (reply, index))
     }
 }
 
@@ -69,7 +69,7 @@ enum State {
 struct Forwarded {
     response: oneshot::Receiver<Result<AppliedReply, ProposeError>>,
     /// Whether the command may enter the log.
-    sent: Arc<AtomicBool>,
+    may_commit: Arc<AtomicBool>,
 }
 
 impl fmt::Debug for Delivery {
@@ -87,7 +87,7 @@ impl Delivery {
             let timestamped = member.forwarding.clock.add_time(node, command.clone());
             State::Local(node.submit(timestamped), command)
         } else {
-            State::Remote(forward(&member, command, requirements))
+            State::Remote(spawn_forwarding(&member, command, requirements))
         };
         Self { state, requirements, member }
     }
@@ -101,34 +101,35 @@ impl Delivery {
     #[cfg(feature = "sim")]
     pub(super) fn intercepted(member: Member) -> (Self, ProposalCallback) {
         let (sender, response) = oneshot::channel();
-        let state = State::Remote(Forwarded { response, sent: Arc::new(AtomicBool::new(true)) });
+        let state =
+            State::Remote(Forwarded { response, may_commit: Arc::new(AtomicBool::new(true)) });
         let callback: ProposalCallback = Box::new(move |result| {
             // The client may have dropped its future.
-            drop(sender.send(result.map(|(reply, at)| AppliedReply { at, reply })));
+            drop(sender.send(result.map(|(reply, index)| AppliedReply { index, reply })));
         });
         (Self { state, requirements: Requirements::new(1, None), member }, callback)
     }
 
     /// Returns the error for a command whose forwarding task was dropped.
-    fn loop_ended(&self, sent: bool) -> ProposeError {
-        let text = "the node's event loop has stopped";
-        if sent {
-            return ProposeError::Unknown { status: Status::new(RaftError::ESHUTDOWN, text) };
+    fn loop_stopped_error(&self, may_commit: bool) -> ProposeError {
+        let message = "the node's event loop has stopped";
+        if may_commit {
+            return ProposeError::Unknown { status: Status::new(RaftError::ESHUTDOWN, message) };
         }
-        let status = Status::new(RaftError::ENODESHUTDOWN, text);
+        let status = Status::new(RaftError::ENODESHUTDOWN, message);
         ProposeError::Rejected(self.member.node.inner().rejection(status))
     }
 }
 
-fn forward(member: &Member, command: Bytes, requirements: Requirements) -> Forwarded {
+fn spawn_forwarding(member: &Member, command: Bytes, requirements: Requirements) -> Forwarded {
     let (sender, response) = oneshot::channel();
-    let sent = Arc::new(AtomicBool::new(false));
-    let forwarded = Forwarded { response, sent: Arc::clone(&sent) };
+    let may_commit = Arc::new(AtomicBool::new(false));
+    let forwarded = Forwarded { response, may_commit: Arc::clone(&may_commit) };
     let env = member.node.inner().env.clone();
     let member = member.clone();
-    env.spawn_on_loop("routed proposal", async move {
+    env.spawn_on_loop("forwarded proposal", async move {
         // The command proceeds even if the caller has dropped its future.
-        drop(sender.send(forward_with_retry(member, command, requirements, sent).await));
+        drop(sender.send(forward_with_retry(member, command, requirements, may_commit).await));
     });
     forwarded
 }
@@ -138,8 +139,8 @@ impl Future for Delivery {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let response = ready!(self.poll_response(context));
-        if let Ok(AppliedReply { at, .. }) = response {
-            self.member.forwarding.record_reply(at);
+        if let Ok(AppliedReply { index, .. }) = response {
+            self.member.forwarding.record_reply(index);
         }
         Poll::Ready(response)
     }
@@ -159,19 +160,26 @@ impl Delivery {
                         }
                         Outcome::Rejected(_) => {
                             let command = command.clone();
-                            self.state =
-                                State::Remote(forward(&self.member, command, self.requirements));
+                            self.state = State::Remote(spawn_forwarding(
+                                &self.member,
+                                command,
+                                self.requirements,
+                            ));
                         }
                         outcome => {
-                            let rejected = |status| self.member.node.inner().rejection(status);
-                            return Poll::Ready(CommandResult::of(outcome).into_result(rejected));
+                            let to_rejection = |status| self.member.node.inner().rejection(status);
+                            return Poll::Ready(
+                                CommandResult::from_outcome(outcome).into_result(to_rejection),
+                            );
                         }
                     }
                 }
-                State::Remote(Forwarded { response, sent }) => {
+                State::Remote(Forwarded { response, may_commit }) => {
                     let response = ready!(Pin::new(response).poll(context));
-                    let sent = sent.load(Ordering::Acquire);
-                    return Poll::Ready(response.unwrap_or_else(|_| Err(self.loop_ended(sent))));
+                    let may_commit = may_commit.load(Ordering::Acquire);
+                    return Poll::Ready(
+                        response.unwrap_or_else(|_| Err(self.loop_stopped_error(may_commit))),
+                    );
                 }
                 State::Rejected(error) => {
                     return Poll::Ready(Err(ProposeError::Rejected(error.clone())));

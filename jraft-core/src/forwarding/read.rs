@@ -42,14 +42,14 @@ impl RawHandle {
             ControlFlow::Break(result) => result,
             ControlFlow::Continue(_) => {
                 let node = self.node().clone();
-                self.node().inner().wait_on_loop(async move { retry(&node).await }).await
+                self.node().inner().wait_on_loop(async move { retry_read_index(&node).await }).await
             }
         }
     }
 }
 
 /// Retries with exponential backoff until `rpc_default_timeout` has passed.
-async fn retry(node: &Node) -> Result<LogIndex, Rejection> {
+async fn retry_read_index(node: &Node) -> Result<LogIndex, Rejection> {
     let shared = node.inner();
     let timeout = Duration::from_millis(shared.options.rpc.rpc_default_timeout);
     let deadline = shared.env.clock.now() + timeout;

@@ -48,11 +48,11 @@ pub enum ParseRequestIdError {
 
 impl RequestId {
     /// Builds an ID from a timestamp, a member's random origin and a counter.
-    pub(super) fn new(at: GroupTime, origin: u64, number: u16) -> Self {
+    pub(super) fn new(created_at: GroupTime, origin: u64, number: u16) -> Self {
         let mut random = [0; 10];
         random[..8].copy_from_slice(&origin.to_be_bytes());
         random[8..].copy_from_slice(&number.to_be_bytes());
-        Self(uuid::Builder::from_unix_timestamp_millis(at.0, &random).into_uuid().as_u128())
+        Self(uuid::Builder::from_unix_timestamp_millis(created_at.0, &random).into_uuid().as_u128())
     }
 
     /// Returns the creation time, according to the clock that generated the ID.
@@ -61,7 +61,7 @@ impl RequestId {
     }
 
     /// Returns how much later than `other` this ID was created.
-    pub(super) fn later_than(self, other: Self) -> Duration {
+    pub(super) fn duration_since(self, other: Self) -> Duration {
         self.created_at() - other.created_at()
     }
 
@@ -69,7 +69,7 @@ impl RequestId {
         self.0.to_be_bytes()
     }
 
-    /// Decodes an ID from the log. It was validated before it was appended.
+    /// Decodes an ID from the log without validation, which was done before the ID was appended.
     pub(super) const fn from_bytes(bytes: [u8; 16]) -> Self {
         Self(u128::from_be_bytes(bytes))
     }

@@ -5,7 +5,7 @@ use jraft_spi::LogEntry;
 
 use super::command_result::reply_bytes;
 use super::handle::RawHandle;
-use super::hash_check::digests::digest;
+use super::hash_check::local_hashes::compute_hash;
 use super::member::AppInfo;
 use crate::cli::StateHash;
 use crate::closure::Reply;
@@ -20,12 +20,12 @@ use crate::service::{RaftGroupBuilder, RaftGroupService, StartError};
 /// Returns an [`ApplyError`] if the state machine fails or its reply is not [`Bytes`].
 pub fn apply_standalone(
     machine: &mut dyn StateMachine,
-    now: ApplyContext,
+    context: ApplyContext,
     command: Bytes,
 ) -> Result<Bytes, ApplyError> {
-    let entry = [LogEntry::data(now.id, command)];
+    let entry = [LogEntry::data(context.id, command)];
     let mut slots = [Slot::default()];
-    let commands = Commands { starts: &[(0, true)], time: now.time, version: now.version };
+    let commands = Commands { starts: &[(0, true)], time: context.time, version: context.version };
     machine.on_apply(
         &mut Entries::new(&entry, &mut slots, &mut |_| {}, &|| false).without_envelopes(commands),
     )?;
@@ -34,7 +34,7 @@ pub fn apply_standalone(
 
 /// Returns the hash of the state, or `None` if the state machine does not support snapshots.
 pub fn state_hash(machine: &mut dyn StateMachine) -> Option<StateHash> {
-    Some(digest(machine.on_snapshot_save()?, 1, &[]))
+    Some(compute_hash(machine.on_snapshot_save()?, 1, &[]))
 }
 
 impl RaftGroupBuilder {
@@ -48,7 +48,7 @@ impl RaftGroupBuilder {
         machine: impl ForwardingStateMachine,
         version: u32,
     ) -> Result<RaftGroupService<RawHandle>, StartError> {
-        let app_info = AppInfo { check: |_| Ok(1), version, periodic_hash_check: true };
+        let app_info = AppInfo { command_check: |_| Ok(1), version, periodic_hash_check: true };
         self.start_enveloped(Box::new(machine), app_info).await
     }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::envelope::command_of;
+use super::envelope::extract_command;
 use super::forward::ForwardProcessor;
 use super::handle::RawHandle;
 use super::hash_check::processor::HashCheckProcessor;
@@ -28,7 +28,7 @@ impl RaftGroupBuilder {
         self,
         machine: impl ForwardingStateMachine,
     ) -> Result<RaftGroupService<RawHandle>, StartError> {
-        let app_info = AppInfo { check: |_| Ok(1), version: 1, periodic_hash_check: false };
+        let app_info = AppInfo { command_check: |_| Ok(1), version: 1, periodic_hash_check: false };
         self.start_enveloped(Box::new(machine), app_info).await
     }
 
@@ -42,16 +42,17 @@ impl RaftGroupBuilder {
         let forwarding = ForwardingState::new(app_info);
         let machine = EnvelopeMachine::new(machine, Arc::clone(&forwarding));
         let member = |node: &Node, forwarding| Member { node: node.clone(), forwarding };
-        let for_forwarding = Arc::clone(&forwarding);
-        let builder = self.app_version(app_info.version).with_envelope(command_of).user_processor(
+        let state_for_forwarding = Arc::clone(&forwarding);
+        let builder = self.app_version(app_info.version).with_envelope(extract_command).user_processor(
             move |node: &Node| {
-                for_forwarding.begin(node);
-                ForwardProcessor::new(member(node, for_forwarding))
+                state_for_forwarding.attach(node);
+                ForwardProcessor::new(member(node, state_for_forwarding))
             },
         );
-        let for_hash_check = Arc::clone(&forwarding);
-        let builder = builder
-            .user_processor(move |node| HashCheckProcessor::new(member(node, for_hash_check)));
+        let state_for_hash_check = Arc::clone(&forwarding);
+        let builder = builder.user_processor(move |node| {
+            HashCheckProcessor::new(member(node, state_for_hash_check))
+        });
         let service = builder.start_boxed(Box::new(machine)).await?;
         Ok(service.map(|node| RawHandle::new(Member { node, forwarding })))
     }

@@ -39,7 +39,8 @@ pub(super) struct InFlight {
 
 /// This member's unresolved forwarded commands.
 pub(super) struct ForwardTracker {
-    /// The random ID of this run of the member, as written to its entries. 0 until the node starts.
+    /// The random ID that this member generated at startup, as written to its entries. 0 until the
+    /// node starts.
     origin: AtomicU64,
     /// A copy of `TrackerState::applied_term`, so that most entries need no lock.
     term: AtomicU64,
@@ -52,9 +53,10 @@ struct TrackerState {
     last_number: u64,
     epoch: u64,
     last_fence_at: Option<MonoTime>,
-    /// The latest fence and the term that it was sent in. `None` if it may not have committed.
+    /// The latest fence and the term in which it was sent. `None` if that fence may not have
+    /// committed.
     fence: Option<(Term, ForwardId)>,
-    open: BTreeMap<u64, Waiter>,
+    waiters: BTreeMap<u64, Waiter>,
 }
 
 struct Waiter {
@@ -67,21 +69,21 @@ struct Waiter {
 impl ForwardTracker {
     pub(super) fn new() -> Self {
         let applied_term = Term::ZERO;
-        let open = BTreeMap::new();
+        let waiters = BTreeMap::new();
         let state = TrackerState {
             applied_term,
             last_number: 0,
             epoch: 0,
             last_fence_at: None,
             fence: None,
-            open,
+            waiters,
         };
         Self { origin: AtomicU64::new(0), term: AtomicU64::new(0), state: Mutex::new(state) }
     }
 
-    /// Sets the origin. It is random, so entries from before a restart are not mistaken for current
-    /// ones.
-    pub(super) fn begin(&self, origin: u64) {
+    /// Sets the origin. A new origin after each restart ensures that earlier entries are not
+    /// mistaken for pending commands.
+    pub(super) fn set_origin(&self, origin: u64) {
         self.origin.store(origin | 1, Ordering::Relaxed);
     }
 
@@ -90,7 +92,7 @@ impl ForwardTracker {
     }
 
     /// Registers a command that is about to be sent to the leader of `term`.
-    pub(super) fn open(&self, term: Term) -> InFlight {
+    pub(super) fn register(&self, term: Term) -> InFlight {
         let (sender, resolution) = oneshot::channel();
         let mut state = self.state.lock();
         state.last_number += 1;
@@ -99,24 +101,25 @@ impl ForwardTracker {
         if state.applied_term > term {
             drop(sender.send(Resolution::Dropped));
         } else {
-            state.open.insert(number, Waiter { term, epoch, sender });
+            state.waiters.insert(number, Waiter { term, epoch, sender });
         }
         InFlight { forward_id: ForwardId { origin: self.origin(), number }, epoch, resolution }
     }
 
     /// Stops tracking a command.
-    pub(super) fn close(&self, forward_id: ForwardId) {
-        let closed = self.state.lock().open.remove(&forward_id.number);
-        drop(closed);
+    pub(super) fn unregister(&self, forward_id: ForwardId) {
+        let waiter = self.state.lock().waiters.remove(&forward_id.number);
+        drop(waiter);
     }
 
     /// Starts a new epoch and returns its fence, to be sent to the leader of `term`.
     ///
     /// Returns `None` if the previous fence is too recent or already covers `epoch`. One fence
-    /// resolves all earlier commands, and more would delay commands on a slow link.
+    /// resolves all earlier commands, and further fences would delay commands on a slow link.
     pub(super) fn next_fence(&self, term: Term, epoch: u64, now: MonoTime) -> Option<ForwardId> {
         let mut state = self.state.lock();
-        let covers_epoch = |(to, fence): (Term, ForwardId)| to == term && fence.number > epoch;
+        let covers_epoch =
+            |(fence_term, fence): (Term, ForwardId)| fence_term == term && fence.number > epoch;
         let is_too_soon = |last| now.since(last) < FENCE_INTERVAL;
         if state.fence.is_some_and(covers_epoch) || state.last_fence_at.is_some_and(is_too_soon) {
             return None;
@@ -128,12 +131,12 @@ impl ForwardTracker {
     }
 
     /// Forgets a fence that was rejected or whose outcome is unknown, so that another can be sent.
-    pub(super) fn forget_fence(&self, lost: ForwardId) {
+    pub(super) fn forget_fence(&self, lost_fence: ForwardId) {
         let mut state = self.state.lock();
-        state.fence = state.fence.filter(|(_, fence)| *fence != lost);
+        state.fence = state.fence.filter(|(_, fence)| *fence != lost_fence);
     }
 
-    /// Notes that an entry of `term` was applied. Terms in the log never decrease, so pending
+    /// Records that an entry of `term` was applied. Terms in the log never decrease, so pending
     /// commands of earlier terms are dropped.
     pub(super) fn observe_term(&self, term: Term) {
         if self.term.load(Ordering::Relaxed) == term.0 {
@@ -142,7 +145,7 @@ impl ForwardTracker {
         self.term.store(term.0, Ordering::Relaxed);
         self.resolve_matching(
             |state| state.applied_term = term,
-            |open| open.term < term,
+            |waiter| waiter.term < term,
             || Resolution::Dropped,
         );
     }
@@ -150,7 +153,11 @@ impl ForwardTracker {
     /// Drops the commands of earlier epochs if the applied fence is this member's.
     pub(super) fn fence_applied(&self, fence: ForwardId) {
         if fence.origin == self.origin() {
-            self.resolve_matching(|_| (), |open| open.epoch < fence.number, || Resolution::Dropped);
+            self.resolve_matching(
+                |_| (),
+                |waiter| waiter.epoch < fence.number,
+                || Resolution::Dropped,
+            );
         }
     }
 
@@ -160,28 +167,28 @@ impl ForwardTracker {
     }
 
     /// Resolves an applied command if this member forwarded it.
-    pub(super) fn applied(&self, forward_id: ForwardId, outcome: CommandResult) {
+    pub(super) fn command_applied(&self, forward_id: ForwardId, result: CommandResult) {
         if forward_id.origin != self.origin() {
             return;
         }
-        let open = self.state.lock().open.remove(&forward_id.number);
-        if let Some(open) = open {
+        let waiter = self.state.lock().waiters.remove(&forward_id.number);
+        if let Some(waiter) = waiter {
             // The caller may have timed out.
-            drop(open.sender.send(Resolution::Applied(outcome)));
+            drop(waiter.sender.send(Resolution::Applied(result)));
         }
     }
 
     fn resolve_matching(
         &self,
-        change: impl FnOnce(&mut TrackerState),
+        update_state: impl FnOnce(&mut TrackerState),
         matches: impl Fn(&Waiter) -> bool,
         resolution: impl Fn() -> Resolution,
     ) {
         let mut state = self.state.lock();
-        change(&mut state);
-        let ended: Vec<_> = state.open.extract_if(.., |_, open| matches(open)).collect();
+        update_state(&mut state);
+        let resolved: Vec<_> = state.waiters.extract_if(.., |_, waiter| matches(waiter)).collect();
         drop(state);
-        ended.into_iter().for_each(|(_, open)| drop(open.sender.send(resolution())));
+        resolved.into_iter().for_each(|(_, waiter)| drop(waiter.sender.send(resolution())));
     }
 }
 
@@ -194,20 +201,34 @@ mod tests {
         const TERM: Term = Term(3);
         let tracker = ForwardTracker::new();
         let at = |millis: u64| MonoTime::from_nanos(1_000_000 * millis);
-        let (first, second) = (tracker.open(TERM), tracker.open(TERM));
+        let (first, second) = (tracker.register(TERM), tracker.register(TERM));
         let fence = tracker.next_fence(TERM, first.epoch, at(1)).unwrap();
-        assert_eq!(tracker.next_fence(TERM, second.epoch, at(500)), None, "the fence covers both");
-        assert!(tracker.next_fence(Term(4), second.epoch, at(500)).is_some(), "another leader");
-        let third = tracker.open(TERM);
+        assert_eq!(
+            tracker.next_fence(TERM, second.epoch, at(500)),
+            None,
+            "one fence must cover both commands"
+        );
+        assert!(
+            tracker.next_fence(Term(4), second.epoch, at(500)).is_some(),
+            "a new leader must get a new fence"
+        );
+        let third = tracker.register(TERM);
         let last = tracker.next_fence(TERM, third.epoch, at(600)).unwrap();
         tracker.forget_fence(fence);
         assert_eq!(
             tracker.next_fence(TERM, second.epoch, at(700)),
             None,
-            "a later fence covers it"
+            "the later fence must cover the command"
         );
         tracker.forget_fence(last);
-        assert_eq!(tracker.next_fence(TERM, second.epoch, at(610)), None, "too soon");
-        assert!(tracker.next_fence(TERM, second.epoch, at(620)).is_some(), "the fence may be lost");
+        assert_eq!(
+            tracker.next_fence(TERM, second.epoch, at(610)),
+            None,
+            "fences must be rate limited"
+        );
+        assert!(
+            tracker.next_fence(TERM, second.epoch, at(620)).is_some(),
+            "a lost fence must be replaced"
+        );
     }
 }

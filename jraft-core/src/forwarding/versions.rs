@@ -10,8 +10,9 @@ use super::envelope;
 use super::member::Member;
 use super::request_id::RequestId;
 
-/// How far a request ID may be ahead of the group time. The dedup table evicts the smallest IDs, so
-/// far-future IDs from one wrong clock could fill it and evict all others immediately.
+/// The maximum time by which a request ID may be ahead of the group time. The dedup table evicts
+/// the smallest IDs, so far-future IDs from one wrong clock could fill the table and cause all
+/// other IDs to be evicted immediately.
 const MAX_ID_CLOCK_SKEW: Duration = Duration::from_secs(600);
 
 /// What a member must support to apply a command.
@@ -42,8 +43,8 @@ impl Requirements {
     /// Checks on the leader that the command may be appended.
     ///
     /// # Errors
-    /// - `EINVAL`: the named member is too old for the command, or the request ID is from the
-    ///   future.
+    /// - `EINVAL`: a member, named in the message, is too old for the command, or the request ID's
+    ///   timestamp is in the future.
     /// - `EBUSY`: a member has not reported its version, or the leader does not know the group time
     ///   yet. Applying a command with a stale time would make its leases expire early.
     pub(super) fn check(self, leader: &Member) -> Result<(), Status> {
@@ -52,9 +53,9 @@ impl Requirements {
         if let Some((id, now)) = self.request.zip(clock.time(&leader.node))
             && id.created_at() - now > MAX_ID_CLOCK_SKEW
         {
-            let ahead = id.created_at() - now;
-            let text = format!("request {id} is {ahead:?} ahead of the group time");
-            return Err(Status::new(RaftError::EINVAL, text));
+            let skew = id.created_at() - now;
+            let message = format!("request {id} is {skew:?} ahead of the group time");
+            return Err(Status::new(RaftError::EINVAL, message));
         }
         if !clock.has_full_protocol(&leader.node) {
             check_protocol_is_known(leader)?;
@@ -64,26 +65,30 @@ impl Requirements {
             && self.version <= leader.forwarding.version()
         {
             if clock.is_time_unknown(&leader.node) {
-                let text = "the leader does not know the group time yet";
-                return Err(Status::new(RaftError::EBUSY, text));
+                let message = "the leader does not know the group time yet";
+                return Err(Status::new(RaftError::EBUSY, message));
             }
             return Ok(());
         }
         if self.version <= shared.cluster_app_version() && clock.has_full_protocol(&leader.node) {
-            let text = "all members run the version that the command needs, but the log does not record it yet: that waits until every member responds";
-            return Err(Status::new(RaftError::EBUSY, text));
+            let message = "all members run the version that the command needs, but the log records it \
+             only once every member responds";
+            return Err(Status::new(RaftError::EBUSY, message));
         }
-        let common = shared.cluster_version();
-        let Some(last) = common.limiting_member else {
-            let text = "not all members have reported their versions yet";
-            let unknown = || Status::new(RaftError::EBUSY, text);
-            return Err(common.unreported_member.as_ref().map_or_else(unknown, not_reported));
+        let cluster_version = shared.cluster_version();
+        let Some(last) = cluster_version.limiting_member else {
+            let message = "not all members have reported their versions yet";
+            let not_all_reported = || Status::new(RaftError::EBUSY, message);
+            return Err(cluster_version
+                .unreported_member
+                .as_ref()
+                .map_or_else(not_all_reported, not_reported_error));
         };
-        let text = if self.version > common.app_version {
+        let message = if self.version > cluster_version.app_version {
             let version = self.version;
-            let runs = common.app_version;
+            let running_version = cluster_version.app_version;
             format!(
-                "the command needs version {version}; {last} runs version {runs}: upgrade {last} first, or remove it"
+                "the command needs version {version}; {last} runs version {running_version}: upgrade {last} first, or remove it"
             )
         } else {
             format!(
@@ -91,7 +96,7 @@ impl Requirements {
                  {last} first, or remove it"
             )
         };
-        Err(Status::new(RaftError::EINVAL, text))
+        Err(Status::new(RaftError::EINVAL, message))
     }
 }
 
@@ -108,36 +113,37 @@ fn check_protocol_is_known(leader: &Member) -> Result<(), Status> {
         .inner()
         .cluster_version()
         .unreported_member
-        .map_or(Ok(()), |peer| Err(not_reported(&peer)))
+        .map_or(Ok(()), |peer| Err(not_reported_error(&peer)))
 }
 
-fn not_reported(peer: &PeerId) -> Status {
-    let text = format!("{peer} has not reported its version: start it, or remove it");
-    Status::new(RaftError::EBUSY, text)
+fn not_reported_error(peer: &PeerId) -> Status {
+    let message = format!("{peer} has not reported its version: start it, or remove it");
+    Status::new(RaftError::EBUSY, message)
 }
 
-/// Returns the application version to record now. It increases only while all members respond,
-/// because one that is down may be rolling back to the old binary.
+/// Returns the application version to record now. The version increases only while all members
+/// respond, because a member that is down may be rolling back to the old binary.
 fn version_to_record(leader: &Member) -> u32 {
     let node = &leader.node;
     let recorded = leader.forwarding.version();
-    let common = node.inner().cluster_app_version();
+    let supported = node.inner().cluster_app_version();
     let timeout_ms = node.inner().options.election_timeout_ms;
     let all_respond = || node.report().peers.iter().all(|peer| peer.last_contact_ms <= timeout_ms);
-    if common > recorded && all_respond() { common } else { recorded }
+    if supported > recorded && all_respond() { supported } else { recorded }
 }
 
 /// How often the leader checks whether all members are upgraded.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Records the protocol and application versions in the log once all members support them.
+/// Spawns a task that records the protocol and application versions in the log once all members
+/// support them.
 ///
-/// They then stay in force while members are down, even if all the others restart. Any entry with a
-/// time records the protocol version. Runs while this node is leader in `term` and has something to
-/// record.
-pub(super) fn raise_version(leader: Member, term: Term) {
+/// Recorded versions remain valid while members are down, even if all other members restart. Any
+/// entry with a timestamp records the protocol version. The task runs while this node is leader in
+/// `term` and has a version to record.
+pub(super) fn spawn_version_recorder(leader: Member, term: Term) {
     let env = leader.node.inner().env.clone();
-    env.clone().spawn_on_loop("versions", async move {
+    env.clone().spawn_on_loop("version recorder", async move {
         let forwarding = &leader.forwarding;
         while !forwarding.clock.is_protocol_recorded()
             || forwarding.version() < forwarding.app_info.version
@@ -151,7 +157,7 @@ pub(super) fn raise_version(leader: Member, term: Term) {
                 && (version > forwarding.version() || !forwarding.clock.is_protocol_recorded())
             {
                 // If the entry is rejected or lost, the next iteration retries.
-                drop(leader.node.submit(envelope::raise(version, time).into()).await);
+                drop(leader.node.submit(envelope::raise_version(version, time).into()).await);
             }
             env.sleep(POLL_INTERVAL).await;
         }

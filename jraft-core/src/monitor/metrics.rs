@@ -10,11 +10,11 @@ pub(super) struct Metric {
     /// The name without the `jraft_` prefix.
     pub(super) name: &'static str,
     pub(super) help: &'static str,
-    pub(super) read: Read,
+    pub(super) read: Reader,
 }
 
 /// The type of a metric, with the function that reads its values.
-pub(super) enum Read {
+pub(super) enum Reader {
     Gauge(fn(&NodeReport) -> f64),
     /// One gauge for each value of a label.
     Gauges(&'static str, fn(&NodeReport) -> Vec<(&str, f64)>),
@@ -26,9 +26,9 @@ pub(super) enum Read {
     Peers(fn(&PeerReport) -> f64),
 }
 
-use Read::{Counter, Counters, Gauge, Gauges, Histogram, Peers};
+use Reader::{Counter, Counters, Gauge, Gauges, Histogram, Peers};
 
-const fn metric(name: &'static str, help: &'static str, read: Read) -> Metric {
+const fn metric(name: &'static str, help: &'static str, read: Reader) -> Metric {
     Metric { name, help, read }
 }
 
@@ -42,190 +42,203 @@ fn seconds(millis: u64) -> f64 {
 
 /// All per-node metrics, in output order.
 pub(super) const METRICS: &[Metric] = &[
-    metric("is_leader", "1 if this node is the leader", Gauge(|node| flag(node.is_leader()))),
+    metric("is_leader", "1 if this node is the leader", Gauge(|report| flag(report.is_leader()))),
     metric(
         "has_leader",
         "1 if this node knows the current leader",
-        Gauge(|node| flag(node.status.leader.is_some())),
+        Gauge(|report| flag(report.status.leader.is_some())),
     ),
     metric(
         "is_learner",
         "1 if this node is a learner",
-        Gauge(|node| flag(node.status.conf.is_learner(&node.status.id))),
+        Gauge(|report| flag(report.status.conf.is_learner(&report.status.id))),
     ),
     metric(
         "failed",
         "1 if this node has failed and must be restarted",
-        Gauge(|node| flag(node.status.role == Role::Error)),
+        Gauge(|report| flag(report.status.role == Role::Error)),
     ),
     metric(
         "ready",
         "1 if this node passes all /readyz checks",
-        Gauge(|node| flag(node.checks.iter().all(|check| check.problem.is_none()))),
+        Gauge(|report| flag(report.checks.iter().all(|check| check.problem.is_none()))),
     ),
     metric(
         "state_diverged",
         "1 if the leader has detected a member with a different state or applied log",
-        Gauge(|node| flag(node.state_divergence.is_some())),
+        Gauge(|report| flag(report.state_divergence.is_some())),
     ),
-    metric("term", "Current Raft term", Gauge(|node| node.status.term.0 as f64)),
+    metric("term", "Current Raft term", Gauge(|report| report.status.term.0 as f64)),
     metric(
         "voters",
         "Number of voters in the configuration",
-        Gauge(|node| node.status.conf.peers().len() as f64),
+        Gauge(|report| report.status.conf.peers().len() as f64),
     ),
     metric(
         "learners",
         "Number of learners in the configuration",
-        Gauge(|node| node.status.conf.learners().len() as f64),
+        Gauge(|report| report.status.conf.learners().len() as f64),
     ),
     metric(
         "failure_tolerance",
         "Number of additional voters that can fail without loss of quorum (leader only)",
-        Gauge(|node| node.failure_tolerance.map_or(f64::NAN, |voters| voters as f64)),
+        Gauge(|report| report.failure_tolerance.map_or(f64::NAN, |voters| voters as f64)),
     ),
     metric(
         "leader_changes_total",
         "Total number of leader changes seen by this node",
-        Counter(|node| node.leader_changes as f64),
+        Counter(|report| report.leader_changes as f64),
     ),
     metric(
         "leader_last_contact_seconds",
         "Time since this follower last received a message from the leader",
-        Gauge(|node| node.leader_last_contact_ms.map_or(0.0, seconds)),
+        Gauge(|report| report.leader_last_contact_ms.map_or(0.0, seconds)),
     ),
     metric(
         "elections_total",
         "Total number of elections in which this node campaigned, by `result`",
-        Counters("result", |node| vec![("won", node.elections.won), ("lost", node.elections.lost)]),
+        Counters("result", |report| {
+            vec![("won", report.elections.won), ("lost", report.elections.lost)]
+        }),
     ),
     metric(
         "step_downs_total",
         "Total number of times this node stepped down as leader, by `cause`",
-        Counters("cause", |node| named(&node.elections.step_downs)),
+        Counters("cause", |report| labelled_counts(&report.elections.step_downs)),
     ),
     metric(
         "proposals_total",
         "Total number of proposals accepted by this node, by `outcome`: committed or unknown",
-        Counters("outcome", |node| {
-            vec![("committed", node.proposals.committed), ("unknown", node.proposals.unknown)]
+        Counters("outcome", |report| {
+            vec![("committed", report.proposals.committed), ("unknown", report.proposals.unknown)]
         }),
     ),
     metric(
         "proposals_rejected_total",
         "Total number of proposals rejected by this node, by `reason`",
-        Counters("reason", |node| named(&node.proposals.rejected)),
+        Counters("reason", |report| labelled_counts(&report.proposals.rejected)),
     ),
     metric(
         "proposals_queued",
         "Number of proposals waiting to be appended to the log",
-        Gauge(|node| node.proposals.queued as f64),
+        Gauge(|report| report.proposals.queued as f64),
     ),
     metric(
         "proposal_seconds",
         "End-to-end proposal latency, from submission until applied",
-        Histogram(|node| &node.proposals.total),
+        Histogram(|report| &report.proposals.total),
     ),
     metric(
         "queue_seconds",
         "Proposal stage 1: time in the proposal queue",
-        Histogram(|node| &node.proposals.queue),
+        Histogram(|report| &report.proposals.queue),
     ),
     metric(
         "commit_seconds",
         "Proposal stage 2: time from append to commit",
-        Histogram(|node| &node.proposals.commit),
+        Histogram(|report| &report.proposals.commit),
     ),
     metric(
         "apply_wait_seconds",
         "Proposal stage 3: time a committed batch waits for the state machine",
-        Histogram(|node| &node.proposals.apply_wait),
+        Histogram(|report| &report.proposals.apply_wait),
     ),
     metric(
         "apply_seconds",
         "Proposal stage 4: duration of one on_apply call, which applies a batch",
-        Histogram(|node| &node.proposals.apply),
+        Histogram(|report| &report.proposals.apply),
     ),
     metric(
         "reads_total",
         "Total number of linearizable reads, by `mode`: index, lease or failed",
-        Counters("mode", |node| {
-            let reads = &node.reads;
+        Counters("mode", |report| {
+            let reads = &report.reads;
             vec![("index", reads.by_index), ("lease", reads.by_lease), ("failed", reads.failed)]
         }),
     ),
     metric(
         "wal_fsync_duration_seconds",
         "Latency of log fsyncs",
-        Histogram(|node| &node.log.fsync),
+        Histogram(|report| &report.log.fsync),
     ),
     metric(
         "meta_fsync_duration_seconds",
         "Latency of persisting the term and vote",
-        Histogram(|node| &node.log.meta_fsync),
+        Histogram(|report| &report.log.meta_fsync),
     ),
     metric(
         "disk_stall_seconds",
         "Age of the oldest incomplete write. Shows a stalled disk, which histograms do not",
-        Gauge(|node| seconds(node.log.disk_stall_ms)),
+        Gauge(|report| seconds(report.log.disk_stall_ms)),
     ),
     metric(
         "disk_full",
         "1 if the disk is full",
-        Gauge(|node| flag(node.status.disk_full.is_some())),
+        Gauge(|report| flag(report.status.disk_full.is_some())),
     ),
     metric(
         "log_entries_total",
         "Total number of entries written to the log",
-        Counter(|node| node.log.written_entries as f64),
+        Counter(|report| report.log.written_entries as f64),
     ),
     metric(
         "log_bytes_total",
         "Total payload bytes written to the log",
-        Counter(|node| node.log.written_bytes as f64),
+        Counter(|report| report.log.written_bytes as f64),
     ),
-    metric("log_first_index", "Index of the first log entry", Gauge(|node| node.log.first as f64)),
-    metric("log_last_index", "Index of the last log entry", Gauge(|node| node.log.last as f64)),
+    metric(
+        "log_first_index",
+        "Index of the first log entry",
+        Gauge(|report| report.log.first as f64),
+    ),
+    metric("log_last_index", "Index of the last log entry", Gauge(|report| report.log.last as f64)),
     metric(
         "committed_index",
         "Index of the last committed entry",
-        Gauge(|node| node.log.committed as f64),
+        Gauge(|report| report.log.committed as f64),
     ),
     metric(
         "applied_index",
         "Index of the last applied entry",
-        Gauge(|node| node.log.applied as f64),
+        Gauge(|report| report.log.applied as f64),
     ),
     metric(
         "snapshot_index",
         "Last index included in the latest snapshot",
-        Gauge(|node| node.log.snapshot as f64),
+        Gauge(|report| report.log.snapshot as f64),
     ),
     metric(
         "log_memory_bytes",
         "Size of the log entries in memory",
-        Gauge(|node| node.log.memory_bytes as f64),
+        Gauge(|report| report.log.memory_bytes as f64),
     ),
-    metric("log_disk_bytes", "Size of the log on disk", Gauge(|node| node.log.disk_bytes as f64)),
+    metric(
+        "log_disk_bytes",
+        "Size of the log on disk",
+        Gauge(|report| report.log.disk_bytes as f64),
+    ),
     metric(
         "log_oldest_seconds",
         "Age of the oldest log entry, capped at the process uptime",
-        Gauge(|node| seconds(node.log.oldest_entry_age_ms)),
+        Gauge(|report| seconds(report.log.oldest_entry_age_ms)),
     ),
     metric(
         "snapshots_total",
         "Total number of snapshot saves and installs, by `result`",
-        Counters("result", |node| {
-            vec![("ok", node.log.snapshots), ("failed", node.log.snapshots_failed)]
+        Counters("result", |report| {
+            vec![("ok", report.log.snapshots), ("failed", report.log.snapshots_failed)]
         }),
     ),
     metric(
         "snapshot_last_seconds",
         "Duration of the last snapshot operation, by `kind`: save or install",
-        Gauges("kind", |node| {
-            let took = |millis: Option<u64>| millis.map_or(f64::NAN, seconds);
-            let log = &node.log;
-            vec![("save", took(log.snapshot_save_ms)), ("install", took(log.snapshot_install_ms))]
+        Gauges("kind", |report| {
+            let duration = |millis: Option<u64>| millis.map_or(f64::NAN, seconds);
+            let log = &report.log;
+            vec![
+                ("save", duration(log.snapshot_save_ms)),
+                ("install", duration(log.snapshot_install_ms)),
+            ]
         }),
     ),
     metric(
@@ -270,6 +283,6 @@ pub(super) const METRICS: &[Metric] = &[
     ),
 ];
 
-fn named(counts: &std::collections::BTreeMap<String, u64>) -> Vec<(&str, u64)> {
+fn labelled_counts(counts: &std::collections::BTreeMap<String, u64>) -> Vec<(&str, u64)> {
     counts.iter().map(|(name, count)| (name.as_str(), *count)).collect()
 }

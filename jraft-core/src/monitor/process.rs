@@ -5,7 +5,7 @@ use std::fs;
 
 /// Appends the process metrics that are available.
 pub(super) fn render(text: &mut String) {
-    let mut line = |name: &str, kind: &str, value: Option<f64>| {
+    let mut write_sample = |name: &str, kind: &str, value: Option<f64>| {
         if let Some(value) = value {
             // Writes to a `String` cannot fail.
             let _ = writeln!(text, "# TYPE {name} {kind}\n{name} {value}");
@@ -19,35 +19,35 @@ pub(super) fn render(text: &mut String) {
         .unwrap_or_default();
     let field = |number: usize| fields.get(number - 3).map(|value| *value as f64);
     let cpu = field(14).zip(field(15)).map(|(user, system)| (user + system) / TICKS_PER_SECOND);
-    line("process_cpu_seconds_total", "counter", cpu);
-    line("process_resident_memory_bytes", "gauge", resident().map(|kib| kib * 1024.0));
-    let booted =
-        boot_time().zip(field(22)).map(|(booted, ticks)| booted + ticks / TICKS_PER_SECOND);
-    line("process_start_time_seconds", "gauge", booted);
-    let open = fs::read_dir("/proc/self/fd").ok().map(|files| files.count() as f64);
-    line("process_open_fds", "gauge", open);
-    line("process_max_fds", "gauge", max_open_files());
+    write_sample("process_cpu_seconds_total", "counter", cpu);
+    write_sample("process_resident_memory_bytes", "gauge", resident_kib().map(|kib| kib * 1024.0));
+    let start_time =
+        boot_time().zip(field(22)).map(|(boot_time, ticks)| boot_time + ticks / TICKS_PER_SECOND);
+    write_sample("process_start_time_seconds", "gauge", start_time);
+    let open_fds = fs::read_dir("/proc/self/fd").ok().map(|files| files.count() as f64);
+    write_sample("process_open_fds", "gauge", open_fds);
+    write_sample("process_max_fds", "gauge", max_open_files());
 }
 
 /// `USER_HZ`, the unit of times in `/proc`. It is independent of the kernel's tick rate.
 const TICKS_PER_SECOND: f64 = 100.0;
 
 fn boot_time() -> Option<f64> {
-    number("/proc/stat", "btime")
+    read_number("/proc/stat", "btime")
 }
 
 fn max_open_files() -> Option<f64> {
-    number("/proc/self/limits", "Max open files")
+    read_number("/proc/self/limits", "Max open files")
 }
 
 /// Returns the resident set size in KiB.
-fn resident() -> Option<f64> {
-    number("/proc/self/status", "VmRSS:")
+fn resident_kib() -> Option<f64> {
+    read_number("/proc/self/status", "VmRSS:")
 }
 
-/// Returns the first number after `start` on the line that begins with it.
-fn number(path: &str, start: &str) -> Option<f64> {
+/// Returns the first number after `prefix` on the line of the file that starts with `prefix`.
+fn read_number(path: &str, prefix: &str) -> Option<f64> {
     let text = fs::read_to_string(path).ok()?;
-    let line = text.lines().find_map(|line| line.strip_prefix(start))?;
+    let line = text.lines().find_map(|line| line.strip_prefix(prefix))?;
     line.split_whitespace().next()?.parse().ok()
 }

@@ -2,8 +2,8 @@
 
 use std::fmt::Write;
 
-use super::metrics::{METRICS, Metric, Read};
-use super::text::{escaped, header, histogram, line};
+use super::metrics::{METRICS, Metric, Reader};
+use super::text::{escape_label, write_header, write_histogram, write_sample};
 use super::{process, traffic};
 use crate::report::NodeReport;
 use crate::service::Runtime;
@@ -20,19 +20,24 @@ impl Runtime {
     /// `text/plain; version=0.0.4`. `docs/monitoring/README.md` lists all metrics.
     pub fn prometheus_text(&self) -> String {
         let mut text = render(&self.reports());
-        traffic::ports(&mut text, &self.port_stats());
-        traffic::rpc_failures(&mut text, &self.node_manager().all());
-        let timers = self.event_loop_lag();
-        header(
+        traffic::write_port_metrics(&mut text, &self.port_stats());
+        traffic::write_rpc_failures(&mut text, &self.node_manager().all());
+        let loop_lags = self.event_loop_lag();
+        write_header(
             &mut text,
             "event_loop_lag_seconds",
             "Delay with which timers fire on each event loop",
             "histogram",
         );
-        for (number, late) in timers.iter().enumerate() {
-            histogram(&mut text, "event_loop_lag_seconds", &format!("loop=\"{number}\""), late);
+        for (number, lag) in loop_lags.iter().enumerate() {
+            write_histogram(
+                &mut text,
+                "event_loop_lag_seconds",
+                &format!("loop=\"{number}\""),
+                lag,
+            );
         }
-        header(
+        write_header(
             &mut text,
             "build_info",
             "Always 1. The `version` label is the jraft version",
@@ -50,30 +55,40 @@ fn render(reports: &[NodeReport]) -> String {
     let labels: Vec<String> = reports.iter().map(labels).collect();
     for Metric { name, help, read } in METRICS {
         let kind = match read {
-            Read::Gauge(_) | Read::Gauges(..) | Read::Peers(_) => "gauge",
-            Read::Counter(_) | Read::Counters(..) => "counter",
-            Read::Histogram(_) => "histogram",
+            Reader::Gauge(_) | Reader::Gauges(..) | Reader::Peers(_) => "gauge",
+            Reader::Counter(_) | Reader::Counters(..) => "counter",
+            Reader::Histogram(_) => "histogram",
         };
-        header(&mut text, name, help, kind);
+        write_header(&mut text, name, help, kind);
         for (report, labels) in reports.iter().zip(&labels) {
             match read {
-                Read::Gauge(read) | Read::Counter(read) => {
-                    line(&mut text, name, labels, read(report))
+                Reader::Gauge(read) | Reader::Counter(read) => {
+                    write_sample(&mut text, name, labels, read(report))
                 }
-                Read::Gauges(label, read) => {
+                Reader::Gauges(label, read) => {
                     for (value, number) in read(report) {
-                        line(&mut text, name, &labelled(labels, label, value), number);
+                        write_sample(&mut text, name, &with_label(labels, label, value), number);
                     }
                 }
-                Read::Counters(label, read) => {
+                Reader::Counters(label, read) => {
                     for (value, count) in read(report) {
-                        line(&mut text, name, &labelled(labels, label, value), count as f64);
+                        write_sample(
+                            &mut text,
+                            name,
+                            &with_label(labels, label, value),
+                            count as f64,
+                        );
                     }
                 }
-                Read::Histogram(read) => histogram(&mut text, name, labels, read(report)),
-                Read::Peers(read) => {
+                Reader::Histogram(read) => write_histogram(&mut text, name, labels, read(report)),
+                Reader::Peers(read) => {
                     for peer in &report.peers {
-                        line(&mut text, name, &labelled(labels, "peer", &peer.peer), read(peer));
+                        write_sample(
+                            &mut text,
+                            name,
+                            &with_label(labels, "peer", &peer.peer),
+                            read(peer),
+                        );
                     }
                 }
             }
@@ -82,14 +97,14 @@ fn render(reports: &[NodeReport]) -> String {
     text
 }
 
-fn labelled(labels: &str, label: &str, value: &str) -> String {
-    format!("{labels},{label}=\"{}\"", escaped(value))
+fn with_label(labels: &str, label: &str, value: &str) -> String {
+    format!("{labels},{label}=\"{}\"", escape_label(value))
 }
 
 fn labels(report: &NodeReport) -> String {
     format!(
         "group=\"{}\",node=\"{}\"",
-        escaped(report.status.group.as_ref()),
-        escaped(&report.status.id.to_string())
+        escape_label(report.status.group.as_ref()),
+        escape_label(&report.status.id.to_string())
     )
 }

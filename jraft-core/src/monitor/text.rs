@@ -5,21 +5,26 @@ use std::fmt::Write;
 
 use jraft_spi::metrics::HistogramSnapshot;
 
-pub(super) fn header(text: &mut String, name: &str, help: &str, kind: &str) {
+pub(super) fn write_header(text: &mut String, name: &str, help: &str, kind: &str) {
     let _ = writeln!(text, "# HELP jraft_{name} {help}\n# TYPE jraft_{name} {kind}");
 }
 
-/// Writes one sample. NaN means that the value is unknown, and is omitted.
-pub(super) fn line(text: &mut String, name: &str, labels: &str, value: f64) {
+/// Writes one sample. Writes nothing for NaN, which means that the value is unknown.
+pub(super) fn write_sample(text: &mut String, name: &str, labels: &str, value: f64) {
     if !value.is_nan() {
         let _ = writeln!(text, "jraft_{name}{{{labels}}} {value}");
     }
 }
 
-pub(super) fn histogram(text: &mut String, name: &str, labels: &str, snapshot: &HistogramSnapshot) {
-    for (edge, count) in snapshot.cumulative_buckets() {
-        let edge = edge.as_secs_f64();
-        let _ = writeln!(text, "jraft_{name}_bucket{{{labels},le=\"{edge}\"}} {count}");
+pub(super) fn write_histogram(
+    text: &mut String,
+    name: &str,
+    labels: &str,
+    snapshot: &HistogramSnapshot,
+) {
+    for (upper_bound, count) in snapshot.cumulative_buckets() {
+        let upper_bound = upper_bound.as_secs_f64();
+        let _ = writeln!(text, "jraft_{name}_bucket{{{labels},le=\"{upper_bound}\"}} {count}");
     }
     let count = snapshot.count();
     let _ = writeln!(text, "jraft_{name}_bucket{{{labels},le=\"+Inf\"}} {count}");
@@ -28,6 +33,6 @@ pub(super) fn histogram(text: &mut String, name: &str, labels: &str, snapshot: &
 }
 
 /// Escapes a label value.
-pub(super) fn escaped(value: &str) -> String {
+pub(super) fn escape_label(value: &str) -> String {
     value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
 }

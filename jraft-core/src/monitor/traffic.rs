@@ -3,7 +3,7 @@
 use jraft_spi::Endpoint;
 use jraft_spi::stats::{PortStats, TlsStats};
 
-use super::text::{escaped, header, line};
+use super::text::{escape_label, write_header, write_sample};
 use crate::node::Node;
 
 /// Returns the samples of one port as pairs of label value and number. The label value is empty for
@@ -11,13 +11,13 @@ use crate::node::Node;
 type ReadValues = fn(&PortStats) -> Vec<(&'static str, u64)>;
 
 /// Name, type, label, help text and reader of each per-port metric.
-const PORTS: &[(&str, &str, &str, &str, ReadValues)] = &[
+const PORT_METRICS: &[(&str, &str, &str, &str, ReadValues)] = &[
     ("connections", "gauge", "kind", "Number of open connections, by `kind` of client", |port| {
-        let open = port.connections;
+        let connections = port.connections;
         vec![
-            ("member", open.members),
-            ("client", open.clients),
-            ("unidentified", open.unidentified),
+            ("member", connections.members),
+            ("client", connections.clients),
+            ("unidentified", connections.unidentified),
         ]
     }),
     ("received_bytes_total", "counter", "", "Total bytes received", |port| {
@@ -30,14 +30,14 @@ const PORTS: &[(&str, &str, &str, &str, ReadValues)] = &[
         "reason",
         "Total number of requests rejected by the transport, by `reason`",
         |port| {
-            let bad = port.bad_requests;
+            let requests = port.bad_requests;
             vec![
-                ("frame", bad.frame),
-                ("unknown", bad.unknown),
-                ("too_large", bad.too_large),
-                ("stalled", bad.stalled),
-                ("forbidden", bad.forbidden),
-                ("busy", bad.busy),
+                ("frame", requests.frame),
+                ("unknown", requests.unknown),
+                ("too_large", requests.too_large),
+                ("stalled", requests.stalled),
+                ("forbidden", requests.forbidden),
+                ("busy", requests.busy),
             ]
         },
     ),
@@ -71,35 +71,43 @@ fn tls(
     port.tls.as_ref().map(values).unwrap_or_default()
 }
 
-pub(super) fn ports(text: &mut String, ports: &[(Endpoint, PortStats)]) {
-    for (name, kind, label, help, values) in PORTS {
-        header(text, name, help, kind);
-        for (at, port) in ports {
-            let at = escaped(&at.to_string());
+pub(super) fn write_port_metrics(text: &mut String, ports: &[(Endpoint, PortStats)]) {
+    for (name, kind, label, help, values) in PORT_METRICS {
+        write_header(text, name, help, kind);
+        for (address, port) in ports {
+            let address = escape_label(&address.to_string());
             for (value, number) in values(port) {
                 let extra_label =
                     if label.is_empty() { String::new() } else { format!(",{label}=\"{value}\"") };
-                line(text, name, &format!("port=\"{at}\"{extra_label}"), number as f64);
+                write_sample(
+                    text,
+                    name,
+                    &format!("port=\"{address}\"{extra_label}"),
+                    number as f64,
+                );
             }
         }
     }
 }
 
 /// Writes the number of RPCs that got no response, by node, peer and reason.
-pub(super) fn rpc_failures(text: &mut String, nodes: &[Node]) {
+pub(super) fn write_rpc_failures(text: &mut String, nodes: &[Node]) {
     let name = "rpc_failures_total";
-    header(text, name, "Total number of RPCs that got no response, by `reason`", "counter");
+    write_header(text, name, "Total number of RPCs that got no response, by `reason`", "counter");
     for node in nodes {
-        let group = escaped(node.group().as_str());
-        let me = escaped(&node.id().to_string());
-        for to in node.inner().client.stats() {
-            let peer = escaped(&to.to.to_string());
-            for (reason, count) in
-                [("not_connected", to.not_connected), ("timeout", to.timed_out), ("lost", to.lost)]
-            {
-                let labels =
-                    format!("group=\"{group}\",node=\"{me}\",peer=\"{peer}\",reason=\"{reason}\"");
-                line(text, name, &labels, count as f64);
+        let group = escape_label(node.group().as_str());
+        let node_id = escape_label(&node.id().to_string());
+        for stats in node.inner().client.stats() {
+            let peer = escape_label(&stats.to.to_string());
+            for (reason, count) in [
+                ("not_connected", stats.not_connected),
+                ("timeout", stats.timed_out),
+                ("lost", stats.lost),
+            ] {
+                let labels = format!(
+                    "group=\"{group}\",node=\"{node_id}\",peer=\"{peer}\",reason=\"{reason}\""
+                );
+                write_sample(text, name, &labels, count as f64);
             }
         }
     }

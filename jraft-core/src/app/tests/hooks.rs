@@ -9,7 +9,7 @@ use jraft_spi::{LogIndex, Term};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::{Count, Host, within};
+use super::{Counter, TestHost, within};
 use crate::app::{App, AppHandle};
 use crate::cli::CliService;
 use crate::closure::Rejection;
@@ -43,13 +43,13 @@ impl App for Locks {
         Some(self.token)
     }
 
-    fn on_time(&mut self, now: &ApplyContext) {
-        (self.now, self.token) = (now.time, now.id.index.0);
-        self.held.retain(|_, (until, _)| *until > now.time);
+    fn on_time(&mut self, context: &ApplyContext) {
+        (self.now, self.token) = (context.time, context.id.index.0);
+        self.held.retain(|_, (expiry, _)| *expiry > context.time);
     }
 
     fn wake_at(&self) -> Option<GroupTime> {
-        self.held.values().map(|(until, _)| *until).min()
+        self.held.values().map(|(expiry, _)| *expiry).min()
     }
 
     fn on_restored(&mut self, old: Self) {
@@ -63,72 +63,72 @@ impl App for Locks {
     }
 }
 
-async fn start_three<A: App + Default>(host: &Host) -> Vec<RaftGroupService<AppHandle<A>>> {
+async fn start_three<A: App + Default>(host: &TestHost) -> Vec<RaftGroupService<AppHandle<A>>> {
     let mut members = Vec::new();
-    for me in ["a:1", "b:1", "c:1"] {
-        let builder = host.builder(me, "a:1,b:1,c:1");
+    for address in ["a:1", "b:1", "c:1"] {
+        let builder = host.builder(address, "a:1,b:1,c:1");
         members.push(builder.start_app(A::default()).await.unwrap());
     }
     members
 }
 
 /// Disables log retention, so a new member receives a snapshot instead of old entries.
-fn without_old_entries(builder: RaftGroupBuilder) -> RaftGroupBuilder {
+fn without_log_retention(builder: RaftGroupBuilder) -> RaftGroupBuilder {
     builder.configure(|options| options.raft.log_retention_bytes = 0)
 }
 
-/// Time for compaction to finish after a snapshot.
-const COMPACTION: Duration = Duration::from_millis(300);
+/// The time allowed for compaction to finish after a snapshot.
+const COMPACTION_DELAY: Duration = Duration::from_millis(300);
 
-/// An older version that lacks a field of `Newer`.
+/// An older version that lacks a field of `SumV2`.
 #[derive(Default, Serialize, Deserialize)]
-struct Older {
+struct SumV1 {
     sum: i64,
 }
 
-impl App for Older {
+impl App for SumV1 {
     type Cmd = i64;
     type Out = i64;
 
-    fn apply(&mut self, add: i64) -> i64 {
-        self.sum += add;
+    fn apply(&mut self, amount: i64) -> i64 {
+        self.sum += amount;
         self.sum
     }
 }
 
 #[derive(Default, Serialize, Deserialize)]
-struct Newer {
+struct SumV2 {
     sum: i64,
-    negative: u32,
+    negative_count: u32,
 }
 
-impl App for Newer {
+impl App for SumV2 {
     type Cmd = i64;
     type Out = i64;
     const VERSION: u32 = 2;
 
-    fn apply(&mut self, add: i64) -> i64 {
-        self.sum += add;
-        self.negative += u32::from(add < 0);
+    fn apply(&mut self, amount: i64) -> i64 {
+        self.sum += amount;
+        self.negative_count += u32::from(amount < 0);
         self.sum
     }
 
-    fn required_version(add: &i64) -> u32 {
-        if *add < 0 { 2 } else { 1 }
+    fn required_version(amount: &i64) -> u32 {
+        if *amount < 0 { 2 } else { 1 }
     }
 }
 
 #[test]
 fn older_version_halts_on_newer_snapshot() {
     within(async {
-        let host = Host::new();
-        let builder = without_old_entries(host.builder("a:1", "a:1"));
-        let newer = builder.start_app(Newer::default()).await.unwrap();
+        let host = TestHost::new();
+        let builder = without_log_retention(host.builder("a:1", "a:1"));
+        let newer = builder.start_app(SumV2::default()).await.unwrap();
         assert_eq!(newer.handle().propose(-5).await.unwrap(), -5);
         newer.node().snapshot().await.unwrap();
-        host.runtime.env().sleep(COMPACTION).await;
+        host.runtime.env().sleep(COMPACTION_DELAY).await;
         newer.handle().propose(1).await.unwrap();
-        let older = host.builder("b:1", "").start_app(Older::default()).await.unwrap();
+        let older = host.builder("b:1", "").start_app(SumV1::default()).await.unwrap();
         newer.node().add_peer("b:1".parse().unwrap()).await.unwrap();
         let status = older.node().watch().until(|status| status.halted.is_some()).await;
         let error = status.halted.unwrap().reason.to_string();
@@ -140,7 +140,7 @@ fn older_version_halts_on_newer_snapshot() {
 #[test]
 fn lock_expires_without_further_commands() {
     within(async {
-        let host = Host::new();
+        let host = TestHost::new();
         let members = start_three::<Locks>(&host).await;
         let lock = || Acquire("lock".to_owned(), 1000);
         let clock = host.runtime.env().clock;
@@ -149,8 +149,8 @@ fn lock_expires_without_further_commands() {
         assert_eq!(members[1].handle().propose(lock()).await.unwrap(), None);
         for member in &members {
             member.handle().wait_for(|locks| locks.held.is_empty().then_some(())).await.unwrap();
-            let after = clock.now().since(started);
-            assert!(after >= Duration::from_millis(900), "{after:?}");
+            let elapsed = clock.now().since(started);
+            assert!(elapsed >= Duration::from_millis(900), "{elapsed:?}");
         }
         let next = members[2].handle().propose(lock()).await.unwrap().unwrap();
         assert!(next > token);
@@ -161,29 +161,29 @@ fn lock_expires_without_further_commands() {
 #[test]
 fn snapshot_uses_fork_and_restore_keeps_local_fields() {
     within(async {
-        let host = Host::new();
-        let builder = without_old_entries(host.builder("a:1", "a:1"));
-        let old = builder.start_app(Locks::default()).await.unwrap();
+        let host = TestHost::new();
+        let builder = without_log_retention(host.builder("a:1", "a:1"));
+        let leader = builder.start_app(Locks::default()).await.unwrap();
         let lock = Acquire("lock".to_owned(), 600_000);
-        let (_, at) = old.handle().propose(lock).with_index().await.unwrap();
-        old.node().snapshot().await.unwrap();
-        host.runtime.env().sleep(COMPACTION).await;
-        old.handle().propose(Acquire("other".to_owned(), 600_000)).await.unwrap();
-        let forks = old.handle().read(|locks| Arc::clone(&locks.forks)).await.unwrap();
+        let (_, index) = leader.handle().propose(lock).with_index().await.unwrap();
+        leader.node().snapshot().await.unwrap();
+        host.runtime.env().sleep(COMPACTION_DELAY).await;
+        leader.handle().propose(Acquire("other".to_owned(), 600_000)).await.unwrap();
+        let forks = leader.handle().read(|locks| Arc::clone(&locks.forks)).await.unwrap();
         assert_eq!(forks.load(Ordering::Relaxed), 1);
         // The snapshot replaces the new member's state. A pending `wait_for` must survive that.
-        let own = Arc::new(AtomicU64::new(77));
-        // Not in the snapshot.
-        let state = Locks { forks: Arc::clone(&own), token: 99, ..Locks::default() };
+        let joiner_forks = Arc::new(AtomicU64::new(77));
+        // The token 99 is not in the snapshot, so loading the snapshot must overwrite it.
+        let state = Locks { forks: Arc::clone(&joiner_forks), token: 99, ..Locks::default() };
         let joiner = host.builder("b:1", "").start_app(state).await.unwrap();
         let watch =
             joiner.handle().wait_for(|locks| locks.held.get("lock").map(|(_, token)| *token));
-        old.node().add_peer("b:1".parse().unwrap()).await.unwrap();
-        assert_eq!(watch.await.unwrap(), at.0);
-        let retained =
-            joiner.handle().read_after(at, |locks| Arc::clone(&locks.forks)).await.unwrap();
-        assert!(Arc::ptr_eq(&retained, &own));
-        assert_eq!(joiner.node().status().snapshot.index, old.node().status().snapshot.index);
+        leader.node().add_peer("b:1".parse().unwrap()).await.unwrap();
+        assert_eq!(watch.await.unwrap(), index.0);
+        let restored_forks =
+            joiner.handle().read_after(index, |locks| Arc::clone(&locks.forks)).await.unwrap();
+        assert!(Arc::ptr_eq(&restored_forks, &joiner_forks));
+        assert_eq!(joiner.node().status().snapshot.index, leader.node().status().snapshot.index);
         host.runtime.shutdown().await;
     });
 }
@@ -191,28 +191,28 @@ fn snapshot_uses_fork_and_restore_keeps_local_fields() {
 #[test]
 fn read_after_sees_own_writes_on_any_member() {
     within(async {
-        let host = Host::new();
-        let members = start_three::<Count>(&host).await;
+        let host = TestHost::new();
+        let members = start_three::<Counter>(&host).await;
         for number in 1..30 {
-            let (sum, at) = members[number % 3].handle().propose(1).with_index().await.unwrap();
+            let (sum, index) = members[number % 3].handle().propose(1).with_index().await.unwrap();
             let reader = members[(number + 1) % 3].handle();
-            assert!(reader.read_after(at, |count| count.0).await.unwrap() >= sum);
+            assert!(reader.read_after(index, |counter| counter.0).await.unwrap() >= sum);
         }
         host.runtime.shutdown().await;
-        let late = members[0].handle().read_after(LogIndex(10_000), |count| count.0);
-        assert!(matches!(late.await, Err(Rejection::ShuttingDown(_))));
+        let read = members[0].handle().read_after(LogIndex(10_000), |counter| counter.0);
+        assert!(matches!(read.await, Err(Rejection::ShuttingDown(_))));
     });
 }
 
 #[test]
 fn wait_for_sees_own_writes_on_any_member() {
     within(async {
-        let host = Host::new();
-        let members = start_three::<Count>(&host).await;
+        let host = TestHost::new();
+        let members = start_three::<Counter>(&host).await;
         for number in 1..30 {
             let member = members[number % 3].handle();
             let sum = member.propose(1).await.unwrap();
-            assert!(member.wait_for(|count| Some(count.0)).await.unwrap() >= sum);
+            assert!(member.wait_for(|counter| Some(counter.0)).await.unwrap() >= sum);
         }
         host.runtime.shutdown().await;
     });
@@ -221,8 +221,8 @@ fn wait_for_sees_own_writes_on_any_member() {
 #[test]
 fn while_leading_runs_only_on_leader() {
     within(async {
-        let host = Host::new();
-        let members = start_three::<Count>(&host).await;
+        let host = TestHost::new();
+        let members = start_three::<Counter>(&host).await;
         let runs = Arc::new(Mutex::new(Vec::<(String, Term)>::new()));
         let running = Arc::new(AtomicU64::new(0));
         for member in &members {
@@ -231,7 +231,7 @@ fn while_leading_runs_only_on_leader() {
             host.runtime.env().spawn_on_loop("effects", async move {
                 let run = |term| {
                     runs.lock().push((handle.node().id().to_string(), term));
-                    let running = Running::new(&running);
+                    let running = RunningGuard::new(&running);
                     async move {
                         std::future::pending::<()>().await;
                         drop(running);
@@ -240,9 +240,9 @@ fn while_leading_runs_only_on_leader() {
                 handle.while_leading(run).await;
             });
         }
-        for ended in 0..3 {
+        for finished_runs in 0..3 {
             // The next run may start before the transfer returns.
-            while runs.lock().len() <= ended {
+            while runs.lock().len() <= finished_runs {
                 host.runtime.env().sleep(Duration::from_millis(5)).await;
             }
             assert_eq!(running.load(Ordering::Relaxed), 1);
@@ -255,17 +255,17 @@ fn while_leading_runs_only_on_leader() {
     });
 }
 
-/// Counts live futures.
-struct Running(Arc<AtomicU64>);
+/// Increments a counter while it exists, which counts the running futures.
+struct RunningGuard(Arc<AtomicU64>);
 
-impl Running {
+impl RunningGuard {
     fn new(count: &Arc<AtomicU64>) -> Self {
         count.fetch_add(1, Ordering::Relaxed);
         Self(Arc::clone(count))
     }
 }
 
-impl Drop for Running {
+impl Drop for RunningGuard {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
@@ -289,17 +289,17 @@ impl App for Unordered {
 #[test]
 fn unordered_state_is_not_reported_as_diverged() {
     within(async {
-        let host = Host::new();
+        let host = TestHost::new();
         let members = start_three::<Unordered>(&host).await;
         for key in 0..20 {
             members[0].handle().propose(key).await.unwrap();
         }
-        let tool = CliService::in_memory(&host.runtime, &host.network);
+        let cli = CliService::in_memory(&host.runtime, &host.network);
         let conf = "a:1,b:1,c:1".parse().unwrap();
-        let found = tool.check_hash(&"g".parse().unwrap(), &conf).await.unwrap();
+        let check = cli.check_hash(&"g".parse().unwrap(), &conf).await.unwrap();
         assert!(
-            found.states().is_empty() && found.to_string().contains("use `BTreeMap`"),
-            "{found}"
+            check.states().is_empty() && check.to_string().contains("use `BTreeMap`"),
+            "{check}"
         );
         host.runtime.shutdown().await;
     });
@@ -308,14 +308,14 @@ fn unordered_state_is_not_reported_as_diverged() {
 #[test]
 fn errors_mention_dropped_service() {
     within(async {
-        let host = Host::new();
-        let dropped = host.builder("a:1", "a:1").start_app(Count(0)).await.unwrap();
-        let handle = dropped.handle().clone();
-        drop(dropped);
+        let host = TestHost::new();
+        let service = host.builder("a:1", "a:1").start_app(Counter(0)).await.unwrap();
+        let handle = service.handle().clone();
+        drop(service);
         handle.node().shutdown().await;
-        let proposed = handle.propose(1).await.unwrap_err().to_string();
-        let read = handle.read(|count| count.0).await.unwrap_err().to_string();
-        for error in [proposed, read] {
+        let propose_error = handle.propose(1).await.unwrap_err().to_string();
+        let read_error = handle.read(|counter| counter.0).await.unwrap_err().to_string();
+        for error in [propose_error, read_error] {
             assert!(error.contains("was its `RaftGroupService` dropped?"), "{error}");
         }
         host.runtime.shutdown().await;

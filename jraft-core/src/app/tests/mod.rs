@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 use super::shape::MAX_DEPTH;
 use super::{App, AppHandle};
 use crate::closure::Rejection;
-use crate::forwarding::tests::send_call;
+use crate::forwarding::tests::send_forward_request;
 use crate::fsm::{ApplyError, Entries, StateMachine};
 pub(crate) use crate::harness::within;
 use crate::harness::{block, blocking_runtime, in_real_time, runtime};
@@ -24,25 +24,26 @@ use crate::node::{Node, ProposeError};
 use crate::node_status::Role;
 use crate::service::{RaftGroupBuilder, RaftGroupService, Runtime, block_on};
 
-pub(crate) struct Host {
+/// A runtime and an in-memory network, shared by all members of a test.
+pub(crate) struct TestHost {
     pub(crate) runtime: Runtime,
     pub(crate) network: Network,
 }
 
-impl Host {
+impl TestHost {
     pub(crate) fn new() -> Self {
         Self { runtime: runtime(), network: Network::new() }
     }
 
-    pub(crate) fn builder(&self, me: &str, conf: &str) -> RaftGroupBuilder {
-        let builder = RaftGroupService::builder("g", me).initial_conf(conf);
+    pub(crate) fn builder(&self, address: &str, conf: &str) -> RaftGroupBuilder {
+        let builder = RaftGroupService::builder("g", address).initial_conf(conf);
         let builder = builder.runtime(&self.runtime).in_memory(&self.network);
         builder.configure(|options| options.election_timeout_ms = 1000)
     }
 
     /// Returns a builder for a member that never campaigns and has a short request timeout.
-    fn follower(&self, me: &str, conf: &str) -> RaftGroupBuilder {
-        self.builder(me, conf).configure(|options| {
+    fn follower(&self, address: &str, conf: &str) -> RaftGroupBuilder {
+        self.builder(address, conf).configure(|options| {
             // Without this priority, a member of a new group campaigns before its election timeout.
             options.election_priority = PeerId::PRIORITY_NEVER;
             options.election_timeout_ms = 600_000;
@@ -57,14 +58,14 @@ impl Host {
         payload: Vec<u8>,
     ) -> Result<Bytes, Status> {
         let client = self.network.factory(&self.runtime.env()).client();
-        send_call(service.node(), &*client, payload).await
+        send_forward_request(service.node(), &*client, payload).await
     }
 }
 
 /// A plain state machine that ignores all entries.
-struct Bare;
+struct NoopMachine;
 
-impl StateMachine for Bare {
+impl StateMachine for NoopMachine {
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
         entries.for_each(drop);
         Ok(())
@@ -85,14 +86,14 @@ fn rejection_status(error: &ProposeError) -> &Status {
 }
 
 #[derive(Default, Serialize, Deserialize)]
-pub(crate) struct Count(pub(crate) i64);
+pub(crate) struct Counter(pub(crate) i64);
 
-impl App for Count {
+impl App for Counter {
     type Cmd = i64;
     type Out = i64;
 
-    fn apply(&mut self, by: i64) -> i64 {
-        self.0 += by;
+    fn apply(&mut self, amount: i64) -> i64 {
+        self.0 += amount;
         self.0
     }
 }
@@ -100,8 +101,8 @@ impl App for Count {
 #[test]
 fn rejects_undecodable_forwarded_command() {
     within(async {
-        let host = Host::new();
-        let service = host.builder("a:1", "a:1").start_app(Count::default()).await.unwrap();
+        let host = TestHost::new();
+        let service = host.builder("a:1", "a:1").start_app(Counter::default()).await.unwrap();
         wait_for_leadership(&service).await;
         for body in [vec![], vec![1, 0, 0xc1], vec![9, 9], b"\x01\x00\xa4text".to_vec()] {
             let status = host.send(&service, body.clone()).await.expect_err(&format!("{body:?}"));
@@ -117,26 +118,26 @@ fn rejects_undecodable_forwarded_command() {
 
 /// An arbitrarily deep value. rmp-serde's depth limit does not count enum levels.
 #[derive(Serialize, Deserialize)]
-enum Nest {
+enum Nested {
     Leaf,
     Inner(Box<Self>),
 }
 
-impl Nest {
-    fn of_depth(depth: usize) -> Self {
+impl Nested {
+    fn with_depth(depth: usize) -> Self {
         (0..depth).fold(Self::Leaf, |inner, _| Self::Inner(Box::new(inner)))
     }
 }
 
 #[derive(Default, Serialize, Deserialize)]
-struct Nests(usize);
+struct NestedCounter(usize);
 
-impl App for Nests {
-    type Cmd = Vec<Nest>;
+impl App for NestedCounter {
+    type Cmd = Vec<Nested>;
     type Out = usize;
 
-    fn apply(&mut self, nests: Vec<Nest>) -> usize {
-        self.0 += nests.len();
+    fn apply(&mut self, values: Vec<Nested>) -> usize {
+        self.0 += values.len();
         self.0
     }
 }
@@ -144,17 +145,18 @@ impl App for Nests {
 #[test]
 fn rejects_too_deeply_nested_command() {
     within(async {
-        let host = Host::new();
-        let service = host.builder("a:1", "a:1").start_app(Nests::default()).await.unwrap();
+        let host = TestHost::new();
+        let service = host.builder("a:1", "a:1").start_app(NestedCounter::default()).await.unwrap();
         wait_for_leadership(&service).await;
-        let propose = |depth| service.handle().propose(vec![Nest::of_depth(depth)]);
+        let propose = |depth| service.handle().propose(vec![Nested::with_depth(depth)]);
         let error = propose(MAX_DEPTH).await.unwrap_err();
         let status = rejection_status(&error);
         assert!(status.is(RaftError::EINVAL), "{status}");
         assert!(status.message().contains("cannot decode the encoded command"), "{status}");
         // Decoding this would overflow the stack.
-        let hostile = [&[1, 0, 0x91][..], &b"\x81\xa5Inner".repeat(100_000), b"\xa4Leaf"].concat();
-        let status = host.send(&service, hostile).await.unwrap_err();
+        let deep_payload =
+            [&[1, 0, 0x91][..], &b"\x81\xa5Inner".repeat(100_000), b"\xa4Leaf"].concat();
+        let status = host.send(&service, deep_payload).await.unwrap_err();
         assert!(status.is(RaftError::EINVAL), "{status}");
         // Nothing was applied, and a command within the limit is accepted.
         assert_eq!(propose(MAX_DEPTH - 1).await.unwrap(), 1);
@@ -165,10 +167,10 @@ fn rejects_too_deeply_nested_command() {
 #[test]
 fn rejects_command_if_leader_has_no_app() {
     within(async {
-        let host = Host::new();
-        let bare = host.builder("a:1", "a:1,b:1").start(Bare).await.unwrap();
-        let service = host.follower("b:1", "a:1,b:1").start_app(Count::default()).await.unwrap();
-        wait_for_leader(&service, bare.node()).await;
+        let host = TestHost::new();
+        let plain_leader = host.builder("a:1", "a:1,b:1").start(NoopMachine).await.unwrap();
+        let service = host.follower("b:1", "a:1,b:1").start_app(Counter::default()).await.unwrap();
+        wait_for_leader(&service, plain_leader.node()).await;
         let error = service.handle().propose(1).await.unwrap_err();
         let status = rejection_status(&error);
         assert!(status.is(RaftError::ENOENT), "{status}");
@@ -192,25 +194,25 @@ impl App for Text {
 #[test]
 fn rejects_invalid_command_without_retry() {
     within(async {
-        let host = Host::new();
-        let count = host.builder("a:1", "a:1,b:1").start_app(Count::default()).await.unwrap();
-        let text = host.follower("b:1", "a:1,b:1").configure(|options| {
+        let host = TestHost::new();
+        let leader = host.builder("a:1", "a:1,b:1").start_app(Counter::default()).await.unwrap();
+        let follower = host.follower("b:1", "a:1,b:1").configure(|options| {
             options.rpc.rpc_default_timeout = 600_000;
             options.raft.max_body_size = 1024;
             options.raft.max_byte_count_per_rpc = 1024;
             options.rpc.max_frame_bytes = 4096;
         });
-        let text = text.start_app(Text::default()).await.unwrap();
+        let follower = follower.start_app(Text::default()).await.unwrap();
         // The size check does not depend on which member is leader.
-        let error = text.handle().propose("x".repeat(3000)).await.unwrap_err();
+        let error = follower.handle().propose("x".repeat(3000)).await.unwrap_err();
         let status = rejection_status(&error);
         assert!(
             status.is(RaftError::EINVAL) && status.message().contains("`max_frame_bytes`"),
             "{status}"
         );
         // The leader runs a different app and cannot decode the command.
-        wait_for_leader(&text, count.node()).await;
-        let error = text.handle().propose("x".to_owned()).await.unwrap_err();
+        wait_for_leader(&follower, leader.node()).await;
+        let error = follower.handle().propose("x".to_owned()).await.unwrap_err();
         let status = rejection_status(&error);
         assert!(status.is(RaftError::EINVAL), "{status}");
         assert!(status.message().starts_with("a:1 cannot decode"), "{status}");
@@ -220,16 +222,16 @@ fn rejects_invalid_command_without_retry() {
 
 #[test]
 fn rejects_unsent_commands_on_shutdown() {
-    // Dropping the runtime stops its event loop thread.
+    // Uses real time, so that dropping the runtime stops an event loop thread.
     in_real_time(async {
-        let host = Host::new();
-        let isolated = host.follower("b:1", "a:1,b:1");
-        let isolated = isolated.configure(|options| options.rpc.rpc_default_timeout = 600_000);
-        let service = isolated.start_app(Count::default()).await.unwrap();
+        let host = TestHost::new();
+        let builder = host.follower("b:1", "a:1,b:1");
+        let builder = builder.configure(|options| options.rpc.rpc_default_timeout = 600_000);
+        let service = builder.start_app(Counter::default()).await.unwrap();
         let handle = service.handle().clone();
-        let waits_for_a_leader = handle.propose(1);
+        let pending_proposal = handle.propose(1);
         service.shutdown().await;
-        let mut errors = vec![waits_for_a_leader.await.unwrap_err()];
+        let mut errors = vec![pending_proposal.await.unwrap_err()];
         errors.push(handle.propose(2).await.unwrap_err());
         drop(host.runtime);
         errors.push(handle.propose(3).await.unwrap_err());
@@ -237,22 +239,22 @@ fn rejects_unsent_commands_on_shutdown() {
             let status = rejection_status(&error);
             assert!(status.is(RaftError::ENODESHUTDOWN), "{status}");
         }
-        let error = handle.read(|count| count.0).await.unwrap_err();
+        let error = handle.read(|counter| counter.0).await.unwrap_err();
         assert!(matches!(error, Rejection::ShuttingDown(_)), "{error}");
     });
 }
 
 /// Returns replies that change in a round trip (`Some(())`, a skipped field) or fail to encode.
 #[derive(Default, Serialize, Deserialize)]
-struct Lossy;
+struct LossyReplies;
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 struct Reply {
     some: Option<()>,
-    retained: i32,
+    encoded: i32,
     #[serde(skip)]
     skipped: i32,
-    fails: FailingField,
+    should_fail: FailingField,
 }
 
 #[derive(Debug, PartialEq, Deserialize)]
@@ -268,28 +270,29 @@ impl Serialize for FailingField {
     }
 }
 
-impl App for Lossy {
+impl App for LossyReplies {
     type Cmd = bool;
     type Out = Reply;
 
-    fn apply(&mut self, fails: bool) -> Reply {
-        Reply { some: Some(()), retained: 1, skipped: 2, fails: FailingField(fails) }
+    fn apply(&mut self, should_fail: bool) -> Reply {
+        Reply { some: Some(()), encoded: 1, skipped: 2, should_fail: FailingField(should_fail) }
     }
 }
 
 #[test]
 fn reply_is_identical_on_every_member() {
     within(async {
-        let host = Host::new();
-        let leader = host.builder("a:1", "a:1,b:1").start_app(Lossy).await.unwrap();
+        let host = TestHost::new();
+        let leader = host.builder("a:1", "a:1,b:1").start_app(LossyReplies).await.unwrap();
         // Proposed before the election, so the retry loop finds that this node is the leader.
-        let early = leader.handle().propose(false);
-        let follower = host.follower("b:1", "a:1,b:1").start_app(Lossy).await.unwrap();
+        let early_proposal = leader.handle().propose(false);
+        let follower = host.follower("b:1", "a:1,b:1").start_app(LossyReplies).await.unwrap();
         wait_for_leader(&follower, leader.node()).await;
-        let retained = Reply { some: None, retained: 1, skipped: 0, fails: FailingField(false) };
-        assert_eq!(early.await.unwrap(), retained);
+        let expected =
+            Reply { some: None, encoded: 1, skipped: 0, should_fail: FailingField(false) };
+        assert_eq!(early_proposal.await.unwrap(), expected);
         for service in [&leader, &follower] {
-            assert_eq!(service.handle().propose(false).await.unwrap(), retained, "{service:?}");
+            assert_eq!(service.handle().propose(false).await.unwrap(), expected, "{service:?}");
             let error = service.handle().propose(true).await.unwrap_err();
             let ProposeError::InvalidReply { status, .. } = error else { panic!("{error}") };
             assert!(status.is(RaftError::EINTERNAL), "{status}");
@@ -301,12 +304,12 @@ fn reply_is_identical_on_every_member() {
 
 /// Adds a number to both fields. A negative number panics between the two updates.
 #[derive(Default, Serialize, Deserialize)]
-struct Halves(i64, i64);
+struct Pair(i64, i64);
 
-static HANDLE: Mutex<Option<AppHandle<Halves>>> = Mutex::new(None);
-static GATE: Mutex<Option<oneshot::Receiver<()>>> = Mutex::new(None);
+static HANDLE: Mutex<Option<AppHandle<Pair>>> = Mutex::new(None);
+static RESUME: Mutex<Option<oneshot::Receiver<()>>> = Mutex::new(None);
 
-impl App for Halves {
+impl App for Pair {
     type Cmd = i64;
     type Out = String;
 
@@ -314,42 +317,47 @@ impl App for Halves {
         self.0 += number;
         assert!(number >= 0, "injected panic");
         self.1 += number;
-        let gate = GATE.lock().take();
-        if let Some(gate) = gate {
-            block(gate).unwrap_err();
+        let resume = RESUME.lock().take();
+        if let Some(resume) = resume {
+            block(resume).unwrap_err();
         }
         let Some(handle) = &*HANDLE.lock() else { return String::new() };
-        let local = block_on(handle.read_local(|halves| halves.0));
-        let newest = block_on(handle.read(|halves| halves.0));
-        let proposed = block_on(handle.propose(1));
-        format!("{} {} {}", local.unwrap_err(), newest.unwrap_err(), proposed.unwrap_err())
+        let local_read = block_on(handle.read_local(|pair| pair.0));
+        let linearizable_read = block_on(handle.read(|pair| pair.0));
+        let proposal = block_on(handle.propose(1));
+        format!(
+            "{} {} {}",
+            local_read.unwrap_err(),
+            linearizable_read.unwrap_err(),
+            proposal.unwrap_err()
+        )
     }
 }
 
 #[test]
-fn reads_during_apply_neither_block_nor_see_partial_state() {
+fn reads_never_block_or_see_partial_apply() {
     within(async {
-        let host = Host { runtime: blocking_runtime(), network: Network::new() };
-        let service = host.builder("a:1", "a:1").start_app(Halves::default()).await.unwrap();
+        let host = TestHost { runtime: blocking_runtime(), network: Network::new() };
+        let service = host.builder("a:1", "a:1").start_app(Pair::default()).await.unwrap();
         let handle = service.handle().clone();
         handle.propose(3).await.unwrap();
-        assert_eq!(handle.read_local(|halves| (halves.0, halves.1)).await.unwrap(), (3, 3));
+        assert_eq!(handle.read_local(|pair| (pair.0, pair.1)).await.unwrap(), (3, 3));
 
-        let (gate, gate_receiver) = oneshot::channel();
-        *GATE.lock() = Some(gate_receiver);
-        let waits = handle.propose(0);
+        let (resume, resume_receiver) = oneshot::channel();
+        *RESUME.lock() = Some(resume_receiver);
+        let blocked_proposal = handle.propose(0);
         // Once the FSM worker is inside `apply`, a read returns `Pending` instead of blocking.
         let read = loop {
-            let mut read = Box::pin(handle.read_local(|halves| halves.1));
+            let mut read = Box::pin(handle.read_local(|pair| pair.1));
             let polled = poll_fn(|context| Poll::Ready(read.as_mut().poll(context)));
             match polled.await {
                 Poll::Pending => break read,
-                Poll::Ready(seen) => assert_eq!(seen.unwrap(), 3),
+                Poll::Ready(value) => assert_eq!(value.unwrap(), 3),
             }
             tokio::task::yield_now().await;
         };
-        drop(gate);
-        waits.await.unwrap();
+        drop(resume);
+        blocked_proposal.await.unwrap();
         assert_eq!(read.await.unwrap(), 3);
 
         *HANDLE.lock() = Some(handle.clone());
@@ -358,9 +366,7 @@ fn reads_during_apply_neither_block_nor_see_partial_state() {
         *HANDLE.lock() = None;
 
         assert!(handle.propose(-1).await.is_err());
-        for read in
-            [handle.read_local(|halves| halves.0).await, handle.read(|halves| halves.0).await]
-        {
+        for read in [handle.read_local(|pair| pair.0).await, handle.read(|pair| pair.0).await] {
             let error = read.unwrap_err();
             assert!(matches!(&error, Rejection::Failed(_)), "{error:?}");
         }

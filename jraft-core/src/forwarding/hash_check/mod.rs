@@ -4,5 +4,5 @@
 //! all hashes refer to the same index. The leader then collects and compares them, and reports any
 //! divergence to all members.
 
-pub(crate) mod digests;
+pub(crate) mod local_hashes;
 pub(crate) mod processor;

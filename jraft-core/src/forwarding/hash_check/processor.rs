@@ -16,8 +16,9 @@ use crate::service::admin::codec::{decode, encode};
 
 /// The periodic check is skipped if encoding the state blocks commands for this long.
 const MAX_ENCODING_TIME: Duration = Duration::from_millis(200);
-/// The maximum delay before a new leader's first check, and after a check that did not pass. Some
-/// groups change leader every day, and states differ temporarily during an upgrade that adds
+/// The maximum delay before a new leader's first check, and after a check that did not pass.
+/// Without this limit, a group that changes leader every day would never run a daily check. A
+/// failed check is repeated early, because states differ temporarily during an upgrade that adds
 /// fields.
 const MAX_RECHECK_DELAY: Duration = Duration::from_secs(3600);
 
@@ -34,13 +35,13 @@ impl HashCheckProcessor {
 }
 
 /// Appends a hash check entry on the leader and returns its index.
-fn begin(leader: &Member) -> impl Future<Output = Result<LogIndex, Status>> + Send + use<> {
-    let started = Requirements::control().check(leader).map(|()| {
+fn start_check(leader: &Member) -> impl Future<Output = Result<LogIndex, Status>> + Send + use<> {
+    let submission = Requirements::control().check(leader).map(|()| {
         let time = leader.forwarding.clock.time(&leader.node).unwrap_or_default();
         leader.node.submit(envelope::hash_check(time).into())
     });
     async move {
-        match started?.await {
+        match submission?.await {
             Outcome::Committed(committed) => Ok(committed.id.index),
             other => Err(other.status().clone()),
         }
@@ -54,50 +55,51 @@ pub(in crate::forwarding) fn spawn_periodic_check(member: Member, term: Term) {
     if interval.is_zero() {
         return;
     }
-    env.clone().spawn_on_loop("regular comparison", async move {
+    env.clone().spawn_on_loop("periodic hash check", async move {
         let mut watch = member.node.watch();
         let mut delay = interval.min(MAX_RECHECK_DELAY);
         loop {
-            let ended = watch.until(|node| !node.role.is_leader_like() || node.term != term);
+            let leadership_lost =
+                watch.until(|node| !node.role.is_leader_like() || node.term != term);
             tokio::select! {
                 biased;
-                _ = ended => return,
+                _ = leadership_lost => return,
                 () = env.sleep(delay) => {}
             }
             // Skip the check if it would block commands for too long.
-            let is_short = member.forwarding.encoding_time() < MAX_ENCODING_TIME;
-            let is_equal = is_short && hash_check(&member).await;
-            delay = if is_equal { interval } else { interval.min(MAX_RECHECK_DELAY) };
+            let is_encoding_fast = member.forwarding.encoding_time() < MAX_ENCODING_TIME;
+            let has_passed = is_encoding_fast && run_check(&member).await;
+            delay = if has_passed { interval } else { interval.min(MAX_RECHECK_DELAY) };
         }
     });
 }
 
 /// Runs one check. Returns whether all members have the same state.
-async fn hash_check(leader: &Member) -> bool {
-    match begin(leader).await {
-        Ok(at) => report(leader, at).await,
+async fn run_check(leader: &Member) -> bool {
+    match start_check(leader).await {
+        Ok(index) => collect_and_report(leader, index).await,
         Err(_) => false,
     }
 }
 
-/// Collects the members' hashes for index `at` and records any divergence in the node report.
-/// Returns whether all hashes are equal.
-async fn report(leader: &Member, at: LogIndex) -> bool {
+/// Collects the members' hashes at `index` and records any divergence in the node report. Returns
+/// whether all hashes are equal.
+async fn collect_and_report(leader: &Member, index: LogIndex) -> bool {
     let node = &leader.node;
     let shared = node.inner();
     let checker = HashChecker { env: &shared.env, client: &*shared.client, group: node.group() };
     let members = node.status().conf;
-    let found = checker.collect(&members, at).await;
-    if found.has_diverged() {
-        slog::error!(shared.env.log, "{}", found);
-        shared.record_hash_check(Some((at, found.to_string())));
-        checker.broadcast_divergence(&members, &found).await;
-    } else if found.is_consistent() {
+    let check = checker.collect(&members, index).await;
+    if check.has_diverged() {
+        slog::error!(shared.env.log, "{}", check);
+        shared.record_hash_check(Some((index, check.to_string())));
+        checker.broadcast_divergence(&members, &check).await;
+    } else if check.is_consistent() {
         shared.record_hash_check(None);
     } else {
-        slog::warn!(shared.env.log, "{}", found);
+        slog::warn!(shared.env.log, "{}", check);
     }
-    found.is_consistent()
+    check.is_consistent()
 }
 
 impl UserProcessor for HashCheckProcessor {
@@ -114,18 +116,18 @@ impl UserProcessor for HashCheckProcessor {
         match node.check_cli_enabled().and_then(|()| decode(&request.body)) {
             Ok(HashCheckRequest::Poll) => {
                 let status = node.status();
-                let hashes = self.member.forwarding.digests.all();
+                let hashes = self.member.forwarding.hashes.all();
                 let progress =
                     HashProgress { applied: status.applied, halted: status.halted, hashes };
                 reply.send(encode(&self.name, &progress));
             }
             Ok(HashCheckRequest::Start) => {
                 let (leader, name) = (self.member.clone(), self.name.clone());
-                node.inner().env.spawn_on_loop("comparison", async move {
-                    let started = begin(&leader).await;
-                    reply.send(started.clone().and_then(|at| encode(&name, &at)));
-                    if let Ok(at) = started {
-                        report(&leader, at).await;
+                node.inner().env.spawn_on_loop("hash check", async move {
+                    let result = start_check(&leader).await;
+                    reply.send(result.clone().and_then(|index| encode(&name, &index)));
+                    if let Ok(index) = result {
+                        collect_and_report(&leader, index).await;
                     }
                 });
             }

@@ -12,7 +12,7 @@ use jraft_spi::rpc::{
 use jraft_spi::{Endpoint, Term};
 use parking_lot::Mutex;
 
-use crate::app::tests::{Count, Host, within};
+use crate::app::tests::{Counter, TestHost, within};
 use crate::forwarding::envelope::ForwardId;
 use crate::forwarding::fences::Fences;
 use crate::sync::atomic::{AtomicU64, Ordering};
@@ -21,32 +21,32 @@ use crate::sync::atomic::{AtomicU64, Ordering};
 struct LossyFactory {
     inner: Arc<dyn RaftRpcFactory>,
     env: Env,
-    commands: Arc<AtomicU64>,
+    request_count: Arc<AtomicU64>,
 }
 
-struct Client {
+struct LossyClient {
     inner: Arc<dyn RaftClientService>,
     env: Env,
-    commands: Arc<AtomicU64>,
+    request_count: Arc<AtomicU64>,
 }
 
 impl RaftRpcFactory for LossyFactory {
     fn client(&self) -> Arc<dyn RaftClientService> {
-        let (env, commands) = (self.env.clone(), Arc::clone(&self.commands));
-        Arc::new(Client { inner: self.inner.client(), env, commands })
+        let (env, request_count) = (self.env.clone(), Arc::clone(&self.request_count));
+        Arc::new(LossyClient { inner: self.inner.client(), env, request_count })
     }
 
     fn listen(
         &self,
-        at: &Endpoint,
+        endpoint: &Endpoint,
         raft: Arc<dyn RaftServerService>,
         user: Arc<dyn UserProcessors>,
     ) -> BoxFuture<'static, Result<Box<dyn RpcListener>, RpcError>> {
-        self.inner.listen(at, raft, user)
+        self.inner.listen(endpoint, raft, user)
     }
 }
 
-impl RaftClientService for Client {
+impl RaftClientService for LossyClient {
     fn call(
         &self,
         to: &Endpoint,
@@ -62,22 +62,23 @@ impl RaftClientService for Client {
         request: UserMessage,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<UserMessage, RpcError>> {
-        let number = self.commands.fetch_add(1, Ordering::Relaxed);
+        let number = self.request_count.fetch_add(1, Ordering::Relaxed);
         let (inner, to) = (Arc::clone(&self.inner), to.clone());
-        let lost = Err(RpcError::ConnectionLost { to: to.clone(), reason: "injected".to_owned() });
+        let connection_lost =
+            Err(RpcError::ConnectionLost { to: to.clone(), reason: "injected".to_owned() });
         match number % 7 {
             0 => {
-                let late = self.env.sleep(Duration::from_millis(number % 60));
-                self.env.spawn_on_loop("late", async move {
-                    late.await;
+                let delay = self.env.sleep(Duration::from_millis(number % 60));
+                self.env.spawn_on_loop("delayed request", async move {
+                    delay.await;
                     drop(inner.invoke(&to, request, timeout).await);
                 });
-                ready(lost)
+                ready(connection_lost)
             }
             3 => {
                 let response = inner.invoke(&to, request, timeout);
-                self.env.spawn_on_loop("lost", async move { drop(response.await) });
-                ready(lost)
+                self.env.spawn_on_loop("lost response", async move { drop(response.await) });
+                ready(connection_lost)
             }
             _ => inner.invoke(&to, request, timeout),
         }
@@ -85,27 +86,27 @@ impl RaftClientService for Client {
 }
 
 #[test]
-fn applies_command_once_despite_lost_and_late_messages() {
+fn commands_apply_once_on_lossy_network() {
     const CALLERS: i64 = 16;
-    const EACH: i64 = 40;
+    const PROPOSALS_PER_CALLER: i64 = 40;
     within(async {
-        let host = Host::new();
+        let host = TestHost::new();
         let env = host.runtime.env();
-        let (inner, commands) = (host.network.factory(&env), Arc::default());
-        let lossy = Arc::new(LossyFactory { inner, env: env.clone(), commands });
+        let (inner, request_count) = (host.network.factory(&env), Arc::default());
+        let lossy = Arc::new(LossyFactory { inner, env: env.clone(), request_count });
         let mut members = Vec::new();
-        for me in ["a:1", "b:1", "c:1"] {
-            let builder = host.builder(me, "a:1,b:1,c:1").rpc(Arc::clone(&lossy) as _);
-            members.push(builder.start_app(Count::default()).await.unwrap());
+        for address in ["a:1", "b:1", "c:1"] {
+            let builder = host.builder(address, "a:1,b:1,c:1").rpc(Arc::clone(&lossy) as _);
+            members.push(builder.start_app(Counter::default()).await.unwrap());
         }
-        let wrong = Arc::new(Mutex::new(Vec::new()));
+        let errors = Arc::new(Mutex::new(Vec::new()));
         let callers = (0..CALLERS).map(|number| {
-            let (handle, wrong) =
-                (members[number as usize % 3].handle().clone(), Arc::clone(&wrong));
+            let (handle, errors) =
+                (members[number as usize % 3].handle().clone(), Arc::clone(&errors));
             async move {
-                for _ in 0..EACH {
+                for _ in 0..PROPOSALS_PER_CALLER {
                     handle.propose(1).await.unwrap_or_else(|error| {
-                        wrong.lock().push(error.to_string());
+                        errors.lock().push(error.to_string());
                         0
                     });
                 }
@@ -114,10 +115,14 @@ fn applies_command_once_despite_lost_and_late_messages() {
         let (done, all_done) = tokio::sync::oneshot::channel::<()>();
         let callers: Vec<_> = callers.collect();
         env.spawn_on_loop("callers", async move {
-            let mut open: Vec<_> = callers.into_iter().map(Box::pin).collect();
+            let mut pending: Vec<_> = callers.into_iter().map(Box::pin).collect();
             std::future::poll_fn(|context| {
-                open.retain_mut(|caller| caller.as_mut().poll(context).is_pending());
-                if open.is_empty() { std::task::Poll::Ready(()) } else { std::task::Poll::Pending }
+                pending.retain_mut(|caller| caller.as_mut().poll(context).is_pending());
+                if pending.is_empty() {
+                    std::task::Poll::Ready(())
+                } else {
+                    std::task::Poll::Pending
+                }
             })
             .await;
             drop(done);
@@ -133,14 +138,15 @@ fn applies_command_once_despite_lost_and_late_messages() {
             }
             let leader = members.iter().find(|member| member.node().is_leader());
             if let Some(leader) = leader {
-                let moved = leader.node().transfer_leadership(None, Duration::from_secs(1)).await;
-                transfers += u32::from(moved.is_ok());
+                let transfer =
+                    leader.node().transfer_leadership(None, Duration::from_secs(1)).await;
+                transfers += u32::from(transfer.is_ok());
             }
         }
-        assert!(transfers > 0, "the callers finished before the leadership moved");
-        assert_eq!(*wrong.lock(), Vec::<String>::new());
-        let sum = members[0].handle().read(|count| count.0).await.unwrap();
-        assert_eq!(sum, CALLERS * EACH);
+        assert!(transfers > 0, "leadership must move while the callers run");
+        assert_eq!(*errors.lock(), Vec::<String>::new());
+        let sum = members[0].handle().read(|counter| counter.0).await.unwrap();
+        assert_eq!(sum, CALLERS * PROPOSALS_PER_CALLER);
         host.runtime.shutdown().await;
     });
 }
@@ -149,27 +155,30 @@ fn applies_command_once_despite_lost_and_late_messages() {
 #[expect(clippy::disallowed_methods, reason = "the other caller needs a thread of its own")]
 fn no_command_is_admitted_after_its_fence() {
     let fences = Arc::new(Fences::default());
-    let (passed, has_passed) = std::sync::mpsc::channel();
-    let other = Arc::clone(&fences);
+    let (admitted_tx, admitted_rx) = std::sync::mpsc::channel();
+    let shared_fences = Arc::clone(&fences);
     let send_fence = move || {
         std::thread::spawn(move || {
-            drop(other.admit(Term(1), ForwardId { origin: 7, number: 1 }, true).unwrap());
-            passed.send(()).unwrap();
+            drop(shared_fences.admit(Term(1), ForwardId { origin: 7, number: 1 }, true).unwrap());
+            admitted_tx.send(()).unwrap();
         })
     };
     let sender = |origin, epoch| ForwardId { origin, number: epoch };
-    let command = fences.admit(Term(1), sender(7, 0), false).unwrap();
-    let fence = command.run(|| {
-        let fence = send_fence();
-        has_passed.recv_timeout(Duration::from_millis(100)).unwrap_err();
-        fence
+    let permit = fences.admit(Term(1), sender(7, 0), false).unwrap();
+    let fence_thread = permit.run(|| {
+        let fence_thread = send_fence();
+        admitted_rx.recv_timeout(Duration::from_millis(100)).unwrap_err();
+        fence_thread
     });
-    fence.join().unwrap();
+    fence_thread.join().unwrap();
     let is_admitted = |term, sender| fences.admit(Term(term), sender, false).is_ok();
-    assert!(!is_admitted(1, sender(7, 0)), "fenced");
+    assert!(!is_admitted(1, sender(7, 0)), "a command of an earlier epoch must be rejected");
     assert!(
         is_admitted(1, sender(7, 1)) && is_admitted(1, sender(8, 0)),
-        "a later epoch and another origin"
+        "a later epoch and another origin must be admitted"
     );
-    assert!(is_admitted(2, sender(7, 0)) && !is_admitted(1, sender(8, 0)), "fences are per term");
+    assert!(
+        is_admitted(2, sender(7, 0)) && !is_admitted(1, sender(8, 0)),
+        "a new term must discard the fences and reject earlier terms"
+    );
 }

@@ -16,7 +16,7 @@ use super::command_result::CommandResult;
 use super::envelope::ForwardRequest;
 use super::forward::request_name;
 use super::{RawHandle, RequestId};
-use crate::app::tests::{Count, Host, within};
+use crate::app::tests::{Counter, TestHost, within};
 use crate::cli::CliService;
 use crate::fsm::{
     ApplyError, Entries, ForwardingStateMachine, SaveSnapshot, SnapshotReader, StateMachine,
@@ -26,16 +26,16 @@ use crate::node_status::Role;
 use crate::service::{RaftGroupBuilder, RaftGroupService, Runtime};
 
 /// Sends a payload as a forwarded request. Returns the reply or the rejection.
-pub(crate) async fn send_call(
-    to: &Node,
+pub(crate) async fn send_forward_request(
+    node: &Node,
     client: &dyn RaftClientService,
     payload: Vec<u8>,
 ) -> Result<Bytes, Status> {
-    let term = to.status().term;
+    let term = node.status().term;
     let body = ForwardRequest { term, epoch: 0, payload: payload.into() }.encode();
-    let name = request_name(to.group(), to.id());
+    let name = request_name(node.group(), node.id());
     let timeout = Duration::from_secs(30);
-    let response = client.invoke(to.id().endpoint(), UserMessage::new(name, body), timeout);
+    let response = client.invoke(node.id().endpoint(), UserMessage::new(name, body), timeout);
     match CommandResult::decode(&response.await.unwrap().body).unwrap() {
         CommandResult::Committed(_, reply) => Ok(reply),
         CommandResult::Rejected(error) => Err(error),
@@ -71,10 +71,10 @@ impl StateMachine for Journal {
 
 impl ForwardingStateMachine for Journal {}
 
-async fn start_three(host: &Host) -> Vec<RaftGroupService<RawHandle>> {
+async fn start_three(host: &TestHost) -> Vec<RaftGroupService<RawHandle>> {
     let mut members = Vec::new();
-    for me in ["a:1", "b:1", "c:1"] {
-        let builder = host.builder(me, "a:1,b:1,c:1");
+    for address in ["a:1", "b:1", "c:1"] {
+        let builder = host.builder(address, "a:1,b:1,c:1");
         members.push(builder.start_forwarding(Journal::default()).await.unwrap());
     }
     members
@@ -83,7 +83,7 @@ async fn start_three(host: &Host) -> Vec<RaftGroupService<RawHandle>> {
 #[test]
 fn retried_request_is_applied_once_on_any_member() {
     within(async {
-        let host = Host::new();
+        let host = TestHost::new();
         let members = start_three(&host).await;
         let id = members[0].handle().new_request_id();
         let mut replies = Vec::new();
@@ -94,19 +94,19 @@ fn retried_request_is_applied_once_on_any_member() {
         replies.push(second.await.unwrap());
         for member in &members {
             replies.push(member.handle().propose_once(id, "buy").with_index().await.unwrap());
-            let other = member.handle().propose_once(id, "sell").await.unwrap_err();
-            let first = replies[0].1;
+            let error = member.handle().propose_once(id, "sell").await.unwrap_err();
+            let first_index = replies[0].1;
             assert!(
-                matches!(other, ProposeError::RequestIdReused { at } if at == first),
-                "{other}"
+                matches!(error, ProposeError::RequestIdReused { at } if at == first_index),
+                "{error}"
             );
         }
         for reply in &replies {
             assert_eq!(reply, &replies[0]);
             assert_eq!(reply.0, "1 buy");
         }
-        let other = members[2].handle().new_request_id();
-        assert_eq!(members[2].handle().propose_once(other, "buy").await.unwrap(), "2 buy");
+        let other_id = members[2].handle().new_request_id();
+        assert_eq!(members[2].handle().propose_once(other_id, "buy").await.unwrap(), "2 buy");
         assert_eq!(members[1].handle().propose("buy").await.unwrap(), "3 buy");
         host.runtime.shutdown().await;
     });
@@ -115,19 +115,19 @@ fn retried_request_is_applied_once_on_any_member() {
 #[test]
 fn snapshot_restores_dedup_table() {
     within(async {
-        let host = Host::new();
+        let host = TestHost::new();
         let builder = host.builder("a:1", "a:1");
         let builder = builder.configure(|options| options.raft.log_retention_bytes = 0);
-        let old = builder.start_forwarding(Journal::default()).await.unwrap();
-        let id = old.handle().new_request_id();
-        assert_eq!(old.handle().propose_once(id, "buy").await.unwrap(), "1 buy");
-        old.node().snapshot().await.unwrap();
+        let leader = builder.start_forwarding(Journal::default()).await.unwrap();
+        let id = leader.handle().new_request_id();
+        assert_eq!(leader.handle().propose_once(id, "buy").await.unwrap(), "1 buy");
+        leader.node().snapshot().await.unwrap();
         // Wait for compaction.
         host.runtime.env().sleep(Duration::from_millis(300)).await;
-        assert_eq!(old.handle().propose("sell").await.unwrap(), "2 sell");
+        assert_eq!(leader.handle().propose("sell").await.unwrap(), "2 sell");
         let joiner = host.builder("b:1", "").start_forwarding(Journal::default()).await.unwrap();
-        old.node().add_peer("b:1".parse().unwrap()).await.unwrap();
-        old.node().transfer_leadership(None, Duration::from_secs(10)).await.unwrap();
+        leader.node().add_peer("b:1".parse().unwrap()).await.unwrap();
+        leader.node().transfer_leadership(None, Duration::from_secs(10)).await.unwrap();
         joiner.node().watch().until(|status| status.role == Role::Leader).await;
         assert_eq!(joiner.handle().propose_once(id, "buy").await.unwrap(), "1 buy");
         host.runtime.shutdown().await;
@@ -135,12 +135,12 @@ fn snapshot_restores_dedup_table() {
 }
 
 #[test]
-fn rejects_request_id_from_the_future() {
+fn rejects_request_id_with_future_timestamp() {
     within(async {
-        let host = Host::new();
+        let host = TestHost::new();
         let member = host.builder("a:1", "a:1").start_forwarding(Journal::default()).await.unwrap();
-        let far: RequestId = "7fffffff-ffff-7000-8000-000000000000".parse().unwrap();
-        let error = member.handle().propose_once(far, "buy").await.unwrap_err();
+        let future_id: RequestId = "7fffffff-ffff-7000-8000-000000000000".parse().unwrap();
+        let error = member.handle().propose_once(future_id, "buy").await.unwrap_err();
         assert!(
             error.is_rejected() && error.to_string().contains("ahead of the group time"),
             "{error}"
@@ -149,11 +149,16 @@ fn rejects_request_id_from_the_future() {
     });
 }
 
-/// Starts three members. The third runs `last`.
-async fn start_three_with(host: &Host, last: Journal) -> Vec<RaftGroupService<RawHandle>> {
+/// Starts three members. The third runs `third_machine`.
+async fn start_three_with(
+    host: &TestHost,
+    third_machine: Journal,
+) -> Vec<RaftGroupService<RawHandle>> {
     let mut members = Vec::new();
-    for (me, machine) in [("a:1", Journal::default()), ("b:1", Journal::default()), ("c:1", last)] {
-        let builder = host.builder(me, "a:1,b:1,c:1");
+    for (address, machine) in
+        [("a:1", Journal::default()), ("b:1", Journal::default()), ("c:1", third_machine)]
+    {
+        let builder = host.builder(address, "a:1,b:1,c:1");
         members.push(builder.start_forwarding(machine).await.unwrap());
     }
     members
@@ -162,23 +167,23 @@ async fn start_three_with(host: &Host, last: Journal) -> Vec<RaftGroupService<Ra
 #[test]
 fn hash_check_names_diverged_member() {
     within(async {
-        let host = Host::new();
-        let divergent = Journal::default();
-        let lines = Arc::clone(&divergent.0);
-        let members = start_three_with(&host, divergent).await;
+        let host = TestHost::new();
+        let journal = Journal::default();
+        let lines = Arc::clone(&journal.0);
+        let members = start_three_with(&host, journal).await;
         members[0].handle().propose("one").await.unwrap();
-        let tool = CliService::in_memory(&host.runtime, &host.network);
+        let cli = CliService::in_memory(&host.runtime, &host.network);
         let group = "g".parse().unwrap();
         let conf = "a:1,b:1,c:1".parse().unwrap();
-        let equal = tool.check_hash(&group, &conf).await.unwrap();
-        assert!(equal.is_consistent(), "{equal}");
+        let passed_check = cli.check_hash(&group, &conf).await.unwrap();
+        assert!(passed_check.is_consistent(), "{passed_check}");
         lines.lock().push("injected".to_owned());
-        let divergent = tool.check_hash(&group, &conf).await.unwrap();
-        let (at, before) = (divergent.index, equal.index);
-        let text = format!(
-            "c:1 diverged from a:1 and b:1 at index {at}; all states matched at index {before}."
+        let failed_check = cli.check_hash(&group, &conf).await.unwrap();
+        let (index, last_match) = (failed_check.index, passed_check.index);
+        let expected = format!(
+            "c:1 diverged from a:1 and b:1 at index {index}; all states matched at index {last_match}."
         );
-        assert!(divergent.to_string().starts_with(&text), "{divergent}");
+        assert!(failed_check.to_string().starts_with(&expected), "{failed_check}");
         host.runtime.shutdown().await;
     });
 }
@@ -186,62 +191,62 @@ fn hash_check_names_diverged_member() {
 #[test]
 fn divergence_is_reported_until_check_passes() {
     within(async {
-        let host = Host::new();
-        let divergent = Journal::default();
-        let lines = Arc::clone(&divergent.0);
-        let members = start_three_with(&host, divergent).await;
+        let host = TestHost::new();
+        let journal = Journal::default();
+        let lines = Arc::clone(&journal.0);
+        let members = start_three_with(&host, journal).await;
         members[0].handle().propose("one").await.unwrap();
-        let tool = CliService::in_memory(&host.runtime, &host.network);
+        let cli = CliService::in_memory(&host.runtime, &host.network);
         let (group, conf) = ("g".parse().unwrap(), "a:1,b:1,c:1".parse().unwrap());
-        let report = |count| {
+        let wait_for_reporters = |count| {
             let (env, members) = (host.runtime.env(), &members);
-            let differs = |member: &&RaftGroupService<RawHandle>| {
+            let reports_divergence = |member: &&RaftGroupService<RawHandle>| {
                 member.node().report().state_divergence.is_some()
             };
             async move {
-                while members.iter().filter(differs).count() != count {
+                while members.iter().filter(reports_divergence).count() != count {
                     env.sleep(Duration::from_millis(20)).await;
                 }
             }
         };
         lines.lock().push("injected".to_owned());
-        assert!(tool.check_hash(&group, &conf).await.unwrap().has_diverged());
-        report(1).await;
-        let leader = tool.get_leader(&group, &conf).await.unwrap();
-        tool.transfer_leader(&group, &conf, None).await.unwrap();
+        assert!(cli.check_hash(&group, &conf).await.unwrap().has_diverged());
+        wait_for_reporters(1).await;
+        let leader = cli.get_leader(&group, &conf).await.unwrap();
+        cli.transfer_leader(&group, &conf, None).await.unwrap();
         members[0]
             .node()
             .watch()
-            .until(|status| status.leader.as_ref().is_some_and(|now| *now != leader))
+            .until(|status| status.leader.as_ref().is_some_and(|current| *current != leader))
             .await;
         // The new leader reports the divergence too.
-        report(1).await;
+        wait_for_reporters(1).await;
         lines.lock().retain(|line| line != "injected");
-        let equal = tool.check_hash(&group, &conf).await.unwrap();
-        assert!(equal.is_consistent(), "{equal}");
-        report(0).await;
+        let passed_check = cli.check_hash(&group, &conf).await.unwrap();
+        assert!(passed_check.is_consistent(), "{passed_check}");
+        wait_for_reporters(0).await;
         host.runtime.shutdown().await;
     });
 }
 
-/// Replaying the log could repeat the nondeterministic command.
+/// An empty member must not replay the log, which could repeat the nondeterministic command.
 #[test]
 fn empty_member_receives_snapshot_after_divergence() {
     within(async {
-        let host = Host::new();
-        let divergent = Journal::default();
-        let lines = Arc::clone(&divergent.0);
-        let mut members = start_three_with(&host, divergent).await;
+        let host = TestHost::new();
+        let journal = Journal::default();
+        let lines = Arc::clone(&journal.0);
+        let mut members = start_three_with(&host, journal).await;
         members[0].handle().propose("one").await.unwrap();
         lines.lock().push("injected".to_owned());
-        let tool = CliService::in_memory(&host.runtime, &host.network);
+        let cli = CliService::in_memory(&host.runtime, &host.network);
         let (group, conf) = ("g".parse().unwrap(), "a:1,b:1,c:1".parse().unwrap());
-        let found = tool.check_hash(&group, &conf).await.unwrap();
-        assert!(found.has_diverged(), "{found}");
+        let check = cli.check_hash(&group, &conf).await.unwrap();
+        assert!(check.has_diverged(), "{check}");
         members.pop().unwrap().shutdown().await;
-        let emptied = host.builder("c:1", "a:1,b:1,c:1").start_forwarding(Journal::default());
-        let emptied = emptied.await.unwrap();
-        while emptied.node().report().log.snapshot < found.index.0 {
+        let empty_member = host.builder("c:1", "a:1,b:1,c:1").start_forwarding(Journal::default());
+        let empty_member = empty_member.await.unwrap();
+        while empty_member.node().report().log.snapshot < check.index.0 {
             host.runtime.env().sleep(Duration::from_millis(20)).await;
         }
         host.runtime.shutdown().await;
@@ -252,21 +257,24 @@ fn with_frequent_hash_check(builder: RaftGroupBuilder) -> RaftGroupBuilder {
     builder.configure(|options| options.hash_check_interval_secs = 1)
 }
 
-/// Its snapshots may be large, and may differ for equal states.
+/// The snapshots of a raw state machine may be large, and may differ for equal states.
 #[test]
 fn raw_state_machine_has_no_periodic_hash_check() {
     within(async {
-        let host = Host::new();
-        let other = with_frequent_hash_check(host.builder("b:1", "b:1"));
-        let other = other.start_forwarding(Journal::default()).await.unwrap();
-        other.handle().propose("one").await.unwrap();
-        let before = other.node().status().last_log.index;
-        // This group starts later. Its third entry, after the configuration and the protocol
-        // version, is a hash check.
-        let app =
-            with_frequent_hash_check(host.builder("a:1", "a:1")).start_app(Count(0)).await.unwrap();
+        let host = TestHost::new();
+        let raw_member = with_frequent_hash_check(host.builder("b:1", "b:1"));
+        let raw_member = raw_member.start_forwarding(Journal::default()).await.unwrap();
+        raw_member.handle().propose("one").await.unwrap();
+        let last_index = raw_member.node().status().last_log.index;
+        // The `App` group starts later, so the raw group's check would be due first. The third
+        // entry of the `App` group, after the configuration and the protocol version, is a hash
+        // check.
+        let app = with_frequent_hash_check(host.builder("a:1", "a:1"))
+            .start_app(Counter(0))
+            .await
+            .unwrap();
         app.node().watch().until(|status| status.applied > LogIndex(2)).await;
-        assert_eq!(other.node().status().last_log.index, before);
+        assert_eq!(raw_member.node().status().last_log.index, last_index);
         host.runtime.shutdown().await;
     });
 }
@@ -274,16 +282,17 @@ fn raw_state_machine_has_no_periodic_hash_check() {
 #[test]
 fn periodic_hash_check_reports_divergence() {
     within(async {
-        let host = Host::new();
-        let (lines, seen) = std::sync::mpsc::channel();
+        let host = TestHost::new();
+        let (log_tx, log_rx) = std::sync::mpsc::channel();
         let mut members = Vec::new();
-        for (me, count) in [("a:1", 0), ("b:1", 0), ("c:1", 7)] {
-            let log = slog::Logger::root(Lines(lines.clone()), slog::o!());
-            let builder = with_frequent_hash_check(host.builder(me, "a:1,b:1,c:1")).logger(log);
-            members.push(builder.start_app(Count(count)).await.unwrap());
+        for (address, count) in [("a:1", 0), ("b:1", 0), ("c:1", 7)] {
+            let log = slog::Logger::root(WarningDrain(log_tx.clone()), slog::o!());
+            let builder =
+                with_frequent_hash_check(host.builder(address, "a:1,b:1,c:1")).logger(log);
+            members.push(builder.start_app(Counter(count)).await.unwrap());
         }
         loop {
-            let logged: Vec<String> = seen.try_iter().collect();
+            let logged: Vec<String> = log_rx.try_iter().collect();
             if logged.iter().any(|line| line.starts_with("c:1 diverged from a:1 and b:1 at")) {
                 break;
             }
@@ -292,7 +301,7 @@ fn periodic_hash_check_reports_divergence() {
         let mut reports = members.iter().map(|member| member.node().report());
         let diverged = reports
             .find(|report| report.state_divergence.is_some())
-            .expect("the leader reports it");
+            .expect("the leader must report the divergence");
         assert!(
             diverged.warnings.contains(diverged.state_divergence.as_ref().unwrap()),
             "{diverged:?}"
@@ -302,15 +311,15 @@ fn periodic_hash_check_reports_divergence() {
 }
 
 /// Collects logged warnings and errors.
-struct Lines(std::sync::mpsc::Sender<String>);
+struct WarningDrain(std::sync::mpsc::Sender<String>);
 
-impl slog::Drain for Lines {
+impl slog::Drain for WarningDrain {
     type Ok = ();
     type Err = slog::Never;
 
     fn log(&self, record: &slog::Record<'_>, _: &slog::OwnedKVList) -> Result<(), slog::Never> {
         if record.level().is_at_least(slog::Level::Warning) {
-            // The test may be over.
+            // The test may have finished and dropped the receiver.
             drop(self.0.send(record.msg().to_string()));
         }
         Ok(())
@@ -318,9 +327,9 @@ impl slog::Drain for Lines {
 }
 
 /// A wall clock that is decades ahead.
-struct YearsAhead(Arc<dyn Clock>);
+struct SkewedClock(Arc<dyn Clock>);
 
-impl Clock for YearsAhead {
+impl Clock for SkewedClock {
     fn now(&self) -> MonoTime {
         self.0.now()
     }
@@ -337,18 +346,18 @@ impl Clock for YearsAhead {
 #[test]
 fn rejects_request_id_from_skewed_member() {
     within(async {
-        let host = Host::new();
+        let host = TestHost::new();
         let conf = "a:1,b:1/learner";
         let leader = host.builder("a:1", conf).start_forwarding(Journal::default()).await.unwrap();
         let mut env = host.runtime.env();
-        env.clock = Arc::new(YearsAhead(env.clock));
-        let wrong = Runtime::builder().env(env).build().unwrap();
-        let learner = host.builder("b:1", conf).runtime(&wrong);
+        env.clock = Arc::new(SkewedClock(env.clock));
+        let skewed_runtime = Runtime::builder().env(env).build().unwrap();
+        let learner = host.builder("b:1", conf).runtime(&skewed_runtime);
         let learner = learner.start_forwarding(Journal::default()).await.unwrap();
-        let right = leader.handle().new_request_id();
-        assert_eq!(learner.handle().propose_once(right, "buy").await.unwrap(), "1 buy");
-        let future = learner.handle().new_request_id();
-        let error = learner.handle().propose_once(future, "buy").await.unwrap_err();
+        let valid_id = leader.handle().new_request_id();
+        assert_eq!(learner.handle().propose_once(valid_id, "buy").await.unwrap(), "1 buy");
+        let future_id = learner.handle().new_request_id();
+        let error = learner.handle().propose_once(future_id, "buy").await.unwrap_err();
         assert!(
             error.is_rejected() && error.to_string().contains("ahead of the group time"),
             "{error}"

@@ -3,15 +3,15 @@
 use std::sync::Arc;
 
 use super::{Journal, start_three_with};
-use crate::app::tests::{Host, within};
+use crate::app::tests::{TestHost, within};
 use crate::closure::Rejection;
 use crate::fsm::{ApplyError, Entries, ForwardingStateMachine, StateMachine};
 use crate::node::ProposeError;
 
 #[test]
-fn read_barrier_waits_for_a_leader_and_for_acknowledged_writes() {
+fn read_barrier_awaits_leader_and_acknowledged_writes() {
     within(async {
-        let host = Host::new();
+        let host = TestHost::new();
         let journal = Journal::default();
         let lines = Arc::clone(&journal.0);
         let members = start_three_with(&host, journal).await;
@@ -41,12 +41,12 @@ impl StateMachine for RepliesWithNumber {
 impl ForwardingStateMachine for RepliesWithNumber {}
 
 #[test]
-fn reply_that_is_not_bytes_is_invalid_on_leader_and_follower() {
+fn non_bytes_reply_is_invalid_on_every_member() {
     within(async {
-        let host = Host::new();
+        let host = TestHost::new();
         let mut members = Vec::new();
-        for me in ["a:1", "b:1"] {
-            let builder = host.builder(me, "a:1,b:1");
+        for address in ["a:1", "b:1"] {
+            let builder = host.builder(address, "a:1,b:1");
             members.push(builder.start_forwarding(RepliesWithNumber).await.unwrap());
         }
         for member in &members {

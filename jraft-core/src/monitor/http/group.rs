@@ -1,5 +1,5 @@
-//! Collects and caches the data for the status page. Remote members are queried on demand, except
-//! that watched groups are also sampled periodically for the load history.
+//! Collects and caches the data for the status page. Remote members are queried on demand. Groups
+//! added with `StatusPort::watch` are also sampled periodically for the load history.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -31,12 +31,12 @@ pub(super) struct Groups {
 /// The recent load samples of a group.
 #[derive(Clone, Default)]
 pub(super) struct History {
-    last: Option<Box<NodeReport>>,
-    pub(super) points: VecDeque<LeaderLoad>,
+    last_report: Option<Box<NodeReport>>,
+    pub(super) samples: VecDeque<LeaderLoad>,
 }
 
 /// Five minutes of samples.
-const MAX_POINTS: usize = 60;
+const MAX_SAMPLES: usize = 60;
 /// How long an overview is cached, which bounds the RPCs that page requests cause.
 const OVERVIEW_TTL: Duration = Duration::from_millis(900);
 /// How long diagnoses are cached before a request triggers a refresh.
@@ -75,14 +75,14 @@ impl Groups {
     pub(super) async fn overview(&self, group: &GroupId) -> Overview {
         let clock = self.runtime.env().clock;
         let mut overviews = self.overviews.lock().await;
-        let before = overviews.get(group);
-        if let Some((at, overview)) = before
-            && clock.now().since(*at) < OVERVIEW_TTL
+        let previous = overviews.get(group);
+        if let Some((collected_at, overview)) = previous
+            && clock.now().since(*collected_at) < OVERVIEW_TTL
         {
             return overview.clone();
         }
         let statuses = self.member_statuses(group).await;
-        let overview = Overview::new(group, &statuses, before.map(|(_, overview)| overview));
+        let overview = Overview::new(group, &statuses, previous.map(|(_, overview)| overview));
         overviews.insert(group.clone(), (clock.now(), overview.clone()));
         overview
     }
@@ -100,12 +100,12 @@ impl Groups {
             .map(|node| MemberStatus::from_report(node.id().clone(), node.report()))
             .collect();
         let confs = statuses.iter().filter_map(|member| Some(&member.status()?.conf));
-        let mut others: Vec<PeerId> =
+        let mut remote_peers: Vec<PeerId> =
             confs.flat_map(|conf| conf.peers().iter().chain(conf.learners())).cloned().collect();
-        others.sort();
-        others.dedup();
-        others.retain(|peer| statuses.iter().all(|member| member.peer != *peer));
-        statuses.extend(self.cli.get_statuses_of(group, others, STATUS_TIMEOUT).await);
+        remote_peers.sort();
+        remote_peers.dedup();
+        remote_peers.retain(|peer| statuses.iter().all(|member| member.peer != *peer));
+        statuses.extend(self.cli.get_peer_statuses(group, remote_peers, STATUS_TIMEOUT).await);
         statuses
     }
 
@@ -118,8 +118,8 @@ impl Groups {
         let (refreshed_at, cached) = diagnoses
             .entry(group.clone())
             .or_insert_with(|| (MonoTime::ZERO, diagnose(&self.local_records(group))));
-        let is_old = *refreshed_at == MonoTime::ZERO || now.since(*refreshed_at) >= DIAGNOSES_TTL;
-        if is_old {
+        let is_stale = *refreshed_at == MonoTime::ZERO || now.since(*refreshed_at) >= DIAGNOSES_TTL;
+        if is_stale {
             *refreshed_at = now;
             let groups = Arc::clone(self);
             let group = group.clone();
@@ -133,12 +133,13 @@ impl Groups {
         let watched = self.watched.lock().get(&group).cloned();
         let conf =
             local_nodes.first().map(|node| node.status().conf).or(watched).unwrap_or_default();
-        let fetched = self.cli.get_records(&group, &conf).await;
-        let others = fetched
+        let members = self.cli.get_records(&group, &conf).await;
+        let remote_records = members
             .into_iter()
-            .filter(|fetched| local_nodes.iter().all(|node| *node.id() != fetched.peer));
-        let others = others.flat_map(|fetched| fetched.records.unwrap_or_default());
-        let records: Vec<Record> = self.local_records(&group).into_iter().chain(others).collect();
+            .filter(|member| local_nodes.iter().all(|node| *node.id() != member.peer));
+        let remote_records = remote_records.flat_map(|member| member.records.unwrap_or_default());
+        let records: Vec<Record> =
+            self.local_records(&group).into_iter().chain(remote_records).collect();
         let refreshed = diagnose(&records);
         self.diagnoses.lock().insert(group, (self.runtime.env().clock.now(), refreshed));
     }
@@ -154,18 +155,20 @@ impl Groups {
         self.history.lock().retain(|group, _| names.contains(group));
         for group in names {
             let nodes = self.runtime.node_manager().nodes_of(&group);
-            let leads = |node: &&Node| node.is_leader();
-            let report = match nodes.iter().find(leads).or_else(|| nodes.first()) {
+            let is_leader = |node: &&Node| node.is_leader();
+            let report = match nodes.iter().find(is_leader).or_else(|| nodes.first()) {
                 Some(node) => Some(Box::new(node.report())),
                 None => self.overview(&group).await.report,
             };
             let mut history = self.history.lock();
-            let past = history.entry(group).or_default();
-            let load = report.as_deref().map(|report| leader_load(report, past.last.as_deref()));
-            past.points.push_back(load.unwrap_or_default());
-            past.last = report;
-            if past.points.len() > MAX_POINTS {
-                past.points.pop_front();
+            let history_entry = history.entry(group).or_default();
+            let load = report
+                .as_deref()
+                .map(|report| leader_load(report, history_entry.last_report.as_deref()));
+            history_entry.samples.push_back(load.unwrap_or_default());
+            history_entry.last_report = report;
+            if history_entry.samples.len() > MAX_SAMPLES {
+                history_entry.samples.pop_front();
             }
         }
     }
@@ -175,7 +178,8 @@ impl Groups {
     }
 }
 
-/// Returns the diagnoses of past leader changes, followed by why there is no leader, if so.
+/// Returns the diagnoses of past leader changes. If there is no leader now, a last diagnosis
+/// explains why.
 fn diagnose(records: &[Record]) -> Vec<Diagnosis> {
     explain(records).into_iter().chain(explain_no_leader(records)).collect()
 }

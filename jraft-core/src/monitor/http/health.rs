@@ -17,7 +17,7 @@ const LIVENESS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Checks liveness. Fails only if an event loop is stalled or all nodes have failed. A restart
 /// fixes neither a missing leader nor a full disk, so those do not count.
-pub(super) async fn live(runtime: &Runtime) -> Health {
+pub(super) async fn check_liveness(runtime: &Runtime) -> Health {
     let mut checks = Vec::new();
     for (number, env) in runtime.loops().into_iter().enumerate() {
         let (sender, receiver) = oneshot::channel();
@@ -26,7 +26,7 @@ pub(super) async fn live(runtime: &Runtime) -> Health {
         });
         let is_responsive = tokio::select! {
             biased;
-            receiver = receiver => receiver.is_ok(),
+            result = receiver => result.is_ok(),
             () = runtime.env().sleep(LIVENESS_TIMEOUT) => false,
         };
         let problem = (!is_responsive).then(|| "not responding".to_owned());
@@ -43,7 +43,7 @@ pub(super) async fn live(runtime: &Runtime) -> Health {
 
 /// Checks whether the local nodes, or those of `group`, are ready to serve clients and to let a
 /// rolling restart proceed.
-pub(super) fn ready(reports: &[NodeReport], group: Option<&str>) -> Health {
+pub(super) fn check_readiness(reports: &[NodeReport], group: Option<&str>) -> Health {
     let selected = reports
         .iter()
         .filter(|report| group.is_none_or(|group| report.status.group.as_ref() == group));

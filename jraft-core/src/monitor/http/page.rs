@@ -12,16 +12,16 @@ pub(super) const STYLE: &str = include_str!("page.css");
 pub(super) const SCRIPT: &str = include_str!("page.js");
 
 /// Renders the page for a process that has no nodes, or none in the requested group.
-pub(super) fn empty(group: Option<&str>, live: bool) -> String {
+pub(super) fn empty(group: Option<&str>, auto_refresh: bool) -> String {
     let text = match group {
-        Some(group) => format!("This process has no node in group {}.", escaped(group)),
+        Some(group) => format!("This process has no node in group {}.", escape_html(group)),
         None => "This process has no node yet. It may still be recovering its log.".to_owned(),
     };
-    document("jraft", &format!("<h1>jraft</h1><p id=\"summary\">{text}</p>"), live)
+    document("jraft", &format!("<h1>jraft</h1><p id=\"summary\">{text}</p>"), auto_refresh)
 }
 
 /// Renders the list of groups, unhealthy ones first.
-pub(super) fn group_list(groups: &[Overview], live: bool) -> String {
+pub(super) fn group_list(groups: &[Overview], auto_refresh: bool) -> String {
     let mut sorted: Vec<&Overview> = groups.iter().collect();
     sorted.sort_by_key(|group| !group.unhealthy);
     let unhealthy = groups.iter().filter(|group| group.unhealthy).count();
@@ -31,7 +31,7 @@ pub(super) fn group_list(groups: &[Overview], live: bool) -> String {
     };
     let mut rows = String::new();
     for group in sorted {
-        let name = escaped(&group.group);
+        let name = escape_html(&group.group);
         let class = if group.unhealthy { " class=\"bad\"" } else { "" };
         append(
             &mut rows,
@@ -40,13 +40,13 @@ pub(super) fn group_list(groups: &[Overview], live: bool) -> String {
                 percent_encode(&group.group)
             ),
         );
-        append(&mut rows, &format!("<td>{}</td></tr>", escaped(&group.summary)));
+        append(&mut rows, &format!("<td>{}</td></tr>", escape_html(&group.summary)));
     }
     let body = format!(
         "<h1>jraft</h1><p id=\"summary\" aria-live=\"polite\">{summary}</p>\
          <table><thead><tr><th scope=\"col\">Group</th><th scope=\"col\">Status</th></tr></thead><tbody>{rows}</tbody></table>"
     );
-    document(&summary, &body, live)
+    document(&summary, &body, auto_refresh)
 }
 
 /// Renders the page of one group.
@@ -54,31 +54,32 @@ pub(super) fn group_details(
     group: &Overview,
     diagnoses: &[Diagnosis],
     history: &History,
-    live: bool,
+    auto_refresh: bool,
 ) -> String {
-    let name = escaped(&group.group);
+    let name = escape_html(&group.group);
     let class = if group.unhealthy { " class=\"bad\"" } else { "" };
     let mut body = format!(
         "<h1>{name}</h1><p id=\"summary\" aria-live=\"polite\"{class}>{}</p>",
-        escaped(&group.summary)
+        escape_html(&group.summary)
     );
-    append(&mut body, &members(&group.members));
+    append(&mut body, &member_table(&group.members));
     append(&mut body, &load_cards(&group.load, history));
     if !diagnoses.is_empty() {
-        let diagnosis = |diagnosis: &Diagnosis| format!("<li>{}</li>", escaped(&diagnosis.text));
+        let diagnosis =
+            |diagnosis: &Diagnosis| format!("<li>{}</li>", escape_html(&diagnosis.text));
         let items: String = diagnoses.iter().map(diagnosis).collect();
         append(&mut body, &format!("<h2>Leader changes</h2><ol>{items}</ol>"));
     }
     let options = group.report.iter().flat_map(|report| &report.options);
     let options: String = options
         .map(|(option, value)| {
-            format!("<li><code>{} = {}</code></li>", escaped(option), escaped(value))
+            format!("<li><code>{} = {}</code></li>", escape_html(option), escape_html(value))
         })
         .collect();
     if !options.is_empty() {
         append(&mut body, &format!("<h2>Non-default options of the leader</h2><ul>{options}</ul>"));
     }
-    document(&format!("{}: {}", group.group, group.summary), &body, live)
+    document(&format!("{}: {}", group.group, group.summary), &body, auto_refresh)
 }
 
 const MEMBER_TABLE_HEAD: &str = "<table aria-label=\"Members\"><thead><tr><th scope=\"col\">Member</th><th scope=\"col\">Role</th>\
@@ -86,12 +87,12 @@ const MEMBER_TABLE_HEAD: &str = "<table aria-label=\"Members\"><thead><tr><th sc
     <th scope=\"col\" class=\"number wide\">Round trip</th><th scope=\"col\" class=\"number wide\">Fsync p99</th>\
     <th scope=\"col\" class=\"wide\">Version</th></tr></thead>";
 
-fn members(members: &[MemberRow]) -> String {
+fn member_table(members: &[MemberRow]) -> String {
     let mut rows = String::new();
     for member in members {
         let class = if member.unhealthy { " class=\"bad\"" } else { "" };
         // The symbols differ in shape, so the state is readable without colour.
-        let sign = match member.role {
+        let symbol = match member.role {
             _ if member.unhealthy => "✕",
             MemberRole::Leader => "●",
             _ => "○",
@@ -106,17 +107,23 @@ fn members(members: &[MemberRow]) -> String {
             ("number wide", member.fsync_p99_us.map(format_micros)),
             ("wide", member.version.clone()),
         ];
-        append(&mut rows, &format!("<tr{class}><th scope=\"row\">{}</th>", escaped(&member.peer)));
-        append(&mut rows, &format!("<td>{sign} {}</td>", escaped(&member.label())));
+        append(
+            &mut rows,
+            &format!("<tr{class}><th scope=\"row\">{}</th>", escape_html(&member.peer)),
+        );
+        append(&mut rows, &format!("<td>{symbol} {}</td>", escape_html(&member.label())));
         for (class, text) in cells {
             let text = text.unwrap_or_default();
-            append(&mut rows, &format!("<td class=\"{class}\">{}</td>", escaped(&text)));
+            append(&mut rows, &format!("<td class=\"{class}\">{}</td>", escape_html(&text)));
         }
         append(&mut rows, "</tr>");
         for warning in &member.warnings {
             append(
                 &mut rows,
-                &format!("<tr><td colspan=\"7\" class=\"warning\">{}</td></tr>", escaped(warning)),
+                &format!(
+                    "<tr><td colspan=\"7\" class=\"warning\">{}</td></tr>",
+                    escape_html(warning)
+                ),
             );
         }
     }
@@ -127,7 +134,7 @@ fn members(members: &[MemberRow]) -> String {
 fn load_cards(load: &LeaderLoad, history: &History) -> String {
     let count = |number: f64| format_count(number.round() as u64);
     let trend = |value: fn(&LeaderLoad) -> Option<f64>| {
-        sparkline(&history.points.iter().map(value).collect::<Vec<_>>())
+        sparkline(&history.samples.iter().map(value).collect::<Vec<_>>())
     };
     let cards = [
         ("Commits per second", load.commits_per_s.map(count), trend(|load| load.commits_per_s)),
@@ -149,31 +156,31 @@ fn load_cards(load: &LeaderLoad, history: &History) -> String {
     ];
     let card = |(name, value, line): (&str, Option<String>, String)| {
         let value = value.unwrap_or_else(|| "–".to_owned());
-        format!("<div><dt>{name}</dt><dd>{}{line}</dd></div>", escaped(&value))
+        format!("<div><dt>{name}</dt><dd>{}{line}</dd></div>", escape_html(&value))
     };
     format!("<dl class=\"numbers\">{}</dl>", cards.into_iter().map(card).collect::<String>())
 }
 
 /// Renders the samples as an SVG line, skipping missing ones.
-fn sparkline(points: &[Option<f64>]) -> String {
-    let highest = points.iter().flatten().copied().fold(0.0, f64::max);
-    if highest <= 0.0 {
+fn sparkline(samples: &[Option<f64>]) -> String {
+    let max = samples.iter().flatten().copied().fold(0.0, f64::max);
+    if max <= 0.0 {
         return String::new();
     }
-    let first = 60_usize.saturating_sub(points.len());
-    let coordinate = |(at, point): (usize, &Option<f64>)| {
-        point.map(|point| format!("{},{:.1}", (first + at) * 2, 24.0 - point / highest * 22.0))
+    let offset = 60_usize.saturating_sub(samples.len());
+    let coordinate = |(i, sample): (usize, &Option<f64>)| {
+        sample.map(|sample| format!("{},{:.1}", (offset + i) * 2, 24.0 - sample / max * 22.0))
     };
-    let coordinates: Vec<String> = points.iter().enumerate().filter_map(coordinate).collect();
+    let coordinates: Vec<String> = samples.iter().enumerate().filter_map(coordinate).collect();
     format!(
         "<svg viewBox=\"0 0 120 25\" preserveAspectRatio=\"none\" aria-hidden=\"true\"><polyline points=\"{}\"/></svg>",
         coordinates.join(" ")
     )
 }
 
-fn document(title: &str, body: &str, live: bool) -> String {
-    let script = if live { "<script src=\"page.js\" defer></script>" } else { "" };
-    let title = escaped(title);
+fn document(title: &str, body: &str, auto_refresh: bool) -> String {
+    let script = if auto_refresh { "<script src=\"page.js\" defer></script>" } else { "" };
+    let title = escape_html(title);
     format!(
         "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\"><meta name=\"viewport\" content=\"width=device-width\">\
          <title>{title}</title><link rel=\"icon\" href=\"data:,\"><link rel=\"stylesheet\" href=\"page.css\">{script}</head>\n\
@@ -203,8 +210,8 @@ fn format_micros(micros: u64) -> String {
 fn format_count(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::new();
-    for (at, digit) in digits.chars().enumerate() {
-        if at > 0 && (digits.len() - at).is_multiple_of(3) {
+    for (i, digit) in digits.chars().enumerate() {
+        if i > 0 && (digits.len() - i).is_multiple_of(3) {
             text.push(',');
         }
         text.push(digit);
@@ -212,7 +219,7 @@ fn format_count(number: u64) -> String {
     text
 }
 
-fn escaped(text: &str) -> String {
+fn escape_html(text: &str) -> String {
     let mut html = String::with_capacity(text.len());
     for char in text.chars() {
         match char {

@@ -37,7 +37,7 @@ pub struct StatusPort {
 struct Server {
     routes: Arc<Routes>,
     /// Limits concurrent requests for pages, metrics and JSON, whose responses can be large.
-    reports: Semaphore,
+    report_permits: Semaphore,
     closed: Notify,
 }
 
@@ -60,14 +60,14 @@ impl Runtime {
     /// | `/livez`, `/readyz` | Kubernetes liveness and readiness probes |
     /// | `/status.json` | The status as JSON |
     ///
-    /// `at` is a `host:port` address. With port 0, the operating system chooses a free port. The
-    /// server does not authenticate clients. Start it before the groups, so that the probes respond
-    /// during a long recovery.
+    /// `address` has the form `host:port`. With port 0, the operating system chooses a free port.
+    /// The server does not authenticate clients. Start it before the groups, so that the probes
+    /// respond during a long recovery.
     ///
     /// # Errors
     ///
-    /// Returns a [`StartError`] if `at` is not a valid address or cannot be bound, or if the
-    /// runtime has shut down.
+    /// Returns a [`StartError`] if `address` is invalid or cannot be bound, or if the runtime has
+    /// shut down.
     ///
     /// # Cancel safety
     ///
@@ -82,14 +82,14 @@ impl Runtime {
     /// # Ok(())
     /// # }
     /// ```
-    pub async fn serve_status(&self, at: &str) -> Result<StatusPort, StartError> {
+    pub async fn serve_status(&self, address: &str) -> Result<StatusPort, StartError> {
         #[cfg(feature = "tls")]
         if self.has_tls() {
             let text = "status port uses plain HTTP although TLS is configured; use \
              `serve_status_with_tls` for HTTPS";
-            warn!(self.env().log, "{}", text; "address" => at);
+            warn!(self.env().log, "{}", text; "address" => address);
         }
-        self.serve_status_on(Arc::new(TcpNet), at, false).await
+        self.serve_status_on(Arc::new(TcpNet), address, false).await
     }
 
     /// Starts the status server over HTTPS, with this runtime's certificates.
@@ -100,43 +100,43 @@ impl Runtime {
     ///
     /// # Errors
     ///
-    /// Returns a [`StartError`] if the runtime has no certificates or has shut down, or if `at` is
-    /// not a valid address or cannot be bound.
+    /// Returns a [`StartError`] if the runtime has no certificates or has shut down, or if
+    /// `address` is invalid or cannot be bound.
     ///
     /// # Cancel safety
     ///
     /// If the future is dropped before it completes, no port stays open.
     #[cfg(feature = "tls")]
-    pub async fn serve_status_with_tls(&self, at: &str) -> Result<StatusPort, StartError> {
-        self.serve_status_on(self.anonymous_tls_net()?, at, true).await
+    pub async fn serve_status_with_tls(&self, address: &str) -> Result<StatusPort, StartError> {
+        self.serve_status_on(self.anonymous_tls_net()?, address, true).await
     }
 
     async fn serve_status_on(
         &self,
         net: Arc<dyn Net>,
-        at: &str,
+        address: &str,
         has_tls: bool,
     ) -> Result<StatusPort, StartError> {
-        let endpoint: Endpoint = at.parse()?;
+        let endpoint: Endpoint = address.parse()?;
         let env = self.env();
-        let (sender, opened) = oneshot::channel();
-        let bind_to = endpoint.clone();
+        let (sender, bind_result) = oneshot::channel();
+        let bind_address = endpoint.clone();
         // Bind on the event loop: a socket belongs to the executor that opens it.
         env.spawn_on_loop("status port", async move {
-            drop(sender.send(net.listen(&bind_to).await));
+            drop(sender.send(net.listen(&bind_address).await));
         });
-        let failed = |reason: String| {
+        let listen_error = |reason: String| {
             StartError::from(RpcError::Listen { endpoint: endpoint.clone(), reason })
         };
-        let accept = opened
+        let accept = bind_result
             .await
-            .map_err(|_| failed("the runtime has shut down".to_owned()))?
-            .map_err(|error| failed(error.to_string()))?;
+            .map_err(|_| listen_error("the runtime has shut down".to_owned()))?
+            .map_err(|error| listen_error(error.to_string()))?;
         let address = Endpoint::new(endpoint.host(), accept.port());
         let groups = Groups::new(self);
         let server = Arc::new(Server {
             routes: Arc::new(Routes::new(groups)),
-            reports: Semaphore::new(MAX_REPORTS),
+            report_permits: Semaphore::new(MAX_REPORTS),
             closed: Notify::new(),
         });
         env.spawn_on_loop("status port", Arc::clone(&server).accept(accept, env.clone()));
@@ -171,7 +171,7 @@ impl StatusPort {
     /// IP addresses, `localhost` and the host names of this runtime's nodes are always allowed.
     /// Other names are rejected with status 421, to prevent DNS rebinding attacks.
     pub fn allow_host(self, name: impl Into<String>) -> Self {
-        self.server.routes.allow(name.into());
+        self.server.routes.allow_host(name.into());
         self
     }
 }
@@ -200,7 +200,7 @@ impl Server {
                 accepted = accept.accept() => accepted,
             };
             let Ok(accepted) = accepted else {
-                // Out of file descriptors, most likely.
+                // The process has probably run out of file descriptors.
                 pending.evict();
                 env.sleep(Duration::from_millis(100)).await;
                 continue;
@@ -227,7 +227,8 @@ impl Server {
         slot: &PendingSlot,
     ) {
         let Some(acceptor) = acceptor else { return self.serve(stream, true, slot).await };
-        // Failed handshakes are logged only on the Raft port. Here, the client reports them.
+        // Unlike the Raft port, this port does not log failed handshakes, because the client
+        // reports them.
         let Ok(Authenticated { stream, peer }) = acceptor.handshake(stream, &from).await else {
             return;
         };
@@ -236,14 +237,15 @@ impl Server {
         self.serve(stream, is_authorized, slot).await;
     }
 
-    /// Serves one request. The connection stays in the pending pool unless it gets a report permit,
-    /// so a client that never sends a request or never reads its response can be evicted.
+    /// Serves one request. The connection stays in [`PendingConnections`] unless it acquires one of
+    /// `report_permits`, so a client that never sends a request or never reads its response can be
+    /// evicted.
     async fn serve(&self, stream: Box<dyn Stream>, is_authorized: bool, slot: &PendingSlot) {
-        // Held until the response is written.
+        // The permit is held until the response is written.
         let permit = &OnceLock::new();
         let service = service_fn(|request| async move {
             if is_authorized && !is_probe(&request) {
-                drop(permit.set(self.reports.acquire().await));
+                drop(permit.set(self.report_permits.acquire().await));
                 slot.release();
             }
             Arc::clone(&self.routes).respond(request, is_authorized).await
@@ -261,9 +263,9 @@ impl Server {
 /// Samples the load for the page's sparklines until the port closes.
 async fn sample_history(server: Weak<Server>, env: Env) {
     loop {
-        let Some(port) = server.upgrade() else { return };
-        port.routes.groups.sample_load().await;
-        drop(port);
+        let Some(server) = server.upgrade() else { return };
+        server.routes.groups.sample_load().await;
+        drop(server);
         env.sleep(SAMPLE_INTERVAL).await;
     }
 }

@@ -14,7 +14,7 @@ use jraft_spi::env::MonoTime;
 use serde_json::json;
 
 use super::group::Groups;
-use super::health::{live, ready};
+use super::health::{check_liveness, check_readiness};
 use super::page;
 use crate::sync::Mutex;
 
@@ -40,7 +40,7 @@ impl Routes {
         Self { groups: Arc::new(groups), hosts: Mutex::default(), metrics: Mutex::default() }
     }
 
-    pub(super) fn allow(&self, host: String) {
+    pub(super) fn allow_host(&self, host: String) {
         self.hosts.lock().push(host);
     }
 
@@ -49,7 +49,7 @@ impl Routes {
         request: Request<Incoming>,
         is_authorized: bool,
     ) -> Result<Response<String>, Infallible> {
-        let (status, kind, body) = if is_authorized {
+        let (status, content_type, body) = if is_authorized {
             self.route(&request).await
         } else {
             self.route_unauthorized(&request).await
@@ -58,7 +58,7 @@ impl Routes {
             Response::new(if request.method() == Method::HEAD { String::new() } else { body });
         *response.status_mut() = status;
         let headers = response.headers_mut();
-        headers.insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+        headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
         for (name, value) in RESPONSE_HEADERS {
             headers.insert(name, HeaderValue::from_static(value));
         }
@@ -71,7 +71,7 @@ impl Routes {
             let reason = "a member or admin certificate is required\n";
             return (StatusCode::FORBIDDEN, TEXT, reason.to_owned());
         }
-        let (status, kind, text) = self.route(request).await;
+        let (status, content_type, text) = self.route(request).await;
         let text = match status {
             StatusCode::OK => "ok\n".to_owned(),
             StatusCode::SERVICE_UNAVAILABLE => {
@@ -79,7 +79,7 @@ impl Routes {
             }
             _ => text,
         };
-        (status, kind, text)
+        (status, content_type, text)
     }
 
     async fn route(&self, request: &Request<Incoming>) -> Reply {
@@ -88,7 +88,7 @@ impl Routes {
             return reject(StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD are supported");
         }
         let host = request.headers().get(HOST).and_then(|host| host.to_str().ok());
-        if !host.is_none_or(|host| self.allows(host)) {
+        if !host.is_none_or(|host| self.is_host_allowed(host)) {
             let reason =
                 "host name not allowed: use the IP address, or call StatusPort::allow_host";
             return reject(StatusCode::MISDIRECTED_REQUEST, reason);
@@ -99,15 +99,15 @@ impl Routes {
             (if is_healthy { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }, TEXT, text)
         };
         match request.uri().path() {
-            "/" => self.page(group, query.get("live").is_none_or(|live| live != "0")).await,
+            "/" => self.page(group, query.get("live").is_none_or(|value| value != "0")).await,
             "/page.css" => (StatusCode::OK, "text/css; charset=utf-8", page::STYLE.to_owned()),
             "/page.js" => {
                 (StatusCode::OK, "text/javascript; charset=utf-8", page::SCRIPT.to_owned())
             }
             "/metrics" => (StatusCode::OK, "text/plain; version=0.0.4", self.metrics()),
             "/status.json" => self.json(group).await,
-            "/livez" => health(live(&self.groups.runtime).await),
-            "/readyz" | "/health" => health(ready(&self.groups.runtime.reports(), group)),
+            "/livez" => health(check_liveness(&self.groups.runtime).await),
+            "/readyz" | "/health" => health(check_readiness(&self.groups.runtime.reports(), group)),
             _ => reject(
                 StatusCode::NOT_FOUND,
                 "not found: the paths are /, /metrics, /status.json, /livez and /readyz",
@@ -117,7 +117,7 @@ impl Routes {
 
     /// Returns whether the `Host` header is allowed. This prevents DNS rebinding, in which another
     /// site points its own name at this port to read from it.
-    fn allows(&self, host: &str) -> bool {
+    fn is_host_allowed(&self, host: &str) -> bool {
         let name = match host.rsplit_once(':') {
             Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
             _ => host,
@@ -149,19 +149,19 @@ impl Routes {
         names
     }
 
-    async fn page(&self, group: Option<&str>, live: bool) -> Reply {
+    async fn page(&self, group: Option<&str>, auto_refresh: bool) -> Reply {
         let names = self.selected_groups(group);
         let mut overviews = Vec::new();
         for name in &names {
             overviews.push(self.groups.overview(name).await);
         }
         let html = match (&names[..], &overviews[..]) {
-            ([], _) => page::empty(group, live),
+            ([], _) => page::empty(group, auto_refresh),
             ([name], [overview]) => {
                 let diagnoses = self.groups.diagnoses(name);
-                page::group_details(overview, &diagnoses, &self.groups.history(name), live)
+                page::group_details(overview, &diagnoses, &self.groups.history(name), auto_refresh)
             }
-            _ => page::group_list(&overviews, live),
+            _ => page::group_list(&overviews, auto_refresh),
         };
         (StatusCode::OK, HTML, html)
     }

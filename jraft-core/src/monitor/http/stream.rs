@@ -15,14 +15,14 @@ impl Read for HyperStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
-        mut into: ReadBufCursor<'_>,
+        mut cursor: ReadBufCursor<'_>,
     ) -> Poll<io::Result<()>> {
         // Requests are small, so the extra copy is not worth avoiding.
         let mut bytes = [0; 4096];
-        let len = into.remaining().min(bytes.len());
+        let len = cursor.remaining().min(bytes.len());
         let mut buffer = ReadBuf::new(&mut bytes[..len]);
         ready!(Pin::new(&mut self.0).poll_read(context, &mut buffer))?;
-        into.put_slice(buffer.filled());
+        cursor.put_slice(buffer.filled());
         Poll::Ready(Ok(()))
     }
 }

@@ -19,11 +19,11 @@ const MAX_HASHES: usize = 16;
 pub(in crate::forwarding) struct LocalHashes(Mutex<StateHashes>);
 
 impl LocalHashes {
-    pub(in crate::forwarding) fn put(&self, at: LogIndex, digest: StateHash) {
-        let mut digests = self.0.lock();
-        digests.insert(at, digest);
-        if digests.len() > MAX_HASHES {
-            digests.pop_first();
+    pub(in crate::forwarding) fn put(&self, index: LogIndex, hash: StateHash) {
+        let mut hashes = self.0.lock();
+        hashes.insert(index, hash);
+        if hashes.len() > MAX_HASHES {
+            hashes.pop_first();
         }
     }
 
@@ -34,24 +34,27 @@ impl LocalHashes {
 
 /// Hashes a state by running its snapshot writer and keeping only each file's name, size and CRC.
 /// `metadata` is the library's part of the replicated state.
-pub(in crate::forwarding) fn digest(
+pub(in crate::forwarding) fn compute_hash(
     save: SaveSnapshot,
     version: u32,
     metadata: &[u8],
 ) -> StateHash {
     let mut draft = NullDraft;
-    let account = |_: usize| Ok(());
-    let mut writer = SnapshotWriter::for_hash_check(&mut draft, &account);
-    let saved = save.run(&mut writer).map_err(|error| error.to_string());
-    let saved =
-        saved.and_then(|()| writer.write("jraft", metadata).map_err(|error| error.to_string()));
-    match saved.and_then(|()| writer.finish().map_err(|error| error.to_string())) {
+    let on_write = |_: usize| Ok(());
+    let mut writer = SnapshotWriter::for_hash_check(&mut draft, &on_write);
+    let result = save.run(&mut writer).map_err(|error| error.to_string());
+    let result =
+        result.and_then(|()| writer.write("jraft", metadata).map_err(|error| error.to_string()));
+    match result.and_then(|()| writer.finish().map_err(|error| error.to_string())) {
         Ok(files) => {
-            let each = files.iter().map(|file| match file.size_and_crc {
+            let file_hashes = files.iter().map(|file| match file.size_and_crc {
                 Some((len, crc)) => format!("{}:{len}:{crc:08x}", file.name),
                 None => file.name.clone(),
             });
-            StateHash::Computed { app_version: version, hash: each.collect::<Vec<_>>().join(",") }
+            StateHash::Computed {
+                app_version: version,
+                hash: file_hashes.collect::<Vec<_>>().join(","),
+            }
         }
         Err(error) => StateHash::Unavailable(error),
     }
