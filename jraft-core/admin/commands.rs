@@ -241,8 +241,9 @@ impl Admin {
             )));
         }
         let prompt = format!(
-            "This sets the voters of {survivor} to {voters} without consensus. Writes that only the other members \
-             stored will be lost. If those members are still running, there will be two groups.\n\
+            "This sets the voters of {survivor} to {voters} without consensus. Writes that only \
+             the other members stored will be lost. If those members are still running, there \
+             will be two groups.\n\
              Type yes if they are permanently lost:"
         );
         confirm(is_confirmed, &prompt)?;

@@ -3,7 +3,7 @@
 use jraft_core::{AdminError, PeerId, Rejection};
 
 use crate::support::cluster::Cluster;
-use crate::support::{LIMIT, PEERS, until, within};
+use crate::support::{PEERS, TEST_TIMEOUT, in_virtual_time, wait_until};
 
 /// Starts a cluster whose node 1 is stopped and lags, so that a transfer to it stays pending.
 async fn cluster_with_stopped_target() -> (Cluster, PeerId) {
@@ -14,50 +14,54 @@ async fn cluster_with_stopped_target() -> (Cluster, PeerId) {
 }
 
 #[test]
-fn transfer_reports_that_another_node_became_leader() {
-    within(async {
+fn transfer_reports_unexpected_new_leader() {
+    in_virtual_time(async {
         let (mut cluster, target) = cluster_with_stopped_target().await;
-        let old = cluster.node(0).clone();
-        let (result, ()) =
-            tokio::join!(old.transfer_leadership(Some(target.clone()), LIMIT), async {
+        let old_leader = cluster.node(0).clone();
+        let (result, ()) = tokio::join!(
+            old_leader.transfer_leadership(Some(target.clone()), TEST_TIMEOUT),
+            async {
                 cluster.stop(2).await;
-                until(|| !old.is_leader()).await;
+                wait_until(|| !old_leader.is_leader()).await;
                 cluster.start_node(2).await;
-            });
+            }
+        );
         let Err(AdminError::OtherLeader { leader, .. }) = result else { panic!("{result:?}") };
         assert_ne!(leader, target);
     });
 }
 
 #[test]
-fn transfer_is_unknown_if_the_node_stops_after_stepping_down() {
-    within(async {
+fn shutdown_after_step_down_makes_transfer_unknown() {
+    in_virtual_time(async {
         let (mut cluster, target) = cluster_with_stopped_target().await;
-        let old = cluster.node(0).clone();
-        let (result, ()) = tokio::join!(old.transfer_leadership(Some(target), LIMIT), async {
-            cluster.stop(2).await;
-            until(|| !old.is_leader()).await;
-            cluster.stop(0).await;
-        });
+        let old_leader = cluster.node(0).clone();
+        let (result, ()) =
+            tokio::join!(old_leader.transfer_leadership(Some(target), TEST_TIMEOUT), async {
+                cluster.stop(2).await;
+                wait_until(|| !old_leader.is_leader()).await;
+                cluster.stop(0).await;
+            });
         assert!(matches!(result, Err(AdminError::Unknown { .. })), "{result:?}");
     });
 }
 
 #[test]
 fn operations_after_shutdown_are_rejected() {
-    within(async {
+    in_virtual_time(async {
         let mut cluster = Cluster::start(|_| {}).await;
         let node = cluster.node(0).clone();
         cluster.stop(0).await;
         for result in [
-            node.transfer_leadership(None, LIMIT).await.map(drop),
+            node.transfer_leadership(None, TEST_TIMEOUT).await.map(drop),
             node.add_peer("d:1".parse().unwrap()).await.map(drop),
             node.snapshot().await.map(drop),
             node.reset_peers(PEERS[0].parse().unwrap()).await,
             node.cancel_change().await,
         ] {
-            let rejected = matches!(result, Err(AdminError::Rejected(Rejection::ShuttingDown(_))));
-            assert!(rejected, "{result:?}");
+            let is_rejected =
+                matches!(result, Err(AdminError::Rejected(Rejection::ShuttingDown(_))));
+            assert!(is_rejected, "{result:?}");
         }
     });
 }

@@ -1,9 +1,8 @@
-//! All integration tests of this package. They share one binary, so that they are linked only once
+//! All integration tests of this crate. They share one binary, so that they are linked only once
 //! and run in parallel.
-#![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+#![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
 mod admin_errors;
-mod beside_java;
 mod cli_service;
 mod conformance;
 mod flight_recorder;
@@ -24,6 +23,7 @@ mod snapshot_install;
 mod snapshot_links;
 mod snapshot_validation;
 mod snapshots;
+mod sofajraft_snippets;
 mod startup;
 mod status_watch;
 mod support;

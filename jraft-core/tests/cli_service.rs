@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::support::{counter::Counter, runtime, tick, within};
+use crate::support::{counter::Counter, in_virtual_time, runtime, sleep_ms};
 use jraft_core::admin::{CliService, RouteTable};
 use jraft_core::members::{Configuration, GroupId};
 use jraft_core::memory::Network;
@@ -29,7 +29,7 @@ impl Fixture {
     }
 
     /// Starts group `g` and waits until its leader accepts membership changes.
-    async fn with(members: &str) -> Self {
+    async fn with_members(members: &str) -> Self {
         let mut fixture = Self::new();
         fixture.start("g", members, members).await;
         let leader = fixture.leader(members).await.to_string();
@@ -38,46 +38,46 @@ impl Fixture {
         fixture
     }
 
-    /// Starts nodes; without `conf` they wait to be added.
+    /// Starts the comma-separated `nodes`. If `conf` is empty, they wait to be added to the group.
     async fn start(&mut self, group: &str, nodes: &str, conf: &str) {
-        for me in nodes.split(',') {
+        for address in nodes.split(',') {
             let mut options = NodeOptions::default();
             options.election_timeout_ms = self.election_timeout_ms;
             options.raft.max_election_delay_ms = 200;
-            let mut builder = RaftGroupService::builder(group, me).runtime(&self.runtime);
+            let mut builder = RaftGroupService::builder(group, address).runtime(&self.runtime);
             if !conf.is_empty() {
                 builder = builder.initial_conf(conf);
             }
             let builder = builder.options(options).in_memory(&self.network);
             let service = builder.start_app(Counter::default()).await.unwrap();
-            self.nodes.insert((group.to_owned(), me.to_owned()), service);
+            self.nodes.insert((group.to_owned(), address.to_owned()), service);
         }
     }
 
-    async fn stop(&mut self, me: &str) {
-        self.nodes.remove(&("g".to_owned(), me.to_owned())).unwrap().shutdown().await;
+    async fn stop(&mut self, address: &str) {
+        self.nodes.remove(&("g".to_owned(), address.to_owned())).unwrap().shutdown().await;
     }
 
-    fn node(&self, me: &str) -> &jraft_core::Node {
-        self.nodes[&("g".to_owned(), me.to_owned())].node()
+    fn node(&self, address: &str) -> &jraft_core::Node {
+        self.nodes[&("g".to_owned(), address.to_owned())].node()
     }
 
     /// Waits for the leader.
     async fn leader(&self, members: &str) -> PeerId {
-        self.leader_of("g", members).await
+        self.group_leader("g", members).await
     }
 
-    async fn leader_of(&self, group: &str, members: &str) -> PeerId {
+    async fn group_leader(&self, group: &str, members: &str) -> PeerId {
         loop {
-            if let Ok(leader) = self.cli.get_leader(&id(group), &conf(members)).await {
+            if let Ok(leader) = self.cli.get_leader(&group_id(group), &conf(members)).await {
                 return leader;
             }
-            tick(20).await;
+            sleep_ms(20).await;
         }
     }
 
     /// Proposes `count` entries on the leader, and returns the index of the last one.
-    async fn add(&self, members: &str, count: usize) -> u64 {
+    async fn propose_entries(&self, members: &str, count: usize) -> u64 {
         let leader = self.leader(members).await.to_string();
         for _ in 0..count {
             self.nodes[&("g".to_owned(), leader.clone())].handle().propose(1).await.unwrap();
@@ -86,9 +86,9 @@ impl Fixture {
     }
 
     /// Waits until `nodes` have applied `index`.
-    async fn reach(&self, nodes: &str, index: u64) {
-        for me in nodes.split(',') {
-            self.node(me).watch().until(|status| status.applied.0 >= index).await;
+    async fn wait_until_applied(&self, nodes: &str, index: u64) {
+        for address in nodes.split(',') {
+            self.node(address).watch().until(|status| status.applied.0 >= index).await;
         }
     }
 
@@ -100,8 +100,8 @@ impl Fixture {
         command: CliCommand,
     ) -> Result<CliResponse, Status> {
         let peer = peer.map(|text| text.parse().unwrap());
-        let (group, by) = (id(group), String::new());
-        let request = RaftRequest::Cli(CliRequest { group, peer, command, caller: by });
+        let (group, caller) = (group_id(group), String::new());
+        let request = RaftRequest::Cli(CliRequest { group, peer, command, caller });
         match self.runtime.node_manager().handle_async(request).await? {
             RaftResponse::Cli(response) => Ok(response),
             other => panic!("{other:?}"),
@@ -109,7 +109,7 @@ impl Fixture {
     }
 }
 
-fn id(text: &str) -> GroupId {
+fn group_id(text: &str) -> GroupId {
     text.parse().unwrap()
 }
 
@@ -121,27 +121,31 @@ fn peer(text: &str) -> PeerId {
     text.parse().unwrap()
 }
 
-fn text(peers: &[PeerId]) -> String {
+fn join_peers(peers: &[PeerId]) -> String {
     peers.iter().map(PeerId::to_string).collect::<Vec<_>>().join(",")
 }
 
-const ALL: &str = "a:1,b:1,c:1";
+const ALL_PEERS: &str = "a:1,b:1,c:1";
 
-/// SOFAJRaft's message, followed by our hint.
-const OTHER_GROUP: &str = "Empty nodes in group test; this server hosts group g";
+/// SOFAJRaft's message, followed by a hint that jraft adds.
+const UNKNOWN_GROUP_MESSAGE: &str = "Empty nodes in group test; this server hosts group g";
 
 #[test]
-fn request_is_routed_to_its_node_or_rejected_with_reason() {
-    within(async {
-        let mut fixture = Fixture::with("a:1").await;
-        let get = || CliCommand::GetPeers { only_alive: false };
+fn request_is_routed_or_rejected_with_reason() {
+    in_virtual_time(async {
+        let mut fixture = Fixture::with_members("a:1").await;
+        let get_peers = || CliCommand::GetPeers { only_alive: false };
         let members = CliResponse::Members(conf("a:1"));
-        assert_eq!(fixture.send_request("g", Some("a:1"), get()).await.unwrap(), members);
-        assert_eq!(fixture.send_request("g", None, get()).await.unwrap(), members, "the only node");
+        assert_eq!(fixture.send_request("g", Some("a:1"), get_peers()).await.unwrap(), members);
+        assert_eq!(
+            fixture.send_request("g", None, get_peers()).await.unwrap(),
+            members,
+            "a request without a peer must reach the only node"
+        );
         fixture.start("g", "b:1", "").await;
-        for (group, node, error, text) in [
-            ("test", None, RaftError::ENOENT, OTHER_GROUP),
-            ("test", Some("a:1"), RaftError::ENOENT, OTHER_GROUP),
+        for (group, node, error, message) in [
+            ("test", None, RaftError::ENOENT, UNKNOWN_GROUP_MESSAGE),
+            ("test", Some("a:1"), RaftError::ENOENT, UNKNOWN_GROUP_MESSAGE),
             ("g", Some("x:1"), RaftError::ENOENT, "Fail to find node x:1 in group g"),
             (
                 "g",
@@ -150,15 +154,15 @@ fn request_is_routed_to_its_node_or_rejected_with_reason() {
                 "Peer must be specified since there're 2 nodes in group g",
             ),
         ] {
-            let refused = fixture.send_request(group, node, get()).await.unwrap_err();
-            assert_eq!(refused, Status::new(error, text));
+            let rejection = fixture.send_request(group, node, get_peers()).await.unwrap_err();
+            assert_eq!(rejection, Status::new(error, message));
         }
     });
 }
 
 #[test]
 fn disable_cli_rejects_every_cli_request() {
-    within(async {
+    in_virtual_time(async {
         let fixture = Fixture::new();
         let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1");
         let builder = builder.runtime(&fixture.runtime).in_memory(&fixture.network);
@@ -177,35 +181,39 @@ fn disable_cli_rejects_every_cli_request() {
             CliCommand::ResetPeer(peers()),
             CliCommand::Snapshot,
         ] {
-            let refused = fixture.send_request("g", None, command).await.unwrap_err();
-            let text = "Cli service is not allowed to access node <g/a:1>";
-            assert_eq!(refused, Status::new(RaftError::EACCES, text));
+            let rejection = fixture.send_request("g", None, command).await.unwrap_err();
+            let message = "Cli service is not allowed to access node <g/a:1>";
+            assert_eq!(rejection, Status::new(RaftError::EACCES, message));
         }
-        let refused = fixture.cli.node_status(&id("g"), &peer("a:1")).await.unwrap_err();
-        assert!(refused.is(RaftError::EACCES), "{refused}");
-        assert_eq!(fixture.leader("a:1").await, peer("a:1"), "any client may query the leader");
+        let rejection = fixture.cli.node_status(&group_id("g"), &peer("a:1")).await.unwrap_err();
+        assert!(rejection.is(RaftError::EACCES), "{rejection}");
+        assert_eq!(
+            fixture.leader("a:1").await,
+            peer("a:1"),
+            "any client must be able to query the leader"
+        );
         assert_eq!(service.node().status().conf, conf("a:1"));
     });
 }
 
 #[test]
 fn invalid_cli_requests_are_rejected_with_reason() {
-    within(async {
-        let fixture = Fixture::with(ALL).await;
-        let leader = fixture.leader(ALL).await.to_string();
-        let follower = ALL.split(',').find(|one| *one != leader).unwrap();
+    in_virtual_time(async {
+        let fixture = Fixture::with_members(ALL_PEERS).await;
+        let leader = fixture.leader(ALL_PEERS).await.to_string();
+        let follower = ALL_PEERS.split(',').find(|member| *member != leader).unwrap();
         let non_member = || vec![peer("x:1")];
-        let already = format!("{follower} already exists in current configuration");
-        for (command, text) in [
-            (CliCommand::AddPeer(peer(follower)), &already[..]),
+        let duplicate_message = format!("{follower} already exists in current configuration");
+        for (command, message) in [
+            (CliCommand::AddPeer(peer(follower)), &duplicate_message[..]),
             (CliCommand::RemovePeer(peer("x:1")), "x:1 not found in current configuration"),
             (CliCommand::ChangePeers(vec![]), "a group needs at least one voter"),
             (CliCommand::AddLearners(vec![]), "the list of learners is empty"),
             (CliCommand::RemoveLearners(vec![]), "the list of learners is empty"),
             (CliCommand::ResetLearners(vec![]), "the list of learners is empty"),
         ] {
-            let refused = fixture.send_request("g", Some(&leader), command).await.unwrap_err();
-            assert_eq!(refused, Status::new(RaftError::EINVAL, text));
+            let rejection = fixture.send_request("g", Some(&leader), command).await.unwrap_err();
+            assert_eq!(rejection, Status::new(RaftError::EINVAL, message));
         }
         for command in [
             CliCommand::GetPeers { only_alive: true },
@@ -213,187 +221,203 @@ fn invalid_cli_requests_are_rejected_with_reason() {
             CliCommand::AddLearners(non_member()),
             CliCommand::TransferLeader(None),
         ] {
-            let refused = fixture.send_request("g", Some(follower), command).await.unwrap_err();
-            assert!(refused.is(RaftError::EPERM), "{refused}");
+            let rejection = fixture.send_request("g", Some(follower), command).await.unwrap_err();
+            assert!(rejection.is(RaftError::EPERM), "{rejection}");
         }
-        let (cli, group) = (&fixture.cli, id("g"));
-        let refused = cli.add_peer(&group, &conf(ALL), &peer("x:1")).await.unwrap_err();
-        assert!(refused.is_rejected() && refused.status().is(RaftError::ECATCHUP), "{refused}");
-        assert_eq!(text(&cli.get_peers(&group, &conf(ALL)).await.unwrap()), ALL);
+        let (cli, group) = (&fixture.cli, group_id("g"));
+        let rejection = cli.add_peer(&group, &conf(ALL_PEERS), &peer("x:1")).await.unwrap_err();
+        assert!(
+            rejection.is_rejected() && rejection.status().is(RaftError::ECATCHUP),
+            "{rejection}"
+        );
+        assert_eq!(join_peers(&cli.get_peers(&group, &conf(ALL_PEERS)).await.unwrap()), ALL_PEERS);
     });
 }
 
 #[test]
 fn adds_removes_and_promotes_learners() {
-    within(async {
-        let mut fixture = Fixture::with(ALL).await;
+    in_virtual_time(async {
+        let mut fixture = Fixture::with_members(ALL_PEERS).await;
         fixture.start("g", "l:1,m:1", "").await;
-        let (cli, group, all) = (fixture.cli.clone(), id("g"), conf(ALL));
-        let (l, m) = ([peer("l:1")], [peer("m:1")]);
-        let last = fixture.add(ALL, 10).await;
-        assert_eq!(cli.add_learners(&group, &all, &l).await.unwrap(), l);
-        fixture.reach("l:1", last).await;
-        assert_eq!(cli.get_learners(&group, &all).await.unwrap(), l);
-        assert_eq!(cli.get_alive_learners(&group, &all).await.unwrap(), l);
-        assert_eq!(cli.reset_learners(&group, &all, &m).await.unwrap(), m);
-        let last = fixture.add(ALL, 10).await;
-        fixture.reach("m:1", last).await;
+        let (cli, group, all_peers) = (fixture.cli.clone(), group_id("g"), conf(ALL_PEERS));
+        let (learner_l, learner_m) = ([peer("l:1")], [peer("m:1")]);
+        let last_index = fixture.propose_entries(ALL_PEERS, 10).await;
+        assert_eq!(cli.add_learners(&group, &all_peers, &learner_l).await.unwrap(), learner_l);
+        fixture.wait_until_applied("l:1", last_index).await;
+        assert_eq!(cli.get_learners(&group, &all_peers).await.unwrap(), learner_l);
+        assert_eq!(cli.get_alive_learners(&group, &all_peers).await.unwrap(), learner_l);
+        assert_eq!(cli.reset_learners(&group, &all_peers, &learner_m).await.unwrap(), learner_m);
+        let last_index = fixture.propose_entries(ALL_PEERS, 10).await;
+        fixture.wait_until_applied("m:1", last_index).await;
         assert!(
-            fixture.node("l:1").status().applied.0 < last,
-            "a removed learner receives no entries"
+            fixture.node("l:1").status().applied.0 < last_index,
+            "a removed learner must receive no entries"
         );
-        let voters = cli.learner_to_follower(&group, &all, &m[0]).await.unwrap();
-        assert_eq!(text(&voters), "a:1,b:1,c:1,m:1");
-        assert_eq!(cli.add_learners(&group, &all, &l).await.unwrap(), l);
+        let voters = cli.learner_to_follower(&group, &all_peers, &learner_m[0]).await.unwrap();
+        assert_eq!(join_peers(&voters), "a:1,b:1,c:1,m:1");
+        assert_eq!(cli.add_learners(&group, &all_peers, &learner_l).await.unwrap(), learner_l);
         fixture.stop("l:1").await;
-        while !cli.get_alive_learners(&group, &all).await.unwrap().is_empty() {
-            tick(50).await;
+        while !cli.get_alive_learners(&group, &all_peers).await.unwrap().is_empty() {
+            sleep_ms(50).await;
         }
-        assert_eq!(cli.get_learners(&group, &all).await.unwrap(), l);
-        assert_eq!(cli.remove_learners(&group, &all, &l).await.unwrap(), []);
-        assert_eq!(cli.get_members(&group, &all).await.unwrap(), conf("a:1,b:1,c:1,m:1"));
+        assert_eq!(cli.get_learners(&group, &all_peers).await.unwrap(), learner_l);
+        assert_eq!(cli.remove_learners(&group, &all_peers, &learner_l).await.unwrap(), []);
+        assert_eq!(cli.get_members(&group, &all_peers).await.unwrap(), conf("a:1,b:1,c:1,m:1"));
     });
 }
 
 #[test]
 fn adds_removes_and_replaces_voters() {
-    within(async {
-        let mut fixture = Fixture::with(ALL).await;
+    in_virtual_time(async {
+        let mut fixture = Fixture::with_members(ALL_PEERS).await;
         fixture.start("g", "d:1,e:1,f:1", "").await;
-        let (cli, group, all) = (fixture.cli.clone(), id("g"), conf(ALL));
-        let last = fixture.add(ALL, 10).await;
-        let voters = cli.add_peer(&group, &all, &peer("d:1")).await.unwrap();
-        assert_eq!(text(&voters), "a:1,b:1,c:1,d:1");
-        fixture.reach("a:1,b:1,c:1,d:1", last).await;
-        let voters = cli.remove_peer(&group, &all, &peer("d:1")).await.unwrap();
-        assert_eq!(text(&voters), ALL);
-        let new = conf("d:1,e:1,f:1");
-        let voters = cli.change_peers(&group, &all, new.peers()).await.unwrap();
-        assert_eq!(voters, new.peers());
+        let (cli, group, all_peers) = (fixture.cli.clone(), group_id("g"), conf(ALL_PEERS));
+        let last_index = fixture.propose_entries(ALL_PEERS, 10).await;
+        let voters = cli.add_peer(&group, &all_peers, &peer("d:1")).await.unwrap();
+        assert_eq!(join_peers(&voters), "a:1,b:1,c:1,d:1");
+        fixture.wait_until_applied("a:1,b:1,c:1,d:1", last_index).await;
+        let voters = cli.remove_peer(&group, &all_peers, &peer("d:1")).await.unwrap();
+        assert_eq!(join_peers(&voters), ALL_PEERS);
+        let new_conf = conf("d:1,e:1,f:1");
+        let voters = cli.change_peers(&group, &all_peers, new_conf.peers()).await.unwrap();
+        assert_eq!(voters, new_conf.peers());
         // The old leader transfers leadership first.
-        while !new.contains(&fixture.leader("d:1,e:1,f:1").await) {
-            tick(20).await;
+        while !new_conf.contains(&fixture.leader("d:1,e:1,f:1").await) {
+            sleep_ms(20).await;
         }
-        let last = fixture.add("d:1,e:1,f:1", 10).await;
-        fixture.reach("d:1,e:1,f:1", last).await;
-        assert_eq!(cli.get_members(&group, &new).await.unwrap(), new);
+        let last_index = fixture.propose_entries("d:1,e:1,f:1", 10).await;
+        fixture.wait_until_applied("d:1,e:1,f:1", last_index).await;
+        assert_eq!(cli.get_members(&group, &new_conf).await.unwrap(), new_conf);
     });
 }
 
 #[test]
 fn saves_snapshot_on_cli_request() {
-    within(async {
-        let fixture = Fixture::with(ALL).await;
-        let last = fixture.add(ALL, 5).await;
-        fixture.reach(ALL, last).await;
-        fixture.cli.snapshot(&id("g"), &peer("b:1")).await.unwrap();
-        let told = fixture.cli.node_status(&id("g"), &peer("b:1::5")).await.unwrap();
-        assert_eq!(told, fixture.node("b:1").status());
-        let missing = fixture.cli.node_status(&id("g"), &peer("b:1:7")).await.unwrap_err();
-        assert!(missing.is(RaftError::ENOENT), "{missing}");
-        let saved = ["a:1", "b:1", "c:1"].map(|me| fixture.node(me).status().snapshot.index.0);
-        assert_eq!(saved, [0, last, 0]);
+    in_virtual_time(async {
+        let fixture = Fixture::with_members(ALL_PEERS).await;
+        let last_index = fixture.propose_entries(ALL_PEERS, 5).await;
+        fixture.wait_until_applied(ALL_PEERS, last_index).await;
+        fixture.cli.snapshot(&group_id("g"), &peer("b:1")).await.unwrap();
+        let remote_status = fixture.cli.node_status(&group_id("g"), &peer("b:1::5")).await.unwrap();
+        assert_eq!(remote_status, fixture.node("b:1").status());
+        let error = fixture.cli.node_status(&group_id("g"), &peer("b:1:7")).await.unwrap_err();
+        assert!(error.is(RaftError::ENOENT), "{error}");
+        let snapshot_indexes =
+            ["a:1", "b:1", "c:1"].map(|address| fixture.node(address).status().snapshot.index.0);
+        assert_eq!(snapshot_indexes, [0, last_index, 0]);
     });
 }
 
 #[test]
 fn leader_lists_live_peers() {
-    within(async {
-        let mut fixture = Fixture::with(ALL).await;
-        let (cli, group, all) = (fixture.cli.clone(), id("g"), conf(ALL));
-        cli.transfer_leader(&group, &all, Some(&peer("b:1"))).await.unwrap();
-        assert_eq!(cli.get_leader(&group, &all).await.unwrap(), peer("b:1"));
-        assert_eq!(text(&cli.get_alive_peers(&group, &all).await.unwrap()), ALL);
+    in_virtual_time(async {
+        let mut fixture = Fixture::with_members(ALL_PEERS).await;
+        let (cli, group, all_peers) = (fixture.cli.clone(), group_id("g"), conf(ALL_PEERS));
+        cli.transfer_leader(&group, &all_peers, Some(&peer("b:1"))).await.unwrap();
+        assert_eq!(cli.get_leader(&group, &all_peers).await.unwrap(), peer("b:1"));
+        assert_eq!(join_peers(&cli.get_alive_peers(&group, &all_peers).await.unwrap()), ALL_PEERS);
         fixture.stop("a:1").await;
-        while text(&cli.get_alive_peers(&group, &all).await.unwrap()) != "b:1,c:1" {
-            tick(50).await;
+        while join_peers(&cli.get_alive_peers(&group, &all_peers).await.unwrap()) != "b:1,c:1" {
+            sleep_ms(50).await;
         }
-        assert_eq!(text(&cli.get_peers(&group, &all).await.unwrap()), ALL);
+        assert_eq!(join_peers(&cli.get_peers(&group, &all_peers).await.unwrap()), ALL_PEERS);
         fixture.stop("c:1").await;
         fixture.stop("b:1").await;
-        let refused = cli.get_peers(&group, &all).await.unwrap_err();
-        assert!(refused.message().contains("Fail to get leader of group g"), "{refused}");
+        let rejection = cli.get_peers(&group, &all_peers).await.unwrap_err();
+        assert!(rejection.message().contains("Fail to get leader of group g"), "{rejection}");
     });
 }
 
 #[test]
 fn rebalance_spreads_leaders_over_members() {
-    within(async {
+    in_virtual_time(async {
         let mut fixture = Fixture::new();
-        let groups: Vec<GroupId> = (0..8).map(|number| id(&format!("g{number}"))).collect();
+        let groups: Vec<GroupId> = (0..8).map(|number| group_id(&format!("g{number}"))).collect();
         for group in &groups {
-            fixture.start(group.as_str(), ALL, ALL).await;
+            fixture.start(group.as_str(), ALL_PEERS, ALL_PEERS).await;
         }
-        let (cli, all) = (fixture.cli.clone(), conf(ALL));
+        let (cli, all_peers) = (fixture.cli.clone(), conf(ALL_PEERS));
         for group in &groups {
-            let leader = fixture.leader_of(group.as_str(), ALL).await;
+            let leader = fixture.group_leader(group.as_str(), ALL_PEERS).await;
             if leader != peer("a:1") {
-                cli.transfer_leader(group, &all, Some(&peer("a:1"))).await.unwrap();
+                cli.transfer_leader(group, &all_peers, Some(&peer("a:1"))).await.unwrap();
             }
         }
         let mut leaders = BTreeMap::new();
-        cli.rebalance(&groups, &all, &mut leaders).await.unwrap();
-        let mut led = BTreeMap::new();
+        cli.rebalance(&groups, &all_peers, &mut leaders).await.unwrap();
+        let mut leader_counts = BTreeMap::new();
         for group in &groups {
-            let leader = fixture.leader_of(group.as_str(), ALL).await;
+            let leader = fixture.group_leader(group.as_str(), ALL_PEERS).await;
             assert_eq!(leaders[group], leader);
-            *led.entry(leader).or_insert(0) += 1;
+            *leader_counts.entry(leader).or_insert(0) += 1;
         }
-        assert!(led.len() == 3 && led.values().all(|count| *count <= 3), "{led:?}");
-        let with_unknown = [groups[0].clone(), id("unknown")];
+        assert!(
+            leader_counts.len() == 3 && leader_counts.values().all(|count| *count <= 3),
+            "{leader_counts:?}"
+        );
+        let with_unknown_group = [groups[0].clone(), group_id("unknown")];
         leaders.clear();
-        let refused = cli.rebalance(&with_unknown, &all, &mut leaders).await.unwrap_err();
-        assert!(refused.status().message().contains("Fail to get leader"), "{refused}");
-        assert_eq!(leaders.len(), 1, "the partial result is reported");
-        // One member leads both groups. The second cannot transfer leadership during a membership
-        // change.
+        let rejection =
+            cli.rebalance(&with_unknown_group, &all_peers, &mut leaders).await.unwrap_err();
+        assert!(rejection.status().message().contains("Fail to get leader"), "{rejection}");
+        assert_eq!(leaders.len(), 1, "the partial result must be reported");
+        // Make one member the leader of two groups. The second group cannot transfer leadership,
+        // because a membership change is in progress.
         for group in &groups[..2] {
-            if fixture.leader_of(group.as_str(), ALL).await != peer("a:1") {
-                cli.transfer_leader(group, &all, Some(&peer("a:1"))).await.unwrap();
+            if fixture.group_leader(group.as_str(), ALL_PEERS).await != peer("a:1") {
+                cli.transfer_leader(group, &all_peers, Some(&peer("a:1"))).await.unwrap();
             }
         }
         leaders.clear();
         let unreachable = peer("x:1");
-        let (not_added, refused) =
-            tokio::join!(cli.add_peer(&groups[1], &all, &unreachable), async {
-                tick(200).await;
+        let (add_result, rejection) =
+            tokio::join!(cli.add_peer(&groups[1], &all_peers, &unreachable), async {
+                sleep_ms(200).await;
                 cli.rebalance(&groups[..2], &conf("a:1,b:1"), &mut leaders).await.unwrap_err()
             });
-        assert!(refused.status().message().contains("Fail to transfer leader"), "{refused}");
-        assert!(refused.status().is(RaftError::EBUSY) && leaders.len() == 2, "{refused}");
-        assert!(not_added.unwrap_err().status().is(RaftError::ECATCHUP));
+        assert!(rejection.status().message().contains("Fail to transfer leader"), "{rejection}");
+        assert!(rejection.status().is(RaftError::EBUSY) && leaders.len() == 2, "{rejection}");
+        assert!(add_result.unwrap_err().status().is(RaftError::ECATCHUP));
     });
 }
 
 #[test]
 fn route_table_finds_leader_and_members() {
-    within(async {
-        let mut fixture = Fixture::with(ALL).await;
-        let (cli, group, table) = (fixture.cli.clone(), id("g"), RouteTable::new());
-        let missing = table.refresh_leader(&cli, &group).await.unwrap_err();
-        assert!(missing.is(RaftError::ENOENT), "{missing}");
-        table.update_configuration(&group, conf(ALL));
+    in_virtual_time(async {
+        let mut fixture = Fixture::with_members(ALL_PEERS).await;
+        let (cli, group, table) = (fixture.cli.clone(), group_id("g"), RouteTable::new());
+        let error = table.refresh_leader(&cli, &group).await.unwrap_err();
+        assert!(error.is(RaftError::ENOENT), "{error}");
+        table.update_configuration(&group, conf(ALL_PEERS));
         assert_eq!(table.select_leader(&group), None);
-        let old = table.refresh_leader(&cli, &group).await.unwrap();
-        assert_eq!(table.select_leader(&group), Some(old.clone()));
+        let old_leader = table.refresh_leader(&cli, &group).await.unwrap();
+        assert_eq!(table.select_leader(&group), Some(old_leader.clone()));
         table.update_leader(&group, None);
         assert_eq!(table.select_leader(&group), None);
-        assert_eq!(table.refresh_leader(&cli, &group).await.unwrap(), old);
-        // The table discovers all members, including learners, from one.
+        assert_eq!(table.refresh_leader(&cli, &group).await.unwrap(), old_leader);
+        // The table discovers all members, including learners, from a single member.
         let learner = [peer("l:1")];
-        cli.add_learners(&group, &conf(ALL), &learner).await.unwrap();
-        table.update_configuration(&group, conf(&old.to_string()));
-        assert_eq!(table.select_leader(&group), Some(old.clone()), "it is still a member");
+        cli.add_learners(&group, &conf(ALL_PEERS), &learner).await.unwrap();
+        table.update_configuration(&group, conf(&old_leader.to_string()));
+        assert_eq!(
+            table.select_leader(&group),
+            Some(old_leader.clone()),
+            "a leader that is still a member must stay cached"
+        );
         let members = table.refresh_configuration(&cli, &group).await.unwrap();
         assert_eq!(members, conf("a:1,b:1,c:1,l:1/learner"));
         assert_eq!(table.configuration(&group), Some(members.clone()));
         // Stop the leader, which the table may query first.
-        fixture.stop(&old.to_string()).await;
-        let new = fixture.leader(ALL).await;
-        assert_eq!(table.refresh_leader(&cli, &group).await.unwrap(), new);
-        assert_ne!(new, old);
+        fixture.stop(&old_leader.to_string()).await;
+        let new_leader = fixture.leader(ALL_PEERS).await;
+        assert_eq!(table.refresh_leader(&cli, &group).await.unwrap(), new_leader);
+        assert_ne!(new_leader, old_leader);
         table.update_configuration(&group, conf("x:1"));
-        assert_eq!(table.select_leader(&group), None, "it is no member");
+        assert_eq!(
+            table.select_leader(&group),
+            None,
+            "a leader that is no longer a member must be cleared"
+        );
         assert!(table.refresh_leader(&cli, &group).await.is_err());
         assert!(table.refresh_configuration(&cli, &group).await.is_err());
         assert!(table.remove_group(&group) && !table.remove_group(&group));
@@ -402,37 +426,40 @@ fn route_table_finds_leader_and_members() {
 
 #[test]
 fn timed_out_change_is_unknown_and_continues() {
-    within(async {
-        let mut fixture = Fixture::with(ALL).await;
-        let (group, all) = (id("g"), conf(ALL));
-        let hasty = fixture.cli.clone().change_timeout(Duration::from_millis(1));
-        let unknown = hasty.add_peer(&group, &all, &peer("d:1")).await.unwrap_err();
-        assert!(!unknown.is_rejected() && unknown.status().is(RaftError::ETIMEDOUT), "{unknown}");
+    in_virtual_time(async {
+        let mut fixture = Fixture::with_members(ALL_PEERS).await;
+        let (group, all_peers) = (group_id("g"), conf(ALL_PEERS));
+        let impatient_cli = fixture.cli.clone().change_timeout(Duration::from_millis(1));
+        let error = impatient_cli.add_peer(&group, &all_peers, &peer("d:1")).await.unwrap_err();
+        assert!(!error.is_rejected() && error.status().is(RaftError::ETIMEDOUT), "{error}");
         fixture.start("g", "d:1", "").await;
-        while fixture.cli.get_peers(&group, &all).await.unwrap().len() < 4 {
-            tick(50).await;
+        while fixture.cli.get_peers(&group, &all_peers).await.unwrap().len() < 4 {
+            sleep_ms(50).await;
         }
     });
 }
 
 #[test]
-fn change_interrupted_on_the_leader_is_unknown() {
-    within(async {
+fn change_interrupted_on_leader_is_unknown() {
+    in_virtual_time(async {
         let mut fixture = Fixture::new();
         // Long enough to stop two nodes before the leader detects the loss of quorum.
         fixture.election_timeout_ms = 2500;
-        fixture.start("g", ALL, ALL).await;
-        let leader = fixture.leader(ALL).await.to_string();
-        let last = fixture.add(ALL, 1).await;
-        fixture.reach(ALL, last).await;
-        let others: Vec<&str> = ALL.split(',').filter(|one| *one != leader).collect();
+        fixture.start("g", ALL_PEERS, ALL_PEERS).await;
+        let leader = fixture.leader(ALL_PEERS).await.to_string();
+        let last_index = fixture.propose_entries(ALL_PEERS, 1).await;
+        fixture.wait_until_applied(ALL_PEERS, last_index).await;
+        let others: Vec<&str> = ALL_PEERS.split(',').filter(|member| *member != leader).collect();
         for other in &others {
             fixture.stop(other).await;
         }
-        let alone = conf(&leader);
-        let unknown =
-            fixture.cli.remove_peer(&id("g"), &alone, &peer(others[0])).await.unwrap_err();
-        assert!(!unknown.is_rejected() && unknown.status().is(RaftError::ETIMEDOUT), "{unknown}");
-        assert!(unknown.status().message().contains("may still commit"), "{unknown}");
+        let leader_conf = conf(&leader);
+        let error = fixture
+            .cli
+            .remove_peer(&group_id("g"), &leader_conf, &peer(others[0]))
+            .await
+            .unwrap_err();
+        assert!(!error.is_rejected() && error.status().is(RaftError::ETIMEDOUT), "{error}");
+        assert!(error.status().message().contains("may still commit"), "{error}");
     });
 }

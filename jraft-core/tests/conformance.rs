@@ -1,4 +1,4 @@
-//! Scenarios of SOFAJRaft's test suite that need whole nodes. See `tests/SCENARIOS.md`.
+//! Scenarios of SOFAJRaft's test suite that need complete nodes. See `tests/SCENARIOS.md`.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -20,7 +20,9 @@ use jraft_core::{Node, PeerId, RaftError, RaftGroupService, Task};
 
 use crate::support::cluster::{Cluster, Disk, Recorder};
 use crate::support::scripted_transport::{RpcResult, ScriptedTransport};
-use crate::support::{LIMIT, PEERS, quick, runtime, tick, until, within};
+use crate::support::{
+    PEERS, TEST_TIMEOUT, in_virtual_time, runtime, sleep_ms, test_options, wait_until,
+};
 
 fn peer(text: &str) -> PeerId {
     text.parse().unwrap()
@@ -37,8 +39,8 @@ fn indexes(node: &Node) -> [u64; 3] {
 }
 
 #[test]
-fn a_node_returns_its_options() {
-    within(async {
+fn node_returns_its_options() {
+    in_virtual_time(async {
         let cluster = Cluster::start(|options| options.raft.max_entries_size = 7).await;
         let options = cluster.node(1).options();
         assert_eq!((options.election_timeout_ms, options.raft.max_entries_size), (2000, 7));
@@ -47,7 +49,7 @@ fn a_node_returns_its_options() {
 
 #[test]
 fn indexes_advance_by_one_per_task() {
-    within(async {
+    in_virtual_time(async {
         let cluster = Cluster::start(|_| {}).await;
         let leader = cluster.node(0);
         assert_eq!(indexes(leader), [1; 3]);
@@ -55,29 +57,33 @@ fn indexes_advance_by_one_per_task() {
         assert_eq!(indexes(leader), [11; 3]);
         leader.apply(Task::new("hello10")).unwrap();
         cluster.commit(11..12).await;
-        cluster.ensure_same(12).await;
+        cluster.wait_for_commands(12).await;
         assert!((0..3).all(|i| indexes(cluster.node(i)) == [13; 3]));
     });
 }
 
 #[test]
 fn report_counts_commands_and_lists_replicators() {
-    within(async {
+    in_virtual_time(async {
         let cluster = Cluster::start(|_| {}).await;
         cluster.commit(0..10).await;
-        cluster.ensure_same(10).await;
+        cluster.wait_for_commands(10).await;
         let reports = [0, 1, 2].map(|i| cluster.node(i).report());
-        assert!(reports.iter().all(|one| one.log.written_entries == 11 && one.log.applied == 11));
-        assert_eq!(reports.each_ref().map(|one| one.proposals.committed), [10, 0, 0]);
-        assert_eq!(reports.each_ref().map(|one| one.peers.len()), [2, 0, 0]);
-        cluster.node(0).transfer_leadership(Some(peer("b:1")), LIMIT).await.unwrap();
+        assert!(
+            reports
+                .iter()
+                .all(|report| report.log.written_entries == 11 && report.log.applied == 11)
+        );
+        assert_eq!(reports.each_ref().map(|report| report.proposals.committed), [10, 0, 0]);
+        assert_eq!(reports.each_ref().map(|report| report.peers.len()), [2, 0, 0]);
+        cluster.node(0).transfer_leadership(Some(peer("b:1")), TEST_TIMEOUT).await.unwrap();
         assert_eq!([0, 1, 2].map(|i| cluster.node(i).report().peers.len()), [0, 2, 0]);
     });
 }
 
 #[test]
-fn snapshot_is_saved_once_and_loaded_only_on_restart() {
-    within(async {
+fn own_snapshot_is_loaded_only_on_restart() {
+    in_virtual_time(async {
         let mut cluster = Cluster::start(|_| {}).await;
         cluster.commit(0..10).await;
         assert_eq!(cluster.node(0).snapshot().await.unwrap(), LogId::new(LogIndex(11), Term(1)));
@@ -86,8 +92,8 @@ fn snapshot_is_saved_once_and_loaded_only_on_restart() {
         cluster.start_node(0).await;
         assert_eq!(indexes(cluster.node(0))[..2], [11, 11]);
         assert_eq!(cluster.machines[0].calls(), ["load", "configuration 11"]);
-        cluster.ensure_same(10).await;
-        until(|| cluster.node(0).status().applied.0 > 11).await;
+        cluster.wait_for_commands(10).await;
+        wait_until(|| cluster.node(0).status().applied.0 > 11).await;
         for machine in &cluster.machines[1..] {
             assert!(!machine.calls().contains(&"load".to_owned()));
         }
@@ -96,7 +102,7 @@ fn snapshot_is_saved_once_and_loaded_only_on_restart() {
 
 #[test]
 fn node_without_configuration_saves_no_snapshot() {
-    within(async {
+    in_virtual_time(async {
         let (runtime, machine) = (runtime(), Recorder::default());
         let builder = RaftGroupService::builder("g", "a:1").runtime(&runtime);
         let service = builder.in_memory(&Network::new()).start(machine.clone()).await.unwrap();
@@ -107,7 +113,8 @@ fn node_without_configuration_saves_no_snapshot() {
 
 /// Restores a wiped follower from a snapshot of 200 commands. Returns how long that took.
 async fn restore_wiped_follower(bytes_per_sec: u64) -> Duration {
-    let mut cluster = Cluster::start(|one| one.raft.snapshot_bytes_per_sec = bytes_per_sec).await;
+    let mut cluster =
+        Cluster::start(|options| options.raft.snapshot_bytes_per_sec = bytes_per_sec).await;
     cluster.stop(2).await;
     cluster.disks[2] = Disk::default();
     for numbers in [0..100, 100..200] {
@@ -117,16 +124,16 @@ async fn restore_wiped_follower(bytes_per_sec: u64) -> Duration {
     let clock = cluster.runtime.env().clock;
     let started = clock.now();
     cluster.start_node(2).await;
-    cluster.ensure_same(200).await;
+    cluster.wait_for_commands(200).await;
     assert_eq!(cluster.machines[2].calls()[0], "load");
     clock.now().since(started)
 }
 
 #[test]
 fn wiped_follower_installs_snapshot_at_throttled_rate() {
-    assert!(within(restore_wiped_follower(0)) < Duration::from_secs(3));
+    assert!(in_virtual_time(restore_wiped_follower(0)) < Duration::from_secs(3));
     // The snapshot has 1,689 bytes.
-    let throttled = within(restore_wiped_follower(100));
+    let throttled = in_virtual_time(restore_wiped_follower(100));
     assert!((16..20).contains(&throttled.as_secs()), "{throttled:?}");
 }
 
@@ -144,8 +151,8 @@ fn vote_request(to: &str, term: u64) -> RaftRequest {
 }
 
 #[test]
-fn failed_meta_write_grants_no_vote_and_calls_on_error_once() {
-    within(async {
+fn failed_meta_write_denies_vote_and_reports_once() {
+    in_virtual_time(async {
         let cluster = Cluster::start(|_| {}).await;
         cluster.disks[2].faults.fail_meta.store(true, Ordering::SeqCst);
         for term in [5, 6] {
@@ -153,7 +160,7 @@ fn failed_meta_write_grants_no_vote_and_calls_on_error_once() {
                 cluster.runtime.node_manager().handle_async(vote_request("c:1", term)).await;
             assert!(response.is_err(), "{response:?}");
         }
-        tick(10_000).await;
+        sleep_ms(10_000).await;
         assert_eq!(cluster.node(2).status().role, Role::Error);
         assert_eq!(cluster.machines[2].calls(), ["configuration 1", "error EIO"]);
     });
@@ -165,7 +172,7 @@ fn follower_response(request: &RaftRequest) -> (&'static str, Option<RpcResult>)
     match request {
         RaftRequest::RequestVote(vote) => {
             let term = Term(vote.term.0 - u64::from(vote.pre_vote));
-            let grant = RequestVoteResponse {
+            let response = RequestVoteResponse {
                 term,
                 granted: true,
                 incarnation: 0,
@@ -173,10 +180,10 @@ fn follower_response(request: &RaftRequest) -> (&'static str, Option<RpcResult>)
                 report,
             };
             let name = if vote.pre_vote { "pre-vote" } else { "vote" };
-            (name, Some(Ok(RaftResponse::RequestVote(grant))))
+            (name, Some(Ok(RaftResponse::RequestVote(response))))
         }
         RaftRequest::AppendEntries(append) => {
-            let accepted = AppendEntriesResponse {
+            let response = AppendEntriesResponse {
                 term: append.term,
                 success: true,
                 last_log_index: Some(append.prev.index),
@@ -184,88 +191,113 @@ fn follower_response(request: &RaftRequest) -> (&'static str, Option<RpcResult>)
                 lease: 0,
                 report,
             };
-            ("append", Some(Ok(RaftResponse::AppendEntries(accepted))))
+            ("append", Some(Ok(RaftResponse::AppendEntries(response))))
         }
         _ => ("timeout-now", None),
     }
 }
 
 #[test]
-fn node_responds_while_its_requests_are_in_flight() {
-    for (held, role) in [
+fn node_responds_with_requests_in_flight() {
+    for (withheld_request, role) in [
         ("pre-vote", Role::Follower),
         ("vote", Role::Candidate),
         ("append", Role::Leader),
         ("timeout-now", Role::Transferring),
     ] {
-        within(async {
+        in_virtual_time(async {
             let (runtime, peers) = (runtime(), ScriptedTransport::new());
             let (sender, mut in_flight) = tokio::sync::mpsc::unbounded_channel();
             peers.set_handler(move |_, request| match follower_response(&request) {
-                (name, Some(response)) if name != held => ready(response),
+                (name, Some(response)) if name != withheld_request => ready(response),
                 _ => {
                     sender.send(()).ok();
                     Box::pin(std::future::pending())
                 }
             });
             let builder = RaftGroupService::builder("g", "a:1").initial_conf(PEERS.join(","));
-            let builder = builder.runtime(&runtime).options(quick()).in_memory(&Network::new());
+            let builder =
+                builder.runtime(&runtime).options(test_options()).in_memory(&Network::new());
             let service = builder.rpc(Arc::new(peers.clone())).start(Recorder::default()).await;
             let service = service.unwrap();
             let node = service.node().clone();
             if role == Role::Transferring {
-                node.wait_for_leader(LIMIT).await.unwrap();
-                #[allow(clippy::disallowed_methods, reason = "a test has tasks of its own")]
-                let transfer = async move { drop(node.transfer_leadership(None, LIMIT).await) };
+                node.wait_for_leader(TEST_TIMEOUT).await.unwrap();
+                #[allow(clippy::disallowed_methods, reason = "the test spawns its own tasks")]
+                let transfer =
+                    async move { drop(node.transfer_leadership(None, TEST_TIMEOUT).await) };
                 runtime.env().spawn_on_loop("transfer", transfer);
             }
             in_flight.recv().await.unwrap();
 
             let clock = runtime.env().clock;
-            let asked = clock.now();
+            let request_time = clock.now();
             assert_eq!(service.node().status().role, role);
             let response = peers.send_request(vote_request("a:1", 7)).await.unwrap();
-            assert!(matches!(response, RaftResponse::RequestVote(vote) if vote.granted), "{held}");
-            assert_eq!((service.node().report().status.term.0, clock.now()), (7, asked), "{held}");
+            assert!(
+                matches!(response, RaftResponse::RequestVote(vote) if vote.granted),
+                "{withheld_request}"
+            );
+            assert_eq!(
+                (service.node().report().status.term.0, clock.now()),
+                (7, request_time),
+                "{withheld_request}"
+            );
         });
     }
 }
 
 #[test]
 fn membership_commands_return_old_and_new_peers() {
-    within(async {
+    in_virtual_time(async {
         let cluster = Cluster::start(|_| {}).await;
-        let run = async |command| {
-            let (peer, by) = (Some(peer("a:1")), String::new());
-            let request =
-                RaftRequest::Cli(CliRequest { group: group(), peer, command, caller: by });
+        let run_command = async |command| {
+            let (peer, caller) = (Some(peer("a:1")), String::new());
+            let request = RaftRequest::Cli(CliRequest { group: group(), peer, command, caller });
             match cluster.runtime.node_manager().handle_async(request).await.unwrap() {
                 RaftResponse::Cli(response) => response,
                 other => panic!("{other:?}"),
             }
         };
-        let list = |names: &str| names.chars().map(|c| peer(&format!("{c}:1"))).collect::<Vec<_>>();
-        let lists = |old, new| PeerListChange { old: list(old), new: list(new) };
+        let peer_list =
+            |names: &str| names.chars().map(|c| peer(&format!("{c}:1"))).collect::<Vec<_>>();
+        let peer_list_change =
+            |old, new| PeerListChange { old: peer_list(old), new: peer_list(new) };
         for (command, expected) in [
-            (CliCommand::RemovePeer(peer("c:1")), CliResponse::RemovePeer(lists("abc", "ab"))),
-            (CliCommand::AddPeer(peer("c:1")), CliResponse::AddPeer(lists("ab", "abc"))),
-            (CliCommand::ChangePeers(list("ac")), CliResponse::ChangePeers(lists("abc", "ac"))),
-            (CliCommand::AddLearners(list("xy")), CliResponse::Learners(lists("", "xy"))),
-            (CliCommand::RemoveLearners(list("x")), CliResponse::Learners(lists("xy", "y"))),
-            (CliCommand::ResetLearners(list("z")), CliResponse::Learners(lists("y", "z"))),
+            (
+                CliCommand::RemovePeer(peer("c:1")),
+                CliResponse::RemovePeer(peer_list_change("abc", "ab")),
+            ),
+            (CliCommand::AddPeer(peer("c:1")), CliResponse::AddPeer(peer_list_change("ab", "abc"))),
+            (
+                CliCommand::ChangePeers(peer_list("ac")),
+                CliResponse::ChangePeers(peer_list_change("abc", "ac")),
+            ),
+            (
+                CliCommand::AddLearners(peer_list("xy")),
+                CliResponse::Learners(peer_list_change("", "xy")),
+            ),
+            (
+                CliCommand::RemoveLearners(peer_list("x")),
+                CliResponse::Learners(peer_list_change("xy", "y")),
+            ),
+            (
+                CliCommand::ResetLearners(peer_list("z")),
+                CliResponse::Learners(peer_list_change("y", "z")),
+            ),
         ] {
-            assert_eq!(run(command).await, expected);
+            assert_eq!(run_command(command).await, expected);
         }
     });
 }
 
 #[test]
-fn reset_peer_lets_a_survivor_lead_alone() {
-    within(async {
+fn reset_peer_makes_survivor_sole_voter() {
+    in_virtual_time(async {
         let mut cluster = Cluster::start(|_| {}).await;
         cluster.stop(1).await;
         cluster.stop(2).await;
-        until(|| !cluster.node(0).is_leader()).await;
+        wait_until(|| !cluster.node(0).is_leader()).await;
         let cli = CliService::in_memory(&cluster.runtime, &cluster.network);
         cli.reset_peer(&group(), &peer("a:1"), &[peer("a:1")]).await.unwrap();
         cluster.commit(0..1).await;
@@ -274,8 +306,8 @@ fn reset_peer_lets_a_survivor_lead_alone() {
 }
 
 #[test]
-fn route_table_skips_dead_peers_and_fails_if_all_are_dead() {
-    within(async {
+fn route_table_skips_unreachable_peers() {
+    in_virtual_time(async {
         let mut cluster = Cluster::start(|_| {}).await;
         let cli = CliService::in_memory(&cluster.runtime, &cluster.network);
         let table = RouteTable::new();
@@ -290,9 +322,9 @@ fn route_table_skips_dead_peers_and_fails_if_all_are_dead() {
     });
 }
 
-/// The requests of a follower that copies a snapshot.
+/// Tests of the requests with which a follower downloads a snapshot.
 #[cfg(feature = "wal")]
-mod copy_session {
+mod snapshot_download {
     use std::sync::Mutex;
 
     use jraft_core::Status;
@@ -300,57 +332,59 @@ mod copy_session {
     use jraft_core::snapshot::TABLE_NAME;
 
     use super::*;
-    use crate::support::follower::{Follower, installed};
+    use crate::support::follower::{Follower, install_success};
     use crate::support::scripted_transport::{RemoteSnapshot, not_connected};
 
     /// The file, offset and count of a GetFile request, and its time in milliseconds.
-    type Seen = (String, u64, u64, u128);
+    type LoggedRequest = (String, u64, u64, u128);
 
-    /// Offers a file of 2,500 bytes. `fails` selects requests, by their position, that get EIO.
-    async fn copy(
+    /// Installs a snapshot with a file of 2,500 bytes. `should_fail` selects, by position, the
+    /// GetFile requests that fail with `EIO`.
+    async fn download(
         follower: &Follower,
-        fails: fn(usize) -> bool,
-    ) -> (Result<RaftResponse, Status>, Vec<Seen>) {
-        let offer = RemoteSnapshot::of(10, &"x".repeat(2500));
-        let request = offer.request(PEERS[0], 1);
-        let seen = Arc::<Mutex<Vec<Seen>>>::default();
-        let (log, clock) = (Arc::clone(&seen), runtime().env().clock);
+        should_fail: fn(usize) -> bool,
+    ) -> (Result<RaftResponse, Status>, Vec<LoggedRequest>) {
+        let snapshot = RemoteSnapshot::new(10, &"x".repeat(2500));
+        let request = snapshot.request(PEERS[0], 1);
+        let requests = Arc::<Mutex<Vec<LoggedRequest>>>::default();
+        let (log, clock) = (Arc::clone(&requests), runtime().env().clock);
         let started = clock.now();
         follower.leader.set_handler(move |to, request| {
             let RaftRequest::GetFile(get) = request else { return ready(Err(not_connected(to))) };
             let mut log = log.lock().unwrap();
             let error = RpcError::Remote(Status::new(RaftError::EIO, "injected read error"));
-            let response = if fails(log.len()) { Err(error) } else { offer.part(&get) };
+            let response =
+                if should_fail(log.len()) { Err(error) } else { snapshot.serve_chunk(&get) };
             log.push((get.name, get.offset, get.count, clock.now().since(started).as_millis()));
             ready(response)
         });
         let response = follower.leader.send_request(request).await;
-        (response, seen.lock().unwrap().clone())
+        (response, requests.lock().unwrap().clone())
     }
 
     #[test]
-    fn retries_failed_chunk_after_a_delay() {
-        within(async {
+    fn retries_failed_chunk_after_delay() {
+        in_virtual_time(async {
             let dir = tempfile::tempdir().unwrap();
             let follower = Follower::start(dir.path()).await;
-            let (response, seen) = copy(&follower, |position| position == 1).await;
-            assert_eq!((response, follower.text().len()), (installed(1), 2500));
+            let (response, requests) = download(&follower, |position| position == 1).await;
+            assert_eq!((response, follower.text().len()), (install_success(1), 2500));
             let chunk = |offset, millis| ("state".to_owned(), offset, 1024, millis);
             let table = (TABLE_NAME.to_owned(), 0, i32::MAX as u64, 0);
             let chunks = [chunk(0, 0), chunk(0, 1000), chunk(1024, 1000), chunk(2048, 1000)];
-            assert_eq!((&seen[0], &seen[1..]), (&table, &chunks[..]));
+            assert_eq!((&requests[0], &requests[1..]), (&table, &chunks[..]));
         });
     }
 
     #[test]
-    fn leader_read_error_fails_only_the_download() {
-        within(async {
+    fn leader_read_error_fails_only_download() {
+        in_virtual_time(async {
             let dir = tempfile::tempdir().unwrap();
             let follower = Follower::start(dir.path()).await;
-            let error = copy(&follower, |position| position > 1).await.0.unwrap_err();
+            let error = download(&follower, |position| position > 1).await.0.unwrap_err();
             assert!(error.message().contains("injected read error"), "{error}");
             follower.assert_follows_with_snapshot(0);
-            assert_eq!(copy(&follower, |_| false).await.0, installed(1));
+            assert_eq!(download(&follower, |_| false).await.0, install_success(1));
             follower.assert_follows_with_snapshot(10);
         });
     }

@@ -1,6 +1,8 @@
 //! The flight recorder: who requested an operation, and periodic load samples.
 
-use crate::support::{Sum, TestCluster, number, quick, runtime, tick, within};
+use crate::support::{
+    Sum, TestCluster, encode_number, in_virtual_time, runtime, sleep_ms, test_options,
+};
 use jraft_core::admin::{Cause, explain};
 use jraft_core::memory::Network;
 use jraft_core::rpc::RaftServerService;
@@ -8,22 +10,22 @@ use jraft_core::rpc::message::{CliCommand, CliRequest, RaftRequest};
 use jraft_core::{Node, RaftGroupService};
 
 /// Waits for a record that contains the given text, and returns it.
-async fn wait_for_record(node: &Node, what: &str) -> String {
+async fn wait_for_record(node: &Node, text: &str) -> String {
     loop {
         let records = node.recorder();
-        if let Some(found) = records.iter().find(|record| record.text.contains(what)) {
-            return found.text.clone();
+        if let Some(record) = records.iter().find(|record| record.text.contains(text)) {
+            return record.text.clone();
         }
-        tick(20).await;
+        sleep_ms(20).await;
     }
 }
 
 #[test]
-fn records_who_requested_a_transfer() {
-    within(async {
-        let cluster = TestCluster::start(quick()).await;
+fn records_caller_of_leadership_transfer() {
+    in_virtual_time(async {
+        let cluster = TestCluster::start(test_options()).await;
         let node = cluster.leader_node().await;
-        node.propose::<i64>(number(1)).await.unwrap();
+        node.propose::<i64>(encode_number(1)).await.unwrap();
         let request = RaftRequest::Cli(CliRequest {
             group: "test".parse().unwrap(),
             peer: Some(node.id().clone()),
@@ -34,41 +36,41 @@ fn records_who_requested_a_transfer() {
         wait_for_record(&node, "transfer leadership to the best follower; from=10.0.0.7 (alice)")
             .await;
         node.watch()
-            .until(|status| status.leader.as_ref().is_some_and(|new| new != node.id()))
+            .until(|status| status.leader.as_ref().is_some_and(|leader| leader != node.id()))
             .await;
         let records: Vec<_> =
-            cluster.services.iter().flat_map(|one| one.node().recorder()).collect();
-        let last = explain(&records).pop().unwrap();
-        assert_eq!(last.code, Cause::Transfer, "{}", last.text);
+            cluster.services.iter().flat_map(|service| service.node().recorder()).collect();
+        let diagnosis = explain(&records).pop().unwrap();
+        assert_eq!(diagnosis.code, Cause::Transfer, "{}", diagnosis.text);
         assert!(
-            last.text.contains("10.0.0.7 (alice) requested a leadership transfer to"),
+            diagnosis.text.contains("10.0.0.7 (alice) requested a leadership transfer to"),
             "{}",
-            last.text
+            diagnosis.text
         );
     });
 }
 
 #[test]
 fn busy_node_records_periodic_samples() {
-    within(async {
+    in_virtual_time(async {
         let runtime = runtime();
         let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1").runtime(&runtime);
-        let builder = builder.in_memory(&Network::new()).options(quick());
+        let builder = builder.in_memory(&Network::new()).options(test_options());
         let service = builder.start(Sum::default()).await.unwrap();
         let node = service.node();
         node.watch().until(|status| status.leader.is_some()).await;
-        let busy = async {
+        let load = async {
             loop {
-                node.propose::<i64>(number(1)).await.unwrap();
+                node.propose::<i64>(encode_number(1)).await.unwrap();
                 // Virtual time advances only while the node is idle.
-                tick(20).await;
+                sleep_ms(20).await;
             }
         };
-        let pulse = tokio::select! {
+        let sample = tokio::select! {
             biased;
-            pulse = wait_for_record(node, "entries written") => pulse,
-            () = busy => unreachable!("it goes on for ever"),
+            sample = wait_for_record(node, "entries written") => sample,
+            () = load => unreachable!("the load loop never ends"),
         };
-        assert!(pulse.starts_with("in 10 s: ") && !pulse.contains(": 0 entries"), "{pulse}");
+        assert!(sample.starts_with("in 10 s: ") && !sample.contains(": 0 entries"), "{sample}");
     });
 }

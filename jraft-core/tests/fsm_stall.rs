@@ -2,8 +2,10 @@
 
 use std::sync::{Arc, Mutex};
 
-use crate::status_watch::Lines;
-use crate::support::{PEERS, block, blocking_runtime_with_log, number, quick, within};
+use crate::status_watch::LogLines;
+use crate::support::{
+    PEERS, block, blocking_runtime_with_log, encode_number, in_virtual_time, test_options,
+};
 use jraft_core::memory::Network;
 use jraft_core::status::Role;
 use jraft_core::storage::Term;
@@ -11,50 +13,51 @@ use jraft_core::{ApplyError, Entries, RaftGroupService, StateMachine};
 use tokio::sync::oneshot;
 
 /// The first leader blocks in `on_leader_start` until the test ends.
-struct Stuck(Arc<Mutex<Option<oneshot::Receiver<()>>>>);
+struct StalledMachine(Arc<Mutex<Option<oneshot::Receiver<()>>>>);
 
-impl StateMachine for Stuck {
+impl StateMachine for StalledMachine {
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
         entries.for_each(|entry| entry.reply(1_i64));
         Ok(())
     }
 
     fn on_leader_start(&mut self, _: Term) {
-        let end = self.0.lock().unwrap().take();
-        if let Some(end) = end {
-            block(end).unwrap_err();
+        let test_end = self.0.lock().unwrap().take();
+        if let Some(test_end) = test_end {
+            block(test_end).unwrap_err();
         }
     }
 }
 
 #[test]
-fn stalled_state_machine_is_reported_and_allows_transfer_and_shutdown() {
-    within(async {
-        let (lines, network) = (Lines::default(), Network::new());
+fn stalled_state_machine_allows_transfer_and_shutdown() {
+    in_virtual_time(async {
+        let (lines, network) = (LogLines::default(), Network::new());
         let log = slog::Logger::root(slog::Drain::fuse(lines.clone()), slog::o!());
         let runtime = blocking_runtime_with_log(log);
-        let (_test, end) = oneshot::channel();
-        let first = Arc::new(Mutex::new(Some(end)));
-        let options = quick();
+        let (_test_running, test_end) = oneshot::channel();
+        let receiver = Arc::new(Mutex::new(Some(test_end)));
+        let options = test_options();
         let mut services = Vec::new();
-        for me in PEERS {
-            let builder = RaftGroupService::builder("g", me).initial_conf(PEERS.join(","));
+        for address in PEERS {
+            let builder = RaftGroupService::builder("g", address).initial_conf(PEERS.join(","));
             let builder = builder.runtime(&runtime).in_memory(&network).options(options.clone());
-            services.push(builder.start(Stuck(Arc::clone(&first))).await.unwrap());
+            services.push(builder.start(StalledMachine(Arc::clone(&receiver))).await.unwrap());
         }
         let mut watch = services[0].node().watch();
         let first = watch.until(|status| status.leader.is_some()).await.leader;
         let second = watch.until(|status| status.leader.is_some() && status.leader != first);
         let second = second.await.leader;
-        let at = |peer| services.iter().position(|one| Some(one.node().id()) == peer).unwrap();
-        let (first, second) = (at(first.as_ref()), at(second.as_ref()));
+        let position_of_peer =
+            |peer| services.iter().position(|service| Some(service.node().id()) == peer).unwrap();
+        let (first, second) = (position_of_peer(first.as_ref()), position_of_peer(second.as_ref()));
         let node = services[second].node();
         node.watch().until(|status| status.role == Role::Leader).await;
-        assert_eq!(node.propose::<i64>(number(1)).await.unwrap(), 1);
-        lines.until("method=on_leader_start elapsed_secs=5").await;
+        assert_eq!(node.propose::<i64>(encode_number(1)).await.unwrap(), 1);
+        lines.wait_for("method=on_leader_start elapsed_secs=5").await;
         services.swap_remove(first).shutdown().await;
-        let given_up =
+        let timeout_warning =
             "shutdown timed out waiting for the state machine blocked_in=on_leader_start";
-        lines.until(given_up).await;
+        lines.wait_for(timeout_warning).await;
     });
 }

@@ -6,7 +6,8 @@ use std::task::{Context, Wake, Waker};
 
 use crate::support::faulty_transport::FaultyTransport;
 use crate::support::{
-    Sum, Unused, block, blocking_runtime, number, poll_once, quick, runtime, tick, within,
+    Sum, UnusedProcessor, block, blocking_runtime, encode_number, in_virtual_time, poll_once,
+    runtime, sleep_ms, test_options,
 };
 use jraft_core::memory::Network;
 use jraft_core::option::ApplyTaskMode;
@@ -19,45 +20,46 @@ use tokio::sync::{mpsc, oneshot};
 
 fn builder(runtime: &Runtime, network: &Network) -> RaftGroupBuilder {
     let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1");
-    builder.runtime(runtime).in_memory(network).options(quick())
+    builder.runtime(runtime).in_memory(network).options(test_options())
 }
 
-async fn reaches(node: &Node, role: Role) {
+async fn wait_for_role(node: &Node, role: Role) {
     node.watch().until(|status| status.role == role).await;
 }
 
 /// Blocks during shutdown until the test releases it.
-struct Slow {
-    stopping: mpsc::Sender<()>,
-    may_stop: mpsc::Receiver<()>,
+struct SlowShutdown {
+    stopping_tx: mpsc::Sender<()>,
+    release_rx: mpsc::Receiver<()>,
 }
 
-impl StateMachine for Slow {
+impl StateMachine for SlowShutdown {
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
         entries.for_each(drop);
         Ok(())
     }
 
     fn on_shutdown(&mut self) {
-        self.stopping.try_send(()).expect("the test is receiving");
-        block(self.may_stop.recv()).expect("the test releases the shutdown");
+        self.stopping_tx.try_send(()).expect("the test must be receiving");
+        block(self.release_rx.recv()).expect("the test must release the shutdown");
     }
 }
 
 #[test]
 fn restarted_node_stops_with_its_runtime() {
-    within(async {
+    in_virtual_time(async {
         let (runtime, network) = (blocking_runtime(), Network::new());
-        let ((stopping, mut stops), (let_it, may_stop)) = (mpsc::channel(1), mpsc::channel(1));
-        let slow = Slow { stopping, may_stop };
-        let first = builder(&runtime, &network).start(slow).await.unwrap();
-        let mut first_stops = pin!(first.shutdown());
-        assert!(poll_once(first_stops.as_mut()).is_pending());
-        stops.recv().await.unwrap();
+        let ((stopping_tx, mut stopping_rx), (release_tx, release_rx)) =
+            (mpsc::channel(1), mpsc::channel(1));
+        let machine = SlowShutdown { stopping_tx, release_rx };
+        let first = builder(&runtime, &network).start(machine).await.unwrap();
+        let mut first_shutdown = pin!(first.shutdown());
+        assert!(poll_once(first_shutdown.as_mut()).is_pending());
+        stopping_rx.recv().await.unwrap();
         let second = builder(&runtime, &network).start(Sum::default()).await.unwrap();
-        reaches(second.node(), Role::Leader).await;
-        let_it.try_send(()).unwrap();
-        first_stops.await;
+        wait_for_role(second.node(), Role::Leader).await;
+        release_tx.try_send(()).unwrap();
+        first_shutdown.await;
         runtime.shutdown().await;
         assert_eq!(second.node().status().role, Role::Shutdown);
     });
@@ -65,59 +67,62 @@ fn restarted_node_stops_with_its_runtime() {
 
 #[test]
 fn cancelled_start_leaks_no_node() {
-    within(async {
+    in_virtual_time(async {
         let (runtime, network) = (runtime(), Network::new());
-        let (made, node) = oneshot::channel();
-        let late = builder(&runtime, &network).user_processor(move |node: &Node| {
-            made.send(node.clone()).unwrap();
-            Unused
+        let (node_tx, node) = oneshot::channel();
+        let starting_builder = builder(&runtime, &network).user_processor(move |node: &Node| {
+            node_tx.send(node.clone()).unwrap();
+            UnusedProcessor
         });
-        let mut start = Box::pin(late.start(Sum::default()));
+        let mut start = Box::pin(starting_builder.start(Sum::default()));
         assert!(poll_once(start.as_mut()).is_pending());
         let node = node.await.unwrap();
-        // The node leads on the event loop that started it, so the start has completed and its
-        // result is in flight.
-        reaches(&node, Role::Leader).await;
+        // The node becomes leader on the event loop that started it. By then the start has
+        // completed, but its result has not been received.
+        wait_for_role(&node, Role::Leader).await;
         drop(start);
-        reaches(&node, Role::Shutdown).await;
-        let again = builder(&runtime, &network).start(Sum::default()).await;
-        again.unwrap().shutdown().await;
+        wait_for_role(&node, Role::Shutdown).await;
+        let restarted = builder(&runtime, &network).start(Sum::default()).await;
+        restarted.unwrap().shutdown().await;
     });
 }
 
 #[test]
-fn one_address_of_a_runtime_has_one_transport() {
-    within(async {
+fn rejects_second_transport_on_same_address() {
+    in_virtual_time(async {
         let (runtime, network) = (runtime(), Network::new());
         let first = builder(&runtime, &network).start(Sum::default()).await.unwrap();
-        let other = |network: &Network| {
+        let other_group = |network: &Network| {
             let builder = RaftGroupService::builder("h", "a:1").initial_conf("a:1");
-            builder.runtime(&runtime).in_memory(network).options(quick())
+            builder.runtime(&runtime).in_memory(network).options(test_options())
         };
-        let refused = [
-            other(&Network::new()).start(Sum::default()).await,
-            other(&network).rpc(Arc::new(FaultyTransport::Hanging)).start(Sum::default()).await,
+        let failed_starts = [
+            other_group(&Network::new()).start(Sum::default()).await,
+            other_group(&network)
+                .rpc(Arc::new(FaultyTransport::Hanging))
+                .start(Sum::default())
+                .await,
         ];
-        for start in refused {
-            let error = start.unwrap_err();
+        for result in failed_starts {
+            let error = result.unwrap_err();
             assert!(matches!(error, StartError::Listen(_)), "{error:?}");
             assert!(error.to_string().contains("a:1: another node of this runtime"), "{error}");
         }
-        let same = other(&network).start(Sum::default()).await.unwrap();
-        same.shutdown().await;
+        let same_transport = other_group(&network).start(Sum::default()).await.unwrap();
+        same_transport.shutdown().await;
         first.shutdown().await;
         // The address is free again.
-        other(&Network::new()).start(Sum::default()).await.unwrap().shutdown().await;
+        other_group(&Network::new()).start(Sum::default()).await.unwrap().shutdown().await;
     });
 }
 
 /// Applies an entry in 20 milliseconds.
-struct Lazy;
+struct SlowApply;
 
-impl StateMachine for Lazy {
+impl StateMachine for SlowApply {
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
         for entry in entries {
-            block(tick(20));
+            block(sleep_ms(20));
             entry.reply(true);
         }
         Ok(())
@@ -126,14 +131,14 @@ impl StateMachine for Lazy {
 
 #[test]
 fn shutdown_skips_backlog_and_completes_every_proposal() {
-    within(async {
+    in_virtual_time(async {
         let (runtime, network) = (blocking_runtime(), Network::new());
         let builder = builder(&runtime, &network);
         let builder = builder.configure(|options| options.shutdown_timeout_ms = 200);
-        let service = builder.start(Lazy).await.unwrap();
-        reaches(service.node(), Role::Leader).await;
+        let service = builder.start(SlowApply).await.unwrap();
+        wait_for_role(service.node(), Role::Leader).await;
         let proposals: Vec<_> =
-            (0..60).map(|count| service.node().propose::<bool>(number(count))).collect();
+            (0..60).map(|count| service.node().propose::<bool>(encode_number(count))).collect();
         service.node().watch().until(|status| status.committed.0 > 60).await;
         let node = service.node().clone();
         service.shutdown().await;
@@ -146,8 +151,11 @@ fn shutdown_skips_backlog_and_completes_every_proposal() {
             }
         }
         assert!(applied > 0 && unknown > 0 && applied + unknown == 60, "{applied}, {unknown}");
-        let left = node.status().committed.0 - node.status().applied.0;
-        assert_eq!(left, unknown, "the next start applies them");
+        let unapplied = node.status().committed.0 - node.status().applied.0;
+        assert_eq!(
+            unapplied, unknown,
+            "every proposal with an unknown outcome must be committed but not applied"
+        );
     });
 }
 
@@ -158,54 +166,55 @@ impl Wake for CountedWaker {
 }
 
 #[test]
-fn blocked_proposal_keeps_one_waker_and_is_cancelled_on_drop() {
-    within(async {
-        let mut options = quick();
+fn dropped_blocked_proposal_is_cancelled_without_leak() {
+    in_virtual_time(async {
+        let mut options = test_options();
         options.apply_task_mode = ApplyTaskMode::Blocking;
         options.raft.disruptor_buffer_size = 2;
         let (runtime, network) = (runtime(), Network::new());
         let service =
             builder(&runtime, &network).options(options).start(Sum::default()).await.unwrap();
-        reaches(service.node(), Role::Leader).await;
-        let propose = || service.node().propose::<i64>(number(1));
+        wait_for_role(service.node(), Role::Leader).await;
+        let propose = || service.node().propose::<i64>(encode_number(1));
         // The node cannot empty the queue until the test awaits something.
         let queued = [propose(), propose()];
 
-        let counted = Arc::new(CountedWaker);
-        let (waker, mut waits) = (Waker::from(Arc::clone(&counted)), Box::pin(propose()));
-        let others = Arc::strong_count(&counted);
+        let counted_waker = Arc::new(CountedWaker);
+        let (waker, mut blocked_proposal) =
+            (Waker::from(Arc::clone(&counted_waker)), Box::pin(propose()));
+        let initial_count = Arc::strong_count(&counted_waker);
         for _ in 0..5 {
-            assert!(waits.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
-            assert_eq!(Arc::strong_count(&counted), others + 1);
+            assert!(blocked_proposal.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
+            assert_eq!(Arc::strong_count(&counted_waker), initial_count + 1);
         }
-        drop(waits);
-        assert_eq!(Arc::strong_count(&counted), others);
+        drop(blocked_proposal);
+        assert_eq!(Arc::strong_count(&counted_waker), initial_count);
 
         for (count, proposal) in (1..).zip(queued) {
             assert_eq!(proposal.await.unwrap(), count);
         }
-        assert_eq!(propose().await.unwrap(), 3, "the cancelled proposal is not in the log");
+        assert_eq!(propose().await.unwrap(), 3, "the cancelled proposal must not be in the log");
     });
 }
 
 #[cfg(feature = "bolt")]
 #[test]
-fn a_client_keeps_its_runtime_until_its_calls_have_ended() {
+fn client_keeps_runtime_alive_during_calls() {
     use std::time::Duration;
 
     use crate::support::in_real_time;
     use jraft_core::rpc::{RpcError, UserMessage};
-    // The loop thread must outlive the last `Runtime` handle.
+    // Uses real time, because the event loop thread must outlive the last `Runtime` handle.
     in_real_time(async {
         // Accepts connections but never responds.
-        let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let to = silent.local_addr().unwrap().to_string().parse().unwrap();
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let endpoint = listener.local_addr().unwrap().to_string().parse().unwrap();
         let client = runtime().user_client();
         let error = loop {
             let request = UserMessage::new("test", "");
-            match client.invoke(&to, request, Duration::from_millis(100)).await.unwrap_err() {
+            match client.invoke(&endpoint, request, Duration::from_millis(100)).await.unwrap_err() {
                 // On a loaded machine the connect timeout may expire first.
-                RpcError::NotConnected { .. } => tick(10).await,
+                RpcError::NotConnected { .. } => sleep_ms(10).await,
                 error => break error,
             }
         };

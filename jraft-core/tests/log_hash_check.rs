@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::support::{PEERS, Sum, number, quick, runtime, tick, within};
+use crate::support::{PEERS, Sum, encode_number, in_virtual_time, runtime, sleep_ms, test_options};
 use jraft_core::members::GroupId;
 use jraft_core::memory::{MemoryLogEngine, MemoryMetaStorage, Network};
 use jraft_core::storage::{
@@ -12,19 +12,19 @@ use jraft_core::storage::{
 };
 use jraft_core::{RaftGroupBuilder, RaftGroupService};
 
-/// More entries than one hash range covers.
-const ENTRIES: i64 = 5000;
-const CHANGED: LogIndex = LogIndex(1234);
+/// More entries than one range of the log hash check (4,096) covers.
+const ENTRY_COUNT: i64 = 5000;
+const ALTERED_INDEX: LogIndex = LogIndex(1234);
 
 /// An in-memory log that alters one entry on read.
-struct Forged(MemoryLogEngine);
+struct AlteringEngine(MemoryLogEngine);
 
-struct ForgedReader(Arc<dyn LogReader>);
+struct AlteringReader(Arc<dyn LogReader>);
 
-impl LogEngine for Forged {
+impl LogEngine for AlteringEngine {
     fn open(&mut self, group: &GroupId) -> Result<OpenedLog, StorageError> {
         let OpenedLog { storage, reader, recovered, .. } = self.0.open(group)?;
-        Ok(OpenedLog::new(storage, Arc::new(ForgedReader(reader)), recovered))
+        Ok(OpenedLog::new(storage, Arc::new(AlteringReader(reader)), recovered))
     }
 
     fn sync(&mut self, done: Durable) {
@@ -32,7 +32,7 @@ impl LogEngine for Forged {
     }
 }
 
-impl LogReader for ForgedReader {
+impl LogReader for AlteringReader {
     fn read(
         &self,
         from: LogIndex,
@@ -40,8 +40,8 @@ impl LogReader for ForgedReader {
         out: &mut Vec<LogEntry>,
     ) -> Result<(), StorageError> {
         self.0.read(from, limit, out)?;
-        for entry in out.iter_mut().filter(|entry| entry.id.index == CHANGED) {
-            entry.data = number(2).into();
+        for entry in out.iter_mut().filter(|entry| entry.id.index == ALTERED_INDEX) {
+            entry.data = encode_number(2).into();
             entry.checksum = Some(entry.compute_checksum());
         }
         Ok(())
@@ -50,40 +50,41 @@ impl LogReader for ForgedReader {
 
 #[test]
 fn log_hash_check_identifies_divergent_member() {
-    within(async {
+    in_virtual_time(async {
         let (runtime, network) = (runtime(), Network::new());
-        let builder = |me: &str| -> RaftGroupBuilder {
-            let builder = RaftGroupService::builder("g", me).initial_conf(PEERS.join(","));
-            builder.runtime(&runtime).in_memory(&network).options(quick())
+        let builder = |address: &str| -> RaftGroupBuilder {
+            let builder = RaftGroupService::builder("g", address).initial_conf(PEERS.join(","));
+            builder.runtime(&runtime).in_memory(&network).options(test_options())
         };
-        let disk = SharedLogEngine::new(Forged(MemoryLogEngine::new()));
+        let disk = SharedLogEngine::new(AlteringEngine(MemoryLogEngine::new()));
         let meta = MemoryMetaStorage::new();
-        let odd = || builder("c:1").log_engine(&disk).meta_storage(meta.clone());
+        let faulty_builder = || builder("c:1").log_engine(&disk).meta_storage(meta.clone());
         let a = builder("a:1").start(Sum::default()).await.unwrap();
         let b = builder("b:1").start(Sum::default()).await.unwrap();
-        let c = odd().start(Sum::default()).await.unwrap();
+        let c = faulty_builder().start(Sum::default()).await.unwrap();
         a.node().wait_for_leader(Duration::from_secs(30)).await.unwrap();
-        let leader = [&a, &b, &c].into_iter().find(|one| one.node().is_leader()).unwrap();
-        let tasks: Vec<_> = (0..ENTRIES).map(|_| leader.node().propose::<i64>(number(1))).collect();
+        let leader = [&a, &b, &c].into_iter().find(|service| service.node().is_leader()).unwrap();
+        let tasks: Vec<_> =
+            (0..ENTRY_COUNT).map(|_| leader.node().propose::<i64>(encode_number(1))).collect();
         for task in tasks {
             task.await.unwrap();
         }
-        let finds = || {
-            let reports = [&a, &b].map(|one| one.node().report());
+        let find_divergence = || {
+            let reports = [&a, &b].map(|service| service.node().report());
             reports.into_iter().find_map(|report| report.state_divergence)
         };
         // The member received correct entries. It reads them from its log only after a restart.
         c.shutdown().await;
-        assert_eq!(finds(), None);
-        let c = odd().start(Sum::default()).await.unwrap();
-        let found = loop {
-            match finds() {
-                Some(found) => break found,
-                None => tick(20).await,
+        assert_eq!(find_divergence(), None);
+        let c = faulty_builder().start(Sum::default()).await.unwrap();
+        let divergence = loop {
+            match find_divergence() {
+                Some(divergence) => break divergence,
+                None => sleep_ms(20).await,
             }
         };
         assert_eq!(
-            found,
+            divergence,
             "c:1 applied different entries than the leader between indexes 0 and 4096"
         );
         for service in [a, b, c] {

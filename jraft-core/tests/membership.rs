@@ -1,6 +1,6 @@
 //! Members that join after compaction and need a snapshot. Follows SOFAJRaft's `NodeTest`.
 
-use crate::support::{LIMIT, runtime, tick, within};
+use crate::support::{TEST_TIMEOUT, in_virtual_time, runtime, sleep_ms};
 use jraft_core::admin::CliService;
 use jraft_core::env::{Rng, SeededRng};
 use jraft_core::members::{Configuration, ConfigurationChange};
@@ -33,23 +33,23 @@ struct Group {
 }
 
 impl Group {
-    async fn start(change: fn(&mut NodeOptions)) -> Self {
+    async fn start(configure: fn(&mut NodeOptions)) -> Self {
         let (runtime, network) = (runtime(), Network::new());
         let mut nodes = Vec::new();
-        for (at, me) in NODES.into_iter().enumerate() {
-            let builder = RaftGroupService::builder("members", me)
+        for (i, address) in NODES.into_iter().enumerate() {
+            let builder = RaftGroupService::builder("members", address)
                 .runtime(&runtime)
                 .in_memory(&network)
                 .configure(|options| options.election_timeout_ms = 500)
-                .configure(change);
-            let builder = if at < 3 { builder.initial_conf("a:1,b:1,c:1") } else { builder };
+                .configure(configure);
+            let builder = if i < 3 { builder.initial_conf("a:1,b:1,c:1") } else { builder };
             nodes.push(builder.start_app(History::default()).await.unwrap());
         }
         Self { runtime, network, nodes }
     }
 
-    fn node(&self, at: usize) -> &Node {
-        self.nodes[at].node()
+    fn node(&self, i: usize) -> &Node {
+        self.nodes[i].node()
     }
 
     async fn leader(&self) -> &RaftGroupService<AppHandle<History>> {
@@ -57,7 +57,7 @@ impl Group {
             let leader = self.nodes.iter().find(|service| service.node().is_leader());
             match leader {
                 Some(leader) => return leader,
-                None => tick(10).await,
+                None => sleep_ms(10).await,
             }
         }
     }
@@ -66,24 +66,24 @@ impl Group {
         loop {
             match self.leader().await.node().change_members(change.clone()).await {
                 Ok(_) => return,
-                Err(AdminError::Rejected(_) | AdminError::Unknown { .. }) => tick(10).await,
+                Err(AdminError::Rejected(_) | AdminError::Unknown { .. }) => sleep_ms(10).await,
                 Err(error) => panic!("{error}"),
             }
         }
     }
 
-    async fn history(&self, at: usize) -> Vec<i64> {
-        self.nodes[at].handle().read(|history| history.0.clone()).await.unwrap()
+    async fn history(&self, i: usize) -> Vec<i64> {
+        self.nodes[i].handle().read(|history| history.0.clone()).await.unwrap()
     }
 }
 
-fn peer(at: usize) -> PeerId {
-    NODES[at].parse().unwrap()
+fn peer(i: usize) -> PeerId {
+    NODES[i].parse().unwrap()
 }
 
 #[test]
-fn new_member_installs_a_snapshot_then_leads() {
-    within(async {
+fn new_member_installs_snapshot_then_leads() {
+    in_virtual_time(async {
         let group = Group::start(|options| {
             options.raft.log_retention_bytes = 0;
             options.raft.snapshot_bytes_per_sec = 20_000;
@@ -93,18 +93,19 @@ fn new_member_installs_a_snapshot_then_leads() {
         for &number in &numbers {
             group.nodes[0].handle().propose(number).await.unwrap();
         }
-        for at in 0..3 {
-            group.node(at).snapshot().await.unwrap();
+        for i in 0..3 {
+            group.node(i).snapshot().await.unwrap();
         }
-        tick(1000).await;
+        sleep_ms(1000).await;
         group.nodes[0].handle().propose(2000).await.unwrap();
         group.change(ConfigurationChange::add_peers([peer(3)])).await;
         assert!(
             group.node(3).status().snapshot.index.0 >= 2000,
             "the new member must install a snapshot"
         );
-        let moved = group.leader().await.node().transfer_leadership(Some(peer(3)), LIMIT).await;
-        assert_eq!(moved.unwrap(), peer(3));
+        let new_leader =
+            group.leader().await.node().transfer_leadership(Some(peer(3)), TEST_TIMEOUT).await;
+        assert_eq!(new_leader.unwrap(), peer(3));
         assert_eq!(group.nodes[3].handle().propose(2001).await.unwrap(), 2002);
         assert_eq!(group.history(1).await, [numbers, vec![2000, 2001]].concat());
         group.runtime.shutdown().await;
@@ -113,16 +114,16 @@ fn new_member_installs_a_snapshot_then_leads() {
 
 #[test]
 fn change_peers_at_random_with_snapshots() {
-    within(async {
+    in_virtual_time(async {
         let group = Group::start(|options| {
             options.raft.log_retention_bytes = 0;
             options.raft.snapshot_log_bytes = 5000;
         })
         .await;
-        let mut chance = SeededRng::new(3).stream("members");
+        let mut rng = SeededRng::new(3).stream("members");
         let (mut added, mut unknown) = (0, 0);
         for round in 0..30 {
-            let members: Vec<PeerId> = (0..6).filter(|_| chance() % 4 > 1).map(peer).collect();
+            let members: Vec<PeerId> = (0..6).filter(|_| rng() % 4 > 1).map(peer).collect();
             if !members.is_empty() {
                 group.change(ConfigurationChange::set_peers(members)).await;
             }
@@ -133,51 +134,51 @@ fn change_peers_at_random_with_snapshots() {
                     Err(_) => unknown += 1,
                 }
                 // Nodes check on a timer whether a snapshot is due.
-                tick(10).await;
+                sleep_ms(10).await;
             }
         }
         group.change(ConfigurationChange::set_peers((0..6).map(peer).collect::<Vec<_>>())).await;
         let history = group.history(0).await;
         assert!((added..=added + unknown).contains(&history.len()), "{added}, {unknown}");
         assert!(history.is_sorted() && unknown < 20, "{unknown}");
-        for at in 1..6 {
-            assert_eq!(group.history(at).await, history);
+        for i in 1..6 {
+            assert_eq!(group.history(i).await, history);
         }
-        assert!((3..6).any(|at| group.node(at).status().snapshot.index.0 > 0));
+        assert!((3..6).any(|i| group.node(i).status().snapshot.index.0 > 0));
         group.runtime.shutdown().await;
     });
 }
 
 #[test]
 fn non_member_rejects_immediately_and_lists_members() {
-    within(async {
+    in_virtual_time(async {
         let group = Group::start(|options| options.rpc.rpc_default_timeout = 600_000).await;
         group.nodes[0].handle().propose(1).await.unwrap();
         group.change(ConfigurationChange::remove_peers([peer(2)])).await;
         while group.node(2).leader().is_some() {
-            tick(10).await;
+            sleep_ms(10).await;
         }
-        let others: Configuration = "a:1,b:1".parse().unwrap();
+        let remaining_members: Configuration = "a:1,b:1".parse().unwrap();
         let listed_members = |reason: &Rejection| match reason {
             Rejection::NotMember { members, .. } => members.clone(),
             other => panic!("{other}"),
         };
         let removed = group.nodes[2].handle();
         let Err(ProposeError::Rejected(reason)) = removed.propose(2).await else { panic!() };
-        assert_eq!(listed_members(&reason), others);
+        assert_eq!(listed_members(&reason), remaining_members);
         assert_eq!(
             listed_members(&removed.read(|history| history.0.len()).await.unwrap_err()),
-            others
+            remaining_members
         );
         assert_eq!(
-            listed_members(&group.node(2).wait_for_leader(LIMIT * 2).await.unwrap_err()),
-            others
+            listed_members(&group.node(2).wait_for_leader(TEST_TIMEOUT * 2).await.unwrap_err()),
+            remaining_members
         );
         let cli = CliService::in_memory(&group.runtime, &group.network);
         let only_removed = "c:1,f:1".parse().unwrap();
         let reason = cli.get_leader(removed.node().group(), &only_removed).await.unwrap_err();
         assert!(reason.is(RaftError::EPERM) && reason.message().contains("a:1,b:1"), "{reason}");
-        // It was never added.
+        // This node was never added to the group.
         let Err(ProposeError::Rejected(reason)) = group.nodes[5].handle().propose(2).await else {
             panic!()
         };

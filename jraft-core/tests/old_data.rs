@@ -1,4 +1,4 @@
-//! Reads a log and a snapshot from an early 0.1.0, written before commands had IDs and timestamps.
+//! Reads a log and a snapshot that an early version wrote, before commands had IDs and timestamps.
 //!
 //! `old_data` is the data directory of a leader that ran the state machine below. Two commands were
 //! proposed on the leader and three were forwarded by a learner. The snapshot covers the first two;
@@ -11,7 +11,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use crate::support::scripted_transport::ScriptedTransport;
-use crate::support::{quick, runtime, within};
+use crate::support::{in_virtual_time, runtime, test_options};
 use jraft_core::members::ConfigurationChange;
 use jraft_core::{App, RaftGroupService};
 use serde::{Deserialize, Serialize};
@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Default, Serialize, Deserialize)]
 struct Stock(BTreeMap<String, u32>);
 
+/// The variant and field names are stored in `old_data`, so they cannot change.
 #[derive(Serialize, Deserialize)]
 enum Order {
     Bring(String, u32),
@@ -30,34 +31,34 @@ impl App for Stock {
     type Out = u32;
 
     fn apply(&mut self, order: Order) -> u32 {
-        let (what, change) = match order {
+        let (item, change) = match order {
             Order::Bring(what, count) => (what, i64::from(count)),
             Order::Take { what } => (what, -1),
         };
-        let count = self.0.entry(what).or_default();
+        let count = self.0.entry(item).or_default();
         *count = u32::try_from(i64::from(*count) + change).unwrap();
         *count
     }
 }
 
-fn copy(from: &Path, to: &Path) {
+fn copy_dir(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for entry in fs::read_dir(from).unwrap() {
-        let (path, copied) = (entry.as_ref().unwrap().path(), to.join(entry.unwrap().file_name()));
+        let (path, target) = (entry.as_ref().unwrap().path(), to.join(entry.unwrap().file_name()));
         if path.is_dir() {
-            copy(&path, &copied);
+            copy_dir(&path, &target);
         } else {
-            fs::copy(path, copied).unwrap();
+            fs::copy(path, target).unwrap();
         }
     }
 }
 
 #[test]
-fn a_log_and_a_snapshot_of_an_early_version_are_read() {
-    within(async {
+fn reads_data_directory_of_early_version() {
+    in_virtual_time(async {
         for has_snapshot in [true, false] {
             let dir = tempfile::tempdir().unwrap();
-            copy(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/old_data"), dir.path());
+            copy_dir(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/old_data"), dir.path());
             if !has_snapshot {
                 fs::remove_dir_all(dir.path().join("snapshot")).unwrap();
             }
@@ -68,16 +69,18 @@ fn a_log_and_a_snapshot_of_an_early_version_are_read() {
                 let builder = builder
                     .runtime(&runtime)
                     .rpc(Arc::new(ScriptedTransport::new()))
-                    .options(quick());
+                    .options(test_options());
                 builder.data_dir(dir.path()).start_app(Stock::default())
             };
             let service = start().await.unwrap();
             let stock = service.handle().read(|stock| stock.0.clone()).await.unwrap();
-            let left = [("apples".to_owned(), 3), ("pears".to_owned(), 6)];
-            assert_eq!(stock, left.into(), "with a snapshot: {has_snapshot}");
-            // Otherwise the group waits for the learner before it accepts a request with an ID.
-            let learner = ConfigurationChange::remove_learners(["127.0.0.1:2".parse().unwrap()]);
-            service.node().change_members(learner).await.unwrap();
+            let expected = [("apples".to_owned(), 3), ("pears".to_owned(), 6)];
+            assert_eq!(stock, expected.into(), "with a snapshot: {has_snapshot}");
+            // Remove the learner. Otherwise the group waits for its version before accepting a
+            // request ID.
+            let remove_learner =
+                ConfigurationChange::remove_learners(["127.0.0.1:2".parse().unwrap()]);
+            service.node().change_members(remove_learner).await.unwrap();
             // New commands follow the old ones, and a new snapshot covers both.
             let id = service.handle().new_request_id();
             let take = || Order::Take { what: "pears".to_owned() };
@@ -85,7 +88,11 @@ fn a_log_and_a_snapshot_of_an_early_version_are_read() {
             service.node().snapshot().await.unwrap();
             service.shutdown().await;
             let service = start().await.unwrap();
-            assert_eq!(service.handle().propose_once(id, take()).await.unwrap(), 5, "once");
+            assert_eq!(
+                service.handle().propose_once(id, take()).await.unwrap(),
+                5,
+                "the retry must not be applied"
+            );
             service.shutdown().await;
             runtime.shutdown().await;
         }

@@ -5,7 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use crate::support::faulty_transport::FaultyTransport;
-use crate::support::{Sum, Unused, number, quick, runtime, within};
+use crate::support::{Sum, UnusedProcessor, encode_number, in_virtual_time, runtime, test_options};
 use jraft_core::members::GroupId;
 use jraft_core::memory::{MemoryLogEngine, MemoryMetaStorage, Network};
 use jraft_core::status::Role;
@@ -16,15 +16,15 @@ use jraft_core::storage::{
 use jraft_core::{Node, RaftError, RaftGroupService};
 
 #[test]
-fn transport_panic_stops_the_node() {
-    within(async {
+fn transport_panic_stops_node() {
+    in_virtual_time(async {
         let (runtime, network) = (runtime(), Network::new());
         let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1,b:1");
-        let builder = builder.runtime(&runtime).in_memory(&network).options(quick());
+        let builder = builder.runtime(&runtime).in_memory(&network).options(test_options());
         let service =
             builder.rpc(Arc::new(FaultyTransport::Panicking)).start(Sum::default()).await.unwrap();
-        let stopped = service.stopped().await;
-        assert!(stopped.is(RaftError::EINTERNAL), "{stopped}");
+        let reason = service.stopped().await;
+        assert!(reason.is(RaftError::EINTERNAL), "{reason}");
         assert_eq!(service.node().status().role, Role::Error);
         service.shutdown().await;
     });
@@ -33,12 +33,12 @@ fn transport_panic_stops_the_node() {
 /// An in-memory log whose writer or reader panics.
 struct PanickingEngine {
     inner: MemoryLogEngine,
-    writes: bool,
+    can_write: bool,
 }
 
 struct PanickingLog {
     inner: Box<dyn LogStorage>,
-    writes: bool,
+    can_write: bool,
 }
 
 struct PanickingReader(Arc<dyn LogReader>);
@@ -46,7 +46,7 @@ struct PanickingReader(Arc<dyn LogReader>);
 impl LogEngine for PanickingEngine {
     fn open(&mut self, group: &GroupId) -> Result<OpenedLog, StorageError> {
         let OpenedLog { storage, reader, recovered, .. } = self.inner.open(group)?;
-        let storage = PanickingLog { inner: storage, writes: self.writes };
+        let storage = PanickingLog { inner: storage, can_write: self.can_write };
         Ok(OpenedLog::new(Box::new(storage), Arc::new(PanickingReader(reader)), recovered))
     }
 
@@ -57,7 +57,7 @@ impl LogEngine for PanickingEngine {
 
 impl LogStorage for PanickingLog {
     fn append(&mut self, entries: &[LogEntry]) -> Result<(), StorageError> {
-        assert!(self.writes, "a log that was told to panic");
+        assert!(self.can_write, "injected log panic");
         self.inner.append(entries)
     }
 
@@ -82,24 +82,26 @@ impl LogReader for PanickingReader {
         out: &mut Vec<LogEntry>,
     ) -> Result<(), StorageError> {
         let _ = (from, limit, out, &self.0);
-        panic!("a reader that was told to panic");
+        panic!("injected reader panic");
     }
 }
 
 #[test]
-fn log_write_panic_stops_the_node() {
-    within(async {
+fn log_write_panic_stops_node() {
+    in_virtual_time(async {
         let (runtime, network) = (runtime(), Network::new());
-        let engine =
-            SharedLogEngine::new(PanickingEngine { inner: MemoryLogEngine::new(), writes: false });
-        let start = |me: &str| {
-            let builder = RaftGroupService::builder("g", me).initial_conf(me);
-            let builder = builder.runtime(&runtime).in_memory(&network).options(quick());
+        let engine = SharedLogEngine::new(PanickingEngine {
+            inner: MemoryLogEngine::new(),
+            can_write: false,
+        });
+        let start = |address: &str| {
+            let builder = RaftGroupService::builder("g", address).initial_conf(address);
+            let builder = builder.runtime(&runtime).in_memory(&network).options(test_options());
             builder.log_engine(&engine).start(Sum::default())
         };
         let service = start("a:1").await.unwrap();
-        let stopped = service.stopped().await;
-        assert!(stopped.is(RaftError::EIO), "{stopped}");
+        let reason = service.stopped().await;
+        assert!(reason.is(RaftError::EIO), "{reason}");
         service.shutdown().await;
         // The log worker has exited. Later callers get an error instead of waiting.
         let error = start("a:1").await.unwrap_err();
@@ -108,43 +110,49 @@ fn log_write_panic_stops_the_node() {
 }
 
 #[test]
-fn log_read_panic_stops_the_node() {
-    within(async {
+fn log_read_panic_stops_node() {
+    in_virtual_time(async {
         let (runtime, network) = (runtime(), Network::new());
-        let engine =
-            SharedLogEngine::new(PanickingEngine { inner: MemoryLogEngine::new(), writes: true });
+        let engine = SharedLogEngine::new(PanickingEngine {
+            inner: MemoryLogEngine::new(),
+            can_write: true,
+        });
         let meta = MemoryMetaStorage::new();
         let start = || {
             let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1");
-            let builder = builder.runtime(&runtime).in_memory(&network).options(quick());
+            let builder = builder.runtime(&runtime).in_memory(&network).options(test_options());
             builder.log_engine(&engine).meta_storage(meta.clone()).start(Sum::default())
         };
         let service = start().await.unwrap();
         service.node().watch().until(|status| status.role == Role::Leader).await;
-        assert_eq!(service.node().propose::<i64>(number(1)).await.unwrap(), 1);
+        assert_eq!(service.node().propose::<i64>(encode_number(1)).await.unwrap(), 1);
         service.shutdown().await;
         // The restart reads the previously applied entries from the log.
         let service = start().await.unwrap();
-        let stopped = service.stopped().await;
-        assert!(stopped.is(RaftError::ESTATEMACHINE), "{stopped}");
+        let reason = service.stopped().await;
+        assert!(reason.is(RaftError::ESTATEMACHINE), "{reason}");
         service.shutdown().await;
     });
 }
 
 #[test]
 fn panic_during_start_releases_resources() {
-    within(async {
+    in_virtual_time(async {
         let (runtime, network) = (runtime(), Network::new());
         let builder = || {
             let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1");
-            builder.runtime(&runtime).in_memory(&network).options(quick())
+            builder.runtime(&runtime).in_memory(&network).options(test_options())
         };
-        let panicking = |_: &Node| -> Unused { panic!("a processor that was told to panic") };
-        builder().user_processor(panicking).start(Sum::default()).await.unwrap_err();
+        let panicking_factory =
+            |_: &Node| -> UnusedProcessor { panic!("injected processor panic") };
+        builder().user_processor(panicking_factory).start(Sum::default()).await.unwrap_err();
         assert!(runtime.node_manager().all().is_empty());
-        let service = builder().start(Sum::default()).await.expect("the address was released");
+        let service = builder()
+            .start(Sum::default())
+            .await
+            .expect("the failed start must release the address");
         service.shutdown().await;
-        let all_well = catch_unwind(AssertUnwindSafe(|| drop(runtime)));
-        assert!(all_well.is_ok());
+        let drop_result = catch_unwind(AssertUnwindSafe(|| drop(runtime)));
+        assert!(drop_result.is_ok());
     });
 }

@@ -1,7 +1,8 @@
 //! ReadIndex and lease reads wait until the state machine has applied the read index.
 
 use crate::support::{
-    LIMIT, PEERS, Sum, block, blocking_runtime, number, quick, runtime, tick, within,
+    PEERS, Sum, TEST_TIMEOUT, block, blocking_runtime, encode_number, in_virtual_time, runtime,
+    sleep_ms, test_options,
 };
 use jraft_core::memory::Network;
 use jraft_core::option::ReadOnlyOption;
@@ -9,14 +10,14 @@ use jraft_core::storage::LogIndex;
 use jraft_core::{ApplyError, Entries, Node, RaftGroupService, Rejection, Runtime, StateMachine};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
-/// Applies or fails each entry on the test's signal.
-struct Held(UnboundedReceiver<bool>);
+/// Waits for a signal before each entry: `true` applies it, and `false` fails.
+struct SignalledMachine(UnboundedReceiver<bool>);
 
-impl StateMachine for Held {
+impl StateMachine for SignalledMachine {
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
         for _ in entries {
             if !block(self.0.recv()).unwrap_or(true) {
-                return Err(ApplyError::new("told to fail"));
+                return Err(ApplyError::new("injected failure"));
             }
         }
         Ok(())
@@ -24,31 +25,33 @@ impl StateMachine for Held {
 }
 
 /// Starts a single-voter group with an entry that is committed but not applied.
-async fn held(max_lag: i64) -> (Runtime, RaftGroupService, UnboundedSender<bool>) {
-    let (runtime, (resume, held)) = (blocking_runtime(), unbounded_channel());
+async fn start_with_unapplied_entry(
+    max_lag: i64,
+) -> (Runtime, RaftGroupService, UnboundedSender<bool>) {
+    let (runtime, (resume, signals)) = (blocking_runtime(), unbounded_channel());
     let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1").runtime(&runtime);
     let builder = builder.in_memory(&Network::new());
     let builder = builder.configure(move |options| options.raft.max_read_index_lag = max_lag);
-    let service = builder.start(Held(held)).await.unwrap();
-    service.node().wait_for_leader(LIMIT).await.unwrap();
-    drop(service.node().propose::<()>(number(1)));
+    let service = builder.start(SignalledMachine(signals)).await.unwrap();
+    service.node().wait_for_leader(TEST_TIMEOUT).await.unwrap();
+    drop(service.node().propose::<()>(encode_number(1)));
     service.node().watch().until(|status| status.committed == LogIndex(2)).await;
     (runtime, service, resume)
 }
 
 #[test]
 fn read_waits_until_its_index_is_applied() {
-    within(async {
-        let (runtime, service, resume) = held(-1).await;
+    in_virtual_time(async {
+        let (runtime, service, resume) = start_with_unapplied_entry(-1).await;
         let mut read = service.node().read_index();
         tokio::select! {
             biased;
-            index = &mut read => panic!("{index:?} is not applied"),
-            () = tick(100) => {}
+            index = &mut read => panic!("the read must wait until {index:?} is applied"),
+            () = sleep_ms(100) => {}
         }
         resume.send(true).unwrap();
         assert_eq!(read.await.unwrap(), LogIndex(2));
-        // Now there is nothing to wait for.
+        // The read index is already applied, so this read does not wait.
         assert_eq!(service.node().read_index().await.unwrap(), LogIndex(2));
         runtime.shutdown().await;
     });
@@ -56,36 +59,36 @@ fn read_waits_until_its_index_is_applied() {
 
 #[test]
 fn read_times_out_if_apply_stalls() {
-    within(async {
-        let (runtime, service, resume) = held(-1).await;
+    in_virtual_time(async {
+        let (runtime, service, resume) = start_with_unapplied_entry(-1).await;
         let reason = service.node().read_index().await.unwrap_err();
         assert!(matches!(&reason, Rejection::Timeout(_)), "{reason}");
-        let text = "read-index request timeout: applied index 1 has not reached read index 2;";
-        assert!(reason.status().message().starts_with(text), "{reason}");
+        let expected = "read-index request timeout: applied index 1 has not reached read index 2;";
+        assert!(reason.status().message().starts_with(expected), "{reason}");
         resume.send(true).unwrap();
         runtime.shutdown().await;
     });
 }
 
 #[test]
-fn read_fails_when_the_state_machine_fails() {
-    within(async {
-        let (runtime, service, resume) = held(-1).await;
+fn read_fails_when_state_machine_fails() {
+    in_virtual_time(async {
+        let (runtime, service, resume) = start_with_unapplied_entry(-1).await;
         let read = service.node().read_index();
-        tick(50).await;
+        sleep_ms(50).await;
         resume.send(false).unwrap();
         let reason = read.await.unwrap_err();
-        assert!(reason.to_string().contains("told to fail"), "{reason}");
+        assert!(reason.to_string().contains("injected failure"), "{reason}");
         let reason = service.node().read_index().await.unwrap_err();
-        assert!(reason.to_string().contains("halted at entry 2: told to fail"), "{reason}");
+        assert!(reason.to_string().contains("halted at entry 2: injected failure"), "{reason}");
         runtime.shutdown().await;
     });
 }
 
 #[test]
 fn lagging_node_rejects_reads() {
-    within(async {
-        let (runtime, service, resume) = held(0).await;
+    in_virtual_time(async {
+        let (runtime, service, resume) = start_with_unapplied_entry(0).await;
         let reason = service.node().read_index().await.unwrap_err();
         assert!(reason.to_string().contains("over maxReadIndexLag"), "{reason}");
         resume.send(true).unwrap();
@@ -98,9 +101,9 @@ fn lagging_node_rejects_reads() {
 /// Repeats ten additions followed by a read on one of the nodes.
 async fn add_and_read(nodes: &[Node], leader: &Node, worker: usize) {
     for round in 0..20 {
-        let adds: Vec<_> = (0..10).map(|_| leader.propose::<i64>(number(1))).collect();
-        for add in adds {
-            add.await.unwrap();
+        let proposals: Vec<_> = (0..10).map(|_| leader.propose::<i64>(encode_number(1))).collect();
+        for proposal in proposals {
+            proposal.await.unwrap();
         }
         let acknowledged = leader.status().committed;
         let reader = &nodes[(worker + round) % nodes.len()];
@@ -128,12 +131,12 @@ fn members_and_learners_read_with_leader_lease() {
 }
 
 fn read_on_every_node(option: ReadOnlyOption) {
-    within(async {
+    in_virtual_time(async {
         let (runtime, network) = (runtime(), Network::new());
         let mut services = Vec::new();
-        for me in [&PEERS[..], &["d:1"]].concat() {
-            let builder = RaftGroupService::builder("reads", me).runtime(&runtime);
-            let builder = builder.initial_conf("a:1,b:1,c:1,d:1/learner").options(quick());
+        for address in [&PEERS[..], &["d:1"]].concat() {
+            let builder = RaftGroupService::builder("reads", address).runtime(&runtime);
+            let builder = builder.initial_conf("a:1,b:1,c:1,d:1/learner").options(test_options());
             let builder = builder.configure(move |options| {
                 options.raft.read_only_options = option;
                 // With leases, a newly started member votes only after a full election timeout.
@@ -141,17 +144,17 @@ fn read_on_every_node(option: ReadOnlyOption) {
             });
             services.push(builder.in_memory(&network).start(Sum::default()).await.unwrap());
         }
-        let nodes: Vec<Node> = services.iter().map(|one| one.node().clone()).collect();
+        let nodes: Vec<Node> = services.iter().map(|service| service.node().clone()).collect();
         for node in &nodes {
-            node.wait_for_leader(LIMIT).await.unwrap();
+            node.wait_for_leader(TEST_TIMEOUT).await.unwrap();
         }
         let leader = nodes.iter().find(|node| node.is_leader()).unwrap().clone();
         let work = |worker| add_and_read(&nodes, &leader, worker);
         tokio::join!(work(0), work(1), work(2), work(3), work(4));
-        assert_eq!(leader.propose::<i64>(number(0)).await.unwrap(), 1000);
+        assert_eq!(leader.propose::<i64>(encode_number(0)).await.unwrap(), 1000);
         if option == ReadOnlyOption::LeaseBased {
             while !completes_immediately(&leader).await {
-                tick(10).await;
+                sleep_ms(10).await;
             }
         }
         runtime.shutdown().await;

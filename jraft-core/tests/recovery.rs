@@ -13,18 +13,18 @@ use jraft_rpc::BoltRpcFactory;
 use jraft_rpc::io::PipeNet;
 
 use crate::support::counter::Counter;
-use crate::support::{PEERS, runtime, within};
+use crate::support::{PEERS, in_virtual_time, runtime};
 
 type Service = RaftGroupService<AppHandle<Counter>>;
 
 /// The only member of the lost group.
-const LOST: &str = "lost:1";
+const LOST_MEMBER: &str = "lost:1";
 
 /// Returns a builder for a member with a data directory that uses Bolt over pipes.
-pub(crate) fn builder(net: &PipeNet, me: &str, conf: &str, dir: &Path) -> RaftGroupBuilder {
+pub(crate) fn builder(net: &PipeNet, address: &str, conf: &str, dir: &Path) -> RaftGroupBuilder {
     let runtime = runtime();
     let rpc = BoltRpcFactory::new(runtime.env(), Arc::new(net.clone()), Default::default());
-    RaftGroupService::builder("sum", me)
+    RaftGroupService::builder("sum", address)
         .initial_conf(conf)
         .runtime(&runtime)
         .rpc(Arc::new(rpc))
@@ -35,44 +35,51 @@ pub(crate) fn builder(net: &PipeNet, me: &str, conf: &str, dir: &Path) -> RaftGr
         .data_dir(dir)
 }
 
-async fn start(net: &PipeNet, me: &str, conf: &str, dir: &Path, from: Option<&Path>) -> Service {
-    let mut builder = builder(net, me, conf, dir);
-    if let Some(from) = from {
-        builder = builder.recover_from(from);
+async fn start(
+    net: &PipeNet,
+    address: &str,
+    conf: &str,
+    dir: &Path,
+    backup: Option<&Path>,
+) -> Service {
+    let mut builder = builder(net, address, conf, dir);
+    if let Some(backup) = backup {
+        builder = builder.recover_from(backup);
     }
     builder.start_app(Counter::default()).await.unwrap()
 }
 
 fn only_snapshot(dir: &Path) -> PathBuf {
-    let names = std::fs::read_dir(dir.join("snapshot")).unwrap().map(|entry| entry.unwrap().path());
-    let found: Vec<_> = names.collect();
-    assert_eq!(found.len(), 1, "{found:?}");
-    found[0].clone()
+    let entries =
+        std::fs::read_dir(dir.join("snapshot")).unwrap().map(|entry| entry.unwrap().path());
+    let paths: Vec<_> = entries.collect();
+    assert_eq!(paths.len(), 1, "{paths:?}");
+    paths[0].clone()
 }
 
 #[test]
 fn bootstrap_with_snapshot() {
-    within(async {
+    in_virtual_time(async {
         let dirs = tempfile::tempdir().unwrap();
         let dir = |name: &str| dirs.path().join(name);
         let net = PipeNet::new();
-        let old = start(&net, LOST, LOST, &dir("old"), None).await;
-        assert_eq!(old.handle().propose(42).await.unwrap(), 42);
-        let last = old.node().snapshot().await.unwrap();
-        old.shutdown().await;
+        let lost_member = start(&net, LOST_MEMBER, LOST_MEMBER, &dir("old"), None).await;
+        assert_eq!(lost_member.handle().propose(42).await.unwrap(), 42);
+        let snapshot_id = lost_member.node().snapshot().await.unwrap();
+        lost_member.shutdown().await;
 
-        let copy = only_snapshot(&dir("old"));
+        let backup = only_snapshot(&dir("old"));
         for round in 0..2 {
             let mut services = Vec::new();
             for name in PEERS {
                 let conf = PEERS.join(",");
-                services.push(start(&net, name, &conf, &dir(name), Some(&copy)).await);
+                services.push(start(&net, name, &conf, &dir(name), Some(&backup)).await);
             }
             let expected = 42 + round;
             assert_eq!(services[1].handle().read(|sum| sum.0).await.unwrap(), expected);
             assert_eq!(services[2].handle().propose(1).await.unwrap(), expected + 1);
             let status = services[0].node().status();
-            assert!(status.last_log.index > last.index && status.conf.peers().len() == 3);
+            assert!(status.last_log.index > snapshot_id.index && status.conf.peers().len() == 3);
             for service in services {
                 service.shutdown().await;
             }
@@ -82,21 +89,21 @@ fn bootstrap_with_snapshot() {
 
 /// Two members lose their disks while they are still configured to bootstrap from the backup.
 #[test]
-fn stale_backup_does_not_bootstrap_beside_a_member_with_data() {
-    within(async {
+fn stale_backup_does_not_override_surviving_member() {
+    in_virtual_time(async {
         let dirs = tempfile::tempdir().unwrap();
         let dir = |name: &str| dirs.path().join(name);
         let net = PipeNet::new();
-        let old = start(&net, LOST, LOST, &dir("old"), None).await;
-        assert_eq!(old.handle().propose(42).await.unwrap(), 42);
-        old.node().snapshot().await.unwrap();
-        old.shutdown().await;
+        let lost_member = start(&net, LOST_MEMBER, LOST_MEMBER, &dir("old"), None).await;
+        assert_eq!(lost_member.handle().propose(42).await.unwrap(), 42);
+        lost_member.node().snapshot().await.unwrap();
+        lost_member.shutdown().await;
 
-        let (copy, conf) = (only_snapshot(&dir("old")), PEERS.join(","));
+        let (backup, conf) = (only_snapshot(&dir("old")), PEERS.join(","));
         let start_all = async || {
             let mut services = Vec::new();
             for name in PEERS {
-                services.push(start(&net, name, &conf, &dir(name), Some(&copy)).await);
+                services.push(start(&net, name, &conf, &dir(name), Some(&backup)).await);
             }
             services
         };
@@ -108,17 +115,20 @@ fn stale_backup_does_not_bootstrap_beside_a_member_with_data() {
         PEERS[..2].iter().for_each(|name| std::fs::remove_dir_all(dir(name)).unwrap());
         let services = start_all().await;
         let leader = services[0].node().wait_for_leader(Duration::from_secs(2)).await;
-        assert!(leader.is_err(), "{leader:?} leads without the surviving member's data");
+        assert!(
+            leader.is_err(),
+            "the group must not elect a leader without the surviving member's data: {leader:?}"
+        );
         services[2].node().reset_peers(conf.parse().unwrap()).await.unwrap();
         assert_eq!(services[0].handle().read(|sum| sum.0).await.unwrap(), 43);
     });
 }
 
-/// The `App` for data written by the first library version: commands, a forwarded command, a fence
-/// and a snapshot.
-struct First(i64);
+/// Saves snapshots in the `App` format of the first library version. The test writes that version's
+/// log entries directly: two commands, a forwarded command and a fence.
+struct FirstVersionMachine(i64);
 
-impl StateMachine for First {
+impl StateMachine for FirstVersionMachine {
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
         entries.for_each(|entry| entry.reply(()));
         Ok(())
@@ -131,23 +141,23 @@ impl StateMachine for First {
 }
 
 #[test]
-fn logs_and_snapshots_of_the_first_version_are_read() {
-    within(async {
+fn reads_log_and_snapshot_of_first_version() {
+    in_virtual_time(async {
         let dirs = tempfile::tempdir().unwrap();
         let net = PipeNet::new();
         let builder = || builder(&net, "a:1", "a:1", dirs.path());
-        let first = builder().start(First(40)).await.unwrap();
-        let propose = |payload: &[u8]| first.node().propose::<()>(payload.to_vec());
-        first.node().wait_for_leader(Duration::from_secs(20)).await.unwrap();
+        let first_version = builder().start(FirstVersionMachine(40)).await.unwrap();
+        let propose = |payload: &[u8]| first_version.node().propose::<()>(payload.to_vec());
+        first_version.node().wait_for_leader(Duration::from_secs(20)).await.unwrap();
         propose(&[1, 0, 40]).await.unwrap();
-        first.node().snapshot().await.unwrap();
-        let stamp = [7; 16];
+        first_version.node().snapshot().await.unwrap();
+        let forward_id = [7; 16];
         propose(&[1, 0, 1]).await.unwrap();
-        propose(&[&[1, 1][..], &stamp, &[2]].concat()).await.unwrap();
-        propose(&[&[1, 0x40][..], &stamp].concat()).await.unwrap();
-        first.shutdown().await;
-        let now = builder().start_app(Counter::default()).await.unwrap();
-        assert_eq!(now.handle().propose(100).await.unwrap(), 143);
-        now.shutdown().await;
+        propose(&[&[1, 1][..], &forward_id, &[2]].concat()).await.unwrap();
+        propose(&[&[1, 0x40][..], &forward_id].concat()).await.unwrap();
+        first_version.shutdown().await;
+        let current = builder().start_app(Counter::default()).await.unwrap();
+        assert_eq!(current.handle().propose(100).await.unwrap(), 143);
+        current.shutdown().await;
     });
 }

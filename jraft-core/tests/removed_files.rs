@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::support::{PEERS, Sum, number, quick, runtime, within};
+use crate::support::{PEERS, Sum, encode_number, in_virtual_time, runtime, test_options};
 use jraft_core::members::GroupId;
 use jraft_core::memory::{MemoryLogEngine, Network};
 use jraft_core::status::Role;
@@ -12,12 +12,12 @@ use jraft_core::{PeerId, RaftError, RaftGroupService};
 
 /// A log that can simulate the removal of its files.
 #[derive(Default)]
-struct Files {
+struct RemovableLog {
     log: MemoryLogEngine,
-    removed: Arc<AtomicBool>,
+    is_removed: Arc<AtomicBool>,
 }
 
-impl LogEngine for Files {
+impl LogEngine for RemovableLog {
     fn open(&mut self, group: &GroupId) -> Result<OpenedLog, StorageError> {
         self.log.open(group)
     }
@@ -27,7 +27,7 @@ impl LogEngine for Files {
     }
 
     fn check_files(&mut self) -> Result<(), StorageError> {
-        match self.removed.load(Ordering::SeqCst) {
+        match self.is_removed.load(Ordering::SeqCst) {
             true => Err(StorageError::Other("the files were removed".to_owned())),
             false => Ok(()),
         }
@@ -35,31 +35,32 @@ impl LogEngine for Files {
 }
 
 #[test]
-fn leader_steps_down_and_stops_if_its_files_are_removed() {
-    within(async {
+fn leader_stops_if_its_files_are_removed() {
+    in_virtual_time(async {
         let (runtime, network) = (runtime(), Network::new());
-        let (mut services, mut removed) = (Vec::new(), Vec::new());
-        for me in PEERS {
-            let files = Files::default();
-            removed.push(Arc::clone(&files.removed));
-            let builder = RaftGroupService::builder("g", me).initial_conf(PEERS.join(","));
-            let builder = builder.runtime(&runtime).in_memory(&network).options(quick());
-            let builder = builder.log_engine(&SharedLogEngine::new(files));
+        let (mut services, mut removal_flags) = (Vec::new(), Vec::new());
+        for address in PEERS {
+            let engine = RemovableLog::default();
+            removal_flags.push(Arc::clone(&engine.is_removed));
+            let builder = RaftGroupService::builder("g", address).initial_conf(PEERS.join(","));
+            let builder = builder.runtime(&runtime).in_memory(&network).options(test_options());
+            let builder = builder.log_engine(&SharedLogEngine::new(engine));
             services.push(builder.start(Sum::default()).await.unwrap());
         }
         let mut watch = services[0].node().watch();
         let leader = watch.until(|status| status.leader.is_some()).await.leader.unwrap();
-        let at = services.iter().position(|one| *one.node().id() == leader).unwrap();
-        let node = services[at].node();
+        let leader_index =
+            services.iter().position(|service| *service.node().id() == leader).unwrap();
+        let node = services[leader_index].node();
         node.watch().until(|status| status.role == Role::Leader).await;
-        assert_eq!(node.propose::<i64>(number(1)).await.unwrap(), 1);
-        removed[at].store(true, Ordering::SeqCst);
+        assert_eq!(node.propose::<i64>(encode_number(1)).await.unwrap(), 1);
+        removal_flags[leader_index].store(true, Ordering::SeqCst);
         // The node detects the removal without any write or request.
-        let reason = services[at].stopped().await;
+        let reason = services[leader_index].stopped().await;
         assert!(reason.is(RaftError::EIO) && reason.message().contains("were removed"), "{reason}");
-        let mut watch = services[(at + 1) % PEERS.len()].node().watch();
-        let is_new = |next: &PeerId| *next != leader;
-        let next = watch.until(|status| status.leader.as_ref().is_some_and(is_new)).await;
-        assert_ne!(next.role, Role::Error);
+        let mut watch = services[(leader_index + 1) % PEERS.len()].node().watch();
+        let is_new_leader = |peer: &PeerId| *peer != leader;
+        let status = watch.until(|status| status.leader.as_ref().is_some_and(is_new_leader)).await;
+        assert_ne!(status.role, Role::Error);
     });
 }

@@ -19,16 +19,16 @@ type AppProposal = jraft_core::task::AppProposal<Counter>;
 type RaftGroupService = jraft_core::RaftGroupService<AppHandle>;
 
 /// Returns a placeholder argument. Only its type matters.
-fn any<T>() -> T {
-    unreachable!("the calls below are compiled and never made")
+fn argument<T>() -> T {
+    unreachable!("the calls are only type-checked")
 }
 
-fn must_send(_: impl Future + Send) {}
+fn assert_send(_: impl Future + Send) {}
 
 /// Type-checks the calls and returns their names.
-macro_rules! sends {
+macro_rules! assert_calls_are_send {
     ($($type:ident::$method:ident($($argument:expr),*);)+) => {{
-        let calls = || { $(must_send($type::$method($($argument),*));)+ };
+        let calls = || { $(assert_send($type::$method($($argument),*));)+ };
         let _: &dyn Fn() = &calls;
         [$(concat!(stringify!($type), "::", stringify!($method))),+]
     }};
@@ -36,78 +36,78 @@ macro_rules! sends {
 
 /// Fails if a public `async fn` is missing from this list.
 #[test]
-fn every_public_future_can_be_sent_to_another_thread() {
-    let calls = sends! {
-        AppHandle::read(any(), |count: &Counter| count.0);
-        AppHandle::read_after(any(), any(), |count: &Counter| count.0);
-        AppHandle::read_local(any(), |count: &Counter| count.0);
-        AppHandle::wait_for(any(), |count: &Counter| Some(count.0));
-        AppHandle::while_leading(any(), |_| async {});
-        AppProposal::with_index(any());
-        CliService::add_learners(any(), any(), any(), any());
-        CliService::add_peer(any(), any(), any(), any());
-        CliService::change_peers(any(), any(), any(), any());
-        CliService::check_hash(any(), any(), any());
-        CliService::get_alive_learners(any(), any(), any());
-        CliService::get_alive_members(any(), any(), any());
-        CliService::get_alive_peers(any(), any(), any());
-        CliService::get_leader(any(), any(), any());
-        CliService::wait_for_leader(any(), any(), any(), any());
-        CliService::get_member_statuses(any(), any(), any());
-        CliService::get_records(any(), any(), any());
-        CliService::get_learners(any(), any(), any());
-        CliService::get_members(any(), any(), any());
-        CliService::get_peers(any(), any(), any());
-        CliService::leader_known_to(any(), any(), any());
-        CliService::learner_to_follower(any(), any(), any(), any());
-        CliService::node_status(any(), any(), any());
-        CliService::rebalance(any(), any(), any(), any());
-        CliService::remove_learners(any(), any(), any(), any());
-        CliService::remove_peer(any(), any(), any(), any());
-        CliService::reset_learners(any(), any(), any(), any());
-        CliService::reset_peer(any(), any(), any(), any());
-        CliService::snapshot(any(), any(), any());
-        CliService::transfer_leader(any(), any(), any(), any());
-        RawProposal::with_index(any());
-        Node::add_peer(any(), any());
-        Node::cancel_change(any());
-        Node::change_members(any(), any());
-        Node::change_peers(any(), any());
-        Node::read_committed_user_log(any(), any());
-        Node::remove_peer(any(), any());
-        Node::reset_peers(any(), any());
-        Node::shutdown(any());
-        Node::snapshot(any());
-        Node::transfer_leadership(any(), any(), any());
-        Node::wait_for_leader(any(), any());
-        RaftGroupBuilder::start(any(), any::<Box<dyn jraft_core::StateMachine>>());
-        RaftGroupBuilder::start_app(any(), Counter(0));
-        RaftGroupBuilder::start_forwarding(any(), any::<Box<dyn jraft_core::ForwardingStateMachine>>());
-        RaftGroupService::shutdown(any());
-        RaftGroupService::stopped(any());
-        RawHandle::read_barrier(any());
-        RouteTable::refresh_configuration(any(), any(), any());
-        RouteTable::refresh_leader(any(), any(), any());
-        Runtime::shutdown(any());
-        StatusWatch::changed(any());
-        StatusWatch::until(any(), |_| true);
-        UserClient::invoke(any(), any(), any(), any());
+fn every_public_future_is_send() {
+    let calls = assert_calls_are_send! {
+        AppHandle::read(argument(), |counter: &Counter| counter.0);
+        AppHandle::read_after(argument(), argument(), |counter: &Counter| counter.0);
+        AppHandle::read_local(argument(), |counter: &Counter| counter.0);
+        AppHandle::wait_for(argument(), |counter: &Counter| Some(counter.0));
+        AppHandle::while_leading(argument(), |_| async {});
+        AppProposal::with_index(argument());
+        CliService::add_learners(argument(), argument(), argument(), argument());
+        CliService::add_peer(argument(), argument(), argument(), argument());
+        CliService::change_peers(argument(), argument(), argument(), argument());
+        CliService::check_hash(argument(), argument(), argument());
+        CliService::get_alive_learners(argument(), argument(), argument());
+        CliService::get_alive_members(argument(), argument(), argument());
+        CliService::get_alive_peers(argument(), argument(), argument());
+        CliService::get_leader(argument(), argument(), argument());
+        CliService::wait_for_leader(argument(), argument(), argument(), argument());
+        CliService::get_member_statuses(argument(), argument(), argument());
+        CliService::get_records(argument(), argument(), argument());
+        CliService::get_learners(argument(), argument(), argument());
+        CliService::get_members(argument(), argument(), argument());
+        CliService::get_peers(argument(), argument(), argument());
+        CliService::leader_known_to(argument(), argument(), argument());
+        CliService::learner_to_follower(argument(), argument(), argument(), argument());
+        CliService::node_status(argument(), argument(), argument());
+        CliService::rebalance(argument(), argument(), argument(), argument());
+        CliService::remove_learners(argument(), argument(), argument(), argument());
+        CliService::remove_peer(argument(), argument(), argument(), argument());
+        CliService::reset_learners(argument(), argument(), argument(), argument());
+        CliService::reset_peer(argument(), argument(), argument(), argument());
+        CliService::snapshot(argument(), argument(), argument());
+        CliService::transfer_leader(argument(), argument(), argument(), argument());
+        RawProposal::with_index(argument());
+        Node::add_peer(argument(), argument());
+        Node::cancel_change(argument());
+        Node::change_members(argument(), argument());
+        Node::change_peers(argument(), argument());
+        Node::read_committed_user_log(argument(), argument());
+        Node::remove_peer(argument(), argument());
+        Node::reset_peers(argument(), argument());
+        Node::shutdown(argument());
+        Node::snapshot(argument());
+        Node::transfer_leadership(argument(), argument(), argument());
+        Node::wait_for_leader(argument(), argument());
+        RaftGroupBuilder::start(argument(), argument::<Box<dyn jraft_core::StateMachine>>());
+        RaftGroupBuilder::start_app(argument(), Counter(0));
+        RaftGroupBuilder::start_forwarding(argument(), argument::<Box<dyn jraft_core::ForwardingStateMachine>>());
+        RaftGroupService::shutdown(argument());
+        RaftGroupService::stopped(argument());
+        RawHandle::read_barrier(argument());
+        RouteTable::refresh_configuration(argument(), argument(), argument());
+        RouteTable::refresh_leader(argument(), argument(), argument());
+        Runtime::shutdown(argument());
+        StatusWatch::changed(argument());
+        StatusWatch::until(argument(), |_| true);
+        UserClient::invoke(argument(), argument(), argument(), argument());
     };
     let _: &dyn Fn() = &|| {
-        must_send(any::<AppProposal>());
-        must_send(any::<RawProposal>());
-        must_send(any::<Proposal<()>>());
-        must_send(any::<ReadIndex>());
+        assert_send(argument::<AppProposal>());
+        assert_send(argument::<RawProposal>());
+        assert_send(argument::<Proposal<()>>());
+        assert_send(argument::<ReadIndex>());
     };
     // These depend on optional features.
     #[cfg(feature = "http")]
-    let _: &dyn Fn() = &|| must_send(Runtime::serve_status(any(), any()));
+    let _: &dyn Fn() = &|| assert_send(Runtime::serve_status(argument(), argument()));
     #[cfg(all(feature = "http", feature = "tls"))]
-    let _: &dyn Fn() = &|| must_send(Runtime::serve_status_with_tls(any(), any()));
+    let _: &dyn Fn() = &|| assert_send(Runtime::serve_status_with_tls(argument(), argument()));
     #[cfg(feature = "sim")]
     let _: &dyn Fn() = &|| {
-        let machine = any::<Box<dyn jraft_core::ForwardingStateMachine>>();
-        must_send(RaftGroupBuilder::start_with_version(any(), machine, any()));
+        let machine = argument::<Box<dyn jraft_core::ForwardingStateMachine>>();
+        assert_send(RaftGroupBuilder::start_with_version(argument(), machine, argument()));
     };
     let futures = [
         "AppProposal",
@@ -119,42 +119,42 @@ fn every_public_future_can_be_sent_to_another_thread() {
         "Runtime::serve_status_with_tls",
     ];
     let tested: BTreeSet<String> = calls.into_iter().chain(futures).map(str::to_owned).collect();
-    let mut found = BTreeSet::new();
-    find_futures(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"), &mut found);
-    assert_eq!(tested, found);
+    let mut declared = BTreeSet::new();
+    find_futures(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"), &mut declared);
+    assert_eq!(tested, declared);
 }
 
 /// Collects the public futures declared in the files under `dir`.
-fn find_futures(dir: &Path, found: &mut BTreeSet<String>) {
+fn find_futures(dir: &Path, declared: &mut BTreeSet<String>) {
     for entry in fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
         if path.is_dir() {
-            find_futures(&path, found);
+            find_futures(&path, declared);
             continue;
         }
         let (text, mut owner) = (fs::read_to_string(&path).unwrap(), String::new());
         for line in text.lines() {
             if let Some(header) = line.strip_prefix("impl") {
-                owner = type_of(header);
+                owner = implemented_type(header);
                 let is_public = text.contains(&format!("pub struct {owner}"));
                 if header.contains("Future for ") && is_public {
-                    found.insert(owner.clone());
+                    declared.insert(owner.clone());
                 }
             }
             if let Some(call) = line.strip_prefix("    pub async fn ") {
                 let name: String = call.chars().take_while(|c| !"(<".contains(*c)).collect();
-                found.insert(format!("{owner}::{name}"));
+                declared.insert(format!("{owner}::{name}"));
             }
         }
     }
 }
 
 /// Extracts `Node` from `<T> Trait for Node<T> {`.
-fn type_of(header: &str) -> String {
-    let after = header.split_once(" for ").map_or(header, |(_, after)| after);
-    let after = match after.strip_prefix('<') {
-        Some(generics) => generics.split_once("> ").map_or(generics, |(_, after)| after),
-        None => after,
+fn implemented_type(header: &str) -> String {
+    let rest = header.split_once(" for ").map_or(header, |(_, rest)| rest);
+    let rest = match rest.strip_prefix('<') {
+        Some(generics) => generics.split_once("> ").map_or(generics, |(_, rest)| rest),
+        None => rest,
     };
-    after.trim_start().chars().take_while(|c| c.is_alphanumeric()).collect()
+    rest.trim_start().chars().take_while(|c| c.is_alphanumeric()).collect()
 }

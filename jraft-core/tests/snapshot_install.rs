@@ -4,9 +4,9 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 
-use crate::support::follower::{BAD, Follower, answered, installed};
+use crate::support::follower::{Follower, POISON_COMMAND, install_response, install_success};
 use crate::support::scripted_transport::{RemoteSnapshot, not_connected};
-use crate::support::{PEERS, tick, within};
+use crate::support::{PEERS, in_virtual_time, sleep_ms};
 use jraft_core::env::{BoxFuture, ready};
 use jraft_core::rpc::RpcError;
 use jraft_core::rpc::message::{
@@ -18,39 +18,44 @@ use jraft_core::{RaftError, Status};
 use tokio::sync::Semaphore;
 
 /// A leader that serves file chunks only when the test permits.
-struct Slow {
+struct SlowLeader {
     /// Permits for file chunks.
-    parts: Arc<Semaphore>,
-    /// The number of times the table was sent.
-    tables: Arc<AtomicU32>,
+    chunk_permits: Arc<Semaphore>,
+    /// The number of requests for the snapshot table, which lists the files.
+    table_requests: Arc<AtomicU32>,
 }
 
-impl Slow {
-    fn new(follower: &Follower, offer: &RemoteSnapshot) -> Self {
-        let (parts, tables) = (Arc::new(Semaphore::new(0)), Arc::new(AtomicU32::new(0)));
-        let slow = Self { parts: Arc::clone(&parts), tables: Arc::clone(&tables) };
-        let offer = offer.clone();
+impl SlowLeader {
+    fn new(follower: &Follower, snapshot: &RemoteSnapshot) -> Self {
+        let (chunk_permits, table_requests) =
+            (Arc::new(Semaphore::new(0)), Arc::new(AtomicU32::new(0)));
+        let slow_leader = Self {
+            chunk_permits: Arc::clone(&chunk_permits),
+            table_requests: Arc::clone(&table_requests),
+        };
+        let snapshot = snapshot.clone();
         follower.leader.set_handler(move |to, request| {
             let RaftRequest::GetFile(get) = request else { return ready(Err(not_connected(to))) };
-            let (parts, response) = (Arc::clone(&parts), offer.part(&get));
+            let (chunk_permits, response) =
+                (Arc::clone(&chunk_permits), snapshot.serve_chunk(&get));
             if get.name == TABLE_NAME {
-                tables.fetch_add(1, Ordering::SeqCst);
+                table_requests.fetch_add(1, Ordering::SeqCst);
                 return ready(response);
             }
             Box::pin(async move {
-                parts.acquire().await.unwrap().forget();
+                chunk_permits.acquire().await.unwrap().forget();
                 response
             })
         });
-        slow
+        slow_leader
     }
 
     fn resume(&self) {
-        self.parts.add_permits(1000);
+        self.chunk_permits.add_permits(1000);
     }
 }
 
-async fn follower() -> (tempfile::TempDir, Follower) {
+async fn start_follower() -> (tempfile::TempDir, Follower) {
     let dir = tempfile::tempdir().unwrap();
     let follower = Follower::start(dir.path()).await;
     (dir, follower)
@@ -58,21 +63,21 @@ async fn follower() -> (tempfile::TempDir, Follower) {
 
 /// Starts an installation and waits until the follower has the table and is waiting for files. The
 /// last value returned is the pending response.
-async fn fetching(
+async fn start_download(
     follower: &Follower,
-    offer: &RemoteSnapshot,
-) -> (Slow, BoxFuture<'static, Result<RaftResponse, Status>>) {
-    let slow = Slow::new(follower, offer);
-    let response = follower.leader.send_request(offer.request(PEERS[0], 1));
-    while slow.tables.load(Ordering::SeqCst) == 0 {
-        tick(1).await;
+    snapshot: &RemoteSnapshot,
+) -> (SlowLeader, BoxFuture<'static, Result<RaftResponse, Status>>) {
+    let slow_leader = SlowLeader::new(follower, snapshot);
+    let response = follower.leader.send_request(snapshot.request(PEERS[0], 1));
+    while slow_leader.table_requests.load(Ordering::SeqCst) == 0 {
+        sleep_ms(1).await;
     }
-    (slow, response)
+    (slow_leader, response)
 }
 
-fn assert_rejected(response: Result<RaftResponse, Status>, error: RaftError, text: &str) {
-    let status = response.expect_err(text);
-    assert_eq!((status.error(), status.message()), (error, text));
+fn assert_rejected(response: Result<RaftResponse, Status>, error: RaftError, message: &str) {
+    let status = response.expect_err(message);
+    assert_eq!((status.error(), status.message()), (error, message));
 }
 
 /// Returns AppendEntries with one entry, or a heartbeat if `text` is `None`.
@@ -83,7 +88,7 @@ fn append(leader: &str, term: u64, prev: LogId, text: Option<&'static str>) -> R
     let kind = if text.is_some() { AppendKind::Entries } else { AppendKind::Heartbeat };
     RaftRequest::AppendEntries(AppendEntriesRequest {
         cluster_id: Default::default(),
-        group: "by-hand".parse().unwrap(),
+        group: "scripted".parse().unwrap(),
         server: leader.parse().unwrap(),
         peer: PEERS[1].parse().unwrap(),
         term: Term(term),
@@ -97,117 +102,136 @@ fn append(leader: &str, term: u64, prev: LogId, text: Option<&'static str>) -> R
 }
 
 #[test]
-fn repeated_install_request_replaces_the_first() {
-    within(async {
-        let (_dir, follower) = follower().await;
-        let offer = RemoteSnapshot::of(10, "ten");
-        let (slow, first) = fetching(&follower, &offer).await;
-        let second = follower.leader.send_request(offer.request(PEERS[0], 1));
+fn retried_install_request_replaces_original() {
+    in_virtual_time(async {
+        let (_dir, follower) = start_follower().await;
+        let snapshot = RemoteSnapshot::new(10, "ten");
+        let (slow_leader, first) = start_download(&follower, &snapshot).await;
+        let second = follower.leader.send_request(snapshot.request(PEERS[0], 1));
         assert_rejected(
             first.await,
             RaftError::EINTR,
             "Interrupted by the retry InstallSnapshotRequest",
         );
-        slow.resume();
-        assert_eq!(second.await, installed(1));
-        assert_eq!((slow.tables.load(Ordering::SeqCst), &*follower.text()), (1, "ten"));
+        slow_leader.resume();
+        assert_eq!(second.await, install_success(1));
+        assert_eq!(
+            (slow_leader.table_requests.load(Ordering::SeqCst), &*follower.text()),
+            (1, "ten")
+        );
         follower.assert_follows_with_snapshot(10);
         // The leader retries because the response was lost.
-        assert_eq!(follower.leader.send_request(offer.request(PEERS[0], 1)).await, installed(1));
-        let older = RemoteSnapshot::of(5, "five");
-        assert_eq!(follower.leader.send_request(older.request(PEERS[0], 1)).await, installed(1));
-        assert_eq!(slow.tables.load(Ordering::SeqCst), 1);
+        assert_eq!(
+            follower.leader.send_request(snapshot.request(PEERS[0], 1)).await,
+            install_success(1)
+        );
+        let older = RemoteSnapshot::new(5, "five");
+        assert_eq!(
+            follower.leader.send_request(older.request(PEERS[0], 1)).await,
+            install_success(1)
+        );
+        assert_eq!(slow_leader.table_requests.load(Ordering::SeqCst), 1);
     });
 }
 
 /// The snapshot predates the node's addition to the group.
 #[test]
-fn a_snapshot_may_come_from_a_group_without_the_node() {
-    within(async {
-        let (_dir, follower) = follower().await;
-        let mut offer = RemoteSnapshot::of(10, "ten");
-        offer.table.last.conf = "a:1,c:1".parse().unwrap();
-        assert_eq!(follower.install(&offer, 1).await, installed(1));
-        assert_eq!(follower.service.node().status().conf, offer.table.last.conf);
-        assert_eq!(follower.install(&RemoteSnapshot::of(20, "twenty"), 1).await, installed(1));
+fn installs_snapshot_whose_configuration_omits_node() {
+    in_virtual_time(async {
+        let (_dir, follower) = start_follower().await;
+        let mut snapshot = RemoteSnapshot::new(10, "ten");
+        snapshot.table.last.conf = "a:1,c:1".parse().unwrap();
+        assert_eq!(follower.install(&snapshot, 1).await, install_success(1));
+        assert_eq!(follower.service.node().status().conf, snapshot.table.last.conf);
+        assert_eq!(
+            follower.install(&RemoteSnapshot::new(20, "twenty"), 1).await,
+            install_success(1)
+        );
         assert!(follower.service.node().status().conf.contains(&PEERS[1].parse().unwrap()));
     });
 }
 
 #[test]
 fn newer_snapshot_cancels_older_download() {
-    within(async {
-        let (_dir, follower) = follower().await;
-        let (old, new) = (RemoteSnapshot::of(10, "ten"), RemoteSnapshot::of(20, "twenty"));
-        let (_, first) = fetching(&follower, &old).await;
-        let older = RemoteSnapshot::of(5, "five").request(PEERS[0], 1);
-        let newer = "A newer snapshot is under installing";
-        assert_rejected(follower.leader.send_request(older).await, RaftError::EINVAL, newer);
+    in_virtual_time(async {
+        let (_dir, follower) = start_follower().await;
+        let (old, new) = (RemoteSnapshot::new(10, "ten"), RemoteSnapshot::new(20, "twenty"));
+        let (_, first) = start_download(&follower, &old).await;
+        let older = RemoteSnapshot::new(5, "five").request(PEERS[0], 1);
+        let newer_message = "A newer snapshot is under installing";
+        assert_rejected(
+            follower.leader.send_request(older).await,
+            RaftError::EINVAL,
+            newer_message,
+        );
         let second = follower.leader.send_request(new.request(PEERS[0], 1)).await;
         assert_rejected(second, RaftError::EBUSY, "Is loading another snapshot.");
         assert_rejected(first.await, RaftError::ECANCELED, "Cancel the copier manually.");
-        assert_eq!(follower.install(&new, 1).await, installed(1));
+        assert_eq!(follower.install(&new, 1).await, install_success(1));
         follower.assert_follows_with_snapshot(20);
     });
 }
 
 #[test]
 fn new_leader_cancels_download_from_old_leader() {
-    within(async {
-        let (_dir, follower) = follower().await;
-        let offer = RemoteSnapshot::of(10, "ten");
-        let (_, first) = fetching(&follower, &offer).await;
-        let stale = offer.request(PEERS[0], 1);
-        let none = LogId::new(LogIndex(0), Term(0));
-        let heard = follower.leader.send_request(append(PEERS[2], 2, none, None)).await;
-        assert!(matches!(heard, Ok(RaftResponse::AppendEntries(response)) if response.success));
+    in_virtual_time(async {
+        let (_dir, follower) = start_follower().await;
+        let snapshot = RemoteSnapshot::new(10, "ten");
+        let (_, first) = start_download(&follower, &snapshot).await;
+        let stale_request = snapshot.request(PEERS[0], 1);
+        let no_entry = LogId::new(LogIndex(0), Term(0));
+        let response = follower.leader.send_request(append(PEERS[2], 2, no_entry, None)).await;
+        assert!(matches!(response, Ok(RaftResponse::AppendEntries(response)) if response.success));
         assert_rejected(first.await, RaftError::ECANCELED, "Cancel the copier manually.");
-        assert_eq!(follower.leader.send_request(stale).await, answered(2, false));
+        assert_eq!(follower.leader.send_request(stale_request).await, install_response(2, false));
         // Two leaders in one term: both must step down.
         assert_eq!(
-            follower.leader.send_request(offer.request(PEERS[0], 2)).await,
-            answered(3, false)
+            follower.leader.send_request(snapshot.request(PEERS[0], 2)).await,
+            install_response(3, false)
         );
-        assert_eq!(follower.install(&offer, 3).await, installed(3));
+        assert_eq!(follower.install(&snapshot, 3).await, install_success(3));
         follower.assert_follows_with_snapshot(10);
     });
 }
 
 #[test]
 fn handles_install_request_during_snapshot_load() {
-    within(async {
-        let (_dir, follower) = follower().await;
-        let held = follower.machine.loads.close();
-        let (old, new) = (RemoteSnapshot::of(10, "ten"), RemoteSnapshot::of(20, "twenty"));
-        let slow = Slow::new(&follower, &old);
-        slow.resume();
+    in_virtual_time(async {
+        let (_dir, follower) = start_follower().await;
+        let pause = follower.machine.loads.close();
+        let (old, new) = (RemoteSnapshot::new(10, "ten"), RemoteSnapshot::new(20, "twenty"));
+        let slow_leader = SlowLeader::new(&follower, &old);
+        slow_leader.resume();
         let first = follower.leader.send_request(old.request(PEERS[0], 1));
         while follower.service.node().status().snapshot.index.0 != 10 {
-            tick(1).await;
+            sleep_ms(1).await;
         }
         // The snapshot is already persisted, so the request succeeds.
-        assert_eq!(follower.leader.send_request(old.request(PEERS[0], 1)).await, installed(1));
-        let newer = follower.leader.send_request(new.request(PEERS[0], 1)).await;
-        assert_rejected(newer, RaftError::EBUSY, "Is loading another snapshot.");
+        assert_eq!(
+            follower.leader.send_request(old.request(PEERS[0], 1)).await,
+            install_success(1)
+        );
+        let response = follower.leader.send_request(new.request(PEERS[0], 1)).await;
+        assert_rejected(response, RaftError::EBUSY, "Is loading another snapshot.");
         assert_eq!(follower.text(), "");
-        drop(held);
-        assert_eq!(first.await, installed(1));
-        assert_eq!(follower.install(&new, 1).await, installed(1));
+        drop(pause);
+        assert_eq!(first.await, install_success(1));
+        assert_eq!(follower.install(&new, 1).await, install_success(1));
         assert_eq!(follower.text(), "twenty");
     });
 }
 
 #[test]
-fn a_node_that_saves_a_snapshot_installs_none() {
-    within(async {
-        let (dir, follower) = follower().await;
-        let old = RemoteSnapshot::of(10, "ten");
-        assert_eq!(follower.install(&old, 1).await, installed(1));
+fn rejects_install_while_saving_snapshot() {
+    in_virtual_time(async {
+        let (dir, follower) = start_follower().await;
+        let old = RemoteSnapshot::new(10, "ten");
+        assert_eq!(follower.install(&old, 1).await, install_success(1));
         let last = old.table.last.id;
         let next = LogId::new(last.index.next(), Term(1));
         for request in [append(PEERS[0], 1, last, Some("!")), append(PEERS[0], 1, next, None)] {
             let response = follower.leader.send_request(request).await;
-            let fits = AppendEntriesResponse {
+            let expected = AppendEntriesResponse {
                 term: Term(1),
                 success: true,
                 last_log_index: None,
@@ -225,41 +249,41 @@ fn a_node_that_saves_a_snapshot_installs_none() {
                     report: Default::default(),
                     ..response
                 },
-                fits
+                expected
             );
         }
         follower.service.node().watch().until(|status| status.applied == next.index).await;
-        let (held, new) = (follower.machine.saves.close(), RemoteSnapshot::of(20, "twenty"));
-        let meanwhile = async {
+        let (pause, new) = (follower.machine.saves.close(), RemoteSnapshot::new(20, "twenty"));
+        let install_during_save = async {
             while follower.service.node().status().snapshot_progress.is_none() {
-                tick(1).await;
+                sleep_ms(1).await;
             }
-            let busy = follower.install(&new, 1).await;
-            assert_rejected(busy, RaftError::EBUSY, "Node is saving snapshot.");
-            drop(held);
+            let response = follower.install(&new, 1).await;
+            assert_rejected(response, RaftError::EBUSY, "Node is saving snapshot.");
+            drop(pause);
         };
-        let (saved, ()) = tokio::join!(follower.service.node().snapshot(), meanwhile);
+        let (saved, ()) = tokio::join!(follower.service.node().snapshot(), install_during_save);
         assert_eq!(saved, Ok(next));
         assert_eq!(follower.text(), "ten!");
         let table = format!("snapshot/snapshot_{}/{TABLE_NAME}", next.index);
         let table = std::fs::read(dir.path().join(table)).unwrap();
-        let sum = sha256(|to| to.write_all(b"ten!")).unwrap();
+        let digest = sha256(|writer| writer.write_all(b"ten!")).unwrap();
         assert!(
-            table.windows(sum.len()).any(|part| part == sum),
-            "the table contains the file's digest"
+            table.windows(digest.len()).any(|window| window == digest),
+            "the table must contain the file's digest"
         );
-        assert_eq!(follower.install(&new, 1).await, installed(1));
+        assert_eq!(follower.install(&new, 1).await, install_success(1));
         follower.assert_follows_with_snapshot(20);
     });
 }
 
-/// Halts a follower whose snapshot ends at 10 by sending a bad entry and a good one. Returns the ID
-/// of the last entry.
-async fn halted(follower: &Follower) -> LogId {
-    let old = RemoteSnapshot::of(10, "ten");
-    assert_eq!(follower.install(&old, 1).await, installed(1));
+/// Halts a follower whose snapshot ends at index 10 by sending an entry that panics, followed by a
+/// valid one. Returns the ID of the last entry.
+async fn halt_state_machine(follower: &Follower) -> LogId {
+    let old = RemoteSnapshot::new(10, "ten");
+    assert_eq!(follower.install(&old, 1).await, install_success(1));
     let mut last = old.table.last.id;
-    for text in [Some(BAD), Some("!"), None] {
+    for text in [Some(POISON_COMMAND), Some("!"), None] {
         let response = follower.leader.send_request(append(PEERS[0], 1, last, text)).await;
         assert!(matches!(response, Ok(RaftResponse::AppendEntries(response)) if response.success));
         last.index.0 += u64::from(text.is_some());
@@ -271,18 +295,21 @@ async fn halted(follower: &Follower) -> LogId {
 }
 
 #[test]
-fn a_halted_node_stores_a_snapshot_and_replicates_but_loads_it_only_after_a_restart() {
-    within(async {
-        let (dir, follower) = follower().await;
-        halted(&follower).await;
+fn halted_node_loads_installed_snapshot_after_restart() {
+    in_virtual_time(async {
+        let (dir, follower) = start_follower().await;
+        halt_state_machine(&follower).await;
         let node = follower.service.node();
         let reason = node.snapshot().await.unwrap_err().to_string();
         assert!(
-            reason.contains("halted at entry 11") && reason.contains("told to panic"),
+            reason.contains("halted at entry 11") && reason.contains("injected panic"),
             "{reason}"
         );
-        let before = follower.text();
-        assert_eq!(follower.install(&RemoteSnapshot::of(20, "twenty"), 1).await, installed(1));
+        let text_before = follower.text();
+        assert_eq!(
+            follower.install(&RemoteSnapshot::new(20, "twenty"), 1).await,
+            install_success(1)
+        );
         for (prev, text) in [(20, Some("!")), (21, None)] {
             let prev = LogId::new(LogIndex(prev), Term(1));
             let response = follower.leader.send_request(append(PEERS[0], 1, prev, text)).await;
@@ -293,7 +320,7 @@ fn a_halted_node_stores_a_snapshot_and_replicates_but_loads_it_only_after_a_rest
         let status = node.watch().until(|status| status.committed.0 == 21).await;
         assert_eq!((status.snapshot.index.0, status.applied.0), (20, 10));
         assert_eq!(status.halted.map(|halted| halted.index.0), Some(11));
-        assert_eq!(follower.text(), before);
+        assert_eq!(follower.text(), text_before);
 
         follower.service.shutdown().await;
         let follower = Follower::start(dir.path()).await;
@@ -303,53 +330,64 @@ fn a_halted_node_stores_a_snapshot_and_replicates_but_loads_it_only_after_a_rest
 }
 
 #[test]
-fn snapshot_load_failure_halts_the_state_machine() {
-    within(async {
-        let (_dir, follower) = follower().await;
-        let mut offer = RemoteSnapshot::of(10, "");
-        offer.table.files.clear();
-        offer.add("state", b"\xff");
-        assert_eq!(follower.install(&offer, 1).await, installed(1), "the node has it");
+fn snapshot_load_failure_halts_state_machine() {
+    in_virtual_time(async {
+        let (_dir, follower) = start_follower().await;
+        let mut snapshot = RemoteSnapshot::new(10, "");
+        snapshot.table.files.clear();
+        snapshot.add("state", b"\xff");
+        assert_eq!(
+            follower.install(&snapshot, 1).await,
+            install_success(1),
+            "the install must succeed although loading fails"
+        );
         let halted = follower.service.node().status().halted.unwrap();
         assert_eq!(halted.index.0, 10);
         assert!(halted.reason.message().contains("cannot load the snapshot up to"), "{halted:?}");
-        assert_eq!(follower.install(&RemoteSnapshot::of(20, "twenty"), 1).await, installed(1));
-        assert_eq!(follower.service.node().status().halted, Some(halted), "until a restart");
+        assert_eq!(
+            follower.install(&RemoteSnapshot::new(20, "twenty"), 1).await,
+            install_success(1)
+        );
+        assert_eq!(
+            follower.service.node().status().halted,
+            Some(halted),
+            "the node must stay halted until it restarts"
+        );
     });
 }
 
 #[test]
 fn local_files_are_reused_unless_corrupt() {
-    within(async {
-        let (dir, follower) = follower().await;
-        let offer = |index, text| {
-            let mut offer = RemoteSnapshot::of(index, text);
-            offer.add("common", &[7; 500]);
+    in_virtual_time(async {
+        let (dir, follower) = start_follower().await;
+        let snapshot = |index, text| {
+            let mut snapshot = RemoteSnapshot::new(index, text);
+            snapshot.add("common", &[7; 500]);
             // All files that end with their own CRC-32 have the same CRC-32.
-            let (body, mut summed) = (index.to_be_bytes(), index.to_be_bytes().to_vec());
-            summed.extend(FileChecksum::from_reader(&body[..]).unwrap().1.to_le_bytes());
-            offer.add("summed", &summed);
-            offer
+            let (body, mut self_checksummed) = (index.to_be_bytes(), index.to_be_bytes().to_vec());
+            self_checksummed.extend(FileChecksum::from_reader(&body[..]).unwrap().1.to_le_bytes());
+            snapshot.add("self_checksummed", &self_checksummed);
+            snapshot
         };
-        let asked = Arc::new(Mutex::new(Vec::new()));
-        for (index, text, fetched) in [
-            (10_u64, "ten", &["state", "common", "summed"][..]),
-            (20, "twenty", &["state", "summed"]),
-            (30, "twenty", &["summed"]),
-            (40, "forty", &["state", "common", "summed"]),
+        let requested_files = Arc::new(Mutex::new(Vec::new()));
+        for (index, text, expected_files) in [
+            (10_u64, "ten", &["state", "common", "self_checksummed"][..]),
+            (20, "twenty", &["state", "self_checksummed"]),
+            (30, "twenty", &["self_checksummed"]),
+            (40, "forty", &["state", "common", "self_checksummed"]),
         ] {
-            let (offer, names) = (offer(index, text), Arc::clone(&asked));
-            let request = offer.request(PEERS[0], 1);
+            let (snapshot, names) = (snapshot(index, text), Arc::clone(&requested_files));
+            let request = snapshot.request(PEERS[0], 1);
             follower.leader.set_handler(move |to, request| {
                 let RaftRequest::GetFile(get) = request else {
                     return ready(Err(not_connected(to)));
                 };
                 names.lock().unwrap().push(get.name.clone());
-                ready(offer.part(&get))
+                ready(snapshot.serve_chunk(&get))
             });
-            assert_eq!(follower.leader.send_request(request).await, installed(1));
-            let names = std::mem::take(&mut *asked.lock().unwrap());
-            assert_eq!(names, [&[TABLE_NAME], fetched].concat(), "{index}");
+            assert_eq!(follower.leader.send_request(request).await, install_success(1));
+            let names = std::mem::take(&mut *requested_files.lock().unwrap());
+            assert_eq!(names, [&[TABLE_NAME], expected_files].concat(), "{index}");
             if index == 30 {
                 let common = dir.path().join("snapshot/snapshot_30/common");
                 std::fs::write(common, [8; 500]).unwrap();
@@ -360,54 +398,59 @@ fn local_files_are_reused_unless_corrupt() {
     });
 }
 
-/// Acts as a leader that withholds one file. Returns the names of the requested files.
-fn sends_all_but(
+/// Acts as a leader that serves every file except `withheld_file`. Returns the names of the
+/// requested files.
+fn serve_all_files_except(
     follower: &Follower,
-    never: &'static str,
-    offer: &RemoteSnapshot,
+    withheld_file: &'static str,
+    snapshot: &RemoteSnapshot,
 ) -> Arc<Mutex<Vec<String>>> {
-    let (asked, offer) = (Arc::new(Mutex::new(Vec::new())), offer.clone());
-    let names = Arc::clone(&asked);
+    let (requested_files, snapshot) = (Arc::new(Mutex::new(Vec::new())), snapshot.clone());
+    let names = Arc::clone(&requested_files);
     follower.leader.set_handler(move |to, request| {
         let RaftRequest::GetFile(get) = request else { return ready(Err(not_connected(to))) };
         names.lock().unwrap().push(get.name.clone());
-        if get.name == never { Box::pin(std::future::pending()) } else { ready(offer.part(&get)) }
+        if get.name == withheld_file {
+            Box::pin(std::future::pending())
+        } else {
+            ready(snapshot.serve_chunk(&get))
+        }
     });
-    asked
+    requested_files
 }
 
 #[test]
-fn files_of_an_interrupted_fetch_are_not_fetched_again() {
-    for restarts in [false, true] {
-        within(async {
-            let (dir, mut follower) = follower().await;
-            let offer = |index, text| {
-                let mut offer = RemoteSnapshot::of(index, text);
+fn interrupted_download_keeps_completed_files() {
+    for should_restart in [false, true] {
+        in_virtual_time(async {
+            let (dir, mut follower) = start_follower().await;
+            let snapshot = |index, text| {
+                let mut snapshot = RemoteSnapshot::new(index, text);
                 for name in ["one", "two"] {
-                    offer.add(name, name.repeat(100).as_bytes());
+                    snapshot.add(name, name.repeat(100).as_bytes());
                 }
-                offer
+                snapshot
             };
-            let (older, newer) = (offer(10, "ten"), offer(20, "twenty"));
-            let asked = sends_all_but(&follower, "two", &older);
+            let (older, newer) = (snapshot(10, "ten"), snapshot(20, "twenty"));
+            let requested_files = serve_all_files_except(&follower, "two", &older);
             let first = follower.leader.send_request(older.request(PEERS[0], 1));
-            while asked.lock().unwrap().last().is_none_or(|name| name != "two") {
-                tick(1).await;
+            while requested_files.lock().unwrap().last().is_none_or(|name| name != "two") {
+                sleep_ms(1).await;
             }
-            if restarts {
+            if should_restart {
                 follower.service.shutdown().await;
                 follower = Follower::start(dir.path()).await;
             }
             // The first request from a new leader cancels any previous download.
-            let asked = sends_all_but(&follower, "", &newer);
-            let ended = follower.leader.send_request(newer.request(PEERS[2], 2)).await;
-            assert_eq!(ended.is_ok(), restarts, "{ended:?}");
+            let requested_files = serve_all_files_except(&follower, "", &newer);
+            let response = follower.leader.send_request(newer.request(PEERS[2], 2)).await;
+            assert_eq!(response.is_ok(), should_restart, "{response:?}");
             first.await.unwrap_err();
             assert_eq!(
                 follower.leader.send_request(newer.request(PEERS[2], 2)).await,
-                installed(2)
+                install_success(2)
             );
-            assert_eq!(*asked.lock().unwrap(), [TABLE_NAME, "state", "two"]);
+            assert_eq!(*requested_files.lock().unwrap(), [TABLE_NAME, "state", "two"]);
             follower.assert_follows_with_snapshot(20);
         });
     }
@@ -416,33 +459,36 @@ fn files_of_an_interrupted_fetch_are_not_fetched_again() {
 /// A SOFAJRaft server rejects requests when its queues are full.
 #[test]
 fn download_retries_while_leader_is_busy() {
-    within(async {
-        let (_dir, follower) = follower().await;
-        let offer = RemoteSnapshot::of(10, "ten");
-        let (files, refusals) = (offer.clone(), AtomicU32::new(0));
+    in_virtual_time(async {
+        let (_dir, follower) = start_follower().await;
+        let snapshot = RemoteSnapshot::new(10, "ten");
+        let (files, rejections) = (snapshot.clone(), AtomicU32::new(0));
         follower.leader.set_handler(move |to, request| match request {
-            RaftRequest::GetFile(get) if get.name == TABLE_NAME => ready(files.part(&get)),
-            RaftRequest::GetFile(_) if refusals.fetch_add(1, Ordering::SeqCst) < 2 => {
-                let busy = "the server answered with bolt status 4";
-                ready(Err(RpcError::Remote(Status::new(RaftError::EINTERNAL, busy))))
+            RaftRequest::GetFile(get) if get.name == TABLE_NAME => ready(files.serve_chunk(&get)),
+            RaftRequest::GetFile(_) if rejections.fetch_add(1, Ordering::SeqCst) < 2 => {
+                let message = "the server responded with bolt status 4";
+                ready(Err(RpcError::Remote(Status::new(RaftError::EINTERNAL, message))))
             }
-            RaftRequest::GetFile(get) => ready(files.part(&get)),
+            RaftRequest::GetFile(get) => ready(files.serve_chunk(&get)),
             _ => ready(Err(not_connected(to))),
         });
-        assert_eq!(follower.leader.send_request(offer.request(PEERS[0], 1)).await, installed(1));
+        assert_eq!(
+            follower.leader.send_request(snapshot.request(PEERS[0], 1)).await,
+            install_success(1)
+        );
     });
 }
 
 /// A SOFAJRaft leader omits file lengths, and sends short chunks when throttled.
 #[test]
 fn downloads_files_of_unknown_length() {
-    within(async {
-        let (_dir, follower) = follower().await;
+    in_virtual_time(async {
+        let (_dir, follower) = start_follower().await;
         for (index, len) in [(10, 0), (20, 1024), (30, 65_536), (40, 65_537)] {
             let text: String = ('a'..='z').cycle().take(len).collect();
-            let mut offer = RemoteSnapshot::of(index, &text);
-            offer.table.files[0].size_and_crc = None;
-            let (files, responses) = (offer.clone(), AtomicU32::new(0));
+            let mut snapshot = RemoteSnapshot::new(index, &text);
+            snapshot.table.files[0].size_and_crc = None;
+            let (files, responses) = (snapshot.clone(), AtomicU32::new(0));
             follower.leader.set_handler(move |to, request| {
                 let RaftRequest::GetFile(mut get) = request else {
                     return ready(Err(not_connected(to)));
@@ -450,40 +496,45 @@ fn downloads_files_of_unknown_length() {
                 if get.name != TABLE_NAME && responses.fetch_add(1, Ordering::SeqCst) % 7 == 5 {
                     get.count /= 3;
                 }
-                ready(files.part(&get))
+                ready(files.serve_chunk(&get))
             });
             assert_eq!(
-                follower.leader.send_request(offer.request(PEERS[0], 1)).await,
-                installed(1)
+                follower.leader.send_request(snapshot.request(PEERS[0], 1)).await,
+                install_success(1)
             );
             assert!(follower.text() == text, "{len} bytes");
         }
     });
 }
 
-/// Without the limit, the last of many chunks would time out and fail the download.
+/// Without a limit on chunks in flight, the last of many chunks would time out and fail the
+/// download.
 #[test]
 fn download_limits_chunks_in_flight() {
-    within(async {
-        let (_dir, follower) = follower().await;
-        let offer = RemoteSnapshot::of(10, &"x".repeat(64 << 10));
-        let (files, link) = (offer.clone(), Arc::new(Semaphore::new(1)));
-        let (open, most) = (Arc::new(AtomicU32::new(0)), Arc::new(AtomicU32::new(0)));
-        let seen = Arc::clone(&most);
+    in_virtual_time(async {
+        let (_dir, follower) = start_follower().await;
+        let snapshot = RemoteSnapshot::new(10, &"x".repeat(64 << 10));
+        let (files, link) = (snapshot.clone(), Arc::new(Semaphore::new(1)));
+        let (in_flight, max_in_flight) = (Arc::new(AtomicU32::new(0)), Arc::new(AtomicU32::new(0)));
+        let shared_max = Arc::clone(&max_in_flight);
         follower.leader.set_handler(move |to, request| {
             let RaftRequest::GetFile(get) = request else { return ready(Err(not_connected(to))) };
-            let (response, link, open) = (files.part(&get), Arc::clone(&link), Arc::clone(&open));
-            most.fetch_max(open.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
+            let (response, link, in_flight) =
+                (files.serve_chunk(&get), Arc::clone(&link), Arc::clone(&in_flight));
+            max_in_flight.fetch_max(in_flight.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
             Box::pin(async move {
-                let passes = link.acquire().await.unwrap();
-                tick(60).await;
-                drop(passes);
-                open.fetch_sub(1, Ordering::SeqCst);
+                let permit = link.acquire().await.unwrap();
+                sleep_ms(60).await;
+                drop(permit);
+                in_flight.fetch_sub(1, Ordering::SeqCst);
                 response
             })
         });
-        assert_eq!(follower.leader.send_request(offer.request(PEERS[0], 1)).await, installed(1));
-        let most = seen.load(Ordering::SeqCst);
-        assert!((5..20).contains(&most), "{most} chunks were in flight");
+        assert_eq!(
+            follower.leader.send_request(snapshot.request(PEERS[0], 1)).await,
+            install_success(1)
+        );
+        let max_in_flight = shared_max.load(Ordering::SeqCst);
+        assert!((5..20).contains(&max_in_flight), "{max_in_flight} chunks were in flight");
     });
 }

@@ -10,38 +10,38 @@ use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
 use jraft_core::{ApplyError, Entries, RaftGroupService, StateMachine};
 
 use crate::support::scripted_transport::ScriptedTransport;
-use crate::support::{LIMIT, quick, runtime, within};
+use crate::support::{TEST_TIMEOUT, in_virtual_time, runtime, test_options};
 
 /// Has two live files: a large one that it hard-links, and one that it symlinks.
 #[derive(Clone)]
 struct Database(PathBuf);
 
-const LINKED: &str = "table";
-const NAMED: &str = "names";
+const HARD_LINKED: &str = "table";
+const SYMLINKED: &str = "names";
 /// The size of each file. Exceeds the number of bytes that the library deletes in one step.
-const SIZE: u64 = 18 << 20;
+const FILE_SIZE: u64 = 18 << 20;
 
 impl Database {
     fn new(dir: PathBuf) -> Self {
         fs::create_dir(&dir).unwrap();
-        for name in [LINKED, NAMED] {
+        for name in [HARD_LINKED, SYMLINKED] {
             let file = File::create(dir.join(name)).unwrap();
-            file.write_all_at(name.as_bytes(), SIZE - name.len() as u64).unwrap();
+            file.write_all_at(name.as_bytes(), FILE_SIZE - name.len() as u64).unwrap();
         }
         Self(dir)
     }
 
     fn link_into(&self, dir: &Path) {
-        fs::hard_link(self.0.join(LINKED), dir.join(LINKED)).unwrap();
-        symlink(self.0.join(NAMED), dir.join(NAMED)).unwrap();
+        fs::hard_link(self.0.join(HARD_LINKED), dir.join(HARD_LINKED)).unwrap();
+        symlink(self.0.join(SYMLINKED), dir.join(SYMLINKED)).unwrap();
     }
 
-    fn assert_is_whole(&self) {
-        for name in [LINKED, NAMED] {
-            let (file, mut end) = (File::open(self.0.join(name)).unwrap(), vec![0; name.len()]);
-            assert_eq!(file.metadata().unwrap().len(), SIZE, "{name}");
-            file.read_exact_at(&mut end, SIZE - name.len() as u64).unwrap();
-            assert_eq!(end, name.as_bytes());
+    fn assert_intact(&self) {
+        for name in [HARD_LINKED, SYMLINKED] {
+            let (file, mut tail) = (File::open(self.0.join(name)).unwrap(), vec![0; name.len()]);
+            assert_eq!(file.metadata().unwrap().len(), FILE_SIZE, "{name}");
+            file.read_exact_at(&mut tail, FILE_SIZE - name.len() as u64).unwrap();
+            assert_eq!(tail, name.as_bytes());
         }
     }
 }
@@ -55,46 +55,47 @@ impl StateMachine for Database {
     fn on_snapshot_save(&mut self) -> Option<SaveSnapshot> {
         let database = self.clone();
         Some(SaveSnapshot::new(move |writer| {
-            database.link_into(writer.dir().expect("the snapshot is on a disk"));
-            writer.add(LINKED)?;
-            Ok(writer.add(NAMED)?)
+            database.link_into(writer.dir().expect("the snapshot must have a directory"));
+            writer.add(HARD_LINKED)?;
+            Ok(writer.add(SYMLINKED)?)
         }))
     }
 
     fn on_snapshot_load(&mut self, _: &SnapshotReader) -> Result<(), ApplyError> {
-        self.assert_is_whole();
+        self.assert_intact();
         Ok(())
     }
 }
 
 #[test]
-fn removing_a_snapshot_leaves_the_files_that_are_linked_into_it() {
+fn removing_snapshot_keeps_linked_files() {
     let dirs = tempfile::tempdir().unwrap();
     let database = Database::new(dirs.path().join("database"));
-    let data = dirs.path().join("node");
+    let data_dir = dirs.path().join("node");
     let start = async || {
-        let builder = RaftGroupService::builder("db", "a:1").initial_conf("a:1").options(quick());
+        let builder =
+            RaftGroupService::builder("db", "a:1").initial_conf("a:1").options(test_options());
         let builder = builder.runtime(&runtime()).rpc(Arc::new(ScriptedTransport::new()));
-        builder.data_dir(&data).start(database.clone()).await.unwrap()
+        builder.data_dir(&data_dir).start(database.clone()).await.unwrap()
     };
     // Simulates a crash while the first snapshot is saved.
-    let half_made = data.join("snapshot/temp");
-    fs::create_dir_all(&half_made).unwrap();
-    database.link_into(&half_made);
-    symlink(&database.0, half_made.join("directory")).unwrap();
-    within(async {
+    let partial_snapshot = data_dir.join("snapshot/temp");
+    fs::create_dir_all(&partial_snapshot).unwrap();
+    database.link_into(&partial_snapshot);
+    symlink(&database.0, partial_snapshot.join("directory")).unwrap();
+    in_virtual_time(async {
         for _ in 0..2 {
             let service = start().await;
-            database.assert_is_whole();
-            assert!(!half_made.exists());
+            database.assert_intact();
+            assert!(!partial_snapshot.exists());
             for _ in 0..3 {
-                service.node().wait_for_leader(LIMIT).await.unwrap();
+                service.node().wait_for_leader(TEST_TIMEOUT).await.unwrap();
                 service.node().propose::<()>("x").await.unwrap();
                 service.node().snapshot().await.unwrap();
-                database.assert_is_whole();
+                database.assert_intact();
             }
             service.shutdown().await;
         }
     });
-    database.assert_is_whole();
+    database.assert_intact();
 }

@@ -7,11 +7,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::support::follower::{Follower, Text, installed};
+use crate::support::follower::{Follower, TextMachine, install_success};
 use crate::support::scripted_transport::{
     RemoteSnapshot, RpcResult, ScriptedTransport, not_connected,
 };
-use crate::support::{PEERS, quick, runtime, tick, within};
+use crate::support::{PEERS, in_virtual_time, runtime, sleep_ms, test_options};
 use jraft_core::env::{BoxFuture, ready};
 use jraft_core::members::Endpoint;
 use jraft_core::rpc::RpcError;
@@ -27,75 +27,75 @@ use tokio::sync::{mpsc, oneshot};
 
 /// Returns all files under `dir` except the log, the marker for an incomplete log, and files kept
 /// for the next download.
-fn files(dir: &Path) -> BTreeMap<String, Vec<u8>> {
-    let mut found = BTreeMap::new();
+fn read_files(dir: &Path) -> BTreeMap<String, Vec<u8>> {
+    let mut files = BTreeMap::new();
     for entry in std::fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
         if path.is_dir() && !path.ends_with("log") && !path.ends_with("fetched") {
-            found.extend(files(&path));
+            files.extend(read_files(&path));
         } else if path.is_file() && !path.ends_with("installing") {
-            found.insert(path.display().to_string(), std::fs::read(&path).unwrap());
+            files.insert(path.display().to_string(), std::fs::read(&path).unwrap());
         }
     }
-    found
+    files
 }
 
 /// A follower with a snapshot up to entry 10, and unrelated files next to its data directory.
 struct Fixture {
-    around: tempfile::TempDir,
+    root_dir: tempfile::TempDir,
     follower: Follower,
-    before: BTreeMap<String, Vec<u8>>,
+    initial_files: BTreeMap<String, Vec<u8>>,
 }
 
 impl Fixture {
     async fn new() -> Self {
-        let around = tempfile::tempdir().unwrap();
-        std::fs::write(around.path().join("precious"), "mine").unwrap();
-        let follower = Follower::start(&around.path().join("data")).await;
-        assert_eq!(follower.install(&RemoteSnapshot::of(10, "ten"), 1).await, installed(1));
-        let before = files(around.path());
-        Self { around, follower, before }
+        let root_dir = tempfile::tempdir().unwrap();
+        std::fs::write(root_dir.path().join("outside_file"), "original").unwrap();
+        let follower = Follower::start(&root_dir.path().join("data")).await;
+        assert_eq!(follower.install(&RemoteSnapshot::new(10, "ten"), 1).await, install_success(1));
+        let initial_files = read_files(root_dir.path());
+        Self { root_dir, follower, initial_files }
     }
 
     /// Asserts that the request failed with the given reason and that the node is unchanged.
     fn assert_rejected_without_effect(&self, response: Result<RaftResponse, Status>, reason: &str) {
         let status = response.expect_err(reason);
-        assert!(status.message().contains(reason), "{status}, not {reason}");
+        assert!(status.message().contains(reason), "{status} must contain {reason:?}");
         assert!(status.message().len() < 400, "{status}");
         self.follower.assert_follows_with_snapshot(10);
         assert_eq!(self.follower.text(), "ten");
-        assert_eq!(files(self.around.path()), self.before, "{reason}");
+        assert_eq!(read_files(self.root_dir.path()), self.initial_files, "{reason}");
     }
 
     /// Asserts that a valid snapshot is installed, also after a restart.
     async fn assert_still_installs(self) {
-        let mut honest = RemoteSnapshot::of(20, "twenty");
-        honest.add("a/b/more", &[7; 5000]);
-        assert_eq!(self.follower.install(&honest, 1).await, installed(1));
+        let mut valid_snapshot = RemoteSnapshot::new(20, "twenty");
+        valid_snapshot.add("a/b/more", &[7; 5000]);
+        assert_eq!(self.follower.install(&valid_snapshot, 1).await, install_success(1));
         self.follower.assert_follows_with_snapshot(20);
         assert_eq!(self.follower.text(), "twenty");
         self.follower.service.shutdown().await;
-        let again = Follower::start(&self.around.path().join("data")).await;
-        again.assert_follows_with_snapshot(20);
-        assert_eq!(again.text(), "twenty");
+        let restarted = Follower::start(&self.root_dir.path().join("data")).await;
+        restarted.assert_follows_with_snapshot(20);
+        assert_eq!(restarted.text(), "twenty");
     }
 }
 
 #[test]
-fn rejects_file_names_outside_the_snapshot() {
-    within(async {
+fn rejects_file_names_outside_snapshot() {
+    in_virtual_time(async {
         let fixture = Fixture::new().await;
-        let precious = fixture.around.path().join("precious").display().to_string();
-        let elsewhere = "has a . or .. component";
+        let outside_file = fixture.root_dir.path().join("outside_file").display().to_string();
+        let dot_component = "has a . or .. component";
         for (name, reason) in [
-            ("../../../precious", elsewhere),
-            ("a/../../../../precious", elsewhere),
-            ("..", elsewhere),
-            (".", elsewhere),
-            (&*precious, "has an empty component"),
+            ("../../../outside_file", dot_component),
+            ("a/../../../../outside_file", dot_component),
+            ("..", dot_component),
+            (".", dot_component),
+            (&*outside_file, "has an empty component"),
             ("", "has an empty component"),
             ("a/", "has an empty component"),
-            ("..\\precious", "a backslash"),
+            ("..\\outside_file", "a backslash"),
             ("state\0", "a control character"),
             (&*"x".repeat(256), "too long"),
             (&*"x".repeat(65_536), "too long"),
@@ -103,77 +103,82 @@ fn rejects_file_names_outside_the_snapshot() {
             ("state", "listed twice"),
             ("state/more", "is both a file and a directory"),
         ] {
-            let mut offer = RemoteSnapshot::of(20, "evil");
-            offer.add(name, b"evil");
-            fixture
-                .assert_rejected_without_effect(fixture.follower.install(&offer, 1).await, reason);
+            let mut snapshot = RemoteSnapshot::new(20, "fake");
+            snapshot.add(name, b"fake");
+            fixture.assert_rejected_without_effect(
+                fixture.follower.install(&snapshot, 1).await,
+                reason,
+            );
         }
         // The temporary snapshot directory is a symlink to another directory.
-        let (outside, drafts) = (fixture.around.path().join("outside"), "data/snapshot/temp");
+        let (outside, draft_dir) = (fixture.root_dir.path().join("outside"), "data/snapshot/temp");
         std::fs::create_dir(&outside).unwrap();
-        std::fs::write(outside.join("state"), "mine").unwrap();
-        std::os::unix::fs::symlink(&outside, fixture.around.path().join(drafts)).unwrap();
+        std::fs::write(outside.join("state"), "original").unwrap();
+        std::os::unix::fs::symlink(&outside, fixture.root_dir.path().join(draft_dir)).unwrap();
         assert_eq!(
-            fixture.follower.install(&RemoteSnapshot::of(15, "fifteen"), 1).await,
-            installed(1)
+            fixture.follower.install(&RemoteSnapshot::new(15, "fifteen"), 1).await,
+            install_success(1)
         );
-        assert_eq!(std::fs::read_to_string(outside.join("state")).unwrap(), "mine");
+        assert_eq!(std::fs::read_to_string(outside.join("state")).unwrap(), "original");
         fixture.assert_still_installs().await;
     });
 }
 
 #[test]
-fn rejects_files_that_do_not_match_the_table() {
-    within(async {
+fn rejects_files_that_differ_from_table() {
+    in_virtual_time(async {
         let fixture = Fixture::new().await;
-        let invalid = |change: &dyn Fn(&mut RemoteSnapshot)| {
-            let mut offer = RemoteSnapshot::of(20, &"evil".repeat(1000));
-            change(&mut offer);
-            offer
+        let modified = |change: &dyn Fn(&mut RemoteSnapshot)| {
+            let mut snapshot = RemoteSnapshot::new(20, &"fake".repeat(1000));
+            change(&mut snapshot);
+            snapshot
         };
-        let size = |size: u64| {
-            let mut offer = RemoteSnapshot::of(20, &"size".repeat(1000));
-            offer.table.files[0].size_and_crc = Some((size, 0));
-            offer
+        let with_size = |size: u64| {
+            let mut snapshot = RemoteSnapshot::new(20, &"size".repeat(1000));
+            snapshot.table.files[0].size_and_crc = Some((size, 0));
+            snapshot
         };
-        let sent =
-            |sent: &[u8]| invalid(&|offer| drop(offer.files.insert("state".into(), sent.to_vec())));
-        let other = |change: &dyn Fn(&mut RemoteSnapshot)| (invalid(change), "ends at LogId");
-        for (offer, reason) in [
-            (size(3999), "\"state\" has more than 3999 bytes"),
-            (size(4001), "\"state\" has 4000 bytes"),
-            (size(1 << 62), "\"state\" has 4000 bytes"),
-            (size(1 << 63), "negative size"),
-            (sent(b"evil"), "\"state\" has 4 bytes and CRC-32"),
-            (sent(b""), "\"state\" has 0 bytes and CRC-32"),
-            (sent(&b"live".repeat(1000)), "\"state\" has 4000 bytes and CRC-32"),
-            (invalid(&|offer| offer.files.clear()), "Fail to read filename=state"),
+        let with_content = |content: &[u8]| {
+            modified(&|snapshot| drop(snapshot.files.insert("state".into(), content.to_vec())))
+        };
+        let mismatched = |change: &dyn Fn(&mut RemoteSnapshot)| (modified(change), "ends at LogId");
+        for (snapshot, reason) in [
+            (with_size(3999), "\"state\" has more than 3999 bytes"),
+            (with_size(4001), "\"state\" has 4000 bytes"),
+            (with_size(1 << 62), "\"state\" has 4000 bytes"),
+            (with_size(1 << 63), "negative size"),
+            (with_content(b"fake"), "\"state\" has 4 bytes and CRC-32"),
+            (with_content(b""), "\"state\" has 0 bytes and CRC-32"),
+            (with_content(&b"live".repeat(1000)), "\"state\" has 4000 bytes and CRC-32"),
+            (modified(&|snapshot| snapshot.files.clear()), "Fail to read filename=state"),
         ] {
-            fixture
-                .assert_rejected_without_effect(fixture.follower.install(&offer, 1).await, reason);
+            fixture.assert_rejected_without_effect(
+                fixture.follower.install(&snapshot, 1).await,
+                reason,
+            );
         }
         // The request's metadata does not match the table.
-        for (offer, reason) in [
-            other(&|offer| offer.table.last.id.index.0 += 1),
-            other(&|offer| offer.table.last.id.term.0 = 0),
+        for (snapshot, reason) in [
+            mismatched(&|snapshot| snapshot.table.last.id.index.0 += 1),
+            mismatched(&|snapshot| snapshot.table.last.id.term.0 = 0),
         ] {
-            let files = offer.clone();
+            let files = snapshot.clone();
             fixture.follower.leader.set_handler(move |_, request| match request {
-                RaftRequest::GetFile(get) => ready(files.part(&get)),
+                RaftRequest::GetFile(get) => ready(files.serve_chunk(&get)),
                 other => panic!("{other:?}"),
             });
-            let request = RemoteSnapshot::of(20, "evil").request(PEERS[0], 1);
+            let request = RemoteSnapshot::new(20, "fake").request(PEERS[0], 1);
             fixture.assert_rejected_without_effect(
                 fixture.follower.leader.send_request(request).await,
                 reason,
             );
         }
         // The leader sends the whole file in response to a request for one chunk.
-        let offer = RemoteSnapshot::of(20, &"evil".repeat(1000));
-        let (files, request) = (offer.clone(), offer.request(PEERS[0], 1));
+        let snapshot = RemoteSnapshot::new(20, &"fake".repeat(1000));
+        let (files, request) = (snapshot.clone(), snapshot.request(PEERS[0], 1));
         fixture.follower.leader.set_handler(move |_, request| match request {
             RaftRequest::GetFile(get) => {
-                ready(files.part(&GetFileRequest { count: 1 << 20, ..get }))
+                ready(files.serve_chunk(&GetFileRequest { count: 1 << 20, ..get }))
             }
             other => panic!("{other:?}"),
         });
@@ -187,25 +192,25 @@ fn rejects_files_that_do_not_match_the_table() {
 }
 
 /// A handler for GetFile requests.
-type Sender = fn(&Endpoint) -> BoxFuture<'static, RpcResult>;
+type FileHandler = fn(&Endpoint) -> BoxFuture<'static, RpcResult>;
 
-fn part(data: &'static [u8], eof: bool) -> BoxFuture<'static, RpcResult> {
+fn chunk_response(data: &'static [u8], eof: bool) -> BoxFuture<'static, RpcResult> {
     ready(Ok(RaftResponse::GetFile(GetFileResponse { data: data.into(), eof })))
 }
 
 #[test]
-fn invalid_file_responses_abort_the_download() {
-    within(async {
+fn invalid_file_responses_abort_download() {
+    in_virtual_time(async {
         let fixture = Fixture::new().await;
-        let cases: [(Sender, &str); 7] = [
-            (|_| part(b"", true), "invalid snapshot table: missing snapshot meta"),
-            (|_| part(b"\xff", true), "invalid snapshot table: "),
-            (|_| part(b"", false), "empty chunk of \"__raft_snapshot_meta\" at offset 0"),
+        let cases: [(FileHandler, &str); 7] = [
+            (|_| chunk_response(b"", true), "invalid snapshot table: missing snapshot meta"),
+            (|_| chunk_response(b"\xff", true), "invalid snapshot table: "),
+            (|_| chunk_response(b"", false), "empty chunk of \"__raft_snapshot_meta\" at offset 0"),
             (|_| ready(Ok(RaftResponse::Ping)), "unexpected response type"),
             (
                 |_| {
-                    let unknown = Status::new(RaftError::ENOENT, "Fail to find reader=5");
-                    ready(Err(RpcError::Remote(unknown)))
+                    let error = Status::new(RaftError::ENOENT, "Fail to find reader=5");
+                    ready(Err(RpcError::Remote(error)))
                 },
                 "Fail to find reader=5",
             ),
@@ -220,9 +225,9 @@ fn invalid_file_responses_abort_the_download() {
                 "a:1 did not respond within 10s",
             ),
         ];
-        for (sender, reason) in cases {
-            fixture.follower.leader.set_handler(move |to, _| sender(to));
-            let request = RemoteSnapshot::of(20, "evil").request(PEERS[0], 1);
+        for (handler, reason) in cases {
+            fixture.follower.leader.set_handler(move |to, _| handler(to));
+            let request = RemoteSnapshot::new(20, "fake").request(PEERS[0], 1);
             fixture.assert_rejected_without_effect(
                 fixture.follower.leader.send_request(request).await,
                 reason,
@@ -232,22 +237,24 @@ fn invalid_file_responses_abort_the_download() {
     });
 }
 
-/// Otherwise the node's log would be ahead of its term, and its next start would fail.
+/// Installing such a snapshot would put the node's log ahead of its term, and its next start would
+/// fail.
 #[test]
 fn rejects_snapshot_with_higher_term_than_its_leader() {
-    within(async {
+    in_virtual_time(async {
         let fixture = Fixture::new().await;
-        let mut offer = RemoteSnapshot::of(20, "evil");
-        offer.table.last.id.term = Term(2);
+        let mut snapshot = RemoteSnapshot::new(20, "fake");
+        snapshot.table.last.id.term = Term(2);
         let reason = "last term 2 exceeds the leader's term 1";
-        fixture.assert_rejected_without_effect(fixture.follower.install(&offer, 1).await, reason);
+        fixture
+            .assert_rejected_without_effect(fixture.follower.install(&snapshot, 1).await, reason);
         fixture.assert_still_installs().await;
     });
 }
 
 #[test]
 fn download_from_own_address_fails() {
-    within(async {
+    in_virtual_time(async {
         let fixture = Fixture::new().await;
         let node = fixture.follower.leader.clone();
         fixture.follower.leader.set_handler(move |to, request| {
@@ -256,7 +263,7 @@ fn download_from_own_address_fails() {
             Box::pin(async move { response.await.map_err(RpcError::Remote) })
         });
         let RaftRequest::InstallSnapshot(mut install) =
-            RemoteSnapshot::of(20, "evil").request(PEERS[0], 1)
+            RemoteSnapshot::new(20, "fake").request(PEERS[0], 1)
         else {
             unreachable!()
         };
@@ -268,7 +275,8 @@ fn download_from_own_address_fails() {
     });
 }
 
-/// A leader with scripted followers: the second of [`PEERS`] has no entries, and the third has all.
+/// A leader with scripted followers: the second of [`PEERS`] has an empty log, and the third is up
+/// to date.
 struct LeaderFixture {
     node: ScriptedTransport,
     service: RaftGroupService,
@@ -279,39 +287,43 @@ struct LeaderFixture {
 }
 
 impl LeaderFixture {
-    async fn start(change: impl FnOnce(&mut NodeOptions)) -> Self {
+    async fn start(configure: impl FnOnce(&mut NodeOptions)) -> Self {
         let (dir, runtime, node) =
             (tempfile::tempdir().unwrap(), runtime(), ScriptedTransport::new());
         let (sender, installs) = mpsc::unbounded_channel();
         node.set_handler(move |to, request| match request {
             RaftRequest::InstallSnapshot(install) => {
-                let (response, answered) = oneshot::channel();
-                sender.send((install, response)).unwrap();
+                let (response_tx, response_rx) = oneshot::channel();
+                sender.send((install, response_tx)).unwrap();
                 let to = to.clone();
-                Box::pin(async move { answered.await.unwrap_or_else(|_| Err(not_connected(&to))) })
+                Box::pin(
+                    async move { response_rx.await.unwrap_or_else(|_| Err(not_connected(&to))) },
+                )
             }
             request => {
                 let response = peer_response(to, &request);
-                // The leader retries a rejected append at once: without latency, time would stop.
+                // The leader retries a rejected append immediately, so without latency, virtual
+                // time would never advance.
                 Box::pin(async move {
-                    tick(1).await;
+                    sleep_ms(1).await;
                     response
                 })
             }
         });
-        let mut options = quick();
+        let mut options = test_options();
         (options.raft.log_retention_bytes, options.raft.log_retention_for_peer_bytes) = (0, 0);
-        change(&mut options);
-        let builder = RaftGroupService::builder("by-hand", PEERS[0]).initial_conf(PEERS.join(","));
+        configure(&mut options);
+        let builder = RaftGroupService::builder("scripted", PEERS[0]).initial_conf(PEERS.join(","));
         let builder = builder.runtime(&runtime).options(options).data_dir(dir.path());
-        let service = builder.rpc(Arc::new(node.clone())).start(Text::default()).await.unwrap();
+        let service =
+            builder.rpc(Arc::new(node.clone())).start(TextMachine::default()).await.unwrap();
         service.node().watch().until(|status| status.role == Role::Leader).await;
         service.node().propose::<()>("secret").await.unwrap();
         service.node().snapshot().await.unwrap();
         Self { node, service, installs, _runtime: runtime, _dir: dir }
     }
 
-    async fn get(
+    async fn get_file(
         &self,
         reader_id: i64,
         name: &str,
@@ -321,7 +333,7 @@ impl LeaderFixture {
         let name = name.to_owned();
         let get = GetFileRequest { reader_id, name, offset, count };
         match self.node.send_request(RaftRequest::GetFile(get)).await? {
-            RaftResponse::GetFile(part) => Ok((part.data.to_vec(), part.eof)),
+            RaftResponse::GetFile(chunk) => Ok((chunk.data.to_vec(), chunk.eof)),
             other => panic!("{other:?}"),
         }
     }
@@ -342,12 +354,12 @@ fn peer_response(to: &Endpoint, request: &RaftRequest) -> RpcResult {
             }))
         }
         RaftRequest::AppendEntries(append) => {
-            let empty = to == &PEERS[1].parse().unwrap();
+            let is_empty = to == &PEERS[1].parse().unwrap();
             let last = append.prev.index.0 + append.entries.len() as u64;
             Ok(RaftResponse::AppendEntries(AppendEntriesResponse {
                 term: append.term,
-                success: !empty || last == 0,
-                last_log_index: Some(LogIndex(if empty { 0 } else { last })),
+                success: !is_empty || last == 0,
+                last_log_index: Some(LogIndex(if is_empty { 0 } else { last })),
                 incarnation: 0,
                 lease: 0,
                 report: Default::default(),
@@ -358,56 +370,58 @@ fn peer_response(to: &Endpoint, request: &RaftRequest) -> RpcResult {
 }
 
 #[test]
-fn follower_reads_the_snapshot_opened_for_it() {
-    within(async {
+fn follower_reads_only_snapshot_opened_for_it() {
+    in_virtual_time(async {
         let mut leader = LeaderFixture::start(|_| {}).await;
         let (install, response) = leader.installs.recv().await.unwrap();
         let id = install.uri.reader_id;
         assert!(id > 0);
-        let whole = (b"secret".to_vec(), true);
-        assert_eq!(leader.get(id, "state", 0, 100).await, Ok(whole.clone()));
-        assert_eq!(leader.get(id, "state", 0, u64::MAX).await, Ok(whole));
-        assert_eq!(leader.get(id, "state", 1, 2).await, Ok((b"ec".to_vec(), false)));
+        let whole_file = (b"secret".to_vec(), true);
+        assert_eq!(leader.get_file(id, "state", 0, 100).await, Ok(whole_file.clone()));
+        assert_eq!(leader.get_file(id, "state", 0, u64::MAX).await, Ok(whole_file));
+        assert_eq!(leader.get_file(id, "state", 1, 2).await, Ok((b"ec".to_vec(), false)));
         for offset in [6, 7, 1 << 40, i64::MAX as u64 - 1, i64::MAX as u64, u64::MAX] {
             let end = Ok((vec![], true));
-            assert_eq!(leader.get(id, "state", offset, 100).await, end, "{offset}");
-            assert_eq!(leader.get(id, "state", offset, u64::MAX).await, end, "{offset}");
+            assert_eq!(leader.get_file(id, "state", offset, 100).await, end, "{offset}");
+            assert_eq!(leader.get_file(id, "state", offset, u64::MAX).await, end, "{offset}");
         }
-        let long = "x".repeat(65_536);
-        for name in ["", "..", "../../raft_meta/raft_meta", "/etc/passwd", "state/", "log", &long] {
-            let status = leader.get(id, name, 0, 100).await.unwrap_err();
+        let long_name = "x".repeat(65_536);
+        for name in
+            ["", "..", "../../raft_meta/raft_meta", "/etc/passwd", "state/", "log", &long_name]
+        {
+            let status = leader.get_file(id, name, 0, 100).await.unwrap_err();
             assert!(status.is(RaftError::EIO), "{status}");
             assert!(status.message().len() < 400, "{status}");
             assert!(status.message().contains(&name[..name.len().min(80)]), "{status}");
         }
-        let (table, eof) = leader.get(id, TABLE_NAME, 0, 1 << 20).await.unwrap();
+        let (table, eof) = leader.get_file(id, TABLE_NAME, 0, 1 << 20).await.unwrap();
         assert!(eof);
         assert_eq!(SnapshotTable::decode(&table).unwrap().last, *install.last);
-        for guess in [0, 1, id - 1, id + 1, i64::MAX, -id] {
-            let status = leader.get(guess, "state", 0, 100).await.unwrap_err();
+        for wrong_id in [0, 1, id - 1, id + 1, i64::MAX, -id] {
+            let status = leader.get_file(wrong_id, "state", 0, 100).await.unwrap_err();
             assert_eq!(
                 status,
-                Status::new(RaftError::ENOENT, format!("Fail to find reader={guess}"))
+                Status::new(RaftError::ENOENT, format!("Fail to find reader={wrong_id}"))
             );
         }
-        // The connection was lost while the follower read.
+        // The connection is lost during the download. The leader retries with the same request.
         drop(response);
-        let (again, response) = leader.installs.recv().await.unwrap();
-        assert_eq!(again, install);
+        let (retry, response) = leader.installs.recv().await.unwrap();
+        assert_eq!(retry, install);
         // The follower cancels: its reader is closed, and the next request has a new reader ID.
-        let given_up = Status::new(RaftError::ECANCELED, "Cancel the copier manually.");
-        response.send(Err(RpcError::Remote(given_up))).unwrap();
-        let (again, _answer) = leader.installs.recv().await.unwrap();
-        assert_ne!(again.uri.reader_id, id);
-        let closed = leader.get(id, "state", 0, 100).await.unwrap_err();
-        assert!(closed.is(RaftError::ENOENT), "{closed}");
+        let cancelled = Status::new(RaftError::ECANCELED, "Cancel the copier manually.");
+        response.send(Err(RpcError::Remote(cancelled))).unwrap();
+        let (retry, _response) = leader.installs.recv().await.unwrap();
+        assert_ne!(retry.uri.reader_id, id);
+        let error = leader.get_file(id, "state", 0, 100).await.unwrap_err();
+        assert!(error.is(RaftError::ENOENT), "{error}");
         assert_eq!(leader.service.node().status().role, Role::Leader);
     });
 }
 
 #[test]
-fn a_snapshot_stays_open_as_long_as_its_peer_reads_it() {
-    within(async {
+fn snapshot_stays_open_while_peer_reads() {
+    in_virtual_time(async {
         let mut leader = LeaderFixture::start(|options| {
             options.rpc.rpc_default_timeout = 200;
             options.rpc.rpc_install_snapshot_timeout = 800;
@@ -417,24 +431,27 @@ fn a_snapshot_stays_open_as_long_as_its_peer_reads_it() {
         let (id, mut responses) = (first.uri.reader_id, vec![response]);
         for _ in 0..18 {
             leader.service.node().propose::<()>("more").await.unwrap();
-            leader.get(id, "state", 0, 100).await.unwrap();
+            leader.get_file(id, "state", 0, 100).await.unwrap();
             leader.service.node().snapshot().await.unwrap();
-            leader.get(id, "state", 0, 100).await.unwrap();
-            tick(50).await;
+            leader.get_file(id, "state", 0, 100).await.unwrap();
+            sleep_ms(50).await;
         }
-        let newer = loop {
-            let (again, response) = leader.installs.recv().await.unwrap();
+        let newer_request = loop {
+            let (retry, response) = leader.installs.recv().await.unwrap();
             responses.push(response);
-            if again.uri != first.uri {
-                break again;
+            if retry.uri != first.uri {
+                break retry;
             }
         };
-        assert!(newer.last.id > first.last.id, "an idle peer gets the latest snapshot");
-        let closed = leader.get(id, "state", 0, 100).await.unwrap_err();
-        assert!(closed.is(RaftError::ENOENT), "{closed}");
+        assert!(
+            newer_request.last.id > first.last.id,
+            "a peer that has stopped reading must get the latest snapshot"
+        );
+        let error = leader.get_file(id, "state", 0, 100).await.unwrap_err();
+        assert!(error.is(RaftError::ENOENT), "{error}");
         assert!(
             responses.len() < 20,
-            "too many InstallSnapshot retries for a peer that is reading"
+            "the leader must not keep retrying while the peer is reading"
         );
     });
 }

@@ -7,26 +7,27 @@ use jraft_core::{AppHandle, RaftGroupBuilder, RaftGroupService, StartError, memo
 
 use crate::support::counter::Counter;
 use crate::support::ports::ReservedPort;
-use crate::support::{LIMIT, in_real_time, runtime, within};
+use crate::support::{TEST_TIMEOUT, in_real_time, in_virtual_time, runtime};
 
-type Started = Result<RaftGroupService<AppHandle<Counter>>, StartError>;
+type StartResult = Result<RaftGroupService<AppHandle<Counter>>, StartError>;
 
 #[test]
-fn a_node_without_members_waits_to_be_added() {
-    within(async {
+fn node_without_configuration_waits_to_be_added() {
+    in_virtual_time(async {
         let (runtime, network) = (runtime(), Network::new());
-        let start = async |me: &str, conf: &str| -> Started {
-            let builder = RaftGroupService::builder("sum", me).initial_conf(conf).runtime(&runtime);
+        let start = async |address: &str, conf: &str| -> StartResult {
+            let builder =
+                RaftGroupService::builder("sum", address).initial_conf(conf).runtime(&runtime);
             builder.in_memory(&network).start_app(Counter::default()).await
         };
         let first = start("a:1", "a:1").await.unwrap();
-        first.node().wait_for_leader(LIMIT).await.unwrap();
-        for (me, nobody) in [("b:1", ""), ("c:1", "-")] {
-            let waits = start(me, nobody).await.unwrap();
-            first.node().add_peer(me.parse().unwrap()).await.unwrap();
-            waits.handle().propose(1).await.unwrap();
-            first.node().remove_peer(me.parse().unwrap()).await.unwrap();
-            waits.shutdown().await;
+        first.node().wait_for_leader(TEST_TIMEOUT).await.unwrap();
+        for (address, empty_conf) in [("b:1", ""), ("c:1", "-")] {
+            let joiner = start(address, empty_conf).await.unwrap();
+            first.node().add_peer(address.parse().unwrap()).await.unwrap();
+            joiner.handle().propose(1).await.unwrap();
+            first.node().remove_peer(address.parse().unwrap()).await.unwrap();
+            joiner.shutdown().await;
         }
         for (conf, reason) in [("d:1,-", "peer id \"-\""), ("d:1,e:1,e:1", "e:1 is listed twice")] {
             let error = start("d:1", conf).await.err().unwrap();
@@ -38,31 +39,34 @@ fn a_node_without_members_waits_to_be_added() {
 
 #[test]
 fn unbindable_address_error_suggests_listen_address() {
-    // Checks which TCP addresses are bound.
+    // Uses real time to check which TCP addresses are bound.
     in_real_time(async {
         let port = ReservedPort::new();
-        let free = port.number();
+        let port_number = port.number();
         // This name never resolves.
-        let me = format!("node.invalid:{free}");
+        let address = format!("node.invalid:{port_number}");
         let dir = tempfile::tempdir().unwrap();
-        let start = async |change: &dyn Fn(RaftGroupBuilder) -> RaftGroupBuilder| -> Started {
-            let builder = RaftGroupService::builder("sum", &*me).initial_conf(&*me);
-            change(builder.data_dir(dir.path())).start_app(Counter::default()).await
-        };
+        let start =
+            async |configure: &dyn Fn(RaftGroupBuilder) -> RaftGroupBuilder| -> StartResult {
+                let builder = RaftGroupService::builder("sum", &*address).initial_conf(&*address);
+                configure(builder.data_dir(dir.path())).start_app(Counter::default()).await
+            };
         let error = start(&|builder| builder).await.err().unwrap().to_string();
         assert!(error.contains("`RaftGroupBuilder::listen`"), "{error}");
-        let service = start(&|builder| builder.listen(format!("127.0.0.2:{free}"))).await.unwrap();
-        assert!(TcpStream::connect(("127.0.0.2", free)).is_ok());
-        assert!(TcpStream::connect(("127.0.0.1", free)).is_err());
+        let service =
+            start(&|builder| builder.listen(format!("127.0.0.2:{port_number}"))).await.unwrap();
+        assert!(TcpStream::connect(("127.0.0.2", port_number)).is_ok());
+        assert!(TcpStream::connect(("127.0.0.1", port_number)).is_err());
         service.shutdown().await;
         assert!(start(&|builder| builder.listen("nonsense")).await.is_err());
     });
 }
 
 #[test]
-fn an_empty_path_is_no_data_directory() {
+fn rejects_empty_data_directory_path() {
     let builder = RaftGroupService::builder("sum", "a:1").initial_conf("a:1").data_dir("");
-    let started = within(async { builder.runtime(&runtime()).start_app(Counter::default()).await });
-    let error = started.err().unwrap();
+    let result =
+        in_virtual_time(async { builder.runtime(&runtime()).start_app(Counter::default()).await });
+    let error = result.err().unwrap();
     assert!(matches!(error, StartError::Missing { call: "data_dir", .. }), "{error}");
 }

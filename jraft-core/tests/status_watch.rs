@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use crate::support::faulty_transport::FaultyTransport;
 use crate::support::{
-    PEERS, Sum, TestCluster, in_real_time, number, poll_once, quick, runtime, tick, within,
+    PEERS, Sum, TestCluster, encode_number, in_real_time, in_virtual_time, poll_once, runtime,
+    sleep_ms, test_options,
 };
 use jraft_core::admin::NodeManager;
 use jraft_core::rpc::RaftServerService;
@@ -22,22 +23,24 @@ use jraft_core::{Node, PeerId, RaftGroupService, memory};
 /// Sends a request directly to the node, as a peer would.
 async fn send_request(manager: &NodeManager, request: RaftRequest) -> RaftResponse {
     let response = manager.handle_async(request);
-    within_millis(500, response).await.expect("a successful response")
+    within_millis(500, response).await.expect("the request must succeed")
 }
 
-#[allow(clippy::disallowed_methods, reason = "this is the clock of the test")]
-async fn within_millis<T>(millis: u64, what: impl Future<Output = T>) -> T {
-    tokio::time::timeout(Duration::from_millis(millis), what).await.expect("at once")
+#[allow(clippy::disallowed_methods, reason = "the test uses tokio's clock")]
+async fn within_millis<T>(millis: u64, future: impl Future<Output = T>) -> T {
+    tokio::time::timeout(Duration::from_millis(millis), future)
+        .await
+        .expect("the future must complete in time")
 }
 
 fn peer(text: &str) -> PeerId {
-    text.parse().expect("an address")
+    text.parse().unwrap()
 }
 
-fn vote(pre_vote: bool, term: u64) -> RaftRequest {
+fn vote_request(pre_vote: bool, term: u64) -> RaftRequest {
     RaftRequest::RequestVote(RequestVoteRequest {
         cluster_id: Default::default(),
-        group: "test".try_into().expect("a name"),
+        group: "test".try_into().unwrap(),
         server: peer("b:1"),
         peer: peer("a:1"),
         term: Term(term),
@@ -50,7 +53,7 @@ fn vote(pre_vote: bool, term: u64) -> RaftRequest {
 fn heartbeat(term: u64) -> RaftRequest {
     RaftRequest::AppendEntries(AppendEntriesRequest {
         cluster_id: Default::default(),
-        group: "test".try_into().expect("a name"),
+        group: "test".try_into().unwrap(),
         server: peer("b:1"),
         peer: peer("a:1"),
         term: Term(term),
@@ -65,28 +68,29 @@ fn heartbeat(term: u64) -> RaftRequest {
 
 #[test]
 fn node_responds_while_its_rpcs_hang() {
-    within(async {
+    in_virtual_time(async {
         let runtime = runtime();
-        let mut options = quick();
+        let mut options = test_options();
         options.election_timeout_ms = 250;
         options.raft.max_election_delay_ms = 10;
         let builder = RaftGroupService::builder("test", "a:1").initial_conf(PEERS.join(","));
         let builder =
             builder.runtime(&runtime).options(options).rpc(Arc::new(FaultyTransport::Hanging));
         let builder = builder.in_memory(&memory::Network::new());
-        let service = builder.start(Sum::default()).await.expect("a start");
+        let service = builder.start(Sum::default()).await.unwrap();
         let node: &Node = service.node();
         let manager = runtime.node_manager();
-        // By then several rounds of pre-votes are in flight.
-        tick(1000).await;
+        // After this delay, several rounds of pre-votes are in flight.
+        sleep_ms(1000).await;
         assert_eq!(node.status().role, Role::Follower);
         // The node rejects pre-votes while it is campaigning.
-        while !matches!(send_request(manager, vote(true, 1)).await, RaftResponse::RequestVote(response) if response.granted)
+        while !matches!(send_request(manager, vote_request(true, 1)).await, RaftResponse::RequestVote(response) if response.granted)
         {
-            tick(1).await;
+            sleep_ms(1).await;
         }
         assert_eq!(node.status().term, Term(0));
-        let RaftResponse::RequestVote(response) = send_request(manager, vote(false, 7)).await
+        let RaftResponse::RequestVote(response) =
+            send_request(manager, vote_request(false, 7)).await
         else {
             panic!()
         };
@@ -96,9 +100,9 @@ fn node_responds_while_its_rpcs_hang() {
             panic!()
         };
         assert!(response.success, "{response:?}");
-        let who = GetLeaderRequest { group: node.group().clone(), peer: None };
+        let request = GetLeaderRequest { group: node.group().clone(), peer: None };
         let RaftResponse::GetLeader(leader) =
-            send_request(manager, RaftRequest::GetLeader(who)).await
+            send_request(manager, RaftRequest::GetLeader(request)).await
         else {
             panic!()
         };
@@ -107,32 +111,36 @@ fn node_responds_while_its_rpcs_hang() {
     });
 }
 
-/// Asserts the invariants of every status.
-fn check_view(status: &NodeStatus) {
-    let leads = status.role == Role::Leader;
-    assert!(!leads || status.leader.as_ref() == Some(&status.id), "{status:?}");
+/// Asserts the invariants that every status must satisfy.
+fn assert_consistent(status: &NodeStatus) {
+    let is_leader = status.role == Role::Leader;
+    assert!(!is_leader || status.leader.as_ref() == Some(&status.id), "{status:?}");
     assert!(status.committed <= status.last_log.index, "{status:?}");
     assert!(status.last_log.term <= status.term, "{status:?}");
 }
 
 #[test]
-#[allow(clippy::disallowed_methods, reason = "sixteen threads are what is tried")]
+#[allow(clippy::disallowed_methods, reason = "the test needs sixteen reader threads")]
 fn concurrent_readers_see_consistent_status() {
-    within(async {
-        let mut cluster = TestCluster::start(quick()).await;
+    in_virtual_time(async {
+        let mut cluster = TestCluster::start(test_options()).await;
         let leader = cluster.leader().await;
         let stop = Arc::new(AtomicBool::new(false));
-        let nodes: Vec<Node> = cluster.services.iter().map(|one| one.node().clone()).collect();
-        let read = |polls: Arc<AtomicU64>| {
+        let nodes: Vec<Node> =
+            cluster.services.iter().map(|service| service.node().clone()).collect();
+        let reader_loop = |polls: Arc<AtomicU64>| {
             let (nodes, stop) = (nodes.clone(), Arc::clone(&stop));
             move || {
                 let mut terms = vec![Term(0); nodes.len()];
                 while !stop.load(Ordering::Relaxed) {
-                    for (node, known) in nodes.iter().zip(&mut terms) {
+                    for (node, last_term) in nodes.iter().zip(&mut terms) {
                         let status = node.status();
-                        check_view(&status);
-                        assert!(status.term >= *known, "the term decreased: {status:?}");
-                        *known = status.term;
+                        assert_consistent(&status);
+                        assert!(
+                            status.term >= *last_term,
+                            "the term must not decrease: {status:?}"
+                        );
+                        *last_term = status.term;
                         polls.fetch_add(1, Ordering::Relaxed);
                     }
                     // Yield the CPU to concurrent tests.
@@ -141,45 +149,46 @@ fn concurrent_readers_see_consistent_status() {
             }
         };
         let polls = [(); 16].map(|()| Arc::new(AtomicU64::new(0)));
-        let readers = polls.clone().map(|polls| std::thread::spawn(read(polls)));
+        let readers = polls.clone().map(|polls| std::thread::spawn(reader_loop(polls)));
         for round in 0..200 {
-            // The nodes run on virtual time and the readers do not: keep them in step.
+            // The nodes run on virtual time and the readers do not, so wait for each reader to make
+            // progress.
             for (reader, polls) in readers.iter().zip(&polls) {
                 while polls.load(Ordering::Relaxed) <= round && !reader.is_finished() {
                     std::thread::sleep(Duration::from_micros(50));
                 }
             }
-            nodes[leader].propose::<i64>(number(1)).await.expect("a leader");
+            nodes[leader].propose::<i64>(encode_number(1)).await.unwrap();
         }
         cluster.services.remove(leader).shutdown().await;
         cluster.leader().await;
         stop.store(true, Ordering::Relaxed);
         for reader in readers {
-            reader.join().expect("no assertion failed");
+            reader.join().expect("the reader must not panic");
         }
     });
 }
 
 #[test]
 fn leader_watch_is_not_woken_by_appends() {
-    within(async {
+    in_virtual_time(async {
         let runtime = runtime();
         let service = RaftGroupService::builder("g", "a:1")
             .initial_conf("a:1")
             .runtime(&runtime)
-            .options(quick())
+            .options(test_options())
             .in_memory(&memory::Network::new())
             .start(Sum::default())
             .await
-            .expect("a start");
+            .unwrap();
         let node = service.node();
-        let (mut leader, mut all) = (node.watch_leader(), node.watch());
-        leader.until(|status| status.role == Role::Leader).await;
-        all.until(|status| status.role == Role::Leader).await;
-        let mut next = Box::pin(leader.changed());
+        let (mut leader_watch, mut full_watch) = (node.watch_leader(), node.watch());
+        leader_watch.until(|status| status.role == Role::Leader).await;
+        full_watch.until(|status| status.role == Role::Leader).await;
+        let mut next = Box::pin(leader_watch.changed());
         assert!(poll_once(next.as_mut()).is_pending());
-        node.propose::<i64>(number(1)).await.expect("a leader");
-        assert!(poll_once(pin!(all.changed())).is_ready());
+        node.propose::<i64>(encode_number(1)).await.unwrap();
+        assert!(poll_once(pin!(full_watch.changed())).is_ready());
         assert!(poll_once(next.as_mut()).is_pending());
         service.shutdown().await;
         assert!(next.await.role >= Role::Shutting);
@@ -188,25 +197,26 @@ fn leader_watch_is_not_woken_by_appends() {
 
 /// Collects log lines.
 #[derive(Clone, Default)]
-pub(crate) struct Lines(Arc<Mutex<Vec<String>>>);
+pub(crate) struct LogLines(Arc<Mutex<Vec<String>>>);
 
-impl Lines {
-    /// Waits for a line that contains `part`.
-    pub(crate) async fn until(&self, part: &str) {
-        let has = |lines: &Self| lines.0.lock().unwrap().iter().any(|line| line.contains(part));
-        while !has(self) {
-            tick(10).await;
+impl LogLines {
+    /// Waits for a line that contains `text`.
+    pub(crate) async fn wait_for(&self, text: &str) {
+        let has_line =
+            |lines: &Self| lines.0.lock().unwrap().iter().any(|line| line.contains(text));
+        while !has_line(self) {
+            sleep_ms(10).await;
         }
     }
 }
 
-impl slog::Drain for Lines {
+impl slog::Drain for LogLines {
     type Ok = ();
     type Err = slog::Never;
 
     fn log(&self, record: &slog::Record<'_>, _: &slog::OwnedKVList) -> Result<(), slog::Never> {
-        struct Why(String);
-        impl slog::Serializer for Why {
+        struct KeyValues(String);
+        impl slog::Serializer for KeyValues {
             fn emit_arguments(
                 &mut self,
                 key: slog::Key,
@@ -216,26 +226,26 @@ impl slog::Drain for Lines {
                 Ok(())
             }
         }
-        let mut reason = Why(String::new());
+        let mut key_values = KeyValues(String::new());
         // This serializer cannot fail.
-        drop(slog::KV::serialize(&record.kv(), record, &mut reason));
-        self.0.lock().expect("no panic").push(format!("{}{}", record.msg(), reason.0));
+        drop(slog::KV::serialize(&record.kv(), record, &mut key_values));
+        self.0.lock().unwrap().push(format!("{}{}", record.msg(), key_values.0));
         Ok(())
     }
 }
 
 #[test]
 fn role_changes_are_logged_with_terms_and_reason() {
-    within(async {
-        let lines = Lines::default();
+    in_virtual_time(async {
+        let lines = LogLines::default();
         let logger = slog::Logger::root(slog::Drain::fuse(lines.clone()), slog::o!());
         let builder =
-            RaftGroupService::builder("alone", "a:1").initial_conf("a:1").options(quick());
+            RaftGroupService::builder("g", "a:1").initial_conf("a:1").options(test_options());
         let builder = builder.runtime(&runtime()).logger(logger).in_memory(&memory::Network::new());
-        let service = builder.start(Sum::default()).await.expect("a start");
+        let service = builder.start(Sum::default()).await.unwrap();
         service.node().watch().until(|status| status.role == Role::Leader).await;
         service.shutdown().await;
-        let lines = lines.0.lock().expect("no panic").clone();
+        let lines = lines.0.lock().unwrap().clone();
         for expected in [
             "not started of term 0 becomes follower of term 0 reason=started",
             "follower of term 0 becomes candidate of term 1 reason=it is the only voter",
@@ -249,9 +259,9 @@ fn role_changes_are_logged_with_terms_and_reason() {
 }
 
 /// A log drain that blocks forever, like a full pipe.
-struct Hangs;
+struct HangingDrain;
 
-impl slog::Drain for Hangs {
+impl slog::Drain for HangingDrain {
     type Ok = ();
     type Err = slog::Never;
 
@@ -264,36 +274,36 @@ impl slog::Drain for Hangs {
 
 #[test]
 fn blocked_logger_stalls_neither_node_nor_shutdown() {
-    // Only the production runtime has a logger thread.
+    // Uses real time, because only the production runtime has a logger thread.
     in_real_time(async {
-        let logger = slog::Logger::root(Hangs, slog::o!());
+        let logger = slog::Logger::root(HangingDrain, slog::o!());
         let builder =
-            RaftGroupService::builder("alone", "a:1").initial_conf("a:1").options(quick());
+            RaftGroupService::builder("g", "a:1").initial_conf("a:1").options(test_options());
         let builder = builder.logger(logger).in_memory(&memory::Network::new());
-        let service = builder.start(Sum::default()).await.expect("a start");
+        let service = builder.start(Sum::default()).await.unwrap();
         service.node().watch().until(|status| status.role == Role::Leader).await;
-        assert_eq!(service.node().propose::<i64>(number(1)).await.expect("an answer"), 1);
+        assert_eq!(service.node().propose::<i64>(encode_number(1)).await.unwrap(), 1);
         service.shutdown().await;
     });
 }
 
 #[test]
 fn queues_of_capacity_two_do_not_deadlock() {
-    within(async {
-        let mut options = quick();
+    in_virtual_time(async {
+        let mut options = test_options();
         options.raft.disruptor_buffer_size = 2;
         options.raft.max_entries_size = 1;
         options.raft.max_replicator_inflight_msgs = 1;
         options.raft.max_logs_in_memory_bytes = 2000;
         let cluster = TestCluster::start(options).await;
         let node = cluster.leader_node().await;
-        let mut done = 0;
-        while done < 200 {
-            match node.propose::<i64>(number(1)).await {
-                Ok(_) => done += 1,
+        let mut committed = 0;
+        while committed < 200 {
+            match node.propose::<i64>(encode_number(1)).await {
+                Ok(_) => committed += 1,
                 Err(error) => {
                     assert!(error.is_rejected(), "{error}");
-                    tick(1).await;
+                    sleep_ms(1).await;
                 }
             }
         }

@@ -13,12 +13,14 @@ use jraft_core::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::halt::{Places, lead};
-use crate::support::{LIMIT, PEERS, block, blocking_runtime, tick, until, within};
+use crate::halt::{TestHost, transfer_leadership_to};
+use crate::support::{
+    PEERS, TEST_TIMEOUT, block, blocking_runtime, in_virtual_time, sleep_ms, wait_until,
+};
 
 /// The old application.
 #[derive(Default, Serialize, Deserialize)]
-struct Old {
+struct OldApp {
     total: i64,
 }
 
@@ -27,19 +29,20 @@ enum OldCommand {
     Add(i64),
 }
 
-impl App for Old {
+impl App for OldApp {
     type Cmd = OldCommand;
     type Out = i64;
 
-    fn apply(&mut self, OldCommand::Add(by): OldCommand) -> i64 {
-        self.total += by;
+    fn apply(&mut self, OldCommand::Add(amount): OldCommand) -> i64 {
+        self.total += amount;
         self.total
     }
 }
 
-/// The new application. It adds a `Double` command and counts its uses, and `Add` adds one more.
+/// The new application. It adds a `Double` command and counts its uses. From version 2, `Add` also
+/// adds an extra 1.
 #[derive(Default, Serialize, Deserialize)]
-struct New {
+struct NewApp {
     total: i64,
     #[serde(default)]
     doubled: u32,
@@ -54,7 +57,7 @@ enum NewCommand {
     Double,
 }
 
-impl App for New {
+impl App for NewApp {
     type Cmd = NewCommand;
     type Out = i64;
     const VERSION: u32 = 2;
@@ -62,8 +65,8 @@ impl App for New {
     fn apply(&mut self, command: NewCommand) -> i64 {
         match command {
             // Old commands are replayed after a restart and must have their original effect.
-            NewCommand::Add(by) if self.version < 2 => self.total += by,
-            NewCommand::Add(by) => self.total += by + 1,
+            NewCommand::Add(amount) if self.version < 2 => self.total += amount,
+            NewCommand::Add(amount) => self.total += amount + 1,
             NewCommand::Double => {
                 self.total *= 2;
                 self.doubled += 1;
@@ -72,8 +75,8 @@ impl App for New {
         self.total
     }
 
-    fn on_time(&mut self, now: &ApplyContext) {
-        self.version = now.version;
+    fn on_time(&mut self, context: &ApplyContext) {
+        self.version = context.version;
     }
 
     fn required_version(command: &NewCommand) -> u32 {
@@ -81,11 +84,11 @@ impl App for New {
     }
 }
 
-/// A client's handle to a member of either version. It is empty while the member restarts.
+/// A client's handle to a member of either version. `Closed` while the member restarts.
 #[derive(Clone)]
 enum ClientEndpoint {
-    Old(AppHandle<Old>),
-    New(AppHandle<New>),
+    Old(AppHandle<OldApp>),
+    New(AppHandle<NewApp>),
     Closed,
 }
 
@@ -112,49 +115,51 @@ type ClientEndpoints = Arc<Mutex<Vec<ClientEndpoint>>>;
 /// A client that retries each command on the next member until the outcome is known.
 async fn client(
     endpoints: ClientEndpoints,
-    first: usize,
+    first_member: usize,
     stop: Arc<AtomicBool>,
     acked: Arc<AtomicI64>,
 ) {
-    let mut at = first;
-    let endpoint = |at: usize| endpoints.lock().unwrap()[at % 3].clone();
+    let mut i = first_member;
+    let endpoint = |i: usize| endpoints.lock().unwrap()[i % 3].clone();
     while !stop.load(Ordering::Relaxed) {
-        let Some(id) = (0..3).find_map(|more| endpoint(at + more).new_request_id()) else {
+        let Some(id) = (0..3).find_map(|offset| endpoint(i + offset).new_request_id()) else {
             continue;
         };
         loop {
-            match endpoint(at).add(id).await {
+            match endpoint(i).add(id).await {
                 Some(Ok(_)) => break,
                 Some(Err(ProposeError::Rejected(reason)))
                     if !reason.to_string().contains("shut") =>
                 {
                     panic!("{reason}")
                 }
-                _ => at += 1,
+                _ => i += 1,
             }
-            tick(1).await;
+            sleep_ms(1).await;
         }
         acked.fetch_add(1, Ordering::Relaxed);
         // Virtual time advances only while all tasks wait.
-        tick(5).await;
+        sleep_ms(5).await;
     }
 }
 
 #[test]
-fn rolling_upgrade_under_load_enables_the_new_command() {
-    within(async {
-        let places = Places::new();
-        let builder = |at: usize| places.builder(at);
-        let mut old = Vec::new();
-        for at in 0..3 {
-            old.push(builder(at).start_app(Old::default()).await.unwrap());
+fn rolling_upgrade_under_load_enables_new_command() {
+    in_virtual_time(async {
+        let host = TestHost::new();
+        let builder = |i: usize| host.builder(i);
+        let mut old_members = Vec::new();
+        for i in 0..3 {
+            old_members.push(builder(i).start_app(OldApp::default()).await.unwrap());
         }
-        let open =
-            old.iter().map(|service| ClientEndpoint::Old(service.handle().clone())).collect();
-        let endpoints: ClientEndpoints = Arc::new(Mutex::new(open));
+        let handles = old_members
+            .iter()
+            .map(|service| ClientEndpoint::Old(service.handle().clone()))
+            .collect();
+        let endpoints: ClientEndpoints = Arc::new(Mutex::new(handles));
         let stop = Arc::new(AtomicBool::new(false));
         let acked = Arc::new(AtomicI64::new(0));
-        #[allow(clippy::disallowed_methods, reason = "clients run beside the test")]
+        #[allow(clippy::disallowed_methods, reason = "the clients run concurrently with the test")]
         let clients = (0..6).map(|number| {
             tokio::spawn(client(
                 Arc::clone(&endpoints),
@@ -165,18 +170,18 @@ fn rolling_upgrade_under_load_enables_the_new_command() {
         });
         let clients: Vec<_> = clients.collect();
 
-        let mut new: Vec<RaftGroupService<AppHandle<New>>> = Vec::new();
-        for (at, service) in old.into_iter().enumerate() {
-            tick(100).await;
-            endpoints.lock().unwrap()[at] = ClientEndpoint::Closed;
+        let mut new_members: Vec<RaftGroupService<AppHandle<NewApp>>> = Vec::new();
+        for (i, service) in old_members.into_iter().enumerate() {
+            sleep_ms(100).await;
+            endpoints.lock().unwrap()[i] = ClientEndpoint::Closed;
             service.shutdown().await;
-            new.push(builder(at).start_app(New::default()).await.unwrap());
-            endpoints.lock().unwrap()[at] = ClientEndpoint::New(new[at].handle().clone());
-            if at < 2 {
-                let text = rejected(&new[at]).await;
-                let names = |old: &&str| text.contains(&format!("upgrade {old} first"));
-                assert!(PEERS[at + 1..].iter().any(names), "{text}");
-                assert_eq!(new[at].handle().common_version(), 1);
+            new_members.push(builder(i).start_app(NewApp::default()).await.unwrap());
+            endpoints.lock().unwrap()[i] = ClientEndpoint::New(new_members[i].handle().clone());
+            if i < 2 {
+                let reason = rejection_reason(&new_members[i]).await;
+                let is_named = |old: &&str| reason.contains(&format!("upgrade {old} first"));
+                assert!(PEERS[i + 1..].iter().any(is_named), "{reason}");
+                assert_eq!(new_members[i].handle().common_version(), 1);
             }
         }
         stop.store(true, Ordering::Relaxed);
@@ -185,60 +190,60 @@ fn rolling_upgrade_under_load_enables_the_new_command() {
         }
         let acked = acked.load(Ordering::Relaxed);
         assert!(acked > 0);
-        until(|| new[0].handle().common_version() == 2).await;
-        let doubled = new[0].handle().propose(NewCommand::Double).await.unwrap();
+        wait_until(|| new_members[0].handle().common_version() == 2).await;
+        let doubled = new_members[0].handle().propose(NewCommand::Double).await.unwrap();
         assert_eq!(doubled, 2 * acked);
-        assert_eq!(new[1].handle().propose(NewCommand::Add(1)).await.unwrap(), doubled + 2);
+        assert_eq!(new_members[1].handle().propose(NewCommand::Add(1)).await.unwrap(), doubled + 2);
         // This member replays all commands.
-        new.pop().unwrap().shutdown().await;
-        new.push(builder(2).start_app(New::default()).await.unwrap());
-        for service in &new {
-            let seen = service.handle().read(|new| (new.total, new.doubled)).await.unwrap();
-            assert_eq!(seen, (doubled + 2, 1));
+        new_members.pop().unwrap().shutdown().await;
+        new_members.push(builder(2).start_app(NewApp::default()).await.unwrap());
+        for service in &new_members {
+            let state = service.handle().read(|app| (app.total, app.doubled)).await.unwrap();
+            assert_eq!(state, (doubled + 2, 1));
         }
     });
 }
 
-type Upgraded = RaftGroupService<AppHandle<New>>;
+type NewMember = RaftGroupService<AppHandle<NewApp>>;
 
-async fn start_new(places: &Places, at: usize) -> Upgraded {
-    places.builder(at).start_app(New::default()).await.unwrap()
+async fn start_new(host: &TestHost, i: usize) -> NewMember {
+    host.builder(i).start_app(NewApp::default()).await.unwrap()
 }
 
 /// Returns the reason for which the group rejects the new command.
-async fn rejected(member: &Upgraded) -> String {
+async fn rejection_reason(member: &NewMember) -> String {
     let error = member.handle().propose(NewCommand::Double).await.unwrap_err();
     assert!(error.is_rejected(), "{error}");
     error.to_string()
 }
 
 #[test]
-fn an_old_member_that_is_down_holds_the_version_back_until_it_is_removed() {
-    within(async {
-        let places = Places::new();
-        let [a, b] = [start_new(&places, 0).await, start_new(&places, 1).await];
-        let c = places.builder(2).start_app(Old::default()).await.unwrap();
-        lead(a.node(), &[a.node(), b.node(), c.node()]).await;
+fn stopped_old_member_blocks_version_until_removed() {
+    in_virtual_time(async {
+        let host = TestHost::new();
+        let [a, b] = [start_new(&host, 0).await, start_new(&host, 1).await];
+        let c = host.builder(2).start_app(OldApp::default()).await.unwrap();
+        transfer_leadership_to(a.node(), &[a.node(), b.node(), c.node()]).await;
         a.handle().propose(NewCommand::Add(5)).await.unwrap();
         c.shutdown().await;
-        tick(30_000).await;
-        let reason = rejected(&b).await;
+        sleep_ms(30_000).await;
+        let reason = rejection_reason(&b).await;
         assert!(reason.contains("c:1 runs version 1: upgrade c:1 first, or remove it"), "{reason}");
 
         // The old binary can still run on every member.
         a.shutdown().await;
         b.shutdown().await;
-        let a = start_new(&places, 0).await;
-        let b = places.builder(1).start_app(Old::default()).await.unwrap();
+        let a = start_new(&host, 0).await;
+        let b = host.builder(1).start_app(OldApp::default()).await.unwrap();
         assert_eq!(b.handle().propose(OldCommand::Add(1)).await.unwrap(), 6);
         assert_eq!(b.handle().read(|old| old.total).await.unwrap(), 6);
 
-        // No process that runs now has ever had a response from the old member.
+        // After this restart, no running member has ever received a response from the old member.
         b.shutdown().await;
-        let b = start_new(&places, 1).await;
-        lead(b.node(), &[a.node(), b.node()]).await;
-        tick(30_000).await;
-        let reason = rejected(&a).await;
+        let b = start_new(&host, 1).await;
+        transfer_leadership_to(b.node(), &[a.node(), b.node()]).await;
+        sleep_ms(30_000).await;
+        let reason = rejection_reason(&a).await;
         assert!(
             reason.contains("c:1 has not reported its version: start it, or remove it"),
             "{reason}"
@@ -249,35 +254,35 @@ fn an_old_member_that_is_down_holds_the_version_back_until_it_is_removed() {
 }
 
 #[test]
-fn the_version_does_not_rise_while_an_upgraded_member_is_down() {
-    within(async {
-        let places = Places::new();
-        let [a, c] = [start_new(&places, 0).await, start_new(&places, 2).await];
-        let b = places.builder(1).start_app(Old::default()).await.unwrap();
-        lead(a.node(), &[a.node(), b.node(), c.node()]).await;
-        tick(2000).await;
+fn stopped_upgraded_member_blocks_version_increase() {
+    in_virtual_time(async {
+        let host = TestHost::new();
+        let [a, c] = [start_new(&host, 0).await, start_new(&host, 2).await];
+        let b = host.builder(1).start_app(OldApp::default()).await.unwrap();
+        transfer_leadership_to(a.node(), &[a.node(), b.node(), c.node()]).await;
+        sleep_ms(2000).await;
         c.shutdown().await;
-        tick(30_000).await;
+        sleep_ms(30_000).await;
         let term = a.node().status().term;
         b.shutdown().await;
-        let _b = start_new(&places, 1).await;
-        tick(30_000).await;
+        let _b = start_new(&host, 1).await;
+        sleep_ms(30_000).await;
         assert_eq!((a.node().is_leader(), a.node().status().term), (true, term));
         assert_eq!(a.handle().common_version(), 1);
 
-        let _c = start_new(&places, 2).await;
-        until(|| a.handle().common_version() == 2).await;
+        let _c = start_new(&host, 2).await;
+        wait_until(|| a.handle().common_version() == 2).await;
     });
 }
 
 #[test]
-fn a_new_group_rejects_commands_until_its_learner_has_reported() {
-    within(async {
-        let places = Places::new();
-        let start = async |at| {
-            let builder = places.builder(at).initial_conf("a:1,b:1/learner");
+fn rejects_commands_until_learner_reports_version() {
+    in_virtual_time(async {
+        let host = TestHost::new();
+        let start = async |i| {
+            let builder = host.builder(i).initial_conf("a:1,b:1/learner");
             let gate = tokio::sync::watch::channel(true).1;
-            builder.runtime(&blocking_runtime()).start_forwarding(Clock { gate }).await.unwrap()
+            builder.runtime(&blocking_runtime()).start_forwarding(TimeEcho { gate }).await.unwrap()
         };
         let voter = start(0).await;
         let error = voter.handle().propose("").await.unwrap_err();
@@ -287,39 +292,39 @@ fn a_new_group_rejects_commands_until_its_learner_has_reported() {
         assert_ne!(
             voter.handle().propose("").await.unwrap()[..],
             [0; 8],
-            "the command has no timestamp"
+            "the command must have a timestamp"
         );
     });
 }
 
 #[test]
-fn a_version_that_was_reached_stays_while_a_member_is_down() {
-    within(async {
-        let places = Places::new();
-        let [a, b] = [start_new(&places, 0).await, start_new(&places, 1).await];
-        let c = start_new(&places, 2).await;
-        until(|| a.handle().common_version() == 2).await;
+fn recorded_version_persists_while_member_is_down() {
+    in_virtual_time(async {
+        let host = TestHost::new();
+        let [a, b] = [start_new(&host, 0).await, start_new(&host, 1).await];
+        let c = start_new(&host, 2).await;
+        wait_until(|| a.handle().common_version() == 2).await;
         c.shutdown().await;
         assert_eq!(a.handle().propose(NewCommand::Add(0)).await.unwrap(), 1);
         for (leader, total) in [(&a, 2), (&b, 4)] {
-            lead(leader.node(), &[a.node(), b.node()]).await;
+            transfer_leadership_to(leader.node(), &[a.node(), b.node()]).await;
             assert_eq!(leader.handle().propose(NewCommand::Double).await.unwrap(), total);
         }
         a.shutdown().await;
         b.shutdown().await;
-        let [a, _b] = [start_new(&places, 0).await, start_new(&places, 1).await];
+        let [a, _b] = [start_new(&host, 0).await, start_new(&host, 1).await];
         assert_eq!(a.handle().propose(NewCommand::Double).await.unwrap(), 8);
     });
 }
 
 /// Request IDs and the group time need protocol version 2.
 #[test]
-fn cluster_version_of_idle_group_survives_restart_without_one_member() {
-    within(async {
-        let places = Places::new();
-        let start = async |at| places.builder(at).start_app(Old::default()).await.unwrap();
+fn idle_group_keeps_version_after_partial_restart() {
+    in_virtual_time(async {
+        let host = TestHost::new();
+        let start = async |i| host.builder(i).start_app(OldApp::default()).await.unwrap();
         let members = [start(0).await, start(1).await, start(2).await];
-        tick(5000).await;
+        sleep_ms(5000).await;
         for member in members {
             member.shutdown().await;
         }
@@ -330,11 +335,11 @@ fn cluster_version_of_idle_group_survives_restart_without_one_member() {
 }
 
 /// Replies with the time of each command. While `gate` is closed, its FSM worker is blocked.
-struct Clock {
+struct TimeEcho {
     gate: tokio::sync::watch::Receiver<bool>,
 }
 
-impl StateMachine for Clock {
+impl StateMachine for TimeEcho {
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
         for entry in entries {
             let time = entry.time().0.to_be_bytes();
@@ -348,32 +353,32 @@ impl StateMachine for Clock {
     }
 }
 
-impl ForwardingStateMachine for Clock {}
+impl ForwardingStateMachine for TimeEcho {}
 
 #[test]
-fn leader_timestamps_commands_before_replaying_the_version() {
-    within(async {
-        let places = Places::new();
+fn leader_timestamps_commands_during_log_replay() {
+    in_virtual_time(async {
+        let host = TestHost::new();
         let runtime = blocking_runtime();
-        let (open, gate) = tokio::sync::watch::channel(true);
-        let start = async |at| {
-            let builder = places.builder(at).runtime(&runtime);
-            builder.start_forwarding(Clock { gate: gate.clone() }).await.unwrap()
+        let (gate_tx, gate) = tokio::sync::watch::channel(true);
+        let start = async |i| {
+            let builder = host.builder(i).runtime(&runtime);
+            builder.start_forwarding(TimeEcho { gate: gate.clone() }).await.unwrap()
         };
         let members = [start(0).await, start(1).await, start(2).await];
-        let before = members[0].handle().propose("").await.unwrap();
+        let first_reply = members[0].handle().propose("").await.unwrap();
         for member in members {
             member.shutdown().await;
         }
-        tick(10_000).await;
-        open.send_replace(false);
+        sleep_ms(10_000).await;
+        gate_tx.send_replace(false);
         let [a, _b] = [start(0).await, start(1).await];
-        a.node().wait_for_leader(LIMIT).await.unwrap();
+        a.node().wait_for_leader(TEST_TIMEOUT).await.unwrap();
         let proposal = a.handle().propose("");
-        tick(100).await;
-        open.send_replace(true);
-        let after = proposal.await.unwrap();
+        sleep_ms(100).await;
+        gate_tx.send_replace(true);
+        let second_reply = proposal.await.unwrap();
         let millis = |reply: &Bytes| u64::from_be_bytes(reply[..].try_into().unwrap());
-        assert!(millis(&after) >= millis(&before) + 10_000);
+        assert!(millis(&second_reply) >= millis(&first_reply) + 10_000);
     });
 }

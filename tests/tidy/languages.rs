@@ -10,7 +10,7 @@ const PAGES: [(&str, &str); 2] =
 /// The page with the Java/Rust comparison table. The two programs below contain its lines.
 const TABLE: &str = "docs/sofajraft.md";
 const JAVA: &str = include_str!("../interop/java/src/main/java/demo/Snippets.java");
-const RUST: &str = "jraft-core/tests/beside_java.rs";
+const RUST: &str = "jraft-core/tests/sofajraft_snippets.rs";
 const MIN_TABLE_ROWS: usize = 12;
 
 /// Returns the level of each heading. Inside a code block, `#` starts a comment.

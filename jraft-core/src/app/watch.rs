@@ -50,7 +50,7 @@ impl<A: App> AppHandle<A> {
                 return Ok(value);
             }
             f = predicate;
-            next = applied.next();
+            next_index = applied.next();
         }
     }
 
@@ -75,7 +75,7 @@ impl<A: App> AppHandle<A> {
     ///
     /// ```
     #[doc = include_str!("example.txt")]
-    /// let jobs = counter.while_leading(|term| async move { println!("starting jobs in term {term}") });
+    /// let jobs = counter.while_leading(|term| async move { println!("leader in term {term}") });
     /// # drop(jobs);
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// # }).unwrap();

@@ -426,7 +426,7 @@ mod tests {
     #[test]
     fn missing_report_is_unhealthy_except_for_sofajraft() {
         let with_error = |code| {
-            let mut statuses = healthy();
+            let mut statuses = healthy_statuses();
             let (peer, leader) = (statuses[1].peer.clone(), statuses[1].leader.clone());
             statuses[1] = MemberStatus::without_report(peer, leader, Status::new(code, "reason"));
             statuses

@@ -43,12 +43,13 @@ impl RaftGroupBuilder {
         let machine = EnvelopeMachine::new(machine, Arc::clone(&forwarding));
         let member = |node: &Node, forwarding| Member { node: node.clone(), forwarding };
         let state_for_forwarding = Arc::clone(&forwarding);
-        let builder = self.app_version(app_info.version).with_envelope(extract_command).user_processor(
-            move |node: &Node| {
+        let builder = self
+            .app_version(app_info.version)
+            .with_envelope(extract_command)
+            .user_processor(move |node: &Node| {
                 state_for_forwarding.attach(node);
                 ForwardProcessor::new(member(node, state_for_forwarding))
-            },
-        );
+            });
         let state_for_hash_check = Arc::clone(&forwarding);
         let builder = builder.user_processor(move |node| {
             HashCheckProcessor::new(member(node, state_for_hash_check))

@@ -39,7 +39,7 @@ mod tests {
 
     use super::*;
     use crate::fsm::{ApplyError, Entries, StateMachine};
-    use crate::harness::{runtime, until, within};
+    use crate::harness::{in_virtual_time, runtime, wait_until};
     use crate::memory::Network;
     use crate::service::RaftGroupService;
 
@@ -54,7 +54,7 @@ mod tests {
 
     #[test]
     fn publishes_cluster_version_and_group_time() {
-        within(async {
+        in_virtual_time(async {
             let (runtime, network) = (runtime(), Network::new());
             let mut services = Vec::new();
             for (name, version) in [("a:1", 4), ("b:1", 3), ("c:1", 4)] {
@@ -64,15 +64,17 @@ mod tests {
             }
             let nodes: Vec<_> = services.iter().map(|service| service.node().inner()).collect();
             for node in &nodes {
-                until(|| (node.cluster_protocol_version(), node.cluster_app_version()) == (2, 3))
-                    .await;
+                wait_until(|| {
+                    (node.cluster_protocol_version(), node.cluster_app_version()) == (2, 3)
+                })
+                .await;
             }
             let oldest: PeerId = "b:1".parse().unwrap();
             let has_group_info = |node: &&Arc<NodeImpl>| {
                 let error_ms = node.group_clock().abs_diff(node.env.wall_ms());
                 node.cluster_version().limiting_member.as_ref() == Some(&oldest) && error_ms < 1000
             };
-            until(|| nodes.iter().any(has_group_info)).await;
+            wait_until(|| nodes.iter().any(has_group_info)).await;
             for service in services {
                 service.shutdown().await;
             }

@@ -17,7 +17,7 @@ use jraft_core::{
 };
 use tokio::sync::watch;
 
-use super::{PEERS, block, blocking_runtime, quick, until};
+use super::{PEERS, block, blocking_runtime, test_options, wait_until};
 
 /// Keeps all commands, and records its other callbacks. Clones share their state.
 #[derive(Clone, Default)]
@@ -49,8 +49,8 @@ impl StateMachine for Recorder {
         Ok(())
     }
 
-    fn on_configuration_committed(&mut self, _: &Configuration, at: LogId) {
-        self.record(format!("configuration {}", at.index));
+    fn on_configuration_committed(&mut self, _: &Configuration, id: LogId) {
+        self.record(format!("configuration {}", id.index));
     }
 
     fn on_snapshot_save(&mut self) -> Option<SaveSnapshot> {
@@ -77,7 +77,7 @@ impl ForwardingStateMachine for Recorder {}
 #[derive(Default)]
 pub(crate) struct Faults {
     /// The thread of each log read so far.
-    pub(crate) reads: Mutex<Vec<ThreadId>>,
+    pub(crate) read_threads: Mutex<Vec<ThreadId>>,
     pub(crate) fail_reads: AtomicBool,
     /// While true, log reads block. Needs a [`blocking_runtime`].
     pub(crate) block_reads: watch::Sender<bool>,
@@ -111,7 +111,7 @@ impl LogReader for Faulty<Arc<dyn LogReader>> {
         limit: ReadLimit,
         out: &mut Vec<LogEntry>,
     ) -> Result<(), StorageError> {
-        self.1.reads.lock().unwrap().push(thread::current().id());
+        self.1.read_threads.lock().unwrap().push(thread::current().id());
         let mut blocked = self.1.block_reads.subscribe();
         while *blocked.borrow_and_update() {
             block(blocked.changed()).unwrap();
@@ -136,7 +136,7 @@ impl RaftMetaStorage for Faulty<MemoryMetaStorage> {
     }
 }
 
-/// The storages of one node. They outlive it.
+/// The log, metadata and snapshot storage of one node. They survive its restarts.
 pub(crate) struct Disk {
     pub(crate) faults: Arc<Faults>,
     log: SharedLogEngine,
@@ -175,18 +175,21 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     /// Starts group `g`, in which a snapshot compacts the whole log, and makes node 0 its leader.
-    pub(crate) async fn start(change: impl FnOnce(&mut NodeOptions)) -> Self {
-        let mut options = quick();
+    pub(crate) async fn start(configure: impl FnOnce(&mut NodeOptions)) -> Self {
+        let mut options = test_options();
         (options.raft.log_retention_bytes, options.raft.log_retention_for_peer_bytes) = (0, 0);
-        change(&mut options);
+        configure(&mut options);
         let (runtime, network) = (blocking_runtime(), Network::new());
         let (disks, machines, services) = Default::default();
         let mut cluster = Self { runtime, network, disks, machines, services, options };
         for i in 0..3 {
             cluster.start_node(i).await;
         }
-        until(|| (0..3).all(|i| cluster.node(i).status().applied.0 > 0)).await;
-        assert!(cluster.node(0).is_leader(), "the highest priority wins");
+        wait_until(|| (0..3).all(|i| cluster.node(i).status().applied.0 > 0)).await;
+        assert!(
+            cluster.node(0).is_leader(),
+            "the node with the highest priority must be the leader"
+        );
         cluster
     }
 
@@ -208,25 +211,25 @@ impl Cluster {
         self.services[i].as_ref().unwrap().node()
     }
 
-    /// Commits `hello{n}` for each `n` through node 0, and retries while it is busy.
+    /// Commits `hello{n}` for each `n` through node 0. Retries rejected proposals.
     pub(crate) async fn commit(&self, numbers: std::ops::Range<u32>) {
         for n in numbers {
             while let Err(error) = self.node(0).propose::<bytes::Bytes>(format!("hello{n}")).await {
                 assert!(error.is_rejected(), "{error}");
-                super::tick(10).await;
+                super::sleep_ms(10).await;
             }
         }
     }
 
     /// Waits until all nodes have applied exactly `hello0` to `hello{count - 1}`.
-    pub(crate) async fn ensure_same(&self, count: u32) {
+    pub(crate) async fn wait_for_commands(&self, count: u32) {
         let expected: Vec<_> = (0..count).map(|n| format!("hello{n}")).collect();
-        until(|| self.machines.iter().all(|machine| machine.commands() == expected)).await;
+        wait_until(|| self.machines.iter().all(|machine| machine.commands() == expected)).await;
     }
 
     /// Saves a snapshot on node `i`, and waits until its log is compacted.
     pub(crate) async fn compact(&self, i: usize) {
         let last = self.node(i).snapshot().await.unwrap();
-        until(|| self.node(i).report().log.first > last.index.0).await;
+        wait_until(|| self.node(i).report().log.first > last.index.0).await;
     }
 }

@@ -10,8 +10,8 @@ impl App for Counter {
     type Cmd = i64;
     type Out = i64;
 
-    fn apply(&mut self, add: i64) -> i64 {
-        self.0 += add;
+    fn apply(&mut self, amount: i64) -> i64 {
+        self.0 += amount;
         self.0
     }
 }

@@ -21,10 +21,10 @@ pub(crate) enum FaultyTransport {
 }
 
 impl FaultyTransport {
-    fn called<T: Send + 'static>(self) -> BoxFuture<'static, T> {
+    fn outcome<T: Send + 'static>(self) -> BoxFuture<'static, T> {
         match self {
             Self::Hanging => Box::pin(std::future::pending()),
-            Self::Panicking => panic!("a transport that was told to panic"),
+            Self::Panicking => panic!("injected transport panic"),
         }
     }
 }
@@ -36,12 +36,12 @@ impl RaftRpcFactory for FaultyTransport {
 
     fn listen(
         &self,
-        at: &Endpoint,
+        endpoint: &Endpoint,
         _: Arc<dyn RaftServerService>,
         _: Arc<dyn UserProcessors>,
     ) -> BoxFuture<'static, Result<Box<dyn RpcListener>, RpcError>> {
-        let port: Box<dyn RpcListener> = Box::new(Port(at.clone()));
-        ready(Ok(port))
+        let listener: Box<dyn RpcListener> = Box::new(NullListener(endpoint.clone()));
+        ready(Ok(listener))
     }
 }
 
@@ -52,7 +52,7 @@ impl RaftClientService for FaultyTransport {
         _: RaftRequest,
         _: Duration,
     ) -> BoxFuture<'static, Result<RaftResponse, RpcError>> {
-        self.called()
+        self.outcome()
     }
 
     fn invoke(
@@ -61,14 +61,14 @@ impl RaftClientService for FaultyTransport {
         _: UserMessage,
         _: Duration,
     ) -> BoxFuture<'static, Result<UserMessage, RpcError>> {
-        self.called()
+        self.outcome()
     }
 }
 
 /// A listener without a socket.
-pub(crate) struct Port(pub(crate) Endpoint);
+pub(crate) struct NullListener(pub(crate) Endpoint);
 
-impl RpcListener for Port {
+impl RpcListener for NullListener {
     fn endpoint(&self) -> &Endpoint {
         &self.0
     }

@@ -16,12 +16,12 @@ use tokio::sync::oneshot;
 use super::scripted_transport::{RemoteSnapshot, ScriptedTransport, not_connected};
 use super::{PEERS, block, blocking_runtime};
 
-/// A command that makes [`Text`] panic.
-pub(crate) const BAD: &str = "bad";
+/// A command that makes [`TextMachine`] panic.
+pub(crate) const POISON_COMMAND: &str = "bad";
 
 /// A state machine that appends each command to the text of its last snapshot.
 #[derive(Clone, Default)]
-pub(crate) struct Text {
+pub(crate) struct TextMachine {
     pub(crate) text: Arc<Mutex<String>>,
     pub(crate) saves: Gate,
     pub(crate) loads: Gate,
@@ -34,23 +34,23 @@ pub(crate) struct Gate(Arc<Mutex<Option<oneshot::Receiver<()>>>>);
 impl Gate {
     /// Blocks the next caller until the returned sender is dropped.
     pub(crate) fn close(&self) -> oneshot::Sender<()> {
-        let (held, gate) = oneshot::channel();
-        *self.0.lock().unwrap() = Some(gate);
-        held
+        let (release, receiver) = oneshot::channel();
+        *self.0.lock().unwrap() = Some(receiver);
+        release
     }
 
-    fn pass(&self) {
-        let gate = self.0.lock().unwrap().take();
-        if let Some(gate) = gate {
-            block(gate).unwrap_err();
+    fn wait_if_closed(&self) {
+        let receiver = self.0.lock().unwrap().take();
+        if let Some(receiver) = receiver {
+            block(receiver).unwrap_err();
         }
     }
 }
 
-impl StateMachine for Text {
+impl StateMachine for TextMachine {
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
         for entry in entries {
-            assert_ne!(entry.data()[..], *BAD.as_bytes(), "told to panic");
+            assert_ne!(entry.data()[..], *POISON_COMMAND.as_bytes(), "injected panic");
             self.text.lock().unwrap().push_str(std::str::from_utf8(entry.data())?);
         }
         Ok(())
@@ -59,13 +59,13 @@ impl StateMachine for Text {
     fn on_snapshot_save(&mut self) -> Option<SaveSnapshot> {
         let (text, saves) = (self.text.lock().unwrap().clone(), self.saves.clone());
         Some(SaveSnapshot::new(move |writer| {
-            saves.pass();
+            saves.wait_if_closed();
             Ok(writer.write("state", text.as_bytes())?)
         }))
     }
 
     fn on_snapshot_load(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
-        self.loads.pass();
+        self.loads.wait_if_closed();
         *self.text.lock().unwrap() = String::from_utf8(snapshot.read("state")?)?;
         Ok(())
     }
@@ -73,7 +73,7 @@ impl StateMachine for Text {
 
 pub(crate) struct Follower {
     pub(crate) leader: ScriptedTransport,
-    pub(crate) machine: Text,
+    pub(crate) machine: TextMachine,
     pub(crate) service: RaftGroupService,
     _runtime: Runtime,
 }
@@ -82,7 +82,7 @@ impl Follower {
     /// Starts the second of [`PEERS`] in this directory.
     pub(crate) async fn start(dir: &Path) -> Self {
         let (runtime, leader, machine) =
-            (blocking_runtime(), ScriptedTransport::new(), Text::default());
+            (blocking_runtime(), ScriptedTransport::new(), TextMachine::default());
         let mut options = NodeOptions::default();
         // The node never campaigns: with this priority it waits for an election timeout even in a
         // new group.
@@ -91,7 +91,7 @@ impl Follower {
         options.raft.max_byte_count_per_rpc = 1024;
         options.raft.wal_segment_bytes = 1 << 20;
         options.filter_before_copy_remote = true;
-        let builder = RaftGroupService::builder("by-hand", PEERS[1]).initial_conf(PEERS.join(","));
+        let builder = RaftGroupService::builder("scripted", PEERS[1]).initial_conf(PEERS.join(","));
         let builder = builder.runtime(&runtime).options(options).data_dir(dir);
         let builder = builder.rpc(Arc::new(leader.clone()));
         let service = builder.start(machine.clone()).await.unwrap();
@@ -101,15 +101,15 @@ impl Follower {
     /// Installs a snapshot, acting as a correct leader.
     pub(crate) async fn install(
         &self,
-        offer: &RemoteSnapshot,
+        snapshot: &RemoteSnapshot,
         term: u64,
     ) -> Result<RaftResponse, Status> {
-        let files = offer.clone();
+        let files = snapshot.clone();
         self.leader.set_handler(move |to, request| match request {
-            RaftRequest::GetFile(get) => ready(files.part(&get)),
+            RaftRequest::GetFile(get) => ready(files.serve_chunk(&get)),
             _ => ready(Err(not_connected(to))),
         });
-        self.leader.send_request(offer.request(PEERS[0], term)).await
+        self.leader.send_request(snapshot.request(PEERS[0], term)).await
     }
 
     pub(crate) fn text(&self) -> String {
@@ -123,10 +123,10 @@ impl Follower {
     }
 }
 
-pub(crate) fn installed(term: u64) -> Result<RaftResponse, Status> {
-    answered(term, true)
+pub(crate) fn install_success(term: u64) -> Result<RaftResponse, Status> {
+    install_response(term, true)
 }
 
-pub(crate) fn answered(term: u64, success: bool) -> Result<RaftResponse, Status> {
+pub(crate) fn install_response(term: u64, success: bool) -> Result<RaftResponse, Status> {
     Ok(RaftResponse::InstallSnapshot(InstallSnapshotResponse { term: Term(term), success }))
 }

@@ -39,8 +39,8 @@ thread_local! {
 }
 
 async fn proxy(task: BoxFuture<'static, ()>) {
-    let (poll, polls) = channel();
-    let (pending, is_pending) = channel();
+    let (poll_tx, polls) = channel();
+    let (pending, pending_rx) = channel();
     let executor = tokio::runtime::Handle::current();
     let thread = std::thread::spawn(move || {
         let _context = executor.enter();
@@ -49,19 +49,20 @@ async fn proxy(task: BoxFuture<'static, ()>) {
         block(task);
     });
     poll_fn(move |context| {
-        poll.send(context.waker().clone()).unwrap();
+        poll_tx.send(context.waker().clone()).unwrap();
         // The channel closes when the thread ends.
-        is_pending.recv().map_or(Poll::Ready(()), |()| Poll::Pending)
+        pending_rx.recv().map_or(Poll::Ready(()), |()| Poll::Pending)
     })
     .await;
-    // A panic of the worker is already printed, and the node handles it as in production.
+    // If the worker panicked, the panic has already been printed, and the node handles it as in
+    // production.
     drop(thread.join());
 }
 
 /// Blocks the calling worker until `future` resolves. Other tasks run, and virtual time advances.
 ///
 /// # Panics
-/// If the caller is not a worker of a `blocking_runtime`.
+/// Panics if the caller is not a worker of a `blocking_runtime`.
 pub(crate) fn block<F: Future>(future: F) -> F::Output {
     let mut future = pin!(future);
     loop {
@@ -82,6 +83,6 @@ pub(crate) fn block<F: Future>(future: F) -> F::Output {
 
 fn with_worker<T>(action: impl FnOnce(&mut Worker) -> T) -> T {
     WORKER.with_borrow_mut(|worker| {
-        action(worker.as_mut().expect("a worker of a `blocking_runtime`"))
+        action(worker.as_mut().expect("the caller must be a worker of a `blocking_runtime`"))
     })
 }

@@ -1,5 +1,5 @@
 //! Test support, and a three-node cluster in one process that uses no files or sockets.
-#![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+#![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 #![allow(dead_code, reason = "not every test binary uses every helper")]
 
 pub(crate) mod cluster;
@@ -25,10 +25,10 @@ use jraft_core::{
     ApplyError, Entries, Node, NodeOptions, RaftGroupService, Runtime, StateMachine, Status,
 };
 
-#[allow(unused_imports, reason = "which are used depends on the features")]
+#[allow(unused_imports, reason = "the helpers in use depend on the features")]
 pub(crate) use harness::{
-    LIMIT, block, blocking_runtime, blocking_runtime_with_log, in_real_time, runtime,
-    runtime_with_log, tick, until, within,
+    TEST_TIMEOUT, block, blocking_runtime, blocking_runtime_with_log, in_real_time,
+    in_virtual_time, runtime, runtime_with_log, sleep_ms, wait_until,
 };
 
 /// Adds numbers and records its other callbacks.
@@ -39,8 +39,8 @@ pub(crate) struct Sum {
 }
 
 impl Sum {
-    fn record(&self, what: impl Into<String>) {
-        self.events.lock().unwrap().push(what.into());
+    fn record(&self, event: impl Into<String>) {
+        self.events.lock().unwrap().push(event.into());
     }
 }
 
@@ -52,13 +52,13 @@ pub(crate) const TEXT: i64 = -3;
 impl StateMachine for Sum {
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
         for entry in entries {
-            let by = i64::from_be_bytes(entry.data()[..].try_into()?);
-            match by {
-                PANIC => panic!("told to panic"),
-                FAIL => return Err(ApplyError::new("told to fail")),
+            let amount = i64::from_be_bytes(entry.data()[..].try_into()?);
+            match amount {
+                PANIC => panic!("injected panic"),
+                FAIL => return Err(ApplyError::new("injected failure")),
                 TEXT => entry.reply("a text"),
                 _ => {
-                    self.total += by;
+                    self.total += amount;
                     entry.reply(self.total);
                 }
             }
@@ -92,9 +92,9 @@ impl StateMachine for Sum {
 }
 
 /// A processor that never responds.
-pub(crate) struct Unused;
+pub(crate) struct UnusedProcessor;
 
-impl UserProcessor for Unused {
+impl UserProcessor for UnusedProcessor {
     fn request_name(&self) -> &str {
         "unused"
     }
@@ -106,13 +106,14 @@ impl UserProcessor for Unused {
     fn handle(&self, _: UserRequest, _: Replier) {}
 }
 
-pub(crate) fn number(value: i64) -> Vec<u8> {
+pub(crate) fn encode_number(value: i64) -> Vec<u8> {
     value.to_be_bytes().to_vec()
 }
 
 pub(crate) const PEERS: [&str; 3] = ["a:1", "b:1", "c:1"];
 
-pub(crate) fn quick() -> NodeOptions {
+/// Returns options with a short election delay and small log segments.
+pub(crate) fn test_options() -> NodeOptions {
     let mut options = NodeOptions::default();
     options.election_timeout_ms = 2000;
     options.raft.max_election_delay_ms = 200;
@@ -121,12 +122,13 @@ pub(crate) fn quick() -> NodeOptions {
     options
 }
 
-/// Starts a group with one voter and waits until it leads. Load cannot take its leadership away.
+/// Starts a group with one voter and waits until it is leader. A single voter cannot lose
+/// leadership under load.
 pub(crate) async fn single_voter(runtime: &Runtime, options: NodeOptions) -> RaftGroupService {
     let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1").runtime(runtime);
     let builder = builder.in_memory(&Network::new()).options(options);
     let service = builder.start(Sum::default()).await.unwrap();
-    service.node().wait_for_leader(LIMIT).await.unwrap();
+    service.node().wait_for_leader(TEST_TIMEOUT).await.unwrap();
     service
 }
 
@@ -140,10 +142,10 @@ impl TestCluster {
     pub(crate) async fn start(options: NodeOptions) -> Self {
         let (runtime, network) = (runtime(), Network::new());
         let (mut services, mut events) = (Vec::new(), Vec::new());
-        for me in PEERS {
+        for address in PEERS {
             let machine = Sum::default();
             events.push(Arc::clone(&machine.events));
-            let builder = RaftGroupService::builder("test", me).initial_conf(PEERS.join(","));
+            let builder = RaftGroupService::builder("test", address).initial_conf(PEERS.join(","));
             let builder = builder.runtime(&runtime).in_memory(&network).options(options.clone());
             services.push(builder.start(machine).await.unwrap());
         }
@@ -152,21 +154,22 @@ impl TestCluster {
 
     /// Waits until all nodes agree on a leader, and returns its index.
     pub(crate) async fn leader(&self) -> usize {
-        let mut watches: Vec<_> = self.services.iter().map(|one| one.node().watch()).collect();
+        let mut watches: Vec<_> =
+            self.services.iter().map(|service| service.node().watch()).collect();
         loop {
-            for (place, service) in self.services.iter().enumerate() {
-                let me = Some(service.node().id().clone());
-                if self.services.iter().all(|other| other.node().leader() == me) {
-                    return place;
+            for (i, service) in self.services.iter().enumerate() {
+                let leader = Some(service.node().id().clone());
+                if self.services.iter().all(|other| other.node().leader() == leader) {
+                    return i;
                 }
             }
             // Any node may be the last to learn of the leader.
             let mut changes: Vec<_> =
                 watches.iter_mut().map(|watch| Box::pin(watch.changed())).collect();
             poll_fn(|context| {
-                let some =
+                let has_changed =
                     changes.iter_mut().any(|change| change.as_mut().poll(context).is_ready());
-                if some { Poll::Ready(()) } else { Poll::Pending }
+                if has_changed { Poll::Ready(()) } else { Poll::Pending }
             })
             .await;
         }

@@ -2,7 +2,8 @@
 
 use tokio::net::TcpSocket;
 
-/// Keeps a port from being assigned to anybody else for as long as it lives.
+/// Reserves a port until it is dropped, so that the operating system does not assign it to another
+/// socket.
 ///
 /// Its socket is bound but does not listen, so a node, which sets `SO_REUSEADDR`, can listen there.
 pub(crate) struct ReservedPort(TcpSocket);

@@ -17,11 +17,11 @@ use jraft_core::snapshot::{FileChecksum, SnapshotFile, SnapshotTable, TABLE_NAME
 use jraft_core::storage::{LogId, LogIndex, Term};
 use jraft_core::{RaftError, Status};
 
-use super::faulty_transport::Port;
-use super::{PEERS, tick};
+use super::faulty_transport::NullListener;
+use super::{PEERS, sleep_ms};
 
 pub(crate) type RpcResult = Result<RaftResponse, RpcError>;
-type Peers = dyn Fn(&Endpoint, RaftRequest) -> BoxFuture<'static, RpcResult> + Send + Sync;
+type Handler = dyn Fn(&Endpoint, RaftRequest) -> BoxFuture<'static, RpcResult> + Send + Sync;
 
 /// The transport of one node. Clones share their state.
 #[derive(Clone)]
@@ -29,22 +29,25 @@ pub(crate) struct ScriptedTransport(Arc<Inner>);
 
 struct Inner {
     node: Mutex<Option<Arc<dyn RaftServerService>>>,
-    peers: Mutex<Arc<Peers>>,
+    handler: Mutex<Arc<Handler>>,
 }
 
 impl ScriptedTransport {
     /// Creates a transport on which no peer is reachable.
     pub(crate) fn new() -> Self {
-        let peers: Arc<Peers> = Arc::new(|to, _| ready(Err(not_connected(to))));
-        Self(Arc::new(Inner { node: Mutex::default(), peers: Mutex::new(peers) }))
+        let handler: Arc<Handler> = Arc::new(|to, _| ready(Err(not_connected(to))));
+        Self(Arc::new(Inner { node: Mutex::default(), handler: Mutex::new(handler) }))
     }
 
     /// Sets the handler for the node's outgoing requests.
     pub(crate) fn set_handler(
         &self,
-        peers: impl Fn(&Endpoint, RaftRequest) -> BoxFuture<'static, RpcResult> + Send + Sync + 'static,
+        handler: impl Fn(&Endpoint, RaftRequest) -> BoxFuture<'static, RpcResult>
+        + Send
+        + Sync
+        + 'static,
     ) {
-        *self.0.peers.lock().unwrap() = Arc::new(peers);
+        *self.0.handler.lock().unwrap() = Arc::new(handler);
     }
 
     /// Sends a request to the node. It is delivered before this returns.
@@ -53,12 +56,12 @@ impl ScriptedTransport {
         request: RaftRequest,
     ) -> BoxFuture<'static, Result<RaftResponse, Status>> {
         let node = self.0.node.lock().unwrap().clone();
-        node.expect("the node listens").handle_async(request)
+        node.expect("the node must be listening").handle_async(request)
     }
 }
 
 pub(crate) fn not_connected(to: &Endpoint) -> RpcError {
-    RpcError::NotConnected { to: to.clone(), reason: "nobody is there".into() }
+    RpcError::NotConnected { to: to.clone(), reason: "the peer is unreachable".into() }
 }
 
 impl RaftRpcFactory for ScriptedTransport {
@@ -68,13 +71,13 @@ impl RaftRpcFactory for ScriptedTransport {
 
     fn listen(
         &self,
-        at: &Endpoint,
+        endpoint: &Endpoint,
         raft: Arc<dyn RaftServerService>,
         _: Arc<dyn UserProcessors>,
     ) -> BoxFuture<'static, Result<Box<dyn RpcListener>, RpcError>> {
         *self.0.node.lock().unwrap() = Some(raft);
-        let port: Box<dyn RpcListener> = Box::new(Port(at.clone()));
-        ready(Ok(port))
+        let listener: Box<dyn RpcListener> = Box::new(NullListener(endpoint.clone()));
+        ready(Ok(listener))
     }
 }
 
@@ -85,13 +88,13 @@ impl RaftClientService for ScriptedTransport {
         request: RaftRequest,
         timeout: Duration,
     ) -> BoxFuture<'static, RpcResult> {
-        let peers = Arc::clone(&self.0.peers.lock().unwrap());
-        let (response, to) = (peers(to, request), to.clone());
+        let handler = Arc::clone(&self.0.handler.lock().unwrap());
+        let (response, to) = (handler(to, request), to.clone());
         Box::pin(async move {
             tokio::select! {
                 biased;
                 response = response => response,
-                () = tick(timeout.as_millis() as u64) => Err(RpcError::TimedOut { to, after: timeout }),
+                () = sleep_ms(timeout.as_millis() as u64) => Err(RpcError::TimedOut { to, after: timeout }),
             }
         })
     }
@@ -115,36 +118,32 @@ pub(crate) struct RemoteSnapshot {
 
 impl RemoteSnapshot {
     /// Creates a snapshot whose state is `text` and whose last entry is `index` in term 1.
-    pub(crate) fn of(index: u64, text: &str) -> Self {
+    pub(crate) fn new(index: u64, text: &str) -> Self {
         let id = LogId::new(LogIndex(index), Term(1));
         let conf = PEERS.join(",").parse().unwrap();
         let last = ConfigurationEntry::new(id, conf, Configuration::default());
-        let mut offer = Self { table: SnapshotTable { last, files: vec![] }, ..Self::default() };
-        offer.add("state", text.as_bytes());
-        offer
+        let mut snapshot = Self { table: SnapshotTable { last, files: vec![] }, ..Self::default() };
+        snapshot.add("state", text.as_bytes());
+        snapshot
     }
 
     pub(crate) fn add(&mut self, name: &str, bytes: &[u8]) {
-        let content = Some(FileChecksum::from_reader(bytes).unwrap());
-        let sha256 = sha256(|to| to.write_all(bytes)).ok();
+        let size_and_crc = Some(FileChecksum::from_reader(bytes).unwrap());
+        let sha256 = sha256(|writer| writer.write_all(bytes)).ok();
         let name = name.to_owned();
-        let file = SnapshotFile {
-            name: name.clone(),
-            size_and_crc: content,
-            sha256,
-            ..SnapshotFile::default()
-        };
+        let file =
+            SnapshotFile { name: name.clone(), size_and_crc, sha256, ..SnapshotFile::default() };
         self.table.files.push(file);
         self.files.insert(name, bytes.to_vec());
     }
 
     /// Responds to a GetFile request like a node that has this snapshot open.
-    pub(crate) fn part(&self, get: &GetFileRequest) -> RpcResult {
+    pub(crate) fn serve_chunk(&self, get: &GetFileRequest) -> RpcResult {
         let table = self.table.encode();
         let file = if get.name == TABLE_NAME { Some(&table) } else { self.files.get(&get.name) };
         let Some(file) = file else {
-            let text = format!("Fail to read filename={}", get.name);
-            return Err(RpcError::Remote(Status::new(RaftError::EIO, text)));
+            let message = format!("Fail to read filename={}", get.name);
+            return Err(RpcError::Remote(Status::new(RaftError::EIO, message)));
         };
         let rest = &file[file.len().min(get.offset as usize)..];
         let data = &rest[..rest.len().min(get.count as usize)];
@@ -156,7 +155,7 @@ impl RemoteSnapshot {
     pub(crate) fn request(&self, leader: &str, term: u64) -> RaftRequest {
         RaftRequest::InstallSnapshot(InstallSnapshotRequest {
             cluster_id: Default::default(),
-            group: "by-hand".parse().unwrap(),
+            group: "scripted".parse().unwrap(),
             server: leader.parse().unwrap(),
             peer: PEERS[1].parse().unwrap(),
             term: Term(term),

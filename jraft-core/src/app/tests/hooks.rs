@@ -9,7 +9,7 @@ use jraft_spi::{LogIndex, Term};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::{Counter, TestHost, within};
+use super::{Counter, TestHost, in_virtual_time};
 use crate::app::{App, AppHandle};
 use crate::cli::CliService;
 use crate::closure::Rejection;
@@ -120,7 +120,7 @@ impl App for SumV2 {
 
 #[test]
 fn older_version_halts_on_newer_snapshot() {
-    within(async {
+    in_virtual_time(async {
         let host = TestHost::new();
         let builder = without_log_retention(host.builder("a:1", "a:1"));
         let newer = builder.start_app(SumV2::default()).await.unwrap();
@@ -139,7 +139,7 @@ fn older_version_halts_on_newer_snapshot() {
 
 #[test]
 fn lock_expires_without_further_commands() {
-    within(async {
+    in_virtual_time(async {
         let host = TestHost::new();
         let members = start_three::<Locks>(&host).await;
         let lock = || Acquire("lock".to_owned(), 1000);
@@ -160,7 +160,7 @@ fn lock_expires_without_further_commands() {
 
 #[test]
 fn snapshot_uses_fork_and_restore_keeps_local_fields() {
-    within(async {
+    in_virtual_time(async {
         let host = TestHost::new();
         let builder = without_log_retention(host.builder("a:1", "a:1"));
         let leader = builder.start_app(Locks::default()).await.unwrap();
@@ -190,7 +190,7 @@ fn snapshot_uses_fork_and_restore_keeps_local_fields() {
 
 #[test]
 fn read_after_sees_own_writes_on_any_member() {
-    within(async {
+    in_virtual_time(async {
         let host = TestHost::new();
         let members = start_three::<Counter>(&host).await;
         for number in 1..30 {
@@ -206,7 +206,7 @@ fn read_after_sees_own_writes_on_any_member() {
 
 #[test]
 fn wait_for_sees_own_writes_on_any_member() {
-    within(async {
+    in_virtual_time(async {
         let host = TestHost::new();
         let members = start_three::<Counter>(&host).await;
         for number in 1..30 {
@@ -220,7 +220,7 @@ fn wait_for_sees_own_writes_on_any_member() {
 
 #[test]
 fn while_leading_runs_only_on_leader() {
-    within(async {
+    in_virtual_time(async {
         let host = TestHost::new();
         let members = start_three::<Counter>(&host).await;
         let runs = Arc::new(Mutex::new(Vec::<(String, Term)>::new()));
@@ -288,7 +288,7 @@ impl App for Unordered {
 
 #[test]
 fn unordered_state_is_not_reported_as_diverged() {
-    within(async {
+    in_virtual_time(async {
         let host = TestHost::new();
         let members = start_three::<Unordered>(&host).await;
         for key in 0..20 {
@@ -307,7 +307,7 @@ fn unordered_state_is_not_reported_as_diverged() {
 
 #[test]
 fn errors_mention_dropped_service() {
-    within(async {
+    in_virtual_time(async {
         let host = TestHost::new();
         let service = host.builder("a:1", "a:1").start_app(Counter(0)).await.unwrap();
         let handle = service.handle().clone();

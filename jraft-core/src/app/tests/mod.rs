@@ -17,7 +17,7 @@ use super::{App, AppHandle};
 use crate::closure::Rejection;
 use crate::forwarding::tests::send_forward_request;
 use crate::fsm::{ApplyError, Entries, StateMachine};
-pub(crate) use crate::harness::within;
+pub(crate) use crate::harness::in_virtual_time;
 use crate::harness::{block, blocking_runtime, in_real_time, runtime};
 use crate::memory::Network;
 use crate::node::{Node, ProposeError};
@@ -100,7 +100,7 @@ impl App for Counter {
 
 #[test]
 fn rejects_undecodable_forwarded_command() {
-    within(async {
+    in_virtual_time(async {
         let host = TestHost::new();
         let service = host.builder("a:1", "a:1").start_app(Counter::default()).await.unwrap();
         wait_for_leadership(&service).await;
@@ -144,7 +144,7 @@ impl App for NestedCounter {
 
 #[test]
 fn rejects_too_deeply_nested_command() {
-    within(async {
+    in_virtual_time(async {
         let host = TestHost::new();
         let service = host.builder("a:1", "a:1").start_app(NestedCounter::default()).await.unwrap();
         wait_for_leadership(&service).await;
@@ -166,7 +166,7 @@ fn rejects_too_deeply_nested_command() {
 
 #[test]
 fn rejects_command_if_leader_has_no_app() {
-    within(async {
+    in_virtual_time(async {
         let host = TestHost::new();
         let plain_leader = host.builder("a:1", "a:1,b:1").start(NoopMachine).await.unwrap();
         let service = host.follower("b:1", "a:1,b:1").start_app(Counter::default()).await.unwrap();
@@ -193,7 +193,7 @@ impl App for Text {
 
 #[test]
 fn rejects_invalid_command_without_retry() {
-    within(async {
+    in_virtual_time(async {
         let host = TestHost::new();
         let leader = host.builder("a:1", "a:1,b:1").start_app(Counter::default()).await.unwrap();
         let follower = host.follower("b:1", "a:1,b:1").configure(|options| {
@@ -281,7 +281,7 @@ impl App for LossyReplies {
 
 #[test]
 fn reply_is_identical_on_every_member() {
-    within(async {
+    in_virtual_time(async {
         let host = TestHost::new();
         let leader = host.builder("a:1", "a:1,b:1").start_app(LossyReplies).await.unwrap();
         // Proposed before the election, so the retry loop finds that this node is the leader.
@@ -336,7 +336,7 @@ impl App for Pair {
 
 #[test]
 fn reads_never_block_or_see_partial_apply() {
-    within(async {
+    in_virtual_time(async {
         let host = TestHost { runtime: blocking_runtime(), network: Network::new() };
         let service = host.builder("a:1", "a:1").start_app(Pair::default()).await.unwrap();
         let handle = service.handle().clone();

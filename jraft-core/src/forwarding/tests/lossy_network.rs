@@ -12,7 +12,7 @@ use jraft_spi::rpc::{
 use jraft_spi::{Endpoint, Term};
 use parking_lot::Mutex;
 
-use crate::app::tests::{Counter, TestHost, within};
+use crate::app::tests::{Counter, TestHost, in_virtual_time};
 use crate::forwarding::envelope::ForwardId;
 use crate::forwarding::fences::Fences;
 use crate::sync::atomic::{AtomicU64, Ordering};
@@ -89,7 +89,7 @@ impl RaftClientService for LossyClient {
 fn commands_apply_once_on_lossy_network() {
     const CALLERS: i64 = 16;
     const PROPOSALS_PER_CALLER: i64 = 40;
-    within(async {
+    in_virtual_time(async {
         let host = TestHost::new();
         let env = host.runtime.env();
         let (inner, request_count) = (host.network.factory(&env), Arc::default());

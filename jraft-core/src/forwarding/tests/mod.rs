@@ -16,7 +16,7 @@ use super::command_result::CommandResult;
 use super::envelope::ForwardRequest;
 use super::forward::request_name;
 use super::{RawHandle, RequestId};
-use crate::app::tests::{Counter, TestHost, within};
+use crate::app::tests::{Counter, TestHost, in_virtual_time};
 use crate::cli::CliService;
 use crate::fsm::{
     ApplyError, Entries, ForwardingStateMachine, SaveSnapshot, SnapshotReader, StateMachine,
@@ -82,7 +82,7 @@ async fn start_three(host: &TestHost) -> Vec<RaftGroupService<RawHandle>> {
 
 #[test]
 fn retried_request_is_applied_once_on_any_member() {
-    within(async {
+    in_virtual_time(async {
         let host = TestHost::new();
         let members = start_three(&host).await;
         let id = members[0].handle().new_request_id();
@@ -114,7 +114,7 @@ fn retried_request_is_applied_once_on_any_member() {
 
 #[test]
 fn snapshot_restores_dedup_table() {
-    within(async {
+    in_virtual_time(async {
         let host = TestHost::new();
         let builder = host.builder("a:1", "a:1");
         let builder = builder.configure(|options| options.raft.log_retention_bytes = 0);
@@ -136,7 +136,7 @@ fn snapshot_restores_dedup_table() {
 
 #[test]
 fn rejects_request_id_with_future_timestamp() {
-    within(async {
+    in_virtual_time(async {
         let host = TestHost::new();
         let member = host.builder("a:1", "a:1").start_forwarding(Journal::default()).await.unwrap();
         let future_id: RequestId = "7fffffff-ffff-7000-8000-000000000000".parse().unwrap();
@@ -166,7 +166,7 @@ async fn start_three_with(
 
 #[test]
 fn hash_check_names_diverged_member() {
-    within(async {
+    in_virtual_time(async {
         let host = TestHost::new();
         let journal = Journal::default();
         let lines = Arc::clone(&journal.0);
@@ -190,7 +190,7 @@ fn hash_check_names_diverged_member() {
 
 #[test]
 fn divergence_is_reported_until_check_passes() {
-    within(async {
+    in_virtual_time(async {
         let host = TestHost::new();
         let journal = Journal::default();
         let lines = Arc::clone(&journal.0);
@@ -232,7 +232,7 @@ fn divergence_is_reported_until_check_passes() {
 /// An empty member must not replay the log, which could repeat the nondeterministic command.
 #[test]
 fn empty_member_receives_snapshot_after_divergence() {
-    within(async {
+    in_virtual_time(async {
         let host = TestHost::new();
         let journal = Journal::default();
         let lines = Arc::clone(&journal.0);
@@ -260,7 +260,7 @@ fn with_frequent_hash_check(builder: RaftGroupBuilder) -> RaftGroupBuilder {
 /// The snapshots of a raw state machine may be large, and may differ for equal states.
 #[test]
 fn raw_state_machine_has_no_periodic_hash_check() {
-    within(async {
+    in_virtual_time(async {
         let host = TestHost::new();
         let raw_member = with_frequent_hash_check(host.builder("b:1", "b:1"));
         let raw_member = raw_member.start_forwarding(Journal::default()).await.unwrap();
@@ -281,7 +281,7 @@ fn raw_state_machine_has_no_periodic_hash_check() {
 
 #[test]
 fn periodic_hash_check_reports_divergence() {
-    within(async {
+    in_virtual_time(async {
         let host = TestHost::new();
         let (log_tx, log_rx) = std::sync::mpsc::channel();
         let mut members = Vec::new();
@@ -345,7 +345,7 @@ impl Clock for SkewedClock {
 
 #[test]
 fn rejects_request_id_from_skewed_member() {
-    within(async {
+    in_virtual_time(async {
         let host = TestHost::new();
         let conf = "a:1,b:1/learner";
         let leader = host.builder("a:1", conf).start_forwarding(Journal::default()).await.unwrap();

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use super::{Journal, start_three_with};
-use crate::app::tests::{TestHost, within};
+use crate::app::tests::{TestHost, in_virtual_time};
 use crate::closure::Rejection;
 use crate::fsm::{ApplyError, Entries, ForwardingStateMachine, StateMachine};
 use crate::node::ProposeError;
 
 #[test]
 fn read_barrier_awaits_leader_and_acknowledged_writes() {
-    within(async {
+    in_virtual_time(async {
         let host = TestHost::new();
         let journal = Journal::default();
         let lines = Arc::clone(&journal.0);
@@ -42,7 +42,7 @@ impl ForwardingStateMachine for RepliesWithNumber {}
 
 #[test]
 fn non_bytes_reply_is_invalid_on_every_member() {
-    within(async {
+    in_virtual_time(async {
         let host = TestHost::new();
         let mut members = Vec::new();
         for address in ["a:1", "b:1"] {

@@ -15,7 +15,7 @@ use jraft_core::{
 };
 
 use crate::support::ports::ReservedPort;
-use crate::support::{LIMIT, in_real_time};
+use crate::support::{TEST_TIMEOUT, in_real_time};
 
 type AnyError = Box<dyn std::error::Error>;
 
@@ -40,10 +40,10 @@ impl StateMachine for Counter {
     }
 }
 
-/// Submits the request's command and responds from the closure, as in SOFAJRaft.
-struct Add(Node);
+/// Submits the request's command and responds from the task's callback, as in SOFAJRaft.
+struct AddProcessor(Node);
 
-impl UserProcessor for Add {
+impl UserProcessor for AddProcessor {
     fn request_name(&self) -> &str {
         "demo.Add"
     }
@@ -65,16 +65,16 @@ impl UserProcessor for Add {
     }
 }
 
-async fn start(
+async fn start_node(
     runtime: &Runtime,
-    me: PeerId,
+    address: PeerId,
     members: Configuration,
     data: &Path,
 ) -> Result<RaftGroupService, AnyError> {
     let machine = Counter(0);
-    let processor = |node: &Node| Add(node.clone());
+    let processor = |node: &Node| AddProcessor(node.clone());
     let mut options = NodeOptions::default();
-    let builder = RaftGroupService::builder("counter", me).runtime(runtime);
+    let builder = RaftGroupService::builder("counter", address).runtime(runtime);
     options.election_timeout_ms = 500;
     let builder = builder.initial_conf(members);
     let builder = builder.data_dir(data);
@@ -87,21 +87,26 @@ async fn start(
 }
 
 #[test]
-fn the_lines_beside_those_of_java_do_the_same() {
-    // The table shows the built-in TCP transport.
-    let done = in_real_time(async {
+fn documented_rust_equivalents_work() {
+    // Uses real time, because the documented snippets use the built-in TCP transport.
+    let result = in_real_time(async {
         let runtime = Runtime::new()?;
-        let folder = tempfile::tempdir()?;
-        let limit = LIMIT;
+        let dir = tempfile::tempdir()?;
+        let limit = TEST_TIMEOUT;
         let ports = [ReservedPort::new(), ReservedPort::new()];
-        let me: PeerId = ports[0].address().parse()?;
-        let second: PeerId = ports[1].address().parse()?;
-        let members: Configuration = me.to_string().parse()?;
-        let first = start(&runtime, me, members.clone(), &folder.path().join("1")).await?;
-        let other =
-            start(&runtime, second.clone(), Configuration::default(), &folder.path().join("2"))
-                .await?;
-        let node = first.node();
+        let address: PeerId = ports[0].address().parse()?;
+        let second_peer: PeerId = ports[1].address().parse()?;
+        let members: Configuration = address.to_string().parse()?;
+        let first_service =
+            start_node(&runtime, address, members.clone(), &dir.path().join("1")).await?;
+        let second_service = start_node(
+            &runtime,
+            second_peer.clone(),
+            Configuration::default(),
+            &dir.path().join("2"),
+        )
+        .await?;
+        let node = first_service.node();
         node.wait_for_leader(limit).await?;
 
         let command = 5_i64.to_be_bytes().to_vec();
@@ -111,25 +116,25 @@ fn the_lines_beside_those_of_java_do_the_same() {
         assert!(outcome.recv()?);
         node.read_index().await?;
         node.snapshot().await?;
-        let peer = second.clone();
+        let peer = second_peer.clone();
         node.add_peer(peer).await?;
-        let peer = second.clone();
+        let peer = second_peer.clone();
         node.transfer_leadership(Some(peer), limit).await?;
 
         let cli = CliService::new(&runtime);
         let group: GroupId = "counter".parse()?;
         let leader = cli.get_leader(&group, &members).await?;
-        assert_eq!(leader, second);
-        let to: &Endpoint = leader.endpoint();
+        assert_eq!(leader, second_peer);
+        let endpoint: &Endpoint = leader.endpoint();
         let request = UserMessage::new("demo.Add", 5_i64.to_be_bytes().to_vec());
-        let answer = runtime.user_client().invoke(to, request, limit).await?;
-        // The closure may respond before the node publishes the applied index.
-        let last = other.node().status().last_log.index;
-        other.node().watch().until(|status| status.applied == last).await;
-        assert_eq!(answer, UserMessage::new("demo.Added", last.to_string()));
-        assert!(other.node().is_leader());
+        let response = runtime.user_client().invoke(endpoint, request, limit).await?;
+        // The callback may respond before the node publishes the applied index.
+        let last_index = second_service.node().status().last_log.index;
+        second_service.node().watch().until(|status| status.applied == last_index).await;
+        assert_eq!(response, UserMessage::new("demo.Added", last_index.to_string()));
+        assert!(second_service.node().is_leader());
         runtime.shutdown().await;
         Ok::<(), AnyError>(())
     });
-    done.unwrap();
+    result.unwrap();
 }
