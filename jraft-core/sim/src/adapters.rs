@@ -7,7 +7,7 @@ use jraft_core::env::BoxFuture;
 use jraft_core::sim::{StandaloneApp, encode_command, state_hash};
 use jraft_core::{App, AppHandle, ForwardingStateMachine, GroupTime};
 
-use crate::sim::app::checker::{AppHash, AppSpec, AppUnderTest, CommandGenerator, hash_of};
+use crate::sim::app::checker::{AppHash, AppSpec, AppUnderTest, CommandGenerator, hash_bytes};
 use crate::sim::app::sessions::Session;
 use crate::sim::rng::SimRng;
 use crate::value::Value;
@@ -15,13 +15,13 @@ use crate::value::Value;
 /// A named predicate that must hold in every state.
 pub(crate) type Invariant<S> = (&'static str, Box<dyn Fn(&S) -> bool + Send + Sync>);
 
-fn violation<S>(invariants: &[Invariant<S>], state: &S) -> Result<(), String> {
+fn check_invariants<S>(invariants: &[Invariant<S>], state: &S) -> Result<(), String> {
     let violation = invariants.iter().find(|(_, holds)| !holds(state));
     violation.map_or(Ok(()), |(name, _)| Err((*name).to_owned()))
 }
 
 /// The body of an `App` client.
-type Run<A> = dyn Fn(AppHandle<A>, SimRng) -> BoxFuture<'static, ()> + Send + Sync;
+type ClientFn<A> = dyn Fn(AppHandle<A>, SimRng) -> BoxFuture<'static, ()> + Send + Sync;
 
 /// Generates an `App` command.
 type GenerateCmd<A> = Box<dyn Fn(&mut SimRng) -> <A as App>::Cmd + Send + Sync>;
@@ -36,7 +36,7 @@ pub(crate) enum Clients<A: App> {
 
 /// Builds the simulator's description of an `App`.
 pub(crate) fn app_spec<A: App>(
-    fresh: impl Fn() -> A + Send + Sync + 'static,
+    init: impl Fn() -> A + Send + Sync + 'static,
     clients: Clients<A>,
     invariants: Vec<Invariant<A>>,
 ) -> AppSpec {
@@ -46,8 +46,8 @@ pub(crate) fn app_spec<A: App>(
         Clients::Run(run) => (None, Some(run)),
     };
     AppSpec {
-        fresh: Box::new(move || {
-            let (app, invariants) = (StandaloneApp::new(fresh()), Arc::clone(&invariants));
+        init: Box::new(move || {
+            let (app, invariants) = (StandaloneApp::new(init()), Arc::clone(&invariants));
             Box::new(AppAdapter { app, invariants, run: run.clone(), has_sets: false })
         }),
         command: generate.map(|generate| -> CommandGenerator {
@@ -67,7 +67,7 @@ pub(crate) fn app_spec<A: App>(
 struct AppAdapter<A: App> {
     app: StandaloneApp<A>,
     invariants: Arc<Vec<Invariant<A>>>,
-    run: Option<Arc<Run<A>>>,
+    run: Option<Arc<ClientFn<A>>>,
     has_sets: bool,
 }
 
@@ -98,7 +98,7 @@ impl<A: App> AppUnderTest for AppAdapter<A> {
 
     fn check_state(&mut self) -> Result<AppHash, String> {
         self.app
-            .read(|app| violation(&self.invariants, app))
+            .read(|app| check_invariants(&self.invariants, app))
             .map_err(|error| error.to_string())??;
         let value = Value::read(&self.encode()?)?;
         Ok(AppHash { exact: value.digest(), without_order: value.without_order().digest() })
@@ -115,11 +115,11 @@ impl<A: App> AppUnderTest for AppAdapter<A> {
             return true;
         }
         let Ok(bytes) = self.encode() else { return false };
-        let copy = |_| {
+        let round_trip = |_| {
             let copy: A = rmp_serde::from_slice(&bytes).ok()?;
             Value::read(&rmp_serde::to_vec_named(&copy).ok()?).ok()
         };
-        let mut copies = (0..COPIES).map(copy);
+        let mut copies = (0..COPIES).map(round_trip);
         let first = copies.next();
         self.has_sets = copies.any(|copy| Some(copy) != first);
         self.has_sets
@@ -128,14 +128,14 @@ impl<A: App> AppUnderTest for AppAdapter<A> {
 
 /// Builds the simulator's description of a `StateMachine`.
 pub(crate) fn machine_spec<M: ForwardingStateMachine>(
-    fresh: impl Fn() -> M + Send + Sync + 'static,
+    init: impl Fn() -> M + Send + Sync + 'static,
     command: impl Fn(&mut SimRng) -> Vec<u8> + Send + Sync + 'static,
     invariants: Vec<Invariant<M>>,
 ) -> AppSpec {
     let invariants = Arc::new(invariants);
     AppSpec {
-        fresh: Box::new(move || {
-            Box::new(MachineAdapter { machine: fresh(), invariants: Arc::clone(&invariants) })
+        init: Box::new(move || {
+            Box::new(MachineAdapter { machine: init(), invariants: Arc::clone(&invariants) })
         }),
         command: Some(Box::new(move |rng| command(rng).into())),
         display: |bytes| format!("\"{}\"", bytes.escape_ascii()),
@@ -158,9 +158,9 @@ impl<M: ForwardingStateMachine> AppUnderTest for MachineAdapter<M> {
     }
 
     fn check_state(&mut self) -> Result<AppHash, String> {
-        violation(&self.invariants, &self.machine)?;
+        check_invariants(&self.invariants, &self.machine)?;
         let hash = match state_hash(&mut self.machine) {
-            Some(StateHash::Computed { hash, .. }) => hash_of(hash.as_bytes()),
+            Some(StateHash::Computed { hash, .. }) => hash_bytes(hash.as_bytes()),
             Some(StateHash::Unavailable(error)) => {
                 return Err(format!("the state can be saved ({error})"));
             }

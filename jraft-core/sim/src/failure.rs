@@ -26,7 +26,7 @@ impl Failure {
         let Self { plan, violation, timeline } = self;
         let (names, lines) = timeline.lines();
         let rows = rows::build_rows(&lines, names.len());
-        let files = match self.write(&folder(), test, &names, &rows) {
+        let files = match self.write_files(&report_dir(), test, &names, &rows) {
             Ok((plan, page)) => format!(
                 "Timeline: {}\nTo reproduce: JRAFT_SIM_PLAN={} cargo test {test}",
                 page.display(),
@@ -35,7 +35,7 @@ impl Failure {
             Err(error) => format!("Cannot write the timeline: {error}"),
         };
         let headlines = headlines(&rows);
-        let short = headlines
+        let summary = headlines
             .iter()
             .map(|(_, row)| format!("{:>10} ms  {}\n", time(row.at), row.headline()));
         // Omit the plan's leading comments, which repeat the violation.
@@ -43,44 +43,44 @@ impl Failure {
         let settings = plan_text.lines().filter(|line| !line.starts_with('#'));
         format!(
             "{violation}\n\nSummary:\n{}\n{files}\n\nPlan for seed {}:\n{}\n",
-            short.collect::<String>(),
+            summary.collect::<String>(),
             plan.seed,
             settings.collect::<Vec<_>>().join("\n")
         )
     }
 
-    fn write(
+    fn write_files(
         &self,
-        folder: &Path,
+        dir: &Path,
         test: &str,
         names: &[PeerId],
         rows: &[Row],
     ) -> io::Result<(PathBuf, PathBuf)> {
-        fs::create_dir_all(folder)?;
-        let file = |end: &str| folder.join(format!("{}.{end}", test.replace("::", "-")));
-        fs::write(file("plan"), self.plan.to_string())?;
+        fs::create_dir_all(dir)?;
+        let path = |extension: &str| dir.join(format!("{}.{extension}", test.replace("::", "-")));
+        fs::write(path("plan"), self.plan.to_string())?;
         let Self { plan, violation, .. } = self;
         let page = Page { test, violation, plan, names, rows };
-        fs::write(file("html"), page.render())?;
-        Ok((file("plan"), file("html")))
+        fs::write(path("html"), page.render())?;
+        Ok((path("plan"), path("html")))
     }
 }
 
 /// Returns the `jraft-sim` directory inside Cargo's target directory.
-fn folder() -> PathBuf {
-    let program = std::env::current_exe().unwrap_or_default();
+fn dir() -> PathBuf {
+    let executable = std::env::current_exe().unwrap_or_default();
     // Cargo puts this marker file in its target directory.
-    let target = program.ancestors().find(|folder| folder.join("CACHEDIR.TAG").exists());
+    let target = executable.ancestors().find(|dir| dir.join("CACHEDIR.TAG").exists());
     target.unwrap_or_else(|| Path::new("target")).join("jraft-sim")
 }
 
 /// Returns the name of the running test, or else the caller's source location.
 #[track_caller]
 pub(crate) fn test_name() -> String {
-    let place = Location::caller();
-    let file = Path::new(place.file()).file_stem().unwrap_or_default().to_string_lossy();
+    let location = Location::caller();
+    let file = Path::new(location.file()).file_stem().unwrap_or_default().to_string_lossy();
     match thread::current().name() {
         Some(name) if name != "main" => name.to_owned(),
-        _ => format!("{file}-{}", place.line()),
+        _ => format!("{file}-{}", location.line()),
     }
 }

@@ -13,11 +13,11 @@ use crate::sim::rng::SimRng;
 use crate::value::Value;
 
 /// Number of commands in a recording.
-const COMMANDS: usize = 400;
+const COMMAND_COUNT: usize = 400;
 /// Number of commands between two recorded states.
 const SNAPSHOT_INTERVAL: usize = 100;
 /// Group time at the start of a recording, in milliseconds since the Unix epoch.
-const BEGIN: GroupTime = GroupTime(1_700_000_000_000);
+const START_TIME: GroupTime = GroupTime(1_700_000_000_000);
 
 /// The recorded behavior of an older application version.
 #[derive(Serialize, Deserialize)]
@@ -84,27 +84,27 @@ struct Step {
 #[track_caller]
 pub fn check_old_commands<A: App>(
     file: impl AsRef<Path>,
-    fresh: impl Fn() -> A,
-    cmd: impl FnMut(&mut SimRng) -> A::Cmd,
+    init: impl Fn() -> A,
+    generate: impl FnMut(&mut SimRng) -> A::Cmd,
 ) {
     let file = file.as_ref();
-    if let Err(error) = check(file, fresh, cmd) {
+    if let Err(error) = record_or_compare(file, init, generate) {
         panic!("{}: {error}", file.display());
     }
 }
 
-fn check<A: App>(
+fn record_or_compare<A: App>(
     file: &Path,
-    fresh: impl Fn() -> A,
-    cmd: impl FnMut(&mut SimRng) -> A::Cmd,
+    init: impl Fn() -> A,
+    generate: impl FnMut(&mut SimRng) -> A::Cmd,
 ) -> Result<(), String> {
     if file.exists() {
         let bytes = fs::read(file).map_err(|error| error.to_string())?;
-        return compare(&decode(&bytes)?, fresh);
+        return check_recording(&decode(&bytes)?, init);
     }
-    let recording = encode(&record(fresh(), cmd));
-    let folder = file.parent().map_or(Ok(()), fs::create_dir_all);
-    folder.and_then(|()| fs::write(file, recording)).map_err(|error| error.to_string())?;
+    let recording = encode(&record(init(), generate));
+    let created_dir = file.parent().map_or(Ok(()), fs::create_dir_all);
+    created_dir.and_then(|()| fs::write(file, recording)).map_err(|error| error.to_string())?;
     Err("created a new recording; commit this file and run the test again".to_owned())
 }
 
@@ -117,43 +117,43 @@ fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
 }
 
 /// Returns the apply context of step `at`.
-fn context(at: usize, time: GroupTime, version: u32) -> ApplyContext {
-    ApplyContext::new(LogId { index: LogIndex(at as u64 + 1), term: Term(1) }, time, version)
+fn apply_context(step_index: usize, time: GroupTime, version: u32) -> ApplyContext {
+    ApplyContext::new(LogId { index: LogIndex(step_index as u64 + 1), term: Term(1) }, time, version)
 }
 
 /// Applies generated commands and records the results.
-fn record<A: App>(mut app: A, mut cmd: impl FnMut(&mut SimRng) -> A::Cmd) -> Recording {
+fn record<A: App>(mut app: A, mut generate: impl FnMut(&mut SimRng) -> A::Cmd) -> Recording {
     let mut rng = SimRng::new(1, "old commands");
-    let (mut steps, mut time) = (Vec::new(), BEGIN);
-    for number in 1..=COMMANDS {
+    let (mut steps, mut time) = (Vec::new(), START_TIME);
+    for number in 1..=COMMAND_COUNT {
         time = time + Duration::from_millis(rng.within(1, 1000));
-        if let Some(wake) = app.wake_at().filter(|wake| *wake < time) {
-            app.on_time(&context(steps.len(), wake, A::VERSION));
-            steps.push(Step { time: wake, command: None, state: None });
+        if let Some(wakeup) = app.wake_at().filter(|wakeup| *wakeup < time) {
+            app.on_time(&apply_context(steps.len(), wakeup, A::VERSION));
+            steps.push(Step { time: wakeup, command: None, state: None });
         }
         let cmd = cmd(&mut rng);
         let bytes = encode(&cmd);
-        app.on_time(&context(steps.len(), time, A::VERSION));
+        app.on_time(&apply_context(steps.len(), time, A::VERSION));
         let reply = encode(&app.apply(cmd));
-        let state = (number % SNAPSHOT_INTERVAL == 0 && number < COMMANDS).then(|| encode(&app));
+        let state = (number % SNAPSHOT_INTERVAL == 0 && number < COMMAND_COUNT).then(|| encode(&app));
         steps.push(Step { time, command: Some((bytes, reply)), state });
     }
     Recording { version: A::VERSION, steps }
 }
 
 /// Replays the recording from the start, then from each recorded snapshot.
-fn compare<A: App>(old: &Recording, fresh: impl Fn() -> A) -> Result<(), String> {
-    let end = Value::read(&encode(&replay(old, 0, fresh())?))?;
-    for (at, step) in old.steps.iter().enumerate() {
+fn check_recording<A: App>(recording: &Recording, init: impl Fn() -> A) -> Result<(), String> {
+    let final_state = Value::read(&encode(&replay(recording, 0, init())?))?;
+    for (step_index, step) in recording.steps.iter().enumerate() {
         let Some(state) = &step.state else { continue };
         let mut app: A = decode(state).map_err(|error| {
             format!(
                 "cannot decode a recorded snapshot: {error}; new fields need `#[serde(default)]`"
             )
         })?;
-        app.on_restored(fresh());
-        let other = Value::read(&encode(&replay(old, at + 1, app)?))?;
-        if let Some(difference) = end.difference(&other) {
+        app.on_restored(init());
+        let resumed_state = Value::read(&encode(&replay(recording, step_index + 1, app)?))?;
+        if let Some(difference) = final_state.difference(&resumed_state) {
             return Err(format!(
                 "replaying all commands and resuming from a recorded snapshot give \
                  different states: {difference}"
@@ -164,20 +164,20 @@ fn compare<A: App>(old: &Recording, fresh: impl Fn() -> A) -> Result<(), String>
 }
 
 /// Applies the steps from `first` on and compares the replies.
-fn replay<A: App>(old: &Recording, first: usize, mut app: A) -> Result<A, String> {
-    for (at, step) in old.steps.iter().enumerate().skip(first) {
-        app.on_time(&context(at, step.time, old.version));
+fn replay<A: App>(recording: &Recording, first_step: usize, mut app: A) -> Result<A, String> {
+    for (step_index, step) in recording.steps.iter().enumerate().skip(first_step) {
+        app.on_time(&apply_context(step_index, step.time, recording.version));
         let Some((command, reply)) = &step.command else { continue };
-        let text = Value::read(command)?;
+        let command_text = Value::read(command)?;
         let cmd = decode(command)
-            .map_err(|error| format!("cannot decode the recorded command {text}: {error}"))?;
-        let typed: A::Out = decode(reply)
-            .map_err(|error| format!("cannot decode the recorded reply to {text}: {error}"))?;
-        let (known, expected) = (Value::read(reply)?, Value::read(&encode(&typed))?);
-        let given = without_new_fields(&known, &expected, Value::read(&encode(&app.apply(cmd)))?);
-        if let Some(difference) = expected.difference(&given) {
+            .map_err(|error| format!("cannot decode the recorded command {command_text}: {error}"))?;
+        let decoded_reply: A::Out = decode(reply)
+            .map_err(|error| format!("cannot decode the recorded reply to {command_text}: {error}"))?;
+        let (recorded, expected) = (Value::read(reply)?, Value::read(&encode(&decoded_reply))?);
+        let actual = without_new_fields(&recorded, &expected, Value::read(&encode(&app.apply(cmd)))?);
+        if let Some(difference) = expected.difference(&actual) {
             return Err(format!(
-                "the reply to the recorded command {text} changed{}{difference}; make new \
+                "the reply to the recorded command {command_text} changed{}{difference}; make new \
                  behavior conditional on `ApplyContext::version`",
                 if difference.starts_with(": ") { "" } else { ": " }
             ));
@@ -188,34 +188,34 @@ fn replay<A: App>(old: &Recording, first: usize, mut app: A) -> Result<A, String
 
 /// Replaces the fields of `given` that the recorded reply `known` lacks with their values in
 /// `expected`, the recorded reply as the current version decodes it.
-fn without_new_fields(known: &Value, expected: &Value, given: Value) -> Value {
-    match (known, expected, given) {
-        (Value::Map(known), Value::Map(expected), Value::Map(given)) => {
+fn without_new_fields(recorded: &Value, expected: &Value, actual: Value) -> Value {
+    match (recorded, expected, actual) {
+        (Value::Map(recorded), Value::Map(expected), Value::Map(actual)) => {
             let find = |map: &[(Value, Value)], key: &Value| {
                 map.iter().find(|(other, _)| other == key).map(|(_, value)| value.clone())
             };
             let field =
-                |(key, value): (Value, Value)| match (find(known, &key), find(expected, &key)) {
-                    (Some(known), Some(expected)) => {
-                        let value = without_new_fields(&known, &expected, value);
+                |(key, value): (Value, Value)| match (find(recorded, &key), find(expected, &key)) {
+                    (Some(recorded), Some(expected)) => {
+                        let value = without_new_fields(&recorded, &expected, value);
                         (key, value)
                     }
                     (None, Some(expected)) => (key, expected),
                     _ => (key, value),
                 };
-            Value::Map(given.into_iter().map(field).collect())
+            Value::Map(actual.into_iter().map(field).collect())
         }
-        (Value::List(known), Value::List(expected), Value::List(given))
-            if given.len() == known.len() =>
+        (Value::List(recorded), Value::List(expected), Value::List(actual))
+            if actual.len() == recorded.len() =>
         {
-            let items = given.into_iter().zip(known.iter().zip(expected));
+            let items = actual.into_iter().zip(recorded.iter().zip(expected));
             Value::List(
                 items
-                    .map(|(given, (known, expected))| without_new_fields(known, expected, given))
+                    .map(|(actual, (recorded, expected))| without_new_fields(recorded, expected, actual))
                     .collect(),
             )
         }
-        (_, _, given) => given,
+        (_, _, actual) => actual,
     }
 }
 
@@ -231,34 +231,34 @@ mod tests {
     }
 
     #[derive(Serialize, Deserialize)]
-    struct Bring {
+    struct Restock {
         item: u64,
         count: u64,
     }
 
     #[derive(Serialize, Deserialize)]
-    struct Level {
+    struct StockLevel {
         count: u64,
     }
 
     impl App for Stock {
-        type Cmd = Bring;
-        type Out = Level;
+        type Cmd = Restock;
+        type Out = StockLevel;
 
-        fn apply(&mut self, Bring { item, count }: Bring) -> Level {
+        fn apply(&mut self, Restock { item, count }: Restock) -> StockLevel {
             let stock = self.stock.entry(item).or_default();
             *stock += count;
-            Level { count: *stock }
+            StockLevel { count: *stock }
         }
     }
 
-    fn old() -> Recording {
-        record(Stock::default(), |rng| Bring { item: rng.below(9), count: rng.within(1, 20) })
+    fn old_recording() -> Recording {
+        record(Stock::default(), |rng| Restock { item: rng.below(9), count: rng.within(1, 20) })
     }
 
     /// The next version, which caps each item at 50 from version 2 on.
     #[derive(Default, Serialize, Deserialize)]
-    struct Shop<const FORGETS_VERSION: bool> {
+    struct CappedStock<const IGNORES_VERSION: bool> {
         stock: BTreeMap<u64, u64>,
         #[serde(default)]
         version: u32,
@@ -271,8 +271,8 @@ mod tests {
         capacity: u64,
     }
 
-    impl<const FORGETS_VERSION: bool> App for Shop<FORGETS_VERSION> {
-        type Cmd = Bring;
+    impl<const IGNORES_VERSION: bool> App for CappedStock<IGNORES_VERSION> {
+        type Cmd = Restock;
         type Out = Reply;
         const VERSION: u32 = 2;
 
@@ -280,8 +280,8 @@ mod tests {
             self.version = now.version;
         }
 
-        fn apply(&mut self, Bring { item, count }: Bring) -> Reply {
-            let max = if self.version >= 2 || FORGETS_VERSION { 50 } else { u64::MAX };
+        fn apply(&mut self, Restock { item, count }: Restock) -> Reply {
+            let max = if self.version >= 2 || IGNORES_VERSION { 50 } else { u64::MAX };
             let stock = self.stock.entry(item).or_default();
             *stock = (*stock + count).min(max);
             Reply { count: *stock, capacity: max - *stock }
@@ -290,43 +290,43 @@ mod tests {
 
     #[test]
     fn allows_new_fields_and_versioned_changes() {
-        assert_eq!(compare(&old(), Shop::<false>::default), Ok(()));
-        assert_eq!(compare(&old(), Stock::default), Ok(()));
+        assert_eq!(check_recording(&old_recording(), CappedStock::<false>::default), Ok(()));
+        assert_eq!(check_recording(&old_recording(), Stock::default), Ok(()));
     }
 
     #[test]
     fn detects_changed_reply() {
-        let error = compare(&old(), Shop::<true>::default).unwrap_err();
+        let error = check_recording(&old_recording(), CappedStock::<true>::default).unwrap_err();
         assert!(error.contains("changed: count: ") && error.contains(", not 50;"), "{error}");
     }
 
     #[test]
     fn detects_changed_initial_state() {
-        let fresh = || Shop::<false> { stock: [(100, 1)].into(), version: 0 };
-        let error = compare(&old(), fresh).unwrap_err();
+        let init = || CappedStock::<false> { stock: [(100, 1)].into(), version: 0 };
+        let error = check_recording(&old_recording(), init).unwrap_err();
         assert!(error.contains("give different states"), "{error}");
     }
 
     #[test]
     fn detects_new_field_without_default() {
         #[derive(Default, Serialize, Deserialize)]
-        struct Strict {
+        struct StockWithRequiredField {
             stock: BTreeMap<u64, u64>,
             new: u64,
         }
 
-        impl App for Strict {
-            type Cmd = Bring;
-            type Out = Level;
+        impl App for StockWithRequiredField {
+            type Cmd = Restock;
+            type Out = StockLevel;
 
-            fn apply(&mut self, Bring { item, count }: Bring) -> Level {
+            fn apply(&mut self, Restock { item, count }: Restock) -> StockLevel {
                 let stock = self.stock.entry(item).or_default();
                 *stock += count;
-                Level { count: *stock }
+                StockLevel { count: *stock }
             }
         }
 
-        let error = compare(&old(), Strict::default).unwrap_err();
+        let error = check_recording(&old_recording(), StockWithRequiredField::default).unwrap_err();
         assert!(
             error.contains("missing field `new`") && error.contains("#[serde(default)]"),
             "{error}"

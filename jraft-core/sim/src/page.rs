@@ -4,7 +4,7 @@ use std::fmt::{Display, Write as _};
 
 use jraft_core::PeerId;
 
-use crate::rows::{Kind, Row, headlines};
+use crate::rows::{RowKind, Row, headlines};
 use crate::sim::plan::Plan;
 
 /// Maximum number of rows; the latest are kept. Detail rows are counted separately.
@@ -21,58 +21,58 @@ pub(crate) struct Page<'a> {
 
 impl Page<'_> {
     pub(crate) fn render(&self) -> String {
-        let [test, violation] = [self.test, self.violation].map(escaped);
-        let (seed, plan) = (self.plan.seed, escaped(&self.plan.to_string()));
+        let [test, violation] = [self.test, self.violation].map(escape_html);
+        let (seed, plan) = (self.plan.seed, escape_html(&self.plan.to_string()));
         let mut page = format!(
             "<!doctype html>\n<html lang=\"en\">\n<meta charset=\"utf-8\">\n\
              <meta name=\"viewport\" content=\"width=device-width\">\n<title>{test}</title>\n\
              <style>\n{style}</style>\n<h1>{test}</h1>\n<p class=\"bad\">{violation}</p>\n",
             style = include_str!("page.css"),
         );
-        self.put_headlines(&mut page);
-        put(
+        self.append_headlines(&mut page);
+        append(
             &mut page,
             format_args!(
                 "<details><summary>Plan for seed {seed}</summary><pre>{plan}</pre></details>\n{LEGEND}"
             ),
         );
-        self.put_table(&mut page);
+        self.append_table(&mut page);
         page.push_str("</html>\n");
         page
     }
 
-    fn put_headlines(&self, page: &mut String) {
+    fn append_headlines(&self, page: &mut String) {
         page.push_str("<h2>Summary</h2>\n<ul class=\"short\">\n");
-        for (at, row) in headlines(self.rows) {
-            let (time, text) = (time(row.at), escaped(&row.headline()));
-            put(page, format_args!("<li><a href=\"#{at}\">{time} ms</a> {text}</li>\n"));
+        for (row_index, row) in headlines(self.rows) {
+            let (time, text) = (time(row.at), escape_html(&row.headline()));
+            append(page, format_args!("<li><a href=\"#{row_index}\">{time} ms</a> {text}</li>\n"));
         }
         page.push_str("</ul>\n");
-        if self.rows.iter().all(|row| row.kind != Kind::Fault) {
+        if self.rows.iter().all(|row| row.kind != RowKind::Fault) {
             page.push_str("<p>No faults were injected.</p>\n");
         }
     }
 
-    fn put_table(&self, page: &mut String) {
-        let (mut details, mut others) = (0, 0);
+    fn append_table(&self, page: &mut String) {
+        let (mut detail_count, mut other_count) = (0, 0);
         let mut is_shown = |row: &Row| {
-            let count = if row.kind == Kind::Detail { &mut details } else { &mut others };
+            let count = if row.kind == RowKind::Detail { &mut detail_count } else { &mut other_count };
             *count += 1;
             *count <= MAX_ROWS
         };
-        let mut shown: Vec<_> =
+        let mut visible_rows: Vec<_> =
             self.rows.iter().enumerate().rev().filter(|(_, row)| is_shown(row)).collect();
-        shown.reverse();
-        if others > MAX_ROWS {
-            put(page, format_args!("<p>The first {} rows are omitted.</p>\n", others - MAX_ROWS));
+        visible_rows.reverse();
+        if other_count > MAX_ROWS {
+            append(page, format_args!("<p>The first {} rows are omitted.</p>\n", other_count - MAX_ROWS));
         }
         page.push_str("<table>\n<thead><tr><th>ms</th>");
         for (node, name) in self.names.iter().enumerate() {
-            let name = escaped(&name.endpoint().to_string());
-            put(page, format_args!("<th>node {node} ({name})</th>"));
+            let name = escape_html(&name.endpoint().to_string());
+            append(page, format_args!("<th>node {node} ({name})</th>"));
         }
         page.push_str("</tr></thead>\n");
-        shown.into_iter().for_each(|(at, row)| put_row(page, at, row));
+        visible_rows.into_iter().for_each(|(row_index, row)| append_row(page, row_index, row));
         page.push_str("</table>\n");
     }
 }
@@ -88,54 +88,54 @@ const LEGEND: &str = "<h2>All events</h2>\n\
     index 7 and term 2, and the commit index is 5. <code>ack</code> and <code>nack</code> are responses. Quoted text is the node's log output.</p>\n";
 
 /// Formats nanoseconds as milliseconds.
-pub(crate) fn time(nanos: u64) -> String {
+pub(crate) fn format_millis(nanos: u64) -> String {
     format!("{:.1}", nanos as f64 / 1e6)
 }
 
-const fn class(kind: Kind) -> &'static str {
+const fn css_class(kind: RowKind) -> &'static str {
     match kind {
-        Kind::Detail => "detail",
-        Kind::Event => "event",
-        Kind::Command => "command",
-        Kind::Milestone => "milestone",
-        Kind::Fault => "fault",
-        Kind::Violation => "violation",
+        RowKind::Detail => "detail",
+        RowKind::Event => "event",
+        RowKind::Command => "command",
+        RowKind::Milestone => "milestone",
+        RowKind::Fault => "fault",
+        RowKind::Violation => "violation",
     }
 }
 
-fn put_row(page: &mut String, at: usize, row: &Row) {
+fn append_row(page: &mut String, row_index: usize, row: &Row) {
     let class = class(row.kind);
-    put(page, format_args!("<tr class=\"{class}\" id=\"{at}\"><td>{}</td>", time(row.at)));
+    append(page, format_args!("<tr class=\"{class}\" id=\"{at}\"><td>{}</td>", time(row.at)));
     if let Some(text) = &row.global {
-        let (columns, text) = (row.cells.len(), escaped(text));
-        return put(
+        let (columns, text) = (row.cells.len(), escape_html(text));
+        return append(
             page,
             format_args!("<td class=\"{class}\" colspan=\"{columns}\">{text}</td></tr>\n"),
         );
     }
     for (node, (role, cell)) in row.roles.iter().zip(&row.cells).enumerate() {
         let Some(text) = cell else {
-            put(page, format_args!("<td class=\"{role}\"></td>"));
+            append(page, format_args!("<td class=\"{role}\"></td>"));
             continue;
         };
-        let late = if text.starts_with('+') { " late" } else { "" };
-        put(
+        let delay_class = if text.starts_with('+') { " late" } else { "" };
+        append(
             page,
             format_args!(
-                "<td class=\"{role} {class}{late}\" data-node=\"{node}\">{}</td>",
-                escaped(text)
+                "<td class=\"{role} {class}{delay_class}\" data-node=\"{node}\">{}</td>",
+                escape_html(text)
             ),
         );
     }
     page.push_str("</tr>\n");
 }
 
-fn put(page: &mut String, text: impl Display) {
+fn append(page: &mut String, text: impl Display) {
     // Writing to a `String` cannot fail.
     let _ = write!(page, "{text}");
 }
 
-fn escaped(text: &str) -> String {
+fn escape_html(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
 

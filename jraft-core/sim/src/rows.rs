@@ -7,7 +7,7 @@ use crate::sim::plan::Action;
 
 /// The category of a row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum RowKind {
     /// A network message or a line of log output.
     Detail,
     /// A member starts or changes role.
@@ -27,7 +27,7 @@ pub(crate) enum Kind {
 pub(crate) struct Row {
     /// Time of the first event, in nanoseconds.
     pub(crate) at: u64,
-    pub(crate) kind: Kind,
+    pub(crate) kind: RowKind,
     /// The text of an event that concerns the whole group.
     pub(crate) global: Option<String>,
     /// The text for each member.
@@ -41,7 +41,7 @@ impl Row {
     pub(crate) fn headline(&self) -> String {
         if let Some(global) = &self.global {
             // The full violation is printed above the headlines.
-            let is_violation = self.kind == Kind::Violation;
+            let is_violation = self.kind == RowKind::Violation;
             return if is_violation { "invariant violated".to_owned() } else { global.clone() };
         }
         let nodes = || {
@@ -60,13 +60,13 @@ impl Row {
 }
 
 /// Builds the rows for a group of `members` nodes.
-pub(crate) fn build_rows(lines: &[Line], members: usize) -> Vec<Row> {
+pub(crate) fn build_rows(lines: &[Line], member_count: usize) -> Vec<Row> {
     let mut builder = RowBuilder {
         rows: Vec::new(),
-        roles: vec!["down"; members],
-        open: BTreeMap::new(),
+        roles: vec!["down"; member_count],
+        mergeable_rows: BTreeMap::new(),
         applied: BTreeSet::new(),
-        catches_up: None,
+        catch_up_row: None,
     };
     lines.iter().for_each(|line| builder.take(line));
     builder.rows
@@ -75,14 +75,14 @@ pub(crate) fn build_rows(lines: &[Line], members: usize) -> Vec<Row> {
 /// Returns the latest important rows with their positions: leader changes, faults and the
 /// violation.
 pub(crate) fn headlines(rows: &[Row]) -> Vec<(usize, &Row)> {
-    let has_culprit = rows.iter().any(|row| row.kind == Kind::Violation && row.global.is_none());
-    let is_one = |row: &Row| match row.kind {
-        Kind::Milestone | Kind::Fault => true,
-        Kind::Violation => row.global.is_none() || !has_culprit,
-        Kind::Detail | Kind::Event | Kind::Command => false,
+    let has_node_violation = rows.iter().any(|row| row.kind == RowKind::Violation && row.global.is_none());
+    let is_headline = |row: &Row| match row.kind {
+        RowKind::Milestone | RowKind::Fault => true,
+        RowKind::Violation => row.global.is_none() || !has_node_violation,
+        RowKind::Detail | RowKind::Event | RowKind::Command => false,
     };
-    let all: Vec<_> = rows.iter().enumerate().filter(|(_, row)| is_one(row)).collect();
-    all[all.len().saturating_sub(MAX_HEADLINES)..].to_vec()
+    let candidates: Vec<_> = rows.iter().enumerate().filter(|(_, row)| is_headline(row)).collect();
+    candidates[candidates.len().saturating_sub(MAX_HEADLINES)..].to_vec()
 }
 
 /// Maximum number of headlines. The table shows the remaining events.
@@ -93,11 +93,11 @@ struct RowBuilder<'a> {
     roles: Vec<&'static str>,
     /// Rows that other members can still join, keyed by text. An intervening event of another kind
     /// closes them.
-    open: BTreeMap<&'a str, usize>,
+    mergeable_rows: BTreeMap<&'a str, usize>,
     applied: BTreeSet<&'a str>,
     /// The row of a member that is applying entries others have already applied, and its first
     /// entry.
-    catches_up: Option<(usize, String)>,
+    catch_up_row: Option<(usize, String)>,
 }
 
 impl<'a> RowBuilder<'a> {
@@ -105,8 +105,8 @@ impl<'a> RowBuilder<'a> {
         let Some(node) = line.node else {
             let (mut kind, text) = describe_global(&line.text);
             // Hide the end of the faults if there were none.
-            if line.text == HEALED && self.rows.iter().all(|row| row.kind != Kind::Fault) {
-                kind = Kind::Detail;
+            if line.text == HEALED && self.rows.iter().all(|row| row.kind != RowKind::Fault) {
+                kind = RowKind::Detail;
             }
             return self.push(line.at, kind, Err(text));
         };
@@ -114,29 +114,29 @@ impl<'a> RowBuilder<'a> {
         if let Some(role) = role {
             self.roles[node] = role;
         }
-        if kind == Kind::Detail {
+        if kind == RowKind::Detail {
             return self.push(line.at, kind, Ok((node, text)));
         }
-        if let Some(row) = self.open.get(&line.text[..]).map(|&row| &mut self.rows[row])
+        if let Some(row) = self.mergeable_rows.get(&line.text[..]).map(|&row| &mut self.rows[row])
             && row.cells[node].is_none()
         {
             let late = (line.at - row.at) as f64 / 1e6;
             row.cells[node] =
-                Some(if kind == Kind::Command { format!("+{late:.1} ms") } else { text });
+                Some(if kind == RowKind::Command { format!("+{late:.1} ms") } else { text });
             row.roles[node] = self.roles[node];
             return;
         }
-        if kind != Kind::Command {
-            self.open.clear();
+        if kind != RowKind::Command {
+            self.mergeable_rows.clear();
         }
         // A restarted member reapplies entries that are already shown.
-        let is_known = kind == Kind::Command && !self.applied.insert(&line.text);
+        let is_known = kind == RowKind::Command && !self.applied.insert(&line.text);
         let entry = text.split(':').next().filter(|_| is_known);
         match entry {
             Some(entry) => self.catch_up(line.at, node, entry),
             None => {
-                self.catches_up = None;
-                self.open.insert(&line.text, self.rows.len());
+                self.catch_up_row = None;
+                self.mergeable_rows.insert(&line.text, self.rows.len());
                 self.push(line.at, kind, Ok((node, text)));
             }
         }
@@ -144,7 +144,7 @@ impl<'a> RowBuilder<'a> {
 
     /// Collapses consecutive reapplied entries into one row.
     fn catch_up(&mut self, at: u64, node: usize, entry: &str) {
-        if let Some((row, first)) = &self.catches_up
+        if let Some((row, first)) = &self.catch_up_row
             && let Some(cell) = &mut self.rows[*row].cells[node]
         {
             let last = entry.trim_start_matches("entry ");
@@ -152,11 +152,11 @@ impl<'a> RowBuilder<'a> {
             return;
         }
         let first = entry.trim_start_matches("entry ").to_owned();
-        self.catches_up = Some((self.rows.len(), first));
-        self.push(at, Kind::Event, Ok((node, format!("applies {entry}"))));
+        self.catch_up_row = Some((self.rows.len(), first));
+        self.push(at, RowKind::Event, Ok((node, format!("applies {entry}"))));
     }
 
-    fn push(&mut self, at: u64, kind: Kind, text: Result<(usize, String), String>) {
+    fn push(&mut self, at: u64, kind: RowKind, text: Result<(usize, String), String>) {
         let mut cells = vec![None; self.roles.len()];
         let global = match text {
             Ok((node, text)) => {
@@ -165,9 +165,9 @@ impl<'a> RowBuilder<'a> {
             }
             Err(global) => Some(global),
         };
-        if global.is_some() && kind != Kind::Detail {
-            self.open.clear();
-            self.catches_up = None;
+        if global.is_some() && kind != RowKind::Detail {
+            self.mergeable_rows.clear();
+            self.catch_up_row = None;
         }
         self.rows.push(Row { at, kind, global, cells, roles: self.roles.clone() });
     }
@@ -177,11 +177,11 @@ impl<'a> RowBuilder<'a> {
 const HEALED: &str = "all faults healed";
 
 /// Describes a group-wide line: a plan action or the end of the run.
-fn describe_global(text: &str) -> (Kind, String) {
+fn describe_global(text: &str) -> (RowKind, String) {
     let Ok(action) = text.parse::<Action>() else {
         return match text {
-            HEALED => (Kind::Milestone, "all faults end, and all nodes run".to_owned()),
-            _ => (Kind::Violation, text.to_owned()),
+            HEALED => (RowKind::Milestone, "all faults end, and all nodes run".to_owned()),
+            _ => (RowKind::Violation, text.to_owned()),
         };
     };
     match action {
@@ -191,19 +191,19 @@ fn describe_global(text: &str) -> (Kind, String) {
         | Action::CrashAtOp(..)
         | Action::Boot(_)
         | Action::Stop(_)
-        | Action::Blackout(_) => (Kind::Detail, text.to_owned()),
-        Action::Isolate(node) => (Kind::Fault, format!("node {node} is isolated")),
-        Action::Heal => (Kind::Fault, "all partitions are healed".to_owned()),
+        | Action::Blackout(_) => (RowKind::Detail, text.to_owned()),
+        Action::Isolate(node) => (RowKind::Fault, format!("node {node} is isolated")),
+        Action::Heal => (RowKind::Fault, "all partitions are healed".to_owned()),
         Action::Pause(node, micros) => {
-            (Kind::Fault, format!("the process of node {node} is paused for {} ms", micros / 1000))
+            (RowKind::Fault, format!("the process of node {node} is paused for {} ms", micros / 1000))
         }
         Action::Transfer(node) => {
-            (Kind::Milestone, format!("leadership transfer to node {node} is requested"))
+            (RowKind::Milestone, format!("leadership transfer to node {node} is requested"))
         }
         Action::AdvanceToWakeup => {
-            (Kind::Milestone, "all clocks jump to the next `wake_at`, if there is one".to_owned())
+            (RowKind::Milestone, "all clocks jump to the next `wake_at`, if there is one".to_owned())
         }
-        _ => (Kind::Fault, format!("fault: {text}")),
+        _ => (RowKind::Fault, format!("fault: {text}")),
     }
 }
 
@@ -213,58 +213,58 @@ const DETAILS: [&str; 10] = [
 ];
 
 /// Describes one member's line. Also returns its new role, if that changed.
-fn describe_node(text: &str, role: &str) -> (Kind, String, Option<&'static str>) {
+fn describe_node(text: &str, role: &str) -> (RowKind, String, Option<&'static str>) {
     let same = text.to_owned();
     if let Some(new) = text.strip_prefix("= ") {
         return describe_role(new, role);
     }
     match text.split([' ', ':', ',']).next().unwrap_or_default() {
-        "entry" => (Kind::Command, same, None),
-        "violation" => (Kind::Violation, same, None),
+        "entry" => (RowKind::Command, same, None),
+        "violation" => (RowKind::Violation, same, None),
         "loads" => {
-            (Kind::Milestone, text.replacen("loads the snapshot", "snapshot loaded,", 1), None)
+            (RowKind::Milestone, text.replacen("loads the snapshot", "snapshot loaded,", 1), None)
         }
-        "cannot" => (Kind::Fault, same, Some("down")),
+        "cannot" => (RowKind::Fault, same, Some("down")),
         // The simulator ends a process that cannot start.
-        "crashes" if role == "down" => (Kind::Detail, same, None),
-        "starts" if text.ends_with(" process 1") => (Kind::Event, "started".to_owned(), Some("")),
-        "starts" => (Kind::Milestone, "restarted".to_owned(), Some("")),
-        "shuts" => (Kind::Event, same, Some("down")),
+        "crashes" if role == "down" => (RowKind::Detail, same, None),
+        "starts" if text.ends_with(" process 1") => (RowKind::Event, "started".to_owned(), Some("")),
+        "starts" => (RowKind::Milestone, "restarted".to_owned(), Some("")),
+        "shuts" => (RowKind::Event, same, Some("down")),
         "crashes" => {
             let text = match text {
                 "crashes: kill" => "killed",
                 "crashes: power" => "power lost",
                 _ => "power lost during a write",
             };
-            (Kind::Fault, text.to_owned(), Some("down"))
+            (RowKind::Fault, text.to_owned(), Some("down"))
         }
-        _ if DETAILS.iter().any(|begin| text.starts_with(begin)) => (Kind::Detail, same, None),
-        _ => (Kind::Event, same, None),
+        _ if DETAILS.iter().any(|begin| text.starts_with(begin)) => (RowKind::Detail, same, None),
+        _ => (RowKind::Event, same, None),
     }
 }
 
 /// Describes a role change such as `LEADER t3`.
-fn describe_role(new: &str, before: &str) -> (Kind, String, Option<&'static str>) {
+fn describe_role(new: &str, before: &str) -> (RowKind, String, Option<&'static str>) {
     let (name, term) = new.rsplit_once(" t").unwrap_or((new, "0"));
     let name = name.to_lowercase();
     match &name[..] {
-        "leader" => (Kind::Milestone, format!("becomes leader of term {term}"), Some("leader")),
+        "leader" => (RowKind::Milestone, format!("becomes leader of term {term}"), Some("leader")),
         "transferring leader" => {
-            (Kind::Event, "starts a leadership transfer".to_owned(), Some("leader"))
+            (RowKind::Event, "starts a leadership transfer".to_owned(), Some("leader"))
         }
         "candidate" => {
-            (Kind::Event, format!("becomes candidate of term {term}"), Some("candidate"))
+            (RowKind::Event, format!("becomes candidate of term {term}"), Some("candidate"))
         }
         "follower" if before == "leader" => {
-            (Kind::Milestone, format!("steps down; follower of term {term}"), Some(""))
+            (RowKind::Milestone, format!("steps down; follower of term {term}"), Some(""))
         }
         "follower" if before == "candidate" => {
-            (Kind::Event, format!("follower of term {term}"), Some(""))
+            (RowKind::Event, format!("follower of term {term}"), Some(""))
         }
         // A follower's term is implied by its leader's.
-        "follower" => (Kind::Detail, format!("{name} of term {term}"), Some("")),
-        "not started" => (Kind::Detail, "reads its disk".to_owned(), Some("")),
-        _ => (Kind::Event, name, None),
+        "follower" => (RowKind::Detail, format!("{name} of term {term}"), Some("")),
+        "not started" => (RowKind::Detail, "reads its disk".to_owned(), Some("")),
+        _ => (RowKind::Event, name, None),
     }
 }
 
@@ -299,14 +299,14 @@ mod tests {
             (8, None, "isolate 1"),
             (9, Some(1), second),
         ]);
-        let wanted = [
+        let expected = [
             "Event started|started",
             "Command entry 2: 7 → true|+2.0 ms",
             "Command entry 3: 8 → true|",
             "Fault node 1 is isolated",
             "Event |applies entry 3",
         ];
-        assert_eq!(rows, wanted);
+        assert_eq!(rows, expected);
     }
 
     #[test]

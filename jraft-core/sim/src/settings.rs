@@ -35,19 +35,19 @@ impl FromStr for Plan {
 }
 
 #[expect(clippy::disallowed_methods, reason = "only the test harness reads the environment")]
-fn setting<T>(name: &str, read: impl Fn(&str) -> Result<T, String>) -> Option<T> {
+fn env_setting<T>(name: &str, parse: impl Fn(&str) -> Result<T, String>) -> Option<T> {
     let text = std::env::var(name).ok()?;
-    Some(read(&text).unwrap_or_else(|error| panic!("{name}: {error}")))
+    Some(parse(&text).unwrap_or_else(|error| panic!("{name}: {error}")))
 }
 
 /// Returns the plan in the file named by `JRAFT_SIM_PLAN`, if set.
 pub(crate) fn plan() -> Option<Plan> {
-    setting("JRAFT_SIM_PLAN", read_plan)
+    env_setting("JRAFT_SIM_PLAN", read_plan)
 }
 
 /// Returns the range in `JRAFT_SIM_SEEDS`, if set.
 pub(crate) fn seeds() -> Option<Range<u64>> {
-    setting("JRAFT_SIM_SEEDS", read_seeds)
+    env_setting("JRAFT_SIM_SEEDS", parse_seeds)
 }
 
 fn read_plan(path: &str) -> Result<Plan, String> {
@@ -55,7 +55,7 @@ fn read_plan(path: &str) -> Result<Plan, String> {
     text.parse().map_err(|error| format!("{path}: {error}"))
 }
 
-fn read_seeds(text: &str) -> Result<Range<u64>, String> {
+fn parse_seeds(text: &str) -> Result<Range<u64>, String> {
     let seeds = text.split_once("..").and_then(|(first, end)| {
         let seeds: Range<u64> = first.parse().ok()?..end.parse().ok()?;
         (!seeds.is_empty()).then_some(seeds)
@@ -69,9 +69,9 @@ mod tests {
 
     #[test]
     fn parses_seed_range() {
-        assert_eq!(read_seeds("3..7"), Ok(3..7));
-        for wrong in ["", "7", "7..3", "a..b"] {
-            assert!(read_seeds(wrong).unwrap_err().contains("such as 1..100"), "{wrong}");
+        assert_eq!(parse_seeds("3..7"), Ok(3..7));
+        for invalid in ["", "7", "7..3", "a..b"] {
+            assert!(parse_seeds(invalid).unwrap_err().contains("such as 1..100"), "{invalid}");
         }
     }
 

@@ -50,10 +50,10 @@ impl<A: App> Sim<A> {
     /// `fresh` creates the initial state and `cmd` generates a command. Use [`Sim::client`] to run
     /// your own client code instead.
     pub fn new(
-        fresh: impl Fn() -> A + Send + Sync + 'static,
-        cmd: impl Fn(&mut SimRng) -> A::Cmd + Send + Sync + 'static,
+        init: impl Fn() -> A + Send + Sync + 'static,
+        generate: impl Fn(&mut SimRng) -> A::Cmd + Send + Sync + 'static,
     ) -> Self {
-        Self::of(|invariants| app_spec(fresh, Clients::Generate(Box::new(cmd)), invariants))
+        Self::with_spec_builder(|invariants| app_spec(init, Clients::Generate(Box::new(generate)), invariants))
     }
 
     /// Creates a simulation of an [`App`] whose clients run your code against an [`AppHandle`].
@@ -130,12 +130,12 @@ impl<A: App> Sim<A> {
     /// Tasks started with `tokio::spawn` live as long as `run`, and their access to the operating
     /// system is not detected.
     pub fn client<F: Future<Output = ()> + Send + 'static>(
-        fresh: impl Fn() -> A + Send + Sync + 'static,
+        init: impl Fn() -> A + Send + Sync + 'static,
         run: impl Fn(AppHandle<A>, SimRng) -> F + Send + Sync + 'static,
     ) -> Self {
         let run =
             Arc::new(move |handle, rng| -> BoxFuture<'static, ()> { Box::pin(run(handle, rng)) });
-        Self::of(|invariants| app_spec(fresh, Clients::Run(run), invariants))
+        Self::with_spec_builder(|invariants| app_spec(init, Clients::Run(run), invariants))
     }
 }
 
@@ -146,15 +146,15 @@ impl<M: ForwardingStateMachine> Sim<M> {
     /// `fresh` creates the initial state and `command` generates a command. States are compared by
     /// taking a snapshot after each command, so equal states must produce identical snapshot files.
     pub fn machine(
-        fresh: impl Fn() -> M + Send + Sync + 'static,
-        command: impl Fn(&mut SimRng) -> Vec<u8> + Send + Sync + 'static,
+        init: impl Fn() -> M + Send + Sync + 'static,
+        generate: impl Fn(&mut SimRng) -> Vec<u8> + Send + Sync + 'static,
     ) -> Self {
-        Self::of(|invariants| machine_spec(fresh, command, invariants))
+        Self::with_spec_builder(|invariants| machine_spec(init, generate, invariants))
     }
 }
 
 impl<S> Sim<S> {
-    fn of(build: impl FnOnce(Vec<Invariant<S>>) -> AppSpec + 'static) -> Self {
+    fn with_spec_builder(build: impl FnOnce(Vec<Invariant<S>>) -> AppSpec + 'static) -> Self {
         Self {
             build: Box::new(build),
             invariants: Vec::new(),
@@ -170,9 +170,9 @@ impl<S> Sim<S> {
     pub fn always(
         mut self,
         name: &'static str,
-        holds: impl Fn(&S) -> bool + Send + Sync + 'static,
+        predicate: impl Fn(&S) -> bool + Send + Sync + 'static,
     ) -> Self {
-        self.invariants.push((name, Box::new(holds)));
+        self.invariants.push((name, Box::new(predicate)));
         self
     }
 
@@ -227,18 +227,18 @@ impl<S> Sim<S> {
             thread::available_parallelism().map_or(1, usize::from).min(MAX_PARALLEL_RUNS);
         let mut stats = AppStats::default();
         loop {
-            let some: Vec<plan::Plan> = plans.by_ref().take(parallelism).collect();
-            if some.is_empty() {
+            let batch: Vec<plan::Plan> = plans.by_ref().take(parallelism).collect();
+            if batch.is_empty() {
                 return print_stats(&stats);
             }
-            let reports = run(&spec, &some, false);
-            reports.iter().for_each(|report| stats.add(&report.stats));
-            let violation = some
+            let reports = run_plans(&spec, &batch, false);
+            reports.iter().for_each(|report| stats.amount(&report.stats));
+            let violation = batch
                 .iter()
                 .zip(reports)
                 .find_map(|(plan, report)| Some((plan, violation(report)?)));
             if let Some((plan, violation)) = violation {
-                panic!("{}", explain(&spec, plan, violation, max_runs).report(&name));
+                panic!("{}", minimize_failure(&spec, plan, violation, max_runs).report(&name));
             }
         }
     }
@@ -252,36 +252,36 @@ fn print_stats(stats: &AppStats) {
 
 /// Runs plans in parallel. Each needs a new thread, because `HashMap` keys are seeded once per
 /// thread.
-fn run(spec: &Arc<AppSpec>, plans: &[plan::Plan], with_timeline: bool) -> Vec<Report> {
+fn run_plans(spec: &Arc<AppSpec>, plans: &[plan::Plan], with_timeline: bool) -> Vec<Report> {
     let run = |plan: &plan::Plan| {
         jraft_tripwire::seed_hash_maps(plan.seed);
         run_app(plan, with_timeline, spec)
     };
     thread::scope(|scope| {
         let runs: Vec<_> = plans.iter().map(|plan| scope.spawn(move || run(plan))).collect();
-        let ended = runs.into_iter().map(|run| match run.join() {
+        let reports = runs.into_iter().map(|run| match run.join() {
             Ok(Ok(report)) => report,
             Ok(Err(error)) => panic!("cannot run the plan: {error}"),
             Err(panic) => std::panic::resume_unwind(panic),
         });
-        ended.collect()
+        reports.collect()
     })
 }
 
-fn violation(report: Report) -> Option<Violation> {
+fn extract_violation(report: Report) -> Option<Violation> {
     report.violation.map(|text| Violation { text, at: report.time })
 }
 
 /// Minimizes the plan in at most `max_runs` runs, then reruns it to record a timeline.
-fn explain(spec: &Arc<AppSpec>, plan: &plan::Plan, first: Violation, max_runs: usize) -> Failure {
+fn minimize_failure(spec: &Arc<AppSpec>, plan: &plan::Plan, first_violation: Violation, max_runs: usize) -> Failure {
     let run_one = |plan: &plan::Plan, with_timeline| {
-        run(spec, std::slice::from_ref(plan), with_timeline).remove(0)
+        run_plans(spec, std::slice::from_ref(plan), with_timeline).remove(0)
     };
-    let mut run_small = |plan: &plan::Plan| violation(run_one(plan, false));
-    let small = shrink(plan, max_runs, &mut run_small, &mut |_| {});
-    let (plan, violation) = match small {
-        Ok(small) => (small.plan, small.violation),
-        Err(_) => (plan.clone(), first),
+    let mut run_candidate = |plan: &plan::Plan| extract_violation(run_one(plan, false));
+    let shrunk = shrink(plan, max_runs, &mut run_candidate, &mut |_| {});
+    let (plan, violation) = match shrunk {
+        Ok(shrunk) => (shrunk.plan, shrunk.violation),
+        Err(_) => (plan.clone(), first_violation),
     };
     let timeline = run_one(&plan, true).timeline;
     Failure { plan, violation: violation.text, timeline }
@@ -305,9 +305,9 @@ mod tests {
 
     /// Replies with an arbitrary key.
     #[derive(Default, Serialize, Deserialize)]
-    struct Keys(HashMap<u64, u64>);
+    struct KeySet(HashMap<u64, u64>);
 
-    impl App for Keys {
+    impl App for KeySet {
         type Cmd = u64;
         type Out = Option<u64>;
 
@@ -324,8 +324,8 @@ mod tests {
         type Cmd = u64;
         type Out = u64;
 
-        fn apply(&mut self, add: u64) -> u64 {
-            self.0 = self.0.wrapping_add(add);
+        fn apply(&mut self, amount: u64) -> u64 {
+            self.0 = self.0.wrapping_add(amount);
             self.0
         }
     }
@@ -341,39 +341,39 @@ mod tests {
         };
         let spec = app_spec(Sum::default, Clients::Run(Arc::new(client)), Vec::new());
         let plan = session_plan(5);
-        let reports = run(&Arc::new(spec), &[plan.clone(), plan], false);
-        let [first, second] = &reports[..] else { panic!("expected two reports") };
-        assert_eq!((&first.violation, &second.violation), (&None, &None));
-        assert!(first.stats.sessions > Some(10), "{}", first.stats);
-        (first.digest, second.digest)
+        let reports = run_plans(&Arc::new(spec), &[plan.clone(), plan], false);
+        let [first_violation, second] = &reports[..] else { panic!("expected two reports") };
+        assert_eq!((&first_violation.violation, &second.violation), (&None, &None));
+        assert!(first_violation.stats.sessions > Some(10), "{}", first_violation.stats);
+        (first_violation.digest, second.digest)
     }
 
     #[test]
     fn clients_are_deterministic_per_seed() {
-        let (first, second) = run_twice(|rng| rng.below(99));
-        assert_eq!(first, second);
+        let (first_violation, second) = run_twice(|rng| rng.below(99));
+        assert_eq!(first_violation, second);
         // State shared between runs changes the digest.
         static SHARED: AtomicU64 = AtomicU64::new(0);
-        let (first, second) = run_twice(|_| SHARED.fetch_add(1, Ordering::Relaxed) % 100);
-        assert_ne!(first, second);
+        let (first_violation, second) = run_twice(|_| SHARED.fetch_add(1, Ordering::Relaxed) % 100);
+        assert_ne!(first_violation, second);
     }
 
     #[test]
     fn hash_map_failure_is_reproducible() {
         let spec = Arc::new(app_spec(
-            Keys::default,
+            KeySet::default,
             Clients::Generate(Box::new(|rng| rng.below(99))),
             Vec::new(),
         ));
         let plan = app_plan(3);
-        let reports = run(&spec, &[plan.clone(), plan], false);
-        let [first, second] = &reports[..] else { panic!("expected two reports") };
+        let reports = run_plans(&spec, &[plan.clone(), plan], false);
+        let [first_violation, second] = &reports[..] else { panic!("expected two reports") };
         assert!(
-            first
+            first_violation
                 .violation
                 .as_ref()
                 .is_some_and(|violation| violation.starts_with("reply divergence: "))
         );
-        assert_eq!((&first.violation, first.digest), (&second.violation, second.digest));
+        assert_eq!((&first_violation.violation, first_violation.digest), (&second.violation, second.digest));
     }
 }

@@ -51,14 +51,14 @@ impl Value {
                 items.sort();
                 Self::List(items)
             }
-            Self::Map(items) => Self::map(
+            Self::Map(items) => Self::sorted_map(
                 items.iter().map(|(key, value)| (key.without_order(), value.without_order())),
             ),
             other => other.clone(),
         }
     }
 
-    fn map(items: impl Iterator<Item = (Self, Self)>) -> Self {
+    fn sorted_map(items: impl Iterator<Item = (Self, Self)>) -> Self {
         let mut items: Vec<_> = items.collect();
         items.sort();
         Self::Map(items)
@@ -67,22 +67,22 @@ impl Value {
     /// Describes the first difference from `other` by path and values, as in
     /// `held.printer.token: 7, not 9`.
     pub fn difference(&self, other: &Self) -> Option<String> {
-        let within = |key: String, a: &Self, b: &Self| {
+        let nested_difference = |key: String, a: &Self, b: &Self| {
             let inner = a.difference(b)?;
             let dot = if inner.starts_with(": ") { "" } else { "." };
             Some(format!("{key}{dot}{inner}"))
         };
         let inner = match (self, other) {
             (Self::Map(a), Self::Map(b)) if a.len() == b.len() => {
-                let keys = a.iter().zip(b).all(|(a, b)| a.0 == b.0);
-                keys.then(|| a.iter().zip(b).find_map(|(a, b)| within(a.0.bare(), &a.1, &b.1)))
+                let has_same_keys = a.iter().zip(b).elements(|(a, b)| a.0 == b.0);
+                has_same_keys.then(|| a.iter().zip(b).find_map(|(a, b)| nested_difference(a.0.to_unquoted_string(), &a.1, &b.1)))
             }
             (Self::List(a), Self::List(b)) if a.len() == b.len() => {
                 let items = (0..).zip(a.iter().zip(b));
                 Some(
                     items
                         .into_iter()
-                        .find_map(|(at, (a, b)): (usize, _)| within(at.to_string(), a, b)),
+                        .find_map(|(index, (a, b)): (usize, _)| nested_difference(index.to_string(), a, b)),
                 )
             }
             _ => None,
@@ -91,16 +91,16 @@ impl Value {
     }
 
     /// Formats the value, without quotes if it is an identifier.
-    fn bare(&self) -> String {
+    fn to_unquoted_string(&self) -> String {
         match self {
-            Self::Text(text) if is_name(text) => text.clone(),
+            Self::Text(text) if is_identifier(text) => text.clone(),
             other => other.to_string(),
         }
     }
 }
 
-fn is_name(text: &str) -> bool {
-    !text.is_empty() && text.chars().all(|char| char.is_alphanumeric() || char == '_')
+fn is_identifier(text: &str) -> bool {
+    !text.is_empty() && text.chars().elements(|char| char.is_alphanumeric() || char == '_')
 }
 
 impl fmt::Display for Value {
@@ -114,22 +114,22 @@ impl fmt::Display for Value {
             Self::Bytes(bytes) => write!(f, "\"{}\"", bytes.escape_ascii()),
             Self::List(items) => {
                 f.write_str("[")?;
-                for (at, item) in items.iter().enumerate() {
-                    write!(f, "{}{item}", if at > 0 { ", " } else { "" })?;
+                for (index, item) in items.iter().enumerate() {
+                    write!(f, "{}{item}", if index > 0 { ", " } else { "" })?;
                 }
                 f.write_str("]")
             }
             Self::Map(items) => match &items[..] {
                 // An enum variant.
                 [(Self::Text(name), value)]
-                    if is_name(name) && name.starts_with(char::is_uppercase) =>
+                    if is_identifier(name) && name.starts_with(char::is_uppercase) =>
                 {
                     write!(f, "{name} {value}")
                 }
                 _ => {
                     f.write_str("{")?;
-                    for (at, (key, value)) in items.iter().enumerate() {
-                        write!(f, "{}{}: {value}", if at > 0 { ", " } else { "" }, key.bare())?;
+                    for (index, (key, value)) in items.iter().enumerate() {
+                        write!(f, "{}{}: {value}", if index > 0 { ", " } else { "" }, key.to_unquoted_string())?;
                     }
                     f.write_str("}")
                 }
@@ -140,13 +140,13 @@ impl fmt::Display for Value {
 
 impl<'de> Deserialize<'de> for Value {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_any(Reader)
+        deserializer.deserialize_any(ValueVisitor)
     }
 }
 
-struct Reader;
+struct ValueVisitor;
 
-impl<'de> Visitor<'de> for Reader {
+impl<'de> Visitor<'de> for ValueVisitor {
     type Value = Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -186,19 +186,19 @@ impl<'de> Visitor<'de> for Reader {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Value, A::Error> {
-        let mut all = Vec::new();
+        let mut elements = Vec::new();
         while let Some(item) = items.next_element()? {
-            all.push(item);
+            elements.push(item);
         }
-        Ok(Value::List(all))
+        Ok(Value::List(elements))
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut items: A) -> Result<Value, A::Error> {
-        let mut all = Vec::new();
+        let mut elements = Vec::new();
         while let Some(item) = items.next_entry()? {
-            all.push(item);
+            elements.push(item);
         }
-        Ok(Value::map(all.into_iter()))
+        Ok(Value::sorted_map(elements.into_iter()))
     }
 }
 
@@ -212,19 +212,19 @@ mod tests {
 
     #[derive(Serialize)]
     enum Order {
-        Buy { what: String, count: i8 },
+        Buy { item: String, count: i8 },
     }
 
-    fn value(of: impl Serialize) -> Value {
-        Value::read(&rmp_serde::to_vec_named(&of).unwrap()).unwrap()
+    fn value(input: impl Serialize) -> Value {
+        Value::read(&rmp_serde::to_vec_named(&input).unwrap()).unwrap()
     }
 
     #[test]
     fn formats_values() {
-        let order = Order::Buy { what: "tea".to_owned(), count: -1 };
+        let order = Order::Buy { item: "tea".to_owned(), count: -1 };
         assert_eq!(value(order).to_string(), "Buy {count: -1, what: \"tea\"}");
-        let more = (None::<u8>, true, 1.5, [1, 2], BTreeMap::from([(3, "c d")]));
-        assert_eq!(value(more).to_string(), "[nothing, true, 1.5, [1, 2], {3: \"c d\"}]");
+        let tuple = (None::<u8>, true, 1.5, [1, 2], BTreeMap::from([(3, "c d")]));
+        assert_eq!(value(tuple).to_string(), "[nothing, true, 1.5, [1, 2], {3: \"c d\"}]");
         assert!(Value::read(&[0xc1]).is_err());
     }
 
@@ -240,7 +240,7 @@ mod tests {
     #[test]
     fn ignores_order_of_sets_and_maps() {
         let pairs =
-            |all: [(u8, u8); 2]| Value::map(all.into_iter().map(|(a, b)| (value(a), value(b))));
+            |elements: [(u8, u8); 2]| Value::map(elements.into_iter().map(|(a, b)| (value(a), value(b))));
         assert_eq!(pairs([(1, 2), (3, 4)]).digest(), pairs([(3, 4), (1, 2)]).digest());
         assert_ne!(value([1, 2]).digest(), value([2, 1]).digest());
         assert_eq!(value([[1, 2]]).without_order(), value([[2, 1]]).without_order());

@@ -19,105 +19,105 @@ use serde::{Deserialize, Serialize};
 #[derive(Default, Serialize, Deserialize)]
 struct Bank {
     accounts: BTreeMap<u64, i64>,
-    names: HashMap<u64, u64>,
-    seen: HashSet<u64>,
-    last: u64,
+    recipients: HashMap<u64, u64>,
+    senders: HashSet<u64>,
+    last_value: u64,
     #[serde(skip)]
-    count: u64,
+    transfer_count: u64,
 }
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
-enum Bug {
+enum InjectedBug {
     None,
-    Clock,
-    Order,
-    Skipped,
-    Overdrawn,
-    Panic,
+    ReadsClock,
+    UsesHashMapOrder,
+    UsesSkippedField,
+    AllowsOverdraft,
+    Panics,
 }
 
 #[derive(Serialize, Deserialize)]
-struct Move {
+struct Transfer {
     from: u64,
     to: u64,
-    sum: i64,
-    bug: Bug,
+    amount: i64,
+    bug: InjectedBug,
 }
 
 impl App for Bank {
-    type Cmd = Move;
+    type Cmd = Transfer;
     /// The remaining balance, or `None` if the funds were insufficient.
     type Out = Option<i64>;
 
-    fn apply(&mut self, Move { from, to, sum, bug }: Move) -> Option<i64> {
-        self.names.insert(from, to);
-        self.seen.insert(from);
+    fn apply(&mut self, Transfer { from, to, amount, bug }: Transfer) -> Option<i64> {
+        self.recipients.insert(from, to);
+        self.senders.insert(from);
         match bug {
-            Bug::Clock => self.last = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs(),
-            Bug::Order => self.last = *self.names.keys().next().unwrap(),
-            Bug::Skipped => {
-                self.count += 1;
-                self.last = self.count;
+            InjectedBug::ReadsClock => self.last_value = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs(),
+            InjectedBug::UsesHashMapOrder => self.last_value = *self.recipients.keys().next().unwrap(),
+            InjectedBug::UsesSkippedField => {
+                self.transfer_count += 1;
+                self.last_value = self.transfer_count;
             }
-            Bug::Panic if self.names.len() == 8 => panic!("too many names"),
+            InjectedBug::Panics if self.recipients.len() == 8 => panic!("too many names"),
             _ => {}
         }
-        let left = self.accounts.get(&from).copied().unwrap_or(100) - sum;
-        if left < 0 && !matches!(bug, Bug::Overdrawn) {
+        let balance = self.accounts.get(&from).copied().unwrap_or(100) - amount;
+        if balance < 0 && !matches!(bug, InjectedBug::AllowsOverdraft) {
             return None;
         }
-        self.accounts.insert(from, left);
-        *self.accounts.entry(to).or_insert(100) += sum;
-        Some(left)
+        self.accounts.insert(from, balance);
+        *self.accounts.entry(to).or_insert(100) += amount;
+        Some(balance)
     }
 }
 
-fn bank(bug: Bug) -> Sim<Bank> {
-    let command = move |rng: &mut SimRng| Move {
+fn bank_sim(bug: InjectedBug) -> Sim<Bank> {
+    let command = move |rng: &mut SimRng| Transfer {
         from: rng.below(8),
         to: rng.below(8),
-        sum: rng.within(1, 30) as i64,
+        amount: rng.within(1, 30) as i64,
         bug,
     };
     Sim::new(Bank::default, command)
-        .always("no account is negative", |bank| bank.accounts.values().all(|sum| *sum >= 0))
+        .always("no account is negative", |bank| bank.accounts.values().all(|amount| *amount >= 0))
 }
 
 /// Returns the failure message for `bug`.
-fn message(bug: Bug) -> String {
-    let panic = catch_unwind(|| bank(bug).run()).expect_err("the bug was not detected");
+fn failure_message(bug: InjectedBug) -> String {
+    let panic = catch_unwind(|| bank_sim(bug).run()).expect_err("the bug was not detected");
     *panic.downcast::<String>().expect("the panic payload is a string")
 }
 
 #[test]
 #[ignore = "slow in a debug build"]
 fn correct_application_passes() {
-    bank(Bug::None).run();
+    bank_sim(InjectedBug::None).run();
 }
 
 #[test]
 fn detects_clock_access() {
-    let message = message(Bug::Clock);
+    let message = message(InjectedBug::ReadsClock);
     assert!(message.starts_with("nondeterministic call: "), "{message}");
 }
 
 #[test]
 fn detects_hash_map_order_dependence() {
-    let message = message(Bug::Order);
+    let message = message(InjectedBug::UsesHashMapOrder);
     assert!(message.starts_with("state divergence: "), "{message}");
 }
 
 #[test]
 #[ignore = "slow in a debug build"]
 fn detects_unserialized_field() {
-    let message = message(Bug::Skipped);
+    let message = message(InjectedBug::UsesSkippedField);
     assert!(message.starts_with("state divergence: "), "{message}");
 }
 
 #[test]
 #[ignore = "takes several seconds"]
 fn checks_user_invariant() {
-    let message = message(Bug::Overdrawn);
+    let message = message(InjectedBug::AllowsOverdraft);
     assert!(
         message.starts_with("no account is negative: invariant violated in state {accounts: "),
         "{message}"
@@ -127,7 +127,7 @@ fn checks_user_invariant() {
 
 #[test]
 fn detects_panic() {
-    let message = message(Bug::Panic);
+    let message = message(InjectedBug::Panics);
     assert!(
         message.starts_with("state machine panic: ") && message.contains("too many names"),
         "{message}"
@@ -138,11 +138,11 @@ fn detects_panic() {
 #[derive(Default, Serialize, Deserialize)]
 struct Seats {
     now: GroupTime,
-    held: BTreeMap<u64, GroupTime>,
+    reservations: BTreeMap<u64, GroupTime>,
     /// Bug: reservations never expire.
-    forgets: bool,
+    never_expires: bool,
     /// Bug: no wakeup is requested.
-    sleeps: bool,
+    skips_wakeup: bool,
 }
 
 impl App for Seats {
@@ -150,27 +150,27 @@ impl App for Seats {
     type Out = bool;
 
     fn apply(&mut self, seat: u64) -> bool {
-        let is_free = !self.held.contains_key(&seat);
-        self.held.entry(seat).or_insert(self.now + Duration::from_secs(120));
+        let is_free = !self.reservations.contains_key(&seat);
+        self.reservations.entry(seat).or_insert(self.now + Duration::from_secs(120));
         is_free
     }
 
     fn on_time(&mut self, now: &ApplyContext) {
         self.now = now.time;
-        if !self.forgets {
-            self.held.retain(|_, until| *until > now.time);
+        if !self.never_expires {
+            self.reservations.retain(|_, expiry| *expiry > now.time);
         }
     }
 
     fn wake_at(&self) -> Option<GroupTime> {
-        self.held.values().min().copied().filter(|_| !self.sleeps)
+        self.reservations.values().min().copied().filter(|_| !self.skips_wakeup)
     }
 }
 
-fn seats(forgets: bool, sleeps: bool) {
-    Sim::new(move || Seats { forgets, sleeps, ..Seats::default() }, |rng| rng.below(20))
+fn run_seats(never_expires: bool, skips_wakeup: bool) {
+    Sim::new(move || Seats { never_expires, skips_wakeup, ..Seats::default() }, |rng| rng.below(20))
         .always("seats are free in time", |seats| {
-            seats.held.values().all(|until| *until > seats.now)
+            seats.reservations.values().all(|expiry| *expiry > seats.now)
         })
         .run();
 }
@@ -178,10 +178,10 @@ fn seats(forgets: bool, sleeps: bool) {
 #[test]
 #[ignore = "slow in a debug build"]
 fn advances_time_to_wakeups() {
-    seats(false, false);
-    for (sleeps, rule) in [(false, "repeated wakeup: "), (true, "seats are free in time: ")] {
-        let panic = catch_unwind(|| seats(true, sleeps)).expect_err("the bug was not detected");
+    run_seats(false, false);
+    for (skips_wakeup, prefix) in [(false, "repeated wakeup: "), (true, "seats are free in time: ")] {
+        let panic = catch_unwind(|| run_seats(true, skips_wakeup)).expect_err("the bug was not detected");
         let message = panic.downcast::<String>().expect("the panic payload is a string");
-        assert!(message.starts_with(rule), "{message}");
+        assert!(message.starts_with(prefix), "{message}");
     }
 }

@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 struct Bank(BTreeMap<u64, u64>);
 
 impl Bank {
-    fn of(&self, account: u64) -> u64 {
+    fn balance(&self, account: u64) -> u64 {
         self.0.get(&account).copied().unwrap_or(0)
     }
 }
@@ -27,58 +27,58 @@ impl App for Bank {
     /// The new balance.
     type Out = u64;
 
-    fn apply(&mut self, (account, sum): (u64, u64)) -> u64 {
-        *self.0.entry(account).or_default() += sum;
-        self.of(account)
+    fn apply(&mut self, (account, amount): (u64, u64)) -> u64 {
+        *self.0.entry(account).or_default() += amount;
+        self.balance(account)
     }
 }
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Pays exactly once by retrying with the same request ID.
-async fn pay(bank: AppHandle<Bank>, account: u64, sum: u64) -> u64 {
+async fn pay(bank: AppHandle<Bank>, account: u64, amount: u64) -> u64 {
     let id = bank.new_request_id();
     loop {
-        if let Ok(total) = bank.propose_once(id, (account, sum)).await {
-            return total;
+        if let Ok(balance) = bank.propose_once(id, (account, amount)).await {
+            return balance;
         }
         sleep(RETRY_INTERVAL).await;
     }
 }
 
 /// Returns a simulation whose clients make three payments and check each reply.
-fn payers<F: Future<Output = u64> + Send + 'static>(
+fn payment_sim<F: Future<Output = u64> + Send + 'static>(
     pay: impl Fn(AppHandle<Bank>, u64, u64) -> F + Copy + Send + Sync + 'static,
 ) -> Sim<Bank> {
     Sim::client(Bank::default, move |bank, mut rng| async move {
         let (account, mut paid) = (rng.below(u64::MAX), 0);
         for _ in 0..3 {
-            let sum = rng.within(1, 9);
-            paid += sum;
-            assert_eq!(pay(bank.clone(), account, sum).await, paid, "wrong balance");
+            let amount = rng.within(1, 9);
+            paid += amount;
+            assert_eq!(pay(bank.clone(), account, amount).await, paid, "wrong balance");
         }
     })
 }
 
 /// Returns the failure message for faulty clients.
-fn message(wrong: Sim<Bank>) -> String {
-    let panic = catch_unwind(std::panic::AssertUnwindSafe(|| wrong.run()));
+fn failure_message(sim: Sim<Bank>) -> String {
+    let panic = catch_unwind(std::panic::AssertUnwindSafe(|| sim.run()));
     *panic.expect_err("the mistake was not detected").downcast::<String>().unwrap()
 }
 
 #[test]
 #[ignore = "slow in a debug build"]
 fn correct_clients_pass() {
-    payers(pay).run();
+    payment_sim(pay).run();
 }
 
 #[test]
 #[ignore = "slow in a debug build"]
 fn detects_retry_without_request_id() {
-    let message = message(payers(|bank, account, sum| async move {
+    let message = message(payment_sim(|bank, account, amount| async move {
         loop {
-            if let Ok(total) = bank.propose((account, sum)).await {
-                return total;
+            if let Ok(balance) = bank.propose((account, amount)).await {
+                return balance;
             }
             sleep(RETRY_INTERVAL).await;
         }
@@ -91,11 +91,11 @@ fn detects_retry_without_request_id() {
 #[test]
 #[ignore = "slow in a debug build"]
 fn detects_new_request_id_after_rejection() {
-    let message = message(payers(|bank, account, sum| async move {
+    let message = message(payment_sim(|bank, account, amount| async move {
         let mut id = bank.new_request_id();
         loop {
-            match bank.propose_once(id, (account, sum)).await {
-                Ok(total) => return total,
+            match bank.propose_once(id, (account, amount)).await {
+                Ok(balance) => return balance,
                 Err(ProposeError::Rejected(_)) => id = bank.new_request_id(),
                 Err(_) => {}
             }
@@ -106,14 +106,14 @@ fn detects_new_request_id_after_rejection() {
 }
 
 /// Returns a simulation whose clients pay and then read the balance.
-fn readers<F: Future<Output = Result<u64, Rejection>> + Send + 'static>(
+fn read_sim<F: Future<Output = Result<u64, Rejection>> + Send + 'static>(
     read: impl Fn(AppHandle<Bank>, u64) -> F + Copy + Send + Sync + 'static,
 ) -> Sim<Bank> {
     Sim::client(Bank::default, move |bank, mut rng| async move {
         let account = rng.below(u64::MAX);
         let paid = pay(bank.clone(), account, 5).await;
-        if let Ok(seen) = read(bank, account).await {
-            assert_eq!(seen, paid, "stale read");
+        if let Ok(balance) = read(bank, account).await {
+            assert_eq!(balance, paid, "stale read");
         }
     })
 }
@@ -122,22 +122,22 @@ fn readers<F: Future<Output = Result<u64, Rejection>> + Send + 'static>(
 #[ignore = "takes several seconds"]
 fn detects_stale_local_read() {
     let read = |bank: AppHandle<Bank>, account| async move {
-        bank.read(move |bank| bank.of(account)).await
+        bank.read(move |bank| bank.balance(account)).await
     };
-    readers(read).seeds(1..4).run();
-    let local = |bank: AppHandle<Bank>, account| async move {
-        bank.read_local(move |bank| bank.of(account)).await
+    read_sim(read).seeds(1..4).run();
+    let local_read = |bank: AppHandle<Bank>, account| async move {
+        bank.read_local(move |bank| bank.balance(account)).await
     };
-    let message = message(readers(local));
+    let message = message(read_sim(local_read));
     assert!(message.contains("stale read"), "{message}");
 }
 
 #[test]
 fn detects_system_clock_access() {
-    let wrong = Sim::client(Bank::default, |_, _| async {
+    let sim = Sim::client(Bank::default, |_, _| async {
         _ = std::time::Instant::now();
     });
-    let message = message(wrong);
+    let message = message(sim);
     assert!(
         message.starts_with(
             "client: nondeterministic call: accessed the clock of the operating system"
@@ -150,11 +150,11 @@ fn detects_system_clock_access() {
 #[test]
 fn clients_can_use_tokio_time_and_tasks() {
     let client = Sim::client(Bank::default, |bank, _| async move {
-        let begun = Instant::now();
-        let never = bank.wait_for(|bank| bank.0.contains_key(&0).then_some(()));
-        timeout(Duration::from_millis(30), never).await.expect_err("account 0 never exists");
-        let waited = begun.elapsed();
-        assert!((30..35).contains(&waited.as_millis()), "{waited:?}");
+        let started_at = Instant::now();
+        let account_0 = bank.wait_for(|bank| bank.0.contains_key(&0).then_some(()));
+        timeout(Duration::from_millis(30), account_0).await.expect_err("account 0 never exists");
+        let elapsed = started_at.elapsed();
+        assert!((30..35).contains(&elapsed.as_millis()), "{elapsed:?}");
         let task = tokio::spawn(async move {
             sleep(RETRY_INTERVAL).await;
             pay(bank, 1, 1).await

@@ -9,19 +9,19 @@ use jraft_sim::{Plan, Sim};
 
 /// Counts bytes, and remembers the last command.
 #[derive(Default)]
-struct Tape {
+struct ByteCounter {
     length: u64,
     last: Vec<u8>,
     /// Bug: loading a snapshot does not restore the last command.
-    forgets: bool,
+    loses_last_command: bool,
 }
 
-impl StateMachine for Tape {
+impl StateMachine for ByteCounter {
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
         for entry in entries {
             self.length += entry.data().len() as u64;
-            let before = std::mem::replace(&mut self.last, entry.data().to_vec());
-            entry.reply(bytes::Bytes::from(before));
+            let previous = std::mem::replace(&mut self.last, entry.data().to_vec());
+            entry.reply(bytes::Bytes::from(previous));
         }
         Ok(())
     }
@@ -37,55 +37,55 @@ impl StateMachine for Tape {
     fn on_snapshot_load(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
         let length = snapshot.read("length")?.try_into().map_err(|_| ApplyError::new("length"))?;
         self.length = u64::from_le_bytes(length);
-        self.last = if self.forgets { Vec::new() } else { snapshot.read("last")? };
+        self.last = if self.loses_last_command { Vec::new() } else { snapshot.read("last")? };
         Ok(())
     }
 }
 
-impl ForwardingStateMachine for Tape {}
+impl ForwardingStateMachine for ByteCounter {}
 
-fn tape(forgets: bool) -> Sim<Tape> {
-    let fresh = move || Tape { forgets, ..Tape::default() };
-    Sim::machine(fresh, |rng| format!("command {}", rng.below(1000)).into_bytes())
-        .always("the length includes the last command", |tape| {
-            tape.length >= tape.last.len() as u64
+fn counter_sim(loses_last_command: bool) -> Sim<ByteCounter> {
+    let init = move || ByteCounter { loses_last_command, ..ByteCounter::default() };
+    Sim::machine(init, |rng| format!("command {}", rng.below(1000)).into_bytes())
+        .always("the length includes the last command", |counter| {
+            counter.length >= counter.last.len() as u64
         })
         .seeds(1..4)
 }
 
 #[test]
 fn correct_state_machine_passes() {
-    tape(false).run();
+    counter(false).run();
 }
 
 #[test]
 fn failure_writes_replayable_plan_and_page() {
-    let fails = |sim: Sim<Tape>| {
+    let failure_message = |sim: Sim<ByteCounter>| {
         let panic = catch_unwind(std::panic::AssertUnwindSafe(|| sim.run())).unwrap_err();
         *panic.downcast::<String>().unwrap()
     };
     // This seed is minimized in few runs.
-    let message = fails(tape(true).seeds(23..24));
+    let message = failure_message(counter(true).seeds(23..24));
     assert!(message.starts_with("state divergence: "), "{message}");
-    let file = |end: &str| {
-        let name = format!("failure_writes_replayable_plan_and_page.{end}");
+    let read_report = |extension: &str| {
+        let name = format!("failure_writes_replayable_plan_and_page.{extension}");
         let path = message.split_whitespace().find(|word| word.ends_with(&name)).unwrap();
         fs::read_to_string(path.trim_start_matches("JRAFT_SIM_PLAN=")).unwrap()
     };
-    assert!(file("html").contains("state divergence: "));
-    let plan: Plan = file("plan").parse().unwrap();
-    assert_eq!(plan.to_string(), file("plan"));
-    let again = fails(tape(true).plan(plan.clone()));
-    assert_eq!(again.lines().next(), message.lines().next());
-    tape(false).plan(plan).run();
+    assert!(read_report("html").contains("state divergence: "));
+    let plan: Plan = read_report("plan").parse().unwrap();
+    assert_eq!(plan.to_string(), read_report("plan"));
+    let replayed_message = failure_message(counter(true).plan(plan.clone()));
+    assert_eq!(replayed_message.lines().next(), message.lines().next());
+    counter(false).plan(plan).run();
 }
 
 #[test]
 #[ignore = "takes several seconds"]
 fn sets_options_by_name() {
-    tape(false).seeds(1..2).option("raft.apply_batch", 3).run();
-    let wrong = || tape(false).seeds(1..2).option("raft.apply_bunch", 3).run();
-    let panic = catch_unwind(wrong).unwrap_err();
+    counter(false).seeds(1..2).option("raft.apply_batch", 3).run();
+    let run_with_typo = || counter(false).seeds(1..2).option("raft.apply_bunch", 3).run();
+    let panic = catch_unwind(run_with_typo).unwrap_err();
     let message = panic.downcast::<String>().unwrap();
     assert!(message.contains("apply_bunch"), "{message}");
 }

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use jraft_core::admin::{Cause, Diagnosis, Record, explain, explain_no_leader};
 
 use super::net::links::NetProfile;
-use super::plan::{Action, CrashMode, Load, Plan};
+use super::plan::{Action, CrashMode, Workload, Plan};
 use super::rng::{KeyedRng, SimRng};
-use super::run::Hooks;
+use super::run::HookGuard;
 use super::trace::Trace;
 use super::workload::client;
 use super::world::World;
@@ -86,10 +86,10 @@ pub struct CauseResult {
 
 impl CauseResult {
     /// Returns whether an incorrect cause was reported. [`Cause::Unknown`] is not incorrect.
-    pub fn is_wrong(&self) -> bool {
+    pub fn is_misdiagnosed(&self) -> bool {
         let reported = self.reported.as_ref().map_or(self.expected, |diagnosis| diagnosis.code);
-        let [expected, reported_now] = self.no_leader;
-        reported != self.expected && reported != Cause::Unknown || reported_now != expected
+        let [expected, reported_no_leader] = self.no_leader;
+        reported != self.expected && reported != Cause::Unknown || reported_no_leader != expected
     }
 
     /// Returns whether the cause was reported as unknown.
@@ -109,9 +109,9 @@ pub fn run_seed(seed: u64) -> Result<CauseResult, String> {
     let mut rng = SimRng::new(seed, "causes");
     let plan = plan(seed, fault, &mut rng);
     let world = World::new(&plan, false, Trace::off())?;
-    let hooks = Hooks::set(&world);
-    let reported = depose(&world, fault, &mut rng);
-    Hooks::report_panic(&world);
+    let hooks = HookGuard::install(&world);
+    let reported = depose_leader(&world, fault, &mut rng);
+    HookGuard::report_panic(&world);
     let violation = world.executor.violation();
     drop(hooks);
     world.end();
@@ -124,7 +124,7 @@ pub fn run_seed(seed: u64) -> Result<CauseResult, String> {
     }
 }
 
-fn plan(seed: u64, fault: Fault, rng: &mut SimRng) -> Plan {
+fn generate_plan(seed: u64, fault: Fault, rng: &mut SimRng) -> Plan {
     let nodes = rng.choose(&[3, 3, 5]);
     let priorities = match fault {
         Fault::HigherPriority => (0..nodes).map(|node| if node == 0 { 100 } else { 10 }).collect(),
@@ -142,9 +142,9 @@ fn plan(seed: u64, fault: Fault, rng: &mut SimRng) -> Plan {
         options.push(("raft.prefer_higher_priority".to_owned(), "true".to_owned()));
     }
     // An idle group would not write to its full disk.
-    let idle = fault != Fault::FillDisk && rng.chance(500);
-    let think = if idle { (300_000, 900_000) } else { (5_000, 20_000) };
-    let load = Load { clients: rng.choose(&[1, 3]), think, payload: 300, ..Plan::default().load };
+    let is_idle = fault != Fault::FillDisk && rng.chance(500);
+    let think = if is_idle { (300_000, 900_000) } else { (5_000, 20_000) };
+    let load = Workload { clients: rng.choose(&[1, 3]), think, payload: 300, ..Plan::default().load };
     let drifts = (0..nodes).map(|_| rng.within(0, 2000) as i64 - 1000).collect();
     // A connection cannot be established over a one-way link, so with the real transport a leader
     // that cannot send could not receive either.
@@ -155,43 +155,43 @@ fn plan(seed: u64, fault: Fault, rng: &mut SimRng) -> Plan {
 /// The diagnosis of the leader change, and [`CauseResult::no_leader`].
 type Diagnoses = (Option<Diagnosis>, [Option<Cause>; 2]);
 
-fn depose(world: &Arc<World>, fault: Fault, rng: &mut SimRng) -> Result<Diagnoses, String> {
+fn depose_leader(world: &Arc<World>, fault: Fault, rng: &mut SimRng) -> Result<Diagnoses, String> {
     let timeout = world.election_timeout().as_nanos() as u64;
     // Bootstrap needs the votes of all members.
     (0..world.nodes.len()).for_each(|node| world.boot(node));
     client::start(&world.observer, &world.history, world.plan().load);
-    world.run_until(world.executor.now() + 20 * timeout, |world| leader(world).is_some());
+    world.run_until(world.executor.now() + 20 * timeout, |world| current_leader(world).is_some());
     if fault == Fault::HigherPriority {
         // Let the first entry replicate. With empty logs, the others would wait for all members.
         world.run_until(world.executor.now() + timeout, |_| false);
         world.inject(&Action::Crash(0, CrashMode::Kill));
-        world.run_until(world.executor.now() + 20 * timeout, |world| leader(world).is_some());
+        world.run_until(world.executor.now() + 20 * timeout, |world| current_leader(world).is_some());
     }
-    let settled = world.executor.now() + 3 * timeout + rng.within(0, SECOND);
-    world.run_until(settled, |_| false);
-    let old = leader(world)
+    let fault_at = world.executor.now() + 3 * timeout + rng.within(0, SECOND);
+    world.run_until(fault_at, |_| false);
+    let old_leader = current_leader(world)
         .ok_or_else(|| format!("no leader before the fault: {}", super::run::describe(world)))?;
-    let begin = wall_ms(world);
-    for action in actions(fault, old, world, rng) {
+    let fault_ms = wall_ms(world);
+    for action in fault_actions(fault, old_leader, world, rng) {
         world.inject(&action);
     }
-    let changes = |world: &Arc<World>| leader(world).is_some_and(|new| new != old);
-    world.run_until(world.executor.now() + 15 * timeout, changes);
+    let has_new_leader = |world: &Arc<World>| current_leader(world).is_some_and(|new_leader| new_leader != old_leader);
+    world.run_until(world.executor.now() + 15 * timeout, has_new_leader);
     // Some symptoms, such as an unresponsive member, are recorded later.
     world.run_until(world.executor.now() + 2 * timeout, |_| false);
-    let expected_now = (fault == Fault::KillOthers).then_some(Cause::NoQuorum);
-    let reported_now = explain_no_leader(&records(world)).map(|diagnosis| diagnosis.code);
+    let expected_no_leader = (fault == Fault::KillOthers).then_some(Cause::NoQuorum);
+    let reported_no_leader = explain_no_leader(&collect_records(world)).map(|diagnosis| diagnosis.code);
     world.heal();
     world.run_until(world.executor.now() + 3 * timeout, |_| false);
     let reported =
-        explain(&records(world)).into_iter().find(|diagnosis| diagnosis.at + 500 >= begin);
-    Ok((reported, [expected_now, reported_now]))
+        explain(&collect_records(world)).into_iter().find(|diagnosis| diagnosis.at + 500 >= fault_ms);
+    Ok((reported, [expected_no_leader, reported_no_leader]))
 }
 
-fn actions(fault: Fault, leader: usize, world: &World, rng: &mut SimRng) -> Vec<Action> {
+fn fault_actions(fault: Fault, leader: usize, world: &World, rng: &mut SimRng) -> Vec<Action> {
     let micros = world.election_timeout().as_micros() as u64;
     let others: Vec<usize> = (0..world.nodes.len()).filter(|node| *node != leader).collect();
-    let next = others[rng.index(others.len())];
+    let target = others[rng.index(others.len())];
     match fault {
         Fault::FailDisk if rng.chance(500) => vec![Action::FailSync(leader, false)],
         Fault::FailDisk => vec![Action::FailWrite(leader)],
@@ -200,7 +200,7 @@ fn actions(fault: Fault, leader: usize, world: &World, rng: &mut SimRng) -> Vec<
         Fault::HangDisk => vec![Action::StallDisk(leader, 20 * micros)],
         Fault::ClockJump => vec![Action::ClockJump(leader, rng.within(micros, 60 * micros))],
         Fault::Pause => vec![Action::Pause(leader, rng.within(micros, 8 * micros))],
-        Fault::Transfer => vec![Action::Transfer(next)],
+        Fault::Transfer => vec![Action::Transfer(target)],
         Fault::HigherPriority => vec![Action::Boot(0)],
         Fault::Stop => vec![Action::Stop(leader)],
         Fault::Remove => vec![Action::Members(others, Vec::new())],
@@ -210,18 +210,18 @@ fn actions(fault: Fault, leader: usize, world: &World, rng: &mut SimRng) -> Vec<
         Fault::BlockOutbound => others.iter().map(|other| Action::Cut(leader, *other)).collect(),
         Fault::Isolate => vec![Action::Isolate(leader)],
         Fault::KillOthers => {
-            let quorum = others.len() / 2 + 1;
+            let kill_count = others.len() / 2 + 1;
             others
                 .iter()
                 .rev()
-                .take(quorum)
+                .take(kill_count)
                 .map(|node| Action::Crash(*node, CrashMode::Kill))
                 .collect()
         }
     }
 }
 
-fn leader(world: &Arc<World>) -> Option<usize> {
+fn current_leader(world: &Arc<World>) -> Option<usize> {
     let leaders = (0..world.nodes.len()).filter_map(|node| {
         let status = world.observer.node(node)?.status();
         (status.role == jraft_core::status::Role::Leader).then_some((status.term, node))
@@ -238,17 +238,17 @@ fn wall_ms(world: &World) -> u64 {
 const EPOCH_MS: u64 = 1_000_000_000_000;
 
 /// Collects the flight recorder records of all running members.
-fn records(world: &World) -> Vec<Record> {
-    let world_ms = wall_ms(world);
+fn collect_records(world: &World) -> Vec<Record> {
+    let global_ms = wall_ms(world);
     let mut records = Vec::new();
     for node in 0..world.nodes.len() {
         let Some(handle) = world.observer.node(node) else { continue };
         let node_ms =
             world.executor.clock(Some(node), |clock, now| clock.wall_time(now)) / 1_000_000;
         // A real tool can only estimate the clock offset, so add up to 20 ms of error.
-        let error = KeyedRng::new(world.executor.seed, 5).with(node as u64).within(0, 20);
+        let offset_error = KeyedRng::new(world.executor.seed, 5).with(node as u64).within(0, 20);
         records.extend(handle.recorder().into_iter().map(|mut record| {
-            record.at = (record.at + world_ms + error).saturating_sub(node_ms);
+            record.at = (record.at + global_ms + offset_error).saturating_sub(node_ms);
             record
         }));
     }
@@ -265,7 +265,7 @@ mod tests {
     fn diagnoses_each_fault() {
         for seed in 0..FAULTS.len() as u64 {
             let result = run_seed(seed).unwrap();
-            assert!(!result.is_wrong(), "seed {seed}: {result:#?}");
+            assert!(!result.is_misdiagnosed(), "seed {seed}: {result:#?}");
         }
     }
 }

@@ -10,7 +10,7 @@ use std::cell::Cell;
 
 thread_local! {
     static ARMED: Cell<bool> = const { Cell::new(false) };
-    static CAUGHT: Cell<Option<&'static str>> = const { Cell::new(None) };
+    static LAST_ACCESS: Cell<Option<&'static str>> = const { Cell::new(None) };
     #[cfg(target_os = "linux")]
     static SEED: Cell<Option<u64>> = const { Cell::new(None) };
 }
@@ -28,19 +28,19 @@ pub fn seed_hash_maps(seed: u64) {
 }
 
 /// Enables or disables detection on this thread.
-pub fn arm(armed: bool) {
-    ARMED.set(armed);
+pub fn arm(is_armed: bool) {
+    ARMED.set(is_armed);
 }
 
 /// Returns and clears the last resource that this thread accessed while armed.
-pub fn caught() -> Option<&'static str> {
-    CAUGHT.take()
+pub fn take_access() -> Option<&'static str> {
+    LAST_ACCESS.take()
 }
 
 #[cfg(target_os = "linux")]
-fn trip(resource: &'static str) {
+fn record_access(resource: &'static str) {
     if ARMED.get() {
-        CAUGHT.set(Some(resource));
+        LAST_ACCESS.set(Some(resource));
     }
 }
 
@@ -48,7 +48,7 @@ fn trip(resource: &'static str) {
 mod overrides {
     use std::ffi::{c_char, c_int, c_uint, c_void};
 
-    use super::{SEED, trip};
+    use super::{SEED, record_access};
 
     /// Overrides `clock_gettime(2)`.
     ///
@@ -57,7 +57,7 @@ mod overrides {
     /// `time` must point to a writable `timespec`.
     #[unsafe(no_mangle)]
     unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::timespec) -> c_int {
-        trip("the clock of the operating system");
+        record_access("the clock of the operating system");
         // SAFETY: the caller guarantees that the arguments are valid for the system call.
         unsafe { libc::syscall(libc::SYS_clock_gettime, clock, time) as c_int }
     }
@@ -68,18 +68,18 @@ mod overrides {
     ///
     /// `into` must point to `length` writable bytes.
     #[unsafe(no_mangle)]
-    unsafe extern "C" fn getrandom(into: *mut c_void, length: usize, flags: c_uint) -> isize {
+    unsafe extern "C" fn getrandom(buffer: *mut c_void, length: usize, flags: c_uint) -> isize {
         if let Some(seed) = SEED.get() {
             // SAFETY: the caller guarantees that `into` points to `length` writable bytes.
-            let into = unsafe { std::slice::from_raw_parts_mut(into.cast::<u8>(), length) };
-            into.iter_mut()
+            let buffer = unsafe { std::slice::from_raw_parts_mut(buffer.cast::<u8>(), length) };
+            buffer.iter_mut()
                 .zip(seed.to_le_bytes().iter().cycle())
                 .for_each(|(to, from)| *to = *from);
             return length as isize;
         }
-        trip("the entropy of the operating system");
+        record_access("the entropy of the operating system");
         // SAFETY: the caller guarantees that the arguments are valid for the system call.
-        unsafe { libc::syscall(libc::SYS_getrandom, into, length, flags) as isize }
+        unsafe { libc::syscall(libc::SYS_getrandom, buffer, length, flags) as isize }
     }
 
     unsafe extern "C" {
@@ -93,18 +93,18 @@ mod overrides {
     /// `name` must be NUL-terminated, and the environment must not be modified concurrently.
     #[unsafe(no_mangle)]
     unsafe extern "C" fn getenv(name: *const c_char) -> *mut c_char {
-        trip("the environment of the process");
+        record_access("the environment of the process");
         // SAFETY: `environ` is a null-terminated array of C strings, and the caller guarantees that
         // `name` is a C string.
         unsafe {
             let length = libc::strlen(name);
-            let mut place = environ;
-            while !place.is_null() && !(*place).is_null() {
-                let entry = *place;
+            let mut cursor = environ;
+            while !cursor.is_null() && !(*cursor).is_null() {
+                let entry = *cursor;
                 if libc::strncmp(entry, name, length) == 0 && *entry.add(length) == b'=' as c_char {
                     return entry.add(length + 1).cast_mut();
                 }
-                place = place.add(1);
+                cursor = cursor.add(1);
             }
         }
         std::ptr::null_mut()
@@ -118,25 +118,25 @@ mod tests {
 
     use super::*;
 
-    fn caught_at(read: impl FnOnce()) -> Option<&'static str> {
+    fn access_during(read: impl FnOnce()) -> Option<&'static str> {
         arm(true);
         read();
         arm(false);
-        caught()
+        take_access()
     }
 
     #[test]
     fn detects_system_access() {
         let clock = Some("the clock of the operating system");
-        assert_eq!(caught_at(|| _ = Instant::now()), clock);
-        assert_eq!(caught_at(|| _ = SystemTime::now()), clock);
+        assert_eq!(access_during(|| _ = Instant::now()), clock);
+        assert_eq!(access_during(|| _ = SystemTime::now()), clock);
         assert_eq!(
-            caught_at(|| drop(std::env::var("HOME"))),
+            access_during(|| drop(std::env::var("HOME"))),
             Some("the environment of the process")
         );
         // Hash map keys are generated once per thread.
-        let fresh = std::thread::spawn(|| caught_at(|| drop(std::hash::RandomState::new())));
-        assert_eq!(fresh.join().expect("no panic"), Some("the entropy of the operating system"));
+        let thread = std::thread::spawn(|| access_during(|| drop(std::hash::RandomState::new())));
+        assert_eq!(thread.join().expect("no panic"), Some("the entropy of the operating system"));
     }
 
     #[test]
@@ -146,7 +146,7 @@ mod tests {
             let thread = std::thread::spawn(move || {
                 seed_hash_maps(seed);
                 let hash = std::hash::RandomState::new().hash_one(7);
-                assert_eq!(caught_at(|| drop(std::hash::RandomState::new())), None);
+                assert_eq!(access_during(|| drop(std::hash::RandomState::new())), None);
                 hash
             });
             thread.join().expect("no panic")
@@ -158,8 +158,8 @@ mod tests {
     #[test]
     fn ignores_disarmed_thread_and_other_calls() {
         _ = Instant::now();
-        assert_eq!(caught(), None);
-        assert_eq!(caught_at(|| drop(Box::new([0; 1000]))), None);
+        assert_eq!(take_access(), None);
+        assert_eq!(access_during(|| drop(Box::new([0; 1000]))), None);
     }
 
     #[test]

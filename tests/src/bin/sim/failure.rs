@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use jraft_tests::sim::plan::Plan;
-use jraft_tests::sim::plan::shrink::invariant_of;
+use jraft_tests::sim::plan::shrink::invariant_name;
 use jraft_tests::sim::run::Report;
 use jraft_tests::sim::trace::Trace;
 
@@ -25,7 +25,7 @@ pub(crate) fn default_dir() -> PathBuf {
 pub(crate) fn save_plan(plan: &Plan, violation: &str, dir: &Path) -> io::Result<PathBuf> {
     let mut plan = plan.clone();
     plan.comments.extend(violation.lines().map(str::to_owned));
-    plan.expect = Some(invariant_of(violation));
+    plan.expect = Some(invariant_name(violation));
     fs::create_dir_all(dir)?;
     let path = dir.join(format!("seed-{}.plan", plan.seed));
     fs::write(&path, plan.to_string())?;

@@ -29,8 +29,8 @@ use std::time::Duration;
 
 use clap::Parser;
 use jraft_tests::sim::plan::Plan;
-use jraft_tests::sim::plan::shrink::{Violation, invariant_of, shrink};
-use jraft_tests::sim::plan::swarm::{plan_of, plan_with_changes};
+use jraft_tests::sim::plan::shrink::{Violation, invariant_name, shrink};
+use jraft_tests::sim::plan::swarm::{generate_plan, plan_with_changes};
 use jraft_tests::sim::trace::Trace;
 
 use args::{Arguments, Command, CommonArgs, ReplayArgs, RunArgs, Seeds, ShrinkArgs, SoakArgs};
@@ -57,7 +57,7 @@ fn main() -> ExitCode {
         Command::Shrink(args) => shrink_plan(&args),
         Command::Causes(args) => causes::run(&args, thread_count(args.threads)),
         Command::Show { seed } => {
-            out!("{}", plan_of(seed));
+            out!("{}", generate_plan(seed));
             Ok(false)
         }
     };
@@ -98,7 +98,7 @@ fn batch_from_args(args: &RunArgs) -> Result<Batch, String> {
 }
 
 fn plan_generator(common: &CommonArgs) -> fn(u64) -> Plan {
-    if common.members { plan_with_changes } else { plan_of }
+    if common.members { plan_with_changes } else { generate_plan }
 }
 
 fn threads(common: &CommonArgs) -> usize {
@@ -187,7 +187,7 @@ fn replay(args: &ReplayArgs) -> Result<bool, String> {
         None => outln!("no violation"),
         Some(violation) => outln!("{violation}"),
     }
-    let violation = report.violation.as_deref().map(invariant_of);
+    let violation = report.violation.as_deref().map(invariant_name);
     if let Some(expected) = expected {
         let verdict =
             if violation.as_deref() == Some(expected) { "reproduced" } else { "did not reproduce" };

@@ -67,7 +67,7 @@ pub type CommandGenerator = Box<dyn Fn(&mut SimRng) -> Bytes + Send + Sync>;
 /// Describes an application to the simulator.
 pub struct AppSpec {
     /// Creates an instance in its initial state.
-    pub fresh: Box<dyn Fn() -> Box<dyn AppUnderTest> + Send + Sync>,
+    pub init: Box<dyn Fn() -> Box<dyn AppUnderTest> + Send + Sync>,
     /// Generates commands. `None` if the test has its own clients; see [`AppUnderTest::session`].
     pub command: Option<CommandGenerator>,
     /// Formats a command or a reply for display.
@@ -92,7 +92,7 @@ pub enum Step {
 impl Step {
     const fn context(&self) -> &ApplyContext {
         match self {
-            Self::Time(now) | Self::Command(now, _) => now,
+            Self::Time(context) | Self::Command(context, _) => context,
         }
     }
 
@@ -111,19 +111,19 @@ struct Outcome {
 /// Compares all instances of the application in one run with the reference instance.
 pub struct AppChecker {
     spec: Arc<AppSpec>,
-    reference: Mutex<Reference>,
+    reference: Mutex<ReferenceInstance>,
     /// The number of completed client sessions.
     sessions: AtomicU64,
 }
 
 /// The reference instance and its results.
-struct Reference {
+struct ReferenceInstance {
     /// `None` while it executes a step.
     app: Option<Box<dyn AppUnderTest>>,
     steps: Vec<Step>,
     outcomes: BTreeMap<Position, Outcome>,
     /// The number of steps at which a wakeup was due.
-    woken: u64,
+    wakeups: u64,
 }
 
 /// States in messages are truncated to this many characters.
@@ -144,8 +144,8 @@ pub struct AppState {
 impl AppChecker {
     /// Creates the checker for one run.
     pub fn new(spec: &Arc<AppSpec>) -> Self {
-        let app = Some((spec.fresh)());
-        let reference = Reference { app, steps: Vec::new(), outcomes: BTreeMap::new(), woken: 0 };
+        let app = Some((spec.init)());
+        let reference = ReferenceInstance { app, steps: Vec::new(), outcomes: BTreeMap::new(), wakeups: 0 };
         Self {
             spec: Arc::clone(spec),
             reference: Mutex::new(reference),
@@ -164,7 +164,7 @@ impl AppChecker {
     }
 
     /// Counts a completed client session.
-    pub fn session_ended(&self) {
+    pub fn count_session(&self) {
         self.sessions.fetch_add(1, Ordering::Relaxed);
     }
 
@@ -173,7 +173,7 @@ impl AppChecker {
         let reference = self.reference.lock();
         let sessions = self.spec.command.is_none().then(|| self.sessions.load(Ordering::Relaxed));
         let mut stats =
-            AppStats { groups: 1, woken: reference.woken, sessions, ..AppStats::default() };
+            AppStats { groups: 1, wakeups: reference.wakeups, sessions, ..AppStats::default() };
         let commands = reference.outcomes.iter().filter(|((_, is_command), _)| *is_command);
         commands.for_each(|(_, outcome)| stats.record_reply(&(self.spec.display)(&outcome.reply)));
         stats
@@ -189,21 +189,21 @@ impl AppChecker {
         app: &mut dyn AppUnderTest,
         step: &Step,
     ) -> Result<(Bytes, AppState), String> {
-        let at = |error: String| format!("{error}, {}", self.describe(step));
-        let outcome = execute(app, step).map_err(at)?;
-        let expected = self.reference_outcome(step).map_err(at)?;
+        let add_context = |error: String| format!("{error}, {}", self.describe(step));
+        let outcome = execute(app, step).map_err(add_context)?;
+        let expected = self.reference_outcome(step).map_err(add_context)?;
         // Equal maps may be encoded differently, but are displayed identically.
-        let [ours, theirs] = [&outcome, &expected].map(|all| &all.reply);
+        let [actual_reply, expected_reply] = [&outcome, &expected].map(|result| &result.reply);
         let display = self.spec.display;
-        if ours != theirs && display(ours) != display(theirs) {
-            let [ours, theirs] = [ours, theirs].map(|reply| display(reply));
-            return Err(at(format!(
-                "reply divergence: members replied {ours} and {theirs} to the same \
+        if actual_reply != expected_reply && display(actual_reply) != display(expected_reply) {
+            let [actual_reply, expected_reply] = [actual_reply, expected_reply].map(|reply| display(reply));
+            return Err(add_context(format!(
+                "reply divergence: members replied {actual_reply} and {expected_reply} to the same \
                  command; check for `HashMap` iteration order and for fields missing from \
                  snapshots"
             )));
         }
-        self.compare(app, outcome.state, step.position()).map_err(at)?;
+        self.compare_state(app, outcome.state, step.position()).map_err(add_context)?;
         let app_state = AppState { last: step.position().0.0, state: expected.state.exact };
         Ok((expected.reply, app_state))
     }
@@ -212,12 +212,12 @@ impl AppChecker {
     ///
     /// # Errors
     /// Returns a description of the violation if they differ or an invariant does not hold.
-    pub fn loaded(&self, app: &mut dyn AppUnderTest, last: LogIndex) -> Result<(), String> {
-        let at = |error: String| format!("{error}, after loading the snapshot at index {last}");
-        let state = check_state(app).map_err(at)?;
+    pub fn check_snapshot(&self, app: &mut dyn AppUnderTest, last: LogIndex) -> Result<(), String> {
+        let add_context = |error: String| format!("{error}, after loading the snapshot at index {last}");
+        let state = check_state(app).map_err(add_context)?;
         let expected =
-            self.reference.lock().outcomes.range(..=(last, true)).next_back().map(|it| *it.0);
-        expected.map_or(Ok(()), |position| self.compare(app, state, position)).map_err(at)
+            self.reference.lock().outcomes.range(..=(last, true)).next_back().map(|entry| *entry.0);
+        expected.map_or(Ok(()), |position| self.compare_state(app, state, position)).map_err(add_context)
     }
 
     /// Returns the reference result of `step`, executing it first if no instance has reached it
@@ -234,16 +234,16 @@ impl AppChecker {
             reference.steps.push(step.clone());
             reference.app.take().ok_or("a state machine was called from within another")?
         };
-        let is_woken = app.wake_at().is_some_and(|alarm| alarm <= step.context().time);
+        let is_wakeup_due = app.wake_at().is_some_and(|wakeup| wakeup <= step.context().time);
         let outcome = execute(&mut *app, step)?;
         let mut reference = self.reference.lock();
-        reference.woken += u64::from(is_woken);
+        reference.wakeups += u64::from(is_wakeup_due);
         reference.app = Some(app);
         reference.outcomes.insert(step.position(), outcome.clone());
         Ok(outcome)
     }
 
-    fn compare(
+    fn compare_state(
         &self,
         app: &mut dyn AppUnderTest,
         state: AppHash,
@@ -256,22 +256,22 @@ impl AppChecker {
             return Ok(());
         }
         // A nondeterministic state may differ in only some of the replays.
-        let ours = app.value().map(|value| value.without_order());
-        let differs = ours.and_then(|ours| {
+        let actual = app.value().map(|value| value.without_order());
+        let difference = actual.and_then(|actual| {
             let replays = (0..MAX_REPLAYS).map_while(|_| self.replay(position)?.value());
-            replays.map(|other| other.without_order()).find_map(|other| ours.difference(&other))
+            replays.map(|replayed| replayed.without_order()).find_map(|replayed| actual.difference(&replayed))
         });
-        let differs = differs.map(|position| format!(" ({})", position.trim_start_matches(": ")));
+        let difference = difference.map(|path| format!(" ({})", path.trim_start_matches(": ")));
         Err(format!(
             "state divergence: two members applied the same commands but have different states{}",
-            differs.unwrap_or_default()
+            difference.unwrap_or_default()
         ))
     }
 
     /// Returns a new instance that has executed all steps up to `last`.
     fn replay(&self, last: Position) -> Option<Box<dyn AppUnderTest>> {
         let steps = self.reference.lock().steps.clone();
-        let mut app = (self.spec.fresh)();
+        let mut app = (self.spec.init)();
         for step in steps.iter().take_while(|step| step.position() <= last) {
             execute(&mut *app, step).ok()?;
         }
@@ -281,67 +281,67 @@ impl AppChecker {
     /// Describes `step` for a violation message.
     pub fn describe(&self, step: &Step) -> String {
         match step {
-            Step::Time(now) => format!("after the time update in entry {}", now.id.index),
-            Step::Command(now, command) => {
+            Step::Time(context) => format!("after the time update in entry {}", context.id.index),
+            Step::Command(context, command) => {
                 let command = (self.spec.display)(command);
-                format!("after entry {}: {command}", now.id.index)
+                format!("after entry {}: {command}", context.id.index)
             }
         }
     }
 }
 
 /// Hashes a reply or a command.
-pub fn hash_of(reply: &[u8]) -> u64 {
+pub fn hash_bytes(bytes: &[u8]) -> u64 {
     let mut hasher = DefaultHasher::new();
-    reply.hash(&mut hasher);
+    bytes.hash(&mut hasher);
     hasher.finish()
 }
 
 fn execute(app: &mut dyn AppUnderTest, step: &Step) -> Result<Outcome, String> {
-    let alarm = app.wake_at();
-    let applied = catch_unwind(AssertUnwindSafe(|| match step {
-        Step::Command(now, command) => apply_standalone(app.machine(), *now, command.clone()),
-        Step::Time(now) => {
-            app.machine().on_time(now);
+    let wakeup = app.wake_at();
+    let result = catch_unwind(AssertUnwindSafe(|| match step {
+        Step::Command(context, command) => apply_standalone(app.machine(), *context, command.clone()),
+        Step::Time(context) => {
+            app.machine().on_time(context);
             Ok(Bytes::new())
         }
     }));
-    if let Some(call) = jraft_tripwire::caught() {
+    if let Some(call) = jraft_tripwire::take_access() {
         return Err(format!(
             "nondeterministic call: the state machine accessed {call}, so members may diverge"
         ));
     }
-    let reply = match applied {
-        Ok(applied) => applied.map_err(|error| format!("state machine error: {error}"))?,
+    let reply = match result {
+        Ok(result) => result.map_err(|error| format!("state machine error: {error}"))?,
         Err(_) => {
-            let text = panics::take().unwrap_or_default();
-            return Err(format!("state machine panic: {text}"));
+            let message = panics::take().unwrap_or_default();
+            return Err(format!("state machine panic: {message}"));
         }
     };
-    if let (Step::Time(now), Some(alarm)) = (step, alarm)
-        && alarm <= now.time
-        && app.wake_at() == Some(alarm)
+    if let (Step::Time(context), Some(wakeup)) = (step, wakeup)
+        && wakeup <= context.time
+        && app.wake_at() == Some(wakeup)
     {
         return Err(format!(
-            "repeated wakeup: `wake_at` still returns {alarm} after the group time \
+            "repeated wakeup: `wake_at` still returns {wakeup} after the group time \
              reached {}, so the state machine would be woken forever",
-            now.time
+            context.time
         ));
     }
     Ok(Outcome { reply, state: check_state(app)? })
 }
 
 fn check_state(app: &mut dyn AppUnderTest) -> Result<AppHash, String> {
-    app.check_state().map_err(|rule| match app.value() {
+    app.check_state().map_err(|invariant| match app.value() {
         Some(state) => {
-            format!("{rule}: invariant violated in state {}", truncated(&state.to_string()))
+            format!("{invariant}: invariant violated in state {}", truncate_state(&state.to_string()))
         }
-        None => format!("{rule}: invariant violated"),
+        None => format!("{invariant}: invariant violated"),
     })
 }
 
 /// Truncates `state` to [`MAX_STATE_CHARS`].
-fn truncated(state: &str) -> String {
+fn truncate_state(state: &str) -> String {
     match state.char_indices().nth(MAX_STATE_CHARS) {
         Some((end, _)) => format!("{}…", &state[..end]),
         None => state.to_owned(),

@@ -9,7 +9,6 @@ use jraft_core::task::{RawHandle, RawProposal};
 use jraft_core::{ProposeError, Rejection, RequestId};
 use parking_lot::Mutex;
 
-use super::checker::hash_of;
 use crate::checks::linear::Completion;
 use crate::sim::executor::ProcessId;
 use crate::sim::observer::Observer;
@@ -17,6 +16,7 @@ use crate::sim::workload::command::{Call, Command, Output};
 use crate::sim::workload::forwarding::{AttemptChecker, AttemptOutcome};
 use crate::sim::workload::history::History;
 use crate::sim::workload::requests::Attempt;
+use super::checker::hash_bytes;
 
 /// The interceptor of one client.
 #[derive(Clone)]
@@ -28,7 +28,7 @@ pub(crate) struct Interceptor {
     pub(crate) client: u32,
     pub(crate) member: RawHandle,
     /// The executor poll of the client's last call, and the number of calls in that poll.
-    pub(crate) calls: Arc<Mutex<(u64, u32)>>,
+    pub(crate) calls_in_poll: Arc<Mutex<(u64, u32)>>,
 }
 
 /// A client that makes this many calls in one poll is assumed to be in a busy loop.
@@ -36,32 +36,32 @@ const MAX_CALLS_PER_POLL: u32 = 10_000;
 
 impl Interceptor {
     /// Counts a call, and panics in a busy loop, which would hang the simulation.
-    fn count(&self) {
-        let (poll, mut calls) = (self.observer.executor.polls(), self.calls.lock());
-        *calls = if calls.0 == poll { (poll, calls.1 + 1) } else { (poll, 1) };
-        assert!(calls.1 < MAX_CALLS_PER_POLL, "{MAX_CALLS_PER_POLL} calls without yielding");
+    fn count_call(&self) {
+        let (poll, mut calls_in_poll) = (self.observer.executor.polls(), self.calls_in_poll.lock());
+        *calls_in_poll = if calls_in_poll.0 == poll { (poll, calls_in_poll.1 + 1) } else { (poll, 1) };
+        assert!(calls_in_poll.1 < MAX_CALLS_PER_POLL, "{MAX_CALLS_PER_POLL} calls without yielding");
     }
 
-    fn begin(&self, call: Call) -> u64 {
+    fn begin_operation(&self, call: Call) -> u64 {
         self.history.begin(self.client, 0, call, self.observer.executor.now())
     }
 
     /// Waits for the result of a proposal, passes it to the client, and checks it.
-    async fn await_result(self, proposal: RawProposal, proposed: Proposed, tell: ProposalCallback) {
+    async fn await_result(self, proposal: RawProposal, pending: PendingProposal, callback: ProposalCallback) {
         let Self { observer, history, pid, client, member, .. } = self;
-        let Proposed { number, attempt, has_id } = proposed;
+        let PendingProposal { number, attempt, has_id } = pending;
         let result = proposal.with_index().await;
-        let at = observer.executor.now();
+        let now = observer.executor.now();
         if let Err(error) = &result {
             observer
                 .timeline
-                .note(at, Some(pid.node), || format!("client {client} receives an error: {error}"));
+                .note(now, Some(pid.node), || format!("client {client} receives an error: {error}"));
         }
         let outcome = result.clone().map(|(reply, at)| (Output::app_reply(&reply), at));
-        observer.executor.note(outcome.as_ref().map_or(0, |(answer, _)| hash_of(answer)));
-        tell(outcome);
+        observer.executor.note(outcome.as_ref().map_or(0, |(answer, _)| hash_bytes(answer)));
+        callback(outcome);
         if has_id && result.as_ref().is_err_and(is_client_error) {
-            return observer.requests.iter().for_each(|requests| requests.ended(attempt));
+            return observer.requests.iter().for_each(|requests| requests.end_attempt(attempt));
         }
         let checker = AttemptChecker {
             observer,
@@ -73,38 +73,38 @@ impl Interceptor {
         };
         match checker.check(result).await {
             AttemptOutcome::Answered(answer) => {
-                history.end(number, Completion::Returned { at, response: answer })
+                history.end(number, Completion::Returned { now, response: answer })
             }
-            AttemptOutcome::Refused if !has_id => history.end(number, Completion::Failed),
+            AttemptOutcome::Rejected if !has_id => history.end(number, Completion::Failed),
             // The client may retry.
-            AttemptOutcome::Refused | AttemptOutcome::Unknown => {}
+            AttemptOutcome::Rejected | AttemptOutcome::Unknown => {}
         }
     }
 }
 
 /// A command that has been proposed to a member.
-struct Proposed {
+struct PendingProposal {
     number: u64,
     attempt: Attempt,
     has_id: bool,
 }
 
 impl ClientInterceptor for Interceptor {
-    fn propose(&self, id: Option<RequestId>, command: &[u8], version: u32, tell: ProposalCallback) {
+    fn propose(&self, id: Option<RequestId>, command: &[u8], version: u32, callback: ProposalCallback) {
         let (executor, Some(requests)) = (&self.observer.executor, &self.observer.requests) else {
             return;
         };
-        self.count();
+        self.count_call();
         // Include the command in the digest, which exposes nondeterministic clients.
-        executor.note(hash_of(command));
-        let begin = || self.begin(Call::App);
+        executor.note(hash_bytes(command));
+        let begin_operation = || self.begin_operation(Call::App);
         // A retry is the same operation.
-        let number = id.map_or_else(begin, |id| requests.number_of(id, begin));
+        let number = id.map_or_else(begin_operation, |id| requests.operation_number(id, begin_operation));
         let command = Command { number, key: 0, call: Call::App }.encode_with(command);
         let attempt = requests.begin(number, id, self.pid, executor.now());
         let proposal = self.member.propose_version(id, &command, version);
-        let proposed = Proposed { number, attempt, has_id: id.is_some() };
-        let task = self.clone().await_result(proposal, proposed, tell);
+        let pending = PendingProposal { number, attempt, has_id: id.is_some() };
+        let task = self.clone().await_result(proposal, pending, callback);
         executor.spawn(Some(self.pid), "request", Box::pin(task));
     }
 
@@ -114,9 +114,9 @@ impl ClientInterceptor for Interceptor {
     }
 
     fn read(&self) -> Box<dyn FnOnce() + Send> {
-        self.count();
+        self.count_call();
         let (number, Self { observer, history, pid, .. }) =
-            (self.begin(Call::AppRead), self.clone());
+            (self.begin_operation(Call::AppRead), self.clone());
         Box::new(move || {
             if let Some(answer) = observer.table(pid).and_then(|table| table.read(0, Call::AppRead))
             {

@@ -8,36 +8,36 @@ pub(crate) struct LogPosition {
     /// The number of the operation.
     pub(crate) number: u64,
     /// The invocation time.
-    pub(crate) begun: u64,
+    pub(crate) invoked_at: u64,
     /// The time of the reply, if there was one.
-    pub(crate) ended: Option<u64>,
+    pub(crate) completed_at: Option<u64>,
     /// The log index of a command, or of the last command that a read observed.
-    pub(crate) at: u64,
+    pub(crate) index: u64,
     /// Whether the operation is a read.
-    pub(crate) reads: bool,
+    pub(crate) is_read: bool,
 }
 
 /// Checks that the log order is consistent with the real-time order.
 ///
 /// # Errors
 /// Describes two operations that are in the wrong order.
-pub(crate) fn check_order(mut all: Vec<LogPosition>) -> Result<(), String> {
-    let mut ended: Vec<LogPosition> = all.iter().filter(|op| op.ended.is_some()).copied().collect();
-    ended.sort_by_key(|op| op.ended);
-    all.sort_by_key(|op| op.begun);
-    let mut before = ended.into_iter().peekable();
+pub(crate) fn check_order(mut ops: Vec<LogPosition>) -> Result<(), String> {
+    let mut completed_at: Vec<LogPosition> = ops.iter().filter(|op| op.completed_at.is_some()).copied().collect();
+    completed_at.sort_by_key(|op| op.completed_at);
+    ops.sort_by_key(|op| op.invoked_at);
+    let mut completed_before = completed_at.into_iter().peekable();
     // The completed operation with the highest log index.
-    let mut last: Option<LogPosition> = None;
-    for op in all {
-        while let Some(next) = before.next_if(|other| other.ended < Some(op.begun)) {
-            last = last.filter(|last| last.at > next.at).or(Some(next));
+    let mut latest: Option<LogPosition> = None;
+    for op in ops {
+        while let Some(next) = completed_before.next_if(|other| other.completed_at < Some(op.invoked_at)) {
+            latest = latest.filter(|latest| latest.index > next.index).or(Some(next));
         }
-        if let Some(last) = last.filter(|last| op.at < last.at) {
-            let verb = if op.reads { "reads the state at" } else { "is applied at" };
+        if let Some(latest) = latest.filter(|latest| op.index < latest.index) {
+            let verb = if op.is_read { "reads the state at" } else { "is applied at" };
             return Err(format!(
                 "I-22: operation {} {verb} entry {}, but began after operation {} had \
                  completed at entry {}",
-                op.number, op.at, last.number, last.at
+                op.number, op.index, latest.number, latest.index
             ));
         }
     }
@@ -48,24 +48,24 @@ pub(crate) fn check_order(mut all: Vec<LogPosition>) -> Result<(), String> {
 mod tests {
     use super::*;
 
-    fn op(number: u64, begun: u64, ended: Option<u64>, at: u64, reads: bool) -> LogPosition {
-        LogPosition { number, begun, ended, at, reads }
+    fn op(number: u64, invoked_at: u64, completed_at: Option<u64>, index: u64, is_read: bool) -> LogPosition {
+        LogPosition { number, invoked_at, completed_at, index, is_read }
     }
 
     #[test]
     fn accepts_any_order_of_concurrent_operations() {
-        let all = vec![op(0, 1, Some(9), 7, false), op(1, 2, Some(8), 6, false)];
-        check_order(all).unwrap();
+        let ops = vec![op(0, 1, Some(9), 7, false), op(1, 2, Some(8), 6, false)];
+        check_order(ops).unwrap();
         check_order(vec![op(0, 1, None, 7, false), op(1, 5, Some(9), 6, true)]).unwrap();
     }
 
     #[test]
     fn rejects_order_that_contradicts_real_time() {
         let write = op(0, 1, Some(3), 7, false);
-        for (reads, expected) in
+        for (is_read, expected) in
             [(true, "reads the state at entry 6"), (false, "is applied at entry 6")]
         {
-            let error = check_order(vec![op(1, 4, None, 6, reads), write]).unwrap_err();
+            let error = check_order(vec![op(1, 4, None, 6, is_read), write]).unwrap_err();
             assert!(error.contains(expected), "{error}");
         }
         check_order(vec![write, op(1, 4, Some(5), 7, true)]).unwrap();

@@ -29,12 +29,12 @@ pub type Session = Arc<dyn Fn(RawHandle, SimRng) -> BoxFuture<'static, ()> + Sen
 /// A client in a process.
 struct Client {
     interceptor: Arc<Interceptor>,
-    think: (u64, u64),
+    think_time: (u64, u64),
     session: Session,
 }
 
 /// Starts the clients of a process. The clients of a plan are distributed over its nodes.
-pub(crate) fn start(
+pub(crate) fn start_clients(
     observer: &Arc<Observer>,
     history: &Arc<History>,
     pid: ProcessId,
@@ -53,7 +53,7 @@ pub(crate) fn start(
         };
         let client = Client {
             interceptor: Arc::new(interceptor),
-            think: plan.load.think,
+            think_time: plan.load.think_time,
             session: Arc::clone(session),
         };
         observer.executor.spawn(Some(pid), "client", Box::pin(client.run()));
@@ -69,7 +69,7 @@ impl Client {
         let mut think_rng = SimRng::new(executor.seed, &name);
         let runtime = Arc::new(paused_runtime());
         for session in 0.. {
-            let pause = Duration::from_micros(think_rng.within(self.think.0, self.think.1));
+            let pause = Duration::from_micros(think_rng.within(self.think_time.0, self.think_time.1));
             executor.sleep(None, pause).await;
             if history.is_stopped() {
                 return;
@@ -80,19 +80,19 @@ impl Client {
             let rng = SimRng::new(executor.seed, &format!("session {session} of {name}"));
             let (run, member) = (Arc::clone(&self.session), member.clone());
             let session = Box::pin(async move { run(member, rng).await });
-            let begun = run_guarded(session, &runtime);
-            let ended = tokio::select! {
+            let running_session = run_guarded(session, &runtime);
+            let result = tokio::select! {
                 biased;
-                ended = begun => ended,
+                result = running_session => result,
                 () = history.stopped() => return,
                 () = self.advance_time(&runtime) => return,
             };
-            if let Err(error) = ended {
+            if let Err(error) = result {
                 let node = pid.node;
                 return executor.fail(format!("client: {error} (client {number} on node {node})"));
             }
             if let Some(app_checker) = observer.app_checker.get() {
-                app_checker.session_ended();
+                app_checker.count_session();
             }
         }
     }
@@ -128,14 +128,14 @@ async fn run_guarded(session: BoxFuture<'static, ()>, runtime: &Runtime) -> Resu
     let mut session = AssertUnwindSafe(session).catch_unwind();
     poll_fn(|context| {
         let guard = runtime.enter();
-        let polled = session.poll_unpin(context);
+        let poll = session.poll_unpin(context);
         drop(guard);
-        if let Some(call) = jraft_tripwire::caught() {
+        if let Some(call) = jraft_tripwire::take_access() {
             return Poll::Ready(Err(format!(
                 "nondeterministic call: accessed {call}, so runs cannot be replayed"
             )));
         }
-        polled.map_err(|_| format!("panic: {}", panics::take().unwrap_or_default()))
+        poll.map_err(|_| format!("panic: {}", panics::take().unwrap_or_default()))
     })
     .await
 }

@@ -10,7 +10,7 @@ pub struct AppStats {
     /// The number of simulated groups.
     pub groups: u64,
     /// The number of times that an application was woken at the group time it requested.
-    pub woken: u64,
+    pub wakeups: u64,
     /// The number of completed client sessions, if the application has its own clients.
     pub sessions: Option<u64>,
     /// The count of each distinct reply.
@@ -26,7 +26,7 @@ impl AppStats {
     /// Adds the statistics of another run.
     pub fn add(&mut self, other: &Self) {
         self.groups += other.groups;
-        self.woken += other.woken;
+        self.wakeups += other.wakeups;
         if let Some(sessions) = other.sessions {
             *self.sessions.get_or_insert_default() += sessions;
         }
@@ -38,11 +38,11 @@ impl AppStats {
     /// Counts a reply. Replies that differ only in numbers count as the same.
     pub fn record_reply(&mut self, reply: &str) {
         let mut kind = String::new();
-        for letter in reply.chars() {
-            match letter {
+        for c in reply.chars() {
+            match c {
                 '0'..='9' if kind.ends_with('#') => {}
                 '0'..='9' => kind.push('#'),
-                _ => kind.push(letter),
+                _ => kind.push(c),
             }
         }
         *self.replies.entry(kind).or_default() += 1;
@@ -52,22 +52,22 @@ impl AppStats {
 /// Lists the most frequent replies first.
 impl fmt::Display for AppStats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { groups, woken, sessions, replies } = self;
+        let Self { groups, wakeups, sessions, replies } = self;
         let commands: u64 = replies.values().sum();
-        write!(f, "{groups} groups applied {commands} commands, and were woken {woken} times.")?;
+        write!(f, "{groups} groups applied {commands} commands, and were woken {wakeups} times.")?;
         if let Some(sessions) = sessions {
             write!(f, " {sessions} client sessions completed.")?;
         }
-        let mut sorted: Vec<_> = replies.iter().collect();
-        sorted.sort_by_key(|(_, count)| std::cmp::Reverse(**count));
-        for (place, (reply, count)) in sorted.iter().take(MAX_REPLIES).enumerate() {
+        let mut by_frequency: Vec<_> = replies.iter().collect();
+        by_frequency.sort_by_key(|(_, count)| std::cmp::Reverse(**count));
+        for (rank, (reply, count)) in by_frequency.iter().take(MAX_REPLIES).enumerate() {
             let reply: String = reply.chars().take(MAX_REPLY_CHARS).collect();
-            write!(f, "{} {count} x {reply}", if place == 0 { " Replies:" } else { "," })?;
+            write!(f, "{} {count} x {reply}", if rank == 0 { " Replies:" } else { "," })?;
         }
-        match sorted.len().saturating_sub(MAX_REPLIES) {
+        match by_frequency.len().saturating_sub(MAX_REPLIES) {
             0 => Ok(()),
             others => {
-                let count: u64 = sorted.iter().skip(MAX_REPLIES).map(|(_, count)| **count).sum();
+                let count: u64 = by_frequency.iter().skip(MAX_REPLIES).map(|(_, count)| **count).sum();
                 write!(f, ", and {count} replies of {others} other kinds")
             }
         }
@@ -80,18 +80,18 @@ mod tests {
 
     #[test]
     fn lists_most_frequent_replies_first() {
-        let mut stats = AppStats { groups: 1, woken: 2, ..AppStats::default() };
+        let mut stats = AppStats { groups: 1, wakeups: 2, ..AppStats::default() };
         ('a'..='l').for_each(|name| stats.record_reply(&format!("{name} 12")));
         stats.record_reply("h 7");
-        let busy = AppStats { sessions: Some(3), ..stats.clone() };
-        assert!(busy.to_string().contains("woken 2 times. 3 client sessions completed. Replies: "));
-        let mut both = stats.clone();
-        both.add(&stats);
-        let text = both.to_string();
-        let begin =
+        let with_sessions = AppStats { sessions: Some(3), ..stats.clone() };
+        assert!(with_sessions.to_string().contains("woken 2 times. 3 client sessions completed. Replies: "));
+        let mut total = stats.clone();
+        total.add(&stats);
+        let text = total.to_string();
+        let prefix =
             "2 groups applied 26 commands, and were woken 4 times. Replies: 4 x h #, 2 x a #,";
         assert!(
-            text.starts_with(begin) && text.ends_with(", and 8 replies of 4 other kinds"),
+            text.starts_with(prefix) && text.ends_with(", and 8 replies of 4 other kinds"),
             "{text}"
         );
     }

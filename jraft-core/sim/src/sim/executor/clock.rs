@@ -18,22 +18,22 @@ const MILLION: u128 = 1_000_000;
 #[derive(Debug)]
 pub struct NodeClock {
     /// The start of the current linear segment, in simulated and in local time.
-    world: u64,
+    sim_time: u64,
     local: u64,
     drift: Drift,
     /// Offset of the wall clock from the monotonic clock, in nanoseconds.
-    wall_time: i64,
+    wall_offset: i64,
     /// Whether a fault has skewed the wall clock.
     is_skewed: bool,
     sleepers: BinaryHeap<Reverse<Sleeper>>,
-    count: u64,
+    sleep_count: u64,
 }
 
 /// A task that sleeps until a local time.
 #[derive(Debug)]
 struct Sleeper {
-    until: u64,
-    number: u64,
+    deadline: u64,
+    sequence: u64,
     handle: Arc<SleepHandle>,
 }
 
@@ -41,7 +41,7 @@ struct Sleeper {
 #[derive(Debug, Default)]
 pub struct SleepHandle {
     waker: Mutex<Option<Waker>>,
-    cancelled: AtomicBool,
+    is_cancelled: AtomicBool,
 }
 
 impl SleepHandle {
@@ -52,7 +52,7 @@ impl SleepHandle {
 
     /// Cancels the sleep.
     pub fn cancel(&self) {
-        self.cancelled.store(true, Ordering::Relaxed);
+        self.is_cancelled.store(true, Ordering::Relaxed);
         self.waker.lock().take();
     }
 }
@@ -61,50 +61,50 @@ impl NodeClock {
     /// Creates a clock that reads `local` nanoseconds at the start of the run.
     pub const fn new(local: u64, drift: Drift) -> Self {
         Self {
-            world: 0,
+            sim_time: 0,
             local,
             drift,
-            wall_time: 0,
+            wall_offset: 0,
             is_skewed: false,
             sleepers: BinaryHeap::new(),
-            count: 0,
+            sleep_count: 0,
         }
     }
 
     /// Returns the monotonic local time at simulated time `world`.
-    pub const fn at(&self, world: u64) -> u64 {
-        let passed = world - self.world;
+    pub const fn at(&self, sim_time: u64) -> u64 {
+        let elapsed = sim_time - self.sim_time;
         if self.drift == 0 {
-            return self.local + passed;
+            return self.local + elapsed;
         }
-        self.local + (passed as u128 * self.rate() / MILLION) as u64
+        self.local + (elapsed as u128 * self.rate() / MILLION) as u64
     }
 
     /// Returns the wall-clock time in nanoseconds since the Unix epoch.
-    pub const fn wall_time(&self, world: u64) -> u64 {
-        self.at(world).saturating_add_signed(self.wall_time)
+    pub const fn wall_time(&self, sim_time: u64) -> u64 {
+        self.at(sim_time).saturating_add_signed(self.wall_offset)
     }
 
     /// Returns the wall-clock time, or `None` if it is skewed.
-    pub fn correct_wall_time(&self, world: u64) -> Option<u64> {
-        (!self.is_skewed).then(|| self.wall_time(world))
+    pub fn correct_wall_time(&self, sim_time: u64) -> Option<u64> {
+        (!self.is_skewed).then(|| self.wall_time(sim_time))
     }
 
     /// Sets the wall clock and clears its skew. The monotonic clock is unaffected.
-    pub const fn set_wall_time(&mut self, world: u64, nanos: i64) {
-        self.wall_time = nanos - self.at(world).cast_signed();
+    pub const fn set_wall_time(&mut self, sim_time: u64, nanos: i64) {
+        self.wall_offset = nanos - self.at(sim_time).cast_signed();
         self.is_skewed = false;
     }
 
     /// Advances only the wall clock, without marking it as skewed.
-    pub fn advance_wall_time(&mut self, time: Duration) {
-        let nanos = i64::try_from(time.as_nanos()).unwrap_or(i64::MAX);
-        self.wall_time = self.wall_time.saturating_add(nanos);
+    pub fn advance_wall_time(&mut self, duration: Duration) {
+        let nanos = i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX);
+        self.wall_offset = self.wall_offset.saturating_add(nanos);
     }
 
     /// Moves the wall clock by `nanos` and marks it as skewed.
     pub const fn skew_wall_time(&mut self, nanos: i64) {
-        self.wall_time = self.wall_time.saturating_add(nanos);
+        self.wall_offset = self.wall_offset.saturating_add(nanos);
         self.is_skewed = true;
     }
 
@@ -114,37 +114,37 @@ impl NodeClock {
     }
 
     /// Returns the earliest simulated time at which this clock reads `local`.
-    fn world_at(&self, local: u64) -> u64 {
-        let left = u128::from(local.saturating_sub(self.local));
-        let passed = (left * MILLION).div_ceil(self.rate().max(1));
-        self.world.saturating_add(u64::try_from(passed).unwrap_or(u64::MAX))
+    fn sim_time_at(&self, local: u64) -> u64 {
+        let remaining = u128::from(local.saturating_sub(self.local));
+        let elapsed = (remaining * MILLION).div_ceil(self.rate().max(1));
+        self.sim_time.saturating_add(u64::try_from(elapsed).unwrap_or(u64::MAX))
     }
 
     /// Changes the drift from simulated time `world` on.
-    pub fn set_drift(&mut self, world: u64, drift: Drift) {
-        (self.local, self.world, self.drift) = (self.at(world), world, drift);
+    pub fn set_drift(&mut self, sim_time: u64, drift: Drift) {
+        (self.local, self.sim_time, self.drift) = (self.at(sim_time), sim_time, drift);
     }
 
     /// Jumps forward by `nanos`, as after a suspend of the host.
-    pub fn jump(&mut self, world: u64, nanos: u64) {
-        (self.local, self.world) = (self.at(world) + nanos, world);
+    pub fn jump(&mut self, sim_time: u64, nanos: u64) {
+        (self.local, self.sim_time) = (self.at(sim_time) + nanos, sim_time);
     }
 
     /// Registers a sleep until local time `until`.
-    pub fn sleep(&mut self, until: u64, waker: &Waker) -> Arc<SleepHandle> {
-        self.count += 1;
+    pub fn sleep(&mut self, deadline: u64, waker: &Waker) -> Arc<SleepHandle> {
+        self.sleep_count += 1;
         let handle = Arc::new(SleepHandle::default());
         handle.set_waker(waker);
-        let sleeper = Sleeper { until, number: self.count, handle: Arc::clone(&handle) };
+        let sleeper = Sleeper { deadline, sequence: self.sleep_count, handle: Arc::clone(&handle) };
         self.sleepers.push(Reverse(sleeper));
         handle
     }
 
     /// Returns the simulated time of the next wakeup.
-    pub fn next_sleeper(&mut self) -> Option<u64> {
-        while let Some(Reverse(first)) = self.sleepers.peek() {
-            if !first.handle.cancelled.load(Ordering::Relaxed) {
-                return Some(self.world_at(first.until));
+    pub fn next_wakeup(&mut self) -> Option<u64> {
+        while let Some(Reverse(sleeper)) = self.sleepers.peek() {
+            if !sleeper.handle.is_cancelled.load(Ordering::Relaxed) {
+                return Some(self.sim_time_at(sleeper.deadline));
             }
             self.sleepers.pop();
         }
@@ -152,11 +152,11 @@ impl NodeClock {
     }
 
     /// Appends the wakers of all expired sleeps to `into`, in deadline order.
-    pub fn due(&mut self, world: u64, into: &mut Vec<Waker>) {
-        let now = self.at(world);
-        while self.sleepers.peek().is_some_and(|Reverse(first)| first.until <= now) {
-            let Some(Reverse(first)) = self.sleepers.pop() else { return };
-            into.extend(first.handle.waker.lock().take());
+    pub fn take_expired(&mut self, sim_time: u64, wakers: &mut Vec<Waker>) {
+        let now = self.at(sim_time);
+        while self.sleepers.peek().is_some_and(|Reverse(sleeper)| sleeper.deadline <= now) {
+            let Some(Reverse(sleeper)) = self.sleepers.pop() else { return };
+            wakers.extend(sleeper.handle.waker.lock().take());
         }
     }
 
@@ -168,7 +168,7 @@ impl NodeClock {
 
 impl PartialEq for Sleeper {
     fn eq(&self, other: &Self) -> bool {
-        self.number == other.number
+        self.sequence == other.sequence
     }
 }
 
@@ -182,7 +182,7 @@ impl PartialOrd for Sleeper {
 
 impl Ord for Sleeper {
     fn cmp(&self, other: &Self) -> std::cmp::Ordering {
-        (self.until, self.number).cmp(&(other.until, other.number))
+        (self.deadline, self.sequence).cmp(&(other.deadline, other.sequence))
     }
 }
 
@@ -195,13 +195,13 @@ mod tests {
         for drift in [-300_000, -20_000, 0, 20_000, 1_000_000] {
             let mut clock = NodeClock::new(5_000, drift);
             let handle = clock.sleep(6_000, Waker::noop());
-            let at = clock.next_sleeper().unwrap();
+            let at = clock.next_wakeup().unwrap();
             assert!(clock.at(at) >= 6_000 && clock.at(at - 1) < 6_000, "{drift}");
-            let mut woken = Vec::new();
-            clock.due(at - 1, &mut woken);
-            assert_eq!(woken.len(), 0);
-            clock.due(at, &mut woken);
-            assert_eq!(woken.len(), 1);
+            let mut wakers = Vec::new();
+            clock.take_expired(at - 1, &mut wakers);
+            assert_eq!(wakers.len(), 0);
+            clock.take_expired(at, &mut wakers);
+            assert_eq!(wakers.len(), 1);
             drop(handle);
         }
     }
@@ -220,6 +220,6 @@ mod tests {
     fn ignores_cancelled_sleepers() {
         let mut clock = NodeClock::new(0, 0);
         clock.sleep(10, Waker::noop()).cancel();
-        assert_eq!(clock.next_sleeper(), None);
+        assert_eq!(clock.next_wakeup(), None);
     }
 }

@@ -12,7 +12,7 @@ use super::{Executor, ProcessId};
 use crate::sim::rng::KeyedRng;
 
 /// Creates the environment of process `pid`.
-pub fn env_of(executor: &Arc<Executor>, pid: ProcessId, log: slog::Logger) -> Env {
+pub fn process_env(executor: &Arc<Executor>, pid: ProcessId, log: slog::Logger) -> Env {
     // Each process gets its own seed.
     let seed = KeyedRng::new(executor.seed, 0xe_17).with(pid.node as u64).with(pid.epoch).number();
     let process = ProcessEnv { executor: Arc::clone(executor), pid };
@@ -26,14 +26,14 @@ struct ProcessEnv {
 }
 
 impl ProcessEnv {
-    fn local(&self) -> u64 {
+    fn local_nanos(&self) -> u64 {
         self.executor.clock(Some(self.pid.node), |clock, now| clock.at(now))
     }
 }
 
 impl Clock for ProcessEnv {
     fn now(&self) -> MonoTime {
-        MonoTime::from_nanos(self.local())
+        MonoTime::from_nanos(self.local_nanos())
     }
 
     fn wall(&self) -> SystemTime {
@@ -57,14 +57,14 @@ impl Spawner for ProcessEnv {
 pub struct Sleep {
     executor: Arc<Executor>,
     node: Option<usize>,
-    until: u64,
+    deadline: u64,
     handle: Option<Arc<SleepHandle>>,
 }
 
 impl Sleep {
     /// Creates a sleep on the clock of `node`, or on the global clock for `None`.
-    pub fn new(executor: &Arc<Executor>, node: Option<usize>, until: u64) -> Self {
-        Self { executor: Arc::clone(executor), node, until, handle: None }
+    pub fn new(executor: &Arc<Executor>, node: Option<usize>, deadline: u64) -> Self {
+        Self { executor: Arc::clone(executor), node, deadline, handle: None }
     }
 }
 
@@ -75,12 +75,12 @@ impl Future for Sleep {
         let this = &mut *self;
         let executor = Arc::clone(&this.executor);
         executor.clock(this.node, |clock, now| {
-            if clock.at(now) >= this.until {
+            if clock.at(now) >= this.deadline {
                 return Poll::Ready(());
             }
             match &this.handle {
                 Some(handle) => handle.set_waker(context.waker()),
-                None => this.handle = Some(clock.sleep(this.until, context.waker())),
+                None => this.handle = Some(clock.sleep(this.deadline, context.waker())),
             }
             Poll::Pending
         })

@@ -22,7 +22,7 @@ use jraft_core::env::BoxFuture;
 use parking_lot::Mutex;
 
 use super::executor::clock::NodeClock;
-use super::executor::scheduler::{Candidate, Policy, Scheduler};
+use super::executor::scheduler::{ReadyTask, Policy, Scheduler};
 use super::rng::Digest;
 
 /// Identifies one process of a node. Each restart creates a new process.
@@ -34,12 +34,12 @@ pub struct ProcessId {
     pub epoch: u64,
 }
 
-type Call = Box<dyn FnOnce() + Send>;
+type Callback = Box<dyn FnOnce() + Send>;
 
 struct ScheduledEvent {
     at: u64,
-    number: u64,
-    call: Call,
+    sequence: u64,
+    callback: Callback,
 }
 
 struct Task {
@@ -52,8 +52,8 @@ struct Task {
 
 struct TaskWaker {
     task: u64,
-    queued: AtomicBool,
-    woken: Arc<Mutex<Vec<u64>>>,
+    is_queued: AtomicBool,
+    woken_tasks: Arc<Mutex<Vec<u64>>>,
 }
 
 impl Wake for TaskWaker {
@@ -62,18 +62,18 @@ impl Wake for TaskWaker {
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        if !self.queued.swap(true, Ordering::Relaxed) {
-            self.woken.lock().push(self.task);
+        if !self.is_queued.swap(true, Ordering::Relaxed) {
+            self.woken_tasks.lock().push(self.task);
         }
     }
 }
 
 /// The execution state of a node.
 #[derive(Clone, Debug, Default)]
-struct State {
+struct NodeRunState {
     epoch: u64,
-    up: bool,
-    paused: bool,
+    is_up: bool,
+    is_paused: bool,
     /// The start of the current disk stall.
     stalled_since: Option<u64>,
     /// Ready tasks that are blocked by a pause or a disk stall.
@@ -82,9 +82,9 @@ struct State {
 
 #[derive(Default)]
 struct Tasks {
-    next: u64,
-    all: BTreeMap<u64, Task>,
-    ready: Vec<Candidate>,
+    last_id: u64,
+    by_id: BTreeMap<u64, Task>,
+    ready: Vec<ReadyTask>,
 }
 
 /// Runs the tasks and events of one simulation on virtual time.
@@ -93,11 +93,11 @@ pub struct Executor {
     pub seed: u64,
     now: AtomicU64,
     tasks: Mutex<Tasks>,
-    woken: Arc<Mutex<Vec<u64>>>,
+    woken_tasks: Arc<Mutex<Vec<u64>>>,
     events: Mutex<BinaryHeap<Reverse<ScheduledEvent>>>,
-    count: AtomicU64,
+    event_count: AtomicU64,
     clocks: Mutex<Vec<NodeClock>>,
-    states: Mutex<Vec<State>>,
+    states: Mutex<Vec<NodeRunState>>,
     scheduler: Mutex<Scheduler>,
     digest: Mutex<Digest>,
     polls: AtomicU64,
@@ -108,15 +108,15 @@ pub struct Executor {
 const DISK_TASKS: [&str; 6] =
     ["log", "log disk", "log files", "log reader", "meta disk", "snapshots"];
 
-impl State {
+impl NodeRunState {
     fn blocks(&self, task: &str) -> bool {
-        self.paused || self.stalled_since.is_some() && DISK_TASKS.contains(&task)
+        self.is_paused || self.stalled_since.is_some() && DISK_TASKS.contains(&task)
     }
 }
 
 /// What one step of the executor did.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum StepOutcome {
     /// Polled a task of this process, or a global task for `None`.
     Polled(Option<ProcessId>),
     /// Ran a scheduled event.
@@ -147,11 +147,11 @@ impl Executor {
             seed,
             now: AtomicU64::new(0),
             tasks: Mutex::default(),
-            woken: Arc::default(),
+            woken_tasks: Arc::default(),
             events: Mutex::default(),
-            count: AtomicU64::new(0),
+            event_count: AtomicU64::new(0),
             clocks: Mutex::new(clocks),
-            states: Mutex::new(vec![State::default(); nodes]),
+            states: Mutex::new(vec![NodeRunState::default(); nodes]),
             scheduler: Mutex::new(Scheduler::new(policy, seed)),
             digest: Mutex::default(),
             polls: AtomicU64::new(0),
@@ -167,8 +167,8 @@ impl Executor {
     /// Calls `f` with the clock of `node` (the global clock for `None`) and the simulated time.
     pub fn clock<R>(&self, node: Option<usize>, f: impl FnOnce(&mut NodeClock, u64) -> R) -> R {
         let mut clocks = self.clocks.lock();
-        let place = node.unwrap_or(clocks.len() - 1);
-        f(&mut clocks[place], self.now())
+        let index = node.unwrap_or(clocks.len() - 1);
+        f(&mut clocks[index], self.now())
     }
 
     /// Returns the latest wall-clock time of any node without skew, in nanoseconds since the Unix
@@ -180,15 +180,15 @@ impl Executor {
     }
 
     /// Schedules `call` to run after `nanos`.
-    pub fn after(&self, nanos: u64, call: impl FnOnce() + Send + 'static) {
-        let number = self.count.fetch_add(1, Ordering::Relaxed);
-        let due = ScheduledEvent { at: self.now() + nanos, number, call: Box::new(call) };
-        self.events.lock().push(Reverse(due));
+    pub fn after(&self, nanos: u64, callback: impl FnOnce() + Send + 'static) {
+        let sequence = self.event_count.fetch_add(1, Ordering::Relaxed);
+        let event = ScheduledEvent { at: self.now() + nanos, sequence, callback: Box::new(callback) };
+        self.events.lock().push(Reverse(event));
     }
 
     /// Sleeps for `time` on the clock of `node`, or on the global clock for `None`.
-    pub fn sleep(self: &Arc<Self>, node: Option<usize>, time: Duration) -> env::Sleep {
-        let until = self.clock(node, |clock, now| clock.at(now)) + time.as_nanos() as u64;
+    pub fn sleep(self: &Arc<Self>, node: Option<usize>, duration: Duration) -> env::Sleep {
+        let until = self.clock(node, |clock, now| clock.at(now)) + duration.as_nanos() as u64;
         env::Sleep::new(self, node, until)
     }
 
@@ -204,39 +204,39 @@ impl Executor {
             return;
         }
         let mut tasks = self.tasks.lock();
-        tasks.next += 1;
-        let task = tasks.next;
+        tasks.last_id += 1;
+        let task = tasks.last_id;
         let waker =
-            TaskWaker { task, queued: AtomicBool::new(false), woken: Arc::clone(&self.woken) };
+            TaskWaker { task, is_queued: AtomicBool::new(false), woken_tasks: Arc::clone(&self.woken_tasks) };
         let waker = Arc::new(waker);
         waker.wake_by_ref();
-        tasks.all.insert(task, Task { pid, name, future: Some(future), waker });
+        tasks.by_id.insert(task, Task { pid, name, future: Some(future), waker });
     }
 
     /// Removes the tasks of dead processes, and returns them for the caller to drop.
     pub fn take_dead(&self) -> Vec<BoxFuture<'static, ()>> {
         let states = self.states.lock();
-        let dead = |task: &Task| {
+        let is_dead = |task: &Task| {
             task.pid.is_some_and(|pid| {
                 let state = &states[pid.node];
-                !state.up || state.epoch != pid.epoch
+                !state.is_up || state.epoch != pid.epoch
             })
         };
         let mut tasks = self.tasks.lock();
         let dead_tasks: Vec<u64> =
-            tasks.all.iter().filter(|(_, task)| dead(task)).map(|(&number, _)| number).collect();
-        dead_tasks.into_iter().filter_map(|number| tasks.all.remove(&number)?.future).collect()
+            tasks.by_id.iter().filter(|(_, task)| is_dead(task)).map(|(&task_id, _)| task_id).collect();
+        dead_tasks.into_iter().filter_map(|task_id| tasks.by_id.remove(&task_id)?.future).collect()
     }
 
     /// Removes all tasks and events, to break their reference cycles with the executor. Returns the
     /// tasks for the caller to drop, and the number of events.
     pub fn take_all(&self) -> (Vec<BoxFuture<'static, ()>>, usize) {
-        let tasks = std::mem::take(&mut self.tasks.lock().all);
+        let tasks = std::mem::take(&mut self.tasks.lock().by_id);
         let events = std::mem::take(&mut *self.events.lock());
         self.clocks.lock().iter_mut().for_each(NodeClock::clear);
-        let count = events.len();
+        let event_count = events.len();
         drop(events);
-        (tasks.into_values().filter_map(|task| task.future).collect(), count)
+        (tasks.into_values().filter_map(|task| task.future).collect(), event_count)
     }
 
     // Processes.
@@ -248,9 +248,9 @@ impl Executor {
     pub fn start(&self, node: usize) -> ProcessId {
         let mut states = self.states.lock();
         let state = &mut states[node];
-        assert!(!state.up, "node {node} is already up");
+        assert!(!state.is_up, "node {node} is already up");
         state.epoch += 1;
-        state.up = true;
+        state.is_up = true;
         ProcessId { node, epoch: state.epoch }
     }
 
@@ -259,23 +259,23 @@ impl Executor {
         let mut states = self.states.lock();
         let state = &mut states[node];
         state.parked.clear();
-        state.paused = false;
+        state.is_paused = false;
         self.clocks.lock()[node].clear();
-        std::mem::replace(&mut state.up, false)
+        std::mem::replace(&mut state.is_up, false)
     }
 
     /// Returns whether this exact process is alive.
     pub fn is_alive(&self, pid: ProcessId) -> bool {
         let states = self.states.lock();
         let state = &states[pid.node];
-        state.up && state.epoch == pid.epoch
+        state.is_up && state.epoch == pid.epoch
     }
 
     /// Returns the running process of `node`.
     pub fn pid(&self, node: usize) -> Option<ProcessId> {
         let states = self.states.lock();
         let state = &states[node];
-        state.up.then_some(ProcessId { node, epoch: state.epoch })
+        state.is_up.then_some(ProcessId { node, epoch: state.epoch })
     }
 
     /// Returns the most recent process of `node`, dead or alive.
@@ -286,17 +286,17 @@ impl Executor {
 
     /// Returns whether `node` is paused.
     pub fn is_paused(&self, node: usize) -> bool {
-        self.states.lock()[node].paused
+        self.states.lock()[node].is_paused
     }
 
     /// Suspends all tasks of `node`.
     pub fn pause(&self, node: usize) {
-        self.states.lock()[node].paused = true;
+        self.states.lock()[node].is_paused = true;
     }
 
     /// Resumes a paused node.
     pub fn resume(&self, node: usize) {
-        self.release(node, |state| state.paused = false);
+        self.update_state(node, |state| state.is_paused = false);
     }
 
     /// Stalls the disk of `node`, across restarts. Returns the current time.
@@ -313,22 +313,22 @@ impl Executor {
 
     /// Ends a disk stall.
     pub fn resume_disk(&self, node: usize) {
-        self.release(node, |state| state.stalled_since = None);
+        self.update_state(node, |state| state.stalled_since = None);
     }
 
     /// Changes the state of a node, and reschedules its blocked tasks.
-    fn release(&self, node: usize, change: impl FnOnce(&mut State)) {
+    fn update_state(&self, node: usize, change: impl FnOnce(&mut NodeRunState)) {
         let mut states = self.states.lock();
         change(&mut states[node]);
         let parked = std::mem::take(&mut states[node].parked);
-        self.tasks.lock().ready.extend(parked.into_iter().map(|task| Candidate { task }));
+        self.tasks.lock().ready.extend(parked.into_iter().map(|task| ReadyTask { task }));
     }
 
     // Scheduling and results.
 
     /// Changes the scheduling policy.
     pub fn set_policy(&self, policy: Policy) {
-        self.scheduler.lock().set(policy);
+        self.scheduler.lock().set_policy(policy);
     }
 
     /// Delays each poll of the tasks called `name` on `node` by `micros`.
@@ -362,132 +362,132 @@ impl Executor {
     }
 
     /// Runs one event, polls one task, or advances the time, but not past `limit`.
-    pub fn step(self: &Arc<Self>, limit: u64) -> Step {
-        if let Some(call) = self.due_event() {
-            call();
-            return Step::Event;
+    pub fn step(self: &Arc<Self>, limit: u64) -> StepOutcome {
+        if let Some(callback) = self.take_due_event() {
+            callback();
+            return StepOutcome::Event;
         }
         self.wake_sleepers();
         self.schedule_woken();
-        if let Some(task) = self.choose() {
-            return Step::Polled(self.poll(task));
+        if let Some(task) = self.choose_task() {
+            return StepOutcome::Polled(self.poll(task));
         }
-        self.wait(limit)
+        self.advance_time(limit)
     }
 
-    fn due_event(&self) -> Option<Call> {
+    fn take_due_event(&self) -> Option<Callback> {
         let mut events = self.events.lock();
-        let due = events.peek().is_some_and(|Reverse(first)| first.at <= self.now());
-        due.then(|| events.pop()).flatten().map(|Reverse(due)| due.call)
+        let is_due = events.peek().is_some_and(|Reverse(first)| first.at <= self.now());
+        due.then(|| events.pop()).flatten().map(|Reverse(due)| due.callback)
     }
 
     /// Marks woken tasks as ready, after a delay if the policy has one.
     fn schedule_woken(self: &Arc<Self>) {
         loop {
-            let woken = std::mem::take(&mut *self.woken.lock());
-            if woken.is_empty() {
+            let woken_tasks = std::mem::take(&mut *self.woken_tasks.lock());
+            if woken_tasks.is_empty() {
                 return;
             }
             let mut tasks = self.tasks.lock();
-            for number in woken {
-                let Some(task) = tasks.all.get(&number) else { continue };
+            for task_id in woken_tasks {
+                let Some(task) = tasks.by_id.get(&task_id) else { continue };
                 let node = task.pid.map(|pid| pid.node);
                 let delay = self.scheduler.lock().delay(node, task.name);
                 if delay > 0 {
                     let executor = Arc::clone(self);
-                    self.after(delay * 1000, move || executor.make_ready(number));
+                    self.after(delay * 1000, move || executor.make_ready(task_id));
                 } else {
-                    tasks.ready.push(Candidate { task: number });
+                    tasks.ready.push(ReadyTask { task: task_id });
                 }
             }
         }
     }
 
-    fn make_ready(&self, number: u64) {
-        self.tasks.lock().ready.push(Candidate { task: number });
+    fn make_ready(&self, task_id: u64) {
+        self.tasks.lock().ready.push(ReadyTask { task: task_id });
     }
 
-    fn choose(&self) -> Option<u64> {
+    fn choose_task(&self) -> Option<u64> {
         let (mut states, mut tasks) = (self.states.lock(), self.tasks.lock());
         while !tasks.ready.is_empty() {
-            let place = self.scheduler.lock().choose(&tasks.ready);
-            let candidate = tasks.ready.remove(place);
-            let Some(task) = tasks.all.get(&candidate.task) else { continue };
+            let index = self.scheduler.lock().choose(&tasks.ready);
+            let ready_task = tasks.ready.remove(index);
+            let Some(task) = tasks.by_id.get(&ready_task.task) else { continue };
             let state = task.pid.map(|pid| &mut states[pid.node]);
             match state.filter(|state| state.blocks(task.name)) {
-                Some(state) => state.parked.push(candidate.task),
-                None => return Some(candidate.task),
+                Some(state) => state.parked.push(ready_task.task),
+                None => return Some(ready_task.task),
             }
         }
         None
     }
 
-    fn poll(self: &Arc<Self>, number: u64) -> Option<ProcessId> {
+    fn poll(self: &Arc<Self>, task_id: u64) -> Option<ProcessId> {
         let (mut future, pid, name, waker) = {
             let mut tasks = self.tasks.lock();
-            let task = tasks.all.get_mut(&number)?;
+            let task = tasks.by_id.get_mut(&task_id)?;
             let future = task.future.take()?;
             (future, task.pid, task.name, Arc::clone(&task.waker))
         };
-        waker.queued.store(false, Ordering::Relaxed);
-        self.note(number ^ (self.now() << 8));
+        waker.is_queued.store(false, Ordering::Relaxed);
+        self.note(task_id ^ (self.now() << 8));
         self.polls.fetch_add(1, Ordering::Relaxed);
         let waker = Waker::from(waker);
-        let outer = RUNNING.replace(pid);
+        let outer_pid = RUNNING.replace(pid);
         jraft_tripwire::arm(true);
-        let polled = catch_unwind(AssertUnwindSafe(|| {
+        let result = catch_unwind(AssertUnwindSafe(|| {
             future.as_mut().poll(&mut Context::from_waker(&waker)).is_ready()
         }));
         jraft_tripwire::arm(false);
-        RUNNING.set(outer);
-        if let Some(call) = jraft_tripwire::caught() {
+        RUNNING.set(outer_pid);
+        if let Some(call) = jraft_tripwire::take_access() {
             self.fail(format!("I-34: task {name:?} of {pid:?} accessed {call}"));
         }
-        let ready = polled.unwrap_or_else(|_| {
+        let is_ready = result.unwrap_or_else(|_| {
             self.fail(format!("task {name:?} of {pid:?} panicked"));
             true
         });
         self.now.fetch_add(POLL_NANOS, Ordering::Relaxed);
-        self.finish_poll(number, future, ready);
+        self.finish_poll(task_id, future, is_ready);
         pid
     }
 
-    fn finish_poll(&self, number: u64, future: BoxFuture<'static, ()>, ready: bool) {
+    fn finish_poll(&self, task_id: u64, future: BoxFuture<'static, ()>, is_ready: bool) {
         let mut tasks = self.tasks.lock();
-        let mut dropped = Some(future);
-        if ready {
-            tasks.all.remove(&number);
-        } else if let Some(task) = tasks.all.get_mut(&number) {
+        let mut finished_future = Some(future);
+        if is_ready {
+            tasks.by_id.remove(&task_id);
+        } else if let Some(task) = tasks.by_id.get_mut(&task_id) {
             // The task is no longer listed if its process ended during the poll.
-            task.future = dropped.take();
+            task.future = finished_future.take();
         }
         drop(tasks);
-        drop(dropped);
+        drop(finished_future);
     }
 
     /// Advances the time to the next event or wakeup.
-    fn wait(&self, limit: u64) -> Step {
+    fn advance_time(&self, limit: u64) -> StepOutcome {
         let event = self.events.lock().peek().map(|Reverse(first)| first.at);
         let mut clocks = self.clocks.lock();
-        let sleeper = clocks.iter_mut().filter_map(NodeClock::next_sleeper).min();
-        let Some(next) = event.into_iter().chain(sleeper).min() else {
+        let wakeup = clocks.iter_mut().filter_map(NodeClock::next_wakeup).min();
+        let Some(next) = event.into_iter().chain(wakeup).min() else {
             self.now.fetch_max(limit, Ordering::Relaxed);
-            return Step::Idle;
+            return StepOutcome::Idle;
         };
         self.now.fetch_max(next.min(limit), Ordering::Relaxed);
-        Step::Waited
+        StepOutcome::Waited
     }
 
     fn wake_sleepers(&self) {
-        let (mut due, now) = (Vec::new(), self.now());
-        self.clocks.lock().iter_mut().for_each(|clock| clock.due(now, &mut due));
-        due.into_iter().for_each(Waker::wake);
+        let (mut wakers, now) = (Vec::new(), self.now());
+        self.clocks.lock().iter_mut().for_each(|clock| clock.wakers(now, &mut wakers));
+        wakers.into_iter().for_each(Waker::wake);
     }
 }
 
 impl PartialEq for ScheduledEvent {
     fn eq(&self, other: &Self) -> bool {
-        self.number == other.number
+        self.sequence == other.sequence
     }
 }
 
@@ -501,7 +501,7 @@ impl PartialOrd for ScheduledEvent {
 
 impl Ord for ScheduledEvent {
     fn cmp(&self, other: &Self) -> std::cmp::Ordering {
-        (self.at, self.number).cmp(&(other.at, other.number))
+        (self.at, self.sequence).cmp(&(other.at, other.sequence))
     }
 }
 

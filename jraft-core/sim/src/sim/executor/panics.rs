@@ -22,19 +22,19 @@ pub fn take() -> Option<String> {
 pub fn install_hook() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
-        let previous = std::panic::take_hook();
+        let previous_hook = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |panic| {
             if running().is_none() {
-                return previous(panic);
+                return previous_hook(panic);
             }
             if panic.payload_as_str() == Some(INJECTED_PANIC) {
                 return;
             }
-            let place = panic.location().map(ToString::to_string).unwrap_or_default();
-            let text = panic.payload_as_str().unwrap_or("no message");
-            let text = format!("{text} ({place})");
-            let known = PANIC.take();
-            PANIC.set(known.or(Some(text)));
+            let location = panic.location().map(ToString::to_string).unwrap_or_default();
+            let message = panic.payload_as_str().unwrap_or("no message");
+            let message = format!("{message} ({location})");
+            let first_message = PANIC.take();
+            PANIC.set(first_message.or(Some(message)));
         }));
     });
 }

@@ -21,7 +21,7 @@ pub enum Policy {
 
 /// A ready task.
 #[derive(Clone, Copy, Debug)]
-pub struct Candidate {
+pub struct ReadyTask {
     /// The task ID, assigned in spawn order.
     pub task: u64,
 }
@@ -30,10 +30,10 @@ pub struct Candidate {
 pub struct Scheduler {
     policy: Policy,
     /// Additional delays, as node, task name and microseconds.
-    slow: Vec<(usize, String, u64)>,
+    extra_delays: Vec<(usize, String, u64)>,
     rng: SimRng,
     /// For [`Policy::Pct`]: the selections remaining until the priorities change.
-    until_change: u64,
+    choices_until_reshuffle: u64,
     priority_seed: u64,
 }
 
@@ -41,7 +41,7 @@ impl Scheduler {
     /// Creates the scheduler of a run.
     pub fn new(policy: Policy, seed: u64) -> Self {
         let rng = SimRng::new(seed, "schedule");
-        Self { policy, slow: Vec::new(), rng, until_change: 1000, priority_seed: 0 }
+        Self { policy, extra_delays: Vec::new(), rng, choices_until_reshuffle: 1000, priority_seed: 0 }
     }
 
     /// Returns the current policy.
@@ -50,22 +50,22 @@ impl Scheduler {
     }
 
     /// Switches the policy and removes all additional delays.
-    pub fn set(&mut self, policy: Policy) {
+    pub fn set_policy(&mut self, policy: Policy) {
         self.policy = policy;
-        self.slow.clear();
+        self.extra_delays.clear();
     }
 
     /// Delays each poll of the tasks called `name` on `node` by `micros`.
     pub fn slow_down(&mut self, node: usize, name: &str, micros: u64) {
         self.slow.retain(|(slow, task, _)| (*slow, task.as_str()) != (node, name));
-        self.slow.push((node, name.to_owned(), micros));
+        self.extra_delays.push((node, name.to_owned(), micros));
     }
 
     /// Returns the delay in microseconds between a wakeup of this task and its poll.
     pub fn delay(&self, node: Option<usize>, name: &str) -> u64 {
         let slow =
             |(target, task, _): &&(usize, String, u64)| node == Some(*target) && name == task;
-        if let Some((_, _, micros)) = self.slow.iter().find(slow) {
+        if let Some((_, _, micros)) = self.extra_delays.iter().find(extra_delays) {
             return *micros;
         }
         match &self.policy {
@@ -76,7 +76,7 @@ impl Scheduler {
     }
 
     /// Returns the index of the task to run next. `ready` must not be empty.
-    pub fn choose(&mut self, ready: &[Candidate]) -> usize {
+    pub fn choose(&mut self, ready: &[ReadyTask]) -> usize {
         let last = ready.len() - 1;
         if last == 0 {
             return 0;
@@ -88,23 +88,23 @@ impl Scheduler {
             }
             Policy::Lifo if self.rng.chance(850) => last,
             Policy::Lifo => self.rng.index(ready.len()),
-            Policy::Pct => self.by_priority(ready),
+            Policy::Pct => self.choose_by_priority(ready),
         }
     }
 
     /// Selects by priority. A priority is a hash of the task ID, so new tasks need no setup, and a
     /// new seed reassigns all priorities.
-    fn by_priority(&mut self, ready: &[Candidate]) -> usize {
-        self.until_change -= 1;
-        if self.until_change == 0 {
-            self.until_change = self.rng.within(50, 5000);
+    fn choose_by_priority(&mut self, ready: &[ReadyTask]) -> usize {
+        self.choices_until_reshuffle -= 1;
+        if self.choices_until_reshuffle == 0 {
+            self.choices_until_reshuffle = self.rng.within(50, 5000);
             self.priority_seed = self.rng.below(u64::MAX);
         }
-        let priority = |candidate: &Candidate| {
-            crate::sim::rng::KeyedRng::new(self.priority_seed, candidate.task).number()
+        let priority = |ready_task: &ReadyTask| {
+            crate::sim::rng::KeyedRng::new(self.priority_seed, ready_task.task).number()
         };
-        let best = (0..ready.len()).max_by_key(|&place| priority(&ready[place]));
-        best.unwrap_or(0)
+        let highest = (0..ready.len()).max_by_key(|&index| priority(&ready[index]));
+        highest.unwrap_or(0)
     }
 }
 

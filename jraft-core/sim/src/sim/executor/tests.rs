@@ -9,7 +9,7 @@ fn executor() -> Arc<Executor> {
 #[test]
 #[cfg(target_os = "linux")]
 #[expect(clippy::disallowed_methods, reason = "the test checks that these are detected")]
-fn system_call_in_task_is_a_violation() {
+fn system_call_in_task_is_violation() {
     let cases: [(&str, fn()); 3] = [
         ("clock", || _ = std::time::Instant::now()),
         ("environment", || drop(std::env::var("HOME"))),
@@ -18,41 +18,41 @@ fn system_call_in_task_is_a_violation() {
     for (name, call) in cases {
         let executor = executor();
         executor.spawn(None, "system call", Box::pin(async move { call() }));
-        while executor.step(1_000) != Step::Idle {}
+        while executor.step(1_000) != StepOutcome::Idle {}
         let violation = executor.violation().unwrap_or_else(|| "nothing".to_owned());
         assert!(violation.contains(name), "{name}: {violation}");
     }
 }
 
 #[test]
-fn panic_in_task_is_a_violation() {
+fn panic_in_task_is_violation() {
     let executor = executor();
     executor.spawn(None, "faulty", Box::pin(async { panic!("on purpose") }));
-    while executor.step(1_000) != Step::Idle {}
+    while executor.step(1_000) != StepOutcome::Idle {}
     assert!(executor.violation().is_some_and(|violation| violation.contains("faulty")));
 }
 
 #[test]
 fn paused_and_dead_processes_do_not_run() {
-    let (executor, ran) = (executor(), Arc::new(AtomicU64::new(0)));
+    let (executor, run_count) = (executor(), Arc::new(AtomicU64::new(0)));
     let pid = executor.start(0);
-    let count = |executor: &Arc<Executor>| {
-        let ran = Arc::clone(&ran);
-        let task = Box::pin(async move { _ = ran.fetch_add(1, Ordering::Relaxed) });
+    let spawn_counter = |executor: &Arc<Executor>| {
+        let run_count = Arc::clone(&run_count);
+        let task = Box::pin(async move { _ = run_count.fetch_add(1, Ordering::Relaxed) });
         executor.spawn(Some(pid), "counts", task);
     };
     executor.pause(0);
-    count(&executor);
-    while executor.step(1_000) != Step::Idle {}
-    assert_eq!(ran.load(Ordering::Relaxed), 0);
+    spawn_counter(&executor);
+    while executor.step(1_000) != StepOutcome::Idle {}
+    assert_eq!(run_count.load(Ordering::Relaxed), 0);
     executor.resume(0);
-    while executor.step(1_000) != Step::Idle {}
-    assert_eq!(ran.load(Ordering::Relaxed), 1);
-    count(&executor);
+    while executor.step(1_000) != StepOutcome::Idle {}
+    assert_eq!(run_count.load(Ordering::Relaxed), 1);
+    spawn_counter(&executor);
     executor.stop(0);
     assert_eq!(executor.take_dead().len(), 1, "the pending task is returned");
-    count(&executor);
+    spawn_counter(&executor);
     assert!(executor.take_dead().is_empty(), "a dead process cannot spawn");
-    while executor.step(1_000) != Step::Idle {}
-    assert_eq!(ran.load(Ordering::Relaxed), 1);
+    while executor.step(1_000) != StepOutcome::Idle {}
+    assert_eq!(run_count.load(Ordering::Relaxed), 1);
 }

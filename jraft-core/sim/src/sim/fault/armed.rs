@@ -28,80 +28,80 @@ pub struct ArmedFaults {
     /// The read and state machine faults that have fired.
     pub injected: FaultCounts,
     /// Whether a disk fault has fired in the current process.
-    failed: bool,
+    has_disk_fault: bool,
     /// Whether a state machine fault has fired in the current process.
-    halted: bool,
+    has_machine_fault: bool,
     /// Whether the disk has ever been nearly full. That can fail a start, whereas a running node
     /// waits for space.
-    full: bool,
+    was_disk_full: bool,
 }
 
 impl ArmedFaults {
     /// Records a hit of crash point `name`, and returns the crash mode if the node must crash.
     pub fn on_point(&mut self, name: &str) -> Option<CrashMode> {
-        let place = self.points.iter_mut().position(|(point, left, _)| {
-            *left -= u64::from(point == name);
-            *left == 0
+        let position = self.points.iter_mut().position(|(point, remaining, _)| {
+            *remaining -= u64::from(point == name);
+            *remaining == 0
         })?;
-        Some(self.points.remove(place).2)
+        Some(self.points.remove(position).2)
     }
 
     /// Returns whether a disk fault has fired in the current process.
     pub const fn has_failed(&self) -> bool {
-        self.failed
+        self.has_disk_fault
     }
 
     /// Returns whether an injected fault may have halted the state machine.
     pub const fn may_halt(&self) -> bool {
-        self.halted || self.failed
+        self.has_machine_fault || self.has_disk_fault
     }
 
     /// Returns whether an injected fault may prevent the node from starting.
     pub const fn may_not_start(&self) -> bool {
-        self.failed || self.full
+        self.has_disk_fault || self.was_disk_full
     }
 
     /// Resets the per-process flags for a new process.
-    pub const fn restarted(&mut self) {
-        self.failed = false;
-        self.halted = false;
+    pub const fn reset_for_restart(&mut self) {
+        self.has_disk_fault = false;
+        self.has_machine_fault = false;
     }
 
     /// Records that the disk is nearly full.
     pub const fn mark_disk_full(&mut self) {
-        self.full = true;
+        self.was_disk_full = true;
     }
 
     /// Cancels all pending faults, but keeps the record of those that have fired.
     pub fn disarm(&mut self) {
         let injected = std::mem::take(&mut self.injected);
-        let Self { failed, halted, full, .. } = *self;
-        *self = Self { failed, halted, full, injected, ..Self::default() };
+        let Self { has_disk_fault, has_machine_fault, was_disk_full, .. } = *self;
+        *self = Self { has_disk_fault, has_machine_fault, was_disk_full, injected, ..Self::default() };
     }
 
     /// Records a disk read, and returns whether it must fail.
     pub fn on_read(&mut self) -> bool {
-        let fails = self.fail_read == 1;
+        let must_fail = self.fail_read == 1;
         self.fail_read = self.fail_read.saturating_sub(1);
-        if fails {
-            self.failed = true;
+        if must_fail {
+            self.has_disk_fault = true;
             self.injected.count("read error");
         }
-        fails
+        must_fail
     }
 
     /// Returns `Some` if the state machine must fail on this batch, with `true` for a panic.
     pub fn on_apply(&mut self) -> Option<bool> {
-        let panics = self.fail_machine.take()?;
-        self.halted = true;
-        self.injected.count(if panics { "state machine panic" } else { "state machine error" });
-        Some(panics)
+        let is_panic = self.fail_machine.take()?;
+        self.has_machine_fault = true;
+        self.injected.count(if is_panic { "state machine panic" } else { "state machine error" });
+        Some(is_panic)
     }
 
     fn on_op(&mut self, op: &Op) -> Injection {
-        if let Some((left, mode)) = &mut self.at_op {
-            *left = left.saturating_sub(1);
-            if *left == 0 {
+        if let Some((remaining, mode)) = &mut self.at_op {
+            *remaining = remaining.saturating_sub(1);
+            if *remaining == 0 {
                 let mode = *mode;
                 self.at_op = None;
                 return Injection::Crash(mode);
@@ -123,7 +123,7 @@ impl ArmedFaults {
             }
             _ => Injection::None,
         };
-        self.failed |= matches!(injection, Injection::Failure(..));
+        self.has_disk_fault |= matches!(injection, Injection::Failure(..));
         injection
     }
 }
@@ -157,14 +157,14 @@ impl FaultCounts {
 /// Receives the faults that a disk hook injects.
 pub trait FaultListener: Send + Sync {
     /// Crashes the node in the middle of a disk operation.
-    fn on_crash(&self, how: CrashMode);
+    fn on_crash(&self, mode: CrashMode);
 
     /// Reports that a disk operation was failed.
     fn on_fault(&self, kind: &'static str);
 }
 
 /// Creates the hook that injects the armed faults into a node's disk.
-pub fn hook(armed: Arc<Mutex<ArmedFaults>>, listener: impl FaultListener + 'static) -> Hook {
+pub fn disk_hook(armed: Arc<Mutex<ArmedFaults>>, listener: impl FaultListener + 'static) -> Hook {
     Arc::new(move |op, when| {
         if when == HookPhase::After {
             return HookAction::Proceed;
@@ -172,12 +172,12 @@ pub fn hook(armed: Arc<Mutex<ArmedFaults>>, listener: impl FaultListener + 'stat
         let injection = armed.lock().on_op(op);
         match injection {
             Injection::None => HookAction::Proceed,
-            Injection::Failure(kind, verdict) => {
+            Injection::Failure(kind, action) => {
                 listener.on_fault(kind);
-                verdict
+                action
             }
-            Injection::Crash(how) => {
-                listener.on_crash(how);
+            Injection::Crash(mode) => {
+                listener.on_crash(mode);
                 HookAction::Proceed
             }
         }

@@ -13,14 +13,14 @@ impl World {
     /// Closes the outgoing connections of `node`, and notifies the peers that it can reach.
     pub(crate) fn disconnect(&self, node: usize) {
         let key = KeyedRng::new(self.executor.seed, 77).with(node as u64).with(self.executor.now());
-        for other in (0..self.nodes.len()).filter(|other| *other != node) {
-            let server = self.nodes[other].server.lock().as_ref().and_then(Weak::upgrade);
-            let Some((pid, server)) = self.executor.pid(other).zip(server) else { continue };
-            if self.net.links.lock().is_cut(node, other) {
+        for peer in (0..self.nodes.len()).filter(|peer| *peer != node) {
+            let server = self.nodes[peer].server.lock().as_ref().and_then(Weak::upgrade);
+            let Some((pid, server)) = self.executor.pid(peer).zip(server) else { continue };
+            if self.net.links.lock().is_cut(node, peer) {
                 continue;
             }
             let (executor, from) = (self.executor.clone(), self.peers()[node].endpoint().clone());
-            let delay = key.with(other as u64).within(0, MAX_DELAY_MICROS) * 1000;
+            let delay = key.with(peer as u64).within(0, MAX_DELAY_MICROS) * 1000;
             self.executor.after(delay, move || {
                 if executor.is_alive(pid) {
                     server.on_leader_disconnected(&from);

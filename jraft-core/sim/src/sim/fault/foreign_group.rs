@@ -16,7 +16,7 @@ use crate::sim::executor::ProcessId;
 use crate::sim::world::{GROUP, World};
 
 /// A term that no simulated group reaches.
-const TERM: Term = Term(1 << 50);
+const FOREIGN_TERM: Term = Term(1 << 50);
 
 /// The Raft request handler of a process, valid while the process is alive.
 pub(crate) type ServerRef = Weak<dyn RaftServerService>;
@@ -32,7 +32,7 @@ impl World {
             return;
         }
         self.faults.lock().count("foreign group");
-        for request in requests(&self.peers()[node]) {
+        for request in foreign_requests(&self.peers()[node]) {
             let task = expect_rejection(Arc::clone(self), pid, server.handle_async(request));
             self.executor.spawn(Some(pid), "foreign group", Box::pin(task));
         }
@@ -53,16 +53,16 @@ async fn expect_rejection(
 }
 
 /// Builds the requests of the foreign group. Its log is more up to date than any of ours.
-fn requests(to: &PeerId) -> Vec<RaftRequest> {
+fn foreign_requests(receiver: &PeerId) -> Vec<RaftRequest> {
     let (Ok(group), Ok(server)) = (GROUP.parse::<GroupId>(), "z:1".parse::<PeerId>()) else {
         return Vec::new();
     };
-    let (peer, mut cluster_id) = (to.clone(), ConfigurationEntry::default().cluster_id);
+    let (peer, mut cluster_id) = (receiver.clone(), ConfigurationEntry::default().cluster_id);
     cluster_id.current = 1;
-    let last_log = LogId::new(LogIndex(1 << 40), TERM);
+    let last_log = LogId::new(LogIndex(1 << 40), FOREIGN_TERM);
     let vote = |pre_vote| {
         let (group, server, peer) = (group.clone(), server.clone(), peer.clone());
-        let (term, needs_all_votes) = (TERM, false);
+        let (term, needs_all_votes) = (FOREIGN_TERM, false);
         RaftRequest::RequestVote(RequestVoteRequest {
             group,
             server,
@@ -76,7 +76,7 @@ fn requests(to: &PeerId) -> Vec<RaftRequest> {
     };
     let append = |kind, entries| {
         let (group, server, peer) = (group.clone(), server.clone(), peer.clone());
-        let (term, prev, committed, lease) = (TERM, last_log, last_log.index, None);
+        let (term, prev, committed, lease) = (FOREIGN_TERM, last_log, last_log.index, None);
         let entries = EntryBatch::new(entries);
         RaftRequest::AppendEntries(AppendEntriesRequest {
             group,
@@ -92,14 +92,14 @@ fn requests(to: &PeerId) -> Vec<RaftRequest> {
             versions: Default::default(),
         })
     };
-    let entry = LogEntry::no_op(LogId::new(last_log.index.next(), TERM));
+    let entry = LogEntry::no_op(LogId::new(last_log.index.next(), FOREIGN_TERM));
     let (votes, heartbeat) = ([vote(true), vote(false)], append(AppendKind::Heartbeat, vec![]));
     let entries = append(AppendKind::Entries, vec![entry]);
     let timeout_now = TimeoutNowRequest {
         group,
         server,
         peer,
-        term: TERM,
+        term: FOREIGN_TERM,
         cluster_id,
         cause: Default::default(),
     };

@@ -35,7 +35,7 @@ impl World {
             Action::StallDisk(node, micros) => self.stall_disk_for(*node, *micros),
             Action::Wipe(node) => self.wipe(*node),
             Action::Backup(node) => self.back_up(*node),
-            Action::FlipBit(node, part, number) => self.flip(*node, part, *number),
+            Action::FlipBit(node, part, number) => self.flip_bit(*node, part, *number),
             Action::DeletePart(node, part) => self.delete_part(*node, part),
             Action::ForeignGroup(node) => self.send_foreign_requests(*node),
             Action::Snapshot(node) => self.request_snapshot(*node),
@@ -63,8 +63,8 @@ impl World {
                 self.faults.lock().count("wall clock skew");
             }
             Action::AdvanceToWakeup => self.advance_to_wakeup(),
-            Action::FailMachine(node, panics) => {
-                self.nodes[*node].armed.lock().fail_machine = Some(*panics);
+            Action::FailMachine(node, is_panic) => {
+                self.nodes[*node].armed.lock().fail_machine = Some(*is_panic);
             }
             Action::FailSync(..)
             | Action::FailWrite(_)
@@ -78,18 +78,18 @@ impl World {
     /// Advances all wall clocks to the application's next wakeup, or by an hour if it has none. A
     /// run is too short to wait for it.
     fn advance_to_wakeup(&self) {
-        let Some((app_checker, latest)) =
+        let Some((app_checker, latest_nanos)) =
             self.observer.app_checker.get().zip(self.executor.latest_wall_time())
         else {
             return;
         };
-        let now = GroupTime(latest / 1_000_000);
-        let left = app_checker.wake_at().map_or(HOUR, |alarm| (alarm - now).min(MAX_ADVANCE));
-        if left.is_zero() {
+        let now = GroupTime(latest_nanos / 1_000_000);
+        let advance = app_checker.wake_at().map_or(HOUR, |wakeup| (wakeup - now).min(MAX_ADVANCE));
+        if advance.is_zero() {
             return;
         }
         for node in 0..self.nodes.len() {
-            self.executor.clock(Some(node), |clock, _| clock.advance_wall_time(left));
+            self.executor.clock(Some(node), |clock, _| clock.advance_wall_time(advance));
         }
         self.faults.lock().count("wall clock advance");
     }
@@ -120,10 +120,10 @@ impl World {
     /// Stalls the disk for `micros`, unless the node is healed earlier.
     fn stall_disk_for(self: &Arc<Self>, node: usize, micros: u64) {
         self.faults.lock().count("disk stall");
-        let (since, executor) = (self.executor.stall_disk(node), Arc::clone(&self.executor));
+        let (stalled_at, executor) = (self.executor.stall_disk(node), Arc::clone(&self.executor));
         self.executor.after(micros * 1000, move || {
             // The disk may have resumed and stalled again in the meantime.
-            if executor.stalled_since(node) == Some(since) {
+            if executor.stalled_since(node) == Some(stalled_at) {
                 executor.resume_disk(node);
             }
         });
@@ -133,7 +133,7 @@ impl World {
         let mut links = self.net.links.lock();
         let nodes = self.nodes.len();
         let pairs = (0..nodes).flat_map(|from| (0..nodes).map(move |to| (from, to)));
-        let cut: Box<dyn Fn(usize, usize) -> bool> = match action {
+        let should_cut: Box<dyn Fn(usize, usize) -> bool> = match action {
             Action::Heal => return links.heal(),
             Action::Reconnect(from, to) => return links.set_cut(*from, *to, false),
             Action::Cut(from, to) => {
@@ -141,17 +141,17 @@ impl World {
                 return self.faults.lock().count("link cut");
             }
             Action::Isolate(node) => Box::new(move |from, to| from == *node || to == *node),
-            Action::Split(side) => Box::new(move |from, to| (side >> from ^ side >> to) & 1 == 1),
+            Action::Split(mask) => Box::new(move |from, to| (mask >> from ^ mask >> to) & 1 == 1),
             Action::Bridge(node) => {
-                let side = move |one: usize| (one < nodes / 2, one == *node);
+                let locate = move |other: usize| (other < nodes / 2, other == *node);
                 Box::new(move |from, to| {
-                    let ((from, bridge), (to, also)) = (side(from), side(to));
-                    from != to && !bridge && !also
+                    let ((from, from_is_bridge), (to, to_is_bridge)) = (locate(from), locate(to));
+                    from != to && !from_is_bridge && !to_is_bridge
                 })
             }
             _ => return,
         };
-        for (from, to) in pairs.filter(|&(from, to)| from != to && cut(from, to)) {
+        for (from, to) in pairs.filter(|&(from, to)| from != to && should_cut(from, to)) {
             links.set_cut(from, to, true);
         }
         drop(links);
@@ -160,8 +160,8 @@ impl World {
 
     fn inject_disk_fault(&self, action: &Action) {
         let kind = match *action {
-            Action::FailSync(node, lose) => {
-                self.nodes[node].armed.lock().fail_sync = Some(lose);
+            Action::FailSync(node, loses_data) => {
+                self.nodes[node].armed.lock().fail_sync = Some(loses_data);
                 return;
             }
             Action::FailWrite(node) => {
@@ -203,8 +203,8 @@ impl World {
         self.net.links.lock().heal();
         self.set_net(NetProfile::default());
         self.net.bandwidth.iter().for_each(|bandwidth| bandwidth.down.set_rate(0));
-        let last = self.net.links.lock().last_arrival;
-        self.observer.checker.lock().facts.quiet_at = last;
+        let last_arrival = self.net.links.lock().last_arrival;
+        self.observer.checker.lock().facts.quiet_at = last_arrival;
     }
 
     /// Restores the default network profile, except for the bandwidth limit of the plan.

@@ -11,7 +11,7 @@ use jraft_core::storage::LogIndex;
 use crate::checks::confs::is_same;
 use crate::sim::rng::KeyedRng;
 use crate::sim::run::{await_or_fail, restart_down_nodes};
-use crate::sim::storage::log::DATA;
+use crate::sim::storage::log::DATA_DIR;
 use crate::sim::world::World;
 
 /// The time limit for making all nodes members. The leader abandons a new voter that is
@@ -23,28 +23,28 @@ const RETRY_NANOS: u64 = 100_000_000;
 impl World {
     /// Requests this configuration from every node that considers itself leader.
     pub(crate) fn request_members(&self, voters: &[usize], learners: &[usize]) {
-        let of = |nodes: &[usize]| nodes.iter().map(|&node| self.peers()[node].clone()).collect();
-        self.request_conf(&Configuration::new(of(voters), of(learners)), &Arc::default());
+        let to_peers = |nodes: &[usize]| nodes.iter().map(|&node| self.peers()[node].clone()).collect();
+        self.request_conf(&Configuration::new_incarnation(to_peers(voters), to_peers(learners)), &Arc::default());
     }
 
     /// Requests `conf` from every leader, and sets `done` when one confirms it.
-    fn request_conf(&self, conf: &Configuration, done: &Arc<AtomicBool>) {
+    fn request_conf(&self, conf: &Configuration, is_confirmed: &Arc<AtomicBool>) {
         for node in 0..self.nodes.len() {
-            let known = self.executor.pid(node).zip(self.observer.node(node));
-            let Some((pid, handle)) = known.filter(|(_, handle)| handle.is_leader()) else {
+            let process = self.executor.pid(node).zip(self.observer.node(node));
+            let Some((pid, handle)) = process.filter(|(_, handle)| handle.is_leader()) else {
                 continue;
             };
             // A voter cannot become a learner directly, so it is removed first.
-            let votes = |peer: &&_| handle.status().conf.contains(peer);
-            let learners = conf.learners().iter().filter(|peer| !votes(peer)).cloned().collect();
+            let is_voter = |peer: &&_| handle.status().conf.contains(peer);
+            let learners = conf.learners().iter().filter(|peer| !is_voter(peer)).cloned().collect();
             let change =
-                ConfigurationChange::set_all(Configuration::new(conf.peers().to_vec(), learners));
-            let (target, done) = (conf.clone(), Arc::clone(done));
+                ConfigurationChange::set_all(Configuration::new_incarnation(conf.peers().to_vec(), learners));
+            let (target, is_confirmed) = (conf.clone(), Arc::clone(is_confirmed));
             // The node may reject the request, or crash before it responds.
             let task = async move {
                 let members = handle.change_members(change).await;
                 if members.is_ok_and(|members| is_same(&members, &target)) {
-                    done.store(true, Ordering::Relaxed);
+                    is_confirmed.store(true, Ordering::Relaxed);
                 }
             };
             self.executor.spawn(Some(pid), "caller", Box::pin(task));
@@ -61,13 +61,13 @@ impl World {
         if !self.is_readmitted() || !others.all(|other| self.knows_incarnation(other, node)) {
             return;
         }
-        let Some(old) = self.committed_incarnation(node) else { return };
-        let (disk, file) = (&self.nodes[node].disk, Path::new(DATA).join("FORMAT"));
-        let format = disk.bytes(&file);
-        self.lose_disk(node, old);
+        let Some(old_incarnation) = self.committed_incarnation(node) else { return };
+        let (disk, format_path) = (&self.nodes[node].disk, Path::new_incarnation(DATA_DIR).join("FORMAT"));
+        let format_bytes = disk.bytes(&format_path);
+        self.lose_disk(node, old_incarnation);
         // An operator may delete the files named in an error, and leave the rest.
-        if KeyedRng::new(self.executor.seed, 0xf0a7).with(self.executor.now()).chance(500) {
-            disk.put_file(&file, &format);
+        if KeyedRng::new_incarnation(self.executor.seed, 0xf0a7).with(self.executor.now()).chance(500) {
+            disk.put_file(&format_path, &format_bytes);
         }
         self.faults.lock().count("disk wiped");
         self.boot(node);
@@ -76,9 +76,9 @@ impl World {
     /// Returns whether the last wiped member has been readmitted.
     pub(crate) fn is_readmitted(&self) -> bool {
         let wiped = *self.wiped.lock();
-        wiped.is_none_or(|(node, old)| {
-            let new = self.committed_incarnation(node);
-            new.is_some_and(|new| new != old)
+        wiped.is_none_or(|(node, old_incarnation)| {
+            let new_incarnation = self.committed_incarnation(node);
+            new_incarnation.is_some_and(|new_incarnation| new_incarnation != old_incarnation)
         })
     }
 
@@ -91,17 +91,17 @@ impl World {
     }
 
     /// Returns whether `one` has persisted the incarnation of `other`.
-    fn knows_incarnation(&self, one: usize, other: usize) -> bool {
-        self.members_on_disk(one).incarnation(&self.peers()[other]).is_some()
+    fn knows_incarnation(&self, observer_node: usize, member: usize) -> bool {
+        self.persisted_conf(observer_node).incarnation(&self.peers()[member]).is_some()
     }
 
     /// Returns the latest configuration that `node` has persisted.
-    pub(crate) fn members_on_disk(&self, node: usize) -> ConfigurationEntry {
+    pub(crate) fn persisted_conf(&self, node: usize) -> ConfigurationEntry {
         let checker = self.observer.checker.lock();
         let facts = &checker.facts;
-        let disk = &facts.nodes[node].record;
-        let holds = |id| facts.holds_durably(&mut disk.lock(), id);
-        facts.confs.newest(LogIndex(u64::MAX), holds).clone()
+        let record = &facts.nodes[node].record;
+        let is_durable = |id| facts.holds_durably(&mut record.lock(), id);
+        facts.confs.newest(LogIndex(u64::MAX), is_durable).clone()
     }
 }
 
@@ -109,11 +109,11 @@ impl World {
 pub(crate) fn restore_membership(world: &Arc<World>) {
     world.heal();
     let (voters, learners) = world.peers().split_at(world.voters());
-    add_all_members(world, &Configuration::new(voters.to_vec(), learners.to_vec()));
+    add_all_members(world, &Configuration::new_incarnation(voters.to_vec(), learners.to_vec()));
     await_readmission(world);
     // Wait for messages delayed during the fault phase, which could depose the leader.
-    let quiet = world.observer.checker.lock().facts.quiet_at;
-    world.run_until(quiet, |_| false);
+    let quiet_at = world.observer.checker.lock().facts.quiet_at;
+    world.run_until(quiet_at, |_| false);
     if world.run_until(world.executor.now() + world.election_bound(), World::restore_backup) {
         await_readmission(world);
     }
@@ -136,12 +136,12 @@ fn await_readmission(world: &Arc<World>) {
     world.history.set_paused(false);
 }
 
-fn add_all_members(world: &Arc<World>, all: &Configuration) {
+fn add_all_members(world: &Arc<World>, conf: &Configuration) {
     if world.executor.violation().is_some() {
         return;
     }
     let timeout = MAX_ELECTION_TIMEOUTS * world.election_timeout().as_nanos() as u64;
-    let (done, mut requested_at) = (Arc::default(), 0);
+    let (is_confirmed, mut requested_at) = (Arc::default(), 0);
     // With some options the leader sends one small entry at a time, and new members cannot catch up
     // under load, so clients pause after a quarter of the limit.
     let pause_at = world.executor.now() + timeout / 4;
@@ -149,9 +149,9 @@ fn add_all_members(world: &Arc<World>, all: &Configuration) {
         world.history.set_paused(world.executor.now() >= pause_at);
         if world.executor.now() >= requested_at + RETRY_NANOS {
             requested_at = world.executor.now();
-            world.request_conf(all, &done);
+            world.request_conf(conf, &is_confirmed);
         }
-        restart_down_nodes(world, done.load(Ordering::Relaxed))
+        restart_down_nodes(world, is_confirmed.load(Ordering::Relaxed))
     };
     await_or_fail(world, timeout, is_done, || "I-27: not all nodes became members".to_owned());
     world.history.set_paused(false);

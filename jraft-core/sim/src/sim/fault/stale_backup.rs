@@ -20,34 +20,34 @@ use crate::sim::world::World;
 /// A copy of a node's disk.
 pub(crate) struct Backup {
     disk: SimDisk,
-    copied: DiskCopy,
+    record_copy: DiskCopy,
     members: ConfigurationEntry,
 }
 
 impl World {
     /// Backs up the data directory of `node`, if its incarnation is in its persisted configuration.
     pub(crate) fn back_up(&self, node: usize) {
-        let members = self.members_on_disk(node);
+        let members = self.persisted_conf(node);
         // Without fsync, a node may always lack acknowledged entries.
         if !self.options().raft.sync || members.incarnation(&self.peers()[node]).is_none() {
             return;
         }
         let disk = self.nodes[node].disk.fork().crash(Crash::Lose);
-        let copied = self.nodes[node].record.lock().backup();
-        *self.nodes[node].backup.lock() = Some(Backup { disk, copied, members });
+        let record_copy = self.nodes[node].record.lock().backup();
+        *self.nodes[node].backup.lock() = Some(Backup { disk, record_copy, members });
     }
 
     /// Restores the backup of the first node for which the leader can detect the data loss. Returns
     /// whether there was one.
     pub(crate) fn restore_backup(self: &Arc<Self>) -> bool {
-        let old = (0..self.voters()).find(|&node| self.has_stale_backup(node));
+        let stale_node = (0..self.voters()).find(|&node| self.has_stale_backup(node));
         // The other voters must form a quorum to readmit the node.
-        let Some(node) = old.filter(|_| self.voters() > 2) else { return false };
-        let old = self.committed_incarnation(node).zip(self.nodes[node].backup.lock().take());
-        let Some((incarnation, Backup { disk, copied, .. })) = old else { return false };
+        let Some(node) = stale_node.filter(|_| self.voters() > 2) else { return false };
+        let restorable = self.committed_incarnation(node).zip(self.nodes[node].backup.lock().take());
+        let Some((incarnation, Backup { disk, record_copy, .. })) = restorable else { return false };
         self.lose_disk(node, incarnation);
         self.nodes[node].disk.restore(&disk);
-        self.nodes[node].record.lock().replace_contents(copied);
+        self.nodes[node].record.lock().replace_contents(record_copy);
         self.faults.lock().count("stale backup");
         self.boot(node);
         true
@@ -64,22 +64,22 @@ impl World {
 
     /// Returns whether the backup of `node` lacks entries that it acknowledged to a stable leader.
     fn has_stale_backup(&self, node: usize) -> bool {
-        let known = (0..self.nodes.len()).filter_map(|leader| self.acknowledged(leader, node));
-        let (old, now) = (self.nodes[node].backup.lock(), self.members_on_disk(node));
-        old.as_ref().zip(known.max()).is_some_and(|(old, known)| {
-            let is_stable = old.members.is_stable() && now.is_stable();
-            is_stable && is_same(&old.members.conf, &now.conf) && old.copied.last() < known
+        let match_index = (0..self.nodes.len()).filter_map(|leader| self.match_index_on_leader(leader, node));
+        let (backup, current) = (self.nodes[node].backup.lock(), self.persisted_conf(node));
+        backup.as_ref().zip(match_index.max()).is_some_and(|(backup, match_index)| {
+            let is_stable = backup.members.is_stable() && current.is_stable();
+            is_stable && is_same(&backup.members.conf, &current.conf) && backup.record_copy.last() < match_index
         })
     }
 
     /// Returns the match index of `node` on `leader`, if the leader still has that entry and is not
     /// about to transfer leadership.
-    fn acknowledged(&self, leader: usize, node: usize) -> Option<LogIndex> {
+    fn match_index_on_leader(&self, leader: usize, node: usize) -> Option<LogIndex> {
         let handle = self.observer.node(leader).filter(|handle| handle.is_leader())?;
-        let found = handle.inspect(|inside| {
-            let matched = inside.peers().find(|to| *to.peer == self.peers()[node])?.matched;
-            inside.term_at(matched).map(|_| matched)
+        let match_index = handle.inspect(|inspector| {
+            let matched = inspector.peers().find(|peer_view| *peer_view.peer == self.peers()[node])?.matched;
+            inspector.term_at(matched).map(|_| matched)
         });
-        found.filter(|_| !self.may_transfer(leader))
+        match_index.filter(|_| !self.may_transfer(leader))
     }
 }

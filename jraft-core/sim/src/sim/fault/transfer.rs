@@ -19,8 +19,8 @@ impl World {
     /// follower.
     pub(crate) fn request_transfer(&self, to: usize) {
         for node in 0..self.nodes.len() {
-            let known = self.executor.pid(node).zip(self.observer.node(node));
-            let Some((pid, handle)) = known.filter(|(_, handle)| handle.is_leader()) else {
+            let process = self.executor.pid(node).zip(self.observer.node(node));
+            let Some((pid, handle)) = process.filter(|(_, handle)| handle.is_leader()) else {
                 continue;
             };
             let to = (to != node).then(|| self.peers()[to].clone());
@@ -33,28 +33,28 @@ impl World {
 /// Checks that the leader of a converged group can transfer leadership to a random voter whose
 /// priority allows it.
 pub(crate) fn check_transfer(world: &Arc<World>) {
-    let leads = |node: &usize| world.observer.node(*node).is_some_and(|handle| handle.is_leader());
-    let Some(leader) = (0..world.voters()).find(leads) else { return };
-    let should_lead = |node: &usize| {
+    let is_leader = |node: &usize| world.observer.node(*node).is_some_and(|handle| handle.is_leader());
+    let Some(leader) = (0..world.voters()).find(is_leader) else { return };
+    let is_eligible = |node: &usize| {
         let is_up = *node != leader && world.observer.node(*node).is_some();
         is_up && world.peers()[*node].priority() != PeerId::PRIORITY_NEVER
     };
-    let targets: Vec<usize> = (0..world.voters()).filter(should_lead).collect();
+    let targets: Vec<usize> = (0..world.voters()).filter(is_eligible).collect();
     // A priority transfer might interfere.
     if targets.is_empty() || world.may_transfer(leader) {
         return;
     }
     let to = targets[SimRng::new(world.executor.seed, "heir").index(targets.len())];
-    let known = world.executor.pid(leader).zip(world.observer.node(leader));
-    let (Some((pid, handle)), target) = (known, world.peers()[to].clone()) else { return };
+    let process = world.executor.pid(leader).zip(world.observer.node(leader));
+    let (Some((pid, handle)), target) = (process, world.peers()[to].clone()) else { return };
     let result = Arc::new(Mutex::new(None));
     let slot = Arc::clone(&result);
     let task = async move {
         *slot.lock() = Some(handle.transfer_leadership(Some(target), TRANSFER_TIMEOUT).await);
     };
     world.executor.spawn(Some(pid), "caller", Box::pin(task));
-    let until = world.executor.now() + 2 * TRANSFER_TIMEOUT.as_nanos() as u64;
-    world.run_until(until, |_| result.lock().is_some());
+    let deadline = world.executor.now() + 2 * TRANSFER_TIMEOUT.as_nanos() as u64;
+    world.run_until(deadline, |_| result.lock().is_some());
     let response = result.lock().take();
     if !matches!(&response, Some(Ok(_))) {
         world.executor.fail(format!(

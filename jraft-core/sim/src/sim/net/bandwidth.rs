@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 
 use crate::sim::executor::Executor;
 
-type Call = Box<dyn FnOnce() + Send>;
+type Callback = Box<dyn FnOnce() + Send>;
 
 /// The rate limiters of a node.
 #[derive(Clone)]
@@ -31,11 +31,11 @@ impl Bandwidth {
 /// Shares a rate fairly between connections.
 pub struct RateLimiter {
     executor: Arc<Executor>,
-    state: Mutex<State>,
+    state: Mutex<LimiterState>,
 }
 
 #[derive(Default)]
-struct State {
+struct LimiterState {
     /// Bytes per second; 0 means unlimited.
     rate: u64,
     /// The queued messages by connection. No queue is empty.
@@ -50,7 +50,7 @@ struct State {
 struct Transmission {
     /// The remaining size in billionths of a byte.
     remaining: u64,
-    then: Call,
+    callback: Callback,
 }
 
 const BILLION: u64 = 1_000_000_000;
@@ -66,15 +66,15 @@ impl RateLimiter {
         self: &Arc<Self>,
         connection: u64,
         bytes: u64,
-        then: impl FnOnce() + Send + 'static,
+        callback: impl FnOnce() + Send + 'static,
     ) {
         let mut state = self.state.lock();
         if state.rate == 0 {
             drop(state);
-            return then();
+            return callback();
         }
         let completed = state.advance(self.executor.now());
-        let transmission = Transmission { remaining: bytes.max(1) * BILLION, then: Box::new(then) };
+        let transmission = Transmission { remaining: bytes.max(1) * BILLION, callback: Box::new(callback) };
         state.queues.entry(connection).or_default().push_back(transmission);
         self.reschedule(state, completed);
     }
@@ -86,7 +86,7 @@ impl RateLimiter {
         state.rate = rate;
         if rate == 0 {
             let queues = std::mem::take(&mut state.queues);
-            completed.extend(queues.into_values().flatten().map(|transmission| transmission.then));
+            completed.extend(queues.into_values().flatten().map(|transmission| transmission.callback));
         }
         self.reschedule(state, completed);
     }
@@ -100,17 +100,17 @@ impl RateLimiter {
     /// Schedules a wakeup for the next completion, and runs the `completed` callbacks.
     fn reschedule(
         self: &Arc<Self>,
-        mut state: parking_lot::MutexGuard<'_, State>,
-        completed: Vec<Call>,
+        mut state: parking_lot::MutexGuard<'_, LimiterState>,
+        completed: Vec<Callback>,
     ) {
         state.version += 1;
-        let (version, next) = (state.version, state.next());
+        let (version, next) = (state.version, state.next_completion());
         drop(state);
-        if let Some(wait) = next {
+        if let Some(delay) = next {
             let limiter = Arc::clone(self);
-            self.executor.after(wait, move || limiter.wake(version));
+            self.executor.after(delay, move || limiter.wake(version));
         }
-        completed.into_iter().for_each(|then| then());
+        completed.into_iter().for_each(|callback| callback());
     }
 
     fn wake(self: &Arc<Self>, version: u64) {
@@ -122,31 +122,31 @@ impl RateLimiter {
     }
 }
 
-impl State {
+impl LimiterState {
     /// Returns the nanoseconds until the next completion, assuming no new messages.
-    fn next(&self) -> Option<u64> {
-        let sharing = self.queues.len() as u64;
-        let first = self
+    fn next_completion(&self) -> Option<u64> {
+        let connection_count = self.queues.len() as u64;
+        let min_remaining = self
             .queues
             .values()
             .filter_map(VecDeque::front)
             .map(|transmission| transmission.remaining)
             .min();
-        first.map(|remaining| (remaining * sharing).div_ceil(self.rate))
+        min_remaining.map(|remaining| (remaining * connection_count).div_ceil(self.rate))
     }
 
     /// Accounts for progress up to `now`, and returns the callbacks of completed messages.
-    fn advance(&mut self, now: u64) -> Vec<Call> {
-        let passed =
+    fn advance(&mut self, now: u64) -> Vec<Callback> {
+        let transmitted =
             (now - self.advanced_at).saturating_mul(self.rate) / self.queues.len().max(1) as u64;
         self.advanced_at = now;
         let mut completed = Vec::new();
         self.queues.retain(|_, queue| {
-            if let Some(first) = queue.front_mut() {
-                first.remaining = first.remaining.saturating_sub(passed);
+            if let Some(head) = queue.front_mut() {
+                head.remaining = head.remaining.saturating_sub(transmitted);
             }
-            if queue.front().is_some_and(|first| first.remaining == 0) {
-                completed.extend(queue.pop_front().map(|transmission| transmission.then));
+            if queue.front().is_some_and(|head| head.remaining == 0) {
+                completed.extend(queue.pop_front().map(|transmission| transmission.callback));
             }
             !queue.is_empty()
         });
@@ -168,16 +168,16 @@ mod tests {
         executor: &Arc<Executor>,
         messages: &[(u64, u64)],
     ) -> Vec<(u64, u64)> {
-        let begun = executor.now();
+        let started_at = executor.now();
         let completed = Arc::<Mutex<Vec<(u64, u64)>>>::default();
         for &(connection, bytes) in messages {
-            let (list, clock) = (Arc::clone(&completed), Arc::clone(executor));
+            let (completions, clock) = (Arc::clone(&completed), Arc::clone(executor));
             limiter.transmit(connection, bytes, move || {
-                list.lock().push((connection, (clock.now() - begun) / 1_000_000));
+                completions.lock().push((connection, (clock.now() - started_at) / 1_000_000));
             });
         }
-        while executor.now() < begun + 60 * SECOND {
-            executor.step(begun + 60 * SECOND);
+        while executor.now() < started_at + 60 * SECOND {
+            executor.step(started_at + 60 * SECOND);
         }
         std::mem::take(&mut completed.lock())
     }
@@ -192,10 +192,10 @@ mod tests {
     #[test]
     fn shares_rate_between_connections_in_fifo_order() {
         let (limiter, executor) = limiter(1_000_000);
-        let alone = send(&limiter, &executor, &[(1, 500_000), (1, 100_000)]);
-        assert_eq!(alone, [(1, 500), (1, 600)]);
-        let two = send(&limiter, &executor, &[(1, 500_000), (1, 500_000), (2, 1_000)]);
-        assert_eq!(two, [(2, 2), (1, 501), (1, 1001)]);
+        let one_connection = send(&limiter, &executor, &[(1, 500_000), (1, 100_000)]);
+        assert_eq!(one_connection, [(1, 500), (1, 600)]);
+        let two_connections = send(&limiter, &executor, &[(1, 500_000), (1, 500_000), (2, 1_000)]);
+        assert_eq!(two_connections, [(2, 2), (1, 501), (1, 1001)]);
     }
 
     #[test]
@@ -203,13 +203,13 @@ mod tests {
         let (limiter, executor) = limiter(0);
         assert_eq!(send(&limiter, &executor, &[(1, 1 << 40), (2, 1)]), [(1, 0), (2, 0)]);
         limiter.set_rate(1);
-        let (late, other) = (Arc::new(Mutex::new(0)), Arc::new(Mutex::new(0)));
-        for count in [&late, &other] {
+        let (first_count, second_count) = (Arc::new(Mutex::new(0)), Arc::new(Mutex::new(0)));
+        for count in [&first_count, &second_count] {
             let count = Arc::clone(count);
             limiter.transmit(1, 1 << 30, move || *count.lock() += 1);
         }
-        assert_eq!(*late.lock() + *other.lock(), 0);
+        assert_eq!(*first_count.lock() + *second_count.lock(), 0);
         limiter.set_rate(0);
-        assert_eq!(*late.lock() + *other.lock(), 2);
+        assert_eq!(*first_count.lock() + *second_count.lock(), 2);
     }
 }

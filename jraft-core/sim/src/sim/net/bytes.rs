@@ -30,7 +30,7 @@ pub struct ByteNet {
     bandwidth: Vec<Bandwidth>,
     peers: Vec<PeerId>,
     ports: Mutex<Vec<Option<Port>>>,
-    connections: Mutex<u64>,
+    connection_count: Mutex<u64>,
 }
 
 /// The retransmission interval towards a host that is powered off.
@@ -45,11 +45,11 @@ struct Backlog(Mutex<(VecDeque<ByteStream>, Option<Waker>)>);
 
 impl ByteNet {
     /// Creates a network that shares the links and bandwidth limits of `over`.
-    pub fn new(executor: &Arc<Executor>, peers: Vec<PeerId>, over: &MessageNet) -> Arc<Self> {
+    pub fn new(executor: &Arc<Executor>, peers: Vec<PeerId>, message_net: &MessageNet) -> Arc<Self> {
         let ports = Mutex::new(peers.iter().map(|_| None).collect());
-        let (executor, connections) = (Arc::clone(executor), Mutex::new(0));
-        let (links, bandwidth) = (Arc::clone(&over.links), over.bandwidth.clone());
-        Arc::new(Self { executor, links, bandwidth, peers, ports, connections })
+        let (executor, connection_count) = (Arc::clone(executor), Mutex::new(0));
+        let (links, bandwidth) = (Arc::clone(&message_net.links), message_net.bandwidth.clone());
+        Arc::new(Self { executor, links, bandwidth, peers, ports, connection_count })
     }
 
     /// Returns the network interface of process `pid`.
@@ -63,9 +63,9 @@ impl ByteNet {
 
     /// Opens a connection. Returns `None` if the attempt gets no response at all.
     fn connect(self: &Arc<Self>, from: ProcessId, to: &Endpoint) -> Option<io::Result<ByteStream>> {
-        let refused = || Some(Err(io::Error::from(io::ErrorKind::ConnectionRefused)));
+        let connection_refused = || Some(Err(io::Error::from(io::ErrorKind::ConnectionRefused)));
         let Some(node) = self.peers.iter().position(|peer| peer.endpoint() == to) else {
-            return refused();
+            return connection_refused();
         };
         if self.links.lock().is_cut(from.node, node) || self.links.lock().is_cut(node, from.node) {
             return None;
@@ -75,25 +75,25 @@ impl ByteNet {
             return None;
         }
         let Some(port) = port.filter(|(pid, _)| self.executor.is_alive(*pid)) else {
-            return refused();
+            return connection_refused();
         };
-        let mut connections = self.connections.lock();
-        *connections += 1;
-        let number = *connections;
-        drop(connections);
-        let (forward, back) = (Pipe::new(number * 2), Pipe::new(number * 2 + 1));
-        let stream = |from: ProcessId, to: ProcessId, out: &Arc<Pipe>, into: &Arc<Pipe>| {
-            let (net, out, into) = (Arc::clone(self), Arc::clone(out), Arc::clone(into));
-            ByteStream(Side { net, from, to, out, into })
+        let mut connection_count = self.connection_count.lock();
+        *connection_count += 1;
+        let number = *connection_count;
+        drop(connection_count);
+        let (forward, backward) = (Pipe::new(number * 2), Pipe::new(number * 2 + 1));
+        let stream = |from: ProcessId, to: ProcessId, outbound: &Arc<Pipe>, inbound: &Arc<Pipe>| {
+            let (net, outbound, inbound) = (Arc::clone(self), Arc::clone(outbound), Arc::clone(inbound));
+            ByteStream(ConnectionEnd { net, from, to, outbound, inbound })
         };
         let mut backlog = port.1.0.lock();
-        backlog.0.push_back(stream(port.0, from, &back, &forward));
+        backlog.0.push_back(stream(port.0, from, &backward, &forward));
         let waker = backlog.1.take();
         drop(backlog);
         if let Some(waker) = waker {
             waker.wake();
         }
-        Some(Ok(stream(from, port.0, &forward, &back)))
+        Some(Ok(stream(from, port.0, &forward, &backward)))
     }
 }
 
@@ -105,12 +105,12 @@ struct Pipe {
 
 #[derive(Default)]
 struct PipeState {
-    arrived: VecDeque<u8>,
+    received: VecDeque<u8>,
     /// Bytes sent but not yet read. Writers get backpressure at [`PIPE_BYTES`].
     in_flight: usize,
-    chunks: u64,
+    chunk_count: u64,
     last_arrival: u64,
-    closed: bool,
+    is_closed: bool,
     is_reset: bool,
     reader: Option<Waker>,
     writer: Option<Waker>,
@@ -124,9 +124,9 @@ impl Pipe {
         Arc::new(Self { number, state: Mutex::default() })
     }
 
-    fn arrive(&self, chunk: &[u8]) {
+    fn receive(&self, chunk: &[u8]) {
         let mut state = self.state.lock();
-        state.arrived.extend(chunk);
+        state.received.extend(chunk);
         let reader = state.reader.take();
         drop(state);
         if let Some(reader) = reader {
@@ -135,9 +135,9 @@ impl Pipe {
     }
 
     /// Closes the pipe, with a reset or a clean end of stream.
-    fn end(&self, is_reset: bool) {
+    fn close(&self, is_reset: bool) {
         let mut state = self.state.lock();
-        state.closed = true;
+        state.is_closed = true;
         state.is_reset |= is_reset;
         let wakers = [state.reader.take(), state.writer.take()];
         drop(state);
@@ -147,24 +147,24 @@ impl Pipe {
 
 /// One end of a connection.
 #[derive(Clone)]
-struct Side {
+struct ConnectionEnd {
     net: Arc<ByteNet>,
     from: ProcessId,
     to: ProcessId,
-    out: Arc<Pipe>,
-    into: Arc<Pipe>,
+    outbound: Arc<Pipe>,
+    inbound: Arc<Pipe>,
 }
 
 /// The stream that a node holds. Dropping it closes the connection.
-struct ByteStream(Side);
+struct ByteStream(ConnectionEnd);
 
-impl Side {
+impl ConnectionEnd {
     /// Sends a prefix of `bytes` as one chunk, and returns its length.
     fn send(&self, bytes: &[u8]) -> usize {
         let executor = &self.net.executor;
-        let mut state = self.out.state.lock();
-        state.chunks += 1;
-        let key = KeyedRng::new(executor.seed, 0xb17e).with(self.out.number).with(state.chunks);
+        let mut state = self.outbound.state.lock();
+        state.chunk_count += 1;
+        let key = KeyedRng::new(executor.seed, 0xb17e).with(self.outbound.number).with(state.chunk_count);
         // Half of the chunks are short, to exercise partial reads.
         let max_chunk = [1, 7, 100, usize::MAX, usize::MAX, usize::MAX][key.number() as usize % 6];
         let count = bytes.len().min(max_chunk).min(PIPE_BYTES);
@@ -177,24 +177,24 @@ impl Side {
             self.reset();
             return count;
         }
-        let late = key.with(2).chance(tail.0);
-        links.stats.late += u64::from(late);
+        let is_late = key.with(2).chance(tail.0);
+        links.stats.is_late += u64::from(is_late);
         drop(links);
-        let tail = if late { key.with(3).within(0, tail.1) } else { 0 };
+        let tail = if is_late { key.with(3).within(0, tail.1) } else { 0 };
         let delay = (key.with(4).within(delay.0, delay.1) + tail) * 1000;
         state.in_flight += count;
         drop(state);
         executor.note(key.number() ^ count as u64);
-        let (side, chunk) = (self.clone(), bytes[..count].to_vec());
+        let (end, chunk) = (self.clone(), bytes[..count].to_vec());
         let limiter = &self.net.bandwidth[self.from.node].up;
-        limiter.transmit(self.out.number, count as u64, move || side.propagate(delay, chunk));
+        limiter.transmit(self.outbound.number, count as u64, move || end.propagate(delay, chunk));
         count
     }
 
     /// Schedules the arrival of a chunk that has left its node, after all earlier chunks.
     fn propagate(self, delay: u64, chunk: Vec<u8>) {
         let executor = Arc::clone(&self.net.executor);
-        let mut state = self.out.state.lock();
+        let mut state = self.outbound.state.lock();
         state.last_arrival = state.last_arrival.max(executor.now() + delay);
         let (last_arrival, mut links) = (state.last_arrival, self.net.links.lock());
         links.last_arrival = links.last_arrival.max(last_arrival);
@@ -208,22 +208,22 @@ impl Side {
             links.stats.cut += 1;
             drop(links);
             // The stream now has a gap, so it is reset by the first chunk after the link heals.
-            self.out.state.lock().is_reset = true;
+            self.outbound.state.lock().is_reset = true;
             return;
         }
         drop(links);
         if !self.net.executor.is_alive(self.to) {
             return self.on_peer_dead();
         }
-        let has_gap = self.out.state.lock().is_reset;
-        if has_gap { self.out.end(true) } else { self.out.arrive(chunk) }
+        let has_gap = self.outbound.state.lock().is_reset;
+        if has_gap { self.outbound.close(true) } else { self.outbound.receive(chunk) }
     }
 
     /// Handles a chunk for a dead process: a running host resets the connection, whereas a host
     /// that is powered off causes retransmissions.
     fn on_peer_dead(self) {
         if self.net.is_powered_off(self.to) {
-            let is_retrying = std::mem::replace(&mut self.out.state.lock().is_reset, true);
+            let is_retrying = std::mem::replace(&mut self.outbound.state.lock().is_reset, true);
             if !is_retrying {
                 let executor = Arc::clone(&self.net.executor);
                 executor.after(RETRANSMIT_NANOS, move || self.retransmit());
@@ -235,14 +235,14 @@ impl Side {
 
     fn retransmit(self) {
         if self.net.executor.is_alive(self.from) {
-            self.out.state.lock().is_reset = false;
+            self.outbound.state.lock().is_reset = false;
             self.deliver(&[]);
         }
     }
 
     fn reset(&self) {
-        self.out.end(true);
-        self.into.end(true);
+        self.outbound.close(true);
+        self.inbound.close(true);
     }
 }
 
@@ -252,19 +252,19 @@ impl AsyncRead for ByteStream {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let mut state = self.0.into.state.lock();
-        if state.arrived.is_empty() {
-            if state.is_reset && state.closed {
+        let mut state = self.0.inbound.state.lock();
+        if state.received.is_empty() {
+            if state.is_reset && state.is_closed {
                 return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
             }
-            if state.closed {
+            if state.is_closed {
                 return Poll::Ready(Ok(()));
             }
             state.reader = Some(context.waker().clone());
             return Poll::Pending;
         }
-        let count = state.arrived.len().min(buffer.remaining());
-        let bytes: Vec<u8> = state.arrived.drain(..count).collect();
+        let count = state.received.len().min(buffer.remaining());
+        let bytes: Vec<u8> = state.received.drain(..count).collect();
         buffer.put_slice(&bytes);
         state.in_flight -= count;
         let writer = state.writer.take();
@@ -282,8 +282,8 @@ impl AsyncWrite for ByteStream {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let mut state = self.0.out.state.lock();
-        if state.closed || !self.0.net.executor.is_alive(self.0.from) {
+        let mut state = self.0.outbound.state.lock();
+        if state.is_closed || !self.0.net.executor.is_alive(self.0.from) {
             return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
         }
         if state.in_flight >= PIPE_BYTES {
@@ -309,15 +309,15 @@ impl Drop for ByteStream {
         if self.0.net.links.lock().powered_off.contains(&self.0.from) {
             return;
         }
-        let side = self.0.clone();
-        let limiter = &self.0.net.bandwidth[side.from.node].up;
-        limiter.transmit(side.out.number, 1, move || {
-            let executor = Arc::clone(&side.net.executor);
-            let wait = side.out.state.lock().last_arrival.saturating_sub(executor.now()) + 100_000;
-            executor.after(wait, move || {
-                if !side.net.links.lock().is_cut(side.from.node, side.to.node) {
-                    side.out.end(false);
-                    side.into.end(true);
+        let end = self.0.clone();
+        let limiter = &self.0.net.bandwidth[end.from.node].up;
+        limiter.transmit(end.outbound.number, 1, move || {
+            let executor = Arc::clone(&end.net.executor);
+            let delay = end.outbound.state.lock().last_arrival.saturating_sub(executor.now()) + 100_000;
+            executor.after(delay, move || {
+                if !end.net.links.lock().is_cut(end.from.node, end.to.node) {
+                    end.outbound.close(false);
+                    end.inbound.close(true);
                 }
             });
         });
@@ -342,10 +342,10 @@ impl Net for ProcessNet {
         })
     }
 
-    fn listen(&self, at: &Endpoint) -> BoxFuture<'static, io::Result<Box<dyn Accept>>> {
+    fn listen(&self, endpoint: &Endpoint) -> BoxFuture<'static, io::Result<Box<dyn Accept>>> {
         let backlog = Arc::<Backlog>::default();
         self.net.ports.lock()[self.pid.node] = Some((self.pid, Arc::clone(&backlog)));
-        let port = at.port();
+        let port = endpoint.port();
         Box::pin(async move { Ok(Box::new(Listener { backlog, port }) as Box<dyn Accept>) })
     }
 }

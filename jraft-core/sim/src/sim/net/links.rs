@@ -56,7 +56,7 @@ pub struct MessageHeader {
     /// The receiver.
     pub to: usize,
     /// The message type.
-    pub kind: Kind,
+    pub kind: MessageKind,
     /// The term of the request.
     pub term: u64,
     /// The previous log index of AppendEntries, or the last log index of a candidate.
@@ -65,7 +65,7 @@ pub struct MessageHeader {
 
 /// A message type. The discriminants key random decisions, so their order must not change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
+pub enum MessageKind {
     /// A pre-vote request.
     PreVote,
     /// A vote request.
@@ -98,7 +98,7 @@ pub enum Kind {
     CommandResponse,
 }
 
-impl Kind {
+impl MessageKind {
     /// All kinds, with their names in scripts.
     pub const NAMES: [(Self, &'static str); 15] = [
         (Self::PreVote, "prevote"),
@@ -119,7 +119,7 @@ impl Kind {
     ];
 
     /// Returns the kind of `request`.
-    pub const fn of(request: &RaftRequest) -> Self {
+    pub const fn from_request(request: &RaftRequest) -> Self {
         match request {
             RaftRequest::RequestVote(vote) if vote.pre_vote => Self::PreVote,
             RaftRequest::RequestVote(_) => Self::Vote,
@@ -160,25 +160,25 @@ impl Kind {
     }
 
     /// Looks up a kind by its name in scripts.
-    pub fn named(name: &str) -> Option<Self> {
-        Self::NAMES.iter().find(|(_, known)| *known == name).map(|&(kind, _)| kind)
+    pub fn from_name(name: &str) -> Option<Self> {
+        Self::NAMES.iter().find(|(_, kind_name)| *kind_name == name).map(|&(kind, _)| kind)
     }
 }
 
 impl MessageHeader {
     /// Returns the header of `request`.
-    pub fn of(from: usize, to: usize, request: &RaftRequest) -> Self {
+    pub fn from_request(from: usize, to: usize, request: &RaftRequest) -> Self {
         let (term, index) = match request {
             RaftRequest::RequestVote(vote) => (vote.term.0, vote.last_log.index.0),
             RaftRequest::AppendEntries(append) => (append.term.0, append.prev.index.0),
-            RaftRequest::TimeoutNow(now) => (now.term.0, 0),
+            RaftRequest::TimeoutNow(timeout_now) => (timeout_now.term.0, 0),
             _ => (0, 0),
         };
-        Self { from, to, kind: Kind::of(request), term, index }
+        Self { from, to, kind: MessageKind::from_request(request), term, index }
     }
 
     /// Returns the header of the response.
-    pub const fn back(self) -> Self {
+    pub const fn response_header(self) -> Self {
         Self { from: self.to, to: self.from, kind: self.kind.response(), ..self }
     }
 }
@@ -202,7 +202,7 @@ pub struct MessageFilter {
     /// The receivers.
     pub to: Vec<usize>,
     /// The message types.
-    pub kinds: Vec<Kind>,
+    pub kinds: Vec<MessageKind>,
     /// The term.
     pub term: Option<u64>,
     /// The index; see [`MessageHeader::index`].
@@ -212,9 +212,9 @@ pub struct MessageFilter {
 impl MessageFilter {
     /// Returns whether the filter selects this message.
     pub fn matches(&self, header: &MessageHeader) -> bool {
-        let among = |nodes: &[usize], node| nodes.is_empty() || nodes.contains(&node);
-        among(&self.from, header.from)
-            && among(&self.to, header.to)
+        let includes = |nodes: &[usize], node| nodes.is_empty() || nodes.contains(&node);
+        includes(&self.from, header.from)
+            && includes(&self.to, header.to)
             && (self.kinds.is_empty() || self.kinds.contains(&header.kind))
             && self.term.is_none_or(|term| term == header.term)
             && self.index.is_none_or(|index| index == header.index)
@@ -245,7 +245,7 @@ pub struct NetStats {
     pub duplicate: u64,
     /// Messages with an extra delay.
     pub late: u64,
-    /// Requests sent, indexed by [`Kind`].
+    /// Requests sent, indexed by [`MessageKind`].
     pub requests: [u64; 7],
     /// Bytes of entry data in those requests.
     pub entry_bytes: u64,
@@ -264,8 +264,8 @@ pub struct Links {
     pub stats: NetStats,
     /// Processes whose host lost power.
     pub powered_off: BTreeSet<ProcessId>,
-    seen: BTreeMap<MessageHeader, u32>,
-    latest: Vec<u64>,
+    send_counts: BTreeMap<MessageHeader, u32>,
+    link_arrivals: Vec<u64>,
     /// The latest arrival time of any message sent so far.
     pub last_arrival: u64,
 }
@@ -286,8 +286,8 @@ impl Links {
             rules: Vec::new(),
             stats: NetStats::default(),
             powered_off: BTreeSet::new(),
-            seen: BTreeMap::new(),
-            latest: vec![0; nodes * nodes],
+            send_counts: BTreeMap::new(),
+            link_arrivals: vec![0; nodes * nodes],
             last_arrival: 0,
         }
     }
@@ -323,7 +323,7 @@ impl Links {
             Some((_, RuleAction::Drop)) => return Delivery::Lost,
             _ => {}
         }
-        let count = self.seen.entry(header).or_default();
+        let count = self.send_counts.entry(header).or_default();
         *count += 1;
         let key = KeyedRng::new(self.seed, 0x4e7)
             .with((header.from * self.nodes + header.to) as u64)
@@ -335,31 +335,31 @@ impl Links {
             self.stats.lost += 1;
             return Delivery::Lost;
         }
-        let first = self.arrival(header, key.with(2), now);
-        let repeats = header.kind != Kind::Command && key.with(3).chance(self.profile.duplicate);
-        let second = repeats.then(|| {
+        let arrival = self.arrival_time(header, key.with(2), now);
+        let is_duplicated = header.kind != MessageKind::Command && key.with(3).chance(self.profile.duplicate);
+        let duplicate_delay = is_duplicated.then(|| {
             self.stats.duplicate += 1;
             self.delay(key.with(4))
         });
-        self.last_arrival = self.last_arrival.max(first).max(now + second.unwrap_or(0));
-        Delivery::Arrives(first - now, second)
+        self.last_arrival = self.last_arrival.max(arrival).max(now + duplicate_delay.unwrap_or(0));
+        Delivery::Arrives(arrival - now, duplicate_delay)
     }
 
-    fn delay(&mut self, key: KeyedRng) -> u64 {
+    fn random_delay(&mut self, key: KeyedRng) -> u64 {
         let (from, to) = self.profile.delay;
-        let late = key.with(5).chance(self.profile.tail.0);
-        self.stats.late += u64::from(late);
-        let tail = if late { key.with(6).within(0, self.profile.tail.1) } else { 0 };
+        let is_late = key.with(5).chance(self.profile.tail.0);
+        self.stats.is_late += u64::from(is_late);
+        let tail = if is_late { key.with(6).within(0, self.profile.tail.1) } else { 0 };
         (key.with(7).within(from, to) + tail) * 1000
     }
 
-    fn arrival(&mut self, header: MessageHeader, key: KeyedRng, now: u64) -> u64 {
-        let at = now + self.delay(key);
+    fn arrival_time(&mut self, header: MessageHeader, key: KeyedRng, now: u64) -> u64 {
+        let at = now + self.random_delay(key);
         if !self.profile.in_order {
             return at;
         }
-        let latest = &mut self.latest[header.from * self.nodes + header.to];
-        *latest = at.max(*latest + 1);
-        *latest
+        let link_arrivals = &mut self.link_arrivals[header.from * self.nodes + header.to];
+        *link_arrivals = at.max(*link_arrivals + 1);
+        *link_arrivals
     }
 }

@@ -19,7 +19,7 @@ use tokio::sync::oneshot;
 
 use super::bandwidth::Bandwidth;
 use super::links::{Delivery, Links, MessageHeader};
-use super::payload::{HEADER_BYTES, Request, Response, Services};
+use super::payload::{HEADER_BYTES, Request, Response, RequestHandlers};
 use crate::sim::executor::{Executor, ProcessId};
 
 type RpcResult = Result<Response, RpcError>;
@@ -88,11 +88,11 @@ impl Inbox {
     }
 
     /// Returns the next request, after yielding to other tasks.
-    async fn take(&self) -> Rpc {
-        let mut first = true;
+    async fn pop(&self) -> Rpc {
+        let mut is_first_poll = true;
         std::future::poll_fn(|context| {
             let mut inbox = self.0.lock();
-            if std::mem::take(&mut first) && !inbox.0.is_empty() {
+            if std::mem::take(&mut is_first_poll) && !inbox.0.is_empty() {
                 context.waker().wake_by_ref();
                 return Poll::Pending;
             }
@@ -134,8 +134,8 @@ impl MessageNet {
     /// listens.
     fn refuses_connections(&self, from: usize, to: usize) -> bool {
         let links = self.links.lock();
-        let last = self.ports.lock()[to].as_ref().map(|port| port.pid);
-        let is_powered_off = last.is_some_and(|pid| links.is_powered_off(pid, &self.executor));
+        let last_pid = self.ports.lock()[to].as_ref().map(|port| port.pid);
+        let is_powered_off = last_pid.is_some_and(|pid| links.is_powered_off(pid, &self.executor));
         let is_cut = links.is_cut(from, to) || links.is_cut(to, from);
         drop(links);
         !is_cut && !is_powered_off && self.port(to).is_none()
@@ -157,7 +157,7 @@ impl MessageNet {
     }
 
     /// Queues a request on the sender's uplink. A request on a cut link uses no bandwidth.
-    fn post(self: &Arc<Self>, rpc: Rpc) {
+    fn enqueue(self: &Arc<Self>, rpc: Rpc) {
         let MessageHeader { from, to, .. } = rpc.header;
         if self.links.lock().is_cut(from, to) {
             return self.send(rpc);
@@ -180,19 +180,19 @@ impl MessageNet {
             Delivery::Lost => self.report_loss(&rpc, "message lost"),
             Delivery::Held => {
                 let net = Arc::clone(self);
-                let deliver = Box::new(move || net.arrive(rpc.clone()));
+                let deliver = Box::new(move || net.receive(rpc.clone()));
                 self.held.lock().push_back(HeldMessage { header, summary: "", deliver });
             }
-            Delivery::Arrives(first, second) => {
-                for delay in [Some(first), second].into_iter().flatten() {
+            Delivery::Arrives(delay_nanos, duplicate_delay) => {
+                for delay in [Some(delay_nanos), duplicate_delay].into_iter().flatten() {
                     let (net, rpc) = (Arc::clone(self), rpc.clone());
-                    self.executor.after(delay, move || net.arrive(rpc));
+                    self.executor.after(delay, move || net.receive(rpc));
                 }
             }
         }
     }
 
-    fn arrive(self: &Arc<Self>, rpc: Rpc) {
+    fn receive(self: &Arc<Self>, rpc: Rpc) {
         let MessageHeader { from, to, .. } = rpc.header;
         let connection = self.connection(from, &rpc.header);
         let net = Arc::clone(self);
@@ -211,7 +211,7 @@ impl MessageNet {
     }
 
     /// Fails the call with a connection error, if the profile reports losses.
-    fn report_loss(self: &Arc<Self>, rpc: &Rpc, why: &str) {
+    fn report_loss(self: &Arc<Self>, rpc: &Rpc, reason: &str) {
         let header = rpc.header;
         let links = self.links.lock();
         if !links.profile.reports_loss || links.is_cut(header.from, header.to) {
@@ -220,36 +220,36 @@ impl MessageNet {
         let delay = links.profile.delay.1 * 1000;
         drop(links);
         let to = self.peers[header.to].endpoint().clone();
-        let error = RpcError::ConnectionLost { to, reason: why.to_owned() };
+        let error = RpcError::ConnectionLost { to, reason: reason.to_owned() };
         let (net, rpc) = (Arc::clone(self), rpc.clone());
         self.executor.after(delay, move || net.complete(&rpc, Err(error)));
     }
 
     fn respond(self: &Arc<Self>, rpc: Rpc, response: RpcResult) {
-        let back = rpc.header.back();
-        let connection = self.connection(back.to, &back);
+        let header = rpc.header.response_header();
+        let connection = self.connection(header.to, &header);
         let net = Arc::clone(self);
-        self.bandwidth[back.from]
+        self.bandwidth[header.from]
             .up
-            .transmit(connection, HEADER_BYTES, move || net.send_back(rpc, response));
+            .transmit(connection, HEADER_BYTES, move || net.send_response(rpc, response));
     }
 
-    fn send_back(self: &Arc<Self>, rpc: Rpc, response: RpcResult) {
-        let back = rpc.header.back();
-        let delivery = self.links.lock().delivery(back, self.executor.now());
+    fn send_response(self: &Arc<Self>, rpc: Rpc, response: RpcResult) {
+        let header = rpc.header.response_header();
+        let delivery = self.links.lock().delivery(header, self.executor.now());
         match delivery {
             Delivery::Lost => {}
             Delivery::Held => {
                 let summary = response.as_ref().map_or("error", Response::summary);
                 let net = Arc::clone(self);
                 let deliver = Box::new(move || net.complete(&rpc, response.clone()));
-                self.held.lock().push_back(HeldMessage { header: back, summary, deliver });
+                self.held.lock().push_back(HeldMessage { header: header, summary, deliver });
             }
             Delivery::Arrives(delay, _) => {
                 let net = Arc::clone(self);
                 self.executor.after(delay, move || {
-                    let cut = net.links.lock().is_cut(back.from, back.to);
-                    if !cut {
+                    let is_cut = net.links.lock().is_cut(header.from, header.to);
+                    if !is_cut {
                         net.complete(&rpc, response);
                     }
                 });
@@ -268,10 +268,10 @@ impl MessageNet {
 }
 
 /// Dispatches the requests that arrive at a port, in order.
-async fn serve(net: Arc<MessageNet>, port: Port, services: Services) {
+async fn serve(net: Arc<MessageNet>, port: Port, handlers: RequestHandlers) {
     loop {
-        let rpc = port.inbox.take().await;
-        let response = services.ask(rpc.request.clone());
+        let rpc = port.inbox.pop().await;
+        let response = handlers.dispatch(rpc.request.clone());
         let (net, pid) = (Arc::clone(&net), port.pid);
         let executor = Arc::clone(&net.executor);
         let task = async move {
@@ -297,15 +297,15 @@ impl RaftRpcFactory for Factory {
 
     fn listen(
         &self,
-        at: &Endpoint,
+        endpoint: &Endpoint,
         raft: Arc<dyn RaftServerService>,
         user: Arc<dyn UserProcessors>,
     ) -> BoxFuture<'static, Result<Box<dyn RpcListener>, RpcError>> {
         let port = Port { pid: self.pid, inbox: Arc::default() };
         self.net.ports.lock()[self.pid.node] = Some(port.clone());
-        let task = serve(Arc::clone(&self.net), port, Services { raft, user });
+        let task = serve(Arc::clone(&self.net), port, RequestHandlers { raft, user });
         self.net.executor.spawn(Some(self.pid), "port", Box::pin(task));
-        ready(Ok(Box::new(OpenPort(at.clone()))))
+        ready(Ok(Box::new(OpenPort(endpoint.clone()))))
     }
 }
 
@@ -329,7 +329,7 @@ struct Client {
 }
 
 impl Client {
-    fn ask(
+    fn send_request(
         &self,
         to: &Endpoint,
         request: Request,
@@ -337,14 +337,14 @@ impl Client {
     ) -> BoxFuture<'static, RpcResult> {
         let Some(node) = self.net.node_at(to).filter(|_| self.net.executor.is_alive(self.pid))
         else {
-            let why = "no such node".to_owned();
-            return ready(Err(RpcError::NotConnected { to: to.clone(), reason: why }));
+            let reason = "no such node".to_owned();
+            return ready(Err(RpcError::NotConnected { to: to.clone(), reason: reason }));
         };
         let (sender, response) = oneshot::channel();
         let header = request.header(self.pid.node, node);
         let reply = Arc::new(Mutex::new(Some(sender)));
-        let bytes = request.length();
-        self.net.post(Rpc { header, request, bytes, caller: self.pid, reply });
+        let bytes = request.wire_size();
+        self.net.enqueue(Rpc { header, request, bytes, caller: self.pid, reply });
         let deadline = self.net.executor.sleep(Some(self.pid.node), timeout);
         let to = to.clone();
         Box::pin(async move {
@@ -365,7 +365,7 @@ impl RaftClientService for Client {
         request: RaftRequest,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<RaftResponse, RpcError>> {
-        let response = self.ask(to, Request::Raft(request), timeout);
+        let response = self.send_request(to, Request::Raft(request), timeout);
         Box::pin(async move {
             match response.await? {
                 Response::Raft(response) => Ok(response),
@@ -380,7 +380,7 @@ impl RaftClientService for Client {
         request: UserMessage,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<UserMessage, RpcError>> {
-        let response = self.ask(to, Request::User(request), timeout);
+        let response = self.send_request(to, Request::User(request), timeout);
         Box::pin(async move {
             match response.await? {
                 Response::User(response) => Ok(response),
@@ -390,13 +390,13 @@ impl RaftClientService for Client {
     }
 
     fn probe_port_closed(&self, to: &Endpoint) -> BoxFuture<'static, Option<MonoTime>> {
-        let tried = self.env.clock.now();
-        let refused =
+        let probed_at = self.env.clock.now();
+        let is_refused =
             self.net.node_at(to).is_some_and(|to| self.net.refuses_connections(self.pid.node, to));
-        let answered = self.env.sleep(Duration::from_millis(1));
+        let round_trip = self.env.sleep(Duration::from_millis(1));
         Box::pin(async move {
-            answered.await;
-            refused.then_some(tried)
+            round_trip.await;
+            is_refused.then_some(probed_at)
         })
     }
 }

@@ -45,14 +45,14 @@ impl RaftRpcFactory for ObservedTransport {
 
     fn listen(
         &self,
-        at: &Endpoint,
+        endpoint: &Endpoint,
         raft: Arc<dyn RaftServerService>,
         user: Arc<dyn UserProcessors>,
     ) -> BoxFuture<'static, Result<Box<dyn RpcListener>, RpcError>> {
         let (observer, pid, is_sofajraft) =
             (Arc::clone(&self.observer), self.pid, self.is_sofajraft);
         *self.server.lock() = Some(Arc::downgrade(&raft));
-        self.inner.listen(at, Arc::new(Server { inner: raft, observer, pid, is_sofajraft }), user)
+        self.inner.listen(endpoint, Arc::new(Server { inner: raft, observer, pid, is_sofajraft }), user)
     }
 }
 
@@ -75,14 +75,14 @@ impl RaftClientService for Client {
         self.observer.request_sent(self.pid, &request);
         let (observer, pid, is_sofajraft) =
             (Arc::clone(&self.observer), self.pid, self.is_sofajraft);
-        let answer = self.inner.call(to, request.clone(), timeout);
+        let response = self.inner.call(to, request.clone(), timeout);
         Box::pin(async move {
-            let answer = answer.await;
-            let answer = if is_sofajraft { answer.map(strip_response) } else { answer };
-            if let Ok(answer) = &answer {
-                observer.response_received(pid, &request, answer);
+            let response = response.await;
+            let response = if is_sofajraft { response.map(strip_response) } else { response };
+            if let Ok(response) = &response {
+                observer.response_received(pid, &request, response);
             }
-            answer
+            response
         })
     }
 
@@ -98,17 +98,17 @@ impl RaftClientService for Client {
     /// Reports a refused connection for 10% of the probes of a live peer, as a proxy or firewall
     /// might.
     fn probe_port_closed(&self, to: &Endpoint) -> BoxFuture<'static, Option<MonoTime>> {
-        let (observer, node, tried) = (Arc::clone(&self.observer), self.pid.node, self.clock.now());
+        let (observer, node, probed_at) = (Arc::clone(&self.observer), self.pid.node, self.clock.now());
         let false_positive = KeyedRng::new(observer.executor.seed, 78)
             .with(node as u64)
             .with(observer.executor.now());
-        let refusal = self.inner.probe_port_closed(to);
+        let probe = self.inner.probe_port_closed(to);
         Box::pin(async move {
-            let refused = refusal.await.or_else(|| false_positive.chance(100).then_some(tried));
-            if refused.is_some() {
+            let refused_at = probe.await.or_else(|| false_positive.chance(100).then_some(probed_at));
+            if refused_at.is_some() {
                 observer.observe(&Observation::ConnectionRefused { node });
             }
-            refused
+            refused_at
         })
     }
 }
@@ -128,17 +128,17 @@ impl RaftServerService for Server {
     fn handle(&self, request: RaftRequest, reply: Replier<RaftResponse>) {
         let request = if self.is_sofajraft { strip_inbound_request(request) } else { request };
         self.observer.request_received(self.pid, &request);
-        let heard = self.observer.executor.now();
+        let received_at = self.observer.executor.now();
         let (observer, pid, is_sofajraft) =
             (Arc::clone(&self.observer), self.pid, self.is_sofajraft);
-        let received = request.clone();
-        let observed = Replier::new(move |answer| {
-            let answer = if is_sofajraft { answer.map(strip_response) } else { answer };
-            if let Ok(answer) = &answer {
-                observer.response_sent(pid, &received, heard, answer);
+        let received_request = request.clone();
+        let observed_reply = Replier::new(move |response| {
+            let response = if is_sofajraft { response.map(strip_response) } else { response };
+            if let Ok(response) = &response {
+                observer.response_sent(pid, &received_request, received_at, response);
             }
-            reply.send(answer);
+            reply.send(response);
         });
-        self.inner.handle(request, observed);
+        self.inner.handle(request, observed_reply);
     }
 }

@@ -7,7 +7,7 @@ use jraft_core::rpc::message::{RaftRequest, RaftResponse};
 use jraft_core::rpc::{RaftServerService, Replier, UserMessage, UserProcessors, UserRequest};
 use jraft_core::{RaftError, Status};
 
-use super::links::{Kind, MessageHeader};
+use super::links::{MessageKind, MessageHeader};
 
 #[derive(Clone)]
 pub(super) enum Request {
@@ -27,13 +27,13 @@ pub(super) const HEADER_BYTES: u64 = 150;
 impl Request {
     pub(super) fn header(&self, from: usize, to: usize) -> MessageHeader {
         match self {
-            Self::Raft(request) => MessageHeader::of(from, to, request),
-            Self::User(_) => MessageHeader { from, to, kind: Kind::Command, term: 0, index: 0 },
+            Self::Raft(request) => MessageHeader::from_request(from, to, request),
+            Self::User(_) => MessageHeader { from, to, kind: MessageKind::Command, term: 0, index: 0 },
         }
     }
 
     /// Returns the approximate size on the wire, including an overhead per entry.
-    pub(super) fn length(&self) -> u64 {
+    pub(super) fn wire_size(&self) -> u64 {
         match self {
             Self::Raft(RaftRequest::AppendEntries(append)) => {
                 HEADER_BYTES + 30 * append.entries.len() as u64 + self.entry_bytes()
@@ -51,13 +51,13 @@ impl Request {
 
 /// The request handlers of a node.
 #[derive(Clone)]
-pub(super) struct Services {
+pub(super) struct RequestHandlers {
     pub(super) raft: Arc<dyn RaftServerService>,
     pub(super) user: Arc<dyn UserProcessors>,
 }
 
-impl Services {
-    pub(super) fn ask(&self, request: Request) -> BoxFuture<'static, Result<Response, Status>> {
+impl RequestHandlers {
+    pub(super) fn dispatch(&self, request: Request) -> BoxFuture<'static, Result<Response, Status>> {
         match request {
             Request::Raft(request) => {
                 let response = self.raft.handle_async(request);

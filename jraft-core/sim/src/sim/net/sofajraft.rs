@@ -14,10 +14,10 @@ pub fn strip_request(mut request: RaftRequest) -> RaftRequest {
         }
         RaftRequest::AppendEntries(append) => {
             (append.cluster_id, append.lease) = (Default::default(), None);
-            let names = |entry: &LogEntry| {
+            let has_incarnations = |entry: &LogEntry| {
                 entry.conf.as_ref().is_some_and(|conf| !conf.incarnations.is_empty())
             };
-            if append.entries.entries().iter().any(names) {
+            if append.entries.entries().iter().any(has_incarnations) {
                 let entries = append.entries.entries().iter().cloned().map(strip_entry);
                 append.entries = EntryBatch::new(entries.collect());
             }

@@ -20,7 +20,7 @@ const MAX_WIDTH: usize = 160;
 const MIN_COLUMN_WIDTH: usize = 16;
 
 /// Renders `lines`. Cells are truncated to their column; global events are not truncated.
-pub fn table<'a>(headers: &[String], lines: impl Iterator<Item = &'a Line> + Clone) -> String {
+pub fn render_table<'a>(headers: &[String], lines: impl Iterator<Item = &'a Line> + Clone) -> String {
     let widths = widths(headers, lines.clone());
     let total = widths.iter().map(|width| width + 3).sum::<usize>();
     let mut text = format!("{:>12}", "ms");
@@ -31,7 +31,7 @@ pub fn table<'a>(headers: &[String], lines: impl Iterator<Item = &'a Line> + Clo
     for line in lines {
         let _ = write!(text, "{:>12.3}", line.at as f64 / 1e6);
         match line.node {
-            Some(node) => row(&mut text, node, &line.text, &widths),
+            Some(node) => append_row(&mut text, node, &line.text, &widths),
             None => {
                 let _ = write!(text, " {:-<total$}", format!("---- {} ", line.text));
             }
@@ -41,9 +41,9 @@ pub fn table<'a>(headers: &[String], lines: impl Iterator<Item = &'a Line> + Clo
     text
 }
 
-fn row(text: &mut String, node: usize, cell: &str, widths: &[usize]) {
+fn append_row(text: &mut String, node: usize, cell: &str, widths: &[usize]) {
     for (column, &width) in widths.iter().enumerate() {
-        let cell = if column == node { truncated(cell, width) } else { String::new() };
+        let cell = if column == node { truncate_cell(cell, width) } else { String::new() };
         let _ = write!(text, " | {cell:<width$}");
     }
 }
@@ -53,7 +53,7 @@ fn end_line(text: &mut String) {
     text.push('\n');
 }
 
-fn truncated(cell: &str, width: usize) -> String {
+fn truncate_cell(cell: &str, width: usize) -> String {
     if cell.chars().count() <= width {
         return cell.to_owned();
     }
@@ -64,7 +64,7 @@ fn truncated(cell: &str, width: usize) -> String {
 
 /// Returns the column widths: that of the longest cell, with any excess over [`MAX_WIDTH`] taken
 /// from the widest columns.
-fn widths<'a>(headers: &[String], lines: impl Iterator<Item = &'a Line>) -> Vec<usize> {
+fn column_widths<'a>(headers: &[String], lines: impl Iterator<Item = &'a Line>) -> Vec<usize> {
     let mut widths: Vec<usize> = headers.iter().map(|header| header.chars().count()).collect();
     for line in lines {
         if let Some(width) = line.node.and_then(|node| widths.get_mut(node)) {
@@ -91,14 +91,14 @@ mod tests {
         Line { at: 1_500_000, node: node.into(), text: text.to_owned() }
     }
 
-    fn show(headers: &[&str], lines: &[Line]) -> String {
+    fn render(headers: &[&str], lines: &[Line]) -> String {
         let headers: Vec<String> = headers.iter().map(ToString::to_string).collect();
-        table(&headers, lines.iter())
+        render_table(&headers, lines.iter())
     }
 
     #[test]
     fn column_fits_longest_cell() {
-        let text = show(&["a", "b"], &[line(0, "votes"), line(1, "no"), line(None, "heal")]);
+        let text = render(&["a", "b"], &[line(0, "votes"), line(1, "no"), line(None, "heal")]);
         let expected = "          ms | a     | b\n       1.500 | votes |\n       1.500 |       | no\n       \
                       1.500 ---- heal ---\n";
         assert_eq!(text, expected);
@@ -107,7 +107,7 @@ mod tests {
     #[test]
     fn truncates_widest_column_first() {
         let (long, short) = ("x".repeat(300), "y".repeat(20));
-        let text = show(&["a", "b"], &[line(0, &long), line(1, &short), line(None, &long)]);
+        let text = render(&["a", "b"], &[line(0, &long), line(1, &short), line(None, &long)]);
         let lines: Vec<&str> = text.lines().collect();
         assert!(lines[1].ends_with("x… |") && lines[2].ends_with(&short), "{text}");
         assert!(lines[..3].iter().all(|line| line.chars().count() <= MAX_WIDTH), "{text}");
@@ -116,11 +116,11 @@ mod tests {
 
     #[test]
     fn keeps_minimum_column_width() {
-        let text = show(&["a"; 12], &[line(11, "0123456789abcdefghi")]);
+        let text = render(&["a"; 12], &[line(11, "0123456789abcdefghi")]);
         assert!(text.contains("0123456789abcdefghi"), "{text}");
         let wide: Vec<Line> = (0..12).map(|node| line(node, &"z".repeat(99))).collect();
         assert!(
-            show(&["a"; 12], &wide).contains(&format!("{}…", "z".repeat(MIN_COLUMN_WIDTH - 1)))
+            render(&["a"; 12], &wide).contains(&format!("{}…", "z".repeat(MIN_COLUMN_WIDTH - 1)))
         );
     }
 }

@@ -14,8 +14,8 @@ use super::app::checker::AppChecker;
 use super::executor::{Executor, ProcessId};
 use super::observer::timeline::Timeline;
 use super::trace::Trace;
-use super::workload::machine::Table;
-use super::workload::requests::Requests;
+use super::workload::machine::MachineState;
+use super::workload::requests::RequestTracker;
 use crate::checks::{Checker, Observation};
 
 /// Dispatches events, and tracks the running nodes.
@@ -29,22 +29,22 @@ pub struct Observer {
     /// The machine-readable events.
     pub trace: Trace,
     /// The client requests of a forwarding group.
-    pub requests: Option<Requests>,
+    pub requests: Option<RequestTracker>,
     /// The checker of the application under test, if there is one.
     pub app_checker: OnceLock<AppChecker>,
-    nodes: Mutex<Vec<Option<Registered>>>,
+    nodes: Mutex<Vec<Option<RegisteredNode>>>,
 }
 
 /// A process that has created its node.
-struct Registered {
+struct RegisteredNode {
     pid: ProcessId,
     node: Node,
     /// The handle for client commands, once a forwarding service has started.
     forwarder: Option<RawHandle>,
     /// The published state of its state machine.
-    table: Arc<Mutex<Table>>,
+    table: Arc<Mutex<MachineState>>,
     /// The node's iteration count at the last inspection.
-    steps: Option<u64>,
+    iterations: Option<u64>,
 }
 
 impl Observer {
@@ -54,7 +54,7 @@ impl Observer {
         checker: Checker,
         timeline: Timeline,
         trace: Trace,
-        requests: Option<Requests>,
+        requests: Option<RequestTracker>,
     ) -> Arc<Self> {
         let nodes = Mutex::new(checker.facts.nodes.iter().map(|_| None).collect());
         Arc::new(Self {
@@ -69,24 +69,24 @@ impl Observer {
     }
 
     /// Registers the node of a process.
-    pub fn register_node(&self, pid: ProcessId, node: Node, table: Arc<Mutex<Table>>) {
+    pub fn register_node(&self, pid: ProcessId, node: Node, table: Arc<Mutex<MachineState>>) {
         self.nodes.lock()[pid.node] =
-            Some(Registered { pid, node, forwarder: None, table, steps: None });
+            Some(RegisteredNode { pid, node, forwarder: None, table, iterations: None });
     }
 
     /// Registers the handle through which a process accepts client commands.
     pub fn set_forwarder(&self, pid: ProcessId, forwarder: RawHandle) {
-        if let Some(registered) = self.nodes.lock()[pid.node].as_mut().filter(|it| it.pid == pid) {
-            registered.forwarder = Some(forwarder);
+        if let Some(entry) = self.nodes.lock()[pid.node].as_mut().filter(|entry| entry.pid == pid) {
+            entry.forwarder = Some(forwarder);
         }
     }
 
     /// Returns the process and the command handle of a running forwarding node.
     pub fn forwarder(&self, node: usize) -> Option<(ProcessId, RawHandle)> {
         let nodes = self.nodes.lock();
-        let registered =
-            nodes[node].as_ref().filter(|registered| self.executor.is_alive(registered.pid))?;
-        Some((registered.pid, registered.forwarder.clone()?))
+        let entry =
+            nodes[node].as_ref().filter(|entry| self.executor.is_alive(entry.pid))?;
+        Some((entry.pid, entry.forwarder.clone()?))
     }
 
     /// Unregisters a node whose process has ended.
@@ -98,25 +98,25 @@ impl Observer {
     /// Returns the handle of a running node.
     pub fn node(&self, node: usize) -> Option<Node> {
         let nodes = self.nodes.lock();
-        let registered =
-            nodes[node].as_ref().filter(|registered| self.executor.is_alive(registered.pid));
-        registered.map(|registered| registered.node.clone())
+        let entry =
+            nodes[node].as_ref().filter(|entry| self.executor.is_alive(entry.pid));
+        entry.map(|entry| entry.node.clone())
     }
 
     /// Returns the state of a live process.
-    pub fn table(&self, pid: ProcessId) -> Option<Table> {
+    pub fn table(&self, pid: ProcessId) -> Option<MachineState> {
         let nodes = self.nodes.lock();
-        let registered = nodes[pid.node].as_ref()?;
-        let is_alive = registered.pid == pid && self.executor.is_alive(pid);
-        is_alive.then(|| registered.table.lock().clone())
+        let entry = nodes[pid.node].as_ref()?;
+        let is_alive = entry.pid == pid && self.executor.is_alive(pid);
+        is_alive.then(|| entry.table.lock().clone())
     }
 
     /// Passes an event to the trace and the checks. A violation ends the run.
-    pub fn observe(&self, seen: &Observation<'_>) {
-        self.trace.observe(self.executor.now(), seen);
+    pub fn observe(&self, observation: &Observation<'_>) {
+        self.trace.observe(self.executor.now(), observation);
         let mut checker = self.checker.lock();
         checker.facts.now = self.executor.now();
-        if let Err(error) = checker.observe(seen) {
+        if let Err(error) = checker.observe(observation) {
             self.executor.fail(error);
         }
     }
@@ -124,10 +124,10 @@ impl Observer {
     /// Returns the handle of a running node if it has run an iteration since the last call.
     fn changed_node(&self, node: usize) -> Option<Node> {
         let mut nodes = self.nodes.lock();
-        let registered =
-            nodes[node].as_mut().filter(|registered| self.executor.is_alive(registered.pid))?;
-        let steps = registered.node.iterations();
-        (registered.steps.replace(steps) != Some(steps)).then(|| registered.node.clone())
+        let entry =
+            nodes[node].as_mut().filter(|entry| self.executor.is_alive(entry.pid))?;
+        let iterations = entry.node.iterations();
+        (entry.iterations.replace(iterations) != Some(iterations)).then(|| entry.node.clone())
     }
 
     /// Checks the state of a node if it may have changed. Must not be called during an iteration of
@@ -135,7 +135,7 @@ impl Observer {
     pub fn check_node(&self, node: usize) {
         let Some(handle) = self.changed_node(node) else { return };
         handle.inspect(|view| {
-            self.timeline.role(self.executor.now(), node, view);
+            self.timeline.record_role(self.executor.now(), node, view);
             self.observe(&Observation::Inspected { node, view });
         });
     }

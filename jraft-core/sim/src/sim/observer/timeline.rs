@@ -20,7 +20,7 @@ const MAX_LINES: usize = 100_000;
 /// The number of lines that `Display` prints.
 const DEFAULT_LINES: usize = 400;
 
-struct Lines {
+struct TimelineState {
     names: Vec<PeerId>,
     roles: Vec<Option<(Role, Term)>>,
     confs: Vec<LogId>,
@@ -30,7 +30,7 @@ struct Lines {
 /// The recorded events. Recording is optional, because formatting is slow. Clones share their
 /// lines.
 #[derive(Clone)]
-pub struct Timeline(Option<Arc<Mutex<Lines>>>);
+pub struct Timeline(Option<Arc<Mutex<TimelineState>>>);
 
 impl Timeline {
     /// Creates a timeline that records nothing.
@@ -39,10 +39,10 @@ impl Timeline {
     }
 
     /// Creates a timeline for these nodes.
-    pub fn of(names: &[PeerId]) -> Self {
+    pub fn new(names: &[PeerId]) -> Self {
         let roles = vec![None; names.len()];
         let confs = vec![LogId::NONE; names.len()];
-        let lines = Lines { names: names.to_vec(), roles, confs, lines: Default::default() };
+        let lines = TimelineState { names: names.to_vec(), roles, confs, lines: Default::default() };
         Self(Some(Arc::new(Mutex::new(lines))))
     }
 
@@ -58,25 +58,25 @@ impl Timeline {
         match &self.0 {
             None => slog::Logger::root(slog::Discard, slog::o!()),
             Some(lines) => {
-                let world = AssertUnwindSafe((Arc::clone(lines), Arc::clone(executor)));
-                let drain = Drain { world, node };
+                let shared = AssertUnwindSafe((Arc::clone(lines), Arc::clone(executor)));
+                let drain = TimelineDrain { shared, node };
                 slog::Logger::root(drain, slog::o!())
             }
         }
     }
 
-    pub(crate) fn role(&self, at: u64, node: usize, inspector: &Inspector<'_>) {
+    pub(crate) fn record_role(&self, at: u64, node: usize, inspector: &Inspector<'_>) {
         let Some(lines) = &self.0 else { return };
         let mut lines = lines.lock();
-        let now = (inspector.role(), inspector.term());
-        if lines.roles[node].replace(now) != Some(now) {
-            let text = format!("= {} t{}", now.0.to_string().to_uppercase(), now.1);
+        let role_and_term = (inspector.role(), inspector.term());
+        if lines.roles[node].replace(role_and_term) != Some(role_and_term) {
+            let text = format!("= {} t{}", role_and_term.0.to_string().to_uppercase(), role_and_term.1);
             lines.push(Line { at, node: Some(node), text });
         }
         let conf = inspector.conf();
         if std::mem::replace(&mut lines.confs[node], conf.id) != conf.id {
-            let before = if conf.is_stable() { "" } else { " joint with " };
-            let text = format!("members {}{before}{}", conf.conf, conf.old_conf);
+            let separator = if conf.is_stable() { "" } else { " joint with " };
+            let text = format!("members {}{separator}{}", conf.conf, conf.old_conf);
             lines.push(Line { at, node: Some(node), text });
         }
     }
@@ -103,13 +103,13 @@ impl Timeline {
     }
 
     /// Renders the last `last` lines as a table.
-    pub fn show(&self, last: usize) -> String {
+    pub fn show(&self, line_count: usize) -> String {
         let Some(lines) = &self.0 else { return String::new() };
         let lines = lines.lock();
         let name = |(node, name): (usize, &PeerId)| format!("{node} is {name}");
         let headers: Vec<String> = lines.names.iter().enumerate().map(name).collect();
-        let skipped = lines.lines.len().saturating_sub(last);
-        columns::table(&headers, lines.lines.iter().skip(skipped))
+        let skip_count = lines.lines.len().saturating_sub(line_count);
+        columns::render_table(&headers, lines.lines.iter().skip(skip_count))
     }
 }
 
@@ -126,7 +126,7 @@ impl fmt::Debug for Timeline {
     }
 }
 
-impl Lines {
+impl TimelineState {
     fn push(&mut self, line: Line) {
         if self.lines.len() == MAX_LINES {
             self.lines.pop_front();
@@ -135,8 +135,8 @@ impl Lines {
     }
 }
 
-struct Drain {
-    world: AssertUnwindSafe<(Arc<Mutex<Lines>>, Arc<Executor>)>,
+struct TimelineDrain {
+    shared: AssertUnwindSafe<(Arc<Mutex<TimelineState>>, Arc<Executor>)>,
     node: usize,
 }
 
@@ -149,7 +149,7 @@ impl slog::Drain for Drain {
         // Formatting into a string cannot fail.
         let _ = slog::KV::serialize(&record.kv(), record, &mut fields);
         let text = format!("\"{}\"{}", record.msg(), fields.0);
-        let (lines, executor) = &*self.world;
+        let (lines, executor) = &*self.shared;
         lines.lock().push(Line { at: executor.now(), node: Some(self.node), text });
         Ok(())
     }
@@ -187,8 +187,8 @@ pub fn format_request(request: &RaftRequest) -> String {
             let (peer, term, last) = (&install.peer, install.term, format_id(install.last.id));
             format!("Install {peer} t{term} upto {last}")
         }
-        RaftRequest::GetFile(part) => format!("GetFile {:?} at {}", part.name, part.offset),
-        RaftRequest::TimeoutNow(now) => format!("TimeoutNow {} t{}", now.peer, now.term),
+        RaftRequest::GetFile(get_file) => format!("GetFile {:?} at {}", get_file.name, get_file.offset),
+        RaftRequest::TimeoutNow(request) => format!("TimeoutNow {} t{}", request.peer, request.term),
         other => other.name().to_owned(),
     }
 }

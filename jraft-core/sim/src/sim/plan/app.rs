@@ -1,7 +1,7 @@
 //! Generates plans for testing an application. Crashes, snapshots and leader changes are frequent.
 //! Faults that only exercise the library are left to `swarm.rs`.
 
-use super::{Action, CrashMode, Event, Load, Plan};
+use super::{Action, CrashMode, Event, Workload, Plan};
 use crate::sim::executor::scheduler::Policy;
 use crate::sim::fault::points::SNAPSHOT_POINTS;
 use crate::sim::net::links::NetProfile;
@@ -20,7 +20,7 @@ pub fn app_plan(seed: u64) -> Plan {
         policy: if rng.chance(500) { Policy::Fair } else { Policy::Uniform },
         net: NetProfile { loss: rng.choose(&[0, 10, 50]), ..NetProfile::default() },
         options: options(&mut rng),
-        load: Load {
+        load: Workload {
             clients: rng.choose(&[2, 4]),
             keys: 1,
             think: rng.choose(&[(10_000, 40_000), (20_000, 100_000)]),
@@ -31,10 +31,10 @@ pub fn app_plan(seed: u64) -> Plan {
         fault_ms,
         ..Plan::default()
     };
-    let only_kills = rng.chance(500);
+    let kills_only = rng.chance(500);
     let mut at = rng.within(300_000, 1_000_000);
     while at < fault_ms * 1000 {
-        add_fault(&mut plan, &mut rng, at, only_kills);
+        add_fault(&mut plan, &mut rng, at, kills_only);
         at += rng.within(50_000, 800_000);
     }
     let mut rng = SimRng::new(seed, "time");
@@ -61,8 +61,8 @@ pub fn session_plan(seed: u64) -> Plan {
 
 /// Returns options with frequent snapshots and no log retention, so that a restarted or lagging
 /// member installs a snapshot.
-fn options(rng: &mut SimRng) -> Vec<(String, String)> {
-    let all = [
+fn generate_options(rng: &mut SimRng) -> Vec<(String, String)> {
+    let options = [
         ("election_timeout_ms", 200),
         ("raft.max_election_delay_ms", 100),
         ("raft.snapshot_log_bytes", rng.choose(&[1_000, 4_000])),
@@ -70,13 +70,13 @@ fn options(rng: &mut SimRng) -> Vec<(String, String)> {
         ("snapshot_interval_secs", 1),
         ("raft.apply_batch", rng.choose(&[1, 32])),
     ];
-    all.map(|(name, value)| (name.to_owned(), value.to_string())).into()
+    options.map(|(name, value)| (name.to_owned(), value.to_string())).into()
 }
 
-fn add_fault(plan: &mut Plan, rng: &mut SimRng, at: u64, only_kills: bool) {
+fn add_fault(plan: &mut Plan, rng: &mut SimRng, at: u64, kills_only: bool) {
     let nodes = plan.nodes;
     let node = rng.index(nodes);
-    let mode = if only_kills {
+    let mode = if kills_only {
         CrashMode::Kill
     } else {
         rng.choose(&[CrashMode::Kill, CrashMode::Power, CrashMode::Tear(at)])

@@ -109,7 +109,7 @@ pub struct Event {
 
 /// The client workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Load {
+pub struct Workload {
     /// The number of clients, each with one operation in flight.
     pub clients: u64,
     /// The number of registers, and of counters.
@@ -164,7 +164,7 @@ pub struct Plan {
     /// Options for single nodes, as node, name and value.
     pub node_overrides: Vec<(usize, String, String)>,
     /// The client workload.
-    pub load: Load,
+    pub load: Workload,
     /// The duration of the fault phase.
     pub fault_ms: u64,
     /// Whether to run the phase in which only a quorum is healthy.
@@ -197,7 +197,7 @@ impl Default for Plan {
             drifts: Vec::new(),
             options: Vec::new(),
             node_overrides: Vec::new(),
-            load: Load {
+            load: Workload {
                 clients: 3,
                 keys: 2,
                 think: (5_000, 20_000),
@@ -217,30 +217,30 @@ impl Default for Plan {
 impl Plan {
     /// Returns whether no action loses unsynced data, so that the only crashes are process kills.
     pub fn kills_only(&self) -> bool {
-        let kills = |event: &Event| match &event.action {
+        let keeps_unsynced_data = |event: &Event| match &event.action {
             Action::Crash(_, mode)
             | Action::CrashAt(_, mode, ..)
             | Action::CrashAtOp(_, mode, _)
             | Action::Blackout(mode) => *mode == CrashMode::Kill,
-            Action::FailSync(_, lose) => !lose,
+            Action::FailSync(_, loses_data) => !loses_data,
             _ => true,
         };
-        self.events.iter().all(kills)
+        self.events.iter().all(keeps_unsynced_data)
     }
 
     /// Returns whether the plan corrupts a disk, after which a node may refuse to start.
-    pub fn damages_disk(&self) -> bool {
-        let damages =
+    pub fn corrupts_disk(&self) -> bool {
+        let corrupts =
             |event: &Event| matches!(event.action, Action::FlipBit(..) | Action::DeletePart(..));
-        self.events.iter().any(damages)
+        self.events.iter().any(corrupts)
     }
 
     /// Returns whether any node is outside the configuration at some time.
     pub fn changes_members(&self) -> bool {
-        let changes = |event: &Event| {
+        let is_membership_change = |event: &Event| {
             matches!(event.action, Action::Members(..) | Action::Wipe(_) | Action::Backup(_))
         };
-        self.non_members > 0 || self.events.iter().any(changes)
+        self.non_members > 0 || self.events.iter().any(is_membership_change)
     }
 }
 

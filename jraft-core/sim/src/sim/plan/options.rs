@@ -9,9 +9,9 @@ use super::Plan;
 /// # Errors
 /// Describes the unknown or invalid option.
 pub fn node_options(plan: &Plan, node: usize) -> Result<NodeOptions, String> {
-    let own = plan.node_overrides.iter().filter(|(of, ..)| *of == node);
-    let all = plan.options.iter().map(|(name, value)| (name, value));
-    set_all(all.chain(own.map(|(_, name, value)| (name, value))))
+    let overrides = plan.node_overrides.iter().filter(|(target, ..)| *target == node);
+    let common = plan.options.iter().map(|(name, value)| (name, value));
+    build_options(common.chain(overrides.map(|(_, name, value)| (name, value))))
 }
 
 /// Returns the options that the checks assume for all nodes. Their election timeout range covers
@@ -19,19 +19,19 @@ pub fn node_options(plan: &Plan, node: usize) -> Result<NodeOptions, String> {
 ///
 /// # Errors
 /// Describes the unknown or invalid option.
-pub fn check_options(plan: &Plan) -> Result<NodeOptions, String> {
-    let mut options = set_all(plan.options.iter().map(|(name, value)| (name, value)))?;
-    let mut longest = 0;
+pub fn options_for_checks(plan: &Plan) -> Result<NodeOptions, String> {
+    let mut options = build_options(plan.options.iter().map(|(name, value)| (name, value)))?;
+    let mut max_timeout = 0;
     for node in 0..plan.nodes {
-        let own = node_options(plan, node)?;
-        options.election_timeout_ms = options.election_timeout_ms.min(own.election_timeout_ms);
-        longest = longest.max(own.election_timeout_ms + own.raft.max_election_delay_ms);
+        let per_node = node_options(plan, node)?;
+        options.election_timeout_ms = options.election_timeout_ms.min(per_node.election_timeout_ms);
+        max_timeout = max_timeout.max(per_node.election_timeout_ms + per_node.raft.max_election_delay_ms);
     }
-    options.raft.max_election_delay_ms = longest - options.election_timeout_ms;
+    options.raft.max_election_delay_ms = max_timeout - options.election_timeout_ms;
     Ok(options)
 }
 
-fn set_all<'a>(
+fn build_options<'a>(
     pairs: impl Iterator<Item = (&'a String, &'a String)>,
 ) -> Result<NodeOptions, String> {
     let mut options = NodeOptions::default();

@@ -2,45 +2,45 @@
 //! one does not change the plans of the seeds that do not select it.
 
 use super::{Action, CrashMode, Event, Plan};
-use crate::sim::fault::corruption::PARTS;
+use crate::sim::fault::corruption::DATA_DIR_PARTS;
 use crate::sim::fault::points::SNAPSHOT_POINTS;
 use crate::sim::rng::SimRng;
 
 /// Adds the faults that the seed of `plan` selects.
-pub(crate) fn add_to(plan: &mut Plan) {
-    slow_uplink(plan);
-    stalled_disks(plan);
-    snapshots(plan);
-    damage(plan);
-    transfers(plan);
-    disconnects(plan);
-    members(plan);
-    wiped(plan);
-    stale_backups(plan);
-    leases(plan);
-    priorities(plan);
-    sofajraft(plan);
-    node_overrides(plan);
-    survivors(plan);
-    node_failures(plan);
-    foreign_group(plan);
-    forwarding(plan);
+pub(crate) fn add_rare_faults(plan: &mut Plan) {
+    add_slow_uplink(plan);
+    add_disk_stalls(plan);
+    enable_snapshots(plan);
+    add_corruption(plan);
+    add_transfers(plan);
+    add_disconnects(plan);
+    add_membership_changes(plan);
+    add_wipes(plan);
+    add_stale_backups(plan);
+    enable_leases(plan);
+    assign_priorities(plan);
+    emulate_sofajraft(plan);
+    add_node_overrides(plan);
+    enable_quorum_loss(plan);
+    add_node_failures(plan);
+    add_foreign_requests(plan);
+    enable_forwarding(plan);
 }
 
 /// Saturates the leader's uplink, so that responses arrive for requests older than its lease.
-fn slow_uplink(plan: &mut Plan) {
+fn add_slow_uplink(plan: &mut Plan) {
     let mut rng = SimRng::new(plan.seed, "slow lines");
     if plan.nodes < 2 || !rng.chance(80) {
         return;
     }
-    let timeout = option(plan, "election_timeout_ms").unwrap_or(1000);
+    let timeout = numeric_option(plan, "election_timeout_ms").unwrap_or(1000);
     plan.load.clients = 8;
     plan.load.payload = rng.choose(&[300, 1_000]);
     plan.load.think = (10_000, 40_000);
     plan.load.timeout_ms = 3_000;
     // Sending one entry to all followers takes this fraction of the election timeout.
-    let one = timeout / rng.choose(&[4, 8]);
-    plan.net.uplink = (plan.load.payload + OVERHEAD_BYTES) * (plan.nodes as u64 - 1) * 1000 / one;
+    let entry_ms = timeout / rng.choose(&[4, 8]);
+    plan.net.uplink = (plan.load.payload + OVERHEAD_BYTES) * (plan.nodes as u64 - 1) * 1000 / entry_ms;
     plan.net.one_queue = rng.chance(500);
     // A request with several entries would take too long.
     plan.options.retain(|(name, _)| name != "raft.max_entries_size");
@@ -50,13 +50,13 @@ fn slow_uplink(plan: &mut Plan) {
 /// The approximate size of a one-entry request without its padding.
 const OVERHEAD_BYTES: u64 = 220;
 
-fn option(plan: &Plan, name: &str) -> Option<u64> {
-    plan.options.iter().find(|(known, _)| known == name)?.1.parse().ok()
+fn numeric_option(plan: &Plan, name: &str) -> Option<u64> {
+    plan.options.iter().find(|(option_name, _)| option_name == name)?.1.parse().ok()
 }
 
 /// Enables frequent snapshots and compaction in half of the plans, with crashes at snapshot crash
 /// points.
-fn snapshots(plan: &mut Plan) {
+fn enable_snapshots(plan: &mut Plan) {
     let mut rng = SimRng::new(plan.seed, "snapshots");
     if !rng.chance(500) {
         return;
@@ -76,13 +76,13 @@ fn snapshots(plan: &mut Plan) {
         set("raft.max_snapshots", 2);
     }
     // After a power failure, an unsynced log could end before the snapshot.
-    let unsynced = plan.options.iter().any(|(name, _)| name == "raft.sync");
-    let kills = unsynced || plan.kills_only();
+    let is_fsync_off = plan.options.iter().any(|(name, _)| name == "raft.sync");
+    let is_kill_only = is_fsync_off || plan.kills_only();
     for _ in 0..rng.choose(&[0, 2, 6]) {
         let (at, node) = (rng.within(500_000, plan.fault_ms * 1000), rng.index(plan.nodes));
         let mode = match rng.below(3) {
-            1 if !kills => CrashMode::Power,
-            2 if !kills => CrashMode::Tear(rng.below(1 << 20)),
+            1 if !is_kill_only => CrashMode::Power,
+            2 if !is_kill_only => CrashMode::Tear(rng.below(1 << 20)),
             _ => CrashMode::Kill,
         };
         let (nth, point) = (rng.choose(&[1, 1, 2]), rng.choose(&SNAPSHOT_POINTS).to_owned());
@@ -102,25 +102,25 @@ fn snapshots(plan: &mut Plan) {
 
 /// Corrupts or deletes part of one data directory while its node is down. Only one, since a quorum
 /// must stay intact.
-fn damage(plan: &mut Plan) {
+fn add_corruption(plan: &mut Plan) {
     let mut rng = SimRng::new(plan.seed, "damage");
-    if plan.nodes - plan.learners < 3 || plan.damages_disk() || !rng.chance(70) {
+    if plan.nodes - plan.learners < 3 || plan.corrupts_disk() || !rng.chance(70) {
         return;
     }
-    let part = rng.choose(if plan.snapshots { &PARTS[..] } else { &PARTS[..2] }).to_owned();
+    let part = rng.choose(if plan.snapshots { &DATA_DIR_PARTS[..] } else { &DATA_DIR_PARTS[..2] }).to_owned();
     let (at, node) = (rng.within(1_000_000, plan.fault_ms * 1000), rng.index(plan.nodes));
     let fault = if rng.chance(700) {
         Action::FlipBit(node, part, rng.below(1 << 30))
     } else {
         Action::DeletePart(node, part)
     };
-    let all = [(0, Action::Stop(node)), (400_000, fault), (600_000, Action::Boot(node))];
-    plan.events.extend(all.map(|(after, action)| Event { at: at + after, action }));
+    let actions = [(0, Action::Stop(node)), (400_000, fault), (600_000, Action::Boot(node))];
+    plan.events.extend(actions.map(|(offset, action)| Event { at: at + offset, action }));
     plan.events.sort_by_key(|event| event.at);
 }
 
 /// Adds 1 to 30 leadership transfers.
-fn transfers(plan: &mut Plan) {
+fn add_transfers(plan: &mut Plan) {
     let mut rng = SimRng::new(plan.seed, "transfers");
     if plan.nodes < 2 || !rng.chance(300) {
         return;
@@ -133,7 +133,7 @@ fn transfers(plan: &mut Plan) {
 }
 
 /// Adds 1 to 100 spurious disconnects.
-fn disconnects(plan: &mut Plan) {
+fn add_disconnects(plan: &mut Plan) {
     let mut rng = SimRng::new(plan.seed, "hang-ups");
     if plan.nodes < 2 || !rng.chance(300) {
         return;
@@ -146,27 +146,27 @@ fn disconnects(plan: &mut Plan) {
 }
 
 /// Adds membership changes. Some nodes may start outside the group.
-fn members(plan: &mut Plan) {
+fn add_membership_changes(plan: &mut Plan) {
     let mut rng = SimRng::new(plan.seed, "members");
     // With this probability, about a third of all plans change their membership.
-    if plan.nodes < 3 || plan.damages_disk() || !rng.chance(450) {
+    if plan.nodes < 3 || plan.corrupts_disk() || !rng.chance(450) {
         return;
     }
     if rng.chance(400) {
         plan.non_members = rng.within(1, plan.nodes as u64 - 1) as usize;
     }
     let changes = rng.choose(&[2, 6, 20, 60]);
-    add_changes(plan, changes, &mut rng);
+    add_random_configurations(plan, changes, &mut rng);
 }
 
 /// Adds one membership change per 100 ms. Most succeed, unless there are many other faults.
-pub(crate) fn change_members_always(plan: &mut Plan) {
+pub(crate) fn add_continuous_membership_changes(plan: &mut Plan) {
     plan.events.retain(|event| !loses_data(&event.action));
     // With memory for only a few entries, a new member takes minutes to catch up.
     plan.options.retain(|(name, _)| name != "raft.max_logs_in_memory_bytes");
     if plan.nodes >= 3 {
         let mut rng = SimRng::new(plan.seed, "many changes");
-        add_changes(plan, plan.fault_ms / 100, &mut rng);
+        add_random_configurations(plan, plan.fault_ms / 100, &mut rng);
     }
 }
 
@@ -175,7 +175,7 @@ const fn loses_data(action: &Action) -> bool {
     matches!(action, Action::FlipBit(..) | Action::DeletePart(..) | Action::Wipe(_))
 }
 
-fn add_changes(plan: &mut Plan, changes: u64, rng: &mut SimRng) {
+fn add_random_configurations(plan: &mut Plan, changes: u64, rng: &mut SimRng) {
     for _ in 0..changes {
         let at = rng.within(500_000, plan.fault_ms * 1000);
         let (mut voters, mut learners) = (Vec::new(), Vec::new());
@@ -197,12 +197,12 @@ fn add_changes(plan: &mut Plan, changes: u64, rng: &mut SimRng) {
 }
 
 /// Wipes the disks of members, which restart under the same ID.
-fn wiped(plan: &mut Plan) {
+fn add_wipes(plan: &mut Plan) {
     let mut rng = SimRng::new(plan.seed, "emptied");
-    let unsynced = plan.options.iter().any(|(name, _)| name == "raft.sync");
+    let is_fsync_off = plan.options.iter().any(|(name, _)| name == "raft.sync");
     let voters = plan.nodes - plan.learners;
     // The other voters must form a quorum in every configuration.
-    if voters < 3 || plan.damages_disk() || unsynced || plan.non_members > 0 || !rng.chance(700) {
+    if voters < 3 || plan.corrupts_disk() || is_fsync_off || plan.non_members > 0 || !rng.chance(700) {
         return;
     }
     plan.events.retain(|event| match &event.action {
@@ -217,10 +217,10 @@ fn wiped(plan: &mut Plan) {
 }
 
 /// Backs up the data directories, so that a stale backup is restored later.
-fn stale_backups(plan: &mut Plan) {
+fn add_stale_backups(plan: &mut Plan) {
     let mut rng = SimRng::new(plan.seed, "old copies");
     let voters = plan.nodes - plan.learners;
-    if voters < 3 || plan.damages_disk() || !rng.chance(100) {
+    if voters < 3 || plan.corrupts_disk() || !rng.chance(100) {
         return;
     }
     let at = rng.within(plan.fault_ms * 200, plan.fault_ms * 900);
@@ -229,37 +229,37 @@ fn stale_backups(plan: &mut Plan) {
 }
 
 /// Enables lease reads, and limits clock faults to what leases tolerate.
-fn leases(plan: &mut Plan) {
+fn has_leases(plan: &mut Plan) {
     if !plan.load.read_index || !SimRng::new(plan.seed, "leases").chance(400) {
         return;
     }
     plan.options.push(("raft.read_only_options".to_owned(), "lease_based".to_owned()));
-    let bounded = |drift: i64| drift.clamp(-MAX_LEASE_DRIFT, MAX_LEASE_DRIFT);
-    plan.drifts.iter_mut().for_each(|drift| *drift = bounded(*drift));
+    let clamp_drift = |drift: i64| drift.clamp(-MAX_LEASE_DRIFT, MAX_LEASE_DRIFT);
+    plan.drifts.iter_mut().for_each(|drift| *drift = clamp_drift(*drift));
     plan.events.retain(|event| !matches!(event.action, Action::ClockJump(..)));
     for event in &mut plan.events {
         if let Action::Drift(_, drift) = &mut event.action {
-            *drift = bounded(*drift);
+            *drift = clamp_drift(*drift);
         }
     }
 }
 
 /// Assigns election priorities. Some or all members may get priority 0.
-fn priorities(plan: &mut Plan) {
+fn assign_priorities(plan: &mut Plan) {
     let mut rng = SimRng::new(plan.seed, "priorities");
     if plan.nodes < 2 || !rng.chance(300) {
         return;
     }
-    let known =
+    let choices =
         rng.choose(&[&[100, 50, 0][..], &[100, 0], &[100, 50, 20, 10], &[100, -1, 0], &[0]]);
-    plan.priorities = (0..plan.nodes).map(|_| rng.choose(known)).collect();
+    plan.priorities = (0..plan.nodes).map(|_| rng.choose(choices)).collect();
     if rng.chance(400) {
         plan.options.push(("raft.prefer_higher_priority".to_owned(), "true".to_owned()));
     }
 }
 
 /// Makes some or all members emulate SOFAJRaft.
-fn sofajraft(plan: &mut Plan) {
+fn emulate_sofajraft(plan: &mut Plan) {
     let mut rng = SimRng::new(plan.seed, "plain");
     if plan.nodes < 2 || !rng.chance(100) {
         return;
@@ -271,19 +271,19 @@ fn sofajraft(plan: &mut Plan) {
 }
 
 /// Gives members different options.
-fn node_overrides(plan: &mut Plan) {
+fn add_node_overrides(plan: &mut Plan) {
     let mut rng = SimRng::new(plan.seed, "own options");
     if plan.nodes < 2 || !rng.chance(150) {
         return;
     }
-    let timeout = option(plan, "election_timeout_ms").unwrap_or(1000);
-    let leases = plan.options.iter().any(|(name, _)| name == "raft.read_only_options");
+    let timeout = numeric_option(plan, "election_timeout_ms").unwrap_or(1000);
+    let has_leases = plan.options.iter().any(|(name, _)| name == "raft.read_only_options");
     for node in 0..plan.nodes {
         let mut set =
             |name: &str, value: &str| plan.node_overrides.push((node, name.into(), value.into()));
         if rng.chance(500) {
-            let longer = timeout * rng.choose(&[5, 6, 8]) / 4;
-            set("election_timeout_ms", &longer.to_string());
+            let longer_timeout = timeout * rng.choose(&[5, 6, 8]) / 4;
+            set("election_timeout_ms", &longer_timeout.to_string());
         }
         if rng.chance(300) {
             set("raft.max_entries_size", &rng.choose(&[1, 5]).to_string());
@@ -291,14 +291,14 @@ fn node_overrides(plan: &mut Plan) {
         if rng.chance(300) {
             set("raft.replicator_pipeline", "false");
         }
-        if leases && rng.chance(500) {
+        if has_leases && rng.chance(500) {
             set("raft.read_only_options", "safe");
         }
     }
 }
 
 /// Enables the final phase with a permanent quorum loss.
-fn survivors(plan: &mut Plan) {
+fn enable_quorum_loss(plan: &mut Plan) {
     let mut rng = SimRng::new(plan.seed, "survivors");
     let voters = plan.nodes - plan.learners;
     if voters > 2 && plan.sofajraft.is_empty() && rng.chance(100) {
@@ -307,7 +307,7 @@ fn survivors(plan: &mut Plan) {
 }
 
 /// Adds read errors and state machine failures on single members.
-fn node_failures(plan: &mut Plan) {
+fn add_node_failures(plan: &mut Plan) {
     let mut rng = SimRng::new(plan.seed, "failures of one");
     if !rng.chance(100) {
         return;
@@ -327,7 +327,7 @@ fn node_failures(plan: &mut Plan) {
 }
 
 /// Adds requests from another group with the same name.
-fn foreign_group(plan: &mut Plan) {
+fn add_foreign_requests(plan: &mut Plan) {
     let mut rng = SimRng::new(plan.seed, "another group");
     if !rng.chance(100) {
         return;
@@ -340,7 +340,7 @@ fn foreign_group(plan: &mut Plan) {
 }
 
 /// Makes a third of the plans forwarding groups, some with a skewed wall clock.
-fn forwarding(plan: &mut Plan) {
+fn enable_forwarding(plan: &mut Plan) {
     // SOFAJRaft cannot be a member of a forwarding group.
     plan.forwarding = plan.sofajraft.is_empty() && SimRng::new(plan.seed, "routed").chance(360);
     let mut rng = SimRng::new(plan.seed, "dates");
@@ -352,22 +352,22 @@ fn forwarding(plan: &mut Plan) {
     let node = rng.index(voters);
     for _ in 0..rng.choose(&[1, 1, 3]) {
         let at = rng.within(500_000, plan.fault_ms * 1000);
-        let action = Action::SkewWallClock(node, rng.choose(&[HOUR, -HOUR, 63 * YEAR]));
+        let action = Action::SkewWallClock(node, rng.choose(&[HOUR_MS, -HOUR_MS, 63 * YEAR_MS]));
         plan.events.push(Event { at, action });
     }
     plan.events.sort_by_key(|event| event.at);
 }
 
 /// In milliseconds.
-const HOUR: i64 = 3_600_000;
-const YEAR: i64 = 365 * 24 * HOUR;
+const HOUR_MS: i64 = 3_600_000;
+const YEAR_MS: i64 = 365 * 24 * HOUR_MS;
 
 /// The maximum drift with lease reads, in parts per million. A lease lasts 90% of the granted time,
 /// so clock rates may differ by a factor of 1/0.9, which exceeds 1.05/0.95.
 const MAX_LEASE_DRIFT: i64 = 50_000;
 
 /// Stalls the disk of one node, or of all nodes at once.
-fn stalled_disks(plan: &mut Plan) {
+fn add_disk_stalls(plan: &mut Plan) {
     let mut rng = SimRng::new(plan.seed, "hung disks");
     if !rng.chance(80) {
         return;
@@ -375,8 +375,8 @@ fn stalled_disks(plan: &mut Plan) {
     for _ in 0..rng.within(1, 4) {
         let at = rng.within(500_000, plan.fault_ms * 1000);
         let micros = rng.choose(&[20_000, 300_000, 3_000_000, 60_000_000]);
-        let (all, one) = (rng.chance(300), rng.index(plan.nodes));
-        let nodes = (0..plan.nodes).filter(|&node| all || node == one);
+        let (stalls_all, stalled_node) = (rng.chance(300), rng.index(plan.nodes));
+        let nodes = (0..plan.nodes).filter(|&node| stalls_all || node == stalled_node);
         plan.events.extend(nodes.map(|node| Event { at, action: Action::StallDisk(node, micros) }));
     }
     plan.events.sort_by_key(|event| event.at);

@@ -19,13 +19,13 @@ pub struct Violation {
 impl Violation {
     /// Returns the name of the invariant, such as `I-5`.
     pub fn invariant(&self) -> String {
-        invariant_of(&self.text)
+        invariant_name(&self.text)
     }
 }
 
 /// Extracts the invariant name from a message: the text before the first colon, with hyphens for
 /// spaces.
-pub fn invariant_of(text: &str) -> String {
+pub fn invariant_name(text: &str) -> String {
     let invariant = text.split(':').next().unwrap_or(text);
     invariant.split_whitespace().collect::<Vec<_>>().join("-")
 }
@@ -56,15 +56,15 @@ pub fn shrink(
 ) -> Result<ShrinkResult, String> {
     let violation = run(plan).ok_or("the plan causes no violation, so it cannot be shrunk")?;
     let (invariant, best) = (violation.invariant(), plan.clone());
-    let tried_in_vain = Vec::new();
+    let rejected_plans = Vec::new();
     let mut shrinker =
-        Shrinker { best, violation, invariant, tried_in_vain, runs: 1, budget, run, report };
-    shrinker.all();
+        Shrinker { best, violation, invariant, rejected_plans, runs: 1, budget, run, report };
+    shrinker.minimize();
     let Shrinker { mut best, violation, invariant, runs, .. } = shrinker;
-    let (before, after) = (plan.events.len(), best.events.len());
+    let (events_before, events_after) = (plan.events.len(), best.events.len());
     best.comments = vec![
         violation.text.clone(),
-        format!("Shrunk from {before} events to {after} in {runs} runs."),
+        format!("Shrunk from {events_before} events to {events_after} in {runs} runs."),
     ];
     best.expect = Some(invariant);
     Ok(ShrinkResult { plan: best, violation, runs })
@@ -75,7 +75,7 @@ struct Shrinker<'a> {
     violation: Violation,
     invariant: String,
     /// Candidates that did not reproduce the violation. Different steps can produce the same one.
-    tried_in_vain: Vec<Plan>,
+    rejected_plans: Vec<Plan>,
     runs: usize,
     budget: usize,
     run: RunPlan<'a>,
@@ -83,9 +83,9 @@ struct Shrinker<'a> {
 }
 
 /// A named simplification of the settings.
-type Setting = (&'static str, fn(&mut Plan));
+type Simplification = (&'static str, fn(&mut Plan));
 
-const SETTINGS: [Setting; 26] = [
+const SIMPLIFICATIONS: [Simplification; 26] = [
     ("no healthy-quorum phase", |plan| plan.healthy_quorum = false),
     ("no survivors", |plan| plan.survivors = 0),
     ("no per-node options", |plan| plan.node_overrides.clear()),
@@ -115,32 +115,32 @@ const SETTINGS: [Setting; 26] = [
 ];
 
 impl Shrinker<'_> {
-    fn all(&mut self) {
+    fn minimize(&mut self) {
         loop {
-            let before = self.best.clone();
-            self.end_early();
-            self.fewer_events();
+            let previous = self.best.clone();
+            self.remove_after_violation();
+            self.remove_events();
             // Do this early, since fewer nodes make all later runs faster.
-            self.fewer_nodes();
-            self.shorter();
-            self.simpler_settings();
-            if self.best == before || self.runs >= self.budget {
+            self.remove_nodes();
+            self.shorten_fault_phase();
+            self.simplify_settings();
+            if self.best == previous || self.runs >= self.budget {
                 break;
             }
         }
-        self.simpler_events();
+        self.simplify_events();
     }
 
     /// Runs a candidate, and keeps it if it violates the same invariant.
     fn try_plan(&mut self, step: &str, plan: Plan) -> bool {
-        if plan == self.best || self.tried_in_vain.contains(&plan) || self.runs >= self.budget {
+        if plan == self.best || self.rejected_plans.contains(&plan) || self.runs >= self.budget {
             return false;
         }
         self.runs += 1;
         let Some(violation) =
             (self.run)(&plan).filter(|violation| violation.invariant() == self.invariant)
         else {
-            self.tried_in_vain.push(plan);
+            self.rejected_plans.push(plan);
             return false;
         };
         (self.best, self.violation) = (plan, violation);
@@ -153,29 +153,29 @@ impl Shrinker<'_> {
         true
     }
 
-    fn with(&mut self, step: &str, change: impl FnOnce(&mut Plan)) -> bool {
+    fn try_change(&mut self, step: &str, change: impl FnOnce(&mut Plan)) -> bool {
         let mut plan = self.best.clone();
         change(&mut plan);
         self.try_plan(step, plan)
     }
 
     /// Removes everything after the violation.
-    fn end_early(&mut self) {
+    fn remove_after_violation(&mut self) {
         let at = self.violation.at;
-        self.with("nothing after the violation", |plan| {
+        self.try_change("nothing after the violation", |plan| {
             plan.events.retain(|event| event.at * 1000 <= at);
             plan.fault_ms = plan.fault_ms.min((at / 1_000_000).saturating_add(1));
         });
     }
 
     /// Removes chunks of events, the largest first (delta debugging).
-    fn fewer_events(&mut self) {
+    fn remove_events(&mut self) {
         let mut size = self.best.events.len();
         while size > 0 {
             let mut from = 0;
             while from < self.best.events.len() {
                 let to = (from + size).min(self.best.events.len());
-                if !self.with("fewer events", |plan| drop(plan.events.drain(from..to))) {
+                if !self.try_change("fewer events", |plan| drop(plan.events.drain(from..to))) {
                     from = to;
                 }
             }
@@ -183,48 +183,48 @@ impl Shrinker<'_> {
         }
     }
 
-    fn shorter(&mut self) {
-        for (part, of) in [(1, 2), (1, 2), (1, 2), (3, 4), (3, 4), (9, 10)] {
-            self.with("shorter", |plan| {
-                plan.fault_ms = plan.fault_ms * part / of;
+    fn shorten_fault_phase(&mut self) {
+        for (numerator, denominator) in [(1, 2), (1, 2), (1, 2), (3, 4), (3, 4), (9, 10)] {
+            self.try_change("shorter", |plan| {
+                plan.fault_ms = plan.fault_ms * numerator / denominator;
                 let end = plan.fault_ms * 1000;
                 plan.events.retain(|event| event.at < end);
             });
         }
     }
 
-    fn fewer_nodes(&mut self) {
+    fn remove_nodes(&mut self) {
         for nodes in 1..self.best.nodes {
-            if self.with("fewer nodes", |plan| keep_nodes(plan, nodes)) {
+            if self.try_change("fewer nodes", |plan| keep_nodes(plan, nodes)) {
                 return;
             }
         }
     }
 
-    fn simpler_settings(&mut self) {
-        for (step, change) in SETTINGS {
-            self.with(step, change);
+    fn simplify_settings(&mut self) {
+        for (step, change) in SIMPLIFICATIONS {
+            self.try_change(step, change);
         }
         for (name, _) in self.best.options.clone() {
             let step = format!("default {name}");
-            self.with(&step, |plan| plan.options.retain(|(other, _)| *other != name));
+            self.try_change(&step, |plan| plan.options.retain(|(other, _)| *other != name));
         }
     }
 
-    fn simpler_events(&mut self) {
-        for place in 0..self.best.events.len() {
-            for action in simpler(&self.best.events[place].action) {
-                if self.with("a simpler event", |plan| plan.events[place].action = action) {
+    fn simplify_events(&mut self) {
+        for index in 0..self.best.events.len() {
+            for action in simpler_actions(&self.best.events[index].action) {
+                if self.try_change("a simpler event", |plan| plan.events[index].action = action) {
                     break;
                 }
             }
-            for step in [1_000_000, 100_000, 10_000, 1_000] {
+            for granularity in [1_000_000, 100_000, 10_000, 1_000] {
                 // Preserve the order of events.
-                let round = |event: &mut Event, before: u64| {
-                    event.at = (event.at / step * step).max(before);
+                let round = |event: &mut Event, previous_at: u64| {
+                    event.at = (event.at / granularity * granularity).max(previous_at);
                 };
-                let before = place.checked_sub(1).map_or(0, |last| self.best.events[last].at);
-                if self.with("a round time", |plan| round(&mut plan.events[place], before)) {
+                let previous_at = index.checked_sub(1).map_or(0, |last| self.best.events[last].at);
+                if self.try_change("a round time", |plan| round(&mut plan.events[index], previous_at)) {
                     break;
                 }
             }
@@ -247,35 +247,35 @@ fn keep_nodes(plan: &mut Plan, nodes: usize) {
     }
     plan.events.retain(|event| event.action.nodes().into_iter().all(|node| node < nodes));
     for event in &mut plan.events {
-        if let Action::Split(side) = &mut event.action {
-            *side &= (1 << nodes) - 1;
+        if let Action::Split(mask) = &mut event.action {
+            *mask &= (1 << nodes) - 1;
         }
     }
 }
 
 /// Returns simpler alternatives to `action`.
-fn simpler(action: &Action) -> Vec<Action> {
+fn simpler_actions(action: &Action) -> Vec<Action> {
     let simpler_modes = |mode: &CrashMode| match mode {
         CrashMode::Kill => vec![],
         CrashMode::Power => vec![CrashMode::Kill],
         CrashMode::Tear(_) => vec![CrashMode::Kill, CrashMode::Power],
     };
-    let with = |mode: &CrashMode, make: &dyn Fn(CrashMode) -> Action| -> Vec<Action> {
+    let with_simpler_modes = |mode: &CrashMode, make: &dyn Fn(CrashMode) -> Action| -> Vec<Action> {
         simpler_modes(mode).into_iter().map(make).collect()
     };
     match action {
-        Action::Crash(node, mode) => with(mode, &|mode| Action::Crash(*node, mode)),
-        Action::Blackout(mode) => with(mode, &Action::Blackout),
+        Action::Crash(node, mode) => with_simpler_modes(mode, &|mode| Action::Crash(*node, mode)),
+        Action::Blackout(mode) => with_simpler_modes(mode, &Action::Blackout),
         Action::CrashAt(node, mode, nth, point) => {
-            let mut all = vec![Action::Crash(*node, *mode)];
-            all.extend(with(mode, &|mode| Action::CrashAt(*node, mode, *nth, point.clone())));
-            all.push(Action::CrashAt(*node, *mode, 1, point.clone()));
-            all
+            let mut actions = vec![Action::Crash(*node, *mode)];
+            actions.extend(with_simpler_modes(mode, &|mode| Action::CrashAt(*node, mode, *nth, point.clone())));
+            actions.push(Action::CrashAt(*node, *mode, 1, point.clone()));
+            actions
         }
         Action::CrashAtOp(node, mode, nth) => {
-            let mut all = vec![Action::Crash(*node, *mode)];
-            all.extend(with(mode, &|mode| Action::CrashAtOp(*node, mode, *nth)));
-            all
+            let mut actions = vec![Action::Crash(*node, *mode)];
+            actions.extend(with_simpler_modes(mode, &|mode| Action::CrashAtOp(*node, mode, *nth)));
+            actions
         }
         Action::Stop(node) => vec![Action::Crash(*node, CrashMode::Kill)],
         _ => Vec::new(),
@@ -284,15 +284,15 @@ fn simpler(action: &Action) -> Vec<Action> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::swarm::plan_of;
+    use super::super::swarm::generate_plan;
     use super::*;
 
-    fn at(time: u64, action: Action) -> Event {
+    fn event(time: u64, action: Action) -> Event {
         Event { at: time, action }
     }
 
     /// A fake run that fails if node 1 crashes and node 0 then loses power.
-    fn violation(plan: &Plan) -> Option<Violation> {
+    fn fake_run(plan: &Plan) -> Option<Violation> {
         let find =
             |predicate: fn(&Action) -> bool| plan.events.iter().find(|e| predicate(&e.action));
         let first = find(|action| matches!(action, Action::Crash(1, _)))?;
@@ -303,14 +303,14 @@ mod tests {
     }
 
     fn long_plan() -> Plan {
-        let noise = (0..200).map(|n| at(n * 31, Action::Pause(n as usize % 5, 7)));
+        let noise = (0..200).map(|n| event(n * 31, Action::Pause(n as usize % 5, 7)));
         let mut events: Vec<Event> = noise.collect();
-        events.push(at(2_345_678, Action::Crash(1, CrashMode::Tear(9))));
-        events.push(at(2_900_123, Action::Heal));
-        events.push(at(3_456_789, Action::Crash(0, CrashMode::Power)));
-        events.push(at(4_000_000, Action::Boot(0)));
+        events.push(event(2_345_678, Action::Crash(1, CrashMode::Tear(9))));
+        events.push(event(2_900_123, Action::Heal));
+        events.push(event(3_456_789, Action::Crash(0, CrashMode::Power)));
+        events.push(event(4_000_000, Action::Boot(0)));
         events.sort_by_key(|event| event.at);
-        let mut plan = Plan { nodes: 5, events, ..plan_of(77) };
+        let mut plan = Plan { nodes: 5, events, ..generate_plan(77) };
         plan.load.clients = 8;
         plan
     }
@@ -319,27 +319,27 @@ mod tests {
     fn removes_irrelevant_events_and_settings() {
         let plan = long_plan();
         let mut reports = 0;
-        let small = shrink(&plan, 500, &mut violation, &mut |_| reports += 1).unwrap();
+        let result = shrink(&plan, 500, &mut fake_run, &mut |_| reports += 1).unwrap();
         let defaults = Plan::default();
-        assert_eq!(small.plan.events.len(), 2, "{}", small.plan);
-        assert_eq!(small.plan.events[0], at(2_000_000, Action::Crash(1, CrashMode::Kill)));
-        assert_eq!(small.plan.events[1], at(3_000_000, Action::Crash(0, CrashMode::Power)));
-        assert_eq!((small.plan.nodes, small.plan.load.clients), (2, 2));
-        assert_eq!((small.plan.net, small.plan.disk), (defaults.net, defaults.disk));
-        assert!(small.plan.options.is_empty() && small.plan.seed == 77);
-        assert_eq!(small.plan.expect.as_deref(), Some("I-12"));
-        assert!(reports > 5 && small.runs <= 500);
-        let again: Plan = small.plan.to_string().parse().unwrap();
-        assert_eq!(again, small.plan);
+        assert_eq!(result.plan.events.len(), 2, "{}", result.plan);
+        assert_eq!(result.plan.events[0], event(2_000_000, Action::Crash(1, CrashMode::Kill)));
+        assert_eq!(result.plan.events[1], event(3_000_000, Action::Crash(0, CrashMode::Power)));
+        assert_eq!((result.plan.nodes, result.plan.load.clients), (2, 2));
+        assert_eq!((result.plan.net, result.plan.disk), (defaults.net, defaults.disk));
+        assert!(result.plan.options.is_empty() && result.plan.seed == 77);
+        assert_eq!(result.plan.expect.as_deref(), Some("I-12"));
+        assert!(reports > 5 && result.runs <= 500);
+        let parsed: Plan = result.plan.to_string().parse().unwrap();
+        assert_eq!(parsed, result.plan);
     }
 
     #[test]
-    fn never_runs_a_plan_twice() {
-        let mut tried = Vec::new();
+    fn never_runs_same_plan_twice() {
+        let mut tried_plans = Vec::new();
         let mut run = |plan: &Plan| {
-            assert!(!tried.contains(plan), "{plan}");
-            tried.push(plan.clone());
-            violation(plan)
+            assert!(!tried_plans.contains(plan), "{plan}");
+            tried_plans.push(plan.clone());
+            fake_run(plan)
         };
         shrink(&long_plan(), 500, &mut run, &mut |_| {}).unwrap();
     }
@@ -347,23 +347,23 @@ mod tests {
     #[test]
     fn respects_budget_and_ignores_other_invariants() {
         let mut runs = 0;
-        let mut count = |plan: &Plan| {
+        let mut counting_run = |plan: &Plan| {
             runs += 1;
-            violation(plan).or_else(|| Some(Violation { text: "I-3: other".to_owned(), at: 0 }))
+            fake_run(plan).or_else(|| Some(Violation { text: "I-3: other".to_owned(), at: 0 }))
         };
-        let small = shrink(&long_plan(), 9, &mut count, &mut |_| {}).unwrap();
-        assert_eq!((runs, small.runs), (9, 9));
-        assert_eq!(small.violation.invariant(), "I-12");
+        let result = shrink(&long_plan(), 9, &mut counting_run, &mut |_| {}).unwrap();
+        assert_eq!((runs, result.runs), (9, 9));
+        assert_eq!(result.violation.invariant(), "I-12");
     }
 
     #[test]
     fn rejects_plan_without_violation() {
-        assert!(shrink(&Plan::default(), 9, &mut violation, &mut |_| {}).is_err());
+        assert!(shrink(&Plan::default(), 9, &mut fake_run, &mut |_| {}).is_err());
     }
 
     #[test]
     fn extracts_invariant_name() {
-        let rules = ["I-5: two: leaders", "a panic: x", "a node stays"].map(invariant_of);
-        assert_eq!(rules, ["I-5", "a-panic", "a-node-stays"]);
+        let names = ["I-5: two: leaders", "a panic: x", "a node stays"].map(invariant_name);
+        assert_eq!(names, ["I-5", "a-panic", "a-node-stays"]);
     }
 }

@@ -1,14 +1,14 @@
 //! Generates a plan from a seed by swarm testing: each plan omits most kinds of faults, because one
 //! kind can mask another.
 
-use super::{Action, CrashMode, Event, Load, Plan};
+use super::{Action, CrashMode, Event, Workload, Plan};
 use crate::sim::executor::scheduler::Policy;
 use crate::sim::net::links::NetProfile;
 use crate::sim::rng::SimRng;
 use crate::sim::storage::log::DiskLatency;
 
 /// Generates the plan for `seed`.
-pub fn plan_of(seed: u64) -> Plan {
+pub fn generate_plan(seed: u64) -> Plan {
     let mut rng = SimRng::new(seed, "plan");
     let nodes = rng.choose(&[1, 2, 3, 3, 3, 3, 5, 5, 5, 7]);
     let fault_ms = rng.choose(&[5_000, 10_000, 10_000, 20_000]);
@@ -30,20 +30,20 @@ pub fn plan_of(seed: u64) -> Plan {
         ..Plan::default()
     };
     let voters = nodes - plan.learners;
-    let faults = Faults::new(&mut rng, nodes, voters);
-    if faults.mode == KILL && SimRng::new(seed, "sync").chance(300) {
+    let faults = FaultWeights::new(&mut rng, nodes, voters);
+    if faults.mode == KILL_ONLY && SimRng::new(seed, "sync").chance(300) {
         // Without power failures, data in the page cache is safe.
         plan.options.push(("raft.sync".to_owned(), "false".to_owned()));
     }
     plan.events = faults.events(&mut rng, fault_ms * 1000);
-    super::rare_faults::add_to(&mut plan);
+    super::rare_faults::add_rare_faults(&mut plan);
     plan
 }
 
 /// Generates the plan for `seed`, with continuous membership changes.
 pub fn plan_with_changes(seed: u64) -> Plan {
-    let mut plan = plan_of(seed);
-    super::rare_faults::change_members_always(&mut plan);
+    let mut plan = generate_plan(seed);
+    super::rare_faults::add_continuous_membership_changes(&mut plan);
     plan
 }
 
@@ -51,8 +51,8 @@ pub fn plan_with_changes(seed: u64) -> Plan {
 /// remain. A separate stream leaves the rest of the plan unchanged.
 fn learners(seed: u64, nodes: usize) -> usize {
     let mut rng = SimRng::new(seed, "learners");
-    let some = nodes > 2 && rng.chance(150);
-    if some { rng.choose(&[1, 1, 2]).min(nodes - 2) } else { 0 }
+    let has_learners = nodes > 2 && rng.chance(150);
+    if has_learners { rng.choose(&[1, 1, 2]).min(nodes - 2) } else { 0 }
 }
 
 fn policy(rng: &mut SimRng, nodes: usize) -> Policy {
@@ -70,14 +70,14 @@ fn policy(rng: &mut SimRng, nodes: usize) -> Policy {
 
 fn net(rng: &mut SimRng) -> NetProfile {
     let delay = rng.choose(&[(50, 200), (100, 1_000), (1_000, 10_000), (500, 50_000)]);
-    let maybe = |rng: &mut SimRng, values: &[u64]| {
+    let choose_or_zero = |rng: &mut SimRng, values: &[u64]| {
         if rng.chance(500) { rng.choose(values) } else { 0 }
     };
     NetProfile {
         delay,
-        tail: (maybe(rng, &[2, 10, 50]), rng.choose(&[20_000, 300_000, 4_000_000])),
-        loss: maybe(rng, &[1, 10, 50, 200]),
-        duplicate: maybe(rng, &[5, 50, 300]),
+        tail: (choose_or_zero(rng, &[2, 10, 50]), rng.choose(&[20_000, 300_000, 4_000_000])),
+        loss: choose_or_zero(rng, &[1, 10, 50, 200]),
+        duplicate: choose_or_zero(rng, &[5, 50, 300]),
         in_order: rng.chance(600),
         reports_loss: rng.chance(600),
         ..NetProfile::default()
@@ -119,21 +119,21 @@ fn options(rng: &mut SimRng) -> Vec<(String, String)> {
     if rng.chance(300) {
         set("raft.max_logs_in_memory_bytes", rng.choose(&[2_000, 20_000]));
     }
-    let mut flag = |name: &str, value: bool| options.push((name.to_owned(), value.to_string()));
+    let mut set_flag = |name: &str, value: bool| options.push((name.to_owned(), value.to_string()));
     if rng.chance(300) {
-        flag("raft.step_down_when_vote_timedout", false);
+        set_flag("raft.step_down_when_vote_timedout", false);
     }
     if rng.chance(200) {
-        flag("raft.replicator_pipeline", false);
+        set_flag("raft.replicator_pipeline", false);
     }
     if rng.chance(300) {
-        flag("raft.enable_log_entry_checksum", false);
+        set_flag("raft.enable_log_entry_checksum", false);
     }
     options
 }
 
-fn load(rng: &mut SimRng) -> Load {
-    Load {
+fn load(rng: &mut SimRng) -> Workload {
+    Workload {
         clients: rng.choose(&[1, 3, 5, 8]),
         keys: rng.choose(&[1, 2, 4]),
         think: rng.choose(&[
@@ -148,11 +148,11 @@ fn load(rng: &mut SimRng) -> Load {
     }
 }
 
-/// The value of [`Faults::mode`] for plans with process kills but no power failures.
-const KILL: u64 = 0;
+/// The value of [`FaultWeights::mode`] for plans with process kills but no power failures.
+const KILL_ONLY: u64 = 0;
 
 /// The weight of each kind of fault. Most are 0.
-struct Faults {
+struct FaultWeights {
     nodes: usize,
     voters: usize,
     crash: u64,
@@ -167,52 +167,52 @@ struct Faults {
     clock: u64,
     flip: u64,
     /// The typical time between two faults, in microseconds.
-    gap: u64,
+    interval: u64,
     mode: u64,
 }
 
-impl Faults {
+impl FaultWeights {
     fn new(rng: &mut SimRng, nodes: usize, voters: usize) -> Self {
-        let mut maybe =
+        let mut weight_or_zero =
             |per_mille: u64, weight: u64| if rng.chance(per_mille) { weight } else { 0 };
         Self {
             nodes,
             voters,
-            crash: maybe(500, 10),
-            at_point: maybe(400, 10),
-            at_op: maybe(400, 10),
-            blackout: maybe(200, 2),
-            stop: maybe(200, 3),
-            pause: maybe(300, 6),
-            partition: maybe(500, 10),
-            link: maybe(300, 10),
-            disk: maybe(250, 4),
-            clock: maybe(200, 4),
-            flip: maybe(100, 2),
-            gap: rng.choose(&[100_000, 400_000, 1_500_000]),
+            crash: weight_or_zero(500, 10),
+            at_point: weight_or_zero(400, 10),
+            at_op: weight_or_zero(400, 10),
+            blackout: weight_or_zero(200, 2),
+            stop: weight_or_zero(200, 3),
+            pause: weight_or_zero(300, 6),
+            partition: weight_or_zero(500, 10),
+            link: weight_or_zero(300, 10),
+            disk: weight_or_zero(250, 4),
+            clock: weight_or_zero(200, 4),
+            flip: weight_or_zero(100, 2),
+            interval: rng.choose(&[100_000, 400_000, 1_500_000]),
             mode: rng.below(4),
         }
     }
 
-    fn events(&self, rng: &mut SimRng, end: u64) -> Vec<Event> {
+    fn generate_events(&self, rng: &mut SimRng, end: u64) -> Vec<Event> {
         let mut events = Vec::new();
         // Usually wait for the first election, which early faults might prevent entirely.
         let mut at = if rng.chance(800) { rng.within(500_000, 4_000_000) } else { 0 };
         while at < end {
-            let add = &mut |after: u64, action: Action| {
-                events.push(Event { at: at + after, action });
+            let add = &mut |offset: u64, action: Action| {
+                events.push(Event { at: at + offset, action });
             };
             self.add_fault(rng, add);
-            at += rng.within(self.gap / 10, self.gap * 2);
+            at += rng.within(self.interval / 10, self.interval * 2);
         }
         events.retain(|event| event.at < end);
         events.sort_by_key(|event| event.at);
         events
     }
 
-    fn mode(&self, rng: &mut SimRng) -> CrashMode {
+    fn crash_mode(&self, rng: &mut SimRng) -> CrashMode {
         match self.mode {
-            KILL => CrashMode::Kill,
+            KILL_ONLY => CrashMode::Kill,
             1 => CrashMode::Power,
             2 => CrashMode::Tear(rng.below(1 << 20)),
             _ => match rng.below(3) {
@@ -237,42 +237,42 @@ impl Faults {
             self.clock,
             self.flip,
         ];
-        let mut left = rng.below(weights.iter().sum());
+        let mut remaining = rng.below(weights.iter().sum());
         let kind = weights.iter().position(|&weight| {
-            let hit = left < weight;
-            left = left.saturating_sub(weight);
-            hit
+            let is_selected = remaining < weight;
+            remaining = remaining.saturating_sub(weight);
+            is_selected
         });
         let node = rng.index(self.nodes);
-        let recovery = rng.choose(&[500, 5_000, 30_000, 300_000, 2_000_000]);
+        let outage_micros = rng.choose(&[500, 5_000, 30_000, 300_000, 2_000_000]);
         match kind {
             Some(0) => {
-                add(0, Action::Crash(node, self.mode(rng)));
-                add(recovery, Action::Boot(node));
+                add(0, Action::Crash(node, self.crash_mode(rng)));
+                add(outage_micros, Action::Boot(node));
             }
             Some(1) => {
                 let point = rng.choose(&crate::sim::fault::points::POINTS).to_owned();
                 let nth = rng.choose(&[1, 1, 2, 5, 20]);
-                add(0, Action::CrashAt(node, self.mode(rng), nth, point));
-                add(recovery + 200_000, Action::Boot(node));
+                add(0, Action::CrashAt(node, self.crash_mode(rng), nth, point));
+                add(outage_micros + 200_000, Action::Boot(node));
             }
             Some(2) => {
-                add(0, Action::CrashAtOp(node, self.mode(rng), rng.within(1, 30)));
-                add(recovery + 200_000, Action::Boot(node));
+                add(0, Action::CrashAtOp(node, self.crash_mode(rng), rng.within(1, 30)));
+                add(outage_micros + 200_000, Action::Boot(node));
             }
             Some(3) => {
-                add(0, Action::Blackout(self.mode(rng)));
+                add(0, Action::Blackout(self.crash_mode(rng)));
                 (0..self.nodes)
-                    .for_each(|node| add(recovery + rng.below(recovery), Action::Boot(node)));
+                    .for_each(|node| add(outage_micros + rng.below(outage_micros), Action::Boot(node)));
             }
             Some(4) => {
                 add(0, Action::Stop(node));
-                add(recovery + 500_000, Action::Boot(node));
+                add(outage_micros + 500_000, Action::Boot(node));
             }
             Some(5) => add(0, Action::Pause(node, rng.choose(&[5_000, 200_000, 1_500_000]))),
-            Some(6) => self.partition(rng, recovery, add),
-            Some(7) => self.link(rng, recovery, add),
-            Some(8) => self.disk_fault(rng, node, recovery, add),
+            Some(6) => self.add_partition(rng, outage_micros, add),
+            Some(7) => self.add_link_flaps(rng, outage_micros, add),
+            Some(8) => self.add_disk_fault(rng, node, outage_micros, add),
             Some(9) if rng.chance(500) => {
                 add(0, Action::Drift(node, rng.within(0, 600_000) as i64 - 300_000));
             }
@@ -289,7 +289,7 @@ impl Faults {
         }
     }
 
-    fn partition(&self, rng: &mut SimRng, recovery: u64, add: &mut impl FnMut(u64, Action)) {
+    fn add_partition(&self, rng: &mut SimRng, outage_micros: u64, add: &mut impl FnMut(u64, Action)) {
         let node = rng.index(self.nodes);
         add(
             0,
@@ -299,26 +299,26 @@ impl Faults {
                 _ => Action::Isolate(node),
             },
         );
-        add(recovery + 300_000, Action::Heal);
+        add(outage_micros + 300_000, Action::Heal);
     }
 
-    fn link(&self, rng: &mut SimRng, recovery: u64, add: &mut impl FnMut(u64, Action)) {
+    fn add_link_flaps(&self, rng: &mut SimRng, outage_micros: u64, add: &mut impl FnMut(u64, Action)) {
         let (from, to) = (rng.index(self.nodes), rng.index(self.nodes));
         if from == to {
             return;
         }
         let flaps = rng.choose(&[1, 1, 3, 8]);
         for flap in 0..flaps {
-            add(flap * 2 * recovery, Action::Cut(from, to));
-            add((flap * 2 + 1) * recovery, Action::Reconnect(from, to));
+            add(flap * 2 * outage_micros, Action::Cut(from, to));
+            add((flap * 2 + 1) * outage_micros, Action::Reconnect(from, to));
         }
     }
 
-    fn disk_fault(
+    fn add_disk_fault(
         &self,
         rng: &mut SimRng,
         node: usize,
-        recovery: u64,
+        outage_micros: u64,
         add: &mut impl FnMut(u64, Action),
     ) {
         match rng.below(4) {
@@ -328,6 +328,6 @@ impl Faults {
             _ => return add(0, Action::SlowDisk(node, rng.choose(&[20_000, 200_000, 1_000_000]))),
         }
         // Restart the node in case it failed.
-        add(recovery + 400_000, Action::Boot(node));
+        add(outage_micros + 400_000, Action::Boot(node));
     }
 }

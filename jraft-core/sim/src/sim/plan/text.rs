@@ -3,9 +3,9 @@
 use std::fmt;
 use std::str::FromStr;
 
-use super::{Action, CrashMode, Event, Load, Plan};
+use super::{Action, CrashMode, Event, Workload, Plan};
 use crate::sim::executor::scheduler::Policy;
-use crate::sim::fault::corruption::PARTS;
+use crate::sim::fault::corruption::DATA_DIR_PARTS;
 use crate::sim::net::links::NetProfile;
 use crate::sim::storage::log::DiskLatency;
 
@@ -47,7 +47,7 @@ impl fmt::Display for Action {
             Self::Cut(from, to) => write!(f, "cut {from} {to}"),
             Self::Reconnect(from, to) => write!(f, "reconnect {from} {to}"),
             Self::Isolate(node) => write!(f, "isolate {node}"),
-            Self::Split(side) => write!(f, "split {side}"),
+            Self::Split(mask) => write!(f, "split {mask}"),
             Self::Bridge(node) => write!(f, "bridge {node}"),
             Self::Heal => f.write_str("heal"),
             Self::FailSync(node, false) => write!(f, "fail-sync {node} keep"),
@@ -71,11 +71,11 @@ impl fmt::Display for Action {
             Self::Transfer(node) => write!(f, "transfer {node}"),
             Self::Disconnect(node) => write!(f, "disconnect {node}"),
             Self::Members(voters, learners) => {
-                write!(f, "members{}", numbers(voters))?;
+                write!(f, "members{}", format_numbers(voters))?;
                 if learners.is_empty() {
                     Ok(())
                 } else {
-                    write!(f, " learners{}", numbers(learners))
+                    write!(f, " learners{}", format_numbers(learners))
                 }
             }
             Self::Blackout(mode) => write!(f, "blackout {mode}"),
@@ -143,9 +143,9 @@ impl<'a> Words<'a> {
     fn part(&mut self) -> Result<String, String> {
         let word = self.word()?;
         let error = || {
-            format!("unknown data directory part {word:?}: expected one of {}", PARTS.join(", "))
+            format!("unknown data directory part {word:?}: expected one of {}", DATA_DIR_PARTS.join(", "))
         };
-        PARTS.contains(&word).then(|| word.to_owned()).ok_or_else(error)
+        DATA_DIR_PARTS.contains(&word).then(|| word.to_owned()).ok_or_else(error)
     }
 
     fn rest(&mut self) -> String {
@@ -219,10 +219,10 @@ impl fmt::Display for Plan {
             writeln!(f, "non-members {}", self.non_members)?;
         }
         if !self.priorities.is_empty() {
-            writeln!(f, "priorities{}", numbers(&self.priorities))?;
+            writeln!(f, "priorities{}", format_numbers(&self.priorities))?;
         }
         if !self.sofajraft.is_empty() {
-            writeln!(f, "sofajraft{}", numbers(&self.sofajraft))?;
+            writeln!(f, "sofajraft{}", format_numbers(&self.sofajraft))?;
         }
         if self.forwarding {
             writeln!(f, "forwarding")?;
@@ -255,7 +255,7 @@ impl fmt::Display for Plan {
             writeln!(f, "snapshots")?;
         }
         if !self.drifts.is_empty() {
-            writeln!(f, "drifts{}", numbers(&self.drifts))?;
+            writeln!(f, "drifts{}", format_numbers(&self.drifts))?;
         }
         for (name, value) in &self.options {
             writeln!(f, "option {name} {value}")?;
@@ -263,7 +263,7 @@ impl fmt::Display for Plan {
         for (node, name, value) in &self.node_overrides {
             writeln!(f, "node-option {node} {name} {value}")?;
         }
-        let Load { clients, keys, think, payload, timeout_ms, read_index } = self.load;
+        let Workload { clients, keys, think, payload, timeout_ms, read_index } = self.load;
         let reads = if read_index { " read-index" } else { "" };
         writeln!(
             f,
@@ -280,8 +280,8 @@ impl fmt::Display for Plan {
         for event in &self.events {
             writeln!(f, "at {} {}", event.at, event.action)?;
         }
-        if let Some(rule) = &self.expect {
-            writeln!(f, "expect {rule}")?;
+        if let Some(invariant) = &self.expect {
+            writeln!(f, "expect {invariant}")?;
         }
         Ok(())
     }
@@ -303,13 +303,13 @@ impl FromStr for Plan {
 
 impl Plan {
     fn parse_line(&mut self, line: &str) -> Result<(), String> {
-        if let Some(comments) = line.strip_prefix('#') {
+        if let Some(comment) = line.strip_prefix('#') {
             self.comments.push(comments.trim().to_owned());
             return Ok(());
         }
         let mut words = Words(line.split_whitespace());
-        let Ok(first) = words.word() else { return Ok(()) };
-        match first {
+        let Ok(keyword) = words.word() else { return Ok(()) };
+        match keyword {
             "seed" => self.seed = words.value()?,
             "nodes" => self.nodes = words.value()?,
             "learners" => self.learners = words.value()?,
@@ -373,7 +373,7 @@ impl Plan {
             return Err(format!("{} survivors are not a minority of the voters", self.survivors));
         }
         // A node with a corrupt disk could not be added back.
-        if self.changes_members() && self.damages_disk() {
+        if self.changes_members() && self.corrupts_disk() {
             return Err("a plan cannot both corrupt a disk and change the membership".to_owned());
         }
         if self.forwarding && !self.sofajraft.is_empty() {
@@ -445,7 +445,7 @@ impl Words<'_> {
         })
     }
 
-    fn load(&mut self) -> Result<Load, String> {
+    fn load(&mut self) -> Result<Workload, String> {
         self.expect("clients")?;
         let clients = self.value()?;
         self.expect("keys")?;
@@ -461,6 +461,6 @@ impl Words<'_> {
             Some("read-index") => true,
             Some(word) => return Err(format!("expected \"read-index\", got {word:?}")),
         };
-        Ok(Load { clients, keys, think, payload, timeout_ms, read_index })
+        Ok(Workload { clients, keys, think, payload, timeout_ms, read_index })
     }
 }

@@ -15,7 +15,7 @@ use jraft_core::storage::{LogIndex, Term};
 
 use super::{await_or_fail, describe, is_converged};
 use crate::checks::Observation;
-use crate::sim::plan::Load;
+use crate::sim::plan::Workload;
 use crate::sim::rng::SimRng;
 use crate::sim::world::World;
 
@@ -81,18 +81,18 @@ impl Outage {
 }
 
 /// The healthy quorum, and the outages of all other nodes.
-struct Core {
+struct HealthyQuorum {
     members: Vec<usize>,
-    outside: Vec<(usize, Outage)>,
+    outages: Vec<(usize, Outage)>,
     /// Whether the nodes outside are connected to each other.
-    outside_connected: bool,
+    are_outsiders_connected: bool,
     /// Whether the phase starts from a converged group with paused clients.
-    idle: bool,
+    is_idle: bool,
     rng: SimRng,
 }
 
 /// Runs the phase. Afterwards all nodes are healthy.
-pub(crate) fn run(world: &Arc<World>, load: Load) {
+pub(crate) fn run(world: &Arc<World>, load: Workload) {
     // Without clients nothing is committed. With two voters, the quorum is the whole group.
     if load.clients == 0 || world.voters() < 3 {
         return;
@@ -101,19 +101,19 @@ pub(crate) fn run(world: &Arc<World>, load: Load) {
     if world.observer.checker.lock().facts.committed_at(LogIndex(1)).is_none() {
         return;
     }
-    let idle =
+    let is_idle =
         SimRng::new(world.executor.seed, "idle core").chance(500) && await_convergence(world);
-    let core = Core::generate(world, idle);
-    if core.is_none() || !idle || world.executor.violation().is_some() {
+    let quorum = HealthyQuorum::generate(world, is_idle);
+    if quorum.is_none() || !is_idle || world.executor.violation().is_some() {
         world.history.set_paused(false);
     }
-    let Some(mut core) = core else { return };
-    core.begin(world);
-    if core.await_start(world)
-        && core.await_stable_leader(world)
-        && core.check_leader_serves(world, load)
+    let Some(mut quorum) = quorum else { return };
+    quorum.start_phase(world);
+    if quorum.await_start(world)
+        && quorum.await_stable_leader(world)
+        && quorum.check_leader_serves(world, load)
     {
-        core.heal_others(world);
+        quorum.heal_outsiders(world);
     }
 }
 
@@ -137,28 +137,28 @@ const fn rpc_timeout(world: &World) -> u64 {
     world.options().rpc.rpc_default_timeout * 1_000_000
 }
 
-impl Core {
+impl HealthyQuorum {
     /// Selects the core and the outages. Returns `None` if no quorum has intact disks.
-    fn generate(world: &World, idle: bool) -> Option<Self> {
+    fn generate(world: &World, is_idle: bool) -> Option<Self> {
         let voters = world.voters();
-        let quorum = voters / 2 + 1;
+        let quorum_size = voters / 2 + 1;
         let mut rng = SimRng::new(world.executor.seed, "core");
         let is_intact =
-            |node: &usize| !world.failed_to_start(*node) && !*world.nodes[*node].damaged.lock();
+            |node: &usize| !world.failed_to_start(*node) && !*world.nodes[*node].is_corrupt.lock();
         let mut members: Vec<usize> = (0..voters).filter(is_intact).collect();
-        if members.len() < quorum {
+        if members.len() < quorum_size {
             return None;
         }
         let max_size = members.len().min(voters - 1);
         let size = if rng.chance(700) {
-            quorum
+            quorum_size
         } else {
-            rng.within(quorum as u64, max_size as u64) as usize
+            rng.within(quorum_size as u64, max_size as u64) as usize
         };
         // Often exclude the leader, since those runs find the most bugs.
         let leader = Self::leader(world).map(|(leader, _)| leader);
-        let excluded = leader.filter(|_| members.len() > size && rng.chance(400));
-        members.retain(|&node| Some(node) != excluded);
+        let excluded_leader = leader.filter(|_| members.len() > size && rng.chance(400));
+        members.retain(|&node| Some(node) != excluded_leader);
         while members.len() > size {
             members.remove(rng.index(members.len()));
         }
@@ -169,33 +169,33 @@ impl Core {
         let is_bridge = rng.chance(400);
         let may_send = world.options().raft.step_down_when_vote_timedout;
         let others = (0..world.nodes.len()).filter(|node| !members.contains(node));
-        let outside = others.map(|node| {
+        let outages = others.map(|node| {
             let outage = Outage::generate(&mut rng, &members);
             let outage = if is_bridge { Outage::Bridged(bridge) } else { outage };
             (node, if may_send { outage } else { outage.without_sending() })
         });
-        let mut outside: Vec<(usize, Outage)> = outside.collect();
+        let mut outages: Vec<(usize, Outage)> = outages.collect();
         let mut stall_rng = SimRng::new(world.executor.seed, "stuck");
-        if !idle && stall_rng.chance(100) {
-            outside.iter_mut().for_each(|(_, outage)| *outage = Outage::DiskStalled);
+        if !is_idle && stall_rng.chance(100) {
+            outages.iter_mut().for_each(|(_, outage)| *outage = Outage::DiskStalled);
         }
-        let outside_connected = is_bridge || rng.chance(500);
-        Some(Self { members, outside, outside_connected, idle, rng })
+        let are_outsiders_connected = is_bridge || rng.chance(500);
+        Some(Self { members, outages, are_outsiders_connected, is_idle, rng })
     }
 
     fn outage(&self, node: usize) -> Option<Outage> {
-        self.outside.iter().find(|(other, _)| *other == node).map(|&(_, outage)| outage)
+        self.outages.iter().find(|(other, _)| *other == node).map(|&(_, outage)| outage)
     }
 
     /// Returns whether `from` can send to `to`.
-    fn reaches(&self, from: usize, to: usize) -> bool {
+    fn can_send(&self, from: usize, to: usize) -> bool {
         match (self.outage(from), self.outage(to)) {
             (None, None) => true,
             (Some(Outage::SendOnly | Outage::DiskStalled), None) => true,
             (None, Some(Outage::ReceiveOnly | Outage::DiskStalled)) => true,
-            (Some(Outage::Bridged(over)), None) => over == to,
-            (None, Some(Outage::Bridged(over))) => over == from,
-            (Some(_), Some(_)) => self.outside_connected,
+            (Some(Outage::Bridged(bridge)), None) => bridge == to,
+            (None, Some(Outage::Bridged(bridge))) => bridge == from,
+            (Some(_), Some(_)) => self.are_outsiders_connected,
             _ => false,
         }
     }
@@ -204,21 +204,21 @@ impl Core {
         let mut links = world.net.links.lock();
         let nodes = world.nodes.len();
         for (from, to) in (0..nodes).flat_map(|from| (0..nodes).map(move |to| (from, to))) {
-            links.set_cut(from, to, from != to && !self.reaches(from, to));
+            links.set_cut(from, to, from != to && !self.can_send(from, to));
         }
     }
 
-    fn begin(&self, world: &Arc<World>) {
+    fn start_phase(&self, world: &Arc<World>) {
         world.note(None, || {
-            format!("healthy quorum {:?}; outages: {:?}", self.members, self.outside)
+            format!("healthy quorum {:?}; outages: {:?}", self.members, self.outages)
         });
         world.heal_network();
-        if self.idle {
+        if self.is_idle {
             // The bandwidth limit can stay, since no node must catch up before an entry can commit.
             world.keep_bandwidth_limits();
         }
         self.cut_links(world);
-        for &(node, outage) in &self.outside {
+        for &(node, outage) in &self.outages {
             world.faults.lock().count(outage.kind());
             match outage {
                 Outage::Down => world.crash(node, crate::sim::plan::CrashMode::Kill),
@@ -237,16 +237,16 @@ impl Core {
 
     /// Restarts the nodes of the core that have failed, or were shutting down when the phase began.
     fn restart_down_nodes(&self, world: &Arc<World>) {
-        let intact = self.members.iter().filter(|&&node| !world.failed_to_start(node));
-        intact.for_each(|&node| world.boot(node));
+        let intact_members = self.members.iter().filter(|&&node| !world.failed_to_start(node));
+        intact_members.for_each(|&node| world.boot(node));
     }
 
     fn await_start(&self, world: &Arc<World>) -> bool {
-        let all = |world: &Arc<World>| {
+        let is_started = |world: &Arc<World>| {
             self.restart_down_nodes(world);
-            self.members.iter().all(|&node| world.is_healthy(node))
+            self.members.iter().is_started(|&node| world.is_healthy(node))
         };
-        await_or_fail(world, RESTART_TIMEOUT_NANOS, all, || {
+        await_or_fail(world, RESTART_TIMEOUT_NANOS, is_started, || {
             "I-27: the healthy quorum did not start".to_owned()
         })
     }
@@ -254,18 +254,18 @@ impl Core {
     /// Returns the leader that a majority follows, and its term.
     fn leader(world: &World) -> Option<(usize, Term)> {
         let status = |node: usize| world.observer.node(node).map(|node| node.status());
-        let known: Vec<_> = (0..world.voters()).map(status).collect();
-        let leads = |node: &usize| {
-            let Some(status_of_node) = known[*node].as_ref() else { return false };
+        let statuses: Vec<_> = (0..world.voters()).map(status).collect();
+        let is_leader = |node: &usize| {
+            let Some(node_status) = statuses[*node].as_ref() else { return false };
             let peer = Some(&world.peers()[*node]);
-            let follows = known
+            let followers = statuses
                 .iter()
                 .flatten()
-                .filter(|other| other.term == status_of_node.term && other.leader.as_ref() == peer);
-            status_of_node.role == Role::Leader && follows.count() > known.len() / 2
+                .filter(|other| other.term == node_status.term && other.leader.as_ref() == peer);
+            node_status.role == Role::Leader && followers.count() > statuses.len() / 2
         };
-        let leader = (0..known.len()).find(leads)?;
-        Some((leader, known[leader].as_ref()?.term))
+        let leader = (0..statuses.len()).find(is_leader)?;
+        Some((leader, statuses[leader].as_ref()?.term))
     }
 
     /// Waits for a stable leader, and for all requests from before the phase to time out.
@@ -274,27 +274,27 @@ impl Core {
         let keeps_leading = Self::leader(world).is_some_and(|(leader, _)| {
             self.members.contains(&leader) && !world.may_transfer(leader)
         });
-        if self.idle && keeps_leading {
+        if self.is_idle && keeps_leading {
             // The group was healthy before, so this leader must not change from now on.
             world.observer.observe(&Observation::StableLeader);
         }
-        let longest = world.election_timeout().as_nanos() as u64;
-        let rpc_timeout = if self.idle { 0 } else { rpc_timeout(world) };
-        let begun = world.executor.now();
-        let mut last = None;
-        let mut since = begun;
+        let election_timeout = world.election_timeout().as_nanos() as u64;
+        let rpc_timeout = if self.is_idle { 0 } else { rpc_timeout(world) };
+        let started_at = world.executor.now();
+        let mut last_leader = None;
+        let mut stable_since = started_at;
         let is_stable = |world: &Arc<World>| {
             self.restart_down_nodes(world);
             // A leader with a stalled disk must step down.
             let is_eligible =
                 |leader: &(usize, Term)| self.outage(leader.0) != Some(Outage::DiskStalled);
             let (now, leader) = (world.executor.now(), Self::leader(world).filter(is_eligible));
-            if leader.is_none() || leader != last {
-                (last, since) = (leader, now);
+            if leader.is_none() || leader != last_leader {
+                (last_leader, stable_since) = (leader, now);
             }
-            now - since >= STABLE_TIMEOUTS * longest && now - begun >= rpc_timeout
+            now - stable_since >= STABLE_TIMEOUTS * election_timeout && now - started_at >= rpc_timeout
         };
-        let timeout = world.election_bound() + STABLE_TIMEOUTS * longest + self::rpc_timeout(world);
+        let timeout = world.election_bound() + STABLE_TIMEOUTS * election_timeout + self::rpc_timeout(world);
         await_or_fail(world, timeout, is_stable, || {
             let millis = timeout / 1_000_000;
             format!(
@@ -306,30 +306,30 @@ impl Core {
 
     /// Runs while the progress check (I-28) verifies that the leader does not change, and then
     /// checks that it serves clients.
-    fn check_leader_serves(&self, world: &Arc<World>, load: Load) -> bool {
+    fn check_leader_serves(&self, world: &Arc<World>, load: Workload) -> bool {
         let may_transfer = Self::leader(world).is_none_or(|(leader, _)| world.may_transfer(leader));
         if !may_transfer {
             world.observer.observe(&Observation::StableLeader);
         }
         let timeout = world.election_timeout().as_nanos() as u64;
-        let observed = OBSERVED_TIMEOUTS * timeout;
+        let observation_time = OBSERVED_TIMEOUTS * timeout;
         // Allow time for one request to the wrong node, and for the next operation. A partitioned
         // follower rejects tasks immediately, but forwards reads to its leader, so they time out.
         let attempts = if load.read_index { 2 } else { 1 };
         // Members of a forwarding group reject nothing immediately, and clients try each in turn.
         let attempts =
-            if world.plan().forwarding { 3 + self.outside.len() as u64 } else { attempts };
-        let client = attempts * (load.timeout_ms * 1_000_000 + load.think.1 * 1000);
+            if world.plan().forwarding { 3 + self.outages.len() as u64 } else { attempts };
+        let client_time = attempts * (load.timeout_ms * 1_000_000 + load.think.1 * 1000);
         // The target of a leadership transfer may be unable to lead.
-        let client = if may_transfer { client + OBSERVED_TIMEOUTS * timeout } else { client };
-        world.run_until(world.executor.now() + observed, |_| false);
+        let client_time = if may_transfer { client_time + OBSERVED_TIMEOUTS * timeout } else { client_time };
+        world.run_until(world.executor.now() + observation_time, |_| false);
         world.history.set_paused(false);
-        let before = world.history.counts().answered;
-        world.run_until(world.executor.now() + client, |_| false);
+        let replies_before = world.history.counts().answered;
+        world.run_until(world.executor.now() + client_time, |_| false);
         if world.executor.violation().is_some() {
             return false;
         }
-        if world.history.counts().answered == before {
+        if world.history.counts().answered == replies_before {
             let (state, members) = (describe(world), &self.members);
             world
                 .executor
@@ -340,18 +340,18 @@ impl Core {
     }
 
     /// Heals the nodes outside, one at a time.
-    fn heal_others(&mut self, world: &Arc<World>) {
-        let longest = world.election_timeout().as_nanos() as u64;
-        while !self.outside.is_empty() && world.executor.violation().is_none() {
-            let place = self.rng.index(self.outside.len());
-            let (node, _) = self.outside.remove(place);
+    fn heal_outsiders(&mut self, world: &Arc<World>) {
+        let election_timeout = world.election_timeout().as_nanos() as u64;
+        while !self.outages.is_empty() && world.executor.violation().is_none() {
+            let index = self.rng.index(self.outages.len());
+            let (node, _) = self.outages.remove(index);
             world.note(None, || format!("node {node} is healed"));
             self.members.push(node);
             self.cut_links(world);
             world.heal_node(node);
             world.observer.observe(&Observation::HealthyQuorum { members: &self.members });
-            let wait = self.rng.within(0, 2 * longest);
-            world.run_until(world.executor.now() + wait, |world| {
+            let delay = self.rng.within(0, 2 * election_timeout);
+            world.run_until(world.executor.now() + delay, |world| {
                 self.restart_down_nodes(world);
                 false
             });
@@ -365,10 +365,10 @@ mod tests {
     use crate::sim::plan::Plan;
     use crate::sim::run::run;
 
-    fn core(outage: Outage) -> Core {
-        let outside = vec![(3, outage), (4, Outage::Isolated)];
+    fn quorum(outage: Outage) -> HealthyQuorum {
+        let outages = vec![(3, outage), (4, Outage::Isolated)];
         let rng = SimRng::new(1, "core");
-        Core { members: vec![0, 1, 2], outside, outside_connected: false, idle: false, rng }
+        HealthyQuorum { members: vec![0, 1, 2], outages, are_outsiders_connected: false, is_idle: false, rng }
     }
 
     #[test]
@@ -380,25 +380,25 @@ mod tests {
             (Outage::SendOnly, vec![], vec![0, 1, 2]),
             (Outage::Bridged(1), vec![1], vec![1]),
         ] {
-            let core = core(outage);
+            let quorum = quorum(outage);
             let reachable =
-                |stats: &dyn Fn(usize) -> bool| (0..3).filter(|&one| stats(one)).collect();
-            let (in_, out): (Vec<_>, Vec<_>) =
-                (reachable(&|one| core.reaches(one, 3)), reachable(&|one| core.reaches(3, one)));
-            assert_eq!((in_, out), (receives_from, sends_to), "{outage:?}");
-            assert!(core.reaches(0, 2) && core.reaches(2, 0) && !core.reaches(4, 0));
-            assert!(!core.reaches(3, 4) && !core.reaches(4, 3));
-            let intact = Core { outside_connected: true, ..core };
-            assert!(intact.reaches(3, 4) && intact.reaches(4, 3) && !intact.reaches(4, 0));
+                |is_reachable: &dyn Fn(usize) -> bool| (0..3).filter(|&node| is_reachable(node)).collect();
+            let (senders, receivers): (Vec<_>, Vec<_>) =
+                (reachable(&|node| quorum.can_send(node, 3)), reachable(&|node| quorum.can_send(3, node)));
+            assert_eq!((senders, receivers), (receives_from, sends_to), "{outage:?}");
+            assert!(quorum.can_send(0, 2) && quorum.can_send(2, 0) && !quorum.can_send(4, 0));
+            assert!(!quorum.can_send(3, 4) && !quorum.can_send(4, 3));
+            let connected_quorum = HealthyQuorum { are_outsiders_connected: true, ..quorum };
+            assert!(connected_quorum.can_send(3, 4) && connected_quorum.can_send(4, 3) && !connected_quorum.can_send(4, 0));
         }
         for outage in [Outage::SendOnly, Outage::Bridged(1)] {
-            let core = core(outage.without_sending());
-            assert!((0..3).all(|one| !core.reaches(3, one)), "{outage:?}");
+            let quorum = quorum(outage.without_sending());
+            assert!((0..3).all(|node| !quorum.can_send(3, node)), "{outage:?}");
         }
     }
 
     /// Runs `plan` and returns the number of nodes outside the core.
-    fn count_outside(plan: &Plan) -> u64 {
+    fn count_outsiders(plan: &Plan) -> u64 {
         let report = run(plan, false).unwrap();
         assert_eq!(report.violation, None, "{plan}");
         report
@@ -412,14 +412,14 @@ mod tests {
 
     #[test]
     #[ignore = "takes some seconds"]
-    fn runs_only_if_enabled_and_excludes_a_minority() {
+    fn runs_if_enabled_and_excludes_minority() {
         let option = |name: &str, value: u64| (name.to_owned(), value.to_string());
         let options = vec![
             option("election_timeout_ms", 200),
             option("raft.max_election_delay_ms", 50),
             option("rpc.rpc_default_timeout", 1000),
         ];
-        let load = Load { clients: 1, think: (50_000, 90_000), ..Plan::default().load };
+        let load = Workload { clients: 1, think: (50_000, 90_000), ..Plan::default().load };
         let plan = Plan {
             fault_ms: 500,
             nodes: 5,
@@ -429,11 +429,11 @@ mod tests {
             ..Plan::default()
         };
         let counts: Vec<u64> =
-            (1..3).map(|seed| count_outside(&Plan { seed, ..plan.clone() })).collect();
+            (1..3).map(|seed| count_outsiders(&Plan { seed, ..plan.clone() })).collect();
         assert!(counts.iter().all(|count| (1..=2).contains(count)), "{counts:?}");
-        assert_eq!(count_outside(&Plan { healthy_quorum: false, ..plan.clone() }), 0);
-        assert_eq!(count_outside(&Plan { nodes: 2, ..plan.clone() }), 0);
-        let no_clients = Plan { load: Load { clients: 0, ..plan.load }, ..plan };
-        assert_eq!(count_outside(&no_clients), 0);
+        assert_eq!(count_outsiders(&Plan { healthy_quorum: false, ..plan.clone() }), 0);
+        assert_eq!(count_outsiders(&Plan { nodes: 2, ..plan.clone() }), 0);
+        let no_clients = Plan { load: Workload { clients: 0, ..plan.load }, ..plan };
+        assert_eq!(count_outsiders(&no_clients), 0);
     }
 }

@@ -26,7 +26,7 @@ use super::plan::Plan;
 use super::trace::Trace;
 use super::workload::client;
 use super::workload::history::OperationCounts;
-use super::workload::requests::Requests;
+use super::workload::requests::RequestTracker;
 use super::world::World;
 use crate::checks::coverage::Coverage;
 use crate::checks::disk_log::DiskLog;
@@ -90,7 +90,7 @@ pub fn run_app(plan: &Plan, with_timeline: bool, spec: &Arc<AppSpec>) -> Result<
 }
 
 fn run_phases(world: Arc<World>, plan: &Plan) -> Result<Report, String> {
-    let _guard = Hooks::set(&world);
+    let _guard = HookGuard::install(&world);
     if plan.kills_only() {
         world.observer.checker.lock().facts.assume_no_power_loss();
     }
@@ -102,9 +102,9 @@ fn run_phases(world: Arc<World>, plan: &Plan) -> Result<Report, String> {
         healthy_quorum::run(&world, plan.load);
     }
     if world.executor.violation().is_none() {
-        heal(&world);
+        recovery_phase(&world);
     }
-    Hooks::report_panic(&world);
+    HookGuard::report_panic(&world);
     let report = report(&world);
     world.observer.trace.write_footer(report.time, report.violation.clone());
     world.end();
@@ -132,7 +132,7 @@ fn report(world: &World) -> Report {
     let closures = world.history.closures();
     coverage.committed += operations.answered;
     coverage.unknown += closures.unknown;
-    coverage.rejected += closures.refused;
+    coverage.rejected += closures.rejected;
     Report {
         violation: world.executor.violation(),
         digest: world.executor.digest(),
@@ -142,16 +142,16 @@ fn report(world: &World) -> Report {
         operations,
         faults,
         coverage,
-        points: world.passed.lock().clone(),
+        points: world.point_hits.lock().clone(),
         stats: world.observer.app_checker.get().map(AppChecker::stats).unwrap_or_default(),
         timeline: world.observer.timeline.clone(),
     }
 }
 
 /// A guard that enables crash points and strict locks on this thread until it is dropped.
-pub(crate) struct Hooks;
+pub(crate) struct HookGuard;
 
-impl Hooks {
+impl HookGuard {
     /// Reports a panic of the code under test as a violation.
     pub(crate) fn report_panic(world: &World) {
         if let Some(panic) = panics::take() {
@@ -159,7 +159,7 @@ impl Hooks {
         }
     }
 
-    pub(crate) fn set(world: &Arc<World>) -> Self {
+    pub(crate) fn install(world: &Arc<World>) -> Self {
         panics::install_hook();
         panics::take();
         let world = Arc::downgrade(world);
@@ -172,7 +172,7 @@ impl Hooks {
     }
 }
 
-impl Drop for Hooks {
+impl Drop for HookGuard {
     fn drop(&mut self) {
         sim::set_point_hook(None);
         sim::set_strict(false);
@@ -182,9 +182,9 @@ impl Drop for Hooks {
 /// Runs the first phase: the actions of the plan, under client load.
 fn fault_phase(world: &Arc<World>, plan: &Plan) {
     for event in &plan.events {
-        let (weak, action) = (Arc::downgrade(world), event.action.clone());
+        let (weak_world, action) = (Arc::downgrade(world), event.action.clone());
         world.executor.after(event.at * 1000, move || {
-            if let Some(world) = weak.upgrade() {
+            if let Some(world) = weak_world.upgrade() {
                 world.inject(&action);
             }
         });
@@ -198,13 +198,13 @@ fn fault_phase(world: &Arc<World>, plan: &Plan) {
 
 /// Runs the last phase: all faults end, clients continue and then stop, and the group must
 /// converge.
-fn heal(world: &Arc<World>) {
+fn recovery_phase(world: &Arc<World>) {
     world.heal();
     // `checks/progress.rs` checks that clients are served now. With an application the phase is
     // shorter, since most of its bugs show during the faults.
     let has_app = world.observer.app_checker.get().is_some();
-    let total = world.election_bound() + 2_000_000_000;
-    let client_time = if has_app { APP_RECOVERY_NANOS } else { total };
+    let phase_nanos = world.election_bound() + 2_000_000_000;
+    let client_time = if has_app { APP_RECOVERY_NANOS } else { phase_nanos };
     world.run_until(world.executor.now() + client_time, |world| {
         restart_down_nodes(world, has_lost_quorum(world))
     });
@@ -219,7 +219,7 @@ fn heal(world: &Arc<World>) {
         return check_history(world);
     }
     // A lost message may take seconds to be retried.
-    if !await_convergence(world, 2 * world.election_bound() + total - client_time) {
+    if !await_convergence(world, 2 * world.election_bound() + phase_nanos - client_time) {
         let state = describe(world);
         return world
             .executor
@@ -228,37 +228,37 @@ fn heal(world: &Arc<World>) {
     if !has_app {
         transfer::check_transfer(world);
     }
-    conclude(world);
+    run_final_checks(world);
 }
 
 /// Runs the final checks on a converged group, and shuts it down.
-pub(crate) fn conclude(world: &Arc<World>) {
-    let settled = check_converged(&world.observer.checker.lock().facts);
-    if let Err(error) = settled.and_then(|()| check_same_state(world)) {
+pub(crate) fn run_final_checks(world: &Arc<World>) {
+    let convergence = check_converged(&world.observer.checker.lock().facts);
+    if let Err(error) = convergence.and_then(|()| check_same_state(world)) {
         return world.executor.fail(error);
     }
     check_history(world);
     // Metrics use the node's simulated clock, so they must be deterministic too.
     for node in (0..world.nodes.len()).filter_map(|node| world.observer.node(node)) {
         let report = node.report();
-        if let Some(differ) = &report.state_divergence {
-            return world.executor.fail(format!("I-5: {} reports: {differ}", report.status.id));
+        if let Some(divergence) = &report.state_divergence {
+            return world.executor.fail(format!("I-5: {} reports: {divergence}", report.status.id));
         }
         format!("{report:?}").bytes().for_each(|byte| world.executor.note(byte.into()));
     }
     // Check for leaked closures before the shutdown runs them.
-    let alive = |pid| world.executor.is_alive(pid);
-    if let Some(number) = world.history.first_without_closure(alive) {
+    let is_alive = |pid| world.executor.is_alive(pid);
+    if let Some(number) = world.history.first_without_closure(is_alive) {
         world.executor.fail(format!("I-29: the closure of operation {number} is still pending"));
     }
     quorum_loss::run(world);
-    end(world);
+    shut_down_all(world);
 }
 
 /// Starts the nodes that were still shutting down when the faults ended. Returns `result`
 /// unchanged, for use in wait conditions.
 pub(crate) fn restart_down_nodes(world: &Arc<World>, result: bool) -> bool {
-    up(world).for_each(|node| world.boot(node));
+    startable_nodes(world).for_each(|node| world.boot(node));
     result
 }
 
@@ -270,18 +270,18 @@ pub(crate) fn await_convergence(world: &Arc<World>, timeout: u64) -> bool {
         nodes.map(|node| node.status().applied.0).sum::<u64>()
     };
     loop {
-        let before = applied(world);
-        let until = world.executor.now() + timeout;
+        let applied_before = applied(world);
+        let deadline = world.executor.now() + timeout;
         // A quorum suffices to commit and apply, so the last disk may lag.
         let is_idle = |world: &World| {
-            let clients = world.history.is_finished() && !has_open_requests(world);
-            clients && is_converged(world) && check_same_state(world).is_ok()
+            let are_clients_done = world.history.is_finished() && !has_open_requests(world);
+            are_clients_done && is_converged(world) && check_same_state(world).is_ok()
         };
-        let done = |world: &Arc<World>| restart_down_nodes(world, is_idle(world));
-        if world.run_until(until, done) {
+        let is_done = |world: &Arc<World>| restart_down_nodes(world, is_idle(world));
+        if world.run_until(deadline, is_done) {
             return true;
         }
-        if world.executor.violation().is_some() || applied(world) <= before {
+        if world.executor.violation().is_some() || applied(world) <= applied_before {
             return false;
         }
     }
@@ -289,7 +289,7 @@ pub(crate) fn await_convergence(world: &Arc<World>, timeout: u64) -> bool {
 
 /// Returns whether a member of a forwarding group still has requests in flight.
 fn has_open_requests(world: &World) -> bool {
-    let is_open = |requests: &Requests| requests.open(|pid| world.executor.is_alive(pid)).is_some();
+    let is_open = |requests: &RequestTracker| requests.first_open(|pid| world.executor.is_alive(pid)).is_some();
     world.observer.requests.as_ref().is_some_and(is_open)
 }
 
@@ -297,8 +297,8 @@ fn has_open_requests(world: &World) -> bool {
 fn has_lost_quorum(world: &World) -> bool {
     let voters = world.voters();
     let is_bootstrapped = world.observer.checker.lock().facts.committed_at(LogIndex(1)).is_some();
-    let needed = if is_bootstrapped { voters / 2 + 1 } else { voters };
-    up(world).filter(|&node| node < voters).count() < needed
+    let required = if is_bootstrapped { voters / 2 + 1 } else { voters };
+    startable_nodes(world).filter(|&node| node < voters).count() < required
 }
 
 /// Runs until `done`, and reports `error` as a violation after `timeout` nanoseconds.
@@ -321,30 +321,30 @@ fn check_history(world: &World) {
     }
 }
 
-fn up(world: &World) -> impl Iterator<Item = usize> + '_ {
+fn startable_nodes(world: &World) -> impl Iterator<Item = usize> + '_ {
     (0..world.nodes.len()).filter(|&node| !world.failed_to_start(node))
 }
 
 /// Returns whether there is one leader, and all nodes have committed and applied the same log.
 pub(crate) fn is_converged(world: &World) -> bool {
     let mut leaders = 0;
-    let mut last = None;
-    for node in up(world) {
+    let mut last_log_id = None;
+    for node in startable_nodes(world) {
         let Some(handle) = world.observer.node(node) else { return false };
         let status = handle.status();
         leaders += u32::from(status.role == Role::Leader);
-        let all = status.committed == status.last_log.index && status.applied == status.committed;
+        let is_caught_up = status.committed == status.last_log.index && status.applied == status.committed;
         // A pending alarm makes the leader append a time entry.
-        let all = all && !world.nodes[node].table.lock().alarm.is_set();
-        if !all || *last.get_or_insert(status.last_log) != status.last_log {
+        let is_caught_up = is_caught_up && !world.nodes[node].table.lock().alarm.is_set();
+        if !is_caught_up || *last_log_id.get_or_insert(status.last_log) != status.last_log {
             return false;
         }
     }
-    leaders == 1 && last.is_some_and(|last| last.index > LogIndex::ZERO)
+    leaders == 1 && last_log_id.is_some_and(|last_log_id| last_log_id.index > LogIndex::ZERO)
 }
 
 pub(crate) fn describe(world: &World) -> String {
-    let one = |node: usize| match world.observer.node(node) {
+    let describe_node = |node: usize| match world.observer.node(node) {
         None => format!("node {node} is down"),
         Some(handle) => {
             let status = handle.status();
@@ -354,7 +354,7 @@ pub(crate) fn describe(world: &World) -> String {
             )
         }
     };
-    let mut text = (0..world.nodes.len()).map(one).collect::<Vec<_>>().join("; ");
+    let mut text = (0..world.nodes.len()).map(describe_node).collect::<Vec<_>>().join("; ");
     if !world.history.is_finished() {
         text.push_str("; clients are still waiting");
     }
@@ -364,9 +364,9 @@ pub(crate) fn describe(world: &World) -> String {
     if world.nodes.iter().any(|node| node.table.lock().alarm.is_set()) {
         text.push_str("; a state machine has a pending wakeup");
     }
-    if let Err(differs) = check_same_state(world) {
+    if let Err(difference) = check_same_state(world) {
         text.push_str("; ");
-        text.push_str(&differs);
+        text.push_str(&difference);
     }
     text
 }
@@ -374,11 +374,11 @@ pub(crate) fn describe(world: &World) -> String {
 /// Checks that all state machines are equal, and all logs on disk (I-27).
 fn check_same_state(world: &World) -> Result<(), String> {
     let mut first = None;
-    for node in up(world) {
+    for node in startable_nodes(world) {
         let table = world.nodes[node].table.lock().clone();
         let mut record = world.nodes[node].record.lock();
-        let answerable = world.observer.checker.lock().facts.guarantees_durability();
-        let log = if answerable {
+        let is_durable = world.observer.checker.lock().facts.guarantees_durability();
+        let log = if is_durable {
             let log = record.durable_log();
             DiskLog::new(log.first, log.fingerprints.to_vec())
         } else {
@@ -404,12 +404,12 @@ fn check_same_state(world: &World) -> Result<(), String> {
 }
 
 /// Shuts all nodes down, and checks that every closure has run (I-29).
-fn end(world: &Arc<World>) {
+fn shut_down_all(world: &Arc<World>) {
     (0..world.nodes.len()).for_each(|node| world.stop(node));
-    let until = world.executor.now() + Duration::from_secs(30).as_nanos() as u64;
+    let deadline = world.executor.now() + Duration::from_secs(30).as_nanos() as u64;
     let all_down =
         |world: &Arc<World>| (0..world.nodes.len()).all(|node| world.executor.pid(node).is_none());
-    world.run_until(until, all_down);
+    world.run_until(deadline, all_down);
     if world.executor.violation().is_none() && !all_down(world) {
         world.executor.fail("a node did not shut down");
     }

@@ -23,35 +23,35 @@ const PERSIST_NANOS: u64 = 5_000_000;
 
 /// Runs the phase if the plan enables it. The group must have converged.
 pub(crate) fn run(world: &Arc<World>) {
-    let (voters, count) = (world.voters(), world.plan().survivors);
-    let is_damaged = (0..world.nodes.len()).any(|node| world.failed_to_start(node));
-    if count == 0 || is_damaged || world.executor.violation().is_some() {
+    let (voters, survivor_count) = (world.voters(), world.plan().survivors);
+    let is_corrupt = (0..world.nodes.len()).any(|node| world.failed_to_start(node));
+    if survivor_count == 0 || is_corrupt || world.executor.violation().is_some() {
         return;
     }
     let first = SimRng::new(world.executor.seed, "who survives").index(voters);
-    let order: Vec<usize> = (0..voters).map(|place| (first + place) % voters).collect();
-    let (survivors, lost) = order.split_at(count);
+    let order: Vec<usize> = (0..voters).map(|offset| (first + offset) % voters).collect();
+    let (survivors, lost_nodes) = order.split_at(survivor_count);
     let others = (0..world.nodes.len()).filter(|node| !survivors.contains(node));
     others.for_each(|node| world.crash(node, CrashMode::Kill));
-    wait(world, WAIT_TIMEOUTS);
+    wait_election_timeouts(world, WAIT_TIMEOUTS);
     world.observer.observe(&Observation::ForcedConfiguration);
     survivors.iter().for_each(|&node| world.force_configuration(node, survivors));
     world.run_until(world.executor.now() + PERSIST_NANOS, |_| false);
     // The forced configuration must survive a restart.
     survivors.iter().for_each(|&node| world.crash(node, CrashMode::Kill));
     survivors.iter().for_each(|&node| world.boot(node));
-    let leads = |world: &Arc<World>| leader_of(world, survivors).is_some();
-    if !await_or_fail(world, 2 * world.election_bound(), leads, || {
+    let has_leader = |world: &Arc<World>| converged_leader(world, survivors).is_some();
+    if !await_or_fail(world, 2 * world.election_bound(), has_leader, || {
         "I-27: the survivors did not recover".to_owned()
     }) {
         return;
     }
-    world.faults.lock().count("quorum lost");
-    let before = leader_of(world, survivors);
-    lost[..(voters - 1) / 2].iter().for_each(|&node| world.boot(node));
-    wait(world, WAIT_TIMEOUTS);
-    let may_change = before.is_some_and(|(leader, _)| world.may_transfer(leader));
-    if leader_of(world, survivors) != before && !may_change && world.executor.violation().is_none()
+    world.faults.lock().survivor_count("quorum lost");
+    let leader_before = converged_leader(world, survivors);
+    lost_nodes[..(voters - 1) / 2].iter().for_each(|&node| world.boot(node));
+    wait_election_timeouts(world, WAIT_TIMEOUTS);
+    let may_change = leader_before.is_some_and(|(leader, _)| world.may_transfer(leader));
+    if converged_leader(world, survivors) != leader_before && !may_change && world.executor.violation().is_none()
     {
         let state = describe(world);
         world
@@ -60,23 +60,23 @@ pub(crate) fn run(world: &Arc<World>) {
     }
 }
 
-fn wait(world: &Arc<World>, timeouts: u64) {
-    let time = timeouts * world.election_timeout().as_nanos() as u64;
-    world.run_until(world.executor.now() + time, |_| false);
+fn wait_election_timeouts(world: &Arc<World>, timeouts: u64) {
+    let nanos = timeouts * world.election_timeout().as_nanos() as u64;
+    world.run_until(world.executor.now() + nanos, |_| false);
 }
 
 /// Returns the leader and its term, if `nodes` are the voters and have equal, committed logs.
-fn leader_of(world: &World, nodes: &[usize]) -> Option<(usize, Term)> {
+fn converged_leader(world: &World, nodes: &[usize]) -> Option<(usize, Term)> {
     let handles = nodes.iter().map(|&node| Some((node, world.observer.node(node)?.status())));
     let all: Vec<_> = handles.collect::<Option<_>>()?;
-    let (leader, leads) = all.iter().find(|(_, status)| status.role == Role::Leader)?;
-    let agree = all.iter().all(|(_, status)| {
+    let (leader, leader_status) = all.iter().find(|(_, status)| status.role == Role::Leader)?;
+    let is_converged = statuses.iter().statuses(|(_, status)| {
         status.conf.peers().len() == nodes.len()
-            && status.term == leads.term
-            && status.last_log == leads.last_log
-            && status.committed == leads.last_log.index
+            && status.term == leader_status.term
+            && status.last_log == leader_status.last_log
+            && status.committed == leader_status.last_log.index
     });
-    agree.then_some((*leader, leads.term))
+    is_converged.then_some((*leader, leader_status.term))
 }
 
 impl World {

@@ -3,7 +3,7 @@
 use jraft_core::status::NodeStatus;
 use jraft_core::storage::LogIndex;
 
-use super::interpreter::{CommandResult, Mark, Scenario};
+use super::interpreter::{CommandResult, Baseline, Scenario};
 use super::words::{Words, kinds};
 
 const NO_OUTPUT: CommandResult = Ok(String::new());
@@ -25,12 +25,12 @@ impl Scenario {
         let count: usize = words.value()?;
         let state = words.word_if(|word| word == "up" || word == "down");
         words.expect("as")?;
-        let fits = |&node: &usize| match state {
+        let matches_state = |&node: &usize| match state {
             Some("up") => self.world.executor.pid(node).is_some(),
             Some(_) => self.world.executor.pid(node).is_none(),
             None => true,
         };
-        let mut nodes: Vec<usize> = (0..self.count()).filter(fits).collect();
+        let mut nodes: Vec<usize> = (0..self.node_count()).filter(matches_state).collect();
         if nodes.len() < count {
             return Err(format!("only {} nodes match", nodes.len()));
         }
@@ -44,7 +44,7 @@ impl Scenario {
     /// `status`, `status a b`, `status a role term`: prints one line per node.
     pub(super) fn status(&mut self, words: &mut Words<'_>) -> CommandResult {
         let is_column = |word: &str| COLUMNS.contains(&word);
-        let nodes = self.named_nodes(words)?;
+        let nodes = self.nodes_with_names(words)?;
         let mut columns = Vec::new();
         while let Some(column) = words.word_if(is_column) {
             columns.push(column);
@@ -55,21 +55,21 @@ impl Scenario {
         let line = |(node, name): &(usize, String)| {
             let Some(handle) = self.node(*node) else { return format!("{name} down") };
             let status = handle.status();
-            let parts = columns.iter().map(|column| self.column(column, &status));
+            let parts = columns.iter().map(|column| self.format_column(column, &status));
             format!("{name} {}", parts.collect::<Vec<_>>().join(" "))
         };
         Ok(nodes.iter().map(line).collect::<Vec<_>>().join("\n"))
     }
 
-    fn column(&self, column: &str, status: &NodeStatus) -> String {
+    fn format_column(&self, column: &str, status: &NodeStatus) -> String {
         match column {
             "role" => status.role.to_string(),
             "term" => format!("term {}", status.term),
             "leader" => {
                 let leader = status.leader.as_ref();
-                let place = self.world.peers().iter().position(|peer| Some(peer) == leader);
-                match place {
-                    Some(node) => format!("of {}", self.name_of(node)),
+                let position = self.world.peers().iter().position(|peer| Some(peer) == leader);
+                match position {
+                    Some(node) => format!("of {}", self.node_name(node)),
                     None => "of none".to_owned(),
                 }
             }
@@ -83,12 +83,12 @@ impl Scenario {
 
     /// `log a b`: prints the term of each entry.
     pub(super) fn log(&mut self, words: &mut Words<'_>) -> CommandResult {
-        let nodes = self.named_nodes(words)?;
+        let nodes = self.nodes_with_names(words)?;
         let line = |(node, name): &(usize, String)| {
             let Some(handle) = self.node(*node) else { return format!("{name} down") };
-            let terms = handle.inspect(|inside| {
-                let indexes = inside.first_log().0..=inside.last_log().index.0;
-                indexes.filter_map(|index| inside.term_at(LogIndex(index))).collect::<Vec<_>>()
+            let terms = handle.inspect(|inspector| {
+                let indexes = inspector.first_log().0..=inspector.last_log().index.0;
+                indexes.filter_map(|index| inspector.term_at(LogIndex(index))).collect::<Vec<_>>()
             });
             format!("{name}: {}", format_terms(terms.into_iter().map(|term| term.0)))
         };
@@ -97,73 +97,73 @@ impl Scenario {
 
     /// `durable a b`: prints the persisted term, vote and entry terms.
     pub(super) fn durable(&mut self, words: &mut Words<'_>) -> CommandResult {
-        let nodes = self.named_nodes(words)?;
+        let nodes = self.nodes_with_names(words)?;
         let line = |(node, name): &(usize, String)| {
             let mut record = self.world.nodes[*node].record.lock();
             let meta = record.durable_meta();
             let vote = meta
                 .voted_for
-                .and_then(|peer| self.world.peers().iter().position(|known| *known == peer));
-            let vote = vote.map_or_else(|| "none".to_owned(), |node| self.name_of(node));
+                .and_then(|peer| self.world.peers().iter().position(|other| *other == peer));
+            let vote = vote.map_or_else(|| "none".to_owned(), |node| self.node_name(node));
             let log =
-                format_terms(record.durable_log().fingerprints.iter().map(|mark| mark.id.term.0));
+                format_terms(record.durable_log().fingerprints.iter().map(|fingerprint| fingerprint.id.term.0));
             format!("{name}: term {} vote for {vote}, log {log}", meta.term)
         };
         Ok(nodes.iter().map(line).collect::<Vec<_>>().join("\n"))
     }
 
-    fn term_of(&self, node: usize) -> Option<u64> {
+    fn node_term(&self, node: usize) -> Option<u64> {
         Some(self.node(node)?.status().term.0)
     }
 
     /// `terms`: prints whether all running nodes have the same term.
     pub(super) fn terms(&mut self) -> CommandResult {
-        let up = (0..self.count()).filter_map(|node| Some((node, self.term_of(node)?)));
-        let up: Vec<_> = up.collect();
-        if up.iter().all(|(_, term)| *term == up[0].1) {
+        let node_terms = (0..self.node_count()).filter_map(|node| Some((node, self.node_term(node)?)));
+        let node_terms: Vec<_> = node_terms.collect();
+        if node_terms.iter().all(|(_, term)| *term == node_terms[0].1) {
             return Ok("one term".to_owned());
         }
-        let line = |&(node, term): &(usize, u64)| format!("{} term {term}", self.name_of(node));
-        Ok(up.iter().map(line).collect::<Vec<_>>().join("\n"))
+        let line = |&(node, term): &(usize, u64)| format!("{} term {term}", self.node_name(node));
+        Ok(node_terms.iter().map(line).collect::<Vec<_>>().join("\n"))
     }
 
     /// `mark`: sets the baseline for `term-change`, `requests` and `bytes`.
     pub(super) fn set_mark(&mut self) -> CommandResult {
-        let term = (0..self.count()).filter_map(|node| self.term_of(node)).max();
+        let term = (0..self.node_count()).filter_map(|node| self.node_term(node)).max();
         let stats = self.world.net.links.lock().stats;
-        self.mark = Mark { term: term.unwrap_or_default(), stats };
+        self.baseline = Baseline { term: term.unwrap_or_default(), stats };
         NO_OUTPUT
     }
 
     /// `term-change`: prints whether the highest term has increased since the mark.
     pub(super) fn term_change(&mut self) -> CommandResult {
-        let term = (0..self.count()).filter_map(|node| self.term_of(node)).max();
-        let has_increased = term > Some(self.mark.term);
+        let term = (0..self.node_count()).filter_map(|node| self.node_term(node)).max();
+        let has_increased = term > Some(self.baseline.term);
         Ok(if has_increased { "term increased" } else { "term unchanged" }.to_owned())
     }
 
     /// `requests at-most 30`, `requests prevote,vote at-most 4`: bounds the requests since the
     /// mark.
     pub(super) fn requests(&mut self, words: &mut Words<'_>) -> CommandResult {
-        let (now, then) = (self.world.net.links.lock().stats, self.mark.stats);
-        let named = words.word_if(|word| word != "at-most").map(kinds).transpose()?;
-        let counts = (0..now.requests.len()).filter(|&kind| {
-            named.as_ref().is_none_or(|named| named.iter().any(|&one| one as usize == kind))
+        let (current, baseline) = (self.world.net.links.lock().stats, self.baseline.stats);
+        let selected_kinds = words.word_if(|word| word != "at-most").map(kinds).transpose()?;
+        let counts = (0..current.requests.len()).filter(|&kind| {
+            selected_kinds.as_ref().is_none_or(|selected_kinds| selected_kinds.iter().any(|&selected| selected as usize == kind))
         });
-        let count = counts.map(|kind| now.requests[kind] - then.requests[kind]).sum();
-        at_most(words, count, "requests")
+        let count = counts.map(|kind| current.requests[kind] - baseline.requests[kind]).sum();
+        format_bound(words, count, "requests")
     }
 
     /// `bytes at-most 50000`: bounds the entry bytes sent since the mark.
     pub(super) fn bytes(&mut self, words: &mut Words<'_>) -> CommandResult {
-        let now = self.world.net.links.lock().stats.entry_bytes;
-        at_most(words, now - self.mark.stats.entry_bytes, "bytes")
+        let current = self.world.net.links.lock().stats.entry_bytes;
+        format_bound(words, current - self.baseline.stats.entry_bytes, "bytes")
     }
 }
 
 /// Prints the bound rather than the count, unless it is exceeded, so that the output does not
 /// depend on the seed.
-fn at_most(words: &mut Words<'_>, count: u64, kind: &str) -> CommandResult {
+fn format_bound(words: &mut Words<'_>, count: u64, kind: &str) -> CommandResult {
     words.expect("at-most")?;
     let max: u64 = words.value()?;
     Ok(if count <= max { format!("at most {max} {kind}") } else { format!("{count} {kind}") })

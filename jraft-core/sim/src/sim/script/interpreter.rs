@@ -8,9 +8,9 @@ use jraft_core::status::{NodeStatus, Role};
 
 use super::words::Words;
 use crate::sim::net::links::NetStats;
-use crate::sim::plan::{Load, Plan};
+use crate::sim::plan::{Workload, Plan};
 use crate::sim::rng::SimRng;
-use crate::sim::run::Hooks;
+use crate::sim::run::HookGuard;
 use crate::sim::trace::Trace;
 use crate::sim::world::World;
 
@@ -26,19 +26,19 @@ pub(super) struct Interpreter {
 /// A world, and the script's state.
 pub(super) struct Scenario {
     // Declared first, so that the hooks are removed before the world is dropped.
-    _hooks: Hooks,
+    _hooks: HookGuard,
     pub(super) world: Arc<World>,
     /// Node names bound by the script, the newest last.
     names: Vec<(String, usize)>,
     pub(super) rng: SimRng,
-    pub(super) mark: Mark,
+    pub(super) baseline: Baseline,
     /// Proposals whose outcome has not been printed yet.
-    pub(super) open: Vec<u64>,
+    pub(super) pending_proposals: Vec<u64>,
 }
 
 /// The baseline recorded by `mark`.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Mark {
+pub(super) struct Baseline {
     pub(super) term: u64,
     pub(super) stats: NetStats,
 }
@@ -67,7 +67,7 @@ impl Interpreter {
         };
         let output = scenario.command(name, &mut words);
         // A violation takes precedence, since it is the likely cause of any other error.
-        Hooks::report_panic(&scenario.world);
+        HookGuard::report_panic(&scenario.world);
         if let Some(violation) = scenario.world.executor.violation() {
             return Err(violation);
         }
@@ -80,9 +80,9 @@ impl Interpreter {
         if self.scenario.is_some() {
             return Err("the script already has a group".to_owned());
         }
-        let load = Load { clients: 0, ..Plan::default().load };
+        let load = Workload { clients: 0, ..Plan::default().load };
         let mut plan = Plan { seed: 1, nodes: words.value()?, load, ..Plan::default() };
-        let (mut boots, mut is_bootstrapped) = (true, false);
+        let (mut should_boot, mut is_bootstrapped) = (true, false);
         while let Ok(word) = words.word() {
             match (word, word.split_once('=')) {
                 ("learners", _) => plan.learners = words.value()?,
@@ -91,7 +91,7 @@ impl Interpreter {
                 ("priorities", _) => plan.priorities = words.numbers(),
                 ("sofajraft", _) => plan.sofajraft = words.numbers(),
                 ("wire", _) => plan.wire = true,
-                ("down", _) => boots = false,
+                ("down", _) => should_boot = false,
                 ("bootstrapped", _) => is_bootstrapped = true,
                 (_, Some((name, value))) => plan.options.push((name.to_owned(), value.to_owned())),
                 _ => return Err(format!("invalid group setting {word:?}")),
@@ -99,16 +99,16 @@ impl Interpreter {
         }
         plan.check()?;
         let world = World::new(&plan, self.with_timeline, Trace::off())?;
-        let hooks = Hooks::set(&world);
+        let hooks = HookGuard::install(&world);
         let scenario = self.scenario.insert(Scenario {
             _hooks: hooks,
             names: Vec::new(),
             rng: SimRng::new(plan.seed, "script"),
-            mark: Mark::default(),
-            open: Vec::new(),
+            baseline: Baseline::default(),
+            pending_proposals: Vec::new(),
             world,
         });
-        if boots {
+        if should_boot {
             scenario.start(&(0..plan.nodes).collect::<Vec<_>>());
         }
         if is_bootstrapped { scenario.bootstrap(plan.nodes) } else { Ok(String::new()) }
@@ -119,9 +119,9 @@ impl Scenario {
     /// Elects the first leader, which needs all members, and then restarts all nodes so that there
     /// is no leader.
     fn bootstrap(&mut self, nodes: usize) -> CommandResult {
-        let all = ["a", "b", "c", "d", "e"][..nodes].join(" ");
+        let names = ["a", "b", "c", "d", "e"][..nodes].join(" ");
         for line in
-            ["elect a", "until-converged", &format!("crash {all} power"), &format!("boot {all}")]
+            ["elect a", "until-converged", &format!("crash {names} power"), &format!("boot {names}")]
         {
             let mut words = Words::new(line);
             self.command(words.word()?, &mut words)?;
@@ -156,7 +156,7 @@ impl Scenario {
             "discard" => self.discard(words),
             "held" => self.held(words),
             "run" => self.run(words),
-            "until" => self.until(words),
+            "until" => self.deadline(words),
             "until-held" => self.until_held(words),
             "until-converged" => self.until_converged(words),
             "elect" => self.elect(words),
@@ -182,7 +182,7 @@ impl Scenario {
 
     // Nodes and their names.
 
-    pub(super) fn count(&self) -> usize {
+    pub(super) fn node_count(&self) -> usize {
         self.world.nodes.len()
     }
 
@@ -192,61 +192,61 @@ impl Scenario {
     }
 
     /// Resolves a node name.
-    fn named(&self, name: &str) -> Option<usize> {
-        let given = self.names.iter().rev().find(|(known, _)| known == name);
+    fn resolve_name(&self, name: &str) -> Option<usize> {
+        let binding = self.names.iter().rev().find(|(bound, _)| bound == name);
         let letter = || {
-            let of = |peer: &jraft_core::PeerId| peer.to_string().split(':').next() == Some(name);
-            self.world.peers().iter().position(of)
+            let has_letter = |peer: &jraft_core::PeerId| peer.to_string().split(':').next() == Some(name);
+            self.world.peers().iter().position(has_letter)
         };
-        given.map(|&(_, node)| node).or_else(letter)
+        binding.map(|&(_, node)| node).or_else(letter)
     }
 
     /// Returns the most recently bound name of a node, or its letter.
-    pub(super) fn name_of(&self, node: usize) -> String {
-        let given = self.names.iter().rev().find(|(_, known)| *known == node);
+    pub(super) fn node_name(&self, node: usize) -> String {
+        let binding = self.names.iter().rev().find(|(_, bound)| *bound == node);
         let letter = || {
             let peer = self.world.peers()[node].to_string();
             peer.split(':').next().unwrap_or_default().to_owned()
         };
-        given.map_or_else(letter, |(name, _)| name.clone())
+        binding.map_or_else(letter, |(name, _)| name.clone())
     }
 
     /// Binds `name` to a node.
     pub(super) fn set_name(&mut self, node: usize, name: &str) {
-        self.names.retain(|(known, _)| known != name);
+        self.names.retain(|(bound, _)| bound != name);
         self.names.push((name.to_owned(), node));
     }
 
     /// Parses one node name.
     pub(super) fn one_node(&self, words: &mut Words<'_>) -> Result<usize, String> {
         let word = words.word()?;
-        self.named(word).ok_or_else(|| format!("unknown node {word:?}"))
+        self.resolve_name(word).ok_or_else(|| format!("unknown node {word:?}"))
     }
 
     /// Parses one or more node names, or `all`.
     pub(super) fn nodes(&self, words: &mut Words<'_>) -> Result<Vec<usize>, String> {
         if words.take("all") {
-            return Ok((0..self.count()).collect());
+            return Ok((0..self.node_count()).collect());
         }
         let mut nodes = vec![self.one_node(words)?];
-        while let Some(word) = words.word_if(|word| self.named(word).is_some()) {
-            nodes.extend(self.named(word));
+        while let Some(word) = words.word_if(|word| self.resolve_name(word).is_some()) {
+            nodes.extend(self.resolve_name(word));
         }
         Ok(nodes)
     }
 
     /// Parses node names and returns them as written. Defaults to all nodes.
-    pub(super) fn named_nodes(
+    pub(super) fn nodes_with_names(
         &self,
         words: &mut Words<'_>,
     ) -> Result<Vec<(usize, String)>, String> {
-        if words.peek().is_none_or(|word| self.named(word).is_none()) {
+        if words.peek().is_none_or(|word| self.resolve_name(word).is_none()) {
             words.take("all");
-            return Ok((0..self.count()).map(|node| (node, self.name_of(node))).collect());
+            return Ok((0..self.node_count()).map(|node| (node, self.node_name(node))).collect());
         }
         let mut nodes = Vec::new();
-        while let Some(word) = words.word_if(|word| self.named(word).is_some()) {
-            nodes.extend(self.named(word).map(|node| (node, word.to_owned())));
+        while let Some(word) = words.word_if(|word| self.resolve_name(word).is_some()) {
+            nodes.extend(self.resolve_name(word).map(|node| (node, word.to_owned())));
         }
         Ok(nodes)
     }
@@ -254,32 +254,32 @@ impl Scenario {
     // Time.
 
     /// Runs until `done`, for at most `time`. Returns whether the condition was met.
-    pub(super) fn wait(&self, time: Duration, mut done: impl FnMut(&Self) -> bool) -> bool {
-        let until = self.world.executor.now() + time.as_nanos() as u64;
+    pub(super) fn wait(&self, timeout: Duration, mut done: impl FnMut(&Self) -> bool) -> bool {
+        let deadline = self.world.executor.now() + timeout.as_nanos() as u64;
         loop {
             if done(self) {
                 return true;
             }
-            if self.world.executor.now() >= until || self.world.executor.violation().is_some() {
+            if self.world.executor.now() >= deadline || self.world.executor.violation().is_some() {
                 return false;
             }
-            self.world.step(until);
+            self.world.step(deadline);
         }
     }
 
     /// Returns the leader that a quorum of its voters follows in its term.
     pub(super) fn leader(&self) -> Option<usize> {
-        let known = (0..self.count()).map(|node| self.node(node).map(|node| node.status()));
-        let known: Vec<_> = known.collect();
-        let leads = |status: &&NodeStatus| {
+        let statuses = (0..self.node_count()).map(|node| self.node(node).map(|node| node.status()));
+        let statuses: Vec<_> = statuses.collect();
+        let is_leader = |status: &&NodeStatus| {
             let follows = |other: &&NodeStatus| {
-                let is_led = other.leader.as_ref() == Some(&status.id);
-                is_led && other.term == status.term && status.conf.contains(&other.id)
+                let follows_it = other.leader.as_ref() == Some(&status.id);
+                follows_it && other.term == status.term && status.conf.contains(&other.id)
             };
-            let followers = known.iter().flatten().filter(follows).count();
+            let followers = statuses.iter().flatten().filter(follows).count();
             status.role == Role::Leader && followers >= status.conf.quorum()
         };
-        let leader = known.iter().flatten().find(leads)?;
+        let leader = statuses.iter().flatten().find(is_leader)?;
         self.world.peers().iter().position(|peer| *peer == leader.id)
     }
 }

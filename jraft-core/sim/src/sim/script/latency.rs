@@ -27,9 +27,9 @@ impl Scenario {
 
     /// `slow-task a 300ms log`: delays each poll of the tasks with this name.
     pub(super) fn slow_task(&mut self, words: &mut Words<'_>) -> CommandResult {
-        let (node, time) = (self.one_node(words)?, words.time()?);
+        let (node, delay) = (self.one_node(words)?, words.delay()?);
         let name = words.rest().join(" ");
-        self.world.executor.slow_down(node, &name, time.as_micros() as u64);
+        self.world.executor.slow_down(node, &name, delay.as_micros() as u64);
         NO_OUTPUT
     }
 
@@ -46,8 +46,8 @@ impl Scenario {
                 "loss" => profile.loss = number(value)?,
                 "duplicate" => profile.duplicate = number(value)?,
                 "tail" => {
-                    let (chance, longest) = value.split_once('/').ok_or_else(error)?;
-                    profile.tail = (number(chance)?, micros(longest)?.1);
+                    let (probability, max_delay) = value.split_once('/').ok_or_else(error)?;
+                    profile.tail = (number(probability)?, micros(max_delay)?.1);
                 }
                 "order" => profile.in_order = value == "kept",
                 "report-loss" => profile.reports_loss = value == "yes",

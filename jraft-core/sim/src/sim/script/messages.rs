@@ -2,7 +2,7 @@
 
 use super::interpreter::{CommandResult, Scenario};
 use super::words::{Words, kinds};
-use crate::sim::net::links::{Kind, MessageFilter, MessageHeader, RuleAction};
+use crate::sim::net::links::{MessageKind, MessageFilter, MessageHeader, RuleAction};
 use crate::sim::net::message::HeldMessage;
 use crate::sim::plan::Action;
 
@@ -12,11 +12,11 @@ impl Scenario {
     /// `cut a b from c d`: cuts both directions, or only the direction from the second list to the
     /// first.
     pub(super) fn cut(&mut self, words: &mut Words<'_>, both_ways: bool) -> CommandResult {
-        let here = self.nodes(words)?;
+        let receivers = self.nodes(words)?;
         words.expect("from")?;
-        let there = self.nodes(words)?;
-        for &node in &here {
-            for &other in there.iter().filter(|&&other| other != node) {
+        let senders = self.nodes(words)?;
+        for &node in &receivers {
+            for &other in senders.iter().filter(|&&other| other != node) {
                 self.world.inject(&Action::Cut(other, node));
                 if both_ways {
                     self.world.inject(&Action::Cut(node, other));
@@ -41,7 +41,7 @@ impl Scenario {
 
     /// Parses a filter such as `vote,prevote from a b to c term 3 index 7`. The parts are optional
     /// and can be in any order.
-    fn filter(&self, words: &mut Words<'_>) -> Result<MessageFilter, String> {
+    fn parse_filter(&self, words: &mut Words<'_>) -> Result<MessageFilter, String> {
         let mut filter = MessageFilter::default();
         while let Some(word) = words.word_if(|_| true) {
             match word {
@@ -72,38 +72,38 @@ impl Scenario {
     pub(super) fn release(&mut self, words: &mut Words<'_>) -> CommandResult {
         let expected = words.number();
         let (reverse, copy) = (words.take("reverse"), words.take("copy"));
-        let filter = self.filter(words)?;
+        let filter = self.parse_filter(words)?;
         let count = expected.map_or(usize::MAX, |count| count as usize);
-        let taken = self.take_held(&filter, count, reverse);
-        if taken.len() < expected.unwrap_or(1) as usize {
-            return Err(format!("only {} matching messages are held", taken.len()));
+        let messages = self.take_held(&filter, count, reverse);
+        if messages.len() < expected.unwrap_or(1) as usize {
+            return Err(format!("only {} matching messages are held", messages.len()));
         }
-        taken.iter().for_each(HeldMessage::deliver);
+        messages.iter().for_each(HeldMessage::deliver);
         if copy {
-            self.world.net.held.lock().extend(taken);
+            self.world.net.held.lock().extend(messages);
         }
         NO_OUTPUT
     }
 
     /// `discard vote to b`: drops held messages.
     pub(super) fn discard(&mut self, words: &mut Words<'_>) -> CommandResult {
-        let filter = self.filter(words)?;
+        let filter = self.parse_filter(words)?;
         self.take_held(&filter, usize::MAX, false);
         NO_OUTPUT
     }
 
     fn take_held(&self, filter: &MessageFilter, count: usize, reverse: bool) -> Vec<HeldMessage> {
         let mut held = self.world.net.held.lock();
-        let places = (0..held.len()).filter(|&place| filter.matches(&held[place].header));
-        let mut places: Vec<usize> = places.collect();
+        let positions = (0..held.len()).filter(|&position| filter.matches(&held[position].header));
+        let mut positions: Vec<usize> = positions.collect();
         if reverse {
-            places.reverse();
+            positions.reverse();
         }
-        places.truncate(count);
-        let mut all: Vec<Option<_>> = held.drain(..).map(Some).collect();
-        let taken = places.into_iter().filter_map(|place| all[place].take()).collect();
-        held.extend(all.into_iter().flatten());
-        taken
+        positions.truncate(count);
+        let mut slots: Vec<Option<_>> = held.drain(..).map(Some).collect();
+        let messages = positions.into_iter().filter_map(|position| slots[position].take()).collect();
+        held.extend(slots.into_iter().flatten());
+        messages
     }
 
     /// Counts the held messages that match.
@@ -114,26 +114,26 @@ impl Scenario {
 
     /// `held`, `held vote`: prints one line per held message.
     pub(super) fn held(&mut self, words: &mut Words<'_>) -> CommandResult {
-        let filter = self.filter(words)?;
+        let filter = self.parse_filter(words)?;
         let held = self.world.net.held.lock();
-        let named = held.iter().filter(|message| filter.matches(&message.header));
-        let lines: Vec<String> = named.map(|message| self.format(message)).collect();
+        let matching = held.iter().filter(|message| filter.matches(&message.header));
+        let lines: Vec<String> = matching.map(|message| self.format_message(message)).collect();
         Ok(if lines.is_empty() { "nothing is held".to_owned() } else { lines.join("\n") })
     }
 
-    fn format(&self, message: &HeldMessage) -> String {
+    fn format_message(&self, message: &HeldMessage) -> String {
         let MessageHeader { from, to, kind, term, index } = message.header;
         let kind =
-            Kind::NAMES.iter().find(|(known, _)| *known == kind).map_or("?", |(_, name)| name);
-        let (from, to) = (self.name_of(from), self.name_of(to));
-        let summary = if message.summary.is_empty() { "" } else { ": " };
+            MessageKind::NAMES.iter().find(|(other, _)| *other == kind).map_or("?", |(_, name)| name);
+        let (from, to) = (self.node_name(from), self.node_name(to));
+        let separator = if message.separator.is_empty() { "" } else { ": " };
         format!("{kind} from {from} to {to} term {term} index {index}{summary}{}", message.summary)
     }
 
     /// `until-held 2 vote from a`: waits until that many matching messages are held.
     pub(super) fn until_held(&mut self, words: &mut Words<'_>) -> CommandResult {
         let count = words.number().unwrap_or(1) as usize;
-        let filter = self.filter(words)?;
+        let filter = self.parse_filter(words)?;
         if self
             .wait(super::waits::DEFAULT_TIMEOUT, |scenario| scenario.count_held(&filter) >= count)
         {

@@ -18,7 +18,7 @@ use self::interpreter::Interpreter;
 use self::text::{Paragraph, Script};
 
 /// The number of timeline lines shown with a failure.
-const LINES: usize = 80;
+const TIMELINE_LINES: usize = 80;
 
 /// Runs a script and compares its output.
 ///
@@ -28,13 +28,13 @@ const LINES: usize = 80;
 /// Returns the line number, the violation or unexpected output, and the end of the timeline.
 pub fn run_script(text: &str) -> Result<(), String> {
     let script = Script::parse(text)?;
-    let perform = |with_timeline| -> Result<(), String> {
+    let execute = |with_timeline| -> Result<(), String> {
         let mut interpreter = Interpreter::new(with_timeline);
-        script.paragraphs().try_for_each(|paragraph| compare(&mut interpreter, paragraph))
+        script.paragraphs().try_for_each(|paragraph| check_paragraph(&mut interpreter, paragraph))
     };
-    let Err(first) = perform(false) else { return Ok(()) };
-    perform(true)?;
-    Err(format!("I-34: the script fails only without a timeline: {first}"))
+    let Err(first_error) = execute(false) else { return Ok(()) };
+    execute(true)?;
+    Err(format!("I-34: the script fails only without a timeline: {first_error}"))
 }
 
 /// Returns the script with the expected output replaced by the actual output.
@@ -45,28 +45,28 @@ pub fn rewrite(text: &str) -> Result<String, String> {
     let mut script = Script::parse(text)?;
     let mut interpreter = Interpreter::new(true);
     for paragraph in script.paragraphs_mut() {
-        paragraph.printed = print(&mut interpreter, paragraph)?;
+        paragraph.output = execute_paragraph(&mut interpreter, paragraph)?;
     }
     Ok(script.to_string())
 }
 
-fn compare(interpreter: &mut Interpreter, paragraph: &Paragraph) -> Result<(), String> {
-    let printed = print(interpreter, paragraph)?;
-    if printed == paragraph.printed {
+fn check_paragraph(interpreter: &mut Interpreter, paragraph: &Paragraph) -> Result<(), String> {
+    let output = execute_paragraph(interpreter, paragraph)?;
+    if output == paragraph.output {
         return Ok(());
     }
-    let (line, expected) = (paragraph.line, &paragraph.printed);
-    let timeline = interpreter.timeline(LINES);
+    let (line, expected) = (paragraph.line, &paragraph.output);
+    let timeline = interpreter.timeline(TIMELINE_LINES);
     Err(format!(
         "line {line}: actual output:\n{}\nexpected output:\n{}\n{timeline}",
-        printed.join("\n"),
+        output.join("\n"),
         expected.join("\n")
     ))
 }
 
 /// Executes a paragraph and returns its output.
-fn print(interpreter: &mut Interpreter, paragraph: &Paragraph) -> Result<Vec<String>, String> {
-    let mut printed = Vec::new();
+fn execute_paragraph(interpreter: &mut Interpreter, paragraph: &Paragraph) -> Result<Vec<String>, String> {
+    let mut output = Vec::new();
     for block in &paragraph.blocks {
         let mut first: Option<Vec<String>> = None;
         for round in 1..=block.rounds {
@@ -74,43 +74,43 @@ fn print(interpreter: &mut Interpreter, paragraph: &Paragraph) -> Result<Vec<Str
             for command in &block.commands {
                 let output = interpreter.execute(&command.text).map_err(|error| {
                     let (line, text, timeline) =
-                        (command.line, &command.text, interpreter.timeline(LINES));
+                        (command.line, &command.text, interpreter.timeline(TIMELINE_LINES));
                     let round =
                         if block.rounds > 1 { format!(", round {round}") } else { String::new() };
                     format!("{error}\n(line {line}: {text}{round})\n{timeline}")
                 })?;
                 lines.extend(output.lines().map(str::to_owned));
             }
-            let known = first.get_or_insert_with(|| lines.clone());
-            if *known != lines {
+            let first_output = first.get_or_insert_with(|| lines.clone());
+            if *first_output != lines {
                 return Err(format!(
                     "line {}: round {round} prints\n{}\nbut the first round printed\n{}\n{}",
                     paragraph.line,
                     lines.join("\n"),
-                    known.join("\n"),
-                    interpreter.timeline(LINES)
+                    first_output.join("\n"),
+                    interpreter.timeline(TIMELINE_LINES)
                 ));
             }
         }
-        printed.extend(first.unwrap_or_default());
+        output.extend(first.unwrap_or_default());
     }
-    Ok(printed)
+    Ok(output)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const GOOD: &str = "# One.\n\ngroup 1\nleader as L\nrepeat 2\n  propose L\n  outcomes\nend\n----\none leader\n1 committed\n";
+    const VALID_SCRIPT: &str = "# One.\n\ngroup 1\nleader as L\nrepeat 2\n  propose L\n  outcomes\nend\n----\none leader\n1 committed\n";
 
     #[test]
     fn compares_and_rewrites_output() {
-        run_script(GOOD).unwrap();
-        let other = GOOD.replace("1 committed", "2 committed");
-        let error = run_script(&other).unwrap_err();
+        run_script(VALID_SCRIPT).unwrap();
+        let modified = VALID_SCRIPT.replace("1 committed", "2 committed");
+        let error = run_script(&modified).unwrap_err();
         assert!(error.starts_with("line 3: actual output:\none leader\n1 committed\n"), "{error}");
         assert!(error.contains("leader of term 1"), "the timeline: {error}");
-        assert_eq!(rewrite(&other).unwrap(), GOOD);
+        assert_eq!(rewrite(&modified).unwrap(), VALID_SCRIPT);
     }
 
     #[test]

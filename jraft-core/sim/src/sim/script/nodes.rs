@@ -111,8 +111,8 @@ impl Scenario {
 
     /// `fail-sync a`, or `fail-sync a losing`.
     pub(super) fn fail_sync(&mut self, words: &mut Words<'_>) -> CommandResult {
-        let (node, loses) = (self.one_node(words)?, words.take("losing"));
-        self.world.inject(&Action::FailSync(node, loses));
+        let (node, loses_data) = (self.one_node(words)?, words.take("losing"));
+        self.world.inject(&Action::FailSync(node, loses_data));
         NO_OUTPUT
     }
 
@@ -124,6 +124,6 @@ impl Scenario {
     }
 }
 
-fn mode(words: &mut Words<'_>) -> Result<CrashMode, String> {
+fn parse_crash_mode(words: &mut Words<'_>) -> Result<CrashMode, String> {
     words.word()?.parse()
 }

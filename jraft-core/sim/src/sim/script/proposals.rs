@@ -18,7 +18,7 @@ impl Scenario {
         let bytes = if words.take("bytes") { words.value()? } else { 0 };
         for _ in 0..count {
             let number = self.submit(node, Call::Add(1), bytes);
-            self.open.push(number);
+            self.pending_proposals.push(number);
         }
         NO_OUTPUT
     }
@@ -27,16 +27,16 @@ impl Scenario {
         client::submit(&self.world.observer, &self.world.history, node, call, bytes)
     }
 
-    fn is_open(&self, number: u64) -> bool {
-        self.world.history.state_of(number) == OperationState::Open
+    fn is_pending(&self, number: u64) -> bool {
+        self.world.history.operation_state(number) == OperationState::Open
     }
 
     /// `outcomes`, `outcomes within 3s`: waits for the pending proposals, and prints their
     /// outcomes.
     pub(super) fn outcomes(&mut self, words: &mut Words<'_>) -> CommandResult {
-        let limit = words.within(DEFAULT_TIMEOUT)?;
-        self.wait(limit, |scenario| !scenario.open.iter().any(|&number| scenario.is_open(number)));
-        let states = self.open.iter().map(|&number| self.world.history.state_of(number));
+        let timeout = words.within(DEFAULT_TIMEOUT)?;
+        self.wait(timeout, |scenario| !scenario.pending_proposals.iter().any(|&number| scenario.is_pending(number)));
+        let states = self.pending_proposals.iter().map(|&number| self.world.history.operation_state(number));
         let states: Vec<OperationState> = states.collect();
         let kinds = [
             (OperationState::Answered, "committed"),
@@ -49,9 +49,9 @@ impl Scenario {
         let summary =
             summary.filter(|(count, _)| *count > 0).map(|(count, name)| format!("{count} {name}"));
         let summary = summary.collect::<Vec<_>>().join(", ");
-        let mut open = std::mem::take(&mut self.open);
-        open.retain(|&number| self.is_open(number));
-        self.open = open;
+        let mut pending = std::mem::take(&mut self.pending_proposals);
+        pending.retain(|&number| self.is_pending(number));
+        self.pending_proposals = pending;
         Ok(summary)
     }
 
@@ -83,12 +83,12 @@ impl Scenario {
         self.converge()?;
         let leader = self.leader().ok_or("no leader at the end")?;
         let read = self.submit(leader, Call::Add(0), 0);
-        self.wait(DEFAULT_TIMEOUT, |scenario| !scenario.is_open(read));
-        if self.world.history.state_of(read) != OperationState::Answered {
+        self.wait(DEFAULT_TIMEOUT, |scenario| !scenario.is_pending(read));
+        if self.world.history.operation_state(read) != OperationState::Answered {
             return Err("the final read of the counter failed".to_owned());
         }
         self.converge()?;
-        run::conclude(&self.world);
+        run::run_final_checks(&self.world);
         Ok("ok".to_owned())
     }
 

@@ -22,9 +22,9 @@ pub(super) struct Paragraph {
     /// The number of the first line.
     pub(super) line: usize,
     pub(super) blocks: Vec<Block>,
-    pub(super) printed: Vec<String>,
+    pub(super) output: Vec<String>,
     /// The command lines, verbatim.
-    written: Vec<String>,
+    source_lines: Vec<String>,
 }
 
 enum Part {
@@ -45,29 +45,29 @@ impl Script {
     /// # Errors
     /// A `repeat` block is unterminated, is nested, or has an invalid count.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
-        let mut context = Vec::new();
+        let mut parts = Vec::new();
         let mut lines = text.lines().enumerate().peekable();
         while let Some((number, line)) = lines.next() {
             if line.trim().is_empty() || line.starts_with('#') {
-                context.push(Part::Other(line.to_owned()));
+                parts.push(Part::Other(line.to_owned()));
                 continue;
             }
-            let mut written = vec![line.to_owned()];
-            let mut printed = Vec::new();
-            let mut dashes = false;
+            let mut source_lines = vec![line.to_owned()];
+            let mut output = Vec::new();
+            let mut is_output = false;
             while let Some((_, line)) = lines.next_if(|(_, line)| !line.trim().is_empty()) {
-                if !dashes && line == DASHES {
-                    dashes = true;
+                if !is_output && line == DASHES {
+                    is_output = true;
                 } else {
-                    let place = if dashes { &mut printed } else { &mut written };
-                    place.push(line.trim_end().to_owned());
+                    let section = if is_output { &mut output } else { &mut source_lines };
+                    section.push(line.trim_end().to_owned());
                 }
             }
-            let blocks = blocks(number + 1, &written)?;
-            let paragraph = Paragraph { line: number + 1, blocks, printed, written };
-            context.push(Part::Paragraph(paragraph));
+            let blocks = blocks(number + 1, &source_lines)?;
+            let paragraph = Paragraph { line: number + 1, blocks, output, source_lines };
+            parts.push(Part::Paragraph(paragraph));
         }
-        Ok(Self(context))
+        Ok(Self(parts))
     }
 
     pub(super) fn paragraphs(&self) -> impl Iterator<Item = &Paragraph> {
@@ -85,30 +85,30 @@ impl Script {
     }
 }
 
-fn blocks(first: usize, written: &[String]) -> Result<Vec<Block>, String> {
+fn parse_blocks(first_line: usize, source_lines: &[String]) -> Result<Vec<Block>, String> {
     let mut blocks = Vec::new();
-    let mut open: Option<Block> = None;
-    for (line, text) in (first..).zip(written) {
+    let mut open_block: Option<Block> = None;
+    for (line, text) in (first_line..).zip(source_lines) {
         let text = text.trim();
         let command = Command { line, text: text.to_owned() };
-        match (text.strip_prefix("repeat "), &mut open) {
+        match (text.strip_prefix("repeat "), &mut open_block) {
             (Some(rounds), None) => {
                 let rounds =
                     rounds.parse().map_err(|_| format!("line {line}: invalid repeat count"))?;
-                open = Some(Block { rounds, commands: Vec::new() });
+                open_block = Some(Block { rounds, commands: Vec::new() });
             }
             (Some(_), Some(_)) => {
                 return Err(format!("line {line}: repeat blocks cannot be nested"));
             }
             _ if text.starts_with('#') => {}
-            (None, Some(_)) if text == "end" => blocks.extend(open.take()),
+            (None, Some(_)) if text == "end" => blocks.extend(open_block.take()),
             (None, Some(block)) => block.commands.push(command),
             (None, None) => blocks.push(Block { rounds: 1, commands: vec![command] }),
         }
     }
-    match open {
+    match open_block {
         None => Ok(blocks),
-        Some(_) => Err(format!("line {first}: repeat block without `end`")),
+        Some(_) => Err(format!("line {first_line}: repeat block without `end`")),
     }
 }
 
@@ -118,11 +118,11 @@ impl fmt::Display for Script {
             match part {
                 Part::Other(line) => writeln!(f, "{line}")?,
                 Part::Paragraph(paragraph) => {
-                    paragraph.written.iter().try_for_each(|line| writeln!(f, "{line}"))?;
-                    if !paragraph.printed.is_empty() {
+                    paragraph.source_lines.iter().try_for_each(|line| writeln!(f, "{line}"))?;
+                    if !paragraph.output.is_empty() {
                         writeln!(f, "{DASHES}")?;
                     }
-                    paragraph.printed.iter().try_for_each(|line| writeln!(f, "{line}"))?;
+                    paragraph.output.iter().try_for_each(|line| writeln!(f, "{line}"))?;
                 }
             }
         }
@@ -145,14 +145,14 @@ mod tests {
         let [block] = &paragraphs[1].blocks[..] else { panic!("one block") };
         assert_eq!((block.rounds, block.commands.len()), (3, 2));
         assert_eq!(block.commands[1], Command { line: 11, text: "terms".to_owned() });
-        assert_eq!(paragraphs[2].printed, Vec::<String>::new());
+        assert_eq!(paragraphs[2].output, Vec::<String>::new());
     }
 
     #[test]
     fn new_output_replaces_expected_output() {
         let mut script = Script::parse(TEXT).unwrap();
         for paragraph in script.paragraphs_mut() {
-            paragraph.printed = vec!["new".to_owned()];
+            paragraph.output = vec!["new".to_owned()];
         }
         let text = TEXT.replace("one leader", "new").replace("one term", "new");
         assert_eq!(script.to_string(), text.replace("heal\n", "heal\n----\nnew\n"));

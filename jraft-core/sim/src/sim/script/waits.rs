@@ -6,8 +6,8 @@ use jraft_core::status::Role;
 use jraft_core::storage::LogIndex;
 
 use super::interpreter::{CommandResult, Scenario};
-use super::words::{Words, times};
-use crate::sim::net::links::{Kind, MessageFilter, RuleAction};
+use super::words::{Words, duration_range};
+use crate::sim::net::links::{MessageKind, MessageFilter, RuleAction};
 use crate::sim::run::{describe, is_converged};
 
 /// The time limit of commands without `within`.
@@ -18,7 +18,7 @@ const NO_OUTPUT: CommandResult = Ok(String::new());
 impl Scenario {
     /// `run 500ms`, `run 0ms..500ms`: runs for a fixed or a random time.
     pub(super) fn run(&mut self, words: &mut Words<'_>) -> CommandResult {
-        let (from, to) = times(words.word()?)?;
+        let (from, to) = duration_range(words.word()?)?;
         let micros = self.rng.within(from.as_micros() as u64, to.as_micros() as u64);
         self.wait(Duration::from_micros(micros), |_| false);
         NO_OUTPUT
@@ -27,20 +27,20 @@ impl Scenario {
     /// `until a leader`, `until a candidate term 3`, `until b down`, `until b last 7 within 3s`.
     pub(super) fn until(&mut self, words: &mut Words<'_>) -> CommandResult {
         let node = self.one_node(words)?;
-        let kind = words.word()?;
-        let index = match kind {
+        let condition = words.word()?;
+        let index = match condition {
             "last" | "committed" | "applied" => LogIndex(words.value()?),
             "down" | "up" | "leader" | "candidate" | "follower" | "failed" => LogIndex::ZERO,
             other => return Err(format!("unknown condition {other:?}")),
         };
         let term: Option<u64> = if words.take("term") { Some(words.value()?) } else { None };
-        let limit = words.within(DEFAULT_TIMEOUT)?;
+        let timeout = words.within(DEFAULT_TIMEOUT)?;
         let is_reached = |scenario: &Self| {
             let Some(handle) = scenario.node(node) else {
-                return kind == "down" && scenario.world.executor.pid(node).is_none();
+                return condition == "down" && scenario.world.executor.pid(node).is_none();
             };
             let status = handle.status();
-            let is_reached = match kind {
+            let is_reached = match condition {
                 "up" => true,
                 "leader" => status.role == Role::Leader,
                 "candidate" => status.role == Role::Candidate,
@@ -53,17 +53,17 @@ impl Scenario {
             };
             is_reached && term.is_none_or(|term| term == status.term.0)
         };
-        if self.wait(limit, is_reached) {
+        if self.wait(timeout, is_reached) {
             return NO_OUTPUT;
         }
-        Err(format!("condition not met within {limit:?}: {}", describe(&self.world)))
+        Err(format!("condition not met within {timeout:?}: {}", describe(&self.world)))
     }
 
     /// `until-converged`: waits until all nodes are up, have one leader, and have applied the same
     /// log.
     pub(super) fn until_converged(&mut self, words: &mut Words<'_>) -> CommandResult {
-        let limit = words.within(DEFAULT_TIMEOUT)?;
-        if self.wait(limit, |scenario| is_converged(&scenario.world)) {
+        let timeout = words.within(DEFAULT_TIMEOUT)?;
+        if self.wait(timeout, |scenario| is_converged(&scenario.world)) {
             return Ok("converged".to_owned());
         }
         Ok(describe(&self.world))
@@ -72,17 +72,17 @@ impl Scenario {
     /// `elect a`: drops the vote and pre-vote requests of all other nodes until `a` is leader.
     pub(super) fn elect(&mut self, words: &mut Words<'_>) -> CommandResult {
         let node = self.one_node(words)?;
-        let from = (0..self.count()).filter(|&other| other != node).collect();
+        let from = (0..self.node_count()).filter(|&other| other != node).collect();
         let others = MessageFilter {
             from,
-            kinds: vec![Kind::PreVote, Kind::Vote],
+            kinds: vec![MessageKind::PreVote, MessageKind::Vote],
             ..MessageFilter::default()
         };
         let rule = (others, RuleAction::Drop);
         self.world.net.links.lock().rules.push(rule.clone());
-        let leads = self.wait(DEFAULT_TIMEOUT, |scenario| scenario.leader() == Some(node));
-        self.world.net.links.lock().rules.retain(|known| *known != rule);
-        if leads {
+        let is_elected = self.wait(DEFAULT_TIMEOUT, |scenario| scenario.leader() == Some(node));
+        self.world.net.links.lock().rules.retain(|other| *other != rule);
+        if is_elected {
             NO_OUTPUT
         } else {
             Err(format!("the node was not elected: {}", describe(&self.world)))
@@ -94,13 +94,13 @@ impl Scenario {
     pub(super) fn find_leader(&mut self, words: &mut Words<'_>) -> CommandResult {
         let name = if words.take("as") { Some(words.word()?) } else { None };
         let among = if words.take("among") { Some(self.nodes(words)?) } else { None };
-        let limit = words.within(DEFAULT_TIMEOUT)?;
-        let fits = |node: &usize| among.as_ref().is_none_or(|among| among.contains(node));
-        if !self.wait(limit, |scenario| scenario.leader().filter(fits).is_some()) {
-            return Ok(format!("no leader within {limit:?}"));
+        let timeout = words.within(DEFAULT_TIMEOUT)?;
+        let is_allowed = |node: &usize| among.as_ref().is_none_or(|among| among.contains(node));
+        if !self.wait(timeout, |scenario| scenario.leader().filter(is_allowed).is_some()) {
+            return Ok(format!("no leader within {timeout:?}"));
         }
         if let (Some(name), Some(leader)) = (name, self.leader()) {
-            let others = (0..self.count()).filter(|&node| node != leader);
+            let others = (0..self.node_count()).filter(|&node| node != leader);
             for (number, node) in (1..).zip(others) {
                 self.set_name(node, &format!("F{number}"));
             }
@@ -112,17 +112,17 @@ impl Scenario {
     /// `no-leader 3s`: prints whether any node is leader during that time.
     pub(super) fn no_leader(&mut self, words: &mut Words<'_>) -> CommandResult {
         let time = words.time()?;
-        let leads = |scenario: &Self, node| {
+        let is_leader = |scenario: &Self, node| {
             scenario.node(node).is_some_and(|handle| handle.status().role == Role::Leader)
         };
-        let mut found = None;
+        let mut leader = None;
         self.wait(time, |scenario| {
-            found = (0..scenario.count()).find(|&node| leads(scenario, node));
-            found.is_some()
+            leader = (0..scenario.node_count()).find(|&node| is_leader(scenario, node));
+            leader.is_some()
         });
-        Ok(match found {
+        Ok(match leader {
             None => "no leader".to_owned(),
-            Some(node) => format!("{} is leader", self.name_of(node)),
+            Some(node) => format!("{} is leader", self.node_name(node)),
         })
     }
 }

@@ -4,7 +4,7 @@ use std::iter::Peekable;
 use std::str::{FromStr, SplitWhitespace};
 use std::time::Duration;
 
-use crate::sim::net::links::Kind;
+use crate::sim::net::links::MessageKind;
 
 /// A cursor over the words of a command.
 pub(super) struct Words<'a>(Peekable<SplitWhitespace<'a>>);
@@ -95,7 +95,7 @@ pub(super) fn time(word: &str) -> Result<Duration, String> {
 }
 
 /// Parses a range such as `100ms..2s`, or a single duration.
-pub(super) fn times(word: &str) -> Result<(Duration, Duration), String> {
+pub(super) fn duration_range(word: &str) -> Result<(Duration, Duration), String> {
     match word.split_once("..") {
         Some((from, to)) => Ok((time(from)?, time(to)?)),
         None => time(word).map(|time| (time, time)),
@@ -104,14 +104,14 @@ pub(super) fn times(word: &str) -> Result<(Duration, Duration), String> {
 
 /// Parses a range of durations into microseconds.
 pub(super) fn micros(word: &str) -> Result<(u64, u64), String> {
-    let (from, to) = times(word)?;
+    let (from, to) = duration_range(word)?;
     Ok((from.as_micros() as u64, to.as_micros() as u64))
 }
 
 /// Parses a comma-separated list of message kinds.
-pub(super) fn kinds(word: &str) -> Result<Vec<Kind>, String> {
-    let named = |name| Kind::named(name).ok_or_else(|| format!("unknown message kind {name:?}"));
-    word.split(',').map(named).collect()
+pub(super) fn kinds(word: &str) -> Result<Vec<MessageKind>, String> {
+    let parse_kind = |name| MessageKind::parse_kind(name).ok_or_else(|| format!("unknown message kind {name:?}"));
+    word.split(',').map(parse_kind).collect()
 }
 
 #[cfg(test)]
@@ -119,13 +119,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_require_a_unit() {
+    fn durations_require_unit() {
         assert_eq!(time("20us"), Ok(Duration::from_micros(20)));
         assert_eq!(time("500ms"), Ok(Duration::from_millis(500)));
-        assert_eq!(times("1s..3s"), Ok((Duration::from_secs(1), Duration::from_secs(3))));
+        assert_eq!(duration_range("1s..3s"), Ok((Duration::from_secs(1), Duration::from_secs(3))));
         assert_eq!(micros("7ms"), Ok((7_000, 7_000)));
-        for error in ["5", "s", "5m", "-5s"] {
-            assert!(time(error).is_err(), "{error}");
+        for invalid in ["5", "s", "5m", "-5s"] {
+            assert!(time(invalid).is_err(), "{invalid}");
         }
     }
 
@@ -142,7 +142,7 @@ mod tests {
 
     #[test]
     fn parses_message_kinds() {
-        assert_eq!(kinds("vote,heartbeat-response"), Ok(vec![Kind::Vote, Kind::HeartbeatResponse]));
+        assert_eq!(kinds("vote,heartbeat-response"), Ok(vec![MessageKind::Vote, MessageKind::HeartbeatResponse]));
         assert!(kinds("votes").is_err());
     }
 }

@@ -22,14 +22,14 @@ use parking_lot::Mutex;
 use crate::checks::Observation;
 use crate::checks::disk_log::DiskLog;
 use crate::checks::record::{Fingerprint, Record};
-use crate::sim::executor::env::{Sleep, env_of};
+use crate::sim::executor::env::{Sleep, process_env};
 use crate::sim::executor::{Executor, ProcessId};
 use crate::sim::fault::armed::ArmedFaults;
 use crate::sim::observer::Observer;
 use crate::sim::rng::KeyedRng;
 
 /// The data directory of each node, on its own disk.
-pub const DATA: &str = "/data";
+pub const DATA_DIR: &str = "/data";
 
 /// The disk latency of a node, in microseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,7 +63,7 @@ pub struct StorageContext {
 }
 
 impl StorageContext {
-    fn wait(&self, purpose: u64, number: u64, latency: (u64, u64)) -> Sleep {
+    fn simulate_latency(&self, purpose: u64, number: u64, latency: (u64, u64)) -> Sleep {
         let key = KeyedRng::new(self.executor.seed, purpose).with(self.pid.node as u64);
         let micros = key.with(self.pid.epoch).with(number).within(latency.0, latency.1);
         self.executor.sleep(Some(self.pid.node), Duration::from_micros(micros))
@@ -72,35 +72,35 @@ impl StorageContext {
 
 /// Returns the log directory.
 pub fn log_dir() -> PathBuf {
-    Path::new(DATA).join("log")
+    Path::new(DATA_DIR).join("log")
 }
 
 /// Returns the directory of the term and vote.
 pub fn meta_dir() -> PathBuf {
-    Path::new(DATA).join("raft_meta")
+    Path::new(DATA_DIR).join("raft_meta")
 }
 
 /// The work queue of a simulated disk thread.
-struct Jobs<T>(Mutex<(VecDeque<T>, Option<Waker>)>);
+struct JobQueue<T>(Mutex<(VecDeque<T>, Option<Waker>)>);
 
-impl<T> Default for Jobs<T> {
+impl<T> Default for JobQueue<T> {
     fn default() -> Self {
         Self(Mutex::new((VecDeque::new(), None)))
     }
 }
 
-impl<T> Jobs<T> {
+impl<T> JobQueue<T> {
     fn push(&self, job: T) {
         let mut jobs = self.0.lock();
         jobs.0.push_back(job);
-        let waker = jobs.1.take();
+        let waker = jobs.1.take_all();
         drop(jobs);
         if let Some(waker) = waker {
             waker.wake();
         }
     }
 
-    async fn take(&self) -> Vec<T> {
+    async fn take_all(&self) -> Vec<T> {
         std::future::poll_fn(|context| {
             let mut jobs = self.0.lock();
             if jobs.0.is_empty() {
@@ -119,7 +119,7 @@ pub struct SimLogEngine {
     wal: Arc<Mutex<DataDirEngine>>,
     /// Whether the disk thread has been started, which the first `open` does.
     has_thread: bool,
-    syncs: Arc<Jobs<Durable>>,
+    syncs: Arc<JobQueue<Durable>>,
     /// Whether a failed write or fsync has been reported to the node.
     has_failed: Arc<AtomicBool>,
 }
@@ -129,8 +129,8 @@ impl SimLogEngine {
     pub fn new(context: StorageContext) -> Self {
         let options = WalOptions { segment_bytes: context.segment_bytes, ..WalOptions::default() };
         let log = slog::Logger::root(slog::Discard, slog::o!());
-        let env = env_of(&context.executor, context.pid, log.clone());
-        let wal = DataDirEngine::new(Arc::new(context.disk.clone()), Path::new(DATA), options, log);
+        let env = process_env(&context.executor, context.pid, log.clone());
+        let wal = DataDirEngine::new(Arc::new(context.disk.clone()), Path::new(DATA_DIR), options, log);
         let wal = wal.preallocate_on(env);
         let wal = Arc::new(Mutex::new(wal));
         Self { context, wal, has_thread: false, syncs: Arc::default(), has_failed: Arc::default() }
@@ -148,23 +148,23 @@ impl SimLogEngine {
 async fn run_syncs(
     context: StorageContext,
     wal: Arc<Mutex<DataDirEngine>>,
-    jobs: Arc<Jobs<Durable>>,
+    jobs: Arc<JobQueue<Durable>>,
     has_failed: Arc<AtomicBool>,
 ) {
     let mut number = 0;
     loop {
-        let waiting = jobs.take().await;
+        let callbacks = jobs.take_all().await;
         number += 1;
         let latency = context.latency.lock().log;
-        context.wait(0x109, number, latency).await;
+        context.simulate_latency(0x109, number, latency).await;
         let (result, op) = run_to_completion(&context.disk, |done| wal.lock().sync(done));
         if !context.executor.is_alive(context.pid) {
             return;
         }
         context.record.lock().log_synced(op, &result);
-        context.wait(0x10a, number, latency).await;
+        context.simulate_latency(0x10a, number, latency).await;
         context.record.lock().report_result(&result);
-        for done in waiting {
+        for done in callbacks {
             done.finish(result.clone());
         }
         has_failed.fetch_or(result.is_err(), Ordering::Relaxed);
@@ -178,11 +178,11 @@ fn run_to_completion(
     disk: &SimDisk,
     start: impl FnOnce(Durable),
 ) -> (Result<(), StorageError>, u64) {
-    let has_failed = Arc::new(Mutex::new((Ok(()), 0)));
-    let (slot, disk) = (Arc::clone(&has_failed), disk.clone());
-    start(Durable::new(move |end| *slot.lock() = (end, disk.last_op())));
-    let has_failed = has_failed.lock();
-    has_failed.clone()
+    let outcome = Arc::new(Mutex::new((Ok(()), 0)));
+    let (slot, disk) = (Arc::clone(&outcome), disk.clone());
+    start(Durable::new(move |result| *slot.lock() = (result, disk.last_op())));
+    let outcome = outcome.lock();
+    outcome.clone()
 }
 
 impl LogEngine for SimLogEngine {
@@ -192,17 +192,17 @@ impl LogEngine for SimLogEngine {
             self.start_thread();
         }
         let (first, last) = (inner.recovered.first, inner.recovered.last);
-        let found = DiskLog::new(first, read_all(&*inner.reader, first, last)?);
+        let recovered_log = DiskLog::new(first, read_all(&*inner.reader, first, last)?);
         let context = &self.context;
-        context.record.lock().log_opened(&found, context.disk.last_op());
-        context.observer.trace.log_read(context.executor.now(), context.pid.node, found.as_slice());
+        context.record.lock().log_opened(&recovered_log, context.disk.last_op());
+        context.observer.trace.log_read(context.executor.now(), context.pid.node, recovered_log.as_slice());
         // The term before the first entry of a compacted log is unknown.
-        let newest = inner.recovered.terms.last().map(|&(_, term)| term);
-        let newest = newest.or_else(|| (first == LogIndex(1)).then_some(Term::ZERO));
+        let last_term = inner.recovered.terms.last().map(|&(_, term)| term);
+        let last_term = last_term.or_else(|| (first == LogIndex(1)).then_some(Term::ZERO));
         let storage = SimLog {
             inner: inner.storage,
             context: self.context.clone(),
-            newest,
+            last_term,
             has_failed: Arc::clone(&self.has_failed),
         };
         Ok(OpenedLog::new(Box::new(storage), inner.reader, inner.recovered))
@@ -234,14 +234,14 @@ fn read_all(
     first: LogIndex,
     last: LogIndex,
 ) -> Result<Vec<Fingerprint>, StorageError> {
-    const ALL: ReadLimit = ReadLimit { entries: 4096, bytes: 1 << 22 };
-    let (mut fingerprints, mut next, mut some) = (Vec::new(), first, Vec::new());
+    const BATCH_LIMIT: ReadLimit = ReadLimit { entries: 4096, bytes: 1 << 22 };
+    let (mut fingerprints, mut next, mut batch) = (Vec::new(), first, Vec::new());
     while next <= last {
-        some.clear();
-        reader.read(next, ALL, &mut some)?;
-        let Some(newest) = some.last() else { break };
-        next = newest.id.index.next();
-        fingerprints.extend(some.iter().map(Fingerprint::from_entry));
+        batch.clear();
+        reader.read(next, BATCH_LIMIT, &mut batch)?;
+        let Some(last_entry) = batch.last() else { break };
+        next = last_entry.id.index.next();
+        fingerprints.extend(batch.iter().map(Fingerprint::from_entry));
     }
     Ok(fingerprints)
 }
@@ -250,7 +250,7 @@ struct SimLog {
     inner: Box<dyn LogStorage>,
     context: StorageContext,
     /// The term of the last entry, if known.
-    newest: Option<Term>,
+    last_term: Option<Term>,
     has_failed: Arc<AtomicBool>,
 }
 
@@ -280,16 +280,16 @@ impl LogStorage for SimLog {
         if self.has_failed.load(Ordering::Relaxed) {
             self.context.executor.fail("I-14: the log was used after a failure");
         }
-        let (node, before) = (self.context.pid.node, self.newest);
+        let (node, before) = (self.context.pid.node, self.last_term);
         self.context.observer.observe(&Observation::Appends { node, before, entries });
         self.context.record.lock().log_appends(entries);
         let result = self.inner.append(entries);
         let taken = if let Err(StorageError::Full { appended: taken, .. }) = &result {
-            &entries[..*taken]
+            &entries[..*appended_entries]
         } else {
             entries
         };
-        self.newest = taken.last().map(|entry| entry.id.term).or(before);
+        self.last_term = taken.last().map(|entry| entry.id.term).or(before);
         self.record_failure(result)
     }
 
@@ -304,7 +304,7 @@ impl LogStorage for SimLog {
     fn truncate_suffix(&mut self, last_kept: LogIndex) -> Result<(), StorageError> {
         let node = self.context.pid.node;
         self.context.observer.observe(&Observation::Truncates { node, last_kept });
-        self.newest = None;
+        self.last_term = None;
         self.context.record.lock().log_truncates(last_kept);
         let result = self.inner.truncate_suffix(last_kept);
         self.record_failure(result)
@@ -313,7 +313,7 @@ impl LogStorage for SimLog {
     fn reset(&mut self, next: LogIndex) -> Result<(), StorageError> {
         let node = self.context.pid.node;
         self.context.observer.observe(&Observation::Resets { node, next });
-        self.newest = None;
+        self.last_term = None;
         self.context.record.lock().log_resets(next);
         let result = self.inner.reset(next);
         self.record_failure(result)
@@ -324,14 +324,14 @@ impl LogStorage for SimLog {
 pub struct SimMeta {
     context: StorageContext,
     file: Arc<Mutex<FileMetaStorage>>,
-    saves: Arc<Jobs<(RaftMeta, Durable)>>,
+    saves: Arc<JobQueue<(RaftMeta, Durable)>>,
 }
 
 impl SimMeta {
     /// Creates the storage of `group`, and starts its disk thread.
     pub fn new(context: StorageContext, group: &GroupId) -> Self {
-        let file = DataDir::meta(Arc::new(context.disk.clone()), Path::new(DATA), group);
-        let (file, saves) = (Arc::new(Mutex::new(file)), Arc::<Jobs<_>>::default());
+        let file = DataDir::meta(Arc::new(context.disk.clone()), Path::new(DATA_DIR), group);
+        let (file, saves) = (Arc::new(Mutex::new(file)), Arc::<JobQueue<_>>::default());
         let task = run_saves(context.clone(), Arc::clone(&file), Arc::clone(&saves));
         context.executor.spawn(Some(context.pid), "meta disk", Box::pin(task));
         Self { context, file, saves }
@@ -341,14 +341,14 @@ impl SimMeta {
 async fn run_saves(
     context: StorageContext,
     file: Arc<Mutex<FileMetaStorage>>,
-    jobs: Arc<Jobs<(RaftMeta, Durable)>>,
+    jobs: Arc<JobQueue<(RaftMeta, Durable)>>,
 ) {
     let mut number = 0;
     loop {
-        for (meta, done) in jobs.take().await {
+        for (meta, done) in jobs.take_all().await {
             number += 1;
             let latency = context.latency.lock().meta;
-            context.wait(0x3e7a, number, latency).await;
+            context.simulate_latency(0x3e7a, number, latency).await;
             context.record.lock().meta_saving(&meta);
             let (result, op) =
                 run_to_completion(&context.disk, |done| file.lock().save(&meta, done));
@@ -356,7 +356,7 @@ async fn run_saves(
                 return;
             }
             context.record.lock().meta_saved(op, &result);
-            context.wait(0x3e7b, number, latency).await;
+            context.simulate_latency(0x3e7b, number, latency).await;
             context.record.lock().report_result(&result);
             done.finish(result);
         }

@@ -12,14 +12,14 @@ use jraft_core::storage::StorageError;
 use jraft_storage::{DataDir, FileSnapshotStorage};
 use parking_lot::Mutex;
 
-use super::log::{DATA, StorageContext};
+use super::log::{DATA_DIR, StorageContext};
 use crate::checks::Observation;
 use crate::checks::record::Record;
-use crate::sim::workload::machine::Table;
+use crate::sim::workload::machine::MachineState;
 
 /// Returns the snapshot directory.
 pub fn snapshot_dir() -> PathBuf {
-    Path::new(DATA).join("snapshot")
+    Path::new(DATA_DIR).join("snapshot")
 }
 
 /// The snapshot storage of a process.
@@ -34,14 +34,14 @@ impl SimSnapshots {
         let (disk, log) =
             (Arc::new(context.disk.clone()), slog::Logger::root(slog::Discard, slog::o!()));
         Self {
-            inner: DataDir::snapshots(disk, Path::new(DATA), group, max_snapshots, log),
+            inner: DataDir::snapshots(disk, Path::new(DATA_DIR), group, max_snapshots, log),
             context,
         }
     }
 
     fn check_published(&self, files: &dyn SnapshotFiles, installed: bool) {
         let (node, last) = (self.context.pid.node, &files.table().last);
-        match Table::load(|name| read(files, name)) {
+        match MachineState::load(|name| read_file(files, name)) {
             Ok(table) => {
                 let state = table.hash();
                 self.context.observer.observe(&Observation::Publishes {
@@ -54,18 +54,18 @@ impl SimSnapshots {
             // The injected read error hit this check itself.
             Err(_) if self.context.armed.lock().has_failed() => {}
             Err(error) => {
-                let text = format!("I-21: node {node} has an unreadable snapshot: {error}");
-                self.context.executor.fail(text);
+                let message = format!("I-21: node {node} has an unreadable snapshot: {error}");
+                self.context.executor.fail(message);
             }
         }
     }
 }
 
-fn read(files: &dyn SnapshotFiles, name: &str) -> io::Result<Vec<u8>> {
+fn read_file(files: &dyn SnapshotFiles, name: &str) -> io::Result<Vec<u8>> {
     let size = files.table().find(name).and_then(|file| file.size_and_crc).map(|(size, _)| size);
     let mut bytes = vec![0; size.ok_or(io::ErrorKind::NotFound)? as usize];
-    let read = files.read_at(name, 0, &mut bytes)?;
-    bytes.truncate(read);
+    let bytes_read = files.read_at(name, 0, &mut bytes)?;
+    bytes.truncate(bytes_read);
     Ok(bytes)
 }
 

@@ -229,32 +229,32 @@ pub(super) struct Message {
 
 impl Message {
     /// Converts a request. Returns `None` for kinds that traces omit.
-    pub(super) fn of(request: &RaftRequest) -> Option<Self> {
+    pub(super) fn from_request(request: &RaftRequest) -> Option<Self> {
         let (from, to, request) = match request {
             RaftRequest::RequestVote(vote) => {
                 let (term, last) = (vote.term.0, vote.last_log);
                 let vote_request =
                     VoteRequest { term, last_index: last.index.0, last_term: last.term.0 };
-                let kind = if vote.pre_vote { Request::PreVote } else { Request::Vote };
-                (&vote.server, &vote.peer, kind(vote_request))
+                let variant = if vote.pre_vote { Request::PreVote } else { Request::Vote };
+                (&vote.server, &vote.peer, variant(vote_request))
             }
             RaftRequest::AppendEntries(append) => {
-                let sent = Append {
+                let append_fields = Append {
                     term: append.term.0,
                     previous_index: append.prev.index.0,
                     previous_term: append.prev.term.0,
                     terms: append.entries.entries().iter().map(|entry| entry.id.term.0).collect(),
                     committed: append.committed.0,
                 };
-                let kind = match append.kind {
+                let variant = match append.variant {
                     AppendKind::Heartbeat => Request::Heartbeat,
                     AppendKind::Probe => Request::Probe,
                     AppendKind::Entries => Request::Entries,
                 };
-                (&append.server, &append.peer, kind(sent))
+                (&append.server, &append.peer, kind(append_fields))
             }
-            RaftRequest::TimeoutNow(now) => {
-                (&now.server, &now.peer, Request::TimeoutNow { term: now.term.0 })
+            RaftRequest::TimeoutNow(timeout_now) => {
+                (&timeout_now.server, &timeout_now.peer, Request::TimeoutNow { term: timeout_now.term.0 })
             }
             RaftRequest::Ping
             | RaftRequest::GetLeader(_)
@@ -269,11 +269,11 @@ impl Message {
 
 impl Response {
     /// Converts a response. Returns `None` for kinds that traces omit.
-    pub(super) const fn of(response: &RaftResponse) -> Option<Self> {
+    pub(super) const fn from_response(response: &RaftResponse) -> Option<Self> {
         let (granted, term) = match response {
             RaftResponse::RequestVote(vote) => (vote.granted, vote.term),
             RaftResponse::AppendEntries(append) => (append.success, append.term),
-            RaftResponse::TimeoutNow(now) => (now.success, now.term),
+            RaftResponse::TimeoutNow(timeout_now) => (timeout_now.success, timeout_now.term),
             RaftResponse::Ping
             | RaftResponse::GetLeader(_)
             | RaftResponse::ReadIndex(_)

@@ -30,7 +30,7 @@ struct Writer {
     out: Box<dyn Write + Send>,
     nodes: Vec<NodeInfo>,
     /// The first write error. Nothing is written after it.
-    failed: Option<io::Error>,
+    error: Option<io::Error>,
 }
 
 /// The per-node state of the writer.
@@ -51,12 +51,12 @@ impl Trace {
     /// # Errors
     /// The file cannot be created.
     pub fn create(path: &Path) -> io::Result<Self> {
-        Ok(Self::to(BufWriter::new(File::create(path)?)))
+        Ok(Self::from_writer(BufWriter::new(File::create(path)?)))
     }
 
     /// Creates a trace that writes to `out`.
-    pub fn to(out: impl Write + Send + 'static) -> Self {
-        let writer = Writer { out: Box::new(out), nodes: Vec::new(), failed: None };
+    pub fn from_writer(out: impl Write + Send + 'static) -> Self {
+        let writer = Writer { out: Box::new(out), nodes: Vec::new(), error: None };
         Self(Some(Arc::new(Mutex::new(writer))))
     }
 
@@ -72,7 +72,7 @@ impl Trace {
     pub fn finish(&self) -> io::Result<()> {
         let Some(writer) = &self.0 else { return Ok(()) };
         let mut writer = writer.lock();
-        match writer.failed.take() {
+        match writer.error.take() {
             Some(error) => Err(error),
             None => writer.out.flush(),
         }
@@ -82,11 +82,11 @@ impl Trace {
     pub(super) fn write_header(&self, plan: &Plan, peers: &[PeerId]) {
         let Some(writer) = &self.0 else { return };
         let names: Vec<String> = peers.iter().map(PeerId::to_string).collect();
-        let known = |name: &String| NodeInfo { name: name.clone(), state: None };
-        writer.lock().nodes = names.iter().map(known).collect();
+        let node_info = |name: &String| NodeInfo { name: name.clone(), state: None };
+        writer.lock().nodes = names.iter().map(node_info).collect();
         let (voters, learners) = names.split_at(plan.nodes - plan.learners);
         let is_member = |name: &&String| names[..plan.nodes - plan.non_members].contains(name);
-        let members = |of: &[String]| of.iter().filter(is_member).cloned().collect();
+        let members = |names: &[String]| names.iter().filter(is_member).cloned().collect();
         let event = Event::Group {
             seed: plan.seed,
             voters: members(voters),
@@ -109,11 +109,11 @@ impl Trace {
     }
 
     /// Writes an event that the checks also receive.
-    pub(super) fn observe(&self, now: u64, seen: &Observation<'_>) {
+    pub(super) fn observe(&self, now: u64, observation: &Observation<'_>) {
         let Some(writer) = &self.0 else { return };
         let mut writer = writer.lock();
-        let (node, event) = match seen {
-            Observation::Inspected { node, view } => return writer.state(now, *node, *view),
+        let (node, event) = match observation {
+            Observation::Inspected { node, view } => return writer.write_state(now, *node, *view),
             Observation::Started { node, epoch } => {
                 writer.nodes[*node].state = None;
                 (*node, Event::Boot { pid: *epoch })
@@ -124,11 +124,11 @@ impl Trace {
                 (*node, Event::Applied { index, term })
             }
             Observation::Sends { node, request } => {
-                let Some(Message { to, request, .. }) = Message::of(request) else { return };
+                let Some(Message { to, request, .. }) = Message::from_request(request) else { return };
                 (*node, Event::RequestSent { to, request })
             }
             Observation::Receives { node, request } => {
-                let Some(Message { from, request, .. }) = Message::of(request) else { return };
+                let Some(Message { from, request, .. }) = Message::from_request(request) else { return };
                 (*node, Event::RequestReceived { from, request })
             }
             Observation::Responds { node, request, response, .. } => {
@@ -159,11 +159,11 @@ impl Trace {
     ) {
         if self.is_on() {
             let (trace, executor) = (self.clone(), Arc::clone(executor));
-            disk.lock().listen(move |change| trace.durable(executor.now(), node, change));
+            disk.lock().listen(move |change| trace.write_durable(executor.now(), node, change));
         }
     }
 
-    fn durable(&self, now: u64, node: usize, change: Durable<'_>) {
+    fn write_durable(&self, now: u64, node: usize, change: Durable<'_>) {
         self.write(now, Some(node), || match change {
             Durable::LogAdded(fingerprints) => {
                 let first = fingerprints.first().map_or(0, |fingerprint| fingerprint.id.index.0);
@@ -183,15 +183,15 @@ impl Trace {
     }
 
     /// Writes the log that a node recovered.
-    pub(super) fn log_read(&self, now: u64, node: usize, found: LogSlice<'_>) {
-        let (first, terms) = (found.first.0, terms(found.fingerprints));
+    pub(super) fn log_read(&self, now: u64, node: usize, recovered: LogSlice<'_>) {
+        let (first, terms) = (recovered.first.0, terms(recovered.fingerprints));
         self.write(now, Some(node), || Event::LogRead { first, terms });
     }
 
     /// Writes the term and vote that a node recovered.
-    pub(super) fn vote_read(&self, now: u64, node: usize, found: Option<&RaftMeta>) {
+    pub(super) fn vote_read(&self, now: u64, node: usize, recovered: Option<&RaftMeta>) {
         self.write(now, Some(node), || {
-            let (term, vote) = term_and_vote(found);
+            let (term, vote) = term_and_vote(recovered);
             Event::VoteRead { term, vote }
         });
     }
@@ -203,32 +203,32 @@ fn terms(fingerprints: &[Fingerprint]) -> Vec<u64> {
 
 fn term_and_vote(meta: Option<&RaftMeta>) -> (u64, String) {
     let vote = meta.and_then(|meta| meta.voted_for.as_ref());
-    (meta.map_or(0, |meta| meta.term.0), name(vote))
+    (meta.map_or(0, |meta| meta.term.0), peer_name(vote))
 }
 
 /// Returns the ID of a node, or an empty string for `None`.
-fn name(node: Option<&PeerId>) -> String {
+fn peer_name(node: Option<&PeerId>) -> String {
     node.map_or_else(String::new, PeerId::to_string)
 }
 
 impl Writer {
     fn write(&mut self, now: u64, node: Option<usize>, event: Event) {
-        if self.failed.is_some() {
+        if self.error.is_some() {
             return;
         }
         let node = node.map(|node| self.nodes[node].name.clone());
         let line = Line { us: now / 1000, node, event };
-        let written = serde_json::to_writer(&mut self.out, &line).map_err(io::Error::from);
-        self.failed = written.and_then(|()| self.out.write_all(b"\n")).err();
+        let result = serde_json::to_writer(&mut self.out, &line).map_err(io::Error::from);
+        self.error = result.and_then(|()| self.out.write_all(b"\n")).err();
     }
 
     /// Writes the state of a node if it has changed, which most inspections do not find.
-    fn state(&mut self, now: u64, node: usize, view: &dyn NodeView) {
+    fn write_state(&mut self, now: u64, node: usize, view: &dyn NodeView) {
         let last = view.last_log();
         let state = State {
             role: view.role().to_string(),
             term: view.term().0,
-            vote: name(view.voted_for()),
+            vote: peer_name(view.voted_for()),
             last_index: last.index.0,
             last_term: last.term.0,
             committed: view.committed().0,

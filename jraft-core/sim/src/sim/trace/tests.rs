@@ -9,9 +9,9 @@ use crate::sim::run::{run, run_traced};
 
 /// An in-memory file.
 #[derive(Clone, Default)]
-struct Shared(Arc<Mutex<Vec<u8>>>);
+struct SharedBuffer(Arc<Mutex<Vec<u8>>>);
 
-impl Write for Shared {
+impl Write for SharedBuffer {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0.lock().write(bytes)
     }
@@ -53,8 +53,8 @@ fn plan() -> Plan {
 fn trace() -> &'static (Vec<Line>, u64) {
     static ONCE: OnceLock<(Vec<Line>, u64)> = OnceLock::new();
     ONCE.get_or_init(|| {
-        let file = Shared::default();
-        let trace = Trace::to(file.clone());
+        let file = SharedBuffer::default();
+        let trace = Trace::from_writer(file.clone());
         let report = run_traced(&plan(), false, &trace).unwrap();
         trace.finish().unwrap();
         assert_eq!(report.violation, None);
@@ -65,8 +65,8 @@ fn trace() -> &'static (Vec<Line>, u64) {
 
 /// The state of a node, reconstructed from the trace.
 #[derive(Default)]
-struct Node {
-    up: bool,
+struct ReplayedNode {
+    is_up: bool,
     /// The terms of the durable entries.
     log: Vec<u64>,
     vote: (u64, String),
@@ -75,34 +75,34 @@ struct Node {
     committed: u64,
 }
 
-impl Node {
-    fn has(&self, index: u64, term: u64) -> bool {
+impl ReplayedNode {
+    fn has_entry(&self, index: u64, term: u64) -> bool {
         index == 0 || self.log.get(index as usize - 1) == Some(&term)
     }
 
     /// Returns whether all entries of a request are durable.
-    fn holds(&self, sent: &Append) -> bool {
-        let mut entries = (sent.previous_index + 1..).zip(&sent.terms);
-        self.has(sent.previous_index, sent.previous_term)
-            && entries.all(|(index, &term)| self.has(index, term))
+    fn has_entries(&self, append: &Append) -> bool {
+        let mut entries = (append.previous_index + 1..).zip(&append.terms);
+        self.has_entry(append.previous_index, append.previous_term)
+            && entries.all(|(index, &term)| self.has_entry(index, term))
     }
 
     /// Asserts that `event` is possible in this state, and applies it.
-    fn apply(&mut self, me: &str, event: &Event) {
-        assert_eq!(self.up, !matches!(event, Event::Boot { .. }), "{me}: {event:?}");
+    fn apply(&mut self, node_name: &str, event: &Event) {
+        assert_eq!(self.is_up, !matches!(event, Event::Boot { .. }), "{node_name}: {event:?}");
         match event.clone() {
-            Event::Boot { .. } => self.up = true,
-            Event::Exit => self.up = false,
+            Event::Boot { .. } => self.is_up = true,
+            Event::Exit => self.is_up = false,
             Event::LogRead { first, terms } => {
-                assert_eq!((first, terms), (1, self.log.clone()), "{me}")
+                assert_eq!((first, terms), (1, self.log.clone()), "{node_name}")
             }
-            Event::VoteRead { term, vote } => assert_eq!((term, vote), self.vote, "{me}"),
+            Event::VoteRead { term, vote } => assert_eq!((term, vote), self.vote, "{node_name}"),
             Event::LogAppended { first, terms } => {
-                assert_eq!(first, self.log.len() as u64 + 1, "{me}");
+                assert_eq!(first, self.log.len() as u64 + 1, "{node_name}");
                 self.log.extend(terms);
             }
             Event::LogTruncated { last } => {
-                assert!(last < self.log.len() as u64, "{me}");
+                assert!(last < self.log.len() as u64, "{node_name}");
                 self.log.truncate(last as usize);
             }
             Event::VoteSaved { term, vote } => {
@@ -110,15 +110,15 @@ impl Node {
                 self.votes.push(self.vote.clone());
             }
             Event::State(state) => self.committed = state.committed,
-            Event::Applied { index, .. } => assert!(index <= self.committed, "{me}: {index}"),
+            Event::Applied { index, .. } => assert!(index <= self.committed, "{node_name}: {index}"),
             Event::RequestSent { request: Request::Vote(VoteRequest { term, .. }), .. } => {
-                assert!(self.votes.contains(&(term, me.to_owned())), "{me}: {term}");
+                assert!(self.votes.contains(&(term, node_name.to_owned())), "{node_name}: {term}");
             }
             Event::ResponseSent { to, request, response } if response.granted => match request {
                 Request::Vote(VoteRequest { term, .. }) => {
-                    assert!(self.votes.contains(&(term, to)), "{me}: {event:?}");
+                    assert!(self.votes.contains(&(term, to)), "{node_name}: {event:?}");
                 }
-                Request::Entries(sent) => assert!(self.holds(&sent), "{me}: {event:?}"),
+                Request::Entries(append) => assert!(self.has_entries(&append), "{node_name}: {event:?}"),
                 _ => {}
             },
             _ => {}
@@ -130,12 +130,12 @@ impl Node {
 #[ignore = "takes some seconds"]
 fn disk_events_match_recovery_and_acknowledgements() {
     let (lines, _) = trace();
-    let mut nodes: BTreeMap<&str, Node> = BTreeMap::new();
+    let mut nodes: BTreeMap<&str, ReplayedNode> = BTreeMap::new();
     let mut counts: BTreeMap<&str, u32> = BTreeMap::new();
     for line in lines {
-        let Some(me) = line.node.as_deref() else { continue };
-        let node = nodes.entry(me).or_default();
-        node.apply(me, &line.event);
+        let Some(node_name) = line.node.as_deref() else { continue };
+        let node = nodes.entry(node_name).or_default();
+        node.apply(node_name, &line.event);
         let kind = match &line.event {
             Event::LogRead { terms, .. } if !terms.is_empty() => "read",
             Event::LogTruncated { .. } => "cut",
@@ -155,34 +155,34 @@ fn disk_events_match_recovery_and_acknowledgements() {
 #[ignore = "takes some seconds"]
 fn every_received_message_was_sent() {
     let (lines, _) = trace();
-    let (mut sent, mut arrived) = (BTreeSet::new(), (0, 0));
+    let (mut sent, mut received_counts) = (BTreeSet::new(), (0, 0));
     for Line { node, event, .. } in lines {
-        let Some(me) = node else { continue };
+        let Some(node_name) = node else { continue };
         match event {
             Event::RequestSent { to, request } => {
-                sent.insert(format!("{me} {to} {request:?}"));
+                sent.insert(format!("{node_name} {to} {request:?}"));
             }
             Event::ResponseSent { to, request, response } => {
-                sent.insert(format!("{me} {to} {request:?} {response:?}"));
+                sent.insert(format!("{node_name} {to} {request:?} {response:?}"));
             }
             Event::RequestReceived { from, request } => {
-                assert!(sent.contains(&format!("{from} {me} {request:?}")), "{request:?}");
-                arrived.0 += 1;
+                assert!(sent.contains(&format!("{from} {node_name} {request:?}")), "{request:?}");
+                received_counts.0 += 1;
             }
             Event::ResponseReceived { from, request, response } => {
-                let message = format!("{from} {me} {request:?} {response:?}");
+                let message = format!("{from} {node_name} {request:?} {response:?}");
                 assert!(sent.contains(&message), "{message}");
-                arrived.1 += 1;
+                received_counts.1 += 1;
             }
             _ => {}
         }
     }
-    assert!(arrived.0 > 500 && arrived.1 > 500, "{arrived:?}");
+    assert!(received_counts.0 > 500 && received_counts.1 > 500, "{received_counts:?}");
 }
 
 #[test]
 #[ignore = "takes some seconds"]
-fn has_header_and_footer_and_preserves_digest() {
+fn has_header_and_footer_preserving_digest() {
     let (lines, digest) = trace();
     assert_eq!(run(&plan(), false).unwrap().digest, *digest);
     let Event::Group { seed: 5, voters, learners, options } = &lines[0].event else {
@@ -197,8 +197,8 @@ fn has_header_and_footer_and_preserves_digest() {
 
 #[test]
 fn reports_write_error() {
-    struct Full;
-    impl Write for Full {
+    struct FullDisk;
+    impl Write for FullDisk {
         fn write(&mut self, _: &[u8]) -> io::Result<usize> {
             Err(io::Error::other("disk full"))
         }
@@ -208,7 +208,7 @@ fn reports_write_error() {
         }
     }
     let plan = Plan { fault_ms: 10, nodes: 1, ..Plan::default() };
-    let trace = Trace::to(Full);
+    let trace = Trace::from_writer(FullDisk);
     run_traced(&plan, false, &trace).unwrap();
     assert_eq!(trace.finish().unwrap_err().to_string(), "disk full");
 }

@@ -10,19 +10,19 @@ use tokio::sync::oneshot;
 
 use super::command::{Call, Command, Output};
 use super::history::History;
-use super::machine::Table;
 use crate::checks::linear::Completion;
 use crate::sim::executor::ProcessId;
 use crate::sim::observer::Observer;
-use crate::sim::plan::Load;
 use crate::sim::rng::SimRng;
+use super::machine::MachineState;
+use crate::sim::plan::Workload;
 
 /// Lower bounds for the think time range after the fault phase, in microseconds. Most of the
 /// simulated time comes after that phase, where more operations would only slow down the run.
 const THROTTLED_THINK_MICROS: (u64, u64) = (10_000, 40_000);
 
 /// Starts the clients of a run.
-pub fn start(observer: &Arc<Observer>, history: &Arc<History>, load: Load) {
+pub fn start(observer: &Arc<Observer>, history: &Arc<History>, load: Workload) {
     // If the application has its own clients (`app/sessions.rs`), a single read-only client runs
     // next to them.
     let clients = if has_sessions(observer) { 1 } else { load.clients };
@@ -41,7 +41,7 @@ pub fn start(observer: &Arc<Observer>, history: &Arc<History>, load: Load) {
             target: 0,
             last_read: None,
             last_call_failed: false,
-            written: 0,
+            write_count: 0,
         };
         observer.executor.spawn(None, "client", Box::pin(client.run()));
     }
@@ -58,29 +58,29 @@ pub fn submit(
     history: &Arc<History>,
     to: usize,
     call: Call,
-    pad: u64,
+    padding: u64,
 ) -> u64 {
     let client = 1000 + history.counts().begun as u32;
     let number = history.begin(client, 0, call, observer.executor.now());
-    let command = Command { number, key: 0, call }.encode(pad);
+    let command = Command { number, key: 0, call }.encode(padding);
     let (shared_history, shared_observer) = (Arc::clone(history), Arc::clone(observer));
     let on_outcome =
-        move |outcome| shared_history.end(number, end_of(&shared_observer, number, outcome));
+        move |outcome| shared_history.end(number, outcome_to_end(&shared_observer, number, outcome));
     let Some(node) = observer.node(to) else {
         history.end(number, Completion::Failed);
         return number;
     };
     let pid = observer.executor.pid(to);
-    match node.apply(task(observer, history, pid, number, command, on_outcome)) {
-        Ok(()) => history.accepted_by(number, pid),
-        Err(rejected) => rejected.run_callback(),
+    match node.apply(build_task(observer, history, pid, number, command, on_outcome)) {
+        Ok(()) => history.record_acceptance(number, pid),
+        Err(rejected_task) => rejected_task.run_callback(),
     }
     number
 }
 
 /// Builds a task for process `pid`. Its closure is ignored once the process is dead, because only a
 /// destructor can run it then.
-fn task(
+fn build_task(
     observer: &Arc<Observer>,
     history: &Arc<History>,
     pid: Option<ProcessId>,
@@ -94,12 +94,12 @@ fn task(
         if pid.is_some_and(|pid| !executor.is_alive(pid)) {
             return;
         }
-        if history.closure_runs(number) > 1 {
+        if history.count_closure_run(number) > 1 {
             executor.fail(format!("I-29: the closure of operation {number} ran twice"));
         }
         history.count_outcome(&outcome);
         match &outcome {
-            Outcome::Rejected(_) => history.refused(number),
+            Outcome::Rejected(_) => history.record_rejection(number),
             Outcome::Unknown(status)
                 if matches!(status.error(), RaftError::ESTATEMACHINE | RaftError::EIO) => {}
             Outcome::Unknown(status) => {
@@ -113,16 +113,16 @@ fn task(
     })
 }
 
-fn end_of(observer: &Observer, number: u64, outcome: Outcome) -> Completion<Output> {
+fn outcome_to_end(observer: &Observer, number: u64, outcome: Outcome) -> Completion<Output> {
     match outcome {
         Outcome::Committed(mut committed) => match committed.reply.take::<(u64, Output)>() {
-            Some((of, answer)) if of == number => {
+            Some((reply_number, answer)) if reply_number == number => {
                 Completion::Returned { at: observer.executor.now(), response: answer }
             }
             other => {
-                let of = other.map(|(of, _)| of);
+                let reply_number = other.map(|(reply_number, _)| reply_number);
                 observer.executor.fail(format!(
-                    "I-24: operation {number} received the reply to operation {of:?}"
+                    "I-24: operation {number} received the reply to operation {reply_number:?}"
                 ));
                 Completion::Unknown
             }
@@ -135,7 +135,7 @@ fn end_of(observer: &Observer, number: u64, outcome: Outcome) -> Completion<Outp
 pub(crate) struct Client {
     pub(crate) observer: Arc<Observer>,
     pub(crate) history: Arc<History>,
-    pub(crate) load: Load,
+    pub(crate) load: Workload,
     pub(crate) number: u32,
     pub(crate) rng: SimRng,
     /// Generates the commands for the application under test.
@@ -146,20 +146,20 @@ pub(crate) struct Client {
     pub(crate) last_read: Option<u64>,
     /// Whether the last read or forwarded request failed.
     pub(crate) last_call_failed: bool,
-    written: u64,
+    write_count: u64,
 }
 
 impl Client {
     async fn run(mut self) {
         while !self.history.is_stopped() {
-            let think = self.think();
-            self.observer.executor.sleep(None, think).await;
+            let think_time = self.think_time();
+            self.observer.executor.sleep(None, think_time).await;
             if self.history.is_paused() {
                 continue;
             }
             let key = self.rng.below(self.load.keys);
-            let call = self.call();
-            self.operate(key, call).await;
+            let call = self.generate_call();
+            self.perform(key, call).await;
         }
         // Read every key at the end to expose lost writes (I-23).
         if self.observer.app_checker.get().is_some() {
@@ -173,7 +173,7 @@ impl Client {
     }
 
     /// Returns the think time before the next operation.
-    fn think(&mut self) -> Duration {
+    fn think_time(&mut self) -> Duration {
         let (mut from, mut to) = self.load.think;
         if self.history.is_throttled() {
             (from, to) = (from.max(THROTTLED_THINK_MICROS.0), to.max(THROTTLED_THINK_MICROS.1));
@@ -181,31 +181,31 @@ impl Client {
         Duration::from_micros(self.rng.within(from, to))
     }
 
-    fn call(&mut self) -> Call {
+    fn generate_call(&mut self) -> Call {
         if self.observer.app_checker.get().is_some() {
             let is_read = self.rng.chance(200) || has_sessions(&self.observer);
             return if is_read { Call::AppRead } else { Call::App };
         }
         match self.rng.below(10) {
-            0..=2 => Call::Write(self.value()),
+            0..=2 => Call::Write(self.unique_value()),
             3..=5 => Call::Read,
-            6 => Call::Swap(self.last_read, self.value()),
+            6 => Call::CompareAndSet(self.last_read, self.unique_value()),
             7..=8 => Call::Add(self.rng.within(1, 3)),
             _ => Call::Add(0),
         }
     }
 
     /// Returns a value that is unique within the run.
-    fn value(&mut self) -> u64 {
-        self.written += 1;
-        (u64::from(self.number) + 1) << 32 | self.written
+    fn unique_value(&mut self) -> u64 {
+        self.write_count += 1;
+        (u64::from(self.number) + 1) << 32 | self.write_count
     }
 
     /// Retries an operation until it succeeds. Reports a liveness violation (I-27) after 200
     /// attempts.
     async fn retry_until_success(&mut self, key: u64, call: Call) {
         for _ in 0..200 {
-            if self.operate(key, call).await {
+            if self.perform(key, call).await {
                 return;
             }
             self.observer.executor.sleep(None, Duration::from_millis(50)).await;
@@ -217,10 +217,10 @@ impl Client {
     /// failure: then it uses the presumed leader, since other nodes may be partitioned.
     async fn read(&mut self, key: u64, call: Call) -> bool {
         let nodes = self.observer.checker.lock().facts.peers.len();
-        let any = !self.last_call_failed && self.rng.chance(500);
-        let at = if any { self.rng.index(nodes) } else { self.target };
+        let uses_any_node = !self.last_call_failed && self.rng.chance(500);
+        let node = if uses_any_node { self.rng.index(nodes) } else { self.target };
         let number = self.history.begin(self.number, key, call, self.observer.executor.now());
-        let table = read_index(&self.observer, at, self.load.timeout_ms).await;
+        let table = read_index(&self.observer, node, self.load.timeout_ms).await;
         let answer = table.and_then(|table| table.read(key, call));
         self.last_call_failed = answer.is_none();
         if let Some(Output::Value(value)) = answer {
@@ -233,16 +233,16 @@ impl Client {
             response: answer,
         });
         self.history.end(number, end);
-        if self.last_call_failed && at == self.target {
+        if self.last_call_failed && node == self.target {
             self.switch_target();
         }
         !self.last_call_failed
     }
 
     /// Performs one operation, and returns whether it succeeded.
-    async fn operate(&mut self, key: u64, call: Call) -> bool {
-        let may_be_read = matches!(call, Call::Read | Call::Add(0));
-        if call == Call::AppRead || self.load.read_index && may_be_read {
+    async fn perform(&mut self, key: u64, call: Call) -> bool {
+        let is_read = matches!(call, Call::Read | Call::Add(0));
+        if call == Call::AppRead || self.load.read_index && is_read {
             return self.read(key, call).await;
         }
         let observer = Arc::clone(&self.observer);
@@ -256,37 +256,37 @@ impl Client {
             self.switch_target();
             return false;
         };
-        let (sender, ended) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         let command = Command { number, key, call }.encode(self.load.payload);
         // The client may have timed out.
         let on_outcome = |outcome| drop(sender.send(outcome));
         let pid = self.observer.executor.pid(self.target);
         if node
-            .apply(task(&self.observer, &self.history, pid, number, command, on_outcome))
+            .apply(build_task(&self.observer, &self.history, pid, number, command, on_outcome))
             .is_err()
         {
             self.history.end(number, Completion::Failed);
             self.switch_target();
             return false;
         }
-        self.history.accepted_by(number, pid);
+        self.history.record_acceptance(number, pid);
         let deadline = executor.sleep(None, Duration::from_millis(self.load.timeout_ms));
         let outcome = tokio::select! {
             biased;
-            outcome = ended => outcome.ok(),
+            outcome = receiver => outcome.ok(),
             () = deadline => None,
         };
         let end =
-            outcome.map_or(Completion::Unknown, |outcome| end_of(&self.observer, number, outcome));
+            outcome.map_or(Completion::Unknown, |outcome| outcome_to_end(&self.observer, number, outcome));
         if let Completion::Returned { response: Output::Value(value), .. } = end {
             self.last_read = value;
         }
-        let answered = matches!(end, Completion::Returned { .. });
+        let has_succeeded = matches!(end, Completion::Returned { .. });
         self.history.end(number, end);
-        if !answered {
+        if !has_succeeded {
             self.switch_target();
         }
-        answered
+        has_succeeded
     }
 
     /// Switches to the leader known to the current target, or to a random node.
@@ -298,15 +298,15 @@ impl Client {
         let leader_hint = self.observer.node(self.target).and_then(|node| node.leader());
         let leader_hint =
             leader_hint.and_then(|peer| self.observer.checker.lock().facts.node_index(&peer));
-        let other =
+        let hinted_leader =
             leader_hint.filter(|&leader_hint| leader_hint != self.target && self.rng.chance(900));
-        self.target = other.unwrap_or_else(|| self.rng.index(nodes));
+        self.target = hinted_leader.unwrap_or_else(|| self.rng.index(nodes));
     }
 }
 
 /// Returns the state of node `at` after a successful ReadIndex.
-async fn read_index(observer: &Observer, at: usize, timeout_ms: u64) -> Option<Table> {
-    let (pid, node) = (observer.executor.pid(at)?, observer.node(at)?);
+async fn read_index(observer: &Observer, node: usize, timeout_ms: u64) -> Option<MachineState> {
+    let (pid, node) = (observer.executor.pid(node)?, observer.node(node)?);
     let deadline = observer.executor.sleep(None, Duration::from_millis(timeout_ms));
     tokio::select! {
         biased;

@@ -10,7 +10,7 @@ pub enum Call {
     /// Reads a register.
     Read,
     /// Sets a register to the second value if it holds the first (compare-and-set).
-    Swap(Option<u64>, u64),
+    CompareAndSet(Option<u64>, u64),
     /// Adds to a counter. Adding 0 reads it.
     Add(u64),
     /// A command for the application under test, whose bytes follow the encoded operation.
@@ -77,7 +77,7 @@ impl Output {
 const OUTPUT_BYTES: usize = 24;
 
 /// Decodes the first `N` little-endian words.
-pub(crate) fn words<const N: usize>(bytes: &[u8]) -> Option<[u64; N]> {
+pub(crate) fn decode_words<const N: usize>(bytes: &[u8]) -> Option<[u64; N]> {
     let mut words = [0; N];
     for (word, bytes) in words.iter_mut().zip(bytes.get(..8 * N)?.chunks_exact(8)) {
         *word = u64::from_le_bytes(bytes.try_into().ok()?);
@@ -105,7 +105,7 @@ impl Command {
         let (kind, first, second) = match self.call {
             Call::Write(value) => (0, value, 0),
             Call::Read => (1, 0, 0),
-            Call::Swap(expected, value) => (2, expected.map_or(0, |known| known + 1), value),
+            Call::CompareAndSet(expected, value) => (2, expected.map_or(0, |value| value + 1), value),
             Call::Add(count) => (3, count, 0),
             Call::App => (4, 0, 0),
             Call::AppRead => (5, 0, 0),
@@ -124,11 +124,11 @@ impl Command {
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        let [number, key, kind, first, second] = words(bytes)?;
+        let [number, key, kind, first, second] = decode_words(bytes)?;
         let call = match kind {
             0 => Call::Write(first),
             1 => Call::Read,
-            2 => Call::Swap(first.checked_sub(1), second),
+            2 => Call::CompareAndSet(first.checked_sub(1), second),
             3 => Call::Add(first),
             4 => Call::App,
             _ => return None,
@@ -144,7 +144,7 @@ mod tests {
     #[test]
     fn command_round_trips() {
         let calls =
-            [Call::Write(7), Call::Read, Call::Swap(None, 3), Call::Swap(Some(3), 4), Call::Add(2)];
+            [Call::Write(7), Call::Read, Call::CompareAndSet(None, 3), Call::CompareAndSet(Some(3), 4), Call::Add(2)];
         for call in calls {
             let command = Command { number: 9, key: 1, call };
             assert_eq!(Command::decode(&command.encode(5)), Some(command));
@@ -154,9 +154,9 @@ mod tests {
 
     #[test]
     fn output_round_trips() {
-        let all =
+        let outputs =
             [Output::Written, Output::Value(None), Output::Value(Some(0)), Output::Swapped(true)];
-        for output in all.into_iter().chain([Output::Swapped(false), Output::Total(7)]) {
+        for output in outputs.into_iter().chain([Output::Swapped(false), Output::Total(7)]) {
             assert_eq!(Output::decode(&output.encode(9)), Some((9, output)));
         }
         assert_eq!(Output::decode(b"short"), None);

@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 use super::client::Client;
 use super::command::{Call, Command, Output};
 use super::history::History;
-use super::requests::{Attempt, Requests};
+use super::requests::{Attempt, RequestTracker};
 use crate::checks::linear::Completion;
 use crate::sim::executor::ProcessId;
 use crate::sim::observer::Observer;
@@ -33,16 +33,16 @@ const MIN_TIMEOUT_PERCENT: u64 = 60;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AttemptOutcome {
     Answered(Output),
-    Refused,
+    Rejected,
     Unknown,
 }
 
 impl Client {
     /// Performs one operation, and returns whether it succeeded.
-    pub(crate) async fn request(&mut self, requests: &Requests, key: u64, call: Call) -> bool {
+    pub(crate) async fn request(&mut self, requests: &RequestTracker, key: u64, call: Call) -> bool {
         let number = self.history.begin(self.number, key, call, self.observer.executor.now());
-        let command = self.command(Command { number, key, call });
-        let id = self.rng.chance(600).then(|| self.new_request_id());
+        let command = self.encode_command(Command { number, key, call });
+        let id = self.rng.random_bits(600).then(|| self.new_request_id());
         let mut end = Completion::Failed;
         for _ in 0..if id.is_some() { MAX_ATTEMPTS } else { 1 } {
             match self.attempt(requests, number, id, &command).await {
@@ -51,14 +51,14 @@ impl Client {
                         Completion::Returned { at: self.observer.executor.now(), response: answer };
                     break;
                 }
-                AttemptOutcome::Refused => {}
+                AttemptOutcome::Rejected => {}
                 AttemptOutcome::Unknown => end = Completion::Unknown,
             }
             self.next_member();
             if self.history.is_paused() {
                 break;
             }
-            self.pause().await;
+            self.wait_before_retry().await;
         }
         self.history.end(number, end);
         let Completion::Returned { response: answer, .. } = end else { return false };
@@ -66,20 +66,20 @@ impl Client {
             self.last_read = value;
         }
         self.last_call_failed = false;
-        if self.rng.chance(500) {
-            self.target = self.rng.index(self.members());
+        if self.rng.random_bits(500) {
+            self.target = self.rng.index(self.member_count());
         }
-        if id.is_some() && self.rng.chance(150) {
+        if id.is_some() && self.rng.random_bits(150) {
             // Retry as if the reply had been lost. Both replies must be equal.
             self.attempt(requests, number, id, &command).await;
         }
         true
     }
 
-    fn command(&mut self, command: Command) -> Bytes {
+    fn encode_command(&mut self, command: Command) -> Bytes {
         let app_checker = self.observer.app_checker.get();
         match app_checker.and_then(|app_checker| app_checker.spec().command.as_ref()) {
-            Some(draw) => command.encode_with(&draw(&mut self.command_rng)),
+            Some(generate) => command.encode_with(&generate(&mut self.command_rng)),
             None => command.encode(self.load.payload),
         }
     }
@@ -87,20 +87,20 @@ impl Client {
     /// Switches to the next member in turn, skipping those that know no leader.
     pub(crate) fn next_member(&mut self) {
         self.last_call_failed = true;
-        let members = self.members();
-        let mut others = (1..=members).map(|steps| (self.target + steps) % members);
-        let next = (self.target + 1) % members;
-        let follows =
+        let member_count = self.member_count();
+        let mut others = (1..=member_count).map(|steps| (self.target + steps) % member_count);
+        let next = (self.target + 1) % member_count;
+        let knows_leader =
             |node: usize| self.observer.node(node).and_then(|node| node.leader()).is_some();
-        self.target = others.find(|&node| follows(node)).unwrap_or(next);
+        self.target = others.find(|&node| knows_leader(node)).unwrap_or(next);
     }
 
-    fn members(&self) -> usize {
+    fn member_count(&self) -> usize {
         self.observer.checker.lock().facts.peers.len()
     }
 
     /// Waits before a retry. Some waits are long enough for members to restart or load a snapshot.
-    async fn pause(&mut self) {
+    async fn wait_before_retry(&mut self) {
         let millis = self.rng.choose(&[0, 10, 10, 100, 100, 3_000]);
         let millis = if self.history.is_throttled() { 10 } else { millis };
         self.observer.executor.sleep(None, Duration::from_millis(millis)).await;
@@ -109,30 +109,30 @@ impl Client {
     /// Generates a request ID, on a member or locally. Some local IDs are backdated, as for a
     /// request that is sent late.
     fn new_request_id(&mut self) -> RequestId {
-        let forwarder = self.observer.forwarder(self.target).filter(|_| self.rng.chance(300));
+        let forwarder = self.observer.forwarder(self.target).filter(|_| self.rng.random_bits(300));
         if let Some((_, member)) = forwarder {
             return member.new_request_id();
         }
-        let age = if self.rng.chance(200) { self.rng.below(5_000) } else { 0 };
+        let age = if self.rng.random_bits(200) { self.rng.below(5_000) } else { 0 };
         let wall_time =
             (START_WALL_NANOS.cast_unsigned() + self.observer.executor.now()) / 1_000_000 - age;
-        let chance = u128::from(self.rng.below(u64::MAX));
+        let random_bits = u128::from(self.rng.below(u64::MAX));
         // UUIDv7: 48 bits of time, the version, random bits, the variant, random bits.
-        let uuid = u128::from(wall_time) << 80 | 7 << 76 | 2 << 62 | chance >> 2;
+        let uuid = u128::from(wall_time) << 80 | 7 << 76 | 2 << 62 | random_bits >> 2;
         uuid.try_into().expect("a valid UUIDv7")
     }
 
     /// Submits the command to the current target.
     async fn attempt(
         &mut self,
-        requests: &Requests,
+        requests: &RequestTracker,
         number: u64,
         id: Option<RequestId>,
         command: &Bytes,
     ) -> AttemptOutcome {
         let executor = Arc::clone(&self.observer.executor);
         let Some((pid, member)) = self.observer.forwarder(self.target) else {
-            return AttemptOutcome::Refused;
+            return AttemptOutcome::Rejected;
         };
         let attempt = requests.begin(number, id, pid, executor.now());
         let proposal = match id {
@@ -175,9 +175,9 @@ impl AttemptChecker {
         let executor = &self.observer.executor;
         let Some(requests) = &self.observer.requests else { return AttemptOutcome::Unknown };
         let (verdict, outcome) = match result {
-            Ok((reply, at)) => match Output::decode(&reply) {
-                Some((of, output)) if of == self.number => {
-                    (requests.answered(self.attempt, at, output), AttemptOutcome::Answered(output))
+            Ok((reply, index)) => match Output::decode(&reply) {
+                Some((reply_number, output)) if reply_number == self.number => {
+                    (requests.record_reply(self.attempt, index, output), AttemptOutcome::Answered(output))
                 }
                 other => {
                     let number = self.number;
@@ -188,16 +188,16 @@ impl AttemptChecker {
                 }
             },
             Err(ProposeError::Rejected(_)) => {
-                let refused = requests.rejected(self.attempt);
-                if refused == Ok(true) {
-                    self.history.refused(self.number);
+                let all_rejected = requests.record_rejection(self.attempt);
+                if all_rejected == Ok(true) {
+                    self.history.all_rejected(self.number);
                 }
-                (refused.map(drop), AttemptOutcome::Refused)
+                (all_rejected.map(drop), AttemptOutcome::Rejected)
             }
             Err(ProposeError::Unknown { status }) => {
                 let now = executor.now();
                 executor.sleep(None, FAILURE_DELAY).await;
-                let verdict = requests.unknown(self.attempt, &status, now, self.min_wait());
+                let verdict = requests.check_unknown(self.attempt, &status, now, self.min_wait());
                 (if self.is_stopping() { Ok(()) } else { verdict }, AttemptOutcome::Unknown)
             }
             Err(other) => (
@@ -205,7 +205,7 @@ impl AttemptChecker {
                 AttemptOutcome::Unknown,
             ),
         };
-        requests.ended(self.attempt);
+        requests.end_attempt(self.attempt);
         if let Err(error) = verdict {
             executor.fail(format!("{error} (node {})", self.pid.node));
         }

@@ -8,14 +8,11 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::command::{Call, Output};
-use super::requests::Requests;
-use crate::checks::linear::{
-    Budget, Completion, CounterCall, Operation, RegisterCall, RegisterResponse, Verdict,
-    check_counter, check_registers,
-};
+use crate::checks::linear::{Budget, Completion, CounterCall, Operation, RegisterCall, RegisterResponse, Verdict, check_counter, check_registers};
 use crate::sim::app::order::{LogPosition, check_order};
 use crate::sim::executor::ProcessId;
 use crate::sim::observer::Observer;
+use super::requests::RequestTracker;
 
 /// One operation.
 #[derive(Clone, Debug)]
@@ -35,7 +32,7 @@ struct Op {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct OperationCounts {
     /// All started operations.
-    pub begun: u64,
+    pub started: u64,
     /// Operations that returned a reply.
     pub answered: u64,
     /// Operations that certainly had no effect.
@@ -59,9 +56,9 @@ pub enum OperationState {
 
 /// Counts of task closures that ran without a reply.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Closures {
+pub struct ClosureCounts {
     /// The task was rejected, and certainly had no effect.
-    pub refused: u64,
+    pub rejected: u64,
     /// The node could not determine the outcome.
     pub unknown: u64,
 }
@@ -70,12 +67,12 @@ pub struct Closures {
 #[derive(Default)]
 pub struct History {
     ops: Mutex<Vec<Op>>,
-    stop: AtomicBool,
-    stopped: Notify,
-    paused: AtomicBool,
-    throttled: AtomicBool,
-    running: Mutex<u64>,
-    closures: Mutex<Closures>,
+    is_stopped: AtomicBool,
+    stop_signal: Notify,
+    is_paused: AtomicBool,
+    is_throttled: AtomicBool,
+    running_clients: Mutex<u64>,
+    closures: Mutex<ClosureCounts>,
 }
 
 impl History {
@@ -98,24 +95,24 @@ impl History {
         self.ops.lock()[number as usize].end.get_or_insert(end);
     }
 
-    pub(crate) fn accepted_by(&self, number: u64, by: Option<ProcessId>) {
-        self.ops.lock()[number as usize].accepted_by = by;
+    pub(crate) fn record_acceptance(&self, number: u64, pid: Option<ProcessId>) {
+        self.ops.lock()[number as usize].accepted_by = pid;
     }
 
     /// Counts the outcome passed to a closure.
     pub(crate) fn count_outcome(&self, outcome: &Outcome) {
         let mut closures = self.closures.lock();
-        closures.refused += u64::from(matches!(outcome, Outcome::Rejected(_)));
+        closures.rejected += u64::from(matches!(outcome, Outcome::Rejected(_)));
         closures.unknown += u64::from(matches!(outcome, Outcome::Unknown(_)));
     }
 
     /// Returns the closure outcomes so far.
-    pub fn closures(&self) -> Closures {
+    pub fn closures(&self) -> ClosureCounts {
         *self.closures.lock()
     }
 
     /// Marks an operation as failed if its client had timed out before the rejection.
-    pub(crate) fn refused(&self, number: u64) {
+    pub(crate) fn record_rejection(&self, number: u64) {
         let end = &mut self.ops.lock()[number as usize].end;
         if end.as_ref().is_some_and(|end| *end == Completion::Unknown) {
             *end = Some(Completion::Failed);
@@ -123,7 +120,7 @@ impl History {
     }
 
     /// Counts a run of the operation's closure, and returns the total.
-    pub(crate) fn closure_runs(&self, number: u64) -> u32 {
+    pub(crate) fn count_closure_run(&self, number: u64) -> u32 {
         let op = &mut self.ops.lock()[number as usize];
         op.closure_runs += 1;
         op.closure_runs
@@ -149,42 +146,42 @@ impl History {
     }
 
     /// Pauses or resumes the clients.
-    pub fn set_paused(&self, paused: bool) {
-        self.paused.store(paused, Ordering::Relaxed);
+    pub fn set_paused(&self, is_paused: bool) {
+        self.is_paused.store(is_paused, Ordering::Relaxed);
     }
 
     /// Enforces a minimum think time from now on.
     pub fn throttle(&self) {
-        self.throttled.store(true, Ordering::Relaxed);
+        self.is_throttled.store(true, Ordering::Relaxed);
     }
 
     /// Returns whether clients are throttled, which they are after the fault phase.
     pub(crate) fn is_throttled(&self) -> bool {
-        self.throttled.load(Ordering::Relaxed)
+        self.is_throttled.load(Ordering::Relaxed)
     }
 
     /// Returns whether clients are paused.
     pub(crate) fn is_paused(&self) -> bool {
-        self.paused.load(Ordering::Relaxed)
+        self.is_paused.load(Ordering::Relaxed)
     }
 
     /// Sets the number of running clients.
     pub(crate) fn set_client_count(&self, clients: u64) {
-        *self.running.lock() = clients;
+        *self.running_clients.lock() = clients;
     }
 
     /// Records that one client has finished.
     pub(crate) fn client_finished(&self) {
-        *self.running.lock() -= 1;
+        *self.running_clients.lock() -= 1;
     }
 
     /// Returns whether all clients have finished.
     pub fn is_finished(&self) -> bool {
-        *self.running.lock() == 0
+        *self.running_clients.lock() == 0
     }
 
     /// Returns the state of operation `number`.
-    pub fn state_of(&self, number: u64) -> OperationState {
+    pub fn operation_state(&self, number: u64) -> OperationState {
         let end = self.ops.lock()[number as usize].end;
         match end {
             None => OperationState::Open,
@@ -198,7 +195,7 @@ impl History {
     pub fn counts(&self) -> OperationCounts {
         let mut counts = OperationCounts::default();
         for op in &*self.ops.lock() {
-            counts.begun += 1;
+            counts.started += 1;
             match &op.end {
                 Some(Completion::Returned { .. }) => counts.answered += 1,
                 Some(Completion::Failed) => counts.failed += 1,
@@ -210,10 +207,10 @@ impl History {
 
     /// Returns the first operation whose closure has not run, among those accepted by a process
     /// that matches `by`.
-    pub fn first_without_closure(&self, by: impl Fn(ProcessId) -> bool) -> Option<u64> {
+    pub fn first_without_closure(&self, is_relevant: impl Fn(ProcessId) -> bool) -> Option<u64> {
         let ops = self.ops.lock();
-        let is_pending = |op: &Op| op.accepted_by.is_some_and(&by) && op.closure_runs == 0;
-        ops.iter().position(is_pending).map(|place| place as u64)
+        let is_pending = |op: &Op| op.accepted_by.is_some_and(&is_relevant) && op.closure_runs == 0;
+        ops.iter().position(is_pending).map(|position| position as u64)
     }
 
     /// Returns a violation message if the node has been leader since before the operation began.
@@ -239,17 +236,17 @@ impl History {
     /// # Errors
     /// Describes the operations that have no valid order, or reports that the search ran out of
     /// budget.
-    pub fn check(&self, requests: Option<&Requests>) -> Result<(), String> {
+    pub fn check(&self, requests: Option<&RequestTracker>) -> Result<(), String> {
         let mut ops = self.ops.lock().clone();
         if let Some(requests) = requests {
             resolve_unknown(&mut ops, requests);
         }
-        let registers = ops.iter().filter_map(|op| Some((op.key, op.on_register()?)));
+        let registers = ops.iter().filter_map(|op| Some((op.key, op.register_operation()?)));
         Self::verdict_to_result(check_registers(registers, Budget::default()))?;
         let keys: BTreeSet<u64> = ops.iter().map(|op| op.key).collect();
         for key in keys {
-            let of_key = ops.iter().filter(|op| op.key == key);
-            let history: Vec<_> = of_key.filter_map(Op::on_counter).collect();
+            let key_ops = ops.iter().filter(|op| op.key == key);
+            let history: Vec<_> = key_ops.filter_map(Op::counter_operation).collect();
             Self::verdict_to_result(check_counter(&history, Budget::default()))
                 .map_err(|explanation| format!("{explanation} (counter {key})"))?;
         }
@@ -270,7 +267,7 @@ impl History {
 
 /// Replaces unknown outcomes with what the state machines of a forwarding group recorded. With many
 /// unknown outcomes, the search would exceed its budget.
-fn resolve_unknown(ops: &mut [Op], requests: &Requests) {
+fn resolve_unknown(ops: &mut [Op], requests: &RequestTracker) {
     for (number, op) in (0..).zip(ops) {
         if matches!(op.end, None | Some(Completion::Unknown)) {
             let answered = |(answer, at)| Completion::Returned { at, response: answer };
@@ -280,11 +277,11 @@ fn resolve_unknown(ops: &mut [Op], requests: &Requests) {
 }
 
 impl Op {
-    fn on_register(&self) -> Option<Operation<RegisterCall, RegisterResponse>> {
+    fn register_operation(&self) -> Option<Operation<RegisterCall, RegisterResponse>> {
         let call = match self.call {
             Call::Read => RegisterCall::Read,
             Call::Write(value) => RegisterCall::Write(value),
-            Call::Swap(expected, new) => RegisterCall::CompareAndSet { expected, new },
+            Call::CompareAndSet(expected, new) => RegisterCall::CompareAndSet { expected, new },
             Call::Add(_) | Call::App | Call::AppRead => return None,
         };
         let answer = |output| match output {
@@ -298,7 +295,7 @@ impl Op {
         Some(self.operation(call, answer))
     }
 
-    fn on_counter(&self) -> Option<Operation<CounterCall, u64>> {
+    fn counter_operation(&self) -> Option<Operation<CounterCall, u64>> {
         let call = match self.call {
             Call::Add(0) => CounterCall::Read,
             Call::Add(count) => CounterCall::Add(count),
@@ -312,18 +309,18 @@ impl Op {
     }
 
     /// Returns the log position of an operation on the application under test.
-    fn log_position(&self, number: u64, requests: &Requests) -> Option<LogPosition> {
-        let ended = match self.end {
+    fn log_position(&self, number: u64, requests: &RequestTracker) -> Option<LogPosition> {
+        let completion = match self.end {
             Some(Completion::Returned { at, response: answer }) => Some((at, answer)),
             _ => None,
         };
-        let at = match (self.call, ended) {
+        let index = match (self.call, completion) {
             (Call::AppRead, Some((_, Output::AppliedIndex(last)))) => last,
-            (Call::App, _) => requests.place(number)?.index.0,
+            (Call::App, _) => requests.position(number)?.index.0,
             _ => return None,
         };
-        let (begun, ended) = (self.invoked, ended.map(|(at, _)| at));
-        Some(LogPosition { number, begun, ended, at, reads: self.call == Call::AppRead })
+        let (invoked_at, completion) = (self.invoked, completion.map(|(at, _)| at));
+        Some(LogPosition { number, invoked_at, completion, index, is_read: self.call == Call::AppRead })
     }
 
     fn operation<C, A>(&self, call: C, answer: impl FnOnce(Output) -> A) -> Operation<C, A> {

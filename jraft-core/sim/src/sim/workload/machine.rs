@@ -13,10 +13,10 @@ use jraft_core::{
     ApplyContext, ApplyError, Entries, ForwardingStateMachine, GroupTime, StateMachine,
 };
 
-use super::command::{COMMAND_BYTES, Call, Command, Output, words};
+use super::command::{COMMAND_BYTES, Call, Command, Output, decode_words};
 use crate::checks::Observation;
 use crate::checks::record::Fingerprint;
-use crate::sim::app::checker::{AppChecker, AppState, AppUnderTest, Step, hash_of};
+use crate::sim::app::checker::{AppChecker, AppState, AppUnderTest, Step, hash_bytes};
 use crate::sim::app::sessions::Session;
 use crate::sim::executor::ProcessId;
 use crate::sim::executor::panics::INJECTED_PANIC;
@@ -26,7 +26,7 @@ use crate::sim::rng::Digest;
 
 /// The replicated state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Table {
+pub struct MachineState {
     registers: BTreeMap<u64, u64>,
     counters: BTreeMap<u64, u64>,
     /// A hash of all applied commands, in order.
@@ -41,9 +41,9 @@ pub struct Table {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Alarm {
     /// The deadline in milliseconds; 0 if the alarm is not set.
-    due: u64,
+    deadline: u64,
     /// The number of times it has fired.
-    fired: u64,
+    fire_count: u64,
 }
 
 /// The time from an addition until the alarm fires.
@@ -52,23 +52,23 @@ const ALARM_DELAY: Duration = Duration::from_millis(250);
 impl Alarm {
     /// Returns whether the alarm is pending.
     pub const fn is_set(self) -> bool {
-        self.due > 0
+        self.deadline > 0
     }
 
     const fn advance_time(&mut self, time: GroupTime) {
-        if self.is_set() && self.due <= time.0 {
-            (self.due, self.fired) = (0, self.fired + 1);
+        if self.is_set() && self.deadline <= time.0 {
+            (self.deadline, self.fire_count) = (0, self.fire_count + 1);
         }
     }
 
     fn set(&mut self, time: GroupTime) {
         if !self.is_set() {
-            self.due = (time + ALARM_DELAY).0;
+            self.deadline = (time + ALARM_DELAY).0;
         }
     }
 }
 
-impl Table {
+impl MachineState {
     /// Executes a read-only call. Returns `None` for other calls.
     pub fn read(&self, key: u64, call: Call) -> Option<Output> {
         match call {
@@ -86,12 +86,12 @@ impl Table {
                 Output::Written
             }
             Call::Read => Output::Value(self.registers.get(&command.key).copied()),
-            Call::Swap(expected, value) => {
-                let swaps = self.registers.get(&command.key).copied() == expected;
-                if swaps {
+            Call::CompareAndSet(expected, value) => {
+                let is_match = self.registers.get(&command.key).copied() == expected;
+                if is_match {
                     self.registers.insert(command.key, value);
                 }
-                Output::Swapped(swaps)
+                Output::Swapped(is_match)
             }
             Call::Add(count) => {
                 let counter = self.counters.entry(command.key).or_default();
@@ -110,7 +110,7 @@ const HISTORY: &str = "more/history";
 /// Filler derived from the state, so that snapshots vary in size.
 const PADDING: &str = "ballast";
 
-impl Table {
+impl MachineState {
     /// Hashes the state that only commands change. The application also changes with time, and is
     /// compared in `app/checker.rs`.
     pub fn hash(&self) -> u64 {
@@ -134,7 +134,7 @@ impl Table {
         files.write(COUNTERS, &to_bytes(&self.counters))?;
         let mut history = vec![self.history];
         if self.alarm != Alarm::default() || self.app_state != AppState::default() {
-            history.extend([self.alarm.due, self.alarm.fired]);
+            history.extend([self.alarm.deadline, self.alarm.fire_count]);
         }
         if self.app_state != AppState::default() {
             history.extend([self.app_state.last, self.app_state.state]);
@@ -148,14 +148,14 @@ impl Table {
     /// Returns the error of `read`, or `InvalidData` if the contents are inconsistent.
     pub fn load(read: impl Fn(&str) -> io::Result<Vec<u8>>) -> io::Result<Self> {
         let bytes = read(HISTORY)?;
-        let [history] = words(&bytes).ok_or(io::ErrorKind::InvalidData)?;
-        let [_, due, fired] = words(&bytes).unwrap_or_default();
-        let [_, _, _, last, state] = words(&bytes).unwrap_or_default();
+        let [history] = decode_words(&bytes).ok_or(io::ErrorKind::InvalidData)?;
+        let [_, deadline, fire_count] = decode_words(&bytes).unwrap_or_default();
+        let [_, _, _, last, state] = decode_words(&bytes).unwrap_or_default();
         let table = Self {
             registers: to_map(&read(REGISTERS)?),
             counters: to_map(&read(COUNTERS)?),
             history,
-            alarm: Alarm { due, fired },
+            alarm: Alarm { deadline, fire_count },
             app_state: AppState { last, state },
         };
         if read(PADDING)? == table.padding() {
@@ -180,31 +180,31 @@ fn to_map(bytes: &[u8]) -> BTreeMap<u64, u64> {
 }
 
 /// The state machine of one process.
-pub struct Machine {
+pub struct SimStateMachine {
     observer: Arc<Observer>,
     pid: ProcessId,
-    table: Table,
+    table: MachineState,
     /// This process's instance of the application under test.
     app: Option<Box<dyn AppUnderTest>>,
     /// The index of the last loaded snapshot.
-    loaded: Option<LogIndex>,
+    loaded_index: Option<LogIndex>,
     /// A copy of the table for readers and checks, updated after every batch.
-    published: Arc<parking_lot::Mutex<Table>>,
+    published: Arc<parking_lot::Mutex<MachineState>>,
     /// The source of injected failures.
     armed: Arc<parking_lot::Mutex<ArmedFaults>>,
 }
 
-impl Machine {
+impl SimStateMachine {
     /// Creates an empty state machine.
     pub fn new(
         observer: Arc<Observer>,
         pid: ProcessId,
-        published: Arc<parking_lot::Mutex<Table>>,
+        published: Arc<parking_lot::Mutex<MachineState>>,
         armed: Arc<parking_lot::Mutex<ArmedFaults>>,
     ) -> Self {
-        *published.lock() = Table::default();
-        let app = observer.app_checker.get().map(|app_checker| (app_checker.spec().fresh)());
-        Self { observer, pid, table: Table::default(), app, loaded: None, published, armed }
+        *published.lock() = MachineState::default();
+        let app = observer.app_checker.get().map(|app_checker| (app_checker.spec().init)());
+        Self { observer, pid, table: MachineState::default(), app, loaded_index: None, published, armed }
     }
 
     /// Returns the version of the application.
@@ -220,7 +220,7 @@ impl Machine {
     /// Describes this member for a violation message.
     fn describe(&self) -> String {
         let node = self.pid.node;
-        match self.loaded {
+        match self.loaded_index {
             Some(last) => format!("node {node}, which loaded a snapshot at index {last}"),
             None => format!("node {node}, which loaded no snapshot"),
         }
@@ -247,10 +247,10 @@ impl Machine {
             self.observer.executor.fail(format!("{error} ({})", self.describe()));
             ApplyError::new(error)
         })?;
-        if let Step::Command(now, command) = step {
+        if let Step::Command(context, command) = step {
             let display = app_checker.spec().display;
             self.note(|| {
-                format!("entry {}: {} → {}", now.id.index, display(command), display(&app_reply))
+                format!("entry {}: {} → {}", context.id.index, display(command), display(&app_reply))
             });
             self.table.app_state.last = app_state.last;
         }
@@ -261,38 +261,38 @@ impl Machine {
     /// Encodes the reply to a command. It includes the application's reply if the application has
     /// its own clients.
     fn reply(&self, number: u64, output: Output, app_reply: Option<Bytes>) -> Bytes {
-        let wants_reply = |app_checker: &AppChecker| app_checker.spec().command.is_none();
-        match app_reply.filter(|_| self.observer.app_checker.get().is_some_and(wants_reply)) {
+        let has_own_clients = |app_checker: &AppChecker| app_checker.spec().command.is_none();
+        match app_reply.filter(|_| self.observer.app_checker.get().is_some_and(has_own_clients)) {
             Some(app_reply) => [output.encode(number), app_reply].concat().into(),
             None => output.encode(number),
         }
     }
 
     /// Records that a request was applied.
-    fn record_applied(&self, request: u64, at: LogId, output: Output) {
+    fn record_applied(&self, request: u64, id: LogId, output: Output) {
         if let Some(requests) = &self.observer.requests
             && self.observer.executor.is_alive(self.pid)
-            && let Err(error) = requests.applied(request, at, output, self.observer.executor.now())
+            && let Err(error) = requests.record_apply(request, id, output, self.observer.executor.now())
         {
             self.observer.executor.fail(format!("{error} (node {})", self.pid.node));
         }
     }
 
     /// Handles an update of the group time.
-    fn advance_time(&mut self, at: LogId, time: GroupTime) {
+    fn advance_time(&mut self, id: LogId, time: GroupTime) {
         self.table.alarm.advance_time(time);
         if self.observer.executor.is_alive(self.pid) {
             let latest = self.observer.executor.latest_wall_time().unwrap_or(u64::MAX) / 1_000_000;
             let (node, latest) = (self.pid.node, GroupTime(latest));
-            self.observer.observe(&Observation::TimeDelivered { node, at, time, latest });
+            self.observer.observe(&Observation::TimeDelivered { node, id, time, latest });
         }
     }
 }
 
-impl StateMachine for Machine {
+impl StateMachine for SimStateMachine {
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
-        let injected = self.armed.lock().on_apply();
-        match injected {
+        let injected_fault = self.armed.lock().on_apply();
+        match injected_fault {
             Some(true) => panic!("{INJECTED_PANIC}"),
             Some(false) => return Err(ApplyError::new("injected error")),
             None => {}
@@ -310,8 +310,8 @@ impl StateMachine for Machine {
             } else {
                 None
             };
-            let app_part = app_reply.as_ref().map(|app_reply| Output::App(hash_of(app_reply)));
-            let output = app_part.unwrap_or_else(|| self.table.execute(&command));
+            let app_output = app_reply.as_ref().map(|app_reply| Output::App(hash_bytes(app_reply)));
+            let output = app_output.unwrap_or_else(|| self.table.execute(&command));
             self.table.history = self.table.history.rotate_left(7) ^ fingerprint.hash;
             if self.observer.executor.is_alive(self.pid) {
                 let (node, state) = (self.pid.node, self.table.hash());
@@ -337,22 +337,22 @@ impl StateMachine for Machine {
         let Some(app) = &mut self.app else {
             return Some(SaveSnapshot::new(move |files| Ok(table.save(files)?)));
         };
-        let app_part = app.machine().on_snapshot_save()?;
+        let app_snapshot = app.machine().on_snapshot_save()?;
         Some(SaveSnapshot::new(move |files| {
             table.save(files)?;
-            app_part.run(files)
+            app_snapshot.run(files)
         }))
     }
 
     fn on_snapshot_load(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
-        self.table = Table::load(|name| snapshot.read(name))?;
-        self.loaded = Some(snapshot.last().index);
+        self.table = MachineState::load(|name| snapshot.read(name))?;
+        self.loaded_index = Some(snapshot.last().index);
         if let Some((app, app_checker)) = self.app.as_mut().zip(self.observer.app_checker.get()) {
             app.machine().on_snapshot_load(snapshot)?;
             let last = snapshot.last().index;
-            let loaded = app_checker.loaded(&mut **app, last);
+            let check_result = app_checker.check_result(&mut **app, last);
             self.note(|| format!("loads the snapshot up to entry {last}"));
-            if let Err(error) = loaded {
+            if let Err(error) = check_result {
                 self.note(|| format!("violation after loading the snapshot at index {last}"));
                 self.observer.executor.fail(format!("{error} ({})", self.describe()));
             }
@@ -361,7 +361,7 @@ impl StateMachine for Machine {
             let (node, last, state) = (self.pid.node, snapshot.last(), self.table.hash());
             self.observer.observe(&Observation::Loads { node, last, state });
             if let Some(requests) = &self.observer.requests {
-                requests.loaded(node, self.observer.executor.now());
+                requests.record_snapshot_load(node, self.observer.executor.now());
             }
         }
         self.published.lock().clone_from(&self.table);
@@ -369,11 +369,11 @@ impl StateMachine for Machine {
     }
 }
 
-impl ForwardingStateMachine for Machine {
-    fn on_time(&mut self, now: &ApplyContext) {
-        self.advance_time(now.id, now.time);
+impl ForwardingStateMachine for SimStateMachine {
+    fn on_time(&mut self, context: &ApplyContext) {
+        self.advance_time(context.id, context.time);
         // A violation has already been reported to the executor.
-        let _ = self.step_app(&Step::Time(*now));
+        let _ = self.step_app(&Step::Time(*context));
         self.published.lock().clone_from(&self.table);
     }
 
@@ -381,7 +381,7 @@ impl ForwardingStateMachine for Machine {
         if let Some(app) = &self.app {
             return app.wake_at();
         }
-        self.table.alarm.is_set().then_some(GroupTime(self.table.alarm.due))
+        self.table.alarm.is_set().then_some(GroupTime(self.table.alarm.deadline))
     }
 }
 
@@ -392,30 +392,30 @@ mod tests {
     #[test]
     fn table_round_trips_through_snapshot_files() {
         let mut files = BTreeMap::new();
-        let table = Table {
+        let table = MachineState {
             registers: BTreeMap::from([(1, u64::MAX), (300, 0)]),
             counters: BTreeMap::from([(2, 1 << 40)]),
             history: 0x1234_5678_9abc_def3,
-            alarm: Alarm { due: 9, fired: 1 },
+            alarm: Alarm { deadline: 9, fire_count: 1 },
             app_state: AppState { last: 5, state: 6 },
         };
         files.insert(REGISTERS, to_bytes(&table.registers));
         files.insert(COUNTERS, to_bytes(&table.counters));
         files.insert(HISTORY, to_words([table.history, 9, 1, 5, 6]));
         files.insert(PADDING, table.padding());
-        let load = |files: &BTreeMap<&str, Vec<u8>>| Table::load(|name| Ok(files[name].clone()));
+        let load = |files: &BTreeMap<&str, Vec<u8>>| MachineState::load(|name| Ok(files[name].clone()));
         assert_eq!(load(&files).unwrap(), table);
-        assert_ne!(Table { history: 0, ..table.clone() }.hash(), table.hash());
+        assert_ne!(MachineState { history: 0, ..table.clone() }.hash(), table.hash());
         files.insert(PADDING, b"short".to_vec());
         assert!(load(&files).is_err());
     }
 
     #[test]
     fn swap_requires_expected_value() {
-        let mut table = Table::default();
+        let mut table = MachineState::default();
         let mut execute = |call| table.execute(&Command { number: 0, key: 1, call });
-        assert_eq!(execute(Call::Swap(Some(1), 2)), Output::Swapped(false));
-        assert_eq!(execute(Call::Swap(None, 2)), Output::Swapped(true));
+        assert_eq!(execute(Call::CompareAndSet(Some(1), 2)), Output::Swapped(false));
+        assert_eq!(execute(Call::CompareAndSet(None, 2)), Output::Swapped(true));
         assert_eq!(execute(Call::Read), Output::Value(Some(2)));
         assert_eq!(
             (execute(Call::Add(2)), execute(Call::Add(3))),

@@ -16,22 +16,22 @@ const DEDUP_CAPACITY: usize = 200;
 
 /// The attempts and results of all requests of a run.
 #[derive(Default)]
-pub struct Requests(Mutex<State>);
+pub struct RequestTracker(Mutex<TrackerState>);
 
 #[derive(Default)]
-struct State {
-    all: BTreeMap<u64, Request>,
+struct TrackerState {
+    by_number: BTreeMap<u64, Request>,
     /// The operation numbers for the request IDs of the application's clients.
     by_id: BTreeMap<RequestId, u64>,
     /// The number of distinct request IDs used.
-    ids: usize,
+    id_count: usize,
     /// The attempts in flight, by attempt number.
-    open: BTreeMap<u64, (ProcessId, u64)>,
-    last: u64,
+    open_attempts: BTreeMap<u64, (ProcessId, u64)>,
+    last_attempt: u64,
     /// The time of the last snapshot load, by node.
-    loaded: BTreeMap<usize, u64>,
+    snapshot_loaded_at: BTreeMap<usize, u64>,
     /// The time since which the group is healthy, so that members can determine every outcome.
-    healthy: Option<u64>,
+    healthy_since: Option<u64>,
 }
 
 /// One client operation, over all of its attempts.
@@ -39,7 +39,7 @@ struct State {
 struct Request {
     id: Option<RequestId>,
     attempts: u32,
-    rejected: u32,
+    rejections: u32,
     /// The entry at which it was applied.
     at: Option<LogId>,
     /// Its output, and the time at which it was first applied.
@@ -53,97 +53,97 @@ pub struct Attempt {
     request: u64,
     number: u64,
     pid: ProcessId,
-    since: u64,
+    started_at: u64,
 }
 
-type Verdict = Result<(), String>;
+type CheckResult = Result<(), String>;
 
-impl Requests {
+impl RequestTracker {
     /// Returns the operation number for `id`, calling `new` to assign one on first use.
-    pub fn number_of(&self, id: RequestId, new: impl FnOnce() -> u64) -> u64 {
-        *self.0.lock().by_id.entry(id).or_insert_with(new)
+    pub fn operation_number(&self, id: RequestId, assign_number: impl FnOnce() -> u64) -> u64 {
+        *self.0.lock().by_id.entry(id).or_insert_with(assign_number)
     }
 
     /// Records the start of an attempt.
     pub fn begin(&self, request: u64, id: Option<RequestId>, pid: ProcessId, now: u64) -> Attempt {
         let state = &mut *self.0.lock();
-        let known = state.all.entry(request).or_default();
-        known.attempts += 1;
-        state.ids += usize::from(id.is_some() && known.id.is_none());
-        known.id = id;
-        state.last += 1;
-        state.open.insert(state.last, (pid, request));
-        Attempt { request, number: state.last, pid, since: now }
+        let tracked = state.by_number.entry(request).or_default();
+        tracked.attempts += 1;
+        state.id_count += usize::from(id.is_some() && tracked.id.is_none());
+        tracked.id = id;
+        state.last_attempt += 1;
+        state.open_attempts.insert(state.last_attempt, (pid, request));
+        Attempt { request, number: state.last_attempt, pid, started_at: now }
     }
 
     /// Records the end of an attempt.
-    pub fn ended(&self, attempt: Attempt) {
-        self.0.lock().open.remove(&attempt.number);
+    pub fn end_attempt(&self, attempt: Attempt) {
+        self.0.lock().open_attempts.remove(&attempt.number);
     }
 
     /// Returns the first request with an attempt in flight on a live process.
-    pub fn open(&self, is_alive: impl Fn(ProcessId) -> bool) -> Option<u64> {
+    pub fn first_open(&self, is_alive: impl Fn(ProcessId) -> bool) -> Option<u64> {
         let state = self.0.lock();
-        state.open.values().find(|(pid, _)| is_alive(*pid)).map(|(_, request)| *request)
+        state.open_attempts.values().find(|(pid, _)| is_alive(*pid)).map(|(_, request)| *request)
     }
 
     /// Records that a state machine applied a request.
     ///
     /// # Errors
     /// The request was already applied at another entry (I-24), or was rejected (I-26).
-    pub fn applied(&self, request: u64, at: LogId, output: Output, now: u64) -> Verdict {
+    pub fn record_apply(&self, request: u64, at: LogId, output: Output, now: u64) -> CheckResult {
         let state = &mut *self.0.lock();
-        let known = state.all.entry(request).or_default();
-        known.output.get_or_insert((output, now));
-        let first = *known.at.get_or_insert(at);
+        let tracked = state.by_number.entry(request).or_default();
+        tracked.output.get_or_insert((output, now));
+        let first = *tracked.at.get_or_insert(at);
         if first != at {
             return Err(format!("I-24: request {request} is applied at {first} and at {at}"));
         }
-        known.check_rejection(request)
+        tracked.check_rejection(request)
     }
 
     /// Returns the output of a request and the time of its first apply, or `None` if it was not
     /// applied.
     pub fn outcome(&self, request: u64) -> Option<(Output, u64)> {
-        self.0.lock().all.get(&request)?.output
+        self.0.lock().by_number.get(&request)?.output
     }
 
     /// Returns the entry at which a request was applied.
-    pub fn place(&self, request: u64) -> Option<LogId> {
-        self.0.lock().all.get(&request)?.at
+    pub fn applied_at(&self, request: u64) -> Option<LogId> {
+        self.0.lock().by_number.get(&request)?.at
     }
 
     /// Records a rejected attempt, and returns whether all attempts were rejected.
     ///
     /// # Errors
     /// All attempts were rejected, but the request was applied (I-26).
-    pub fn rejected(&self, attempt: Attempt) -> Result<bool, String> {
+    pub fn record_rejection(&self, attempt: Attempt) -> Result<bool, String> {
         let state = &mut *self.0.lock();
-        let known = state.all.entry(attempt.request).or_default();
-        known.rejected += 1;
-        known.check_rejection(attempt.request)?;
-        Ok(known.rejected == known.attempts)
+        let tracked = state.by_number.entry(attempt.request).or_default();
+        tracked.rejections += 1;
+        tracked.check_rejection(attempt.request)?;
+        Ok(tracked.rejections == tracked.attempts)
     }
 
     /// Records the reply to an attempt.
     ///
     /// # Errors
     /// The reply differs from that of another attempt, or from the applied result (I-39).
-    pub fn answered(&self, attempt: Attempt, at: LogIndex, output: Output) -> Verdict {
+    pub fn record_reply(&self, attempt: Attempt, at: LogIndex, output: Output) -> CheckResult {
         let (request, state) = (attempt.request, &mut *self.0.lock());
-        let known = state.all.entry(request).or_default();
-        let first = *known.reply.get_or_insert((at, output));
+        let tracked = state.by_number.entry(request).or_default();
+        let first = *tracked.reply.get_or_insert((at, output));
         if first != (at, output) {
             let reply = (at, output);
             return Err(format!("I-39: request {request} returned {first:?}, then {reply:?}"));
         }
-        if let Some((actual, _)) = known.output.filter(|(actual, _)| *actual != output) {
+        if let Some((actual, _)) = tracked.output.filter(|(actual, _)| *actual != output) {
             return Err(format!(
                 "I-39: request {request} returned {output:?}, but its applied output is \
                  {actual:?}"
             ));
         }
-        match known.at.filter(|applied| applied.index != at) {
+        match tracked.at.filter(|applied| applied.index != at) {
             Some(applied) => Err(format!(
                 "I-39: request {request} returned index {at}, but was applied at {applied}"
             )),
@@ -156,20 +156,20 @@ impl Requests {
     ///
     /// # Errors
     /// None of the reasons documented on `RawHandle::propose` applies (I-40).
-    pub fn unknown(&self, attempt: Attempt, status: &Status, now: u64, min_wait: u64) -> Verdict {
+    pub fn check_unknown(&self, attempt: Attempt, status: &Status, now: u64, min_wait: u64) -> CheckResult {
         let (request, state) = (attempt.request, self.0.lock());
-        let has_id = state.all.get(&request).is_some_and(|known| known.id.is_some());
-        let is_evicted = status.is(RaftError::ESTALE) && has_id && state.ids > DEDUP_CAPACITY;
-        let loaded = state.loaded.get(&attempt.pid.node);
-        let has_tried = now - attempt.since >= min_wait;
-        let is_healthy = state.healthy.is_some_and(|since| attempt.since >= since);
+        let has_id = state.by_number.get(&request).is_some_and(|tracked| tracked.id.is_some());
+        let is_evicted = status.is(RaftError::ESTALE) && has_id && state.id_count > DEDUP_CAPACITY;
+        let snapshot_loaded_at = state.snapshot_loaded_at.get(&attempt.pid.node);
+        let has_waited = now - attempt.started_at >= min_wait;
+        let is_healthy = state.healthy_since.is_some_and(|since| attempt.started_at >= since);
         if is_evicted
-            || loaded.is_some_and(|loaded| *loaded >= attempt.since)
-            || has_tried && !is_healthy
+            || snapshot_loaded_at.is_some_and(|snapshot_loaded_at| *snapshot_loaded_at >= attempt.started_at)
+            || has_waited && !is_healthy
         {
             return Ok(());
         }
-        let millis = (now - attempt.since) / 1_000_000;
+        let millis = (now - attempt.started_at) / 1_000_000;
         let node = attempt.pid.node;
         Err(format!(
             "I-40: node {node} reported request {request} as unknown after {millis} ms: {status}"
@@ -177,20 +177,20 @@ impl Requests {
     }
 
     /// Records that a node loaded a snapshot.
-    pub fn loaded(&self, node: usize, now: u64) {
-        self.0.lock().loaded.insert(node, now);
+    pub fn record_snapshot_load(&self, node: usize, now: u64) {
+        self.0.lock().snapshot_loaded_at.insert(node, now);
     }
 
     /// Records that the group is healthy from `now` on.
     pub fn mark_healthy(&self, now: u64) {
-        self.0.lock().healthy = Some(now);
+        self.0.lock().healthy_since = Some(now);
     }
 }
 
 impl Request {
-    fn check_rejection(&self, request: u64) -> Verdict {
+    fn check_rejection(&self, request: u64) -> CheckResult {
         match self.at {
-            Some(at) if self.attempts > 0 && self.rejected == self.attempts => {
+            Some(at) if self.attempts > 0 && self.rejections == self.attempts => {
                 Err(format!("I-26: request {request} was rejected, but applied at {at}"))
             }
             _ => Ok(()),
@@ -206,68 +206,68 @@ mod tests {
 
     const PID: ProcessId = ProcessId { node: 0, epoch: 1 };
 
-    fn at(index: u64) -> LogId {
+    fn log_id(index: u64) -> LogId {
         LogId::new(LogIndex(index), Term(1))
     }
 
-    fn assert_violates(verdict: Verdict, rule: &str) {
+    fn assert_violates(verdict: CheckResult, invariant: &str) {
         let actual = verdict.unwrap_err();
-        assert!(actual.starts_with(rule), "{actual}");
+        assert!(actual.starts_with(invariant), "{actual}");
     }
 
     #[test]
     fn detects_duplicate_apply_and_conflicting_replies() {
-        let requests = Requests::default();
+        let requests = RequestTracker::default();
         let first = requests.begin(7, None, PID, 0);
         let second = requests.begin(7, None, PID, 0);
-        requests.applied(7, at(3), Output::Total(1), 9).unwrap();
-        requests.applied(7, at(3), Output::Total(1), 9).unwrap();
+        requests.record_apply(7, log_id(3), Output::Total(1), 9).unwrap();
+        requests.record_apply(7, log_id(3), Output::Total(1), 9).unwrap();
         assert_eq!(requests.outcome(7), Some((Output::Total(1), 9)));
-        requests.answered(first, LogIndex(3), Output::Total(1)).unwrap();
-        requests.answered(second, LogIndex(3), Output::Total(1)).unwrap();
-        assert_violates(requests.answered(second, LogIndex(3), Output::Total(2)), "I-39");
-        assert_violates(requests.answered(second, LogIndex(4), Output::Total(1)), "I-39");
-        assert_violates(requests.applied(7, at(4), Output::Written, 9), "I-24");
-        requests.applied(8, at(5), Output::Total(3), 9).unwrap();
+        requests.record_reply(first, LogIndex(3), Output::Total(1)).unwrap();
+        requests.record_reply(second, LogIndex(3), Output::Total(1)).unwrap();
+        assert_violates(requests.record_reply(second, LogIndex(3), Output::Total(2)), "I-39");
+        assert_violates(requests.record_reply(second, LogIndex(4), Output::Total(1)), "I-39");
+        assert_violates(requests.record_apply(7, log_id(4), Output::Written, 9), "I-24");
+        requests.record_apply(8, log_id(5), Output::Total(3), 9).unwrap();
         let other = requests.begin(8, None, PID, 0);
-        assert_violates(requests.answered(other, LogIndex(5), Output::Total(4)), "I-39");
+        assert_violates(requests.record_reply(other, LogIndex(5), Output::Total(4)), "I-39");
     }
 
     #[test]
     fn detects_apply_of_rejected_request() {
-        let requests = Requests::default();
+        let requests = RequestTracker::default();
         let first = requests.begin(7, None, PID, 0);
         let second = requests.begin(7, None, PID, 0);
-        assert_eq!(requests.rejected(first), Ok(false));
-        requests.applied(7, at(3), Output::Written, 9).unwrap();
-        assert_violates(requests.rejected(second).map(drop), "I-26");
-        assert_eq!(requests.rejected(requests.begin(8, None, PID, 0)), Ok(true));
-        assert_violates(requests.applied(8, at(4), Output::Written, 9), "I-26");
+        assert_eq!(requests.rejections(first), Ok(false));
+        requests.record_apply(7, log_id(3), Output::Written, 9).unwrap();
+        assert_violates(requests.rejections(second).map(drop), "I-26");
+        assert_eq!(requests.rejections(requests.begin(8, None, PID, 0)), Ok(true));
+        assert_violates(requests.record_apply(8, log_id(4), Output::Written, 9), "I-26");
     }
 
     #[test]
-    fn unknown_outcome_needs_a_reason() {
-        let requests = Requests::default();
+    fn unknown_outcome_needs_reason() {
+        let requests = RequestTracker::default();
         let status = Status::new(RaftError::ETIMEDOUT, "");
         let attempt = requests.begin(7, None, PID, 10);
-        assert_violates(requests.unknown(attempt, &status, 109, 100), "I-40");
-        requests.unknown(attempt, &status, 110, 100).unwrap();
-        requests.loaded(0, 20);
-        requests.unknown(attempt, &status, 30, 100).unwrap();
+        assert_violates(requests.check_unknown(attempt, &status, 109, 100), "I-40");
+        requests.check_unknown(attempt, &status, 110, 100).unwrap();
+        requests.snapshot_loaded_at(0, 20);
+        requests.check_unknown(attempt, &status, 30, 100).unwrap();
         requests.mark_healthy(50);
         assert_violates(
-            requests.unknown(requests.begin(8, None, PID, 50), &status, 200, 100),
+            requests.check_unknown(requests.begin(8, None, PID, 50), &status, 200, 100),
             "I-40",
         );
     }
 
     #[test]
     fn attempt_is_open_until_completion_or_crash() {
-        let requests = Requests::default();
+        let requests = RequestTracker::default();
         let attempt = requests.begin(7, None, PID, 0);
-        assert_eq!(requests.open(|pid| pid == PID), Some(7));
-        assert_eq!(requests.open(|_| false), None);
-        requests.ended(attempt);
-        assert_eq!(requests.open(|_| true), None);
+        assert_eq!(requests.open_attempts(|pid| pid == PID), Some(7));
+        assert_eq!(requests.open_attempts(|_| false), None);
+        requests.end_attempt(attempt);
+        assert_eq!(requests.open_attempts(|_| true), None);
     }
 }

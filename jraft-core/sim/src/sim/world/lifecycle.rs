@@ -15,13 +15,13 @@ use super::service::{NoopProcessor, Service};
 use super::{GROUP, World, initial_conf};
 use crate::checks::Observation;
 use crate::sim::executor::ProcessId;
-use crate::sim::executor::env::env_of;
+use crate::sim::executor::env::process_env;
 use crate::sim::net::observed::ObservedTransport;
 use crate::sim::plan::CrashMode;
 use crate::sim::plan::options::node_options;
 use crate::sim::storage::log::{SimLogEngine, SimMeta, StorageContext};
 use crate::sim::storage::snapshots::SimSnapshots;
-use crate::sim::workload::machine::Machine;
+use crate::sim::workload::machine::SimStateMachine;
 
 impl World {
     /// Returns whether a node is running, has not failed, and has not halted its state machine.
@@ -38,9 +38,9 @@ impl World {
                 self.check_halt(node, &handle.status());
                 let world = Arc::clone(self);
                 // Wait until the old process has been dropped.
-                let again =
+                let restart =
                     move || world.executor.clone().after(1_000_000, move || world.boot(node));
-                self.stop_then(node, again);
+                self.stop_then(node, restart);
             }
             return;
         }
@@ -48,7 +48,7 @@ impl World {
             return;
         }
         let pid = self.executor.start(node);
-        self.nodes[node].armed.lock().restarted();
+        self.nodes[node].armed.lock().reset_for_restart();
         self.note(Some(node), || format!("starts, process {}", pid.epoch));
         self.observer.observe(&Observation::Started { node, epoch: pid.epoch });
         let world = Arc::clone(self);
@@ -59,7 +59,7 @@ impl World {
     async fn start(self: Arc<Self>, pid: ProcessId) {
         let sim_node = &self.nodes[pid.node];
         let log = self.observer.timeline.logger(&self.executor, pid.node);
-        let env = env_of(&self.executor, pid, log);
+        let env = process_env(&self.executor, pid, log);
         let transport = self.transport(pid, &env);
         let Ok(runtime) = Runtime::builder().env(env).build() else { return };
         let Ok(options) = node_options(&self.plan, pid.node) else { return };
@@ -94,10 +94,10 @@ impl World {
             snapshots = Some(SimSnapshots::new(context.clone(), &group, max_snapshots));
         }
         let (published, armed) = (Arc::clone(&sim_node.table), Arc::clone(&sim_node.armed));
-        let machine = Machine::new(Arc::clone(&self.observer), pid, published, armed);
+        let machine = SimStateMachine::new(Arc::clone(&self.observer), pid, published, armed);
         // A node learns its priority from the configuration.
-        let me = PeerId::from(self.peers[pid.node].endpoint().clone());
-        let builder = RaftGroupService::builder(group, me)
+        let peer_id = PeerId::from(self.peers[pid.node].endpoint().clone());
+        let builder = RaftGroupService::builder(group, peer_id)
             .initial_conf(conf)
             .options(options)
             .runtime(&runtime)
@@ -115,16 +115,16 @@ impl World {
             observer.register_node(pid, node.clone(), table);
             NoopProcessor
         });
-        let started = Service::start(builder, machine, self.plan.forwarding).await;
+        let result = Service::start(builder, machine, self.plan.forwarding).await;
         if !self.executor.is_alive(pid) {
             return;
         }
-        match started {
+        match result {
             Ok(service) => {
                 // The corruption was harmless, or the recovery check (I-15) would have failed.
-                *sim_node.damaged.lock() = false;
+                *sim_node.is_corrupt.lock() = false;
                 *sim_node.start_error.lock() = None;
-                service.open(&self.observer, &self.history, pid, &self.plan);
+                service.attach_clients(&self.observer, &self.history, pid, &self.plan);
                 *sim_node.service.lock() = Some(service);
             }
             Err(error) => self.on_start_error(pid, &error.to_string()),
@@ -132,17 +132,17 @@ impl World {
     }
 
     /// Handles a failed start, which is allowed only with a corrupt disk or an injected fault.
-    fn on_start_error(&self, pid: ProcessId, why: &str) {
-        self.note(Some(pid.node), || format!("cannot start: {why}"));
+    fn on_start_error(&self, pid: ProcessId, reason: &str) {
+        self.note(Some(pid.node), || format!("cannot start: {reason}"));
         let sim_node = &self.nodes[pid.node];
-        let damaged = *sim_node.damaged.lock();
-        if damaged {
+        let is_corrupt = *sim_node.is_corrupt.lock();
+        if is_corrupt {
             // What the node recovered does not matter, since it did not start.
             sim_node.record.lock().take_violation();
             self.faults.lock().count("start refused");
-            *sim_node.start_error.lock() = Some(why.to_owned());
+            *sim_node.start_error.lock() = Some(reason.to_owned());
         } else if !sim_node.armed.lock().may_not_start() {
-            self.executor.fail(format!("I-15: node {} cannot start: {why}", pid.node));
+            self.executor.fail(format!("I-15: node {} cannot start: {reason}", pid.node));
         }
         self.crash(pid.node, CrashMode::Kill);
     }
@@ -185,12 +185,12 @@ impl World {
     fn end_process(&self, node: usize, mode: CrashMode) {
         self.executor.stop(node);
         let sim_node = &self.nodes[node];
-        let how = match mode {
+        let crash = match mode {
             CrashMode::Kill => Crash::Kill,
             CrashMode::Power => Crash::Lose,
             CrashMode::Tear(seed) => Crash::Tear(seed),
         };
-        let disk = sim_node.disk.crash(how);
+        let disk = sim_node.disk.crash(crash);
         sim_node.record.lock().process_exited(disk);
         self.observer.observe(&Observation::Exited { node });
         self.observer.unregister_node(node);
@@ -204,7 +204,7 @@ impl World {
     }
 
     /// Shuts a node down and then calls `then`, unless the node crashes first.
-    fn stop_then(self: &Arc<Self>, node: usize, then: impl FnOnce() + Send + 'static) {
+    fn stop_then(self: &Arc<Self>, node: usize, callback: impl FnOnce() + Send + 'static) {
         let Some(pid) = self.executor.pid(node) else { return };
         let Some(service) = self.nodes[node].service.lock().take() else { return };
         self.note(Some(node), || "shuts down".to_owned());
@@ -214,7 +214,7 @@ impl World {
             service.shutdown().await;
             if world.executor.is_alive(pid) {
                 world.end_process(pid.node, CrashMode::Kill);
-                then();
+                callback();
             }
         };
         self.executor.spawn(Some(pid), "shutdown", Box::pin(task));

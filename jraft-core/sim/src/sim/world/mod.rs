@@ -17,8 +17,8 @@ use parking_lot::Mutex;
 
 use self::service::Service;
 use super::executor::clock::NodeClock;
-use super::executor::{Executor, ProcessId, Step};
-use super::fault::armed::{ArmedFaults, FaultCounts, FaultListener, hook};
+use super::executor::{Executor, ProcessId, StepOutcome};
+use super::fault::armed::{ArmedFaults, FaultCounts, FaultListener, disk_hook};
 use super::fault::foreign_group::ServerRef;
 use super::fault::stale_backup::Backup;
 use super::net::bandwidth::Bandwidth;
@@ -27,20 +27,20 @@ use super::net::links::{Links, NetProfile};
 use super::net::message::MessageNet;
 use super::observer::Observer;
 use super::observer::timeline::Timeline;
-use super::plan::options::check_options;
 use super::plan::{CrashMode, Plan};
 use super::rng::KeyedRng;
 use super::storage::log::DiskLatency;
 use super::trace::Trace;
 use super::workload::forwarding::START_WALL_NANOS;
 use super::workload::history::History;
-use super::workload::machine::Table;
-use super::workload::requests::Requests;
 use crate::checks::Checker;
 use crate::checks::confs::Confs;
 use crate::checks::facts::Facts;
 use crate::checks::progress::max_election_timeouts;
 use crate::checks::record::Record;
+use super::plan::options::options_for_checks;
+use super::workload::machine::MachineState;
+use super::workload::requests::RequestTracker;
 
 /// The parts of a node that outlive its processes.
 pub struct SimNode {
@@ -53,11 +53,11 @@ pub struct SimNode {
     /// The armed faults.
     pub armed: Arc<Mutex<ArmedFaults>>,
     /// The published state of the state machine.
-    pub table: Arc<Mutex<Table>>,
+    pub table: Arc<Mutex<MachineState>>,
     service: Mutex<Option<Service>>,
     /// The error with which the node refused to start on a corrupt disk.
     pub(crate) start_error: Mutex<Option<String>>,
-    pub(crate) damaged: Mutex<bool>,
+    pub(crate) is_corrupt: Mutex<bool>,
     /// A backup of the disk.
     pub(crate) backup: Mutex<Option<Backup>>,
     /// The request handler, for injecting requests from outside the group.
@@ -83,7 +83,7 @@ pub struct World {
     /// The processes that crashed.
     pub crashed: Mutex<BTreeSet<ProcessId>>,
     /// The hits of each crash point.
-    pub passed: Mutex<BTreeMap<&'static str, u64>>,
+    pub point_hits: Mutex<BTreeMap<&'static str, u64>>,
     plan: Plan,
     options: NodeOptions,
     peers: Vec<PeerId>,
@@ -102,7 +102,7 @@ const ADDRESSES: [&str; 7] = ["a:1", "b:1", "c:1", "d:1", "e:1", "f:1", "g:1"];
 pub(crate) const GROUP: &str = "sim";
 
 /// Returns the peer IDs of a plan's nodes, including their priorities.
-fn peers_of(plan: &Plan) -> Result<Vec<PeerId>, String> {
+fn peer_ids(plan: &Plan) -> Result<Vec<PeerId>, String> {
     let peer = |(node, name): (usize, &&str)| {
         let priority = plan.priorities.get(node).unwrap_or(&PeerId::PRIORITY_DISABLED);
         format!("{name}:0:{priority}").parse::<PeerId>().map_err(|error| error.to_string())
@@ -114,8 +114,8 @@ fn peers_of(plan: &Plan) -> Result<Vec<PeerId>, String> {
 fn initial_conf(plan: &Plan, peers: &[PeerId]) -> Configuration {
     let (voters, learners) = peers.split_at(plan.nodes - plan.learners);
     let is_member = |peer: &&PeerId| peers[..plan.nodes - plan.non_members].contains(peer);
-    let of = |peers: &[PeerId]| peers.iter().filter(is_member).cloned().collect();
-    Configuration::new(of(voters), of(learners))
+    let members = |peers: &[PeerId]| peers.iter().filter(is_member).cloned().collect();
+    Configuration::new(members(voters), members(learners))
 }
 
 /// Applies the faults injected by a disk hook to its node.
@@ -125,9 +125,9 @@ struct DiskListener {
 }
 
 impl FaultListener for DiskListener {
-    fn on_crash(&self, how: CrashMode) {
+    fn on_crash(&self, mode: CrashMode) {
         if let Some(world) = self.world.upgrade() {
-            world.crash(self.node, how);
+            world.crash(self.node, mode);
         }
     }
 
@@ -144,8 +144,8 @@ impl World {
     /// # Errors
     /// The plan has an unknown or invalid option or priority.
     pub fn new(plan: &Plan, with_timeline: bool, trace: Trace) -> Result<Arc<Self>, String> {
-        let options = check_options(plan)?;
-        let peers = peers_of(plan)?;
+        let options = options_for_checks(plan)?;
+        let peers = peer_ids(plan)?;
         let executor = Executor::new(plan.seed, plan.nodes, plan.policy.clone());
         let sim_node = |node: usize| {
             let disk = SimDisk::new(KeyedRng::new(plan.seed, 0xd15c).with(node as u64).number());
@@ -157,7 +157,7 @@ impl World {
                 table: Arc::default(),
                 service: Mutex::new(None),
                 start_error: Mutex::new(None),
-                damaged: Mutex::new(false),
+                is_corrupt: Mutex::new(false),
                 backup: Mutex::new(None),
                 server: Arc::default(),
             }
@@ -176,9 +176,9 @@ impl World {
         let records = nodes.iter().map(|node| Arc::clone(&node.record)).collect();
         let mut facts = Facts::new(options.clone(), peers.clone(), records);
         facts.confs = Confs::new(initial_conf(plan, &peers));
-        let timeline = if with_timeline { Timeline::of(&peers) } else { Timeline::off() };
+        let timeline = if with_timeline { Timeline::members(&peers) } else { Timeline::off() };
         trace.write_header(plan, &peers);
-        let requests = plan.forwarding.then(Requests::default);
+        let requests = plan.forwarding.then(RequestTracker::default);
         let observer =
             Observer::new(Arc::clone(&executor), Checker::new(facts), timeline, trace, requests);
         let links = Arc::new(Mutex::new(Links::new(plan.seed, plan.nodes, plan.net)));
@@ -193,7 +193,7 @@ impl World {
             history: Arc::default(),
             faults: Mutex::default(),
             crashed: Mutex::default(),
-            passed: Mutex::default(),
+            point_hits: Mutex::default(),
             plan: plan.clone(),
             options,
             peers,
@@ -201,22 +201,22 @@ impl World {
             has_dead_process: Mutex::new(false),
             wiped: Mutex::default(),
         });
-        world.arm();
+        world.install_disk_hooks();
         world.set_net(plan.net);
         Ok(world)
     }
 
     /// Installs the fault hooks of the disks, and subscribes the trace to them.
-    fn arm(self: &Arc<Self>) {
+    fn install_disk_hooks(self: &Arc<Self>) {
         for (node, sim_node) in self.nodes.iter().enumerate() {
             let listener = DiskListener { world: Arc::downgrade(self), node };
-            sim_node.disk.set_hook(Some(hook(Arc::clone(&sim_node.armed), listener)));
+            sim_node.disk.set_hook(Some(disk_hook(Arc::clone(&sim_node.armed), listener)));
             let (armed, record) = (Arc::clone(&sim_node.armed), Arc::clone(&sim_node.record));
             sim_node.disk.set_read_fault(Some(Arc::new(move |_, _, _| {
-                let fails = armed.lock().on_read();
+                let must_fail = armed.lock().on_read();
                 // An unreadable sector counts as corruption.
-                fails.then(|| record.lock().mark_corrupt());
-                fails.then_some(ErrorKind::Other)
+                must_fail.callback(|| record.lock().mark_corrupt());
+                must_fail.then_some(ErrorKind::Other)
             })));
             self.observer.trace.subscribe_to_disk(&sim_node.record, node, &self.executor);
         }
@@ -234,7 +234,7 @@ impl World {
         if !self.executor.is_alive(pid) {
             return;
         }
-        *self.passed.lock().entry(name).or_default() += 1;
+        *self.point_hits.lock().entry(name).or_default() += 1;
         let mode = self.nodes[pid.node].armed.lock().on_point(name);
         if let Some(mode) = mode {
             self.note(Some(pid.node), || format!("reaches crash point {name:?}"));
@@ -272,23 +272,23 @@ impl World {
     /// world is idle.
     pub fn step(&self, limit: u64) -> bool {
         let step = self.executor.step(limit);
-        if let Step::Polled(Some(pid)) = step
+        if let StepOutcome::Polled(Some(pid)) = step
             && self.executor.is_alive(pid)
         {
             self.observer.check_node(pid.node);
             let sim_node = &self.nodes[pid.node];
             // What a node recovers from a corrupt disk matters only if it then starts.
-            let is_damaged = *sim_node.damaged.lock();
-            let trouble = if is_damaged { None } else { sim_node.record.lock().take_violation() };
-            if let Some(trouble) = trouble {
-                self.executor.fail(format!("{trouble} (node {})", pid.node));
+            let is_corrupt = *sim_node.is_corrupt.lock();
+            let violation = if is_corrupt { None } else { sim_node.record.lock().take_violation() };
+            if let Some(violation) = violation {
+                self.executor.fail(format!("{violation} (node {})", pid.node));
             }
             self.check_failure(pid.node);
         }
         if std::mem::take(&mut *self.has_dead_process.lock()) {
             self.drop_dead_processes();
         }
-        step != Step::Idle && self.executor.violation().is_none()
+        step != StepOutcome::Idle && self.executor.violation().is_none()
     }
 
     /// Checks that a node enters the error state only after a disk fault.
@@ -298,11 +298,11 @@ impl World {
         }
         let sim_node = &self.nodes[node];
         // Consult the injected faults, not the storage, whose spurious failure would be a bug.
-        let has_reason = sim_node.armed.lock().has_failed() || *sim_node.damaged.lock();
-        if !has_reason && let Some(handle) = self.observer.node(node) {
-            let why = handle.status().error.map(|error| error.to_string()).unwrap_or_default();
+        let has_fault = sim_node.armed.lock().has_failed() || *sim_node.is_corrupt.lock();
+        if !has_fault && let Some(handle) = self.observer.node(node) {
+            let reason = handle.status().error.map(|error| error.to_string()).unwrap_or_default();
             self.executor
-                .fail(format!("I-27: node {node} failed without an injected fault: {why}"));
+                .fail(format!("I-27: node {node} failed without an injected fault: {reason}"));
         }
     }
 
@@ -311,8 +311,8 @@ impl World {
         if let Some(halted) = &status.halted
             && !self.nodes[node].armed.lock().may_halt()
         {
-            let why = &halted.reason;
-            self.executor.fail(format!("I-27: the state machine of node {node} halted: {why}"));
+            let reason = &halted.reason;
+            self.executor.fail(format!("I-27: the state machine of node {node} halted: {reason}"));
         }
     }
 
@@ -342,12 +342,12 @@ impl World {
     /// Drops the tasks and services of dead processes. Their destructors must not write to disk
     /// (I-17).
     fn drop_dead_processes(&self) {
-        let ghosts = || self.nodes.iter().map(|node| node.disk.dead_process_ops()).sum::<u64>();
-        let before = ghosts();
+        let dead_process_ops = || self.nodes.iter().map(|node| node.disk.dead_process_ops()).sum::<u64>();
+        let before = dead_process_ops();
         let (futures, dead_services) =
             (self.executor.take_dead(), std::mem::take(&mut *self.dead_services.lock()));
         drop((futures, dead_services));
-        if ghosts() != before {
+        if dead_process_ops() != before {
             self.executor.fail("I-17: a destructor of a dead process wrote to its disk");
         }
     }
@@ -386,8 +386,8 @@ impl World {
     /// Returns whether `leader` may transfer leadership by itself, to a member of higher priority.
     pub(crate) fn may_transfer(&self, leader: usize) -> bool {
         let rank = |peer: &PeerId| (peer.priority() != PeerId::PRIORITY_NEVER, peer.priority());
-        let own = rank(&self.peers[leader]);
-        let is_better = self.peers[..self.voters()].iter().any(|peer| rank(peer) > own);
-        is_better && (self.options.raft.prefer_higher_priority || !own.0)
+        let leader_rank = rank(&self.peers[leader]);
+        let has_preferred_peer = self.peers[..self.voters()].iter().any(|peer| rank(peer) > leader_rank);
+        has_preferred_peer && (self.options.raft.prefer_higher_priority || !leader_rank.0)
     }
 }

@@ -11,7 +11,7 @@ use crate::sim::executor::ProcessId;
 use crate::sim::observer::Observer;
 use crate::sim::plan::Plan;
 use crate::sim::workload::history::History;
-use crate::sim::workload::machine::Machine;
+use crate::sim::workload::machine::SimStateMachine;
 
 /// A running service.
 pub(crate) enum Service {
@@ -23,7 +23,7 @@ pub(crate) enum Service {
 impl Service {
     pub(crate) async fn start(
         builder: RaftGroupBuilder,
-        machine: Machine,
+        machine: SimStateMachine,
         is_forwarding: bool,
     ) -> Result<Self, StartError> {
         if is_forwarding {
@@ -35,7 +35,7 @@ impl Service {
     }
 
     /// Makes a forwarding service available to clients, and starts the application's own.
-    pub(crate) fn open(
+    pub(crate) fn attach_clients(
         &self,
         observer: &Arc<Observer>,
         history: &Arc<History>,
@@ -44,7 +44,7 @@ impl Service {
     ) {
         let Self::Forwarding(service, session) = self else { return };
         if let Some(session) = session {
-            sessions::start(observer, history, pid, service.handle(), session, plan);
+            sessions::start_clients(observer, history, pid, service.handle(), session, plan);
         }
         observer.set_forwarder(pid, service.handle().clone());
     }
