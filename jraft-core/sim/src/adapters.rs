@@ -15,6 +15,7 @@ use crate::value::Value;
 /// A named predicate that must hold in every state.
 pub(crate) type Invariant<S> = (&'static str, Box<dyn Fn(&S) -> bool + Send + Sync>);
 
+/// Returns the name of the first violated invariant as an error.
 fn check_invariants<S>(invariants: &[Invariant<S>], state: &S) -> Result<(), String> {
     let violation = invariants.iter().find(|(_, holds)| !holds(state));
     violation.map_or(Ok(()), |(name, _)| Err((*name).to_owned()))
@@ -76,7 +77,7 @@ impl<A: App> AppAdapter<A> {
     fn encode(&self) -> Result<Vec<u8>, String> {
         let encode = |app: &A| {
             rmp_serde::to_vec_named(app)
-                .map_err(|error| format!("the state can be encoded ({error})"))
+                .map_err(|error| format!("the state must be serializable ({error})"))
         };
         self.app.read(encode).map_err(|error| error.to_string())?
     }
@@ -108,7 +109,8 @@ impl<A: App> AppUnderTest for AppAdapter<A> {
         Value::read(&self.encode().ok()?).ok()
     }
 
-    /// Decodes the same state repeatedly. Each copy of a hash set iterates in a different order.
+    /// Detects sets by decoding the same state repeatedly, since each copy of a hash set iterates
+    /// in a different order.
     fn has_sets(&mut self) -> bool {
         const COPIES: usize = 200;
         if self.has_sets {
@@ -162,7 +164,7 @@ impl<M: ForwardingStateMachine> AppUnderTest for MachineAdapter<M> {
         let hash = match state_hash(&mut self.machine) {
             Some(StateHash::Computed { hash, .. }) => hash_bytes(hash.as_bytes()),
             Some(StateHash::Unavailable(error)) => {
-                return Err(format!("the state can be saved ({error})"));
+                return Err(format!("the state must be saveable as a snapshot ({error})"));
             }
             Some(StateHash::Pending) | None => 0,
         };

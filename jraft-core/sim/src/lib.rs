@@ -46,7 +46,7 @@
 //! }
 //!
 //! // #[test]
-//! fn stock_holds_under_faults() {
+//! fn stock_is_bounded_under_faults() {
 //!     Sim::new(Stock::default, |rng| {
 //!         let item = rng.choose(&["tea", "rice"]).to_owned();
 //!         let count = rng.within(1, 9);
@@ -56,7 +56,7 @@
 //! #   .seeds(1..2)
 //!     .run();
 //! }
-//! # stock_holds_under_faults();
+//! # stock_is_bounded_under_faults();
 //! ```
 //!
 //! [`Sim::client`] runs your own client code instead, such as request handlers and retry loops.

@@ -40,9 +40,10 @@ struct Step {
 ///
 /// A restarted member replays old commands, so any change in their behavior makes members diverge.
 ///
-/// The first run generates commands with `cmd`, applies them to `fresh()`, and writes them to
-/// `file` with their replies and several snapshots. Commit that file. Later runs replay the file
-/// with the recorded [`ApplyContext::version`] and do not call `cmd`. The check fails if:
+/// The first run generates commands with `generate`, applies them to the state that `init` returns,
+/// and writes them to `file` with their replies and several snapshots. Commit that file. Later runs
+/// replay the file with the recorded [`ApplyContext::version`] and do not call `generate`. The
+/// check fails if:
 ///
 /// - a recorded command, reply or snapshot cannot be decoded;
 /// - a reply differs, ignoring newly added fields;
@@ -68,11 +69,11 @@ struct Step {
 /// fn old_commands_are_compatible() {
 ///     jraft_sim::check_old_commands("tests/version_1.commands", Counter::default, |rng| rng.within(1, 9) as i64);
 /// }
-/// # let folder = std::env::temp_dir().join(format!("jraft-old-{}", std::process::id()));
-/// # let check = || jraft_sim::check_old_commands(folder.join("1"), Counter::default, |rng| rng.within(1, 9) as i64);
+/// # let dir = std::env::temp_dir().join(format!("jraft-old-{}", std::process::id()));
+/// # let check = || jraft_sim::check_old_commands(dir.join("1"), Counter::default, |rng| rng.within(1, 9) as i64);
 /// # assert!(std::panic::catch_unwind(check).is_err());
 /// # check();
-/// # std::fs::remove_dir_all(folder).unwrap();
+/// # std::fs::remove_dir_all(dir).unwrap();
 /// ```
 ///
 /// Add a test with a separate file for each deployed version that introduces new commands.
@@ -116,7 +117,7 @@ fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     rmp_serde::from_slice(bytes).map_err(|error| error.to_string())
 }
 
-/// Returns the apply context of step `at`.
+/// Returns the apply context of the step at `step_index`.
 fn apply_context(step_index: usize, time: GroupTime, version: u32) -> ApplyContext {
     ApplyContext::new(LogId { index: LogIndex(step_index as u64 + 1), term: Term(1) }, time, version)
 }
@@ -163,7 +164,7 @@ fn check_recording<A: App>(recording: &Recording, init: impl Fn() -> A) -> Resul
     Ok(())
 }
 
-/// Applies the steps from `first` on and compares the replies.
+/// Applies the steps starting at `first_step`, and compares their replies with the recorded ones.
 fn replay<A: App>(recording: &Recording, first_step: usize, mut app: A) -> Result<A, String> {
     for (step_index, step) in recording.steps.iter().enumerate().skip(first_step) {
         app.on_time(&apply_context(step_index, step.time, recording.version));
@@ -186,8 +187,9 @@ fn replay<A: App>(recording: &Recording, first_step: usize, mut app: A) -> Resul
     Ok(app)
 }
 
-/// Replaces the fields of `given` that the recorded reply `known` lacks with their values in
-/// `expected`, the recorded reply as the current version decodes it.
+/// Masks the fields that were added to a reply after the recording was made. Each field of `actual`
+/// that `recorded` lacks gets its value from `expected`, which is the recorded reply as the current
+/// version decodes it.
 fn without_new_fields(recorded: &Value, expected: &Value, actual: Value) -> Value {
     match (recorded, expected, actual) {
         (Value::Map(recorded), Value::Map(expected), Value::Map(actual)) => {

@@ -7,7 +7,8 @@ use jraft_core::PeerId;
 use crate::rows::{RowKind, Row, headlines};
 use crate::sim::plan::Plan;
 
-/// Maximum number of rows; the latest are kept. Detail rows are counted separately.
+/// Maximum number of rows. Earlier rows are omitted. Detail rows have a separate limit of the same
+/// size.
 const MAX_ROWS: usize = 4_000;
 
 /// The contents of the timeline page.

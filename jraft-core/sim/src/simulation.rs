@@ -47,8 +47,8 @@ const MAX_SHRINK_RUNS: usize = 100;
 impl<A: App> Sim<A> {
     /// Creates a simulation of an [`App`] whose clients propose generated commands.
     ///
-    /// `fresh` creates the initial state and `cmd` generates a command. Use [`Sim::client`] to run
-    /// your own client code instead.
+    /// `init` creates the initial state and `generate` generates a command. Use [`Sim::client`] to
+    /// run your own client code instead.
     pub fn new(
         init: impl Fn() -> A + Send + Sync + 'static,
         generate: impl Fn(&mut SimRng) -> A::Cmd + Send + Sync + 'static,
@@ -58,7 +58,7 @@ impl<A: App> Sim<A> {
 
     /// Creates a simulation of an [`App`] whose clients run your code against an [`AppHandle`].
     ///
-    /// Use it to test request handlers and retry logic. `fresh` creates the initial state and `run`
+    /// Use it to test request handlers and retry logic. `init` creates the initial state and `run`
     /// is the body of a client.
     ///
     /// ```
@@ -93,7 +93,7 @@ impl<A: App> Sim<A> {
     /// }
     ///
     /// // #[test]
-    /// fn payments_count_once() {
+    /// fn payments_are_applied_once() {
     ///     Sim::client(Bank::default, |bank, mut rng| async move {
     ///         let account = rng.below(u64::MAX);     // unique to this client
     ///         let first = rng.within(1, 100);
@@ -103,19 +103,19 @@ impl<A: App> Sim<A> {
     /// #   .seeds(1..2)
     ///     .run();
     /// }
-    /// # payments_count_once();
+    /// # payments_are_applied_once();
     /// ```
     ///
     /// Each member has one client. When `run` returns, the client pauses and calls it again with a
-    /// new generator. A panic in `run` fails the test like an invariant violation. When the
-    /// simulation ends, clients are dropped wherever they are; `--show-output` reports how many
-    /// calls completed.
+    /// new random generator. A panic in `run` fails the test like an invariant violation. When the
+    /// simulation ends, unfinished calls are dropped; `--show-output` reports how many calls
+    /// completed.
     ///
-    /// **When a member crashes, its client is dropped mid-call**, as in production, and starts over
-    /// once the member is back. Other calls therefore see its partial work. A running member
-    /// returns the errors documented on `AppHandle`. Many groups use an `rpc_default_timeout` of
-    /// 100 ms, so *unknown* outcomes are frequent. Raise it with [`option`](Self::option) if your
-    /// code needs more time.
+    /// **When a member crashes, its client is dropped mid-call**, as in production, and calls `run`
+    /// again once the member has restarted. Other calls therefore see its partial work. A running
+    /// member returns the errors documented on `AppHandle`. Many groups use an
+    /// `rpc_default_timeout` of 100 ms, so *unknown* outcomes are frequent. Raise it with
+    /// [`option`](Self::option) if your code needs more time.
     ///
     /// | Call | What is checked |
     /// | ---- | --------------- |
@@ -143,7 +143,7 @@ impl<M: ForwardingStateMachine> Sim<M> {
     /// Creates a simulation of a [`ForwardingStateMachine`], started as by
     /// [`start_forwarding`](jraft_core::RaftGroupBuilder::start_forwarding).
     ///
-    /// `fresh` creates the initial state and `command` generates a command. States are compared by
+    /// `init` creates the initial state and `generate` generates a command. States are compared by
     /// taking a snapshot after each command, so equal states must produce identical snapshot files.
     pub fn machine(
         init: impl Fn() -> M + Send + Sync + 'static,
@@ -303,7 +303,7 @@ mod tests {
 
     use super::*;
 
-    /// Replies with an arbitrary key.
+    /// An application that replies with the first key in `HashMap` iteration order.
     #[derive(Default, Serialize, Deserialize)]
     struct KeySet(HashMap<u64, u64>);
 

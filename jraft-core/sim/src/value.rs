@@ -65,7 +65,7 @@ impl Value {
     }
 
     /// Describes the first difference from `other` by path and values, as in
-    /// `held.printer.token: 7, not 9`.
+    /// `locks.printer.token: 7, not 9`.
     pub fn difference(&self, other: &Self) -> Option<String> {
         let nested_difference = |key: String, a: &Self, b: &Self| {
             let inner = a.difference(b)?;
@@ -222,7 +222,7 @@ mod tests {
     #[test]
     fn formats_values() {
         let order = Order::Buy { item: "tea".to_owned(), count: -1 };
-        assert_eq!(value(order).to_string(), "Buy {count: -1, what: \"tea\"}");
+        assert_eq!(value(order).to_string(), "Buy {count: -1, item: \"tea\"}");
         let tuple = (None::<u8>, true, 1.5, [1, 2], BTreeMap::from([(3, "c d")]));
         assert_eq!(value(tuple).to_string(), "[nothing, true, 1.5, [1, 2], {3: \"c d\"}]");
         assert!(Value::read(&[0xc1]).is_err());
@@ -230,9 +230,9 @@ mod tests {
 
     #[test]
     fn difference_includes_path() {
-        let a = value(BTreeMap::from([("held", BTreeMap::from([("printer", [7, 8])]))]));
-        let b = value(BTreeMap::from([("held", BTreeMap::from([("printer", [7, 9])]))]));
-        assert_eq!(a.difference(&b).as_deref(), Some("held.printer.1: 8, not 9"));
+        let a = value(BTreeMap::from([("locks", BTreeMap::from([("printer", [7, 8])]))]));
+        let b = value(BTreeMap::from([("locks", BTreeMap::from([("printer", [7, 9])]))]));
+        assert_eq!(a.difference(&b).as_deref(), Some("locks.printer.1: 8, not 9"));
         assert_eq!(a.difference(&a), None);
         assert_eq!(value(1).difference(&value(2)).as_deref(), Some(": 1, not 2"));
     }

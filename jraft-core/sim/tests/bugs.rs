@@ -85,8 +85,8 @@ fn bank_sim(bug: InjectedBug) -> Sim<Bank> {
 
 /// Returns the failure message for `bug`.
 fn failure_message(bug: InjectedBug) -> String {
-    let panic = catch_unwind(|| bank_sim(bug).run()).expect_err("the bug was not detected");
-    *panic.downcast::<String>().expect("the panic payload is a string")
+    let panic = catch_unwind(|| bank_sim(bug).run()).expect_err("the bug must be detected");
+    *panic.downcast::<String>().expect("the panic payload must be a string")
 }
 
 #[test]
@@ -169,7 +169,7 @@ impl App for Seats {
 
 fn run_seats(never_expires: bool, skips_wakeup: bool) {
     Sim::new(move || Seats { never_expires, skips_wakeup, ..Seats::default() }, |rng| rng.below(20))
-        .always("seats are free in time", |seats| {
+        .always("expired seats are released", |seats| {
             seats.reservations.values().all(|expiry| *expiry > seats.now)
         })
         .run();
@@ -179,9 +179,9 @@ fn run_seats(never_expires: bool, skips_wakeup: bool) {
 #[ignore = "slow in a debug build"]
 fn advances_time_to_wakeups() {
     run_seats(false, false);
-    for (skips_wakeup, prefix) in [(false, "repeated wakeup: "), (true, "seats are free in time: ")] {
-        let panic = catch_unwind(|| run_seats(true, skips_wakeup)).expect_err("the bug was not detected");
-        let message = panic.downcast::<String>().expect("the panic payload is a string");
+    for (skips_wakeup, prefix) in [(false, "repeated wakeup: "), (true, "expired seats are released: ")] {
+        let panic = catch_unwind(|| run_seats(true, skips_wakeup)).expect_err("the bug must be detected");
+        let message = panic.downcast::<String>().expect("the panic payload must be a string");
         assert!(message.starts_with(prefix), "{message}");
     }
 }

@@ -64,7 +64,7 @@ fn failure_writes_replayable_plan_and_page() {
         let panic = catch_unwind(std::panic::AssertUnwindSafe(|| sim.run())).unwrap_err();
         *panic.downcast::<String>().unwrap()
     };
-    // This seed is minimized in few runs.
+    // The plan for this seed is minimized in few runs.
     let message = failure_message(counter(true).seeds(23..24));
     assert!(message.starts_with("state divergence: "), "{message}");
     let read_report = |extension: &str| {

@@ -79,8 +79,8 @@ pub struct CauseResult {
     pub expected: Cause,
     /// The reported diagnosis, or `None` if the leader did not change.
     pub reported: Option<Diagnosis>,
-    /// The expected and the reported cause for having no leader during the fault. `None` means that
-    /// there is a leader.
+    /// The expected and the reported reason why the group has no leader during the fault. `None`
+    /// means that it has a leader.
     pub no_leader: [Option<Cause>; 2],
 }
 
@@ -141,7 +141,7 @@ fn generate_plan(seed: u64, fault: Fault, rng: &mut SimRng) -> Plan {
     if fault == Fault::HigherPriority {
         options.push(("raft.prefer_higher_priority".to_owned(), "true".to_owned()));
     }
-    // An idle group would not write to its full disk.
+    // A full disk has no effect on an idle group, so that fault needs client load.
     let is_idle = fault != Fault::FillDisk && rng.chance(500);
     let think = if is_idle { (300_000, 900_000) } else { (5_000, 20_000) };
     let load = Workload { clients: rng.choose(&[1, 3]), think, payload: 300, ..Plan::default().load };
@@ -155,6 +155,7 @@ fn generate_plan(seed: u64, fault: Fault, rng: &mut SimRng) -> Plan {
 /// The diagnosis of the leader change, and [`CauseResult::no_leader`].
 type Diagnoses = (Option<Diagnosis>, [Option<Cause>; 2]);
 
+/// Elects a leader, injects `fault`, and returns what the diagnosis reports.
 fn depose_leader(world: &Arc<World>, fault: Fault, rng: &mut SimRng) -> Result<Diagnoses, String> {
     let timeout = world.election_timeout().as_nanos() as u64;
     // Bootstrap needs the votes of all members.
@@ -259,7 +260,7 @@ fn collect_records(world: &World) -> Vec<Record> {
 mod tests {
     use super::*;
 
-    /// Runs one seed per fault. `sim causes` runs many more.
+    /// Runs one seed per fault. The `sim causes` command runs many more.
     #[test]
     #[ignore = "slow in a debug build"]
     fn diagnoses_each_fault() {

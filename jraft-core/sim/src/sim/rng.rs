@@ -1,6 +1,6 @@
-//! Deterministic randomness: sequential streams ([`SimRng`]), and values keyed by the decision that
-//! they make ([`KeyedRng`]). Both keep decisions independent, so that removing one event from a
-//! plan does not change the others.
+//! Deterministic randomness: sequential streams ([`SimRng`]), and values derived from a key that
+//! identifies one decision ([`KeyedRng`]). Both keep decisions independent, so that removing one
+//! event from a plan does not change the others.
 //!
 //! The name of a stream is hashed into its seed. Renaming a stream, or reordering its draws,
 //! changes the meaning of existing seeds and of the plans in the corpus.

@@ -1,10 +1,11 @@
 //! Detects access to the system clock, entropy or environment from simulated code.
 //!
-//! Simulated code must get these from the simulator; otherwise a seed does not reproduce its run.
+//! Simulated code must get time, randomness and configuration from the simulator; otherwise a seed
+//! does not reproduce its run.
 //!
 //! This crate overrides the three C library functions behind `Instant::now`, `SystemTime::now`,
-//! `RandomState::new` and `env::var`. The overrides return the usual results and record the access
-//! if the thread is armed. Detection works on Linux only.
+//! `RandomState::new` and `env::var`. The overrides return the usual results, and record the access
+//! if detection is enabled on the thread (see [`arm`]). Detection works on Linux only.
 
 use std::cell::Cell;
 
@@ -32,7 +33,7 @@ pub fn arm(is_armed: bool) {
     ARMED.set(is_armed);
 }
 
-/// Returns and clears the last resource that this thread accessed while armed.
+/// Returns and clears the last resource that this thread accessed while detection was enabled.
 pub fn take_access() -> Option<&'static str> {
     LAST_ACCESS.take()
 }
@@ -66,11 +67,11 @@ mod overrides {
     ///
     /// # Safety
     ///
-    /// `into` must point to `length` writable bytes.
+    /// `buffer` must point to `length` writable bytes.
     #[unsafe(no_mangle)]
     unsafe extern "C" fn getrandom(buffer: *mut c_void, length: usize, flags: c_uint) -> isize {
         if let Some(seed) = SEED.get() {
-            // SAFETY: the caller guarantees that `into` points to `length` writable bytes.
+            // SAFETY: the caller guarantees that `buffer` points to `length` writable bytes.
             let buffer = unsafe { std::slice::from_raw_parts_mut(buffer.cast::<u8>(), length) };
             buffer.iter_mut()
                 .zip(seed.to_le_bytes().iter().cycle())
@@ -136,7 +137,7 @@ mod tests {
         );
         // Hash map keys are generated once per thread.
         let thread = std::thread::spawn(|| access_during(|| drop(std::hash::RandomState::new())));
-        assert_eq!(thread.join().expect("no panic"), Some("the entropy of the operating system"));
+        assert_eq!(thread.join().expect("the thread must not panic"), Some("the entropy of the operating system"));
     }
 
     #[test]
@@ -149,7 +150,7 @@ mod tests {
                 assert_eq!(access_during(|| drop(std::hash::RandomState::new())), None);
                 hash
             });
-            thread.join().expect("no panic")
+            thread.join().expect("the thread must not panic")
         };
         assert_eq!(hash(1), hash(1));
         assert_ne!(hash(1), hash(2));
@@ -165,7 +166,7 @@ mod tests {
     #[test]
     fn overrides_return_real_results() {
         let start = Instant::now();
-        let wall = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).expect("after 1970");
+        let wall = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).expect("the clock must be after the Unix epoch");
         assert!(
             wall > Duration::from_secs(1_700_000_000) && start.elapsed() < Duration::from_secs(60)
         );

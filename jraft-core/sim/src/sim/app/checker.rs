@@ -27,7 +27,7 @@ pub trait AppUnderTest: Send {
     /// Returns the state machine.
     fn machine(&mut self) -> &mut dyn ForwardingStateMachine;
 
-    /// Returns the group time of its next wakeup.
+    /// Returns the group time at which the state machine next asks to be woken.
     fn wake_at(&self) -> Option<GroupTime>;
 
     /// Returns the client code, if the test has its own clients.
@@ -118,7 +118,7 @@ pub struct AppChecker {
 
 /// The reference instance and its results.
 struct ReferenceInstance {
-    /// `None` while it executes a step.
+    /// The instance. `None` while it executes a step.
     app: Option<Box<dyn AppUnderTest>>,
     steps: Vec<Step>,
     outcomes: BTreeMap<Position, Outcome>,
@@ -132,7 +132,7 @@ const MAX_STATE_CHARS: usize = 400;
 /// The maximum number of log replays to locate the difference between two states.
 const MAX_REPLAYS: usize = 20;
 
-/// What the checks track of an instance after a step.
+/// A summary of an instance's state after a step, for the checks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AppState {
     /// The index of the last applied command.
@@ -158,7 +158,7 @@ impl AppChecker {
         &self.spec
     }
 
-    /// Returns the next wakeup of the reference instance.
+    /// Returns the next wakeup time of the reference instance.
     pub fn wake_at(&self) -> Option<GroupTime> {
         self.reference.lock().app.as_ref().and_then(|app| app.wake_at())
     }
@@ -220,8 +220,8 @@ impl AppChecker {
         expected.map_or(Ok(()), |position| self.compare_state(app, state, position)).map_err(add_context)
     }
 
-    /// Returns the reference result of `step`, executing it first if no instance has reached it
-    /// yet.
+    /// Returns the reference instance's result for `step`. The reference instance executes the step
+    /// when the first member reaches it.
     fn reference_outcome(&self, step: &Step) -> Result<Outcome, String> {
         let mut app = {
             let mut reference = self.reference.lock();
@@ -243,6 +243,7 @@ impl AppChecker {
         Ok(outcome)
     }
 
+    /// Compares the state of `app` with the reference state at `position`.
     fn compare_state(
         &self,
         app: &mut dyn AppUnderTest,
@@ -297,6 +298,7 @@ pub fn hash_bytes(bytes: &[u8]) -> u64 {
     hasher.finish()
 }
 
+/// Executes `step` on `app`, and checks the invariants.
 fn execute(app: &mut dyn AppUnderTest, step: &Step) -> Result<Outcome, String> {
     let wakeup = app.wake_at();
     let result = catch_unwind(AssertUnwindSafe(|| match step {

@@ -1,6 +1,6 @@
 //! Intercepts the calls of the application's own clients. Each command is numbered before it is
-//! proposed, so that the checks know where and how often it was applied, and which result its
-//! client received.
+//! proposed, so that the checks know at which index and how often it was applied, and which result
+//! its client received.
 
 use std::sync::Arc;
 
@@ -27,7 +27,8 @@ pub(crate) struct Interceptor {
     /// The number of the client.
     pub(crate) client: u32,
     pub(crate) member: RawHandle,
-    /// The executor poll of the client's last call, and the number of calls in that poll.
+    /// The executor poll in which the client made its last call, and the number of calls in that
+    /// poll.
     pub(crate) calls_in_poll: Arc<Mutex<(u64, u32)>>,
 }
 
@@ -108,7 +109,8 @@ impl ClientInterceptor for Interceptor {
         executor.spawn(Some(self.pid), "request", Box::pin(task));
     }
 
-    /// Panics: an invalid command is a bug in the client, which might otherwise retry forever.
+    /// Panics, because an invalid command is a bug in the client, which might otherwise retry
+    /// forever.
     fn rejected(&self, error: &Rejection) {
         panic!("invalid command: {error}");
     }

@@ -1,6 +1,6 @@
-//! Linearizability (I-22) for the application under test. The log already gives the order of
-//! commands, so no search is needed: an operation that completed before another began must not come
-//! after it in the log.
+//! Checks linearizability (I-22) for the application under test. The log already gives the order of
+//! commands, so no search is needed: an operation that completed before another was invoked must
+//! not come after it in the log.
 
 /// An operation with its real-time interval and its position in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -114,8 +114,8 @@ fn paused_runtime() -> Runtime {
     without_tripwire(build).expect("a runtime without I/O can always be built")
 }
 
-/// Runs `call` with the tripwire disarmed. The tokio runtime reads the system clock for its
-/// metrics, which does not affect the run.
+/// Runs `call` without detection of clock access (see `jraft_tripwire`). The tokio runtime reads
+/// the system clock for its metrics, which does not affect the run.
 fn without_tripwire<T>(call: impl FnOnce() -> T) -> T {
     jraft_tripwire::arm(false);
     let result = call();

@@ -54,7 +54,7 @@ impl fmt::Display for AppStats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { groups, wakeups, sessions, replies } = self;
         let commands: u64 = replies.values().sum();
-        write!(f, "{groups} groups applied {commands} commands, and were woken {wakeups} times.")?;
+        write!(f, "{groups} groups applied {commands} commands and had {wakeups} timer wakeups.")?;
         if let Some(sessions) = sessions {
             write!(f, " {sessions} client sessions completed.")?;
         }
@@ -84,12 +84,12 @@ mod tests {
         ('a'..='l').for_each(|name| stats.record_reply(&format!("{name} 12")));
         stats.record_reply("h 7");
         let with_sessions = AppStats { sessions: Some(3), ..stats.clone() };
-        assert!(with_sessions.to_string().contains("woken 2 times. 3 client sessions completed. Replies: "));
+        assert!(with_sessions.to_string().contains("2 timer wakeups. 3 client sessions completed. Replies: "));
         let mut total = stats.clone();
         total.add(&stats);
         let text = total.to_string();
         let prefix =
-            "2 groups applied 26 commands, and were woken 4 times. Replies: 4 x h #, 2 x a #,";
+            "2 groups applied 26 commands and had 4 timer wakeups. Replies: 4 x h #, 2 x a #,";
         assert!(
             text.starts_with(prefix) && text.ends_with(", and 8 replies of 4 other kinds"),
             "{text}"

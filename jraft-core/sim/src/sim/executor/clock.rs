@@ -17,7 +17,7 @@ const MILLION: u128 = 1_000_000;
 /// Local time as a piecewise linear function of simulated time, and the tasks that sleep on it.
 #[derive(Debug)]
 pub struct NodeClock {
-    /// The start of the current linear segment, in simulated and in local time.
+    /// The start of the current linear segment, in simulated time and in local time.
     sim_time: u64,
     local: u64,
     drift: Drift,
@@ -108,7 +108,7 @@ impl NodeClock {
         self.is_skewed = true;
     }
 
-    /// Returns the local seconds per million simulated seconds.
+    /// Returns the number of local seconds that pass in a million simulated seconds.
     const fn rate(&self) -> u128 {
         1_000_000_u64.saturating_add_signed(self.drift) as u128
     }
@@ -151,7 +151,7 @@ impl NodeClock {
         None
     }
 
-    /// Appends the wakers of all expired sleeps to `into`, in deadline order.
+    /// Removes all expired sleeps, and appends their wakers to `wakers` in deadline order.
     pub fn take_expired(&mut self, sim_time: u64, wakers: &mut Vec<Waker>) {
         let now = self.at(sim_time);
         while self.sleepers.peek().is_some_and(|Reverse(sleeper)| sleeper.deadline <= now) {
@@ -160,7 +160,7 @@ impl NodeClock {
         }
     }
 
-    /// Removes all sleeps, when the process has died.
+    /// Removes all sleeps. Called when the process has died.
     pub fn clear(&mut self) {
         self.sleepers.clear();
     }

@@ -30,7 +30,7 @@ use super::rng::Digest;
 pub struct ProcessId {
     /// The index of the node.
     pub node: usize,
-    /// The number of the process on its node, starting at 1.
+    /// The sequence number of the process on its node, starting at 1.
     pub epoch: u64,
 }
 
@@ -264,7 +264,7 @@ impl Executor {
         std::mem::replace(&mut state.is_up, false)
     }
 
-    /// Returns whether this exact process is alive.
+    /// Returns whether process `pid` is alive. A later process of the same node does not count.
     pub fn is_alive(&self, pid: ProcessId) -> bool {
         let states = self.states.lock();
         let state = &states[pid.node];
@@ -346,7 +346,7 @@ impl Executor {
         self.violation.lock().clone()
     }
 
-    /// Adds `part` to the digest of the run.
+    /// Adds `part` to the digest of the run, a hash that reveals nondeterminism.
     pub fn note(&self, part: u64) {
         self.digest.lock().add(part);
     }
@@ -407,6 +407,7 @@ impl Executor {
         self.tasks.lock().ready.push(ReadyTask { task: task_id });
     }
 
+    /// Removes and returns the next task to poll. Parks the selected tasks that are blocked.
     fn choose_task(&self) -> Option<u64> {
         let (mut states, mut tasks) = (self.states.lock(), self.tasks.lock());
         while !tasks.ready.is_empty() {

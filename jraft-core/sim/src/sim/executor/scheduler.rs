@@ -5,13 +5,13 @@ use crate::sim::rng::SimRng;
 /// How the next ready task is selected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Policy {
-    /// First in, first out.
+    /// Tasks run in the order in which they were woken.
     Fair,
-    /// Uniformly at random.
+    /// Tasks are selected uniformly at random.
     Uniform,
-    /// Usually the most recently woken task.
+    /// The most recently woken task usually runs first.
     Lifo,
-    /// By random priorities that change occasionally (probabilistic concurrency testing).
+    /// Tasks have random priorities that change occasionally (probabilistic concurrency testing).
     Pct,
     /// Like `Uniform`, but tasks with this name are delayed by this many microseconds per poll.
     StarveTask(String, u64),
@@ -32,7 +32,7 @@ pub struct Scheduler {
     /// Additional delays, as node, task name and microseconds.
     extra_delays: Vec<(usize, String, u64)>,
     rng: SimRng,
-    /// For [`Policy::Pct`]: the selections remaining until the priorities change.
+    /// For [`Policy::Pct`]: the number of selections until the priorities change.
     choices_until_reshuffle: u64,
     priority_seed: u64,
 }

@@ -13,17 +13,18 @@ use crate::sim::plan::CrashMode;
 /// The armed faults of one node.
 #[derive(Debug, Default)]
 pub struct ArmedFaults {
-    /// Crash points: the name, the hits remaining until the crash, and the crash mode.
+    /// The armed crash points, as name, number of hits until the crash, and crash mode.
     pub points: Vec<(String, u64, CrashMode)>,
-    /// Disk operations remaining until a crash.
+    /// The number of disk operations until a crash, and the crash mode.
     pub at_op: Option<(u64, CrashMode)>,
-    /// Fails the next fsync. If `true`, the unsynced data is also lost.
+    /// If set, the next fsync fails. With `true`, the unsynced data is also lost.
     pub fail_sync: Option<bool>,
-    /// Fails the next write.
+    /// Whether the next write fails.
     pub fail_write: bool,
-    /// Disk reads remaining until one fails; 0 if none is armed.
+    /// The number of disk reads until one fails, or 0 if no read error is armed.
     pub fail_read: u64,
-    /// Fails the state machine on its next batch: with a panic if `true`, otherwise with an error.
+    /// If set, the state machine fails on its next batch: with a panic if `true`, otherwise with an
+    /// error.
     pub fail_machine: Option<bool>,
     /// The read and state machine faults that have fired.
     pub injected: FaultCounts,
@@ -31,8 +32,8 @@ pub struct ArmedFaults {
     has_disk_fault: bool,
     /// Whether a state machine fault has fired in the current process.
     has_machine_fault: bool,
-    /// Whether the disk has ever been nearly full. That can fail a start, whereas a running node
-    /// waits for space.
+    /// Whether the disk has ever been nearly full. A full disk can prevent a node from starting,
+    /// whereas a running node waits for space.
     was_disk_full: bool,
 }
 
@@ -159,7 +160,7 @@ pub trait FaultListener: Send + Sync {
     /// Crashes the node in the middle of a disk operation.
     fn on_crash(&self, mode: CrashMode);
 
-    /// Reports that a disk operation was failed.
+    /// Reports that an error was injected into a disk operation.
     fn on_fault(&self, kind: &'static str);
 }
 

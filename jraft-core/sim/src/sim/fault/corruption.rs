@@ -1,5 +1,6 @@
-//! Corrupts the data directory of a stopped node, by flipping a bit or deleting a part. The node
-//! must either refuse to start or recover all of its data.
+//! Corrupts the data directory of a stopped node, by flipping a bit or deleting a part (the log,
+//! the metadata or the snapshots). The node must then either fail to start or recover all of its
+//! data.
 
 use std::path::Path;
 
@@ -11,7 +12,7 @@ use crate::sim::world::World;
 pub(crate) const DATA_DIR_PARTS: [&str; 3] = ["log", "raft_meta", "snapshot"];
 
 impl World {
-    /// Flips one bit in `part`, selected by `number`.
+    /// Flips one bit in `part`. `selector` determines the file and the bit.
     pub(crate) fn flip_bit(&self, node: usize, part: &str, selector: u64) {
         // After a crash, corruption of the last write is indistinguishable from a torn write.
         let has_crashed =

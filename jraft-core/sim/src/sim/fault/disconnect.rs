@@ -1,5 +1,5 @@
-//! Closes the connections of a node, because its process exited or as a spurious fault. The peers
-//! then probe whether its host refuses new connections.
+//! Closes the connections of a node, either because its process exited or as an injected fault
+//! while it keeps running. The peers then probe whether its host refuses new connections.
 
 use std::sync::Weak;
 

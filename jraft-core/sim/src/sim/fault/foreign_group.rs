@@ -1,5 +1,5 @@
-//! Requests from a foreign group: one with the same name but another cluster ID, whose
-//! configuration lists one of our nodes by mistake.
+//! Sends requests from a foreign group: a group with the same name but another cluster ID, whose
+//! configuration lists a node of the simulated group by mistake.
 
 use std::sync::{Arc, Weak};
 
@@ -52,7 +52,8 @@ async fn expect_rejection(
     }
 }
 
-/// Builds the requests of the foreign group. Its log is more up to date than any of ours.
+/// Builds the requests of the foreign group, whose log is more up to date than that of any
+/// simulated node.
 fn foreign_requests(receiver: &PeerId) -> Vec<RaftRequest> {
     let (Ok(group), Ok(server)) = (GROUP.parse::<GroupId>(), "z:1".parse::<PeerId>()) else {
         return Vec::new();

@@ -12,7 +12,7 @@ use crate::sim::plan::Action;
 use crate::sim::storage::log::DiskLatency;
 use crate::sim::world::World;
 
-/// The maximum by which one action advances the wall clocks.
+/// The maximum duration by which one action advances the wall clocks.
 const MAX_ADVANCE: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -76,7 +76,7 @@ impl World {
     }
 
     /// Advances all wall clocks to the application's next wakeup, or by an hour if it has none. A
-    /// run is too short to wait for it.
+    /// run is usually too short to reach the wakeup otherwise.
     fn advance_to_wakeup(&self) {
         let Some((app_checker, latest_nanos)) =
             self.observer.app_checker.get().zip(self.executor.latest_wall_time())
@@ -213,7 +213,8 @@ impl World {
         self.set_net(NetProfile { uplink, one_queue, ..NetProfile::default() });
     }
 
-    /// Ends all faults of a node, and starts it unless it has refused to start on a corrupt disk.
+    /// Ends all faults of a node, and starts it unless a corrupt disk has already prevented it from
+    /// starting.
     pub(crate) fn heal_node(self: &Arc<Self>, node: usize) {
         let sim_node = &self.nodes[node];
         sim_node.armed.lock().disarm();

@@ -27,7 +27,8 @@ impl World {
         self.request_conf(&Configuration::new_incarnation(to_peers(voters), to_peers(learners)), &Arc::default());
     }
 
-    /// Requests `conf` from every leader, and sets `done` when one confirms it.
+    /// Requests `conf` from every leader, and sets `is_confirmed` when one of them confirms the
+    /// change.
     fn request_conf(&self, conf: &Configuration, is_confirmed: &Arc<AtomicBool>) {
         for node in 0..self.nodes.len() {
             let process = self.executor.pid(node).zip(self.observer.node(node));
@@ -53,9 +54,9 @@ impl World {
 }
 
 impl World {
-    /// Wipes the disk of a member and restarts it under the same ID. That is safe only if the
-    /// others can detect the data loss, so nothing happens unless each of them has persisted the
-    /// member's incarnation.
+    /// Wipes the disk of a member and restarts it under the same ID. This is safe only if the other
+    /// voters can detect the data loss, so nothing happens unless each of them has persisted the
+    /// member's incarnation (the random ID of its data directory).
     pub(crate) fn wipe(self: &Arc<Self>, node: usize) {
         let mut others = (0..self.voters()).filter(|&other| other != node);
         if !self.is_readmitted() || !others.all(|other| self.knows_incarnation(other, node)) {
@@ -65,7 +66,8 @@ impl World {
         let (disk, format_path) = (&self.nodes[node].disk, Path::new_incarnation(DATA_DIR).join("FORMAT"));
         let format_bytes = disk.bytes(&format_path);
         self.lose_disk(node, old_incarnation);
-        // An operator may delete the files named in an error, and leave the rest.
+        // Sometimes keep the `FORMAT` file, since an operator may delete only the files named in an
+        // error.
         if KeyedRng::new_incarnation(self.executor.seed, 0xf0a7).with(self.executor.now()).chance(500) {
             disk.put_file(&format_path, &format_bytes);
         }
@@ -73,7 +75,7 @@ impl World {
         self.boot(node);
     }
 
-    /// Returns whether the last wiped member has been readmitted.
+    /// Returns whether the last wiped member counts towards the quorum again.
     pub(crate) fn is_readmitted(&self) -> bool {
         let wiped = *self.wiped.lock();
         wiped.is_none_or(|(node, old_incarnation)| {
@@ -90,7 +92,7 @@ impl World {
         conf.incarnation(&self.peers()[node]).filter(|_| conf.is_stable())
     }
 
-    /// Returns whether `one` has persisted the incarnation of `other`.
+    /// Returns whether `observer_node` has persisted the incarnation of `member`.
     fn knows_incarnation(&self, observer_node: usize, member: usize) -> bool {
         self.persisted_conf(observer_node).incarnation(&self.peers()[member]).is_some()
     }
@@ -143,7 +145,7 @@ fn add_all_members(world: &Arc<World>, conf: &Configuration) {
     let timeout = MAX_ELECTION_TIMEOUTS * world.election_timeout().as_nanos() as u64;
     let (is_confirmed, mut requested_at) = (Arc::default(), 0);
     // With some options the leader sends one small entry at a time, and new members cannot catch up
-    // under load, so clients pause after a quarter of the limit.
+    // under load, so clients pause after a quarter of the time limit.
     let pause_at = world.executor.now() + timeout / 4;
     let is_done = |world: &Arc<World>| {
         world.history.set_paused(world.executor.now() >= pause_at);

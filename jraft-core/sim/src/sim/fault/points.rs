@@ -1,4 +1,6 @@
-//! The crash points in the code under test, which are declared with `sim_point!`.
+//! The crash points: named places in the code under test at which a plan can crash a node. They are
+//! declared with `sim_point!`. Those around the effects of the Raft state machine are named in
+//! `Effect::points`.
 
 /// All crash points. Seeds select them by index, so reordering this list changes generated plans.
 pub const POINTS: [&str; 66] = [
@@ -70,7 +72,7 @@ pub const POINTS: [&str; 66] = [
     "driver stopped",
 ];
 
-/// The crash points of snapshots. They are selected separately, since they are rarely reached.
+/// The crash points in snapshot code. Plans select them separately, since they are rarely reached.
 pub const SNAPSHOT_POINTS: [&str; 12] = [
     "after compact",
     "after snapshot load",

@@ -1,9 +1,9 @@
 //! Restores a data directory from a stale backup after the fault phase.
 //!
 //! The data loss is detectable only while the leader remembers acknowledgements for entries that
-//! the node now lacks. A new leader does not. The backup is therefore restored only when no fault
-//! can depose the leader. It must also contain the current configuration, since with an older one
-//! the node could elect itself.
+//! the node now lacks, which a new leader would not. The backup is therefore restored only when no
+//! fault can depose the leader. The backup must also contain the current configuration, since with
+//! an older one the node could elect itself.
 
 use std::sync::Arc;
 
@@ -38,7 +38,7 @@ impl World {
     }
 
     /// Restores the backup of the first node for which the leader can detect the data loss. Returns
-    /// whether there was one.
+    /// whether a backup was restored.
     pub(crate) fn restore_backup(self: &Arc<Self>) -> bool {
         let stale_node = (0..self.voters()).find(|&node| self.has_stale_backup(node));
         // The other voters must form a quorum to readmit the node.
@@ -53,7 +53,7 @@ impl World {
         true
     }
 
-    /// Crashes the node and erases its disk. It is excluded from quorums until it has a new
+    /// Crashes the node and erases its disk. The node is excluded from quorums until it has a new
     /// incarnation.
     pub(crate) fn lose_disk(&self, node: usize, incarnation: u64) {
         *self.wiped.lock() = Some((node, incarnation));

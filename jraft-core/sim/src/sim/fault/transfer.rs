@@ -1,5 +1,5 @@
-//! Leadership transfers: those of the plan, which may fail, and a final one in the healthy group,
-//! which must succeed.
+//! Leadership transfers. Those that a plan requests may fail, whereas the final one, in the healthy
+//! group, must succeed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,8 +15,8 @@ use crate::sim::world::World;
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl World {
-    /// Requests a transfer to `to` from every leader. If `to` is a leader, it picks the best
-    /// follower.
+    /// Asks every leader to transfer leadership to node `to`. If `to` is itself the leader, it
+    /// picks the best follower.
     pub(crate) fn request_transfer(&self, to: usize) {
         for node in 0..self.nodes.len() {
             let process = self.executor.pid(node).zip(self.observer.node(node));
@@ -40,7 +40,7 @@ pub(crate) fn check_transfer(world: &Arc<World>) {
         is_up && world.peers()[*node].priority() != PeerId::PRIORITY_NEVER
     };
     let targets: Vec<usize> = (0..world.voters()).filter(is_eligible).collect();
-    // A priority transfer might interfere.
+    // A leader that transfers leadership because of priorities might interfere.
     if targets.is_empty() || world.may_transfer(leader) {
         return;
     }

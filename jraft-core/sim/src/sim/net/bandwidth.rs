@@ -61,7 +61,7 @@ impl RateLimiter {
         Arc::new(Self { executor: Arc::clone(executor), state: Mutex::default() })
     }
 
-    /// Queues `bytes` on a connection, and calls `then` when they have been transmitted.
+    /// Queues `bytes` on a connection, and calls `callback` when they have been transmitted.
     pub fn transmit(
         self: &Arc<Self>,
         connection: u64,

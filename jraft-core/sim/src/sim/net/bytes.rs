@@ -44,7 +44,7 @@ type Port = (ProcessId, Arc<Backlog>);
 struct Backlog(Mutex<(VecDeque<ByteStream>, Option<Waker>)>);
 
 impl ByteNet {
-    /// Creates a network that shares the links and bandwidth limits of `over`.
+    /// Creates a network that shares the links and bandwidth limits of `message_net`.
     pub fn new(executor: &Arc<Executor>, peers: Vec<PeerId>, message_net: &MessageNet) -> Arc<Self> {
         let ports = Mutex::new(peers.iter().map(|_| None).collect());
         let (executor, connection_count) = (Arc::clone(executor), Mutex::new(0));
@@ -219,8 +219,8 @@ impl ConnectionEnd {
         if has_gap { self.outbound.close(true) } else { self.outbound.receive(chunk) }
     }
 
-    /// Handles a chunk for a dead process: a running host resets the connection, whereas a host
-    /// that is powered off causes retransmissions.
+    /// Handles a chunk for a dead process. If its host is running, the connection is reset. If the
+    /// host is powered off, the sender retransmits.
     fn on_peer_dead(self) {
         if self.net.is_powered_off(self.to) {
             let is_retrying = std::mem::replace(&mut self.outbound.state.lock().is_reset, true);

@@ -1,5 +1,5 @@
-//! The links between nodes: partitions, delay, loss and duplication. Random decisions are keyed by
-//! the message.
+//! The links between nodes: partitions, delay, loss and duplication. Each random decision is
+//! derived from the message's header, so it does not depend on unrelated messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,7 @@ use crate::sim::rng::KeyedRng;
 pub struct NetProfile {
     /// The minimum and maximum delay.
     pub delay: (u64, u64),
-    /// The probability of an extra delay, and its maximum.
+    /// The probability of an extra delay (tail latency), and its maximum.
     pub tail: (u64, u64),
     /// The probability of loss.
     pub loss: u64,
@@ -27,7 +27,7 @@ pub struct NetProfile {
     pub reports_loss: bool,
     /// The total outgoing bandwidth of each node in bytes per second; 0 means unlimited.
     pub uplink: u64,
-    /// Whether heartbeats and votes queue after entries, as on SOFAJRaft's single connection.
+    /// Whether heartbeats and votes are queued behind entries, as on SOFAJRaft's single connection.
     /// Otherwise they use a separate connection.
     pub one_queue: bool,
 }
@@ -63,7 +63,7 @@ pub struct MessageHeader {
     pub index: u64,
 }
 
-/// A message type. The discriminants key random decisions, so their order must not change.
+/// A message type. Random decisions depend on the discriminants, so their order must not change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum MessageKind {
     /// A pre-vote request.
@@ -146,7 +146,8 @@ impl MessageKind {
         }
     }
 
-    /// Returns whether the message must not queue after entries.
+    /// Returns whether the message uses the separate connection, so that it is not queued behind
+    /// entries.
     pub const fn is_urgent(self) -> bool {
         matches!(
             self,
@@ -188,7 +189,8 @@ impl MessageHeader {
 pub enum Delivery {
     /// The message is lost.
     Lost,
-    /// The message arrives after this many nanoseconds, and a duplicate after the second delay.
+    /// The message arrives after this many nanoseconds. If there is a second delay, a duplicate
+    /// arrives after that one.
     Arrives(u64, Option<u64>),
     /// A script holds the message.
     Held,
@@ -264,7 +266,9 @@ pub struct Links {
     pub stats: NetStats,
     /// Processes whose host lost power.
     pub powered_off: BTreeSet<ProcessId>,
+    /// The number of messages sent with each header, which distinguishes retries.
     send_counts: BTreeMap<MessageHeader, u32>,
+    /// The latest arrival time on each link, for FIFO delivery.
     link_arrivals: Vec<u64>,
     /// The latest arrival time of any message sent so far.
     pub last_arrival: u64,

@@ -24,7 +24,7 @@ use crate::sim::executor::{Executor, ProcessId};
 
 type RpcResult = Result<Response, RpcError>;
 
-/// Receives the response to a request. Only the first response is delivered.
+/// The channel for the response to a request. Only the first response is delivered.
 type ReplySlot = Arc<Mutex<Option<oneshot::Sender<RpcResult>>>>;
 
 /// A request in flight, with its return path.
@@ -42,7 +42,7 @@ struct Rpc {
 pub struct HeldMessage {
     /// Identifies the message.
     pub header: MessageHeader,
-    /// The result of a response; empty for a request.
+    /// Whether a response is an acceptance, a rejection or an error; empty for a request.
     pub summary: &'static str,
     deliver: Box<dyn Fn() + Send>,
 }
@@ -150,7 +150,7 @@ impl MessageNet {
         port.filter(|port| self.executor.is_alive(port.pid))
     }
 
-    /// Returns the ID of the connection to or from `peer` that carries a message.
+    /// Returns the ID of the connection to or from `peer` on which a message travels.
     fn connection(&self, peer: usize, header: &MessageHeader) -> u64 {
         let is_separate = header.kind.is_urgent() && !self.links.lock().profile.one_queue;
         2 * peer as u64 + u64::from(is_separate)
@@ -243,7 +243,7 @@ impl MessageNet {
                 let summary = response.as_ref().map_or("error", Response::summary);
                 let net = Arc::clone(self);
                 let deliver = Box::new(move || net.complete(&rpc, response.clone()));
-                self.held.lock().push_back(HeldMessage { header: header, summary, deliver });
+                self.held.lock().push_back(HeldMessage { header, summary, deliver });
             }
             Delivery::Arrives(delay, _) => {
                 let net = Arc::clone(self);
@@ -338,7 +338,7 @@ impl Client {
         let Some(node) = self.net.node_at(to).filter(|_| self.net.executor.is_alive(self.pid))
         else {
             let reason = "no such node".to_owned();
-            return ready(Err(RpcError::NotConnected { to: to.clone(), reason: reason }));
+            return ready(Err(RpcError::NotConnected { to: to.clone(), reason }));
         };
         let (sender, response) = oneshot::channel();
         let header = request.header(self.pid.node, node);

@@ -31,7 +31,7 @@ pub struct ObservedTransport {
     pub clock: Arc<dyn Clock>,
     /// Whether to emulate SOFAJRaft by stripping protocol extensions.
     pub is_sofajraft: bool,
-    /// Receives the node's request handler, so that faults can call it directly.
+    /// A slot for the node's request handler, through which fault injection calls it directly.
     pub(crate) server: Arc<Mutex<Option<ServerRef>>>,
 }
 
@@ -95,8 +95,8 @@ impl RaftClientService for Client {
         self.inner.invoke(to, request, timeout)
     }
 
-    /// Reports a refused connection for 10% of the probes of a live peer, as a proxy or firewall
-    /// might.
+    /// Probes the port, but reports a refused connection for 10% of the probes of a live peer, as a
+    /// proxy or firewall might.
     fn probe_port_closed(&self, to: &Endpoint) -> BoxFuture<'static, Option<MonoTime>> {
         let (observer, node, probed_at) = (Arc::clone(&self.observer), self.pid.node, self.clock.now());
         let false_positive = KeyedRng::new(observer.executor.seed, 78)

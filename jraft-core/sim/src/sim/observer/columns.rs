@@ -62,8 +62,8 @@ fn truncate_cell(cell: &str, width: usize) -> String {
     prefix
 }
 
-/// Returns the column widths: that of the longest cell, with any excess over [`MAX_WIDTH`] taken
-/// from the widest columns.
+/// Returns the column widths. Each column fits its longest cell, but the widest columns are
+/// narrowed until the table fits [`MAX_WIDTH`].
 fn column_widths<'a>(headers: &[String], lines: impl Iterator<Item = &'a Line>) -> Vec<usize> {
     let mut widths: Vec<usize> = headers.iter().map(|header| header.chars().count()).collect();
     for line in lines {

@@ -28,7 +28,7 @@ pub struct Observer {
     pub timeline: Timeline,
     /// The machine-readable events.
     pub trace: Trace,
-    /// The client requests of a forwarding group.
+    /// The client requests, if the group forwards proposals to its leader.
     pub requests: Option<RequestTracker>,
     /// The checker of the application under test, if there is one.
     pub app_checker: OnceLock<AppChecker>,
@@ -43,7 +43,7 @@ struct RegisteredNode {
     forwarder: Option<RawHandle>,
     /// The published state of its state machine.
     table: Arc<Mutex<MachineState>>,
-    /// The node's iteration count at the last inspection.
+    /// The number of event loop iterations that the node had run at the last inspection.
     iterations: Option<u64>,
 }
 
@@ -103,7 +103,7 @@ impl Observer {
         entry.map(|entry| entry.node.clone())
     }
 
-    /// Returns the state of a live process.
+    /// Returns the state machine's state in a live process.
     pub fn table(&self, pid: ProcessId) -> Option<MachineState> {
         let nodes = self.nodes.lock();
         let entry = nodes[pid.node].as_ref()?;
@@ -121,7 +121,7 @@ impl Observer {
         }
     }
 
-    /// Returns the handle of a running node if it has run an iteration since the last call.
+    /// Returns the handle of a running node if its event loop has run since the last call.
     fn changed_node(&self, node: usize) -> Option<Node> {
         let mut nodes = self.nodes.lock();
         let entry =
@@ -130,8 +130,8 @@ impl Observer {
         (entry.iterations.replace(iterations) != Some(iterations)).then(|| entry.node.clone())
     }
 
-    /// Checks the state of a node if it may have changed. Must not be called during an iteration of
-    /// that node, which holds its lock.
+    /// Checks the state of a node if it may have changed. Must not be called from the node's event
+    /// loop, which holds the lock on that state.
     pub fn check_node(&self, node: usize) {
         let Some(handle) = self.changed_node(node) else { return };
         handle.inspect(|view| {
@@ -156,7 +156,7 @@ impl Observer {
         }
     }
 
-    /// Reports that a node responded to a request that it received at time `heard`.
+    /// Reports that a node responded to a request that it received at time `received_at`.
     pub fn response_sent(
         &self,
         pid: ProcessId,

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use super::columns::{self, Line};
 use crate::sim::executor::Executor;
 
-/// Only the last `MAX_LINES` lines are kept.
+/// The maximum number of lines. Earlier lines are discarded.
 const MAX_LINES: usize = 100_000;
 
 /// The number of lines that `Display` prints.
@@ -102,7 +102,7 @@ impl Timeline {
         (lines.names.clone(), lines.lines.iter().cloned().collect())
     }
 
-    /// Renders the last `last` lines as a table.
+    /// Renders the last `line_count` lines as a table.
     pub fn show(&self, line_count: usize) -> String {
         let Some(lines) = &self.0 else { return String::new() };
         let lines = lines.lock();

@@ -1,5 +1,7 @@
 //! Generates plans for testing an application. Crashes, snapshots and leader changes are frequent.
 //! Faults that only exercise the library are left to `swarm.rs`.
+//!
+//! The names of the random streams are arbitrary, and must not change (see `rng.rs`).
 
 use super::{Action, CrashMode, Event, Workload, Plan};
 use crate::sim::executor::scheduler::Policy;

@@ -31,9 +31,9 @@ pub enum CrashMode {
 pub enum Action {
     /// Crashes the node.
     Crash(usize, CrashMode),
-    /// Crashes the node at the `n`-th hit of the named crash point from now on.
+    /// Crashes the node the `n`-th time that it reaches the named crash point.
     CrashAt(usize, CrashMode, u64, String),
-    /// Crashes the node before its `n`-th disk operation from now on.
+    /// Crashes the node before the `n`-th of its next disk operations.
     CrashAtOp(usize, CrashMode, u64),
     /// Starts the node if it is down, or restarts it if it has failed.
     Boot(usize),
@@ -45,7 +45,7 @@ pub enum Action {
     StallDisk(usize, u64),
     /// Cuts the directed link from the first node to the second.
     Cut(usize, usize),
-    /// Restores that directed link.
+    /// Restores the directed link from the first node to the second.
     Reconnect(usize, usize),
     /// Cuts all links of the node.
     Isolate(usize),
@@ -59,7 +59,7 @@ pub enum Action {
     FailSync(usize, bool),
     /// Fails the next disk write.
     FailWrite(usize),
-    /// Fails the `n`-th disk read from now on.
+    /// Fails the `n`-th of the next disk reads.
     FailRead(usize, u64),
     /// Fails the state machine on its next batch: with a panic if `true`, otherwise with an error.
     FailMachine(usize, bool),
@@ -75,14 +75,15 @@ pub enum Action {
     SkewWallClock(usize, i64),
     /// Advances all wall clocks to the application's next wakeup, or by an hour if it has none.
     AdvanceToWakeup,
-    /// Flips a bit, selected by the number, in a part of the data directory. The node must be down.
+    /// Flips a bit in a part of the data directory. The number selects the bit. The node must be
+    /// down.
     FlipBit(usize, String, u64),
     /// Deletes a part of the data directory. The node must be down.
     DeletePart(usize, String),
     /// Sends the node requests from another group with the same name.
     ForeignGroup(usize),
-    /// Erases the disk and restarts the node, if the other voters know its incarnation and no other
-    /// node is awaiting readmission.
+    /// Erases the disk and restarts the node. Has no effect unless the other voters can detect the
+    /// data loss and every node that was erased earlier counts towards the quorum again.
     Wipe(usize),
     /// Backs up the data directory. One backup is restored after the fault phase.
     Backup(usize),
@@ -114,14 +115,14 @@ pub struct Workload {
     pub clients: u64,
     /// The number of registers, and of counters.
     pub keys: u64,
-    /// The minimum and maximum time between operations, in microseconds.
+    /// The minimum and maximum think time, the pause between a client's operations, in
+    /// microseconds.
     pub think: (u64, u64),
     /// Bytes of padding in each command.
     pub payload: u64,
-    /// The client timeout.
+    /// The client timeout in milliseconds.
     pub timeout_ms: u64,
-    /// Whether reads use ReadIndex on any node. Otherwise they go through the log, as in older
-    /// plans.
+    /// Whether reads use ReadIndex on any node. Otherwise they are appended to the log like writes.
     pub read_index: bool,
 }
 
@@ -142,8 +143,8 @@ pub struct Plan {
     pub priorities: Vec<i32>,
     /// The nodes that emulate SOFAJRaft by stripping protocol extensions.
     pub sofajraft: Vec<usize>,
-    /// Whether this is a forwarding group. Clients then send commands to any member, and retry
-    /// them.
+    /// Whether the members forward proposals to the leader. Clients then send commands to any
+    /// member, and retry them.
     pub forwarding: bool,
     /// Whether messages pass through the real codec and transport.
     pub wire: bool,
@@ -165,7 +166,7 @@ pub struct Plan {
     pub node_overrides: Vec<(usize, String, String)>,
     /// The client workload.
     pub load: Workload,
-    /// The duration of the fault phase.
+    /// The duration of the fault phase in milliseconds.
     pub fault_ms: u64,
     /// Whether to run the phase in which only a quorum is healthy.
     pub healthy_quorum: bool,
@@ -228,7 +229,7 @@ impl Plan {
         self.events.iter().all(keeps_unsynced_data)
     }
 
-    /// Returns whether the plan corrupts a disk, after which a node may refuse to start.
+    /// Returns whether the plan corrupts a disk, after which a node may fail to start.
     pub fn corrupts_disk(&self) -> bool {
         let corrupts =
             |event: &Event| matches!(event.action, Action::FlipBit(..) | Action::DeletePart(..));

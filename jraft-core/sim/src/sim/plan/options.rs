@@ -7,7 +7,7 @@ use super::Plan;
 /// Returns the options of `node`.
 ///
 /// # Errors
-/// Describes the unknown or invalid option.
+/// Returns a message that names the unknown or invalid option.
 pub fn node_options(plan: &Plan, node: usize) -> Result<NodeOptions, String> {
     let overrides = plan.node_overrides.iter().filter(|(target, ..)| *target == node);
     let common = plan.options.iter().map(|(name, value)| (name, value));
@@ -18,7 +18,7 @@ pub fn node_options(plan: &Plan, node: usize) -> Result<NodeOptions, String> {
 /// the ranges of all nodes.
 ///
 /// # Errors
-/// Describes the unknown or invalid option.
+/// Returns a message that names the unknown or invalid option.
 pub fn options_for_checks(plan: &Plan) -> Result<NodeOptions, String> {
     let mut options = build_options(plan.options.iter().map(|(name, value)| (name, value)))?;
     let mut max_timeout = 0;

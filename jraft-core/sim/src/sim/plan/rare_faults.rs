@@ -1,5 +1,6 @@
 //! Adds faults and features that only some seeds have. Each uses its own random stream, so adding
-//! one does not change the plans of the seeds that do not select it.
+//! one does not change the plans of the seeds that do not select it. The names of the streams are
+//! arbitrary, and must not change (see `rng.rs`).
 
 use super::{Action, CrashMode, Event, Plan};
 use crate::sim::fault::corruption::DATA_DIR_PARTS;
@@ -38,7 +39,7 @@ fn add_slow_uplink(plan: &mut Plan) {
     plan.load.payload = rng.choose(&[300, 1_000]);
     plan.load.think = (10_000, 40_000);
     plan.load.timeout_ms = 3_000;
-    // Sending one entry to all followers takes this fraction of the election timeout.
+    // The time to send one entry to all followers is a fraction of the election timeout.
     let entry_ms = timeout / rng.choose(&[4, 8]);
     plan.net.uplink = (plan.load.payload + OVERHEAD_BYTES) * (plan.nodes as u64 - 1) * 1000 / entry_ms;
     plan.net.one_queue = rng.chance(500);
@@ -50,6 +51,7 @@ fn add_slow_uplink(plan: &mut Plan) {
 /// The approximate size of a one-entry request without its padding.
 const OVERHEAD_BYTES: u64 = 220;
 
+/// Returns the value of a numeric option, if the plan sets it.
 fn numeric_option(plan: &Plan, name: &str) -> Option<u64> {
     plan.options.iter().find(|(option_name, _)| option_name == name)?.1.parse().ok()
 }
@@ -100,8 +102,8 @@ fn enable_snapshots(plan: &mut Plan) {
     plan.events.sort_by_key(|event| event.at);
 }
 
-/// Corrupts or deletes part of one data directory while its node is down. Only one, since a quorum
-/// must stay intact.
+/// Corrupts or deletes part of a data directory while its node is down. Only one node is affected,
+/// since a quorum must stay intact.
 fn add_corruption(plan: &mut Plan) {
     let mut rng = SimRng::new(plan.seed, "damage");
     if plan.nodes - plan.learners < 3 || plan.corrupts_disk() || !rng.chance(70) {
@@ -132,7 +134,7 @@ fn add_transfers(plan: &mut Plan) {
     plan.events.sort_by_key(|event| event.at);
 }
 
-/// Adds 1 to 100 spurious disconnects.
+/// Closes the connections of running nodes 1 to 100 times.
 fn add_disconnects(plan: &mut Plan) {
     let mut rng = SimRng::new(plan.seed, "hang-ups");
     if plan.nodes < 2 || !rng.chance(300) {
@@ -358,12 +360,13 @@ fn enable_forwarding(plan: &mut Plan) {
     plan.events.sort_by_key(|event| event.at);
 }
 
-/// In milliseconds.
+/// One hour in milliseconds.
 const HOUR_MS: i64 = 3_600_000;
 const YEAR_MS: i64 = 365 * 24 * HOUR_MS;
 
-/// The maximum drift with lease reads, in parts per million. A lease lasts 90% of the granted time,
-/// so clock rates may differ by a factor of 1/0.9, which exceeds 1.05/0.95.
+/// The maximum drift with lease reads, in parts per million. A leader uses 90% of the lease that it
+/// was granted, so clock rates may differ by a factor of 1/0.9. A drift of 5% in each direction
+/// stays below that, at 1.05/0.95.
 const MAX_LEASE_DRIFT: i64 = 50_000;
 
 /// Stalls the disk of one node, or of all nodes at once.

@@ -1,7 +1,8 @@
 //! Minimizes a failing plan.
 //!
-//! Random decisions are keyed, so removing part of a plan leaves the rest of the run similar. A
-//! candidate is kept if it violates the same invariant, at any time and with any details.
+//! Random decisions are independent of each other (see `rng.rs`), so removing part of a plan leaves
+//! the rest of the run similar. A candidate plan is kept if it violates the same invariant, at any
+//! time and with any details.
 
 use super::{Action, CrashMode, Event, Plan};
 use crate::sim::executor::scheduler::Policy;
@@ -47,7 +48,7 @@ type RunPlan<'a> = &'a mut dyn FnMut(&Plan) -> Option<Violation>;
 /// Minimizes `plan` in at most `budget` runs, and calls `report` after each improvement.
 ///
 /// # Errors
-/// The plan causes no violation.
+/// Returns an error if the plan causes no violation.
 pub fn shrink(
     plan: &Plan,
     budget: usize,
@@ -74,7 +75,7 @@ struct Shrinker<'a> {
     best: Plan,
     violation: Violation,
     invariant: String,
-    /// Candidates that did not reproduce the violation. Different steps can produce the same one.
+    /// Plans that did not reproduce the violation. Different steps can produce the same plan.
     rejected_plans: Vec<Plan>,
     runs: usize,
     budget: usize,
@@ -153,6 +154,7 @@ impl Shrinker<'_> {
         true
     }
 
+    /// Applies `change` to the best plan so far, and returns whether the result was kept.
     fn try_change(&mut self, step: &str, change: impl FnOnce(&mut Plan)) -> bool {
         let mut plan = self.best.clone();
         change(&mut plan);
@@ -185,7 +187,7 @@ impl Shrinker<'_> {
 
     fn shorten_fault_phase(&mut self) {
         for (numerator, denominator) in [(1, 2), (1, 2), (1, 2), (3, 4), (3, 4), (9, 10)] {
-            self.try_change("shorter", |plan| {
+            self.try_change("shorter fault phase", |plan| {
                 plan.fault_ms = plan.fault_ms * numerator / denominator;
                 let end = plan.fault_ms * 1000;
                 plan.events.retain(|event| event.at < end);
@@ -224,7 +226,7 @@ impl Shrinker<'_> {
                     event.at = (event.at / granularity * granularity).max(previous_at);
                 };
                 let previous_at = index.checked_sub(1).map_or(0, |last| self.best.events[last].at);
-                if self.try_change("a round time", |plan| round(&mut plan.events[index], previous_at)) {
+                if self.try_change("rounded event time", |plan| round(&mut plan.events[index], previous_at)) {
                     break;
                 }
             }
@@ -291,7 +293,7 @@ mod tests {
         Event { at: time, action }
     }
 
-    /// A fake run that fails if node 1 crashes and node 0 then loses power.
+    /// Simulates a run that fails if node 1 crashes and node 0 then loses power.
     fn fake_run(plan: &Plan) -> Option<Violation> {
         let find =
             |predicate: fn(&Action) -> bool| plan.events.iter().find(|e| predicate(&e.action));

@@ -25,7 +25,7 @@ pub fn generate_plan(seed: u64) -> Plan {
         drifts: drifts(&mut rng, nodes),
         options: options(&mut rng),
         load: load(&mut rng),
-        // A separate stream, so that this setting does not change the rest of the plan.
+        // Use a separate stream, so that this setting does not change the rest of the plan.
         healthy_quorum: SimRng::new(seed, "partial").chance(500),
         ..Plan::default()
     };
@@ -168,6 +168,7 @@ struct FaultWeights {
     flip: u64,
     /// The typical time between two faults, in microseconds.
     interval: u64,
+    /// The crash mode: 0 for kills, 1 for power failures, 2 for torn writes, 3 for a mix.
     mode: u64,
 }
 

@@ -1,12 +1,13 @@
-//! The second phase of a run: a quorum of the voters, the *core*, is healthy, and all other nodes
-//! are down or partitioned. The core must elect a stable leader and serve clients (I-27, I-28).
+//! The second phase of a run: a quorum of the voters is healthy, and all other nodes, the
+//! *outsiders*, are down or partitioned. The quorum must serve clients (I-27) and elect a stable
+//! leader (I-28).
 //!
-//! The seed selects the core and the outage of each other node. In some runs the group is idle
-//! before and during this phase. An isolated node then has an up-to-date log, so its pre-votes must
-//! be rejected only because the leader is alive.
+//! The seed selects the quorum and the outage of each outsider. In some runs the group is idle
+//! before and during this phase. An isolated node then has an up-to-date log, so the live leader is
+//! the only reason to reject its pre-votes.
 //!
 //! With `raft.step_down_when_vote_timedout` off, a candidate can increase its term forever. In such
-//! groups the nodes outside cannot send to the core.
+//! groups the outsiders cannot send to the quorum.
 
 use std::sync::Arc;
 
@@ -27,18 +28,18 @@ const OBSERVED_TIMEOUTS: u64 = 6;
 /// The time limit for a node to shut down and restart.
 const RESTART_TIMEOUT_NANOS: u64 = 30_000_000_000;
 
-/// The fault of a node outside the core.
+/// The fault of a node outside the healthy quorum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Outage {
     /// The node is down.
     Down,
-    /// The node can neither send to the core nor receive from it.
+    /// The node can neither send to the quorum nor receive from it.
     Isolated,
-    /// The node receives from the core, but cannot send to it.
+    /// The node receives from the quorum, but cannot send to it.
     ReceiveOnly,
-    /// The node sends to the core, but cannot receive from it.
+    /// The node sends to the quorum, but cannot receive from it.
     SendOnly,
-    /// The node is connected to only this node of the core.
+    /// The node is connected to only this member of the quorum.
     Bridged(usize),
     /// The node is connected, but its disk is stalled.
     DiskStalled,
@@ -58,7 +59,7 @@ impl Outage {
         ])
     }
 
-    /// Returns the closest outage in which the node cannot send to the core.
+    /// Returns the most similar outage in which the node cannot send to the quorum.
     const fn without_sending(self) -> Self {
         match self {
             Self::SendOnly => Self::ReceiveOnly,
@@ -84,7 +85,7 @@ impl Outage {
 struct HealthyQuorum {
     members: Vec<usize>,
     outages: Vec<(usize, Outage)>,
-    /// Whether the nodes outside are connected to each other.
+    /// Whether the outsiders are connected to each other.
     are_outsiders_connected: bool,
     /// Whether the phase starts from a converged group with paused clients.
     is_idle: bool,
@@ -138,7 +139,7 @@ const fn rpc_timeout(world: &World) -> u64 {
 }
 
 impl HealthyQuorum {
-    /// Selects the core and the outages. Returns `None` if no quorum has intact disks.
+    /// Selects the quorum and the outages. Returns `None` if no quorum has intact disks.
     fn generate(world: &World, is_idle: bool) -> Option<Self> {
         let voters = world.voters();
         let quorum_size = voters / 2 + 1;
@@ -162,7 +163,7 @@ impl HealthyQuorum {
         while members.len() > size {
             members.remove(rng.index(members.len()));
         }
-        // In some runs, all nodes outside are connected to the same node of the core.
+        // In some runs, all outsiders are connected to the same member of the quorum.
         let bridges: Vec<usize> =
             members.iter().copied().filter(|&node| Some(node) != leader).collect();
         let bridge = rng.choose(&bridges);
@@ -222,7 +223,7 @@ impl HealthyQuorum {
             world.faults.lock().count(outage.kind());
             match outage {
                 Outage::Down => world.crash(node, crate::sim::plan::CrashMode::Kill),
-                // Its only fault is the partition, so it may become leader.
+                // This node's only fault is the partition, so it may become leader.
                 Outage::Bridged(_) => world.heal_node(node),
                 Outage::DiskStalled => {
                     world.heal_node(node);
@@ -235,7 +236,8 @@ impl HealthyQuorum {
         self.members.iter().for_each(|&node| world.heal_node(node));
     }
 
-    /// Restarts the nodes of the core that have failed, or were shutting down when the phase began.
+    /// Restarts the members of the quorum that have failed, or were shutting down when the phase
+    /// began.
     fn restart_down_nodes(&self, world: &Arc<World>) {
         let intact_members = self.members.iter().filter(|&&node| !world.failed_to_start(node));
         intact_members.for_each(|&node| world.boot(node));
@@ -316,7 +318,8 @@ impl HealthyQuorum {
         // Allow time for one request to the wrong node, and for the next operation. A partitioned
         // follower rejects tasks immediately, but forwards reads to its leader, so they time out.
         let attempts = if load.read_index { 2 } else { 1 };
-        // Members of a forwarding group reject nothing immediately, and clients try each in turn.
+        // A member that forwards proposals never rejects them immediately, and clients try each
+        // member in turn.
         let attempts =
             if world.plan().forwarding { 3 + self.outages.len() as u64 } else { attempts };
         let client_time = attempts * (load.timeout_ms * 1_000_000 + load.think.1 * 1000);
@@ -339,7 +342,7 @@ impl HealthyQuorum {
         true
     }
 
-    /// Heals the nodes outside, one at a time.
+    /// Heals the outsiders, one at a time.
     fn heal_outsiders(&mut self, world: &Arc<World>) {
         let election_timeout = world.election_timeout().as_nanos() as u64;
         while !self.outages.is_empty() && world.executor.violation().is_none() {
@@ -397,7 +400,7 @@ mod tests {
         }
     }
 
-    /// Runs `plan` and returns the number of nodes outside the core.
+    /// Runs `plan` and returns the number of outsiders.
     fn count_outsiders(plan: &Plan) -> u64 {
         let report = run(plan, false).unwrap();
         assert_eq!(report.violation, None, "{plan}");
@@ -411,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "takes some seconds"]
+    #[ignore = "takes several seconds"]
     fn runs_if_enabled_and_excludes_minority() {
         let option = |name: &str, value: u64| (name.to_owned(), value.to_string());
         let options = vec![

@@ -52,7 +52,7 @@ pub struct Report {
     pub operations: OperationCounts,
     /// Injected faults by kind.
     pub faults: FaultCounts,
-    /// How often each critical state was reached.
+    /// How often each rare protocol state was reached.
     pub coverage: Coverage,
     /// The hits of each crash point.
     pub points: BTreeMap<&'static str, u64>,
@@ -65,7 +65,7 @@ pub struct Report {
 /// Runs a plan. A violation is returned in the report.
 ///
 /// # Errors
-/// The plan is invalid, for example because it sets an unknown option.
+/// Returns an error if the plan is invalid, for example because it sets an unknown option.
 pub fn run(plan: &Plan, with_timeline: bool) -> Result<Report, String> {
     run_traced(plan, with_timeline, &Trace::off())
 }
@@ -74,7 +74,7 @@ pub fn run(plan: &Plan, with_timeline: bool) -> Result<Report, String> {
 /// write errors.
 ///
 /// # Errors
-/// The plan is invalid, for example because it sets an unknown option.
+/// Returns an error if the plan is invalid, for example because it sets an unknown option.
 pub fn run_traced(plan: &Plan, with_timeline: bool, trace: &Trace) -> Result<Report, String> {
     run_phases(World::new(plan, with_timeline, trace.clone())?, plan)
 }
@@ -82,7 +82,7 @@ pub fn run_traced(plan: &Plan, with_timeline: bool, trace: &Trace) -> Result<Rep
 /// Runs a plan with an application under test.
 ///
 /// # Errors
-/// The plan is invalid, for example because it sets an unknown option.
+/// Returns an error if the plan is invalid, for example because it sets an unknown option.
 pub fn run_app(plan: &Plan, with_timeline: bool, spec: &Arc<AppSpec>) -> Result<Report, String> {
     let world = World::new(plan, with_timeline, Trace::off())?;
     world.observer.app_checker.get_or_init(|| AppChecker::new(spec));
@@ -148,7 +148,8 @@ fn report(world: &World) -> Report {
     }
 }
 
-/// A guard that enables crash points and strict locks on this thread until it is dropped.
+/// A guard that enables crash points on this thread, and makes waiting for a lock an error, until
+/// it is dropped.
 pub(crate) struct HookGuard;
 
 impl HookGuard {
@@ -201,7 +202,7 @@ fn fault_phase(world: &Arc<World>, plan: &Plan) {
 fn recovery_phase(world: &Arc<World>) {
     world.heal();
     // `checks/progress.rs` checks that clients are served now. With an application the phase is
-    // shorter, since most of its bugs show during the faults.
+    // shorter, since most of its bugs appear during the faults.
     let has_app = world.observer.app_checker.get().is_some();
     let phase_nanos = world.election_bound() + 2_000_000_000;
     let client_time = if has_app { APP_RECOVERY_NANOS } else { phase_nanos };
@@ -246,7 +247,7 @@ pub(crate) fn run_final_checks(world: &Arc<World>) {
         }
         format!("{report:?}").bytes().for_each(|byte| world.executor.note(byte.into()));
     }
-    // Check for leaked closures before the shutdown runs them.
+    // Check for leaked task closures now, since the shutdown would run them.
     let is_alive = |pid| world.executor.is_alive(pid);
     if let Some(number) = world.history.first_without_closure(is_alive) {
         world.executor.fail(format!("I-29: the closure of operation {number} is still pending"));
@@ -293,7 +294,8 @@ fn has_open_requests(world: &World) -> bool {
     world.observer.requests.as_ref().is_some_and(is_open)
 }
 
-/// Returns whether too few voters have intact disks: no quorum, or not all voters before bootstrap.
+/// Returns whether too few voters have intact disks. Progress requires a quorum, and bootstrap
+/// requires all voters.
 fn has_lost_quorum(world: &World) -> bool {
     let voters = world.voters();
     let is_bootstrapped = world.observer.checker.lock().facts.committed_at(LogIndex(1)).is_some();
@@ -301,7 +303,8 @@ fn has_lost_quorum(world: &World) -> bool {
     startable_nodes(world).filter(|&node| node < voters).count() < required
 }
 
-/// Runs until `done`, and reports `error` as a violation after `timeout` nanoseconds.
+/// Runs until `done` returns `true`. After `timeout` nanoseconds, reports `error` as a violation
+/// and returns `false`.
 pub(crate) fn await_or_fail(
     world: &Arc<World>,
     timeout: u64,
@@ -321,6 +324,7 @@ fn check_history(world: &World) {
     }
 }
 
+/// Returns the nodes that a corrupt disk has not prevented from starting.
 fn startable_nodes(world: &World) -> impl Iterator<Item = usize> + '_ {
     (0..world.nodes.len()).filter(|&node| !world.failed_to_start(node))
 }
@@ -334,7 +338,7 @@ pub(crate) fn is_converged(world: &World) -> bool {
         let status = handle.status();
         leaders += u32::from(status.role == Role::Leader);
         let is_caught_up = status.committed == status.last_log.index && status.applied == status.committed;
-        // A pending alarm makes the leader append a time entry.
+        // A pending alarm will make the leader append an entry that advances the group time.
         let is_caught_up = is_caught_up && !world.nodes[node].table.lock().alarm.is_set();
         if !is_caught_up || *last_log_id.get_or_insert(status.last_log) != status.last_log {
             return false;
@@ -343,6 +347,7 @@ pub(crate) fn is_converged(world: &World) -> bool {
     leaders == 1 && last_log_id.is_some_and(|last_log_id| last_log_id.index > LogIndex::ZERO)
 }
 
+/// Describes the state of all nodes and clients, for a violation message.
 pub(crate) fn describe(world: &World) -> String {
     let describe_node = |node: usize| match world.observer.node(node) {
         None => format!("node {node} is down"),
@@ -371,7 +376,7 @@ pub(crate) fn describe(world: &World) -> String {
     text
 }
 
-/// Checks that all state machines are equal, and all logs on disk (I-27).
+/// Checks that all nodes have the same state and the same log on disk (I-27).
 fn check_same_state(world: &World) -> Result<(), String> {
     let mut first = None;
     for node in startable_nodes(world) {

@@ -16,7 +16,8 @@ use crate::sim::plan::CrashMode;
 use crate::sim::rng::SimRng;
 use crate::sim::world::World;
 
-/// The election timeouts to wait before forcing the configuration, and after lost members return.
+/// The number of election timeouts to wait before forcing the configuration, and after lost members
+/// return.
 const WAIT_TIMEOUTS: u64 = 10;
 /// The time allowed for persisting the forced configuration.
 const PERSIST_NANOS: u64 = 5_000_000;

@@ -135,15 +135,15 @@ impl Scenario {
         NO_OUTPUT
     }
 
-    /// `term-change`: prints whether the highest term has increased since the mark.
+    /// `term-change`: prints whether the highest term has increased since `mark`.
     pub(super) fn term_change(&mut self) -> CommandResult {
         let term = (0..self.node_count()).filter_map(|node| self.node_term(node)).max();
         let has_increased = term > Some(self.baseline.term);
         Ok(if has_increased { "term increased" } else { "term unchanged" }.to_owned())
     }
 
-    /// `requests at-most 30`, `requests prevote,vote at-most 4`: bounds the requests since the
-    /// mark.
+    /// `requests at-most 30`, `requests prevote,vote at-most 4`: compares the number of requests
+    /// since `mark` with a limit.
     pub(super) fn requests(&mut self, words: &mut Words<'_>) -> CommandResult {
         let (current, baseline) = (self.world.net.links.lock().stats, self.baseline.stats);
         let selected_kinds = words.word_if(|word| word != "at-most").map(kinds).transpose()?;
@@ -154,15 +154,15 @@ impl Scenario {
         format_bound(words, count, "requests")
     }
 
-    /// `bytes at-most 50000`: bounds the entry bytes sent since the mark.
+    /// `bytes at-most 50000`: compares the bytes of entries sent since `mark` with a limit.
     pub(super) fn bytes(&mut self, words: &mut Words<'_>) -> CommandResult {
         let current = self.world.net.links.lock().stats.entry_bytes;
         format_bound(words, current - self.baseline.stats.entry_bytes, "bytes")
     }
 }
 
-/// Prints the bound rather than the count, unless it is exceeded, so that the output does not
-/// depend on the seed.
+/// Parses `at-most N` and formats the result. It shows the count only if the limit is exceeded, so
+/// that the output does not depend on the seed.
 fn format_bound(words: &mut Words<'_>, count: u64, kind: &str) -> CommandResult {
     words.expect("at-most")?;
     let max: u64 = words.value()?;

@@ -23,7 +23,7 @@ pub(super) struct Interpreter {
     scenario: Option<Scenario>,
 }
 
-/// A world, and the script's state.
+/// The simulated world of a script, and the state of its commands.
 pub(super) struct Scenario {
     // Declared first, so that the hooks are removed before the world is dropped.
     _hooks: HookGuard,
@@ -75,7 +75,8 @@ impl Interpreter {
         words.end().map(|()| output)
     }
 
-    /// `group 5 learners 1 non-members 1 seed 7 down wire election_timeout_ms=500`.
+    /// `group 5 learners 1 non-members 1 seed 7 down wire election_timeout_ms=500`: creates the
+    /// group.
     fn group(&mut self, words: &mut Words<'_>) -> CommandResult {
         if self.scenario.is_some() {
             return Err("the script already has a group".to_owned());
@@ -253,7 +254,8 @@ impl Scenario {
 
     // Time.
 
-    /// Runs until `done`, for at most `time`. Returns whether the condition was met.
+    /// Runs until `done` returns `true`, for at most `timeout`. Returns whether the condition was
+    /// met.
     pub(super) fn wait(&self, timeout: Duration, mut done: impl FnMut(&Self) -> bool) -> bool {
         let deadline = self.world.executor.now() + timeout.as_nanos() as u64;
         loop {

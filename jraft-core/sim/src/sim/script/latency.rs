@@ -6,8 +6,8 @@ use super::words::{Words, micros};
 const NO_OUTPUT: CommandResult = Ok(String::new());
 
 impl Scenario {
-    /// `disk a b log 500ms meta 1ms..5ms`: the latency applies twice, before the fsync and before
-    /// its completion is reported.
+    /// `disk a b log 500ms meta 1ms..5ms`: sets the disk latency. It applies twice, before the
+    /// fsync and before its completion is reported.
     pub(super) fn disk(&mut self, words: &mut Words<'_>) -> CommandResult {
         let nodes = self.nodes(words)?;
         loop {
@@ -33,8 +33,8 @@ impl Scenario {
         NO_OUTPUT
     }
 
-    /// `net delay=1ms..20ms loss=100 duplicate=50 tail=20/300ms order=any report-loss=no`:
-    /// probabilities are per mille.
+    /// `net delay=1ms..20ms loss=100 duplicate=50 tail=20/300ms order=any report-loss=no`: sets the
+    /// network behaviour. Probabilities are per mille.
     pub(super) fn net(&mut self, words: &mut Words<'_>) -> CommandResult {
         let mut profile = self.world.net.links.lock().profile;
         for word in words.rest() {

@@ -9,8 +9,8 @@ use crate::sim::plan::Action;
 const NO_OUTPUT: CommandResult = Ok(String::new());
 
 impl Scenario {
-    /// `cut a b from c d`: cuts both directions, or only the direction from the second list to the
-    /// first.
+    /// `cut a b from c d`: cuts the links between two lists of nodes. Without `both_ways`, it cuts
+    /// only the direction from the second list to the first.
     pub(super) fn cut(&mut self, words: &mut Words<'_>, both_ways: bool) -> CommandResult {
         let receivers = self.nodes(words)?;
         words.expect("from")?;

@@ -1,8 +1,8 @@
 //! Scenario scripts: text files with commands for a simulated group and their expected output.
 //!
-//! A script is a list of paragraphs. Each has commands and, after a line of dashes, their output.
-//! It runs with a fixed seed, without faults other than its own, and with all invariant checks.
-//! `tests/sim/scripts/README.md` lists the commands.
+//! A script is a list of paragraphs. Each has commands and, after a line of dashes, their output. A
+//! script runs with a fixed seed and all invariant checks, and only with the faults that it
+//! injects. `tests/sim/scripts/README.md` lists the commands.
 
 mod inspect;
 mod interpreter;
@@ -40,7 +40,7 @@ pub fn run_script(text: &str) -> Result<(), String> {
 /// Returns the script with the expected output replaced by the actual output.
 ///
 /// # Errors
-/// The script is invalid, a command fails, or an invariant is violated.
+/// Returns an error if the script is invalid, a command fails, or an invariant is violated.
 pub fn rewrite(text: &str) -> Result<String, String> {
     let mut script = Script::parse(text)?;
     let mut interpreter = Interpreter::new(true);
@@ -72,14 +72,14 @@ fn execute_paragraph(interpreter: &mut Interpreter, paragraph: &Paragraph) -> Re
         for round in 1..=block.rounds {
             let mut lines = Vec::new();
             for command in &block.commands {
-                let output = interpreter.execute(&command.text).map_err(|error| {
+                let command_output = interpreter.execute(&command.text).map_err(|error| {
                     let (line, text, timeline) =
                         (command.line, &command.text, interpreter.timeline(TIMELINE_LINES));
                     let round =
                         if block.rounds > 1 { format!(", round {round}") } else { String::new() };
                     format!("{error}\n(line {line}: {text}{round})\n{timeline}")
                 })?;
-                lines.extend(output.lines().map(str::to_owned));
+                lines.extend(command_output.lines().map(str::to_owned));
             }
             let first_output = first.get_or_insert_with(|| lines.clone());
             if *first_output != lines {
@@ -109,7 +109,7 @@ mod tests {
         let modified = VALID_SCRIPT.replace("1 committed", "2 committed");
         let error = run_script(&modified).unwrap_err();
         assert!(error.starts_with("line 3: actual output:\none leader\n1 committed\n"), "{error}");
-        assert!(error.contains("leader of term 1"), "the timeline: {error}");
+        assert!(error.contains("leader of term 1"), "the error must include the timeline: {error}");
         assert_eq!(rewrite(&modified).unwrap(), VALID_SCRIPT);
     }
 

@@ -21,7 +21,7 @@ impl Scenario {
         self.wait(START_TIMEOUT, |scenario| nodes.iter().all(|&node| is_done(scenario, node)));
     }
 
-    /// `crash a b power`.
+    /// `crash a b power`: crashes nodes.
     pub(super) fn crash(&mut self, words: &mut Words<'_>) -> CommandResult {
         let nodes = self.nodes(words)?;
         let mode = mode(words)?;
@@ -29,7 +29,7 @@ impl Scenario {
         NO_OUTPUT
     }
 
-    /// `crash-at a power 1 before reply`.
+    /// `crash-at a power 1 before reply`: crashes a node when it reaches a crash point.
     pub(super) fn crash_at(&mut self, words: &mut Words<'_>) -> CommandResult {
         let (node, mode, count) = (self.one_node(words)?, mode(words)?, words.value()?);
         let point = words.rest().join(" ");
@@ -40,21 +40,21 @@ impl Scenario {
         NO_OUTPUT
     }
 
-    /// `crash-at-op a kill 3`.
+    /// `crash-at-op a kill 3`: crashes a node before a disk operation.
     pub(super) fn crash_at_op(&mut self, words: &mut Words<'_>) -> CommandResult {
         let (node, mode, count) = (self.one_node(words)?, mode(words)?, words.value()?);
         self.world.inject(&Action::CrashAtOp(node, mode, count));
         NO_OUTPUT
     }
 
-    /// `boot a b`.
+    /// `boot a b`: starts nodes.
     pub(super) fn boot(&mut self, words: &mut Words<'_>) -> CommandResult {
         let nodes = self.nodes(words)?;
         self.start(&nodes);
         NO_OUTPUT
     }
 
-    /// `stop a b`.
+    /// `stop a b`: shuts nodes down gracefully.
     pub(super) fn stop(&mut self, words: &mut Words<'_>) -> CommandResult {
         let nodes = self.nodes(words)?;
         nodes.iter().for_each(|&node| self.world.inject(&Action::Stop(node)));
@@ -66,14 +66,14 @@ impl Scenario {
         }
     }
 
-    /// `transfer a`.
+    /// `transfer a`: requests a leadership transfer.
     pub(super) fn transfer(&mut self, words: &mut Words<'_>) -> CommandResult {
         let to = self.one_node(words)?;
         self.world.inject(&Action::Transfer(to));
         NO_OUTPUT
     }
 
-    /// `members a b`, `members a b learners c`.
+    /// `members a b`, `members a b learners c`: requests a membership change.
     pub(super) fn members(&mut self, words: &mut Words<'_>) -> CommandResult {
         let voters = self.nodes(words)?;
         let learners = if words.take("learners") { self.nodes(words)? } else { Vec::new() };
@@ -81,7 +81,7 @@ impl Scenario {
         NO_OUTPUT
     }
 
-    /// `pause a b 200ms`.
+    /// `pause a b 200ms`: pauses processes.
     pub(super) fn pause(&mut self, words: &mut Words<'_>) -> CommandResult {
         let nodes = self.nodes(words)?;
         let micros = words.time()?.as_micros() as u64;
@@ -89,7 +89,7 @@ impl Scenario {
         NO_OUTPUT
     }
 
-    /// `stall-disk a b 3s`, or `stall-disk a` until `resume-disk a`.
+    /// `stall-disk a b 3s`, `stall-disk a`: stalls disks for a time, or until `resume-disk`.
     pub(super) fn stall_disk(&mut self, words: &mut Words<'_>) -> CommandResult {
         let nodes = self.nodes(words)?;
         let time = if words.peek().is_some() { Some(words.time()?) } else { None };
@@ -102,21 +102,22 @@ impl Scenario {
         NO_OUTPUT
     }
 
-    /// `resume-disk a b`.
+    /// `resume-disk a b`: ends disk stalls.
     pub(super) fn resume_disk(&mut self, words: &mut Words<'_>) -> CommandResult {
         let nodes = self.nodes(words)?;
         nodes.iter().for_each(|&node| self.world.executor.resume_disk(node));
         NO_OUTPUT
     }
 
-    /// `fail-sync a`, or `fail-sync a losing`.
+    /// `fail-sync a`, `fail-sync a losing`: fails the next fsync. With `losing`, the unsynced data
+    /// is also lost.
     pub(super) fn fail_sync(&mut self, words: &mut Words<'_>) -> CommandResult {
         let (node, loses_data) = (self.one_node(words)?, words.take("losing"));
         self.world.inject(&Action::FailSync(node, loses_data));
         NO_OUTPUT
     }
 
-    /// `fail-write a`.
+    /// `fail-write a`: fails the next write.
     pub(super) fn fail_write(&mut self, words: &mut Words<'_>) -> CommandResult {
         let node = self.one_node(words)?;
         self.world.inject(&Action::FailWrite(node));

@@ -33,7 +33,7 @@ enum Part {
     Other(String),
 }
 
-/// A parsed script, which prints back with its comments and layout.
+/// A parsed script. `Display` reproduces its comments and layout.
 pub(super) struct Script(Vec<Part>);
 
 /// Separates commands from their output.
@@ -43,7 +43,7 @@ impl Script {
     /// Parses a script.
     ///
     /// # Errors
-    /// A `repeat` block is unterminated, is nested, or has an invalid count.
+    /// Returns an error if a `repeat` block is unterminated, is nested, or has an invalid count.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         let mut parts = Vec::new();
         let mut lines = text.lines().enumerate().peekable();
@@ -142,7 +142,7 @@ mod tests {
         assert_eq!(script.to_string(), TEXT);
         let paragraphs: Vec<_> = script.paragraphs().collect();
         assert_eq!((paragraphs.len(), paragraphs[1].line), (3, 8));
-        let [block] = &paragraphs[1].blocks[..] else { panic!("one block") };
+        let [block] = &paragraphs[1].blocks[..] else { panic!("the paragraph must have one block") };
         assert_eq!((block.rounds, block.commands.len()), (3, 2));
         assert_eq!(block.commands[1], Command { line: 11, text: "terms".to_owned() });
         assert_eq!(paragraphs[2].output, Vec::<String>::new());

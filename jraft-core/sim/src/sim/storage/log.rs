@@ -34,8 +34,8 @@ pub const DATA_DIR: &str = "/data";
 /// The disk latency of a node, in microseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DiskLatency {
-    /// The minimum and maximum time until a log fsync. A second such delay passes until its
-    /// completion is reported.
+    /// The minimum and maximum delay before a log fsync. A second delay from the same range passes
+    /// before its completion is reported.
     pub log: (u64, u64),
     /// The corresponding range for persisting the term and vote.
     pub meta: (u64, u64),
@@ -117,7 +117,7 @@ impl<T> JobQueue<T> {
 pub struct SimLogEngine {
     context: StorageContext,
     wal: Arc<Mutex<DataDirEngine>>,
-    /// Whether the disk thread has been started, which the first `open` does.
+    /// Whether the disk thread has been started. The first `open` starts it.
     has_thread: bool,
     syncs: Arc<JobQueue<Durable>>,
     /// Whether a failed write or fsync has been reported to the node.
@@ -171,9 +171,9 @@ async fn run_syncs(
     }
 }
 
-/// Calls `start` with a completion token. Returns the result and the disk's last operation at
-/// completion, since the log may write more afterwards. The real storage always completes the token
-/// before it returns.
+/// Calls `start` with a completion token. Returns the result, and the number of the last disk
+/// operation at the time of completion, since the log may write more afterwards. The real storage
+/// always completes the token before it returns.
 fn run_to_completion(
     disk: &SimDisk,
     start: impl FnOnce(Durable),
@@ -255,8 +255,8 @@ struct SimLog {
 }
 
 impl SimLog {
-    /// Records a failed write. It may be partially on disk, but never counts as durable. Unless the
-    /// disk was full, the log must not be used again.
+    /// Records a failed write, which may be partially on disk but never counts as durable. Unless
+    /// the disk was full, the log must not be used again.
     fn record_failure(&self, result: Result<(), StorageError>) -> Result<(), StorageError> {
         let Err(error) = &result else { return result };
         if !self.context.executor.is_alive(self.context.pid) {

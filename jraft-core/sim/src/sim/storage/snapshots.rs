@@ -51,7 +51,7 @@ impl SimSnapshots {
                     installed,
                 });
             }
-            // The injected read error hit this check itself.
+            // An injected read error made this check fail.
             Err(_) if self.context.armed.lock().has_failed() => {}
             Err(error) => {
                 let message = format!("I-21: node {node} has an unreadable snapshot: {error}");
@@ -69,8 +69,8 @@ fn read_file(files: &dyn SnapshotFiles, name: &str) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// A draft that reports its sealing to the durability record, since it may survive a crash from
-/// then on.
+/// A snapshot in progress. Sealing it is reported to the [`Record`], since it may survive a crash
+/// from then on.
 struct SimDraft {
     inner: Box<dyn SnapshotDraft>,
     record: Arc<Mutex<Record>>,

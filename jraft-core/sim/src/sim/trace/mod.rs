@@ -49,7 +49,7 @@ impl Trace {
     /// Creates a trace that writes to a new file.
     ///
     /// # Errors
-    /// The file cannot be created.
+    /// Returns an error if the file cannot be created.
     pub fn create(path: &Path) -> io::Result<Self> {
         Ok(Self::from_writer(BufWriter::new(File::create(path)?)))
     }
@@ -86,7 +86,7 @@ impl Trace {
         writer.lock().nodes = names.iter().map(node_info).collect();
         let (voters, learners) = names.split_at(plan.nodes - plan.learners);
         let is_member = |name: &&String| names[..plan.nodes - plan.non_members].contains(name);
-        let members = |names: &[String]| names.iter().filter(is_member).cloned().collect();
+        let members = |subset: &[String]| subset.iter().filter(is_member).cloned().collect();
         let event = Event::Group {
             seed: plan.seed,
             voters: members(voters),
@@ -144,7 +144,7 @@ impl Trace {
             Observation::Loads { node, last, .. } => {
                 (*node, Event::SnapshotLoaded { index: last.index.0, term: last.term.0 })
             }
-            // Disk changes are written by `durable`. The other events concern no single node.
+            // Disk changes are written by `write_durable`. The other events concern no single node.
             _ => return,
         };
         writer.write(now, Some(node), event);
@@ -222,7 +222,7 @@ impl Writer {
         self.error = result.and_then(|()| self.out.write_all(b"\n")).err();
     }
 
-    /// Writes the state of a node if it has changed, which most inspections do not find.
+    /// Writes the state of a node if it has changed since it was last written.
     fn write_state(&mut self, now: u64, node: usize, view: &dyn NodeView) {
         let last = view.last_log();
         let state = State {

@@ -127,7 +127,7 @@ impl ReplayedNode {
 }
 
 #[test]
-#[ignore = "takes some seconds"]
+#[ignore = "takes several seconds"]
 fn disk_events_match_recovery_and_acknowledgements() {
     let (lines, _) = trace();
     let mut nodes: BTreeMap<&str, ReplayedNode> = BTreeMap::new();
@@ -137,22 +137,22 @@ fn disk_events_match_recovery_and_acknowledgements() {
         let node = nodes.entry(node_name).or_default();
         node.apply(node_name, &line.event);
         let kind = match &line.event {
-            Event::LogRead { terms, .. } if !terms.is_empty() => "read",
-            Event::LogTruncated { .. } => "cut",
+            Event::LogRead { terms, .. } if !terms.is_empty() => "recovered",
+            Event::LogTruncated { .. } => "truncated",
             Event::VoteSaved { .. } => "saved",
             Event::Applied { .. } => "applied",
             _ => continue,
         };
         *counts.entry(kind).or_default() += 1;
     }
-    let minimum = [("read", 5), ("cut", 1), ("saved", 6), ("applied", 300)];
+    let minimum = [("recovered", 5), ("truncated", 1), ("saved", 6), ("applied", 300)];
     assert!(minimum.iter().all(|(kind, minimum)| counts.get(kind) >= Some(minimum)), "{counts:?}");
     let logs: Vec<&Vec<u64>> = nodes.values().map(|node| &node.log).collect();
-    assert!(logs.len() == 3 && logs.iter().all(|log| *log == logs[0]), "equal in the end");
+    assert!(logs.len() == 3 && logs.iter().all(|log| *log == logs[0]), "the final logs must be equal");
 }
 
 #[test]
-#[ignore = "takes some seconds"]
+#[ignore = "takes several seconds"]
 fn every_received_message_was_sent() {
     let (lines, _) = trace();
     let (mut sent, mut received_counts) = (BTreeSet::new(), (0, 0));
@@ -181,7 +181,7 @@ fn every_received_message_was_sent() {
 }
 
 #[test]
-#[ignore = "takes some seconds"]
+#[ignore = "takes several seconds"]
 fn has_header_and_footer_preserving_digest() {
     let (lines, digest) = trace();
     assert_eq!(run(&plan(), false).unwrap().digest, *digest);

@@ -23,8 +23,8 @@ const THROTTLED_THINK_MICROS: (u64, u64) = (10_000, 40_000);
 
 /// Starts the clients of a run.
 pub fn start(observer: &Arc<Observer>, history: &Arc<History>, load: Workload) {
-    // If the application has its own clients (`app/sessions.rs`), a single read-only client runs
-    // next to them.
+    // If the application has its own clients (`app/sessions.rs`), a single read-only client runs in
+    // addition.
     let clients = if has_sessions(observer) { 1 } else { load.clients };
     history.set_client_count(clients);
     for number in 0..clients {
@@ -79,7 +79,7 @@ pub fn submit(
 }
 
 /// Builds a task for process `pid`. Its closure is ignored once the process is dead, because only a
-/// destructor can run it then.
+/// destructor can run it after that.
 fn build_task(
     observer: &Arc<Observer>,
     history: &Arc<History>,
@@ -142,7 +142,8 @@ pub(crate) struct Client {
     pub(crate) command_rng: SimRng,
     /// The presumed leader.
     pub(crate) target: usize,
-    /// The last value read. Swaps expect it, since a random value would rarely match.
+    /// The last value read. A compare-and-set expects this value, since a random one would rarely
+    /// match.
     pub(crate) last_read: Option<u64>,
     /// Whether the last read or forwarded request failed.
     pub(crate) last_call_failed: bool,
@@ -213,8 +214,8 @@ impl Client {
         self.observer.executor.fail(format!("I-27: client {} received no reply", self.number));
     }
 
-    /// Reads with ReadIndex, and returns whether that succeeded. Uses any node, except after a
-    /// failure: then it uses the presumed leader, since other nodes may be partitioned.
+    /// Reads with ReadIndex, and returns whether the read succeeded. Uses any node, except after a
+    /// failure, when it uses the presumed leader, since other nodes may be partitioned.
     async fn read(&mut self, key: u64, call: Call) -> bool {
         let nodes = self.observer.checker.lock().facts.peers.len();
         let uses_any_node = !self.last_call_failed && self.rng.chance(500);
@@ -304,7 +305,7 @@ impl Client {
     }
 }
 
-/// Returns the state of node `at` after a successful ReadIndex.
+/// Returns the state machine's state on `node_index` after a successful ReadIndex.
 async fn read_index(observer: &Observer, node: usize, timeout_ms: u64) -> Option<MachineState> {
     let (pid, node) = (observer.executor.pid(node)?, observer.node(node)?);
     let deadline = observer.executor.sleep(None, Duration::from_millis(timeout_ms));

@@ -26,7 +26,7 @@ pub enum Output {
     Written,
     /// The value of the register.
     Value(Option<u64>),
-    /// Whether the swap succeeded.
+    /// Whether the compare-and-set succeeded.
     Swapped(bool),
     /// The value of the counter.
     Total(u64),

@@ -1,5 +1,5 @@
-//! Client behaviour in a forwarding group. Commands go to any member. Some have a request ID, and
-//! are retried on other members until they succeed.
+//! Client behaviour in a group whose members forward proposals to the leader. Commands go to any
+//! member. Some have a request ID, and are retried on other members until they succeed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,14 +19,14 @@ use crate::checks::linear::Completion;
 use crate::sim::executor::ProcessId;
 use crate::sim::observer::Observer;
 
-/// The wall-clock time at the start of a run (2023-11-14), since the Unix epoch.
+/// The wall-clock time at the start of a run (2023-11-14), in nanoseconds since the Unix epoch.
 pub(crate) const START_WALL_NANOS: i64 = 1_700_000_000_000_000_000;
 /// The maximum number of attempts per request.
 const MAX_ATTEMPTS: u32 = 6;
-/// A failing member shows the failure in its status within this time.
+/// The maximum time until the failure of a member is visible in its status.
 const FAILURE_DELAY: Duration = Duration::from_millis(50);
-/// The share of the RPC timeout that must elapse in simulated time, since a member's clock may run
-/// fast.
+/// The percentage of the RPC timeout that must elapse in simulated time before a member may time
+/// out. It is below 100 because the member's clock may run fast.
 const MIN_TIMEOUT_PERCENT: u64 = 60;
 
 /// The outcome of one attempt.
@@ -119,7 +119,7 @@ impl Client {
         let random_bits = u128::from(self.rng.below(u64::MAX));
         // UUIDv7: 48 bits of time, the version, random bits, the variant, random bits.
         let uuid = u128::from(wall_time) << 80 | 7 << 76 | 2 << 62 | random_bits >> 2;
-        uuid.try_into().expect("a valid UUIDv7")
+        uuid.try_into().expect("the bits must form a valid UUIDv7")
     }
 
     /// Submits the command to the current target.

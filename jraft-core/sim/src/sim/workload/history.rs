@@ -22,7 +22,7 @@ struct Op {
     call: Call,
     invoked: u64,
     end: Option<Completion<Output>>,
-    /// The number of times its closure ran.
+    /// The number of times that the closure of its task ran.
     closure_runs: u32,
     /// The process that accepted the task.
     accepted_by: Option<ProcessId>,
@@ -205,16 +205,17 @@ impl History {
         counts
     }
 
-    /// Returns the first operation whose closure has not run, among those accepted by a process
-    /// that matches `by`.
+    /// Returns the first operation whose closure has not run, among those accepted by a process for
+    /// which `is_relevant` returns `true`.
     pub fn first_without_closure(&self, is_relevant: impl Fn(ProcessId) -> bool) -> Option<u64> {
         let ops = self.ops.lock();
         let is_pending = |op: &Op| op.accepted_by.is_some_and(&is_relevant) && op.closure_runs == 0;
         ops.iter().position(is_pending).map(|position| position as u64)
     }
 
-    /// Returns a violation message if the node has been leader since before the operation began.
-    /// Such a node must know the outcome, unless its state machine or storage has failed.
+    /// Checks an unknown outcome. Returns a violation message if the node has been leader since
+    /// before the operation began, since it must then know the outcome, unless its state machine or
+    /// storage has failed.
     pub(crate) fn unjustified_unknown(
         &self,
         number: u64,
@@ -231,10 +232,11 @@ impl History {
         ))
     }
 
-    /// Checks that the history is linearizable (I-22, I-23, I-24, I-26).
+    /// Checks that the history is linearizable (I-22). This also detects lost writes (I-23),
+    /// duplicated writes (I-24), and rejected writes that were applied (I-26).
     ///
     /// # Errors
-    /// Describes the operations that have no valid order, or reports that the search ran out of
+    /// Describes the operations that have no valid order, or reports that the search exceeded its
     /// budget.
     pub fn check(&self, requests: Option<&RequestTracker>) -> Result<(), String> {
         let mut ops = self.ops.lock().clone();

@@ -31,13 +31,14 @@ pub struct MachineState {
     counters: BTreeMap<u64, u64>,
     /// A hash of all applied commands, in order.
     pub history: u64,
-    /// Used only in a forwarding group.
+    /// A timer that is used only in groups that forward proposals.
     pub alarm: Alarm,
     /// The state of the application under test.
     pub app_state: AppState,
 }
 
-/// A timer on the group time, set by additions to a counter. It exercises `wake_at`.
+/// A timer on the group time (the replicated clock), set by additions to a counter. It exercises
+/// `wake_at`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Alarm {
     /// The deadline in milliseconds; 0 if the alarm is not set.
@@ -103,7 +104,7 @@ impl MachineState {
     }
 }
 
-/// The files of a snapshot.
+/// The names of the files in a snapshot.
 const REGISTERS: &str = "registers";
 const COUNTERS: &str = "more/counters";
 const HISTORY: &str = "more/history";
@@ -111,8 +112,8 @@ const HISTORY: &str = "more/history";
 const PADDING: &str = "ballast";
 
 impl MachineState {
-    /// Hashes the state that only commands change. The application also changes with time, and is
-    /// compared in `app/checker.rs`.
+    /// Hashes the part of the state that only commands change. The application's state also changes
+    /// with time, and is compared in `app/checker.rs`.
     pub fn hash(&self) -> u64 {
         let mut digest = Digest(self.history);
         for map in [&self.registers, &self.counters] {
@@ -142,7 +143,7 @@ impl MachineState {
         files.write(HISTORY, &to_words(history))
     }
 
-    /// Loads a table from a snapshot, whose files `read` returns.
+    /// Loads the state from a snapshot. `read` returns the contents of a snapshot file.
     ///
     /// # Errors
     /// Returns the error of `read`, or `InvalidData` if the contents are inconsistent.
@@ -188,7 +189,7 @@ pub struct SimStateMachine {
     app: Option<Box<dyn AppUnderTest>>,
     /// The index of the last loaded snapshot.
     loaded_index: Option<LogIndex>,
-    /// A copy of the table for readers and checks, updated after every batch.
+    /// A copy of the state for readers and checks, updated after every batch.
     published: Arc<parking_lot::Mutex<MachineState>>,
     /// The source of injected failures.
     armed: Arc<parking_lot::Mutex<ArmedFaults>>,

@@ -1,6 +1,6 @@
-//! Tracks the requests of a forwarding group. Each must be applied at most once (I-24), never if it
-//! was rejected (I-26), and return the same reply to every attempt (I-39). An unknown outcome needs
-//! a reason (I-40).
+//! Tracks the requests of a group whose members forward proposals. Each request must be applied at
+//! most once (I-24), must not be applied if it was rejected (I-26), and must return the same reply
+//! to every attempt (I-39). An unknown outcome must have a documented reason (I-40).
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use super::command::Output;
 use crate::sim::executor::ProcessId;
 
-/// The capacity of the library's dedup table in a simulation.
+/// The capacity of the library's deduplication table in a simulation.
 const DEDUP_CAPACITY: usize = 200;
 
 /// The attempts and results of all requests of a run.
@@ -59,7 +59,7 @@ pub struct Attempt {
 type CheckResult = Result<(), String>;
 
 impl RequestTracker {
-    /// Returns the operation number for `id`, calling `new` to assign one on first use.
+    /// Returns the operation number for `id`, calling `assign_number` on the first use of the ID.
     pub fn operation_number(&self, id: RequestId, assign_number: impl FnOnce() -> u64) -> u64 {
         *self.0.lock().by_id.entry(id).or_insert_with(assign_number)
     }
@@ -90,7 +90,8 @@ impl RequestTracker {
     /// Records that a state machine applied a request.
     ///
     /// # Errors
-    /// The request was already applied at another entry (I-24), or was rejected (I-26).
+    /// Returns a violation if the request was already applied at another entry (I-24), or was
+    /// rejected (I-26).
     pub fn record_apply(&self, request: u64, at: LogId, output: Output, now: u64) -> CheckResult {
         let state = &mut *self.0.lock();
         let tracked = state.by_number.entry(request).or_default();
@@ -102,8 +103,8 @@ impl RequestTracker {
         tracked.check_rejection(request)
     }
 
-    /// Returns the output of a request and the time of its first apply, or `None` if it was not
-    /// applied.
+    /// Returns the output of a request and the time at which it was first applied, or `None` if it
+    /// was not applied.
     pub fn outcome(&self, request: u64) -> Option<(Output, u64)> {
         self.0.lock().by_number.get(&request)?.output
     }
@@ -116,7 +117,7 @@ impl RequestTracker {
     /// Records a rejected attempt, and returns whether all attempts were rejected.
     ///
     /// # Errors
-    /// All attempts were rejected, but the request was applied (I-26).
+    /// Returns a violation if all attempts were rejected, but the request was applied (I-26).
     pub fn record_rejection(&self, attempt: Attempt) -> Result<bool, String> {
         let state = &mut *self.0.lock();
         let tracked = state.by_number.entry(attempt.request).or_default();
@@ -128,7 +129,8 @@ impl RequestTracker {
     /// Records the reply to an attempt.
     ///
     /// # Errors
-    /// The reply differs from that of another attempt, or from the applied result (I-39).
+    /// Returns a violation if the reply differs from that of another attempt, or from the applied
+    /// result (I-39).
     pub fn record_reply(&self, attempt: Attempt, at: LogIndex, output: Output) -> CheckResult {
         let (request, state) = (attempt.request, &mut *self.0.lock());
         let tracked = state.by_number.entry(request).or_default();
@@ -155,7 +157,8 @@ impl RequestTracker {
     /// must try to determine it, in nanoseconds.
     ///
     /// # Errors
-    /// None of the reasons documented on `RawHandle::propose` applies (I-40).
+    /// Returns a violation if none of the reasons documented on `RawHandle::propose` applies
+    /// (I-40).
     pub fn check_unknown(&self, attempt: Attempt, status: &Status, now: u64, min_wait: u64) -> CheckResult {
         let (request, state) = (attempt.request, self.0.lock());
         let has_id = state.by_number.get(&request).is_some_and(|tracked| tracked.id.is_some());

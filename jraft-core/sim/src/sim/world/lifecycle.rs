@@ -30,8 +30,8 @@ impl World {
         self.observer.node(node).is_some_and(|node| is_healthy(node.status()))
     }
 
-    /// Starts a node if it is down. A failed or halted node is first shut down, which also runs its
-    /// closures.
+    /// Starts a node if it is down. A failed or halted node is first shut down, which also runs the
+    /// closures of its pending tasks.
     pub fn boot(self: &Arc<Self>, node: usize) {
         if let Some(handle) = self.observer.node(node) {
             if !self.is_healthy(node) {
@@ -137,7 +137,7 @@ impl World {
         let sim_node = &self.nodes[pid.node];
         let is_corrupt = *sim_node.is_corrupt.lock();
         if is_corrupt {
-            // What the node recovered does not matter, since it did not start.
+            // The recovered state does not matter, since the node did not start.
             sim_node.record.lock().take_violation();
             self.faults.lock().count("start refused");
             *sim_node.start_error.lock() = Some(reason.to_owned());
@@ -203,7 +203,7 @@ impl World {
         self.stop_then(node, || ());
     }
 
-    /// Shuts a node down and then calls `then`, unless the node crashes first.
+    /// Shuts a node down and then calls `callback`, unless the node crashes first.
     fn stop_then(self: &Arc<Self>, node: usize, callback: impl FnOnce() + Send + 'static) {
         let Some(pid) = self.executor.pid(node) else { return };
         let Some(service) = self.nodes[node].service.lock().take() else { return };
@@ -220,7 +220,7 @@ impl World {
         self.executor.spawn(Some(pid), "shutdown", Box::pin(task));
     }
 
-    /// Returns whether a node refused to start because its disk is corrupt.
+    /// Returns whether a corrupt disk prevented a node from starting.
     pub fn failed_to_start(&self, node: usize) -> bool {
         self.nodes[node].start_error.lock().is_some()
     }

@@ -55,7 +55,7 @@ pub struct SimNode {
     /// The published state of the state machine.
     pub table: Arc<Mutex<MachineState>>,
     service: Mutex<Option<Service>>,
-    /// The error with which the node refused to start on a corrupt disk.
+    /// The error with which the node failed to start on a corrupt disk.
     pub(crate) start_error: Mutex<Option<String>>,
     pub(crate) is_corrupt: Mutex<bool>,
     /// A backup of the disk.
@@ -82,7 +82,7 @@ pub struct World {
     pub faults: Mutex<FaultCounts>,
     /// The processes that crashed.
     pub crashed: Mutex<BTreeSet<ProcessId>>,
-    /// The hits of each crash point.
+    /// The number of times that each crash point was reached.
     pub point_hits: Mutex<BTreeMap<&'static str, u64>>,
     plan: Plan,
     options: NodeOptions,
@@ -142,7 +142,7 @@ impl World {
     /// Creates the world of a plan, with all nodes down.
     ///
     /// # Errors
-    /// The plan has an unknown or invalid option or priority.
+    /// Returns an error if the plan has an unknown or invalid option or priority.
     pub fn new(plan: &Plan, with_timeline: bool, trace: Trace) -> Result<Arc<Self>, String> {
         let options = options_for_checks(plan)?;
         let peers = peer_ids(plan)?;
@@ -228,9 +228,9 @@ impl World {
         self.net.bandwidth.iter().for_each(|bandwidth| bandwidth.up.set_rate(profile.uplink));
     }
 
-    /// Handles a hit of a `sim_point!`, and crashes the node if that point is armed.
+    /// Counts that a process reached a crash point, and crashes the node if that point is armed.
     pub fn reach_point(&self, pid: ProcessId, name: &'static str) {
-        // A dead process runs until its poll returns, which does not count.
+        // A dead process runs until its poll returns. The points that it reaches are ignored.
         if !self.executor.is_alive(pid) {
             return;
         }
@@ -297,7 +297,8 @@ impl World {
             return;
         }
         let sim_node = &self.nodes[node];
-        // Consult the injected faults, not the storage, whose spurious failure would be a bug.
+        // Consult the injected faults rather than the storage, since a storage error without an
+        // injected fault is a bug.
         let has_fault = sim_node.armed.lock().has_failed() || *sim_node.is_corrupt.lock();
         if !has_fault && let Some(handle) = self.observer.node(node) {
             let reason = handle.status().error.map(|error| error.to_string()).unwrap_or_default();
@@ -316,8 +317,8 @@ impl World {
         }
     }
 
-    /// Runs until the time `until`, or until `done`, which is polled every 5 ms. Returns whether
-    /// `done` returned `true`.
+    /// Runs until the time `until`, or until `done` returns `true`, and returns whether it did.
+    /// `done` is called every 5 ms.
     pub fn run_until(
         self: &Arc<Self>,
         until: u64,
@@ -383,7 +384,8 @@ impl World {
         max_election_timeouts(&self.peers) * self.election_timeout().as_nanos() as u64
     }
 
-    /// Returns whether `leader` may transfer leadership by itself, to a member of higher priority.
+    /// Returns whether `leader` may transfer leadership on its own initiative, to a member of
+    /// higher priority.
     pub(crate) fn may_transfer(&self, leader: usize) -> bool {
         let rank = |peer: &PeerId| (peer.priority() != PeerId::PRIORITY_NEVER, peer.priority());
         let leader_rank = rank(&self.peers[leader]);

@@ -1,4 +1,4 @@
-//! The Raft service of a simulated process, for plain and forwarding groups.
+//! The Raft service of a simulated process, with or without proposal forwarding.
 
 use std::sync::Arc;
 
@@ -34,7 +34,8 @@ impl Service {
         builder.start(machine).await.map(Self::Plain)
     }
 
-    /// Makes a forwarding service available to clients, and starts the application's own.
+    /// Makes a forwarding service available to the simulated clients, and starts the application's
+    /// own clients.
     pub(crate) fn attach_clients(
         &self,
         observer: &Arc<Observer>,
@@ -57,7 +58,8 @@ impl Service {
     }
 }
 
-/// Ignores its requests. It is registered only to obtain the `Node` before the service starts.
+/// A request processor that ignores its requests. It is registered only to obtain the `Node` before
+/// the service starts.
 pub(crate) struct NoopProcessor;
 
 impl UserProcessor for NoopProcessor {
