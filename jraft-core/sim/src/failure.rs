@@ -8,7 +8,7 @@ use std::thread;
 
 use jraft_core::PeerId;
 
-use crate::page::{Page, time};
+use crate::page::{Page, format_millis};
 use crate::rows::{self, Row, headlines};
 use crate::sim::observer::timeline::Timeline;
 use crate::sim::plan::Plan;
@@ -37,7 +37,7 @@ impl Failure {
         let headlines = headlines(&rows);
         let summary = headlines
             .iter()
-            .map(|(_, row)| format!("{:>10} ms  {}\n", time(row.at), row.headline()));
+            .map(|(_, row)| format!("{:>10} ms  {}\n", format_millis(row.at), row.headline()));
         // Omit the plan's leading comments, which repeat the violation.
         let plan_text = plan.to_string();
         let settings = plan_text.lines().filter(|line| !line.starts_with('#'));

@@ -4,7 +4,7 @@ use std::fmt::{Display, Write as _};
 
 use jraft_core::PeerId;
 
-use crate::rows::{RowKind, Row, headlines};
+use crate::rows::{MemberState, RowKind, Row, headlines};
 use crate::sim::plan::Plan;
 
 /// Maximum number of rows. Earlier rows are omitted. Detail rows have a separate limit of the same
@@ -45,7 +45,7 @@ impl Page<'_> {
     fn append_headlines(&self, page: &mut String) {
         page.push_str("<h2>Summary</h2>\n<ul class=\"short\">\n");
         for (row_index, row) in headlines(self.rows) {
-            let (time, text) = (time(row.at), escape_html(&row.headline()));
+            let (time, text) = (format_millis(row.at), escape_html(&row.headline()));
             append(page, format_args!("<li><a href=\"#{row_index}\">{time} ms</a> {text}</li>\n"));
         }
         page.push_str("</ul>\n");
@@ -104,9 +104,18 @@ const fn css_class(kind: RowKind) -> &'static str {
     }
 }
 
+const fn state_class(state: MemberState) -> &'static str {
+    match state {
+        MemberState::Leader => "leader",
+        MemberState::Candidate => "candidate",
+        MemberState::Follower => "",
+        MemberState::Down => "down",
+    }
+}
+
 fn append_row(page: &mut String, row_index: usize, row: &Row) {
-    let class = class(row.kind);
-    append(page, format_args!("<tr class=\"{class}\" id=\"{at}\"><td>{}</td>", time(row.at)));
+    let class = css_class(row.kind);
+    append(page, format_args!("<tr class=\"{class}\" id=\"{at}\"><td>{}</td>", format_millis(row.at)));
     if let Some(text) = &row.global {
         let (columns, text) = (row.cells.len(), escape_html(text));
         return append(
@@ -114,12 +123,14 @@ fn append_row(page: &mut String, row_index: usize, row: &Row) {
             format_args!("<td class=\"{class}\" colspan=\"{columns}\">{text}</td></tr>\n"),
         );
     }
-    for (node, (role, cell)) in row.roles.iter().zip(&row.cells).enumerate() {
+    for (node, (state, cell)) in row.states.iter().zip(&row.cells).enumerate() {
+let role = state_class(*state);
         let Some(text) = cell else {
             append(page, format_args!("<td class=\"{role}\"></td>"));
             continue;
         };
-        let delay_class = if text.starts_with('+') { " late" } else { "" };
+        let shows_delay = row.kind == RowKind::Command && row.first_node != Some(node);
+let delay_class = if shows_delay { " late" } else { "" };
         append(
             page,
             format_args!(
@@ -142,16 +153,21 @@ fn escape_html(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use jraft_core::status::Role;
+    use jraft_core::storage::{LogIndex, Term};
+
     use super::*;
     use crate::rows::build_rows;
-    use crate::sim::observer::columns::Line;
+    use crate::sim::observer::columns::{Line, LineKind};
+    use crate::sim::plan::{Action, CrashMode};
 
-    fn render(lines: &[(Option<usize>, &str)]) -> String {
+    fn render(lines: &[(Option<usize>, LineKind, &str)]) -> String {
         let names = ["a:1", "b:1"].map(|name| name.parse().unwrap());
-        let line = |&(node, text): &(Option<usize>, &str)| Line {
+        let line = |(node, kind, text): &(Option<usize>, LineKind, &str)| Line {
             at: 1_500_000,
-            node,
-            text: text.to_owned(),
+            node: *node,
+            kind: kind.clone(),
+            text: (*text).to_owned(),
         };
         let rows = build_rows(&lines.iter().map(line).collect::<Vec<_>>(), 2);
         let plan = Plan::default();
@@ -161,11 +177,11 @@ mod tests {
     #[test]
     fn renders_events_in_node_columns() {
         let text = render(&[
-            (Some(0), "= LEADER t1"),
-            (Some(1), "-> Vote"),
-            (Some(1), "entry 3: Buy \"<tea>\" → 1"),
-            (None, "isolate 1"),
-            (Some(1), "violation after entry 4"),
+            (Some(0), LineKind::RoleChanged(Role::Leader, Term(1)), "= LEADER t1"),
+            (Some(1), LineKind::Detail, "-> Vote"),
+            (Some(1), LineKind::Applied(LogIndex(3)), "entry 3: Buy \"<tea>\" → 1"),
+            (None, LineKind::Action(Action::Isolate(1)), "isolate 1"),
+            (Some(1), LineKind::Violation, "violation after entry 4"),
         ]);
         for part in [
             "<p class=\"bad\">a &lt; b</p>",
@@ -183,8 +199,8 @@ mod tests {
 
     #[test]
     fn details_do_not_displace_other_rows() {
-        let mut lines = vec![(Some(0), "starts, process 1"), (Some(0), "crashes: kill")];
-        lines.resize(MAX_ROWS + 100, (Some(1), "-> Vote"));
+        let mut lines = vec![(Some(0), LineKind::Started { epoch: 1 }, "starts, process 1"), (Some(0), LineKind::Crashed(CrashMode::Kill), "crashes: kill")];
+        lines.resize(MAX_ROWS + 100, (Some(1), LineKind::Detail, "-> Vote"));
         let text = render(&lines);
         assert!(text.contains(">killed</td>") && !text.contains("omitted"));
         assert_eq!(text.matches("<tr class=\"detail\"").count(), MAX_ROWS);

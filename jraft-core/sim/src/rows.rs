@@ -2,8 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::sim::observer::columns::Line;
-use crate::sim::plan::Action;
+use jraft_core::status::Role;
+use jraft_core::storage::{LogIndex, Term};
+
+use crate::sim::observer::columns::{Line, LineKind};
+use crate::sim::plan::{Action, CrashMode};
 
 /// The category of a row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,8 +35,20 @@ pub(crate) struct Row {
     pub(crate) global: Option<String>,
     /// The text for each member.
     pub(crate) cells: Vec<Option<String>>,
-    /// The CSS class of each member: `leader`, `candidate`, `down`, or empty for a follower.
-    pub(crate) roles: Vec<&'static str>,
+    /// The member on which the event occurred first, or `None` for a global event.
+    pub(crate) first_node: Option<usize>,
+    /// The state of each member, which determines the color of its column.
+    pub(crate) states: Vec<MemberState>,
+}
+
+/// The states of a member that the timeline distinguishes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum MemberState {
+    Leader,
+    Candidate,
+    /// A follower, or a member that is starting.
+    Follower,
+    Down,
 }
 
 impl Row {
@@ -63,12 +78,12 @@ impl Row {
 pub(crate) fn build_rows(lines: &[Line], member_count: usize) -> Vec<Row> {
     let mut builder = RowBuilder {
         rows: Vec::new(),
-        roles: vec!["down"; member_count],
+        states: vec![MemberState::Down; member_count],
         mergeable_rows: BTreeMap::new(),
         applied: BTreeSet::new(),
         catch_up_row: None,
     };
-    lines.iter().for_each(|line| builder.take(line));
+    lines.iter().for_each(|line| builder.add_line(line));
     builder.rows
 }
 
@@ -90,100 +105,94 @@ const MAX_HEADLINES: usize = 20;
 
 struct RowBuilder<'a> {
     rows: Vec<Row>,
-    roles: Vec<&'static str>,
-    /// Rows that other members can still join, keyed by text. An intervening event of another kind
-    /// closes them.
+    states: Vec<MemberState>,
+    /// Rows that other members can still join, keyed by text. Any new row other than a command or a
+    /// detail clears this map.
     mergeable_rows: BTreeMap<&'a str, usize>,
+    /// The commands that already have a row, with their replies.
     applied: BTreeSet<&'a str>,
-    /// The row of a member that is applying entries others have already applied, and its first
-    /// entry.
-    catch_up_row: Option<(usize, String)>,
+    /// The row of a member that is applying entries that are already shown, and its first index.
+    catch_up_row: Option<(usize, LogIndex)>,
 }
 
 impl<'a> RowBuilder<'a> {
-    fn take(&mut self, line: &'a Line) {
+    fn add_line(&mut self, line: &'a Line) {
         let Some(node) = line.node else {
-            let (mut kind, text) = describe_global(&line.text);
+            let (mut kind, text) = describe_global(line);
             // Hide the end of the faults if there were none.
-            if line.text == HEALED && self.rows.iter().all(|row| row.kind != RowKind::Fault) {
+            if line.kind == LineKind::Healed && self.rows.iter().all(|row| row.kind != RowKind::Fault) {
                 kind = RowKind::Detail;
             }
-            return self.push(line.at, kind, Err(text));
+            return self.push(line.at, kind, None, text);
         };
-        let (kind, text, role) = describe_node(&line.text, self.roles[node]);
-        if let Some(role) = role {
-            self.roles[node] = role;
+        let (kind, text) = describe_node(line, self.states[node]);
+        if let Some(state) = state_after(&line.kind) {
+            self.states[node] = state;
         }
         if kind == RowKind::Detail {
-            return self.push(line.at, kind, Ok((node, text)));
+            return self.push(line.at, kind, Some(node), text);
         }
         if let Some(row) = self.mergeable_rows.get(&line.text[..]).map(|&row| &mut self.rows[row])
             && row.cells[node].is_none()
         {
-            let late = (line.at - row.at) as f64 / 1e6;
+            let delay_ms = (line.at - row.at) as f64 / 1e6;
             row.cells[node] =
-                Some(if kind == RowKind::Command { format!("+{late:.1} ms") } else { text });
-            row.roles[node] = self.roles[node];
+                Some(if kind == RowKind::Command { format!("+{delay_ms:.1} ms") } else { text });
+            row.states[node] = self.states[node];
             return;
         }
-        if kind != RowKind::Command {
+        if let LineKind::Applied(index) = line.kind {
+            // A restarted member reapplies entries that are already shown.
+            if !self.applied.insert(&line.text) {
+                return self.add_reapplied_entry(line.at, node, index);
+            }
+        } else {
             self.mergeable_rows.clear();
         }
-        // A restarted member reapplies entries that are already shown.
-        let is_known = kind == RowKind::Command && !self.applied.insert(&line.text);
-        let entry = text.split(':').next().filter(|_| is_known);
-        match entry {
-            Some(entry) => self.catch_up(line.at, node, entry),
-            None => {
-                self.catch_up_row = None;
-                self.mergeable_rows.insert(&line.text, self.rows.len());
-                self.push(line.at, kind, Ok((node, text)));
-            }
-        }
+        self.catch_up_row = None;
+        self.mergeable_rows.insert(&line.text, self.rows.len());
+        self.push(line.at, kind, Some(node), text);
     }
 
     /// Collapses consecutive reapplied entries into one row.
-    fn catch_up(&mut self, at: u64, node: usize, entry: &str) {
-        if let Some((row, first)) = &self.catch_up_row
-            && let Some(cell) = &mut self.rows[*row].cells[node]
+    fn add_reapplied_entry(&mut self, at: u64, node: usize, index: LogIndex) {
+        if let Some((row, first)) = self.catch_up_row
+            && let Some(cell) = &mut self.rows[row].cells[node]
         {
-            let last = entry.trim_start_matches("entry ");
-            *cell = format!("applies entries {first} to {last}");
+            *cell = format!("applies entries {first} to {index}");
             return;
         }
-        let first = entry.trim_start_matches("entry ").to_owned();
-        self.catch_up_row = Some((self.rows.len(), first));
-        self.push(at, RowKind::Event, Ok((node, format!("applies {entry}"))));
+        self.catch_up_row = Some((self.rows.len(), index));
+        self.push(at, RowKind::Event, Some(node), format!("applies entry {index}"));
     }
 
-    fn push(&mut self, at: u64, kind: RowKind, text: Result<(usize, String), String>) {
-        let mut cells = vec![None; self.roles.len()];
-        let global = match text {
-            Ok((node, text)) => {
-                cells[node] = Some(text);
-                None
-            }
-            Err(global) => Some(global),
-        };
+    /// Appends a row for an event of `node`, or a global event for `None`.
+    fn push(&mut self, at: u64, kind: RowKind, node: Option<usize>, text: String) {
+        let (mut cells, mut global) = (vec![None; self.states.len()], None);
+        match node {
+            Some(node) => cells[node] = Some(text),
+            None => global = Some(text),
+        }
         if global.is_some() && kind != RowKind::Detail {
             self.mergeable_rows.clear();
             self.catch_up_row = None;
         }
-        self.rows.push(Row { at, kind, global, cells, roles: self.roles.clone() });
+        let states = self.states.clone();
+        self.rows.push(Row { at, kind, global, cells, first_node: node, states });
     }
 }
 
-/// The timeline line that marks the end of all faults.
-const HEALED: &str = "all faults healed";
+/// Returns the category and the text of an event that concerns the whole group.
+fn describe_global(line: &Line) -> (RowKind, String) {
+    match &line.kind {
+        LineKind::Action(action) => describe_action(action),
+        LineKind::Healed => (RowKind::Milestone, "all faults end, and all nodes run".to_owned()),
+        LineKind::Violation => (RowKind::Violation, line.text.clone()),
+        _ => (RowKind::Milestone, line.text.clone()),
+    }
+}
 
-/// Describes a group-wide line: a plan action or the end of the run.
-fn describe_global(text: &str) -> (RowKind, String) {
-    let Ok(action) = text.parse::<Action>() else {
-        return match text {
-            HEALED => (RowKind::Milestone, "all faults end, and all nodes run".to_owned()),
-            _ => (RowKind::Violation, text.to_owned()),
-        };
-    };
+fn describe_action(action: &Action) -> (RowKind, String) {
     match action {
         // The node's own column shows when it exits or starts.
         Action::Crash(..)
@@ -191,7 +200,7 @@ fn describe_global(text: &str) -> (RowKind, String) {
         | Action::CrashAtOp(..)
         | Action::Boot(_)
         | Action::Stop(_)
-        | Action::Blackout(_) => (RowKind::Detail, text.to_owned()),
+        | Action::Blackout(_) => (RowKind::Detail, action.to_string()),
         Action::Isolate(node) => (RowKind::Fault, format!("node {node} is isolated")),
         Action::Heal => (RowKind::Fault, "all partitions are healed".to_owned()),
         Action::Pause(node, micros) => {
@@ -203,68 +212,64 @@ fn describe_global(text: &str) -> (RowKind, String) {
         Action::AdvanceToWakeup => {
             (RowKind::Milestone, "all clocks jump to the next `wake_at`, if there is one".to_owned())
         }
-        _ => (RowKind::Fault, format!("fault: {text}")),
+        _ => (RowKind::Fault, format!("fault: {action}")),
     }
 }
 
-/// Prefixes of events that are hidden by default.
-const DETAILS: [&str; 10] = [
-    "\"", "-> ", "ack ", "nack ", "vote ", "prevote ", "install ", "index ", "responds", "members ",
-];
-
-/// Describes one member's line. Also returns its new role, if that changed.
-fn describe_node(text: &str, role: &str) -> (RowKind, String, Option<&'static str>) {
-    let same = text.to_owned();
-    if let Some(new) = text.strip_prefix("= ") {
-        return describe_role(new, role);
-    }
-    match text.split([' ', ':', ',']).next().unwrap_or_default() {
-        "entry" => (RowKind::Command, same, None),
-        "violation" => (RowKind::Violation, same, None),
-        "loads" => {
-            (RowKind::Milestone, text.replacen("loads the snapshot", "snapshot loaded,", 1), None)
+/// Returns the category and the text of an event of a member that was in state `previous`.
+fn describe_node(line: &Line, previous: MemberState) -> (RowKind, String) {
+    let text = line.text.clone();
+    match line.kind {
+        LineKind::Detail => (RowKind::Detail, text),
+        LineKind::Applied(_) => (RowKind::Command, text),
+        LineKind::Violation => (RowKind::Violation, text),
+        LineKind::RoleChanged(role, term) => describe_role(role, term, previous),
+        LineKind::SnapshotLoaded(index) => {
+            (RowKind::Milestone, format!("snapshot loaded, up to entry {index}"))
         }
-        "cannot" => (RowKind::Fault, same, Some("down")),
-        // The simulator ends a process that cannot start.
-        "crashes" if role == "down" => (RowKind::Detail, same, None),
-        "starts" if text.ends_with(" process 1") => (RowKind::Event, "started".to_owned(), Some("")),
-        "starts" => (RowKind::Milestone, "restarted".to_owned(), Some("")),
-        "shuts" => (RowKind::Event, same, Some("down")),
-        "crashes" => {
-            let text = match text {
-                "crashes: kill" => "killed",
-                "crashes: power" => "power lost",
-                _ => "power lost during a write",
-            };
-            (RowKind::Fault, text.to_owned(), Some("down"))
+        LineKind::Started { epoch: 1 } => (RowKind::Event, "started".to_owned()),
+        LineKind::Started { .. } => (RowKind::Milestone, "restarted".to_owned()),
+        LineKind::StartFailed => (RowKind::Fault, text),
+        // The simulator kills a process that has failed to start.
+        LineKind::Crashed(_) if previous == MemberState::Down => (RowKind::Detail, text),
+        LineKind::Crashed(CrashMode::Kill) => (RowKind::Fault, "killed".to_owned()),
+        LineKind::Crashed(CrashMode::Power) => (RowKind::Fault, "power lost".to_owned()),
+        LineKind::Crashed(CrashMode::Tear(_)) => {
+            (RowKind::Fault, "power lost during a write".to_owned())
         }
-        _ if DETAILS.iter().any(|begin| text.starts_with(begin)) => (RowKind::Detail, same, None),
-        _ => (RowKind::Event, same, None),
+        LineKind::Shutdown | LineKind::Action(_) | LineKind::Healed | LineKind::Other => {
+            (RowKind::Event, text)
+        }
     }
 }
 
-/// Describes a role change such as `LEADER t3`.
-fn describe_role(new: &str, before: &str) -> (RowKind, String, Option<&'static str>) {
-    let (name, term) = new.rsplit_once(" t").unwrap_or((new, "0"));
-    let name = name.to_lowercase();
-    match &name[..] {
-        "leader" => (RowKind::Milestone, format!("becomes leader of term {term}"), Some("leader")),
-        "transferring leader" => {
-            (RowKind::Event, "starts a leadership transfer".to_owned(), Some("leader"))
+fn describe_role(role: Role, term: Term, previous: MemberState) -> (RowKind, String) {
+    match (role, previous) {
+        (Role::Leader, _) => (RowKind::Milestone, format!("becomes leader of term {term}")),
+        (Role::Transferring, _) => (RowKind::Event, "starts a leadership transfer".to_owned()),
+        (Role::Candidate, _) => (RowKind::Event, format!("becomes candidate of term {term}")),
+        (Role::Follower, MemberState::Leader) => {
+            (RowKind::Milestone, format!("steps down; follower of term {term}"))
         }
-        "candidate" => {
-            (RowKind::Event, format!("becomes candidate of term {term}"), Some("candidate"))
-        }
-        "follower" if before == "leader" => {
-            (RowKind::Milestone, format!("steps down; follower of term {term}"), Some(""))
-        }
-        "follower" if before == "candidate" => {
-            (RowKind::Event, format!("follower of term {term}"), Some(""))
+        (Role::Follower, MemberState::Candidate) => {
+            (RowKind::Event, format!("follower of term {term}"))
         }
         // A follower's term is implied by its leader's.
-        "follower" => (RowKind::Detail, format!("{name} of term {term}"), Some("")),
-        "not started" => (RowKind::Detail, "reads its disk".to_owned(), Some("")),
-        _ => (RowKind::Event, name, None),
+        (Role::Follower, _) => (RowKind::Detail, format!("follower of term {term}")),
+        (Role::Uninitialized, _) => (RowKind::Detail, "reads its disk".to_owned()),
+        _ => (RowKind::Event, role.to_string()),
+    }
+}
+
+/// Returns the state of a member after an event, or `None` if the event does not change it.
+const fn state_after(kind: &LineKind) -> Option<MemberState> {
+    match kind {
+        LineKind::RoleChanged(Role::Leader | Role::Transferring, _) => Some(MemberState::Leader),
+        LineKind::RoleChanged(Role::Candidate, _) => Some(MemberState::Candidate),
+        LineKind::RoleChanged(Role::Follower | Role::Uninitialized, _)
+        | LineKind::Started { .. } => Some(MemberState::Follower),
+        LineKind::StartFailed | LineKind::Shutdown | LineKind::Crashed(_) => Some(MemberState::Down),
+        _ => None,
     }
 }
 
@@ -272,32 +277,36 @@ fn describe_role(new: &str, before: &str) -> (RowKind, String, Option<&'static s
 mod tests {
     use super::*;
 
-    fn render(lines: &[(u64, Option<usize>, &str)]) -> Vec<String> {
-        let line = |&(ms, node, text): &(u64, Option<usize>, &str)| Line {
-            at: ms * 1_000_000,
-            node,
-            text: text.to_owned(),
-        };
-        let lines: Vec<Line> = lines.iter().map(line).collect();
+    /// Creates a line at `ms` milliseconds.
+    fn line(ms: u64, node: impl Into<Option<usize>>, kind: LineKind, text: &str) -> Line {
+        Line { at: ms * 1_000_000, node: node.into(), kind, text: text.to_owned() }
+    }
+
+    fn started(node: usize, epoch: u64) -> Line {
+        line(0, node, LineKind::Started { epoch }, &format!("starts, process {epoch}"))
+    }
+
+    fn render(lines: &[Line]) -> Vec<String> {
         let row = |row: &Row| {
             let cells: Vec<&str> =
                 row.cells.iter().map(|cell| cell.as_deref().unwrap_or("")).collect();
             format!("{:?} {}", row.kind, row.global.clone().unwrap_or_else(|| cells.join("|")))
         };
-        build_rows(&lines, 2).iter().map(row).collect()
+        build_rows(lines, 2).iter().map(row).collect()
     }
 
     #[test]
     fn merges_consecutive_identical_events() {
-        let (first, second) = ("entry 2: 7 → true", "entry 3: 8 → true");
+        let entry_2 = |ms, node| line(ms, node, LineKind::Applied(LogIndex(2)), "entry 2: 7 → true");
+        let entry_3 = |ms, node| line(ms, node, LineKind::Applied(LogIndex(3)), "entry 3: 8 → true");
         let rows = render(&[
-            (0, Some(0), "starts, process 1"),
-            (0, Some(1), "starts, process 1"),
-            (5, Some(0), first),
-            (6, Some(0), second),
-            (7, Some(1), first),
-            (8, None, "isolate 1"),
-            (9, Some(1), second),
+            started(0, 1),
+            started(1, 1),
+            entry_2(5, 0),
+            entry_3(6, 0),
+            entry_2(7, 1),
+            line(8, None, LineKind::Action(Action::Isolate(1)), "isolate 1"),
+            entry_3(9, 1),
         ]);
         let expected = [
             "Event started|started",
@@ -311,29 +320,22 @@ mod tests {
 
     #[test]
     fn shows_crash_in_node_column() {
-        let lines = [
-            (Some(0), "starts, process 1"),
-            (Some(1), "starts, process 1"),
-            (None, "blackout kill"),
-            (Some(0), "crashes: kill"),
-            (Some(1), "crashes: kill"),
-            (Some(1), "starts, process 2"),
-        ];
-        let lines = lines.map(|(node, text)| Line { at: 0, node, text: text.to_owned() });
+        let killed = |node| line(0, node, LineKind::Crashed(CrashMode::Kill), "crashes: kill");
+        let blackout = line(0, None, LineKind::Action(Action::Blackout(CrashMode::Kill)), "blackout");
+        let lines = [started(0, 1), started(1, 1), blackout, killed(0), killed(1), started(1, 2)];
         let rows = build_rows(&lines, 2);
         let headlines: Vec<String> =
             headlines(&rows).iter().map(|(_, row)| row.headline()).collect();
         assert_eq!(headlines, ["all nodes: killed", "node 1: restarted"]);
-        assert_eq!(rows[3].roles, ["down", ""]);
+        assert_eq!(rows[3].states, [MemberState::Down, MemberState::Follower]);
     }
 
     #[test]
     fn distinguishes_step_down_from_term_change() {
-        let rows = render(&[
-            (0, Some(0), "= LEADER t2"),
-            (1, Some(0), "= FOLLOWER t3"),
-            (2, Some(0), "= FOLLOWER t4"),
-        ]);
+        let changes = [(Role::Leader, 2), (Role::Follower, 3), (Role::Follower, 4)];
+        let rows = render(&changes.map(|(role, term)| {
+            line(0, 0, LineKind::RoleChanged(role, Term(term)), &format!("= {role} t{term}"))
+        }));
         assert_eq!(rows[0], "Milestone becomes leader of term 2|");
         assert_eq!(rows[1], "Milestone steps down; follower of term 3|");
         assert_eq!(rows[2], "Detail follower of term 4|");

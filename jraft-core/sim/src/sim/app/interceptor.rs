@@ -17,6 +17,7 @@ use crate::sim::workload::forwarding::{AttemptChecker, AttemptOutcome};
 use crate::sim::workload::history::History;
 use crate::sim::workload::requests::Attempt;
 use super::checker::hash_bytes;
+use crate::sim::observer::columns::LineKind;
 
 /// The interceptor of one client.
 #[derive(Clone)]
@@ -56,10 +57,10 @@ impl Interceptor {
         if let Err(error) = &result {
             observer
                 .timeline
-                .note(now, Some(pid.node), || format!("client {client} receives an error: {error}"));
+                .record_event(now, Some(pid.node), LineKind::Other, || format!("client {client} receives an error: {error}"));
         }
         let outcome = result.clone().map(|(reply, at)| (Output::app_reply(&reply), at));
-        observer.executor.note(outcome.as_ref().map_or(0, |(answer, _)| hash_bytes(answer)));
+        observer.executor.add_to_digest(outcome.as_ref().map_or(0, |(answer, _)| hash_bytes(answer)));
         callback(outcome);
         if has_id && result.as_ref().is_err_and(is_client_error) {
             return observer.requests.iter().for_each(|requests| requests.end_attempt(attempt));
@@ -97,7 +98,7 @@ impl ClientInterceptor for Interceptor {
         };
         self.count_call();
         // Include the command in the digest, which exposes nondeterministic clients.
-        executor.note(hash_bytes(command));
+        executor.add_to_digest(hash_bytes(command));
         let begin_operation = || self.begin_operation(Call::App);
         // A retry is the same operation.
         let number = id.map_or_else(begin_operation, |id| requests.operation_number(id, begin_operation));

@@ -347,7 +347,7 @@ impl Executor {
     }
 
     /// Adds `part` to the digest of the run, a hash that reveals nondeterminism.
-    pub fn note(&self, part: u64) {
+    pub fn add_to_digest(&self, part: u64) {
         self.digest.lock().add(part);
     }
 
@@ -431,7 +431,7 @@ impl Executor {
             (future, task.pid, task.name, Arc::clone(&task.waker))
         };
         waker.is_queued.store(false, Ordering::Relaxed);
-        self.note(task_id ^ (self.now() << 8));
+        self.record_event(task_id ^ (self.now() << 8));
         self.polls.fetch_add(1, Ordering::Relaxed);
         let waker = Waker::from(waker);
         let outer_pid = RUNNING.replace(pid);

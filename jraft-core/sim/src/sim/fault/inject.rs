@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use jraft_core::GroupTime;
 
+use crate::sim::observer::columns::LineKind;
 use crate::checks::Observation;
 use crate::sim::executor::scheduler::Policy;
 use crate::sim::net::links::NetProfile;
@@ -19,7 +20,7 @@ const HOUR: Duration = Duration::from_secs(3600);
 impl World {
     /// Executes one action of a plan.
     pub fn inject(self: &Arc<Self>, action: &Action) {
-        self.note(None, || action.to_string());
+        self.record_event(None, LineKind::Action(action.clone()), || action.to_string());
         match action {
             Action::Crash(node, mode) => self.crash(*node, *mode),
             Action::CrashAt(node, mode, nth, point) => {
@@ -191,7 +192,7 @@ impl World {
 
     /// Ends all faults and starts all nodes.
     pub fn heal(self: &Arc<Self>) {
-        self.note(None, || "all faults healed".to_owned());
+        self.record_event(None, LineKind::Healed, || "all faults healed".to_owned());
         self.heal_network();
         (0..self.nodes.len()).for_each(|node| self.heal_node(node));
         self.observer.observe(&Observation::Healed);

@@ -184,7 +184,7 @@ impl ConnectionEnd {
         let delay = (key.with(4).within(delay.0, delay.1) + tail) * 1000;
         state.in_flight += count;
         drop(state);
-        executor.note(key.number() ^ count as u64);
+        executor.add_to_digest(key.number() ^ count as u64);
         let (end, chunk) = (self.clone(), bytes[..count].to_vec());
         let limiter = &self.net.bandwidth[self.from.node].up;
         limiter.transmit(self.outbound.number, count as u64, move || end.propagate(delay, chunk));

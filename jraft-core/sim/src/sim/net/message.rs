@@ -170,7 +170,7 @@ impl MessageNet {
     fn send(self: &Arc<Self>, rpc: Rpc) {
         let now = self.executor.now();
         let header = rpc.header;
-        self.executor.note(header.term ^ (header.index << 20) ^ ((header.kind as u64) << 56));
+        self.executor.add_to_digest(header.term ^ (header.index << 20) ^ ((header.kind as u64) << 56));
         let delivery = {
             let mut links = self.links.lock();
             links.stats.entry_bytes += rpc.request.entry_bytes();

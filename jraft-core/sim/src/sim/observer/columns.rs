@@ -2,6 +2,11 @@
 
 use std::fmt::Write as _;
 
+use jraft_core::status::Role;
+use jraft_core::storage::{LogIndex, Term};
+
+use crate::sim::plan::{Action, CrashMode};
+
 /// One event of the timeline.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Line {
@@ -9,8 +14,42 @@ pub struct Line {
     pub at: u64,
     /// The node's column, or `None` for a global event that spans the row.
     pub node: Option<usize>,
+    /// The type of the event, which determines how the HTML timeline displays it.
+    pub kind: LineKind,
     /// The description.
     pub text: String,
+}
+
+/// The type of a timeline event.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum LineKind {
+    /// A network message, log output or a new configuration.
+    Detail,
+    /// An action of the plan is executed.
+    Action(Action),
+    /// All faults end.
+    Healed,
+    /// A process starts. It is a restart unless this is the node's first process.
+    Started {
+        /// The sequence number of the process on its node, starting at 1.
+        epoch: u64,
+    },
+    /// A node fails to start.
+    StartFailed,
+    /// A node shuts down gracefully.
+    Shutdown,
+    /// A process crashes.
+    Crashed(CrashMode),
+    /// The role or the term of a node changes.
+    RoleChanged(Role, Term),
+    /// The application under test applies the command at this index.
+    Applied(LogIndex),
+    /// The application under test loads a snapshot that ends at this index.
+    SnapshotLoaded(LogIndex),
+    /// An invariant is violated.
+    Violation,
+    /// Any other event.
+    Other,
 }
 
 /// The target width of a table, in characters.
@@ -88,7 +127,7 @@ mod tests {
     use super::*;
 
     fn line(node: impl Into<Option<usize>>, text: &str) -> Line {
-        Line { at: 1_500_000, node: node.into(), text: text.to_owned() }
+        Line { at: 1_500_000, node: node.into(), kind: LineKind::Other, text: text.to_owned() }
     }
 
     fn render(headers: &[&str], lines: &[Line]) -> String {

@@ -11,7 +11,7 @@ use jraft_core::status::Role;
 use jraft_core::storage::{LogId, Term};
 use parking_lot::Mutex;
 
-use super::columns::{self, Line};
+use super::columns::{self, Line, LineKind};
 use crate::sim::executor::Executor;
 
 /// The maximum number of lines. Earlier lines are discarded.
@@ -47,9 +47,9 @@ impl Timeline {
     }
 
     /// Records an event of `node`, or a global event for `None`.
-    pub fn note(&self, at: u64, node: Option<usize>, text: impl FnOnce() -> String) {
+    pub fn record_event(&self, at: u64, node: Option<usize>, kind: LineKind, text: impl FnOnce() -> String) {
         if let Some(lines) = &self.0 {
-            lines.lock().push(Line { at, node, text: text() });
+            lines.lock().push(Line { at, node, kind, text: text() });
         }
     }
 
@@ -68,21 +68,21 @@ impl Timeline {
     pub(crate) fn record_role(&self, at: u64, node: usize, inspector: &Inspector<'_>) {
         let Some(lines) = &self.0 else { return };
         let mut lines = lines.lock();
-        let role_and_term = (inspector.role(), inspector.term());
-        if lines.roles[node].replace(role_and_term) != Some(role_and_term) {
-            let text = format!("= {} t{}", role_and_term.0.to_string().to_uppercase(), role_and_term.1);
-            lines.push(Line { at, node: Some(node), text });
+        let (role, term) = (inspector.role(), inspector.term());
+        if lines.roles[node].replace((role, term)) != Some((role, term)) {
+            let text = format!("= {} t{term}", role.to_string().to_uppercase());
+            lines.push(Line { at, node: Some(node), kind: LineKind::RoleChanged(role, term), text });
         }
         let conf = inspector.conf();
         if std::mem::replace(&mut lines.confs[node], conf.id) != conf.id {
             let separator = if conf.is_stable() { "" } else { " joint with " };
             let text = format!("members {}{separator}{}", conf.conf, conf.old_conf);
-            lines.push(Line { at, node: Some(node), text });
+            lines.push(Line { at, node: Some(node), kind: LineKind::Detail, text });
         }
     }
 
     pub(crate) fn request_sent(&self, at: u64, node: usize, request: &RaftRequest) {
-        self.note(at, Some(node), || format!("-> {}", format_request(request)));
+        self.record_event(at, Some(node), LineKind::Detail, || format!("-> {}", format_request(request)));
     }
 
     pub(crate) fn response_sent(
@@ -92,7 +92,7 @@ impl Timeline {
         request: &RaftRequest,
         response: &RaftResponse,
     ) {
-        self.note(at, Some(node), || format_response(request, response));
+        self.record_event(at, Some(node), LineKind::Detail, || format_response(request, response));
     }
 
     /// Returns the node IDs and all lines.
@@ -150,7 +150,7 @@ impl slog::Drain for Drain {
         let _ = slog::KV::serialize(&record.kv(), record, &mut fields);
         let text = format!("\"{}\"{}", record.msg(), fields.0);
         let (lines, executor) = &*self.shared;
-        lines.lock().push(Line { at: executor.now(), node: Some(self.node), text });
+        lines.lock().push(Line { at: executor.now(), node: Some(self.node), kind: LineKind::Detail, text });
         Ok(())
     }
 }

@@ -15,6 +15,7 @@ use jraft_core::status::Role;
 use jraft_core::storage::{LogIndex, Term};
 
 use super::{await_or_fail, describe, is_converged};
+use crate::sim::observer::columns::LineKind;
 use crate::checks::Observation;
 use crate::sim::plan::Workload;
 use crate::sim::rng::SimRng;
@@ -210,7 +211,7 @@ impl HealthyQuorum {
     }
 
     fn start_phase(&self, world: &Arc<World>) {
-        world.note(None, || {
+        world.record_event(None, LineKind::Other, || {
             format!("healthy quorum {:?}; outages: {:?}", self.members, self.outages)
         });
         world.heal_network();
@@ -348,7 +349,7 @@ impl HealthyQuorum {
         while !self.outages.is_empty() && world.executor.violation().is_none() {
             let index = self.rng.index(self.outages.len());
             let (node, _) = self.outages.remove(index);
-            world.note(None, || format!("node {node} is healed"));
+            world.record_event(None, LineKind::Other, || format!("node {node} is healed"));
             self.members.push(node);
             self.cut_links(world);
             world.heal_node(node);

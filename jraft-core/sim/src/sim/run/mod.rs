@@ -21,6 +21,7 @@ use super::executor::running;
 use super::fault::armed::FaultCounts;
 use super::fault::membership;
 use super::fault::transfer;
+use super::observer::columns::LineKind;
 use super::observer::timeline::Timeline;
 use super::plan::Plan;
 use super::trace::Trace;
@@ -113,7 +114,7 @@ fn run_phases(world: Arc<World>, plan: &Plan) -> Result<Report, String> {
 
 fn report(world: &World) -> Report {
     if let Some(violation) = world.executor.violation() {
-        world.observer.timeline.note(world.executor.now(), None, || violation);
+        world.observer.timeline.record_event(world.executor.now(), None, LineKind::Violation, || violation);
     }
     let stats = world.net.links.lock().stats;
     let mut faults = world.faults.lock().clone();
@@ -245,7 +246,7 @@ pub(crate) fn run_final_checks(world: &Arc<World>) {
         if let Some(divergence) = &report.state_divergence {
             return world.executor.fail(format!("I-5: {} reports: {divergence}", report.status.id));
         }
-        format!("{report:?}").bytes().for_each(|byte| world.executor.note(byte.into()));
+        format!("{report:?}").bytes().for_each(|byte| world.executor.add_to_digest(byte.into()));
     }
     // Check for leaked task closures now, since the shutdown would run them.
     let is_alive = |pid| world.executor.is_alive(pid);

@@ -14,6 +14,7 @@ use jraft_core::{
 };
 
 use super::command::{COMMAND_BYTES, Call, Command, Output, decode_words};
+use crate::sim::observer::columns::LineKind;
 use crate::checks::Observation;
 use crate::checks::record::Fingerprint;
 use crate::sim::app::checker::{AppChecker, AppState, AppUnderTest, Step, hash_bytes};
@@ -214,8 +215,8 @@ impl SimStateMachine {
     }
 
     /// Adds a line to the timeline.
-    fn note(&self, text: impl FnOnce() -> String) {
-        self.observer.timeline.note(self.observer.executor.now(), Some(self.pid.node), text);
+    fn record_event(&self, kind: LineKind, text: impl FnOnce() -> String) {
+        self.observer.timeline.record_event(self.observer.executor.now(), Some(self.pid.node), kind, text);
     }
 
     /// Describes this member for a violation message.
@@ -244,13 +245,13 @@ impl SimStateMachine {
             return Err(ApplyError::new("the process is dead"));
         }
         let (app_reply, app_state) = app_checker.step(&mut **app, step).map_err(|error| {
-            self.note(|| format!("violation {}", app_checker.describe(step)));
+            self.record_event(LineKind::Violation, || format!("violation {}", app_checker.describe(step)));
             self.observer.executor.fail(format!("{error} ({})", self.describe()));
             ApplyError::new(error)
         })?;
         if let Step::Command(context, command) = step {
             let display = app_checker.spec().display;
-            self.note(|| {
+            self.record_event(LineKind::Applied(context.id.index), || {
                 format!("entry {}: {} → {}", context.id.index, display(command), display(&app_reply))
             });
             self.table.app_state.last = app_state.last;
@@ -352,9 +353,9 @@ impl StateMachine for SimStateMachine {
             app.machine().on_snapshot_load(snapshot)?;
             let last = snapshot.last().index;
             let check_result = app_checker.check_result(&mut **app, last);
-            self.note(|| format!("loads the snapshot up to entry {last}"));
+            self.record_event(LineKind::SnapshotLoaded(last), || format!("loads the snapshot up to entry {last}"));
             if let Err(error) = check_result {
-                self.note(|| format!("violation after loading the snapshot at index {last}"));
+                self.record_event(LineKind::Violation, || format!("violation after loading the snapshot at index {last}"));
                 self.observer.executor.fail(format!("{error} ({})", self.describe()));
             }
         }

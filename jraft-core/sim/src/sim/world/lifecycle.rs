@@ -13,6 +13,7 @@ use jraft_storage::sim_disk::Crash;
 
 use super::service::{NoopProcessor, Service};
 use super::{GROUP, World, initial_conf};
+use crate::sim::observer::columns::LineKind;
 use crate::checks::Observation;
 use crate::sim::executor::ProcessId;
 use crate::sim::executor::env::process_env;
@@ -49,7 +50,7 @@ impl World {
         }
         let pid = self.executor.start(node);
         self.nodes[node].armed.lock().reset_for_restart();
-        self.note(Some(node), || format!("starts, process {}", pid.epoch));
+        self.record_event(Some(node), LineKind::Started { epoch: pid.epoch }, || format!("starts, process {}", pid.epoch));
         self.observer.observe(&Observation::Started { node, epoch: pid.epoch });
         let world = Arc::clone(self);
         let task = async move { world.start(pid).await };
@@ -133,7 +134,7 @@ impl World {
 
     /// Handles a failed start, which is allowed only with a corrupt disk or an injected fault.
     fn on_start_error(&self, pid: ProcessId, reason: &str) {
-        self.note(Some(pid.node), || format!("cannot start: {reason}"));
+        self.record_event(Some(pid.node), LineKind::StartFailed, || format!("cannot start: {reason}"));
         let sim_node = &self.nodes[pid.node];
         let is_corrupt = *sim_node.is_corrupt.lock();
         if is_corrupt {
@@ -166,7 +167,7 @@ impl World {
     /// Crashes the process of a node. If it is being polled, the poll continues without effect.
     pub fn crash(&self, node: usize, mode: CrashMode) {
         let Some(pid) = self.executor.pid(node) else { return };
-        self.note(Some(node), || format!("crashes: {mode}"));
+        self.record_event(Some(node), LineKind::Crashed(mode), || format!("crashes: {mode}"));
         self.crashed.lock().insert(pid);
         if mode != CrashMode::Kill {
             self.net.links.lock().powered_off.insert(pid);
@@ -207,7 +208,7 @@ impl World {
     fn stop_then(self: &Arc<Self>, node: usize, callback: impl FnOnce() + Send + 'static) {
         let Some(pid) = self.executor.pid(node) else { return };
         let Some(service) = self.nodes[node].service.lock().take() else { return };
-        self.note(Some(node), || "shuts down".to_owned());
+        self.record_event(Some(node), LineKind::Shutdown, || "shuts down".to_owned());
         self.faults.lock().count("shutdown");
         let world = Arc::clone(self);
         let task = async move {

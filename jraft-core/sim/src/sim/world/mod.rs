@@ -26,6 +26,7 @@ use super::net::bytes::ByteNet;
 use super::net::links::{Links, NetProfile};
 use super::net::message::MessageNet;
 use super::observer::Observer;
+use super::observer::columns::LineKind;
 use super::observer::timeline::Timeline;
 use super::plan::{CrashMode, Plan};
 use super::rng::KeyedRng;
@@ -237,13 +238,14 @@ impl World {
         *self.point_hits.lock().entry(name).or_default() += 1;
         let mode = self.nodes[pid.node].armed.lock().on_point(name);
         if let Some(mode) = mode {
-            self.note(Some(pid.node), || format!("reaches crash point {name:?}"));
+            self.record_event(Some(pid.node), LineKind::Other, || format!("reaches crash point {name:?}"));
             self.crash(pid.node, mode);
         }
     }
 
-    pub(crate) fn note(&self, node: Option<usize>, text: impl FnOnce() -> String) {
-        self.observer.timeline.note(self.executor.now(), node, text);
+    /// Adds an event of `node`, or a global event for `None`, to the timeline.
+    pub(crate) fn record_event(&self, node: Option<usize>, kind: LineKind, text: impl FnOnce() -> String) {
+        self.observer.timeline.record_event(self.executor.now(), node, kind, text);
     }
 
     /// Returns the peer IDs, by node.
