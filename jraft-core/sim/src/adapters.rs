@@ -32,7 +32,7 @@ pub(crate) enum Clients<A: App> {
     /// Clients propose generated commands.
     Generate(GenerateCmd<A>),
     /// Clients run application code.
-    Run(Arc<Run<A>>),
+    Run(Arc<ClientFn<A>>),
 }
 
 /// Builds the simulator's description of an `App`.

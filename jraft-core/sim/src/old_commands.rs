@@ -132,7 +132,7 @@ fn record<A: App>(mut app: A, mut generate: impl FnMut(&mut SimRng) -> A::Cmd) -
             app.on_time(&apply_context(steps.len(), wakeup, A::VERSION));
             steps.push(Step { time: wakeup, command: None, state: None });
         }
-        let cmd = cmd(&mut rng);
+        let cmd = generate(&mut rng);
         let bytes = encode(&cmd);
         app.on_time(&apply_context(steps.len(), time, A::VERSION));
         let reply = encode(&app.apply(cmd));

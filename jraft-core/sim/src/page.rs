@@ -115,7 +115,7 @@ const fn state_class(state: MemberState) -> &'static str {
 
 fn append_row(page: &mut String, row_index: usize, row: &Row) {
     let class = css_class(row.kind);
-    append(page, format_args!("<tr class=\"{class}\" id=\"{at}\"><td>{}</td>", format_millis(row.at)));
+    append(page, format_args!("<tr class=\"{class}\" id=\"{row_index}\"><td>{}</td>", format_millis(row.at)));
     if let Some(text) = &row.global {
         let (columns, text) = (row.cells.len(), escape_html(text));
         return append(

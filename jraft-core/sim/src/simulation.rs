@@ -232,11 +232,11 @@ impl<S> Sim<S> {
                 return print_stats(&stats);
             }
             let reports = run_plans(&spec, &batch, false);
-            reports.iter().for_each(|report| stats.amount(&report.stats));
+            reports.iter().for_each(|report| stats.add(&report.stats));
             let violation = batch
                 .iter()
                 .zip(reports)
-                .find_map(|(plan, report)| Some((plan, violation(report)?)));
+                .find_map(|(plan, report)| Some((plan, extract_violation(report)?)));
             if let Some((plan, violation)) = violation {
                 panic!("{}", minimize_failure(&spec, plan, violation, max_runs).report(&name));
             }

@@ -74,7 +74,7 @@ impl Value {
         };
         let inner = match (self, other) {
             (Self::Map(a), Self::Map(b)) if a.len() == b.len() => {
-                let has_same_keys = a.iter().zip(b).elements(|(a, b)| a.0 == b.0);
+                let has_same_keys = a.iter().zip(b).all(|(a, b)| a.0 == b.0);
                 has_same_keys.then(|| a.iter().zip(b).find_map(|(a, b)| nested_difference(a.0.to_unquoted_string(), &a.1, &b.1)))
             }
             (Self::List(a), Self::List(b)) if a.len() == b.len() => {
@@ -100,7 +100,7 @@ impl Value {
 }
 
 fn is_identifier(text: &str) -> bool {
-    !text.is_empty() && text.chars().elements(|char| char.is_alphanumeric() || char == '_')
+    !text.is_empty() && text.chars().all(|char| char.is_alphanumeric() || char == '_')
 }
 
 impl fmt::Display for Value {
@@ -240,7 +240,7 @@ mod tests {
     #[test]
     fn ignores_order_of_sets_and_maps() {
         let pairs =
-            |elements: [(u8, u8); 2]| Value::map(elements.into_iter().map(|(a, b)| (value(a), value(b))));
+            |elements: [(u8, u8); 2]| Value::sorted_map(elements.into_iter().map(|(a, b)| (value(a), value(b))));
         assert_eq!(pairs([(1, 2), (3, 4)]).digest(), pairs([(3, 4), (1, 2)]).digest());
         assert_ne!(value([1, 2]).digest(), value([2, 1]).digest());
         assert_eq!(value([[1, 2]]).without_order(), value([[2, 1]]).without_order());

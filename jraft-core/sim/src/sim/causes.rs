@@ -107,7 +107,7 @@ const SECOND: u64 = 1_000_000_000;
 pub fn run_seed(seed: u64) -> Result<CauseResult, String> {
     let (fault, expected) = FAULTS[seed as usize % FAULTS.len()];
     let mut rng = SimRng::new(seed, "causes");
-    let plan = plan(seed, fault, &mut rng);
+    let plan = generate_plan(seed, fault, &mut rng);
     let world = World::new(&plan, false, Trace::off())?;
     let hooks = HookGuard::install(&world);
     let reported = depose_leader(&world, fault, &mut rng);

@@ -75,7 +75,7 @@ impl Interceptor {
         };
         match checker.check(result).await {
             AttemptOutcome::Answered(answer) => {
-                history.end(number, Completion::Returned { now, response: answer })
+                history.end(number, Completion::Returned { at: now, response: answer })
             }
             AttemptOutcome::Rejected if !has_id => history.end(number, Completion::Failed),
             // The client may retry.

@@ -49,11 +49,11 @@ pub(crate) fn start_clients(
             pid,
             client: number as u32,
             member: member.clone(),
-            calls: Arc::default(),
+            calls_in_poll: Arc::default(),
         };
         let client = Client {
             interceptor: Arc::new(interceptor),
-            think_time: plan.load.think_time,
+            think_time: plan.load.think,
             session: Arc::clone(session),
         };
         observer.executor.spawn(Some(pid), "client", Box::pin(client.run()));

@@ -378,7 +378,7 @@ impl Executor {
     fn take_due_event(&self) -> Option<Callback> {
         let mut events = self.events.lock();
         let is_due = events.peek().is_some_and(|Reverse(first)| first.at <= self.now());
-        due.then(|| events.pop()).flatten().map(|Reverse(due)| due.callback)
+        is_due.then(|| events.pop()).flatten().map(|Reverse(event)| event.callback)
     }
 
     /// Marks woken tasks as ready, after a delay if the policy has one.
@@ -431,7 +431,7 @@ impl Executor {
             (future, task.pid, task.name, Arc::clone(&task.waker))
         };
         waker.is_queued.store(false, Ordering::Relaxed);
-        self.record_event(task_id ^ (self.now() << 8));
+        self.add_to_digest(task_id ^ (self.now() << 8));
         self.polls.fetch_add(1, Ordering::Relaxed);
         let waker = Waker::from(waker);
         let outer_pid = RUNNING.replace(pid);
@@ -481,7 +481,7 @@ impl Executor {
 
     fn wake_sleepers(&self) {
         let (mut wakers, now) = (Vec::new(), self.now());
-        self.clocks.lock().iter_mut().for_each(|clock| clock.wakers(now, &mut wakers));
+        self.clocks.lock().iter_mut().for_each(|clock| clock.take_expired(now, &mut wakers));
         wakers.into_iter().for_each(Waker::wake);
     }
 }

@@ -57,15 +57,15 @@ impl Scheduler {
 
     /// Delays each poll of the tasks called `name` on `node` by `micros`.
     pub fn slow_down(&mut self, node: usize, name: &str, micros: u64) {
-        self.slow.retain(|(slow, task, _)| (*slow, task.as_str()) != (node, name));
+        self.extra_delays.retain(|(target, task, _)| (*target, task.as_str()) != (node, name));
         self.extra_delays.push((node, name.to_owned(), micros));
     }
 
     /// Returns the delay in microseconds between a wakeup of this task and its poll.
     pub fn delay(&self, node: Option<usize>, name: &str) -> u64 {
-        let slow =
+        let is_match =
             |(target, task, _): &&(usize, String, u64)| node == Some(*target) && name == task;
-        if let Some((_, _, micros)) = self.extra_delays.iter().find(extra_delays) {
+        if let Some((_, _, micros)) = self.extra_delays.iter().find(is_match) {
             return *micros;
         }
         match &self.policy {

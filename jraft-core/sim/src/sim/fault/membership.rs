@@ -24,7 +24,7 @@ impl World {
     /// Requests this configuration from every node that considers itself leader.
     pub(crate) fn request_members(&self, voters: &[usize], learners: &[usize]) {
         let to_peers = |nodes: &[usize]| nodes.iter().map(|&node| self.peers()[node].clone()).collect();
-        self.request_conf(&Configuration::new_incarnation(to_peers(voters), to_peers(learners)), &Arc::default());
+        self.request_conf(&Configuration::new(to_peers(voters), to_peers(learners)), &Arc::default());
     }
 
     /// Requests `conf` from every leader, and sets `is_confirmed` when one of them confirms the
@@ -39,7 +39,7 @@ impl World {
             let is_voter = |peer: &&_| handle.status().conf.contains(peer);
             let learners = conf.learners().iter().filter(|peer| !is_voter(peer)).cloned().collect();
             let change =
-                ConfigurationChange::set_all(Configuration::new_incarnation(conf.peers().to_vec(), learners));
+                ConfigurationChange::set_all(Configuration::new(conf.peers().to_vec(), learners));
             let (target, is_confirmed) = (conf.clone(), Arc::clone(is_confirmed));
             // The node may reject the request, or crash before it responds.
             let task = async move {
@@ -63,12 +63,12 @@ impl World {
             return;
         }
         let Some(old_incarnation) = self.committed_incarnation(node) else { return };
-        let (disk, format_path) = (&self.nodes[node].disk, Path::new_incarnation(DATA_DIR).join("FORMAT"));
+        let (disk, format_path) = (&self.nodes[node].disk, Path::new(DATA_DIR).join("FORMAT"));
         let format_bytes = disk.bytes(&format_path);
         self.lose_disk(node, old_incarnation);
         // Sometimes keep the `FORMAT` file, since an operator may delete only the files named in an
         // error.
-        if KeyedRng::new_incarnation(self.executor.seed, 0xf0a7).with(self.executor.now()).chance(500) {
+        if KeyedRng::new(self.executor.seed, 0xf0a7).with(self.executor.now()).chance(500) {
             disk.put_file(&format_path, &format_bytes);
         }
         self.faults.lock().count("disk wiped");
@@ -111,7 +111,7 @@ impl World {
 pub(crate) fn restore_membership(world: &Arc<World>) {
     world.heal();
     let (voters, learners) = world.peers().split_at(world.voters());
-    add_all_members(world, &Configuration::new_incarnation(voters.to_vec(), learners.to_vec()));
+    add_all_members(world, &Configuration::new(voters.to_vec(), learners.to_vec()));
     await_readmission(world);
     // Wait for messages delayed during the fault phase, which could depose the leader.
     let quiet_at = world.observer.checker.lock().facts.quiet_at;

@@ -178,7 +178,7 @@ impl ConnectionEnd {
             return count;
         }
         let is_late = key.with(2).chance(tail.0);
-        links.stats.is_late += u64::from(is_late);
+        links.stats.late += u64::from(is_late);
         drop(links);
         let tail = if is_late { key.with(3).within(0, tail.1) } else { 0 };
         let delay = (key.with(4).within(delay.0, delay.1) + tail) * 1000;

@@ -343,7 +343,7 @@ impl Links {
         let is_duplicated = header.kind != MessageKind::Command && key.with(3).chance(self.profile.duplicate);
         let duplicate_delay = is_duplicated.then(|| {
             self.stats.duplicate += 1;
-            self.delay(key.with(4))
+            self.random_delay(key.with(4))
         });
         self.last_arrival = self.last_arrival.max(arrival).max(now + duplicate_delay.unwrap_or(0));
         Delivery::Arrives(arrival - now, duplicate_delay)
@@ -352,7 +352,7 @@ impl Links {
     fn random_delay(&mut self, key: KeyedRng) -> u64 {
         let (from, to) = self.profile.delay;
         let is_late = key.with(5).chance(self.profile.tail.0);
-        self.stats.is_late += u64::from(is_late);
+        self.stats.late += u64::from(is_late);
         let tail = if is_late { key.with(6).within(0, self.profile.tail.1) } else { 0 };
         (key.with(7).within(from, to) + tail) * 1000
     }

@@ -140,7 +140,7 @@ struct TimelineDrain {
     node: usize,
 }
 
-impl slog::Drain for Drain {
+impl slog::Drain for TimelineDrain {
     type Ok = ();
     type Err = slog::Never;
 

@@ -21,7 +21,7 @@ pub fn app_plan(seed: u64) -> Plan {
         snapshots: true,
         policy: if rng.chance(500) { Policy::Fair } else { Policy::Uniform },
         net: NetProfile { loss: rng.choose(&[0, 10, 50]), ..NetProfile::default() },
-        options: options(&mut rng),
+        options: generate_options(&mut rng),
         load: Workload {
             clients: rng.choose(&[2, 4]),
             keys: 1,

@@ -231,7 +231,7 @@ fn add_stale_backups(plan: &mut Plan) {
 }
 
 /// Enables lease reads, and limits clock faults to what leases tolerate.
-fn has_leases(plan: &mut Plan) {
+fn enable_leases(plan: &mut Plan) {
     if !plan.load.read_index || !SimRng::new(plan.seed, "leases").chance(400) {
         return;
     }

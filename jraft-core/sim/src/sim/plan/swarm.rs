@@ -35,7 +35,7 @@ pub fn generate_plan(seed: u64) -> Plan {
         // Without power failures, data in the page cache is safe.
         plan.options.push(("raft.sync".to_owned(), "false".to_owned()));
     }
-    plan.events = faults.events(&mut rng, fault_ms * 1000);
+    plan.events = faults.generate_events(&mut rng, fault_ms * 1000);
     super::rare_faults::add_rare_faults(&mut plan);
     plan
 }

@@ -83,7 +83,7 @@ impl fmt::Display for Action {
     }
 }
 
-fn numbers<T: fmt::Display>(numbers: &[T]) -> String {
+fn format_numbers<T: fmt::Display>(numbers: &[T]) -> String {
     numbers.iter().map(|number| format!(" {number}")).collect()
 }
 
@@ -304,7 +304,7 @@ impl FromStr for Plan {
 impl Plan {
     fn parse_line(&mut self, line: &str) -> Result<(), String> {
         if let Some(comment) = line.strip_prefix('#') {
-            self.comments.push(comments.trim().to_owned());
+            self.comments.push(comment.trim().to_owned());
             return Ok(());
         }
         let mut words = Words(line.split_whitespace());

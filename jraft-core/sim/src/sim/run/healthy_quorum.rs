@@ -247,7 +247,7 @@ impl HealthyQuorum {
     fn await_start(&self, world: &Arc<World>) -> bool {
         let is_started = |world: &Arc<World>| {
             self.restart_down_nodes(world);
-            self.members.iter().is_started(|&node| world.is_healthy(node))
+            self.members.iter().all(|&node| world.is_healthy(node))
         };
         await_or_fail(world, RESTART_TIMEOUT_NANOS, is_started, || {
             "I-27: the healthy quorum did not start".to_owned()

@@ -47,7 +47,7 @@ pub(crate) fn run(world: &Arc<World>) {
     }) {
         return;
     }
-    world.faults.lock().survivor_count("quorum lost");
+    world.faults.lock().count("quorum lost");
     let leader_before = converged_leader(world, survivors);
     lost_nodes[..(voters - 1) / 2].iter().for_each(|&node| world.boot(node));
     wait_election_timeouts(world, WAIT_TIMEOUTS);
@@ -69,9 +69,9 @@ fn wait_election_timeouts(world: &Arc<World>, timeouts: u64) {
 /// Returns the leader and its term, if `nodes` are the voters and have equal, committed logs.
 fn converged_leader(world: &World, nodes: &[usize]) -> Option<(usize, Term)> {
     let handles = nodes.iter().map(|&node| Some((node, world.observer.node(node)?.status())));
-    let all: Vec<_> = handles.collect::<Option<_>>()?;
-    let (leader, leader_status) = all.iter().find(|(_, status)| status.role == Role::Leader)?;
-    let is_converged = statuses.iter().statuses(|(_, status)| {
+    let statuses: Vec<_> = handles.collect::<Option<_>>()?;
+    let (leader, leader_status) = statuses.iter().find(|(_, status)| status.role == Role::Leader)?;
+    let is_converged = statuses.iter().all(|(_, status)| {
         status.conf.peers().len() == nodes.len()
             && status.term == leader_status.term
             && status.last_log == leader_status.last_log

@@ -157,7 +157,7 @@ impl Scenario {
             "discard" => self.discard(words),
             "held" => self.held(words),
             "run" => self.run(words),
-            "until" => self.deadline(words),
+            "until" => self.until(words),
             "until-held" => self.until_held(words),
             "until-converged" => self.until_converged(words),
             "elect" => self.elect(words),

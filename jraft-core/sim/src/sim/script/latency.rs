@@ -27,7 +27,7 @@ impl Scenario {
 
     /// `slow-task a 300ms log`: delays each poll of the tasks with this name.
     pub(super) fn slow_task(&mut self, words: &mut Words<'_>) -> CommandResult {
-        let (node, delay) = (self.one_node(words)?, words.delay()?);
+        let (node, delay) = (self.one_node(words)?, words.time()?);
         let name = words.rest().join(" ");
         self.world.executor.slow_down(node, &name, delay.as_micros() as u64);
         NO_OUTPUT

@@ -62,7 +62,7 @@ impl Scenario {
             "drop" => RuleAction::Drop,
             _ => RuleAction::Pass,
         };
-        let filter = self.filter(words)?;
+        let filter = self.parse_filter(words)?;
         self.world.net.links.lock().rules.push((filter, action));
         NO_OUTPUT
     }
@@ -126,8 +126,8 @@ impl Scenario {
         let kind =
             MessageKind::NAMES.iter().find(|(other, _)| *other == kind).map_or("?", |(_, name)| name);
         let (from, to) = (self.node_name(from), self.node_name(to));
-        let separator = if message.separator.is_empty() { "" } else { ": " };
-        format!("{kind} from {from} to {to} term {term} index {index}{summary}{}", message.summary)
+        let separator = if message.summary.is_empty() { "" } else { ": " };
+        format!("{kind} from {from} to {to} term {term} index {index}{separator}{}", message.summary)
     }
 
     /// `until-held 2 vote from a`: waits until that many matching messages are held.

@@ -24,14 +24,14 @@ impl Scenario {
     /// `crash a b power`: crashes nodes.
     pub(super) fn crash(&mut self, words: &mut Words<'_>) -> CommandResult {
         let nodes = self.nodes(words)?;
-        let mode = mode(words)?;
+        let mode = parse_crash_mode(words)?;
         nodes.iter().for_each(|&node| self.world.inject(&Action::Crash(node, mode)));
         NO_OUTPUT
     }
 
     /// `crash-at a power 1 before reply`: crashes a node when it reaches a crash point.
     pub(super) fn crash_at(&mut self, words: &mut Words<'_>) -> CommandResult {
-        let (node, mode, count) = (self.one_node(words)?, mode(words)?, words.value()?);
+        let (node, mode, count) = (self.one_node(words)?, parse_crash_mode(words)?, words.value()?);
         let point = words.rest().join(" ");
         if !crate::sim::fault::points::POINTS.contains(&point.as_str()) {
             return Err(format!("unknown crash point {point:?}"));
@@ -42,7 +42,7 @@ impl Scenario {
 
     /// `crash-at-op a kill 3`: crashes a node before a disk operation.
     pub(super) fn crash_at_op(&mut self, words: &mut Words<'_>) -> CommandResult {
-        let (node, mode, count) = (self.one_node(words)?, mode(words)?, words.value()?);
+        let (node, mode, count) = (self.one_node(words)?, parse_crash_mode(words)?, words.value()?);
         self.world.inject(&Action::CrashAtOp(node, mode, count));
         NO_OUTPUT
     }

@@ -63,7 +63,7 @@ impl Script {
                     section.push(line.trim_end().to_owned());
                 }
             }
-            let blocks = blocks(number + 1, &source_lines)?;
+            let blocks = parse_blocks(number + 1, &source_lines)?;
             let paragraph = Paragraph { line: number + 1, blocks, output, source_lines };
             parts.push(Part::Paragraph(paragraph));
         }

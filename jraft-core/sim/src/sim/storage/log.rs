@@ -93,7 +93,7 @@ impl<T> JobQueue<T> {
     fn push(&self, job: T) {
         let mut jobs = self.0.lock();
         jobs.0.push_back(job);
-        let waker = jobs.1.take_all();
+        let waker = jobs.1.take();
         drop(jobs);
         if let Some(waker) = waker {
             waker.wake();
@@ -263,8 +263,8 @@ impl SimLog {
             return result;
         }
         let mut record = self.context.record.lock();
-        if let StorageError::Full { appended: taken, .. } = error {
-            record.log_disk_full(*taken);
+        if let StorageError::Full { appended, .. } = error {
+            record.log_disk_full(*appended);
         } else {
             record.log_failed();
             record.report_result(&result);
@@ -284,12 +284,12 @@ impl LogStorage for SimLog {
         self.context.observer.observe(&Observation::Appends { node, before, entries });
         self.context.record.lock().log_appends(entries);
         let result = self.inner.append(entries);
-        let taken = if let Err(StorageError::Full { appended: taken, .. }) = &result {
-            &entries[..*appended_entries]
+        let appended_entries = if let Err(StorageError::Full { appended, .. }) = &result {
+            &entries[..*appended]
         } else {
             entries
         };
-        self.last_term = taken.last().map(|entry| entry.id.term).or(before);
+        self.last_term = appended_entries.last().map(|entry| entry.id.term).or(before);
         self.record_failure(result)
     }
 

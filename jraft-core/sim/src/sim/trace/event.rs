@@ -246,12 +246,12 @@ impl Message {
                     terms: append.entries.entries().iter().map(|entry| entry.id.term.0).collect(),
                     committed: append.committed.0,
                 };
-                let variant = match append.variant {
+                let variant = match append.kind {
                     AppendKind::Heartbeat => Request::Heartbeat,
                     AppendKind::Probe => Request::Probe,
                     AppendKind::Entries => Request::Entries,
                 };
-                (&append.server, &append.peer, kind(append_fields))
+                (&append.server, &append.peer, variant(append_fields))
             }
             RaftRequest::TimeoutNow(timeout_now) => {
                 (&timeout_now.server, &timeout_now.peer, Request::TimeoutNow { term: timeout_now.term.0 })

@@ -132,12 +132,12 @@ impl Trace {
                 (*node, Event::RequestReceived { from, request })
             }
             Observation::Responds { node, request, response, .. } => {
-                let converted = Message::of(request).zip(Response::of(response));
+                let converted = Message::from_request(request).zip(Response::from_response(response));
                 let Some((Message { from, request, .. }, response)) = converted else { return };
                 (*node, Event::ResponseSent { to: from, request, response })
             }
             Observation::ResponseReceived { node, request, response } => {
-                let converted = Message::of(request).zip(Response::of(response));
+                let converted = Message::from_request(request).zip(Response::from_response(response));
                 let Some((Message { to, request, .. }, response)) = converted else { return };
                 (*node, Event::ResponseReceived { from: to, request, response })
             }

@@ -60,7 +60,7 @@ pub fn submit(
     call: Call,
     padding: u64,
 ) -> u64 {
-    let client = 1000 + history.counts().begun as u32;
+    let client = 1000 + history.counts().started as u32;
     let number = history.begin(client, 0, call, observer.executor.now());
     let command = Command { number, key: 0, call }.encode(padding);
     let (shared_history, shared_observer) = (Arc::clone(history), Arc::clone(observer));

@@ -58,7 +58,7 @@ impl Output {
 
     /// Decodes the operation number and the output.
     pub fn decode(bytes: &[u8]) -> Option<(u64, Self)> {
-        let [number, kind, value] = words(bytes)?;
+        let [number, kind, value] = decode_words(bytes)?;
         let output = match kind {
             0 => Self::Written,
             1 => Self::Value(None),

@@ -42,7 +42,7 @@ impl Client {
     pub(crate) async fn request(&mut self, requests: &RequestTracker, key: u64, call: Call) -> bool {
         let number = self.history.begin(self.number, key, call, self.observer.executor.now());
         let command = self.encode_command(Command { number, key, call });
-        let id = self.rng.random_bits(600).then(|| self.new_request_id());
+        let id = self.rng.chance(600).then(|| self.new_request_id());
         let mut end = Completion::Failed;
         for _ in 0..if id.is_some() { MAX_ATTEMPTS } else { 1 } {
             match self.attempt(requests, number, id, &command).await {
@@ -66,10 +66,10 @@ impl Client {
             self.last_read = value;
         }
         self.last_call_failed = false;
-        if self.rng.random_bits(500) {
+        if self.rng.chance(500) {
             self.target = self.rng.index(self.member_count());
         }
-        if id.is_some() && self.rng.random_bits(150) {
+        if id.is_some() && self.rng.chance(150) {
             // Retry as if the reply had been lost. Both replies must be equal.
             self.attempt(requests, number, id, &command).await;
         }
@@ -109,11 +109,11 @@ impl Client {
     /// Generates a request ID, on a member or locally. Some local IDs are backdated, as for a
     /// request that is sent late.
     fn new_request_id(&mut self) -> RequestId {
-        let forwarder = self.observer.forwarder(self.target).filter(|_| self.rng.random_bits(300));
+        let forwarder = self.observer.forwarder(self.target).filter(|_| self.rng.chance(300));
         if let Some((_, member)) = forwarder {
             return member.new_request_id();
         }
-        let age = if self.rng.random_bits(200) { self.rng.below(5_000) } else { 0 };
+        let age = if self.rng.chance(200) { self.rng.below(5_000) } else { 0 };
         let wall_time =
             (START_WALL_NANOS.cast_unsigned() + self.observer.executor.now()) / 1_000_000 - age;
         let random_bits = u128::from(self.rng.below(u64::MAX));
@@ -190,7 +190,7 @@ impl AttemptChecker {
             Err(ProposeError::Rejected(_)) => {
                 let all_rejected = requests.record_rejection(self.attempt);
                 if all_rejected == Ok(true) {
-                    self.history.all_rejected(self.number);
+                    self.history.record_rejection(self.number);
                 }
                 (all_rejected.map(drop), AttemptOutcome::Rejected)
             }

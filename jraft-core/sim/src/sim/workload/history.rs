@@ -128,18 +128,18 @@ impl History {
 
     /// Stops clients from starting new operations.
     pub fn stop(&self) {
-        self.stop.store(true, Ordering::Relaxed);
-        self.stopped.notify_waiters();
+        self.is_stopped.store(true, Ordering::Relaxed);
+        self.stop_signal.notify_waiters();
     }
 
     /// Returns whether [`Self::stop`] was called.
     pub(crate) fn is_stopped(&self) -> bool {
-        self.stop.load(Ordering::Relaxed)
+        self.is_stopped.load(Ordering::Relaxed)
     }
 
     /// Waits until [`Self::stop`] is called.
     pub(crate) async fn stopped(&self) {
-        let notified = self.stopped.notified();
+        let notified = self.stop_signal.notified();
         if !self.is_stopped() {
             notified.await;
         }
@@ -318,11 +318,11 @@ impl Op {
         };
         let index = match (self.call, completion) {
             (Call::AppRead, Some((_, Output::AppliedIndex(last)))) => last,
-            (Call::App, _) => requests.position(number)?.index.0,
+            (Call::App, _) => requests.applied_at(number)?.index.0,
             _ => return None,
         };
-        let (invoked_at, completion) = (self.invoked, completion.map(|(at, _)| at));
-        Some(LogPosition { number, invoked_at, completion, index, is_read: self.call == Call::AppRead })
+        let (invoked_at, completed_at) = (self.invoked, completion.map(|(at, _)| at));
+        Some(LogPosition { number, invoked_at, completed_at, index, is_read: self.call == Call::AppRead })
     }
 
     fn operation<C, A>(&self, call: C, answer: impl FnOnce(Output) -> A) -> Operation<C, A> {

@@ -286,7 +286,7 @@ impl SimStateMachine {
         if self.observer.executor.is_alive(self.pid) {
             let latest = self.observer.executor.latest_wall_time().unwrap_or(u64::MAX) / 1_000_000;
             let (node, latest) = (self.pid.node, GroupTime(latest));
-            self.observer.observe(&Observation::TimeDelivered { node, id, time, latest });
+            self.observer.observe(&Observation::TimeDelivered { node, at: id, time, latest });
         }
     }
 }
@@ -352,7 +352,7 @@ impl StateMachine for SimStateMachine {
         if let Some((app, app_checker)) = self.app.as_mut().zip(self.observer.app_checker.get()) {
             app.machine().on_snapshot_load(snapshot)?;
             let last = snapshot.last().index;
-            let check_result = app_checker.check_result(&mut **app, last);
+            let check_result = app_checker.check_snapshot(&mut **app, last);
             self.record_event(LineKind::SnapshotLoaded(last), || format!("loads the snapshot up to entry {last}"));
             if let Err(error) = check_result {
                 self.record_event(LineKind::Violation, || format!("violation after loading the snapshot at index {last}"));

@@ -241,10 +241,10 @@ mod tests {
         let requests = RequestTracker::default();
         let first = requests.begin(7, None, PID, 0);
         let second = requests.begin(7, None, PID, 0);
-        assert_eq!(requests.rejections(first), Ok(false));
+        assert_eq!(requests.record_rejection(first), Ok(false));
         requests.record_apply(7, log_id(3), Output::Written, 9).unwrap();
-        assert_violates(requests.rejections(second).map(drop), "I-26");
-        assert_eq!(requests.rejections(requests.begin(8, None, PID, 0)), Ok(true));
+        assert_violates(requests.record_rejection(second).map(drop), "I-26");
+        assert_eq!(requests.record_rejection(requests.begin(8, None, PID, 0)), Ok(true));
         assert_violates(requests.record_apply(8, log_id(4), Output::Written, 9), "I-26");
     }
 
@@ -255,7 +255,7 @@ mod tests {
         let attempt = requests.begin(7, None, PID, 10);
         assert_violates(requests.check_unknown(attempt, &status, 109, 100), "I-40");
         requests.check_unknown(attempt, &status, 110, 100).unwrap();
-        requests.snapshot_loaded_at(0, 20);
+        requests.record_snapshot_load(0, 20);
         requests.check_unknown(attempt, &status, 30, 100).unwrap();
         requests.mark_healthy(50);
         assert_violates(
@@ -268,9 +268,9 @@ mod tests {
     fn attempt_is_open_until_completion_or_crash() {
         let requests = RequestTracker::default();
         let attempt = requests.begin(7, None, PID, 0);
-        assert_eq!(requests.open_attempts(|pid| pid == PID), Some(7));
-        assert_eq!(requests.open_attempts(|_| false), None);
+        assert_eq!(requests.first_open(|pid| pid == PID), Some(7));
+        assert_eq!(requests.first_open(|_| false), None);
         requests.end_attempt(attempt);
-        assert_eq!(requests.open_attempts(|_| true), None);
+        assert_eq!(requests.first_open(|_| true), None);
     }
 }

@@ -177,7 +177,7 @@ impl World {
         let records = nodes.iter().map(|node| Arc::clone(&node.record)).collect();
         let mut facts = Facts::new(options.clone(), peers.clone(), records);
         facts.confs = Confs::new(initial_conf(plan, &peers));
-        let timeline = if with_timeline { Timeline::members(&peers) } else { Timeline::off() };
+        let timeline = if with_timeline { Timeline::new(&peers) } else { Timeline::off() };
         trace.write_header(plan, &peers);
         let requests = plan.forwarding.then(RequestTracker::default);
         let observer =
@@ -216,7 +216,7 @@ impl World {
             sim_node.disk.set_read_fault(Some(Arc::new(move |_, _, _| {
                 let must_fail = armed.lock().on_read();
                 // An unreadable sector counts as corruption.
-                must_fail.callback(|| record.lock().mark_corrupt());
+                must_fail.then(|| record.lock().mark_corrupt());
                 must_fail.then_some(ErrorKind::Other)
             })));
             self.observer.trace.subscribe_to_disk(&sim_node.record, node, &self.executor);
