@@ -119,7 +119,11 @@ fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
 
 /// Returns the apply context of the step at `step_index`.
 fn apply_context(step_index: usize, time: GroupTime, version: u32) -> ApplyContext {
-    ApplyContext::new(LogId { index: LogIndex(step_index as u64 + 1), term: Term(1) }, time, version)
+    ApplyContext::new(
+        LogId { index: LogIndex(step_index as u64 + 1), term: Term(1) },
+        time,
+        version,
+    )
 }
 
 /// Applies generated commands and records the results.
@@ -136,7 +140,8 @@ fn record<A: App>(mut app: A, mut generate: impl FnMut(&mut SimRng) -> A::Cmd) -
         let bytes = encode(&cmd);
         app.on_time(&apply_context(steps.len(), time, A::VERSION));
         let reply = encode(&app.apply(cmd));
-        let state = (number % SNAPSHOT_INTERVAL == 0 && number < COMMAND_COUNT).then(|| encode(&app));
+        let state =
+            (number % SNAPSHOT_INTERVAL == 0 && number < COMMAND_COUNT).then(|| encode(&app));
         steps.push(Step { time, command: Some((bytes, reply)), state });
     }
     Recording { version: A::VERSION, steps }
@@ -170,12 +175,15 @@ fn replay<A: App>(recording: &Recording, first_step: usize, mut app: A) -> Resul
         app.on_time(&apply_context(step_index, step.time, recording.version));
         let Some((command, reply)) = &step.command else { continue };
         let command_text = Value::read(command)?;
-        let cmd = decode(command)
-            .map_err(|error| format!("cannot decode the recorded command {command_text}: {error}"))?;
-        let decoded_reply: A::Out = decode(reply)
-            .map_err(|error| format!("cannot decode the recorded reply to {command_text}: {error}"))?;
+        let cmd = decode(command).map_err(|error| {
+            format!("cannot decode the recorded command {command_text}: {error}")
+        })?;
+        let decoded_reply: A::Out = decode(reply).map_err(|error| {
+            format!("cannot decode the recorded reply to {command_text}: {error}")
+        })?;
         let (recorded, expected) = (Value::read(reply)?, Value::read(&encode(&decoded_reply))?);
-        let actual = without_new_fields(&recorded, &expected, Value::read(&encode(&app.apply(cmd)))?);
+        let actual =
+            without_new_fields(&recorded, &expected, Value::read(&encode(&app.apply(cmd)))?);
         if let Some(difference) = expected.difference(&actual) {
             return Err(format!(
                 "the reply to the recorded command {command_text} changed{}{difference}; make new \
@@ -213,7 +221,9 @@ fn without_new_fields(recorded: &Value, expected: &Value, actual: Value) -> Valu
             let items = actual.into_iter().zip(recorded.iter().zip(expected));
             Value::List(
                 items
-                    .map(|(actual, (recorded, expected))| without_new_fields(recorded, expected, actual))
+                    .map(|(actual, (recorded, expected))| {
+                        without_new_fields(recorded, expected, actual)
+                    })
                     .collect(),
             )
         }

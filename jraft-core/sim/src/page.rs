@@ -4,7 +4,7 @@ use std::fmt::{Display, Write as _};
 
 use jraft_core::PeerId;
 
-use crate::rows::{MemberState, RowKind, Row, headlines};
+use crate::rows::{MemberState, Row, RowKind, headlines};
 use crate::sim::plan::Plan;
 
 /// Maximum number of rows. Earlier rows are omitted. Detail rows have a separate limit of the same
@@ -57,7 +57,8 @@ impl Page<'_> {
     fn append_table(&self, page: &mut String) {
         let (mut detail_count, mut other_count) = (0, 0);
         let mut is_shown = |row: &Row| {
-            let count = if row.kind == RowKind::Detail { &mut detail_count } else { &mut other_count };
+            let count =
+                if row.kind == RowKind::Detail { &mut detail_count } else { &mut other_count };
             *count += 1;
             *count <= MAX_ROWS
         };
@@ -65,7 +66,10 @@ impl Page<'_> {
             self.rows.iter().enumerate().rev().filter(|(_, row)| is_shown(row)).collect();
         visible_rows.reverse();
         if other_count > MAX_ROWS {
-            append(page, format_args!("<p>The first {} rows are omitted.</p>\n", other_count - MAX_ROWS));
+            append(
+                page,
+                format_args!("<p>The first {} rows are omitted.</p>\n", other_count - MAX_ROWS),
+            );
         }
         page.push_str("<table>\n<thead><tr><th>ms</th>");
         for (node, name) in self.names.iter().enumerate() {
@@ -115,7 +119,10 @@ const fn state_class(state: MemberState) -> &'static str {
 
 fn append_row(page: &mut String, row_index: usize, row: &Row) {
     let class = css_class(row.kind);
-    append(page, format_args!("<tr class=\"{class}\" id=\"{row_index}\"><td>{}</td>", format_millis(row.at)));
+    append(
+        page,
+        format_args!("<tr class=\"{class}\" id=\"{row_index}\"><td>{}</td>", format_millis(row.at)),
+    );
     if let Some(text) = &row.global {
         let (columns, text) = (row.cells.len(), escape_html(text));
         return append(
@@ -124,13 +131,13 @@ fn append_row(page: &mut String, row_index: usize, row: &Row) {
         );
     }
     for (node, (state, cell)) in row.states.iter().zip(&row.cells).enumerate() {
-let role = state_class(*state);
+        let role = state_class(*state);
         let Some(text) = cell else {
             append(page, format_args!("<td class=\"{role}\"></td>"));
             continue;
         };
         let shows_delay = row.kind == RowKind::Command && row.first_node != Some(node);
-let delay_class = if shows_delay { " late" } else { "" };
+        let delay_class = if shows_delay { " late" } else { "" };
         append(
             page,
             format_args!(
@@ -199,7 +206,10 @@ mod tests {
 
     #[test]
     fn details_do_not_displace_other_rows() {
-        let mut lines = vec![(Some(0), LineKind::Started { epoch: 1 }, "starts, process 1"), (Some(0), LineKind::Crashed(CrashMode::Kill), "crashes: kill")];
+        let mut lines = vec![
+            (Some(0), LineKind::Started { epoch: 1 }, "starts, process 1"),
+            (Some(0), LineKind::Crashed(CrashMode::Kill), "crashes: kill"),
+        ];
         lines.resize(MAX_ROWS + 100, (Some(1), LineKind::Detail, "-> Vote"));
         let text = render(&lines);
         assert!(text.contains(">killed</td>") && !text.contains("omitted"));

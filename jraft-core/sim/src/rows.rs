@@ -90,7 +90,8 @@ pub(crate) fn build_rows(lines: &[Line], member_count: usize) -> Vec<Row> {
 /// Returns the latest important rows with their positions: leader changes, faults and the
 /// violation.
 pub(crate) fn headlines(rows: &[Row]) -> Vec<(usize, &Row)> {
-    let has_node_violation = rows.iter().any(|row| row.kind == RowKind::Violation && row.global.is_none());
+    let has_node_violation =
+        rows.iter().any(|row| row.kind == RowKind::Violation && row.global.is_none());
     let is_headline = |row: &Row| match row.kind {
         RowKind::Milestone | RowKind::Fault => true,
         RowKind::Violation => row.global.is_none() || !has_node_violation,
@@ -120,7 +121,9 @@ impl<'a> RowBuilder<'a> {
         let Some(node) = line.node else {
             let (mut kind, text) = describe_global(line);
             // Hide the end of the faults if there were none.
-            if line.kind == LineKind::Healed && self.rows.iter().all(|row| row.kind != RowKind::Fault) {
+            if line.kind == LineKind::Healed
+                && self.rows.iter().all(|row| row.kind != RowKind::Fault)
+            {
                 kind = RowKind::Detail;
             }
             return self.push(line.at, kind, None, text);
@@ -203,15 +206,17 @@ fn describe_action(action: &Action) -> (RowKind, String) {
         | Action::Blackout(_) => (RowKind::Detail, action.to_string()),
         Action::Isolate(node) => (RowKind::Fault, format!("node {node} is isolated")),
         Action::Heal => (RowKind::Fault, "all partitions are healed".to_owned()),
-        Action::Pause(node, micros) => {
-            (RowKind::Fault, format!("the process of node {node} is paused for {} ms", micros / 1000))
-        }
+        Action::Pause(node, micros) => (
+            RowKind::Fault,
+            format!("the process of node {node} is paused for {} ms", micros / 1000),
+        ),
         Action::Transfer(node) => {
             (RowKind::Milestone, format!("leadership transfer to node {node} is requested"))
         }
-        Action::AdvanceToWakeup => {
-            (RowKind::Milestone, "all clocks jump to the next `wake_at`, if there is one".to_owned())
-        }
+        Action::AdvanceToWakeup => (
+            RowKind::Milestone,
+            "all clocks jump to the next `wake_at`, if there is one".to_owned(),
+        ),
         _ => (RowKind::Fault, format!("fault: {action}")),
     }
 }
@@ -268,7 +273,9 @@ const fn state_after(kind: &LineKind) -> Option<MemberState> {
         LineKind::RoleChanged(Role::Candidate, _) => Some(MemberState::Candidate),
         LineKind::RoleChanged(Role::Follower | Role::Uninitialized, _)
         | LineKind::Started { .. } => Some(MemberState::Follower),
-        LineKind::StartFailed | LineKind::Shutdown | LineKind::Crashed(_) => Some(MemberState::Down),
+        LineKind::StartFailed | LineKind::Shutdown | LineKind::Crashed(_) => {
+            Some(MemberState::Down)
+        }
         _ => None,
     }
 }
@@ -297,8 +304,10 @@ mod tests {
 
     #[test]
     fn merges_consecutive_identical_events() {
-        let entry_2 = |ms, node| line(ms, node, LineKind::Applied(LogIndex(2)), "entry 2: 7 → true");
-        let entry_3 = |ms, node| line(ms, node, LineKind::Applied(LogIndex(3)), "entry 3: 8 → true");
+        let entry_2 =
+            |ms, node| line(ms, node, LineKind::Applied(LogIndex(2)), "entry 2: 7 → true");
+        let entry_3 =
+            |ms, node| line(ms, node, LineKind::Applied(LogIndex(3)), "entry 3: 8 → true");
         let rows = render(&[
             started(0, 1),
             started(1, 1),
@@ -321,7 +330,8 @@ mod tests {
     #[test]
     fn shows_crash_in_node_column() {
         let killed = |node| line(0, node, LineKind::Crashed(CrashMode::Kill), "crashes: kill");
-        let blackout = line(0, None, LineKind::Action(Action::Blackout(CrashMode::Kill)), "blackout");
+        let blackout =
+            line(0, None, LineKind::Action(Action::Blackout(CrashMode::Kill)), "blackout");
         let lines = [started(0, 1), started(1, 1), blackout, killed(0), killed(1), started(1, 2)];
         let rows = build_rows(&lines, 2);
         let headlines: Vec<String> =

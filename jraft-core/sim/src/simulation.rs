@@ -53,7 +53,9 @@ impl<A: App> Sim<A> {
         init: impl Fn() -> A + Send + Sync + 'static,
         generate: impl Fn(&mut SimRng) -> A::Cmd + Send + Sync + 'static,
     ) -> Self {
-        Self::with_spec_builder(|invariants| app_spec(init, Clients::Generate(Box::new(generate)), invariants))
+        Self::with_spec_builder(|invariants| {
+            app_spec(init, Clients::Generate(Box::new(generate)), invariants)
+        })
     }
 
     /// Creates a simulation of an [`App`] whose clients run your code against an [`AppHandle`].
@@ -273,7 +275,12 @@ fn extract_violation(report: Report) -> Option<Violation> {
 }
 
 /// Minimizes the plan in at most `max_runs` runs, then reruns it to record a timeline.
-fn minimize_failure(spec: &Arc<AppSpec>, plan: &plan::Plan, first_violation: Violation, max_runs: usize) -> Failure {
+fn minimize_failure(
+    spec: &Arc<AppSpec>,
+    plan: &plan::Plan,
+    first_violation: Violation,
+    max_runs: usize,
+) -> Failure {
     let run_one = |plan: &plan::Plan, with_timeline| {
         run_plans(spec, std::slice::from_ref(plan), with_timeline).remove(0)
     };
@@ -374,6 +381,9 @@ mod tests {
                 .as_ref()
                 .is_some_and(|violation| violation.starts_with("reply divergence: "))
         );
-        assert_eq!((&first_violation.violation, first_violation.digest), (&second.violation, second.digest));
+        assert_eq!(
+            (&first_violation.violation, first_violation.digest),
+            (&second.violation, second.digest)
+        );
     }
 }

@@ -75,15 +75,17 @@ impl Value {
         let inner = match (self, other) {
             (Self::Map(a), Self::Map(b)) if a.len() == b.len() => {
                 let has_same_keys = a.iter().zip(b).all(|(a, b)| a.0 == b.0);
-                has_same_keys.then(|| a.iter().zip(b).find_map(|(a, b)| nested_difference(a.0.to_unquoted_string(), &a.1, &b.1)))
+                has_same_keys.then(|| {
+                    a.iter()
+                        .zip(b)
+                        .find_map(|(a, b)| nested_difference(a.0.to_unquoted_string(), &a.1, &b.1))
+                })
             }
             (Self::List(a), Self::List(b)) if a.len() == b.len() => {
                 let items = (0..).zip(a.iter().zip(b));
-                Some(
-                    items
-                        .into_iter()
-                        .find_map(|(index, (a, b)): (usize, _)| nested_difference(index.to_string(), a, b)),
-                )
+                Some(items.into_iter().find_map(|(index, (a, b)): (usize, _)| {
+                    nested_difference(index.to_string(), a, b)
+                }))
             }
             _ => None,
         };
@@ -129,7 +131,12 @@ impl fmt::Display for Value {
                 _ => {
                     f.write_str("{")?;
                     for (index, (key, value)) in items.iter().enumerate() {
-                        write!(f, "{}{}: {value}", if index > 0 { ", " } else { "" }, key.to_unquoted_string())?;
+                        write!(
+                            f,
+                            "{}{}: {value}",
+                            if index > 0 { ", " } else { "" },
+                            key.to_unquoted_string()
+                        )?;
                     }
                     f.write_str("}")
                 }
@@ -239,8 +246,9 @@ mod tests {
 
     #[test]
     fn ignores_order_of_sets_and_maps() {
-        let pairs =
-            |elements: [(u8, u8); 2]| Value::sorted_map(elements.into_iter().map(|(a, b)| (value(a), value(b))));
+        let pairs = |elements: [(u8, u8); 2]| {
+            Value::sorted_map(elements.into_iter().map(|(a, b)| (value(a), value(b))))
+        };
         assert_eq!(pairs([(1, 2), (3, 4)]).digest(), pairs([(3, 4), (1, 2)]).digest());
         assert_ne!(value([1, 2]).digest(), value([2, 1]).digest());
         assert_eq!(value([[1, 2]]).without_order(), value([[2, 1]]).without_order());

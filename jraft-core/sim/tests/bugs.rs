@@ -53,8 +53,12 @@ impl App for Bank {
         self.recipients.insert(from, to);
         self.senders.insert(from);
         match bug {
-            InjectedBug::ReadsClock => self.last_value = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs(),
-            InjectedBug::UsesHashMapOrder => self.last_value = *self.recipients.keys().next().unwrap(),
+            InjectedBug::ReadsClock => {
+                self.last_value = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs()
+            }
+            InjectedBug::UsesHashMapOrder => {
+                self.last_value = *self.recipients.keys().next().unwrap()
+            }
             InjectedBug::UsesSkippedField => {
                 self.transfer_count += 1;
                 self.last_value = self.transfer_count;
@@ -168,19 +172,25 @@ impl App for Seats {
 }
 
 fn run_seats(never_expires: bool, skips_wakeup: bool) {
-    Sim::new(move || Seats { never_expires, skips_wakeup, ..Seats::default() }, |rng| rng.below(20))
-        .always("expired seats are released", |seats| {
-            seats.reservations.values().all(|expiry| *expiry > seats.now)
-        })
-        .run();
+    Sim::new(
+        move || Seats { never_expires, skips_wakeup, ..Seats::default() },
+        |rng| rng.below(20),
+    )
+    .always("expired seats are released", |seats| {
+        seats.reservations.values().all(|expiry| *expiry > seats.now)
+    })
+    .run();
 }
 
 #[test]
 #[ignore = "slow in a debug build"]
 fn advances_time_to_wakeups() {
     run_seats(false, false);
-    for (skips_wakeup, prefix) in [(false, "repeated wakeup: "), (true, "expired seats are released: ")] {
-        let panic = catch_unwind(|| run_seats(true, skips_wakeup)).expect_err("the bug must be detected");
+    for (skips_wakeup, prefix) in
+        [(false, "repeated wakeup: "), (true, "expired seats are released: ")]
+    {
+        let panic =
+            catch_unwind(|| run_seats(true, skips_wakeup)).expect_err("the bug must be detected");
         let message = panic.downcast::<String>().expect("the panic payload must be a string");
         assert!(message.starts_with(prefix), "{message}");
     }

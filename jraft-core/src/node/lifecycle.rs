@@ -226,7 +226,7 @@ impl NodeImpl {
         let (sender, receiver) = oneshot::channel();
         self.fsm.push(FsmCommand::Shutdown(sender));
         self.wait_during_shutdown("the state machine", async { drop(receiver.await) }).await;
-        sim_point!("machine stopped");
+        sim_point!("state machine stopped");
         self.warn_if_unapplied();
         self.fsm.thread.close();
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use jraft_core::admin::{Cause, Diagnosis, Record, explain, explain_no_leader};
 
 use super::net::links::NetProfile;
-use super::plan::{Action, CrashMode, Workload, Plan};
+use super::plan::{Action, CrashMode, Plan, Workload};
 use super::rng::{KeyedRng, SimRng};
 use super::run::HookGuard;
 use super::trace::Trace;
@@ -144,7 +144,8 @@ fn generate_plan(seed: u64, fault: Fault, rng: &mut SimRng) -> Plan {
     // A full disk has no effect on an idle group, so that fault needs client load.
     let is_idle = fault != Fault::FillDisk && rng.chance(500);
     let think = if is_idle { (300_000, 900_000) } else { (5_000, 20_000) };
-    let load = Workload { clients: rng.choose(&[1, 3]), think, payload: 300, ..Plan::default().load };
+    let load =
+        Workload { clients: rng.choose(&[1, 3]), think, payload: 300, ..Plan::default().load };
     let drifts = (0..nodes).map(|_| rng.within(0, 2000) as i64 - 1000).collect();
     // A connection cannot be established over a one-way link, so with the real transport a leader
     // that cannot send could not receive either.
@@ -166,7 +167,9 @@ fn depose_leader(world: &Arc<World>, fault: Fault, rng: &mut SimRng) -> Result<D
         // Let the first entry replicate. With empty logs, the others would wait for all members.
         world.run_until(world.executor.now() + timeout, |_| false);
         world.inject(&Action::Crash(0, CrashMode::Kill));
-        world.run_until(world.executor.now() + 20 * timeout, |world| current_leader(world).is_some());
+        world.run_until(world.executor.now() + 20 * timeout, |world| {
+            current_leader(world).is_some()
+        });
     }
     let fault_at = world.executor.now() + 3 * timeout + rng.within(0, SECOND);
     world.run_until(fault_at, |_| false);
@@ -176,16 +179,20 @@ fn depose_leader(world: &Arc<World>, fault: Fault, rng: &mut SimRng) -> Result<D
     for action in fault_actions(fault, old_leader, world, rng) {
         world.inject(&action);
     }
-    let has_new_leader = |world: &Arc<World>| current_leader(world).is_some_and(|new_leader| new_leader != old_leader);
+    let has_new_leader = |world: &Arc<World>| {
+        current_leader(world).is_some_and(|new_leader| new_leader != old_leader)
+    };
     world.run_until(world.executor.now() + 15 * timeout, has_new_leader);
     // Some symptoms, such as an unresponsive member, are recorded later.
     world.run_until(world.executor.now() + 2 * timeout, |_| false);
     let expected_no_leader = (fault == Fault::KillOthers).then_some(Cause::NoQuorum);
-    let reported_no_leader = explain_no_leader(&collect_records(world)).map(|diagnosis| diagnosis.code);
+    let reported_no_leader =
+        explain_no_leader(&collect_records(world)).map(|diagnosis| diagnosis.code);
     world.heal();
     world.run_until(world.executor.now() + 3 * timeout, |_| false);
-    let reported =
-        explain(&collect_records(world)).into_iter().find(|diagnosis| diagnosis.at + 500 >= fault_ms);
+    let reported = explain(&collect_records(world))
+        .into_iter()
+        .find(|diagnosis| diagnosis.at + 500 >= fault_ms);
     Ok((reported, [expected_no_leader, reported_no_leader]))
 }
 

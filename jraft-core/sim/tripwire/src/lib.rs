@@ -73,7 +73,8 @@ mod overrides {
         if let Some(seed) = SEED.get() {
             // SAFETY: the caller guarantees that `buffer` points to `length` writable bytes.
             let buffer = unsafe { std::slice::from_raw_parts_mut(buffer.cast::<u8>(), length) };
-            buffer.iter_mut()
+            buffer
+                .iter_mut()
                 .zip(seed.to_le_bytes().iter().cycle())
                 .for_each(|(to, from)| *to = *from);
             return length as isize;
@@ -137,7 +138,10 @@ mod tests {
         );
         // Hash map keys are generated once per thread.
         let thread = std::thread::spawn(|| access_during(|| drop(std::hash::RandomState::new())));
-        assert_eq!(thread.join().expect("the thread must not panic"), Some("the entropy of the operating system"));
+        assert_eq!(
+            thread.join().expect("the thread must not panic"),
+            Some("the entropy of the operating system")
+        );
     }
 
     #[test]
@@ -166,7 +170,9 @@ mod tests {
     #[test]
     fn overrides_return_real_results() {
         let start = Instant::now();
-        let wall = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).expect("the clock must be after the Unix epoch");
+        let wall = SystemTime::now()
+            .duration_since(SystemTime::UNIX_EPOCH)
+            .expect("the clock must be after the Unix epoch");
         assert!(
             wall > Duration::from_secs(1_700_000_000) && start.elapsed() < Duration::from_secs(60)
         );

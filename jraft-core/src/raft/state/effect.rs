@@ -124,7 +124,7 @@ impl Effect {
             Self::Send { .. } => ("before send", "after send"),
             Self::SendSnapshot { .. } => ("before send snapshot", "after send snapshot"),
             Self::SaveState(_) | Self::LoadState(_) | Self::StopFetch(_) | Self::Snapshot(..) => {
-                ("before snapshot work", "after snapshot work")
+                ("before snapshot effect", "after snapshot effect")
             }
             Self::RespondSnapshot { .. } => ("before respond snapshot", "after respond snapshot"),
             Self::Respond { .. } => ("before respond", "after respond"),
@@ -133,7 +133,7 @@ impl Effect {
             Self::Compact { .. } => ("before compact", "after compact"),
             Self::Reply { .. } | Self::ReplyHeartbeat { .. } => ("before reply", "after reply"),
             Self::Commit { .. } => ("before commit", "after commit"),
-            Self::Fsm(_) => ("before notice", "after notice"),
+            Self::Fsm(_) => ("before fsm notice", "after fsm notice"),
             Self::Accepted(_) => ("before accepted", "after accepted"),
             Self::Rejected { .. } => ("before rejected", "after rejected"),
             Self::OrphanPending { .. } => ("before orphan pending", "after orphan pending"),

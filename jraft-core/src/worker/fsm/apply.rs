@@ -138,9 +138,9 @@ impl FsmWorker {
         };
         let is_past_deadline = || host.is_past_deadline();
         let mut entries = Entries::new(run, &mut slots, &mut publish, &is_past_deadline);
-        sim_point!("before batch");
+        sim_point!("before apply batch");
         let result = self.call("on_apply", |machine| machine.on_apply(&mut entries));
-        sim_point!("after batch");
+        sim_point!("after apply batch");
         let yielded = entries.last_yielded();
         let remaining = entries.len();
         let yielded = yielded.map_or(applied_before, |id| id.index);

@@ -268,7 +268,7 @@ impl FsmWorker {
                 return;
             }
             for callback in entry.remove() {
-                sim_point!("before waiter");
+                sim_point!("before apply waiter");
                 let result = result.clone();
                 self.catch_panic(|| callback(result));
             }

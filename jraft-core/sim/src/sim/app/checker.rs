@@ -145,7 +145,8 @@ impl AppChecker {
     /// Creates the checker for one run.
     pub fn new(spec: &Arc<AppSpec>) -> Self {
         let app = Some((spec.init)());
-        let reference = ReferenceInstance { app, steps: Vec::new(), outcomes: BTreeMap::new(), wakeups: 0 };
+        let reference =
+            ReferenceInstance { app, steps: Vec::new(), outcomes: BTreeMap::new(), wakeups: 0 };
         Self {
             spec: Arc::clone(spec),
             reference: Mutex::new(reference),
@@ -196,7 +197,8 @@ impl AppChecker {
         let [actual_reply, expected_reply] = [&outcome, &expected].map(|result| &result.reply);
         let display = self.spec.display;
         if actual_reply != expected_reply && display(actual_reply) != display(expected_reply) {
-            let [actual_reply, expected_reply] = [actual_reply, expected_reply].map(|reply| display(reply));
+            let [actual_reply, expected_reply] =
+                [actual_reply, expected_reply].map(|reply| display(reply));
             return Err(add_context(format!(
                 "reply divergence: members replied {actual_reply} and {expected_reply} to the same \
                  command; check for `HashMap` iteration order and for fields missing from \
@@ -213,11 +215,14 @@ impl AppChecker {
     /// # Errors
     /// Returns a description of the violation if they differ or an invariant does not hold.
     pub fn check_snapshot(&self, app: &mut dyn AppUnderTest, last: LogIndex) -> Result<(), String> {
-        let add_context = |error: String| format!("{error}, after loading the snapshot at index {last}");
+        let add_context =
+            |error: String| format!("{error}, after loading the snapshot at index {last}");
         let state = check_state(app).map_err(add_context)?;
         let expected =
             self.reference.lock().outcomes.range(..=(last, true)).next_back().map(|entry| *entry.0);
-        expected.map_or(Ok(()), |position| self.compare_state(app, state, position)).map_err(add_context)
+        expected
+            .map_or(Ok(()), |position| self.compare_state(app, state, position))
+            .map_err(add_context)
     }
 
     /// Returns the reference instance's result for `step`. The reference instance executes the step
@@ -260,7 +265,9 @@ impl AppChecker {
         let actual = app.value().map(|value| value.without_order());
         let difference = actual.and_then(|actual| {
             let replays = (0..MAX_REPLAYS).map_while(|_| self.replay(position)?.value());
-            replays.map(|replayed| replayed.without_order()).find_map(|replayed| actual.difference(&replayed))
+            replays
+                .map(|replayed| replayed.without_order())
+                .find_map(|replayed| actual.difference(&replayed))
         });
         let difference = difference.map(|path| format!(" ({})", path.trim_start_matches(": ")));
         Err(format!(
@@ -302,7 +309,9 @@ pub fn hash_bytes(bytes: &[u8]) -> u64 {
 fn execute(app: &mut dyn AppUnderTest, step: &Step) -> Result<Outcome, String> {
     let wakeup = app.wake_at();
     let result = catch_unwind(AssertUnwindSafe(|| match step {
-        Step::Command(context, command) => apply_standalone(app.machine(), *context, command.clone()),
+        Step::Command(context, command) => {
+            apply_standalone(app.machine(), *context, command.clone())
+        }
         Step::Time(context) => {
             app.machine().on_time(context);
             Ok(Bytes::new())
@@ -336,7 +345,10 @@ fn execute(app: &mut dyn AppUnderTest, step: &Step) -> Result<Outcome, String> {
 fn check_state(app: &mut dyn AppUnderTest) -> Result<AppHash, String> {
     app.check_state().map_err(|invariant| match app.value() {
         Some(state) => {
-            format!("{invariant}: invariant violated in state {}", truncate_state(&state.to_string()))
+            format!(
+                "{invariant}: invariant violated in state {}",
+                truncate_state(&state.to_string())
+            )
         }
         None => format!("{invariant}: invariant violated"),
     })

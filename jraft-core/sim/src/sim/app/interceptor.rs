@@ -9,15 +9,15 @@ use jraft_core::task::{RawHandle, RawProposal};
 use jraft_core::{ProposeError, Rejection, RequestId};
 use parking_lot::Mutex;
 
+use super::checker::hash_bytes;
 use crate::checks::linear::Completion;
 use crate::sim::executor::ProcessId;
 use crate::sim::observer::Observer;
+use crate::sim::observer::columns::LineKind;
 use crate::sim::workload::command::{Call, Command, Output};
 use crate::sim::workload::forwarding::{AttemptChecker, AttemptOutcome};
 use crate::sim::workload::history::History;
 use crate::sim::workload::requests::Attempt;
-use super::checker::hash_bytes;
-use crate::sim::observer::columns::LineKind;
 
 /// The interceptor of one client.
 #[derive(Clone)]
@@ -40,8 +40,12 @@ impl Interceptor {
     /// Counts a call, and panics in a busy loop, which would hang the simulation.
     fn count_call(&self) {
         let (poll, mut calls_in_poll) = (self.observer.executor.polls(), self.calls_in_poll.lock());
-        *calls_in_poll = if calls_in_poll.0 == poll { (poll, calls_in_poll.1 + 1) } else { (poll, 1) };
-        assert!(calls_in_poll.1 < MAX_CALLS_PER_POLL, "{MAX_CALLS_PER_POLL} calls without yielding");
+        *calls_in_poll =
+            if calls_in_poll.0 == poll { (poll, calls_in_poll.1 + 1) } else { (poll, 1) };
+        assert!(
+            calls_in_poll.1 < MAX_CALLS_PER_POLL,
+            "{MAX_CALLS_PER_POLL} calls without yielding"
+        );
     }
 
     fn begin_operation(&self, call: Call) -> u64 {
@@ -49,18 +53,25 @@ impl Interceptor {
     }
 
     /// Waits for the result of a proposal, passes it to the client, and checks it.
-    async fn await_result(self, proposal: RawProposal, pending: PendingProposal, callback: ProposalCallback) {
+    async fn await_result(
+        self,
+        proposal: RawProposal,
+        pending: PendingProposal,
+        callback: ProposalCallback,
+    ) {
         let Self { observer, history, pid, client, member, .. } = self;
         let PendingProposal { number, attempt, has_id } = pending;
         let result = proposal.with_index().await;
         let now = observer.executor.now();
         if let Err(error) = &result {
-            observer
-                .timeline
-                .record_event(now, Some(pid.node), LineKind::Other, || format!("client {client} receives an error: {error}"));
+            observer.timeline.record_event(now, Some(pid.node), LineKind::Other, || {
+                format!("client {client} receives an error: {error}")
+            });
         }
         let outcome = result.clone().map(|(reply, at)| (Output::app_reply(&reply), at));
-        observer.executor.add_to_digest(outcome.as_ref().map_or(0, |(answer, _)| hash_bytes(answer)));
+        observer
+            .executor
+            .add_to_digest(outcome.as_ref().map_or(0, |(answer, _)| hash_bytes(answer)));
         callback(outcome);
         if has_id && result.as_ref().is_err_and(is_client_error) {
             return observer.requests.iter().for_each(|requests| requests.end_attempt(attempt));
@@ -92,7 +103,13 @@ struct PendingProposal {
 }
 
 impl ClientInterceptor for Interceptor {
-    fn propose(&self, id: Option<RequestId>, command: &[u8], version: u32, callback: ProposalCallback) {
+    fn propose(
+        &self,
+        id: Option<RequestId>,
+        command: &[u8],
+        version: u32,
+        callback: ProposalCallback,
+    ) {
         let (executor, Some(requests)) = (&self.observer.executor, &self.observer.requests) else {
             return;
         };
@@ -101,7 +118,8 @@ impl ClientInterceptor for Interceptor {
         executor.add_to_digest(hash_bytes(command));
         let begin_operation = || self.begin_operation(Call::App);
         // A retry is the same operation.
-        let number = id.map_or_else(begin_operation, |id| requests.operation_number(id, begin_operation));
+        let number =
+            id.map_or_else(begin_operation, |id| requests.operation_number(id, begin_operation));
         let command = Command { number, key: 0, call: Call::App }.encode_with(command);
         let attempt = requests.begin(number, id, self.pid, executor.now());
         let proposal = self.member.propose_version(id, &command, version);

@@ -22,14 +22,17 @@ pub(crate) struct LogPosition {
 /// # Errors
 /// Describes two operations that are in the wrong order.
 pub(crate) fn check_order(mut ops: Vec<LogPosition>) -> Result<(), String> {
-    let mut completed_at: Vec<LogPosition> = ops.iter().filter(|op| op.completed_at.is_some()).copied().collect();
+    let mut completed_at: Vec<LogPosition> =
+        ops.iter().filter(|op| op.completed_at.is_some()).copied().collect();
     completed_at.sort_by_key(|op| op.completed_at);
     ops.sort_by_key(|op| op.invoked_at);
     let mut completed_before = completed_at.into_iter().peekable();
     // The completed operation with the highest log index.
     let mut latest: Option<LogPosition> = None;
     for op in ops {
-        while let Some(next) = completed_before.next_if(|other| other.completed_at < Some(op.invoked_at)) {
+        while let Some(next) =
+            completed_before.next_if(|other| other.completed_at < Some(op.invoked_at))
+        {
             latest = latest.filter(|latest| latest.index > next.index).or(Some(next));
         }
         if let Some(latest) = latest.filter(|latest| op.index < latest.index) {
@@ -48,7 +51,13 @@ pub(crate) fn check_order(mut ops: Vec<LogPosition>) -> Result<(), String> {
 mod tests {
     use super::*;
 
-    fn op(number: u64, invoked_at: u64, completed_at: Option<u64>, index: u64, is_read: bool) -> LogPosition {
+    fn op(
+        number: u64,
+        invoked_at: u64,
+        completed_at: Option<u64>,
+        index: u64,
+        is_read: bool,
+    ) -> LogPosition {
         LogPosition { number, invoked_at, completed_at, index, is_read }
     }
 

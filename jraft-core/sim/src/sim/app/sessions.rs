@@ -69,7 +69,8 @@ impl Client {
         let mut think_rng = SimRng::new(executor.seed, &name);
         let runtime = Arc::new(paused_runtime());
         for session in 0.. {
-            let pause = Duration::from_micros(think_rng.within(self.think_time.0, self.think_time.1));
+            let pause =
+                Duration::from_micros(think_rng.within(self.think_time.0, self.think_time.1));
             executor.sleep(None, pause).await;
             if history.is_stopped() {
                 return;

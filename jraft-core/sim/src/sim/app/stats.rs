@@ -67,7 +67,8 @@ impl fmt::Display for AppStats {
         match by_frequency.len().saturating_sub(MAX_REPLIES) {
             0 => Ok(()),
             others => {
-                let count: u64 = by_frequency.iter().skip(MAX_REPLIES).map(|(_, count)| **count).sum();
+                let count: u64 =
+                    by_frequency.iter().skip(MAX_REPLIES).map(|(_, count)| **count).sum();
                 write!(f, ", and {count} replies of {others} other kinds")
             }
         }
@@ -84,7 +85,11 @@ mod tests {
         ('a'..='l').for_each(|name| stats.record_reply(&format!("{name} 12")));
         stats.record_reply("h 7");
         let with_sessions = AppStats { sessions: Some(3), ..stats.clone() };
-        assert!(with_sessions.to_string().contains("2 timer wakeups. 3 client sessions completed. Replies: "));
+        assert!(
+            with_sessions
+                .to_string()
+                .contains("2 timer wakeups. 3 client sessions completed. Replies: ")
+        );
         let mut total = stats.clone();
         total.add(&stats);
         let text = total.to_string();

@@ -22,7 +22,7 @@ use jraft_core::env::BoxFuture;
 use parking_lot::Mutex;
 
 use super::executor::clock::NodeClock;
-use super::executor::scheduler::{ReadyTask, Policy, Scheduler};
+use super::executor::scheduler::{Policy, ReadyTask, Scheduler};
 use super::rng::Digest;
 
 /// Identifies one process of a node. Each restart creates a new process.
@@ -182,7 +182,8 @@ impl Executor {
     /// Schedules `call` to run after `nanos`.
     pub fn after(&self, nanos: u64, callback: impl FnOnce() + Send + 'static) {
         let sequence = self.event_count.fetch_add(1, Ordering::Relaxed);
-        let event = ScheduledEvent { at: self.now() + nanos, sequence, callback: Box::new(callback) };
+        let event =
+            ScheduledEvent { at: self.now() + nanos, sequence, callback: Box::new(callback) };
         self.events.lock().push(Reverse(event));
     }
 
@@ -206,8 +207,11 @@ impl Executor {
         let mut tasks = self.tasks.lock();
         tasks.last_id += 1;
         let task = tasks.last_id;
-        let waker =
-            TaskWaker { task, is_queued: AtomicBool::new(false), woken_tasks: Arc::clone(&self.woken_tasks) };
+        let waker = TaskWaker {
+            task,
+            is_queued: AtomicBool::new(false),
+            woken_tasks: Arc::clone(&self.woken_tasks),
+        };
         let waker = Arc::new(waker);
         waker.wake_by_ref();
         tasks.by_id.insert(task, Task { pid, name, future: Some(future), waker });
@@ -223,8 +227,12 @@ impl Executor {
             })
         };
         let mut tasks = self.tasks.lock();
-        let dead_tasks: Vec<u64> =
-            tasks.by_id.iter().filter(|(_, task)| is_dead(task)).map(|(&task_id, _)| task_id).collect();
+        let dead_tasks: Vec<u64> = tasks
+            .by_id
+            .iter()
+            .filter(|(_, task)| is_dead(task))
+            .map(|(&task_id, _)| task_id)
+            .collect();
         dead_tasks.into_iter().filter_map(|task_id| tasks.by_id.remove(&task_id)?.future).collect()
     }
 

@@ -41,7 +41,13 @@ impl Scheduler {
     /// Creates the scheduler of a run.
     pub fn new(policy: Policy, seed: u64) -> Self {
         let rng = SimRng::new(seed, "schedule");
-        Self { policy, extra_delays: Vec::new(), rng, choices_until_reshuffle: 1000, priority_seed: 0 }
+        Self {
+            policy,
+            extra_delays: Vec::new(),
+            rng,
+            choices_until_reshuffle: 1000,
+            priority_seed: 0,
+        }
     }
 
     /// Returns the current policy.

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use jraft_core::GroupTime;
 
-use crate::sim::observer::columns::LineKind;
 use crate::checks::Observation;
 use crate::sim::executor::scheduler::Policy;
 use crate::sim::net::links::NetProfile;
+use crate::sim::observer::columns::LineKind;
 use crate::sim::plan::Action;
 use crate::sim::storage::log::DiskLatency;
 use crate::sim::world::World;

@@ -23,8 +23,12 @@ const RETRY_NANOS: u64 = 100_000_000;
 impl World {
     /// Requests this configuration from every node that considers itself leader.
     pub(crate) fn request_members(&self, voters: &[usize], learners: &[usize]) {
-        let to_peers = |nodes: &[usize]| nodes.iter().map(|&node| self.peers()[node].clone()).collect();
-        self.request_conf(&Configuration::new(to_peers(voters), to_peers(learners)), &Arc::default());
+        let to_peers =
+            |nodes: &[usize]| nodes.iter().map(|&node| self.peers()[node].clone()).collect();
+        self.request_conf(
+            &Configuration::new(to_peers(voters), to_peers(learners)),
+            &Arc::default(),
+        );
     }
 
     /// Requests `conf` from every leader, and sets `is_confirmed` when one of them confirms the

@@ -43,8 +43,11 @@ impl World {
         let stale_node = (0..self.voters()).find(|&node| self.has_stale_backup(node));
         // The other voters must form a quorum to readmit the node.
         let Some(node) = stale_node.filter(|_| self.voters() > 2) else { return false };
-        let restorable = self.committed_incarnation(node).zip(self.nodes[node].backup.lock().take());
-        let Some((incarnation, Backup { disk, record_copy, .. })) = restorable else { return false };
+        let restorable =
+            self.committed_incarnation(node).zip(self.nodes[node].backup.lock().take());
+        let Some((incarnation, Backup { disk, record_copy, .. })) = restorable else {
+            return false;
+        };
         self.lose_disk(node, incarnation);
         self.nodes[node].disk.restore(&disk);
         self.nodes[node].record.lock().replace_contents(record_copy);
@@ -64,11 +67,14 @@ impl World {
 
     /// Returns whether the backup of `node` lacks entries that it acknowledged to a stable leader.
     fn has_stale_backup(&self, node: usize) -> bool {
-        let match_index = (0..self.nodes.len()).filter_map(|leader| self.match_index_on_leader(leader, node));
+        let match_index =
+            (0..self.nodes.len()).filter_map(|leader| self.match_index_on_leader(leader, node));
         let (backup, current) = (self.nodes[node].backup.lock(), self.persisted_conf(node));
         backup.as_ref().zip(match_index.max()).is_some_and(|(backup, match_index)| {
             let is_stable = backup.members.is_stable() && current.is_stable();
-            is_stable && is_same(&backup.members.conf, &current.conf) && backup.record_copy.last() < match_index
+            is_stable
+                && is_same(&backup.members.conf, &current.conf)
+                && backup.record_copy.last() < match_index
         })
     }
 
@@ -77,7 +83,8 @@ impl World {
     fn match_index_on_leader(&self, leader: usize, node: usize) -> Option<LogIndex> {
         let handle = self.observer.node(leader).filter(|handle| handle.is_leader())?;
         let match_index = handle.inspect(|inspector| {
-            let matched = inspector.peers().find(|peer_view| *peer_view.peer == self.peers()[node])?.matched;
+            let matched =
+                inspector.peers().find(|peer_view| *peer_view.peer == self.peers()[node])?.matched;
             inspector.term_at(matched).map(|_| matched)
         });
         match_index.filter(|_| !self.may_transfer(leader))

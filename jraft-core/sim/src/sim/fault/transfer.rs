@@ -33,7 +33,8 @@ impl World {
 /// Checks that the leader of a converged group can transfer leadership to a random voter whose
 /// priority allows it.
 pub(crate) fn check_transfer(world: &Arc<World>) {
-    let is_leader = |node: &usize| world.observer.node(*node).is_some_and(|handle| handle.is_leader());
+    let is_leader =
+        |node: &usize| world.observer.node(*node).is_some_and(|handle| handle.is_leader());
     let Some(leader) = (0..world.voters()).find(is_leader) else { return };
     let is_eligible = |node: &usize| {
         let is_up = *node != leader && world.observer.node(*node).is_some();

@@ -74,7 +74,8 @@ impl RateLimiter {
             return callback();
         }
         let completed = state.advance(self.executor.now());
-        let transmission = Transmission { remaining: bytes.max(1) * BILLION, callback: Box::new(callback) };
+        let transmission =
+            Transmission { remaining: bytes.max(1) * BILLION, callback: Box::new(callback) };
         state.queues.entry(connection).or_default().push_back(transmission);
         self.reschedule(state, completed);
     }
@@ -86,7 +87,8 @@ impl RateLimiter {
         state.rate = rate;
         if rate == 0 {
             let queues = std::mem::take(&mut state.queues);
-            completed.extend(queues.into_values().flatten().map(|transmission| transmission.callback));
+            completed
+                .extend(queues.into_values().flatten().map(|transmission| transmission.callback));
         }
         self.reschedule(state, completed);
     }

@@ -45,7 +45,11 @@ struct Backlog(Mutex<(VecDeque<ByteStream>, Option<Waker>)>);
 
 impl ByteNet {
     /// Creates a network that shares the links and bandwidth limits of `message_net`.
-    pub fn new(executor: &Arc<Executor>, peers: Vec<PeerId>, message_net: &MessageNet) -> Arc<Self> {
+    pub fn new(
+        executor: &Arc<Executor>,
+        peers: Vec<PeerId>,
+        message_net: &MessageNet,
+    ) -> Arc<Self> {
         let ports = Mutex::new(peers.iter().map(|_| None).collect());
         let (executor, connection_count) = (Arc::clone(executor), Mutex::new(0));
         let (links, bandwidth) = (Arc::clone(&message_net.links), message_net.bandwidth.clone());
@@ -83,7 +87,8 @@ impl ByteNet {
         drop(connection_count);
         let (forward, backward) = (Pipe::new(number * 2), Pipe::new(number * 2 + 1));
         let stream = |from: ProcessId, to: ProcessId, outbound: &Arc<Pipe>, inbound: &Arc<Pipe>| {
-            let (net, outbound, inbound) = (Arc::clone(self), Arc::clone(outbound), Arc::clone(inbound));
+            let (net, outbound, inbound) =
+                (Arc::clone(self), Arc::clone(outbound), Arc::clone(inbound));
             ByteStream(ConnectionEnd { net, from, to, outbound, inbound })
         };
         let mut backlog = port.1.0.lock();
@@ -164,7 +169,8 @@ impl ConnectionEnd {
         let executor = &self.net.executor;
         let mut state = self.outbound.state.lock();
         state.chunk_count += 1;
-        let key = KeyedRng::new(executor.seed, 0xb17e).with(self.outbound.number).with(state.chunk_count);
+        let key =
+            KeyedRng::new(executor.seed, 0xb17e).with(self.outbound.number).with(state.chunk_count);
         // Half of the chunks are short, to exercise partial reads.
         let max_chunk = [1, 7, 100, usize::MAX, usize::MAX, usize::MAX][key.number() as usize % 6];
         let count = bytes.len().min(max_chunk).min(PIPE_BYTES);
@@ -313,7 +319,8 @@ impl Drop for ByteStream {
         let limiter = &self.0.net.bandwidth[end.from.node].up;
         limiter.transmit(end.outbound.number, 1, move || {
             let executor = Arc::clone(&end.net.executor);
-            let delay = end.outbound.state.lock().last_arrival.saturating_sub(executor.now()) + 100_000;
+            let delay =
+                end.outbound.state.lock().last_arrival.saturating_sub(executor.now()) + 100_000;
             executor.after(delay, move || {
                 if !end.net.links.lock().is_cut(end.from.node, end.to.node) {
                     end.outbound.close(false);

@@ -340,7 +340,8 @@ impl Links {
             return Delivery::Lost;
         }
         let arrival = self.arrival_time(header, key.with(2), now);
-        let is_duplicated = header.kind != MessageKind::Command && key.with(3).chance(self.profile.duplicate);
+        let is_duplicated =
+            header.kind != MessageKind::Command && key.with(3).chance(self.profile.duplicate);
         let duplicate_delay = is_duplicated.then(|| {
             self.stats.duplicate += 1;
             self.random_delay(key.with(4))

@@ -19,7 +19,7 @@ use tokio::sync::oneshot;
 
 use super::bandwidth::Bandwidth;
 use super::links::{Delivery, Links, MessageHeader};
-use super::payload::{HEADER_BYTES, Request, Response, RequestHandlers};
+use super::payload::{HEADER_BYTES, Request, RequestHandlers, Response};
 use crate::sim::executor::{Executor, ProcessId};
 
 type RpcResult = Result<Response, RpcError>;
@@ -170,7 +170,8 @@ impl MessageNet {
     fn send(self: &Arc<Self>, rpc: Rpc) {
         let now = self.executor.now();
         let header = rpc.header;
-        self.executor.add_to_digest(header.term ^ (header.index << 20) ^ ((header.kind as u64) << 56));
+        self.executor
+            .add_to_digest(header.term ^ (header.index << 20) ^ ((header.kind as u64) << 56));
         let delivery = {
             let mut links = self.links.lock();
             links.stats.entry_bytes += rpc.request.entry_bytes();

@@ -52,7 +52,11 @@ impl RaftRpcFactory for ObservedTransport {
         let (observer, pid, is_sofajraft) =
             (Arc::clone(&self.observer), self.pid, self.is_sofajraft);
         *self.server.lock() = Some(Arc::downgrade(&raft));
-        self.inner.listen(endpoint, Arc::new(Server { inner: raft, observer, pid, is_sofajraft }), user)
+        self.inner.listen(
+            endpoint,
+            Arc::new(Server { inner: raft, observer, pid, is_sofajraft }),
+            user,
+        )
     }
 }
 
@@ -98,13 +102,15 @@ impl RaftClientService for Client {
     /// Probes the port, but reports a refused connection for 10% of the probes of a live peer, as a
     /// proxy or firewall might.
     fn probe_port_closed(&self, to: &Endpoint) -> BoxFuture<'static, Option<MonoTime>> {
-        let (observer, node, probed_at) = (Arc::clone(&self.observer), self.pid.node, self.clock.now());
+        let (observer, node, probed_at) =
+            (Arc::clone(&self.observer), self.pid.node, self.clock.now());
         let false_positive = KeyedRng::new(observer.executor.seed, 78)
             .with(node as u64)
             .with(observer.executor.now());
         let probe = self.inner.probe_port_closed(to);
         Box::pin(async move {
-            let refused_at = probe.await.or_else(|| false_positive.chance(100).then_some(probed_at));
+            let refused_at =
+                probe.await.or_else(|| false_positive.chance(100).then_some(probed_at));
             if refused_at.is_some() {
                 observer.observe(&Observation::ConnectionRefused { node });
             }

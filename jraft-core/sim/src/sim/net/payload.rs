@@ -7,7 +7,7 @@ use jraft_core::rpc::message::{RaftRequest, RaftResponse};
 use jraft_core::rpc::{RaftServerService, Replier, UserMessage, UserProcessors, UserRequest};
 use jraft_core::{RaftError, Status};
 
-use super::links::{MessageKind, MessageHeader};
+use super::links::{MessageHeader, MessageKind};
 
 #[derive(Clone)]
 pub(super) enum Request {
@@ -28,7 +28,9 @@ impl Request {
     pub(super) fn header(&self, from: usize, to: usize) -> MessageHeader {
         match self {
             Self::Raft(request) => MessageHeader::from_request(from, to, request),
-            Self::User(_) => MessageHeader { from, to, kind: MessageKind::Command, term: 0, index: 0 },
+            Self::User(_) => {
+                MessageHeader { from, to, kind: MessageKind::Command, term: 0, index: 0 }
+            }
         }
     }
 
@@ -57,7 +59,10 @@ pub(super) struct RequestHandlers {
 }
 
 impl RequestHandlers {
-    pub(super) fn dispatch(&self, request: Request) -> BoxFuture<'static, Result<Response, Status>> {
+    pub(super) fn dispatch(
+        &self,
+        request: Request,
+    ) -> BoxFuture<'static, Result<Response, Status>> {
         match request {
             Request::Raft(request) => {
                 let response = self.raft.handle_async(request);

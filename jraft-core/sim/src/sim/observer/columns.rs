@@ -59,7 +59,10 @@ const MAX_WIDTH: usize = 160;
 const MIN_COLUMN_WIDTH: usize = 16;
 
 /// Renders `lines`. Cells are truncated to their column; global events are not truncated.
-pub fn render_table<'a>(headers: &[String], lines: impl Iterator<Item = &'a Line> + Clone) -> String {
+pub fn render_table<'a>(
+    headers: &[String],
+    lines: impl Iterator<Item = &'a Line> + Clone,
+) -> String {
     let widths = column_widths(headers, lines.clone());
     let total = widths.iter().map(|width| width + 3).sum::<usize>();
     let mut text = format!("{:>12}", "ms");

@@ -84,8 +84,7 @@ impl Observer {
     /// Returns the process and the command handle of a running forwarding node.
     pub fn forwarder(&self, node: usize) -> Option<(ProcessId, RawHandle)> {
         let nodes = self.nodes.lock();
-        let entry =
-            nodes[node].as_ref().filter(|entry| self.executor.is_alive(entry.pid))?;
+        let entry = nodes[node].as_ref().filter(|entry| self.executor.is_alive(entry.pid))?;
         Some((entry.pid, entry.forwarder.clone()?))
     }
 
@@ -98,8 +97,7 @@ impl Observer {
     /// Returns the handle of a running node.
     pub fn node(&self, node: usize) -> Option<Node> {
         let nodes = self.nodes.lock();
-        let entry =
-            nodes[node].as_ref().filter(|entry| self.executor.is_alive(entry.pid));
+        let entry = nodes[node].as_ref().filter(|entry| self.executor.is_alive(entry.pid));
         entry.map(|entry| entry.node.clone())
     }
 
@@ -124,8 +122,7 @@ impl Observer {
     /// Returns the handle of a running node if its event loop has run since the last call.
     fn changed_node(&self, node: usize) -> Option<Node> {
         let mut nodes = self.nodes.lock();
-        let entry =
-            nodes[node].as_mut().filter(|entry| self.executor.is_alive(entry.pid))?;
+        let entry = nodes[node].as_mut().filter(|entry| self.executor.is_alive(entry.pid))?;
         let iterations = entry.node.iterations();
         (entry.iterations.replace(iterations) != Some(iterations)).then(|| entry.node.clone())
     }

@@ -42,12 +42,19 @@ impl Timeline {
     pub fn new(names: &[PeerId]) -> Self {
         let roles = vec![None; names.len()];
         let confs = vec![LogId::NONE; names.len()];
-        let lines = TimelineState { names: names.to_vec(), roles, confs, lines: Default::default() };
+        let lines =
+            TimelineState { names: names.to_vec(), roles, confs, lines: Default::default() };
         Self(Some(Arc::new(Mutex::new(lines))))
     }
 
     /// Records an event of `node`, or a global event for `None`.
-    pub fn record_event(&self, at: u64, node: Option<usize>, kind: LineKind, text: impl FnOnce() -> String) {
+    pub fn record_event(
+        &self,
+        at: u64,
+        node: Option<usize>,
+        kind: LineKind,
+        text: impl FnOnce() -> String,
+    ) {
         if let Some(lines) = &self.0 {
             lines.lock().push(Line { at, node, kind, text: text() });
         }
@@ -71,7 +78,12 @@ impl Timeline {
         let (role, term) = (inspector.role(), inspector.term());
         if lines.roles[node].replace((role, term)) != Some((role, term)) {
             let text = format!("= {} t{term}", role.to_string().to_uppercase());
-            lines.push(Line { at, node: Some(node), kind: LineKind::RoleChanged(role, term), text });
+            lines.push(Line {
+                at,
+                node: Some(node),
+                kind: LineKind::RoleChanged(role, term),
+                text,
+            });
         }
         let conf = inspector.conf();
         if std::mem::replace(&mut lines.confs[node], conf.id) != conf.id {
@@ -82,7 +94,9 @@ impl Timeline {
     }
 
     pub(crate) fn request_sent(&self, at: u64, node: usize, request: &RaftRequest) {
-        self.record_event(at, Some(node), LineKind::Detail, || format!("-> {}", format_request(request)));
+        self.record_event(at, Some(node), LineKind::Detail, || {
+            format!("-> {}", format_request(request))
+        });
     }
 
     pub(crate) fn response_sent(
@@ -150,7 +164,12 @@ impl slog::Drain for TimelineDrain {
         let _ = slog::KV::serialize(&record.kv(), record, &mut fields);
         let text = format!("\"{}\"{}", record.msg(), fields.0);
         let (lines, executor) = &*self.shared;
-        lines.lock().push(Line { at: executor.now(), node: Some(self.node), kind: LineKind::Detail, text });
+        lines.lock().push(Line {
+            at: executor.now(),
+            node: Some(self.node),
+            kind: LineKind::Detail,
+            text,
+        });
         Ok(())
     }
 }
@@ -187,8 +206,12 @@ pub fn format_request(request: &RaftRequest) -> String {
             let (peer, term, last) = (&install.peer, install.term, format_id(install.last.id));
             format!("Install {peer} t{term} upto {last}")
         }
-        RaftRequest::GetFile(get_file) => format!("GetFile {:?} at {}", get_file.name, get_file.offset),
-        RaftRequest::TimeoutNow(request) => format!("TimeoutNow {} t{}", request.peer, request.term),
+        RaftRequest::GetFile(get_file) => {
+            format!("GetFile {:?} at {}", get_file.name, get_file.offset)
+        }
+        RaftRequest::TimeoutNow(request) => {
+            format!("TimeoutNow {} t{}", request.peer, request.term)
+        }
         other => other.name().to_owned(),
     }
 }

@@ -3,7 +3,7 @@
 //!
 //! The names of the random streams are arbitrary, and must not change (see `rng.rs`).
 
-use super::{Action, CrashMode, Event, Workload, Plan};
+use super::{Action, CrashMode, Event, Plan, Workload};
 use crate::sim::executor::scheduler::Policy;
 use crate::sim::fault::points::SNAPSHOT_POINTS;
 use crate::sim::net::links::NetProfile;

@@ -25,7 +25,8 @@ pub fn options_for_checks(plan: &Plan) -> Result<NodeOptions, String> {
     for node in 0..plan.nodes {
         let per_node = node_options(plan, node)?;
         options.election_timeout_ms = options.election_timeout_ms.min(per_node.election_timeout_ms);
-        max_timeout = max_timeout.max(per_node.election_timeout_ms + per_node.raft.max_election_delay_ms);
+        max_timeout =
+            max_timeout.max(per_node.election_timeout_ms + per_node.raft.max_election_delay_ms);
     }
     options.raft.max_election_delay_ms = max_timeout - options.election_timeout_ms;
     Ok(options)

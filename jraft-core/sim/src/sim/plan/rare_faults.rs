@@ -41,7 +41,8 @@ fn add_slow_uplink(plan: &mut Plan) {
     plan.load.timeout_ms = 3_000;
     // The time to send one entry to all followers is a fraction of the election timeout.
     let entry_ms = timeout / rng.choose(&[4, 8]);
-    plan.net.uplink = (plan.load.payload + OVERHEAD_BYTES) * (plan.nodes as u64 - 1) * 1000 / entry_ms;
+    plan.net.uplink =
+        (plan.load.payload + OVERHEAD_BYTES) * (plan.nodes as u64 - 1) * 1000 / entry_ms;
     plan.net.one_queue = rng.chance(500);
     // A request with several entries would take too long.
     plan.options.retain(|(name, _)| name != "raft.max_entries_size");
@@ -109,7 +110,9 @@ fn add_corruption(plan: &mut Plan) {
     if plan.nodes - plan.learners < 3 || plan.corrupts_disk() || !rng.chance(70) {
         return;
     }
-    let part = rng.choose(if plan.snapshots { &DATA_DIR_PARTS[..] } else { &DATA_DIR_PARTS[..2] }).to_owned();
+    let part = rng
+        .choose(if plan.snapshots { &DATA_DIR_PARTS[..] } else { &DATA_DIR_PARTS[..2] })
+        .to_owned();
     let (at, node) = (rng.within(1_000_000, plan.fault_ms * 1000), rng.index(plan.nodes));
     let fault = if rng.chance(700) {
         Action::FlipBit(node, part, rng.below(1 << 30))
@@ -204,7 +207,12 @@ fn add_wipes(plan: &mut Plan) {
     let is_fsync_off = plan.options.iter().any(|(name, _)| name == "raft.sync");
     let voters = plan.nodes - plan.learners;
     // The other voters must form a quorum in every configuration.
-    if voters < 3 || plan.corrupts_disk() || is_fsync_off || plan.non_members > 0 || !rng.chance(700) {
+    if voters < 3
+        || plan.corrupts_disk()
+        || is_fsync_off
+        || plan.non_members > 0
+        || !rng.chance(700)
+    {
         return;
     }
     plan.events.retain(|event| match &event.action {

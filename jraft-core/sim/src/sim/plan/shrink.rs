@@ -226,7 +226,9 @@ impl Shrinker<'_> {
                     event.at = (event.at / granularity * granularity).max(previous_at);
                 };
                 let previous_at = index.checked_sub(1).map_or(0, |last| self.best.events[last].at);
-                if self.try_change("rounded event time", |plan| round(&mut plan.events[index], previous_at)) {
+                if self.try_change("rounded event time", |plan| {
+                    round(&mut plan.events[index], previous_at)
+                }) {
                     break;
                 }
             }
@@ -262,15 +264,18 @@ fn simpler_actions(action: &Action) -> Vec<Action> {
         CrashMode::Power => vec![CrashMode::Kill],
         CrashMode::Tear(_) => vec![CrashMode::Kill, CrashMode::Power],
     };
-    let with_simpler_modes = |mode: &CrashMode, make: &dyn Fn(CrashMode) -> Action| -> Vec<Action> {
-        simpler_modes(mode).into_iter().map(make).collect()
-    };
+    let with_simpler_modes =
+        |mode: &CrashMode, make: &dyn Fn(CrashMode) -> Action| -> Vec<Action> {
+            simpler_modes(mode).into_iter().map(make).collect()
+        };
     match action {
         Action::Crash(node, mode) => with_simpler_modes(mode, &|mode| Action::Crash(*node, mode)),
         Action::Blackout(mode) => with_simpler_modes(mode, &Action::Blackout),
         Action::CrashAt(node, mode, nth, point) => {
             let mut actions = vec![Action::Crash(*node, *mode)];
-            actions.extend(with_simpler_modes(mode, &|mode| Action::CrashAt(*node, mode, *nth, point.clone())));
+            actions.extend(with_simpler_modes(mode, &|mode| {
+                Action::CrashAt(*node, mode, *nth, point.clone())
+            }));
             actions.push(Action::CrashAt(*node, *mode, 1, point.clone()));
             actions
         }

@@ -1,7 +1,7 @@
 //! Generates a plan from a seed by swarm testing: each plan omits most kinds of faults, because one
 //! kind can mask another.
 
-use super::{Action, CrashMode, Event, Workload, Plan};
+use super::{Action, CrashMode, Event, Plan, Workload};
 use crate::sim::executor::scheduler::Policy;
 use crate::sim::net::links::NetProfile;
 use crate::sim::rng::SimRng;
@@ -263,8 +263,9 @@ impl FaultWeights {
             }
             Some(3) => {
                 add(0, Action::Blackout(self.crash_mode(rng)));
-                (0..self.nodes)
-                    .for_each(|node| add(outage_micros + rng.below(outage_micros), Action::Boot(node)));
+                (0..self.nodes).for_each(|node| {
+                    add(outage_micros + rng.below(outage_micros), Action::Boot(node))
+                });
             }
             Some(4) => {
                 add(0, Action::Stop(node));
@@ -290,7 +291,12 @@ impl FaultWeights {
         }
     }
 
-    fn add_partition(&self, rng: &mut SimRng, outage_micros: u64, add: &mut impl FnMut(u64, Action)) {
+    fn add_partition(
+        &self,
+        rng: &mut SimRng,
+        outage_micros: u64,
+        add: &mut impl FnMut(u64, Action),
+    ) {
         let node = rng.index(self.nodes);
         add(
             0,
@@ -303,7 +309,12 @@ impl FaultWeights {
         add(outage_micros + 300_000, Action::Heal);
     }
 
-    fn add_link_flaps(&self, rng: &mut SimRng, outage_micros: u64, add: &mut impl FnMut(u64, Action)) {
+    fn add_link_flaps(
+        &self,
+        rng: &mut SimRng,
+        outage_micros: u64,
+        add: &mut impl FnMut(u64, Action),
+    ) {
         let (from, to) = (rng.index(self.nodes), rng.index(self.nodes));
         if from == to {
             return;

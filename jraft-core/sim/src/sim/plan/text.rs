@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use super::{Action, CrashMode, Event, Workload, Plan};
+use super::{Action, CrashMode, Event, Plan, Workload};
 use crate::sim::executor::scheduler::Policy;
 use crate::sim::fault::corruption::DATA_DIR_PARTS;
 use crate::sim::net::links::NetProfile;
@@ -143,7 +143,10 @@ impl<'a> Words<'a> {
     fn part(&mut self) -> Result<String, String> {
         let word = self.word()?;
         let error = || {
-            format!("unknown data directory part {word:?}: expected one of {}", DATA_DIR_PARTS.join(", "))
+            format!(
+                "unknown data directory part {word:?}: expected one of {}",
+                DATA_DIR_PARTS.join(", ")
+            )
         };
         DATA_DIR_PARTS.contains(&word).then(|| word.to_owned()).ok_or_else(error)
     }

@@ -15,8 +15,8 @@ use jraft_core::status::Role;
 use jraft_core::storage::{LogIndex, Term};
 
 use super::{await_or_fail, describe, is_converged};
-use crate::sim::observer::columns::LineKind;
 use crate::checks::Observation;
+use crate::sim::observer::columns::LineKind;
 use crate::sim::plan::Workload;
 use crate::sim::rng::SimRng;
 use crate::sim::world::World;
@@ -295,9 +295,11 @@ impl HealthyQuorum {
             if leader.is_none() || leader != last_leader {
                 (last_leader, stable_since) = (leader, now);
             }
-            now - stable_since >= STABLE_TIMEOUTS * election_timeout && now - started_at >= rpc_timeout
+            now - stable_since >= STABLE_TIMEOUTS * election_timeout
+                && now - started_at >= rpc_timeout
         };
-        let timeout = world.election_bound() + STABLE_TIMEOUTS * election_timeout + self::rpc_timeout(world);
+        let timeout =
+            world.election_bound() + STABLE_TIMEOUTS * election_timeout + self::rpc_timeout(world);
         await_or_fail(world, timeout, is_stable, || {
             let millis = timeout / 1_000_000;
             format!(
@@ -325,7 +327,8 @@ impl HealthyQuorum {
             if world.plan().forwarding { 3 + self.outages.len() as u64 } else { attempts };
         let client_time = attempts * (load.timeout_ms * 1_000_000 + load.think.1 * 1000);
         // The target of a leadership transfer may be unable to lead.
-        let client_time = if may_transfer { client_time + OBSERVED_TIMEOUTS * timeout } else { client_time };
+        let client_time =
+            if may_transfer { client_time + OBSERVED_TIMEOUTS * timeout } else { client_time };
         world.run_until(world.executor.now() + observation_time, |_| false);
         world.history.set_paused(false);
         let replies_before = world.history.counts().answered;
@@ -372,7 +375,13 @@ mod tests {
     fn quorum(outage: Outage) -> HealthyQuorum {
         let outages = vec![(3, outage), (4, Outage::Isolated)];
         let rng = SimRng::new(1, "core");
-        HealthyQuorum { members: vec![0, 1, 2], outages, are_outsiders_connected: false, is_idle: false, rng }
+        HealthyQuorum {
+            members: vec![0, 1, 2],
+            outages,
+            are_outsiders_connected: false,
+            is_idle: false,
+            rng,
+        }
     }
 
     #[test]
@@ -385,15 +394,22 @@ mod tests {
             (Outage::Bridged(1), vec![1], vec![1]),
         ] {
             let quorum = quorum(outage);
-            let reachable =
-                |is_reachable: &dyn Fn(usize) -> bool| (0..3).filter(|&node| is_reachable(node)).collect();
-            let (senders, receivers): (Vec<_>, Vec<_>) =
-                (reachable(&|node| quorum.can_send(node, 3)), reachable(&|node| quorum.can_send(3, node)));
+            let reachable = |is_reachable: &dyn Fn(usize) -> bool| {
+                (0..3).filter(|&node| is_reachable(node)).collect()
+            };
+            let (senders, receivers): (Vec<_>, Vec<_>) = (
+                reachable(&|node| quorum.can_send(node, 3)),
+                reachable(&|node| quorum.can_send(3, node)),
+            );
             assert_eq!((senders, receivers), (receives_from, sends_to), "{outage:?}");
             assert!(quorum.can_send(0, 2) && quorum.can_send(2, 0) && !quorum.can_send(4, 0));
             assert!(!quorum.can_send(3, 4) && !quorum.can_send(4, 3));
             let connected_quorum = HealthyQuorum { are_outsiders_connected: true, ..quorum };
-            assert!(connected_quorum.can_send(3, 4) && connected_quorum.can_send(4, 3) && !connected_quorum.can_send(4, 0));
+            assert!(
+                connected_quorum.can_send(3, 4)
+                    && connected_quorum.can_send(4, 3)
+                    && !connected_quorum.can_send(4, 0)
+            );
         }
         for outage in [Outage::SendOnly, Outage::Bridged(1)] {
             let quorum = quorum(outage.without_sending());

@@ -114,7 +114,12 @@ fn run_phases(world: Arc<World>, plan: &Plan) -> Result<Report, String> {
 
 fn report(world: &World) -> Report {
     if let Some(violation) = world.executor.violation() {
-        world.observer.timeline.record_event(world.executor.now(), None, LineKind::Violation, || violation);
+        world.observer.timeline.record_event(
+            world.executor.now(),
+            None,
+            LineKind::Violation,
+            || violation,
+        );
     }
     let stats = world.net.links.lock().stats;
     let mut faults = world.faults.lock().clone();
@@ -291,7 +296,9 @@ pub(crate) fn await_convergence(world: &Arc<World>, timeout: u64) -> bool {
 
 /// Returns whether a member of a forwarding group still has requests in flight.
 fn has_open_requests(world: &World) -> bool {
-    let is_open = |requests: &RequestTracker| requests.first_open(|pid| world.executor.is_alive(pid)).is_some();
+    let is_open = |requests: &RequestTracker| {
+        requests.first_open(|pid| world.executor.is_alive(pid)).is_some()
+    };
     world.observer.requests.as_ref().is_some_and(is_open)
 }
 
@@ -338,7 +345,8 @@ pub(crate) fn is_converged(world: &World) -> bool {
         let Some(handle) = world.observer.node(node) else { return false };
         let status = handle.status();
         leaders += u32::from(status.role == Role::Leader);
-        let is_caught_up = status.committed == status.last_log.index && status.applied == status.committed;
+        let is_caught_up =
+            status.committed == status.last_log.index && status.applied == status.committed;
         // A pending alarm will make the leader append an entry that advances the group time.
         let is_caught_up = is_caught_up && !world.nodes[node].table.lock().alarm.is_set();
         if !is_caught_up || *last_log_id.get_or_insert(status.last_log) != status.last_log {

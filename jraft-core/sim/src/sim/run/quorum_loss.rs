@@ -52,7 +52,9 @@ pub(crate) fn run(world: &Arc<World>) {
     lost_nodes[..(voters - 1) / 2].iter().for_each(|&node| world.boot(node));
     wait_election_timeouts(world, WAIT_TIMEOUTS);
     let may_change = leader_before.is_some_and(|(leader, _)| world.may_transfer(leader));
-    if converged_leader(world, survivors) != leader_before && !may_change && world.executor.violation().is_none()
+    if converged_leader(world, survivors) != leader_before
+        && !may_change
+        && world.executor.violation().is_none()
     {
         let state = describe(world);
         world
@@ -70,7 +72,8 @@ fn wait_election_timeouts(world: &Arc<World>, timeouts: u64) {
 fn converged_leader(world: &World, nodes: &[usize]) -> Option<(usize, Term)> {
     let handles = nodes.iter().map(|&node| Some((node, world.observer.node(node)?.status())));
     let statuses: Vec<_> = handles.collect::<Option<_>>()?;
-    let (leader, leader_status) = statuses.iter().find(|(_, status)| status.role == Role::Leader)?;
+    let (leader, leader_status) =
+        statuses.iter().find(|(_, status)| status.role == Role::Leader)?;
     let is_converged = statuses.iter().all(|(_, status)| {
         status.conf.peers().len() == nodes.len()
             && status.term == leader_status.term

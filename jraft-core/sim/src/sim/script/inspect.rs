@@ -3,7 +3,7 @@
 use jraft_core::status::NodeStatus;
 use jraft_core::storage::LogIndex;
 
-use super::interpreter::{CommandResult, Baseline, Scenario};
+use super::interpreter::{Baseline, CommandResult, Scenario};
 use super::words::{Words, kinds};
 
 const NO_OUTPUT: CommandResult = Ok(String::new());
@@ -105,8 +105,9 @@ impl Scenario {
                 .voted_for
                 .and_then(|peer| self.world.peers().iter().position(|other| *other == peer));
             let vote = vote.map_or_else(|| "none".to_owned(), |node| self.node_name(node));
-            let log =
-                format_terms(record.durable_log().fingerprints.iter().map(|fingerprint| fingerprint.id.term.0));
+            let log = format_terms(
+                record.durable_log().fingerprints.iter().map(|fingerprint| fingerprint.id.term.0),
+            );
             format!("{name}: term {} vote for {vote}, log {log}", meta.term)
         };
         Ok(nodes.iter().map(line).collect::<Vec<_>>().join("\n"))
@@ -118,7 +119,8 @@ impl Scenario {
 
     /// `terms`: prints whether all running nodes have the same term.
     pub(super) fn terms(&mut self) -> CommandResult {
-        let node_terms = (0..self.node_count()).filter_map(|node| Some((node, self.node_term(node)?)));
+        let node_terms =
+            (0..self.node_count()).filter_map(|node| Some((node, self.node_term(node)?)));
         let node_terms: Vec<_> = node_terms.collect();
         if node_terms.iter().all(|(_, term)| *term == node_terms[0].1) {
             return Ok("one term".to_owned());
@@ -148,7 +150,9 @@ impl Scenario {
         let (current, baseline) = (self.world.net.links.lock().stats, self.baseline.stats);
         let selected_kinds = words.word_if(|word| word != "at-most").map(kinds).transpose()?;
         let counts = (0..current.requests.len()).filter(|&kind| {
-            selected_kinds.as_ref().is_none_or(|selected_kinds| selected_kinds.iter().any(|&selected| selected as usize == kind))
+            selected_kinds.as_ref().is_none_or(|selected_kinds| {
+                selected_kinds.iter().any(|&selected| selected as usize == kind)
+            })
         });
         let count = counts.map(|kind| current.requests[kind] - baseline.requests[kind]).sum();
         format_bound(words, count, "requests")

@@ -8,7 +8,7 @@ use jraft_core::status::{NodeStatus, Role};
 
 use super::words::Words;
 use crate::sim::net::links::NetStats;
-use crate::sim::plan::{Workload, Plan};
+use crate::sim::plan::{Plan, Workload};
 use crate::sim::rng::SimRng;
 use crate::sim::run::HookGuard;
 use crate::sim::trace::Trace;
@@ -121,9 +121,12 @@ impl Scenario {
     /// is no leader.
     fn bootstrap(&mut self, nodes: usize) -> CommandResult {
         let names = ["a", "b", "c", "d", "e"][..nodes].join(" ");
-        for line in
-            ["elect a", "until-converged", &format!("crash {names} power"), &format!("boot {names}")]
-        {
+        for line in [
+            "elect a",
+            "until-converged",
+            &format!("crash {names} power"),
+            &format!("boot {names}"),
+        ] {
             let mut words = Words::new(line);
             self.command(words.word()?, &mut words)?;
         }
@@ -196,7 +199,8 @@ impl Scenario {
     fn resolve_name(&self, name: &str) -> Option<usize> {
         let binding = self.names.iter().rev().find(|(bound, _)| bound == name);
         let letter = || {
-            let has_letter = |peer: &jraft_core::PeerId| peer.to_string().split(':').next() == Some(name);
+            let has_letter =
+                |peer: &jraft_core::PeerId| peer.to_string().split(':').next() == Some(name);
             self.world.peers().iter().position(has_letter)
         };
         binding.map(|&(_, node)| node).or_else(letter)

@@ -2,7 +2,7 @@
 
 use super::interpreter::{CommandResult, Scenario};
 use super::words::{Words, kinds};
-use crate::sim::net::links::{MessageKind, MessageFilter, MessageHeader, RuleAction};
+use crate::sim::net::links::{MessageFilter, MessageHeader, MessageKind, RuleAction};
 use crate::sim::net::message::HeldMessage;
 use crate::sim::plan::Action;
 
@@ -101,7 +101,8 @@ impl Scenario {
         }
         positions.truncate(count);
         let mut slots: Vec<Option<_>> = held.drain(..).map(Some).collect();
-        let messages = positions.into_iter().filter_map(|position| slots[position].take()).collect();
+        let messages =
+            positions.into_iter().filter_map(|position| slots[position].take()).collect();
         held.extend(slots.into_iter().flatten());
         messages
     }
@@ -123,11 +124,16 @@ impl Scenario {
 
     fn format_message(&self, message: &HeldMessage) -> String {
         let MessageHeader { from, to, kind, term, index } = message.header;
-        let kind =
-            MessageKind::NAMES.iter().find(|(other, _)| *other == kind).map_or("?", |(_, name)| name);
+        let kind = MessageKind::NAMES
+            .iter()
+            .find(|(other, _)| *other == kind)
+            .map_or("?", |(_, name)| name);
         let (from, to) = (self.node_name(from), self.node_name(to));
         let separator = if message.summary.is_empty() { "" } else { ": " };
-        format!("{kind} from {from} to {to} term {term} index {index}{separator}{}", message.summary)
+        format!(
+            "{kind} from {from} to {to} term {term} index {index}{separator}{}",
+            message.summary
+        )
     }
 
     /// `until-held 2 vote from a`: waits until that many matching messages are held.

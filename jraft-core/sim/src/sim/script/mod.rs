@@ -65,7 +65,10 @@ fn check_paragraph(interpreter: &mut Interpreter, paragraph: &Paragraph) -> Resu
 }
 
 /// Executes a paragraph and returns its output.
-fn execute_paragraph(interpreter: &mut Interpreter, paragraph: &Paragraph) -> Result<Vec<String>, String> {
+fn execute_paragraph(
+    interpreter: &mut Interpreter,
+    paragraph: &Paragraph,
+) -> Result<Vec<String>, String> {
     let mut output = Vec::new();
     for block in &paragraph.blocks {
         let mut first: Option<Vec<String>> = None;

@@ -35,8 +35,11 @@ impl Scenario {
     /// outcomes.
     pub(super) fn outcomes(&mut self, words: &mut Words<'_>) -> CommandResult {
         let timeout = words.within(DEFAULT_TIMEOUT)?;
-        self.wait(timeout, |scenario| !scenario.pending_proposals.iter().any(|&number| scenario.is_pending(number)));
-        let states = self.pending_proposals.iter().map(|&number| self.world.history.operation_state(number));
+        self.wait(timeout, |scenario| {
+            !scenario.pending_proposals.iter().any(|&number| scenario.is_pending(number))
+        });
+        let states =
+            self.pending_proposals.iter().map(|&number| self.world.history.operation_state(number));
         let states: Vec<OperationState> = states.collect();
         let kinds = [
             (OperationState::Answered, "committed"),

@@ -142,7 +142,9 @@ mod tests {
         assert_eq!(script.to_string(), TEXT);
         let paragraphs: Vec<_> = script.paragraphs().collect();
         assert_eq!((paragraphs.len(), paragraphs[1].line), (3, 8));
-        let [block] = &paragraphs[1].blocks[..] else { panic!("the paragraph must have one block") };
+        let [block] = &paragraphs[1].blocks[..] else {
+            panic!("the paragraph must have one block")
+        };
         assert_eq!((block.rounds, block.commands.len()), (3, 2));
         assert_eq!(block.commands[1], Command { line: 11, text: "terms".to_owned() });
         assert_eq!(paragraphs[2].output, Vec::<String>::new());

@@ -7,7 +7,7 @@ use jraft_core::storage::LogIndex;
 
 use super::interpreter::{CommandResult, Scenario};
 use super::words::{Words, duration_range};
-use crate::sim::net::links::{MessageKind, MessageFilter, RuleAction};
+use crate::sim::net::links::{MessageFilter, MessageKind, RuleAction};
 use crate::sim::run::{describe, is_converged};
 
 /// The time limit of commands without `within`.

@@ -110,7 +110,8 @@ pub(super) fn micros(word: &str) -> Result<(u64, u64), String> {
 
 /// Parses a comma-separated list of message kinds.
 pub(super) fn kinds(word: &str) -> Result<Vec<MessageKind>, String> {
-    let parse_kind = |name| MessageKind::from_name(name).ok_or_else(|| format!("unknown message kind {name:?}"));
+    let parse_kind =
+        |name| MessageKind::from_name(name).ok_or_else(|| format!("unknown message kind {name:?}"));
     word.split(',').map(parse_kind).collect()
 }
 
@@ -142,7 +143,10 @@ mod tests {
 
     #[test]
     fn parses_message_kinds() {
-        assert_eq!(kinds("vote,heartbeat-response"), Ok(vec![MessageKind::Vote, MessageKind::HeartbeatResponse]));
+        assert_eq!(
+            kinds("vote,heartbeat-response"),
+            Ok(vec![MessageKind::Vote, MessageKind::HeartbeatResponse])
+        );
         assert!(kinds("votes").is_err());
     }
 }

@@ -130,7 +130,8 @@ impl SimLogEngine {
         let options = WalOptions { segment_bytes: context.segment_bytes, ..WalOptions::default() };
         let log = slog::Logger::root(slog::Discard, slog::o!());
         let env = process_env(&context.executor, context.pid, log.clone());
-        let wal = DataDirEngine::new(Arc::new(context.disk.clone()), Path::new(DATA_DIR), options, log);
+        let wal =
+            DataDirEngine::new(Arc::new(context.disk.clone()), Path::new(DATA_DIR), options, log);
         let wal = wal.preallocate_on(env);
         let wal = Arc::new(Mutex::new(wal));
         Self { context, wal, has_thread: false, syncs: Arc::default(), has_failed: Arc::default() }
@@ -195,7 +196,11 @@ impl LogEngine for SimLogEngine {
         let recovered_log = DiskLog::new(first, read_all(&*inner.reader, first, last)?);
         let context = &self.context;
         context.record.lock().log_opened(&recovered_log, context.disk.last_op());
-        context.observer.trace.log_read(context.executor.now(), context.pid.node, recovered_log.as_slice());
+        context.observer.trace.log_read(
+            context.executor.now(),
+            context.pid.node,
+            recovered_log.as_slice(),
+        );
         // The term before the first entry of a compacted log is unknown.
         let last_term = inner.recovered.terms.last().map(|&(_, term)| term);
         let last_term = last_term.or_else(|| (first == LogIndex(1)).then_some(Term::ZERO));

@@ -253,9 +253,11 @@ impl Message {
                 };
                 (&append.server, &append.peer, variant(append_fields))
             }
-            RaftRequest::TimeoutNow(timeout_now) => {
-                (&timeout_now.server, &timeout_now.peer, Request::TimeoutNow { term: timeout_now.term.0 })
-            }
+            RaftRequest::TimeoutNow(timeout_now) => (
+                &timeout_now.server,
+                &timeout_now.peer,
+                Request::TimeoutNow { term: timeout_now.term.0 },
+            ),
             RaftRequest::Ping
             | RaftRequest::GetLeader(_)
             | RaftRequest::ReadIndex(_)

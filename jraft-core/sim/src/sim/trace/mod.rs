@@ -124,20 +124,26 @@ impl Trace {
                 (*node, Event::Applied { index, term })
             }
             Observation::Sends { node, request } => {
-                let Some(Message { to, request, .. }) = Message::from_request(request) else { return };
+                let Some(Message { to, request, .. }) = Message::from_request(request) else {
+                    return;
+                };
                 (*node, Event::RequestSent { to, request })
             }
             Observation::Receives { node, request } => {
-                let Some(Message { from, request, .. }) = Message::from_request(request) else { return };
+                let Some(Message { from, request, .. }) = Message::from_request(request) else {
+                    return;
+                };
                 (*node, Event::RequestReceived { from, request })
             }
             Observation::Responds { node, request, response, .. } => {
-                let converted = Message::from_request(request).zip(Response::from_response(response));
+                let converted =
+                    Message::from_request(request).zip(Response::from_response(response));
                 let Some((Message { from, request, .. }, response)) = converted else { return };
                 (*node, Event::ResponseSent { to: from, request, response })
             }
             Observation::ResponseReceived { node, request, response } => {
-                let converted = Message::from_request(request).zip(Response::from_response(response));
+                let converted =
+                    Message::from_request(request).zip(Response::from_response(response));
                 let Some((Message { to, request, .. }, response)) = converted else { return };
                 (*node, Event::ResponseReceived { from: to, request, response })
             }

@@ -110,7 +110,9 @@ impl ReplayedNode {
                 self.votes.push(self.vote.clone());
             }
             Event::State(state) => self.committed = state.committed,
-            Event::Applied { index, .. } => assert!(index <= self.committed, "{node_name}: {index}"),
+            Event::Applied { index, .. } => {
+                assert!(index <= self.committed, "{node_name}: {index}")
+            }
             Event::RequestSent { request: Request::Vote(VoteRequest { term, .. }), .. } => {
                 assert!(self.votes.contains(&(term, node_name.to_owned())), "{node_name}: {term}");
             }
@@ -118,7 +120,9 @@ impl ReplayedNode {
                 Request::Vote(VoteRequest { term, .. }) => {
                     assert!(self.votes.contains(&(term, to)), "{node_name}: {event:?}");
                 }
-                Request::Entries(append) => assert!(self.has_entries(&append), "{node_name}: {event:?}"),
+                Request::Entries(append) => {
+                    assert!(self.has_entries(&append), "{node_name}: {event:?}")
+                }
                 _ => {}
             },
             _ => {}
@@ -148,7 +152,10 @@ fn disk_events_match_recovery_and_acknowledgements() {
     let minimum = [("recovered", 5), ("truncated", 1), ("saved", 6), ("applied", 300)];
     assert!(minimum.iter().all(|(kind, minimum)| counts.get(kind) >= Some(minimum)), "{counts:?}");
     let logs: Vec<&Vec<u64>> = nodes.values().map(|node| &node.log).collect();
-    assert!(logs.len() == 3 && logs.iter().all(|log| *log == logs[0]), "the final logs must be equal");
+    assert!(
+        logs.len() == 3 && logs.iter().all(|log| *log == logs[0]),
+        "the final logs must be equal"
+    );
 }
 
 #[test]

@@ -10,12 +10,12 @@ use tokio::sync::oneshot;
 
 use super::command::{Call, Command, Output};
 use super::history::History;
+use super::machine::MachineState;
 use crate::checks::linear::Completion;
 use crate::sim::executor::ProcessId;
 use crate::sim::observer::Observer;
-use crate::sim::rng::SimRng;
-use super::machine::MachineState;
 use crate::sim::plan::Workload;
+use crate::sim::rng::SimRng;
 
 /// Lower bounds for the think time range after the fault phase, in microseconds. Most of the
 /// simulated time comes after that phase, where more operations would only slow down the run.
@@ -64,8 +64,9 @@ pub fn submit(
     let number = history.begin(client, 0, call, observer.executor.now());
     let command = Command { number, key: 0, call }.encode(padding);
     let (shared_history, shared_observer) = (Arc::clone(history), Arc::clone(observer));
-    let on_outcome =
-        move |outcome| shared_history.end(number, outcome_to_end(&shared_observer, number, outcome));
+    let on_outcome = move |outcome| {
+        shared_history.end(number, outcome_to_end(&shared_observer, number, outcome))
+    };
     let Some(node) = observer.node(to) else {
         history.end(number, Completion::Failed);
         return number;
@@ -277,8 +278,8 @@ impl Client {
             outcome = receiver => outcome.ok(),
             () = deadline => None,
         };
-        let end =
-            outcome.map_or(Completion::Unknown, |outcome| outcome_to_end(&self.observer, number, outcome));
+        let end = outcome
+            .map_or(Completion::Unknown, |outcome| outcome_to_end(&self.observer, number, outcome));
         if let Completion::Returned { response: Output::Value(value), .. } = end {
             self.last_read = value;
         }

@@ -105,7 +105,9 @@ impl Command {
         let (kind, first, second) = match self.call {
             Call::Write(value) => (0, value, 0),
             Call::Read => (1, 0, 0),
-            Call::CompareAndSet(expected, value) => (2, expected.map_or(0, |value| value + 1), value),
+            Call::CompareAndSet(expected, value) => {
+                (2, expected.map_or(0, |value| value + 1), value)
+            }
             Call::Add(count) => (3, count, 0),
             Call::App => (4, 0, 0),
             Call::AppRead => (5, 0, 0),
@@ -143,8 +145,13 @@ mod tests {
 
     #[test]
     fn command_round_trips() {
-        let calls =
-            [Call::Write(7), Call::Read, Call::CompareAndSet(None, 3), Call::CompareAndSet(Some(3), 4), Call::Add(2)];
+        let calls = [
+            Call::Write(7),
+            Call::Read,
+            Call::CompareAndSet(None, 3),
+            Call::CompareAndSet(Some(3), 4),
+            Call::Add(2),
+        ];
         for call in calls {
             let command = Command { number: 9, key: 1, call };
             assert_eq!(Command::decode(&command.encode(5)), Some(command));

@@ -39,7 +39,12 @@ pub(crate) enum AttemptOutcome {
 
 impl Client {
     /// Performs one operation, and returns whether it succeeded.
-    pub(crate) async fn request(&mut self, requests: &RequestTracker, key: u64, call: Call) -> bool {
+    pub(crate) async fn request(
+        &mut self,
+        requests: &RequestTracker,
+        key: u64,
+        call: Call,
+    ) -> bool {
         let number = self.history.begin(self.number, key, call, self.observer.executor.now());
         let command = self.encode_command(Command { number, key, call });
         let id = self.rng.chance(600).then(|| self.new_request_id());
@@ -176,9 +181,10 @@ impl AttemptChecker {
         let Some(requests) = &self.observer.requests else { return AttemptOutcome::Unknown };
         let (verdict, outcome) = match result {
             Ok((reply, index)) => match Output::decode(&reply) {
-                Some((reply_number, output)) if reply_number == self.number => {
-                    (requests.record_reply(self.attempt, index, output), AttemptOutcome::Answered(output))
-                }
+                Some((reply_number, output)) if reply_number == self.number => (
+                    requests.record_reply(self.attempt, index, output),
+                    AttemptOutcome::Answered(output),
+                ),
                 other => {
                     let number = self.number;
                     (

@@ -8,11 +8,14 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::command::{Call, Output};
-use crate::checks::linear::{Budget, Completion, CounterCall, Operation, RegisterCall, RegisterResponse, Verdict, check_counter, check_registers};
+use super::requests::RequestTracker;
+use crate::checks::linear::{
+    Budget, Completion, CounterCall, Operation, RegisterCall, RegisterResponse, Verdict,
+    check_counter, check_registers,
+};
 use crate::sim::app::order::{LogPosition, check_order};
 use crate::sim::executor::ProcessId;
 use crate::sim::observer::Observer;
-use super::requests::RequestTracker;
 
 /// One operation.
 #[derive(Clone, Debug)]
@@ -322,7 +325,13 @@ impl Op {
             _ => return None,
         };
         let (invoked_at, completed_at) = (self.invoked, completion.map(|(at, _)| at));
-        Some(LogPosition { number, invoked_at, completed_at, index, is_read: self.call == Call::AppRead })
+        Some(LogPosition {
+            number,
+            invoked_at,
+            completed_at,
+            index,
+            is_read: self.call == Call::AppRead,
+        })
     }
 
     fn operation<C, A>(&self, call: C, answer: impl FnOnce(Output) -> A) -> Operation<C, A> {

@@ -14,7 +14,6 @@ use jraft_core::{
 };
 
 use super::command::{COMMAND_BYTES, Call, Command, Output, decode_words};
-use crate::sim::observer::columns::LineKind;
 use crate::checks::Observation;
 use crate::checks::record::Fingerprint;
 use crate::sim::app::checker::{AppChecker, AppState, AppUnderTest, Step, hash_bytes};
@@ -23,6 +22,7 @@ use crate::sim::executor::ProcessId;
 use crate::sim::executor::panics::INJECTED_PANIC;
 use crate::sim::fault::armed::ArmedFaults;
 use crate::sim::observer::Observer;
+use crate::sim::observer::columns::LineKind;
 use crate::sim::rng::Digest;
 
 /// The replicated state.
@@ -206,7 +206,15 @@ impl SimStateMachine {
     ) -> Self {
         *published.lock() = MachineState::default();
         let app = observer.app_checker.get().map(|app_checker| (app_checker.spec().init)());
-        Self { observer, pid, table: MachineState::default(), app, loaded_index: None, published, armed }
+        Self {
+            observer,
+            pid,
+            table: MachineState::default(),
+            app,
+            loaded_index: None,
+            published,
+            armed,
+        }
     }
 
     /// Returns the version of the application.
@@ -216,7 +224,12 @@ impl SimStateMachine {
 
     /// Adds a line to the timeline.
     fn record_event(&self, kind: LineKind, text: impl FnOnce() -> String) {
-        self.observer.timeline.record_event(self.observer.executor.now(), Some(self.pid.node), kind, text);
+        self.observer.timeline.record_event(
+            self.observer.executor.now(),
+            Some(self.pid.node),
+            kind,
+            text,
+        );
     }
 
     /// Describes this member for a violation message.
@@ -245,14 +258,21 @@ impl SimStateMachine {
             return Err(ApplyError::new("the process is dead"));
         }
         let (app_reply, app_state) = app_checker.step(&mut **app, step).map_err(|error| {
-            self.record_event(LineKind::Violation, || format!("violation {}", app_checker.describe(step)));
+            self.record_event(LineKind::Violation, || {
+                format!("violation {}", app_checker.describe(step))
+            });
             self.observer.executor.fail(format!("{error} ({})", self.describe()));
             ApplyError::new(error)
         })?;
         if let Step::Command(context, command) = step {
             let display = app_checker.spec().display;
             self.record_event(LineKind::Applied(context.id.index), || {
-                format!("entry {}: {} → {}", context.id.index, display(command), display(&app_reply))
+                format!(
+                    "entry {}: {} → {}",
+                    context.id.index,
+                    display(command),
+                    display(&app_reply)
+                )
             });
             self.table.app_state.last = app_state.last;
         }
@@ -274,7 +294,8 @@ impl SimStateMachine {
     fn record_applied(&self, request: u64, id: LogId, output: Output) {
         if let Some(requests) = &self.observer.requests
             && self.observer.executor.is_alive(self.pid)
-            && let Err(error) = requests.record_apply(request, id, output, self.observer.executor.now())
+            && let Err(error) =
+                requests.record_apply(request, id, output, self.observer.executor.now())
         {
             self.observer.executor.fail(format!("{error} (node {})", self.pid.node));
         }
@@ -353,9 +374,13 @@ impl StateMachine for SimStateMachine {
             app.machine().on_snapshot_load(snapshot)?;
             let last = snapshot.last().index;
             let check_result = app_checker.check_snapshot(&mut **app, last);
-            self.record_event(LineKind::SnapshotLoaded(last), || format!("loads the snapshot up to entry {last}"));
+            self.record_event(LineKind::SnapshotLoaded(last), || {
+                format!("loads the snapshot up to entry {last}")
+            });
             if let Err(error) = check_result {
-                self.record_event(LineKind::Violation, || format!("violation after loading the snapshot at index {last}"));
+                self.record_event(LineKind::Violation, || {
+                    format!("violation after loading the snapshot at index {last}")
+                });
                 self.observer.executor.fail(format!("{error} ({})", self.describe()));
             }
         }
@@ -405,7 +430,8 @@ mod tests {
         files.insert(COUNTERS, to_bytes(&table.counters));
         files.insert(HISTORY, to_words([table.history, 9, 1, 5, 6]));
         files.insert(PADDING, table.padding());
-        let load = |files: &BTreeMap<&str, Vec<u8>>| MachineState::load(|name| Ok(files[name].clone()));
+        let load =
+            |files: &BTreeMap<&str, Vec<u8>>| MachineState::load(|name| Ok(files[name].clone()));
         assert_eq!(load(&files).unwrap(), table);
         assert_ne!(MachineState { history: 0, ..table.clone() }.hash(), table.hash());
         files.insert(PADDING, b"short".to_vec());

@@ -159,7 +159,13 @@ impl RequestTracker {
     /// # Errors
     /// Returns a violation if none of the reasons documented on `RawHandle::propose` applies
     /// (I-40).
-    pub fn check_unknown(&self, attempt: Attempt, status: &Status, now: u64, min_wait: u64) -> CheckResult {
+    pub fn check_unknown(
+        &self,
+        attempt: Attempt,
+        status: &Status,
+        now: u64,
+        min_wait: u64,
+    ) -> CheckResult {
         let (request, state) = (attempt.request, self.0.lock());
         let has_id = state.by_number.get(&request).is_some_and(|tracked| tracked.id.is_some());
         let is_evicted = status.is(RaftError::ESTALE) && has_id && state.id_count > DEDUP_CAPACITY;
@@ -167,7 +173,8 @@ impl RequestTracker {
         let has_waited = now - attempt.started_at >= min_wait;
         let is_healthy = state.healthy_since.is_some_and(|since| attempt.started_at >= since);
         if is_evicted
-            || snapshot_loaded_at.is_some_and(|snapshot_loaded_at| *snapshot_loaded_at >= attempt.started_at)
+            || snapshot_loaded_at
+                .is_some_and(|snapshot_loaded_at| *snapshot_loaded_at >= attempt.started_at)
             || has_waited && !is_healthy
         {
             return Ok(());

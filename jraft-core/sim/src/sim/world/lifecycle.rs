@@ -13,11 +13,11 @@ use jraft_storage::sim_disk::Crash;
 
 use super::service::{NoopProcessor, Service};
 use super::{GROUP, World, initial_conf};
-use crate::sim::observer::columns::LineKind;
 use crate::checks::Observation;
 use crate::sim::executor::ProcessId;
 use crate::sim::executor::env::process_env;
 use crate::sim::net::observed::ObservedTransport;
+use crate::sim::observer::columns::LineKind;
 use crate::sim::plan::CrashMode;
 use crate::sim::plan::options::node_options;
 use crate::sim::storage::log::{SimLogEngine, SimMeta, StorageContext};
@@ -50,7 +50,9 @@ impl World {
         }
         let pid = self.executor.start(node);
         self.nodes[node].armed.lock().reset_for_restart();
-        self.record_event(Some(node), LineKind::Started { epoch: pid.epoch }, || format!("starts, process {}", pid.epoch));
+        self.record_event(Some(node), LineKind::Started { epoch: pid.epoch }, || {
+            format!("starts, process {}", pid.epoch)
+        });
         self.observer.observe(&Observation::Started { node, epoch: pid.epoch });
         let world = Arc::clone(self);
         let task = async move { world.start(pid).await };
@@ -134,7 +136,9 @@ impl World {
 
     /// Handles a failed start, which is allowed only with a corrupt disk or an injected fault.
     fn on_start_error(&self, pid: ProcessId, reason: &str) {
-        self.record_event(Some(pid.node), LineKind::StartFailed, || format!("cannot start: {reason}"));
+        self.record_event(Some(pid.node), LineKind::StartFailed, || {
+            format!("cannot start: {reason}")
+        });
         let sim_node = &self.nodes[pid.node];
         let is_corrupt = *sim_node.is_corrupt.lock();
         if is_corrupt {

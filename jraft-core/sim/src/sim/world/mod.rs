@@ -28,20 +28,20 @@ use super::net::message::MessageNet;
 use super::observer::Observer;
 use super::observer::columns::LineKind;
 use super::observer::timeline::Timeline;
+use super::plan::options::options_for_checks;
 use super::plan::{CrashMode, Plan};
 use super::rng::KeyedRng;
 use super::storage::log::DiskLatency;
 use super::trace::Trace;
 use super::workload::forwarding::START_WALL_NANOS;
 use super::workload::history::History;
+use super::workload::machine::MachineState;
+use super::workload::requests::RequestTracker;
 use crate::checks::Checker;
 use crate::checks::confs::Confs;
 use crate::checks::facts::Facts;
 use crate::checks::progress::max_election_timeouts;
 use crate::checks::record::Record;
-use super::plan::options::options_for_checks;
-use super::workload::machine::MachineState;
-use super::workload::requests::RequestTracker;
 
 /// The parts of a node that outlive its processes.
 pub struct SimNode {
@@ -238,13 +238,20 @@ impl World {
         *self.point_hits.lock().entry(name).or_default() += 1;
         let mode = self.nodes[pid.node].armed.lock().on_point(name);
         if let Some(mode) = mode {
-            self.record_event(Some(pid.node), LineKind::Other, || format!("reaches crash point {name:?}"));
+            self.record_event(Some(pid.node), LineKind::Other, || {
+                format!("reaches crash point {name:?}")
+            });
             self.crash(pid.node, mode);
         }
     }
 
     /// Adds an event of `node`, or a global event for `None`, to the timeline.
-    pub(crate) fn record_event(&self, node: Option<usize>, kind: LineKind, text: impl FnOnce() -> String) {
+    pub(crate) fn record_event(
+        &self,
+        node: Option<usize>,
+        kind: LineKind,
+        text: impl FnOnce() -> String,
+    ) {
         self.observer.timeline.record_event(self.executor.now(), node, kind, text);
     }
 
@@ -345,7 +352,8 @@ impl World {
     /// Drops the tasks and services of dead processes. Their destructors must not write to disk
     /// (I-17).
     fn drop_dead_processes(&self) {
-        let dead_process_ops = || self.nodes.iter().map(|node| node.disk.dead_process_ops()).sum::<u64>();
+        let dead_process_ops =
+            || self.nodes.iter().map(|node| node.disk.dead_process_ops()).sum::<u64>();
         let before = dead_process_ops();
         let (futures, dead_services) =
             (self.executor.take_dead(), std::mem::take(&mut *self.dead_services.lock()));
@@ -391,7 +399,8 @@ impl World {
     pub(crate) fn may_transfer(&self, leader: usize) -> bool {
         let rank = |peer: &PeerId| (peer.priority() != PeerId::PRIORITY_NEVER, peer.priority());
         let leader_rank = rank(&self.peers[leader]);
-        let has_preferred_peer = self.peers[..self.voters()].iter().any(|peer| rank(peer) > leader_rank);
+        let has_preferred_peer =
+            self.peers[..self.voters()].iter().any(|peer| rank(peer) > leader_rank);
         has_preferred_peer && (self.options.raft.prefer_higher_priority || !leader_rank.0)
     }
 }
