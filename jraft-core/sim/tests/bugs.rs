@@ -101,27 +101,27 @@ fn correct_application_passes() {
 
 #[test]
 fn detects_clock_access() {
-    let message = message(InjectedBug::ReadsClock);
+    let message = failure_message(InjectedBug::ReadsClock);
     assert!(message.starts_with("nondeterministic call: "), "{message}");
 }
 
 #[test]
 fn detects_hash_map_order_dependence() {
-    let message = message(InjectedBug::UsesHashMapOrder);
+    let message = failure_message(InjectedBug::UsesHashMapOrder);
     assert!(message.starts_with("state divergence: "), "{message}");
 }
 
 #[test]
 #[ignore = "slow in a debug build"]
 fn detects_unserialized_field() {
-    let message = message(InjectedBug::UsesSkippedField);
+    let message = failure_message(InjectedBug::UsesSkippedField);
     assert!(message.starts_with("state divergence: "), "{message}");
 }
 
 #[test]
 #[ignore = "takes several seconds"]
 fn checks_user_invariant() {
-    let message = message(InjectedBug::AllowsOverdraft);
+    let message = failure_message(InjectedBug::AllowsOverdraft);
     assert!(
         message.starts_with("no account is negative: invariant violated in state {accounts: "),
         "{message}"
@@ -131,7 +131,7 @@ fn checks_user_invariant() {
 
 #[test]
 fn detects_panic() {
-    let message = message(InjectedBug::Panics);
+    let message = failure_message(InjectedBug::Panics);
     assert!(
         message.starts_with("state machine panic: ") && message.contains("too many names"),
         "{message}"

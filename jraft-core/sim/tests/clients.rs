@@ -75,7 +75,7 @@ fn correct_clients_pass() {
 #[test]
 #[ignore = "slow in a debug build"]
 fn detects_retry_without_request_id() {
-    let message = message(payment_sim(|bank, account, amount| async move {
+    let message = failure_message(payment_sim(|bank, account, amount| async move {
         loop {
             if let Ok(balance) = bank.propose((account, amount)).await {
                 return balance;
@@ -91,7 +91,7 @@ fn detects_retry_without_request_id() {
 #[test]
 #[ignore = "slow in a debug build"]
 fn detects_new_request_id_after_rejection() {
-    let message = message(payment_sim(|bank, account, amount| async move {
+    let message = failure_message(payment_sim(|bank, account, amount| async move {
         let mut id = bank.new_request_id();
         loop {
             match bank.propose_once(id, (account, amount)).await {
@@ -128,7 +128,7 @@ fn detects_stale_local_read() {
     let local_read = |bank: AppHandle<Bank>, account| async move {
         bank.read_local(move |bank| bank.balance(account)).await
     };
-    let message = message(read_sim(local_read));
+    let message = failure_message(read_sim(local_read));
     assert!(message.contains("stale read"), "{message}");
 }
 
@@ -137,7 +137,7 @@ fn detects_system_clock_access() {
     let sim = Sim::client(Bank::default, |_, _| async {
         _ = std::time::Instant::now();
     });
-    let message = message(sim);
+    let message = failure_message(sim);
     assert!(
         message.starts_with(
             "client: nondeterministic call: accessed the clock of the operating system"
@@ -170,7 +170,7 @@ fn clients_can_use_tokio_time_and_tasks() {
 #[test]
 #[ignore = "takes several seconds"]
 fn detects_client_that_never_yields() {
-    let message = message(Sim::client(Bank::default, |bank, _| async move {
+    let message = failure_message(Sim::client(Bank::default, |bank, _| async move {
         bank.node().shutdown().await;
         while bank.read(|bank| bank.0.len()).await.is_err() {}
     }));

@@ -55,7 +55,7 @@ fn counter_sim(loses_last_command: bool) -> Sim<ByteCounter> {
 
 #[test]
 fn correct_state_machine_passes() {
-    counter(false).run();
+    counter_sim(false).run();
 }
 
 #[test]
@@ -65,7 +65,7 @@ fn failure_writes_replayable_plan_and_page() {
         *panic.downcast::<String>().unwrap()
     };
     // The plan for this seed is minimized in few runs.
-    let message = failure_message(counter(true).seeds(23..24));
+    let message = failure_message(counter_sim(true).seeds(23..24));
     assert!(message.starts_with("state divergence: "), "{message}");
     let read_report = |extension: &str| {
         let name = format!("failure_writes_replayable_plan_and_page.{extension}");
@@ -75,16 +75,16 @@ fn failure_writes_replayable_plan_and_page() {
     assert!(read_report("html").contains("state divergence: "));
     let plan: Plan = read_report("plan").parse().unwrap();
     assert_eq!(plan.to_string(), read_report("plan"));
-    let replayed_message = failure_message(counter(true).plan(plan.clone()));
+    let replayed_message = failure_message(counter_sim(true).plan(plan.clone()));
     assert_eq!(replayed_message.lines().next(), message.lines().next());
-    counter(false).plan(plan).run();
+    counter_sim(false).plan(plan).run();
 }
 
 #[test]
 #[ignore = "takes several seconds"]
 fn sets_options_by_name() {
-    counter(false).seeds(1..2).option("raft.apply_batch", 3).run();
-    let run_with_typo = || counter(false).seeds(1..2).option("raft.apply_bunch", 3).run();
+    counter_sim(false).seeds(1..2).option("raft.apply_batch", 3).run();
+    let run_with_typo = || counter_sim(false).seeds(1..2).option("raft.apply_bunch", 3).run();
     let panic = catch_unwind(run_with_typo).unwrap_err();
     let message = panic.downcast::<String>().unwrap();
     assert!(message.contains("apply_bunch"), "{message}");

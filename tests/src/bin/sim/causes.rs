@@ -43,12 +43,12 @@ pub(crate) fn run(args: &CausesArgs, threads: usize) -> Result<bool, String> {
         let result = result.map_err(|reason| format!("seed {seed}: {reason}"))?;
         let count = counts.entry(result.fault).or_default();
         match () {
-            () if result.is_wrong() => count.incorrect += 1,
+            () if result.is_misdiagnosed() => count.incorrect += 1,
             () if result.is_unknown() => count.unknown += 1,
             () if result.reported.is_none() => count.unchanged += 1,
             () => count.correct += 1,
         }
-        if args.all || result.is_wrong() {
+        if args.all || result.is_misdiagnosed() {
             print_result(seed, &result);
         }
     }

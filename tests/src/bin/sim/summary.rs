@@ -67,7 +67,7 @@ impl Summary {
         self.messages += report.messages;
         self.polls += report.polls;
         let (sum, counts) = (&mut self.operations, &report.operations);
-        sum.begun += counts.begun;
+        sum.started += counts.started;
         sum.answered += counts.answered;
         sum.failed += counts.failed;
         sum.unknown += counts.unknown;
@@ -138,7 +138,7 @@ impl Summary {
 
     /// Returns the named counters for operations, faults and coverage.
     fn rows(&self) -> Vec<(String, u64)> {
-        let mut rows = vec![("operations".to_owned(), self.operations.begun)];
+        let mut rows = vec![("operations".to_owned(), self.operations.started)];
         rows.extend(self.outcomes().into_iter().skip(1).map(|(name, n)| (format!("  {name}"), n)));
         let faults = self.faults.0.iter();
         rows.extend(faults.map(|(kind, &count)| (format!("fault: {kind}"), count)));
@@ -148,7 +148,7 @@ impl Summary {
     }
 
     const fn outcomes(&self) -> [(&'static str, u64); 4] {
-        let OperationCounts { begun, answered, failed, unknown } = self.operations;
+        let OperationCounts { started, answered, failed, unknown } = self.operations;
         [("started", begun), ("succeeded", answered), ("rejected", failed), ("unknown", unknown)]
     }
 
