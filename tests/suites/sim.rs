@@ -59,7 +59,7 @@ const FAULTS: [&str; 37] = [
     "read error",
     "shutdown",
     "slow disk",
-    "start refused",
+    "start failed",
     "fsync error",
     "fsync error with data loss",
     "torn power loss",

@@ -143,9 +143,9 @@ fn generate_plan(seed: u64, fault: Fault, rng: &mut SimRng) -> Plan {
     }
     // A full disk has no effect on an idle group, so that fault needs client load.
     let is_idle = fault != Fault::FillDisk && rng.chance(500);
-    let think = if is_idle { (300_000, 900_000) } else { (5_000, 20_000) };
+    let think_time = if is_idle { (300_000, 900_000) } else { (5_000, 20_000) };
     let load =
-        Workload { clients: rng.choose(&[1, 3]), think, payload: 300, ..Plan::default().load };
+        Workload { clients: rng.choose(&[1, 3]), think_time, payload: 300, ..Plan::default().load };
     let drifts = (0..nodes).map(|_| rng.within(0, 2000) as i64 - 1000).collect();
     // A connection cannot be established over a one-way link, so with the real transport a leader
     // that cannot send could not receive either.

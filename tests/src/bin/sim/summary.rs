@@ -68,7 +68,7 @@ impl Summary {
         self.polls += report.polls;
         let (sum, counts) = (&mut self.operations, &report.operations);
         sum.started += counts.started;
-        sum.answered += counts.answered;
+        sum.succeeded += counts.succeeded;
         sum.failed += counts.failed;
         sum.unknown += counts.unknown;
         self.faults.add(&report.faults);
@@ -148,8 +148,8 @@ impl Summary {
     }
 
     const fn outcomes(&self) -> [(&'static str, u64); 4] {
-        let OperationCounts { started, answered, failed, unknown } = self.operations;
-        [("started", begun), ("succeeded", answered), ("rejected", failed), ("unknown", unknown)]
+        let OperationCounts { started, succeeded, failed, unknown } = self.operations;
+        [("started", started), ("succeeded", succeeded), ("rejected", failed), ("unknown", unknown)]
     }
 
     fn missed_points(&self) -> Vec<&'static str> {

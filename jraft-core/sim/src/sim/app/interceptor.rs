@@ -71,7 +71,7 @@ impl Interceptor {
         let outcome = result.clone().map(|(reply, at)| (Output::app_reply(&reply), at));
         observer
             .executor
-            .add_to_digest(outcome.as_ref().map_or(0, |(answer, _)| hash_bytes(answer)));
+            .add_to_digest(outcome.as_ref().map_or(0, |(response, _)| hash_bytes(response)));
         callback(outcome);
         if has_id && result.as_ref().is_err_and(is_client_error) {
             return observer.requests.iter().for_each(|requests| requests.end_attempt(attempt));
@@ -85,8 +85,8 @@ impl Interceptor {
             member,
         };
         match checker.check(result).await {
-            AttemptOutcome::Answered(answer) => {
-                history.end(number, Completion::Returned { at: now, response: answer })
+            AttemptOutcome::Succeeded(response) => {
+                history.end(number, Completion::Returned { at: now, response })
             }
             AttemptOutcome::Rejected if !has_id => history.end(number, Completion::Failed),
             // The client may retry.
@@ -139,12 +139,11 @@ impl ClientInterceptor for Interceptor {
         let (number, Self { observer, history, pid, .. }) =
             (self.begin_operation(Call::AppRead), self.clone());
         Box::new(move || {
-            if let Some(answer) = observer.table(pid).and_then(|table| table.read(0, Call::AppRead))
+            if let Some(response) = observer
+                .machine_state(pid)
+                .and_then(|machine_state| machine_state.read(0, Call::AppRead))
             {
-                history.end(
-                    number,
-                    Completion::Returned { at: observer.executor.now(), response: answer },
-                );
+                history.end(number, Completion::Returned { at: observer.executor.now(), response });
             }
         })
     }

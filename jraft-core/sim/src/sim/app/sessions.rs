@@ -53,7 +53,7 @@ pub(crate) fn start_clients(
         };
         let client = Client {
             interceptor: Arc::new(interceptor),
-            think_time: plan.load.think,
+            think_time: plan.load.think_time,
             session: Arc::clone(session),
         };
         observer.executor.spawn(Some(pid), "client", Box::pin(client.run()));

@@ -203,7 +203,7 @@ impl World {
         self.executor.set_policy(Policy::Fair);
         self.net.links.lock().heal();
         self.set_net(NetProfile::default());
-        self.net.bandwidth.iter().for_each(|bandwidth| bandwidth.down.set_rate(0));
+        self.net.bandwidth.iter().for_each(|bandwidth| bandwidth.downlink.set_rate(0));
         let last_arrival = self.net.links.lock().last_arrival;
         self.observer.checker.lock().facts.quiet_at = last_arrival;
     }

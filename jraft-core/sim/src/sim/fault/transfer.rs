@@ -45,6 +45,7 @@ pub(crate) fn check_transfer(world: &Arc<World>) {
     if targets.is_empty() || world.may_transfer(leader) {
         return;
     }
+    // The name of the random stream is arbitrary, and must not change (see `rng.rs`).
     let to = targets[SimRng::new(world.executor.seed, "heir").index(targets.len())];
     let process = world.executor.pid(leader).zip(world.observer.node(leader));
     let (Some((pid, handle)), target) = (process, world.peers()[to].clone()) else { return };

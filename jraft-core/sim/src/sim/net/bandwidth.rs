@@ -16,15 +16,15 @@ type Callback = Box<dyn FnOnce() + Send>;
 #[derive(Clone)]
 pub struct Bandwidth {
     /// Limits all outgoing messages.
-    pub up: Arc<RateLimiter>,
+    pub uplink: Arc<RateLimiter>,
     /// Limits incoming requests.
-    pub down: Arc<RateLimiter>,
+    pub downlink: Arc<RateLimiter>,
 }
 
 impl Bandwidth {
     /// Creates unlimited rate limiters.
     pub fn new(executor: &Arc<Executor>) -> Self {
-        Self { up: RateLimiter::new(executor), down: RateLimiter::new(executor) }
+        Self { uplink: RateLimiter::new(executor), downlink: RateLimiter::new(executor) }
     }
 }
 

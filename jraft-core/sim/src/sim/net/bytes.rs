@@ -192,7 +192,7 @@ impl ConnectionEnd {
         drop(state);
         executor.add_to_digest(key.number() ^ count as u64);
         let (end, chunk) = (self.clone(), bytes[..count].to_vec());
-        let limiter = &self.net.bandwidth[self.from.node].up;
+        let limiter = &self.net.bandwidth[self.from.node].uplink;
         limiter.transmit(self.outbound.number, count as u64, move || end.propagate(delay, chunk));
         count
     }
@@ -316,7 +316,7 @@ impl Drop for ByteStream {
             return;
         }
         let end = self.0.clone();
-        let limiter = &self.0.net.bandwidth[end.from.node].up;
+        let limiter = &self.0.net.bandwidth[end.from.node].uplink;
         limiter.transmit(end.outbound.number, 1, move || {
             let executor = Arc::clone(&end.net.executor);
             let delay =

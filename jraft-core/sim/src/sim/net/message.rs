@@ -164,7 +164,7 @@ impl MessageNet {
         }
         let connection = self.connection(to, &rpc.header);
         let net = Arc::clone(self);
-        self.bandwidth[from].up.transmit(connection, rpc.bytes, move || net.send(rpc));
+        self.bandwidth[from].uplink.transmit(connection, rpc.bytes, move || net.send(rpc));
     }
 
     fn send(self: &Arc<Self>, rpc: Rpc) {
@@ -197,7 +197,7 @@ impl MessageNet {
         let MessageHeader { from, to, .. } = rpc.header;
         let connection = self.connection(from, &rpc.header);
         let net = Arc::clone(self);
-        self.bandwidth[to].down.transmit(connection, rpc.bytes, move || net.dispatch(rpc));
+        self.bandwidth[to].downlink.transmit(connection, rpc.bytes, move || net.dispatch(rpc));
     }
 
     fn dispatch(self: &Arc<Self>, rpc: Rpc) {
@@ -231,7 +231,7 @@ impl MessageNet {
         let connection = self.connection(header.to, &header);
         let net = Arc::clone(self);
         self.bandwidth[header.from]
-            .up
+            .uplink
             .transmit(connection, HEADER_BYTES, move || net.send_response(rpc, response));
     }
 

@@ -42,7 +42,7 @@ struct RegisteredNode {
     /// The handle for client commands, once a forwarding service has started.
     forwarder: Option<RawHandle>,
     /// The published state of its state machine.
-    table: Arc<Mutex<MachineState>>,
+    machine_state: Arc<Mutex<MachineState>>,
     /// The number of event loop iterations that the node had run at the last inspection.
     iterations: Option<u64>,
 }
@@ -69,9 +69,14 @@ impl Observer {
     }
 
     /// Registers the node of a process.
-    pub fn register_node(&self, pid: ProcessId, node: Node, table: Arc<Mutex<MachineState>>) {
+    pub fn register_node(
+        &self,
+        pid: ProcessId,
+        node: Node,
+        machine_state: Arc<Mutex<MachineState>>,
+    ) {
         self.nodes.lock()[pid.node] =
-            Some(RegisteredNode { pid, node, forwarder: None, table, iterations: None });
+            Some(RegisteredNode { pid, node, forwarder: None, machine_state, iterations: None });
     }
 
     /// Registers the handle through which a process accepts client commands.
@@ -102,11 +107,11 @@ impl Observer {
     }
 
     /// Returns the state machine's state in a live process.
-    pub fn table(&self, pid: ProcessId) -> Option<MachineState> {
+    pub fn machine_state(&self, pid: ProcessId) -> Option<MachineState> {
         let nodes = self.nodes.lock();
         let entry = nodes[pid.node].as_ref()?;
         let is_alive = entry.pid == pid && self.executor.is_alive(pid);
-        is_alive.then(|| entry.table.lock().clone())
+        is_alive.then(|| entry.machine_state.lock().clone())
     }
 
     /// Passes an event to the trace and the checks. A violation ends the run.

@@ -25,7 +25,7 @@ pub fn app_plan(seed: u64) -> Plan {
         load: Workload {
             clients: rng.choose(&[2, 4]),
             keys: 1,
-            think: rng.choose(&[(10_000, 40_000), (20_000, 100_000)]),
+            think_time: rng.choose(&[(10_000, 40_000), (20_000, 100_000)]),
             payload: 0,
             timeout_ms: 1_000,
             read_index: true,
@@ -55,7 +55,7 @@ pub fn session_plan(seed: u64) -> Plan {
     let mut plan = app_plan(seed);
     let mut rng = SimRng::new(seed, "sessions");
     plan.load.clients = plan.nodes as u64;
-    plan.load.think = rng.choose(&[(100_000, 300_000), (200_000, 600_000)]);
+    plan.load.think_time = rng.choose(&[(100_000, 300_000), (200_000, 600_000)]);
     let timeout_ms: u64 = rng.choose(&[100, 100, 1_000]);
     plan.options.push(("rpc.rpc_default_timeout".to_owned(), timeout_ms.to_string()));
     plan

@@ -117,7 +117,7 @@ pub struct Workload {
     pub keys: u64,
     /// The minimum and maximum think time, the pause between a client's operations, in
     /// microseconds.
-    pub think: (u64, u64),
+    pub think_time: (u64, u64),
     /// Bytes of padding in each command.
     pub payload: u64,
     /// The client timeout in milliseconds.
@@ -201,7 +201,7 @@ impl Default for Plan {
             load: Workload {
                 clients: 3,
                 keys: 2,
-                think: (5_000, 20_000),
+                think_time: (5_000, 20_000),
                 payload: 8,
                 timeout_ms: 3000,
                 read_index: false,

@@ -37,7 +37,7 @@ fn add_slow_uplink(plan: &mut Plan) {
     let timeout = numeric_option(plan, "election_timeout_ms").unwrap_or(1000);
     plan.load.clients = 8;
     plan.load.payload = rng.choose(&[300, 1_000]);
-    plan.load.think = (10_000, 40_000);
+    plan.load.think_time = (10_000, 40_000);
     plan.load.timeout_ms = 3_000;
     // The time to send one entry to all followers is a fraction of the election timeout.
     let entry_ms = timeout / rng.choose(&[4, 8]);

@@ -136,7 +136,7 @@ fn load(rng: &mut SimRng) -> Workload {
     Workload {
         clients: rng.choose(&[1, 3, 5, 8]),
         keys: rng.choose(&[1, 2, 4]),
-        think: rng.choose(&[
+        think_time: rng.choose(&[
             (1_000, 8_000),
             (10_000, 40_000),
             (20_000, 200_000),

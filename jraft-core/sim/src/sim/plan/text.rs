@@ -266,12 +266,12 @@ impl fmt::Display for Plan {
         for (node, name, value) in &self.node_overrides {
             writeln!(f, "node-option {node} {name} {value}")?;
         }
-        let Workload { clients, keys, think, payload, timeout_ms, read_index } = self.load;
+        let Workload { clients, keys, think_time, payload, timeout_ms, read_index } = self.load;
         let reads = if read_index { " read-index" } else { "" };
         writeln!(
             f,
             "load clients {clients} keys {keys} think {}..{} payload {payload} timeout {timeout_ms}{reads}",
-            think.0, think.1
+            think_time.0, think_time.1
         )?;
         writeln!(f, "fault-ms {}", self.fault_ms)?;
         if self.healthy_quorum {
@@ -454,7 +454,7 @@ impl Words<'_> {
         self.expect("keys")?;
         let keys = self.value()?;
         self.expect("think")?;
-        let think = self.range()?;
+        let think_time = self.range()?;
         self.expect("payload")?;
         let payload = self.value()?;
         self.expect("timeout")?;
@@ -464,6 +464,6 @@ impl Words<'_> {
             Some("read-index") => true,
             Some(word) => return Err(format!("expected \"read-index\", got {word:?}")),
         };
-        Ok(Workload { clients, keys, think, payload, timeout_ms, read_index })
+        Ok(Workload { clients, keys, think_time, payload, timeout_ms, read_index })
     }
 }

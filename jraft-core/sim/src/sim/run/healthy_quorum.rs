@@ -325,18 +325,18 @@ impl HealthyQuorum {
         // member in turn.
         let attempts =
             if world.plan().forwarding { 3 + self.outages.len() as u64 } else { attempts };
-        let client_time = attempts * (load.timeout_ms * 1_000_000 + load.think.1 * 1000);
+        let client_time = attempts * (load.timeout_ms * 1_000_000 + load.think_time.1 * 1000);
         // The target of a leadership transfer may be unable to lead.
         let client_time =
             if may_transfer { client_time + OBSERVED_TIMEOUTS * timeout } else { client_time };
         world.run_until(world.executor.now() + observation_time, |_| false);
         world.history.set_paused(false);
-        let replies_before = world.history.counts().answered;
+        let replies_before = world.history.counts().succeeded;
         world.run_until(world.executor.now() + client_time, |_| false);
         if world.executor.violation().is_some() {
             return false;
         }
-        if world.history.counts().answered == replies_before {
+        if world.history.counts().succeeded == replies_before {
             let (state, members) = (describe(world), &self.members);
             world
                 .executor
@@ -439,7 +439,7 @@ mod tests {
             option("raft.max_election_delay_ms", 50),
             option("rpc.rpc_default_timeout", 1000),
         ];
-        let load = Workload { clients: 1, think: (50_000, 90_000), ..Plan::default().load };
+        let load = Workload { clients: 1, think_time: (50_000, 90_000), ..Plan::default().load };
         let plan = Plan {
             fault_ms: 500,
             nodes: 5,

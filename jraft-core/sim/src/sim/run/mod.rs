@@ -136,7 +136,7 @@ fn report(world: &World) -> Report {
     let operations = world.history.counts();
     let mut coverage = world.observer.checker.lock().tracker.coverage.clone();
     let closures = world.history.closures();
-    coverage.committed += operations.answered;
+    coverage.committed += operations.succeeded;
     coverage.unknown += closures.unknown;
     coverage.rejected += closures.rejected;
     Report {
@@ -348,7 +348,7 @@ pub(crate) fn is_converged(world: &World) -> bool {
         let is_caught_up =
             status.committed == status.last_log.index && status.applied == status.committed;
         // A pending alarm will make the leader append an entry that advances the group time.
-        let is_caught_up = is_caught_up && !world.nodes[node].table.lock().alarm.is_set();
+        let is_caught_up = is_caught_up && !world.nodes[node].machine_state.lock().alarm.is_set();
         if !is_caught_up || *last_log_id.get_or_insert(status.last_log) != status.last_log {
             return false;
         }
@@ -375,7 +375,7 @@ pub(crate) fn describe(world: &World) -> String {
     if has_open_requests(world) {
         text.push_str("; forwarded requests are in flight");
     }
-    if world.nodes.iter().any(|node| node.table.lock().alarm.is_set()) {
+    if world.nodes.iter().any(|node| node.machine_state.lock().alarm.is_set()) {
         text.push_str("; a state machine has a pending wakeup");
     }
     if let Err(difference) = check_same_state(world) {
@@ -389,7 +389,7 @@ pub(crate) fn describe(world: &World) -> String {
 fn check_same_state(world: &World) -> Result<(), String> {
     let mut first = None;
     for node in startable_nodes(world) {
-        let table = world.nodes[node].table.lock().clone();
+        let machine_state = world.nodes[node].machine_state.lock().clone();
         let mut record = world.nodes[node].record.lock();
         let is_durable = world.observer.checker.lock().facts.guarantees_durability();
         let log = if is_durable {
@@ -400,9 +400,9 @@ fn check_same_state(world: &World) -> Result<(), String> {
         };
         drop(record);
         match &first {
-            None => first = Some((node, table, log)),
+            None => first = Some((node, machine_state, log)),
             Some((other, state, entries)) => {
-                if *state != table {
+                if *state != machine_state {
                     return Err(format!("I-27: nodes {other} and {node} have different states"));
                 }
                 if let Some(index) = entries.as_slice().differs_at(log.as_slice()) {

@@ -63,7 +63,7 @@ impl Scenario {
     /// `downlink a b 200000`: limits the inbound requests of each node, in bytes per second.
     pub(super) fn downlink(&mut self, words: &mut Words<'_>) -> CommandResult {
         let (nodes, rate) = (self.nodes(words)?, words.value()?);
-        nodes.iter().for_each(|&node| self.world.net.bandwidth[node].down.set_rate(rate));
+        nodes.iter().for_each(|&node| self.world.net.bandwidth[node].downlink.set_rate(rate));
         NO_OUTPUT
     }
 }

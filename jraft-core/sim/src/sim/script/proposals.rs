@@ -42,7 +42,7 @@ impl Scenario {
             self.pending_proposals.iter().map(|&number| self.world.history.operation_state(number));
         let states: Vec<OperationState> = states.collect();
         let kinds = [
-            (OperationState::Answered, "committed"),
+            (OperationState::Succeeded, "committed"),
             (OperationState::Failed, "rejected"),
             (OperationState::Unknown, "unknown"),
             (OperationState::Open, "pending"),
@@ -69,7 +69,7 @@ impl Scenario {
                 "clients" => load.clients = number()?,
                 "keys" => load.keys = number()?,
                 "payload" => load.payload = number()?,
-                "think" => load.think = micros(value)?,
+                "think" => load.think_time = micros(value)?,
                 "timeout" => load.timeout_ms = micros(value)?.1 / 1000,
                 _ => return Err(error()),
             }
@@ -87,7 +87,7 @@ impl Scenario {
         let leader = self.leader().ok_or("no leader at the end")?;
         let read = self.submit(leader, Call::Add(0), 0);
         self.wait(DEFAULT_TIMEOUT, |scenario| !scenario.is_pending(read));
-        if self.world.history.operation_state(read) != OperationState::Answered {
+        if self.world.history.operation_state(read) != OperationState::Succeeded {
             return Err("the final read of the counter failed".to_owned());
         }
         self.converge()?;

@@ -117,8 +117,8 @@ fn build_task(
 fn outcome_to_end(observer: &Observer, number: u64, outcome: Outcome) -> Completion<Output> {
     match outcome {
         Outcome::Committed(mut committed) => match committed.reply.take::<(u64, Output)>() {
-            Some((reply_number, answer)) if reply_number == number => {
-                Completion::Returned { at: observer.executor.now(), response: answer }
+            Some((reply_number, response)) if reply_number == number => {
+                Completion::Returned { at: observer.executor.now(), response }
             }
             other => {
                 let reply_number = other.map(|(reply_number, _)| reply_number);
@@ -176,7 +176,7 @@ impl Client {
 
     /// Returns the think time before the next operation.
     fn think_time(&mut self) -> Duration {
-        let (mut from, mut to) = self.load.think;
+        let (mut from, mut to) = self.load.think_time;
         if self.history.is_throttled() {
             (from, to) = (from.max(THROTTLED_THINK_MICROS.0), to.max(THROTTLED_THINK_MICROS.1));
         }
@@ -222,18 +222,16 @@ impl Client {
         let uses_any_node = !self.last_call_failed && self.rng.chance(500);
         let node = if uses_any_node { self.rng.index(nodes) } else { self.target };
         let number = self.history.begin(self.number, key, call, self.observer.executor.now());
-        let table = read_index(&self.observer, node, self.load.timeout_ms).await;
-        let answer = table.and_then(|table| table.read(key, call));
-        self.last_call_failed = answer.is_none();
-        if let Some(Output::Value(value)) = answer {
+        let machine_state = read_index(&self.observer, node, self.load.timeout_ms).await;
+        let response = machine_state.and_then(|machine_state| machine_state.read(key, call));
+        self.last_call_failed = response.is_none();
+        if let Some(Output::Value(value)) = response {
             self.last_read = value;
         }
         let now = self.observer.executor.now();
         // A failed read has no effect, so its outcome is never unknown.
-        let end = answer.map_or(Completion::Failed, |answer| Completion::Returned {
-            at: now,
-            response: answer,
-        });
+        let end = response
+            .map_or(Completion::Failed, |response| Completion::Returned { at: now, response });
         self.history.end(number, end);
         if self.last_call_failed && node == self.target {
             self.switch_target();
@@ -306,7 +304,7 @@ impl Client {
     }
 }
 
-/// Returns the state machine's state on `node_index` after a successful ReadIndex.
+/// Returns the state machine's state on `node` after a successful ReadIndex.
 async fn read_index(observer: &Observer, node: usize, timeout_ms: u64) -> Option<MachineState> {
     let (pid, node) = (observer.executor.pid(node)?, observer.node(node)?);
     let deadline = observer.executor.sleep(None, Duration::from_millis(timeout_ms));
@@ -315,5 +313,5 @@ async fn read_index(observer: &Observer, node: usize, timeout_ms: u64) -> Option
         index = node.read_index() => drop(index.ok()?),
         () = deadline => return None,
     };
-    observer.table(pid)
+    observer.machine_state(pid)
 }

@@ -32,7 +32,7 @@ const MIN_TIMEOUT_PERCENT: u64 = 60;
 /// The outcome of one attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AttemptOutcome {
-    Answered(Output),
+    Succeeded(Output),
     Rejected,
     Unknown,
 }
@@ -51,9 +51,8 @@ impl Client {
         let mut end = Completion::Failed;
         for _ in 0..if id.is_some() { MAX_ATTEMPTS } else { 1 } {
             match self.attempt(requests, number, id, &command).await {
-                AttemptOutcome::Answered(answer) => {
-                    end =
-                        Completion::Returned { at: self.observer.executor.now(), response: answer };
+                AttemptOutcome::Succeeded(response) => {
+                    end = Completion::Returned { at: self.observer.executor.now(), response };
                     break;
                 }
                 AttemptOutcome::Rejected => {}
@@ -66,8 +65,8 @@ impl Client {
             self.wait_before_retry().await;
         }
         self.history.end(number, end);
-        let Completion::Returned { response: answer, .. } = end else { return false };
-        if let Output::Value(value) = answer {
+        let Completion::Returned { response, .. } = end else { return false };
+        if let Output::Value(value) = response {
             self.last_read = value;
         }
         self.last_call_failed = false;
@@ -183,7 +182,7 @@ impl AttemptChecker {
             Ok((reply, index)) => match Output::decode(&reply) {
                 Some((reply_number, output)) if reply_number == self.number => (
                     requests.record_reply(self.attempt, index, output),
-                    AttemptOutcome::Answered(output),
+                    AttemptOutcome::Succeeded(output),
                 ),
                 other => {
                     let number = self.number;

@@ -37,7 +37,7 @@ pub struct OperationCounts {
     /// All started operations.
     pub started: u64,
     /// Operations that returned a reply.
-    pub answered: u64,
+    pub succeeded: u64,
     /// Operations that certainly had no effect.
     pub failed: u64,
     /// Operations that may have had an effect, including unfinished ones.
@@ -50,7 +50,7 @@ pub enum OperationState {
     /// The client is still waiting.
     Open,
     /// The client received a reply.
-    Answered,
+    Succeeded,
     /// The operation certainly had no effect.
     Failed,
     /// The operation may have had an effect.
@@ -188,7 +188,7 @@ impl History {
         let end = self.ops.lock()[number as usize].end;
         match end {
             None => OperationState::Open,
-            Some(Completion::Returned { .. }) => OperationState::Answered,
+            Some(Completion::Returned { .. }) => OperationState::Succeeded,
             Some(Completion::Failed) => OperationState::Failed,
             Some(Completion::Unknown) => OperationState::Unknown,
         }
@@ -200,7 +200,7 @@ impl History {
         for op in &*self.ops.lock() {
             counts.started += 1;
             match &op.end {
-                Some(Completion::Returned { .. }) => counts.answered += 1,
+                Some(Completion::Returned { .. }) => counts.succeeded += 1,
                 Some(Completion::Failed) => counts.failed += 1,
                 Some(Completion::Unknown) | None => counts.unknown += 1,
             }
@@ -275,8 +275,8 @@ impl History {
 fn resolve_unknown(ops: &mut [Op], requests: &RequestTracker) {
     for (number, op) in (0..).zip(ops) {
         if matches!(op.end, None | Some(Completion::Unknown)) {
-            let answered = |(answer, at)| Completion::Returned { at, response: answer };
-            op.end = Some(requests.outcome(number).map_or(Completion::Failed, answered));
+            let returned = |(response, at)| Completion::Returned { at, response };
+            op.end = Some(requests.outcome(number).map_or(Completion::Failed, returned));
         }
     }
 }
@@ -289,7 +289,7 @@ impl Op {
             Call::CompareAndSet(expected, new) => RegisterCall::CompareAndSet { expected, new },
             Call::Add(_) | Call::App | Call::AppRead => return None,
         };
-        let answer = |output| match output {
+        let to_response = |output| match output {
             Output::Written => RegisterResponse::Written,
             Output::Value(value) => RegisterResponse::Value(value),
             Output::Swapped(swapped) => RegisterResponse::Swapped(swapped),
@@ -297,7 +297,7 @@ impl Op {
                 unreachable!("not a register output")
             }
         };
-        Some(self.operation(call, answer))
+        Some(self.operation(call, to_response))
     }
 
     fn counter_operation(&self) -> Option<Operation<CounterCall, u64>> {
@@ -306,17 +306,17 @@ impl Op {
             Call::Add(count) => CounterCall::Add(count),
             _ => return None,
         };
-        let answer = |output| match output {
+        let to_response = |output| match output {
             Output::Total(total) => total,
             _ => unreachable!("not a counter output"),
         };
-        Some(self.operation(call, answer))
+        Some(self.operation(call, to_response))
     }
 
     /// Returns the log position of an operation on the application under test.
     fn log_position(&self, number: u64, requests: &RequestTracker) -> Option<LogPosition> {
         let completion = match self.end {
-            Some(Completion::Returned { at, response: answer }) => Some((at, answer)),
+            Some(Completion::Returned { at, response }) => Some((at, response)),
             _ => None,
         };
         let index = match (self.call, completion) {
@@ -334,10 +334,10 @@ impl Op {
         })
     }
 
-    fn operation<C, A>(&self, call: C, answer: impl FnOnce(Output) -> A) -> Operation<C, A> {
+    fn operation<C, A>(&self, call: C, to_response: impl FnOnce(Output) -> A) -> Operation<C, A> {
         let completion = match self.end {
             Some(Completion::Returned { at, response: output }) => {
-                Completion::Returned { at, response: answer(output) }
+                Completion::Returned { at, response: to_response(output) }
             }
             Some(Completion::Failed) => Completion::Failed,
             Some(Completion::Unknown) | None => Completion::Unknown,

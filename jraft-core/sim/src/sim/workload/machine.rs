@@ -153,15 +153,15 @@ impl MachineState {
         let [history] = decode_words(&bytes).ok_or(io::ErrorKind::InvalidData)?;
         let [_, deadline, fire_count] = decode_words(&bytes).unwrap_or_default();
         let [_, _, _, last, state] = decode_words(&bytes).unwrap_or_default();
-        let table = Self {
+        let machine_state = Self {
             registers: to_map(&read(REGISTERS)?),
             counters: to_map(&read(COUNTERS)?),
             history,
             alarm: Alarm { deadline, fire_count },
             app_state: AppState { last, state },
         };
-        if read(PADDING)? == table.padding() {
-            Ok(table)
+        if read(PADDING)? == machine_state.padding() {
+            Ok(machine_state)
         } else {
             Err(io::Error::new(io::ErrorKind::InvalidData, "the padding does not match the state"))
         }
@@ -185,7 +185,7 @@ fn to_map(bytes: &[u8]) -> BTreeMap<u64, u64> {
 pub struct SimStateMachine {
     observer: Arc<Observer>,
     pid: ProcessId,
-    table: MachineState,
+    machine_state: MachineState,
     /// This process's instance of the application under test.
     app: Option<Box<dyn AppUnderTest>>,
     /// The index of the last loaded snapshot.
@@ -209,7 +209,7 @@ impl SimStateMachine {
         Self {
             observer,
             pid,
-            table: MachineState::default(),
+            machine_state: MachineState::default(),
             app,
             loaded_index: None,
             published,
@@ -274,9 +274,9 @@ impl SimStateMachine {
                     display(&app_reply)
                 )
             });
-            self.table.app_state.last = app_state.last;
+            self.machine_state.app_state.last = app_state.last;
         }
-        self.table.app_state.state = app_state.state;
+        self.machine_state.app_state.state = app_state.state;
         Ok(Some(app_reply))
     }
 
@@ -303,7 +303,7 @@ impl SimStateMachine {
 
     /// Handles an update of the group time.
     fn advance_time(&mut self, id: LogId, time: GroupTime) {
-        self.table.alarm.advance_time(time);
+        self.machine_state.alarm.advance_time(time);
         if self.observer.executor.is_alive(self.pid) {
             let latest = self.observer.executor.latest_wall_time().unwrap_or(u64::MAX) / 1_000_000;
             let (node, latest) = (self.pid.node, GroupTime(latest));
@@ -334,10 +334,11 @@ impl StateMachine for SimStateMachine {
                 None
             };
             let app_output = app_reply.as_ref().map(|app_reply| Output::App(hash_bytes(app_reply)));
-            let output = app_output.unwrap_or_else(|| self.table.execute(&command));
-            self.table.history = self.table.history.rotate_left(7) ^ fingerprint.hash;
+            let output = app_output.unwrap_or_else(|| self.machine_state.execute(&command));
+            self.machine_state.history =
+                self.machine_state.history.rotate_left(7) ^ fingerprint.hash;
             if self.observer.executor.is_alive(self.pid) {
-                let (node, state) = (self.pid.node, self.table.hash());
+                let (node, state) = (self.pid.node, self.machine_state.hash());
                 self.observer.observe(&Observation::Applies { node, fingerprint, state });
             }
             if self.observer.requests.is_none() {
@@ -347,28 +348,28 @@ impl StateMachine for SimStateMachine {
             self.record_applied(command.number, entry.id(), output);
             self.advance_time(entry.id(), entry.time());
             if matches!(command.call, Call::Add(1..)) {
-                self.table.alarm.set(entry.time());
+                self.machine_state.alarm.set(entry.time());
             }
             entry.reply(self.reply(command.number, output, app_reply));
         }
-        self.published.lock().clone_from(&self.table);
+        self.published.lock().clone_from(&self.machine_state);
         Ok(())
     }
 
     fn on_snapshot_save(&mut self) -> Option<SaveSnapshot> {
-        let table = self.table.clone();
+        let machine_state = self.machine_state.clone();
         let Some(app) = &mut self.app else {
-            return Some(SaveSnapshot::new(move |files| Ok(table.save(files)?)));
+            return Some(SaveSnapshot::new(move |files| Ok(machine_state.save(files)?)));
         };
         let app_snapshot = app.machine().on_snapshot_save()?;
         Some(SaveSnapshot::new(move |files| {
-            table.save(files)?;
+            machine_state.save(files)?;
             app_snapshot.run(files)
         }))
     }
 
     fn on_snapshot_load(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
-        self.table = MachineState::load(|name| snapshot.read(name))?;
+        self.machine_state = MachineState::load(|name| snapshot.read(name))?;
         self.loaded_index = Some(snapshot.last().index);
         if let Some((app, app_checker)) = self.app.as_mut().zip(self.observer.app_checker.get()) {
             app.machine().on_snapshot_load(snapshot)?;
@@ -385,13 +386,13 @@ impl StateMachine for SimStateMachine {
             }
         }
         if self.observer.executor.is_alive(self.pid) {
-            let (node, last, state) = (self.pid.node, snapshot.last(), self.table.hash());
+            let (node, last, state) = (self.pid.node, snapshot.last(), self.machine_state.hash());
             self.observer.observe(&Observation::Loads { node, last, state });
             if let Some(requests) = &self.observer.requests {
                 requests.record_snapshot_load(node, self.observer.executor.now());
             }
         }
-        self.published.lock().clone_from(&self.table);
+        self.published.lock().clone_from(&self.machine_state);
         Ok(())
     }
 }
@@ -401,14 +402,14 @@ impl ForwardingStateMachine for SimStateMachine {
         self.advance_time(context.id, context.time);
         // A violation has already been reported to the executor.
         let _ = self.step_app(&Step::Time(*context));
-        self.published.lock().clone_from(&self.table);
+        self.published.lock().clone_from(&self.machine_state);
     }
 
     fn wake_at(&self) -> Option<GroupTime> {
         if let Some(app) = &self.app {
             return app.wake_at();
         }
-        self.table.alarm.is_set().then_some(GroupTime(self.table.alarm.deadline))
+        self.machine_state.alarm.is_set().then_some(GroupTime(self.machine_state.alarm.deadline))
     }
 }
 
@@ -417,31 +418,34 @@ mod tests {
     use super::*;
 
     #[test]
-    fn table_round_trips_through_snapshot_files() {
+    fn state_round_trips_through_snapshot_files() {
         let mut files = BTreeMap::new();
-        let table = MachineState {
+        let machine_state = MachineState {
             registers: BTreeMap::from([(1, u64::MAX), (300, 0)]),
             counters: BTreeMap::from([(2, 1 << 40)]),
             history: 0x1234_5678_9abc_def3,
             alarm: Alarm { deadline: 9, fire_count: 1 },
             app_state: AppState { last: 5, state: 6 },
         };
-        files.insert(REGISTERS, to_bytes(&table.registers));
-        files.insert(COUNTERS, to_bytes(&table.counters));
-        files.insert(HISTORY, to_words([table.history, 9, 1, 5, 6]));
-        files.insert(PADDING, table.padding());
+        files.insert(REGISTERS, to_bytes(&machine_state.registers));
+        files.insert(COUNTERS, to_bytes(&machine_state.counters));
+        files.insert(HISTORY, to_words([machine_state.history, 9, 1, 5, 6]));
+        files.insert(PADDING, machine_state.padding());
         let load =
             |files: &BTreeMap<&str, Vec<u8>>| MachineState::load(|name| Ok(files[name].clone()));
-        assert_eq!(load(&files).unwrap(), table);
-        assert_ne!(MachineState { history: 0, ..table.clone() }.hash(), table.hash());
+        assert_eq!(load(&files).unwrap(), machine_state);
+        assert_ne!(
+            MachineState { history: 0, ..machine_state.clone() }.hash(),
+            machine_state.hash()
+        );
         files.insert(PADDING, b"short".to_vec());
         assert!(load(&files).is_err());
     }
 
     #[test]
     fn swap_requires_expected_value() {
-        let mut table = MachineState::default();
-        let mut execute = |call| table.execute(&Command { number: 0, key: 1, call });
+        let mut machine_state = MachineState::default();
+        let mut execute = |call| machine_state.execute(&Command { number: 0, key: 1, call });
         assert_eq!(execute(Call::CompareAndSet(Some(1), 2)), Output::Swapped(false));
         assert_eq!(execute(Call::CompareAndSet(None, 2)), Output::Swapped(true));
         assert_eq!(execute(Call::Read), Output::Value(Some(2)));

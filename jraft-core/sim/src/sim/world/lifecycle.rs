@@ -96,7 +96,7 @@ impl World {
             let max_snapshots = self.options.raft.max_snapshots as usize;
             snapshots = Some(SimSnapshots::new(context.clone(), &group, max_snapshots));
         }
-        let (published, armed) = (Arc::clone(&sim_node.table), Arc::clone(&sim_node.armed));
+        let (published, armed) = (Arc::clone(&sim_node.machine_state), Arc::clone(&sim_node.armed));
         let machine = SimStateMachine::new(Arc::clone(&self.observer), pid, published, armed);
         // A node learns its priority from the configuration.
         let peer_id = PeerId::from(self.peers[pid.node].endpoint().clone());
@@ -111,11 +111,12 @@ impl World {
             Some(snapshots) => builder.snapshot_storage(snapshots),
             None => builder,
         };
-        let (observer, table) = (Arc::clone(&self.observer), Arc::clone(&sim_node.table));
+        let (observer, machine_state) =
+            (Arc::clone(&self.observer), Arc::clone(&sim_node.machine_state));
         // Register the node before it starts, since a single voter is elected and commits
         // immediately.
         let builder = builder.user_processor(move |node: &Node| {
-            observer.register_node(pid, node.clone(), table);
+            observer.register_node(pid, node.clone(), machine_state);
             NoopProcessor
         });
         let result = Service::start(builder, machine, self.plan.forwarding).await;
@@ -144,7 +145,7 @@ impl World {
         if is_corrupt {
             // The recovered state does not matter, since the node did not start.
             sim_node.record.lock().take_violation();
-            self.faults.lock().count("start refused");
+            self.faults.lock().count("start failed");
             *sim_node.start_error.lock() = Some(reason.to_owned());
         } else if !sim_node.armed.lock().may_not_start() {
             self.executor.fail(format!("I-15: node {} cannot start: {reason}", pid.node));

@@ -54,7 +54,7 @@ pub struct SimNode {
     /// The armed faults.
     pub armed: Arc<Mutex<ArmedFaults>>,
     /// The published state of the state machine.
-    pub table: Arc<Mutex<MachineState>>,
+    pub machine_state: Arc<Mutex<MachineState>>,
     service: Mutex<Option<Service>>,
     /// The error with which the node failed to start on a corrupt disk.
     pub(crate) start_error: Mutex<Option<String>>,
@@ -155,7 +155,7 @@ impl World {
                 disk,
                 latency: Arc::new(Mutex::new(plan.disk)),
                 armed: Arc::default(),
-                table: Arc::default(),
+                machine_state: Arc::default(),
                 service: Mutex::new(None),
                 start_error: Mutex::new(None),
                 is_corrupt: Mutex::new(false),
@@ -226,7 +226,7 @@ impl World {
     /// Changes the network behaviour.
     pub fn set_net(&self, profile: NetProfile) {
         self.net.links.lock().profile = profile;
-        self.net.bandwidth.iter().for_each(|bandwidth| bandwidth.up.set_rate(profile.uplink));
+        self.net.bandwidth.iter().for_each(|bandwidth| bandwidth.uplink.set_rate(profile.uplink));
     }
 
     /// Counts that a process reached a crash point, and crashes the node if that point is armed.
@@ -374,9 +374,9 @@ impl World {
         }
         drop(std::mem::take(&mut *self.dead_services.lock()));
         self.net.held.lock().clear();
-        for Bandwidth { up, down } in &self.net.bandwidth {
-            up.clear();
-            down.clear();
+        for Bandwidth { uplink, downlink } in &self.net.bandwidth {
+            uplink.clear();
+            downlink.clear();
         }
         // Dropping a task may create new ones.
         while !matches!(self.executor.take_all(), (tasks, 0) if tasks.is_empty()) {}
