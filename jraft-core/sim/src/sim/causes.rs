@@ -175,7 +175,7 @@ fn depose_leader(world: &Arc<World>, fault: Fault, rng: &mut SimRng) -> Result<D
     world.run_until(fault_at, |_| false);
     let old_leader = current_leader(world)
         .ok_or_else(|| format!("no leader before the fault: {}", super::run::describe(world)))?;
-    let fault_ms = wall_ms(world);
+    let fault_at_ms = wall_ms(world);
     for action in fault_actions(fault, old_leader, world, rng) {
         world.inject(&action);
     }
@@ -192,7 +192,7 @@ fn depose_leader(world: &Arc<World>, fault: Fault, rng: &mut SimRng) -> Result<D
     world.run_until(world.executor.now() + 3 * timeout, |_| false);
     let reported = explain(&collect_records(world))
         .into_iter()
-        .find(|diagnosis| diagnosis.at + 500 >= fault_ms);
+        .find(|diagnosis| diagnosis.at + 500 >= fault_at_ms);
     Ok((reported, [expected_no_leader, reported_no_leader]))
 }
 

@@ -22,11 +22,11 @@ pub(crate) struct LogPosition {
 /// # Errors
 /// Describes two operations that are in the wrong order.
 pub(crate) fn check_order(mut ops: Vec<LogPosition>) -> Result<(), String> {
-    let mut completed_at: Vec<LogPosition> =
+    let mut completed: Vec<LogPosition> =
         ops.iter().filter(|op| op.completed_at.is_some()).copied().collect();
-    completed_at.sort_by_key(|op| op.completed_at);
+    completed.sort_by_key(|op| op.completed_at);
     ops.sort_by_key(|op| op.invoked_at);
-    let mut completed_before = completed_at.into_iter().peekable();
+    let mut completed_before = completed.into_iter().peekable();
     // The completed operation with the highest log index.
     let mut latest: Option<LogPosition> = None;
     for op in ops {

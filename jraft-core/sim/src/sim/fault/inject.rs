@@ -144,10 +144,11 @@ impl World {
             Action::Isolate(node) => Box::new(move |from, to| from == *node || to == *node),
             Action::Split(mask) => Box::new(move |from, to| (mask >> from ^ mask >> to) & 1 == 1),
             Action::Bridge(node) => {
-                let locate = move |other: usize| (other < nodes / 2, other == *node);
+                let locate = move |index: usize| (index < nodes / 2, index == *node);
                 Box::new(move |from, to| {
-                    let ((from, from_is_bridge), (to, to_is_bridge)) = (locate(from), locate(to));
-                    from != to && !from_is_bridge && !to_is_bridge
+                    let ((from_half, from_is_bridge), (to_half, to_is_bridge)) =
+                        (locate(from), locate(to));
+                    from_half != to_half && !from_is_bridge && !to_is_bridge
                 })
             }
             _ => return,

@@ -363,8 +363,8 @@ impl Links {
         if !self.profile.in_order {
             return at;
         }
-        let link_arrivals = &mut self.link_arrivals[header.from * self.nodes + header.to];
-        *link_arrivals = at.max(*link_arrivals + 1);
-        *link_arrivals
+        let link_arrival = &mut self.link_arrivals[header.from * self.nodes + header.to];
+        *link_arrival = at.max(*link_arrival + 1);
+        *link_arrival
     }
 }

@@ -15,16 +15,16 @@ pub fn generate_plan(seed: u64) -> Plan {
     let mut plan = Plan {
         seed,
         nodes,
-        learners: learners(seed, nodes),
+        learners: generate_learners(seed, nodes),
         fault_ms,
         wire: rng.chance(150),
-        policy: policy(&mut rng, nodes),
-        net: net(&mut rng),
-        disk: disk(&mut rng),
+        policy: generate_policy(&mut rng, nodes),
+        net: generate_net(&mut rng),
+        disk: generate_disk(&mut rng),
         segment: rng.choose(&[16 << 10, 64 << 10, 64 << 10, 256 << 10]),
-        drifts: drifts(&mut rng, nodes),
-        options: options(&mut rng),
-        load: load(&mut rng),
+        drifts: generate_drifts(&mut rng, nodes),
+        options: generate_options(&mut rng),
+        load: generate_load(&mut rng),
         // Use a separate stream, so that this setting does not change the rest of the plan.
         healthy_quorum: SimRng::new(seed, "partial").chance(500),
         ..Plan::default()
@@ -49,13 +49,13 @@ pub fn plan_with_changes(seed: u64) -> Plan {
 
 /// Returns the number of learners: usually none, and never so many that fewer than two voters
 /// remain. A separate stream leaves the rest of the plan unchanged.
-fn learners(seed: u64, nodes: usize) -> usize {
+fn generate_learners(seed: u64, nodes: usize) -> usize {
     let mut rng = SimRng::new(seed, "learners");
     let has_learners = nodes > 2 && rng.chance(150);
     if has_learners { rng.choose(&[1, 1, 2]).min(nodes - 2) } else { 0 }
 }
 
-fn policy(rng: &mut SimRng, nodes: usize) -> Policy {
+fn generate_policy(rng: &mut SimRng, nodes: usize) -> Policy {
     const TASKS: [&str; 8] =
         ["node", "fsm", "log", "log disk", "meta disk", "timer", "rpc response", "port"];
     match rng.below(10) {
@@ -68,7 +68,7 @@ fn policy(rng: &mut SimRng, nodes: usize) -> Policy {
     }
 }
 
-fn net(rng: &mut SimRng) -> NetProfile {
+fn generate_net(rng: &mut SimRng) -> NetProfile {
     let delay = rng.choose(&[(50, 200), (100, 1_000), (1_000, 10_000), (500, 50_000)]);
     let choose_or_zero = |rng: &mut SimRng, values: &[u64]| {
         if rng.chance(500) { rng.choose(values) } else { 0 }
@@ -84,13 +84,13 @@ fn net(rng: &mut SimRng) -> NetProfile {
     }
 }
 
-fn disk(rng: &mut SimRng) -> DiskLatency {
+fn generate_disk(rng: &mut SimRng) -> DiskLatency {
     const LATENCIES: [(u64, u64); 6] =
         [(0, 0), (50, 200), (100, 2_000), (1_000, 10_000), (5_000, 60_000), (0, 300_000)];
     DiskLatency { log: rng.choose(&LATENCIES), meta: rng.choose(&LATENCIES) }
 }
 
-fn drifts(rng: &mut SimRng, nodes: usize) -> Vec<i64> {
+fn generate_drifts(rng: &mut SimRng, nodes: usize) -> Vec<i64> {
     if rng.chance(600) {
         return Vec::new();
     }
@@ -98,7 +98,7 @@ fn drifts(rng: &mut SimRng, nodes: usize) -> Vec<i64> {
     (0..nodes).map(|_| rng.within(0, 2 * max_drift) as i64 - max_drift as i64).collect()
 }
 
-fn options(rng: &mut SimRng) -> Vec<(String, String)> {
+fn generate_options(rng: &mut SimRng) -> Vec<(String, String)> {
     let mut options = Vec::new();
     let mut set = |name: &str, value: u64| options.push((name.to_owned(), value.to_string()));
     let timeout = rng.choose(&[200, 500, 1000, 1000]);
@@ -132,7 +132,7 @@ fn options(rng: &mut SimRng) -> Vec<(String, String)> {
     options
 }
 
-fn load(rng: &mut SimRng) -> Workload {
+fn generate_load(rng: &mut SimRng) -> Workload {
     Workload {
         clients: rng.choose(&[1, 3, 5, 8]),
         keys: rng.choose(&[1, 2, 4]),

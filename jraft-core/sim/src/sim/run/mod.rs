@@ -272,12 +272,12 @@ pub(crate) fn restart_down_nodes(world: &Arc<World>, result: bool) -> bool {
 /// Runs until the group has converged. Returns `false` after a violation, or if no node applies an
 /// entry for `timeout` nanoseconds.
 pub(crate) fn await_convergence(world: &Arc<World>, timeout: u64) -> bool {
-    let applied = |world: &World| {
+    let applied_sum = |world: &World| {
         let nodes = (0..world.nodes.len()).filter_map(|node| world.observer.node(node));
         nodes.map(|node| node.status().applied.0).sum::<u64>()
     };
     loop {
-        let applied_before = applied(world);
+        let applied_before = applied_sum(world);
         let deadline = world.executor.now() + timeout;
         // A quorum suffices to commit and apply, so the last disk may lag.
         let is_idle = |world: &World| {
@@ -288,7 +288,7 @@ pub(crate) fn await_convergence(world: &Arc<World>, timeout: u64) -> bool {
         if world.run_until(deadline, is_done) {
             return true;
         }
-        if world.executor.violation().is_some() || applied(world) <= applied_before {
+        if world.executor.violation().is_some() || applied_sum(world) <= applied_before {
             return false;
         }
     }
@@ -311,15 +311,15 @@ fn has_lost_quorum(world: &World) -> bool {
     startable_nodes(world).filter(|&node| node < voters).count() < required
 }
 
-/// Runs until `done` returns `true`. After `timeout` nanoseconds, reports `error` as a violation
+/// Runs until `condition` returns `true`. After `timeout` nanoseconds, reports `error` as a violation
 /// and returns `false`.
 pub(crate) fn await_or_fail(
     world: &Arc<World>,
     timeout: u64,
-    done: impl FnMut(&Arc<World>) -> bool,
+    condition: impl FnMut(&Arc<World>) -> bool,
     error: impl FnOnce() -> String,
 ) -> bool {
-    let is_done = world.run_until(world.executor.now() + timeout, done);
+    let is_done = world.run_until(world.executor.now() + timeout, condition);
     if !is_done && world.executor.violation().is_none() {
         world.executor.fail(format!("{}: {}", error(), describe(world)));
     }
@@ -391,8 +391,8 @@ fn check_same_state(world: &World) -> Result<(), String> {
     for node in startable_nodes(world) {
         let machine_state = world.nodes[node].machine_state.lock().clone();
         let mut record = world.nodes[node].record.lock();
-        let is_durable = world.observer.checker.lock().facts.guarantees_durability();
-        let log = if is_durable {
+        let is_durability_guaranteed = world.observer.checker.lock().facts.guarantees_durability();
+        let log = if is_durability_guaranteed {
             let log = record.durable_log();
             DiskLog::new(log.first, log.fingerprints.to_vec())
         } else {

@@ -4,7 +4,7 @@ use jraft_core::status::NodeStatus;
 use jraft_core::storage::LogIndex;
 
 use super::interpreter::{Baseline, CommandResult, Scenario};
-use super::words::{Words, kinds};
+use super::words::{Words, parse_kinds};
 
 const NO_OUTPUT: CommandResult = Ok(String::new());
 
@@ -148,7 +148,8 @@ impl Scenario {
     /// since `mark` with a limit.
     pub(super) fn requests(&mut self, words: &mut Words<'_>) -> CommandResult {
         let (current, baseline) = (self.world.net.links.lock().stats, self.baseline.stats);
-        let selected_kinds = words.word_if(|word| word != "at-most").map(kinds).transpose()?;
+        let selected_kinds =
+            words.word_if(|word| word != "at-most").map(parse_kinds).transpose()?;
         let counts = (0..current.requests.len()).filter(|&kind| {
             selected_kinds.as_ref().is_none_or(|selected_kinds| {
                 selected_kinds.iter().any(|&selected| selected as usize == kind)

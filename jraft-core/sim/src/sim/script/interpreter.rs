@@ -258,12 +258,12 @@ impl Scenario {
 
     // Time.
 
-    /// Runs until `done` returns `true`, for at most `timeout`. Returns whether the condition was
+    /// Runs until `is_done` returns `true`, for at most `timeout`. Returns whether the condition was
     /// met.
-    pub(super) fn wait(&self, timeout: Duration, mut done: impl FnMut(&Self) -> bool) -> bool {
+    pub(super) fn wait(&self, timeout: Duration, mut is_done: impl FnMut(&Self) -> bool) -> bool {
         let deadline = self.world.executor.now() + timeout.as_nanos() as u64;
         loop {
-            if done(self) {
+            if is_done(self) {
                 return true;
             }
             if self.world.executor.now() >= deadline || self.world.executor.violation().is_some() {
@@ -279,8 +279,8 @@ impl Scenario {
         let statuses: Vec<_> = statuses.collect();
         let is_leader = |status: &&NodeStatus| {
             let follows = |other: &&NodeStatus| {
-                let follows_it = other.leader.as_ref() == Some(&status.id);
-                follows_it && other.term == status.term && status.conf.contains(&other.id)
+                let has_same_leader = other.leader.as_ref() == Some(&status.id);
+                has_same_leader && other.term == status.term && status.conf.contains(&other.id)
             };
             let followers = statuses.iter().flatten().filter(follows).count();
             status.role == Role::Leader && followers >= status.conf.quorum()

@@ -1,7 +1,7 @@
 //! Script commands that set the speed of disks, tasks and the network.
 
 use super::interpreter::{CommandResult, Scenario};
-use super::words::{Words, micros};
+use super::words::{Words, parse_micros_range};
 
 const NO_OUTPUT: CommandResult = Ok(String::new());
 
@@ -17,7 +17,7 @@ impl Scenario {
                 Some(other) => return Err(format!("unknown disk {other:?}: expected log or meta")),
                 None => return NO_OUTPUT,
             };
-            let latency = micros(words.word()?)?;
+            let latency = parse_micros_range(words.word()?)?;
             for &node in &nodes {
                 let mut disk = self.world.nodes[node].latency.lock();
                 *(if is_log { &mut disk.log } else { &mut disk.meta }) = latency;
@@ -42,12 +42,12 @@ impl Scenario {
             let (name, value) = word.split_once('=').ok_or_else(error)?;
             let number = |value: &str| value.parse::<u64>().map_err(|_| error());
             match name {
-                "delay" => profile.delay = micros(value)?,
+                "delay" => profile.delay = parse_micros_range(value)?,
                 "loss" => profile.loss = number(value)?,
                 "duplicate" => profile.duplicate = number(value)?,
                 "tail" => {
                     let (probability, max_delay) = value.split_once('/').ok_or_else(error)?;
-                    profile.tail = (number(probability)?, micros(max_delay)?.1);
+                    profile.tail = (number(probability)?, parse_micros_range(max_delay)?.1);
                 }
                 "order" => profile.in_order = value == "kept",
                 "report-loss" => profile.reports_loss = value == "yes",

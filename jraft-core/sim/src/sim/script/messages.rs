@@ -1,7 +1,7 @@
 //! Script commands that cut links, and that hold, drop and release messages.
 
 use super::interpreter::{CommandResult, Scenario};
-use super::words::{Words, kinds};
+use super::words::{Words, parse_kinds};
 use crate::sim::net::links::{MessageFilter, MessageHeader, MessageKind, RuleAction};
 use crate::sim::net::message::HeldMessage;
 use crate::sim::plan::Action;
@@ -49,7 +49,7 @@ impl Scenario {
                 "to" => filter.to = self.nodes(words)?,
                 "term" => filter.term = Some(words.value()?),
                 "index" => filter.index = Some(words.value()?),
-                names => filter.kinds = kinds(names)?,
+                names => filter.kinds = parse_kinds(names)?,
             }
         }
         Ok(filter)

@@ -2,7 +2,7 @@
 
 use super::interpreter::{CommandResult, Scenario};
 use super::waits::DEFAULT_TIMEOUT;
-use super::words::{Words, micros};
+use super::words::{Words, parse_micros_range};
 use crate::sim::plan::Plan;
 use crate::sim::run;
 use crate::sim::workload::client;
@@ -69,8 +69,8 @@ impl Scenario {
                 "clients" => load.clients = number()?,
                 "keys" => load.keys = number()?,
                 "payload" => load.payload = number()?,
-                "think" => load.think_time = micros(value)?,
-                "timeout" => load.timeout_ms = micros(value)?.1 / 1000,
+                "think" => load.think_time = parse_micros_range(value)?,
+                "timeout" => load.timeout_ms = parse_micros_range(value)?.1 / 1000,
                 _ => return Err(error()),
             }
         }

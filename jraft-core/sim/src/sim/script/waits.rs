@@ -6,7 +6,7 @@ use jraft_core::status::Role;
 use jraft_core::storage::LogIndex;
 
 use super::interpreter::{CommandResult, Scenario};
-use super::words::{Words, duration_range};
+use super::words::{Words, parse_duration_range};
 use crate::sim::net::links::{MessageFilter, MessageKind, RuleAction};
 use crate::sim::run::{describe, is_converged};
 
@@ -18,7 +18,7 @@ const NO_OUTPUT: CommandResult = Ok(String::new());
 impl Scenario {
     /// `run 500ms`, `run 0ms..500ms`: runs for a fixed or a random time.
     pub(super) fn run(&mut self, words: &mut Words<'_>) -> CommandResult {
-        let (from, to) = duration_range(words.word()?)?;
+        let (from, to) = parse_duration_range(words.word()?)?;
         let micros = self.rng.within(from.as_micros() as u64, to.as_micros() as u64);
         self.wait(Duration::from_micros(micros), |_| false);
         NO_OUTPUT

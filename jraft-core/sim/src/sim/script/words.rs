@@ -62,7 +62,7 @@ impl<'a> Words<'a> {
 
     /// Parses a duration such as `500ms`.
     pub(super) fn time(&mut self) -> Result<Duration, String> {
-        time(self.word()?)
+        parse_duration(self.word()?)
     }
 
     /// Parses an optional `within 3s`.
@@ -85,7 +85,7 @@ impl<'a> Words<'a> {
 }
 
 /// Parses a duration such as `20us`, `500ms` or `3s`.
-pub(super) fn time(word: &str) -> Result<Duration, String> {
+pub(super) fn parse_duration(word: &str) -> Result<Duration, String> {
     let units = [("us", 1), ("ms", 1_000), ("s", 1_000_000)];
     let parsed = units.iter().find_map(|(unit, micros)| {
         let number: u64 = word.strip_suffix(unit)?.parse().ok()?;
@@ -95,21 +95,21 @@ pub(super) fn time(word: &str) -> Result<Duration, String> {
 }
 
 /// Parses a range such as `100ms..2s`, or a single duration.
-pub(super) fn duration_range(word: &str) -> Result<(Duration, Duration), String> {
+pub(super) fn parse_duration_range(word: &str) -> Result<(Duration, Duration), String> {
     match word.split_once("..") {
-        Some((from, to)) => Ok((time(from)?, time(to)?)),
-        None => time(word).map(|time| (time, time)),
+        Some((from, to)) => Ok((parse_duration(from)?, parse_duration(to)?)),
+        None => parse_duration(word).map(|time| (time, time)),
     }
 }
 
 /// Parses a range of durations into microseconds.
-pub(super) fn micros(word: &str) -> Result<(u64, u64), String> {
-    let (from, to) = duration_range(word)?;
+pub(super) fn parse_micros_range(word: &str) -> Result<(u64, u64), String> {
+    let (from, to) = parse_duration_range(word)?;
     Ok((from.as_micros() as u64, to.as_micros() as u64))
 }
 
 /// Parses a comma-separated list of message kinds.
-pub(super) fn kinds(word: &str) -> Result<Vec<MessageKind>, String> {
+pub(super) fn parse_kinds(word: &str) -> Result<Vec<MessageKind>, String> {
     let parse_kind =
         |name| MessageKind::from_name(name).ok_or_else(|| format!("unknown message kind {name:?}"));
     word.split(',').map(parse_kind).collect()
@@ -121,12 +121,15 @@ mod tests {
 
     #[test]
     fn durations_require_unit() {
-        assert_eq!(time("20us"), Ok(Duration::from_micros(20)));
-        assert_eq!(time("500ms"), Ok(Duration::from_millis(500)));
-        assert_eq!(duration_range("1s..3s"), Ok((Duration::from_secs(1), Duration::from_secs(3))));
-        assert_eq!(micros("7ms"), Ok((7_000, 7_000)));
+        assert_eq!(parse_duration("20us"), Ok(Duration::from_micros(20)));
+        assert_eq!(parse_duration("500ms"), Ok(Duration::from_millis(500)));
+        assert_eq!(
+            parse_duration_range("1s..3s"),
+            Ok((Duration::from_secs(1), Duration::from_secs(3)))
+        );
+        assert_eq!(parse_micros_range("7ms"), Ok((7_000, 7_000)));
         for invalid in ["5", "s", "5m", "-5s"] {
-            assert!(time(invalid).is_err(), "{invalid}");
+            assert!(parse_duration(invalid).is_err(), "{invalid}");
         }
     }
 
@@ -144,9 +147,9 @@ mod tests {
     #[test]
     fn parses_message_kinds() {
         assert_eq!(
-            kinds("vote,heartbeat-response"),
+            parse_kinds("vote,heartbeat-response"),
             Ok(vec![MessageKind::Vote, MessageKind::HeartbeatResponse])
         );
-        assert!(kinds("votes").is_err());
+        assert!(parse_kinds("votes").is_err());
     }
 }

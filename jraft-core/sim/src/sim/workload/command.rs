@@ -106,7 +106,7 @@ impl Command {
             Call::Write(value) => (0, value, 0),
             Call::Read => (1, 0, 0),
             Call::CompareAndSet(expected, value) => {
-                (2, expected.map_or(0, |value| value + 1), value)
+                (2, expected.map_or(0, |expected| expected + 1), value)
             }
             Call::Add(count) => (3, count, 0),
             Call::App => (4, 0, 0),

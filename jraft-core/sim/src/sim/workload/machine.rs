@@ -443,7 +443,7 @@ mod tests {
     }
 
     #[test]
-    fn swap_requires_expected_value() {
+    fn compare_and_set_requires_expected_value() {
         let mut machine_state = MachineState::default();
         let mut execute = |call| machine_state.execute(&Command { number: 0, key: 1, call });
         assert_eq!(execute(Call::CompareAndSet(Some(1), 2)), Output::Swapped(false));

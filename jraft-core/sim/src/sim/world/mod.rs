@@ -326,12 +326,12 @@ impl World {
         }
     }
 
-    /// Runs until the time `until`, or until `done` returns `true`, and returns whether it did.
-    /// `done` is called every 5 ms.
+    /// Runs until the time `until`, or until `is_done` returns `true`, and returns whether it did.
+    /// `is_done` is called every 5 ms.
     pub fn run_until(
         self: &Arc<Self>,
         until: u64,
-        mut done: impl FnMut(&Arc<Self>) -> bool,
+        mut is_done: impl FnMut(&Arc<Self>) -> bool,
     ) -> bool {
         const POLL_NANOS: u64 = 5_000_000;
         let mut next_poll = 0;
@@ -341,7 +341,7 @@ impl World {
             }
             if self.executor.now() >= next_poll {
                 next_poll = self.executor.now() + POLL_NANOS;
-                if done(self) {
+                if is_done(self) {
                     return true;
                 }
             }
