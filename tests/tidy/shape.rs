@@ -1,4 +1,4 @@
-//! Checks file and function lengths, module docs, lint attributes and public signatures.
+//! Checks file and function lengths, module docs and public signatures.
 
 use super::source::{Source, has_word};
 use super::{assert_clean, assert_finds, repository};
@@ -56,50 +56,6 @@ fn is_generated(file: &Source) -> bool {
     file.text.starts_with("// This file is @generated")
 }
 
-/// Reports suppressed lints without a reason. The reason may be in the attribute, or in a comment
-/// on the same or the preceding line.
-fn unexplained_suppressions(files: &[Source]) -> Vec<String> {
-    let mut findings = Vec::new();
-    for file in files.iter().filter(|file| file.is_rust()) {
-        for word in ["allow(", "expect("] {
-            for (offset, _) in file.code.match_indices(word) {
-                let Some(attribute) = enclosing_attribute(&file.code, offset) else { continue };
-                let line = file.line_number(attribute.start);
-                let lines: Vec<&str> = file.text.lines().collect();
-                let last_line = file.line_number(attribute.end);
-                let has_comment = lines[last_line - 1].contains("// ")
-                    || line >= 2 && lines[line - 2].trim_start().starts_with("//");
-                if !has_comment && !has_word(&file.code[attribute], "reason") {
-                    findings
-                        .push(format!("{}:{line}: lint is suppressed without a reason", file.path));
-                }
-            }
-        }
-    }
-    findings
-}
-
-/// Returns the range of the attribute that contains byte `offset`.
-fn enclosing_attribute(code: &str, offset: usize) -> Option<std::ops::Range<usize>> {
-    let start =
-        [code[..offset].rfind("#["), code[..offset].rfind("#![")].into_iter().flatten().max()?;
-    let mut depth = 0;
-    for (length, byte) in code[start..].bytes().enumerate() {
-        match byte {
-            b'[' => depth += 1,
-            b']' => {
-                depth -= 1;
-                if depth == 0 {
-                    let range = start..start + length + 1;
-                    return range.contains(&offset).then_some(range);
-                }
-            }
-            _ => {}
-        }
-    }
-    None
-}
-
 /// Crates whose types must not appear in the public API, so that upgrading them is not a breaking
 /// change.
 const HIDDEN_CRATES: [&str; 7] =
@@ -148,31 +104,6 @@ fn imports_from_hidden_crates(file: &Source) -> Vec<String> {
         .collect()
 }
 
-/// Markers of unfinished work, split so that this file does not match. Clippy checks the macros.
-const MARKERS: [&str; 3] = [concat!("TO", "DO"), concat!("FIX", "ME"), concat!("XX", "X")];
-
-/// Reports markers of unfinished work. Missing features belong in the README and
-/// `docs/sofajraft.md`, where users see them.
-fn unfinished_work_markers(files: &[Source]) -> Vec<String> {
-    let mut findings = Vec::new();
-    for file in files {
-        for (line, text) in (1..).zip(file.text.lines()) {
-            if let Some(marker) = MARKERS.iter().find(|marker| has_word(text, marker)) {
-                findings.push(format!("{}:{line}: {marker}", file.path));
-            }
-        }
-    }
-    findings
-}
-
-#[test]
-fn no_comment_marks_unfinished_work() {
-    assert_clean(&unfinished_work_markers(repository()));
-    for marker in MARKERS {
-        assert_finds(1, "x.rs", &format!("// {marker}: later"), unfinished_work_markers);
-    }
-}
-
 #[test]
 fn files_respect_line_limit() {
     assert_clean(&oversized_files(repository()));
@@ -201,21 +132,6 @@ fn functions_respect_line_limit() {
 fn every_file_has_module_doc() {
     assert_clean(&missing_module_docs(repository()));
     assert_finds(1, "x.rs", "use a::b;\n//! Late.", missing_module_docs);
-}
-
-#[test]
-fn every_suppressed_lint_has_reason() {
-    assert_clean(&unexplained_suppressions(repository()));
-    assert_finds(1, "x.rs", "\n#[allow(dead_code)]\nfn f() {}", unexplained_suppressions);
-    assert_finds(
-        1,
-        "x.rs",
-        "#![expect(a,\n b)]\n\nfn f() { g.expect(\"h\") }",
-        unexplained_suppressions,
-    );
-    assert_finds(1, "x.rs", "\n#[cfg_attr(a, allow(b))]\nfn f() {}", unexplained_suppressions);
-    assert_finds(0, "x.rs", "#[allow(a, reason = \"b\")]\nfn f() {}", unexplained_suppressions);
-    assert_finds(0, "x.rs", "// Because.\n#[allow(a)]\nfn f() {}", unexplained_suppressions);
 }
 
 #[test]

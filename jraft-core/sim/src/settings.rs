@@ -79,6 +79,8 @@ mod tests {
     fn rejects_invalid_plan() {
         assert!(read_plan("no/such.plan").unwrap_err().starts_with("no/such.plan: "));
         assert!("seed 1\nhurry 5\n".parse::<Plan>().unwrap_err().contains("hurry"));
+        let typo = "seed 1\nnet delay 1..2 tail 0..0 loss 0 duplicate 0 inorder report-loss\n";
+        assert!(typo.parse::<Plan>().unwrap_err().contains("expected `in-order` or `any-order`"));
         assert!(
             plan::Plan::default().to_string().parse::<Plan>().unwrap_err().contains("forwarding")
         );

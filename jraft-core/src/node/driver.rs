@@ -21,14 +21,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jraft_spi::env::MonoTime;
-use jraft_spi::message::RaftResponse;
-use jraft_spi::{LogIndex, RaftError, Status, sim_point};
+use jraft_spi::message::{RaftRequest, RaftResponse};
+use jraft_spi::{LogIndex, PeerId, RaftError, Status, sim_point};
 
 use super::batching::Batching;
 use super::metrics::node_metrics::ProposalTracker;
 use super::node_impl::NodeImpl;
 use crate::closure::{AcceptedTask, Context, Done, Outcome, Task};
-use crate::raft::state::effect::{Effect, Step};
+use crate::raft::state::effect::{Effect, SentRequest, Step};
 use crate::raft::state::event::Event;
 use crate::raft::state::log_event::{Level, LogEvent};
 use crate::raft::state::node_state::NodeState;
@@ -188,10 +188,7 @@ impl NodeDriver {
                 storage.read_thread.push(Job::Entries(job));
             }
             Effect::Send { to, request, timeout, sent } => {
-                let response = self.node.client.call(to.endpoint(), request, timeout);
-                let inbox = Arc::clone(&self.node.inbox);
-                let task = async move { inbox.send(Event::Response(sent, response.await)) };
-                self.node.env.spawn_on_loop("rpc response", task);
+                self.send_request(&to, request, timeout, sent);
             }
             Effect::SendSnapshot { to, timeout, sent, cluster_id } => {
                 self.send_snapshot(&to, timeout, sent, cluster_id);
@@ -248,6 +245,20 @@ impl NodeDriver {
                 self.node.record_event(time, event);
             }
         }
+    }
+
+    /// Sends a Raft request. Its response returns to the driver as an event.
+    fn send_request(
+        &self,
+        to: &PeerId,
+        request: RaftRequest,
+        timeout: Duration,
+        sent: SentRequest,
+    ) {
+        let response = self.node.client.call(to.endpoint(), request, timeout);
+        let inbox = Arc::clone(&self.node.inbox);
+        let task = async move { inbox.send(Event::Response(sent, response.await)) };
+        self.node.env.spawn_on_loop("rpc response", task);
     }
 
     fn snapshots(&self) -> &SnapshotThread {

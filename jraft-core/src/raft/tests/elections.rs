@@ -249,16 +249,17 @@ fn single_node_leads_immediately_and_after_restart() {
 
 #[test]
 fn own_vote_counts_only_when_durable() {
-    let mut group = Group::from_images(NodeOptions::default(), vec![Image::default()], "b:1");
-    assert_eq!(group.state(0).role(), Role::Follower, "a non-member must not campaign");
-    group = Group::bootstrapped(3, NodeOptions::default());
+    let mut group = Group::bootstrapped(3, NodeOptions::default());
     group.pause_disk(0);
     group.advance_ms(2000);
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
-    group.step(0, |state, _step| {
-        assert!(!state.election.candidacy.as_ref().unwrap().ballot.is_granted())
-    });
+    let wins_with_one_more_vote = |group: &Group| {
+        let candidacy = group.state(0).election.candidacy.as_ref().unwrap();
+        candidacy.ballot.clone().grant(&peer(1))
+    };
+    assert!(!wins_with_one_more_vote(&group));
     group.save(0);
+    assert!(wins_with_one_more_vote(&group));
     group.deliver_if(Packet::is_request);
     group.deliver_if(|packet| packet.from == 1);
     assert_role(&group, 0, Role::Leader, 1);

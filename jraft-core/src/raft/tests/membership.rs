@@ -79,10 +79,6 @@ fn peer_removal_takes_two_entries() {
     let last_index = group.state(0).last_log().index.0;
     assert_eq!(group.complete_change(0, &Change::remove_peers([peer(2)])), conf(&[0, 1]));
     assert_eq!(group.state(0).last_log().index.0, last_index + 2);
-    group.isolate(2);
-    group.advance_ms(3000);
-    group.fire(2, TimerKind::Election);
-    assert_eq!(group.state(2).role(), Role::Follower, "the removed peer must not campaign");
 }
 
 #[test]

@@ -8,7 +8,7 @@ pub mod options;
 pub(crate) mod rare_faults;
 pub mod shrink;
 pub mod swarm;
-mod text;
+pub(crate) mod text;
 
 use crate::sim::executor::scheduler::Policy;
 use crate::sim::net::links::NetProfile;

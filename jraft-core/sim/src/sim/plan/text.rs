@@ -87,6 +87,15 @@ fn format_numbers<T: fmt::Display>(numbers: &[T]) -> String {
     numbers.iter().map(|number| format!(" {number}")).collect()
 }
 
+/// Parses `word`, which must be one of two keywords, as a boolean.
+pub(crate) fn parse_flag(word: &str, if_true: &str, if_false: &str) -> Result<bool, String> {
+    if word == if_true || word == if_false {
+        Ok(word == if_true)
+    } else {
+        Err(format!("expected `{if_true}` or `{if_false}`, got {word:?}"))
+    }
+}
+
 /// A cursor over the words of a line.
 struct Words<'a>(std::str::SplitWhitespace<'a>);
 
@@ -123,6 +132,11 @@ impl<'a> Words<'a> {
     }
 
     /// Parses a configuration such as `0 1 learners 2`.
+    /// Parses one of two keywords as a boolean.
+    fn flag(&mut self, if_true: &str, if_false: &str) -> Result<bool, String> {
+        parse_flag(self.word()?, if_true, if_false)
+    }
+
     fn members(&mut self) -> Result<Action, String> {
         let (mut voters, mut learners, mut in_learners) = (Vec::new(), Vec::new(), false);
         for word in self.0.by_ref() {
@@ -180,10 +194,10 @@ impl FromStr for Action {
             "split" => Self::Split(words.value()?),
             "bridge" => Self::Bridge(words.value()?),
             "heal" => Self::Heal,
-            "fail-sync" => Self::FailSync(words.value()?, words.word()? == "lose"),
+            "fail-sync" => Self::FailSync(words.value()?, words.flag("lose", "keep")?),
             "fail-write" => Self::FailWrite(words.value()?),
             "fail-read" => Self::FailRead(words.value()?, words.value()?),
-            "fail-machine" => Self::FailMachine(words.value()?, words.word()? == "panic"),
+            "fail-machine" => Self::FailMachine(words.value()?, words.flag("panic", "error")?),
             "free-space" => Self::FreeSpace(words.value()?, words.value()?),
             "slow-disk" => Self::SlowDisk(words.value()?, words.value()?),
             "drift" => Self::Drift(words.value()?, words.value()?),
@@ -435,8 +449,8 @@ impl Words<'_> {
         let loss = self.value()?;
         self.expect("duplicate")?;
         let duplicate = self.value()?;
-        let in_order = self.word()? == "in-order";
-        let reports_loss = self.word()? == "report-loss";
+        let in_order = self.flag("in-order", "any-order")?;
+        let reports_loss = self.flag("report-loss", "silent-loss")?;
         Ok(NetProfile {
             delay,
             tail,

@@ -2,6 +2,7 @@
 
 use super::interpreter::{CommandResult, Scenario};
 use super::words::{Words, parse_micros_range};
+use crate::sim::plan::text::parse_flag;
 
 const NO_OUTPUT: CommandResult = Ok(String::new());
 
@@ -49,10 +50,10 @@ impl Scenario {
                     let (probability, max_delay) = value.split_once('/').ok_or_else(error)?;
                     profile.tail = (number(probability)?, parse_micros_range(max_delay)?.1);
                 }
-                "order" => profile.in_order = value == "kept",
-                "report-loss" => profile.reports_loss = value == "yes",
+                "order" => profile.in_order = parse_flag(value, "fifo", "any")?,
+                "report-loss" => profile.reports_loss = parse_flag(value, "yes", "no")?,
                 "uplink" => profile.uplink = number(value)?,
-                "queues" => profile.one_queue = value == "one",
+                "queues" => profile.one_queue = parse_flag(value, "one", "two")?,
                 _ => return Err(error()),
             }
         }
