@@ -70,20 +70,18 @@ async fn remove(store: Member, Path(key): Path<String>) -> Response {
 
 async fn watch(store: Member, Path(key): Path<String>) -> Response {
     let name = key.clone();
-    let old_value =
-        store.read(move |store| store.0.get(&name).cloned()).await.map_err(http_error)?;
+    let old = store.read(move |store| store.0.get(&name).cloned()).await.map_err(http_error)?;
     let changed = store.wait_for(move |store| {
-        let new_value = store.0.get(&key);
-        (new_value != old_value.as_ref()).then(|| new_value.cloned())
+        let new = store.0.get(&key);
+        (new != old.as_ref()).then(|| new.cloned())
     });
     Ok(changed.await.map_err(http_error)?.unwrap_or_else(|| "removed\n".to_owned()))
 }
 
 async fn snapshot(store: Member) -> Response {
-    let last_entry = store.node().snapshot().await;
-    let last_entry =
-        last_entry.map_err(|error| (StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n")))?;
-    Ok(format!("saved up to entry {}\n", last_entry.index))
+    let log_id = store.node().snapshot().await;
+    let log_id = log_id.map_err(|error| (StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n")))?;
+    Ok(format!("saved up to entry {}\n", log_id.index))
 }
 
 #[tokio::main]

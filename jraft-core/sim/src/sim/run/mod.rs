@@ -311,8 +311,8 @@ fn has_lost_quorum(world: &World) -> bool {
     startable_nodes(world).filter(|&node| node < voters).count() < required
 }
 
-/// Runs until `condition` returns `true`. After `timeout` nanoseconds, reports `error` as a violation
-/// and returns `false`.
+/// Runs until `condition` returns `true`. After `timeout` nanoseconds, reports `error` as a
+/// violation and returns `false`.
 pub(crate) fn await_or_fail(
     world: &Arc<World>,
     timeout: u64,

@@ -258,8 +258,8 @@ impl Scenario {
 
     // Time.
 
-    /// Runs until `is_done` returns `true`, for at most `timeout`. Returns whether the condition was
-    /// met.
+    /// Runs until `is_done` returns `true`, for at most `timeout`. Returns whether the condition
+    /// was met.
     pub(super) fn wait(&self, timeout: Duration, mut is_done: impl FnMut(&Self) -> bool) -> bool {
         let deadline = self.world.executor.now() + timeout.as_nanos() as u64;
         loop {

@@ -103,7 +103,7 @@ impl AfterPersist {
     /// Queues a message. If the queue overflows, returns the oldest one, which must be rejected.
     #[must_use]
     pub(crate) fn hold(&mut self, write_id: WriteId, deferred: Deferred) -> Option<Deferred> {
-        let position = self.queue.partition_point(|&(write_id, _)| write_id <= write_id);
+        let position = self.queue.partition_point(|&(queued_id, _)| queued_id <= write_id);
         self.queue.insert(position, (write_id, deferred));
         if self.queue.len() > MAX_DEFERRED {
             self.queue.pop_front().map(|(_, oldest)| oldest)
