@@ -33,7 +33,8 @@ impl Fixture {
         let mut fixture = Self::new();
         fixture.start("g", members, members).await;
         let leader = fixture.leader(members).await.to_string();
-        // A leader rejects changes until its first entry commits. A read also waits for that entry.
+        // A leader rejects changes until its first entry commits. A linearizable read waits for
+        // that commit.
         fixture.node(&leader).read_index().await.unwrap();
         fixture
     }
@@ -281,7 +282,8 @@ fn adds_removes_and_replaces_voters() {
         let new_conf = conf("d:1,e:1,f:1");
         let voters = cli.change_peers(&group, &all_peers, new_conf.peers()).await.unwrap();
         assert_eq!(voters, new_conf.peers());
-        // The old leader transfers leadership first.
+        // The old leader is no longer a member, but remains leader until it has transferred its
+        // leadership.
         while !new_conf.contains(&fixture.leader("d:1,e:1,f:1").await) {
             sleep_ms(20).await;
         }
@@ -298,6 +300,8 @@ fn saves_snapshot_on_cli_request() {
         let last_index = fixture.propose_entries(ALL_PEERS, 5).await;
         fixture.wait_until_applied(ALL_PEERS, last_index).await;
         fixture.cli.snapshot(&group_id("g"), &peer("b:1")).await.unwrap();
+        // A peer is `host:port:index:priority`. The priority is ignored when a node is looked up,
+        // but the index is not.
         let remote_status = fixture.cli.node_status(&group_id("g"), &peer("b:1::5")).await.unwrap();
         assert_eq!(remote_status, fixture.node("b:1").status());
         let error = fixture.cli.node_status(&group_id("g"), &peer("b:1:7")).await.unwrap_err();
@@ -407,7 +411,8 @@ fn route_table_finds_leader_and_members() {
         let members = table.refresh_configuration(&cli, &group).await.unwrap();
         assert_eq!(members, conf("a:1,b:1,c:1,l:1/learner"));
         assert_eq!(table.configuration(&group), Some(members.clone()));
-        // Stop the leader, which the table may query first.
+        // Stop the leader. The refresh must succeed even if the table queries the stopped node
+        // first.
         fixture.stop(&old_leader.to_string()).await;
         let new_leader = fixture.leader(ALL_PEERS).await;
         assert_eq!(table.refresh_leader(&cli, &group).await.unwrap(), new_leader);
@@ -429,8 +434,8 @@ fn timed_out_change_is_unknown_and_continues() {
     in_virtual_time(async {
         let mut fixture = Fixture::with_members(ALL_PEERS).await;
         let (group, all_peers) = (group_id("g"), conf(ALL_PEERS));
-        let impatient_cli = fixture.cli.clone().change_timeout(Duration::from_millis(1));
-        let error = impatient_cli.add_peer(&group, &all_peers, &peer("d:1")).await.unwrap_err();
+        let short_timeout_cli = fixture.cli.clone().change_timeout(Duration::from_millis(1));
+        let error = short_timeout_cli.add_peer(&group, &all_peers, &peer("d:1")).await.unwrap_err();
         assert!(!error.is_rejected() && error.status().is(RaftError::ETIMEDOUT), "{error}");
         fixture.start("g", "d:1", "").await;
         while fixture.cli.get_peers(&group, &all_peers).await.unwrap().len() < 4 {

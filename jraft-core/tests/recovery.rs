@@ -20,7 +20,8 @@ type Service = RaftGroupService<AppHandle<Counter>>;
 /// The only member of the lost group.
 const LOST_MEMBER: &str = "lost:1";
 
-/// Returns a builder for a member with a data directory that uses Bolt over pipes.
+/// Returns a builder for a member that stores its data in `dir` and communicates with the Bolt
+/// protocol over in-memory pipes.
 pub(crate) fn builder(net: &PipeNet, address: &str, conf: &str, dir: &Path) -> RaftGroupBuilder {
     let runtime = runtime();
     let rpc = BoltRpcFactory::new(runtime.env(), Arc::new(net.clone()), Default::default());
@@ -124,8 +125,8 @@ fn stale_backup_does_not_override_surviving_member() {
     });
 }
 
-/// Saves snapshots in the `App` format of the first library version. The test writes that version's
-/// log entries directly: two commands, a forwarded command and a fence.
+/// Saves snapshots in the format that the first version of this library used for an `App`: the
+/// version byte 1, followed by the state.
 struct FirstVersionMachine(i64);
 
 impl StateMachine for FirstVersionMachine {
@@ -149,6 +150,9 @@ fn reads_log_and_snapshot_of_first_version() {
         let first_version = builder().start(FirstVersionMachine(40)).await.unwrap();
         let propose = |payload: &[u8]| first_version.node().propose::<()>(payload.to_vec());
         first_version.node().wait_for_leader(Duration::from_secs(20)).await.unwrap();
+        // Write log entries in the first version's format: the version byte 1, a flags byte, an
+        // optional forward ID, and the amount to add. Flag 1 marks a forwarded command. Flag 0x40
+        // marks a fence, which has no amount.
         propose(&[1, 0, 40]).await.unwrap();
         first_version.node().snapshot().await.unwrap();
         let forward_id = [7; 16];

@@ -1,5 +1,5 @@
-//! The real clock, tasks, signals and randomness for this crate. The library uses its `Env`
-//! instead.
+//! The real clock, tasks, signals and randomness for this crate. Code in `jraft-core` gets these
+//! from its `Env` instead, so that it can be simulated.
 #![expect(
     clippy::disallowed_methods,
     reason = "the lint is for node code; binaries use the real clock"
@@ -21,7 +21,7 @@ pub async fn sleep(duration: Duration) {
     tokio::time::sleep(duration).await;
 }
 
-/// Awaits `future`. Drops it and returns `None` after `duration`.
+/// Awaits `future`. If it does not complete within `duration`, drops it and returns `None`.
 pub async fn timeout<T>(duration: Duration, future: impl Future<Output = T>) -> Option<T> {
     tokio::time::timeout(duration, future).await.ok()
 }

@@ -59,8 +59,9 @@ impl FileMetaStorage {
         }
         let meta = result.map_err(|error| self.corruption_error(error.to_string()))?;
         // Rewrite the file before using it. A killed process may have left a vote that is readable
-        // but not durable, and a power loss would then undo it. An fsync alone is not enough,
-        // because the kernel marks pages clean after a failed fsync.
+        // but not durable, and a power loss would then undo the vote. An fsync alone is not enough:
+        // if an earlier fsync failed, the kernel has marked the pages clean and would not write
+        // them again.
         replace_atomically(&*self.disk, &self.path, &bytes)?;
         Ok(Some(meta))
     }

@@ -1,5 +1,6 @@
 #!/bin/bash
-# Compares durable write throughput with SOFAJRaft, dragonboat and hashicorp/raft. Prints CSV.
+# Compares the durable write throughput of jraft, SOFAJRaft, dragonboat and hashicorp/raft. Prints
+# one CSV row per run; chart.py takes the median over the rounds.
 #
 #   tests/bench/peers.sh >docs/benchmarks.csv && tests/bench/chart.py
 #

@@ -41,13 +41,13 @@ clean() { # DIR: thaws and unmounts the disks, kills the processes and deletes t
   names=$(ip netns list | awk -v name="jf-${1##*.}" 'index($1, name) == 1 {print $1}')
   for dir in "$1"/data?; do mountpoint -q "$dir" && fsfreeze -u "$dir" 2>/dev/null; done
   for name in $names; do ip netns pids "$name" | xargs -r kill -KILL 2>/dev/null; done
-  for name in $names; do retry_for 10 is_empty "$name"; ip netns del "$name"; rm -rf "/etc/netns/$name"; done
+  for name in $names; do retry_for 10 has_no_processes "$name"; ip netns del "$name"; rm -rf "/etc/netns/$name"; done
   wait 2>/dev/null
   for dir in "$1"/data?; do mountpoint -q "$dir" && umount "$dir"; done
   rm -rf --one-file-system "$1"
 }
-is_empty() { [ -z "$(ip netns pids "$1")" ]; }
-clean_all() { # cleans up after runs that are no longer alive
+has_no_processes() { [ -z "$(ip netns pids "$1")" ]; } # NAMESPACE
+clean_all() { # cleans up the cases of earlier runs whose process has exited
   local dir
   for dir in "${TMPDIR:-/tmp}"/jraft-faults.??????; do
     [ -d "$dir" ] && ! kill -0 "$(cat "$dir/owner")" 2>/dev/null && log "removing $dir" && clean "$dir"
@@ -66,7 +66,7 @@ set_up_one_host() { # puts all members on one loopback interface
   for i in 1 2 3; do ns[$i]=$client_ns host[$i]=127.0.0.1:908$i; done
   peers=${host[1]},${host[2]},${host[3]}
 }
-set_up_three_hosts() { # one namespace per member; links eth0 to port toN of the clients' bridge
+set_up_three_hosts() { # one namespace per member; member N's eth0 is linked to port toN of a bridge in the client namespace
   local i
   client_ns=jf-${work_dir##*.}
   create_namespace "$client_ns"
@@ -84,7 +84,7 @@ set_up_three_hosts() { # one namespace per member; links eth0 to port toN of the
   peers=${host[1]},${host[2]},${host[3]}
 }
 bits_per_second() { sed 's/gbit/000mbit/; s/mbit/000000/' <<<"$1"; } # RATE: prints it in bits per second
-limit_rate() { # NAMESPACE DEVICE RATE: limits the egress rate; the burst fits four loopback packets
+limit_rate() { # NAMESPACE DEVICE RATE: limits the egress rate; the burst size allows four 64 KiB loopback packets
   in_namespace "$1" tc qdisc add dev "$2" root tbf rate "$3" burst 256kb latency 200ms
 }
 
@@ -98,7 +98,8 @@ mount_disk() { # MEMBER SIZE: mounts a dedicated file system for the member's da
 freeze() { fsfreeze -f "$work_dir/data$1"; } # MEMBER
 thaw() { fsfreeze -u "$work_dir/data$1"; }
 
-# --- Members. They are not started with `in_namespace`, because `$!` would then be a subshell.
+# --- Members. They are not started with `in_namespace`, because `$!` would then be the PID of a
+# subshell instead of the member.
 
 start_bench() { # ARGUMENT...: starts three jraft-bench processes and waits for a leader
   local i
@@ -125,7 +126,7 @@ count_step_downs() { cat "$work_dir"/?.err | grep -c 'INFO leader of term [0-9]*
 applied() { # [MEMBER]: prints its applied entry count, or the maximum over all members
   tail -qn 200 "$work_dir"/${1:-?}.err | grep -o ' applied: [0-9]*' | awk '$2 > max {max = $2} END {print max + 0}'
 }
-longest_stall() { # HH:MM:SS: prints the longest time since then without an apply, in seconds
+longest_stall() { # HH:MM:SS: prints the longest interval after that time in which no new entry was applied, in seconds
   grep -h ' progress, ' "$work_dir"/?.err | sort -k 3,3 | awk -v since="$1" '
     function seconds(text, part) { split(text, part, ":"); return part[1] * 3600 + part[2] * 60 + part[3] }
     function after(text) { return (seconds(text) - seconds(since) + 86400) % 86400 }
@@ -135,7 +136,7 @@ longest_stall() { # HH:MM:SS: prints the longest time since then without an appl
     count > max { max = count; last_apply = now }
     END { printf "%.1f", longest }'
 }
-has_committed() { # MEMBER: succeeds if it has applied new entries as leader
+has_committed() { # MEMBER: succeeds if the member has applied new entries as leader
   grep ' progress, .*is_leader: true' "$work_dir/$1.err" | grep -o ' applied: [0-9]*' | sort -u | sed -n 2p | grep -q .
 }
 has_converged() { # succeeds if all members have the same applied count, and it is stable
@@ -155,7 +156,7 @@ check_same_entries() { # checks that all jraft-bench members end with the same e
 
 # --- Diagnosis
 
-check_cause() { # GROUP CAUSE...: checks the cause of the last leader change (`none`: no change)
+check_cause() { # GROUP CAUSE...: checks that the last leader change had one of these causes (`none`: no change)
   local diagnosis code is_expected
   [ -x "$programs/jraft-admin" ] || { log "  NOT TESTED: $programs does not contain jraft-admin"; return; }
   diagnosis=$(in_namespace "$client_ns" "$programs/jraft-admin" "$1" "$peers" why)
@@ -170,7 +171,8 @@ check_cause() { # GROUP CAUSE...: checks the cause of the last leader change (`n
   check "jraft-admin why reports: ${*:2}" "$is_expected == 1"
 }
 
-# --- Counter clients, which count writes in `acked` and `unknown`
+# --- Counter clients. The variables `acked` and `unknown` count the writes that were acknowledged
+# and those whose outcome is unknown.
 
 start_counter() { # OPTION...: starts three servers; the options also apply to restarts
   local i
@@ -183,14 +185,14 @@ add() { # PEERS TIMEOUT_MS: adds 1, and succeeds if the write is acknowledged
   client "$1" --timeout-ms "$2" add 1 >/dev/null
   case $? in 0) acked=$((acked + 1)) ;; 3) unknown=$((unknown + 1)); false ;; *) false ;; esac
 }
-run_load() { # CLIENTS SECONDS: generates load; `count_load` adds the result to the counts
+run_load() { # CLIENTS SECONDS: generates load; call `count_load` afterwards to update `acked` and `unknown`
   client "$peers" --timeout-ms 5000 load --concurrency "$1" --seconds "$2" >"$work_dir/load.out"
 }
 count_load() {
-  acked=$((acked + $(field acked))) unknown=$((unknown + $(field unknown)))
-  log "  load: $(field acked) acknowledged, $(field unknown) unknown, $(field failed) rejected"
+  acked=$((acked + $(load_field acked))) unknown=$((unknown + $(load_field unknown)))
+  log "  load: $(load_field acked) acknowledged, $(load_field unknown) unknown, $(load_field failed) rejected"
 }
-field() { grep -o "\"$1\":[0-9]*" "$work_dir/load.out" | cut -d: -f2; }
+load_field() { grep -o "\"$1\":[0-9]*" "$work_dir/load.out" | cut -d: -f2; } # NAME: prints a count from the last `run_load`
 local_value() { # MEMBER: prints its local counter value
   client "${host[$1]}" --timeout-ms 1000 watch --every-ms 10 | head -1 | grep -o 'counter [0-9]*' | cut -d' ' -f2
 }
@@ -203,6 +205,7 @@ check_counter() {
   check "no write is applied twice" "$value <= $acked + $unknown"
 }
 
+# The scenario must define `inject_fault` and `remove_fault`. The arguments are passed to `check_cause`.
 run_failover() { # CAUSE...: under load, runs `inject_fault LEADER`, then `remove_fault LEADER` 5 s later
   local victim others start elapsed=never catch_up_time=never target load_pid
   start_counter

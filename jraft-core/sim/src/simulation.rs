@@ -108,16 +108,17 @@ impl<A: App> Sim<A> {
     /// # payments_are_applied_once();
     /// ```
     ///
-    /// Each member has one client. When `run` returns, the client pauses and calls it again with a
-    /// new random generator. A panic in `run` fails the test like an invariant violation. When the
-    /// simulation ends, unfinished calls are dropped; `--show-output` reports how many calls
-    /// completed.
+    /// Each member has one client. When the `run` closure returns, the client pauses and calls it
+    /// again with a new random generator. A panic in `run` fails the test like an invariant
+    /// violation. When the simulation ends, unfinished calls are dropped;
+    /// `cargo test -- --show-output` reports how many calls completed.
     ///
-    /// **When a member crashes, its client is dropped mid-call**, as in production, and calls `run`
-    /// again once the member has restarted. Other calls therefore see its partial work. A running
-    /// member returns the errors documented on `AppHandle`. Many groups use an
-    /// `rpc_default_timeout` of 100 ms, so *unknown* outcomes are frequent. Raise it with
-    /// [`option`](Self::option) if your code needs more time.
+    /// **When a member crashes, its client is dropped mid-call**, as in production. A new client
+    /// calls `run` once the member has restarted. Other calls can therefore see the partial work of
+    /// the interrupted call. While a member is running, its handle returns the errors documented on
+    /// `AppHandle`. Many simulated groups use an `rpc_default_timeout` of 100 ms, so *unknown*
+    /// outcomes are frequent. Raise that timeout with [`option`](Self::option) if your code needs
+    /// more time.
     ///
     /// | Call | What is checked |
     /// | ---- | --------------- |
@@ -127,10 +128,11 @@ impl<A: App> Sim<A> {
     ///
     /// **Clients must be deterministic.** Take randomness from the generator and request IDs from
     /// the handle. A client that reads the system clock or entropy fails the test; `tokio::time`
-    /// follows the member's simulated clock. `tokio::select!` needs `biased`. Groups run in
-    /// parallel, so clients must share nothing but their group's state. Sockets are not available.
-    /// Tasks started with `tokio::spawn` live as long as `run`, and their access to the operating
-    /// system is not detected.
+    /// follows the member's simulated clock. Use `biased` in `tokio::select!`, which otherwise
+    /// polls its branches in random order. Groups run in parallel, so clients must share nothing
+    /// but their group's state. Sockets are not available. Tasks started with `tokio::spawn` live
+    /// as long as `run`. If such a task reads the system clock or entropy, the simulator does not
+    /// detect it.
     pub fn client<F: Future<Output = ()> + Send + 'static>(
         init: impl Fn() -> A + Send + Sync + 'static,
         run: impl Fn(AppHandle<A>, SimRng) -> F + Send + Sync + 'static,
@@ -186,7 +188,8 @@ impl<S> Sim<S> {
         self
     }
 
-    /// Sets an option on all members by its name in option files, such as `raft.apply_batch`.
+    /// Sets an option on all members. `name` is the key used in option files, such as
+    /// `raft.apply_batch`.
     ///
     /// Has no effect on a [plan](Self::plan), which carries its own options.
     pub fn option(mut self, name: &str, value: impl fmt::Display) -> Self {
@@ -194,7 +197,8 @@ impl<S> Sim<S> {
         self
     }
 
-    /// Runs `plan` instead of seeds, typically as a regression test for an earlier failure.
+    /// Runs `plan` instead of generating plans from seeds, typically as a regression test for an
+    /// earlier failure.
     pub fn plan(mut self, plan: Plan) -> Self {
         self.plan = Some(plan);
         self
@@ -211,16 +215,17 @@ impl<S> Sim<S> {
     pub fn run(self) {
         let name = test_name();
         let spec = Arc::new((self.build)(self.invariants));
-        // A plan given in code takes precedence over the environment.
+        // A plan given in code takes precedence over `JRAFT_SIM_PLAN`.
         let plan = self.plan.or_else(settings::plan).map(|Plan(plan)| plan);
-        // A saved plan is already minimized.
+        // With a given plan, no seeds run. The plan is not minimized, because a plan that was saved
+        // from a failure already has been.
         let (seeds, max_runs) = match plan {
             Some(_) => (0..0, 0),
             None => (settings::seeds().unwrap_or(self.seeds), MAX_SHRINK_RUNS),
         };
         let new_plan = |seed| {
-            let has_sessions = spec.command.is_none();
-            let mut plan = if has_sessions { session_plan(seed) } else { app_plan(seed) };
+            let has_custom_clients = spec.command.is_none();
+            let mut plan = if has_custom_clients { session_plan(seed) } else { app_plan(seed) };
             plan.options.extend(self.options.iter().cloned());
             plan
         };
@@ -252,8 +257,8 @@ fn print_stats(stats: &AppStats) {
     println!("{stats}");
 }
 
-/// Runs plans in parallel. Each needs a new thread, because `HashMap` keys are seeded once per
-/// thread.
+/// Runs plans in parallel, each on a new thread. The standard library seeds the hasher of `HashMap`
+/// once per thread, so only a new thread can derive that seed from the plan.
 fn run_plans(spec: &Arc<AppSpec>, plans: &[plan::Plan], with_timeline: bool) -> Vec<Report> {
     let run = |plan: &plan::Plan| {
         jraft_tripwire::seed_hash_maps(plan.seed);
@@ -337,7 +342,8 @@ mod tests {
         }
     }
 
-    /// Runs one plan twice with clients that add generated numbers, and returns both digests.
+    /// Runs one plan twice with clients that add generated numbers. Returns the digest of each run,
+    /// which is a hash of all its events.
     fn run_twice(generate: fn(&mut SimRng) -> u64) -> (u64, u64) {
         let client = move |sum: AppHandle<Sum>, mut rng: SimRng| -> BoxFuture<'static, ()> {
             Box::pin(async move {
@@ -349,20 +355,20 @@ mod tests {
         let spec = app_spec(Sum::default, Clients::Run(Arc::new(client)), Vec::new());
         let plan = session_plan(5);
         let reports = run_plans(&Arc::new(spec), &[plan.clone(), plan], false);
-        let [first_violation, second] = &reports[..] else { panic!("expected two reports") };
-        assert_eq!((&first_violation.violation, &second.violation), (&None, &None));
-        assert!(first_violation.stats.sessions > Some(10), "{}", first_violation.stats);
-        (first_violation.digest, second.digest)
+        let [first, second] = &reports[..] else { panic!("expected two reports") };
+        assert_eq!((&first.violation, &second.violation), (&None, &None));
+        assert!(first.stats.sessions > Some(10), "{}", first.stats);
+        (first.digest, second.digest)
     }
 
     #[test]
     fn clients_are_deterministic_per_seed() {
-        let (first_violation, second) = run_twice(|rng| rng.below(99));
-        assert_eq!(first_violation, second);
+        let (first, second) = run_twice(|rng| rng.below(99));
+        assert_eq!(first, second);
         // State shared between runs changes the digest.
         static SHARED: AtomicU64 = AtomicU64::new(0);
-        let (first_violation, second) = run_twice(|_| SHARED.fetch_add(1, Ordering::Relaxed) % 100);
-        assert_ne!(first_violation, second);
+        let (first, second) = run_twice(|_| SHARED.fetch_add(1, Ordering::Relaxed) % 100);
+        assert_ne!(first, second);
     }
 
     #[test]
@@ -374,16 +380,13 @@ mod tests {
         ));
         let plan = app_plan(3);
         let reports = run_plans(&spec, &[plan.clone(), plan], false);
-        let [first_violation, second] = &reports[..] else { panic!("expected two reports") };
+        let [first, second] = &reports[..] else { panic!("expected two reports") };
         assert!(
-            first_violation
+            first
                 .violation
                 .as_ref()
                 .is_some_and(|violation| violation.starts_with("reply divergence: "))
         );
-        assert_eq!(
-            (&first_violation.violation, first_violation.digest),
-            (&second.violation, second.digest)
-        );
+        assert_eq!((&first.violation, first.digest), (&second.violation, second.digest));
     }
 }

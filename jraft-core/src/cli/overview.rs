@@ -16,7 +16,8 @@ use super::members::{MemberState, MemberStatus, confirmed_leader, position};
 use crate::report::NodeReport;
 
 /// The maximum tolerated difference between a member's clock and the median of all members' clocks.
-/// It exceeds the time needed to collect the reports.
+/// The members' reports are not created at the same instant, so this must exceed the time needed to
+/// collect them.
 const MAX_CLOCK_SKEW_SECS: i64 = 10;
 
 const OTHER_GROUP_WARNING: &str = "writes to one group are missing from the other; \
@@ -27,7 +28,7 @@ const OTHER_GROUP_WARNING: &str = "writes to one group are missing from the othe
 #[derive(Clone, Debug, Serialize)]
 pub struct Overview {
     pub group: String,
-    /// The leader and the failure tolerance, in one or two sentences.
+    /// One or two sentences that name the leader and state how many failures the group tolerates.
     pub summary: String,
     /// Whether there is no leader or some member is unhealthy.
     pub unhealthy: bool,
@@ -129,7 +130,8 @@ impl fmt::Display for MemberRole {
     }
 }
 
-/// The leader's load since the previous overview, or since its start.
+/// The leader's load since the previous overview, or since the leader's process started if there is
+/// no previous overview.
 #[non_exhaustive]
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub struct LeaderLoad {
@@ -141,8 +143,10 @@ pub struct LeaderLoad {
 }
 
 impl Overview {
-    /// Assesses the group. Rates are computed since `previous`. If the nodes belong to several
-    /// groups with the same name, the first node with a confirmed leader determines the group.
+    /// Assesses the group. Rates cover the time since the overview `previous`.
+    ///
+    /// The nodes may belong to several groups with the same name. The overview then describes the
+    /// group of the first node in `statuses` whose leader confirms that it is the leader.
     pub fn new(group: &GroupId, statuses: &[MemberStatus], previous: Option<&Self>) -> Self {
         let leader = confirmed_leader(statuses);
         let conf = leader.and_then(|leader| leader.members.as_ref());
@@ -153,7 +157,8 @@ impl Overview {
         let median_ms = median_clock(clocks.collect());
         let mut members: Vec<_> =
             statuses.iter().map(|member| MemberRow::new(member, leader, median_ms)).collect();
-        // The caller's list may still include a node that was removed and then stopped.
+        // Omit unreachable non-members: `statuses` may still include a node that was removed and
+        // then stopped.
         members.retain(|row| row.reachable || row.kind != Membership::NonMember);
         let report = leader.and_then(|leader| leader.report.clone());
         let baseline = previous.and_then(|previous| previous.report.as_deref());
@@ -274,8 +279,9 @@ fn median_clock(mut clocks_ms: Vec<u64>) -> Option<u64> {
     (clocks_ms.len() > 2).then(|| clocks_ms[clocks_ms.len() / 2])
 }
 
-/// Returns a warning if a clock is far from the median. One wrong clock is harmless, because group
-/// time is the median, but it should be fixed before a second clock drifts.
+/// Returns a warning if a clock is far from the median. One wrong clock is harmless, because the
+/// group time that state machines see is the median of the members' clocks. It should still be
+/// fixed before a second clock drifts.
 fn clock_warning(clock_ms: u64, median_ms: u64) -> Option<String> {
     let skew = clock_ms.wrapping_sub(median_ms).cast_signed() / 1000;
     let direction = if skew < 0 { "slow" } else { "fast" };
@@ -333,8 +339,8 @@ fn summary_without_leader(rows: &[MemberRow]) -> String {
     )
 }
 
-/// Returns a node's load since `baseline`, or since its start if `baseline` is missing or comes
-/// from another node or an earlier run.
+/// Returns a node's load since the report `baseline`. If `baseline` is missing, or comes from
+/// another node or from before a restart, returns the load since the node started.
 pub(crate) fn leader_load(report: &NodeReport, baseline: Option<&NodeReport>) -> LeaderLoad {
     let baseline = baseline.filter(|baseline| {
         baseline.status.id == report.status.id && baseline.uptime_ms < report.uptime_ms
@@ -344,7 +350,8 @@ pub(crate) fn leader_load(report: &NodeReport, baseline: Option<&NodeReport>) ->
         None => p99_us(histogram(report)),
     };
     LeaderLoad {
-        // Needs a baseline, because the commit index does not start at 0 after a restart.
+        // The commit rate needs a baseline. It cannot be computed since startup, because the commit
+        // index does not start at 0 after a restart.
         commits_per_s: baseline.map(|baseline| {
             let commits = report.log.committed.saturating_sub(baseline.log.committed);
             commits as f64 * 1000.0 / (report.uptime_ms - baseline.uptime_ms) as f64
@@ -431,6 +438,7 @@ mod tests {
             statuses[1] = MemberStatus::without_report(peer, leader, Status::new(code, "reason"));
             statuses
         };
+        // A SOFAJRaft node has no report, and responds with `ENOENT`.
         assert!(unhealthy(&with_error(RaftError::ENOENT)).is_empty());
         for code in [RaftError::EACCES, RaftError::EINVAL, RaftError::EBUSY] {
             let statuses = with_error(code);

@@ -22,13 +22,15 @@ use crate::service::{Runtime, UserClient};
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The default timeout for a membership change or a snapshot. It is long, because a new voter may
 /// have to download a large snapshot. Failures are detected much earlier: the leader aborts the
-/// change if a new voter is unresponsive, and the connection detects a dead leader.
+/// change if a new voter is unresponsive, and the request fails if the connection to the leader is
+/// lost.
 const DEFAULT_CHANGE_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
 /// A client that administers groups of jraft or SOFAJRaft nodes over the network.
 ///
-/// Most methods take `conf`, some or all of the group's members, and use it to find the leader.
-/// Nodes with the option `disable_cli` reject everything except leader lookups, with `EACCES`.
+/// Most methods take `conf`, a list of some or all of the group's members, and use it to find the
+/// leader. A node on which the option `disable_cli` is set responds with `EACCES` to everything
+/// except leader lookups.
 ///
 /// # Errors
 /// Methods that change the group fail with an [`AdminError`]. It is [`AdminError::Unknown`] if the
@@ -87,11 +89,11 @@ impl CliService {
         self
     }
 
-    /// Returns the leader known to `peer`, without confirming it.
+    /// Returns the leader according to `peer`, without checking that this node is still the leader.
     ///
     /// # Errors
-    /// Returns `EAGAIN` if the node knows no leader, `EPERM` if it is not a member, `ENOENT` if
-    /// there is no such node, and `EHOSTDOWN` or `ETIMEDOUT` if it is unreachable.
+    /// Returns `EAGAIN` if `peer` knows no leader, `EPERM` if it is not a member, `ENOENT` if there
+    /// is no such node, and `EHOSTDOWN` or `ETIMEDOUT` if it is unreachable.
     pub async fn leader_known_to(&self, group: &GroupId, peer: &PeerId) -> Result<PeerId, Status> {
         self.request_leader(group, peer, REQUEST_TIMEOUT).await
     }
@@ -441,7 +443,7 @@ impl CliService {
         response.map(drop).map_err(AdminError::from_response)
     }
 
-    /// Sets the voters of `peer` to `new_peers`, without consensus.
+    /// Forces `peer` to use `new_peers` as the group's voters, without consensus.
     ///
     /// **Use this only after permanent quorum loss: committed writes may be lost.** See
     /// [`Node::reset_peers`](crate::Node::reset_peers).

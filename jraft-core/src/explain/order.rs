@@ -1,7 +1,8 @@
 //! Merges the records of several members into causal order.
 //!
-//! With clock skew, an effect can have an earlier timestamp than its cause. The member that
-//! recorded the effect then has a slow clock, and all of its records are shifted forward.
+//! With clock skew, an effect can have an earlier timestamp than its cause. This shows that the
+//! clock of the member that recorded the effect is behind, so all of that member's records are
+//! shifted forward.
 
 use std::collections::BTreeMap;
 
@@ -14,8 +15,9 @@ pub(super) fn causal_order(records: &[Record]) -> Vec<Record> {
     let mut records = records.to_vec();
     let members: BTreeMap<PeerId, u64> =
         records.iter().map(|record| (record.by.clone(), 0)).collect();
-    // Shifting one member's records can require shifting another's in the next round. The rounds
-    // are bounded because contradictory records would never converge.
+    // Shifting one member's records can require shifting another's in the next round. The number of
+    // rounds is limited, because the shifts would never converge if the records contradict each
+    // other.
     for _ in 0..members.len() {
         let shifts = clock_shifts(&records);
         if shifts.is_empty() {
@@ -68,9 +70,11 @@ enum CausalEvent {
     BecomeLeader,
 }
 
-/// Returns the possible error of a record's timestamp, in milliseconds. A forward clock jump makes
-/// the member's earlier records appear older. The error is at most the sum of the timer delays that
-/// the member recorded afterwards.
+/// Returns the possible error of a record's timestamp, in milliseconds.
+///
+/// A member computes a timestamp by subtracting the record's age from the current time, so a
+/// forward clock jump makes its earlier records appear older. Each jump is recorded as a timer
+/// delay (`TimersLate`), so the sum of the delays after the record bounds the error.
 fn clock_uncertainty(records: &[Record], record: &Record) -> u64 {
     let later_records =
         records.iter().filter(|other| other.by == record.by && other.at >= record.at);

@@ -29,8 +29,8 @@ type ChangeOptions = Box<dyn FnOnce(&mut NodeOptions) + Send>;
 impl RaftGroupService {
     /// Returns a builder for the node `me` in `group`.
     ///
-    /// `me` is the `host:port` at which the other members reach this node. Parse errors are
-    /// returned by the start method.
+    /// `me` is the `host:port` at which the other members reach this node. If an argument cannot be
+    /// parsed, the error is returned when the node is started.
     ///
     /// ```
     /// # use jraft_core::RaftGroupService;
@@ -125,10 +125,10 @@ impl RaftGroupBuilder {
     /// Sets the members of a new group. Used only while the log is empty.
     ///
     /// Keep this list up to date after membership changes. If all members of an outdated list lose
-    /// their disks, they can bootstrap an empty group alongside a newer member that still has the
-    /// data.
+    /// their disks, they can bootstrap a second, empty group, although a member that was added
+    /// later still has the data.
     ///
-    /// If it is unset, `""` or `"-"`, the node waits until a leader adds it with
+    /// If the list is unset, `""` or `"-"`, the node waits until a leader adds it with
     /// [`Node::add_peer`].
     pub fn initial_conf<C>(mut self, conf: C) -> Self
     where
@@ -176,8 +176,8 @@ impl RaftGroupBuilder {
     /// needs the same copy, the same [`Self::initial_conf`] and an empty data directory. The group
     /// starts once all members are up.
     ///
-    /// Remove this call for later starts. If left in, it normally has no effect, but a member that
-    /// has lost its disk would start from the old data.
+    /// Remove this call once the new group has started. If left in, it normally has no effect, but
+    /// a member that has lost its disk would start from the outdated snapshot.
     #[cfg(feature = "wal")]
     pub fn recover_from(mut self, snapshot: impl Into<std::path::PathBuf>) -> Self {
         self.recover_from = Some(snapshot.into());
@@ -221,14 +221,16 @@ impl RaftGroupBuilder {
         self
     }
 
-    /// Declares that every command in the log has an envelope, so raw tasks must be rejected.
+    /// Declares that every command in the log is wrapped in an envelope (the header that forwarding
+    /// adds). The node then rejects tasks that are proposed directly, because they have no
+    /// envelope.
     pub(crate) const fn with_envelope(mut self, extract_command: ExtractCommand) -> Self {
         self.envelope = Some(extract_command);
         self
     }
 
-    /// Sets the logger for this node. Default: the runtime's logger. It is called on the runtime's
-    /// logging thread, so it may block.
+    /// Sets the logger for this node. Default: the runtime's logger. `logger` is called on the
+    /// runtime's logging thread, so it may block.
     pub fn logger(mut self, logger: slog::Logger) -> Self {
         self.logger = Some(logger);
         self
@@ -253,8 +255,8 @@ impl RaftGroupBuilder {
         self
     }
 
-    /// Uses a custom transport instead of bolt. Groups with the same address in one runtime share a
-    /// listener, so they must be given the same factory.
+    /// Uses a custom transport instead of Bolt, SOFAJRaft's RPC protocol. Groups with the same
+    /// address in one runtime share a listener, so they must be given the same factory.
     pub fn rpc(mut self, factory: Arc<dyn RaftRpcFactory>) -> Self {
         self.rpc = Some(factory);
         self
@@ -273,8 +275,8 @@ impl RaftGroupBuilder {
     /// Registers an async handler for the application request `name`.
     ///
     /// `access` declares who may send the request when TLS is on; other senders get `EACCES`. For
-    /// finer rules, check [`UserRequest::identity`] in the handler. The returned future is polled
-    /// on the event loop and must not block.
+    /// finer rules, check [`UserRequest::identity`] in the handler. The future that `handler`
+    /// returns is polled on the event loop and must not block.
     pub fn on_request<F, A>(self, name: impl Into<String>, access: Access, handler: F) -> Self
     where
         F: Fn(Node, UserRequest) -> A + Send + Sync + 'static,
@@ -352,7 +354,8 @@ impl RaftGroupBuilder {
             || StartError::Threads(std::io::Error::other("the event loop has stopped"));
         let started = receiver.await.map_err(|_| stopped_error())?;
         if started.is_err() {
-            // Flush the log: it has more detail than the error, and the process may exit next.
+            // Flush the logger, because its messages have more detail than the error, and the
+            // process may exit next.
             runtime.flush_log().await;
         }
         started?.claim().map(RaftGroupService::new).ok_or_else(stopped_error)

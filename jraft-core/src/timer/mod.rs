@@ -1,8 +1,8 @@
 //! Timers based on a hashed timing wheel. Corresponds to `com.alipay.sofa.jraft.util.timer`.
 //!
 //! [`Wheel`] is the data structure, [`Timer`] drives it on an event loop, and [`RepeatedTimer`]
-//! adds periodic firing. All time comes from the `Env` clock and no thread is started, so timers
-//! are deterministic in a simulation.
+//! adds periodic firing. Timers read only the `Env` clock and start no threads, so they are
+//! deterministic in a simulation.
 
 mod driver;
 mod lag;

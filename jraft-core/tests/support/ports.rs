@@ -2,10 +2,11 @@
 
 use tokio::net::TcpSocket;
 
-/// Reserves a port until it is dropped, so that the operating system does not assign it to another
-/// socket.
+/// A port reservation. Until this value is dropped, the operating system does not assign the port
+/// to another socket.
 ///
-/// Its socket is bound but does not listen, so a node, which sets `SO_REUSEADDR`, can listen there.
+/// The reserving socket is bound but does not listen. A node can therefore still listen on the
+/// port, because both sockets set `SO_REUSEADDR`.
 pub(crate) struct ReservedPort(TcpSocket);
 
 impl ReservedPort {

@@ -33,7 +33,7 @@ impl Harness {
         Self { cluster, screen, workload_stats, rate: Rate::default() }
     }
 
-    /// Prints a message, which stays on screen.
+    /// Prints a message that stays on screen when the live display is redrawn.
     pub fn report(&mut self, text: &str) {
         self.screen.report(text);
     }
@@ -50,7 +50,8 @@ impl Harness {
         Workload::start(clients, options, &self.workload_stats)
     }
 
-    /// Returns a client whose timeout outlasts a failover, so that outcomes are rarely unknown.
+    /// Returns a client whose timeout is longer than a failover, so that outcomes are rarely
+    /// unknown.
     pub fn client(&self) -> CounterClient {
         self.cluster.client(REQUEST_TIMEOUT)
     }
@@ -136,8 +137,8 @@ impl Harness {
         Ok(())
     }
 
-    /// Kills server `index`. Returns the time until a write started after the kill was
-    /// acknowledged.
+    /// Kills server `index`. Returns the failover time: from the kill to the first acknowledgement
+    /// of a write that was sent after the kill.
     ///
     /// # Errors
     /// Returns an error if the kill fails or no write is acknowledged within 30 seconds.
@@ -146,7 +147,8 @@ impl Harness {
         let killed_at = real_time::now();
         self.cluster.kill(index).await?;
         let stats = Arc::clone(&self.workload_stats);
-        // Measure in a separate task, because polling the servers can outlast a failover.
+        // Measure in a separate task, because one poll of the servers can take longer than the
+        // failover.
         let failover = real_time::spawn(async move {
             while !stats.has_acked_since(killed_at) {
                 real_time::sleep(Duration::from_millis(1)).await;
@@ -205,8 +207,8 @@ impl Harness {
         Ok(())
     }
 
-    /// Restarts a stopped server and waits until it has applied all entries that were committed
-    /// when it became ready.
+    /// Restarts a stopped server and waits until it has caught up to the commit index that the
+    /// group had when the server became ready.
     ///
     /// # Errors
     /// Returns an error if the server fails to start or to catch up within 60 seconds.
@@ -217,8 +219,8 @@ impl Harness {
         Ok(Restart { has_log: true, ..restart })
     }
 
-    /// Replaces a stopped member with an empty server, and waits until it has applied all entries
-    /// that were committed when it became ready.
+    /// Replaces a stopped member with an empty server, and waits until the new server has caught up
+    /// to the commit index that the group had when that server became ready.
     ///
     /// # Errors
     /// Returns an error if the server fails to start or to catch up, or the membership change
@@ -266,8 +268,8 @@ impl Harness {
         change.await?
     }
 
-    /// Waits until all nodes have the same state, and returns the value. The workload must have
-    /// stopped.
+    /// Waits until all nodes have the same state, and returns the counter's value. The workload
+    /// must have stopped.
     async fn wait_for_convergence(&mut self) -> io::Result<i64> {
         let deadline = real_time::now() + CATCH_UP_TIMEOUT;
         loop {
@@ -340,9 +342,9 @@ pub struct Restart {
     pub catch_up_time: Duration,
     /// Whether the server started with an existing log to replay.
     has_log: bool,
-    /// Number of committed entries that it had not applied when it became ready.
+    /// Number of committed entries that the server had not applied when it became ready.
     missed_entries: u64,
-    /// Last index of the snapshot that it installed from the leader, if any.
+    /// Last index of the snapshot that the server installed from the leader, if any.
     installed_snapshot: Option<u64>,
 }
 
@@ -385,8 +387,9 @@ fn applied_index(states: &[Option<Stats>], index: usize) -> Option<u64> {
     states[index].as_ref().map(|stats| stats.applied)
 }
 
-/// Returns the snapshot index of node `index` if another node has the same one. Under load, nodes
-/// snapshot at different indexes, so a match implies an installed snapshot.
+/// Returns the last index of the snapshot that node `index` installed from another node, if any.
+/// Under load, nodes take their own snapshots at different indexes, so a snapshot is assumed to be
+/// installed if another node has one with the same last index.
 fn installed_snapshot(states: &[Option<Stats>], index: usize) -> Option<u64> {
     let snapshot = |stats: &Option<Stats>| stats.as_ref().map(|stats| stats.snapshot);
     let own_snapshot = snapshot(&states[index]).filter(|last_index| *last_index > 0)?;

@@ -1,9 +1,11 @@
 //! The two connections to one endpoint.
 //!
 //! Heartbeats and votes must not queue behind megabytes of entries: on a slow link they would time
-//! out, and a healthy leader would step down. They therefore use the *urgent* connection. All
-//! entries and probes (empty AppendEntries requests that find the match index) share the *bulk*
-//! connection, because a SOFAJRaft follower orders them per connection, and discards its pending
+//! out, and a healthy leader would step down. They therefore use the *urgent* connection.
+//!
+//! All entries and probes (empty AppendEntries requests that find the match index) share the *bulk*
+//! connection. They cannot be spread over several connections, because a SOFAJRaft follower
+//! preserves the order of these requests only within a connection, and discards its pending
 //! responses when a connection closes.
 
 use std::sync::Arc;
@@ -53,9 +55,8 @@ impl TrafficClass {
 impl Peer {
     pub(super) fn new(shared: &Arc<Shared>, to: &Endpoint) -> Self {
         let signals = [Arc::<LivenessSignals>::default(), Arc::default()];
-        let connection = |traffic_class, signals| {
-            Connection::new(Arc::clone(shared), to.clone(), traffic_class, signals)
-        };
+        let connection =
+            |label, signals| Connection::new(Arc::clone(shared), to.clone(), label, signals);
         Self {
             bulk: connection("entries", [&signals[0], &signals[1]]),
             urgent: connection("heartbeats", [&signals[1], &signals[0]]),

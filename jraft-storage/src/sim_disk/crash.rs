@@ -13,8 +13,9 @@ pub enum Crash {
     Kill,
     /// A power loss that drops all unsynced changes.
     Lose,
-    /// A power loss that keeps a random subset, determined by this seed, of the unsynced sectors,
-    /// file length changes and directory entry changes. The subset may be empty or complete.
+    /// A power loss that keeps a random subset of the unsynced sectors, file length changes and
+    /// directory entry changes. The value is the seed that selects the subset, which may contain
+    /// none or all of them.
     Tear(u64),
 }
 
@@ -28,8 +29,9 @@ impl Image {
             Crash::Lose => self.power_loss(&mut || false),
             Crash::Tear(seed) => {
                 let mut random = Xoshiro256PlusPlus::seed_from_u64(seed);
-                let odds = random.next_u64() % 5;
-                self.power_loss(&mut || random.next_u64() % 4 < odds);
+                // Each change survives with the same probability: 0/4, 1/4, 2/4, 3/4 or 4/4.
+                let survival_quarters = random.next_u64() % 5;
+                self.power_loss(&mut || random.next_u64() % 4 < survival_quarters);
             }
         }
     }

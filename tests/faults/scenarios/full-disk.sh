@@ -17,10 +17,10 @@ fill_all_disks() {
   for _ in $(seq 20); do
     run_load 64 4
     count_load
-    [ "$(field acked)" = 0 ] && break
+    [ "$(load_field acked)" = 0 ] && break
   done
   log "  free: $(df -h --output=avail "$work_dir"/data? | grep -v Avail | xargs)"
-  [ "$(field acked)" = 0 ] || abort "the disks did not fill up"
+  [ "$(load_field acked)" = 0 ] || abort "the disks did not fill up"
   # A leader transfers leadership if its disk fills up first.
   check_cause counter "$([ "$(count_step_downs)" = 0 ] && echo none || echo disk_full)"
   rm "$work_dir"/data?/ballast

@@ -1,4 +1,4 @@
-//! I-30: queues and buffers stay within their limits.
+//! Invariant I-30 of `tests/sim/INVARIANTS.md`: queues and buffers stay within their limits.
 
 use jraft_core::NodeOptions;
 
@@ -6,14 +6,15 @@ use super::facts::Facts;
 use super::node_view::NodeView;
 use super::{Check, Observation, Verdict};
 
-/// The combined limit of the two queues of messages that wait for an fsync before they are sent.
+/// The maximum number of messages that wait for an fsync before they are sent. A node has two
+/// queues of such messages, and each holds up to 8192.
 const MAX_DEFERRED: usize = 2 * 8192;
 /// Estimated bytes per entry, excluding its payload.
 const ENTRY_OVERHEAD: usize = 1024;
 
 /// Checks that queues and buffers stay within their limits (I-30).
 pub struct Bounds {
-    /// The payload size of the largest entry so far, and at least 64 KiB.
+    /// The payload size of the largest entry so far, or 64 KiB if that is larger.
     max_payload: usize,
 }
 
@@ -80,6 +81,7 @@ mod tests {
     use super::super::support::{FakeNode, World, assert_violates, peer};
     use super::*;
 
+    /// Returns a leader with `inflight` requests in flight to one peer. By default, the limit is 256.
     fn leader(inflight: usize) -> FakeNode {
         let peers = vec![(peer(1), 0, 1, 0), (peer(2), 0, 1, inflight)];
         FakeNode { peers, ..FakeNode::new(Role::Leader, 3, &[]) }

@@ -1,11 +1,12 @@
-//! I-7: no node truncates a committed entry.
+//! Invariant I-7 of `tests/sim/INVARIANTS.md`: no node truncates a committed entry.
 //!
 //! The check applies when the node truncates its in-memory log, not when the truncation reaches the
-//! disk. A heartbeat can commit an index at which a slow disk still holds the replaced entry.
+//! disk. By then, a heartbeat may have committed the new entry at the same index, so the removal of
+//! the old entry from a slow disk would look like a violation.
 //!
-//! A node may truncate a committed entry at the request of a leader whose term is older than the
-//! term in which the entry was committed. Such a node was not part of the quorum and will receive
-//! the entry again.
+//! There is one exception: a node may truncate a committed entry at the request of a leader whose
+//! term is older than the term in which the entry was committed. Such a node was not part of the
+//! quorum that committed the entry, and will receive it again.
 
 use jraft_core::storage::{LogIndex, Term};
 
@@ -119,9 +120,9 @@ mod tests {
         let mut replaced = world();
         replaced.inspect(1, &follower(2, &[1, 1])).unwrap();
         assert_violates(&replaced.inspect(1, &follower(4, &[1, 4])), "I-7");
-        let mut self_committed = World::new(Truncation::new(3));
-        self_committed.inspect(0, &follower(2, &[1, 1]).committed(2)).unwrap();
-        self_committed.facts.committed.clear();
-        assert_violates(&self_committed.inspect(0, &follower(2, &[1]).committed(2)), "I-7");
+        let mut committed_locally = World::new(Truncation::new(3));
+        committed_locally.inspect(0, &follower(2, &[1, 1]).committed(2)).unwrap();
+        committed_locally.facts.committed.clear();
+        assert_violates(&committed_locally.inspect(0, &follower(2, &[1]).committed(2)), "I-7");
     }
 }

@@ -1,5 +1,6 @@
 //! Tests the diagnosis of leader changes. Each seed deposes a leader with one fault, collects the
-//! flight recorders of all members, and checks that `explain` reports that fault.
+//! recent events from every member's flight recorder, and checks that `explain` identifies that
+//! fault as the cause.
 
 use std::sync::Arc;
 
@@ -79,13 +80,14 @@ pub struct CauseResult {
     pub expected: Cause,
     /// The reported diagnosis, or `None` if the leader did not change.
     pub reported: Option<Diagnosis>,
-    /// The expected and the reported reason why the group has no leader during the fault. `None`
-    /// means that it has a leader.
+    /// `[expected, reported]`: the reason why the group has no leader during the fault. `None`
+    /// means that the group has a leader.
     pub no_leader: [Option<Cause>; 2],
 }
 
 impl CauseResult {
-    /// Returns whether an incorrect cause was reported. [`Cause::Unknown`] is not incorrect.
+    /// Returns whether an incorrect cause was reported. Reporting [`Cause::Unknown`] for the leader
+    /// change does not count as incorrect.
     pub fn is_misdiagnosed(&self) -> bool {
         let reported = self.reported.as_ref().map_or(self.expected, |diagnosis| diagnosis.code);
         let [expected, reported_no_leader] = self.no_leader;
@@ -98,6 +100,7 @@ impl CauseResult {
     }
 }
 
+/// One second, in nanoseconds.
 const SECOND: u64 = 1_000_000_000;
 
 /// Deposes a leader with the fault that `seed` selects, and diagnoses the change.
@@ -147,8 +150,8 @@ fn generate_plan(seed: u64, fault: Fault, rng: &mut SimRng) -> Plan {
     let load =
         Workload { clients: rng.choose(&[1, 3]), think_time, payload: 300, ..Plan::default().load };
     let drifts = (0..nodes).map(|_| rng.within(0, 2000) as i64 - 1000).collect();
-    // A connection cannot be established over a one-way link, so with the real transport a leader
-    // that cannot send could not receive either.
+    // `wire` selects the real transport, which cannot establish a connection over a one-way link.
+    // With it, blocking the leader's outbound messages would block its inbound messages too.
     let wire = fault != Fault::BlockOutbound && rng.chance(250);
     Plan { seed, nodes, priorities, wire, net, drifts, options, load, ..Plan::default() }
 }
@@ -158,38 +161,41 @@ type Diagnoses = (Option<Diagnosis>, [Option<Cause>; 2]);
 
 /// Elects a leader, injects `fault`, and returns what the diagnosis reports.
 fn depose_leader(world: &Arc<World>, fault: Fault, rng: &mut SimRng) -> Result<Diagnoses, String> {
-    let timeout = world.election_timeout().as_nanos() as u64;
+    let timeout_ns = world.election_timeout().as_nanos() as u64;
     // Bootstrap needs the votes of all members.
     (0..world.nodes.len()).for_each(|node| world.boot(node));
     client::start(&world.observer, &world.history, world.plan().load);
-    world.run_until(world.executor.now() + 20 * timeout, |world| current_leader(world).is_some());
+    world
+        .run_until(world.executor.now() + 20 * timeout_ns, |world| current_leader(world).is_some());
     if fault == Fault::HigherPriority {
-        // Let the first entry replicate. With empty logs, the others would wait for all members.
-        world.run_until(world.executor.now() + timeout, |_| false);
+        // Let the first entry replicate before killing node 0, which has the highest priority.
+        // Nodes with empty logs would need its vote to elect a new leader.
+        world.run_until(world.executor.now() + timeout_ns, |_| false);
         world.inject(&Action::Crash(0, CrashMode::Kill));
-        world.run_until(world.executor.now() + 20 * timeout, |world| {
+        world.run_until(world.executor.now() + 20 * timeout_ns, |world| {
             current_leader(world).is_some()
         });
     }
-    let fault_at = world.executor.now() + 3 * timeout + rng.within(0, SECOND);
+    let fault_at = world.executor.now() + 3 * timeout_ns + rng.within(0, SECOND);
     world.run_until(fault_at, |_| false);
     let old_leader = current_leader(world)
         .ok_or_else(|| format!("no leader before the fault: {}", super::run::describe(world)))?;
-    let fault_at_ms = wall_ms(world);
+    let fault_at_ms = global_time_ms(world);
     for action in fault_actions(fault, old_leader, world, rng) {
         world.inject(&action);
     }
     let has_new_leader = |world: &Arc<World>| {
         current_leader(world).is_some_and(|new_leader| new_leader != old_leader)
     };
-    world.run_until(world.executor.now() + 15 * timeout, has_new_leader);
-    // Some symptoms, such as an unresponsive member, are recorded later.
-    world.run_until(world.executor.now() + 2 * timeout, |_| false);
+    world.run_until(world.executor.now() + 15 * timeout_ns, has_new_leader);
+    // Keep running, because some symptoms, such as an unresponsive member, are recorded only after
+    // the leader change.
+    world.run_until(world.executor.now() + 2 * timeout_ns, |_| false);
     let expected_no_leader = (fault == Fault::KillOthers).then_some(Cause::NoQuorum);
     let reported_no_leader =
         explain_no_leader(&collect_records(world)).map(|diagnosis| diagnosis.code);
     world.heal();
-    world.run_until(world.executor.now() + 3 * timeout, |_| false);
+    world.run_until(world.executor.now() + 3 * timeout_ns, |_| false);
     let reported = explain(&collect_records(world))
         .into_iter()
         .find(|diagnosis| diagnosis.at + 500 >= fault_at_ms);
@@ -197,7 +203,7 @@ fn depose_leader(world: &Arc<World>, fault: Fault, rng: &mut SimRng) -> Result<D
 }
 
 fn fault_actions(fault: Fault, leader: usize, world: &World, rng: &mut SimRng) -> Vec<Action> {
-    let micros = world.election_timeout().as_micros() as u64;
+    let timeout_us = world.election_timeout().as_micros() as u64;
     let others: Vec<usize> = (0..world.nodes.len()).filter(|node| *node != leader).collect();
     let target = others[rng.index(others.len())];
     match fault {
@@ -205,9 +211,11 @@ fn fault_actions(fault: Fault, leader: usize, world: &World, rng: &mut SimRng) -
         Fault::FailDisk => vec![Action::FailWrite(leader)],
         Fault::FailMachine => vec![Action::FailMachine(leader, rng.chance(500))],
         Fault::FillDisk => vec![Action::FreeSpace(leader, rng.choose(&[0, 1_000]))],
-        Fault::HangDisk => vec![Action::StallDisk(leader, 20 * micros)],
-        Fault::ClockJump => vec![Action::ClockJump(leader, rng.within(micros, 60 * micros))],
-        Fault::Pause => vec![Action::Pause(leader, rng.within(micros, 8 * micros))],
+        Fault::HangDisk => vec![Action::StallDisk(leader, 20 * timeout_us)],
+        Fault::ClockJump => {
+            vec![Action::ClockJump(leader, rng.within(timeout_us, 60 * timeout_us))]
+        }
+        Fault::Pause => vec![Action::Pause(leader, rng.within(timeout_us, 8 * timeout_us))],
         Fault::Transfer => vec![Action::Transfer(target)],
         Fault::HigherPriority => vec![Action::Boot(0)],
         Fault::Stop => vec![Action::Stop(leader)],
@@ -237,17 +245,18 @@ fn current_leader(world: &Arc<World>) -> Option<usize> {
     leaders.max().map(|(_, node)| node)
 }
 
-/// Returns the global time in milliseconds, to which all record timestamps are converted.
-fn wall_ms(world: &World) -> u64 {
+/// Returns the simulator's global time in milliseconds. `collect_records` converts every record's
+/// timestamp from its node's clock to this time.
+fn global_time_ms(world: &World) -> u64 {
     world.executor.now() / 1_000_000 + EPOCH_MS
 }
 
-/// The origin of the global time, in 2001. Node clocks start at arbitrary times.
+/// The global time at the start of a run, as Unix time in milliseconds (September 2001).
 const EPOCH_MS: u64 = 1_000_000_000_000;
 
 /// Collects the flight recorder records of all running members.
 fn collect_records(world: &World) -> Vec<Record> {
-    let global_ms = wall_ms(world);
+    let global_ms = global_time_ms(world);
     let mut records = Vec::new();
     for node in 0..world.nodes.len() {
         let Some(handle) = world.observer.node(node) else { continue };
@@ -267,7 +276,7 @@ fn collect_records(world: &World) -> Vec<Record> {
 mod tests {
     use super::*;
 
-    /// Runs one seed per fault. The `sim causes` command runs many more.
+    /// Runs one seed per fault. The `causes` subcommand of the `sim` binary runs many more.
     #[test]
     #[ignore = "slow in a debug build"]
     fn diagnoses_each_fault() {

@@ -58,7 +58,9 @@ pub(super) struct Member {
     pub(super) state: Option<NodeState>,
     pub(super) disk: Disk,
     pub(super) timers: BTreeMap<TimerKind, MonoTime>,
+    /// Effects that the node has produced and that have not been executed yet.
     pub(super) outbox: Vec<Effect>,
+    /// Pending log reads for lagging peers.
     pub(super) reads: VecDeque<Read>,
     pub(super) applied: LogIndex,
     pub(super) notices: Vec<FsmNotice>,
@@ -73,6 +75,7 @@ pub(super) struct Member {
     /// The ID of the node's data directory, or 0 if it has none.
     pub(super) directory: u64,
     pending: VecDeque<AcceptedTask>,
+    /// Pending linearizable reads.
     pub(super) readers: Vec<PendingRead>,
     pub(super) calls: Vec<Call>,
 }
@@ -88,6 +91,7 @@ pub(super) struct Group {
     pub(super) cut_links: Vec<(usize, usize)>,
     /// Nodes that have requested an early campaign.
     pub(super) early_campaigners: Vec<usize>,
+    /// The number of tasks proposed so far. Tasks are numbered from 1.
     pub(super) tasks: u64,
     pub(super) options: Arc<NodeOptions>,
     conf: Configuration,
@@ -101,10 +105,12 @@ pub(super) fn peer(i: usize) -> PeerId {
     NAMES[i].parse().unwrap()
 }
 
+/// Returns the ID of the entry at `index` with `term`.
 pub(super) fn at(index: u64, term: u64) -> LogId {
     LogId::new(LogIndex(index), Term(term))
 }
 
+/// Returns a data entry whose payload is unique to its index and term.
 pub(super) fn data(index: u64, term: u64) -> LogEntry {
     let payload = format!("{term}/{index}").into_bytes();
     LogEntry::data(at(index, term), payload.into()).with_checksum()
@@ -203,7 +209,8 @@ impl Group {
     pub(super) fn crash_keeping(&mut self, i: usize, surviving_writes: usize, keeps_meta: bool) {
         let member = &mut self.members[i];
         let image = member.disk.crash(surviving_writes, keeps_meta);
-        let (id, generation, slow) = (member.id.clone(), member.generation, member.is_disk_paused);
+        let (id, generation, is_paused) =
+            (member.id.clone(), member.generation, member.is_disk_paused);
         let (is_wiped, directory) = (member.is_wiped, member.directory);
         let (clock_offset_ms, app_version) = (member.clock_offset_ms, member.app_version);
         // Requests in progress fail with a lost connection.
@@ -211,7 +218,7 @@ impl Group {
         *member = Member {
             generation,
             is_wiped,
-            is_disk_paused: slow,
+            is_disk_paused: is_paused,
             directory,
             clock_offset_ms,
             app_version,
@@ -232,7 +239,8 @@ impl Group {
         self.crash(i);
         self.members[i].disk = Disk::default();
         self.members[i].is_wiped = true;
-        // A node with a data directory gets a new directory ID.
+        // A node with a data directory gets a new directory ID. Multiplying keeps the IDs of
+        // different nodes distinct, and adding to a large ID avoids overflow.
         let directory = self.members[i].directory;
         self.members[i].directory =
             if directory < 1 << 40 { directory * 10 } else { directory + 7 };
@@ -272,7 +280,7 @@ impl Group {
         result
     }
 
-    /// Ends the iteration of node `i` and executes its effects.
+    /// Ends the current event loop iteration of node `i` and executes its effects.
     pub(super) fn run_iteration(&mut self, i: usize) {
         let halted = self.state(i).halted().map(|halted| halted.index.prev());
         let applied = halted.unwrap_or(self.members[i].applied);
@@ -283,7 +291,7 @@ impl Group {
     }
 
     /// Runs one step, ends the iteration, and completes all disk operations unless the disk is
-    /// slow.
+    /// paused.
     pub(super) fn act<R>(
         &mut self,
         i: usize,
@@ -465,7 +473,7 @@ impl Group {
 
     // Tasks.
 
-    /// Proposes `count` tasks. Returns the number of the first.
+    /// Proposes `count` tasks on node `i`. Returns the first task's number, for [`Self::outcome`].
     pub(super) fn propose(&mut self, i: usize, count: u64) -> u64 {
         let first = self.queue(i, count);
         self.run_iteration(i);
@@ -503,7 +511,7 @@ impl Group {
 
     // Shortcuts.
 
-    /// Fires the election timer of node `i`, delivers all packets, and asserts that it is the
+    /// Fires the election timer of node `i`, delivers all packets, and asserts that the node is the
     /// leader.
     #[track_caller]
     pub(super) fn elect(&mut self, i: usize) {
@@ -522,7 +530,7 @@ impl Group {
 }
 
 thread_local! {
-    /// Set while this thread runs a step, during which a real node holds its lock.
+    /// Set while this thread runs a step. In production, the node's lock is held during a step.
     static IS_IN_STEP: Cell<bool> = const { Cell::new(false) };
 }
 

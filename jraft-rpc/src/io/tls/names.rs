@@ -9,7 +9,7 @@ use webpki::EndEntityCert;
 
 use super::files::{TlsError, TlsFiles};
 
-/// Validates one entry of `members` or `admins`.
+/// Validates one entry of the TLS settings `members` or `admins`.
 fn check_name(name: &str) -> Result<(), TlsError> {
     if is_uri(name) || ServerName::try_from(name.strip_prefix("*.").unwrap_or(name)).is_ok() {
         return Ok(());
@@ -17,7 +17,7 @@ fn check_name(name: &str) -> Result<(), TlsError> {
     Err(TlsError::InvalidName(name.to_owned()))
 }
 
-/// Validates all names in the configuration.
+/// Validates all names in the TLS settings.
 pub(super) fn check_names(files: &TlsFiles) -> Result<(), TlsError> {
     files.members.iter().chain(&files.admins).try_for_each(|name| check_name(name))?;
     match &files.server_name {
@@ -65,8 +65,8 @@ pub(super) fn check_server(
 
 /// Returns whether the certificate matches one entry of `members` or `admins`.
 ///
-/// DNS names are compared literally. Host name verification would let a certificate for
-/// `*.example.com` act as `admin.example.com`.
+/// DNS names are compared literally, apart from case. Ordinary host name verification expands
+/// wildcards, which would let a certificate for `*.example.com` act as `admin.example.com`.
 fn matches_entry(certificate: &EndEntityCert<'_>, entry: &str) -> bool {
     if is_uri(entry) {
         return certificate.valid_uri_names().any(|name| match entry.strip_suffix('*') {

@@ -1,4 +1,8 @@
 //! Tests of [`Record`].
+//!
+//! Disk operations are numbered. The number passed to `log_flushed`, `log_synced`, `log_opened` and
+//! the corresponding snapshot and metadata methods is that of the last disk operation so far.
+//! `set_durable_floor(n)` makes exactly the operations below `n` durable; initially, all are.
 
 use crate::checks::support::{FakeDisk, entries, fingerprint, peer};
 
@@ -9,6 +13,7 @@ fn record() -> (Record, FakeDisk) {
     (Record::new(disk.clone()), disk)
 }
 
+/// Returns the term of each entry in the durable log.
 fn terms(record: &mut Record) -> Vec<u64> {
     record.durable_log().fingerprints.iter().map(|fingerprint| fingerprint.id.term.0).collect()
 }

@@ -1,15 +1,17 @@
 //! Leadership transfer (Raft thesis 3.10; `NodeImpl#transferLeadershipTo` in SOFAJRaft).
 //!
-//! A transfer is part of the `Leadership`, so it cannot outlive it. It has three stages:
+//! A transfer is stored in the `Leadership`, so it ends when the leader steps down. It has three
+//! stages:
 //!
 //! 1. `CatchingUp`: the successor catches up, while the leader serves normally.
-//! 2. `Draining`: the role is `Transferring`. The leader releases its lease and rejects proposals
-//!    until all entries are committed and durable on the successor.
+//! 2. `Draining`: the leader's role is `Transferring`. It releases its lease and rejects proposals,
+//!    and waits until all entries are committed and the successor has persisted them.
 //! 3. `TimeoutNowSent`: the successor campaigns. Its vote request makes the leader step down.
 //!
-//! The last two stages together may take one election timeout, after which the leader resumes. A
-//! TimeoutNow that arrives later costs an election, but is safe. A node that shuts down transfers
-//! its leadership first (`node/api/transfer.rs`).
+//! If the last two stages together take longer than one election timeout, the leader aborts the
+//! transfer and resumes serving. A TimeoutNow that arrives after that causes an unnecessary
+//! election, but is safe. A leader that shuts down transfers its leadership first
+//! (`node/api/transfer.rs`).
 
 use std::time::Duration;
 
@@ -127,10 +129,12 @@ impl NodeState {
         }
     }
 
-    /// Returns `(transfer, is_lagging, is_draining)`.
+    /// Returns `(transfer, is_lagging, is_draining)`, or `None` if no transfer is in progress.
     ///
-    /// `is_lagging`: the successor is too far behind for the leader to stop serving. `is_draining`:
-    /// entries are uncommitted or not on the successor, or voters still honor the lease.
+    /// - `is_lagging`: the leader must keep serving, because the successor is too far behind or the
+    ///   leader's first entry is not committed yet.
+    /// - `is_draining`: TimeoutNow must wait, because some entries are uncommitted or missing on
+    ///   the successor, or voters have not confirmed the release of the lease.
     fn transfer_progress(&self, now: MonoTime) -> Option<(&Transfer, bool, bool)> {
         let leadership = self.leadership.as_ref()?;
         let transfer = leadership.transfer.as_ref()?;
@@ -152,7 +156,8 @@ impl NodeState {
         transfer.expect("a transfer must be in progress")
     }
 
-    /// Ends the transfer and resumes serving. A leader that was removed steps down instead.
+    /// Ends the transfer and resumes serving. A leader that was removed from the group steps down
+    /// instead.
     fn abort_transfer(&mut self, reason: Reason, step: &mut Step) {
         let transfer = self.leadership.as_mut().and_then(|leadership| leadership.transfer.take());
         if !self.conf.contains(self.me()) {
@@ -170,7 +175,8 @@ impl NodeState {
         }
     }
 
-    /// Returns whether TimeoutNow was already sent. A second campaign could split the vote.
+    /// Returns whether TimeoutNow was already sent to the successor. If so, another node must not
+    /// be asked to campaign, because two candidates could split the vote.
     pub(super) fn is_successor_campaigning(&self) -> bool {
         let transfer = self.leadership.as_ref().and_then(|leadership| leadership.transfer.as_ref());
         transfer.is_some_and(|transfer| transfer.stage == TransferStage::TimeoutNowSent)
@@ -185,8 +191,9 @@ impl NodeState {
         }
     }
 
-    /// Handles the response to TimeoutNow. The successor may still crash, so the leader steps down
-    /// on its vote request, not on this response.
+    /// Handles the response to TimeoutNow. The successor may still crash after a successful
+    /// response, so the leader normally waits for the successor's vote request before it steps
+    /// down.
     pub(in crate::raft::handler) fn on_timeout_now_response(
         &mut self,
         sent: &SentRequest,
@@ -202,7 +209,8 @@ impl NodeState {
         }
         let target = sent.peer.clone();
         match result {
-            // The successor sends no vote request to a removed member.
+            // A leader that was removed from the group receives no vote request, so it steps down
+            // now.
             Ok(RaftResponse::TimeoutNow(response)) if response.success => {
                 if !self.conf.contains(self.me()) {
                     self.step_down(self.term, Reason::Removed, step);

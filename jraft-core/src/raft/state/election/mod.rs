@@ -22,9 +22,10 @@ use priority_transfer::PriorityTransfer;
 /// The volatile election state of a node.
 #[derive(Debug)]
 pub(in crate::raft) struct ElectionState {
-    /// When the election timeout began: at the last leader request, granted vote or step down.
+    /// When the election timeout last restarted, which happens when this node processes a request
+    /// from the leader, grants a vote or steps down.
     pub(in crate::raft) last_leader_contact: MonoTime,
-    /// When the last leader request arrived. It may have been processed later.
+    /// When the last request from the leader arrived, as opposed to when it was processed.
     pub(in crate::raft) last_leader_request: MonoTime,
     pub(in crate::raft) pre_vote: Option<PreVoteRound>,
     /// The number of the latest pre-vote round.
@@ -32,8 +33,8 @@ pub(in crate::raft) struct ElectionState {
     pub(in crate::raft) pre_vote_grant: PreVoteGrant,
     pub(in crate::raft) candidacy: Option<Candidacy>,
     pub(in crate::raft) no_leader: NoLeader,
-    /// When a candidate with a non-empty log last requested a vote. That proves that the group
-    /// exists, so a node without data must not help to bootstrap another one.
+    /// When a candidate with a non-empty log last requested a vote. Such a request proves that the
+    /// group already exists, so a node without data must not help to bootstrap a second group.
     pub(in crate::raft) nonempty_log_seen_at: Option<MonoTime>,
     pub(in crate::raft) priority: Priority,
     pub(in crate::raft) priority_transfer: PriorityTransfer,
@@ -67,9 +68,10 @@ pub(in crate::raft) struct PreVoteRound {
 #[derive(Debug)]
 pub(in crate::raft) struct Candidacy {
     pub(in crate::raft) ballot: Ballot,
-    /// The candidate's own vote counts once this write is durable.
+    /// The write that persists the candidate's vote for itself. That vote counts once the write is
+    /// durable.
     pub(in crate::raft) own_vote: WriteId,
-    /// The incarnations of the voters that granted their vote.
+    /// The incarnations (data directory IDs) of the voters that granted their vote.
     pub(in crate::raft) incarnations: Incarnations,
     /// The versions and clocks that those voters reported.
     pub(in crate::raft) reports: PeerReports,

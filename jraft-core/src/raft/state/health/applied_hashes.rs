@@ -1,4 +1,5 @@
-//! Computes and retains the hashes of applied entries, for the log hash check.
+//! Computes and retains hashes of the applied entries. The leader compares them with those of the
+//! other members to detect a member that applied different entries.
 
 use std::collections::VecDeque;
 
@@ -11,7 +12,8 @@ const REPORT_INTERVAL: u64 = 4096;
 #[cfg(feature = "sim")]
 const SIM_REPORT_INTERVAL: u64 = 32;
 
-/// The number of hashes retained. A member that lags further is not checked.
+/// The number of hashes retained. If a member lags by more reporting intervals than this, its hash
+/// cannot be checked.
 const MAX_HASHES: usize = 64;
 
 /// The most recent hashes of this node.
@@ -33,7 +35,7 @@ impl AppliedHashes {
         self.0.back().copied()
     }
 
-    /// Returns the hash that ends at `index`.
+    /// Returns the hash of the range of entries that ends at `index`.
     pub(crate) fn hash_at(&self, index: LogIndex) -> Option<&AppliedHash> {
         self.0.iter().rev().find(|hash| hash.last == index)
     }
@@ -49,11 +51,13 @@ impl AppliedHasher {
         self.0 = AppliedHash { after, last: after, hash: 0 };
     }
 
-    /// Adds applied entries, and calls `report` at each reporting interval.
+    /// Adds applied entries, and calls `report` at each index that is a multiple of the reporting
+    /// interval.
     pub(crate) fn add(&mut self, entries: &[LogEntry], mut report: impl FnMut(AppliedHash)) {
         let interval = interval();
         for entry in entries {
-            // Without checksums, use the term, which still differs between two histories.
+            // If the entry has no checksum, use its term. Conflicting entries at the same index
+            // have different terms, so they are still detected.
             let checksum = entry.checksum.unwrap_or(entry.id.term.0);
             self.0.hash = self.0.hash.wrapping_add(checksum);
             self.0.last = entry.id.index;

@@ -1,11 +1,12 @@
 //! Detects a state machine that is stuck in a call.
 //!
-//! A leader commits without its state machine. Without this check it would stay leader, and never
-//! return a result.
+//! Committing entries does not depend on the state machine. Without this check, a leader whose
+//! state machine is stuck would stay leader, although its proposals never complete.
 
 use std::time::Duration;
 
-/// The duration of a call at the first warning. Each further warning comes at twice the duration.
+/// How long a call may run before the first warning. A further warning is due each time the elapsed
+/// time doubles.
 pub(crate) const LONG_CALL: Duration = Duration::from_secs(5);
 
 /// Counts the warnings about the current state machine call.
@@ -19,8 +20,8 @@ impl FsmWatchdog {
         self.warnings > 0
     }
 
-    /// Records that the current call has run for `elapsed`. Returns the number of the warning that
-    /// is now due, or 0 if none is.
+    /// Records that the current call has run for `elapsed`. Returns `n` if the call's `n`-th
+    /// warning is now due, or 0 if no warning is due.
     pub(crate) fn observe(&mut self, elapsed: Duration) -> u32 {
         if elapsed < LONG_CALL {
             self.warnings = 0;
