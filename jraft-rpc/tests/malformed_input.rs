@@ -55,6 +55,7 @@ fn ping(id: i32) -> Vec<u8> {
 
 /// Asserts that the server responds to a ping on this connection.
 async fn assert_alive(raw_client: &mut RawClient) {
+    // The request ID is arbitrary. The expected content is error code 0 with the message "OK".
     raw_client.send(&ping(4711)).await;
     let pong = raw_client.response().await;
     assert_eq!((pong.id, &pong.content[..]), (4711, &b"\x08\0\x12\x02OK"[..]));
@@ -66,13 +67,20 @@ fn garbage_closes_only_its_own_connection() {
         vec![0],
         vec![0xff; 100],
         b"GET / HTTP/1.1\r\nHost: x\r\n\r\n".to_vec(),
+        // The start of a TLS handshake.
         vec![0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc, 3, 3],
         b"SSH-2.0-OpenSSH_9.6\r\n".to_vec(),
+        // Bolt protocol version 2.
         vec![2, 1, 1, 0, 0, 1],
+        // An unknown frame type.
         vec![1, 3],
+        // A response frame.
         vec![1, 0, 0, 2, 1, 0, 0, 0, 7, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0],
+        // An unknown command code.
         vec![1, 1, 0, 9],
+        // Negative lengths. The three length fields start at byte 14.
         frame(b"x", b"", b"", 1)[..14].iter().copied().chain([0xff; 8]).collect(),
+        // Content lengths (bytes 18 to 21) above the limit: `i32::MAX`, then 64 MiB + 1.
         frame(b"x", b"", b"", 1)[..18].iter().copied().chain([0x7f, 0xff, 0xff, 0xff]).collect(),
         frame(b"x", b"", b"", 1)[..18].iter().copied().chain([4, 0, 0, 1]).collect(),
         [ping(1), b"garbage after a valid frame".to_vec()].concat(),
@@ -192,7 +200,8 @@ fn rejects_invalid_cli_requests() {
             } else {
                 assert_eq!(response.status, ResponseStatus::SUCCESS, "{class:?}");
             }
-            // An invalid target node, and a valid peer in field 3 where the request has one.
+            // Field 2, the target node, is invalid. Field 3 holds a valid peer, except in
+            // `GetPeersRequest`, which has no peer there.
             let invalid_target = [
                 &b"\x0a\x01g\x12\x03bad"[..],
                 if class == Class::GetPeersRequest { b"" } else { b"\x1a\x03a:1" },
@@ -202,7 +211,8 @@ fn rejects_invalid_cli_requests() {
                 &request(&invalid_target).await,
                 &format!("{target_field}: peer id \"bad\": no port, expected host:port"),
             );
-            // Each empty name takes 24 bytes in memory.
+            // About a million empty peer names. Each takes 2 bytes on the wire but would take 24
+            // bytes in memory, so the server must reject the message before decoding it.
             let oversized_content = [&b"\x0a\x01g"[..], &b"\x22\x00".repeat(1 << 20)].concat();
             assert_einval(
                 &request(&oversized_content).await,
@@ -229,10 +239,12 @@ fn one_way_and_headerless_requests_get_no_response() {
     run_with_healthy_client(RpcOptions::default(), |server| async move {
         let mut raw_client = server.connect_raw().await;
         let request = encode_request(&append(50, 0), 1).to_frame(1, 1);
+        // Skip the fixed header (22 bytes), the class name (58) and the bolt header (41).
         let content = &request[22 + 58 + 41..];
         let class = Class::AppendEntriesRequest.name().as_bytes();
         raw_client.send(&frame(class, b"", content, 1000)).await;
         let mut one_way_frame = ping(3);
+        // Byte 1 is the frame type, and type 2 is a one-way request.
         one_way_frame[1] = 2;
         raw_client.send(&one_way_frame).await;
         let mut one_way_frame = encode_request(&vote("counter", 9), 1).to_frame(1, 1).to_vec();
@@ -256,13 +268,15 @@ fn tolerates_unusual_header_fields() {
         }
         for codec in [0, 1, 11, 0xff] {
             let mut request = ping(5);
+            // Byte 9 is the serializer code.
             request[9] = codec;
             raw_client.send(&request).await;
             assert_eq!(raw_client.response().await.codec, codec);
         }
         raw_client.send(&encode(Frame::Heartbeat { id: 12 })).await;
         assert_eq!(raw_client.frame().await, Some(Frame::HeartbeatAck { id: 12 }));
-        // A heartbeat with a body.
+        // A heartbeat with a body. Byte 3 is the low byte of the command code, which is 0 for
+        // heartbeats.
         let mut heartbeat = frame(b"class", b"header", b"content", 0);
         heartbeat[3] = 0;
         raw_client.send(&heartbeat).await;
@@ -357,6 +371,7 @@ fn stalled_frames_do_not_affect_other_connections() {
         for _ in 0..500 {
             let mut raw_client = server.connect_raw().await;
             let frame_bytes = frame(b"x", b"", b"", 1);
+            // Declare 64 MiB of content in the length field at byte 18, and send none of it.
             raw_client.send(&frame_bytes[..18]).await;
             raw_client.send(&(64_u32 << 20).to_be_bytes()).await;
             stalled_clients.push(raw_client);

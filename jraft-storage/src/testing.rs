@@ -20,7 +20,8 @@ thread_local! {
     static EXHAUSTIVE: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Returns the number of disk operations between crash points: 3, or 1 within [`run_exhaustively`].
+/// Returns the number of disk operations between the points at which a test simulates a crash: 3 by
+/// default, or 1 within [`run_exhaustively`].
 pub(crate) fn stride() -> usize {
     if EXHAUSTIVE.get() { 1 } else { 3 }
 }
@@ -30,7 +31,7 @@ pub(crate) fn sample_size(cases: usize) -> usize {
     if EXHAUSTIVE.get() { cases } else { cases.div_ceil(6) }
 }
 
-/// Runs `tests` without sampling.
+/// Runs `tests` with every crash point and every case, instead of a sample.
 pub(crate) fn run_exhaustively(tests: &[fn()]) {
     EXHAUSTIVE.set(true);
     tests.iter().for_each(|test| test());
@@ -83,7 +84,7 @@ pub(crate) fn entries(range: std::ops::RangeInclusive<u64>, term: u64) -> Vec<Lo
     range.map(|index| entry(index, term)).collect()
 }
 
-/// Syncs and waits for the result.
+/// Syncs `engine` and waits for the result.
 pub(crate) fn sync(engine: &mut dyn LogEngine) -> Result<(), StorageError> {
     let (sender, receiver) = mpsc::channel();
     engine.sync(Durable::new(move |result| sender.send(result).expect("receiver is alive")));
@@ -102,7 +103,7 @@ pub(crate) struct NodeStorage {
     pub(crate) engine: WalEngine,
     pub(crate) log: OpenedLog,
     pub(crate) meta: FileMetaStorage,
-    /// Holds the lock, so it must be dropped last.
+    /// Holds the lock on the data directory, so it must be dropped last.
     pub(crate) dir: DataDir,
 }
 
@@ -127,7 +128,7 @@ pub(crate) fn shared<D: Disk>(disk: D) -> Arc<dyn Disk> {
 }
 
 /// An executor whose tasks run only when the test polls them. Its clock advances by one millisecond
-/// per reading.
+/// each time it is read.
 #[derive(Clone, Default)]
 pub(crate) struct ManualExecutor(Arc<Mutex<ExecutorState>>);
 

@@ -94,7 +94,7 @@ fn anchor(line: &str) -> String {
     heading.to_lowercase().chars().filter(is_anchor_char).collect::<String>().replace(' ', "-")
 }
 
-/// Reports repository paths in documents that do not exist.
+/// Reports repository paths that a document mentions but that do not exist.
 fn missing_paths(files: &[Source]) -> Vec<String> {
     let mut findings = Vec::new();
     let dirs = ["jraft-core/", "jraft-rpc/", "jraft-storage/", "jraft-example/", "tests/", ".ci/"];
@@ -159,7 +159,7 @@ fn readme_counter_is_short_and_matches_example() {
     let example = find_file(files, EXAMPLE);
     let lines: Vec<&str> = example.text.lines().collect();
     assert!(lines.len() <= MAX_EXAMPLE_LINES, "{EXAMPLE} has {} lines", lines.len());
-    // The first line suppresses workspace lints, which users do not have.
+    // The README omits the example's first line, which only suppresses this workspace's lints.
     assert!(lines[0].starts_with("#![allow("), "{}", lines[0]);
     let readme_blocks = code_blocks(&find_file(files, "README.md").text);
     assert!(
@@ -200,10 +200,11 @@ fn every_option_is_read_or_marked_no_effect() {
     assert_finds(1, "jraft-core/spi/src/option/x.rs", table, unused_options);
 }
 
-/// Reports leader change causes without a runbook section, and sections without a cause.
+/// Reports causes of leader changes that have no section in the runbook (`docs/operations.md`), and
+/// runbook sections that match no cause.
 fn runbook_mismatches(files: &[Source]) -> Vec<String> {
     let causes: BTreeSet<&str> = Cause::ALL.iter().map(|cause| cause.as_str()).collect();
-    // Other headings are capitalized.
+    // A heading that names a cause starts with a lowercase letter; all others are capitalized.
     let is_cause = |heading: &&str| heading.starts_with(|first: char| first.is_ascii_lowercase());
     let mut findings = Vec::new();
     for file in files.iter().filter(|file| file.path == "docs/operations.md") {
@@ -213,7 +214,7 @@ fn runbook_mismatches(files: &[Source]) -> Vec<String> {
             .filter_map(|line| line.strip_prefix("### "))
             .filter(is_cause)
             .collect();
-        // This cause has no remedy to document.
+        // `Cause::Unknown` needs no section, because there is no remedy to document.
         documented.insert(Cause::Unknown.as_str());
         findings.extend(
             documented

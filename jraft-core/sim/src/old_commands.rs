@@ -38,7 +38,8 @@ struct Step {
 
 /// Checks that the application applies recorded commands as the version that recorded them did.
 ///
-/// A restarted member replays old commands, so any change in their behavior makes members diverge.
+/// A member that restarts with a new version replays old commands from its log. If they now behave
+/// differently, its state diverges from that of the other members.
 ///
 /// The first run generates commands with `generate`, applies them to the state that `init` returns,
 /// and writes them to `file` with their replies and several snapshots. Commit that file. Later runs
@@ -80,8 +81,8 @@ struct Step {
 ///
 /// # Panics
 ///
-/// Panics if the check fails, if `file` cannot be read or written, and after creating `file` on the
-/// first run.
+/// Panics if the check fails, or if `file` cannot be read or written. The first run also panics,
+/// after it has created `file`, as a reminder to commit the file.
 #[track_caller]
 pub fn check_old_commands<A: App>(
     file: impl AsRef<Path>,
@@ -268,7 +269,8 @@ mod tests {
         record(Stock::default(), |rng| Restock { item: rng.below(9), count: rng.within(1, 20) })
     }
 
-    /// The next version, which caps each item at 50 from version 2 on.
+    /// Version 2 of `Stock`, which caps the count of each item at 50. The cap applies only to
+    /// commands of version 2 or later, unless `IGNORES_VERSION` is set.
     #[derive(Default, Serialize, Deserialize)]
     struct CappedStock<const IGNORES_VERSION: bool> {
         stock: BTreeMap<u64, u64>,

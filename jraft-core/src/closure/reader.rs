@@ -8,10 +8,12 @@ use tokio::sync::oneshot;
 
 use crate::sync::atomic::{AtomicUsize, Ordering};
 
-/// The read index, once this node has applied it, or the reason why the read failed.
+/// The result of a read: the read index, which this node has already applied, or the reason why the
+/// read failed.
 pub(crate) type ReadResult = Result<LogIndex, Status>;
 
-/// A pending read. It counts against the node's limit until it is completed or dropped.
+/// A pending read. It counts against the node's limit on pending reads until it is completed or
+/// dropped.
 pub(crate) struct Reader {
     sender: oneshot::Sender<ReadResult>,
     option: ReadOnlyOption,

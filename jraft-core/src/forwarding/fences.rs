@@ -1,8 +1,9 @@
 //! The leader's record of fences, which invalidate forwarded commands that are still in flight.
 //!
-//! After a lost connection, a member cannot know whether its last commands have arrived or still
-//! will. It therefore sends a fence: a log entry after which the leader rejects all commands that
-//! the member sent earlier. A command that does not precede the fence in the log is safe to retry.
+//! After a lost connection, a member cannot know whether its last commands have reached the leader
+//! or may still do so. It therefore sends a fence: a log entry after which the leader rejects all
+//! commands that the member sent earlier. If such a command is not in the log before the fence, it
+//! can never be appended, so the member can safely retry it.
 
 use std::collections::BTreeMap;
 
@@ -11,8 +12,8 @@ use jraft_spi::{RaftError, Status, Term};
 use super::envelope::ForwardId;
 use crate::sync::{Mutex, MutexGuard};
 
-/// The maximum number of origins with a fence in one term. An origin is the random ID that a member
-/// generates each time it starts.
+/// The maximum number of origins that can send a fence in one term. An origin is the random ID that
+/// a member generates each time it starts.
 const MAX_ORIGINS: usize = 4096;
 
 /// The fences that the leader has accepted in the current term.
@@ -21,9 +22,11 @@ pub(super) struct Fences(Mutex<FenceTable>);
 
 #[derive(Default)]
 struct FenceTable {
-    /// Requests name the leader's term, so fences of earlier terms can be discarded.
+    /// The term of the fences in `epochs`. Requests from earlier terms are always rejected, so the
+    /// fences of those terms need not be kept.
     term: Term,
-    /// The epoch started by the latest fence of each origin.
+    /// The current epoch of each origin. A member increments its epoch with each fence, and
+    /// requests from an earlier epoch are rejected.
     epochs: BTreeMap<u64, u64>,
 }
 
@@ -42,7 +45,8 @@ impl Permit<'_> {
 }
 
 impl Fences {
-    /// Admits a command or fence. `sender` holds its origin and epoch.
+    /// Admits a command or fence. `sender` holds the origin and the epoch of the member that sent
+    /// it.
     ///
     /// # Errors
     /// Returns `EPERM` if a fence or a later term has invalidated the request, and `EBUSY` if there

@@ -1,4 +1,5 @@
-//! The handle that proposes byte commands in a forwarding group.
+//! The handle for proposing raw byte commands in a forwarding group, that is, a group whose
+//! followers forward proposals to the leader.
 
 use std::fmt;
 #[cfg(feature = "sim")]
@@ -43,8 +44,8 @@ impl RawHandle {
         }
     }
 
-    /// Returns the underlying node. [`Node::apply`] and [`Node::propose`] reject all tasks in a
-    /// forwarding group.
+    /// Returns the underlying node. Its methods [`Node::apply`] and [`Node::propose`] reject all
+    /// tasks, so propose commands through this handle instead.
     pub const fn node(&self) -> &Node {
         &self.member.node
     }
@@ -116,8 +117,8 @@ impl RawHandle {
         self.member.forwarding.version()
     }
 
-    /// Submits a command that is already in its envelope. `id` is the envelope's request ID, and
-    /// `version` the required application version.
+    /// Submits a command that already starts with its `envelope` header. `id` is the request ID in
+    /// that header, and `version` is the application version that the command requires.
     pub(crate) fn deliver(
         &self,
         id: Option<RequestId>,

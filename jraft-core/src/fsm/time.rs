@@ -11,11 +11,12 @@ use crate::report::in_millis;
 
 /// A timestamp that all members of a group agree on, in milliseconds since the Unix epoch.
 ///
-/// The leader writes the group time to the log, at most every 100 ms. It is the median of the
-/// voters' clocks, so a single wrong clock does not affect it. It never decreases, and does not
-/// advance without a leader.
+/// The leader writes the group time to the log, at most once every 100 ms. The value is the median
+/// of the voters' clocks, so a single wrong clock does not affect it. The group time never
+/// decreases, and does not advance without a leader.
 ///
-/// It is always zero in a group started with [`start`](crate::RaftGroupBuilder::start).
+/// Only groups that forward proposals to the leader maintain a group time. In a group started with
+/// [`RaftGroupBuilder::start`](crate::RaftGroupBuilder::start), it is always zero.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]

@@ -1,8 +1,9 @@
 //! A node: one member of one Raft group. Corresponds to SOFAJRaft's `NodeImpl`.
 //!
 //! [`Node`] is the public handle. The consensus logic is in `crate::raft` and performs no I/O. In
-//! this module, `driver` passes events to it and executes its effects, `lifecycle` opens, starts
-//! and stops the node, and `view` publishes its status to other threads.
+//! this module, `driver` passes events to that logic and executes the resulting effects,
+//! `lifecycle` opens, starts and stops the node, and `view` publishes the node's status to other
+//! threads.
 
 pub(crate) mod api;
 mod batching;

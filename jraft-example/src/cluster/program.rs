@@ -62,7 +62,7 @@ async fn run_job<A: AsRef<ClusterArgs>>(
     let ClusterArgs { data, settings, plain } = args.as_ref();
     // Validate the options before starting any server.
     settings.apply_to(options())?;
-    // Clients log many expected warnings while nodes are killed.
+    // Log only errors, because clients produce many expected warnings while nodes are being killed.
     let runtime = Runtime::builder().logger(to_stderr(Level::Error)).build()?;
     let signal = real_time::shutdown_signal()?;
     let cluster = Cluster::new(env::current_exe()?, data.as_deref(), settings, &runtime)?;
@@ -85,4 +85,5 @@ async fn run_job<A: AsRef<ClusterArgs>>(
     }
 }
 
+/// The exit code after an interrupt. By shell convention, it is 128 plus the number of SIGINT.
 const INTERRUPTED: u8 = 130;

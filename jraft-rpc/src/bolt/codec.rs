@@ -100,8 +100,9 @@ fn split_frame(buffer: &mut BytesMut, fixed_header: FixedHeader) -> Frame {
 
 /// Reserves space for the next read.
 ///
-/// The buffer at most doubles, so a peer cannot force a large allocation by declaring a large
-/// frame. For a 512 KiB frame, this is also a third faster than reserving the full length at once.
+/// The buffer grows with the data actually received, at most doubling each time, so a peer cannot
+/// force a large allocation by declaring a large frame. For a 512 KiB frame, gradual growth is also
+/// a third faster than reserving the full length at once.
 fn reserve_for_read(buffer: &mut BytesMut, missing_bytes: usize) {
     let wanted_bytes = missing_bytes.min(buffer.len().max(MIN_RESERVE_BYTES));
     if buffer.capacity() - buffer.len() < wanted_bytes.max(MIN_SPARE_BYTES) {

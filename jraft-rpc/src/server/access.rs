@@ -12,7 +12,8 @@ use crate::io::PeerIdentity;
 
 /// Returns the access that a SOFAJRaft request requires, or `None` if `class` is a response.
 ///
-/// There is no wildcard arm, so a new request does not compile until its access is declared here.
+/// The match has no wildcard arm, so adding a request type causes a compile error until its access
+/// is declared here.
 pub(super) const fn required_access(class: Class) -> Option<Access> {
     match class {
         Class::PingRequest | Class::GetLeaderRequest | Class::GetPeersRequest => {
@@ -49,8 +50,8 @@ pub(super) const fn required_access(class: Class) -> Option<Access> {
     }
 }
 
-/// Returns the reason for denying a request if the client lacks `access`. A plaintext client has
-/// full access.
+/// Returns the reason for denying a request if the client lacks `access`. On a connection without
+/// TLS, `peer` is `None` and the client has full access.
 pub(super) fn denial_reason(peer: Option<&PeerIdentity>, access: Access) -> Option<String> {
     let identity = &peer?.identity;
     let hint = "see `members` and `admins` in the server's TLS settings";

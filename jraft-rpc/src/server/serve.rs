@@ -23,8 +23,9 @@ use crate::stream_io::{read_some, write_loop};
 impl Connection {
     /// Serves the connection until it ends.
     ///
-    /// `admission` is awaited before the first request is handled: after the TLS handshake or,
-    /// without TLS, after the first complete frame.
+    /// `admission` completes when the listener allows this connection to be served. It is awaited
+    /// before the first request is handled: after the TLS handshake or, without TLS, after the
+    /// first complete frame.
     pub(super) async fn serve(
         self: &Arc<Self>,
         stream: Box<dyn Stream>,
@@ -41,7 +42,7 @@ impl Connection {
         }
     }
 
-    /// Authenticates the client, if the port has an acceptor.
+    /// Performs the TLS handshake and authenticates the client, if the port uses TLS.
     async fn handshake(&self, stream: Box<dyn Stream>) -> io::Result<Box<dyn Stream>> {
         let Some(acceptor) = &self.context.acceptor else { return Ok(stream) };
         let result = acceptor.handshake(stream, &self.client_addr).await;
@@ -149,25 +150,28 @@ impl Connection {
                 FixedHeader::without_body(FrameKind::HeartbeatAck, id).put(state.out_queue.tail())
             }),
             Frame::Request(request) => dispatch(self, request),
-            // The server's codec rejects these.
+            // Unreachable, because the server's codec rejects response frames.
             Frame::Response(_) | Frame::HeartbeatAck { .. } => {}
         }
     }
 
-    /// Pauses reading while too much is in flight or unsent. TCP passes the backpressure on to the
-    /// sender.
+    /// Pauses reading while too many requests are in flight or too many response bytes are unsent.
+    /// TCP passes the backpressure on to the client.
     async fn wait_for_capacity(&self) {
         while !self.has_capacity.load(Ordering::Acquire) {
-            // The server causes this delay, so it must not count against the client's progress.
+            // Reset the stall detection, because this delay is caused by the server, not the
+            // client.
             self.state.lock().progress = FrameProgress::default();
             self.capacity_available.notified().await;
         }
     }
 
-    /// Pauses reading while the port is over its memory budget. Members are exempt.
+    /// Pauses reading while the port is over its memory budget. Connections from group members are
+    /// exempt.
     ///
-    /// Complete frames are still handled, since only their responses free memory. If a frame makes
-    /// no progress, its connection is eventually closed.
+    /// Frames that are already buffered are still handled, because a request's memory is freed only
+    /// when it is answered. If the pause stalls a partly received frame for too long,
+    /// `enforce_timeouts` closes the connection.
     async fn wait_for_memory(&self) {
         let limits = &self.context.limits;
         let must_wait = || {
@@ -191,8 +195,8 @@ impl Connection {
         });
     }
 
-    /// Expires requests periodically. Returns the reason for closing the connection once it is idle
-    /// or a frame has stalled.
+    /// Periodically expires requests that have timed out. Returns when the connection is idle or a
+    /// frame has stalled, with the reason for closing the connection.
     async fn enforce_timeouts(&self) -> String {
         let env = &self.context.env;
         loop {
@@ -212,7 +216,7 @@ impl Connection {
     }
 
     /// Returns whether reading is paused until requests in flight complete. In that state the
-    /// client's heartbeats are not read either, so the connection only appears idle.
+    /// client's heartbeats are not read either, so the connection looks idle although it is not.
     fn is_blocked_on_responses(&self) -> bool {
         let state = self.state.lock();
         !self.has_capacity.load(Ordering::Relaxed)

@@ -1,6 +1,7 @@
-//! I-2: a leader's log only grows during its term.
+//! Invariant I-2 of `tests/sim/INVARIANTS.md`: a leader's log only grows during its term.
 //!
-//! [`super::log_matching`] detects an entry that is replaced by another of the same term.
+//! This check compares only indexes and terms. An entry that is replaced by another of the same
+//! term is detected by [`super::log_matching`] instead.
 
 use super::facts::Facts;
 use super::{Check, Observation, Verdict};

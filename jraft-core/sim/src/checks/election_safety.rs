@@ -1,4 +1,5 @@
-//! I-1: each term has at most one leader, elected by the durable votes of a quorum.
+//! Invariant I-1 of `tests/sim/INVARIANTS.md`: each term has at most one leader, elected by the
+//! durable votes of a quorum.
 
 use std::collections::BTreeMap;
 

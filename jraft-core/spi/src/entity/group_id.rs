@@ -21,8 +21,8 @@ pub struct NodeId {
 }
 
 impl GroupId {
-    /// The maximum length of a group name, in bytes. The name and two peer IDs must fit in a
-    /// request header of 32,767 bytes.
+    /// The maximum length of a group name, in bytes. A request header holds the name and two peer
+    /// IDs, and is limited to 32,767 bytes.
     pub const MAX_LEN: usize = 30_000;
 
     /// Returns the name as a string slice.

@@ -22,7 +22,8 @@ pub(super) const WITHOUT_EFFECT: &[(&str, &str)] = &[
     ("enable_bolt_reconnect", "has no effect: lost connections are always reopened on demand"),
 ];
 
-/// SOFAJRaft options that hold objects or paths, with what to use instead.
+/// SOFAJRaft options that are not supported because their values are Java objects or paths, each
+/// with a message that names the replacement.
 pub(super) const UNSUPPORTED: &[(&str, &str)] = &[
     ("fsm", "pass the state machine to the builder: `.start(fsm)`"),
     ("initial_conf", "pass the initial members to the builder: `.initial_conf(..)`"),
@@ -48,7 +49,8 @@ const THREADS: &str = "has no effect: threads belong to the runtime, and none bl
 const DATA_DIR: &str =
     "pass the directory for the log, metadata and snapshots to the builder: `.data_dir(path)`";
 
-/// Longer names get no suggestion, which bounds the cost of computing edit distances.
+/// The maximum length of an unknown option name for which a spelling is suggested. This bounds the
+/// cost of computing edit distances.
 const MAX_NAME_LEN: usize = 64;
 
 /// Returns the `(name, message)` pair for `name`.

@@ -1,5 +1,5 @@
-//! Converts the flight recorder's events into [`Record`]s, and dumps them to a file after a failure
-//! or an unintended step-down.
+//! Converts the events in the flight recorder (a node's in-memory history of recent events) into
+//! [`Record`]s, and dumps them to a file after a failure or an unintended step-down.
 
 use std::sync::Arc;
 
@@ -17,7 +17,8 @@ use crate::worker::snapshot::SnapshotCommand;
 
 /// Maximum size of a dump file.
 const MAX_DUMP_BYTES: usize = 128 << 10;
-/// Five minutes of load samples. More would leave too little space for events in a dump file.
+/// Maximum number of load samples in a dump file, equivalent to five minutes. More would leave too
+/// little space for events.
 const MAX_DUMP_SAMPLES: usize = 30;
 
 impl NodeImpl {
@@ -58,8 +59,8 @@ impl NodeImpl {
         }
     }
 
-    /// Requests a dump file, unless the disk is full or the last dump is too recent. The snapshot
-    /// worker renders the file, because rendering can be slow.
+    /// Requests a dump file, unless the disk is full or the last dump is too recent. Formatting the
+    /// file can be slow, so it is done on the snapshot worker.
     fn save_records(self: &Arc<Self>, now: MonoTime, cause: Cause) {
         let Some(snapshots) = &self.storage.snapshots else { return };
         if self.view.status().disk_full.is_some() || !self.recorder.try_start_dump(now) {

@@ -10,7 +10,8 @@ use crate::node_status::Role;
 use crate::raft::state::ids::WriteId;
 use crate::raft::state::replication::after_persist::MAX_DEFERRED;
 
-/// Returns a follower in term 1 with a slow disk, whose log entries have the given `terms`.
+/// Returns a group in which only node 0 runs, as a follower in term 1 with a paused disk. Its log
+/// entries have the given `terms`.
 fn follower(terms: &[u64]) -> Group {
     let image = Image { meta: voted(1, None), log: log(terms) };
     let mut group = Group::from_images(NodeOptions::default(), vec![image], "a:1,b:1,c:1");
@@ -18,6 +19,7 @@ fn follower(terms: &[u64]) -> Group {
     group
 }
 
+/// The `(term, success, last index)` of a response that accepts entries in term 1.
 const ACCEPTED: Option<(u64, bool, Option<u64>)> = Some((1, true, None));
 
 #[test]
@@ -101,7 +103,8 @@ fn entries_are_written_after_their_term() {
     );
     group.save(0);
     assert!(group.write(0) && group.sync(0));
-    // No crash leaves an entry with a term above the persisted term, so the node can restart.
+    // Wherever the node crashes, no entry on disk has a term above the persisted term, so the node
+    // can restart.
     for (surviving_writes, keeps_meta) in [(0, false), (0, true), (1, true)] {
         let mut group = follower(&[1]);
         group.append(append((1, 0), 6, at(1, 1), &[data(2, 6)], 0));

@@ -29,7 +29,7 @@ pub(super) struct TlsConfigs {
     pub(super) own_certificate: CertificateDer<'static>,
     /// The name of the cryptography provider.
     pub(super) provider: &'static str,
-    /// The expiry of `own`, in seconds since the Unix epoch.
+    /// The expiry of `own_certificate`, in seconds since the Unix epoch.
     pub(super) cert_expires: u64,
     /// The earliest expiry of a trusted CA, in seconds since the Unix epoch.
     pub(super) ca_expires: u64,
@@ -116,7 +116,8 @@ fn client_config(
         .with_safe_default_protocol_versions()?
         .with_webpki_verifier(Arc::clone(&trust_store.server_verifier))
         .with_client_auth_cert(chain.to_vec(), key.clone_key())?;
-    // A resumed session skips certificate verification, which would readmit a revoked peer.
+    // Disable resumption: a resumed session skips certificate verification, so a peer whose
+    // certificate was revoked could reconnect.
     client.resumption = Resumption::disabled();
     Ok(client)
 }
@@ -147,6 +148,6 @@ impl TimeProvider for WallClockProvider {
 
 impl fmt::Debug for WallClockProvider {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("WallTime")
+        f.write_str("WallClockProvider")
     }
 }

@@ -3,9 +3,10 @@
 //! A history is linearizable if each operation can be assigned an instant between its invocation
 //! and its response such that a sequential object gives the same results.
 //!
-//! The search is Wing and Gong's, with Lowe's memoization ("Testing for linearizability", 2016). It
-//! is exponential in the number of concurrent operations, so keep histories within the measured
-//! limits: at most 8 clients and 2,000 operations per key, unique values, and many keys.
+//! The search is Wing and Gong's, with Lowe's memoization ("Testing for linearizability", 2016).
+//! Its cost is exponential in the number of concurrent operations. To keep it fast, write each
+//! value only once and spread the operations over many keys, with at most 8 clients and 2,000
+//! operations per key.
 
 mod counter;
 mod describe;
@@ -46,12 +47,12 @@ pub trait Model {
 
 /// One client operation and its outcome.
 ///
-/// All clients share one clock, either event numbers or simulated time. An operation that ends at
-/// the instant another begins counts as concurrent with it, so event numbers detect more
-/// violations.
+/// All times come from one clock that the clients share: either simulated time or a counter of
+/// events. An operation that ends at the instant another begins counts as concurrent with it. An
+/// event counter avoids such ties, and therefore detects more violations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Operation<C, A> {
-    /// The client. Used only in explanations.
+    /// The client that invoked the operation. Used only to describe a violation.
     pub client: u32,
     /// The call.
     pub call: C,
@@ -92,7 +93,8 @@ pub enum Completion<A> {
         /// The result.
         response: A,
     },
-    /// The operation takes effect at most once, at any time after its invocation.
+    /// The client received no result. The operation may take effect once, at any time after its
+    /// invocation, or never.
     Unknown,
     /// The operation was rejected and never takes effect. Observing its effect is a violation.
     Failed,
@@ -106,7 +108,8 @@ pub struct Budget {
 }
 
 impl Default for Budget {
-    /// Returns a budget that costs at most about three seconds in a debug build, and 100 MiB.
+    /// Returns a budget that limits a search to about 100 MiB of memory and, in a debug build,
+    /// about three seconds.
     fn default() -> Self {
         Self { steps: 2_000_000 }
     }
@@ -124,7 +127,8 @@ pub enum Verdict {
         /// it.
         explanation: Vec<String>,
     },
-    /// The budget was exhausted. This is not a success.
+    /// The budget was exhausted before the search finished, so the history may or may not be
+    /// linearizable.
     Inconclusive {
         /// The steps taken.
         steps: u64,

@@ -30,7 +30,8 @@ pub trait AppUnderTest: Send {
     /// Returns the group time at which the state machine next asks to be woken.
     fn wake_at(&self) -> Option<GroupTime>;
 
-    /// Returns the client code, if the test has its own clients.
+    /// Returns the client code that the test supplies, or `None` if the test uses generated
+    /// commands.
     fn session(&self) -> Option<Session> {
         None
     }
@@ -57,7 +58,8 @@ pub trait AppUnderTest: Send {
 pub struct AppHash {
     /// The hash of the exact state.
     pub exact: u64,
-    /// A hash that ignores the order of sequences.
+    /// A hash that ignores the order of list elements, because sets are serialized as lists in
+    /// arbitrary order.
     pub without_order: u64,
 }
 
@@ -76,8 +78,8 @@ pub struct AppSpec {
     pub version: u32,
 }
 
-/// The position of a step: its log index, and whether it is a command. One entry can carry both a
-/// time step and a command, in that order.
+/// The position of a step: its log index, and whether it is a command. One entry can produce two
+/// steps: a time update, followed by a command.
 type Position = (LogIndex, bool);
 
 /// One input to the state machine.
@@ -122,14 +124,14 @@ struct ReferenceInstance {
     app: Option<Box<dyn AppUnderTest>>,
     steps: Vec<Step>,
     outcomes: BTreeMap<Position, Outcome>,
-    /// The number of steps at which a wakeup was due.
+    /// The number of steps whose group time had reached the time requested by `wake_at`.
     wakeups: u64,
 }
 
-/// States in messages are truncated to this many characters.
+/// The maximum number of characters of a state that a violation message shows.
 const MAX_STATE_CHARS: usize = 400;
 
-/// The maximum number of log replays to locate the difference between two states.
+/// The maximum number of times that the log is replayed to find which part of a state diverged.
 const MAX_REPLAYS: usize = 20;
 
 /// A summary of an instance's state after a step, for the checks.
@@ -193,7 +195,7 @@ impl AppChecker {
         let add_context = |error: String| format!("{error}, {}", self.describe(step));
         let outcome = execute(app, step).map_err(add_context)?;
         let expected = self.reference_outcome(step).map_err(add_context)?;
-        // Equal maps may be encoded differently, but are displayed identically.
+        // Compare the displayed replies too, because equal maps may be encoded in different orders.
         let [actual_reply, expected_reply] = [&outcome, &expected].map(|result| &result.reply);
         let display = self.spec.display;
         if actual_reply != expected_reply && display(actual_reply) != display(expected_reply) {
@@ -261,7 +263,9 @@ impl AppChecker {
         if is_same {
             return Ok(());
         }
-        // A nondeterministic state may differ in only some of the replays.
+        // Only the hash of the reference state was kept, so replay the log to get a state to
+        // compare with. If the application is nondeterministic, a replay may happen to match `app`,
+        // so try several times.
         let actual = app.value().map(|value| value.without_order());
         let difference = actual.and_then(|actual| {
             let replays = (0..MAX_REPLAYS).map_while(|_| self.replay(position)?.value());

@@ -25,9 +25,9 @@ pub struct Line {
 pub enum LineKind {
     /// A network message, log output or a new configuration.
     Detail,
-    /// An action of the plan is executed.
+    /// An action of the simulation plan, such as a fault, is executed.
     Action(Action),
-    /// All faults end.
+    /// All injected faults end.
     Healed,
     /// A process starts. It is a restart unless this is the node's first process.
     Started {
@@ -58,20 +58,26 @@ const MAX_WIDTH: usize = 160;
 /// Columns are not shrunk below this width, even if the table exceeds [`MAX_WIDTH`].
 const MIN_COLUMN_WIDTH: usize = 16;
 
+/// The width of the first column, which shows the time.
+const TIME_WIDTH: usize = 12;
+
+/// The width of the separator before each node's column.
+const SEPARATOR_WIDTH: usize = " | ".len();
+
 /// Renders `lines`. Cells are truncated to their column; global events are not truncated.
 pub fn render_table<'a>(
     headers: &[String],
     lines: impl Iterator<Item = &'a Line> + Clone,
 ) -> String {
     let widths = column_widths(headers, lines.clone());
-    let total = widths.iter().map(|width| width + 3).sum::<usize>();
-    let mut text = format!("{:>12}", "ms");
+    let total = widths.iter().map(|width| width + SEPARATOR_WIDTH).sum::<usize>();
+    let mut text = format!("{:>TIME_WIDTH$}", "ms");
     for (header, width) in headers.iter().zip(&widths) {
         let _ = write!(text, " | {header:<width$}");
     }
     end_line(&mut text);
     for line in lines {
-        let _ = write!(text, "{:>12.3}", line.at as f64 / 1e6);
+        let _ = write!(text, "{:>TIME_WIDTH$.3}", line.at as f64 / 1e6);
         match line.node {
             Some(node) => append_row(&mut text, node, &line.text, &widths),
             None => {
@@ -113,7 +119,8 @@ fn column_widths<'a>(headers: &[String], lines: impl Iterator<Item = &'a Line>) 
             *width = line.text.chars().count().max(*width);
         }
     }
-    let mut total: usize = 12 + widths.iter().map(|width| width + 3).sum::<usize>();
+    let mut total: usize =
+        TIME_WIDTH + widths.iter().map(|width| width + SEPARATOR_WIDTH).sum::<usize>();
     while total > MAX_WIDTH {
         let Some(widest) = widths.iter_mut().max() else { break };
         if *widest <= MIN_COLUMN_WIDTH {

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use super::columns::{self, Line, LineKind};
 use crate::sim::executor::Executor;
 
-/// The maximum number of lines. Earlier lines are discarded.
+/// The maximum number of lines. When it is reached, the oldest lines are discarded.
 const MAX_LINES: usize = 100_000;
 
 /// The number of lines that `Display` prints.
@@ -27,8 +27,8 @@ struct TimelineState {
     lines: std::collections::VecDeque<Line>,
 }
 
-/// The recorded events. Recording is optional, because formatting is slow. Clones share their
-/// lines.
+/// The recorded events of a run. Recording can be turned off, because formatting the events is
+/// slow. Clones share the same events.
 #[derive(Clone)]
 pub struct Timeline(Option<Arc<Mutex<TimelineState>>>);
 
@@ -42,9 +42,9 @@ impl Timeline {
     pub fn new(names: &[PeerId]) -> Self {
         let roles = vec![None; names.len()];
         let confs = vec![LogId::NONE; names.len()];
-        let lines =
+        let state =
             TimelineState { names: names.to_vec(), roles, confs, lines: Default::default() };
-        Self(Some(Arc::new(Mutex::new(lines))))
+        Self(Some(Arc::new(Mutex::new(state))))
     }
 
     /// Records an event of `node`, or a global event for `None`.
@@ -55,8 +55,8 @@ impl Timeline {
         kind: LineKind,
         text: impl FnOnce() -> String,
     ) {
-        if let Some(lines) = &self.0 {
-            lines.lock().push(Line { at, node, kind, text: text() });
+        if let Some(state) = &self.0 {
+            state.lock().push(Line { at, node, kind, text: text() });
         }
     }
 
@@ -64,8 +64,8 @@ impl Timeline {
     pub fn logger(&self, executor: &Arc<Executor>, node: usize) -> slog::Logger {
         match &self.0 {
             None => slog::Logger::root(slog::Discard, slog::o!()),
-            Some(lines) => {
-                let shared = AssertUnwindSafe((Arc::clone(lines), Arc::clone(executor)));
+            Some(state) => {
+                let shared = AssertUnwindSafe((Arc::clone(state), Arc::clone(executor)));
                 let drain = TimelineDrain { shared, node };
                 slog::Logger::root(drain, slog::o!())
             }
@@ -73,12 +73,12 @@ impl Timeline {
     }
 
     pub(crate) fn record_role(&self, at: u64, node: usize, inspector: &Inspector<'_>) {
-        let Some(lines) = &self.0 else { return };
-        let mut lines = lines.lock();
+        let Some(state) = &self.0 else { return };
+        let mut state = state.lock();
         let (role, term) = (inspector.role(), inspector.term());
-        if lines.roles[node].replace((role, term)) != Some((role, term)) {
+        if state.roles[node].replace((role, term)) != Some((role, term)) {
             let text = format!("= {} t{term}", role.to_string().to_uppercase());
-            lines.push(Line {
+            state.push(Line {
                 at,
                 node: Some(node),
                 kind: LineKind::RoleChanged(role, term),
@@ -86,10 +86,10 @@ impl Timeline {
             });
         }
         let conf = inspector.conf();
-        if std::mem::replace(&mut lines.confs[node], conf.id) != conf.id {
+        if std::mem::replace(&mut state.confs[node], conf.id) != conf.id {
             let separator = if conf.is_stable() { "" } else { " joint with " };
             let text = format!("members {}{separator}{}", conf.conf, conf.old_conf);
-            lines.push(Line { at, node: Some(node), kind: LineKind::Detail, text });
+            state.push(Line { at, node: Some(node), kind: LineKind::Detail, text });
         }
     }
 
@@ -111,19 +111,19 @@ impl Timeline {
 
     /// Returns the node IDs and all lines.
     pub fn lines(&self) -> (Vec<PeerId>, Vec<Line>) {
-        let Some(lines) = &self.0 else { return Default::default() };
-        let lines = lines.lock();
-        (lines.names.clone(), lines.lines.iter().cloned().collect())
+        let Some(state) = &self.0 else { return Default::default() };
+        let state = state.lock();
+        (state.names.clone(), state.lines.iter().cloned().collect())
     }
 
     /// Renders the last `line_count` lines as a table.
     pub fn show(&self, line_count: usize) -> String {
-        let Some(lines) = &self.0 else { return String::new() };
-        let lines = lines.lock();
+        let Some(state) = &self.0 else { return String::new() };
+        let state = state.lock();
         let name = |(node, name): (usize, &PeerId)| format!("{node} is {name}");
-        let headers: Vec<String> = lines.names.iter().enumerate().map(name).collect();
-        let skip_count = lines.lines.len().saturating_sub(line_count);
-        columns::render_table(&headers, lines.lines.iter().skip(skip_count))
+        let headers: Vec<String> = state.names.iter().enumerate().map(name).collect();
+        let skip_count = state.lines.len().saturating_sub(line_count);
+        columns::render_table(&headers, state.lines.iter().skip(skip_count))
     }
 }
 
@@ -135,7 +135,7 @@ impl fmt::Display for Timeline {
 
 impl fmt::Debug for Timeline {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let lines = self.0.as_ref().map_or(0, |lines| lines.lock().lines.len());
+        let lines = self.0.as_ref().map_or(0, |state| state.lock().lines.len());
         write!(f, "Timeline of {lines} lines")
     }
 }
@@ -163,8 +163,8 @@ impl slog::Drain for TimelineDrain {
         // Formatting into a string cannot fail.
         let _ = slog::KV::serialize(&record.kv(), record, &mut fields);
         let text = format!("\"{}\"{}", record.msg(), fields.0);
-        let (lines, executor) = &*self.shared;
-        lines.lock().push(Line {
+        let (state, executor) = &*self.shared;
+        state.lock().push(Line {
             at: executor.now(),
             node: Some(self.node),
             kind: LineKind::Detail,
@@ -174,7 +174,8 @@ impl slog::Drain for TimelineDrain {
     }
 }
 
-/// Collects the key-value fields of a log record, which `slog` visits in reverse order.
+/// Collects the key-value fields of a log record. `slog` visits them in reverse order, so each one
+/// is prepended.
 struct Fields(String);
 
 impl slog::Serializer for Fields {
@@ -184,7 +185,8 @@ impl slog::Serializer for Fields {
     }
 }
 
-/// Formats a request, such as `Vote b:1 t3 last 7@2`.
+/// Formats a request. For example, `Vote b:1 t3 last 7@2` is a RequestVote to peer `b:1` in term 3,
+/// from a candidate whose last entry has index 7 and term 2.
 pub fn format_request(request: &RaftRequest) -> String {
     match request {
         RaftRequest::RequestVote(vote) => {

@@ -14,16 +14,17 @@ use crate::raft::state::replication::replicator::Replicator;
 impl NodeState {
     /// Returns the voter with the highest match index, breaking ties by priority.
     ///
-    /// Skips voters that are unresponsive or halted, and those with priority 0 unless all voters
-    /// have priority 0. A voter that cannot campaign yet because of a lease ranks last.
+    /// Skips voters that are unresponsive or whose state machine has halted. Also skips those with
+    /// priority 0, unless all voters have priority 0. A voter that must wait for an earlier leader
+    /// lease to expire before it can campaign ranks last.
     pub(in crate::raft::handler) fn best_successor(&self, now: MonoTime) -> Option<&Replicator> {
         let leadership = self.leadership.as_ref()?;
         let voters = self.conf.list_peers();
-        let should_lead = |peer: &&PeerId| peer.priority() != PeerId::PRIORITY_NEVER;
-        let all_priority_zero = !voters.iter().any(|peer| should_lead(&peer));
+        let may_lead = |peer: &&PeerId| peer.priority() != PeerId::PRIORITY_NEVER;
+        let all_priority_zero = !voters.iter().any(|peer| may_lead(&peer));
         let candidates = voters
             .iter()
-            .filter(|peer| (all_priority_zero || should_lead(peer)) && self.is_alive(peer, now))
+            .filter(|peer| (all_priority_zero || may_lead(peer)) && self.is_alive(peer, now))
             .filter_map(|peer| Some((leadership.replicators.get(peer)?, peer.priority())))
             .filter(|(successor, _)| successor.contact.is_reachable())
             .filter(|(successor, _)| !self.is_halted(successor));
@@ -36,8 +37,8 @@ impl NodeState {
             .map(|(successor, _)| successor)
     }
 
-    /// Returns whether the peer's state machine has halted, according to its heartbeat responses or
-    /// because it rejected a transfer.
+    /// Returns whether the peer's state machine is known to have halted, either from the peer's
+    /// heartbeat responses or from its rejection of a leadership transfer.
     fn is_halted(&self, replicator: &Replicator) -> bool {
         let reports = self.leadership.as_ref().map(|leadership| &leadership.reports);
         let reported_halt =
@@ -46,8 +47,9 @@ impl NodeState {
             || self.health.halt.as_ref().is_some_and(|halt| halt.has_rejected(&replicator.peer))
     }
 
-    /// Transfers leadership to the caught-up voter with the highest priority, if that exceeds this
-    /// node's. Applies if `prefer_higher_priority` is set or this node has priority 0.
+    /// Transfers leadership to the caught-up voter with the highest priority, if its priority is
+    /// higher than this node's. Does so only if the option `prefer_higher_priority` is set or this
+    /// node has priority 0.
     pub(super) fn prefer_higher_priority(&mut self, step: &mut Step) {
         let is_enabled = self.setup.options.raft.prefer_higher_priority
             || self.election.priority.is_last_resort();

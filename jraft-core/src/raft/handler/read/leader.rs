@@ -15,8 +15,8 @@ use crate::raft::state::reason::Reason;
 use crate::raft::state::replication::replicator::Replicator;
 
 impl Leadership {
-    /// Queues reads for confirmation. They also wait for this leader's first entry to commit,
-    /// because until then its commit index may be stale.
+    /// Queues reads until a quorum confirms this node's leadership. The reads also wait for this
+    /// leader's first entry to commit, because until then the leader's commit index may be stale.
     pub(super) fn add_reads(
         &mut self,
         responders: Vec<ReadResponder>,
@@ -69,14 +69,15 @@ impl Leadership {
             responders.iter().any(|responder| matches!(responder, ReadResponder::Remote(_)));
         step.push(Effect::RespondReads { responders, result: Ok(index) });
         if has_remote {
-            // A follower cannot apply the read index until it learns that it is committed.
+            // A follower can serve its read only after applying the entries up to the read index,
+            // so it needs the commit index now.
             self.broadcast_commit(log.committed(), log, step);
         }
     }
 
-    /// Returns the latest time that a quorum has reached, where `peer_time` gives each peer's time
-    /// and the leader's is `now`. A joint configuration needs a majority of both the old and the
-    /// new voters.
+    /// Returns the latest time `t` such that a quorum of voters has a time of at least `t`. Each
+    /// peer's time is given by `peer_time`, and the leader's is `now`. A joint configuration needs
+    /// a majority of both the old and the new voters.
     pub(super) fn quorum_time(
         &self,
         conf: &ConfigurationEntry,
@@ -108,7 +109,8 @@ impl Leadership {
         times.get(times.len().checked_sub(voters.quorum())?).copied().flatten()
     }
 
-    /// Sends a heartbeat to each voter that has been sent no request since the latest read arrived.
+    /// Sends a heartbeat to each voter, unless a request was already sent to it since the latest
+    /// read arrived.
     fn confirm_leadership(&mut self, conf: &ConfigurationEntry, log: &Log, step: &mut Step) {
         let Some(last_read_at) = self.reads.back().map(|batch| batch.at) else { return };
         let voters =
@@ -122,8 +124,9 @@ impl Leadership {
 }
 
 impl NodeState {
-    /// Completes and confirms queued reads. Runs after this iteration's entries are sent, because
-    /// their responses can confirm the reads without an extra heartbeat.
+    /// Completes the reads that are confirmed, and requests confirmation for the others. Runs after
+    /// this event loop iteration's AppendEntries requests are sent, because their responses can
+    /// confirm the reads without an extra heartbeat.
     pub(in crate::raft::handler) fn advance_reads(&mut self, step: &mut Step) {
         let Some(leadership) = self.leadership.as_mut().filter(|leadership| leadership.has_reads())
         else {

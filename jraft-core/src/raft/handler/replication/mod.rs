@@ -1,34 +1,37 @@
 //! Log replication and persistence.
 //!
-//! The leader appends proposals to its in-memory log (`propose`). At the end of the iteration it
-//! sends the new entries to its own disk and to its peers in parallel. A follower checks and
-//! appends them (`append`). An entry commits once a quorum has persisted it (`responses`, and
-//! `state::replication::ballot_box`).
+//! The leader appends proposals to its in-memory log (`propose`). At the end of each event loop
+//! iteration, it sends the new entries to its own disk and to its peers in parallel. A follower
+//! checks and appends them (`append`). An entry commits once a quorum has persisted it
+//! (`responses`, and `state::replication::ballot_box`).
 //!
 //! # Disk ordering
 //!
-//! Term and vote, appends and truncations reach the log worker in the order in which they were
-//! decided, each with a `WriteId` (`persist`). The worker finishes persisting the term and vote
-//! before it starts any later write. A crash therefore leaves a prefix of the writes, and the log
-//! is never newer than the term. A node that finds a newer log, or a log without a term, has lost a
-//! file and could vote twice, so it fails to start.
+//! All writes (changes of term or vote, appends and truncations) reach the log worker in the order
+//! in which the node made the changes, each with a `WriteId` (`persist`). The worker finishes
+//! persisting the term and vote before it starts any later write. A crash therefore leaves a prefix
+//! of the writes, and no entry on disk has a term above the persisted term. If a node finds such an
+//! entry at startup, or finds a log but no persisted term, it has lost a file and could vote twice,
+//! so it fails to start.
 //!
 //! # Persist before responding
 //!
 //! A granted vote, a successful AppendEntries response and this node's own RequestVote are deferred
 //! until the write that they depend on is durable (`deferred`):
 //!
-//! - Votes, RequestVote, and responses to heartbeats and probes wait for the last change of term or
-//!   vote. They acknowledge no entries, so they do not wait for any.
-//! - Responses to entries wait for the latest write, even if the entries were duplicates: the first
-//!   copy may not be durable yet.
+//! - Granted votes, RequestVote requests, and responses to heartbeats and probes wait for the last
+//!   change of term or vote. They acknowledge no entries, so they do not wait for log writes.
+//! - Responses that acknowledge entries wait for the latest write, even if the entries were
+//!   duplicates: the first copy may not be durable yet.
 //!
 //! A deferred message is validated again before it is sent, and becomes a rejection if the term has
-//! changed. Likewise, a node's own vote and entries count only once they are durable.
+//! changed. A node's own vote and its own copy of an entry also count toward a quorum only once
+//! they are durable.
 //!
-//! These rules were checked with a model of three nodes that can crash at any point. Each of these
-//! shortcuts lost entries or elected two leaders: deferring only the first response of a term,
-//! sending a repeated vote immediately, and counting a heartbeat response as an acknowledgement.
+//! These rules were checked with a model of three nodes that can crash at any point. In that model,
+//! each of the following shortcuts lost entries or elected two leaders: deferring only the first
+//! response of a term, answering a duplicate RequestVote immediately, and counting a heartbeat
+//! response as an acknowledgement of entries.
 //!
 //! # Backpressure
 //!
@@ -36,7 +39,7 @@
 //!
 //! - The proposal queue is bounded (`node/proposal_queue.rs`).
 //! - Proposals and entries are rejected while the in-memory log exceeds `max_logs_in_memory_bytes`,
-//!   or the disk is full (`is_log_full`). The leader retries a peer that rejects entries with
+//!   or the disk is full (`is_log_full`). If a peer rejects entries, the leader retries with
 //!   exponential backoff.
 //! - Each peer has a window of requests and bytes in flight (`state::replication::flow_control`).
 //! - At most 8,192 messages are deferred. Beyond that the oldest is rejected, and the peer retries.

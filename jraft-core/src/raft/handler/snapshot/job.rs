@@ -82,12 +82,13 @@ impl NodeState {
                 job.stage = Stage::Publishing;
                 let installed = job.install.is_some();
                 if installed && !self.is_beyond_commit(last_index) {
-                    // Replication has caught up in the meantime.
+                    // While the snapshot was being fetched, this node committed all the entries
+                    // that it covers, so the snapshot is no longer needed.
                     step.push(Effect::Snapshot(job_id, SnapshotWork::Discard));
                     return self.complete_install(step);
                 }
-                // Do not wait for later writes: on a full disk, they may need the space that this
-                // snapshot frees.
+                // Wait only for the write that publishing depends on. On a full disk, later writes
+                // may be blocked until this snapshot lets compaction free some space.
                 let write_id = if installed {
                     self.persist.writes.meta_write_id()
                 } else {
@@ -201,8 +202,9 @@ impl NodeState {
         }
     }
 
-    /// Returns `reply` if no job is running. Otherwise rejects the request, or attaches it to the
-    /// running install of the same snapshot.
+    /// Returns `reply` if no job is running, so that the caller can start an install. If the same
+    /// snapshot is already being installed, attaches `reply` to that install. Otherwise rejects the
+    /// request.
     fn join_install(&mut self, last: LogId, reply: ReplyTo, step: &mut Step) -> Option<ReplyTo> {
         let Some(job) = &mut self.snapshots.job else { return Some(reply) };
         let job_id = job.job_id;
@@ -244,6 +246,8 @@ impl NodeState {
         self.defer_until_persisted(self.persist.writes.last_write_id(), deferred, step);
     }
 
+    /// Sends a deferred InstallSnapshot response. It reports failure if the term is no longer
+    /// `term`, or if the node is no longer active.
     pub(in crate::raft::handler) fn release_install(
         &self,
         term: Term,

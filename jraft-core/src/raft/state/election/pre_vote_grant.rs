@@ -1,11 +1,12 @@
-//! Tracks the candidate that this node last granted a pre-vote to, to avoid split votes.
+//! Remembers which candidate last received this node's pre-vote, in order to avoid split votes.
 
 use std::time::Duration;
 
 use jraft_spi::PeerId;
 use jraft_spi::env::MonoTime;
 
-/// While a grant is active, the pre-votes of other candidates are rejected.
+/// The latest pre-vote that this node granted. Until the grant expires, the node rejects pre-vote
+/// requests from other candidates.
 #[derive(Debug)]
 pub(crate) struct PreVoteGrant {
     /// The candidate, which may be this node, and the time of the grant.
@@ -14,8 +15,11 @@ pub(crate) struct PreVoteGrant {
 }
 
 impl PreVoteGrant {
-    /// A grant lasts from the pre-vote until the candidate's RequestVote should have arrived, which
-    /// takes one fsync and a few messages. If the candidate fails, the others lose only this time.
+    /// Creates the state with no grant.
+    ///
+    /// A grant lasts a tenth of the election timeout. That is enough for the candidate's
+    /// RequestVote to arrive, which takes one fsync and a few messages. If the candidate fails,
+    /// other candidates are delayed by no more than this duration.
     pub(crate) fn new(election_timeout: Duration) -> Self {
         Self { candidate: None, duration: election_timeout / 10 }
     }

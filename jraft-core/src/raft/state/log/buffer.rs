@@ -1,7 +1,8 @@
 //! The entries that are still needed in memory, stored in the batches in which they arrived.
 //!
-//! Batches are reference counted and shared with the disk, the peers and the state machine, so each
-//! entry is stored once. Corresponds to `LogManagerImpl#logsInMemory` in SOFAJRaft.
+//! Batches are reference counted and shared by the log writer, the requests to peers and the state
+//! machine, so each entry is stored once. Corresponds to `LogManagerImpl#logsInMemory` in
+//! SOFAJRaft.
 
 use std::collections::VecDeque;
 
@@ -64,8 +65,8 @@ pub(crate) struct BatchLimit {
     pub(crate) entries: usize,
     /// Soft limit on payload bytes: no entry is added once it is reached.
     pub(crate) bytes: usize,
-    /// Hard limit on the estimated total size. A request that exceeds the frame size can never be
-    /// sent.
+    /// Hard limit on the estimated total size in bytes. It keeps a request within the maximum RPC
+    /// frame size, because a larger request could never be sent.
     pub(crate) frame: usize,
 }
 
@@ -82,7 +83,7 @@ impl BatchSizer {
         Self { limit, count: 0, bytes: 0, frame: 0 }
     }
 
-    /// Counts `entry` and returns `true` if it fits into the batch.
+    /// Adds `entry` to the totals if it fits into the batch, and returns whether it did.
     pub(crate) fn try_add(&mut self, entry: &LogEntry) -> bool {
         let limit = self.limit;
         let frame = self.frame + entry.estimated_bytes();
@@ -102,8 +103,9 @@ impl BatchSizer {
 struct BufferedSlice {
     slice: EntrySlice,
     bytes: usize,
-    /// The encoding shared by the requests that carry this slice. It is held weakly, because it
-    /// copies the payloads, which `bytes` does not count.
+    /// The encoded form of this slice, shared by the requests that carry it. The encoding contains
+    /// a copy of the payloads that `bytes` does not count, so this is a weak reference, and the
+    /// copy is freed with the last request.
     encoding: SharedEncoding,
 }
 
@@ -175,8 +177,8 @@ impl LogBuffer {
             .collect()
     }
 
-    /// Returns a batch that starts at `from`, which must be in memory. Reuses the stored batch if
-    /// it is exactly what fits, and builds a new one otherwise.
+    /// Returns a batch that starts at `from`, which must be in memory. Reuses a stored batch if it
+    /// consists of exactly the entries that fit within `limit`, and builds a new one otherwise.
     pub(crate) fn batch(&mut self, from: LogIndex, limit: BatchLimit) -> EntryBatch {
         let position = self.position(from);
         let count = self.count_fitting(position, from, limit);
@@ -226,6 +228,8 @@ mod tests {
 
     use super::*;
 
+    /// The estimated size of a test entry: the fixed overhead plus a 10-byte payload.
+    const ENTRY_BYTES: usize = 196 + 10;
     const LARGE_LIMIT: BatchLimit = BatchLimit { entries: 100, bytes: 1 << 20, frame: 1 << 20 };
 
     fn slice(first: u64, count: u64) -> EntrySlice {
@@ -254,7 +258,7 @@ mod tests {
         assert_eq!(indexes(&buffer.batch(LogIndex(4), two_entries)), [4, 5]);
         let byte_limit = BatchLimit { bytes: 15, ..LARGE_LIMIT };
         assert_eq!(indexes(&buffer.batch(LogIndex(1), byte_limit)), [1, 2]);
-        let frame = BatchLimit { frame: 3 * (196 + 10), ..LARGE_LIMIT };
+        let frame = BatchLimit { frame: 3 * ENTRY_BYTES, ..LARGE_LIMIT };
         assert_eq!(
             indexes(&buffer.batch(LogIndex(2), frame)),
             [2, 3, 4],
@@ -273,12 +277,11 @@ mod tests {
     #[test]
     fn tracks_memory_usage() {
         let mut buffer = buffer(&[(1, 2), (3, 4)]);
-        let entry_bytes = 196 + 10;
-        assert_eq!(buffer.bytes(), 6 * entry_bytes);
+        assert_eq!(buffer.bytes(), 6 * ENTRY_BYTES);
         buffer.truncate_suffix(LogIndex(4));
-        assert_eq!(buffer.bytes(), 4 * entry_bytes);
+        assert_eq!(buffer.bytes(), 4 * ENTRY_BYTES);
         buffer.release(LogIndex(2));
-        assert_eq!((buffer.bytes(), buffer.first()), (2 * entry_bytes, Some(LogIndex(3))));
+        assert_eq!((buffer.bytes(), buffer.first()), (2 * ENTRY_BYTES, Some(LogIndex(3))));
         buffer.release(LogIndex(3));
         assert_eq!(buffer.first(), Some(LogIndex(3)), "only whole batches must be evicted");
         buffer.truncate_suffix(LogIndex(2));

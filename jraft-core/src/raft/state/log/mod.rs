@@ -31,7 +31,7 @@ pub(crate) struct Log {
     committed: LogIndex,
     /// The last index for which a write has been issued.
     submitted: LogIndex,
-    /// The writes in flight, each with the last index of the log after it.
+    /// The writes in flight, each with the index up to which the log is durable once it completes.
     writes: VecDeque<(WriteId, LogIndex)>,
     /// The last durable index.
     durable: LogIndex,
@@ -70,8 +70,11 @@ impl Log {
         }
     }
 
-    /// Builds the term index of a recovered log. The term of the entry before the first is unknown,
-    /// unless the snapshot ends there. If it is unknown, the first entry becomes the base.
+    /// Builds the term index of a recovered log.
+    ///
+    /// The index needs a base: the ID of the entry just before the first one. That entry's term is
+    /// known only if the snapshot ends there or the log starts at index 1. Otherwise the first
+    /// recovered entry is treated as compacted and becomes the base.
     fn recovered_terms(recovered: &Recovered, snapshot_id: LogId) -> TermIndex {
         let base_index = recovered.first.prev();
         if base_index == snapshot_id.index {
@@ -102,7 +105,7 @@ impl Log {
         self.durable
     }
 
-    /// Returns the term at `index`, which may also be the last compacted entry.
+    /// Returns the term at `index`. The term of the last compacted entry is also available.
     pub(crate) fn term_at(&self, index: LogIndex) -> Option<Term> {
         self.terms.term_at(index)
     }
@@ -138,7 +141,7 @@ impl Log {
         self.buffer.first().unwrap_or_else(|| self.last().index.next())
     }
 
-    /// Appends entries. They are not durable until `on_durable` reports their write.
+    /// Appends entries. They count as durable only after `on_durable` is called for their write.
     pub(crate) fn append(&mut self, slice: EntrySlice) {
         assert_eq!(slice.first(), self.last().index.next(), "appended entries must be contiguous");
         for entry in slice.entries() {
@@ -175,7 +178,8 @@ impl Log {
         slices
     }
 
-    /// Ensures that entries without an issued write are never persisted, after a failure.
+    /// Ensures that entries for which no write has been issued yet are never persisted. Called
+    /// after the node has failed.
     pub(crate) fn discard_unwritten(&mut self) {
         self.submitted = self.last().index;
     }
@@ -185,7 +189,8 @@ impl Log {
         self.writes.push_back((write_id, last));
     }
 
-    /// Returns the write that makes the log durable up to `index`.
+    /// Returns the write that makes the log durable up to `index`. Returns the default ID, which
+    /// requires no waiting, if `index` is already durable or no such write is in flight.
     pub(crate) fn write_id_for(&self, index: LogIndex) -> WriteId {
         let write = self.writes.iter().find(|(_, last)| *last >= index);
         write.filter(|_| index > self.durable).map(|&(write_id, _)| write_id).unwrap_or_default()
@@ -201,8 +206,8 @@ impl Log {
 
     /// Removes the entries after `last_kept`.
     ///
-    /// Writes in flight are clamped too: they persist the removed entries, not the ones that will
-    /// replace them at the same indexes.
+    /// Also lowers the last index of each write in flight to `last_kept`. Those writes persist the
+    /// removed entries, so their completion must not mark the replacement entries as durable.
     pub(crate) fn truncate_suffix(&mut self, last_kept: LogIndex) {
         assert!(last_kept >= self.committed, "committed entries must not be truncated");
         self.terms.truncate_suffix(last_kept);
@@ -215,8 +220,9 @@ impl Log {
         }
     }
 
-    /// Compacts the entries up to `upto`, retaining the term of the last one. They must be
-    /// committed and durable. An applied entry is not necessarily durable on this node.
+    /// Compacts the entries up to `upto`, retaining the term of the last one. The entries must be
+    /// committed and durable. It is not enough that they are applied, because this node can apply
+    /// an entry before persisting it.
     pub(crate) fn compact(&mut self, upto: LogIndex) {
         if upto <= self.terms.base().index {
             return;

@@ -36,14 +36,14 @@ pub(crate) struct LoadReport {
     p999_us: u64,
     /// p99 of proposals committed during a snapshot save, or `None` if there were none.
     p99_saving_us: Option<u64>,
-    /// Includes the warm-up, as in the SOFAJRaft benchmark.
+    /// Number of failed operations. Includes the warm-up, as in the SOFAJRaft benchmark.
     failed: u64,
     rss_kib: u64,
-    /// Peak since the process started.
+    /// Peak resident set size since the process started.
     peak_rss_kib: u64,
     inflight: u32,
     payload: u32,
-    /// Counted during the measurement only.
+    /// Number of fsyncs during the measurement, excluding the warm-up.
     fsyncs: u64,
     reads_per_s: u64,
     read_p50_us: u64,
@@ -102,8 +102,8 @@ impl Load {
     }
 }
 
-/// State that completion callbacks need. It shares one `Arc`, because each reference count update
-/// costs as much as reading the clock.
+/// State that completion callbacks need. The fields are grouped so that each operation clones only
+/// one `Arc`: a reference count update costs as much as reading the clock.
 struct SubmitContext {
     permits: Permits,
     measurements: Arc<Measurements>,
@@ -129,7 +129,7 @@ fn submit(
             break;
         }
         // Start timing after acquiring the permit, as the SOFAJRaft benchmark does. Otherwise the
-        // latency would include that of the previous operation.
+        // latency would include the wait for an earlier operation to complete.
         let submitted = schedule.wait_for(number - 1);
         if measurements.rejected.swap(false, Ordering::Relaxed) {
             thread::park_timeout(REJECTION_BACKOFF);
@@ -188,8 +188,8 @@ impl Measurements {
     }
 }
 
-/// Rejections are immediate. Without a backoff, a former leader would spin and starve the other
-/// processes.
+/// The pause after a rejected operation. Rejections return immediately, so without a pause the
+/// submitting thread of a former leader would spin and starve the other processes of CPU time.
 const REJECTION_BACKOFF: Duration = Duration::from_millis(10);
 
 /// Returns `number` in big-endian, truncated or zero-padded to `length` bytes.

@@ -48,7 +48,7 @@ enum Fault {
 }
 
 impl Churn {
-    /// Starts the servers that will join.
+    /// Starts the spare servers, which are not members yet but can join in later rounds.
     pub(crate) async fn start(
         harness: &mut Harness,
         rng: Box<dyn FnMut() -> u64 + Send>,
@@ -61,8 +61,8 @@ impl Churn {
         Ok(Self { members, changes: Changes::default(), rng })
     }
 
-    /// Runs one change. Returns the longest interval without an acknowledgement since the last
-    /// round.
+    /// Runs one membership change. Returns the longest time for which no write was acknowledged,
+    /// since the previous round.
     pub(crate) async fn run_round(
         &mut self,
         harness: &mut Harness,
@@ -158,8 +158,8 @@ impl Churn {
         self.below(count) == 0
     }
 
-    fn random_duration(&mut self, millis: u64) -> Duration {
-        Duration::from_millis((self.rng)() % millis)
+    fn random_duration(&mut self, max_millis: u64) -> Duration {
+        Duration::from_millis((self.rng)() % max_millis)
     }
 }
 

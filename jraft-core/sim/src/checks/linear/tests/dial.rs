@@ -1,4 +1,5 @@
-//! Tests the search's memoization with a model whose few states recur along many paths.
+//! Tests the search's memoization with a model that has only three states, so that many different
+//! orders of operations lead to the same state.
 
 use super::agree::{assert_mixed_verdicts, brute_force, load, mutate};
 use super::support::{Load, Object, SimRng, generate_history};
@@ -55,7 +56,7 @@ fn search_matches_brute_force_with_recurring_states() {
     for seed in 0..rounds {
         let rng = &mut SimRng::new(seed);
         let mut history = dial_history(Load { unknown: 15, ..load(rng) }, rng);
-        // One in three random results happens to be correct.
+        // Mutate three times, because a random read result is still correct with probability 1/3.
         for _ in 0..3 {
             mutate(&mut history, rng, |rng, call| match call {
                 DialCall::Read => Some(rng.below(3)),
