@@ -37,8 +37,9 @@ impl Output {
         Self::new(peers.join("\n"), json!({ key: peers }))
     }
 
-    /// Lists the voters after a membership change, with a reminder to update start commands. Nodes
-    /// started with the old list and empty disks could bootstrap a second group.
+    /// Lists the voters after a membership change, with a reminder to update the member list in the
+    /// nodes' command lines. If nodes with empty disks were started with the old list, they could
+    /// bootstrap a second group.
     pub(crate) fn new_voters(voters: &[PeerId]) -> Self {
         let mut output = Self::peers("peers", voters);
         let list: Vec<String> = voters.iter().map(PeerId::to_string).collect();
@@ -71,13 +72,13 @@ impl Failure {
         Self { status, is_unknown: false, hint: None }
     }
 
-    /// Creates the failure for a command that does not apply to the group in its current state.
+    /// Creates the failure of a command that is not valid in the group's current state.
     pub(crate) fn invalid(message: impl Into<String>) -> Self {
         Self::rejected(Status::new(RaftError::EINVAL, message))
     }
 
-    /// Creates the failure of a command that changes the group. The change may still have taken
-    /// effect.
+    /// Creates the failure of a command that changes the group. Unless `error` is a definite
+    /// rejection, the outcome is unknown: the change may still have taken effect.
     pub(crate) fn change(error: AdminError) -> Self {
         Self { is_unknown: !error.is_rejected(), status: error.into(), hint: None }
     }

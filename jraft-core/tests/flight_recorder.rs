@@ -1,4 +1,5 @@
-//! The flight recorder: who requested an operation, and periodic load samples.
+//! Tests that the flight recorder records who requested an operation, and samples the load
+//! periodically.
 
 use crate::support::{
     Sum, TestCluster, encode_number, in_virtual_time, runtime, sleep_ms, test_options,
@@ -62,7 +63,8 @@ fn busy_node_records_periodic_samples() {
         let load = async {
             loop {
                 node.propose::<i64>(encode_number(1)).await.unwrap();
-                // Virtual time advances only while the node is idle.
+                // Pause between proposals, because virtual time advances only while all tasks are
+                // idle.
                 sleep_ms(20).await;
             }
         };

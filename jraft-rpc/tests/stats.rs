@@ -11,6 +11,7 @@ use jraft_spi::RpcOptions;
 use jraft_spi::rpc::*;
 
 fn request_frame(class: &'static [u8], content: Vec<u8>) -> Vec<u8> {
+    // Codec 1 is Hessian2, which SOFAJRaft uses for all requests. The ID is arbitrary.
     let [class, header] = [class, b""].map(Bytes::from_static);
     let (id, one_way, codec, timeout_ms, content) = (7, false, 1, 1000, content.into());
     encode(Frame::Request(RequestFrame { id, one_way, codec, timeout_ms, class, header, content }))

@@ -10,8 +10,8 @@ use crate::disk::{Context, Disk, create_dir_durable};
 /// Maximum number of dumps to retain.
 const MAX_FILES: usize = 8;
 
-/// Writes a dump to `dir/name`, after removing the oldest dumps (by name) to stay within
-/// [`MAX_FILES`].
+/// Writes a dump to `dir/name`, after removing the oldest dumps to stay within [`MAX_FILES`]. File
+/// names must sort in chronological order.
 pub(crate) fn write(
     disk: &dyn Disk,
     dir: &Path,

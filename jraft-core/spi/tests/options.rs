@@ -7,8 +7,8 @@ use jraft_spi::{
     ReadOnlyOption, RpcOptions,
 };
 
-/// The class, declaring class, name, type and default of each SOFAJRaft option, obtained by
-/// reflection.
+/// One row per SOFAJRaft option, obtained by Java reflection. The columns are the options class,
+/// the class that declares the field, the name, the type and the default.
 const JAVA_OPTIONS: &str = include_str!("vectors/options-1.4.1.tsv");
 
 /// The options whose default deliberately differs from SOFAJRaft's, with our default.
@@ -80,6 +80,7 @@ const FIELDS_WITHOUT_EFFECT: [&str; 5] = [
     "max_append_buffer_size",
 ];
 
+/// Returns the name and default of each option of the SOFAJRaft classes that were ported.
 fn java_options() -> Vec<(&'static str, &'static str)> {
     let mut options = BTreeSet::new();
     for line in JAVA_OPTIONS.lines().skip(1) {
@@ -118,7 +119,8 @@ fn names(warnings: &[OptionWarning]) -> Vec<&'static str> {
     names
 }
 
-/// Returns options that all differ from their defaults, except those with only one valid value.
+/// Returns options in which every value differs from its default, except `sync_meta`, which has
+/// only one valid value.
 fn all_changed() -> NodeOptions {
     let mut options = NodeOptions::default();
     for row in options.rows() {
@@ -514,11 +516,13 @@ fn warns_about_ineffective_or_risky_options() {
     let cases: [(Change, &[&str]); 10] = [
         (|o| o.raft.election_heartbeat_factor = 3, &[]),
         (|o| o.raft.election_heartbeat_factor = 2, &["election_heartbeat_factor"]),
+        // Heartbeats are at least 10 ms apart, and three must fit in the election timeout.
         (|o| o.election_timeout_ms = 30, &[]),
         (|o| o.election_timeout_ms = 29, &["election_heartbeat_factor"]),
         (|o| o.raft.sync = false, &["sync"]),
         (|o| o.raft.enable_log_entry_checksum = false, &["enable_log_entry_checksum"]),
         (|o| o.raft.max_logs_in_memory_bytes = -1, &["max_logs_in_memory_bytes"]),
+        // 524,288 is the default `max_body_size`.
         (|o| o.raft.max_logs_in_memory_bytes = 524_288, &[]),
         (|o| o.raft.max_logs_in_memory_bytes = 524_287, &["max_logs_in_memory_bytes"]),
         (|o| o.raft.max_read_index_lag = 60, &[]),

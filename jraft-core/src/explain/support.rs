@@ -1,4 +1,4 @@
-//! Builds records for tests.
+//! Builds flight recorder records for tests.
 
 use super::{Record, RecordKind};
 

@@ -1,7 +1,8 @@
 //! Serves snapshot files to peers. Corresponds to SOFAJRaft's `FileService`.
 //!
-//! A peer addresses a snapshot by a random reader ID that no other peer knows. The snapshot stays
-//! on disk while a reader is open.
+//! A *reader* gives one peer access to one snapshot. The peer identifies the reader in GetFile
+//! requests by a random ID that no other peer knows. A snapshot is not deleted while it has an open
+//! reader.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -83,7 +84,8 @@ impl FileService {
 }
 
 impl OpenReader {
-    /// Returns when the peer last requested a chunk, or else when the reader was opened.
+    /// Returns the time of the peer's last request for a chunk. Before the first request, returns
+    /// the time at which the reader was opened.
     pub(crate) fn last_read(&self) -> MonoTime {
         let readers = self.service.0.lock();
         readers

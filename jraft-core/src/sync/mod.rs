@@ -1,9 +1,11 @@
 //! Synchronization primitives and the work queue.
 //!
-//! All locks in this crate are imported from here, which `tests/tidy/layering.rs` enforces. By
-//! default they are `parking_lot`'s. With the `sim` feature they panic instead of blocking in a
-//! simulation (`strict`). With the `shuttle` feature, tests control the thread schedule
-//! (`model_checked`).
+//! All locks in this crate are imported from here, which `tests/tidy/layering.rs` enforces. The
+//! implementation depends on the features:
+//!
+//! - By default, the locks are those of `parking_lot`.
+//! - With `sim` (module `strict`), a lock that would block during a simulation panics instead.
+//! - With `shuttle` (module `model_checked`), the test controls how threads are scheduled.
 
 #[cfg(feature = "shuttle")]
 mod model_checked;

@@ -31,7 +31,7 @@ pub(crate) use harness::{
     in_virtual_time, runtime, runtime_with_log, sleep_ms, wait_until,
 };
 
-/// Adds numbers and records its other callbacks.
+/// A state machine that sums the proposed numbers, and records its other callbacks in `events`.
 #[derive(Clone, Default)]
 pub(crate) struct Sum {
     pub(crate) total: i64,
@@ -44,9 +44,11 @@ impl Sum {
     }
 }
 
-/// Payloads that make [`Sum`] panic, fail, or reply with a string instead of a number.
+/// The payload that makes [`Sum`] panic.
 pub(crate) const PANIC: i64 = -1;
+/// The payload that makes [`Sum`] return an error.
 pub(crate) const FAIL: i64 = -2;
+/// The payload that makes [`Sum`] reply with a string instead of a number.
 pub(crate) const TEXT: i64 = -3;
 
 impl StateMachine for Sum {
@@ -91,7 +93,7 @@ impl StateMachine for Sum {
     }
 }
 
-/// A processor that never responds.
+/// A placeholder processor for tests that send it no request. It never responds.
 pub(crate) struct UnusedProcessor;
 
 impl UserProcessor for UnusedProcessor {
@@ -117,13 +119,13 @@ pub(crate) fn test_options() -> NodeOptions {
     let mut options = NodeOptions::default();
     options.election_timeout_ms = 2000;
     options.raft.max_election_delay_ms = 200;
-    // A node preallocates its first log segment before it starts.
+    // Small segments speed up the start, because a node preallocates its first segment.
     options.raft.wal_segment_bytes = 1 << 20;
     options
 }
 
-/// Starts a group with one voter and waits until it is leader. A single voter cannot lose
-/// leadership under load.
+/// Starts a group with one voter and waits until it is leader. Unlike a larger group, it cannot
+/// lose its leader when the test machine is overloaded.
 pub(crate) async fn single_voter(runtime: &Runtime, options: NodeOptions) -> RaftGroupService {
     let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1").runtime(runtime);
     let builder = builder.in_memory(&Network::new()).options(options);
@@ -152,7 +154,7 @@ impl TestCluster {
         Self { runtime, services, events }
     }
 
-    /// Waits until all nodes agree on a leader, and returns its index.
+    /// Waits until all nodes agree on a leader, and returns the leader's position in `services`.
     pub(crate) async fn leader(&self) -> usize {
         let mut watches: Vec<_> =
             self.services.iter().map(|service| service.node().watch()).collect();
@@ -163,7 +165,8 @@ impl TestCluster {
                     return i;
                 }
             }
-            // Any node may be the last to learn of the leader.
+            // Wait for a change on any node, because any of them may be the last to learn of the
+            // leader.
             let mut changes: Vec<_> =
                 watches.iter_mut().map(|watch| Box::pin(watch.changed())).collect();
             poll_fn(|context| {

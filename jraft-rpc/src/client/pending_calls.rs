@@ -1,4 +1,5 @@
-//! The calls in flight on a connection, indexed by ID and by deadline (bolt's `InvokeFuture`).
+//! The calls in flight on a connection, indexed by ID and by deadline. A call corresponds to an
+//! `InvokeFuture` in SOFABolt.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -79,11 +80,12 @@ impl Call {
 pub(super) struct PendingCalls {
     calls: BTreeMap<i32, Call>,
     deadlines: BTreeSet<(MonoTime, i32)>,
-    /// The number of Raft calls. Unlike application calls, they get a prompt response from a live
+    /// The number of Raft calls. A live peer responds to these promptly, whereas an application
+    /// call may take arbitrarily long. Only Raft calls are therefore used to detect an unresponsive
     /// peer.
     raft_calls: usize,
-    /// The time since which a Raft call has been pending and no data has been received. It is not
-    /// reset when the call expires.
+    /// The time since which this side has awaited a Raft response without receiving any data. The
+    /// session uses it to detect an unresponsive peer, so the expiry of a call does not reset it.
     wait_start: Option<MonoTime>,
 }
 
@@ -126,8 +128,8 @@ impl PendingCalls {
         Some(call.waiter)
     }
 
-    /// Records that data was received. Must be called after removing the calls whose responses were
-    /// in that data.
+    /// Records that data was received, which restarts the wait if Raft calls are still pending. The
+    /// calls whose responses were in that data must already have been removed.
     pub(super) fn record_read(&mut self, now: MonoTime) {
         self.wait_start = (self.raft_calls > 0).then_some(now);
     }

@@ -8,11 +8,14 @@ use prost::Message;
 use crate::bolt::{CODEC_HESSIAN, Class, FixedHeader, FrameKind};
 use crate::out_queue::OutQueue;
 
-/// A serialized request without its ID. It is kept in parts so that large payloads are not copied.
+/// A serialized request, without the request ID that is assigned when it is sent.
+///
+/// The content of the frame is kept in parts so that large payloads are not copied. It consists of
+/// `fields`, with `metas` inserted at `metas_offset`, followed by `data`.
 #[derive(Clone, Debug)]
 pub struct EncodedRequest {
     pub(super) class: Cow<'static, str>,
-    /// The length of the bolt header, which is a prefix of the content.
+    /// The length of the prefix of `fields` that is also sent as the bolt header.
     pub(super) header_len: usize,
     /// The content other than `metas` and `data`.
     pub(super) fields: Vec<u8>,

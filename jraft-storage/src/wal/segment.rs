@@ -21,10 +21,10 @@ pub(super) struct Segment {
     pub(super) seed: u32,
     pub(super) path: PathBuf,
     files: Arc<FileCache>,
-    /// The file handle, which can be upgraded while [`FileCache`] counts this segment among the
-    /// newest.
+    /// A weak reference to the open file. It is valid while this segment is one of the newest,
+    /// whose files [`FileCache`] keeps open.
     file: Weak<dyn DiskFile>,
-    /// Set when the segment is retired, so that its file is not cached again.
+    /// Set when the segment is removed from the log, so that its file is not cached again.
     is_retired: AtomicBool,
 }
 
@@ -116,8 +116,8 @@ impl Segment {
         self.header.sequence
     }
 
-    /// Returns the offset at which records must end. The rest is reserved for the empty batch that
-    /// `close` writes.
+    /// Returns the offset that records must not exceed. The space after it is reserved for the
+    /// empty batch that is written when the log is closed.
     pub(super) fn limit(&self) -> u64 {
         self.header.bytes - Self::RESERVED_BYTES
     }
@@ -145,6 +145,7 @@ impl Segment {
     const MAX_BYTES: u64 = 1 << 32;
 }
 
+/// Creates a [`StorageError::Corrupt`]. An empty `group` or an `index` of 0 means unknown.
 pub(super) fn corruption_error(
     path: &Path,
     offset: u64,

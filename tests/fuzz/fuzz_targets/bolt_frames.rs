@@ -17,6 +17,7 @@ const MAX_CONTENT_BYTES: usize = 1 << 20;
 fuzz_target!(|stream: &[u8]| {
     for accepts in [Accepts::Requests, Accepts::Responses] {
         let decoded = decode(accepts, stream, usize::MAX);
+        // Decode again in reads of 1 to 23 bytes. The size is arbitrary, but varies with the input.
         assert_eq!(decode(accepts, stream, 1 + stream.len() % 23), decoded);
         for frame in decoded.0 {
             let mut encoded = BytesMut::new();

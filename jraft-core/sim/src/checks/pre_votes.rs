@@ -1,8 +1,9 @@
-//! I-32 for voters: a node does not grant a pre-vote if it is the leader, has recent leader
-//! contact, or has a higher term than the candidate.
+//! The voter's side of invariant I-32: a node does not grant a pre-vote if it is the leader, has
+//! recent leader contact, or has a higher term than the candidate.
 //!
-//! A grant may be sent some time after it was decided, so it is a violation only if it was
-//! forbidden for the whole time since the request arrived.
+//! A node may send its response some time after it decided to grant the pre-vote. A grant is
+//! therefore a violation only if one of these conditions held from the arrival of the request until
+//! the response.
 
 use jraft_core::PeerId;
 use jraft_core::rpc::message::{RaftRequest, RaftResponse, RequestVoteRequest};
@@ -18,13 +19,16 @@ struct PendingPreVote {
     server: PeerId,
     term: Term,
     is_leader: bool,
-    /// When the latest accepted request from that term's leader arrived, if the node knew a leader.
+    /// The arrival time of the latest request that the node accepted from the leader of `term`.
+    /// `None` if the node knew no leader.
     contact: Option<u64>,
 }
 
+/// What the check has observed of a node since it last started.
 #[derive(Default)]
 struct Process {
     pending: Vec<PendingPreVote>,
+    /// The arrival time and term of the latest AppendEntries request that the node accepted.
     contact: Option<(u64, Term)>,
 }
 

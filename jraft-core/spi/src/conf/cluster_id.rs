@@ -1,9 +1,9 @@
 //! The cluster ID, which distinguishes groups that have the same name and member addresses.
 
-/// A random ID that identifies a group's log history, and the ID of the history it was derived
-/// from.
+/// A random ID that identifies a group's log history, together with the ID that the group had
+/// before its last recovery.
 ///
-/// The first leader generates a random ID at bootstrap and stores it in the log. A group that is
+/// The first leader generates the ID at bootstrap and stores it in the log. A group that is
 /// recovered with a forced configuration or from a backup gets a new ID, because it may lack
 /// entries that the old group acknowledged. SOFAJRaft has no cluster ID.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -51,11 +51,13 @@ impl ClusterId {
 
     /// Returns whether a node with this ID accepts RPCs from a node with `other`.
     ///
-    /// RPCs are accepted if `other` is the same ID, a direct child of this ID, or unknown.
+    /// RPCs are accepted if `other` is the same ID, is unknown, or is a direct child of this ID,
+    /// that is, the result of one recovery from it.
     pub const fn accepts(self, other: Self) -> bool {
         match (self.current, other.current) {
             (_, 0) => true,
-            // A recovered node rejects the nodes that remain in the old history.
+            // This node was recovered and has no new ID yet, so it rejects only nodes that still
+            // have its old ID. (If its ID is unknown instead, `parent` is 0 and it accepts all.)
             (0, other_id) => other_id != self.parent,
             (own_id, other_id) => own_id == other_id || own_id == other.parent,
         }

@@ -21,8 +21,9 @@ pub(super) fn crc64_pair(first: u64, second: u64) -> u64 {
 
 /// Computes the CRC-64 of a big-endian integer followed by `ZEROS` zero bytes.
 ///
-/// A CRC is linear, so each byte is looked up independently, in the table for its distance from the
-/// end. Leading zero bytes contribute nothing, so small integers need only four lookups.
+/// A CRC is linear, so it is the XOR of the contributions of the individual bytes. The contribution
+/// of a byte is looked up in the table for the number of bytes that follow it. Leading zero bytes
+/// contribute nothing, so an integer below 2^32 needs only four lookups.
 fn crc_with_zeros<const ZEROS: usize>(number: u64) -> u64 {
     let [b0, b1, b2, b3, b4, b5, b6, b7] = number.to_be_bytes().map(usize::from);
     let low =
@@ -36,7 +37,8 @@ fn crc_with_zeros<const ZEROS: usize>(number: u64) -> u64 {
         ^ TABLES[ZEROS + 4][b3]
 }
 
-/// Longer inputs use SIMD. For shorter ones, its setup costs more than the table lookups.
+/// Inputs of more than this many bytes use SIMD. For shorter inputs, the SIMD setup costs more than
+/// the table lookups.
 const SIMD_THRESHOLD: usize = 32;
 
 const POLYNOMIAL: u64 = 0x42F0_E1EB_A9EA_3693;
@@ -80,6 +82,7 @@ mod tests {
 
     #[test]
     fn tables_and_simd_match_bitwise_crc() {
+        // Pseudo-random bytes, from Knuth's multiplicative hash.
         let bytes: Vec<u8> =
             (0..600_u32).map(|n| n.wrapping_mul(2_654_435_761).to_be_bytes()[0]).collect();
         for start in [0, 1, 3] {
@@ -91,6 +94,7 @@ mod tests {
                 );
             }
         }
+        // The standard check value of CRC-64/ECMA-182.
         assert_eq!(crc64(b"123456789"), 0x6C40_DF5F_0B49_7347);
     }
 

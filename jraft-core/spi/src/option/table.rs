@@ -30,12 +30,13 @@ pub(super) trait Table: Default {
     fn list_without_effect(&self, warnings: &mut Vec<OptionWarning>);
 }
 
-/// The validation rule of one option. `because` explains the limit, and `no_effect` why the option
-/// is ignored; either may be empty.
+/// The validation rule of one option.
 pub(super) struct Rule<L> {
     pub(super) name: &'static str,
     pub(super) limit: L,
+    /// The reason for the limit, which is appended to the error message. May be empty.
     pub(super) because: &'static str,
+    /// The reason why the option has no effect. Empty if it has one.
     pub(super) no_effect: &'static str,
 }
 

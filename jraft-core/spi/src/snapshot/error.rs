@@ -1,13 +1,14 @@
-//! The error for invalid snapshot tables and file names.
+//! The error for an invalid snapshot.
 
-/// The reason why a snapshot's table, metadata or file names are invalid.
+/// The reason why a snapshot is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum InvalidSnapshot {
-    /// The table is not a valid protobuf message, or one of its fields is missing or invalid.
+    /// The snapshot table, which lists the snapshot's metadata and files, is not a valid protobuf
+    /// message, or one of its fields is missing or invalid.
     #[error("{0}")]
     Malformed(String),
-    /// The last entry or the configuration is invalid.
+    /// The ID of the last included entry or the configuration is invalid.
     #[error("{0}")]
     Meta(String),
     /// A file name is not allowed.

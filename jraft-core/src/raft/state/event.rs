@@ -1,4 +1,4 @@
-//! Events: the inputs of the Raft state machine.
+//! Events: the inputs of the Raft core.
 
 use std::time::Duration;
 
@@ -34,26 +34,29 @@ pub(crate) enum Event {
     /// The proposal queue is not empty.
     Tasks,
 
-    /// An RPC from another member. `arrived_at` may be earlier than the time at which it is
-    /// handled.
+    /// An RPC from another member. `arrived_at` is the time at which it was received, which may be
+    /// well before this event is handled.
     Request { request: RaftRequest, reply: ReplyTo, arrived_at: MonoTime },
     /// The response to a request from this node, or its failure.
     Response(SentRequest, Result<RaftResponse, RpcError>),
-    /// A connection to the leader was refused at this time, so its process has exited.
+    /// The leader's endpoint refused a connection at the given time, which means that the leader's
+    /// process has exited.
     LeaderExited(Endpoint, MonoTime),
-    /// Triggers an early campaign, unless a leader request has arrived since the given time.
+    /// Starts an election before the election timeout, after `LeaderExited`. Ignored if a request
+    /// from a leader has arrived since the given time.
     EarlyCampaign(MonoTime),
 
     /// All writes up to this one are durable.
     Durable(WriteId),
     /// This write failed because the disk is full. It will be retried.
     DiskFull(WriteId, String),
-    /// Entries were read from disk for a lagging peer.
+    /// Entries were read from disk for a lagging peer. `version` is the generation of the
+    /// replicator that requested them, and identifies a stale result.
     LogRead { peer: PeerId, version: Version, entries: Result<Vec<LogEntry>, Status> },
     /// A snapshot job made progress or ended.
     Snapshot(JobId, SnapshotEvent),
-    /// The named state machine method has been running for the given duration. Zero means that it
-    /// has returned.
+    /// The named state machine method has been running for the given duration. A duration of zero
+    /// means that the method has returned.
     LongCall(&'static str, Duration),
 
     /// Local readers need a read index.
@@ -68,12 +71,12 @@ pub(crate) enum Event {
     CancelChange(Responder),
     /// A request to force a configuration.
     ResetPeers(Configuration, Responder),
-    /// The state hash check found a mismatch at this index.
+    /// A comparison of the members' state hashes found a mismatch at this index.
     StateDiverged(LogIndex),
 }
 
 impl Event {
-    /// Merges `next` into this event if both are reads. Otherwise returns it.
+    /// Merges `next` into this event if both are `Reads`. Otherwise returns `next`.
     pub(crate) fn join(&mut self, next: Self) -> Option<Self> {
         match (self, next) {
             (Self::Reads(responders), Self::Reads(more)) => {

@@ -18,7 +18,8 @@ fn options() -> NodeOptions {
     options
 }
 
-/// Returns a group whose leader, node 0, has just been granted a lease.
+/// Returns a group whose leader, node 0, has just been granted a lease. The commit index is 2, and
+/// the election timeout is 1,000 ms, of which the leader uses 900 ms as its lease.
 fn group_with_lease(size: usize) -> Group {
     let mut group = Group::with_options(size, options());
     group.elect(0);
@@ -76,7 +77,8 @@ impl Group {
         group
     }
 
-    /// Makes node `i` campaign, as if it had won a pre-vote before the current leader was elected.
+    /// Makes node `i` campaign without a pre-vote. This simulates a delayed election, whose
+    /// pre-vote succeeded before the current leader was elected.
     fn campaign(&mut self, i: usize) {
         self.act(i, |state, step| state.elect_self(Reason::PreVoteWon, step));
     }
@@ -139,7 +141,8 @@ fn follower_reads_use_leader_lease() {
 #[test]
 fn voter_bound_by_lease_rejects_late_vote_request() {
     let mut group = group_with_lease(3);
-    // Node 1 won a pre-vote long ago. The lease that it granted has expired, but node 2's has not.
+    // Cut node 1 off from the leader until the lease that it granted expires. Node 2 keeps renewing
+    // its lease, so it must reject node 1's vote request.
     group.cut_links = vec![(0, 1), (1, 0)];
     for _ in 0..10 {
         group.advance_ms(100);
@@ -150,7 +153,7 @@ fn voter_bound_by_lease_rejects_late_vote_request() {
     group.settle();
     assert_eq!((group.state(1).role(), group.state(2).term()), (Role::Candidate, Term(1)));
     assert!(group.lease_index().is_some());
-    // Node 2 votes once it has lost contact with the leader.
+    // Node 2 grants its vote once it, too, has lost contact with the leader.
     group.isolate(0);
     group.advance_ms(1000);
     group.fire(1, TimerKind::Vote);
@@ -174,7 +177,7 @@ fn restarted_voter_honors_earlier_lease() {
     assert_eq!(
         group.state(1).role(),
         Role::Follower,
-        "the persisted lease bound must apply, regardless of current options"
+        "the lease duration that was persisted before the restart must still prevent a campaign"
     );
     group.advance_ms(1);
     group.campaign(1);
@@ -199,6 +202,7 @@ fn persisted_lease_bound_is_cleared_after_expiry() {
 fn longer_lease_is_granted_only_when_bound_is_durable() {
     let mut group = Group::new(3);
     group.pause_disk(1);
+    // Returns whether the response was sent before any disk write, and the granted lease number.
     let mut request_lease = |ms: u64| {
         let mut heartbeat = append((0, 1), 1, LogId::NONE, &[], 0);
         heartbeat.lease = Some(LeaseRequest { number: 1, ms });
@@ -306,6 +310,7 @@ fn transfer_waits_for_restarted_target() {
 #[test]
 fn new_leader_transfer_waits_for_restarted_target() {
     let mut group = group_with_lease(3);
+    // A data directory ID shows the leader that node 1 is not SOFAJRaft, and so honors leases.
     group.members[1].directory = 1;
     group.restart(1);
     group.advance_ms(500);
@@ -329,12 +334,14 @@ fn new_leader_transfer_waits_for_restarted_target() {
 fn transfer_avoids_recently_restarted_member() {
     for restarted in 1..3 {
         let mut group = group_with_lease(3);
+        // A data directory ID shows the leader that the node is not SOFAJRaft, and honors leases.
         group.members[restarted].directory = 1;
         group.restart(restarted);
         group.advance_ms(500);
         group.heartbeat_round();
         let _response = group.transfer(0, None);
         group.settle();
+        // The successor is the other follower.
         assert_eq!(group.state(3 - restarted).role(), Role::Leader);
     }
 }
@@ -382,7 +389,7 @@ fn sofajraft_members_grant_no_lease() {
 #[test]
 fn transfer_picks_sofajraft_member_with_longest_log() {
     let mut group = Group::led_with_sofajraft(&[1]);
-    // Node 2 has a data directory, so the leader knows that it honors leases.
+    // A data directory ID shows the leader that node 2 is not SOFAJRaft, and so honors leases.
     group.members[2].directory = 1;
     group.restart(2);
     group.advance_ms(1000);

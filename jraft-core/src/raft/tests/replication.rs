@@ -25,8 +25,8 @@ use crate::raft::state::reason::Reason;
 use crate::raft::state::setup::Setup;
 use crate::raft::state::snapshot::OpenedSnapshot;
 
-/// Returns a group in which node 0 has just won term 2. All logs had ten entries, and the first
-/// probes are in flight.
+/// Returns a group in which node 0 has just won term 2. Every log had ten entries before the
+/// election, and the leader's first probes are in flight.
 fn probing_group(size: usize) -> Group {
     let image = Image { meta: voted(1, None), log: log(&[1; 10]) };
     let conf = super::support::NAMES[..size].join(",");
@@ -70,7 +70,8 @@ fn failed_probe_is_retried_after_pause() {
     let timeout = RpcError::TimedOut { to: peer(1).endpoint().clone(), after: Duration::ZERO };
     for error in [connection_lost(), timeout] {
         let probe = group.take(|_| true).remove(0);
-        // The second failure arrives during the pause, and does not extend it.
+        // Fail the probe twice. The second failure arrives 99 ms into the 100 ms pause, and must
+        // not extend it.
         for millis in [99, 1] {
             group.respond(probe.clone(), Err(error.clone()));
             group.settle();
@@ -179,7 +180,8 @@ fn commit_needs_leader_and_quorum() {
     let requests = group.take(|_| true);
     assert_eq!((group.outcome(task), group.state(0).committed()), ("pending", LogIndex(1)));
 
-    // A leader accepts no commit index from a peer: this request is a conflict between two leaders.
+    // Node 1 claims to lead the same term, with commit index 2. Node 0 must step down without
+    // adopting that commit index.
     group.append(append((1, 0), 1, at(2, 1), &[], 2));
     assert_eq!((group.state(0).role(), group.outcome(task)), (Role::Follower, "unknown"));
     for request in requests {
@@ -189,7 +191,8 @@ fn commit_needs_leader_and_quorum() {
     assert_eq!(group.state(0).committed(), LogIndex(1));
 }
 
-/// A leader whose log starts after a snapshot at index 11. [`Group`] does not support snapshots.
+/// A leader whose log starts after a snapshot at index 11. It is driven directly, because [`Group`]
+/// does not support snapshots.
 struct CompactedLeader {
     state: NodeState,
     now: MonoTime,
@@ -210,7 +213,8 @@ impl CompactedLeader {
         Self { state: NodeState::new(setup, opened, now), now }
     }
 
-    /// Wins the election, finds that the peer's log ends at 5, and sends it the snapshot.
+    /// Returns a leader that has found that the peer's log ends at index 5, and the InstallSnapshot
+    /// request that it has sent to that peer.
     fn installing() -> (Self, SentRequest) {
         let mut node = Self::open();
         node.run_iteration(NodeState::on_start);

@@ -1,4 +1,4 @@
-//! Tests of `Timer` and its driver.
+//! Tests of `Timer` and its driver, the task that runs the jobs that are due.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -32,7 +32,8 @@ impl Runs {
     }
 }
 
-/// Schedules a job per delay, and asserts that each runs within one tick after its deadline.
+/// Schedules one job per delay, and asserts that each runs at most one tick (1 ms) after its
+/// deadline.
 fn assert_jobs_fire_on_time(start_offset: Duration, delays: impl IntoIterator<Item = Duration>) {
     let test_env = TestEnv::new();
     let timer = test_env.timer();
@@ -75,6 +76,7 @@ fn fires_within_one_tick() {
 
 #[test]
 fn fires_after_several_wheel_rounds() {
+    // One round of the timer wheel, in ticks of 1 ms.
     let round = 2_048;
     let ticks = (1..6).flat_map(|n| [n * round - 1, n * round, n * round + 1]);
     let distant_delays = [3_600_000, 86_400_000, 86_400_001];
@@ -98,7 +100,7 @@ fn cancel_succeeds_only_before_expiry() {
     test_env.advance_ms(1);
     assert!(!retained.cancel());
     assert_eq!(runs.ids(), [0]);
-    // Both slab entries are reused. The old handles must not cancel the new jobs.
+    // The new jobs reuse the storage slots of the old ones, whose handles must not cancel them.
     timer.schedule(Duration::from_millis(10), runs.job(2)).unwrap();
     timer.schedule(Duration::from_millis(10), runs.job(3)).unwrap();
     assert!(!retained.cancel() && !cancelled.cancel());
@@ -133,7 +135,7 @@ fn job_can_stop_timer() {
     let stop = Box::new(move || count.store(stop.stop(), Ordering::Relaxed));
     timer.schedule(Duration::from_millis(1), runs.job(1)).unwrap();
     timer.schedule(Duration::from_millis(1), stop).unwrap();
-    // Expires in the same tick as the stopping job, and still counts as pending.
+    // Although this job is due in the same tick as the one that stops the timer, it must not run.
     timer.schedule(Duration::from_millis(1), runs.job(2)).unwrap();
     timer.schedule(Duration::from_millis(9), runs.job(3)).unwrap();
     test_env.advance_ms(100);
@@ -216,6 +218,7 @@ fn threads_schedule_and_cancel_concurrently() {
             let run = move || {
                 runs[job].fetch_add(1, Ordering::SeqCst);
             };
+            // Multiplying by a prime scatters the delays over 20 ms.
             let delay = Duration::from_micros(job as u64 * 7_919 % 20_000);
             (job, timer.schedule(delay, Box::new(run)).unwrap())
         };
@@ -269,7 +272,7 @@ fn only_earlier_deadline_wakes_driver() {
     assert_eq!(
         (runs.ids(), test_env.sleeps()),
         (vec![2, 0, 1], 4),
-        "a later deadline must not wake the driver"
+        "the driver must sleep only once more, between the two remaining jobs"
     );
 }
 

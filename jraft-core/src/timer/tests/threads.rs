@@ -1,4 +1,5 @@
-//! Shuttle tests of timers that several threads start, stop and fire.
+//! Concurrency tests, run with the `shuttle` scheduler, of timers that several threads start, stop
+//! and fire.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +17,7 @@ const PERIOD: Duration = Duration::from_millis(50);
 /// Margin for deadlines that are rounded up to a tick.
 const TICK_MARGIN: Duration = Duration::from_millis(2);
 
-/// A repeated timer that counts its calls.
+/// A repeated timer, and a count of the calls to its callback.
 struct Fixture {
     clock: Arc<ManualClock>,
     driver: Timer,
@@ -41,6 +42,7 @@ impl Fixture {
         Box::new(move || call(&timer))
     }
 
+    /// Returns a call that advances the clock by `times` periods, one period at a time.
     fn advance(&self, times: u32) -> Call {
         let clock = Arc::clone(&self.clock);
         Box::new(move || (0..times).for_each(|_| clock.advance(PERIOD + TICK_MARGIN)))

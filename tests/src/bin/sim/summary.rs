@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use crate::batch::RunResult;
 
-/// The totals of a batch.
+/// The totals of a batch of simulation runs, one run per seed.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Summary {
     pub(crate) first_seed: u64,
@@ -27,9 +27,11 @@ pub(crate) struct Summary {
     operations: OperationCounts,
     faults: FaultCounts,
     coverage: Coverage,
+    /// How often each crash point was reached.
     points: BTreeMap<&'static str, u64>,
     /// The seed and the violation message of each failed run.
     pub(crate) violations: Vec<(u64, String)>,
+    /// A hash over the digests of all runs, for comparing two batches.
     digest: Digest,
     /// The CPU time of all threads.
     cpu_time: Duration,
@@ -79,12 +81,12 @@ impl Summary {
         self.digest.add(report.digest);
     }
 
-    /// Returns the simulated hours, counted per group rather than per node.
+    /// Returns the total simulated time in hours. A run's time counts once, not once per node.
     pub(crate) fn hours(&self) -> f64 {
         self.time as f64 / 3600e9
     }
 
-    /// Returns the simulated seconds per second of real time, and of CPU time.
+    /// Returns the simulated seconds per second of wall-clock time and per second of CPU time.
     fn speeds(&self) -> (f64, f64) {
         let speed_ratio = |time: Duration| self.time as f64 / 1e9 / time.as_secs_f64().max(1e-9);
         (speed_ratio(self.real_time), speed_ratio(self.cpu_time))

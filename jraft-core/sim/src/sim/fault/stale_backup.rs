@@ -87,6 +87,6 @@ impl World {
                 inspector.peers().find(|peer_view| *peer_view.peer == self.peers()[node])?.matched;
             inspector.term_at(matched).map(|_| matched)
         });
-        match_index.filter(|_| !self.may_transfer(leader))
+        match_index.filter(|_| !self.might_transfer_for_priority(leader))
     }
 }

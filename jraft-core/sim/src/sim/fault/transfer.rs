@@ -1,5 +1,5 @@
-//! Leadership transfers. Those that a plan requests may fail, whereas the final one, in the healthy
-//! group, must succeed.
+//! Leadership transfers. A transfer that a plan requests during the fault phase may fail. The
+//! transfer that [`check_transfer`] requests at the end, when the group is healthy, must succeed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,8 +15,8 @@ use crate::sim::world::World;
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl World {
-    /// Asks every leader to transfer leadership to node `to`. If `to` is itself the leader, it
-    /// picks the best follower.
+    /// Asks every node that considers itself leader to transfer leadership to node `to`. If `to` is
+    /// itself such a node, it transfers leadership to its best follower.
     pub(crate) fn request_transfer(&self, to: usize) {
         for node in 0..self.nodes.len() {
             let process = self.executor.pid(node).zip(self.observer.node(node));
@@ -30,8 +30,8 @@ impl World {
     }
 }
 
-/// Checks that the leader of a converged group can transfer leadership to a random voter whose
-/// priority allows it.
+/// Checks that the leader of a converged group can transfer leadership to a random voter. Voters
+/// with priority 0 are not chosen.
 pub(crate) fn check_transfer(world: &Arc<World>) {
     let is_leader =
         |node: &usize| world.observer.node(*node).is_some_and(|handle| handle.is_leader());
@@ -41,8 +41,8 @@ pub(crate) fn check_transfer(world: &Arc<World>) {
         is_up && world.peers()[*node].priority() != PeerId::PRIORITY_NEVER
     };
     let targets: Vec<usize> = (0..world.voters()).filter(is_eligible).collect();
-    // A leader that transfers leadership because of priorities might interfere.
-    if targets.is_empty() || world.may_transfer(leader) {
+    // Skip the check if the leader might start a transfer of its own, which would interfere.
+    if targets.is_empty() || world.might_transfer_for_priority(leader) {
         return;
     }
     // The name of the random stream is arbitrary, and must not change (see `rng.rs`).

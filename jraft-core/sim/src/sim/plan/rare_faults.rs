@@ -1,6 +1,9 @@
-//! Adds faults and features that only some seeds have. Each uses its own random stream, so adding
-//! one does not change the plans of the seeds that do not select it. The names of the streams are
-//! arbitrary, and must not change (see `rng.rs`).
+//! Adds faults and features to the plans of some seeds only.
+//!
+//! Each fault or feature uses its own random stream, so adding a new one does not change the plans
+//! of the seeds that do not select it. The names of the streams are arbitrary, and must not change
+//! (see `rng.rs`). Probabilities passed to `chance` are per mille, and event times are in
+//! microseconds.
 
 use super::{Action, CrashMode, Event, Plan};
 use crate::sim::fault::corruption::DATA_DIR_PARTS;
@@ -28,7 +31,8 @@ pub(crate) fn add_rare_faults(plan: &mut Plan) {
     enable_forwarding(plan);
 }
 
-/// Saturates the leader's uplink, so that responses arrive for requests older than its lease.
+/// Saturates the leader's outgoing bandwidth, so that a request can take longer than the lease
+/// duration to get its response.
 fn add_slow_uplink(plan: &mut Plan) {
     let mut rng = SimRng::new(plan.seed, "slow lines");
     if plan.nodes < 2 || !rng.chance(80) {
@@ -39,17 +43,18 @@ fn add_slow_uplink(plan: &mut Plan) {
     plan.load.payload = rng.choose(&[300, 1_000]);
     plan.load.think_time = (10_000, 40_000);
     plan.load.timeout_ms = 3_000;
-    // The time to send one entry to all followers is a fraction of the election timeout.
+    // Choose the bandwidth so that sending one entry to all followers takes a quarter or an eighth
+    // of the election timeout.
     let entry_ms = timeout / rng.choose(&[4, 8]);
     plan.net.uplink =
         (plan.load.payload + OVERHEAD_BYTES) * (plan.nodes as u64 - 1) * 1000 / entry_ms;
     plan.net.one_queue = rng.chance(500);
-    // A request with several entries would take too long.
+    // At this bandwidth, a request with several entries would take too long to send.
     plan.options.retain(|(name, _)| name != "raft.max_entries_size");
     plan.options.push(("raft.max_entries_size".to_owned(), "1".to_owned()));
 }
 
-/// The approximate size of a one-entry request without its padding.
+/// The approximate size of an AppendEntries request with one entry, excluding `load.payload`.
 const OVERHEAD_BYTES: u64 = 220;
 
 /// Returns the value of a numeric option, if the plan sets it.
@@ -57,8 +62,8 @@ fn numeric_option(plan: &Plan, name: &str) -> Option<u64> {
     plan.options.iter().find(|(option_name, _)| option_name == name)?.1.parse().ok()
 }
 
-/// Enables frequent snapshots and compaction in half of the plans, with crashes at snapshot crash
-/// points.
+/// Enables frequent snapshots and compaction in half of the plans, and adds crashes at the crash
+/// points in the snapshot code.
 fn enable_snapshots(plan: &mut Plan) {
     let mut rng = SimRng::new(plan.seed, "snapshots");
     if !rng.chance(500) {
@@ -78,7 +83,8 @@ fn enable_snapshots(plan: &mut Plan) {
     if rng.chance(300) {
         set("raft.max_snapshots", 2);
     }
-    // After a power failure, an unsynced log could end before the snapshot.
+    // Without fsync, a power failure could leave a log that ends before the snapshot, so such plans
+    // only kill processes. A plan sets `raft.sync` only to disable it.
     let is_fsync_off = plan.options.iter().any(|(name, _)| name == "raft.sync");
     let is_kill_only = is_fsync_off || plan.kills_only();
     for _ in 0..rng.choose(&[0, 2, 6]) {
@@ -111,6 +117,7 @@ fn add_corruption(plan: &mut Plan) {
         return;
     }
     let part = rng
+        // The last part is the snapshot, which exists only if snapshots are enabled.
         .choose(if plan.snapshots { &DATA_DIR_PARTS[..] } else { &DATA_DIR_PARTS[..2] })
         .to_owned();
     let (at, node) = (rng.within(1_000_000, plan.fault_ms * 1000), rng.index(plan.nodes));
@@ -164,10 +171,11 @@ fn add_membership_changes(plan: &mut Plan) {
     add_random_configurations(plan, changes, &mut rng);
 }
 
-/// Adds one membership change per 100 ms. Most succeed, unless there are many other faults.
+/// Adds one membership change per 100 ms on average, and removes the faults that destroy data. Most
+/// of the changes succeed, unless there are many other faults.
 pub(crate) fn add_continuous_membership_changes(plan: &mut Plan) {
     plan.events.retain(|event| !loses_data(&event.action));
-    // With memory for only a few entries, a new member takes minutes to catch up.
+    // Use the default memory limit: with a tiny one, a new member needs minutes to catch up.
     plan.options.retain(|(name, _)| name != "raft.max_logs_in_memory_bytes");
     if plan.nodes >= 3 {
         let mut rng = SimRng::new(plan.seed, "many changes");
@@ -206,7 +214,8 @@ fn add_wipes(plan: &mut Plan) {
     let mut rng = SimRng::new(plan.seed, "emptied");
     let is_fsync_off = plan.options.iter().any(|(name, _)| name == "raft.sync");
     let voters = plan.nodes - plan.learners;
-    // The other voters must form a quorum in every configuration.
+    // The voters that are not wiped must still form a quorum, so every configuration needs at least
+    // three voters.
     if voters < 3
         || plan.corrupts_disk()
         || is_fsync_off
@@ -220,19 +229,22 @@ fn add_wipes(plan: &mut Plan) {
         _ => true,
     });
     for _ in 0..rng.choose(&[1, 1, 4, 12]) {
+        // Between 20% and 90% of the fault phase, in microseconds.
         let (at, node) = (rng.within(plan.fault_ms * 200, plan.fault_ms * 900), rng.index(voters));
         plan.events.push(Event { at, action: Action::Wipe(node) });
     }
     plan.events.sort_by_key(|event| event.at);
 }
 
-/// Backs up the data directories, so that a stale backup is restored later.
+/// Backs up the data directories of all voters. After the fault phase, one of these backups, which
+/// is stale by then, is restored.
 fn add_stale_backups(plan: &mut Plan) {
     let mut rng = SimRng::new(plan.seed, "old copies");
     let voters = plan.nodes - plan.learners;
     if voters < 3 || plan.corrupts_disk() || !rng.chance(100) {
         return;
     }
+    // Between 20% and 90% of the fault phase, in microseconds.
     let at = rng.within(plan.fault_ms * 200, plan.fault_ms * 900);
     plan.events.extend((0..voters).map(|node| Event { at, action: Action::Backup(node) }));
     plan.events.sort_by_key(|event| event.at);
@@ -275,12 +287,13 @@ fn emulate_sofajraft(plan: &mut Plan) {
         return;
     }
     plan.sofajraft = (0..plan.nodes).filter(|_| rng.chance(500)).collect();
-    // SOFAJRaft counts a member that has lost its data towards the quorum.
+    // SOFAJRaft counts a member that has lost its data towards the quorum, which is unsafe. Remove
+    // the wipes and the stale backups, because they would cause violations.
     let is_data_loss = |event: &Event| matches!(event.action, Action::Wipe(_) | Action::Backup(_));
     plan.events.retain(|event| !is_data_loss(event));
 }
 
-/// Gives members different options.
+/// Overrides options on individual nodes, so that the members' options differ.
 fn add_node_overrides(plan: &mut Plan) {
     let mut rng = SimRng::new(plan.seed, "own options");
     if plan.nodes < 2 || !rng.chance(150) {
@@ -307,7 +320,7 @@ fn add_node_overrides(plan: &mut Plan) {
     }
 }
 
-/// Enables the final phase with a permanent quorum loss.
+/// Enables the final phase of a run, in which a majority of the voters is lost permanently.
 fn enable_quorum_loss(plan: &mut Plan) {
     let mut rng = SimRng::new(plan.seed, "survivors");
     let voters = plan.nodes - plan.learners;
@@ -349,16 +362,17 @@ fn add_foreign_requests(plan: &mut Plan) {
     plan.events.sort_by_key(|event| event.at);
 }
 
-/// Makes a third of the plans forwarding groups, some with a skewed wall clock.
+/// Enables the forwarding of proposals to the leader in about a third of the plans. Some of these
+/// plans also skew the wall clock of one voter.
 fn enable_forwarding(plan: &mut Plan) {
-    // SOFAJRaft cannot be a member of a forwarding group.
+    // A member that emulates SOFAJRaft does not support forwarding.
     plan.forwarding = plan.sofajraft.is_empty() && SimRng::new(plan.seed, "routed").chance(360);
     let mut rng = SimRng::new(plan.seed, "dates");
     let voters = plan.nodes - plan.learners;
     if !plan.forwarding || voters < 3 || plan.changes_members() || !rng.chance(300) {
         return;
     }
-    // A single skewed clock must not affect the group time.
+    // Skew only one node's clock: the group time (the replicated clock) must tolerate that.
     let node = rng.index(voters);
     for _ in 0..rng.choose(&[1, 1, 3]) {
         let at = rng.within(500_000, plan.fault_ms * 1000);
@@ -372,9 +386,9 @@ fn enable_forwarding(plan: &mut Plan) {
 const HOUR_MS: i64 = 3_600_000;
 const YEAR_MS: i64 = 365 * 24 * HOUR_MS;
 
-/// The maximum drift with lease reads, in parts per million. A leader uses 90% of the lease that it
-/// was granted, so clock rates may differ by a factor of 1/0.9. A drift of 5% in each direction
-/// stays below that, at 1.05/0.95.
+/// The maximum clock drift with lease reads, in parts per million. A leader uses only 90% of the
+/// lease that it was granted, so clock rates may differ by a factor of up to 1/0.9 = 1.111. With a
+/// drift of 5% in opposite directions, they differ by 1.05/0.95 = 1.105.
 const MAX_LEASE_DRIFT: i64 = 50_000;
 
 /// Stalls the disk of one node, or of all nodes at once.

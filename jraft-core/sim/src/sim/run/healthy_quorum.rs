@@ -275,7 +275,7 @@ impl HealthyQuorum {
     fn await_stable_leader(&self, world: &Arc<World>) -> bool {
         world.observer.observe(&Observation::HealthyQuorum { members: &self.members });
         let keeps_leading = Self::leader(world).is_some_and(|(leader, _)| {
-            self.members.contains(&leader) && !world.may_transfer(leader)
+            self.members.contains(&leader) && !world.might_transfer_for_priority(leader)
         });
         if self.is_idle && keeps_leading {
             // The group was healthy before, so this leader must not change from now on.
@@ -312,7 +312,8 @@ impl HealthyQuorum {
     /// Runs while the progress check (I-28) verifies that the leader does not change, and then
     /// checks that it serves clients.
     fn check_leader_serves(&self, world: &Arc<World>, load: Workload) -> bool {
-        let may_transfer = Self::leader(world).is_none_or(|(leader, _)| world.may_transfer(leader));
+        let may_transfer =
+            Self::leader(world).is_none_or(|(leader, _)| world.might_transfer_for_priority(leader));
         if !may_transfer {
             world.observer.observe(&Observation::StableLeader);
         }

@@ -51,7 +51,8 @@ pub(crate) fn run(world: &Arc<World>) {
     let leader_before = converged_leader(world, survivors);
     lost_nodes[..(voters - 1) / 2].iter().for_each(|&node| world.boot(node));
     wait_election_timeouts(world, WAIT_TIMEOUTS);
-    let may_change = leader_before.is_some_and(|(leader, _)| world.may_transfer(leader));
+    let may_change =
+        leader_before.is_some_and(|(leader, _)| world.might_transfer_for_priority(leader));
     if converged_leader(world, survivors) != leader_before
         && !may_change
         && world.executor.violation().is_none()

@@ -1,4 +1,4 @@
-//! Parses command arguments: keywords, numbers, durations and message kinds.
+//! Parses the arguments of a script command: keywords, numbers, durations and message kinds.
 
 use std::iter::Peekable;
 use std::str::{FromStr, SplitWhitespace};
@@ -65,7 +65,7 @@ impl<'a> Words<'a> {
         parse_duration(self.word()?)
     }
 
-    /// Parses an optional `within 3s`.
+    /// Parses an optional timeout such as `within 3s`. Returns `default` if there is none.
     pub(super) fn within(&mut self, default: Duration) -> Result<Duration, String> {
         if self.take("within") { self.time() } else { Ok(default) }
     }

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 pub struct Line {
     /// The simulated time in microseconds.
     pub us: u64,
-    /// The node; absent in the first and last line.
+    /// The node on which the event occurred. Absent in the first and the last line of a trace.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
     /// The event.
@@ -37,15 +37,15 @@ pub enum Event {
     },
     /// The last line.
     End {
-        /// The violation, or an empty string.
+        /// The message of the invariant violation that ended the run, or an empty string.
         violation: String,
     },
     /// A process of the node started.
     Boot {
-        /// The number of the process on its node, starting at 1.
+        /// Counts the processes that have been started on this node, starting at 1.
         pid: u64,
     },
-    /// The process ended by a kill, a power failure or a shutdown.
+    /// The process was killed, lost power or shut down.
     Exit,
     /// The node recovered its log at startup.
     LogRead {
@@ -174,7 +174,7 @@ pub enum Request {
     Vote(VoteRequest),
     /// A heartbeat.
     Heartbeat(Append),
-    /// An empty AppendEntries that checks for the previous entry.
+    /// An empty AppendEntries that checks whether the follower's log matches at `previous_index`.
     Probe(Append),
     /// AppendEntries with entries.
     Entries(Append),

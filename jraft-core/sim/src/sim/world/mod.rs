@@ -396,7 +396,7 @@ impl World {
 
     /// Returns whether `leader` may transfer leadership on its own initiative, to a member of
     /// higher priority.
-    pub(crate) fn may_transfer(&self, leader: usize) -> bool {
+    pub(crate) fn might_transfer_for_priority(&self, leader: usize) -> bool {
         let rank = |peer: &PeerId| (peer.priority() != PeerId::PRIORITY_NEVER, peer.priority());
         let leader_rank = rank(&self.peers[leader]);
         let has_preferred_peer =

@@ -1,5 +1,5 @@
-//! Shuttle tests of the parts of a node that other threads access: the proposal queue, the view,
-//! start and shutdown.
+//! Concurrency tests, run with the `shuttle` scheduler, of the parts of a node that other threads
+//! access: the proposal queue, the published status (`view`), startup and shutdown.
 
 mod lifecycle;
 mod proposal_queue;

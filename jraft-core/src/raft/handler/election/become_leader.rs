@@ -90,14 +90,14 @@ impl NodeState {
         step.push(Effect::OrphanPending {
             reason: Reason::SteppedDownBecause(Box::new(reason.clone())),
         });
-        // During a transfer, the state machine has already been notified.
+        // In the `Transferring` role, the state machine was notified when the transfer began.
         if self.role == Role::Leader {
             step.notify_fsm(FsmNotice::LeaderStop(reason.clone()));
         }
     }
 
-    /// Ends an event loop iteration: persists new entries, replicates them to every peer with
-    /// window capacity, and advances reads, transfers and compaction.
+    /// Ends an event loop iteration: persists new entries, sends them to every peer whose window of
+    /// in-flight requests has room, and advances reads, transfers and compaction.
     pub(crate) fn on_iteration_end(&mut self, applied: LogIndex, step: &mut Step) {
         self.advance_change(step);
         self.persist_new_entries(step);
@@ -120,10 +120,11 @@ impl NodeState {
 
     /// Evicts entries from memory once they are applied and durable.
     ///
-    /// Entries that a peer still lacks are retained, but only up to a quarter of the memory budget
-    /// and [`MAX_BYTES_FOR_LAGGING_PEERS`], because the peer may be down for a long time.
+    /// Entries that a peer still lacks are retained, but only while the log uses less than a
+    /// quarter of the memory budget and less than [`MAX_BYTES_FOR_LAGGING_PEERS`]. Retention is
+    /// limited because the peer may be down for a long time.
     fn release_memory(&mut self, applied: LogIndex) {
-        // A halted state machine will not apply any more entries.
+        // A halted state machine applies no more entries, so treat committed entries as applied.
         let applied = if self.health.halt.is_some() { self.committed() } else { applied };
         let budget = self.setup.options.raft.max_logs_in_memory_bytes;
         let budget = usize::try_from(budget).unwrap_or(usize::MAX);
@@ -134,9 +135,10 @@ impl NodeState {
         let evictable_index = min_matched.filter(|_| has_spare_memory).unwrap_or(applied);
         self.log.release(evictable_index.min(applied));
         // A follower whose memory is full of uncommitted entries must still accept more. Otherwise
-        // a new leader's first entry never reaches it, and nothing commits again. The follower
-        // therefore evicts its durable entries, which can be read back from disk. A leader retains
-        // them, which applies backpressure to proposals.
+        // it could never receive the first entry of a new leader's term, without which nothing
+        // commits. The follower therefore evicts its durable entries, which can be read back from
+        // disk. A leader keeps its uncommitted entries in memory, so that a full budget applies
+        // backpressure to proposals.
         let waits_for_commit = applied >= self.committed() && self.leadership.is_none();
         if waits_for_commit && self.is_log_full() {
             self.log.release(self.log.durable());

@@ -1,12 +1,14 @@
 //! Handles a full disk: new entries are rejected until there is space, and the node keeps running.
 //!
 //! `LogStorage::append` returns `StorageError::Full` with the number of entries that it accepted.
-//! The log worker retains that write and all later ones, and retries every second. Heartbeats,
-//! pre-votes and other responses that need no write continue. A new term or a vote must be
-//! persisted, so it waits too.
+//! The log worker keeps the rest of that write and all later writes, and retries them every second.
+//! Meanwhile, the node still responds to heartbeats, pre-votes and other requests that need no
+//! write. A response that depends on a new term or a vote is delayed, because those must be
+//! persisted first.
 //!
-//! An operation is retried only if it left the storage unchanged, such as creating or renaming a
-//! file. A failed write or fsync in an active segment is fatal, whatever its cause.
+//! Only an operation whose failure leaves the storage unchanged is retried, such as creating or
+//! renaming a file. A failed write or fsync of the segment that is being appended to is fatal, even
+//! if the cause is a full disk.
 
 use jraft_spi::{RaftError, Status};
 

@@ -58,8 +58,8 @@ impl NodeState {
         }
         pending.last_number += 1;
         let batch = std::mem::take(&mut pending.waiting);
-        // A leader that requests no lease, such as SOFAJRaft, only assumes that it has one. Such a
-        // lease is not safe to rely on.
+        // Allow a lease read only if the leader explicitly requests leases from its followers. A
+        // SOFAJRaft leader does not: it assumes that it has a lease, which is not safe to rely on.
         let allows_lease = self.read.lease.is_wanted_in(self.term)
             && batch.iter().all(|responder| responder.option() == ReadOnlyOption::LeaseBased);
         pending.in_flight.insert(pending.last_number, batch);
@@ -112,8 +112,8 @@ impl NodeState {
         self.read_as_leader(vec![ReadResponder::Remote(reply)], request.option, step);
     }
 
-    /// Responds immediately if the reads allow a lease and this leader holds one. Otherwise queues
-    /// them for confirmation by a quorum.
+    /// Responds immediately if `option` allows lease reads and this leader holds a lease. Otherwise
+    /// queues the reads until a quorum confirms that this node is still the leader.
     fn read_as_leader(
         &mut self,
         responders: Vec<ReadResponder>,

@@ -141,6 +141,6 @@ fn retains_replacement_entries_until_durable() {
         assert_eq!(in_memory(&log), [11, 12]);
         log.on_durable(WriteId(2));
         log.release(LogIndex(12));
-        assert_eq!(in_memory(&log), [0; 0]);
+        assert_eq!(in_memory(&log), Vec::<u64>::new());
     }
 }
