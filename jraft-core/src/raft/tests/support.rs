@@ -60,7 +60,6 @@ pub(super) struct Member {
     pub(super) timers: BTreeMap<TimerKind, MonoTime>,
     /// Effects that the node has produced and that have not been executed yet.
     pub(super) outbox: Vec<Effect>,
-    /// Pending log reads for lagging peers.
     pub(super) reads: VecDeque<Read>,
     pub(super) applied: LogIndex,
     pub(super) notices: Vec<FsmNotice>,
@@ -110,7 +109,6 @@ pub(super) fn at(index: u64, term: u64) -> LogId {
     LogId::new(LogIndex(index), Term(term))
 }
 
-/// Returns a data entry whose payload is unique to its index and term.
 pub(super) fn data(index: u64, term: u64) -> LogEntry {
     let payload = format!("{term}/{index}").into_bytes();
     LogEntry::data(at(index, term), payload.into()).with_checksum()
@@ -209,16 +207,15 @@ impl Group {
     pub(super) fn crash_keeping(&mut self, i: usize, surviving_writes: usize, keeps_meta: bool) {
         let member = &mut self.members[i];
         let image = member.disk.crash(surviving_writes, keeps_meta);
-        let (id, generation, is_paused) =
-            (member.id.clone(), member.generation, member.is_disk_paused);
-        let (is_wiped, directory) = (member.is_wiped, member.directory);
+        let (id, generation, directory) = (member.id.clone(), member.generation, member.directory);
+        let (is_wiped, is_disk_paused) = (member.is_wiped, member.is_disk_paused);
         let (clock_offset_ms, app_version) = (member.clock_offset_ms, member.app_version);
         // Requests in progress fail with a lost connection.
         let calls = std::mem::take(&mut member.calls);
         *member = Member {
             generation,
             is_wiped,
-            is_disk_paused: is_paused,
+            is_disk_paused,
             directory,
             clock_offset_ms,
             app_version,
