@@ -27,8 +27,8 @@ pub(crate) struct Args {
     /// Print the result as one line of JSON
     #[arg(long, global = true)]
     pub(crate) json: bool,
-    /// How long to wait for a membership change or snapshot. A timeout does not cancel the
-    /// operation
+    /// How long to wait for a membership change or snapshot. If this time expires, the operation is
+    /// not cancelled
     #[arg(long, global = true, value_name = "SECONDS", default_value_t = 86_400)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=86_400))]
     wait: u32,
@@ -45,7 +45,7 @@ pub(crate) struct Args {
     #[arg(long, global = true, value_name = "NAME", requires = "cert")]
     server_name: Option<String>,
     /// Connect only to nodes whose certificate has this name; repeatable [default: any certificate
-    /// from the CA]
+    /// issued by the CA]
     #[arg(long = "member", global = true, value_name = "NAME", requires = "cert")]
     member_names: Vec<String>,
 }
@@ -119,7 +119,7 @@ pub(crate) enum Command {
         /// All voters after the change: host:port,host:port,host:port
         #[arg(value_parser = parse_peers)]
         voters: Configuration,
-        /// Skip the confirmation if the change lowers the failure tolerance
+        /// Do not ask for confirmation, even if the change lowers the failure tolerance
         #[arg(long)]
         yes: bool,
     },
@@ -142,7 +142,8 @@ pub(crate) enum Command {
         /// The learner to remove
         peer: PeerId,
     },
-    /// Promote a learner to voter in two membership changes. If interrupted, retry or use `add`
+    /// Promote a learner to voter: remove it, then add it as a voter. If interrupted, retry or use
+    /// `add`
     Promote {
         /// The learner to promote
         peer: PeerId,
@@ -158,8 +159,8 @@ pub(crate) enum Command {
         #[arg(value_parser = parse_peer)]
         peer: PeerId,
     },
-    /// Compare the state hashes of all members. Like a snapshot, this briefly pauses the state
-    /// machines
+    /// Check that all members have the same state, by comparing hashes. Hashing briefly pauses each
+    /// state machine
     CheckHash,
     /// Spread the leaders of several groups evenly over their members
     Rebalance {
@@ -169,10 +170,10 @@ pub(crate) enum Command {
     /// Force a new configuration after permanent quorum loss. Unsafe: committed writes may be lost
     #[command(long_about = RESET_PEERS)]
     ResetPeers {
-        /// The new voters; usually only the survivor
+        /// The new voters; usually only the surviving node
         #[arg(value_parser = parse_peers)]
         voters: Configuration,
-        /// Skip the confirmation
+        /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
     },
@@ -239,8 +240,8 @@ Explain why the leader changed, or why there is no leader
   jraft-admin counter $PEERS why --since 12h      all changes in the last 12 hours
 
 If the group has no leader now, that is explained first. Each explanation gives the cause, the
-records that support it, and the section of docs/operations.md with the remedy. Times are UTC,
-converted to this machine's clock.
+records that support it, and the section of docs/operations.md with the remedy. Times are in UTC.
+They are corrected for the offset between each member's clock and this machine's.
 
 The command queries the flight recorder of every member, which holds its last 1024 events about
 leaders, membership and disks. A restart clears a member's recorder, but the records of the other
@@ -249,7 +250,7 @@ members may suffice.
 Exit status:
   0  the cause was found
   1  a member returned no records, so there may be another cause
-  3  a cause is unknown";
+  3  the cause of at least one event could not be determined";
 
 const TOP: &str = "\
 Show replication lag and latencies of all members, refreshed every second

@@ -19,7 +19,8 @@ pub fn in_millis(duration: Duration) -> u64 {
 }
 
 /// A node's status, health and metrics, as returned by [`Node::report`](crate::Node::report).
-// Reports are exchanged between library versions, so give each new field `#[serde(default)]`.
+// Nodes and tools of different library versions exchange reports, so give each new field
+// `#[serde(default)]`.
 #[non_exhaustive]
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct NodeReport {
@@ -39,11 +40,13 @@ pub struct NodeReport {
     pub leader_last_contact_ms: Option<u64>,
     /// The number of leader changes that this node has observed.
     pub leader_changes: u64,
-    /// The number of additional voter failures that the quorum survives. Set only on the leader.
+    /// The number of additional voters that can fail before the group loses its quorum. Set only on
+    /// the leader.
     pub failure_tolerance: Option<u64>,
     /// Problems that need the operator's attention.
     pub warnings: Vec<String>,
-    /// Describes a mismatch found by the log or state hash check. Set only on the leader.
+    /// A description of the mismatch, if the leader found that a member's applied entries or state
+    /// have a different hash. Set only on the leader.
     pub state_divergence: Option<String>,
     /// The readiness checks. The node is ready if none of them reports a problem.
     pub checks: Vec<Check>,
@@ -116,7 +119,8 @@ impl Check {
 
 /// Log, snapshot and disk metrics of a node.
 ///
-/// Groups that share a log engine also share `written_entries` and the fields after it.
+/// `written_entries` and the fields after it are measured per log engine. If several groups share
+/// an engine, these fields cover all of them.
 #[non_exhaustive]
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -143,7 +147,8 @@ pub struct LogReport {
     pub memory_bytes: u64,
     /// The estimated size of the entries on disk.
     pub disk_bytes: u64,
-    /// The age of the oldest entry. Recovered entries count as written at startup.
+    /// The age of the oldest entry in the log. For entries recovered from disk, the age is measured
+    /// from startup.
     pub oldest_entry_age_ms: u64,
     /// The number of entries written.
     pub written_entries: u64,
@@ -153,7 +158,8 @@ pub struct LogReport {
     pub fsync: HistogramSnapshot,
     /// The latency of persisting the term and vote.
     pub meta_fsync: HistogramSnapshot,
-    /// The age of the oldest write in flight. A stalled disk is visible here, but in no histogram.
+    /// The age of the oldest write in flight. This reveals a stalled disk, which the histograms do
+    /// not, because they record only completed writes.
     pub disk_stall_ms: u64,
 }
 
@@ -244,11 +250,11 @@ pub enum ReplicationState {
     Probe,
     /// Streaming entries.
     Replicate,
-    /// The entries that the member needs are compacted.
+    /// The member needs a snapshot, because the entries that it lacks have been compacted.
     NeedsSnapshot,
     /// The member is installing a snapshot.
     InstallingSnapshot,
-    /// A state introduced by a later version.
+    /// A state that this version of the library does not know, reported by a newer node.
     #[default]
     #[serde(other)]
     Unknown,

@@ -55,6 +55,7 @@ fn indexes_advance_by_one_per_task() {
         assert_eq!(indexes(leader), [1; 3]);
         cluster.commit(0..10).await;
         assert_eq!(indexes(leader), [11; 3]);
+        // Submit the command that `commit(10..11)` would, but as a task without a callback.
         leader.apply(Task::new("hello10")).unwrap();
         cluster.commit(11..12).await;
         cluster.wait_for_commands(12).await;
@@ -111,7 +112,8 @@ fn node_without_configuration_saves_no_snapshot() {
     });
 }
 
-/// Restores a wiped follower from a snapshot of 200 commands. Returns how long that took.
+/// Wipes a follower's disk and restores the follower from a snapshot of 200 commands, transferred
+/// at `bytes_per_sec` (0 is unlimited). Returns how long the restore took.
 async fn restore_wiped_follower(bytes_per_sec: u64) -> Duration {
     let mut cluster =
         Cluster::start(|options| options.raft.snapshot_bytes_per_sec = bytes_per_sec).await;
@@ -132,7 +134,7 @@ async fn restore_wiped_follower(bytes_per_sec: u64) -> Duration {
 #[test]
 fn wiped_follower_installs_snapshot_at_throttled_rate() {
     assert!(in_virtual_time(restore_wiped_follower(0)) < Duration::from_secs(3));
-    // The snapshot has 1,689 bytes.
+    // The snapshot has 1,689 bytes, which take about 17 s at 100 bytes per second.
     let throttled = in_virtual_time(restore_wiped_follower(100));
     assert!((16..20).contains(&throttled.as_secs()), "{throttled:?}");
 }
@@ -166,7 +168,8 @@ fn failed_meta_write_denies_vote_and_reports_once() {
     });
 }
 
-/// Returns the request's name and, except for TimeoutNow, a healthy follower's response.
+/// Returns a name for the type of `request`, and the response of a healthy follower. There is no
+/// response for TimeoutNow.
 fn follower_response(request: &RaftRequest) -> (&'static str, Option<RpcResult>) {
     let report = Default::default();
     match request {
@@ -335,11 +338,12 @@ mod snapshot_download {
     use crate::support::follower::{Follower, install_success};
     use crate::support::scripted_transport::{RemoteSnapshot, not_connected};
 
-    /// The file, offset and count of a GetFile request, and its time in milliseconds.
+    /// The file name, offset and byte count of a GetFile request, and the milliseconds since the
+    /// download started.
     type LoggedRequest = (String, u64, u64, u128);
 
-    /// Installs a snapshot with a file of 2,500 bytes. `should_fail` selects, by position, the
-    /// GetFile requests that fail with `EIO`.
+    /// Installs a snapshot with a file of 2,500 bytes. A GetFile request fails with `EIO` if
+    /// `should_fail` returns `true` for its sequence number, counted from 0.
     async fn download(
         follower: &Follower,
         should_fail: fn(usize) -> bool,

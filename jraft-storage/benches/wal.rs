@@ -1,7 +1,8 @@
 //! Compares the WAL with a plain preallocated file that receives the same bytes, appending and
 //! syncing batches of 1, 32 and 256 entries.
 //!
-//! It measures recycled segments, as after compaction, and then new segments, as on a new node.
+//! It measures writes to recycled segments, which a node uses once it has compacted its log, and
+//! then writes to new segments, which a new node uses.
 //!
 //! Run `cargo bench -p jraft-storage [-- DIR SECONDS]`, where `SECONDS` is the time per case.
 
@@ -21,6 +22,9 @@ use jraft_spi::storage::{Durable, LogEngine, LogStorage, ReadLimit};
 use jraft_storage::{Disk, DiskFile, RealDisk, WalEngine, WalOptions};
 
 const SEGMENT_BYTES: u64 = 64 << 20;
+/// The bytes that the WAL adds to each entry: a record header and a checksum.
+const RECORD_OVERHEAD: usize = 36;
+const BATCH_HEADER_BYTES: usize = 48;
 
 struct Wal {
     engine: WalEngine,
@@ -58,10 +62,11 @@ fn bench_recycled_segments(dir: &Path, window: Duration) {
     for bytes in [16, 256, 4096] {
         for batch in [1, 32, 256] {
             let mut wal = Wal::open(&dir.join(format!("wal-{bytes}-{batch}")), true);
-            let mut baseline = PlainFile::open(&dir.join("plain"), batch * (bytes + 36) + 48);
+            let mut baseline = PlainFile::open(&dir.join("plain"), encoded_size(batch, bytes));
             wal.warm_up();
             let payload = payload(bytes);
-            // Alternate, so that variations in disk speed affect both equally.
+            // Alternate between the WAL and the baseline, so that variations in disk speed affect
+            // both equally.
             let (mut wal_samples, mut plain_samples) = (Vec::new(), Vec::new());
             for _ in 0..6 {
                 measure(window / 6, &mut wal_samples, || wal.run_round(batch as u64, &payload));
@@ -73,8 +78,8 @@ fn bench_recycled_segments(dir: &Path, window: Duration) {
     }
 }
 
-/// Measures a new log without compaction. Rounds are not interleaved with the baseline, because the
-/// worker would preallocate segments in the gaps.
+/// Measures a new log without compaction. Rounds are not interleaved with those of the baseline:
+/// the WAL's background file worker would use that time to preallocate segments, hiding their cost.
 fn bench_new_segments(dir: &Path, window: Duration) {
     print_header("new segments");
     for bytes in [16, 256, 4096] {
@@ -86,15 +91,20 @@ fn bench_new_segments(dir: &Path, window: Duration) {
                 let mut wal = Wal::open(&path, true);
                 wal.compacts = false;
                 measure(window, &mut wal_samples, || wal.run_round(batch as u64, &payload));
-                // Stop the file worker before measuring the baseline.
+                // Stop the WAL's file worker before measuring the baseline.
                 drop(wal);
                 std::fs::remove_dir_all(path).unwrap();
-                let mut baseline = PlainFile::open(&dir.join("plain"), batch * (bytes + 36) + 48);
+                let mut baseline = PlainFile::open(&dir.join("plain"), encoded_size(batch, bytes));
                 measure(window, &mut plain_samples, || baseline.run_round());
             }
             print_row(bytes, batch, wal_samples, plain_samples);
         }
     }
+}
+
+/// Returns the number of bytes that the WAL writes for one batch.
+const fn encoded_size(entries: usize, payload_bytes: usize) -> usize {
+    BATCH_HEADER_BYTES + entries * (payload_bytes + RECORD_OVERHEAD)
 }
 
 fn print_header(label: &str) {
@@ -201,7 +211,8 @@ impl Wal {
         }
     }
 
-    /// Creates segments to recycle, so that zero-filling is excluded, as it is for the baseline.
+    /// Writes and compacts enough entries to leave segments for recycling. The measurement then
+    /// excludes the time to zero-fill new files, as the baseline's does.
     fn warm_up(&mut self) {
         let payload = payload(4096);
         for _ in 0..200 {
@@ -218,7 +229,7 @@ impl Wal {
     fn run_round(&mut self, count: u64, payload: &Bytes) {
         let batch = self.batch(count, payload);
         self.storage.append(&batch).unwrap();
-        let retained_entries = (48 << 20) / (payload.len() as u64 + 36);
+        let retained_entries = (48 << 20) / (payload.len() + RECORD_OVERHEAD) as u64;
         if self.compacts && self.next - self.first_index > 2 * retained_entries {
             self.first_index = self.next - retained_entries;
             self.storage.truncate_prefix(LogIndex(self.first_index)).unwrap();
@@ -248,7 +259,7 @@ impl PlainFile {
     }
 }
 
-/// A minimal clock and thread spawner for the file worker.
+/// A minimal clock and thread spawner for the WAL's background file worker.
 #[derive(Clone, Copy)]
 struct ThreadEnv(Instant);
 

@@ -35,7 +35,8 @@ pub trait Disk: Send + Sync + 'static {
     ///
     /// Returns [`io::ErrorKind::StorageFull`] if the disk is full, or any other I/O error.
     fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>>;
-    /// Atomically renames a file, replacing any file at `to`, or a directory with its contents.
+    /// Atomically renames a file, replacing any file at `to`. Can also rename a directory, together
+    /// with its contents.
     ///
     /// # Errors
     ///
@@ -196,7 +197,8 @@ impl Disk for RealDisk {
         // A file that cannot be opened can still be removed.
         let file = is_file.then(|| OpenOptions::new().write(true).open(path).ok()).flatten();
         std::fs::remove_file(path)?;
-        // Check the link count after unlinking, when no new hard link can be created.
+        // Check the link count only after unlinking: the path is gone by then, so no hard link can
+        // be added after the check.
         let file = file.filter(|file| file.metadata().is_ok_and(|metadata| metadata.nlink() == 0));
         Ok(file.map(|file| -> Arc<dyn DiskFile> { Arc::new(file) }))
     }
@@ -286,9 +288,10 @@ struct RealLock {
 }
 
 impl DiskLock for RealLock {
-    /// Compares the inode numbers, and also checks the link count, because inode numbers are not
-    /// stable on some file systems. Errors other than `NotFound` are inconclusive and yield
-    /// `false`.
+    /// The lock file counts as removed if its path is gone, or if the path has a different inode
+    /// number and the locked file has no links left. The inode number alone is not enough, because
+    /// it is not stable on some file systems. Errors other than `NotFound` are inconclusive and
+    /// yield `false`.
     fn is_removed(&self) -> bool {
         match (std::fs::metadata(&self.path), self.file.metadata()) {
             (Err(error), _) => error.kind() == io::ErrorKind::NotFound,
@@ -332,7 +335,8 @@ fn lock_file(path: &Path) -> Result<RealLock, StorageError> {
         }
         Err(TryLockError::Error(error)) => return Err(to_error(error)),
     }
-    // The content is only diagnostic. Ignore errors, so that a node can start on a full disk.
+    // The process ID in the file is used only in error messages. Ignore write errors, so that a
+    // node can start on a full disk.
     let _ = file.set_len(0).and_then(|()| (&file).write_all(process_label().as_bytes()));
     Ok(RealLock { file, path: path.to_owned() })
 }
@@ -350,8 +354,8 @@ fn holder(file: &File) -> String {
     }
 }
 
-/// Advice for the case that the lock holder has this process's ID. The holder could also be a
-/// process with the same ID in another container.
+/// Advice for the case that the lock holder has this process's ID. The message does not claim that
+/// the holder is this process, because a process in another container can have the same ID.
 const SAME_PROCESS_HINT: &str = "Each node needs its own directory. A dropped node holds the lock until it has shut down, \
  so wait for `shutdown`";
 
@@ -395,13 +399,15 @@ fn is_full(error: &io::Error) -> bool {
 /// Creates a directory and any missing parents, and persists their entries.
 ///
 /// Each level is persisted before the next is created. If the process is killed, only the deepest
-/// directory can be unsynced, and the next call fsyncs its parent.
+/// existing directory may not be durable yet. Every call therefore starts by fsyncing the parent of
+/// the deepest existing directory.
 pub(crate) fn create_dir_durable(disk: &dyn Disk, dir: &Path) -> Result<(), StorageError> {
     let mut missing = Vec::new();
     for level in dir.ancestors().filter(|level| !level.as_os_str().is_empty()) {
         if disk.exists(level).context("stat", level)? {
             match disk.sync_dir(parent_dir(level)) {
-                // The parent is not readable, so another user created this directory.
+                // This process cannot read the parent, so it assumes that another user created
+                // `level`, and that there is no interrupted creation to complete.
                 Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
                 result => result.context("fsync", parent_dir(level))?,
             }

@@ -1,11 +1,13 @@
-//! Runs the `shuttle` concurrency tests of `jraft-core`.
+//! Runs the concurrency tests of `jraft-core` under `shuttle`, which explores thread interleavings.
 //!
-//! Their feature replaces real threads, so they need a separate Cargo build.
+//! The `shuttle` feature replaces real threads with simulated ones, so these tests need a separate
+//! Cargo build.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 use jraft_tests::programs::cargo;
 
-/// The minimum number of tests. Fewer indicate that the filter no longer matches.
+/// The minimum number of tests that must run. A lower count means that the name filter `threads::`
+/// no longer matches them all.
 const MIN_TESTS: usize = 16;
 
 /// Parses the count from `test result: ok. 12 passed; ..`.

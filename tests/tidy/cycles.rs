@@ -1,8 +1,8 @@
 //! Checks that there are no import cycles between the files of a package.
 //!
 //! `mod.rs` may import its children. A child may import items defined in `mod.rs`, unless `mod.rs`
-//! imports that child. An item that `mod.rs` re-exports counts as an import from the file that
-//! defines it.
+//! imports that child. Importing an item that `mod.rs` re-exports counts as importing it from the
+//! file that defines it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -26,7 +26,7 @@ fn imports(files: &[Source], dir: &str) -> Imports {
     let files = files.filter_map(|file| Some((file.path.strip_prefix(dir)?, file)));
     let modules: BTreeMap<String, &Source> =
         files.map(|(name, file)| (module_path(name), file)).collect();
-    // The origin of each re-exported name.
+    // Maps the path of each re-export to the path that it refers to.
     let mut reexports = BTreeMap::new();
     for (module, file) in &modules {
         for (path, is_public) in file.imports() {
@@ -60,8 +60,8 @@ fn module_path(name: &str) -> String {
 /// unchanged.
 fn resolve(module: &str, path: &str, modules: &BTreeMap<String, &Source>) -> String {
     let (mut from, mut rest) = (module, path);
-    while let Some(parent) = rest.strip_prefix("super::") {
-        (from, rest) = (from.rsplit_once("::").map_or("", |(parent, _)| parent), parent);
+    while let Some(remainder) = rest.strip_prefix("super::") {
+        (from, rest) = (from.rsplit_once("::").map_or("", |(parent, _)| parent), remainder);
     }
     rest = rest.strip_prefix("self::").unwrap_or(rest);
     let child = format!("{module}::{}", rest.split("::").next().unwrap_or_default());
@@ -71,7 +71,7 @@ fn resolve(module: &str, path: &str, modules: &BTreeMap<String, &Source>) -> Str
     path.to_owned()
 }
 
-/// Returns the innermost module of `path`.
+/// Returns the longest prefix of `path` that is one of `modules`.
 fn owner(path: &str, modules: &BTreeMap<String, &Source>) -> Option<String> {
     let mut path = path;
     while !modules.contains_key(path) {
@@ -86,13 +86,13 @@ fn inline_paths(file: &Source) -> Vec<String> {
     let code = file.non_test_code();
     let starts = words(code).filter(|(offset, word)| {
         ["crate", "self", "super"].contains(word) && !code[..*offset].ends_with("::")
-            // A visibility is not an import.
+            // `pub(in crate::a)` restricts visibility and imports nothing.
             && !code[..*offset].ends_with("pub(in ")
     });
     let is_path_char = |char: char| char.is_alphanumeric() || char == '_' || char == ':';
     let paths = starts
         .map(|(offset, _)| code[offset..].split(|char| !is_path_char(char)).next().unwrap_or(""));
-    // The names in `use a::{..}` are handled as imports.
+    // A path that ends with `::` is the start of `use a::{..}`, which `Source::imports` handles.
     paths.filter(|path| path.contains("::") && !path.ends_with("::")).map(str::to_owned).collect()
 }
 

@@ -1,5 +1,5 @@
-//! A minimal Rust scanner for the checks. It blanks comments and literals, and extracts imports,
-//! functions and public signatures.
+//! A minimal Rust scanner for the source checks. It replaces comments and literals with spaces, and
+//! extracts imports, functions and public signatures.
 
 use std::fs;
 use std::path::PathBuf;
@@ -15,8 +15,8 @@ pub(crate) struct Source {
     pub(crate) text: String,
     /// The Rust source with comments and literals replaced by spaces. Line numbers are preserved.
     pub(crate) code: String,
-    /// The byte offset of each line.
-    lines: Vec<usize>,
+    /// The byte offset at which each line starts.
+    line_starts: Vec<usize>,
     functions: OnceLock<Vec<Function>>,
 }
 
@@ -38,7 +38,7 @@ impl Source {
             path: path.to_owned(),
             text: text.to_owned(),
             code,
-            lines: std::iter::once(0).chain(next_starts).collect(),
+            line_starts: std::iter::once(0).chain(next_starts).collect(),
             functions: OnceLock::new(),
         }
     }
@@ -139,7 +139,7 @@ impl Source {
             let end = match kind {
                 "trait" | "enum" => body_end(code.as_bytes(), offset).map(|end| end - offset),
                 "use" => rest.find(';'),
-                // Tuple fields are private by default, and `pub` fields are matched separately.
+                // End before the fields. Those that are `pub` are found as signatures of their own.
                 "struct" => rest.find(['{', ';', '(']),
                 "fn" | "const" | "async" | "type" | "static" | "mod" => rest.find(['{', ';']),
                 _ => rest.find('\n'),
@@ -151,12 +151,14 @@ impl Source {
 
     /// Returns the 1-based number of the line that contains byte `offset`.
     pub(crate) fn line_number(&self, offset: usize) -> usize {
-        self.lines.partition_point(|&start| start <= offset)
+        self.line_starts.partition_point(|&start| start <= offset)
     }
 
     fn has_test_attribute(&self, line: usize) -> bool {
-        let before =
-            self.lines[..line].windows(2).rev().map(|bounds| &self.code[bounds[0]..bounds[1]]);
+        let before = self.line_starts[..line]
+            .windows(2)
+            .rev()
+            .map(|bounds| &self.code[bounds[0]..bounds[1]]);
         let mut attributes = before.take_while(|line| {
             let line = line.trim();
             line.starts_with("#[") || line.is_empty() || line.starts_with("//")
@@ -211,13 +213,16 @@ pub(crate) fn has_word(text: &str, word: &str) -> bool {
     words(text).any(|(_, candidate)| candidate == word)
 }
 
+/// Returns whether `statement` is a re-export, and the text after `use`. Returns `None` if it is
+/// not a `use` declaration.
 fn use_tree(statement: &str) -> Option<(bool, &str)> {
-    // Any preceding text in the statement ends with a brace or an attribute.
+    // Statements are split at `;`, so the text before `use` can be the end of a block, an attribute
+    // or a visibility.
     let offset = words(statement).find(|(_, word)| *word == "use")?.0;
     let before = statement[..offset].trim_end();
     let is_statement_start =
         before.is_empty() || before.ends_with(['}', '{', ']', ')']) || before.ends_with("pub");
-    // `pub`, or a restricted visibility such as `pub(crate)`.
+    // A declaration is public if it has `pub`, or a restricted visibility such as `pub(crate)`.
     let is_public = before.ends_with("pub") || before.ends_with(')');
     is_statement_start.then(|| (is_public, statement[offset + 3..].trim()))
 }
@@ -337,7 +342,8 @@ fn end_of_raw(bytes: &[u8], from: usize) -> usize {
     offset.map_or(bytes.len(), |offset| content_start + offset + end.len())
 }
 
-/// Returns the end of a character literal. A lifetime is not skipped.
+/// Returns the end of the character literal at `from`, or `from` itself if the quote starts a
+/// lifetime.
 fn end_of_char(text: &str, from: usize) -> usize {
     let bytes = text.as_bytes();
     if bytes.get(from + 1) == Some(&b'\\') {

@@ -14,7 +14,7 @@ impl<A: App> AppHandle<A> {
     ///
     /// The state includes every command acknowledged before the call. The read uses
     /// [`Node::read_index`](crate::Node::read_index) and does not write to the log. Keep `f` short,
-    /// because it blocks commands.
+    /// because no command can be applied while it runs.
     ///
     /// ```
     #[doc = include_str!("example.txt")]
@@ -93,8 +93,8 @@ impl<A: App> AppHandle<A> {
 
     /// Runs `f` on this node's current state, which may be stale.
     ///
-    /// Contacts no other member. If commands are being applied, waits for them without blocking the
-    /// thread.
+    /// Contacts no other member. If the state machine is applying commands, the read waits for it
+    /// to finish, without blocking the calling thread.
     ///
     /// ```
     #[doc = include_str!("example.txt")]
@@ -119,8 +119,8 @@ impl<A: App> AppHandle<A> {
         self.read_applied(LogIndex::ZERO, f).await
     }
 
-    /// Runs `f` on the calling thread if the state is not locked. Otherwise runs it on the FSM
-    /// worker, which is allowed to block.
+    /// Runs `f` on the calling thread if the state is not locked. Otherwise runs `f` on the state
+    /// machine's worker, which may block until the lock is free.
     async fn read_applied<T: Send + 'static>(
         &self,
         index: LogIndex,

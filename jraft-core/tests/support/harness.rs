@@ -63,9 +63,10 @@ pub(crate) fn in_real_time<T>(test: impl Future<Output = T>) -> T {
 fn run<T>(is_paused: bool, test: impl Future<Output = T>) -> T {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let executor = builder.enable_time().start_paused(is_paused).build().unwrap();
-    let (_running, test_end) = mpsc::channel::<()>();
+    let (_dropped_at_test_end, test_end) = mpsc::channel::<()>();
     let (watchdog_tx, watchdog_rx) = oneshot::channel();
-    // A real-time watchdog, because virtual time never reaches the timeout while a task spins.
+    // This watchdog uses real time. If a task is always runnable, virtual time never advances, so
+    // the timeout below would never expire.
     std::thread::spawn(move || watchdog_tx.send(test_end.recv_timeout(TEST_TIMEOUT * 2)));
     let result = executor.block_on(async {
         tokio::select! {
@@ -88,7 +89,8 @@ pub(crate) fn runtime_with_log(log: slog::Logger) -> Runtime {
     let builder = CLOCK.with_borrow_mut(|clock| {
         match clock.as_mut().expect("must be called inside `in_virtual_time` or `in_real_time`") {
             TestClock::Virtual(env, seeds) => {
-                // Like separate processes, two runtimes generate different random numbers.
+                // Give each runtime its own seed, so that runtimes generate different random
+                // numbers, as separate processes would.
                 let rng = Arc::new(SeededRng::new(seeds()));
                 Runtime::builder().env(Env::new(env.clock.clone(), rng, env.spawn.clone(), log))
             }
@@ -98,7 +100,8 @@ pub(crate) fn runtime_with_log(log: slog::Logger) -> Runtime {
     builder.build().unwrap()
 }
 
-/// Creates a runtime on virtual time whose state machines and disks may call [`block`].
+/// Creates a runtime on virtual time whose state machines and disks may simulate a blocking call
+/// with [`block`].
 pub(crate) fn blocking_runtime() -> Runtime {
     blocking_runtime_with_log(discard_logger())
 }

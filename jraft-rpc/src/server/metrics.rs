@@ -1,4 +1,4 @@
-//! The metrics of a port.
+//! The metrics of a listening port.
 
 use std::io;
 
@@ -8,8 +8,8 @@ use jraft_spi::stats::{BadRequests, Connections, PortStats};
 use super::slots::ConnectionKind;
 use crate::bolt::FrameError;
 
-/// Counters of a port. They are updated per socket operation and per rejection, so a successful
-/// request adds no overhead.
+/// Counters of a listening port. They are updated once per socket read or write and once per
+/// rejected request. There is no per-request update for successful requests.
 #[derive(Debug, Default)]
 pub(crate) struct PortMetrics {
     pub(super) received_bytes: Counter,
@@ -18,7 +18,7 @@ pub(crate) struct PortMetrics {
     bad_requests: [Counter; 6],
 }
 
-/// The reason that the transport rejected a request or frame.
+/// The reason why the transport rejected a request or frame. [`BadRequests`] describes each case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum BadRequest {
     Malformed,

@@ -28,6 +28,7 @@ pub struct UnreliableNet {
 
 #[derive(Default)]
 pub struct NetState {
+    /// The time of each connection attempt, relative to the first.
     attempts: Vec<Duration>,
     first_attempt_at: Option<Instant>,
     pub should_hang: bool,
@@ -108,7 +109,8 @@ impl ClientFixture {
         Box::pin(async move { result.await.map(drop) })
     }
 
-    /// Asserts the delays between the first connection attempts, allowing for 25% jitter.
+    /// Asserts that the delays between consecutive connection attempts start with `expected_ms`.
+    /// Each delay may be up to 25% longer because of jitter.
     pub fn assert_retry_delays(&self, expected_ms: &[u128]) {
         let attempts = self.attempts_ms();
         assert!(attempts.len() > expected_ms.len(), "{attempts:?}");
@@ -157,7 +159,7 @@ impl MockServer {
         }
     }
 
-    /// Acknowledges a bolt heartbeat.
+    /// Acknowledges a heartbeat frame of the Bolt protocol (not a Raft heartbeat).
     pub async fn ack(&mut self, id: i32) {
         self.send(&encode(Frame::HeartbeatAck { id })).await;
     }
@@ -176,7 +178,8 @@ impl MockServer {
         self.send(&out).await;
     }
 
-    /// Sends the successful response to a ping.
+    /// Sends the successful response to a ping: an `ErrorResponse` whose error code is 0, which
+    /// protobuf encodes as `[8, 0]`.
     pub async fn pong(&mut self, id: i32) {
         self.send(&encode(success_frame(id, Class::ErrorResponse.name(), &[8, 0]))).await;
     }
@@ -189,7 +192,8 @@ pub fn success_frame(id: i32, class: &'static str, content: &[u8]) -> Frame {
     Frame::Response(ResponseFrame { id, codec: 1, status, class, header, content })
 }
 
-/// Reads tokio's clock, which the lints forbid elsewhere.
+/// Provides `Instant::now` under another name, because the project's lints forbid calling it
+/// directly.
 pub trait TestNow {
     fn test_now() -> Self;
 }

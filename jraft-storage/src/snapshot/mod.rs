@@ -1,10 +1,10 @@
 //! Stores each snapshot as a directory. Corresponds to SOFAJRaft's `LocalSnapshotStorage`.
 //!
 //! ```text
-//! snapshot_<index>/  a published snapshot: its files and the table __raft_snapshot_meta
+//! snapshot_<index>/  a published snapshot: its files, listed in __raft_snapshot_meta
 //! temp/              the draft that is being written
 //! fetched/           a resumable download from the leader
-//! installing         index of a snapshot from the leader, until the log is consistent with it
+//! installing         marker with the index of an installed snapshot; removed once the log matches
 //! damaged_<index>/   a quarantined corrupt snapshot
 //! ```
 //!
@@ -54,7 +54,8 @@ pub struct FileSnapshotStorage {
     readers: BTreeMap<LogIndex, Weak<FileSnapshot>>,
     /// Directory of the current draft.
     draft: PathBuf,
-    /// Table of the current draft, which the draft sets when it is sealed.
+    /// The metadata and file list of the current draft. The draft stores them here when it is
+    /// sealed.
     sealed: Arc<OnceLock<SnapshotTable>>,
 }
 
@@ -87,12 +88,13 @@ impl FileSnapshotStorage {
         snapshot
     }
 
-    /// Persists whether the snapshot at `index` was installed from a leader, for use after a
-    /// restart.
+    /// Persists whether the snapshot at `index` was installed from a leader, so that an interrupted
+    /// installation can be completed after a restart.
     fn update_install_marker(&self, index: LogIndex, installed: bool) -> Result<(), StorageError> {
         match self.root.read_install_marker()? {
             _ if installed => self.root.write_install_marker(index),
-            // The marker is stale, left by a failed installation at the same index.
+            // This snapshot was saved locally. The marker was left by a failed installation of a
+            // snapshot with the same index.
             Some(marker_index) if marker_index == index => self.root.clear_install_marker(),
             _ => Ok(()),
         }

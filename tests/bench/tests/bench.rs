@@ -1,4 +1,5 @@
-//! Tests that the leader reports a measurement and that all members apply its proposals in order.
+//! Tests of the `jraft-bench` program: the leader prints a measurement, and all members apply the
+//! leader's proposals in order.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -117,6 +118,8 @@ fn check_benchmark(sync: &str, apply: &str, payload: &str) {
             .all(|process| process.progress().last().is_some_and(|applied| *applied > 0))
     );
 
+    // The leader prints one line with the measurement, and each process prints one with its digest
+    // (the checksum of the payloads that it applied) when it exits.
     let (last, load): (Vec<_>, Vec<_>) =
         lines.into_iter().partition(|line| line.get("digest").is_some());
     assert_eq!((load.len(), last.len()), (1, 3), "{load:?} {last:?}");
@@ -128,8 +131,8 @@ fn check_benchmark(sync: &str, apply: &str, payload: &str) {
     }
     assert_eq!(load["fsyncs"].as_u64().unwrap() > 0, sync == "true", "{load}");
     assert_eq!(load["failed"], 0, "{load}");
-    // A follower that exits before the next heartbeat has applied less than the leader, so compare
-    // each digest with the submitted prefix.
+    // A follower that exits before the next heartbeat has applied fewer entries than the leader, so
+    // the digests may differ. Compare each with the expected digest for its own applied count.
     for line in &last {
         let applied = line["applied"].as_u64().unwrap();
         assert!(applied > 0, "{line}");
@@ -139,8 +142,8 @@ fn check_benchmark(sync: &str, apply: &str, payload: &str) {
     assert!(max.unwrap() >= load["ops_per_s"].as_u64().unwrap(), "{load} {last:?}");
 }
 
-/// A rate-limited single-node group snapshots every second. After a restart without load, it has
-/// the same digest.
+/// Runs a single-node group under a rate-limited load, with a snapshot every second. After a
+/// restart without load, the node must report the same digest.
 #[test]
 #[ignore = "takes several seconds"]
 fn digest_resumes_from_snapshot() {
@@ -154,7 +157,7 @@ fn digest_resumes_from_snapshot() {
     };
     let mut first = Process::start(dir.path(), &me, &me, &extra_args("3"));
     wait_until("the leader prints its report", || !first.json_lines().is_empty());
-    // The last proposals may still be in flight.
+    // The last proposals may still be in flight, so wait for two equal progress counts.
     wait_until("all entries are applied", || {
         first.progress().rchunks(2).next().is_some_and(|last| last[0] == last[1])
     });
@@ -180,11 +183,11 @@ fn digest_resumes_from_snapshot() {
     assert_eq!(restarted.wait_for_exit(), std::slice::from_ref(last));
 }
 
-/// Returns the digest of the first `payloads` payloads. Each is its big-endian sequence number,
-/// truncated or zero-padded.
-fn expected_digest(payloads: u64, length: usize) -> String {
+/// Returns the digest of the first `count` payloads. Each payload is its big-endian sequence
+/// number, truncated or zero-padded to `length` bytes.
+fn expected_digest(count: u64, length: usize) -> String {
     let mut digest = crc32fast::Hasher::new();
-    for number in 1..=payloads {
+    for number in 1..=count {
         let mut payload = number.to_be_bytes().to_vec();
         payload.resize(length, 0);
         digest.update(&payload);

@@ -1,10 +1,11 @@
-# Opens 1,100 idle connections to each member.
+# Opens more idle connections to each member than its default `max_connections` (1,024) allows.
 #
 #   idle-clients [CONNECTIONS]      per member; default: 1100
 #
-# Passes if a new client is served within 5 s, both before and after the leader is killed, the
-# restarted leader catches up within 15 s, no acknowledged write is lost, and no write is applied
-# twice.
+# Passes if:
+# - a new client is served within 5 s, both before and after the leader is killed;
+# - the killed leader catches up within 15 s of its restart;
+# - no acknowledged write is lost, and no write is applied twice.
 
 connections=${1:-1100}
 begin_case "$connections idle connections to each member"

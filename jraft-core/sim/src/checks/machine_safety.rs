@@ -1,7 +1,9 @@
-//! I-5: all state machines apply the same entries in order, without gaps, and once per process.
+//! Invariant I-5: all state machines apply the same entries in order and without gaps, and apply
+//! each entry at most once between restarts.
 //!
-//! Only user entries are applied, and the check does not know which entries those are. An entry
-//! therefore counts as skipped if any other node applies it, earlier or later.
+//! State machines receive only user entries, so a gap in the applied indexes is not always an
+//! error. The check does not know the type of an entry. It therefore reports that a node skipped an
+//! entry only if another node applies that entry, whether earlier or later.
 
 use super::facts::Facts;
 use super::record::Fingerprint;
@@ -24,6 +26,7 @@ impl Check for MachineSafety {
             return Err(format!("I-5: node {node} applied a different entry {id} than others"));
         }
         check_no_gap(*node, fingerprint, facts)?;
+        // An entry has a recorded fingerprint once some node has applied it.
         if entry.fingerprint.is_some() {
             if entry.state == *state {
                 return Ok(());
@@ -32,6 +35,7 @@ impl Check for MachineSafety {
                 "I-5: the state of node {node} after {id} differs from that of others"
             ));
         }
+        // This is the first node to apply the entry, so no node may have passed its index.
         match facts.nodes.iter().position(|other| other.applied >= id.index) {
             Some(other) => {
                 Err(format!("I-5: node {node} applied {id}, which node {other} skipped"))

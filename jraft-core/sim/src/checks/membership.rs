@@ -1,5 +1,5 @@
-//! I-18: a node uses the newest configuration in its log, committed or not. If the log has none, it
-//! uses its initial configuration.
+//! Invariant I-18: a node uses the newest configuration in its log, committed or not. If the log
+//! contains no configuration, the node uses the initial one.
 
 use jraft_core::members::ConfigurationEntry;
 use jraft_core::storage::LogId;
@@ -37,15 +37,20 @@ impl Check for Membership {
 
 fn check_uses_newest(node: usize, view: &dyn NodeView, facts: &Facts) -> Verdict {
     let (current, newest) = (view.conf(), facts.newest_conf(view, view.last_log().index));
-    let is_new = current.id.index > view.snapshot().index
+    // `facts` is updated after the checks, so it may not have recorded the node's newest
+    // configuration entry yet.
+    let is_unrecorded = current.id.index > view.snapshot().index
         && current.id.index > newest.id.index
         && view.term_at(current.id.index) == Some(current.id.term);
-    // A node outside the initial configuration has none until it is added.
+    // A node that is not a member of the initial configuration starts with an empty one, and keeps
+    // it until the node is added to the group.
     let is_unconfigured = newest.id == LogId::NONE
         && current.conf.is_empty()
         && !newest.conf.contains(&facts.peers[node])
         && !newest.conf.is_learner(&facts.peers[node]);
-    if is_new || is_unconfigured || current.id.index >= newest.id.index && is_equal(current, newest)
+    if is_unrecorded
+        || is_unconfigured
+        || current.id.index >= newest.id.index && is_equal(current, newest)
     {
         return Ok(());
     }
@@ -60,7 +65,8 @@ fn is_equal(a: &ConfigurationEntry, b: &ConfigurationEntry) -> bool {
     is_same(&a.conf, &b.conf) && is_same(&a.old_conf, &b.old_conf)
 }
 
-/// Formats a configuration as `a:1,b:1 at 7@2`, adding `(old: c:1)` if it is joint.
+/// Formats a configuration as `a:1,b:1 at 7@2` (members, then index and term). For a joint
+/// configuration, `(old: c:1)` follows the members.
 pub(super) fn describe_conf(conf: &ConfigurationEntry) -> String {
     let old_voters =
         if conf.old_conf.is_empty() { String::new() } else { format!(" (old: {})", conf.old_conf) };
@@ -79,8 +85,8 @@ mod tests {
         FakeNode { conf, ..FakeNode::new(Role::Follower, 3, log) }
     }
 
-    /// Returns a group in which entry 2 of term 1 removes node 2. Entry 2 of term 2 is not a
-    /// configuration.
+    /// Returns a group in which the entry with index 2 and term 1 is a joint configuration that
+    /// removes node 2. An entry with index 2 and another term is not a configuration.
     fn world() -> World<Membership> {
         let mut world = World::new(Membership);
         world.inspect(0, &follower(conf(0, 0, &[2, 0, 1], &[]), &[1])).unwrap();

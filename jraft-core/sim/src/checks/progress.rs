@@ -1,13 +1,17 @@
-//! I-27 and I-28: after faults end, entries are committed again and elections terminate.
+//! Invariants I-27 and I-28: after faults end, entries are committed again and elections terminate.
 //!
-//! Faults end in two phases. First they end for a quorum: clients keep working, and the terms of
-//! other nodes are ignored. Once that healthy quorum has a stable leader, no other node may depose
-//! it. Then faults end for all nodes.
+//! Faults end in two phases. In the first, they end only for a quorum of the nodes. Clients keep
+//! submitting commands, and the check ignores the terms of the nodes outside that quorum. Once the
+//! quorum has a stable leader, no other node may depose that leader. In the second phase, faults
+//! end for all nodes.
 //!
-//! No commit is required while the leader has committed its whole log, since clients may be idle,
-//! or while no quorum is running. Committing the first entry (bootstrap) requires all voters. Terms
-//! are counted from the arrival of the last message sent during the faults, because until then that
-//! message can block its connection and partition a node from the leader.
+//! No commit is required while fewer than a quorum of voters are running, or, for the first entry
+//! (bootstrap), fewer than all voters. In the second phase, clients may be idle, so no commit is
+//! required either while the leader has committed its whole log.
+//!
+//! The number of new terms is limited only after the last message sent during the faults has
+//! arrived. Until then, that message can delay later ones on its connection, which separates a node
+//! from the leader and causes legitimate elections.
 
 use jraft_core::PeerId;
 use jraft_core::storage::{LogId, LogIndex, Term};
@@ -21,23 +25,25 @@ const MAX_NEW_TERMS: u64 = 10;
 /// Maximum number of election timeouts until the next commit, if all members have the same
 /// priority.
 const MAX_TIMEOUTS: u64 = 10;
-/// Additional election timeouts that a member with priority 0 waits after all others have had a
-/// chance to campaign.
+/// The number of additional election timeouts for which a member with priority 0 waits before it
+/// campaigns, after all other members have had their chance.
 const PRIORITY_0_TIMEOUTS: usize = 5;
-/// How long a lost snapshot chunk delays an install, in nanoseconds: its request times out after
-/// 10 s and is retried 1 s later, as in SOFAJRaft. The quorum may depend on that install.
+/// How long a lost snapshot chunk delays a snapshot installation, in nanoseconds: the request times
+/// out after 10 s and is retried 1 s later, as in SOFAJRaft. This also delays commits if the
+/// installing node is needed for a quorum.
 const CHUNK_RETRY: u64 = 11_000_000_000;
 
-/// The period since the last commit.
+/// The period during which the check has been waiting for the next commit.
 struct Window {
+    /// The start of the period, in nanoseconds.
     at: u64,
     /// The number of committed entries at the start of the period.
     committed: usize,
-    /// The highest term when the last message from the fault phase arrived.
+    /// The highest term when the last message sent during the faults arrived.
     term: Term,
     /// The healthy quorum, or empty if all nodes are healthy.
     quorum: Vec<usize>,
-    /// The quorum's highest term when it had a stable leader.
+    /// The highest term in the healthy quorum at the time when its leader became stable.
     stable_term: Option<Term>,
     /// Whether a running node has needed entries that the leader has already compacted.
     needs_snapshot: bool,
@@ -59,7 +65,8 @@ impl Window {
         }
     }
 
-    /// Checks that elections terminate (I-28).
+    /// Checks that elections terminate (I-28). `is_quiet` is true once all messages sent during the
+    /// faults have arrived.
     fn check_term(&mut self, node: usize, term: Term, is_quiet: bool) -> Verdict {
         if !self.quorum.is_empty() && !self.quorum.contains(&node) {
             return Ok(());
@@ -148,8 +155,8 @@ fn commit_timeout(facts: &Facts) -> u64 {
     (max_election_timeouts(&facts.peers) * timeout + request) * 1_000_000
 }
 
-/// Returns the maximum number of election timeouts until a healthy quorum commits. Each priority
-/// gets two chances to campaign.
+/// Returns the maximum number of election timeouts until a healthy quorum commits. Each additional
+/// priority level adds two timeouts, so that its members can campaign twice.
 pub fn max_election_timeouts(peers: &[PeerId]) -> u64 {
     let mut priorities: Vec<i32> = peers.iter().map(PeerId::priority).collect();
     priorities.sort_unstable();
@@ -172,11 +179,8 @@ fn describe_nodes(facts: &Facts) -> String {
 }
 
 /// Checks convergence (I-27) at the end of a run, after clients have stopped and nodes have caught
-/// up: there is one leader, and every running node has its term, last entry and commit index.
-///
-/// # Errors
-///
-/// Returns the violation with the state of each node.
+/// up: there is one leader, and every running node has the same term, last entry and commit index
+/// as that leader.
 pub fn check_converged(facts: &Facts) -> Verdict {
     let running_nodes = || facts.nodes.iter().filter(|node| node.up);
     let state =
@@ -208,6 +212,8 @@ mod tests {
         FakeNode::new(Role::Leader, 3, &[3; 9]).committed(committed)
     }
 
+    /// Returns a group with two of three nodes running, in which faults have just ended. The leader
+    /// is in term 3, and the default options require a commit within 17,000 ms.
     fn healed_world() -> World<Progress> {
         let mut world = World::new(Progress::default());
         (0..2).for_each(|node| world.start(node).unwrap());

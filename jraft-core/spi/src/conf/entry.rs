@@ -10,7 +10,8 @@ use crate::entity::{EntryPeers, EntryType, LogEntry, LogId, PeerId};
 /// During a membership change this is a joint configuration, and also holds the old members.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ConfigurationEntry {
-    /// The ID of the configuration entry, or of the last entry of the snapshot that holds it.
+    /// The ID of the log entry that holds this configuration. If the configuration comes from a
+    /// snapshot, the ID of the snapshot's last entry.
     pub id: LogId,
     /// The current members; in a joint configuration, the new ones.
     pub conf: Configuration,
@@ -56,8 +57,9 @@ impl ConfigurationEntry {
     /// Returns the incarnation of the voter `peer`, or `None` if it is unknown, as for a SOFAJRaft
     /// node.
     ///
-    /// An incarnation identifies the data directory with which the voter joined. A voter that
-    /// returns with a different one has lost its persisted votes and entries.
+    /// An incarnation is a number that identifies the data directory with which the voter joined
+    /// the group. A voter that later reports a different incarnation has lost its persisted votes
+    /// and entries.
     pub fn incarnation(&self, peer: &PeerId) -> Option<u64> {
         self.incarnations.get(peer).copied()
     }
@@ -85,8 +87,8 @@ impl ConfigurationEntry {
 
     /// Copies the incarnations and the cluster ID from `previous` if this entry lacks them.
     ///
-    /// A SOFAJRaft leader writes neither, but the previous values remain valid for the group and
-    /// for the voters that remain.
+    /// Configuration entries written by a SOFAJRaft leader contain neither. The previous cluster ID
+    /// is still valid, and so are the incarnations of the voters that remain.
     pub fn inherit_missing(&mut self, previous: &Self) {
         if self.incarnations.is_empty() {
             self.inherit_incarnations(previous);

@@ -1,11 +1,12 @@
 //! Node options, with SOFAJRaft's names and units: [`NodeOptions`], [`RaftOptions`] and
 //! [`RpcOptions`].
 //!
-//! Options are plain data that can be printed, compared and loaded from a file. Objects and paths,
-//! which SOFAJRaft also keeps in `NodeOptions`, are passed to the builder instead.
+//! Options are plain data that can be printed, compared and loaded from a file. SOFAJRaft's
+//! `NodeOptions` also holds objects, such as the state machine, and storage paths. Here, those are
+//! passed to the builder of `RaftGroupService` instead.
 //!
-//! Start from `NodeOptions::default()`, then override it with [`NodeOptions::merge`],
-//! [`NodeOptions::set`] or field assignments. The last value wins.
+//! Start from `NodeOptions::default()`, then override values with [`NodeOptions::merge`],
+//! [`NodeOptions::set`] or field assignments. If an option is set twice, the last value applies.
 
 mod choice;
 mod error;

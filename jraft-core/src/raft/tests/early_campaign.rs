@@ -1,5 +1,5 @@
-//! Early campaigns: followers replace a leader without waiting for the election timeout if its port
-//! refuses connections.
+//! Tests of early campaigns: if the leader's port refuses connections, followers replace the leader
+//! without waiting for the election timeout.
 
 use jraft_spi::message::RaftRequest;
 use jraft_spi::{NodeOptions, ReadOnlyOption};
@@ -28,7 +28,8 @@ impl Group {
         self.act(i, |state, step| state.on_leader_exited(&endpoint, refused_at, step)).is_some()
     }
 
-    /// Triggers an early campaign on node `i`. Returns whether it still has no leader.
+    /// Triggers an early campaign on node `i`. Returns whether that node has no known leader
+    /// afterwards.
     fn campaign_early(&mut self, i: usize) -> bool {
         let since = self.now;
         self.act(i, |state, step| state.on_early_campaign(since, step));
@@ -135,6 +136,8 @@ fn lease_delays_early_campaign() {
     (0..3).for_each(|_| group.heartbeat_round());
     group.crash(0);
     assert!(group.detect_leader_exit(1) && group.detect_leader_exit(2));
+    // The followers' lease promise lasts about one election timeout (1,000 ms), so the campaign
+    // fails after 900 ms and succeeds 100 ms later.
     group.advance_ms(900);
     assert!(group.campaign_early(1));
     group.settle();
@@ -171,10 +174,11 @@ fn only_new_group_without_priorities_campaigns_at_start() {
     group.elect(0);
     group.restart(1);
     assert!(group.early_campaigners.is_empty(), "a node with a log must wait for its timeout");
+    // The first member has priority 9.
     let group =
         Group::from_images(NodeOptions::default(), vec![Image::default(); 3], "a:1:0:9,b:1,c:1");
     assert!(
         group.early_campaigners.is_empty(),
-        "members with priorities must wait for the preferred member"
+        "with priorities configured, no member may campaign at startup"
     );
 }

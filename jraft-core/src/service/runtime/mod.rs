@@ -39,8 +39,9 @@ use crate::timer::Timer;
 /// # Ok::<(), jraft_core::StartError>(())
 /// ```
 ///
-/// Clones refer to the same runtime. Its threads stop when the last clone and the last service,
-/// client and log engine that use it are dropped. It does not use the caller's executor.
+/// Clones refer to the same runtime. Its threads stop once all clones, and all services, clients
+/// and log engines that use it, have been dropped. The runtime does not use the caller's async
+/// executor.
 #[derive(Clone)]
 pub struct Runtime {
     inner: Arc<Inner>,
@@ -55,9 +56,9 @@ pub(super) struct Inner {
     #[cfg(feature = "wal")]
     directories: Mutex<std::collections::BTreeMap<std::path::PathBuf, super::engine::WeakEngine>>,
     user_client: Mutex<Option<Arc<dyn RaftClientService>>>,
-    /// The running members and the functions that stop them. Keyed by pointer rather than node ID:
-    /// a stopping member has released its ID, and may still be listed when a new member with that
-    /// ID starts.
+    /// The running members and the functions that stop them, keyed by the member's address in
+    /// memory. The node ID would not be unique: a stopping member releases its ID before it is
+    /// removed from this list, so a new member with the same ID may start in between.
     pub(super) members: Mutex<Vec<(usize, StopMember)>>,
     /// The logging thread. `None` with a custom `Env`: a simulator has no threads, and its logger
     /// neither blocks nor needs flushing.
@@ -101,8 +102,8 @@ impl RuntimeBuilder {
     /// Sets the logger. Default: the `log` crate, or standard error for warnings and errors if
     /// `log` has no logger.
     ///
-    /// The logger is called on a dedicated thread, so it may block. Up to 4,096 lines are queued;
-    /// further lines are dropped and counted.
+    /// The logger is called on a dedicated thread, so it is allowed to block. Up to 4,096 lines are
+    /// queued; further lines are dropped and counted.
     pub fn logger(mut self, logger: slog::Logger) -> Self {
         self.logger = Some(logger);
         self
@@ -250,8 +251,8 @@ impl Runtime {
         }
     }
 
-    /// Waits until the queued log lines are written, since the process may exit next. Gives up
-    /// after [`LOG_FLUSH_TIMEOUT`], because the logger may be blocked.
+    /// Waits until the queued log lines are written, since the process may exit right after a node
+    /// stops. Gives up after [`LOG_FLUSH_TIMEOUT`], because the logger may be blocked.
     pub(super) async fn flush_log(&self) {
         let Some(thread) = &self.inner.log else { return };
         let env = self.env();
@@ -279,8 +280,9 @@ impl Runtime {
         &self.inner
     }
 
-    /// Returns the engine of a data directory. An open engine is reused, so that it rejects a
-    /// second group with an error that names the first.
+    /// Returns the log engine of a data directory, reusing the engine if it is already open. If two
+    /// groups are given the same directory by mistake, the shared engine can then reject the second
+    /// with an error that names the first.
     #[cfg(feature = "wal")]
     pub(super) fn directory_engine(
         &self,
@@ -289,7 +291,8 @@ impl Runtime {
         log: &slog::Logger,
     ) -> super::engine::SharedLogEngine {
         let mut directories = self.inner.directories.lock();
-        // Canonicalize an existing path, so that two spellings map to one engine.
+        // Canonicalize the path if it exists, so that all paths to one directory yield the same
+        // engine.
         let key = path.canonicalize().unwrap_or_else(|_| path.to_owned());
         if let Some(engine) = directories.get(&key).and_then(super::engine::WeakEngine::upgrade) {
             return engine;
@@ -319,7 +322,7 @@ impl std::fmt::Debug for RuntimeBuilder {
 #[derive(Clone)]
 pub struct UserClient {
     client: Arc<dyn RaftClientService>,
-    /// Its event loop drives the connections and timeouts.
+    /// Keeps alive the event loop that drives the client's connections and timeouts.
     _runtime: Runtime,
 }
 
@@ -328,8 +331,8 @@ impl UserClient {
     ///
     /// # Errors
     /// - [`RpcError::NotConnected`]: the request was not handled.
-    /// - [`RpcError::Remote`] with `ENOENT`: the server has no processor with this name, unless a
-    ///   processor returned that code itself.
+    /// - [`RpcError::Remote`] with `ENOENT`: either the server has no processor registered for the
+    ///   request's name, or the processor itself returned `ENOENT`.
     /// - [`RpcError::TimedOut`] or [`RpcError::ConnectionLost`]: the request may have been handled.
     ///
     /// # Cancel safety

@@ -27,7 +27,7 @@ pub(super) struct TrustStore {
     roots: Arc<RootCertStore>,
     algorithms: WebPkiSupportedAlgorithms,
     pub(super) client_verifier: Arc<dyn ClientCertVerifier>,
-    /// Like `clients`, but also accepts a client without a certificate.
+    /// Like `client_verifier`, but also accepts a client without a certificate.
     pub(super) optional_client_verifier: Arc<dyn ClientCertVerifier>,
     pub(super) server_verifier: Arc<WebPkiServerVerifier>,
 }
@@ -59,8 +59,8 @@ impl TrustStore {
         })
     }
 
-    /// Verifies a certificate chain at the current time. The error is a phrase that follows
-    /// "certificate", such as "has expired".
+    /// Verifies a certificate chain at the current time. The error is a phrase such as "has
+    /// expired", which the caller appends to the word "certificate".
     pub(super) fn check(
         &self,
         chain: &[CertificateDer<'_>],
@@ -96,8 +96,8 @@ impl TrustStore {
 
     /// Returns the expiry of a certificate, in seconds since the Unix epoch.
     ///
-    /// webpki exposes the expiry only in an error, so this function verifies the certificate at the
-    /// maximum possible time.
+    /// webpki exposes the expiry only in the error for an expired certificate. This function
+    /// provokes that error by verifying the certificate at the latest representable time.
     pub(super) fn expiry_secs(&self, certificate: &CertificateDer<'_>) -> u64 {
         let time = UnixTime::since_unix_epoch(Duration::from_secs(u64::MAX));
         match self.verify(std::slice::from_ref(certificate), Side::Client, time) {

@@ -1,5 +1,13 @@
 //! Tests that corrupt bytes are either rejected or discarded as a torn tail, and never returned as
 //! an entry.
+//!
+//! A *watermark* is the position, stored in each batch header, up to which the log had been fsynced
+//! when that batch was written. Damage before a watermark is corruption, and damage after all
+//! watermarks is a torn tail.
+//!
+//! The tests edit raw bytes (see `FORMAT.md`). A segment has a 64-byte header, and its first batch
+//! starts at offset 4096. A batch has a 48-byte header that starts with `JRAFTGRP`, and holds the
+//! length of its records at offset 12 and the previous record's checksum at offset 44.
 
 use std::sync::Mutex;
 
@@ -16,7 +24,8 @@ fn open(disk: &SimDisk) -> Result<Log, StorageError> {
     open_at(crate::testing::shared(disk.clone()), &dir(), TINY)
 }
 
-/// Returns the header offsets, a sample ([`sample_size`]) of the written offsets, and a few others.
+/// Returns every offset in the segment header, a sample ([`sample_size`]) of the offsets that hold
+/// batches, and every 97th offset of the whole file.
 fn offsets_to_corrupt(disk: &SimDisk, path: &Path) -> Vec<usize> {
     let bytes = disk.bytes(path);
     let end = bytes.iter().rposition(|&byte| byte != 0).map_or(0, |last| last + 1);
@@ -31,7 +40,7 @@ fn offsets_to_corrupt(disk: &SimDisk, path: &Path) -> Vec<usize> {
 }
 
 /// Returns an unclosed log of three segments, its entries, and the last index covered by a
-/// watermark. The last batch is synced but not covered.
+/// watermark. The last batch is fsynced, but no later batch exists whose watermark would cover it.
 fn crashed_log() -> (SimDisk, Vec<LogEntry>, u64) {
     let disk = new_disk();
     let mut log = open(&disk).unwrap();
@@ -64,8 +73,9 @@ fn is_corrupt(error: &StorageError) -> bool {
     matches!(error, StorageError::Corrupt { .. })
 }
 
-/// Opens a modified copy, which must either be rejected or recover a prefix of `written` with at
-/// least `min_entries` entries. Returns whether it opened.
+/// Applies `change` to the file `path` on a copy of `disk`, and opens the log. Opening must either
+/// fail or recover a prefix of `written` with at least `min_entries` entries. Returns whether the
+/// log opened.
 fn opens_after_change(
     disk: &SimDisk,
     path: &Path,
@@ -126,7 +136,8 @@ pub(super) fn bit_flip_after_close_never_drops_last_batch() {
 
 #[test]
 pub(super) fn zeroed_suffix_is_corruption_or_torn_tail() {
-    // Zeroing can erase every watermark. Even then, all recovered entries must be correct.
+    // Zeroing can erase the watermarks that would reveal the damage, so the log may open with
+    // entries missing. Even then, all recovered entries must be correct.
     let (crashed, written, _) = crashed_log();
     let (closed, closed_entries) = closed_log();
     for (disk, written) in [(&crashed, &written), (&closed, &closed_entries)] {
@@ -179,8 +190,8 @@ fn zeroed_or_misdirected_sector_is_corruption_or_torn_tail() {
     let (disk, written, _) = crashed_log();
     for path in segments(&disk) {
         for offset in (0..disk.bytes(&path).len() - 512).step_by(512) {
-            // A sector can hold two batches. Losing it also loses the watermark that covers the
-            // first.
+            // One sector can hold two batches. Damage to it then also destroys the second batch's
+            // watermark, so both batches are discarded as a torn tail.
             opens_after_change(&disk, &path, &written, 6, &|bytes| {
                 bytes[offset..offset + 512].fill(0)
             });
@@ -218,7 +229,7 @@ fn rejects_missing_unknown_or_swapped_file() {
     assert_rejected(&|disk| disk.edit(&segment(2), |bytes| bytes[6000] ^= 1), "durable up to");
 }
 
-/// The log directory may be the root of a dedicated file system.
+/// The log directory may be the root of a dedicated file system, which contains `lost+found`.
 #[test]
 fn ignores_lost_and_found() {
     let (disk, written, _) = crashed_log();
@@ -226,9 +237,11 @@ fn ignores_lost_and_found() {
     assert_eq!(open(&disk).unwrap().all_entries(), written);
 }
 
-/// The record's checksum is valid, so it may have been acknowledged and is not a torn tail.
+/// A record from a newer format version has a valid checksum, so it may have been acknowledged. It
+/// must not be discarded as a torn tail.
 #[test]
 fn rejects_newer_record_without_truncating() {
+    // Byte 4 of a record is its version and byte 5 is its kind. Set each to an unknown value.
     for (byte, value) in [(4, 2), (5, 21), (5, 9)] {
         let disk = new_disk();
         let mut log = open(&disk).unwrap();
@@ -262,7 +275,8 @@ fn rejects_oldest_segment_without_first_batch() {
     log.storage.truncate_prefix(3.into()).unwrap();
     log.sync().unwrap();
     assert!(!disk.paths().contains(&segment(2)) && disk.paths().contains(&segment(3)));
-    // No watermark remains, but retiring the earlier segments implies that this one was durable.
+    // Zeroing erases all watermarks. The first batch must still have been durable, because
+    // otherwise compaction would not have removed the earlier segments.
     disk.edit(&segment(3), |bytes| bytes[4096..].fill(0));
     let error = open(&disk).err().unwrap();
     assert!(is_corrupt(&error) && error.to_string().contains("in the oldest segment"), "{error}");
@@ -317,6 +331,7 @@ fn rejects_segment_from_other_directory() {
 #[test]
 fn corruption_error_names_location_and_remedy() {
     let (disk, _, _) = crashed_log();
+    // Corrupt a record in the first batch.
     disk.edit(&segment(1), |bytes| bytes[4096 + 48 + 50 + 40] ^= 1);
     let error = open(&disk).err().unwrap();
     let StorageError::Corrupt { file, offset, group, index, .. } = &error else {
@@ -350,8 +365,8 @@ fn corruption_error_names_location_and_remedy() {
 #[test]
 fn read_never_returns_corrupt_entry() {
     let (disk, written, _) = crashed_log();
-    let offset = disk.bytes(&segment(1)).len();
-    for offset in (4096..offset).step_by(7) {
+    let segment_len = disk.bytes(&segment(1)).len();
+    for offset in (4096..segment_len).step_by(7) {
         let disk = disk.fork();
         let log = open(&disk).unwrap();
         disk.edit(&segment(1), |bytes| bytes[offset] ^= 4);
@@ -454,7 +469,8 @@ fn torn_tail_is_zeroed_and_logged_once() {
 
 #[test]
 fn recovery_rewrites_pages_dropped_by_failed_fsync() {
-    // The fsync failed and the process exited, leaving lost pages marked clean ("fsyncgate").
+    // After a failed fsync, the kernel may mark the unwritten pages as clean ("fsyncgate"). A
+    // restarted process can read them from the page cache, but a later fsync does not persist them.
     let mut runner = Runner::new();
     runner.run(&[Call::Append(2, 0), Call::Sync, Call::Append(2, 0)]).unwrap();
     runner.disk.lose_next_sync();

@@ -1,4 +1,5 @@
-//! The real snapshot storage on a simulated disk. Published snapshots are reported to the checks.
+//! Runs the production snapshot storage on a simulated disk, and reports each published snapshot to
+//! the invariant checks.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -22,7 +23,7 @@ pub fn snapshot_dir() -> PathBuf {
     Path::new(DATA_DIR).join("snapshot")
 }
 
-/// The snapshot storage of a process.
+/// The snapshot storage of a simulated process.
 pub struct SimSnapshots {
     inner: FileSnapshotStorage,
     context: StorageContext,
@@ -42,8 +43,8 @@ impl SimSnapshots {
     fn check_published(&self, files: &dyn SnapshotFiles, installed: bool) {
         let (node, last) = (self.context.pid.node, &files.table().last);
         match MachineState::load(|name| read_file(files, name)) {
-            Ok(table) => {
-                let state = table.hash();
+            Ok(machine_state) => {
+                let state = machine_state.hash();
                 self.context.observer.observe(&Observation::Publishes {
                     node,
                     last,
@@ -51,7 +52,7 @@ impl SimSnapshots {
                     installed,
                 });
             }
-            // An injected read error made this check fail.
+            // The snapshot may be intact: an injected disk fault can make the read itself fail.
             Err(_) if self.context.armed.lock().has_failed() => {}
             Err(error) => {
                 let message = format!("I-21: node {node} has an unreadable snapshot: {error}");
@@ -69,8 +70,8 @@ fn read_file(files: &dyn SnapshotFiles, name: &str) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// A snapshot in progress. Sealing it is reported to the [`Record`], since it may survive a crash
-/// from then on.
+/// A snapshot that is being written. Once sealed, it may be published and survive a crash, so
+/// `seal` adds it to the node's [`Record`] of disk writes.
 struct SimDraft {
     inner: Box<dyn SnapshotDraft>,
     record: Arc<Mutex<Record>>,
@@ -133,7 +134,7 @@ impl SnapshotStorage for SimSnapshots {
         self.inner.finish_install()
     }
 
-    fn prune(&mut self, removed: &dyn Fn(usize) -> io::Result<()>) -> Result<(), StorageError> {
-        self.inner.prune(removed)
+    fn prune(&mut self, on_freed: &dyn Fn(usize) -> io::Result<()>) -> Result<(), StorageError> {
+        self.inner.prune(on_freed)
     }
 }

@@ -61,7 +61,7 @@ impl NodeState {
         let term = self.term;
         let incarnation = self.membership.incarnation;
         let granted = rejection.is_none();
-        // The node driver adds the wall clock when it sends the response.
+        // The node driver fills in the report's wall clock time when it sends the response.
         let report = self.report();
         let response = RequestVoteResponse { term, granted, incarnation, rejection, report };
         step.reply(reply, RaftResponse::RequestVote(response));
@@ -69,8 +69,8 @@ impl NodeState {
 
     /// Returns the reason to reject a pre-vote, or `None` to grant it.
     ///
-    /// A candidate outside the local configuration is considered if its log is more up to date,
-    /// because the local configuration may then be stale.
+    /// A candidate that is not in this node's configuration is rejected, unless its log is more up
+    /// to date than this node's. In that case, this node's configuration may be stale.
     fn check_pre_vote(&self, request: &RequestVoteRequest, now: MonoTime) -> Option<VoteRejection> {
         if !self.conf.contains(&request.server) && request.last_log <= self.log.last() {
             return Some(VoteRejection::NotMember);
@@ -96,8 +96,8 @@ impl NodeState {
     }
 
     /// Returns whether this node recently granted a pre-vote to another candidate, or is
-    /// campaigning itself and takes precedence. Between two pre-votes with equal logs, the smaller
-    /// address wins.
+    /// campaigning itself and takes precedence over the requester. It takes precedence if it has
+    /// already passed its pre-vote, or if the logs are equal and it has the smaller address.
     fn prefers_other_candidate(&self, request: &RequestVoteRequest, now: MonoTime) -> bool {
         let candidate = &request.server;
         self.election.pre_vote_grant.candidate(now).is_some_and(|granted_to| {
@@ -109,9 +109,9 @@ impl NodeState {
 
     /// Returns `None` if the candidate's log is at least as up to date as the local one.
     ///
-    /// A vote for an empty log bootstraps a group. It is only granted to a candidate that needs a
-    /// unanimous vote, because unanimity proves that no voter has data that the new group would
-    /// lose.
+    /// Electing a candidate with an empty log bootstraps a new group. Such a candidate gets a vote
+    /// only if it declares that it needs the votes of all voters. A voter with data would reject
+    /// it, so a unanimous vote proves that the new group discards no data.
     fn check_candidate_log(
         &self,
         request: &RequestVoteRequest,
@@ -125,7 +125,8 @@ impl NodeState {
             .then_some(VoteRejection::BootstrapDenied)
     }
 
-    /// Decides a vote in one step, using the in-memory log. A grant is sent once it is persisted.
+    /// Grants or rejects a vote, comparing against the in-memory log without waiting for the disk.
+    /// If the vote is granted, the response is sent once the vote is persisted.
     fn decide_vote(&mut self, request: &RequestVoteRequest, reply: ReplyTo, step: &mut Step) {
         if request.term < self.term {
             return self.reject_vote(request, VoteRejection::AlreadyVoted, reply, step);
@@ -156,7 +157,8 @@ impl NodeState {
         self.defer_until_persisted(self.persist.writes.meta_write_id(), grant, step);
     }
 
-    /// Sends a persisted vote, or a rejection if the term or role has changed since.
+    /// Responds to a RequestVote after the vote has been persisted. Rejects it instead if the term
+    /// has changed or the node has become inactive in the meantime.
     pub(in crate::raft::handler) fn release_vote(
         &self,
         term: Term,
@@ -184,8 +186,9 @@ impl NodeState {
             self.step_down(request.term, reason, step);
             return respond_to_timeout_now(reply, self.term, false, step);
         }
-        // A node with an empty log must not accept: it would bootstrap a new group, and SOFAJRaft
-        // members repeat a vote without checking the log again.
+        // A node with an empty log must not campaign here, because winning would bootstrap a new
+        // group. It could win: a SOFAJRaft member that voted for it in the same term, before it
+        // lost its data, grants that vote again without checking the log.
         let is_eligible = self.role == Role::Follower
             && self.has_log()
             && !self.health.fsm.is_stuck()

@@ -1,16 +1,17 @@
-//! The cluster version and the group time. Both are exchanged in heartbeats, without log entries.
+//! The cluster version and the group time. Both are derived from data in heartbeats and votes,
+//! rather than from log entries.
 //!
 //! During a rolling upgrade, the leader may only write what every member can read. Each member
 //! therefore reports its protocol version, its application version and its wall clock in vote and
-//! heartbeat responses. The leader takes the minimum versions over all members, including learners,
-//! and announces them in its heartbeats. A new leader assumes the last announcement for members
-//! that have not responded yet. A member that reports nothing, such as SOFAJRaft, counts as
-//! version 1.
+//! heartbeat responses. The cluster version is the minimum of each version over all members,
+//! including learners. The leader computes it and announces it in its heartbeats. Until a member
+//! responds, a new leader assumes that the member supports the last announced version. A member
+//! that reports nothing, such as a SOFAJRaft node, counts as version 1.
 //!
-//! An unresponsive member limits the cluster version indefinitely, because raising a version cannot
-//! be undone; the operator must remove a dead member. Groups that use proposal forwarding record
-//! each version that they reach in the log (`forwarding/versions.rs`), so it stays in effect across
-//! restarts.
+//! An unresponsive member prevents the cluster version from rising, however long it is down,
+//! because it may return and an increase cannot be undone. The operator must remove a dead member.
+//! Groups that use proposal forwarding write each new cluster version to the log
+//! (`forwarding/versions.rs`), so that it stays in effect across restarts.
 //!
 //! The group time is the median of the voters' wall clocks, and only the leader knows it
 //! (`state::membership::group_clock`). A new leader learns it from the votes that elected it.
@@ -47,7 +48,8 @@ impl NodeState {
         step.push(Effect::ReplyHeartbeat { to: reply, response });
     }
 
-    /// Returns this member's report. The node driver adds the wall clock when it is sent.
+    /// Returns the report that this member attaches to vote and heartbeat responses. The node
+    /// driver fills in `wall_ms` when it sends the response.
     pub(in crate::raft) fn report(&self) -> MemberReport {
         MemberReport {
             versions: self.supported_versions(),
@@ -75,14 +77,16 @@ impl NodeState {
         self.update_group_info(now);
     }
 
-    /// Returns what a new leader assumes about the members until they respond.
+    /// Returns the versions that a new leader assumes for the members until they respond. The last
+    /// announcement applies only to those that were members when it was made.
     pub(in crate::raft::handler) fn initial_peer_reports(&self) -> PeerReports {
         let covered_conf = self.log.conf_at(self.membership.announced_version.committed);
         let members = [covered_conf.list_peers(), covered_conf.list_learners()].concat();
         PeerReports::inherited(members, self.membership.announced_version.versions)
     }
 
-    /// Records the report in a heartbeat response, and runs the log hash check on it.
+    /// Records the report in a heartbeat response, and compares the member's hash of its applied
+    /// entries with the leader's (the log hash check).
     pub(in crate::raft::handler) fn on_peer_report(
         &mut self,
         sent: &SentRequest,
@@ -104,7 +108,8 @@ impl NodeState {
         self.update_group_info(step.now);
     }
 
-    /// Retains the cluster version on step down, until the next leader announces one.
+    /// Keeps the current cluster version when this leader steps down, until the next leader
+    /// announces one.
     pub(in crate::raft::handler) fn retain_cluster_version(&mut self, now: MonoTime) {
         self.membership.announced_version = AnnouncedVersion {
             versions: self.membership.group_info.cluster_version.versions(),

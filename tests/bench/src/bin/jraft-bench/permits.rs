@@ -25,7 +25,8 @@ impl Permits {
                 return false;
             }
             self.is_waiting.store(true, Ordering::SeqCst);
-            // Check again: a `release` before the store above did not see this thread waiting.
+            // Check again: a `release` that ran before `is_waiting` was set did not unpark this
+            // thread.
             if self.in_use.load(Ordering::SeqCst) >= self.limit {
                 thread::park_timeout(POLL_INTERVAL);
             }
@@ -44,7 +45,7 @@ impl Permits {
     }
 }
 
-/// Maximum delay before `stop` is noticed.
+/// The maximum time for which `acquire` sleeps before it checks `stop` again.
 const POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(100);
 
 #[cfg(test)]

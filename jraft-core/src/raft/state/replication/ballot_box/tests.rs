@@ -17,13 +17,15 @@ fn peer(text: &str) -> PeerId {
     text.parse().unwrap()
 }
 
-/// Returns a ballot box with `last` pending entries in one configuration.
-fn ballot_box(text: &str, last: u64) -> BallotBox {
+/// Returns a ballot box in which entries 1 to `last` are pending under the configuration `peers`.
+fn ballot_box(peers: &str, last: u64) -> BallotBox {
     let mut ballots = BallotBox::new(LogIndex(1));
-    ballots.append_pending(LogIndex(last), &conf(text));
+    ballots.append_pending(LogIndex(last), &conf(peers));
     ballots
 }
 
+/// Records that `voter` has the entries up to `last`, and asserts that the commit index advances to
+/// `committed`, or does not advance if that is `None`.
 #[track_caller]
 fn acknowledge(ballots: &mut BallotBox, voter: &str, last: u64, committed: Option<u64>) {
     assert_eq!(ballots.commit_at(LogIndex(last), &peer(voter)), committed.map(LogIndex));
@@ -78,6 +80,7 @@ fn joint_range_needs_both_majorities() {
 
 #[test]
 fn earlier_terms_are_not_committed_by_counting() {
+    // The leader's term starts at index 6.
     let mut ballots = BallotBox::new(LogIndex(6));
     ballots.append_pending(LogIndex(6), &conf("a:1,b:1,c:1"));
     acknowledge(&mut ballots, "a:1", 5, None);
