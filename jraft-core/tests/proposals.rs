@@ -140,6 +140,7 @@ fn reply_type_mismatch_reports_log_id() {
         let cluster = TestCluster::start(test_options()).await;
         let node = cluster.leader_node().await;
         let error = node.propose::<i64>(encode_number(TEXT)).await.unwrap_err();
+        // `Sum` replies to `TEXT` with a string, which is not the requested `i64`.
         let ProposeError::NoReply { at, .. } = error else { panic!("{error}") };
         assert_eq!(at.index, node.status().committed);
         node.propose::<()>(encode_number(TEXT)).await.unwrap();
@@ -193,7 +194,7 @@ fn every_closure_runs_once_under_overload() {
         let runs = Arc::new(AtomicUsize::new(0));
         let mut rejected_count = 0;
         for task in 0..2000 {
-            // Lets the node drain the queue now and then.
+            // Yield now and then, so that the node can drain its queue and accept more tasks.
             if task % 7 == 0 {
                 tokio::task::yield_now().await;
             }
@@ -229,7 +230,7 @@ fn blocking_apply_waits_for_capacity() {
         let caller = node.clone();
         let apply_all =
             move || (0..500).for_each(|_| caller.apply(Task::new(encode_number(1))).unwrap());
-        // Virtual time does not advance while a blocking task runs.
+        // Virtual time does not advance while a blocking task runs, so no timeout can expire here.
         #[allow(clippy::disallowed_methods, reason = "the caller needs a thread of its own")]
         tokio::task::spawn_blocking(apply_all).await.unwrap();
         let proposals: Vec<_> = (0..100).map(|_| node.propose::<i64>(encode_number(1))).collect();
@@ -250,7 +251,7 @@ fn proposals_wait_for_capacity_while_progress_is_possible() {
         let leader = cluster.leader().await;
         let service = cluster.services.swap_remove(leader);
         let propose = || (0..100).map(|_| service.node().propose::<i64>(encode_number(1)));
-        // Free capacity wakes all waiters, and most of them must wait again.
+        // When capacity becomes available, all waiting proposals wake up, and most must wait again.
         #[allow(clippy::disallowed_methods, reason = "the test spawns its own tasks")]
         let tasks: Vec<_> = propose().map(tokio::spawn).collect();
         for task in tasks {
@@ -288,7 +289,8 @@ fn busy_callers_do_not_starve_event_loop() {
         let callers: Vec<_> = (0..2)
             .map(|_| std::thread::spawn(spawn_load(node.clone(), Arc::clone(&stop))))
             .collect();
-        // Entries keep committing, so the event loop does more than accept proposals.
+        // The commit index must keep advancing, which shows that the callers do not monopolize the
+        // event loop.
         for _ in 0..3 {
             sleep_ms(100).await;
             let committed = node.status().committed;
@@ -329,7 +331,9 @@ fn busy_state_machine_does_not_accumulate_rejections() {
             let count = move |_| {
                 completions.fetch_add(1, Ordering::SeqCst);
             };
-            // The term is wrong. The rejection is delivered by the FSM worker, which is busy.
+            // The node accepts the task into its queue, and then rejects it because of the wrong
+            // term. The FSM worker must deliver that rejection but is blocked, so the task keeps
+            // using capacity.
             node.apply(Task::new(encode_number(1)).expected_term(Term(999)).done(count))
         };
         while apply_stale_task().is_ok() {
@@ -337,7 +341,7 @@ fn busy_state_machine_does_not_accumulate_rejections() {
             assert!(accepted < 500, "the node must apply backpressure");
             sleep_ms(1).await;
         }
-        // The worker resumes: capacity is freed and every closure runs.
+        // Unblock the FSM worker. Capacity must become available, and every callback must run.
         drop(resume);
         node.watch().until(|status| status.applied == status.committed).await;
         while apply_stale_task().is_err() {
@@ -489,7 +493,7 @@ fn shutdown_rejects_requests_and_wakes_all_waiters() {
         let service = cluster.services.remove(leader);
         let (second_handle, third_handle) = (node.clone(), node.clone());
         tokio::join!(service.shutdown(), second_handle.shutdown(), third_handle.shutdown());
-        // The proposal must complete, but it may fail because of the shutdown.
+        // The proposal must complete, although it may fail because of the shutdown.
         assert!(matches!(pending_proposal.await, Ok(1) | Err(_)));
         assert_eq!(node.status().role, Role::Shutdown);
         let rejected = node.apply(Task::new(encode_number(1))).unwrap_err();

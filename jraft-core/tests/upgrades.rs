@@ -1,4 +1,4 @@
-//! Rolling upgrades to an application version with a new command.
+//! Tests rolling upgrades in which the new application version adds a command.
 #![cfg(feature = "app")]
 
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
@@ -39,14 +39,14 @@ impl App for OldApp {
     }
 }
 
-/// The new application. It adds a `Double` command and counts its uses. From version 2, `Add` also
-/// adds an extra 1.
+/// The new application. It adds the command `Double`, and counts how often that is applied. Once
+/// the group has reached version 2, `Add(n)` adds `n + 1` instead of `n`.
 #[derive(Default, Serialize, Deserialize)]
 struct NewApp {
     total: i64,
     #[serde(default)]
     doubled: u32,
-    /// The cluster version.
+    /// The application version that the group has recorded in its log.
     #[serde(default)]
     version: u32,
 }
@@ -112,7 +112,8 @@ impl ClientEndpoint {
 
 type ClientEndpoints = Arc<Mutex<Vec<ClientEndpoint>>>;
 
-/// A client that retries each command on the next member until the outcome is known.
+/// Proposes `Add(1)` until `stop` is set, and counts the successes in `acked`. After a failure, it
+/// retries with the same request ID on the next member.
 async fn client(
     endpoints: ClientEndpoints,
     first_member: usize,
@@ -128,6 +129,7 @@ async fn client(
         loop {
             match endpoint(i).add(id).await {
                 Some(Ok(_)) => break,
+                // The only acceptable rejection is that the member is shutting down.
                 Some(Err(ProposeError::Rejected(reason)))
                     if !reason.to_string().contains("shut") =>
                 {
@@ -138,7 +140,7 @@ async fn client(
             sleep_ms(1).await;
         }
         acked.fetch_add(1, Ordering::Relaxed);
-        // Virtual time advances only while all tasks wait.
+        // Sleep between commands, because virtual time advances only while all tasks wait.
         sleep_ms(5).await;
     }
 }
@@ -194,7 +196,7 @@ fn rolling_upgrade_under_load_enables_new_command() {
         let doubled = new_members[0].handle().propose(NewCommand::Double).await.unwrap();
         assert_eq!(doubled, 2 * acked);
         assert_eq!(new_members[1].handle().propose(NewCommand::Add(1)).await.unwrap(), doubled + 2);
-        // This member replays all commands.
+        // Restart one member. Replaying the whole log must lead it to the same state as the others.
         new_members.pop().unwrap().shutdown().await;
         new_members.push(builder(2).start_app(NewApp::default()).await.unwrap());
         for service in &new_members {
@@ -230,7 +232,7 @@ fn stopped_old_member_blocks_version_until_removed() {
         let reason = rejection_reason(&b).await;
         assert!(reason.contains("c:1 runs version 1: upgrade c:1 first, or remove it"), "{reason}");
 
-        // The old binary can still run on every member.
+        // The group is still at version 1, so an upgraded member can be rolled back.
         a.shutdown().await;
         b.shutdown().await;
         let a = start_new(&host, 0).await;
@@ -238,7 +240,8 @@ fn stopped_old_member_blocks_version_until_removed() {
         assert_eq!(b.handle().propose(OldCommand::Add(1)).await.unwrap(), 6);
         assert_eq!(b.handle().read(|old| old.total).await.unwrap(), 6);
 
-        // After this restart, no running member has ever received a response from the old member.
+        // After `b` restarts again, neither `a` nor `b` has been in contact with `c` since it
+        // started, so neither knows the version of `c`.
         b.shutdown().await;
         let b = start_new(&host, 1).await;
         transfer_leadership_to(b.node(), &[a.node(), b.node()]).await;
@@ -317,7 +320,8 @@ fn recorded_version_persists_while_member_is_down() {
     });
 }
 
-/// Request IDs and the group time need protocol version 2.
+/// Request IDs need protocol version 2. The group must record that version even while it is idle,
+/// because after the restart one member is down and cannot report it.
 #[test]
 fn idle_group_keeps_version_after_partial_restart() {
     in_virtual_time(async {
@@ -334,7 +338,8 @@ fn idle_group_keeps_version_after_partial_restart() {
     });
 }
 
-/// Replies with the time of each command. While `gate` is closed, its FSM worker is blocked.
+/// Replies to each command with its timestamp. While `gate` holds `false`, the FSM worker blocks in
+/// `on_configuration_committed`, which stalls log replay.
 struct TimeEcho {
     gate: tokio::sync::watch::Receiver<bool>,
 }

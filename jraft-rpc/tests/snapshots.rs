@@ -97,8 +97,8 @@ fn requests_round_trip() {
     }
 }
 
-/// A SOFAJRaft follower adds `read_size` to its offset, and loops forever if `read_size` is 0. It
-/// expects -1 at the end of a file.
+/// `read_size` must be set for SOFAJRaft followers. They add it to their file offset, so 0 would
+/// make them request the same chunk forever. At the end of a file, they expect -1.
 #[test]
 fn responses_round_trip_and_set_read_size() {
     let chunk = |data: &'static [u8], eof| GetFileResponse { data: Bytes::from_static(data), eof };
@@ -156,6 +156,7 @@ fn rejects_invalid_install_snapshot_request() {
     let oversized_error = install_error(|install| {
         install.meta.as_mut().unwrap().peers = vec![String::new(); 1 << 19];
     });
+    // The message gives the size, which is slightly more than 1 MiB and so starts with "10".
     assert!(
         oversized_error.contains("InstallSnapshot request is too large: 10"),
         "{oversized_error}"
@@ -208,7 +209,7 @@ fn rejects_invalid_responses() {
     let decode_chunk = |chunk: &pb::GetFileResponse| {
         decode_response(Expected::GetFile, &response_frame(Class::GetFileResponse, chunk))
     };
-    assert_eq!(decode_chunk(&chunk), remote_error, "the error in field 99 must be returned");
+    assert_eq!(decode_chunk(&chunk), remote_error, "`error_response` must be returned");
     let chunk = pb::GetFileResponse { error_response: None, ..chunk };
     let missing =
         |field: &str| Err(ResponseError::Unexpected(format!("missing required field {field}")));

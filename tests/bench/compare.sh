@@ -1,16 +1,17 @@
 #!/bin/bash
 # Compares throughput and latency with SOFAJRaft, using three processes on loopback.
 #
-#   tests/bench/compare.sh [MODE ...]      log storage; default: true memory
+#   tests/bench/compare.sh [MODE ...]      MODE selects the log storage; default: true memory
 #       true: on disk with fsync      false: on disk without fsync      memory: in memory
 #
-# Each table row starts a fresh group several times. The implementations alternate, so that both see
-# the same conditions. The leader's process generates the load. Results are medians; the ratio also
-# shows its range. Keep the machine idle, since both implementations need the CPUs. SOFAJRaft has no
-# in-memory log, so in mode `memory` it runs on disk without fsync.
+# Each row of the output summarizes several rounds, each with a fresh group. The two implementations
+# take turns, so that both run under the same conditions. The leader's process generates the load.
+# The table shows medians over the rounds. "peer" is the other implementation, and "ratio" is this
+# library's throughput divided by the peer's. Keep the machine idle, since both implementations need
+# the CPUs. SOFAJRaft has no in-memory log, so in mode `memory` it runs on disk without fsync.
 #
 # Requires Rust, a JDK (11 or newer) and Maven, which downloads SOFAJRaft.
-# Environment:
+# Environment variables, with their defaults:
 #   ROUNDS (3), LOAD_SECONDS (3), WARMUP of the JVMs in seconds (5), VERSION of SOFAJRaft (1.4.1)
 #   IN_FLIGHT ("1 64 1024")  proposals in flight
 #   PAYLOADS ("16 1024")     bytes per proposal

@@ -37,7 +37,8 @@ fn access_control_matches_security_md() {
         let mut requests: BTreeMap<_, _> =
             classes.map(|class| (class.short_name().to_owned(), class.name().to_owned())).collect();
         for name in transport.processors.get().unwrap().names() {
-            // Some names end in "/<group>/<peer>".
+            // Some request names end in "/<group>/<peer>". SECURITY.md lists them without that
+            // suffix.
             requests.insert(name.split('/').next().unwrap().to_owned(), name);
         }
         let table = documented_access();
@@ -48,7 +49,8 @@ fn access_control_matches_security_md() {
             (other_ca.sign(&certificate_params(&[NAMES[1], ADMIN])), other_ca.pem());
         let foreign =
             write_tls_files(&world.directory("foreign"), &pair, &(trusted + &world.ca.pem()));
-        // Each sender, with the columns of the table that apply to it.
+        // Each sender, with the columns of `table` that apply to it: 0 is "member", 1 is "admin", 2
+        // is "other certificate", and 3 is "no valid certificate".
         let senders: [(&str, TlsFiles, &[usize]); 8] = [
             ("member", world.files(&[NAMES[1]]), &[0]),
             ("admin", world.files(&[ADMIN]), &[1]),
@@ -69,8 +71,8 @@ fn access_control_matches_security_md() {
     });
 }
 
-/// Returns the columns "member", "admin", "other certificate" and "no valid certificate" for each
-/// request in SECURITY.md.
+/// Parses the access table in SECURITY.md. Returns, for each request, whether it is allowed in the
+/// columns "member", "admin", "other certificate" and "no valid certificate".
 fn documented_access() -> BTreeMap<String, [bool; 4]> {
     let text = std::fs::read_to_string(root().join("SECURITY.md")).unwrap();
     let lines =
@@ -96,7 +98,8 @@ async fn is_allowed(client: &dyn RaftClientService, name: &str) -> bool {
             | RpcError::ConnectionLost { .. }
             | RpcError::Certificate { .. },
         ) => false,
-        // Like SOFAJRaft, the server ignores this request if it has no bolt header.
+        // Like SOFAJRaft, the server does not respond to an AppendEntries request without a bolt
+        // header. For that request, a timeout therefore means that access was granted.
         Err(RpcError::TimedOut { .. }) => name == Class::AppendEntriesRequest.name(),
         _ => true,
     }
@@ -107,7 +110,7 @@ fn client_certificate_cannot_forward_commands() {
     run(|world| async move {
         let (node, _) = world.start(0, 1, &NAMES).await;
         assert_eq!(node.handle().propose(5).await.unwrap(), 5);
-        // An envelope without flags around the MessagePack encoding of 100.
+        // The forwarded command: encoding version 1, no flags, and 100 in MessagePack.
         let add_100 = || forward_request(0, node.node().status().term.0, 0, &[1, 0, 100]);
         let client = world.transport(world.files(&["client.corp.test"])).client();
         let response = client.invoke(&endpoint(0), add_100(), TIMEOUT).await;
@@ -125,6 +128,9 @@ fn future_term_fence_does_not_block_forwarding() {
     run(|world| async move {
         let nodes = world.start_three().await;
         let member = world.transport(world.files(&[NAMES[1]])).client();
+        // A fence makes the leader reject a member's earlier forwarded commands. This one consists
+        // of encoding version 1, the fence flag, and 16 arbitrary bytes for the sender's ID and
+        // epoch. It is sent with the highest possible term.
         let fence = [&[1, 0x40][..], &[7; 16]].concat();
         for index in 0..3 {
             member
@@ -175,7 +181,8 @@ fn app_group_rejects_raw_proposals() {
     });
 }
 
-/// Encodes the request with which a follower forwards an envelope to member `to`.
+/// Encodes the request with which a follower forwards `envelope`, an encoded command or fence, to
+/// member `index`. `epoch` is the number of fences that the follower has sent.
 fn forward_request(index: usize, term: u64, epoch: u64, envelope: &[u8]) -> UserMessage {
     let body = [&term.to_be_bytes()[..], &epoch.to_be_bytes(), envelope].concat();
     UserMessage::new(format!("jraft.Call/g/{}", endpoint(index)), body)
@@ -238,7 +245,9 @@ impl World {
         Arc::new(Transport { bolt, tls, processors: OnceLock::new() })
     }
 
-    /// Starts member `index` of a group of `size`, with one application request per kind of access.
+    /// Starts member `index` of a group with `size` members. The node accepts the certificate names
+    /// in `members` as members, and registers one application request handler for each `Access`
+    /// level.
     async fn start(&self, index: usize, size: usize, members: &[&str]) -> (Member, Arc<Transport>) {
         let files = self.files(&[NAMES[index]]).members(members.to_vec()).admins([ADMIN]);
         let transport = self.transport(files);

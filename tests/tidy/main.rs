@@ -1,5 +1,5 @@
-//! Checks the repository rules that the compiler cannot. Most checks are also run on a sample that
-//! violates the rule.
+//! Checks the repository rules that the compiler cannot enforce. Most checks also run on a sample
+//! that violates the rule, to prove that they detect it.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 mod cycles;

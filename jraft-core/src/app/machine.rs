@@ -13,8 +13,9 @@ use crate::sync::atomic::{AtomicBool, Ordering};
 
 pub(super) struct AppMachine<A: App> {
     state: State<A>,
-    /// Whether an encoded state has been decoded successfully. Checked once, because some types
-    /// cannot deserialize their own output.
+    /// Whether a saved snapshot has been decoded again as a check. Some types cannot deserialize
+    /// their own output, which would otherwise go unnoticed until a snapshot is loaded. The check
+    /// is skipped after it has passed once.
     is_verified: Arc<AtomicBool>,
 }
 
@@ -40,8 +41,9 @@ impl<A: App> StateMachine for AppMachine<A> {
         Ok(())
     }
 
-    /// Encodes the state. This blocks further commands, unless the app implements
-    /// [`fork`](App::fork). The first snapshot is decoded again as a check before it is written.
+    /// Encodes the state. No commands are applied during the encoding, unless the app implements
+    /// [`fork`](App::fork). Before the first snapshot is written, it is decoded to check that it
+    /// can be loaded.
     fn on_snapshot_save(&mut self) -> Option<SaveSnapshot> {
         let app = self.state.lock();
         let is_verified = Arc::clone(&self.is_verified);
@@ -67,7 +69,7 @@ impl<A: App> StateMachine for AppMachine<A> {
         Some(save_with(Box::new(move || Ok(encoded??))))
     }
 
-    /// Replaces the state atomically with respect to readers.
+    /// Replaces the state. Readers see either the old state or the new one.
     fn on_snapshot_load(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
         let state = decode_state(&snapshot.read(STATE_FILE)?).map_err(|error| {
             ApplyError::new(format!(
@@ -89,7 +91,7 @@ impl<A: App> ForwardingStateMachine for AppMachine<A> {
     }
 }
 
-/// The reason why a state cannot be hashed.
+/// The error message for a state that cannot be hashed because its encoding varies.
 const UNSTABLE_ENCODING: &str = "the encoding of the state is not deterministic, probably because it contains a `HashMap` \
  or `HashSet`. If `apply` depends on their iteration order, the members diverge silently: \
  use `BTreeMap` and `BTreeSet`";
@@ -97,6 +99,7 @@ const UNSTABLE_ENCODING: &str = "the encoding of the state is not deterministic,
 /// Returns whether decoding and re-encoding reproduces `bytes`. A small state is checked several
 /// times, because a small `HashMap` may have the same iteration order by chance.
 fn has_stable_encoding<A: App>(bytes: &[u8]) -> Result<bool, ApplyError> {
+    // Up to 8 attempts, but only as many as fit into 16 MiB of decoded data, and at least one.
     let attempts = ((16 << 20) / bytes.len().max(1)).clamp(1, 8);
     for _ in 0..attempts {
         let state = decode_state::<A>(bytes).map_err(|error| {

@@ -1,7 +1,7 @@
 //! Checks the length and nesting depth of a MessagePack value without recursion.
 
-/// The maximum nesting depth of lists and maps. Decoding uses a few KiB of stack per level, and a
-/// stack overflow aborts the process. `serde_json` has the same limit.
+/// The maximum nesting depth of lists and maps. The limit prevents a stack overflow, which would
+/// abort the process: decoding uses a few KiB of stack per level. `serde_json` has the same limit.
 pub(super) const MAX_DEPTH: usize = 128;
 
 /// A structural problem in a MessagePack value.
@@ -15,9 +15,9 @@ pub(super) enum ShapeError {
 
 /// Checks that `bytes` holds exactly one value, nested at most [`MAX_DEPTH`] levels deep.
 ///
-/// rmp-serde's own limit is 1,024 and does not count enum levels. rmp-serde also ignores trailing
-/// bytes, so it would decode unrelated data as a number. Malformed input is left for the decoder to
-/// reject.
+/// rmp-serde checks neither sufficiently. Its depth limit is 1,024 and does not count nested enums.
+/// It also ignores trailing bytes, so it could decode the first byte of unrelated data as a number.
+/// Other malformed input passes this check, and is left for the decoder to reject.
 pub(super) fn check_shape(mut bytes: &[u8]) -> Result<(), ShapeError> {
     // The number of values remaining at each nesting level.
     let mut pending = vec![1u64];
@@ -39,7 +39,8 @@ pub(super) fn check_shape(mut bytes: &[u8]) -> Result<(), ShapeError> {
     if bytes.is_empty() { Ok(()) } else { Err(ShapeError::TrailingBytes(bytes.len())) }
 }
 
-/// Returns the length of the next value, excluding its children, and the number of children.
+/// Parses the header of the next value. Returns its length in bytes, excluding any nested values,
+/// and the number of values nested directly in it. Returns `None` if the header is truncated.
 fn next_value(bytes: &[u8]) -> Option<(usize, u64)> {
     let (&marker, rest) = bytes.split_first()?;
     let read_length = |width: usize| {
@@ -55,20 +56,20 @@ fn next_value(bytes: &[u8]) -> Option<(usize, u64)> {
         Some((1 + width, read_length(width)? * values_per_item))
     };
     match marker {
-        0x80..=0x8f => Some((1, u64::from(marker & 0x0f) * 2)),
-        0x90..=0x9f => Some((1, u64::from(marker & 0x0f))),
-        0xa0..=0xbf => fixed_size(usize::from(marker & 0x1f)),
-        0xc4..=0xc6 => length_prefixed(1 << (marker - 0xc4), 0),
-        0xc7..=0xc9 => length_prefixed(1 << (marker - 0xc7), 1),
-        0xca => fixed_size(4),
-        0xcb => fixed_size(8),
-        0xcc..=0xcf => fixed_size(1 << (marker - 0xcc)),
-        0xd0..=0xd3 => fixed_size(1 << (marker - 0xd0)),
-        0xd4..=0xd8 => fixed_size(1 + (1 << (marker - 0xd4))),
-        0xd9..=0xdb => length_prefixed(1 << (marker - 0xd9), 0),
-        0xdc | 0xdd => collection(2 << (marker - 0xdc), 1),
-        0xde | 0xdf => collection(2 << (marker - 0xde), 2),
-        _ => fixed_size(0),
+        0x80..=0x8f => Some((1, u64::from(marker & 0x0f) * 2)), // fixmap
+        0x90..=0x9f => Some((1, u64::from(marker & 0x0f))),     // fixarray
+        0xa0..=0xbf => fixed_size(usize::from(marker & 0x1f)),  // fixstr
+        0xc4..=0xc6 => length_prefixed(1 << (marker - 0xc4), 0), // bin
+        0xc7..=0xc9 => length_prefixed(1 << (marker - 0xc7), 1), // ext
+        0xca => fixed_size(4),                                  // float 32
+        0xcb => fixed_size(8),                                  // float 64
+        0xcc..=0xcf => fixed_size(1 << (marker - 0xcc)),        // uint
+        0xd0..=0xd3 => fixed_size(1 << (marker - 0xd0)),        // int
+        0xd4..=0xd8 => fixed_size(1 + (1 << (marker - 0xd4))),  // fixext
+        0xd9..=0xdb => length_prefixed(1 << (marker - 0xd9), 0), // str
+        0xdc | 0xdd => collection(2 << (marker - 0xdc), 1),     // array
+        0xde | 0xdf => collection(2 << (marker - 0xde), 2),     // map
+        _ => fixed_size(0),                                     // nil, bool, fixint
     }
 }
 
@@ -78,6 +79,7 @@ mod tests {
 
     use super::*;
 
+    /// Encodes `depth` nested one-element lists (0x91) around nil (0xc0).
     fn nested_lists(depth: usize) -> Vec<u8> {
         let mut bytes = vec![0x91; depth];
         bytes.push(0xc0);
@@ -112,7 +114,8 @@ mod tests {
             (Kind::Unit, Kind::Tuple(1, 2.0), Kind::Named { text: string(1), other: Some(0.5) }),
         );
         let mut bytes = rmp_serde::to_vec_named(&values).unwrap();
-        // Binary and extension types, which serde's built-in types do not produce.
+        // Binary and extension values, which serde's built-in types do not produce, and an empty
+        // `map16`. The payload bytes are 0x91, which would open a list if they were not skipped.
         let raw_values: [&[u8]; 9] = [
             &[0xc4, 1, 0x91],
             &[0xc5, 0, 1, 0x91],
@@ -124,8 +127,9 @@ mod tests {
             &[0xd5, 5, 0x91, 0x91],
             &[0xde, 0, 0],
         ];
+        // Change the header of the 4-tuple to that of a 15-element list. The 11 added elements are
+        // the nine raw values, the integer 7, and the argument of `ending_with`.
         bytes[0] = 0x9f;
-        // Extends the 4-tuple to 15 elements: nine raw values, one byte, and the value under test.
         raw_values.iter().for_each(|value| bytes.extend_from_slice(value));
         bytes.push(7);
         let ending_with = |last: &[u8]| [&bytes, last].concat();

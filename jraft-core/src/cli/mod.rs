@@ -1,5 +1,6 @@
-//! The client side of group administration: SOFAJRaft's `CliService` and `RouteTable`, plus
-//! member statuses, flight recorder data and the state hash check.
+//! The client side of group administration. Provides SOFAJRaft's `CliService` and `RouteTable`. It
+//! can also query each member's status and recorded events (the flight recorder), and compare the
+//! hashes of the members' states.
 
 mod hash_check;
 mod leader;

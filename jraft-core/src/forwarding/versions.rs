@@ -1,6 +1,7 @@
-//! The leader's admission checks for commands, and the recording of versions in the log.
+//! Version checks for rolling upgrades.
 //!
-//! The leader appends a command only if every member can decode and apply it.
+//! The leader appends a command only if every member can decode and apply it. It also records in
+//! the log which versions all members support.
 
 use std::time::Duration;
 
@@ -10,9 +11,12 @@ use super::envelope;
 use super::member::Member;
 use super::request_id::RequestId;
 
-/// The maximum time by which a request ID may be ahead of the group time. The dedup table evicts
-/// the smallest IDs, so far-future IDs from one wrong clock could fill the table and cause all
-/// other IDs to be evicted immediately.
+/// The maximum time by which the timestamp in a request ID may be ahead of the group time (the
+/// clock that the members share through the log).
+///
+/// When the deduplication table is full, it evicts the IDs with the oldest timestamps. Without this
+/// limit, one client with a wrong clock could fill the table with far-future IDs, and every correct
+/// ID would then be evicted immediately.
 const MAX_ID_CLOCK_SKEW: Duration = Duration::from_secs(600);
 
 /// What a member must support to apply a command.
@@ -26,7 +30,8 @@ pub(super) struct Requirements {
 }
 
 impl Requirements {
-    /// Returns the requirements of a command. A request ID requires the full envelope protocol.
+    /// Returns the requirements of a command. Only members with [`envelope::PROTOCOL_VERSION`] can
+    /// decode a command that has a request ID.
     pub(super) const fn new(version: u32, request: Option<RequestId>) -> Self {
         Self {
             protocol_version: if request.is_none() { 1 } else { envelope::PROTOCOL_VERSION },
@@ -35,7 +40,8 @@ impl Requirements {
         }
     }
 
-    /// Returns the requirements of a control entry.
+    /// Returns the requirements of a control entry: one that the library itself proposes, such as a
+    /// state hash check.
     pub(super) const fn control() -> Self {
         Self { protocol_version: envelope::PROTOCOL_VERSION, version: 1, request: None }
     }
@@ -43,10 +49,11 @@ impl Requirements {
     /// Checks on the leader that the command may be appended.
     ///
     /// # Errors
-    /// - `EINVAL`: a member, named in the message, is too old for the command, or the request ID's
-    ///   timestamp is in the future.
+    /// - `EINVAL`: a member runs too old a version for the command (the message names that member),
+    ///   or the request ID's timestamp is too far in the future.
     /// - `EBUSY`: a member has not reported its version, or the leader does not know the group time
-    ///   yet. Applying a command with a stale time would make its leases expire early.
+    ///   yet. The command would then be applied with a stale time, so an application-level lease
+    ///   that it grants would expire early.
     pub(super) fn check(self, leader: &Member) -> Result<(), Status> {
         let shared = leader.node.inner();
         let clock = &leader.forwarding.clock;
@@ -76,7 +83,7 @@ impl Requirements {
             return Err(Status::new(RaftError::EBUSY, message));
         }
         let cluster_version = shared.cluster_version();
-        let Some(last) = cluster_version.limiting_member else {
+        let Some(peer) = cluster_version.limiting_member else {
             let message = "not all members have reported their versions yet";
             let not_all_reported = || Status::new(RaftError::EBUSY, message);
             return Err(cluster_version
@@ -88,12 +95,12 @@ impl Requirements {
             let version = self.version;
             let running_version = cluster_version.app_version;
             format!(
-                "the command needs version {version}; {last} runs version {running_version}: upgrade {last} first, or remove it"
+                "the command needs version {version}; {peer} runs version {running_version}: upgrade {peer} first, or remove it"
             )
         } else {
             format!(
-                "the command needs a newer version of jraft than {last} runs: upgrade \
-                 {last} first, or remove it"
+                "the command needs a newer version of jraft than {peer} runs: upgrade \
+                 {peer} first, or remove it"
             )
         };
         Err(Status::new(RaftError::EINVAL, message))
@@ -102,8 +109,10 @@ impl Requirements {
 
 /// Rejects commands while the leader cannot determine the group's protocol version.
 ///
-/// Below [`envelope::PROTOCOL_VERSION`], commands carry no time. If the version then turned out to
-/// be higher, the time would jump, and every lease granted meanwhile would expire at once.
+/// Below [`envelope::PROTOCOL_VERSION`], commands carry no timestamp, so the group time stands
+/// still. If the leader assumed an old version and later found that the group supports timestamps,
+/// the time would jump forward. Every lease that the application had granted in between would
+/// expire at once.
 fn check_protocol_is_known(leader: &Member) -> Result<(), Status> {
     if !leader.forwarding.has_replayed() {
         return Err(Status::new(RaftError::EBUSY, "the leader is still replaying its log"));
@@ -121,8 +130,9 @@ fn not_reported_error(peer: &PeerId) -> Status {
     Status::new(RaftError::EBUSY, message)
 }
 
-/// Returns the application version to record now. The version increases only while all members
-/// respond, because a member that is down may be rolling back to the old binary.
+/// Returns the application version to record in the log now. It exceeds the version already
+/// recorded only if all members are responding, because a member that is down may be in the middle
+/// of a rollback to the old binary.
 fn version_to_record(leader: &Member) -> u32 {
     let node = &leader.node;
     let recorded = leader.forwarding.version();
@@ -138,9 +148,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Spawns a task that records the protocol and application versions in the log once all members
 /// support them.
 ///
-/// Recorded versions remain valid while members are down, even if all other members restart. Any
-/// entry with a timestamp records the protocol version. The task runs while this node is leader in
-/// `term` and has a version to record.
+/// With the versions in the log, a leader knows them even after a restart, when some members may be
+/// down and unable to report theirs. The protocol version needs no entry of its own: any entry with
+/// a timestamp proves that all members support timestamps. The task runs while this node is leader
+/// in `term` and has a version to record.
 pub(super) fn spawn_version_recorder(leader: Member, term: Term) {
     let env = leader.node.inner().env.clone();
     env.clone().spawn_on_loop("version recorder", async move {

@@ -13,12 +13,13 @@ use crate::raft::state::health::fsm_watchdog::LONG_CALL;
 /// Interval between checks.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Timeout for each step of a shutdown. Acknowledged writes are already in the log, so a timeout
-/// does not lose them.
+/// Timeout for each step of a shutdown. Abandoning a step loses no acknowledged writes, because
+/// they are already in the log.
 const SHUTDOWN_STEP_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl NodeImpl {
-    /// Spawns the task that checks the current callback and samples metrics until shutdown.
+    /// Spawns a task that runs once a second until shutdown. It checks for a slow state machine
+    /// callback, logs leader changes, and samples the node's load.
     pub(super) fn spawn_callback_watchdog(self: &Arc<Self>) {
         let env = self.env.clone();
         let node = Arc::downgrade(self);
@@ -41,14 +42,16 @@ impl NodeImpl {
         self.env.spawn_on_loop("callback watchdog", watchdog);
     }
 
-    /// Returns the application method that the FSM worker is running, and its elapsed time.
+    /// Returns the name of the state machine method that the FSM worker is in, and how long that
+    /// call has been running.
     pub(super) fn current_call(&self) -> Option<(&'static str, Duration)> {
         let now = self.env.clock.now();
         self.lifecycle.call.lock().map(|(method, started_at)| (method, now.since(started_at)))
     }
 
-    /// Notifies the driver while a call is slow, and once more after it returns. Returns whether
-    /// the current call is slow.
+    /// Sends [`Event::LongCall`] to the node's driver task if the current call has run for at least
+    /// [`LONG_CALL`], and returns whether it has. `was_long` is the result of the previous check.
+    /// When a long call has ended, one more event with an empty method name reports that.
     fn check_current_call(&self, was_long: bool) -> bool {
         let long_call = self.current_call().filter(|(_, elapsed)| *elapsed >= LONG_CALL);
         if long_call.is_none() && !was_long {

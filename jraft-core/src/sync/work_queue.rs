@@ -1,4 +1,4 @@
-//! The queue in front of each worker and of the node driver.
+//! The input queue of each worker, and of the task that drives a node.
 
 use std::future::poll_fn;
 use std::task::{Poll, Waker};
@@ -35,13 +35,15 @@ impl<T> WorkQueue<T> {
         self.push_or_join(work, |_, work| Some(work))
     }
 
-    /// Queues `work`. If the queue is closed, drops `work` instead, which closes its reply channel,
-    /// if any.
+    /// Queues `work`. If the queue is closed, drops `work` instead. If `work` holds a reply
+    /// channel, the caller that waits on it then sees the channel close.
     pub(crate) fn send(&self, work: T) {
         drop(self.push(work));
     }
 
     /// Queues `work` like [`Self::push`], but first lets `join` merge it into the last queued item.
+    /// `join` returns `None` if it merged the work, or returns the work to have it queued
+    /// separately.
     pub(crate) fn push_or_join(
         &self,
         work: T,

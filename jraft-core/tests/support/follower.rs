@@ -19,7 +19,7 @@ use super::{PEERS, block, blocking_runtime};
 /// A command that makes [`TextMachine`] panic.
 pub(crate) const POISON_COMMAND: &str = "bad";
 
-/// A state machine that appends each command to the text of its last snapshot.
+/// A state machine whose state is a string. A command appends to it, and a snapshot replaces it.
 #[derive(Clone, Default)]
 pub(crate) struct TextMachine {
     pub(crate) text: Arc<Mutex<String>>,
@@ -79,13 +79,13 @@ pub(crate) struct Follower {
 }
 
 impl Follower {
-    /// Starts the second of [`PEERS`] in this directory.
+    /// Starts the node `PEERS[1]` with `dir` as its data directory.
     pub(crate) async fn start(dir: &Path) -> Self {
         let (runtime, leader, machine) =
             (blocking_runtime(), ScriptedTransport::new(), TextMachine::default());
         let mut options = NodeOptions::default();
-        // The node never campaigns: with this priority it waits for an election timeout even in a
-        // new group.
+        // Keep the node from campaigning. This priority disables the immediate campaign in a new
+        // group, and the election timeout is longer than any test.
         options.election_priority = PeerId::PRIORITY_NEVER;
         options.election_timeout_ms = 600_000;
         options.raft.max_byte_count_per_rpc = 1024;
@@ -98,7 +98,8 @@ impl Follower {
         Self { leader, machine, service, _runtime: runtime }
     }
 
-    /// Installs a snapshot, acting as a correct leader.
+    /// Sends an InstallSnapshot request as the leader `PEERS[0]`, and serves the snapshot's files
+    /// without errors. Returns the follower's response.
     pub(crate) async fn install(
         &self,
         snapshot: &RemoteSnapshot,

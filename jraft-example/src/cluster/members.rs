@@ -15,7 +15,8 @@ use jraft_core::members::{Configuration, Endpoint};
 
 use super::ports::{free_ports, reserve_again};
 
-/// Name of the member list, which is in the format of `counter-client`'s peer argument.
+/// File name of the member list. Its content can be passed to `counter-client` as the list of
+/// peers.
 const FILE: &str = "peers";
 const INITIAL_CONF: &str = "initial_conf";
 /// The initial configuration of a node that waits to be added to a group.
@@ -65,8 +66,8 @@ pub(super) fn new_member(dir: &Path) -> io::Result<PeerId> {
     Ok(peer)
 }
 
-/// Deletes all of a node's files except `log_file`, its output. On restart, the node waits to be
-/// added to the group.
+/// Deletes all of a node's files except `log_file`, which holds the output of its process. On
+/// restart, the node waits to be added to the group.
 pub(super) fn wipe(dir: &Path, peer: &PeerId, log_file: &Path) -> io::Result<()> {
     for entry in fs::read_dir(node_dir(dir, peer))? {
         let path = entry?.path();
@@ -159,7 +160,7 @@ mod tests {
         assert_eq!(
             fs::read_dir(&data_dir).unwrap().count(),
             2,
-            "only the log and conf files must remain"
+            "only `server.log` and `initial_conf` must remain"
         );
     }
 }

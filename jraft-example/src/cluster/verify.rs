@@ -22,10 +22,11 @@ impl Verdict {
     }
 }
 
-/// Retries the `unresolved` writes, so that each is applied exactly once, then reads the counter.
+/// Retries the `unresolved` writes, whose outcome is unknown, and then reads the counter. A retry
+/// reuses the write's request ID, so each write ends up applied exactly once.
 ///
-/// `initial_value` is the value before the workload, which must have been the only writer. `acked`
-/// is the sum of its acknowledged writes.
+/// `initial_value` is the counter's value before the workload, and `acked` is the sum of the
+/// workload's acknowledged writes. No other client may have written to the counter in the meantime.
 ///
 /// # Errors
 /// Returns [`NotAcked`] if a retry or the read fails.

@@ -3,7 +3,7 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// Longer durations are recorded as this value.
+/// One day in nanoseconds. Longer durations are recorded as this value.
 const MAX_NANOS: u64 = 24 * 3600 * 1_000_000_000;
 
 /// Records durations of up to a day with three significant digits.

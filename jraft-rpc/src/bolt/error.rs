@@ -1,4 +1,4 @@
-//! Frame errors, and detection of other protocols.
+//! Errors in bolt frames, and detection of peers that use a protocol other than bolt.
 
 use std::io;
 
@@ -15,7 +15,8 @@ pub enum FrameError {
         /// A description of the protocol that the bytes resemble.
         looks_like: String,
     },
-    /// The server responded with a TLS alert, so it has not processed any request.
+    /// The server answered a plaintext connection with a TLS alert. It has not processed any
+    /// request on that connection.
     #[error("the server requires TLS, but this process has no certificate")]
     TlsRequired,
     /// The frame uses bolt protocol V2, which SOFAJRaft nodes do not send.
@@ -58,8 +59,8 @@ pub enum FrameError {
     UnknownStatus(u16),
 }
 
-/// Returns a hint that names the option for the limit of `part`. Only the content limit is
-/// configurable.
+/// Returns a suffix for the error message that names the option that limits the length of `part`.
+/// The suffix is empty except for the content, whose limit is the only configurable one.
 fn option_hint(part: &str) -> &'static str {
     if part == CONTENT { " (option `max_frame_bytes`)" } else { "" }
 }

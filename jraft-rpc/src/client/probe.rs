@@ -10,14 +10,16 @@ use tokio::io::AsyncReadExt;
 
 use super::connection::Shared;
 
-/// Returns the start time of a refused connection attempt, or `None` if none was refused in time.
+/// Connects to `to` until an attempt is refused, and returns the time at which that attempt
+/// started. Returns `None` on any other connection error, or after [`PROBE_TIMEOUT`].
 ///
-/// The probe opens its own connections, because the regular ones may be in backoff.
+/// The probe opens its own connections, because the client's regular connection may be waiting to
+/// reconnect.
 ///
 /// An exiting process closes its connections before its listening socket. In between, the kernel
-/// still accepts connections and then resets them. A connection that closes is therefore
-/// inconclusive, and the probe retries. A connection that stays open was accepted by a live
-/// process.
+/// still accepts new connections and then resets them. If the probe's connection is accepted and
+/// then closed, the result is therefore inconclusive, and the probe retries. If it stays open, the
+/// process is alive, and the probe times out.
 pub(super) async fn detect_closed_port(shared: Arc<Shared>, to: Endpoint) -> Option<MonoTime> {
     let timeout = shared.env.sleep(PROBE_TIMEOUT);
     let probe = async {

@@ -1,4 +1,5 @@
-//! The disk's files and names, both as the process sees them and as a power loss would leave them.
+//! The contents of the simulated disk's files and directories, in two views: as the process sees
+//! them, and as a power loss would leave them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
@@ -18,15 +19,16 @@ pub(super) struct Image {
     next_file: u64,
     /// File IDs by path, as the process sees them.
     pub(super) names: BTreeMap<PathBuf, u64>,
+    /// File IDs by path, including only the changes that have been fsynced.
     pub(super) durable_names: BTreeMap<PathBuf, u64>,
-    /// The changes that turn `durable_names` into `names`, with their operation numbers, oldest
-    /// first.
+    /// The unsynced changes that turn `durable_names` into `names`, oldest first. Each is paired
+    /// with the number of the operation that made it.
     pub(super) changes: Vec<(u64, NameChange)>,
     pub(super) dirs: BTreeSet<PathBuf>,
     /// Unsynced changes to `dirs`, oldest first.
     pub(super) dir_changes: Vec<DirChange>,
     pub(super) pending: Pending,
-    /// Number of the last mutating operation.
+    /// The sequence number of the last mutating operation.
     pub(super) last_op: u64,
     /// Maximum total size of all files in bytes.
     pub(super) capacity: Option<u64>,
@@ -41,7 +43,8 @@ impl Image {
         self.files.get(&id).expect("an open or linked file exists")
     }
 
-    /// Modifies a file and updates `pending`.
+    /// Calls `run` to modify a file, and updates `pending` with the file's oldest unsynced
+    /// operation.
     pub(super) fn change<T>(&mut self, id: u64, run: impl FnOnce(&mut File) -> T) -> T {
         let file = self.files.get_mut(&id).expect("an open or linked file exists");
         let old_floor = file.unsynced_floor();
@@ -69,7 +72,7 @@ impl Image {
         self.open(path)
     }
 
-    /// Adds an unlinked file and returns its ID.
+    /// Adds a file that has no directory entry yet, and returns its ID.
     pub(super) fn add(&mut self, file: File) -> u64 {
         self.next_file += 1;
         self.files.insert(self.next_file, file);
@@ -117,11 +120,12 @@ impl Image {
         self.collect_garbage();
     }
 
-    /// Writes as much of `bytes` as fits, up to `limit`. Returns the number of bytes written.
+    /// Writes at most `limit` bytes of `bytes`, or fewer if the disk fills up. Returns the number
+    /// of bytes written.
     pub(super) fn write(&mut self, id: u64, offset: u64, bytes: &[u8], limit: usize) -> usize {
-        let free_bytes = self.max_len(id).saturating_sub(offset).min(bytes.len() as u64) as usize;
+        let fitting_len = self.max_len(id).saturating_sub(offset).min(bytes.len() as u64) as usize;
         let op_number = self.last_op;
-        let len = free_bytes.min(limit);
+        let len = fitting_len.min(limit);
         self.change(id, |file| file.write(op_number, offset, &bytes[..len]));
         len
     }
@@ -183,7 +187,8 @@ impl Image {
         }
     }
 
-    /// Drops the files that are closed and have no name, not even one that a crash could restore.
+    /// Drops the files that have no open handle and no directory entry. A file is kept if a crash
+    /// could bring back one of its directory entries.
     pub(super) fn collect_garbage(&mut self) {
         let names = self.names.values().chain(self.durable_names.values()).copied();
         let linked_files: BTreeSet<u64> =

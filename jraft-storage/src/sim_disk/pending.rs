@@ -1,10 +1,12 @@
-//! An index of unsynced operations by directory. The simulator queries it after every step.
+//! An index of unsynced operations by directory. It makes finding the oldest one cheap, which the
+//! simulator does after every step.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
 
-/// The numbers of each file's oldest unsynced operation, and of every unsynced name change.
+/// Holds the sequence numbers of unsynced operations: the oldest one for each file's content, and
+/// every one that creates, renames or removes a file.
 #[derive(Clone, Default)]
 pub(super) struct Pending {
     /// The operation numbers in each directory. Empty sets are removed. Paths sort by component, so
@@ -28,7 +30,8 @@ impl Pending {
         }
     }
 
-    /// Updates the number of a file's oldest unsynced operation.
+    /// Replaces the number of a file's oldest unsynced operation (its *floor*). `None` means that
+    /// the file has no unsynced operation.
     pub(super) fn replace(&mut self, dir: &Path, old_floor: Option<u64>, new_floor: Option<u64>) {
         old_floor.into_iter().for_each(|number| self.remove(dir, number));
         new_floor.into_iter().for_each(|number| self.insert(dir, number));

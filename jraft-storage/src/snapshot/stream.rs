@@ -7,8 +7,8 @@ use crate::disk::DiskFile;
 
 /// An unbuffered sequential reader or writer.
 ///
-/// Writes are fsynced periodically. A single fsync of a large snapshot would occupy the disk for
-/// seconds and stall WAL writes.
+/// The writer fsyncs after every [`MAX_UNSYNCED_BYTES`]. If a large snapshot were fsynced only at
+/// the end, that one fsync would occupy the disk for seconds and stall WAL writes.
 pub(super) struct FileStream {
     file: Arc<dyn DiskFile>,
     offset: u64,

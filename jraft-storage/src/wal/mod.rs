@@ -2,19 +2,20 @@
 //!
 //! # Writing
 //!
-//! A *record* is a log entry or a control record, such as a truncation. Appends encode records into
-//! a buffer. A sync writes the buffer as one *batch*, with one write and one fsync. Each record's
-//! checksum is chained to the previous one.
+//! A *record* holds either a log entry or a control operation, such as a truncation. Appending
+//! encodes records into a buffer. Syncing writes the buffer as one *batch*, with one write and one
+//! fsync. Each record's checksum also depends on the checksum of the previous record.
 //!
-//! Batches fill *segments*: fixed-size files that are zero-filled in advance, so that an fsync need
-//! not update file system metadata. Segments freed by compaction are recycled.
+//! Batches are written to *segments*: fixed-size files that are zero-filled in advance, so that an
+//! fsync need not update file system metadata. Segments freed by compaction are recycled.
 //!
 //! # Recovery
 //!
 //! Each batch header carries a *durable watermark*: the position up to which the log had been
-//! fsynced when the batch was written. Recovery replays batches until one fails verification. If
-//! any watermark is past that point, durable data is corrupt and the log does not open. Otherwise
-//! the rest is a torn tail that was never fsynced, and is discarded.
+//! fsynced when the batch was written. Recovery replays batches until one fails verification. If a
+//! later batch has a watermark beyond the failed position, the damaged data had been fsynced, so
+//! the log is corrupt and does not open. Otherwise, recovery treats the rest of the log as an
+//! incomplete write from a crash, and discards it.
 //!
 //! `FORMAT.md` specifies the byte layout and the recovery rules.
 
@@ -41,12 +42,12 @@ pub use engine::WalEngine;
 /// Options for a [`WalEngine`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WalOptions {
-    /// Size of a segment file in bytes, from 8 KiB to 2 GiB, rounded down to a multiple of 4 KiB. A
-    /// larger entry gets a dedicated segment. Default: 64 MiB.
+    /// Size of a segment file in bytes, from 8 KiB to 2 GiB, rounded down to a multiple of 4 KiB.
+    /// An entry that is larger than this gets a segment of its own. Default: 64 MiB.
     pub segment_bytes: u64,
-    /// Expected size of the log in bytes before compaction. Segment files are recycled and
-    /// preallocated up to this size plus three segments. The log itself may grow beyond it.
-    /// Default: 576 MiB.
+    /// Expected size of the log in bytes before compaction. The engine keeps spare segment files
+    /// only while all files together stay within this size plus three segments. This does not limit
+    /// the log itself, which can grow larger. Default: 576 MiB.
     pub target_bytes: u64,
     /// ID written to each segment header, to detect segments from another data directory.
     /// [`DataDirEngine`](crate::DataDirEngine) overrides it with its directory's ID. Default: 0.
@@ -60,8 +61,8 @@ impl Default for WalOptions {
 }
 
 impl WalOptions {
-    /// Returns the maximum total size of all files, unless live entries need more. The three extra
-    /// segments allow for partially used ones.
+    /// Returns the total size of all files up to which spare segments are kept. It adds three
+    /// segments to the target size, because some segments are only partly filled with live entries.
     const fn max_total_bytes(&self) -> u64 {
         self.target_bytes.saturating_add(3 * self.segment_bytes)
     }

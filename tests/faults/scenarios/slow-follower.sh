@@ -4,7 +4,7 @@
 #
 # Keeps 1,024 proposals of 1 KiB in flight, and applies the limit halfway through. Passes if no
 # leader steps down, every pause in commits is shorter than 1 s, and throughput stays at or above
-# 80% of its earlier level. The margin allows for other load on the machine.
+# 80% of its earlier level. The 20% margin allows for other load on the machine.
 
 rate=${1:-10mbit}
 begin_case "$rate for one follower"

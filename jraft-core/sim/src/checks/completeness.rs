@@ -1,7 +1,7 @@
-//! I-4: a leader has every entry that was committed in an earlier term.
+//! Leader completeness (invariant I-4): a leader has every entry committed in an earlier term.
 //!
-//! A leader may lack entries that were committed in a later term, because delayed votes can elect
-//! it after that term has begun.
+//! A leader may lack entries that were committed in a later term than its own, because delayed
+//! votes can elect it after the later term has begun.
 
 use jraft_core::storage::Term;
 
@@ -52,7 +52,8 @@ mod tests {
     use super::super::support::{FakeNode, World, assert_violates};
     use super::*;
 
-    /// Returns a group in which entries 1 and 2 were committed in term 3.
+    /// Returns a group in which entries 1 and 2 were committed in term 3. In these tests, a log
+    /// such as `[1, 3]` lists the term of each entry.
     fn world() -> World<Completeness> {
         let mut world = World::new(Completeness::new(3));
         world.inspect(0, &FakeNode::new(Role::Leader, 3, &[1, 3]).committed(2)).unwrap();

@@ -43,7 +43,7 @@ counters! {
     split_votes,
     /// Leaders that were elected after a higher term already had a leader.
     late_leaders,
-    /// Leaders elected with older entries that are not known to be committed.
+    /// Leaders whose log, when they were elected, held entries not known to be committed.
     leaders_with_uncommitted_entries,
     /// Pre-votes rejected.
     pre_votes_rejected,
@@ -75,11 +75,11 @@ counters! {
     deposed_leaders,
     /// Node restarts.
     restarts,
-    /// Starts that recovered less data than the previous process had written.
+    /// Node starts that recovered less data than the node had written before it stopped.
     torn_starts,
     /// Times that a node began deferring messages until an fsync.
     deferred_messages,
-    /// Times that deferred messages waited for the term and vote to be persisted.
+    /// Times that a node began deferring messages while its term and vote were not yet persisted.
     meta_waits,
     /// Nodes that entered the error state.
     failed_nodes,
@@ -93,13 +93,13 @@ counters! {
     commits,
     /// Entries that leaders committed.
     committed_entries,
-    /// ReadIndex requests that a leader served for followers and learners.
+    /// ReadIndex requests from followers and learners that a leader answered.
     read_indexes,
-    /// Entries that were committed on learners.
+    /// Entries that learners marked as committed, summed over all learners.
     learner_commits,
     /// Voter changes that began with a joint configuration.
     joint_changes,
-    /// Joint changes completed by a later leader.
+    /// Joint configurations that one leader appended and a later leader completed.
     joint_changes_inherited,
     /// Joint configurations truncated from a log.
     joint_changes_truncated,
@@ -109,13 +109,14 @@ counters! {
     snapshots_saved,
     /// Snapshots installed from a leader.
     snapshots_installed,
-    /// Snapshot installs interrupted by an exit or a new term.
+    /// Snapshot installs interrupted because the node exited or entered a new term.
     installs_interrupted,
-    /// Starts from a snapshot.
+    /// Node starts that loaded a snapshot.
     starts_from_snapshot,
-    /// Log resets after a snapshot.
+    /// Times that a node discarded its whole log because of a snapshot.
     log_resets,
-    /// Unapplied entries that an installed snapshot superseded.
+    /// Committed entries that a node never applied, because it installed a snapshot that covers
+    /// them.
     superseded_entries,
     /// Client operations that were committed.
     committed,
@@ -134,23 +135,24 @@ struct Election {
 /// Per-node state that the counters need in addition to the [`Facts`].
 #[derive(Clone, Copy, Default)]
 struct NodeCounters {
-    /// Whether the current process has been inspected.
+    /// Whether the node has been inspected since it last started.
     is_inspected: bool,
     /// The last index submitted to the node's log storage.
     last_written: LogIndex,
+    /// The number of deferred messages at the last inspection.
     deferred: usize,
     /// Whether a snapshot install is in progress.
     is_installing: bool,
     /// The node's commit index before its most recent snapshot install.
     committed: LogIndex,
-    /// The node's configuration at the last inspection, if it was joint.
+    /// The log ID of the node's configuration at the last inspection, if that was a joint one.
     joint: Option<LogId>,
 }
 
 /// Updates [`Coverage`] from the same observations that the checks receive.
 #[derive(Default)]
 pub struct CoverageTracker {
-    /// The counters so far. The runner adds the client outcomes.
+    /// The counters so far. The simulation runner fills in the counters of client outcomes.
     pub coverage: Coverage,
     open_elections: BTreeMap<Term, Election>,
     newest_leader: Term,
@@ -158,7 +160,7 @@ pub struct CoverageTracker {
 }
 
 impl CoverageTracker {
-    /// Counts an observation, given the facts as they were before it.
+    /// Updates the counters for `observation`. `facts` must not include that observation yet.
     pub fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) {
         self.nodes.resize(facts.nodes.len(), NodeCounters::default());
         match observation {
@@ -255,7 +257,8 @@ impl CoverageTracker {
             return;
         };
         coverage.joint_changes += u64::from(!new.is_stable());
-        // A leader that inherits a joint configuration repeats it in its first entry.
+        // A new leader repeats the current configuration in the first entry of its term. A joint
+        // configuration in that position was therefore inherited from an earlier leader.
         let is_inherited = !old.is_stable() && is_first_in_term(old, view);
         coverage.joint_changes_inherited += u64::from(is_inherited);
         let promoted = new.conf.peers().iter().filter(|peer| old.conf.is_learner(peer));
@@ -313,7 +316,7 @@ impl CoverageTracker {
         if term < self.newest_leader {
             self.coverage.late_leaders += 1;
         }
-        // The leader has already appended its first entry.
+        // Add 1 for the entry that the new leader has already appended in its own term.
         let has_uncommitted = facts.committed.len() as u64 + 1 < view.last_log().index.0;
         self.coverage.leaders_with_uncommitted_entries += u64::from(has_uncommitted);
         self.newest_leader = self.newest_leader.max(term);

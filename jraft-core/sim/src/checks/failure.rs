@@ -1,8 +1,8 @@
-//! I-14: after a disk failure, a node enters the error state and stops acknowledging and
-//! committing.
+//! Invariant I-14: after a disk failure, a node enters the error state, and neither acknowledges
+//! requests nor commits entries.
 //!
-//! Responses decided before the failure may still be sent, so only requests that arrived after it
-//! count.
+//! A failed node may still send responses that it prepared before the failure. The check therefore
+//! considers only responses to requests that arrived after the failure.
 
 use jraft_core::rpc::message::{RaftRequest, RaftResponse};
 use jraft_core::status::Role;
@@ -11,17 +11,18 @@ use super::facts::Facts;
 use super::node_view::NodeView;
 use super::{Check, Observation, Verdict};
 
-/// Maximum running time between a disk error and the error state, in nanoseconds.
+/// Maximum time that a node may take to enter the error state after a disk error, in nanoseconds.
+/// Time during which the node is paused does not count.
 const MAX_DETECTION_DELAY: u64 = 300_000_000;
-/// Maximum running time counted between two inspections, in nanoseconds. A longer gap means that
-/// the node was paused.
-const MAX_STEP: u64 = 50_000_000;
+/// The most that one gap between two inspections adds to the detection delay, in nanoseconds. A
+/// longer gap means that the simulator paused the node.
+const MAX_COUNTED_GAP: u64 = 50_000_000;
 
 #[derive(Clone, Default)]
 struct Process {
     /// When the process was first observed in the error state.
     failed_at: Option<u64>,
-    /// The running time since the process received the disk error.
+    /// The time since the process received the disk error, in nanoseconds, excluding pauses.
     time_since_error: u64,
     inspected_at: u64,
 }
@@ -52,7 +53,7 @@ impl Failure {
                 return Err(format!("I-14: node {node} left the error state without a restart"));
             }
             process.time_since_error +=
-                (facts.now - process.inspected_at.min(facts.now)).min(MAX_STEP);
+                (facts.now - process.inspected_at.min(facts.now)).min(MAX_COUNTED_GAP);
             if process.time_since_error > MAX_DETECTION_DELAY {
                 return Err(format!("I-14: node {node} kept running after a disk failure"));
             }
@@ -61,8 +62,9 @@ impl Failure {
         Ok(())
     }
 
-    /// Checks an outgoing message. `received_at` is the arrival time of the request for a response,
-    /// and the current time for any other message.
+    /// Checks that a failed node does not send a message of this `kind`. For a response,
+    /// `received_at` is the time at which its request arrived. For other messages, it is the
+    /// current time.
     fn check_send(&self, node: usize, received_at: u64, kind: &str) -> Verdict {
         match self.0[node].failed_at {
             Some(failed_at) if received_at > failed_at => {

@@ -25,7 +25,8 @@ pub const DATA_LOSS_REMEDY: &str = "move its data directory away, and start it w
 
 /// The reason why a storage operation failed.
 ///
-/// After any error except [`Full`](Self::Full), the library only closes the log engine.
+/// After any error except [`Full`](Self::Full), the library makes no further calls to the log
+/// engine other than to close it.
 #[non_exhaustive]
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum StorageError {
@@ -40,12 +41,13 @@ pub enum StorageError {
     },
     /// The disk is full, and the operation can be retried.
     ///
-    /// The log and the metadata are unchanged, except that the first `appended` entries of an
-    /// append are in the log. Only [`LogStorage`] and [`RaftMetaStorage::save`] may return this,
-    /// and only if the state of the disk is known. Otherwise they must return another error.
+    /// The log and the metadata are unchanged, with one exception: a failed append may have added
+    /// some of its entries, which `appended` counts. The methods of [`LogStorage`] and
+    /// [`RaftMetaStorage::save`] may return this error only if they can guarantee that. If the
+    /// state of the disk is uncertain, they must return another error.
     ///
-    /// Methods that create a snapshot may also return it. The published snapshots are then
-    /// unchanged, and the draft is discarded.
+    /// The only other methods that may return it are those that create a snapshot. The existing
+    /// snapshots are then unchanged, and the incomplete one is discarded.
     #[error("no space left for {} ({source}): free some disk space", dir.display())]
     Full {
         /// The directory on the full disk.
@@ -183,14 +185,15 @@ impl fmt::Debug for Durable {
 pub struct ReadLimit {
     /// The maximum number of entries.
     pub entries: usize,
-    /// The maximum payload size in bytes. The entry that exceeds the limit is still included.
+    /// The maximum total payload size in bytes. The entry that takes the total over this limit is
+    /// still included.
     pub bytes: usize,
 }
 
-/// Stores the logs of one or more groups, and is driven by one log worker.
+/// Stores the logs of one or more groups. A single log worker makes all calls to it.
 ///
-/// One [`sync`](Self::sync) covers all of its groups. The built-in engine stores one group per data
-/// directory.
+/// One [`sync`](Self::sync) covers the writes of all groups in the engine. The built-in engine
+/// stores one group per data directory.
 pub trait LogEngine: Send + 'static {
     /// Opens or creates the log of `group`. All recovered entries must be durable on return.
     ///
@@ -251,7 +254,7 @@ pub trait LogEngine: Send + 'static {
     }
 }
 
-/// Writes one group's log. Operations must take effect in call order.
+/// The writer for one group's log. Operations must take effect in call order.
 pub trait LogStorage: Send + 'static {
     /// Appends `entries` to the log. They are not durable until the next [`LogEngine::sync`]
     /// completes.
@@ -288,8 +291,8 @@ pub trait LogStorage: Send + 'static {
     fn reset(&mut self, next: LogIndex) -> Result<(), StorageError>;
 }
 
-/// Reads one group's log from any thread. It must see every successfully appended entry, durable or
-/// not.
+/// The reader for one group's log. It may be called from any thread, and must see every
+/// successfully appended entry, durable or not.
 pub trait LogReader: Send + Sync + 'static {
     /// Appends consecutive entries to `out`, starting at `from` and up to `limit`. Appends nothing
     /// if the log has no entry at `from`.
@@ -336,14 +339,15 @@ pub struct Recovered {
     pub first: LogIndex,
     /// The last index; `first - 1` if the log is empty.
     pub last: LogIndex,
-    /// The first index of each term, in ascending order.
+    /// Each term that occurs in the log, with the index of its first entry, in ascending order.
     pub terms: Vec<(LogIndex, Term)>,
     /// The configuration entries, in ascending index order.
     pub configurations: Vec<ConfigurationEntry>,
     /// The approximate total size of the entries in bytes, or 0 if unknown.
     pub bytes: u64,
-    /// The member's incarnation: a random number generated when the storage was created, which lets
-    /// the group detect data loss. 0 if the storage does not outlive the process.
+    /// The member's incarnation: a random number generated when the storage was created. If a
+    /// member reports a different number than before, the group knows that it has lost its data.
+    /// The value is 0 if the storage does not outlive the process.
     pub incarnation: u64,
 }
 
@@ -371,8 +375,8 @@ impl Recovered {
         Self { first: index.next(), last: index, ..Self::empty() }
     }
 
-    /// Returns whether the log continues a snapshot whose last entry is `end`: it contains that
-    /// entry, or starts immediately after it.
+    /// Returns whether the log can be used with a snapshot whose last entry is `end`. That is the
+    /// case if the log contains that entry, or starts immediately after it.
     pub fn continues(&self, end: LogId) -> bool {
         if self.first == end.index.next() {
             return true;
@@ -437,9 +441,10 @@ impl Recovered {
     }
 }
 
-/// Stores a node's [`RaftMeta`]. The log worker calls it, and its methods may block.
+/// Persistent storage for a node's [`RaftMeta`]. The log worker calls its methods, which may block.
 ///
-/// Store the bytes of [`RaftMeta::encode`], so that no field is lost.
+/// An implementation should store the bytes returned by [`RaftMeta::encode`], so that no field is
+/// lost.
 pub trait RaftMetaStorage: Send + 'static {
     /// Returns the last saved metadata, or `None` if none was ever saved. The returned value must
     /// be durable.
@@ -450,6 +455,7 @@ pub trait RaftMetaStorage: Send + 'static {
     /// [`StorageError::Other`] if it cannot be decoded.
     fn load(&mut self) -> Result<Option<RaftMeta>, StorageError>;
 
-    /// Atomically replaces the metadata, and completes `done` once it is durable or has failed.
+    /// Atomically replaces the metadata. Completes `done` once the new value is durable, or the
+    /// write has failed.
     fn save(&mut self, meta: &RaftMeta, done: Durable);
 }

@@ -44,14 +44,17 @@ impl TestHost {
     /// Returns a builder for a member that never campaigns and has a short request timeout.
     fn follower(&self, address: &str, conf: &str) -> RaftGroupBuilder {
         self.builder(address, conf).configure(|options| {
-            // Without this priority, a member of a new group campaigns before its election timeout.
+            // A member of a new group normally campaigns right after startup. This priority
+            // prevents that.
             options.election_priority = PeerId::PRIORITY_NEVER;
             options.election_timeout_ms = 600_000;
             options.rpc.rpc_default_timeout = 300;
         })
     }
 
-    /// Sends a raw forwarded payload to `service`, as any peer that reaches its port could.
+    /// Sends `payload` to `service` as a forwarded request, as any peer that can reach its port
+    /// could. A valid payload is a two-byte header (version 1, flags 0) followed by a MessagePack
+    /// command.
     async fn send<A: App>(
         &self,
         service: &RaftGroupService<AppHandle<A>>,
@@ -104,6 +107,7 @@ fn rejects_undecodable_forwarded_command() {
         let host = TestHost::new();
         let service = host.builder("a:1", "a:1").start_app(Counter::default()).await.unwrap();
         wait_for_leadership(&service).await;
+        // Empty, an invalid MessagePack byte, an unknown version, and a string instead of a number.
         for body in [vec![], vec![1, 0, 0xc1], vec![9, 9], b"\x01\x00\xa4text".to_vec()] {
             let status = host.send(&service, body.clone()).await.expect_err(&format!("{body:?}"));
             assert!(status.is(RaftError::EINVAL), "{status}");
@@ -153,7 +157,7 @@ fn rejects_too_deeply_nested_command() {
         let status = rejection_status(&error);
         assert!(status.is(RaftError::EINVAL), "{status}");
         assert!(status.message().contains("cannot decode the encoded command"), "{status}");
-        // Decoding this would overflow the stack.
+        // A list that holds 100,000 nested `Inner` values. Decoding it would overflow the stack.
         let deep_payload =
             [&[1, 0, 0x91][..], &b"\x81\xa5Inner".repeat(100_000), b"\xa4Leaf"].concat();
         let status = host.send(&service, deep_payload).await.unwrap_err();
@@ -203,7 +207,7 @@ fn rejects_invalid_command_without_retry() {
             options.rpc.max_frame_bytes = 4096;
         });
         let follower = follower.start_app(Text::default()).await.unwrap();
-        // The size check does not depend on which member is leader.
+        // The follower rejects an oversized command by itself, without contacting a leader.
         let error = follower.handle().propose("x".repeat(3000)).await.unwrap_err();
         let status = rejection_status(&error);
         assert!(
@@ -244,7 +248,8 @@ fn rejects_unsent_commands_on_shutdown() {
     });
 }
 
-/// Returns replies that change in a round trip (`Some(())`, a skipped field) or fail to encode.
+/// An app whose replies do not survive encoding and decoding: `Some(())` becomes `None`, and the
+/// skipped field becomes 0. If the command is `true`, the reply cannot be encoded at all.
 #[derive(Default, Serialize, Deserialize)]
 struct LossyReplies;
 
@@ -284,7 +289,7 @@ fn reply_is_identical_on_every_member() {
     in_virtual_time(async {
         let host = TestHost::new();
         let leader = host.builder("a:1", "a:1,b:1").start_app(LossyReplies).await.unwrap();
-        // Proposed before the election, so the retry loop finds that this node is the leader.
+        // This is proposed before the election, so it is retried until this node has become leader.
         let early_proposal = leader.handle().propose(false);
         let follower = host.follower("b:1", "a:1,b:1").start_app(LossyReplies).await.unwrap();
         wait_for_leader(&follower, leader.node()).await;
@@ -302,11 +307,14 @@ fn reply_is_identical_on_every_member() {
     });
 }
 
-/// Adds a number to both fields. A negative number panics between the two updates.
+/// An app that adds each command to both fields. A negative number causes a panic between the two
+/// updates.
 #[derive(Default, Serialize, Deserialize)]
 struct Pair(i64, i64);
 
+/// If set, `Pair::apply` calls this handle, and replies with the errors of those reentrant calls.
 static HANDLE: Mutex<Option<AppHandle<Pair>>> = Mutex::new(None);
+/// If set, the next `Pair::apply` blocks until the sender is dropped.
 static RESUME: Mutex<Option<oneshot::Receiver<()>>> = Mutex::new(None);
 
 impl App for Pair {

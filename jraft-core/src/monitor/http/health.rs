@@ -15,8 +15,9 @@ pub(super) type Health = (bool, String);
 /// An event loop that does not run a task within this time is considered stalled.
 const LIVENESS_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Checks liveness. Fails only if an event loop is stalled or all nodes have failed. A restart
-/// fixes neither a missing leader nor a full disk, so those do not count.
+/// Checks liveness. Fails only if an event loop is stalled or all local nodes are in the error
+/// state. A missing leader or a full disk does not fail the check, because a restart would not fix
+/// it.
 pub(super) async fn check_liveness(runtime: &Runtime) -> Health {
     let mut checks = Vec::new();
     for (number, env) in runtime.loops().into_iter().enumerate() {
@@ -41,8 +42,8 @@ pub(super) async fn check_liveness(runtime: &Runtime) -> Health {
     summarize(checks)
 }
 
-/// Checks whether the local nodes, or those of `group`, are ready to serve clients and to let a
-/// rolling restart proceed.
+/// Checks whether the local nodes are ready to serve clients, so that a rolling restart may move on
+/// to the next process. If `group` is given, only the nodes of that group are checked.
 pub(super) fn check_readiness(reports: &[NodeReport], group: Option<&str>) -> Health {
     let selected = reports
         .iter()

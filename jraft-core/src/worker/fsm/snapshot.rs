@@ -15,9 +15,10 @@ use crate::sync::panic_text;
 use crate::worker::snapshot::SnapshotCommand;
 
 impl FsmWorker {
-    /// Captures the state at the applied index and passes it to the snapshot worker to write.
+    /// Captures the state at the applied index, and passes it to the snapshot worker, which writes
+    /// it.
     pub(super) fn save_snapshot(&mut self, job_id: JobId) {
-        // A halted state machine may have partially applied an entry.
+        // Do not save after a halt or failure: the state may contain a partially applied entry.
         if let Some(status) = self.stop_reason() {
             return self.inbox.send(Event::Snapshot(job_id, SnapshotEvent::Failed(status)));
         }
@@ -38,11 +39,12 @@ impl FsmWorker {
         self.inbox.send(Event::Snapshot(job_id, event));
     }
 
-    /// Replaces the state with the latest snapshot. Later entries are queued behind this command.
+    /// Replaces the state with the latest snapshot. The entries that follow the snapshot are
+    /// applied afterwards, because they are behind this command in the worker's queue.
     ///
-    /// A halted state machine does not load the snapshot, because that would hide the halt. The
-    /// installation still succeeds, so that the node keeps replicating and counts toward the
-    /// quorum.
+    /// A state machine that has halted (stopped applying after an error) does not load the
+    /// snapshot, because that would hide the error from the operator. The installation still
+    /// succeeds, so that the node keeps replicating and counts toward the quorum.
     pub(super) fn load_snapshot(&mut self, job_id: JobId) {
         let snapshot = self.snapshots.as_ref().and_then(|handle| handle.newest());
         if self.error.is_some() {
@@ -66,9 +68,11 @@ impl FsmWorker {
         if let Some(reason) = failure {
             let cause = format!("cannot load the snapshot up to {}: {reason}", last.id);
             if job_id == JobId::default() {
+                // The default job ID marks the load at startup, so the node fails to start.
                 self.fail(Status::new(RaftError::ESTATEMACHINE, cause));
             } else {
-                // The snapshot is installed, so replication can continue after it.
+                // The snapshot came from the leader and is already stored. Only applying halts; the
+                // node keeps replicating the entries that follow the snapshot.
                 self.halt(halt_at(last.id.index, &cause));
                 self.inbox.send(Event::Snapshot(job_id, SnapshotEvent::Loaded));
             }

@@ -1,4 +1,4 @@
-//! Tests that I/O errors are permanent and that invalid calls are rejected.
+//! Tests that the log stays failed after an I/O error, and that it rejects invalid calls.
 
 use jraft_spi::entity::LogIndex;
 
@@ -33,6 +33,9 @@ fn assert_all_calls_fail(log: &mut Log) {
     }
 }
 
+/// Injects a disk error into a sync, and asserts that all later calls fail too. If `drops_pages` is
+/// set, one fsync fails and discards the unsynced data, as on Linux. Otherwise the disk fails from
+/// the first operation that matches `filter`.
 fn assert_failure_is_permanent(filter: fn(&Op) -> bool, drops_pages: bool) {
     let disk = new_disk();
     let mut log = open(&disk).unwrap();
@@ -77,6 +80,7 @@ fn maintenance_failure_fails_only_later_calls() {
         log.storage.append(&[sized_entry(index, 1, 3000)]).unwrap();
     }
     log.storage.truncate_prefix(LogIndex(8)).unwrap();
+    // After the fsync, the sync recycles or deletes the compacted segments. Make that step fail.
     disk.fail(0, |op| matches!(op, Op::Rename(..) | Op::Remove(_)));
     log.sync().unwrap();
     assert_all_calls_fail(&mut log);

@@ -1,17 +1,19 @@
-//! Checks linearizability (I-22) for the application under test. The log already gives the order of
-//! commands, so no search is needed: an operation that completed before another was invoked must
-//! not come after it in the log.
+//! Checks linearizability (invariant I-22) for the application under test.
+//!
+//! A general checker must search for a valid order of the operations. Here the log already gives
+//! that order, so it suffices to compare it with real time: if operation A completed before
+//! operation B was invoked, A must not come after B in the log.
 
 /// An operation with its real-time interval and its position in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LogPosition {
-    /// The number of the operation.
+    /// The number that identifies the operation in error messages.
     pub(crate) number: u64,
     /// The invocation time.
     pub(crate) invoked_at: u64,
     /// The time of the reply, if there was one.
     pub(crate) completed_at: Option<u64>,
-    /// The log index of a command, or of the last command that a read observed.
+    /// For a command, its log index. For a read, the index of the last command that it observed.
     pub(crate) index: u64,
     /// Whether the operation is a read.
     pub(crate) is_read: bool,
@@ -20,14 +22,14 @@ pub(crate) struct LogPosition {
 /// Checks that the log order is consistent with the real-time order.
 ///
 /// # Errors
-/// Describes two operations that are in the wrong order.
+/// Returns a message that describes two operations that are in the wrong order.
 pub(crate) fn check_order(mut ops: Vec<LogPosition>) -> Result<(), String> {
     let mut completed: Vec<LogPosition> =
         ops.iter().filter(|op| op.completed_at.is_some()).copied().collect();
     completed.sort_by_key(|op| op.completed_at);
     ops.sort_by_key(|op| op.invoked_at);
     let mut completed_before = completed.into_iter().peekable();
-    // The completed operation with the highest log index.
+    // Of the operations that completed before `op` was invoked, the one with the highest log index.
     let mut latest: Option<LogPosition> = None;
     for op in ops {
         while let Some(next) =

@@ -1,8 +1,9 @@
-//! The crash points: named places in the code under test at which a plan can crash a node. They are
-//! declared with `sim_point!`. Those around the effects of the Raft state machine are named in
-//! `Effect::points`.
+//! The crash points: named places in the code under test at which a fault plan can crash a node.
+//! Most are declared with `sim_point!`. The points before and after each effect of the Raft core
+//! are listed in `Effect::crash_points`.
 
-/// All crash points. Seeds select them by index, so reordering this list changes generated plans.
+/// The crash points that generated plans use. The generator picks them by index, so reordering this
+/// list changes the plan that a seed produces.
 pub const POINTS: [&str; 66] = [
     "after accepted",
     "after respond",
@@ -72,7 +73,8 @@ pub const POINTS: [&str; 66] = [
     "driver stopped",
 ];
 
-/// The crash points in snapshot code. Plans select them separately, since they are rarely reached.
+/// The crash points in snapshot code. Runs rarely reach them, so the plan generator also picks from
+/// this shorter list to test them more often.
 pub const SNAPSHOT_POINTS: [&str; 12] = [
     "after compact",
     "after snapshot load",

@@ -1,13 +1,14 @@
-//! The voter's side of leases (Raft thesis 6.4.1): it neither votes nor campaigns until the lease
-//! expires.
+//! The voter's side of leader leases (Raft thesis 6.4.1). A voter that has granted a lease neither
+//! votes nor campaigns until the lease expires.
 //!
-//! In SOFAJRaft the leader only assumes a lease, and its followers may vote for another candidate
-//! before it expires. Here the leader requests the lease, and each voter that grants it honors it.
+//! In SOFAJRaft, the leader assumes that it holds a lease without asking its followers, and they
+//! may vote for another candidate before the lease expires. In this library, the leader requests
+//! the lease explicitly, and each voter that grants it is bound by it.
 //!
-//! A restarted voter does not know which leases it granted, so it waits for the duration of the
-//! longest lease that it may have granted. That duration is persisted in `raft_meta` before the
-//! voter responds. After a restart of the whole group, the election is therefore delayed by up to
-//! an election timeout.
+//! A restarted voter does not know which leases it granted, so before it votes or campaigns, it
+//! waits for the duration of the longest lease that it may have granted. The voter persists that
+//! duration in `raft_meta` before it confirms a lease. After a restart of the whole group, the
+//! election is therefore delayed by up to an election timeout.
 
 use std::time::Duration;
 
@@ -17,11 +18,13 @@ use jraft_spi::message::AppendEntriesRequest;
 use crate::raft::state::node_state::NodeState;
 
 impl NodeState {
-    /// Grants or releases the lease as requested. Returns the lease number for the response, or 0
-    /// if the request is not honored.
+    /// Grants the lease that `request` asks for, or releases the current one if the requested
+    /// duration is zero. Returns the value for the response: the lease's sequence number to confirm
+    /// the request, or 0 to decline it.
     ///
-    /// A lease longer than this node's election timeout is not granted, so a lease can delay an
-    /// election only after a restart.
+    /// A lease longer than this node's election timeout is declined. A running voter waits that
+    /// long before an election anyway, so a lease delays an election only after the voter has
+    /// restarted.
     pub(in crate::raft::handler) fn grant_lease(
         &mut self,
         request: &AppendEntriesRequest,
@@ -39,7 +42,8 @@ impl NodeState {
         self.read.lease.expires_at = now + duration;
         self.read.lease.longest_ms = self.read.lease.longest_ms.max(lease.ms);
         self.persist_lease_duration(lease.ms);
-        // A lease granted before the restart still applies, even if the leader releases its own.
+        // A lease granted before this node restarted stays in force even if the leader now requests
+        // a release. Until it expires, this node confirms no request.
         if self.read.lease.is_active_from_restart(now) { 0 } else { lease.number }
     }
 }

@@ -43,8 +43,10 @@ impl NodeState {
         }
     }
 
-    /// Returns whether a peer needs a snapshot newer than the latest one, because entries are
-    /// withheld from it (see `Sender::withheld_index`).
+    /// Returns whether a peer is waiting for this leader to save a newer snapshot. That happens
+    /// when the peer may receive certain entries only as part of a snapshot (see
+    /// `Sender::withheld_index`), and those entries are applied but not covered by the latest
+    /// snapshot.
     fn peer_awaits_snapshot(&self, applied: LogIndex, step: &Step) -> bool {
         let Some(leadership) = &self.leadership else { return false };
         let waiting_peers = leadership
@@ -56,8 +58,9 @@ impl NodeState {
         withheld_indexes.any(|upto| self.snapshots.last.index < upto && upto <= applied)
     }
 
-    /// Returns the index at which member states diverged. Returns zero if they did not, or if this
-    /// node cannot save a snapshot that includes that index.
+    /// Returns the index at which the members' states diverged, if this node can repair that by
+    /// sending a snapshot that covers the index. Returns zero otherwise, or if the states have not
+    /// diverged.
     pub(in crate::raft::handler) fn repairable_divergence(&self) -> LogIndex {
         let has_state = self.snapshots.supported && self.health.halt.is_none();
         if has_state && self.health.state_diverged_at <= self.committed() {
@@ -75,6 +78,7 @@ impl NodeState {
             && now >= self.snapshots.no_save_before
     }
 
+    /// Returns whether saving can start now: there are new entries, and no snapshot job is running.
     fn may_save(&self, applied: LogIndex, step: &Step) -> bool {
         applied > self.snapshots.last.index && self.snapshots.is_idle() && self.can_save(step.now)
     }
@@ -98,8 +102,8 @@ impl NodeState {
 
     /// Returns the percentage by which to scale the snapshot interval and size threshold.
     ///
-    /// It differs between members, so that they do not all save at once. The leader has the most
-    /// load, and waits longest.
+    /// The percentage ranges from 100 to 200 and differs between members, so that they do not all
+    /// save at once. The leader has the most load, so it uses 200 and saves least often.
     fn threshold_percent(&self) -> u32 {
         if self.role.is_leader_like() {
             return 200;
@@ -111,8 +115,11 @@ impl NodeState {
 
     /// Removes entries that the oldest retained snapshot covers.
     ///
-    /// Retains the configured amount of log, the entries needed by a peer that is catching up, and
-    /// unapplied entries, which an installed snapshot may cover.
+    /// Three kinds of entries are kept even so:
+    /// - recent entries, up to the configured retention size and age;
+    /// - entries that a lagging peer still needs, unless they exceed
+    ///   `log_retention_for_peer_bytes`;
+    /// - entries that are not applied yet. A snapshot installed from the leader can cover those.
     fn compact(&mut self, applied: LogIndex, step: &mut Step) {
         let compactable =
             self.snapshots.retention.compactable_index(self.retention_limit(), step.now);

@@ -15,9 +15,10 @@ use after_persist::AfterPersist;
 #[derive(Debug, Default)]
 pub(in crate::raft) struct PersistState {
     pub(in crate::raft) writes: AfterPersist,
-    /// `RaftMeta` changed in this step. Its write ID is already issued, and messages wait for it.
+    /// Whether `RaftMeta` changed in the current step. If so, a write ID is already allocated for
+    /// it, and outgoing messages are deferred until that write is durable.
     pub(in crate::raft) meta_changed: bool,
-    /// A commit changed the cluster ID or ended a forced configuration. This is persisted too, but
-    /// no message waits for it.
+    /// Whether a committed entry changed the cluster ID or ended a forced configuration. This also
+    /// causes a write of `RaftMeta`, but no message waits for that write.
     pub(in crate::raft) membership_changed: bool,
 }

@@ -3,7 +3,8 @@
 use std::io::{self, Write};
 use std::time::Duration;
 
-/// A sorted list of durations. Exact, unlike `Histogram`, but only suited to small samples.
+/// A sorted list of durations. Unlike `Histogram`, it gives exact quantiles, but it stores every
+/// sample and so suits only a small number of them.
 #[derive(Debug, Default)]
 pub(crate) struct Distribution {
     samples: Vec<Duration>,
@@ -25,7 +26,8 @@ impl Distribution {
         self.samples.get(position.saturating_sub(1)).copied().unwrap_or_default()
     }
 
-    /// Writes a histogram with power-of-two buckets, from the first non-empty one to the last.
+    /// Writes a histogram whose bucket bounds are powers of two, in milliseconds. Empty buckets at
+    /// either end are omitted.
     pub(crate) fn write(&self, out: &mut dyn Write) -> io::Result<()> {
         let buckets: Vec<u32> = self
             .samples
