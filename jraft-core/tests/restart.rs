@@ -14,6 +14,7 @@ use jraft_core::storage::{Durable, LogEngine, OpenedLog, SharedLogEngine, Storag
 use jraft_core::{RaftGroupBuilder, RaftGroupService, Runtime, StartError};
 use jraft_storage::{FileMetaStorage, RealDisk, WalEngine, WalOptions};
 
+/// The resources that outlive a node's restarts.
 struct Host {
     dir: tempfile::TempDir,
     engine: SharedLogEngine,
@@ -69,7 +70,8 @@ fn failed_start_releases_log() {
         let service = host.builder("g").start(Sum::default()).await.unwrap();
         assert_eq!(add(&service, 7).await, 7);
         service.shutdown().await;
-        // Two failing starts: a log without metadata, and a port in use.
+        // Fail to start twice: first because the metadata is missing, then because the port is in
+        // use. Each failure must release the log, or the last start could not open it.
         let without_meta = host.builder("g").meta_storage(MemoryMetaStorage::new());
         let error = without_meta.start(Sum::default()).await.unwrap_err();
         assert!(error.to_string().contains("are missing, but its log ends"), "{error}");
@@ -115,7 +117,7 @@ fn non_blocking_engine_outlives_first_runtime() {
         let (closed_tx, closed_rx) = mpsc::channel();
         let engine = SharedLogEngine::new(NotifiesOnClose(MemoryLogEngine::new(), closed_tx));
         let (network, meta) = (Network::new(), MemoryMetaStorage::new());
-        // Each service has a runtime of its own.
+        // The builder is given no runtime, so each service creates its own.
         let start = |group: &str, address: &str, meta| {
             let builder = RaftGroupService::builder(group, address).initial_conf(address);
             let builder = builder.in_memory(&network).options(test_options());

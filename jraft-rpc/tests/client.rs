@@ -49,7 +49,8 @@ fn calls_fail_fast_while_reconnecting_in_background() {
         assert_eq!(started.elapsed(), Duration::ZERO, "calls must not wait for the next attempt");
         wait_ms(4000).await;
         fixture.assert_retry_delays(&[50, 100, 200, 400, 800, 1000]);
-        // Once the server starts, the client connects within a second, without a call.
+        // Once the server listens, the background retries connect to it without a call to trigger
+        // them.
         let mut listener = fixture.listen().await;
         let mut server = MockServer::accept(&mut *listener).await;
         let response = fixture.ping();
@@ -105,6 +106,8 @@ fn calls_wait_only_for_first_reconnect_attempt() {
         server.pong(id).await;
         assert_eq!(second_call.await, Ok(RaftResponse::Ping));
         drop((server, listener));
+        // Two attempts have succeeded and the third is refused. Once a fourth has started, the
+        // client has recorded that failure.
         wait_until("the reconnect is refused", || fixture.attempts_ms().len() == 4).await;
         let started = Instant::test_now();
         assert!(fixture.ping().await.unwrap_err().is_not_sent());
@@ -126,7 +129,8 @@ fn immediately_closed_connections_count_as_failures() {
     });
 }
 
-/// Another service on the port may send a banner, or respond with its own error.
+/// A different service on the same port may send a banner, or an error in its own protocol. Such
+/// bytes must not count as a successful connection, which would reset the backoff.
 #[test]
 fn backs_off_from_non_bolt_server() {
     run_paused(async {
@@ -193,7 +197,8 @@ fn connect_times_out_and_bounds_queued_calls() {
         let error = long_call.await.unwrap_err();
         assert_eq!(error.to_string(), "not connected to a:1: connect timed out after 1s");
         assert_eq!(started.elapsed().as_millis(), 1000);
-        // The queue of waiting calls is bounded.
+        // While the client is connecting, it queues at most 4 MiB, so 6 of these 10 calls are
+        // rejected.
         let fixture = ClientFixture::new();
         fixture.net.state.lock().should_hang = true;
         let body = Bytes::from(vec![0; 1 << 20]);
@@ -240,12 +245,13 @@ fn calls_time_out_individually_ignoring_late_responses() {
         assert_eq!(started.elapsed().as_millis(), 500);
         assert_eq!(medium_call.await, Err(timed_out(1500)));
         server.pong(ids[1]).await;
+        // A response to an unknown request ID is ignored too.
         server.pong(4711).await;
         assert_eq!(slow_call.await, Err(timed_out(5000)));
         assert_eq!(started.elapsed().as_millis(), 5000);
         server.pong(ids[3]).await;
         assert_eq!(longest_call.await, Ok(RaftResponse::Ping));
-        // A later call with an earlier deadline still times out on time.
+        // A new call times out punctually even if its deadline precedes that of a pending call.
         let (_slow_call, started) = (call(5000), Instant::test_now());
         wait_ms(10).await;
         assert_eq!(call(300).await, Err(timed_out(300)));
@@ -330,6 +336,8 @@ fn stalled_server_causes_backpressure() {
                 error => panic!("{error}"),
             }
         }
+        // The write queue holds 64 MiB, so 64 calls are queued and time out, and the rest are
+        // rejected.
         assert_eq!((overflows, timeouts), (136, 64));
         // The client recovers once the server reads again.
         for _ in 0..64 {
@@ -356,6 +364,7 @@ fn oversized_request_is_not_sent() {
         assert!(send(2000).await.is_ok());
         let error = send(2001).await.unwrap_err();
         assert!(error.is_not_sent() && error.to_string().contains("max_frame_bytes"), "{error}");
+        // The frame header stores the length of the name in a signed 16-bit integer.
         let name = "x".repeat(32_768);
         let error =
             client.invoke(&server.endpoint, UserMessage::new(name, ""), TIMEOUT).await.unwrap_err();
@@ -367,6 +376,7 @@ fn oversized_request_is_not_sent() {
 #[test]
 fn malformed_response_closes_connection() {
     run_paused(async {
+        // Another protocol, an unsupported Bolt version, and a request instead of a response.
         for bytes in [&b"HTTP/1.1 400 Bad Request\r\n"[..], &[2, 1], &[1, 1, 0, 1]] {
             let fixture = ClientFixture::new();
             let mut listener = fixture.listen().await;
@@ -393,7 +403,8 @@ fn dropping_client_closes_connections_and_fails_calls() {
     });
 }
 
-/// The logger may already have stopped, in which case logging would panic.
+/// The client must not log while it shuts down: the application's logger may already have stopped,
+/// in which case logging would panic.
 #[test]
 fn shutdown_is_not_logged() {
     let (sender, mut log_lines) = tokio::sync::mpsc::unbounded_channel();
@@ -504,7 +515,8 @@ impl Net for SingleNameNet {
     }
 }
 
-/// Restarted containers can swap addresses, while DNS returns the old ones for some time.
+/// Restarted containers can swap addresses while DNS still returns the old ones. The client then
+/// reaches the wrong node, which responds with ENOENT, and must resolve the name again.
 #[test]
 fn reconnects_after_enoent_and_dns_change() {
     run_paused(async {
@@ -532,7 +544,7 @@ fn reconnects_after_enoent_and_dns_change() {
 }
 
 /// A restarted container has a new address, while its name still resolves to the old, unreachable
-/// address.
+/// one. Once it has sent a vote request, it can be reached at the source address of that request.
 #[test]
 fn reaches_candidate_at_its_observed_address() {
     run(async {

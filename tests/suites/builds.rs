@@ -18,7 +18,8 @@ use tempfile::TempDir;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The source edits of the new version, which adds a command that seizes a lock from its owner.
+/// The (old, new) text replacements that turn the example into its next version, which adds a
+/// command that seizes a lock from its owner.
 const UPGRADE: [(&str, &str); 5] = [
     ("enum Command {", "enum Command { Seize { name: String, owner: String },"),
     (
@@ -117,7 +118,7 @@ impl Members {
         members
     }
 
-    /// Stops a member as systemd would, and restarts it with another program.
+    /// Stops a member with SIGTERM, and restarts it with another program.
     fn replace(&mut self, index: usize, program: &Path) {
         let pid = self.processes[index].id().to_string();
         assert!(Command::new("kill").args(["-TERM", &pid]).status().unwrap().success());
@@ -131,7 +132,8 @@ impl Members {
     fn wait_until_responsive(&self, index: usize) {
         let expected = Some((200, "free".to_owned()));
         until("the member responds", TIMEOUT, || {
-            http_request(&self.http_addresses[index], "GET /free/nothing", "") == expected
+            // `GET /free/NAME` responds once the lock is free, and no client acquires this lock.
+            http_request(&self.http_addresses[index], "GET /free/unused", "") == expected
         });
     }
 
@@ -167,9 +169,10 @@ fn run(
 }
 
 /// Sends an HTTP request and returns the status and body, or `None` if there is no response.
-fn http_request(http_address: &str, request: &str, key: &str) -> Option<(u16, String)> {
+/// `header_line` is an additional header, including its line ending, or is empty.
+fn http_request(http_address: &str, request: &str, header_line: &str) -> Option<(u16, String)> {
     let mut socket = TcpStream::connect(http_address).ok()?;
-    let head = format!("{request} HTTP/1.1\r\nHost: a\r\nConnection: close\r\n{key}\r\n");
+    let head = format!("{request} HTTP/1.1\r\nHost: a\r\nConnection: close\r\n{header_line}\r\n");
     socket.write_all(head.as_bytes()).ok()?;
     let mut response = String::new();
     socket.read_to_string(&mut response).ok()?;
@@ -196,8 +199,8 @@ struct ClientStats {
     errors: BTreeMap<String, usize>,
 }
 
-/// Acquires one lock repeatedly, rotating through the members. The lock is uncontended, so its
-/// token must not change.
+/// Acquires one lock repeatedly, rotating through the members. No other client uses that lock, so
+/// each request only renews it and must return the same fencing token.
 fn client(
     number: usize,
     http_addresses: &[String; 3],
@@ -208,10 +211,11 @@ fn client(
     let mut index = number;
     while !stop.load(Ordering::Relaxed) {
         let start = Instant::now();
-        let key = new_key(number, stats.completed);
+        let header = idempotency_header(number, stats.completed);
         loop {
+            // The path holds the lock's name, its owner, and its duration in seconds.
             let request = format!("PUT /locks/{number}/{number}/600");
-            match http_request(&http_addresses[index % 3], &request, &key) {
+            match http_request(&http_addresses[index % 3], &request, &header) {
                 Some((200, response)) => {
                     assert_eq!(*token.get_or_insert_with(|| response.clone()), response);
                     break;
@@ -230,8 +234,8 @@ fn client(
     stats
 }
 
-/// Returns a header line with a new UUIDv7.
-fn new_key(client: usize, number: usize) -> String {
+/// Returns an `Idempotency-Key` header line whose value is a new UUIDv7.
+fn idempotency_header(client: usize, number: usize) -> String {
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap();
     let millis = now.as_millis();
     let (high, low) = (millis >> 16, millis & 0xffff);
@@ -246,7 +250,7 @@ fn upgrade(members: &mut Members, new: &Path, served: &AtomicUsize) {
         until("100 more requests are served", TIMEOUT, || served.load(Ordering::Relaxed) >= target);
     };
     let seize = |members: &Members, index: usize| {
-        http_request(&members.http_addresses[index], "PUT /seize/nothing/all", "").unwrap()
+        http_request(&members.http_addresses[index], "PUT /seize/unused/alice", "").unwrap()
     };
     for index in 0..3 {
         await_requests();
@@ -304,7 +308,8 @@ fn rolling_upgrade_causes_no_client_errors() {
 fn nondeterministic_member_is_identified() {
     let dir = tempfile::tempdir().unwrap();
     let [deterministic, nondeterministic] = build(dir.path(), &READ_CLOCK);
-    // Build `jraft-admin` now, to exclude its build time from the measurement.
+    // `admin` builds `jraft-admin` on first use. Call it now, so that the durations recorded below
+    // exclude the build.
     admin();
     let members = Members::start(dir, [&deterministic, &nondeterministic, &deterministic]);
     let compare = || {

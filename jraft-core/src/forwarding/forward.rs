@@ -30,8 +30,8 @@ pub(crate) const INITIAL_BACKOFF: Duration = Duration::from_millis(1);
 /// The maximum delay between retries.
 pub(crate) const MAX_BACKOFF: Duration = Duration::from_millis(50);
 
-/// Timeout for one forwarded request. Afterwards, the sender determines the result from its own
-/// log.
+/// Timeout for one forwarded request. If it expires, the sender determines the command's result
+/// from its own log.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) fn request_name(group: &GroupId, peer: &PeerId) -> String {
@@ -48,7 +48,8 @@ pub(super) struct ForwardProcessor {
 /// A forwarded command or fence that has passed validation.
 struct ValidatedRequest {
     term: Term,
-    /// The sender's origin and epoch.
+    /// The sender's origin (the random ID that it generated at startup) and, in `number`, its
+    /// epoch.
     sender: ForwardId,
     is_fence: bool,
     payload: Bytes,
@@ -60,7 +61,8 @@ impl ForwardProcessor {
         Self { name, member, fences: Fences::default() }
     }
 
-    /// Decodes and validates a request. An entry that no member could apply must not enter the log.
+    /// Decodes and validates a request, so that the leader never appends an entry that the members
+    /// would be unable to apply.
     fn validate(&self, request: &Bytes) -> Result<ValidatedRequest, Status> {
         let decode_error = |error: &dyn std::fmt::Display| {
             let message = format!("{} cannot decode the command: {error}", self.member.node.id());
@@ -100,8 +102,9 @@ impl ForwardProcessor {
         })
     }
 
-    /// Rejects a request for any term but the current one. [`Fences`] keeps the highest term that
-    /// it has seen, so one request from a future term would block all forwarding.
+    /// Rejects a request for any term but the current one. [`Fences`] rejects terms below the
+    /// highest one that it has seen, so admitting one request for a future term would block all
+    /// forwarding in the current term.
     fn check_term(&self, term: Term) -> Result<(), Status> {
         let node = &self.member.node;
         let current_term = node.inner().view.term();
@@ -158,11 +161,12 @@ fn respond(name: &str, reply: Replier, result: &CommandResult) {
     reply.send(Ok(UserMessage::new(name, result.encode())));
 }
 
-/// Sends a command to the leader and returns its result. Retries until `rpc_default_timeout` as
-/// long as the command is known not to be applied.
+/// Sends a command to the leader and returns its result. Retries a failed attempt only if it is
+/// certain not to commit, and for at most `rpc_default_timeout`.
 ///
-/// `may_commit` is true while the command may enter the log. If this task is dropped, the caller
-/// uses the flag to distinguish an unknown outcome from a rejection.
+/// This function sets `may_commit` while an attempt might still commit. If the future is dropped
+/// before it completes, the caller reads the flag: the outcome is unknown if it is set, and the
+/// command was rejected otherwise.
 pub(super) async fn forward_with_retry(
     member: Member,
     command: Bytes,
@@ -173,7 +177,8 @@ pub(super) async fn forward_with_retry(
     let timeout = Duration::from_millis(shared.options.rpc.rpc_default_timeout);
     let started = shared.env.clock.now();
     let deadline = started + timeout;
-    // An attempt with no time left for its response would turn a rejection into an unknown outcome.
+    // Start no retry in the last tenth of the timeout. It would probably time out, and the caller
+    // would get an unknown outcome instead of a definite rejection.
     let last_attempt_deadline = started + timeout / 10 * 9;
     let forwarder = Forwarder { member: &member, command: &command, requirements, deadline };
     let mut backoff = INITIAL_BACKOFF;
@@ -198,7 +203,7 @@ pub(super) async fn forward_with_retry(
             }
         };
         may_commit.store(false, Ordering::Release);
-        // Every leader would reject an invalid command.
+        // `EINVAL` means that the command is invalid, so a retry would be rejected too.
         if rejection.is(RaftError::EINVAL)
             || shared.env.clock.now() + backoff >= last_attempt_deadline
         {
@@ -251,7 +256,8 @@ impl Forwarder<'_> {
         result
     }
 
-    /// Sends a fence for the commands of `epoch`, unless one was already sent.
+    /// Sends a fence that invalidates the requests of `epoch`, unless such a fence was already sent
+    /// or the previous fence is too recent.
     fn send_fence(&self, leader: &PeerId, term: Term, epoch: u64) {
         let Member { node, forwarding } = self.member;
         let env = &node.inner().env;
@@ -273,9 +279,10 @@ impl Forwarder<'_> {
 
     /// Determines the result of a command that got no definite response.
     ///
-    /// Waits until the local log contains either the command or proof that it will never commit: an
-    /// entry of a later term, or a fence if the leader is unchanged. At the deadline, returns an
-    /// unknown outcome with `error`.
+    /// Waits until this member applies either the command, or an entry which proves that the
+    /// command will never commit. That proof is an entry of a later term, or a fence, which this
+    /// method sends while the leader is unchanged. At the deadline, returns an unknown outcome with
+    /// `error`.
     async fn await_resolution(
         &self,
         in_flight: &mut InFlight,
@@ -336,7 +343,7 @@ fn send_request(
             Err(error) if error.is_not_sent() => {
                 CommandResult::Rejected(Status::new(RaftError::EHOSTDOWN, error.to_string()))
             }
-            // The transport rejected the request before it reached a node.
+            // The remote RPC server rejected the request without passing it to a node.
             Err(RpcError::Remote(status))
                 if matches!(status.error(), RaftError::ENOENT | RaftError::EACCES) =>
             {

@@ -1,21 +1,23 @@
 //! Forwarding groups, in which every member accepts commands and forwards them to the leader.
 //!
-//! Each log entry has an [`envelope`]. It lets the sender find its command in the log ([`tracker`],
-//! [`fences`]), identifies client retries ([`dedup`]) and carries the group time ([`clock`]). The
-//! application's state machine sees only the command inside. An [`App`](crate::App) is such a state
-//! machine. SOFAJRaft has no equivalent.
+//! Each command in the log is wrapped in an [`envelope`]. The envelope lets the sender find its
+//! command in the log ([`tracker`], [`fences`]), identifies client retries ([`dedup`]) and carries
+//! the group time, a timestamp on which all members agree ([`clock`]). The application's state
+//! machine sees only the command inside. Every [`App`](crate::App) runs in a forwarding group.
+//! SOFAJRaft has no equivalent.
 //!
 //! # Exactly-once forwarding
 //!
-//! A forwarded request names the leader's term and the sender's *epoch*, and the leader appends the
-//! request only if both are current. The sender starts a new epoch with a *fence*, a log entry that
-//! invalidates its earlier requests. If the response is lost, the sender watches its own applied
-//! log for one of:
+//! A forwarded request contains the leader's term and the sender's *epoch*, and the leader appends
+//! the request only if both are current. The sender starts a new epoch with a *fence*, a log entry
+//! that invalidates the sender's earlier requests. If the response to a request is lost, the sender
+//! waits until it applies one of the following:
 //!
-//! - the command, which yields the reply;
-//! - an entry of a later term, or the sender's own fence, which proves that the command will never
-//!   commit, so it is retried;
-//! - a snapshot, which may include the command, so only the leader's response can give the result.
+//! - The command itself. Applying it produces the reply.
+//! - An entry of a later term, or the sender's own fence. Either proves that the command will never
+//!   commit, so the sender retries it.
+//! - A snapshot. The sender cannot determine whether the snapshot includes the command, so the
+//!   outcome is unknown unless the leader's response still arrives.
 
 mod clock;
 mod command_result;

@@ -1,4 +1,4 @@
-//! The traits that an application implements to be replicated.
+//! The traits that an application implements so that its state can be replicated.
 
 use jraft_spi::{Configuration, LogId, Status, Term};
 
@@ -15,8 +15,8 @@ use crate::node_status::LeaderChange;
 /// `StateMachine`.
 ///
 /// By default, all methods run in order on one dedicated thread, and may block. They must not wait
-/// for a proposal to their own group, which would deadlock. A call that takes 5 s is logged, and
-/// after 10 s a leader transfers its leadership.
+/// for a proposal to their own group, which would deadlock. If a call has run for 5 s, the node
+/// logs it. If it has run for 10 s and the node is the leader, the node transfers its leadership.
 ///
 /// # Examples
 /// A counter with snapshots:
@@ -54,7 +54,8 @@ pub trait StateMachine: Send + 'static {
     /// snapshot are passed again.
     ///
     /// # Examples
-    /// Report an expected failure as a reply, because all replicas must handle it the same way:
+    /// If a command fails for an ordinary reason, which is the same on all replicas, report the
+    /// failure in the reply instead of returning an error:
     ///
     /// ```
     /// # use jraft_core::{ApplyError, Entries, StateMachine};
@@ -73,8 +74,8 @@ pub trait StateMachine: Send + 'static {
     /// ```
     ///
     /// # Errors
-    /// Return an [`ApplyError`] only if this replica cannot continue. The last yielded entry then
-    /// counts as not applied (see [`ApplyError::roll_back`]), and the state machine
+    /// Return an [`ApplyError`] only if this replica cannot continue. The last entry taken from
+    /// `entries` then counts as not applied (see [`ApplyError::roll_back`]), and the state machine
     /// [halts](crate::status::NodeStatus::halted) until the node restarts. A panic also halts it.
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError>;
 
@@ -93,8 +94,8 @@ pub trait StateMachine: Send + 'static {
     /// Called when this node stops following a leader.
     fn on_stop_following(&mut self, _change: &LeaderChange) {}
 
-    /// Called when a configuration other than a joint one is committed. Receives the ID of its
-    /// entry.
+    /// Called when a configuration is committed, except for the joint configuration in the middle
+    /// of a membership change. Receives the configuration and the ID of its log entry.
     fn on_configuration_committed(&mut self, _conf: &Configuration, _id: LogId) {}
 
     /// Captures the current state for a snapshot up to the last applied entry.
@@ -148,7 +149,8 @@ pub trait StateMachine: Send + 'static {
     ///
     /// # Errors
     /// Return an [`ApplyError`] if the snapshot cannot be loaded. The default implementation always
-    /// returns an error. At startup an error fails the node; later it halts the state machine.
+    /// returns an error. During startup, an error makes the node fail. In a running node, it only
+    /// halts the state machine.
     fn on_snapshot_load(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
         let last = snapshot.last();
         Err(ApplyError::new(format!(
@@ -157,8 +159,8 @@ pub trait StateMachine: Send + 'static {
         )))
     }
 
-    /// Called when the node fails or this state machine halts. No more entries are applied, and
-    /// after a halt only [`Self::on_shutdown`] is called.
+    /// Called when the node fails or this state machine halts. In both cases, no more entries are
+    /// applied. After a halt, the only remaining call is [`Self::on_shutdown`].
     fn on_error(&mut self, _reason: &Status) {}
 
     /// Called when the node shuts down. This is the last call.
@@ -249,10 +251,11 @@ impl<S: StateMachine + ?Sized> StateMachine for Box<S> {
 /// }
 /// ```
 pub trait ForwardingStateMachine: StateMachine {
-    /// Called whenever the group time advances, before the command of that entry is applied.
+    /// Called for each log entry that advances the group time, before the entry's command is
+    /// applied.
     ///
-    /// Every member calls it at the same entry, so it may change the state. A panic halts the state
-    /// machine.
+    /// Every member calls this method at the same log position, so it may change the replicated
+    /// state. A panic halts the state machine.
     fn on_time(&mut self, _now: &ApplyContext) {}
 
     /// Returns the next time at which the state changes without a command, such as a lock expiry.

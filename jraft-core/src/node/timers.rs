@@ -64,8 +64,8 @@ impl NodeTimers {
     }
 }
 
-/// Returns the delay function for `kind`. Election and vote timeouts are randomized on every firing
-/// to avoid repeated split votes.
+/// Returns the function that computes each delay of a `kind` timer from the timer's period.
+/// Election and vote timeouts are randomized on every firing to avoid repeated split votes.
 fn delay_adjuster(kind: TimerKind, id: &NodeId, options: &NodeOptions, env: &Env) -> Adjust {
     let purpose = match kind {
         TimerKind::Election => "election timeout",

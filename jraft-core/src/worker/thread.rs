@@ -11,7 +11,7 @@ use crate::sync::WorkQueue;
 /// An item in a worker's queue.
 pub(crate) trait Work: Sized + Send + 'static {
     /// Called instead of executing the item if the worker has stopped. The default drops the item,
-    /// which closes its reply channel, if any.
+    /// including any reply channel in it, so a waiting caller sees that channel close.
     fn abandon(self) {}
 }
 
@@ -35,13 +35,14 @@ pub(crate) trait Worker: Send + 'static {
 /// A handle to a worker. Any thread can push work, which the worker executes in order, in batches.
 pub(crate) struct WorkerThread<W> {
     pub(super) queue: Arc<WorkQueue<W>>,
-    /// Has a receiver for as long as the worker exists.
-    workers: watch::Sender<()>,
+    /// Carries no messages. The running worker holds the only receiver, so the channel closes when
+    /// the worker is dropped.
+    alive: watch::Sender<()>,
 }
 
 impl<W> Default for WorkerThread<W> {
     fn default() -> Self {
-        Self { queue: Arc::default(), workers: watch::Sender::new(()) }
+        Self { queue: Arc::default(), alive: watch::Sender::new(()) }
     }
 }
 
@@ -65,7 +66,7 @@ impl<W: Work> WorkerThread<W> {
         worker: T,
     ) -> impl Future<Output = ()> + Send + use<T, W> {
         let queue = Arc::clone(&self.queue);
-        let alive_guard = self.workers.subscribe();
+        let alive_guard = self.alive.subscribe();
         RunLoop { queue, batch: Vec::new(), worker, is_done: false, _alive_guard: alive_guard }
             .run()
     }
@@ -74,7 +75,8 @@ impl<W: Work> WorkerThread<W> {
         self.push_or_join(work, |_, work| Some(work));
     }
 
-    /// Queues `work`, but first lets `join` merge it into the last queued item.
+    /// Queues `work`, unless `join` merges it into the last queued item. `join` returns `None` if
+    /// it merged the two, and otherwise gives `work` back.
     pub(crate) fn push_or_join(&self, work: W, join: impl FnOnce(&mut W, W) -> Option<W>) {
         if let Err(rejected) = self.queue.push_or_join(work, join) {
             rejected.abandon();
@@ -88,7 +90,7 @@ impl<W: Work> WorkerThread<W> {
 
     /// Waits until the worker and its resources have been dropped.
     pub(crate) async fn wait_stopped(&self) {
-        self.workers.closed().await;
+        self.alive.closed().await;
     }
 }
 

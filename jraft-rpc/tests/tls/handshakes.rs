@@ -13,6 +13,8 @@ fn slow_handshake_times_out() {
         let mut port = fixture.open_port(fixture.issue_files(&["server"])).await;
         let started = tokio::time::Instant::now();
         let mut stream = fixture.pipes.connect(&port.endpoint).await.unwrap();
+        // Send one byte per second. The server's timeout covers the whole handshake, so it closes
+        // the connection although bytes keep arriving.
         for byte in PARTIAL_HELLO {
             if stream.write_all(&[byte]).await.is_err() {
                 break;

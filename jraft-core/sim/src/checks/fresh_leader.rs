@@ -1,21 +1,22 @@
-//! I-32: a node with recent leader contact does not campaign, unless the leader transfers
-//! leadership or the leader's host refuses connections.
+//! Invariant I-32 of `tests/sim/INVARIANTS.md`: a node with recent leader contact does not
+//! campaign, unless the leader transfers leadership or the leader's host refuses connections.
 //!
-//! The check uses simulated global time. A node's clock may run up to 1.3 times as fast, so the
-//! check requires a wait of only three quarters of an election timeout. It is skipped if the node's
-//! clock has jumped since the contact.
+//! The check measures the simulator's global time, but a node's own clock may run up to 1.3 times
+//! as fast. A node may therefore campaign once three quarters of an election timeout have passed in
+//! global time. The check is skipped if the node's clock has jumped since the contact.
 
 use jraft_core::rpc::message::{RaftRequest, RaftResponse};
 
 use super::facts::Facts;
 use super::{Check, Observation, Verdict};
 
+/// What the check has observed about a node since the node last started.
 #[derive(Clone, Copy, Default)]
 struct Process {
     /// When the latest accepted request from a leader arrived.
     contact: Option<u64>,
-    /// When the node last had a reason to campaign early: a TimeoutNow or a refused connection.
-    hinted_at: Option<u64>,
+    /// When a TimeoutNow or a refused connection last allowed the node to campaign early.
+    exempted_at: Option<u64>,
 }
 
 /// Checks that a node with recent leader contact does not campaign (I-32).
@@ -28,10 +29,10 @@ impl FreshLeader {
     }
 
     fn check_campaign(&self, node: usize, kind: &str, facts: &Facts) -> Verdict {
-        let Process { contact, hinted_at } = self.0[node];
+        let Process { contact, exempted_at } = self.0[node];
         let timeout = facts.options.election_timeout_ms * 1_000_000;
-        let hinted_at = hinted_at.is_some_and(|hinted_at| facts.now - hinted_at < 2 * timeout);
-        let Some(contact) = contact.filter(|_| !hinted_at) else { return Ok(()) };
+        let may_campaign_early = exempted_at.is_some_and(|at| facts.now - at < 2 * timeout);
+        let Some(contact) = contact.filter(|_| !may_campaign_early) else { return Ok(()) };
         if !has_recent_contact(node, contact, facts) {
             return Ok(());
         }
@@ -52,9 +53,9 @@ impl Check for FreshLeader {
         match observation {
             Observation::Started { node, .. } => self.0[*node] = Process::default(),
             Observation::Receives { node, request: RaftRequest::TimeoutNow(_) } => {
-                self.0[*node].hinted_at = Some(facts.now);
+                self.0[*node].exempted_at = Some(facts.now);
             }
-            Observation::ConnectionRefused { node } => self.0[*node].hinted_at = Some(facts.now),
+            Observation::ConnectionRefused { node } => self.0[*node].exempted_at = Some(facts.now),
             Observation::Responds {
                 node,
                 received_at,
@@ -80,7 +81,8 @@ mod tests {
     };
     use super::*;
 
-    /// Returns a group in which node 0 received a heartbeat 100 ms ago and has just responded.
+    /// Returns a group in which node 0 received a heartbeat 100 ms ago and has just responded. With
+    /// an election timeout of 1000 ms, the check allows node 0 to campaign after another 650 ms.
     fn world() -> World<FreshLeader> {
         let (mut world, heartbeat) = (World::new(FreshLeader::new(3)), append(1, 3, (0, 0), &[]));
         world.wait(5_000);
@@ -91,13 +93,13 @@ mod tests {
     }
 
     #[test]
-    fn allows_campaign_after_timeout_or_hint() {
+    fn allows_campaign_after_election_timeout_or_timeout_now() {
         let mut timed_out = world();
         timed_out.wait(650);
         timed_out.sends(0, &vote(0, 4, (0, 0), true)).unwrap();
-        let mut hinted = world();
-        hinted.receives(0, &timeout_now(1, 3)).unwrap();
-        hinted.sends(0, &vote(0, 4, (0, 0), false)).unwrap();
+        let mut transferred = world();
+        transferred.receives(0, &timeout_now(1, 3)).unwrap();
+        transferred.sends(0, &vote(0, 4, (0, 0), false)).unwrap();
         let mut other_node = world();
         other_node.sends(2, &vote(2, 4, (0, 0), true)).unwrap();
     }

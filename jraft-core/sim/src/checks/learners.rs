@@ -1,7 +1,7 @@
-//! I-20, in part: a learner never campaigns or leads.
+//! Part of invariant I-20 of `tests/sim/INVARIANTS.md`: a learner never campaigns or leads.
 //!
-//! [`super::election_safety`] and [`super::commit_rule`] count only voters, which checks that
-//! learners are in no quorum.
+//! The other part, that learners never count toward a quorum, is covered by
+//! [`super::election_safety`] and [`super::commit_rule`], because those checks count only voters.
 
 use jraft_core::PeerId;
 use jraft_core::rpc::message::RaftRequest;
@@ -11,8 +11,8 @@ use super::facts::Facts;
 use super::node_view::NodeView;
 use super::{Check, Observation, Verdict};
 
-/// Checks that a learner never campaigns or leads (I-20). Holds whether each node was a learner
-/// when last inspected.
+/// Checks that a learner never campaigns or leads (I-20). The vector records, for each node,
+/// whether it was a learner when it was last inspected.
 pub struct Learners(Vec<bool>);
 
 impl Learners {

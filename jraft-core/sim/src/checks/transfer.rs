@@ -1,8 +1,9 @@
-//! I-37: a leader sends TimeoutNow only when all its entries are committed and durable on the
-//! target.
+//! Invariant I-37 of `tests/sim/INVARIANTS.md`: a leader sends TimeoutNow only when all its entries
+//! are committed, and are durable on the transfer target.
 //!
-//! Otherwise the target might lose the election, or clients might never learn the outcome of their
-//! operations. A leader that is stepping down anyway is exempt.
+//! A target that lacks entries might lose the election, and the clients of uncommitted entries
+//! might never learn their outcome. The rule does not apply to a leader that sends TimeoutNow while
+//! it steps down for another reason, such as a shutdown.
 
 use jraft_core::rpc::message::RaftRequest;
 use jraft_core::status::Role;
@@ -44,6 +45,8 @@ mod tests {
     use super::super::support::{FakeNode, World, assert_violates, peer};
     use super::*;
 
+    /// Returns the verdict when node 0, which has two entries, sends TimeoutNow to node 1.
+    /// `target_log` lists the terms of the entries that node 1 has persisted.
     fn transfer(role: Role, committed: u64, target_log: &[u64]) -> Verdict {
         let mut world = World::new(Transfer);
         world.start(0)?;

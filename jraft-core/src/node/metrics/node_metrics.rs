@@ -22,12 +22,13 @@ pub(crate) struct NodeMetrics {
     pub(in crate::node) iteration: IterationMetrics,
     pub(in crate::node) fsm: FsmMetrics,
     pub(in crate::node) callers: CallerMetrics,
-    /// The result of the last state hash check of a forwarding group, if it found a difference.
+    /// A description of how the members' states differed in the last comparison of their hashes, or
+    /// `None` if they did not. Only forwarding groups compare state hashes.
     state_divergence: Mutex<Option<String>>,
 }
 
-/// Metrics written by the node driver. Each group of metrics has its own cache lines, to avoid
-/// false sharing.
+/// Metrics written by the node driver, in each iteration of its loop. This struct and the following
+/// two are aligned to separate cache lines, to avoid false sharing between threads.
 #[repr(align(128))]
 #[derive(Default)]
 pub(in crate::node) struct IterationMetrics {
@@ -47,8 +48,8 @@ pub(in crate::node) struct IterationMetrics {
 pub(in crate::node) struct FsmMetrics {
     /// Batches that are committed but not yet applied.
     committed: Mutex<VecDeque<CommittedBatch>>,
-    /// The last index of the first batch in `committed`, which the worker can check without the
-    /// lock.
+    /// The last index of the first batch in `committed`, copied here so that the worker can read it
+    /// without locking the queue.
     next_batch_end: AtomicU64,
     apply_wait: Histogram,
     apply: Histogram,
@@ -64,7 +65,7 @@ pub(in crate::node) struct CallerMetrics {
     /// Proposals rejected because the proposal queue was full.
     pub(in crate::node) busy: Counter,
     pub(in crate::node) leased_reads: Counter,
-    /// Also written by the node driver, which completes reads.
+    /// This counter and the next are also written by the node driver, which completes reads.
     pub(in crate::node) reads: Counter,
     pub(in crate::node) failed_reads: Counter,
 }
@@ -72,9 +73,9 @@ pub(in crate::node) struct CallerMetrics {
 struct CommittedBatch {
     last_index: LogIndex,
     committed_at: MonoTime,
-    /// Number of commands in the batch that were proposed on this node. `queued_at` is when the
-    /// first of them was proposed.
+    /// Number of commands in the batch that were proposed on this node.
     local_count: u64,
+    /// When the first of those commands was proposed.
     queued_at: MonoTime,
 }
 
@@ -139,7 +140,8 @@ impl ProposalTracker {
         metrics.fsm.publish_next_batch_end(&committed);
     }
 
-    /// Drops all batches after a step-down, when their outcome is unknown.
+    /// Stops tracking the uncommitted batches. Called after a step-down, because the node can no
+    /// longer determine whether they commit.
     pub(in crate::node) fn clear(&mut self) {
         self.batches.clear();
     }
@@ -151,8 +153,9 @@ impl FsmMetrics {
         self.next_batch_end.store(next_batch_end, Ordering::Relaxed);
     }
 
-    /// Records that the worker returned from `previous_call` and entered the state machine's
-    /// `method`. `None` means that no call is in progress.
+    /// Records that the worker starts or finishes a call to the state machine. `method` is the call
+    /// that starts now, if any. `previous_call` is the call that has just returned, if any, with
+    /// its start time.
     pub(in crate::node) fn record_call_change(
         &self,
         method: Option<&'static str>,
@@ -221,8 +224,8 @@ impl IterationMetrics {
     }
 }
 
-/// Returns the `reason` label of a rejection. The set is small because each value is a separate
-/// time series.
+/// Returns the `reason` label of a rejection. Uses only a few labels, because each label creates a
+/// separate time series.
 const fn rejection_label(reason: &Reason) -> &'static str {
     match reason {
         Reason::NotLeader | Reason::NotActive(..) => "not_leader",
@@ -263,7 +266,8 @@ impl NodeMetrics {
         report.log.snapshots = iteration.snapshots.get();
         report.log.snapshots_failed = iteration.snapshots_failed.get();
         report.proposals.unknown = fsm.unknown_outcomes.get();
-        // Every member has the result, but only the leader reports it.
+        // Every member knows the result of the state hash comparison, but only the leader reports
+        // it.
         let is_leader = report.is_leader();
         if let Some(difference) = self.state_divergence.lock().as_ref().filter(|_| is_leader) {
             report.state_divergence = Some(difference.clone());
@@ -315,6 +319,8 @@ mod tests {
             report.proposals;
         assert_eq!(committed, 10, "a partly committed batch must not be counted");
         let millis = Duration::from_millis;
+        // Each sum is a batch's latency times its number of commands. The first batch has 10
+        // commands, which took 1 ms to be accepted, 8 ms more to commit, and 16 ms in total.
         assert_eq!((queue.count(), queue.sum()), (12, millis(10 + 2 * 2)));
         assert_eq!((commit.count(), commit.sum()), (10, millis(80)));
         assert_eq!((apply_wait.count(), apply_wait.sum()), (1, millis(4)));

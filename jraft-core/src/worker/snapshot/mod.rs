@@ -1,9 +1,10 @@
 //! The snapshot worker, which owns a node's snapshot storage.
 //!
-//! It writes the state that the state machine captured, or downloads the leader's snapshot, into a
-//! draft (an unpublished snapshot). The node then requests that the draft be published or
-//! discarded. The node runs one job at a time, and requests each step after the previous one is
-//! reported (`raft/handler/snapshot/job.rs`).
+//! The worker writes a draft (an unpublished snapshot), either from the state that the state
+//! machine captured or by downloading the leader's snapshot. The node then requests that the draft
+//! be published or discarded. Saving or installing one snapshot is a *job*. The node runs one job
+//! at a time, and requests each step only after the worker has reported the result of the previous
+//! step (`raft/handler/snapshot/job.rs`).
 //!
 //! Snapshot writes are throttled while the log is busy, so that a large snapshot does not delay log
 //! fsyncs.
@@ -36,20 +37,23 @@ use crate::sync::{Mutex, Notify, panic_text};
 /// A command for the snapshot worker.
 pub(crate) enum SnapshotCommand {
     Open(oneshot::Sender<Result<OpenedSnapshot, StorageError>>),
-    /// Report results to this node, and download snapshots with this fetcher.
+    /// Sets the node inbox to which the worker reports results, and the fetcher with which it
+    /// downloads snapshots.
     Attach(Arc<Inbox>, Fetcher),
     Save(JobId, ConfigurationEntry, SaveSnapshot),
     Work(JobId, SnapshotWork),
-    /// Remove obsolete snapshots, after a peer has finished reading one.
+    /// Removes obsolete snapshots. Sent when a peer has finished downloading a snapshot, which
+    /// could not be removed until then.
     Prune,
-    /// Persist the node's flight recorder.
+    /// Writes the node's flight recorder (its history of recent events) to a file.
     SaveRecords(RenderRecords),
 }
 
 /// Returns the name and the contents of a flight recorder file.
 pub(crate) type RenderRecords = Box<dyn FnOnce() -> (String, String) + Send>;
 
-/// Abandoned commands need no cleanup. Recovery handles unfinished work on the next start.
+/// A command that is never executed needs no cleanup, because the storage recovers from unfinished
+/// work when it is next opened.
 impl Work for SnapshotCommand {}
 
 /// A handle to the snapshot worker and its progress.
@@ -57,7 +61,7 @@ impl Work for SnapshotCommand {}
 pub(crate) struct SnapshotThread {
     pub(crate) thread: WorkerThread<SnapshotCommand>,
     newest: Mutex<Option<Arc<dyn SnapshotFiles>>>,
-    /// The download that was cancelled.
+    /// The job of the most recently cancelled download.
     interrupted_job: Mutex<Option<JobId>>,
     /// Notified when a download is cancelled or the worker is closed.
     pub(super) stop: Notify,
@@ -105,7 +109,8 @@ impl SnapshotThread {
         self.thread.queue.is_closed()
     }
 
-    /// Counts written bytes and throttles. Fails during shutdown, which aborts the writer.
+    /// Counts `bytes` as written, and pauses if the throttle requires it. Returns an error during
+    /// shutdown, so that the code that is writing the snapshot stops early.
     pub(super) fn record_write(&self, bytes: usize) -> io::Result<()> {
         self.written_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         self.pause_after(bytes)
@@ -217,7 +222,7 @@ impl SnapshotWorker {
         }
     }
 
-    /// Runs a cleanup step. A failure is harmless, and the step is retried on the next start.
+    /// Runs a cleanup step, and only logs a failure, because the step is retried on the next start.
     fn warn_on_error(
         &mut self,
         cleanup: impl FnOnce(&mut dyn SnapshotStorage) -> Result<(), StorageError>,
@@ -290,8 +295,8 @@ impl SnapshotWorker {
             self.attached.as_ref().expect("the node must be attached before the first download");
         let result = fetcher.fetch(&self.handle, job_id, (last, uri), &mut *self.storage).await;
         if result.as_ref().is_err_and(|status| status.is(RaftError::EIO)) {
-            // The disk is full or faulty. Creating a new draft discards the partial download, which
-            // would otherwise be kept for resuming.
+            // The disk is full or faulty, so free the space of the partial download instead of
+            // keeping it for a later resume. Creating a new draft deletes it.
             drop(self.storage.create());
         }
         result

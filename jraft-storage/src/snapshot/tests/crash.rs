@@ -3,7 +3,8 @@
 use super::*;
 use crate::testing::sample_size;
 
-/// Returns a kill, a total power loss, and several partial power losses.
+/// Returns the kinds of crash to test: a killed process, a power loss that drops all unsynced
+/// changes, and several power losses that drop a random subset of them.
 fn crashes() -> impl Iterator<Item = Crash> {
     [Crash::Kill, Crash::Lose].into_iter().chain((0..sample_size(12) as u64).map(Crash::Tear))
 }
@@ -11,8 +12,9 @@ fn crashes() -> impl Iterator<Item = Crash> {
 /// A workload to run on the opened storage until the disk fails.
 type Workload<'a> = &'a dyn Fn(&mut FileSnapshotStorage) -> Result<(), StorageError>;
 
-/// Crashes a copy of `disk` at each operation in turn. `check` receives the recovered snapshot
-/// (index, installed) and whether `workload` completed.
+/// Runs `workload` repeatedly on copies of `disk`, and crashes each run one disk operation later
+/// than the previous run. `check` receives the recovered snapshot, as its index and whether its
+/// install marker is set, and whether `workload` completed before the crash.
 fn crash_at_each_operation(
     disk: &SimDisk,
     workload: Workload<'_>,
@@ -34,6 +36,8 @@ fn crash_at_each_operation(
     }
 }
 
+/// Runs `workload`, crashes after `op_count` disk operations, and recovers. Returns the arguments
+/// for the `check` of [`crash_at_each_operation`].
 fn crash_at(
     disk: &SimDisk,
     max_snapshots: usize,
@@ -53,6 +57,7 @@ fn crash_at(
         recovered_snapshot,
         "the snapshot recovered after operation {op_count} ({mode:?}) must be durable"
     );
+    // The recovered storage must accept a new snapshot.
     save(&mut storage, 99, false).unwrap();
     assert_eq!(open_and_verify(&mut storage_on(&disk.crash(Crash::Lose))), (99, false));
     (recovered_snapshot, completed)
@@ -104,7 +109,8 @@ pub(super) fn crash_while_clearing_install_marker_keeps_snapshot() {
 
 #[test]
 pub(super) fn crash_during_cleanup_keeps_newest_snapshot() {
-    // Opening the storage removes all but the newest snapshot.
+    // The disk holds more snapshots than the storage is configured to retain, so the oldest ones
+    // are removed.
     crash_at_each_operation(
         &disk_with(&[5, 10, 20], 3),
         &|storage| storage.prune(&|_| Ok(())),

@@ -1,11 +1,12 @@
-//! Narrows operation intervals using the order of values: the zones of Gibbons and Korach.
+//! Narrows the time intervals of register operations, using the order in which the register must
+//! have held its values. The method is from Gibbons and Korach, "Testing Shared Memories".
 //!
-//! With unique values, the operations that write or read one value are contiguous in every
-//! linearization. Therefore, if an operation on value `a` returned before one on value `b` was
-//! invoked, all operations on `a` precede all on `b`. If the reverse also holds, the history is not
-//! linearizable. For histories of only reads and writes, that is the only kind of violation.
-//! Otherwise, the order of values shortens the intervals of long operations, which reduces the
-//! search.
+//! Each value is written only once, so the operations that write or read one value (its *zone*) are
+//! contiguous in every linearization. Therefore, if an operation on value `a` returned before one
+//! on value `b` was invoked, all operations on `a` precede all on `b`. If the reverse also holds,
+//! the zones form a cycle and the history is not linearizable. For histories of only reads and
+//! writes, that is the only kind of violation. If there is no cycle, the order of the zones limits
+//! when each operation can have taken effect, so the search has fewer orders to try.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +17,8 @@ use super::{Completion, describe};
 /// The operations that write or read one value.
 struct Zone {
     value: Option<u64>,
-    /// Time and position of the earliest return and of the latest invocation.
+    /// The earliest return and the latest invocation among the operations, each as a time and the
+    /// operation's index in the history.
     first_return: (u64, usize),
     last_invocation: (u64, usize),
     /// The interval in which the operations can take effect, given the other zones.
@@ -81,7 +83,8 @@ fn zones(history: &[Op]) -> BTreeMap<Option<u64>, Zone> {
     zones
 }
 
-/// Returns the register's value right after the operation, if its result determines it.
+/// Returns the register's value right after the operation: `Some(None)` if the register is empty,
+/// and `None` if the operation's response does not reveal the value.
 fn value_after(operation: &Op) -> Option<Option<u64>> {
     match (operation.call, operation.response()?) {
         (RegisterCall::Read, RegisterResponse::Value(value)) => Some(*value),

@@ -13,9 +13,10 @@ pub enum Call {
     CompareAndSet(Option<u64>, u64),
     /// Adds to a counter. Adding 0 reads it.
     Add(u64),
-    /// A command for the application under test, whose bytes follow the encoded operation.
+    /// A command for the application under test. The bytes of that command follow the encoded
+    /// [`Command`].
     App,
-    /// Reads the application under test with ReadIndex.
+    /// Reads the state of the application under test, using ReadIndex.
     AppRead,
 }
 
@@ -37,7 +38,8 @@ pub enum Output {
 }
 
 impl Output {
-    /// Encodes the output of operation `number` as the reply of a forwarding group.
+    /// Encodes the operation's `number` and this output. In a group that forwards commands to the
+    /// leader, the state machine replies with these bytes.
     pub(crate) fn encode(self, number: u64) -> Bytes {
         let (kind, value) = match self {
             Self::Written => (0, 0),
@@ -51,7 +53,7 @@ impl Output {
         [number, kind, value].iter().flat_map(|word| word.to_le_bytes()).collect()
     }
 
-    /// Returns the application's reply, which follows the encoded output.
+    /// Returns the application's own reply: the part of `bytes` after the encoded [`Output`].
     pub fn app_reply(bytes: &Bytes) -> Bytes {
         bytes.slice(OUTPUT_BYTES.min(bytes.len())..)
     }
@@ -91,16 +93,16 @@ pub(crate) const COMMAND_BYTES: usize = 40;
 /// An operation as it is stored in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Command {
-    /// The number of the operation.
+    /// The sequence number that identifies the operation.
     pub number: u64,
-    /// The register or counter.
+    /// The key of the register or counter to operate on.
     pub key: u64,
     /// The operation.
     pub call: Call,
 }
 
 impl Command {
-    /// Encodes the command, followed by `padding` bytes.
+    /// Encodes the command, and appends `padding` filler bytes to make the entry larger.
     pub fn encode(&self, padding: u64) -> Bytes {
         let (kind, first, second) = match self.call {
             Call::Write(value) => (0, value, 0),
@@ -120,7 +122,7 @@ impl Command {
         bytes.freeze()
     }
 
-    /// Encodes the command, followed by a command for the application under test.
+    /// Encodes this command and appends `app_command`, a command for the application under test.
     pub fn encode_with(&self, app_command: &[u8]) -> Bytes {
         [&self.encode(0), app_command].concat().into()
     }

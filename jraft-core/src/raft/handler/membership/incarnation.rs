@@ -1,7 +1,9 @@
 //! Detects a data directory that belongs to another member, or that is a stale copy.
 //!
-//! A node that runs on a stale copy has lost the votes and acknowledgements that it sent since the
-//! copy was made, so it must be treated like one that lost its data.
+//! Each data directory has a random ID, its *incarnation*, which the configuration records for each
+//! member. A node that runs on a stale copy, such as a restored backup, no longer has the votes and
+//! entries that it persisted after the copy was made. It must therefore be treated like a node that
+//! lost its data.
 
 use jraft_spi::PeerId;
 use jraft_spi::message::{AppendEntriesRequest, AppendKind};
@@ -11,8 +13,9 @@ use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::node_state::NodeState;
 
 impl NodeState {
-    /// Returns the other member for which `incarnation` is recorded, if any. That happens when two
-    /// directories were swapped, or a node's address changed.
+    /// Returns the member other than `node` for which the configuration records `incarnation`, if
+    /// any. There is such a member if two data directories were swapped, or a node's address
+    /// changed.
     pub(in crate::raft) fn directory_owner(
         &self,
         node: &PeerId,
@@ -26,9 +29,13 @@ impl NodeState {
 
     /// Returns whether a heartbeat shows that this node lacks an entry that it acknowledged.
     ///
-    /// This library's heartbeats carry the match index as `prev`. SOFAJRaft's heartbeats, which
-    /// have no cluster ID, may carry any entry. A node that lost all its data already has a new
-    /// incarnation. With `sync` disabled, a power failure is expected to lose acknowledged entries.
+    /// In this library's heartbeats, `prev` is the last entry that the follower acknowledged. A
+    /// missing `prev` is not evidence of a stale directory in three cases, which return `false`:
+    ///
+    /// - The heartbeat has no cluster ID, so it is from SOFAJRaft, whose `prev` may be any entry.
+    /// - This node's incarnation already differs from the recorded one, as after losing all its
+    ///   data.
+    /// - `sync` is disabled, so a power failure is expected to lose acknowledged entries.
     pub(in crate::raft::handler) fn lacks_acknowledged(
         &self,
         request: &AppendEntriesRequest,
@@ -40,8 +47,9 @@ impl NodeState {
             && !self.log.matches(request.prev)
     }
 
-    /// Generates a new incarnation, so that the leader excludes this node and later readmits it.
-    /// Requests are rejected until the incarnation is persisted.
+    /// Generates a new incarnation, so that the leader treats this node as having lost its data: it
+    /// excludes the node from quorums, and later readmits it. This node rejects requests until the
+    /// incarnation is persisted.
     pub(in crate::raft::handler) fn renew_incarnation(&mut self, step: &mut Step) {
         self.mark_meta_changed();
         self.membership.incarnation = self.generate_id(step.now);

@@ -1,4 +1,5 @@
-//! Diagnoses why a group has no leader, from local blockers and the voters' last responses.
+//! Diagnoses why a group has no leader, from the conditions that prevent this node from campaigning
+//! and from the voters' last responses.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +23,8 @@ pub(crate) enum VoteResult {
     Rejected(Option<VoteRejection>),
     /// Granted, but it does not count because the voter lost its data.
     GrantedAfterDataLoss,
-    /// Granted, but it does not count because the voter has this other member's data directory.
+    /// Granted, but it does not count because the voter runs on the data directory of the given
+    /// member.
     GrantedWithDirectoryOf(PeerId),
     /// The peer responded with an error, for example because another node runs at that address.
     Error(String),
@@ -40,11 +42,15 @@ pub(crate) enum CampaignBlocker {
     DataLoss,
     DiskStalled,
     DiskFull,
+    /// This node has no log, but has seen that another member has one, so it must not bootstrap the
+    /// group again.
     GroupExists,
-    /// Applies only during the first election timeouts without a leader.
+    /// The state machine has halted. This stops being a blocker once the group has had no leader
+    /// for a long time (see [`NoLeader::allows_halted_candidate`]).
     Halted,
     LeaseActive,
-    /// Applies only to the current round.
+    /// Members with a higher election priority get to campaign first. This is evaluated again at
+    /// each election timeout.
     LowPriority,
 }
 
@@ -56,7 +62,8 @@ pub(crate) struct ElectionContext {
     pub(crate) has_log: bool,
     /// Whether the latest configuration in this node's log excludes it.
     pub(crate) is_excluded: bool,
-    /// Whether this node has a forced configuration that has not elected a leader yet.
+    /// Whether this node's configuration was forced with `reset-peers`, and no leader has been
+    /// elected since.
     pub(crate) has_forced_conf: bool,
     /// The other member whose data directory this node has, if any.
     pub(crate) directory_owner: Option<PeerId>,
@@ -142,7 +149,8 @@ impl NoLeader {
             )
         });
         let voters = context.other_voters.len() + 1;
-        // Bootstrap and forced configurations need all votes.
+        // The first election of a new group, or of a forced configuration, needs every voter's
+        // vote.
         let needs_all_votes = !context.has_log || context.has_forced_conf;
         let votes_needed = if needs_all_votes { voters } else { voters / 2 + 1 };
         if voters - unresponsive_voters - voters_without_data < votes_needed {
@@ -165,8 +173,8 @@ impl NoLeader {
         }
     }
 
-    /// Returns whether this node was removed from the group. An uncommitted removal does not count
-    /// while the other voters still accept this node as a member, because it can be reverted.
+    /// Returns whether this node was removed from the group. An uncommitted removal can be
+    /// reverted, so it does not count while the other voters still accept this node as a member.
     fn was_removed(&self, context: &ElectionContext) -> bool {
         context.is_excluded
             && (context.blocker == Some(CampaignBlocker::NotVoter) || self.is_unknown_to_others())
@@ -180,7 +188,8 @@ impl NoLeader {
         self.results.values().any(is_unknown)
     }
 
-    /// Returns whether a voter has entries that this node lacks, or knows of a member that has.
+    /// Returns whether a voter rejected this node because the voter, or another member known to it,
+    /// has entries that this node lacks.
     fn is_rejected_for_stale_log(&self) -> bool {
         let has_data = |result: &VoteResult| {
             matches!(
@@ -252,8 +261,8 @@ impl NoLeader {
         })
     }
 
-    /// Returns advice for a node without data. A missing member may have the only copy, so the
-    /// first step is always to bring it back.
+    /// Returns advice for a node without data. An unreachable member may have the only copy of the
+    /// group's data, so the advice is to start such members before changing the configuration.
     fn bootstrap_advice(&self, context: &ElectionContext) -> &'static str {
         if self.is_unknown_to_others() {
             return ". This node has no data, and one of its peers belongs to a group that excludes \

@@ -1,7 +1,9 @@
 //! Detects a slow, stalled or full disk.
 //!
-//! Followers commit without the leader's disk, and heartbeats need no disk. Without this check, a
-//! leader with a stalled disk would stay leader after its memory fills up, and reject every write.
+//! A quorum of followers is enough to commit an entry, even if the leader has not persisted it, and
+//! sending heartbeats involves no disk I/O. Without this check, a leader with a stalled disk would
+//! therefore remain the leader, and reject every write once its memory has filled with unpersisted
+//! entries.
 
 use std::time::Duration;
 
@@ -14,7 +16,7 @@ use crate::raft::state::ids::WriteId;
 #[derive(Debug, Default)]
 pub(crate) struct DiskWatchdog {
     lag: Option<DiskLag>,
-    /// Whether this node stepped down because of its disk, which has completed no write since.
+    /// Whether this node stepped down because of its disk, and no write has completed since then.
     is_stalled: bool,
     /// Set while a write is blocked for lack of space.
     pub(crate) full: Option<FullDisk>,
@@ -31,7 +33,8 @@ struct TimedWrite {
     is_reported: bool,
 }
 
-/// A period in which a follower's disk is ahead of the local one, which has completed no write.
+/// A period during which a follower has persisted entries that this node has not, and no local
+/// write has completed.
 #[derive(Clone, Copy, Debug)]
 struct DiskLag {
     started_at: MonoTime,
@@ -69,14 +72,16 @@ impl DiskWatchdog {
         });
     }
 
-    /// Returns the duration of the timed write, if it is among those completed up to `write_id`.
+    /// Records that all writes up to `write_id` have completed. If they include the timed write,
+    /// returns its duration.
     pub(crate) fn finish_timing(&mut self, write_id: WriteId, now: MonoTime) -> Option<Duration> {
         self.timed_write
             .take_if(|timed_write| timed_write.write_id <= write_id)
             .map(|timed_write| now.since(timed_write.started_at))
     }
 
-    /// Returns the age of the timed write when it first exceeds `limit`, and `None` otherwise.
+    /// Returns how long the timed write has been in progress, if that exceeds `limit`. Reports each
+    /// write only once.
     pub(crate) fn detect_stall(&mut self, limit: Duration, now: MonoTime) -> Option<Duration> {
         let timed_write =
             self.timed_write.as_mut().filter(|timed_write| !timed_write.is_reported)?;
@@ -94,8 +99,9 @@ impl DiskWatchdog {
         self.lag.map_or(Duration::ZERO, |lag| now.since(lag.started_at))
     }
 
-    /// Returns the part of [`Self::lag_duration`] during which the quorum kept committing. This is
-    /// short if all disks stall.
+    /// Returns the part of [`Self::lag_duration`] during which the group kept committing entries.
+    /// It distinguishes a stall of only the local disk from a stall of all disks, which stops
+    /// commits.
     pub(crate) fn quorum_progress_duration(&self) -> Duration {
         self.lag.map_or(Duration::ZERO, |lag| lag.last_commit.since(lag.started_at))
     }

@@ -66,6 +66,8 @@ fn blocked_logger_drops_and_counts_lines() {
     let thread = LogThread::start().unwrap();
     let log = thread.relay(logger);
     info!(log, "0");
+    // Wait until the log thread has dequeued line 0 and is blocked on it. Of the lines logged next,
+    // `MAX_QUEUED_LINES` fit in the queue and the rest are dropped.
     while thread.inbox.queued_lines.load(Ordering::Relaxed) > 0 {
         std::thread::yield_now();
     }

@@ -6,6 +6,8 @@ use crate::checks::linear::{
     Verdict, check, check_counter, check_registers,
 };
 
+/// Returns a completed operation. Here and below, `times` holds the times of the invocation and of
+/// the response.
 fn completed<C, A>(client: u32, call: C, times: (u64, u64), response: A) -> Operation<C, A> {
     let (invoked, at) = times;
     Operation { client, call, invoked, completion: Completion::Returned { at, response } }
@@ -24,6 +26,7 @@ fn cas(client: u32, old: u64, new: u64, times: (u64, u64), swapped: bool) -> Reg
     completed(client, call, times, RegisterResponse::Swapped(swapped))
 }
 
+/// Returns a write whose outcome is unknown, because the client received no response.
 fn unknown_write(client: u32, value: u64, invoked: u64) -> RegisterOp {
     Operation { client, call: RegisterCall::Write(value), invoked, completion: Completion::Unknown }
 }
@@ -32,7 +35,8 @@ fn add(client: u32, times: (u64, u64), total: u64) -> CounterOp {
     completed(client, CounterCall::Add(1), times, total)
 }
 
-/// Returns the verdict, asserting that it is the same with and without preprocessing.
+/// Returns whether the history is linearizable. Asserts that the plain search (`check`) agrees with
+/// `check_registers`, which simplifies the history before it searches.
 fn is_linearizable(history: &[RegisterOp]) -> bool {
     let verdict = check(&Register, history, Budget::default());
     let keyed = history.iter().cloned().map(|operation| (1, operation));
@@ -142,7 +146,8 @@ fn unobserved_unknown_write_explains_failed_swap() {
         !is_linearizable(&[write(1, 10, (1, 2)), failed_cas, unknown_write(3, 99, 7)]),
         "a later write cannot explain the failure"
     );
-    // Each write with unknown outcome explains one failed compare-and-set.
+    // One write with unknown outcome can explain only one of these two failures, because the
+    // register is overwritten between them.
     let two_failures =
         [write(1, 10, (1, 2)), failed_cas, write(1, 12, (7, 8)), cas(2, 12, 13, (9, 10), false)];
     assert!(!is_linearizable(&[two_failures.to_vec(), vec![unknown_write(3, 99, 3)]].concat()));
@@ -152,11 +157,12 @@ fn unobserved_unknown_write_explains_failed_swap() {
     assert!(!is_linearizable(
         &[two_failures.to_vec(), vec![unknown_write(3, 99, 3), unknown_write(4, 98, 11)]].concat()
     ));
-    // The latest failed compare-and-set counts, not the first.
+    // Two compare-and-sets that expect 10 fail. The write with unknown outcome is too late to
+    // explain the first failure, but the checker must still use it to explain the second.
     let early = cas(5, 10, 14, (0, 0), false);
     assert!(is_linearizable(&[early, write(1, 10, (1, 2)), unknown_write(3, 99, 3), failed_cas]));
-    // A compare-and-set that expects the value of the write with unknown outcome can fail only
-    // while the register has another value.
+    // `expects_unknown` expects 99, which is the value of the write with unknown outcome. It can
+    // fail only before that write takes effect, and `other` can fail only afterwards.
     let expects_unknown = cas(2, 99, 11, (5, 6), false);
     let other = cas(2, 10, 14, (7, 8), false);
     assert!(is_linearizable(&[
@@ -208,7 +214,8 @@ fn checks_keys_independently() {
 
 #[test]
 fn explanation_shows_longest_order() {
-    // The search tries 10 before 11 first, which gives a shorter order.
+    // The search first tries to write 10 before 11, which gets stuck after two operations. The
+    // explanation must show the opposite order, which gets stuck after three.
     let history =
         [write(1, 10, (1, 4)), write(2, 11, (2, 3)), read(3, 10, (5, 6)), read(3, 11, (7, 8))];
     let Verdict::Violation { explanation } = check(&Register, &history, Budget::default()) else {
@@ -258,8 +265,12 @@ fn totals_must_be_distinct_ordered_and_gapless() {
         invoked,
         completion: Completion::Unknown,
     };
-    let total = |times, total| completed(3, CounterCall::Read, times, total);
-    assert!(counter_is_linearizable(&[add(1, (1, 4), 2), add(2, (2, 3), 1), total((5, 6), 2)]));
+    let read_total = |times, total| completed(3, CounterCall::Read, times, total);
+    assert!(counter_is_linearizable(&[
+        add(1, (1, 4), 2),
+        add(2, (2, 3), 1),
+        read_total((5, 6), 2)
+    ]));
     assert!(
         !counter_is_linearizable(&[add(1, (1, 4), 1), add(2, (2, 3), 1)]),
         "two additions cannot return the same total"
@@ -269,25 +280,25 @@ fn totals_must_be_distinct_ordered_and_gapless() {
         "totals must follow real-time order"
     );
     assert!(
-        !counter_is_linearizable(&[add(1, (1, 2), 1), total((3, 4), 0)]),
+        !counter_is_linearizable(&[add(1, (1, 2), 1), read_total((3, 4), 0)]),
         "an addition cannot be lost"
     );
     assert!(
-        !counter_is_linearizable(&[add(1, (1, 2), 1), total((3, 4), 2)]),
+        !counter_is_linearizable(&[add(1, (1, 2), 1), read_total((3, 4), 2)]),
         "an addition cannot be applied twice"
     );
-    assert!(counter_is_linearizable(&[add(1, (1, 2), 1), unknown(1), total((3, 4), 2)]));
+    assert!(counter_is_linearizable(&[add(1, (1, 2), 1), unknown(1), read_total((3, 4), 2)]));
     assert!(
-        !counter_is_linearizable(&[add(1, (1, 2), 1), unknown(5), total((3, 4), 2)]),
+        !counter_is_linearizable(&[add(1, (1, 2), 1), unknown(5), read_total((3, 4), 2)]),
         "an addition cannot take effect before its invocation"
     );
     assert!(
-        !counter_is_linearizable(&[add(1, (1, 2), 1), unknown(1), total((3, 4), 3)]),
+        !counter_is_linearizable(&[add(1, (1, 2), 1), unknown(1), read_total((3, 4), 3)]),
         "one addition with unknown outcome cannot add 2"
     );
     let failed = Operation { completion: Completion::Failed, ..unknown(1) };
     assert!(
-        !counter_is_linearizable(&[add(1, (1, 2), 1), failed, total((3, 4), 2)]),
+        !counter_is_linearizable(&[add(1, (1, 2), 1), failed, read_total((3, 4), 2)]),
         "a failed addition cannot take effect"
     );
 }
