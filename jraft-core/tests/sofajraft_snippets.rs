@@ -1,4 +1,6 @@
-//! Checks that the Rust snippets in the table of `docs/sofajraft.md` compile and work as described.
+//! Checks that the Rust snippets in the Java/Rust comparison table of `docs/sofajraft.md` compile
+//! and work as described. Each snippet must appear here verbatim, which explains the redundant
+//! bindings.
 #![cfg(feature = "wal")]
 
 use std::path::Path;
@@ -80,7 +82,8 @@ async fn start_node(
     let builder = builder.data_dir(data);
     let builder = builder.user_processor(processor);
     let builder = builder.options(options);
-    // No election timer fires during the test: only the transfer changes the leader.
+    // Override the documented timeout, so that no election timer fires during the test and only the
+    // leadership transfer changes the leader.
     let builder = builder.configure(|options| options.election_timeout_ms = 600_000);
     let service = builder.start(machine).await?;
     Ok(service)
@@ -128,7 +131,8 @@ fn documented_rust_equivalents_work() {
         let endpoint: &Endpoint = leader.endpoint();
         let request = UserMessage::new("demo.Add", 5_i64.to_be_bytes().to_vec());
         let response = runtime.user_client().invoke(endpoint, request, limit).await?;
-        // The callback may respond before the node publishes the applied index.
+        // The response can arrive before the node publishes its new applied index, so wait for that
+        // index.
         let last_index = second_service.node().status().last_log.index;
         second_service.node().watch().until(|status| status.applied == last_index).await;
         assert_eq!(response, UserMessage::new("demo.Added", last_index.to_string()));

@@ -1,6 +1,6 @@
 //! Durability tests that kill processes with SIGKILL, using real files and sockets.
 //!
-//! The programs' own tests cover their output and graceful shutdown.
+//! The example programs have their own tests, which cover their output and graceful shutdown.
 #![cfg(unix)]
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
@@ -16,7 +16,8 @@ use std::time::Duration;
 use jraft_tests::programs::{Server, cargo, free_addresses, run, target};
 use jraft_tests::{record, setting, until_some};
 
-/// Runs `kill-loop`, which fails if an acknowledged command is lost or duplicated.
+/// Runs the `kill-loop` program, which repeatedly kills a node and fails if an acknowledged command
+/// is lost or duplicated. `victim` is the flag that selects the node.
 fn check_kill_loop(victim: &str, rounds: &str) {
     let settings = ["--set", "election_timeout_ms=300", "--set", "max_election_delay_ms=200"];
     // Failover is slow on a loaded machine, and its duration is not under test.
@@ -44,12 +45,13 @@ fn kills_neither_lose_nor_duplicate_commands() {
     check_kill_loop("--random", &rounds);
 }
 
-/// Clients on the other members write and read continuously while the leader crashes or hangs. They
-/// may see a pause, but no error or unknown outcome.
+/// The `failover` program repeatedly kills or suspends the leader, while clients on the other
+/// members write and read continuously. The clients may see a pause, but no error or unknown
+/// outcome.
 ///
-/// The simulator scripts check the failover duration.
+/// The duration of a failover is checked by the simulator scripts, not here.
 #[test]
-#[ignore = "kills processes for half a minute"]
+#[ignore = "runs for half a minute and kills processes"]
 fn leader_failure_causes_no_client_errors() {
     for arguments in [&["--rounds", "5"][..], &["--rounds", "2", "--stop-ms", "2500"]] {
         let output = run("failover", arguments);
@@ -146,7 +148,8 @@ fn log_without_metadata_is_rejected() {
     let (status, text) = start().wait_for_exit();
     assert_eq!(status, Some(1), "{text}");
     assert!(text.contains("could vote twice"), "{text}");
-    // The failed start modified nothing: restoring the file restores the node.
+    // The failed start must not have modified anything, so the node starts again once the file is
+    // restored.
     assert!(!meta.exists());
     fs::write(&meta, bytes).unwrap();
     let _server = start().wait_until_ready();
@@ -187,7 +190,8 @@ fn only_file_named(dir: &Path, name: &str) -> std::path::PathBuf {
     found.remove(0)
 }
 
-/// Responds to one exporter request and returns its body.
+/// Acts as an OpenTelemetry collector: responds to one HTTP export request and returns the
+/// request's body.
 fn receive_export(listener: &TcpListener) -> String {
     let limit = Duration::from_secs(60);
     let (mut socket, _) = until_some("the exporter connects", limit, || listener.accept().ok());
@@ -233,7 +237,7 @@ fn opentelemetry_collector_receives_node_and_application_logs() {
     while !(lines.contains("leader of term 1") && lines.contains("counted")) {
         lines += &receive_export(&listener);
     }
-    // The process may send more before it exits.
+    // The program may still be running to export more logs, so kill it.
     drop(program.kill());
     program.wait().unwrap();
 }

@@ -7,13 +7,15 @@ use super::{assert_clean, repository};
 /// Each English page and its Chinese translation.
 const PAGES: [(&str, &str); 2] =
     [("README.md", "docs/README.zh.md"), ("docs/sofajraft.md", "docs/sofajraft.zh.md")];
-/// The page with the Java/Rust comparison table. The two programs below contain its lines.
+/// The page with the Java/Rust comparison table. Each code cell of the table must appear in the
+/// `JAVA` or the `RUST` program.
 const TABLE: &str = "docs/sofajraft.md";
 const JAVA: &str = include_str!("../interop/java/src/main/java/demo/Snippets.java");
 const RUST: &str = "jraft-core/tests/sofajraft_snippets.rs";
 const MIN_TABLE_ROWS: usize = 12;
 
-/// Returns the level of each heading. Inside a code block, `#` starts a comment.
+/// Returns the level of each heading. Lines in code blocks are skipped, because there `#` starts a
+/// comment.
 fn headings(text: &str) -> Vec<usize> {
     let mut in_code = false;
     let mut levels = Vec::new();
@@ -27,7 +29,8 @@ fn headings(text: &str) -> Vec<usize> {
     levels
 }
 
-/// Returns the code blocks without shell comments, which may be translated.
+/// Returns the code blocks with shell comments removed, because a translation may change the
+/// comments.
 fn code(text: &str) -> Vec<Vec<&str>> {
     code_blocks(text)
         .into_iter()
@@ -71,7 +74,8 @@ fn ends_with_commit_hash(text: &str) -> bool {
     hash.is_some_and(|hash| hash.len() >= 7 && hash.bytes().all(|byte| byte.is_ascii_hexdigit()))
 }
 
-/// Reports table cells that neither program contains. `rustfmt` may have wrapped the lines.
+/// Reports each code cell that is missing from the program in its language. Whitespace is ignored,
+/// because a formatter may have wrapped the lines.
 fn uncompiled_table_lines(table: &str, java: &str, rust: &str) -> Vec<String> {
     let strip_whitespace = |text: &str| text.split_whitespace().collect::<String>();
     let java = strip_whitespace(java);

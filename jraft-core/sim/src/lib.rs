@@ -77,7 +77,7 @@
 //! | A command is lost or duplicated, or a read is stale. | a bug in jraft |
 //!
 //! The last row summarizes the invariants that jraft itself is tested against. They are listed in
-//! `tests/sim/INVARIANTS.md` in its repository.
+//! `tests/sim/INVARIANTS.md` in the jraft repository.
 //!
 //! # When a test fails
 //!
@@ -95,10 +95,10 @@
 //!
 //! # Limitations
 //!
-//! Only the state machine and code that depends on nothing but an `AppHandle` are simulated, not
-//! your server or your files. Access to the clock, entropy and environment variables is detected on
-//! Linux only. Other host dependencies in `apply`, such as the host name, files or the CPU count,
-//! go undetected, because all simulated members share one host.
+//! The simulation covers the state machine, and client code that depends only on an `AppHandle`. It
+//! does not cover your server or your files. Access to the clock, entropy and environment variables
+//! is detected on Linux only. If `apply` depends on other properties of the host, such as its name,
+//! files or CPU count, this goes undetected, because all simulated members share one host.
 
 mod adapters;
 #[doc(hidden)]

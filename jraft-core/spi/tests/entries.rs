@@ -1,4 +1,5 @@
-//! Log entry encodings and checksums match SOFAJRaft's, and the decoder never panics.
+//! Tests that log entry encodings and checksums match SOFAJRaft's, and that the decoder never
+//! panics.
 
 use crate::vectors::{Row, hex, rows};
 use bytes::Bytes;
@@ -56,11 +57,13 @@ fn entry_encodings_match_sofajraft() {
         {
             let bytes = hex(&row[column]);
             assert_eq!(entry.encode(), bytes, "{column} {row:?}");
+            // `encode_into` must append to the existing content.
             let mut buf = vec![7];
             assert_eq!(entry.encode_into(&mut buf), bytes.len());
             assert_eq!(buf[1..], bytes);
             check_decoded(&bytes, entry);
         }
+        // The cell starts with "refused" if SOFAJRaft cannot encode the entry in the v1 format.
         if !row["v1_hex"].starts_with("refused") {
             check_decoded(&hex(&row["v1_hex"]), &plain_entry);
         }
@@ -70,7 +73,8 @@ fn entry_encodings_match_sofajraft() {
 #[test]
 fn decode_bytes_does_not_copy_payload() {
     let entry = LogEntry::data(LogId::NONE, Bytes::from_static(b"hello"));
-    // The magic byte, the type, zeros for the index, term and peer counts, and the payload.
+    // The v1 format: the magic byte, the entry type (2 is data), 24 zero bytes for the index, term
+    // and peer counts, and the payload.
     let v1 = [&[0xB8, 0, 0, 0, 2][..], &[0; 24], b"hello"].concat();
     for encoded in [entry.encode(), Bytes::from(v1)] {
         let data = LogEntry::decode_bytes(&encoded).unwrap().data;
@@ -80,8 +84,8 @@ fn decode_bytes_does_not_copy_payload() {
 
 #[test]
 fn decode_errors_state_their_cause() {
-    let error = |digits: &str| LogEntry::decode(&hex(digits)).unwrap_err().to_string();
-    for (digits, text) in [
+    let error = |hex_input: &str| LogEntry::decode(&hex(hex_input)).unwrap_err().to_string();
+    for (hex_input, text) in [
         ("", "log entry: truncated at 0 bytes"),
         ("bbd2010000", "log entry: truncated at 5 bytes"),
         ("0bd201000000", "log entry: unknown magic bytes [0b, d2]"),
@@ -107,10 +111,10 @@ fn decode_errors_state_their_cause() {
             "log entry: peer length must not be negative, got -1",
         ),
     ] {
-        let error = error(&digits.replace(' ', ""));
-        assert!(error.starts_with(text), "{digits}: {error}");
+        let error = error(&hex_input.replace(' ', ""));
+        assert!(error.starts_with(text), "{hex_input}: {error}");
     }
-    // Reserved bytes are ignored.
+    // The three reserved header bytes (here `ffffff`) are ignored.
     assert!(LogEntry::decode(&hex("bbd201ffffff080210011801320568656c6c6f")).is_ok());
 }
 
@@ -120,7 +124,8 @@ fn truncation_never_changes_payload() {
         for column in ["v2_hex", "v2_with_checksum_hex"] {
             let bytes = hex(&row[column]);
             for len in 0..bytes.len() {
-                // Only the optional fields after the data may be missing.
+                // A truncated entry may decode only if it lost nothing but the optional fields that
+                // follow the payload.
                 if let Ok(entry) = LogEntry::decode(&bytes[..len]) {
                     assert_eq!(entry.data, data(&row), "{column} {len} {row:?}");
                 }
@@ -139,15 +144,15 @@ fn truncation_never_changes_payload() {
 #[test]
 fn decoder_survives_random_input() {
     let mut random = Xoshiro256PlusPlus::seed_from_u64(1);
-    let seeds: Vec<Vec<u8>> = rows("entries.tsv")
+    let valid_encodings: Vec<Vec<u8>> = rows("entries.tsv")
         .iter()
         .flat_map(|row| ["v2_with_checksum_hex", "v1_hex"].map(|column| row[column].clone()))
-        .filter(|digits| !digits.starts_with("refused"))
-        .map(|digits| hex(&digits))
+        .filter(|hex_input| !hex_input.starts_with("refused"))
+        .map(|hex_input| hex(&hex_input))
         .collect();
     let mut random_below = |end: usize| usize::try_from(random.next_u64() % end as u64).unwrap();
     for _ in 0..100_000 {
-        let mut bytes = seeds[random_below(seeds.len())].clone();
+        let mut bytes = valid_encodings[random_below(valid_encodings.len())].clone();
         for _ in 0..=random_below(4) {
             let i = random_below(bytes.len());
             bytes[i] = u8::try_from(random_below(256)).unwrap();
@@ -159,6 +164,7 @@ fn decoder_survives_random_input() {
         }
         let noise: Vec<u8> =
             (0..random_below(64)).map(|_| u8::try_from(random_below(256)).unwrap()).collect();
+        // Try the noise alone, after a v2 header, and after the v1 magic byte.
         for head in [&[][..], &[0xBB, 0xD2, 1, 0, 0, 0], &[0xB8]] {
             let _ = LogEntry::decode(&[head, &noise].concat());
         }

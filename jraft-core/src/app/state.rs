@@ -1,4 +1,5 @@
-//! The state of an `App`, shared between the FSM worker and readers.
+//! The state of an `App`, shared between readers and the worker that applies commands (the FSM
+//! worker).
 
 use std::sync::Arc;
 
@@ -28,6 +29,7 @@ struct Value<A> {
 /// The reason why [`State::try_read`] did not run its closure.
 pub(super) enum TryReadError<F> {
     /// The FSM worker or another reader holds the lock. Contains the closure, which has not run.
+    /// The read must not be retried: it is reentrant and would deadlock, or `apply` has panicked.
     Locked(F),
     Rejected(Status),
 }

@@ -1,9 +1,9 @@
 //! The dedup table, which makes requests with a [`RequestId`] idempotent.
 //!
 //! The table is part of the replicated state. When it is full, every member evicts the smallest ID,
-//! without consulting a clock, so all members hold the same IDs. The greatest evicted ID is the
-//! *horizon*. A request at or below the horizon is never applied, because it may have been applied
-//! before.
+//! which is the oldest because IDs start with their creation time. Eviction reads no clock, so all
+//! members hold the same IDs. The greatest evicted ID is the *horizon*. A request whose ID is at or
+//! below the horizon is never applied, because it may have been applied before.
 
 use std::collections::BTreeMap;
 
@@ -13,10 +13,11 @@ use jraft_spi::{LogIndex, RaftError, Status};
 use super::command_result::CommandResult;
 use super::request_id::RequestId;
 
-/// Returns the capacity of the table. The capacity is part of the log format: members with
+/// Returns the capacity of the table. It must never change between versions, because members with
 /// different capacities would evict different requests and diverge.
 ///
-/// Simulations and tests use a small table, because no run is long enough to fill the real one.
+/// Simulations and tests use a small capacity, because they are too short to fill a table of the
+/// production size.
 fn max_requests() -> usize {
     if is_simulated() || cfg!(test) { 200 } else { 262_144 }
 }
@@ -47,20 +48,22 @@ pub(super) struct DedupTable {
     requests: BTreeMap<RequestId, DedupEntry>,
     /// The total size of the stored replies.
     reply_bytes: usize,
-    /// Replies up to and including this request have been evicted.
+    /// The greatest request ID whose reply was evicted. No replies are stored for IDs up to this
+    /// one.
     last_evicted_reply: Option<RequestId>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
 struct DedupEntry {
     index: LogIndex,
-    /// The command's [`fingerprint`]. `None` if the entry was loaded from a snapshot.
-    checksum: Option<u32>,
+    /// The command's [`fingerprint`]. `None` if the entry was loaded from a snapshot, which stores
+    /// no fingerprints.
+    command_hash: Option<u32>,
     reply: Option<Box<[u8]>>,
 }
 
-/// Returns a hash of a command that does not depend on the order of its bytes, so a retry still
-/// matches if its maps are encoded in a different order.
+/// Returns a hash of an encoded command. The hash ignores the order of the bytes, so a retry still
+/// matches if a `HashMap` in the command is encoded in a different order.
 pub(super) fn fingerprint(command: &[u8]) -> u32 {
     let mix = |byte: &u8| (u32::from(*byte) + 1).wrapping_mul(0x9e37_79b1).rotate_left(13);
     let mix = |byte: &u8| mix(byte).wrapping_mul(mix(byte) | 1);
@@ -70,12 +73,12 @@ pub(super) fn fingerprint(command: &[u8]) -> u32 {
 impl DedupTable {
     /// Returns the result for a request that was or may have been applied, or `None` if it is new.
     /// `checksum` is the command's [`fingerprint`].
-    pub(super) fn lookup(&self, id: RequestId, checksum: u32) -> Option<CommandResult> {
+    pub(super) fn lookup(&self, id: RequestId, command_hash: u32) -> Option<CommandResult> {
         if let Some(horizon) = self.horizon.filter(|horizon| id <= *horizon) {
             return Some(CommandResult::Unknown(evicted_error(id, horizon)));
         }
-        let DedupEntry { index, checksum: stored_checksum, reply } = self.requests.get(&id)?;
-        if stored_checksum.is_some_and(|stored_checksum| stored_checksum != checksum) {
+        let DedupEntry { index, command_hash: stored_hash, reply } = self.requests.get(&id)?;
+        if stored_hash.is_some_and(|stored_hash| stored_hash != command_hash) {
             return Some(CommandResult::IdReused(*index));
         }
         Some(match reply {
@@ -86,8 +89,8 @@ impl DedupTable {
 
     /// Records that a request is applied at `index`, and evicts the oldest request if the table is
     /// full.
-    pub(super) fn insert(&mut self, id: RequestId, index: LogIndex, checksum: Option<u32>) {
-        self.requests.insert(id, DedupEntry { index, checksum, reply: None });
+    pub(super) fn insert(&mut self, id: RequestId, index: LogIndex, command_hash: Option<u32>) {
+        self.requests.insert(id, DedupEntry { index, command_hash, reply: None });
         if self.requests.len() > max_requests()
             && let Some((oldest, entry)) = self.requests.pop_first()
         {
@@ -124,10 +127,11 @@ impl DedupTable {
     }
 
     /// Appends the snapshot encoding: the horizon (16 bytes, zero if none), then
-    /// `id, index u64, length u32, reply` for each request. A length of `ffffffff` marks a reply
+    /// `id, index u64, length u32, reply` for each request. A length of `u32::MAX` marks a reply
     /// that is not stored.
     ///
-    /// Only the replies may differ between members, so the state hash check omits them.
+    /// The state hash check passes `with_replies = false`, because members may store different
+    /// replies, while the rest of the table is identical on all of them.
     pub(super) fn encode(&self, bytes: &mut Vec<u8>, with_replies: bool) {
         const ENTRY_HEADER_LEN: usize = 16 + 8 + 4;
         bytes.reserve(16 + self.requests.len() * ENTRY_HEADER_LEN + self.reply_bytes);
@@ -241,7 +245,7 @@ mod tests {
         let mut dedup = table_with([5, 3, 9].into_iter(), b"reply");
         dedup.insert(id(10), LogIndex(10), Some(0));
         dedup.horizon = Some(id(2));
-        dedup.requests.values_mut().for_each(|entry| entry.checksum = None);
+        dedup.requests.values_mut().for_each(|entry| entry.command_hash = None);
         let mut bytes = Vec::new();
         dedup.encode(&mut bytes, true);
         assert_eq!(DedupTable::decode(&bytes), Some(dedup));
@@ -251,10 +255,12 @@ mod tests {
     #[test]
     fn detects_reused_request_id() {
         let mut dedup = DedupTable::default();
-        let checksum = fingerprint(b"reserve seat 12 for ann");
-        dedup.insert(id(1), LogIndex(1), Some(checksum));
+        let command_hash = fingerprint(b"reserve seat 12 for ann");
+        dedup.insert(id(1), LogIndex(1), Some(command_hash));
         let result = dedup.lookup(id(1), fingerprint(b"pay seat 12 for ann"));
         assert_eq!(result, Some(CommandResult::IdReused(LogIndex(1))));
+        // Both commands match the fingerprint. The result is `ReplyEvicted` because this test
+        // stored no reply.
         for command in ["reserve seat 12 for ann", "for ann reserve seat 12"] {
             let result = dedup.lookup(id(1), fingerprint(command.as_bytes()));
             assert_eq!(result, Some(CommandResult::ReplyEvicted(LogIndex(1))));

@@ -22,12 +22,14 @@ use crate::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 pub(crate) struct ViewCell {
     cell: Mutex<Cell>,
     applied: AtomicU64,
-    /// Cluster versions. Atomic because every proposal reads them.
+    /// The cluster's protocol and application versions. They are atomics because every proposal
+    /// reads them.
     cluster_protocol_version: AtomicU32,
     cluster_app_version: AtomicU32,
     /// Bytes written for the snapshot in progress.
     snapshot_bytes: Arc<AtomicU64>,
-    /// Whether a watch for all changes was ever created.
+    /// Whether a watch on `Cell::all_changes` was ever created. Until then, `set_applied` has no
+    /// watch to wake and skips the lock.
     is_watched: AtomicBool,
 }
 
@@ -39,12 +41,13 @@ struct Cell {
     group_info: Arc<GroupInfo>,
     /// The most recent known leader. It is retained while the group has no leader.
     last_leader: Option<PeerId>,
-    /// Number of times that `last_leader` has changed.
+    /// The number of times that `last_leader` has changed.
     leader_changes: u64,
     /// When `status.leader` last changed.
     leader_since: MonoTime,
     all_changes: Changes,
-    /// Role and leader changes only, so that their watchers are not woken by every batch.
+    /// Counts only role and leader changes, so that a watch on them is not woken by every batch of
+    /// entries.
     leadership: Changes,
     next_watch_id: u64,
 }
@@ -53,7 +56,7 @@ struct Cell {
 #[derive(Debug, Default)]
 struct Changes {
     version: u64,
-    /// At most one waker per watch, in arrival order.
+    /// The watch ID and waker of each waiting watch, in the order of registration.
     wakers: Vec<(u64, Waker)>,
 }
 
@@ -145,8 +148,9 @@ impl ViewCell {
 
     /// Publishes the applied index.
     pub(crate) fn set_applied(&self, index: LogIndex) {
-        // This stores `applied`, then loads `is_watched`; a new watch does the reverse. With
-        // SeqCst, at least one side sees the other's store, so no wake-up is lost.
+        // This method stores `applied` and then loads `is_watched`. A new watch stores `is_watched`
+        // and then loads `applied`. With SeqCst, at least one side sees the other's store, so no
+        // wake-up is lost.
         self.applied.store(index.0, Ordering::SeqCst);
         if self.is_watched.load(Ordering::SeqCst) {
             let wakers = self.cell.lock().all_changes.notify();

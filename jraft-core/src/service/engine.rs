@@ -12,11 +12,12 @@ use crate::worker::log::reader::{self, ReadThread};
 
 /// A log engine that several groups can share.
 ///
-/// Its workers stop when the last clone is dropped and the last group is closed.
+/// The engine's workers stop when the last clone of this value is dropped and the last group is
+/// closed.
 ///
-/// An engine that never blocks has no thread. It runs on an event loop of the first runtime that
-/// uses it, and keeps that runtime alive. If the runtime was built with a custom `Env`, the engine
-/// stops with that `Env`.
+/// An engine that never blocks gets no dedicated thread. It runs on an event loop of the first
+/// runtime that uses it, and keeps that runtime alive. If the runtime was built with a custom
+/// `Env`, the engine stops when that `Env` stops running tasks.
 #[derive(Clone)]
 pub struct SharedLogEngine(Arc<Inner>);
 
@@ -32,7 +33,7 @@ pub(crate) struct Workers {
 }
 
 impl SharedLogEngine {
-    /// Wraps `engine` for sharing. Its workers start with the first group.
+    /// Wraps `engine` for sharing. The workers start when the first group uses the engine.
     pub fn new(engine: impl LogEngine) -> Self {
         let engine: Box<dyn LogEngine> = Box::new(engine);
         Self(Arc::new(Inner { engine: Mutex::new(Some(engine)), workers: OnceLock::new() }))
@@ -64,7 +65,8 @@ impl SharedLogEngine {
         let workers = self.0.workers.get().cloned();
         let inner = Arc::into_inner(self.0);
         let was_last = inner.is_some();
-        // Closes the workers' queues.
+        // If this was the last clone, dropping `Inner` closes the workers' queues, which stops the
+        // workers.
         drop(inner);
         if let Some(workers) = workers.filter(|_| was_last) {
             workers.log.thread.wait_stopped().await;
@@ -81,7 +83,8 @@ impl SharedLogEngine {
 /// runtimes may use the engine later.
 struct EventLoopEngine<R> {
     engine: Box<dyn LogEngine>,
-    /// Dropped last, because this may stop the event loop on which the engine is closed.
+    /// Must be dropped after `engine`: dropping the runtime may stop the event loop, which the
+    /// engine needs in order to close.
     _runtime: R,
 }
 

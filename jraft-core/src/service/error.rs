@@ -1,4 +1,4 @@
-//! The error of a failed start.
+//! The error returned when a node or a runtime fails to start.
 
 use std::fmt;
 
@@ -25,7 +25,7 @@ pub enum StartError {
     /// The listener could not be opened.
     #[error("{0}")]
     Listen(#[from] RpcError),
-    /// The node or a request name is already registered.
+    /// This node, or another processor for the same request name, is already registered.
     #[error("{0} is already registered")]
     Duplicate(String),
     /// The TLS settings are invalid.

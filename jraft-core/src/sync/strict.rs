@@ -1,8 +1,11 @@
 //! Wrappers of `parking_lot` locks that panic instead of blocking in a simulation.
 //!
 //! A simulation is single-threaded, so contention means that a guard was held across an await or
-//! that a lock was taken twice. Either can deadlock in production. Threads outside a simulation
-//! block as usual, because feature unification enables these wrappers for other tests too.
+//! that a lock was taken twice. Either can deadlock in production.
+//!
+//! The simulator marks its thread as *strict* ([`is_strict`]). On all other threads these locks
+//! block as usual, because Cargo's feature unification also enables the wrappers for tests that use
+//! real threads.
 
 use std::any::type_name;
 use std::panic::Location;
@@ -89,7 +92,8 @@ impl Condvar {
 
 #[track_caller]
 fn assert_unlocked<T>(is_locked: bool) {
-    // Include the location in the message, since `catch_unwind` only yields the payload.
+    // The message includes the caller's location, because code that catches the panic with
+    // `catch_unwind` receives only the message.
     assert!(
         !(is_locked && is_strict()),
         "lock of {} requested at {} is already held: was a guard kept across an await?",

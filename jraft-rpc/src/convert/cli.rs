@@ -14,7 +14,8 @@ use crate::bolt::Class;
 
 pub(super) fn encode(request: &CliRequest) -> EncodedRequest {
     let group_id = Some(request.group.to_string());
-    // SOFAJRaft names the target `leader_id` in requests that only a leader can handle.
+    // The peer to which the request is addressed. SOFAJRaft calls this field `leader_id` in
+    // requests that only a leader can handle, and `peer_id` in the others.
     let leader_id = request.peer.as_ref().map(PeerId::to_string);
     match &request.command {
         CliCommand::GetPeers { only_alive } => EncodedRequest::from_message(
@@ -151,8 +152,8 @@ fn parse_leader(text: Option<String>) -> Result<Option<PeerId>, DecodeError> {
     parse_peer("leader_id", text.as_deref()).map(Some)
 }
 
-/// Rejects an oversized message before parsing it, because an empty string takes 2 bytes on the
-/// wire but 24 in memory.
+/// Rejects an oversized message before parsing it, because parsing can multiply its size: an empty
+/// string in a peer list takes 2 bytes on the wire but 24 in memory.
 fn check_size(content: &Bytes) -> Result<(), DecodeError> {
     if content.len() > MAX_META_BYTES {
         return Err(DecodeError::invalid(format!(
@@ -185,7 +186,8 @@ pub(super) fn encode_response(response: &CliResponse) -> (Class, Vec<u8>) {
         CliResponse::ChangePeers(voters) => (Class::ChangePeersResponse, voters.lists()),
         CliResponse::Learners(learners) => (Class::LearnersOpResponse, learners.lists()),
     };
-    // A Java client never completes a call whose response is empty, so add error code 0 (success).
+    // A Java client never completes a call whose response has no bytes. If both lists are empty,
+    // add error code 0 (success) so that the message has some content.
     let error_response = (first_list.is_empty() && second_list.is_empty()).then(success_response);
     let lists = PeerLists {
         old_learners: to_strings(first_list),
@@ -195,7 +197,7 @@ pub(super) fn encode_response(response: &CliResponse) -> (Class, Vec<u8>) {
     (class, lists.encode_to_vec())
 }
 
-/// Decodes a response. The caller must check the embedded error that is returned with it.
+/// Decodes a response, and also returns its embedded `ErrorResponse`, which the caller must check.
 pub(super) fn decode_response(
     class: Class,
     content: &Bytes,
@@ -217,8 +219,9 @@ pub(super) fn decode_response(
     Ok((response, lists.error_response))
 }
 
-/// Every response except `Done` has this layout: peer lists in fields 1 and 2, and an optional
-/// error.
+/// Every response except `Done` has the same wire layout: peer lists in fields 1 and 2, and an
+/// optional error. `LearnersOpResponse` therefore encodes and decodes all of them, even if the
+/// lists do not contain learners.
 type PeerLists = pb::LearnersOpResponse;
 
 const fn success_response() -> pb::ErrorResponse {

@@ -1,4 +1,5 @@
-//! Selects the connection to evict when a port has no free slot.
+//! Selects the connection to evict when a port has reached its connection limit. Each open
+//! connection occupies one *slot*.
 
 use jraft_spi::env::MonoTime;
 use std::time::Duration;
@@ -11,8 +12,8 @@ pub(super) enum ConnectionKind {
     Unidentified,
     /// The connection is admitted, and counts towards `max_connections`.
     Client,
-    /// The peer's certificate is listed as a member, or the peer was sent a granted vote or a
-    /// successful AppendEntries or TimeoutNow response.
+    /// The peer is considered a group member: its certificate is listed as a member's, or this node
+    /// granted it a vote or accepted its AppendEntries or TimeoutNow request.
     Member,
 }
 
@@ -22,7 +23,8 @@ pub(super) struct Slot {
     pub(super) kind: ConnectionKind,
     /// Whether a request is in flight.
     pub(super) is_busy: bool,
-    /// When the last request completed. Before the first request, when the connection was admitted.
+    /// When the last request completed or, if there has been none, when the connection was
+    /// admitted.
     pub(super) last_active_at: MonoTime,
 }
 
@@ -59,8 +61,9 @@ pub(super) fn slot_usage<T>(now: MonoTime, slots: impl Iterator<Item = (T, Slot)
     SlotUsage { clients, members, longest_idle: longest_idle.map(|(connection, _)| connection) }
 }
 
-/// Minimum idle time before eviction. Closing earlier could lose a request in transit, and a
-/// SOFAJRaft 1.3 node may never reconnect to an address that closes connections immediately.
+/// The minimum idle time before a connection may be evicted. Closing it earlier could lose a
+/// request in transit. Also, a SOFAJRaft 1.3 node may never reconnect to an address that closes
+/// connections immediately.
 const MIN_IDLE_TIME: Duration = Duration::from_secs(1);
 
 #[cfg(test)]

@@ -115,9 +115,11 @@ fn failed_save_is_permanent() {
     }
 }
 
-/// A full disk before the directory fsync leaves the old file intact, so the save can be retried.
+/// If the disk is full at any step before the directory fsync, the old file stays intact and the
+/// save can be retried.
 #[test]
 fn save_can_be_retried_after_full_disk() {
+    // A save has five operations: create, write, fsync, rename and directory fsync.
     for op_index in 0..5 {
         let disk = new_disk();
         let mut storage = storage(&disk);
@@ -180,14 +182,14 @@ fn ignores_leftover_temporary_file() {
 #[test]
 fn rejects_truncated_file_and_trailing_bytes() {
     for (bytes, _) in vectors() {
-        for result in 0..bytes.len() {
-            decode(&bytes[..result]).unwrap_err();
+        for len in 0..bytes.len() {
+            decode(&bytes[..len]).unwrap_err();
         }
         decode(&[bytes, &[0]].concat()).unwrap_err();
     }
 }
 
-/// SOFAJRaft's format has no checksum, so a bit flip can change the term or vote. It must not cause
+/// SOFAJRaft's format has no checksum, so a bit flip can change the term or vote. No flip may cause
 /// a panic, and a flip in the framing must be rejected.
 #[test]
 fn bit_flip_without_checksum_is_rejected_or_well_formed() {
@@ -196,6 +198,7 @@ fn bit_flip_without_checksum_is_rejected_or_well_formed() {
             let mut flipped = bytes.to_vec();
             flipped[bit / 8] ^= 1 << (bit % 8);
             if let Ok(loaded_meta) = decode(&flipped) {
+                // Bytes 0 to 26 are the two lengths, the message name and the first field tag.
                 assert!(bit / 8 > 26, "a flip of framing bit {bit} must be rejected");
                 assert_eq!(decode(&encode(&loaded_meta)), Ok(loaded_meta));
             }
@@ -214,6 +217,7 @@ fn rejects_malformed_metadata() {
         let text = decode(bytes).unwrap_err().to_string();
         assert!(text.contains(expected), "{text}");
     };
+    // In protobuf, `8, 1` sets the term to 1, and `18, n` starts a vote of `n` bytes.
     assert_rejected(&frame("jraft.Other", &[8, 1]), "jraft.Other");
     assert_rejected(&frame(MESSAGE_NAME, &[8, 1]), "missing term or vote");
     assert_rejected(&frame(MESSAGE_NAME, &[8, 1, 18, 1, b'x']), "invalid vote");
@@ -296,6 +300,7 @@ fn bit_flip_never_changes_checksummed_metadata() {
 
 #[test]
 fn rejects_skipped_entries_and_explains_remedy() {
+    // Both lists hold pairs of index and term.
     for (skipped, skip_pending) in [(vec![12, 3, 15, 3], vec![]), (vec![], vec![12, 3])] {
         let votedfor = Some("a:1".to_owned());
         let old_message = pb::StablePbMeta {

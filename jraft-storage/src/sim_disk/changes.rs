@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use crate::disk::parent_dir;
 
-/// A change to a file's name, within one directory. The number is the file's ID.
+/// The creation, rename or removal of a file name within one directory. The `u64` is the file's ID.
 #[derive(Clone)]
 pub(super) enum NameChange {
     Link(PathBuf, u64),
@@ -38,8 +38,8 @@ impl NameChange {
         }
     }
 
-    /// Applies the change. A rename or unlink is skipped if its source no longer refers to this
-    /// file, because an earlier change was lost.
+    /// Applies the change. A rename or unlink is skipped if its source path does not refer to this
+    /// file, which happens if the power loss undid an earlier change.
     pub(super) fn apply(&self, names: &mut BTreeMap<PathBuf, u64>) {
         match self {
             Self::Link(path, file) => drop(names.insert(path.clone(), *file)),
@@ -53,7 +53,8 @@ impl NameChange {
     }
 }
 
-/// An unsynced creation, rename or removal of a directory. It affects the directory's contents too.
+/// An unsynced creation, rename or removal of a directory. Undoing it also affects everything in
+/// that directory.
 #[derive(Clone)]
 pub(super) struct DirChange {
     /// The number of the operation that made the change.
@@ -62,8 +63,9 @@ pub(super) struct DirChange {
     pub(super) old_path: Option<PathBuf>,
     /// The current path.
     pub(super) path: PathBuf,
-    /// Whether the directory was removed. `path` is then an unreachable tombstone path, which
-    /// retains files whose removal is also unsynced.
+    /// Whether the directory was removed. A removed directory is moved to a hidden tombstone path,
+    /// stored in `path`, so that a power loss can restore it together with any files whose removal
+    /// is also unsynced.
     pub(super) removed: bool,
     /// Whether the change survives the power loss being simulated.
     pub(super) survives: bool,

@@ -29,7 +29,8 @@ impl Disk for SimDisk {
 
     fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
         let op = Op::Create(path.to_path_buf());
-        // Create the handle inside the operation, so that it is closed if a hook fails the call.
+        // Create the handle inside the closure. If a hook then fails the call, the handle is
+        // dropped, which closes the file.
         let file = self
             .change(op, |image, _| Ok(SimFile { disk: self.clone(), id: image.create(path)? }))?;
         Ok(Arc::new(file))
@@ -103,6 +104,7 @@ impl Disk for SimDisk {
     fn unique_id(&self) -> u64 {
         let mut state = self.state.lock();
         if state.epoch == self.epoch {
+            // One step of a linear congruential generator, so that the IDs are deterministic.
             state.last_unique_id =
                 state.last_unique_id.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(1);
         }
@@ -161,7 +163,8 @@ impl DiskFile for SimFile {
 impl Drop for SimFile {
     fn drop(&mut self) {
         let mut state = self.disk.state.lock();
-        // A crash has already closed the files of a dead process.
+        // If the epoch has changed, this handle belongs to a crashed process, and the crash has
+        // already closed the file.
         if state.epoch == self.disk.epoch {
             state.image.close(self.id);
         }
@@ -169,7 +172,8 @@ impl Drop for SimFile {
 }
 
 impl DiskLock for SimLock {
-    /// Simulated locks have no file, so this checks the directory.
+    /// A simulated lock has no file, so it counts as removed when its parent directory no longer
+    /// exists.
     fn is_removed(&self) -> bool {
         self.disk.exists(parent_dir(&self.path)).is_ok_and(|exists| !exists)
     }

@@ -21,13 +21,16 @@ pub(super) struct GroupReader {
 /// A contiguous byte range of one segment, and the entries in it.
 struct ReadSpan {
     segment: Arc<Segment>,
-    /// Offset of the span: four bytes before the first entry, to include the initial value of that
-    /// entry's checksum.
+    /// The file offset at which the span starts. It is four bytes before the first entry, because
+    /// those bytes are the initial value of that entry's checksum.
     start: u64,
     end: u64,
+    /// The file offset of each entry.
     offsets: Vec<u32>,
     /// A copy of the bytes, if they have not been written to the file yet.
     bytes: Option<Vec<u8>>,
+    /// The generation of the group's index when the span was located. The generation increases
+    /// whenever entries are removed.
     generation: u64,
 }
 
@@ -66,6 +69,7 @@ impl LogReader for GroupReader {
 }
 
 impl GroupReader {
+    /// Returns the number of entries and the total size of their payloads.
     fn totals(&self, entries: &[LogEntry]) -> (usize, usize) {
         (entries.len(), entries.iter().map(|entry| entry.data.len()).sum())
     }
@@ -116,7 +120,7 @@ impl GroupReader {
         out: &mut Vec<LogEntry>,
     ) -> Result<(), StorageError> {
         let bytes = Bytes::from(span.bytes()?);
-        let mut payload = 0;
+        let mut payload_bytes = 0;
         for (index, &offset) in (first..).zip(&span.offsets) {
             let position = (u64::from(offset) - span.start) as usize;
             let entry = self.entry(&bytes, position, index).map_err(|reason| {
@@ -128,9 +132,9 @@ impl GroupReader {
                     reason,
                 )
             })?;
-            payload += entry.data.len();
+            payload_bytes += entry.data.len();
             out.push(entry);
-            if payload >= limit.bytes {
+            if payload_bytes >= limit.bytes {
                 break;
             }
         }

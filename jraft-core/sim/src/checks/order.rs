@@ -1,8 +1,8 @@
-//! I-6 and I-11: the term and commit index never decrease, and log indexes are consistently
-//! ordered.
+//! Checks invariants I-6 and I-11 of `tests/sim/INVARIANTS.md`: a node's term and commit index
+//! never decrease, and its commit index lies between its applied index and its last log index.
 //!
-//! A restart may lower the term if that term was not durable and the node acknowledged nothing in
-//! it.
+//! A restart resets the commit index. It may also lower the term, if that term was not durable and
+//! the node neither voted nor acknowledged entries in it.
 
 use jraft_core::rpc::message::{RaftRequest, RaftResponse};
 use jraft_core::storage::{LogIndex, Term};
@@ -12,29 +12,29 @@ use super::node_view::NodeView;
 use super::{Check, Observation, Verdict};
 
 #[derive(Clone, Default)]
-struct Process {
-    /// Whether the current process has been inspected.
+struct NodeHistory {
+    /// Whether the node has been inspected since it last started.
     is_inspected: bool,
-    /// The highest term of any vote or acknowledgement, across restarts.
+    /// The highest term in which the node voted or accepted an AppendEntries, across restarts.
     acknowledged_term: Term,
 }
 
 /// Checks that the term and commit index never decrease (I-6), and the order of log indexes (I-11).
-pub struct Order(Vec<Process>);
+pub struct Order(Vec<NodeHistory>);
 
 impl Order {
     /// Creates the check for `nodes` nodes.
     pub fn new(nodes: usize) -> Self {
-        Self(vec![Process::default(); nodes])
+        Self(vec![NodeHistory::default(); nodes])
     }
 
     fn inspect(&mut self, node: usize, view: &dyn NodeView, facts: &Facts) -> Verdict {
         let previous = &facts.nodes[node];
-        let process = &mut self.0[node];
-        let min_term = if std::mem::replace(&mut process.is_inspected, true) {
+        let history = &mut self.0[node];
+        let min_term = if std::mem::replace(&mut history.is_inspected, true) {
             previous.term
         } else {
-            previous.record.lock().durable_meta_term().max(process.acknowledged_term)
+            previous.record.lock().durable_meta_term().max(history.acknowledged_term)
         };
         let (term, committed) = (view.term(), view.committed());
         if term < min_term {
@@ -83,7 +83,7 @@ impl Check for Order {
         match observation {
             Observation::Inspected { node, view } => return self.inspect(*node, *view, facts),
             Observation::Started { node, .. } => self.0[*node].is_inspected = false,
-            Observation::Wiped { node } => self.0[*node] = Process::default(),
+            Observation::Wiped { node } => self.0[*node] = NodeHistory::default(),
             Observation::Sends { node, request: RaftRequest::RequestVote(request) }
                 if !request.pre_vote =>
             {
@@ -175,10 +175,14 @@ mod tests {
     #[test]
     fn detects_misordered_indexes() {
         let mut world = World::new(Order::new(3));
+        // The commit index is beyond the end of the log.
         assert_violates(&world.inspect(0, &follower(3, &[1, 2], 3)), "I-11");
+        // The last entry has a higher term than the node.
         assert_violates(&world.inspect(0, &follower(1, &[1, 2], 0)), "I-11");
+        // The first index leaves a gap after the last entry.
         let compacted = FakeNode { first: 4, ..follower(3, &[1, 2], 2) };
         assert_violates(&world.inspect(0, &compacted), "I-11");
+        // An uncommitted entry is applied.
         world.inspect(1, &follower(3, &[1, 2], 1)).unwrap();
         let observation =
             Observation::Applies { node: 1, fingerprint: fingerprint(2, 2, "x"), state: 1 };

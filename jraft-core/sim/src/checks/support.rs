@@ -23,12 +23,12 @@ use super::node_view::NodeView;
 use super::record::{Durability, Fingerprint, Record};
 use super::{Check, Observation, Verdict};
 
-/// A disk whose fsync position is set by the test.
+/// A disk on which the test decides which operations are durable. By default, all of them are.
 #[derive(Clone)]
 pub(super) struct FakeDisk(Arc<AtomicU64>);
 
 impl FakeDisk {
-    /// Marks all operations before `floor` as durable.
+    /// Makes exactly the operations with a number below `floor` durable.
     pub(super) fn set_durable_floor(&self, floor: u64) {
         self.0.store(floor, Ordering::Relaxed);
     }
@@ -53,13 +53,17 @@ pub(super) struct FakeNode {
     pub(super) term: u64,
     pub(super) vote: Option<PeerId>,
     pub(super) leader: Option<PeerId>,
+    /// The term of each log entry, starting at index 1.
     pub(super) log: Vec<u64>,
     pub(super) committed: u64,
+    /// The first log index.
     pub(super) first: u64,
     pub(super) snapshot: LogId,
+    /// The number of messages waiting for an fsync.
     pub(super) deferred: usize,
+    /// The size of the entries in memory.
     pub(super) bytes: usize,
-    /// Peer, match index, next index, and requests in flight.
+    /// For each peer: its ID, match index, next index, and number of requests in flight.
     pub(super) peers: Vec<(PeerId, u64, u64, usize)>,
     pub(super) conf: ConfigurationEntry,
 }
@@ -196,7 +200,8 @@ impl<C: Check> World<C> {
         self.observe(&Observation::Sends { node, request })
     }
 
-    /// Observes a response, and uses the arrival time of the most recent request as `received_at`.
+    /// Observes that `node` responds to `request`. The request is assumed to have arrived at the
+    /// time of the last call to [`Self::receives`].
     pub(super) fn responds(
         &mut self,
         node: usize,
@@ -216,7 +221,7 @@ impl<C: Check> World<C> {
         self.facts.now += millis * 1_000_000;
     }
 
-    /// Appends entries of these terms to a node's disk, durably.
+    /// Appends one durable entry for each element of `terms` to the log of `node`.
     pub(super) fn persist_entries(&self, node: usize, terms: &[u64]) {
         let mut record = self.facts.nodes[node].record.lock();
         let from = record.durable_log().last().0;
@@ -243,7 +248,8 @@ pub(super) fn peer(node: usize) -> PeerId {
     format!("n{node}:1").parse().unwrap()
 }
 
-/// Returns the configuration in entry `index@term`. It is joint if `old` is not empty.
+/// Returns the configuration stored in the entry with this index and term. It is joint if `old`,
+/// the list of old voters, is not empty.
 pub(super) fn conf(index: u64, term: u64, voters: &[usize], old: &[usize]) -> ConfigurationEntry {
     let configuration = |nodes: &[usize]| {
         Configuration::new(nodes.iter().map(|&node| peer(node)).collect(), Vec::new())
@@ -259,7 +265,7 @@ pub(super) fn entry(index: u64, term: u64, data: &'static str) -> LogEntry {
     LogEntry::data(id(index, term), Bytes::from_static(data.as_bytes()))
 }
 
-/// Returns entries of the given terms after index `from`.
+/// Returns one entry for each element of `terms`, starting at index `from + 1`.
 pub(super) fn entries(from: u64, terms: &[u64]) -> Vec<LogEntry> {
     let entry = |(index, &term)| entry(index, term, "x");
     (from + 1..).zip(terms).map(entry).collect()
@@ -273,8 +279,8 @@ fn group() -> GroupId {
     "g".parse().unwrap()
 }
 
-/// Returns a request with entries of the given terms after `prev`, or a heartbeat if there are
-/// none.
+/// Returns an AppendEntries request with one entry for each element of `terms`, or a heartbeat if
+/// `terms` is empty. `prev` is the index and term of the preceding entry.
 pub(super) fn append(leader: usize, term: u64, prev: (u64, u64), terms: &[u64]) -> RaftRequest {
     RaftRequest::AppendEntries(AppendEntriesRequest {
         cluster_id: Default::default(),
@@ -303,7 +309,7 @@ pub(super) fn append_response(term: u64) -> RaftResponse {
     RaftResponse::AppendEntries(response)
 }
 
-/// Returns a request to install a snapshot up to `last`.
+/// Returns an InstallSnapshot request. `last` is the index and term of the last included entry.
 pub(super) fn install(leader: usize, term: u64, last: (u64, u64)) -> RaftRequest {
     let endpoint = peer(leader).endpoint().clone();
     RaftRequest::InstallSnapshot(InstallSnapshotRequest {

@@ -9,7 +9,7 @@
 //! | [`executor`], [`net`], [`storage`], [`rng`] | The simulated environment |
 //! | [`workload`] | Clients and the state machine |
 //! | [`fault`] | Fault injection |
-//! | [`observer`], [`trace`] | Events for the checks, the timeline and other programs |
+//! | [`observer`], [`trace`] | Passing events to the checks, the timeline and external tools |
 //! | [`app`] | Testing the state machine of an application |
 //! | [`script`] | Scenarios written step by step |
 //! | [`causes`] | Testing the diagnosis of leader changes |

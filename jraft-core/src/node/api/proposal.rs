@@ -1,4 +1,4 @@
-//! The future of a proposal, and its error.
+//! The future that a proposal returns, and its error type.
 
 use std::any::TypeId;
 use std::fmt;
@@ -15,7 +15,7 @@ use crate::closure::{Outcome, Rejection, Task};
 use crate::node::node_impl::NodeImpl;
 use crate::node::proposal_queue::WhenFull;
 
-/// An error of a proposal. The variant indicates whether the command was applied.
+/// The error of a failed proposal. The variant indicates whether the command was applied.
 ///
 /// `Debug` prints the same text as `Display`, so the error is readable when `main` returns it.
 #[non_exhaustive]
@@ -155,7 +155,8 @@ impl<R: Send + 'static> Future for Proposal<R> {
     }
 }
 
-/// Returns `Some(())` if `R` is `()`, which accepts any reply or none.
+/// Returns `Some(())` if `R` is `()`. A caller that expects `()` ignores the reply, so its proposal
+/// succeeds even if the reply is missing or has another type.
 fn unit_reply<R: 'static>() -> Option<R> {
     if TypeId::of::<R>() != TypeId::of::<()>() {
         return None;
@@ -173,7 +174,8 @@ pub(crate) struct Submitted {
 
 #[derive(Debug)]
 enum SubmitState {
-    /// The queue is full in blocking mode. `waiter_id` identifies the waker in the queue.
+    /// The proposal queue is full, and the proposal waits for capacity instead of being rejected.
+    /// `waiter_id` identifies this future's waker in the queue.
     Waiting {
         task: Option<Task>,
         receiver: oneshot::Receiver<Outcome>,

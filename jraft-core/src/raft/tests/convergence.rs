@@ -17,7 +17,8 @@ pub(super) fn check_timers(group: &Group) {
             Role::Leader | Role::Transferring => &[TimerKind::StepDown, TimerKind::Heartbeat],
             _ => &[],
         };
-        // A leader runs this timer only while it has a commit index to broadcast.
+        // Ignore the `CommitBroadcast` timer of a leader that has a commit index to broadcast. On
+        // any other node, that timer fails the assertion.
         let has_commit_broadcast = |kind: &TimerKind| {
             *kind == TimerKind::CommitBroadcast
                 && state
@@ -37,7 +38,8 @@ pub(super) fn check_timers(group: &Group) {
     }
 }
 
-/// Removes all faults, and asserts that the group converges on one leader and one log (I-27).
+/// Removes all faults, and asserts that the group converges on one leader and one log (invariant
+/// I-27 in `tests/sim/INVARIANTS.md`).
 pub(super) fn heal_and_converge(group: &mut Group) {
     group.heal();
     for i in 0..group.members.len() {
@@ -54,6 +56,7 @@ pub(super) fn heal_and_converge(group: &mut Group) {
         group.settle();
         if let Some(leader) = latest_leader(group) {
             add_all_voters(group, leader);
+            // Propose only occasionally, so that the followers can catch up in between.
             if round % 7 == 0 {
                 group.propose(leader, 1);
                 group.settle();
@@ -76,7 +79,7 @@ fn add_all_voters(group: &mut Group, leader: usize) {
     let all_peers: Vec<PeerId> = (0..group.members.len()).map(peer).collect();
     let conf = group.state(leader).conf();
     if conf.is_stable() && conf.conf.peers().len() < all_peers.len() {
-        // The change removes the learners and adds them as voters.
+        // Any learners are promoted to voters.
         let change = ConfigurationChange::set_all(Configuration::new(all_peers, Vec::new()));
         drop(group.change(leader, &change));
     }

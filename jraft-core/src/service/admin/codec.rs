@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 /// The maximum size of a request or response body.
 pub(super) const MAX_BODY_BYTES: usize = 1 << 20;
 
-/// Encodes `body` as a message of the RPC `name`.
+/// Encodes `body` as a user message with the request name `name`.
 pub(crate) fn encode(name: &str, body: &impl Serialize) -> Result<UserMessage, Status> {
     let bytes = rmp_serde::to_vec_named(body).map_err(|error| {
         Status::new(RaftError::EINTERNAL, format!("cannot encode {name}: {error}"))

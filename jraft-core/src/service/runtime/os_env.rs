@@ -1,6 +1,7 @@
-//! The production `Env`: the system clock, tokio tasks, OS threads and a randomly seeded generator.
+//! The production `Env`: the system clock, tokio tasks, OS threads and a random number generator
+//! with a random seed.
 
-#![allow(clippy::disallowed_methods, reason = "implements the replacements for the banned calls")]
+#![allow(clippy::disallowed_methods, reason = "`Env` is the wrapper for these banned calls")]
 
 use std::future::Future;
 use std::hash::{BuildHasher, Hasher, RandomState};
@@ -63,13 +64,13 @@ fn entropy() -> u64 {
     RandomState::new().build_hasher().finish()
 }
 
-/// Returns a monotonic time that advances during system suspend. Otherwise a leader could rely on
-/// an expired lease after resuming.
+/// Returns a monotonic time that keeps advancing while the system is suspended. With a clock that
+/// paused, a leader could rely on an expired lease after the system resumes.
 #[cfg(any(target_os = "linux", target_os = "android", target_vendor = "apple"))]
 fn uptime() -> Duration {
     #[cfg(not(target_vendor = "apple"))]
     let clock = rustix::time::ClockId::Boottime;
-    // Unlike on Linux, this clock advances during suspend on macOS. `Instant` does not.
+    // On macOS, `CLOCK_MONOTONIC` advances while the system is suspended, but `Instant` does not.
     #[cfg(target_vendor = "apple")]
     let clock = rustix::time::ClockId::Monotonic;
     let time = rustix::time::clock_gettime(clock);
@@ -99,7 +100,8 @@ impl Clock for OsClock {
 
     fn sleep_until(&self, deadline: MonoTime) -> BoxFuture<'static, ()> {
         let clock = *self;
-        // The timer is created on the first poll, which happens on an event loop.
+        // A tokio timer must be created inside a runtime. The `async` block defers its creation to
+        // the first poll, which happens on an event loop.
         Box::pin(async move { tokio::time::sleep(deadline.since(clock.now())).await })
     }
 
@@ -127,9 +129,9 @@ struct OsSpawner {
 }
 
 impl Spawner for OsSpawner {
-    fn spawn(&self, name: &'static str, place: &SpawnTarget, task: BoxFuture<'static, ()>) {
+    fn spawn(&self, name: &'static str, target: &SpawnTarget, task: BoxFuture<'static, ()>) {
         let task = log_panic(task, name, self.log.clone());
-        match place {
+        match target {
             SpawnTarget::Loop => drop(self.handle.spawn(task)),
             SpawnTarget::Thread(thread_name) => {
                 if let Err(error) = start_thread(thread_name, task) {
@@ -140,7 +142,7 @@ impl Spawner for OsSpawner {
     }
 }
 
-/// Runs `task` and logs its panic, which tokio would otherwise swallow.
+/// Runs `task`. If it panics, logs the panic, which tokio would otherwise swallow.
 async fn log_panic(task: BoxFuture<'static, ()>, name: &'static str, log: slog::Logger) {
     if let Err(panic) = AssertUnwindSafe(task).catch_unwind().await {
         let text = panic_text(&*panic);

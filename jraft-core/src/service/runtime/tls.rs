@@ -22,13 +22,14 @@ impl RuntimeBuilder {
 impl Runtime {
     /// Replaces the TLS settings without a restart.
     ///
-    /// Closes the connections that the new settings would reject, or to which they would grant
-    /// different access. The call reads files, so do not make it on an event loop. It is not needed
-    /// when only the contents of the files change: the runtime checks them every 10 s.
+    /// Closes each open connection that the new settings would reject, or whose access rights they
+    /// would change. This method blocks on file reads, so do not call it on an event loop. There is
+    /// no need to call it when only the contents of the files change: the runtime checks the files
+    /// every 10 s.
     ///
     /// # Errors
-    /// Returns [`StartError::Tls`] if the files are invalid or do not match, or if the runtime was
-    /// started without TLS. The old settings then stay in force.
+    /// Returns [`StartError::Tls`] if the files are invalid or do not match each other, or if the
+    /// runtime was started without TLS. The old settings then stay in force.
     pub fn change_tls(&self, files: TlsFiles) -> Result<(), StartError> {
         self.tls()?.change(files).map_err(|error| StartError::Tls(error.to_string()))
     }

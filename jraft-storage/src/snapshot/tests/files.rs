@@ -1,4 +1,8 @@
 //! Tests for the order in which snapshot files are written, and for their retention and removal.
+//!
+//! A *draft* is a snapshot that is still being written. `seal` writes its file table and fsyncs it,
+//! and `publish` renames it into place. The boolean that `save` and `publish` take, and that
+//! `open_and_verify` returns, is `true` for a snapshot installed from the leader.
 
 use std::io::{ErrorKind, Write as _};
 
@@ -40,6 +44,7 @@ fn snapshot_is_durable_before_rename() {
         (&calls[rename_position - 1], &calls[rename_position + 1]),
         (&Op::SyncDir(ROOT.into()), &Op::SyncDir(ROOT.into()))
     );
+    // `unsynced_floor` returns `u64::MAX` if every operation is durable.
     assert_eq!(
         (names(&disk), disk.unsynced_floor(Path::new("/"))),
         (vec!["installing".into(), "snapshot_20".into()], u64::MAX)
@@ -91,6 +96,7 @@ fn removes_abandoned_draft() {
     storage.open().unwrap();
     drop(draft(&mut storage, 20).unwrap());
     assert_eq!(names(&disk), ["snapshot_10"]);
+    // A draft that is older than the newest snapshot is rejected, and is removed too.
     let draft = draft(&mut storage, 5).unwrap();
     storage.publish(draft, false).map(drop).unwrap_err();
     assert_eq!(names(&disk), ["snapshot_10"]);
@@ -112,7 +118,8 @@ fn seal_rejects_size_mismatch_and_invalid_name() {
     assert!(error.contains("\"../data\": has a . or .. component"), "{error}");
 }
 
-/// After a failed fsync, a retry can succeed although data was lost.
+/// A failed fsync may drop the dirty pages, so a second fsync can succeed although the data is
+/// lost. The draft must therefore stay unusable.
 #[test]
 fn never_publishes_draft_after_failed_fsync() {
     let disk = disk_with(&[10], 1);
@@ -131,7 +138,8 @@ fn never_publishes_draft_after_failed_fsync() {
     assert_eq!(open_and_verify(&mut storage_on(&disk.crash(Crash::Lose))), (20, false));
 }
 
-/// A power loss could undo the rename, so the older snapshot is still needed.
+/// If the directory fsync after the rename fails, a power loss could undo the rename, so the older
+/// snapshot is still needed.
 #[test]
 fn keeps_old_snapshot_if_directory_fsync_fails() {
     let disk = disk_with(&[10], 1);
@@ -164,7 +172,8 @@ fn local_snapshot_clears_stale_install_marker() {
     let disk = disk.fork();
     assert!(names(&disk).contains(&"installing".to_owned()));
     let mut storage = storage_on(&disk);
-    // Skip `open`, to continue as the same process would.
+    // Do not call `open`: this simulates a process that keeps running after the failed
+    // installation.
     save(&mut storage, 20, false).unwrap();
     assert_eq!(open_and_verify(&mut storage_on(&disk)), (20, false));
 }
@@ -222,13 +231,14 @@ fn resume_keeps_only_intact_required_files() {
     draft.seal(&table(20)).unwrap();
     storage.publish(draft, true).unwrap();
     assert_eq!(open_and_verify(&mut storage_on(&disk.fork().crash(Crash::Lose))), (20, true));
-    // A local snapshot removes the partial download to free its space.
+    // Saving a local snapshot removes the partial download to free its space.
     drop(storage.resume(&[]).unwrap());
     save(&mut storage, 30, false).unwrap();
     assert_eq!(names(&disk), ["installing", "snapshot_30"]);
 }
 
-/// All files that end with their own CRC-32 have the same CRC-32.
+/// A matching size and CRC-32 are not enough to reuse a downloaded file. To construct a collision,
+/// this test relies on the fact that all files that end with their own CRC-32 have the same CRC-32.
 #[test]
 fn resume_discards_file_with_crc_collision() {
     let disk = disk_with(&[10], 1);

@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// Copies a recorded snapshot to a temporary directory.
+/// Copies the snapshot at `index` from `tests/vectors` to a temporary directory.
 fn copy_vector(index: u64) -> tempfile::TempDir {
     let from =
         Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/vectors/snapshot_{index}"));
@@ -22,6 +22,7 @@ fn storage(dir: &tempfile::TempDir) -> FileSnapshotStorage {
 }
 
 fn read_file(snapshot: &dyn SnapshotFiles, name: &str) -> Vec<u8> {
+    // Larger than any file in the test vectors.
     let mut buf = vec![0; 99];
     let len = snapshot.read_at(name, 0, &mut buf).unwrap();
     buf.truncate(len);

@@ -1,6 +1,6 @@
-//! Intercepts the calls of the application's own clients. Each command is numbered before it is
-//! proposed, so that the checks know at which index and how often it was applied, and which result
-//! its client received.
+//! Intercepts the proposals and reads of the client code under test. Each command is numbered
+//! before it is proposed, so that the checks know at which index and how often it was applied, and
+//! which result its client received.
 
 use std::sync::Arc;
 
@@ -28,8 +28,8 @@ pub(crate) struct Interceptor {
     /// The number of the client.
     pub(crate) client: u32,
     pub(crate) member: RawHandle,
-    /// The executor poll in which the client made its last call, and the number of calls in that
-    /// poll.
+    /// The number of the executor poll during which the client last proposed or read, and how many
+    /// such calls it made during that poll.
     pub(crate) calls_in_poll: Arc<Mutex<(u64, u32)>>,
 }
 
@@ -37,7 +37,8 @@ pub(crate) struct Interceptor {
 const MAX_CALLS_PER_POLL: u32 = 10_000;
 
 impl Interceptor {
-    /// Counts a call, and panics in a busy loop, which would hang the simulation.
+    /// Counts a proposal or read. Panics if the client is in a busy loop, which would otherwise
+    /// hang the simulation.
     fn count_call(&self) {
         let (poll, mut calls_in_poll) = (self.observer.executor.polls(), self.calls_in_poll.lock());
         *calls_in_poll =
@@ -89,7 +90,8 @@ impl Interceptor {
                 history.end(number, Completion::Returned { at: now, response })
             }
             AttemptOutcome::Rejected if !has_id => history.end(number, Completion::Failed),
-            // The client may retry.
+            // Leave the operation open in the history: it may still be applied, or the client may
+            // retry it with the same request ID.
             AttemptOutcome::Rejected | AttemptOutcome::Unknown => {}
         }
     }
@@ -97,8 +99,10 @@ impl Interceptor {
 
 /// A command that has been proposed to a member.
 struct PendingProposal {
+    /// The number of the operation in the history.
     number: u64,
     attempt: Attempt,
+    /// Whether the client supplied a request ID.
     has_id: bool,
 }
 
@@ -114,10 +118,11 @@ impl ClientInterceptor for Interceptor {
             return;
         };
         self.count_call();
-        // Include the command in the digest, which exposes nondeterministic clients.
+        // Include the command in the run's digest. If the client is nondeterministic, two runs with
+        // the same seed then have different digests.
         executor.add_to_digest(hash_bytes(command));
         let begin_operation = || self.begin_operation(Call::App);
-        // A retry is the same operation.
+        // A retry with the same request ID reuses the operation number of the first attempt.
         let number =
             id.map_or_else(begin_operation, |id| requests.operation_number(id, begin_operation));
         let command = Command { number, key: 0, call: Call::App }.encode_with(command);

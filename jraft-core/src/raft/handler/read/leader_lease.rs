@@ -1,15 +1,16 @@
-//! The leader's side of leases (Raft thesis 6.4.1): while a quorum has agreed to elect no other
-//! leader, reads need no confirmation.
+//! The leader's side of leases (Raft thesis 6.4.1). While a quorum has agreed to elect no other
+//! leader, the leader serves reads without a round of heartbeats to confirm its leadership.
 //!
-//! Every AppendEntries requests the lease (`LeaseRequest`). The leader measures it from the time
-//! the request was sent, and relies on only `leader_lease_time_ratio` percent of its duration to
-//! allow for clock drift. The monotonic clock keeps running while the host is suspended
-//! (`service/runtime/os_env.rs`). SOFAJRaft members grant no leases; if the quorum depends on them,
-//! reads fall back to ReadIndex.
+//! Every AppendEntries requests the lease (`LeaseRequest`). The leader measures the lease from the
+//! time the request was sent. To allow for clock drift, it relies on only `leader_lease_time_ratio`
+//! percent of the duration. A lease also expires while the leader's host is suspended, because the
+//! monotonic clock keeps running (`service/runtime/os_env.rs`). SOFAJRaft members grant no leases;
+//! if the quorum depends on them, reads fall back to ReadIndex.
 //!
-//! Before a transfer, the leader releases the lease and waits until the successor and a quorum have
-//! confirmed that. Each release or renewed request increments the lease number, so that voters can
-//! ignore delayed requests.
+//! Before a leadership transfer, the leader releases the lease and waits until the successor and a
+//! quorum have confirmed the release. Requests carry a lease number, which increases when the
+//! leader releases the lease and when it starts to request the lease again. Voters use this number
+//! to ignore delayed requests.
 
 use jraft_spi::env::MonoTime;
 use jraft_spi::{ConfigurationEntry, LogIndex, PeerId};
@@ -22,8 +23,8 @@ use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::replication::replicator::Replicator;
 
-/// The number of checks without a lease after which the leader logs a warning. A check runs every
-/// half election timeout.
+/// The leader logs a warning once [`NodeState::check_lease`] has found no lease this many times.
+/// That check runs every half election timeout.
 const NO_LEASE_WARNING_CHECKS: u32 = 3;
 
 impl Leadership {
@@ -42,7 +43,8 @@ impl Leadership {
         }
         self.set_lease_wanted(false);
         for replicator in self.replicators.values_mut() {
-            // Send even if a heartbeat is in flight, because that one still requests the lease.
+            // Send a new heartbeat even if one is in flight, because the earlier heartbeat still
+            // requests the lease.
             replicator.end_heartbeat();
             self.sender.send_heartbeat(replicator, log, step);
         }
@@ -55,19 +57,19 @@ impl Leadership {
         conf: &ConfigurationEntry,
         now: MonoTime,
     ) -> bool {
-        let can_campaign = || {
+        let successor_confirmed = || {
             self.replicators
                 .get(successor)
                 .and_then(|replicator: &Replicator| replicator.contact.lease_released_at())
                 .is_some()
         };
-        let may_vote = || {
+        let quorum_confirmed = || {
             self.quorum_time(conf, now, |replicator: &Replicator| {
                 replicator.contact.lease_released_at()
             })
             .is_some()
         };
-        self.sender.lease.is_none() || can_campaign() && may_vote()
+        self.sender.lease.is_none() || successor_confirmed() && quorum_confirmed()
     }
 
     pub(in crate::raft::handler) fn wants_lease(&self) -> bool {
