@@ -76,8 +76,8 @@ pub struct NodeStatus {
     pub conf: Configuration,
     /// The cluster ID stored in the log, which distinguishes groups with the same name.
     pub cluster_id: ClusterId,
-    /// The minimum priority that a member currently needs to campaign, or -1 if the configuration
-    /// has no priorities.
+    /// The minimum election priority that a member currently needs to campaign, or -1 if the
+    /// configuration has no priorities.
     pub target_priority: i32,
     /// The last log entry, which may not be durable yet.
     pub last_log: LogId,
@@ -92,17 +92,17 @@ pub struct NodeStatus {
     /// The fatal error, if the role is [`Role::Error`].
     pub error: Option<Status>,
     /// Set if the state machine has halted. The node then applies no entries and serves no reads,
-    /// but still stores entries and votes.
+    /// but it continues to vote and to store entries.
     pub halted: Option<Halted>,
     /// Set while the disk is full; the message names the location that needs space. The node
     /// accepts no entries, and resumes automatically once there is space.
     pub disk_full: Option<Status>,
     /// Voters that lost their data directory and do not count toward the quorum until the leader
-    /// readmits them. Set only on the leader. Wait until this list is empty before replacing
-    /// another disk.
+    /// readmits them. Set only on the leader. Wait until this list is empty before replacing the
+    /// disk of another member.
     pub awaiting_readmission: Vec<PeerId>,
-    /// Set after several election timeouts without a leader. The message lists each voter's
-    /// response and anything that prevents this node from campaigning.
+    /// Set after several election timeouts without a leader. The message lists how each voter
+    /// answered this node's vote requests, and anything that prevents this node from campaigning.
     pub no_leader: Option<Status>,
 }
 
@@ -134,9 +134,9 @@ impl NodeStatus {
 
 /// Describes a state machine that failed to apply a committed entry.
 ///
-/// It applies no more entries until its node is restarted with a fixed binary. If the leader runs
-/// the same binary, has applied the entry and has not halted, the node can instead be restarted
-/// with an empty data directory.
+/// The state machine applies no more entries until its node is restarted with a fixed binary. If
+/// the leader runs the same binary and applied the entry without halting, the failure is specific
+/// to this node, which can instead be restarted with an empty data directory.
 #[non_exhaustive]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Halted {

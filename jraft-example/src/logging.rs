@@ -1,6 +1,7 @@
 //! Logging and error reporting on stderr.
 //!
-//! Each line is a single write, because stdout may be redirected to the same file.
+//! Each line is emitted with a single write, so that it is not interleaved with stdout if both are
+//! redirected to the same file.
 
 use std::error::Error;
 use std::fmt::Display;
@@ -13,10 +14,10 @@ use slog_term::{Decorator, FullFormat, PlainSyncDecorator, TermDecorator};
 
 use crate::settings::SettingsError;
 
-/// Returns a logger for records at `level` and above. Write errors are ignored. The library calls
-/// it from a dedicated thread, so it may block.
+/// Returns a logger for records at `level` and above. Write errors are ignored. The logger writes
+/// synchronously, which is safe because the Raft library calls it from a dedicated thread.
 pub fn to_stderr(level: Level) -> Logger {
-    // Colors take many small writes, so use them only on a terminal.
+    // Colored output splits a line into many small writes, so use it only on a terminal.
     if io::stderr().is_terminal() {
         logger(level, TermDecorator::new().stderr().build())
     } else {

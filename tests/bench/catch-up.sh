@@ -7,10 +7,11 @@
 # maximum throughput, then the latency at half that rate. It then starts a new group without its
 # third member, waits until the log is compacted, and measures again while that member catches up.
 #
-# Requires Rust, and disk space for seven times the state. Takes 4 minutes; keep the machine idle.
-# Environment:
+# Requires Rust, and disk space for seven times the state size. Takes 4 minutes; keep the machine
+# idle. Environment variables, with their defaults:
 #   IN_FLIGHT (1024)   maximum number of proposals in flight
-#   RATE (100000000)   snapshot_bytes_per_sec, since the members share a disk and CPUs; 0: no limit
+#   RATE (100000000)   limit of the snapshot transfer in bytes per second, or 0 for none; limited
+#                      by default because the members share a disk and CPUs
 set -u
 cd "$(dirname "$0")/../.." || exit 2
 . tests/interop/lib.sh
@@ -35,7 +36,7 @@ wait_for_result() { # SECONDS: waits at most that long for the leader's JSON res
   done
   log "no result: $(tail -qn 1 "$data"/*.err)"; stop -KILL; exit 1
 }
-print_row() { # LABEL LINE
+print_row() { # LABEL JSON_RESULT
   echo "| $1 | $(median_field ops_per_s "$2") | $(median_field p50_us "$2") | $(median_field p99_us "$2") | $(($(median_field peak_rss_kib "$2") / 1024)) |"
 }
 
@@ -58,7 +59,7 @@ data=$(new_dir catch-up)
 args=(--warmup 60 --seconds 40 --rate "$rate" --snapshot-secs 25 --state-mib "$mib" --set log_retention_bytes=0
   --set "snapshot_bytes_per_sec=$limit")
 for port in "${ports[@]:0:2}"; do start "$port" "${args[@]}"; done
-sleep 62
+sleep 62 # the warmup takes 60 s, so the third member starts just after the measurement begins
 late_port=${ports[2]} start_ns=$(date +%s%N)
 start "$late_port" "${args[@]}"
 until compgen -G "$data/$late_port/snapshot/snapshot_*" >/dev/null || [ $(($(date +%s%N) - start_ns)) -gt 120000000000 ]; do sleep 0.1; done

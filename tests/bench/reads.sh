@@ -1,13 +1,16 @@
 #!/bin/bash
 # Measures a mix of 50% linearizable reads and 50% writes, using three processes on loopback.
 #
-#   tests/bench/reads.sh [MODE]      log storage; default: true
+#   tests/bench/reads.sh [MODE]      how the log is stored; default: true
 #       true: on disk with fsync      false: on disk without fsync      memory: in memory
 #
 # The leader's process generates the load. Runs alternate between ReadIndex and lease reads. Results
 # are medians, in microseconds and operations per second. Keep the machine idle.
 #
-# Environment: ROUNDS (3), LOAD_SECONDS (3), IN_FLIGHT ("1 64 1024")
+# Environment variables, with their defaults:
+#   ROUNDS (3)                runs per read mode and number of requests in flight
+#   LOAD_SECONDS (3)          duration of each run
+#   IN_FLIGHT ("1 64 1024")   the numbers of requests in flight to measure
 set -u
 cd "$(dirname "$0")/../.." || exit 2
 . tests/interop/lib.sh
@@ -45,7 +48,7 @@ for in_flight in ${IN_FLIGHT:-1 64 1024}; do
     run "$in_flight" safe; read_index_results+=("$line")
     run "$in_flight" lease_based; lease_results+=("$line")
   done
-  print_row() { # NAME LINE ...
+  print_row() { # LABEL JSON_RESULT ...
     local name
     printf '| %s | %s |' "$in_flight" "$1"
     for name in reads_per_s read_p50_us read_p99_us ops_per_s p50_us; do printf ' %s |' "$(median_field "$name" "${@:2}")"; done

@@ -110,7 +110,7 @@ pub fn options(election_timeout_ms: u64) -> NodeOptions {
     let mut options = NodeOptions::default();
     options.election_timeout_ms = election_timeout_ms;
     options.raft.max_election_delay_ms = 200;
-    // A node preallocates its first log segment before it starts.
+    // Small segments make startup fast, because a node preallocates its first log segment.
     options.raft.wal_segment_bytes = 1 << 20;
     options
 }
@@ -138,7 +138,7 @@ impl TestCluster {
         Self::empty_in(&World::with_tcp(), group)
     }
 
-    /// Like [`Self::empty`], but in the given world.
+    /// Like [`Self::empty`], but with the clock and network of `world`.
     pub fn empty_in(world: &World, group: &'static str) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let member = |(index, address): (usize, String)| Member {
@@ -155,7 +155,7 @@ impl TestCluster {
         Self::start_in(&World::with_tcp(), group, options)
     }
 
-    /// Like [`Self::start`], but in the given world.
+    /// Like [`Self::start`], but with the clock and network of `world`.
     pub fn start_in(world: &World, group: &'static str, options: &NodeOptions) -> Self {
         let mut cluster = Self::empty_in(world, group);
         (0..3).for_each(|index| cluster.start_one(index, options));
@@ -184,7 +184,8 @@ impl TestCluster {
         let (service, _) = self.members[index].running.take().unwrap();
         self.world.block_on(service.shutdown());
         if !self.world.has_virtual_time() {
-            // A child process that another test is spawning shares the socket until its `exec`.
+            // The port may stay open briefly: if another test is spawning a child process, the
+            // child holds a copy of the listening socket between `fork` and `exec`.
             let is_closed = || TcpStream::connect(self.address(index)).is_err();
             self.world.until("the port is closed", is_closed);
         }
@@ -258,7 +259,8 @@ impl TestCluster {
             match self.propose(self.leader()?, number) {
                 Ok(count) => Some(count),
                 Err(ProposeError::Rejected(_)) => None,
-                // Nodes on production threads can lose their leader if the machine is overloaded.
+                // With real time, an overloaded machine can cause a leader change. Read the count
+                // to find out whether the proposal committed, and retry if it did not.
                 Err(ProposeError::Unknown { .. }) if !self.world.has_virtual_time() => {
                     Some(self.committed_count())
                         .filter(|count| count + 1 != self.acknowledged.len())
@@ -295,8 +297,8 @@ impl TestCluster {
     }
 
     /// Waits until the last log, commit and applied indexes of all running nodes are equal and at
-    /// least `min_index`. The leader may append an extra entry that records the members'
-    /// incarnations.
+    /// least `min_index`. The exact index is not predictable, because the leader may append an
+    /// extra configuration entry to record the IDs of the members' data directories.
     pub fn await_index(&self, min_index: u64) {
         self.world.until("all indexes are equal", || {
             let statuses = self.status();

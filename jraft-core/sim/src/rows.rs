@@ -55,7 +55,7 @@ impl Row {
     /// Returns a one-line summary, such as `node 1: becomes leader of term 3`.
     pub(crate) fn headline(&self) -> String {
         if let Some(global) = &self.global {
-            // The full violation is printed above the headlines.
+            // The caller has already printed the violation's message above the list of headlines.
             let is_violation = self.kind == RowKind::Violation;
             return if is_violation { "invariant violated".to_owned() } else { global.clone() };
         }
@@ -74,7 +74,7 @@ impl Row {
     }
 }
 
-/// Builds the rows for a group of `members` nodes.
+/// Builds the rows for a group of `member_count` nodes.
 pub(crate) fn build_rows(lines: &[Line], member_count: usize) -> Vec<Row> {
     let mut builder = RowBuilder {
         rows: Vec::new(),
@@ -101,18 +101,19 @@ pub(crate) fn headlines(rows: &[Row]) -> Vec<(usize, &Row)> {
     candidates[candidates.len().saturating_sub(MAX_HEADLINES)..].to_vec()
 }
 
-/// Maximum number of headlines. The table shows the remaining events.
+/// Maximum number of headlines. Earlier events appear only in the full table of rows.
 const MAX_HEADLINES: usize = 20;
 
 struct RowBuilder<'a> {
     rows: Vec<Row>,
     states: Vec<MemberState>,
-    /// Rows that other members can still join, keyed by text. Any new row other than a command or a
-    /// detail clears this map.
+    /// Maps an event's text to the index of its row, so that the same event on another member is
+    /// merged into that row. Any new row other than a command or a detail clears this map.
     mergeable_rows: BTreeMap<&'a str, usize>,
-    /// The commands that already have a row, with their replies.
+    /// The texts (command and reply) of the applied entries that already have a row.
     applied: BTreeSet<&'a str>,
-    /// The row of a member that is applying entries that are already shown, and its first index.
+    /// While a member applies entries that earlier rows already show: the index of the row that
+    /// summarizes them, and the log index of the first of them.
     catch_up_row: Option<(usize, LogIndex)>,
 }
 
@@ -120,7 +121,7 @@ impl<'a> RowBuilder<'a> {
     fn add_line(&mut self, line: &'a Line) {
         let Some(node) = line.node else {
             let (mut kind, text) = describe_global(line);
-            // Hide the end of the faults if there were none.
+            // "All faults end" is not a milestone in a run without faults.
             if line.kind == LineKind::Healed
                 && self.rows.iter().all(|row| row.kind != RowKind::Fault)
             {
@@ -145,7 +146,8 @@ impl<'a> RowBuilder<'a> {
             return;
         }
         if let LineKind::Applied(index) = line.kind {
-            // A restarted member reapplies entries that are already shown.
+            // Earlier rows already show this entry, so the member is catching up or replaying its
+            // log after a restart.
             if !self.applied.insert(&line.text) {
                 return self.add_reapplied_entry(line.at, node, index);
             }
@@ -235,7 +237,7 @@ fn describe_node(line: &Line, previous: MemberState) -> (RowKind, String) {
         LineKind::Started { epoch: 1 } => (RowKind::Event, "started".to_owned()),
         LineKind::Started { .. } => (RowKind::Milestone, "restarted".to_owned()),
         LineKind::StartFailed => (RowKind::Fault, text),
-        // The simulator kills a process that has failed to start.
+        // This is only the simulator's cleanup of a process that failed to start, not a new fault.
         LineKind::Crashed(_) if previous == MemberState::Down => (RowKind::Detail, text),
         LineKind::Crashed(CrashMode::Kill) => (RowKind::Fault, "killed".to_owned()),
         LineKind::Crashed(CrashMode::Power) => (RowKind::Fault, "power lost".to_owned()),
@@ -259,7 +261,7 @@ fn describe_role(role: Role, term: Term, previous: MemberState) -> (RowKind, Str
         (Role::Follower, MemberState::Candidate) => {
             (RowKind::Event, format!("follower of term {term}"))
         }
-        // A follower's term is implied by its leader's.
+        // A follower's term change is only a detail, since the leader's row shows the new term.
         (Role::Follower, _) => (RowKind::Detail, format!("follower of term {term}")),
         (Role::Uninitialized, _) => (RowKind::Detail, "reads its disk".to_owned()),
         _ => (RowKind::Event, role.to_string()),

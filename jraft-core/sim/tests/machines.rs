@@ -12,7 +12,7 @@ use jraft_sim::{Plan, Sim};
 struct ByteCounter {
     length: u64,
     last: Vec<u8>,
-    /// Bug: loading a snapshot does not restore the last command.
+    /// Enables a deliberate bug: loading a snapshot does not restore the last command.
     loses_last_command: bool,
 }
 
@@ -64,7 +64,7 @@ fn failure_writes_replayable_plan_and_page() {
         let panic = catch_unwind(std::panic::AssertUnwindSafe(|| sim.run())).unwrap_err();
         *panic.downcast::<String>().unwrap()
     };
-    // The plan for this seed is minimized in few runs.
+    // Seed 23 keeps the test fast: its failing plan takes few runs to minimize.
     let message = failure_message(counter_sim(true).seeds(23..24));
     assert!(message.starts_with("state divergence: "), "{message}");
     let read_report = |extension: &str| {

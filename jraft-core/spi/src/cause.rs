@@ -12,8 +12,8 @@ macro_rules! causes {
         ///
         /// Logs, metrics, `jraft-admin why` and `docs/operations.md` all use the names returned by
         /// [`as_str`](Self::as_str). The name is also sent in `TimeoutNow` requests, for
-        /// diagnostics only, and written to flight recorder files. It is not part of the persistent
-        /// Raft state.
+        /// diagnostics only, and written to the flight recorder, a node's record of recent events.
+        /// It is not part of the persistent Raft state.
         #[non_exhaustive]
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
         #[serde(from = "String", into = "&'static str")]
@@ -42,11 +42,11 @@ causes! {
     DiskFull = "disk_full",
     /// The leader's disk stalled while other members made progress.
     DiskHung = "disk_hung",
-    /// The leader's machine was suspended.
+    /// The leader's host was suspended.
     Suspended = "suspended",
     /// The leader's clock jumped forward.
     ClockJumped = "clock_jumped",
-    /// The leader's process was not scheduled for too long.
+    /// The leader's process was paused or starved of CPU time for too long.
     Paused = "paused",
     /// A leadership transfer was requested.
     Transfer = "transfer",
@@ -80,7 +80,8 @@ causes! {
     DataLoss = "data_loss",
     /// No leader: the logs of the candidates are older than those of other voters.
     StaleLog = "stale_log",
-    /// No leader: voters may have granted a leader lease, and are waiting for it to expire.
+    /// No leader: voters may have granted a lease to the previous leader, and do not vote until it
+    /// expires.
     WaitingForLease = "waiting_for_lease",
     /// No leader: the votes are split between candidates.
     SplitVote = "split_vote",

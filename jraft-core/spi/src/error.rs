@@ -44,7 +44,7 @@ raft_errors! {
     ESTOP = 1001,
     /// Try again later.
     EAGAIN = 1002,
-    /// Interrupted, or replaced by a retry.
+    /// The operation was interrupted, or was superseded by a retry of the same request.
     EINTR = 1003,
     /// Internal error. Clients also report transport failures with this code.
     EINTERNAL = 1004,
@@ -100,7 +100,7 @@ raft_errors! {
     ETRANSFERLEADERSHIP = 10013,
     /// The entry at the requested index was compacted.
     ELOGDELETED = 10014,
-    /// The log has no further application entries.
+    /// The log has no entry with an application command at or after the requested index.
     ENOMOREUSERLOG = 10015,
 }
 

@@ -1,4 +1,5 @@
-//! Collects the flight recorder data of all members and converts its timestamps to the local clock.
+//! Collects the recent events that each member keeps in its flight recorder, and converts their
+//! timestamps to the local clock.
 
 use std::time::Duration;
 
@@ -15,8 +16,8 @@ use crate::service::admin::processors::{CLOCK, RECORDS};
 
 /// The number of clock samples per member. The one with the shortest round trip is used.
 const CLOCK_SAMPLES: u32 = 5;
-/// Timeout for downloading the records. The member is known to be alive by then, but the response
-/// may be large and the link slow.
+/// Timeout for downloading the records. It is generous because the response may be large and the
+/// link slow. A dead member does not cause this wait, since it fails the earlier clock query.
 const RECORDS_TIMEOUT: Duration = Duration::from_secs(5);
 
 const OTHER_GROUP_ERROR: &str = "it belongs to another group with the same name; \
@@ -39,7 +40,8 @@ impl CliService {
     /// Returns the flight recorder data of the nodes in `conf` and of every member discovered
     /// through them, sorted by peer ID. Pass the records to [`explain`](crate::admin::explain).
     ///
-    /// Takes at most 4 seconds if members hang, and up to 5 seconds more over slow links.
+    /// Unresponsive members delay the call by at most 4 seconds. Downloading the records over a
+    /// slow link can take up to 5 seconds more.
     ///
     /// # Cancel safety
     /// Cancel safe: it changes nothing.
@@ -73,15 +75,15 @@ impl CliService {
         let mut best_sample = (Duration::MAX, 0);
         for sample in 0..CLOCK_SAMPLES {
             let start = self.env.clock.now();
-            // On a slow link, take fewer samples.
+            // Stop sampling when the deadline is near, which happens on a slow link.
             if sample > 0 && start + DISCOVERY_TIMEOUT / 2 > deadline {
                 break;
             }
             let local_ms = self.env.wall_ms();
             let remote_ms: u64 = self.query(CLOCK, group, peer, deadline.since(start)).await?;
             let round_trip = self.env.clock.now().since(start);
-            // Assume that the member read its clock at the midpoint. The error is at most half a
-            // round trip.
+            // Assume that the member read its clock halfway through the round trip. The resulting
+            // offset is wrong by at most half a round trip.
             let midpoint_ms = local_ms.saturating_add(in_millis(round_trip / 2));
             best_sample = best_sample.min((round_trip, clock_offset(midpoint_ms, remote_ms)));
         }

@@ -87,7 +87,7 @@ impl fmt::Debug for Reply {
 
 /// Runs the callbacks of tasks that were dropped before they had an outcome.
 pub(crate) trait DoneQueue: Send + Sync {
-    /// Queues `callback` on the FSM worker, after the work that is already queued.
+    /// Queues `callback` on the state machine (FSM) worker, after the work that is already queued.
     fn enqueue(&self, callback: Callback, outcome: Outcome);
 }
 
@@ -111,8 +111,8 @@ impl Callback {
 
 /// A completion callback that runs exactly once.
 ///
-/// If it is dropped after a node accepted its task, it runs on the FSM worker with
-/// [`Outcome::Unknown`].
+/// If a `Done` is dropped after a node has accepted its task, the callback runs on the state
+/// machine worker with [`Outcome::Unknown`].
 pub(crate) struct Done {
     callback: Option<Callback>,
     queue: Option<Arc<dyn DoneQueue>>,
@@ -123,7 +123,7 @@ impl Done {
         Self { callback: Some(Callback::Closure(Box::new(callback))), queue: None }
     }
 
-    pub(crate) fn wake(sender: oneshot::Sender<Outcome>) -> Self {
+    pub(crate) fn from_sender(sender: oneshot::Sender<Outcome>) -> Self {
         Self { callback: Some(Callback::Channel(sender)), queue: None }
     }
 

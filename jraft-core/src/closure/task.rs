@@ -19,7 +19,8 @@ pub(crate) type Context = Box<dyn Any + Send>;
 #[must_use = "a task does nothing until it is passed to `Node::apply`"]
 pub struct Task {
     pub(crate) data: Bytes,
-    /// The payload checksum, if enabled. The proposing thread computes it, outside the node lock.
+    /// The checksum of `data`, if checksums are enabled. The proposing thread computes it, so that
+    /// this work is not done under the node lock.
     pub(crate) data_checksum: Option<u64>,
     pub(crate) done: Option<Done>,
     pub(crate) expected_term: Option<Term>,
@@ -40,7 +41,8 @@ impl Task {
 
     /// Sets the callback that receives the [`Outcome`], exactly once.
     ///
-    /// The callback runs on the state machine's thread and delays later entries, so keep it short.
+    /// The callback runs on the state machine's thread. Keep it short, because no further entry is
+    /// applied until it returns.
     pub fn done(mut self, callback: impl FnOnce(Outcome) + Send + 'static) -> Self {
         self.done = Some(Done::new(callback));
         self

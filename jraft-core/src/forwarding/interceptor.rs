@@ -1,4 +1,5 @@
-//! The simulator's hook between a client and its member.
+//! A hook through which the simulator intercepts the calls that a client makes on a member's
+//! handle.
 
 use bytes::Bytes;
 use jraft_spi::LogIndex;
@@ -7,10 +8,12 @@ use super::request_id::RequestId;
 use crate::closure::Rejection;
 use crate::node::ProposeError;
 
-/// Delivers the result of a command to the client. Dropping it makes the outcome unknown.
+/// Delivers the result of a command to the client. If the callback is dropped without being called,
+/// the client receives an unknown outcome.
 pub type ProposalCallback = Box<dyn FnOnce(Result<(Bytes, LogIndex), ProposeError>) + Send>;
 
-/// Observes a client's calls on its handle and delivers its commands to the member.
+/// Observes the calls that a client makes on a member's handle. Proposed commands reach the member
+/// only if the interceptor passes them on.
 pub trait ClientInterceptor: Send + Sync {
     /// Called when the client proposes a command that requires application version `version`.
     fn propose(
@@ -21,8 +24,8 @@ pub trait ClientInterceptor: Send + Sync {
         callback: ProposalCallback,
     );
 
-    /// Called when a command is rejected before it is sent: it cannot be encoded, or was proposed
-    /// from within the state machine.
+    /// Called when a command is rejected before it is sent, because it cannot be encoded or was
+    /// proposed from within the state machine.
     fn rejected(&self, reason: &Rejection);
 
     /// Called when a linearizable read starts. The returned callback runs when the read observes

@@ -1,4 +1,4 @@
-//! The read barrier of a forwarding group: a ReadIndex request that is retried across elections.
+//! The read barrier of [`RawHandle`]: a ReadIndex request that is retried across elections.
 
 use std::ops::ControlFlow;
 use std::time::Duration;
@@ -14,10 +14,11 @@ use crate::node::Node;
 impl RawHandle {
     /// Waits until this member has applied everything that was committed before the call.
     ///
-    /// A read of the state machine that starts afterwards is linearizable, on any member. Returns
-    /// the index that had to be applied; the state may be newer. Nothing is written to the log.
-    /// Unlike [`Node::read_index`], this retries for up to `rpc_default_timeout`, so it outlasts an
-    /// election.
+    /// A read of this member's state machine that starts afterwards is linearizable, even if the
+    /// member is a follower. Returns the log index that the call waited for; the state machine may
+    /// already have applied later entries. Nothing is written to the log. Unlike
+    /// [`Node::read_index`], this method retries for up to `rpc_default_timeout`, so it can succeed
+    /// even if an election is in progress.
     ///
     /// # Examples
     /// ```
@@ -31,9 +32,10 @@ impl RawHandle {
     /// ```
     ///
     /// # Errors
-    /// Fails without retrying with [`Rejection::ShuttingDown`], [`Rejection::NotMember`], or
-    /// [`Rejection::Failed`] if this node has failed or its state machine has halted. After the
-    /// timeout, returns the error of the last attempt, usually [`Rejection::NotLeader`].
+    /// These errors are returned immediately: [`Rejection::ShuttingDown`],
+    /// [`Rejection::NotMember`], and [`Rejection::Failed`], which means that this node has failed
+    /// or its state machine has halted. Other errors are retried. After the timeout, the error of
+    /// the last attempt is returned, usually [`Rejection::NotLeader`].
     ///
     /// # Cancel safety
     /// Cancel safe: a read has no side effects.

@@ -1,5 +1,5 @@
-//! The file format of the snapshot table. Corresponds to SOFAJRaft's
-//! `LocalSnapshotMetaTable.saveToFile`.
+//! The file format of the snapshot table, which holds a snapshot's metadata and lists its files.
+//! Corresponds to SOFAJRaft's `LocalSnapshotMetaTable.saveToFile`.
 
 use jraft_spi::snapshot::SnapshotTable;
 
@@ -19,7 +19,7 @@ pub(super) fn encode(table: &SnapshotTable) -> Result<Vec<u8>, String> {
 /// Reads and validates a table file.
 pub(super) fn read(file: &dyn DiskFile) -> Result<SnapshotTable, String> {
     let size = file.size().map_err(|error| error.to_string())?;
-    if size > (MAX_MESSAGE_BYTES + 64) as u64 {
+    if size > (MAX_MESSAGE_BYTES + MAX_FRAMING_BYTES) as u64 {
         return Err(format!("table is too large: {size} bytes"));
     }
     let mut bytes = vec![0; size as usize];
@@ -29,6 +29,9 @@ pub(super) fn read(file: &dyn DiskFile) -> Result<SnapshotTable, String> {
 }
 
 const MESSAGE_NAME: &str = "jraft.LocalSnapshotPbMeta";
-/// Maximum size of the table message. Half of it fits the maximum number of files with the longest
-/// names. The other half is for the user metadata that SOFAJRaft state machines can attach.
+/// Maximum size of the encoded table. Half of this size is enough to list the maximum number of
+/// files, even with names of the maximum length. The other half is for the user metadata that
+/// SOFAJRaft state machines can attach to files.
 const MAX_MESSAGE_BYTES: usize = 128 << 20;
+/// An upper bound for the bytes that the file format adds to the message.
+const MAX_FRAMING_BYTES: usize = 64;

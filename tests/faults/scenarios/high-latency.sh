@@ -2,9 +2,10 @@
 #
 #   high-latency [ROUND_TRIP_MS]      default: 250
 #
-# Keeps 1,024 proposals of 1 KiB in flight for 30 s. Passes if 88% of that window commits per round
-# trip (3,600 per second at 250 ms) and no leader steps down. The delay is emulated in user space,
-# so the result is "not tested" if machine load adds 100 ms or more.
+# Keeps 1,024 proposals of 1 KiB in flight for 30 s. At best, all of them commit once per round
+# trip. The test passes if it reaches 88% of that rate (3,600 per second at 250 ms) and no leader
+# steps down. The delay is emulated in user space, so a busy machine can increase it. If a round
+# trip takes 100 ms longer than at the start, the result is "not tested".
 
 require python3 python3; require ping iputils-ping
 
@@ -13,7 +14,7 @@ delay_link() { # MEMBER ONE_WAY_MS: delays its link to the bridge, in a high-pri
   in_namespace "$client_ns" ip link add "$bridge" type bridge
   for device in "$a" "$b"; do
     in_namespace "$client_ns" ip tuntap add "$device" mode tap
-    in_namespace "$client_ns" ip link set "$device" txqueuelen 10000 # fits a full window
+    in_namespace "$client_ns" ip link set "$device" txqueuelen 10000 # room for all proposals in flight
   done
   in_namespace "$client_ns" ip link set "to$1" master "$bridge"
   in_namespace "$client_ns" ip link set "$a" master "$bridge"
@@ -24,7 +25,7 @@ delay_link() { # MEMBER ONE_WAY_MS: delays its link to the bridge, in a high-pri
 
 begin_case "round-trip time of ${1:-250} ms"
 set_up_three_hosts
-for i in 1 2 3; do delay_link "$i" "$(calc "${1:-250} / 4" 1)"; done # a round trip has four delays
+for i in 1 2 3; do delay_link "$i" "$(calc "${1:-250} / 4" 1)"; done # a round trip crosses two links twice
 sleep 1
 in_namespace "${ns[1]}" ping -c 2 10.77.0.2 >/dev/null # warms up the ARP cache
 round_trip=$(in_namespace "${ns[1]}" ping -c 5 -i 0.3 10.77.0.2 | awk -F/ '/^rtt/ {print $5}')

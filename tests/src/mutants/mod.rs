@@ -16,7 +16,7 @@ pub struct Mutant {
     pub name: String,
     /// A description of the bug.
     pub description: String,
-    /// The detectors, each of which must detect the mutant.
+    /// The plans, scripts and tests that are expected to detect the mutant. Each of them must fail.
     pub detectors: Vec<Detector>,
     pub(crate) edits: Vec<Edit>,
 }
@@ -41,7 +41,7 @@ pub enum DetectorKind {
     Script,
     /// A test of `jraft-core/src/raft/tests`.
     Test,
-    /// The randomized schedule test of the Raft core.
+    /// The test that runs the Raft core under random event schedules. This detector has no name.
     Schedules,
 }
 
@@ -70,7 +70,7 @@ impl fmt::Display for Detector {
 ///
 /// # Errors
 ///
-/// Returns the first invalid line.
+/// Returns a message that quotes the first invalid line.
 pub fn parse(text: &str) -> Result<Vec<Mutant>, String> {
     let mut mutants: Vec<Mutant> = Vec::new();
     for (index, line) in text.lines().enumerate() {

@@ -55,7 +55,7 @@ pub enum Observation<'a> {
     Started {
         /// The node.
         node: usize,
-        /// The number of the process, starting at 1.
+        /// How many times the node has been started, including this start.
         epoch: u64,
     },
     /// A node's process crashed or shut down.
@@ -71,13 +71,14 @@ pub enum Observation<'a> {
     /// A new configuration is forced on the survivors of a quorum loss. This is outside Raft's
     /// guarantees.
     ForcedConfiguration,
-    /// A connection from this node was refused, or appeared to be, so the peer's process may have
-    /// exited.
+    /// This node probed a peer's port and found it closed, so it may assume that the peer's process
+    /// has exited. The simulator also injects false positives.
     ConnectionRefused {
         /// The node.
         node: usize,
     },
-    /// A node was inspected, after a poll or before a deferred message is sent.
+    /// The simulator inspects a node's state: after polling one of its tasks, or before the node
+    /// sends a message that was waiting for an fsync.
     Inspected {
         /// The node.
         node: usize,
@@ -123,7 +124,7 @@ pub enum Observation<'a> {
     Appends {
         /// The node.
         node: usize,
-        /// The term of the entry before the first, if it is known.
+        /// The term of the log entry that precedes `entries`, if it is known.
         before: Option<Term>,
         /// The entries.
         entries: &'a [LogEntry],
@@ -142,7 +143,7 @@ pub enum Observation<'a> {
         /// The first retained index.
         first_kept: LogIndex,
     },
-    /// A node discards its whole log, which restarts after a snapshot.
+    /// A node discards its whole log. The new log begins after the last entry of a snapshot.
     Resets {
         /// The node.
         node: usize,
@@ -158,7 +159,8 @@ pub enum Observation<'a> {
         /// A hash of the resulting state.
         state: u64,
     },
-    /// A node's state machine receives the group time.
+    /// A node's state machine receives the group time, a timestamp that is replicated through the
+    /// log.
     TimeDelivered {
         /// The node.
         node: usize,
@@ -166,10 +168,11 @@ pub enum Observation<'a> {
         at: LogId,
         /// The group time.
         time: GroupTime,
-        /// The highest current reading among the clocks that were not skewed.
+        /// The most advanced wall clock among the nodes whose clocks were not skewed. It is an
+        /// upper bound for `time`.
         latest: GroupTime,
     },
-    /// A node publishes a snapshot.
+    /// A node publishes a snapshot, that is, makes a completely written snapshot its current one.
     Publishes {
         /// The node.
         node: usize,
@@ -249,8 +252,8 @@ impl Checker {
     }
 }
 
-/// Creates all checks for `nodes` nodes. Checks that detect a cause precede those that detect its
-/// effects.
+/// Creates all checks for a group of `nodes` nodes. Only the first violation is reported, so checks
+/// that detect a root cause precede those that detect its consequences.
 fn all_checks(nodes: usize) -> Vec<Box<dyn Check + Send>> {
     vec![
         Box::new(recovery::Recovery::new(nodes)),

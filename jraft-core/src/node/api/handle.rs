@@ -133,7 +133,7 @@ impl Node {
     /// Proposes `data` and resolves to its `Outcome`. Also allowed in a forwarding group.
     pub(crate) fn submit(&self, data: Bytes) -> Submitted {
         let (sender, receiver) = oneshot::channel();
-        let task = Task::new(data).with_done(Done::wake(sender));
+        let task = Task::new(data).with_done(Done::from_sender(sender));
         match self.inner.push(task, &WhenFull::Reject) {
             Ok(()) => Submitted::queued(Arc::clone(&self.inner), receiver),
             Err(RejectedTask { task, reason }) => {

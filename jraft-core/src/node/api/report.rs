@@ -8,8 +8,9 @@ use crate::raft::state::event::Event;
 use crate::report::{NodeReport, in_millis};
 
 impl NodeImpl {
-    /// Records the result of a state hash check. `difference` is the index and description of a
-    /// mismatch, if there is one.
+    /// Records the result of comparing the members' state machine hashes. If they differ,
+    /// `difference` holds the log index at which they were compared and a description. `None`
+    /// clears an earlier mismatch from the report.
     pub(crate) fn record_hash_check(&self, difference: Option<(LogIndex, String)>) {
         if let Some((index, _)) = difference {
             self.inbox.send(Event::StateDiverged(index));

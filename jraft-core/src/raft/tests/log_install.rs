@@ -6,8 +6,8 @@ use jraft_spi::{ConfigurationEntry, LogId, LogIndex};
 use super::support::{at, log};
 use crate::raft::state::log::Log;
 
-/// Installs a snapshot over a log with the terms 1, 1 and 2. Returns whether the log was retained,
-/// its first index and its last log ID.
+/// Installs a snapshot over a log whose three entries have the terms 1, 1 and 2. Returns whether
+/// the log was retained, the log's first index afterwards, and its last log ID.
 fn install(snapshot_id: LogId) -> (bool, LogIndex, LogId) {
     let mut recovered = Recovered::empty();
     log(&[1, 1, 2]).iter().for_each(|entry| recovered.push(entry));
@@ -20,7 +20,7 @@ fn install(snapshot_id: LogId) -> (bool, LogIndex, LogId) {
 }
 
 #[test]
-fn log_matching_snapshot_keeps_later_entries() {
+fn snapshot_that_matches_log_keeps_later_entries() {
     assert_eq!(install(at(2, 1)), (true, LogIndex(3), at(3, 2)));
 }
 

@@ -18,13 +18,14 @@ fn is_entries(packet: &Packet) -> bool {
     packet.append_kind() == Some(AppendKind::Entries)
 }
 
-/// Delivers `response` as the response to the request `request`.
+/// Delivers `response` to the sender of `request`.
 fn reply(group: &mut Group, request: &Packet, response: jraft_spi::message::RaftResponse) {
     group.respond(request.clone(), Ok(response));
     group.deliver_if(|packet| !packet.is_request());
 }
 
-/// Starts a pre-vote on node 0 of five, and takes its requests off the network.
+/// Starts a pre-vote on node 0 of a five-node group. Returns the group and the four requests, which
+/// are not delivered.
 fn pre_votes() -> (Group, Vec<Packet>) {
     let mut group = Group::bootstrapped(5, NodeOptions::default());
     group.advance_ms(2000);
@@ -57,6 +58,7 @@ fn pre_vote_rejections_do_not_count() {
 #[test]
 fn pre_vote_grants_from_older_term_do_not_count() {
     let (mut group, requests) = pre_votes();
+    // A heartbeat from node 4 moves node 0 to term 1 before the grants for term 0 arrive.
     group.heartbeat(4, 0, 1).append_result();
     for packet in &requests {
         reply(&mut group, packet, vote_response(0, true));
@@ -72,6 +74,7 @@ fn error_after_response_does_not_block_replicator() {
     let requests = group.take(is_entries);
     group.deliver_packet(requests[0].clone());
     assert_eq!(group.deliver_if(|packet| !packet.is_request()), 1);
+    // The request has been answered, and now an RPC error is reported for it too.
     group.lose(requests[0].clone());
     group.settle_except(is_entries);
     group.propose(0, 1);
@@ -89,15 +92,17 @@ fn heartbeat_mismatch_from_before_reset_starts_no_probe() {
     group.fire(0, TimerKind::Heartbeat);
     let heartbeat = group.take(|packet| packet.kind() == "Heartbeat" && packet.to == 1);
     group.propose(0, 1);
+    // Losing these requests resets the replicator of node 1 while the heartbeat is outstanding.
     for packet in group.take(|packet| packet.to == 1) {
         group.lose(packet);
     }
     group.settle();
     group.advance_ms(1000);
-    // The next iteration finds the replicator unblocked, and sends a probe and then the entry.
+    // The retry delay has now passed, so one event loop iteration sends a probe and then the entry.
     group.act(0, |_, _step| ());
     group.settle();
     assert_eq!(group.disk(1).durable.log, group.disk(0).durable.log);
+    // The rejection of the old heartbeat arrives only now, and must be ignored.
     reply(&mut group, &heartbeat[0], append_response(1, false, Some(0)));
     assert!(group.net.is_empty(), "{:?}", group.net.front().map(Packet::append_kind));
 }
@@ -107,6 +112,7 @@ fn unreadable_log_fails_leader() {
     let mut group = Group::new(3);
     group.elect(0);
     let version = group.state(0).replicator(&peer(2)).version();
+    // The log read for a follower returns no entries.
     group.act(0, |state, step| state.on_log_read(&peer(2), version, Vec::new(), step));
     assert_eq!(group.state(0).role(), Role::Error);
 }
@@ -123,6 +129,7 @@ fn peer_failure_of_new_kind_is_logged_immediately() {
         |millis| RpcError::TimedOut { to: endpoint.clone(), after: Duration::from_millis(millis) };
     let reason = || "connection refused".to_owned();
     let refused = RpcError::NotConnected { to: endpoint.clone(), reason: reason() };
+    // Each kind of error is logged on its 1st, 2nd, 4th, 8th, ... occurrence.
     assert_eq!(
         logged_failures(
             &[timed_out(1), timed_out(2), timed_out(3), timed_out(4), timed_out(5), refused],

@@ -1,4 +1,5 @@
-//! Support for all shuttle tests, and the shuttle tests of `WorkQueue`.
+//! Concurrency tests that use the `shuttle` crate to explore thread schedules. `support` has the
+//! helpers for all such tests, and `threads` tests `WorkQueue`.
 
 pub(crate) mod support;
 mod threads;

@@ -1,4 +1,5 @@
-//! A `Done` runs exactly once on every path, regardless of when the worker stops.
+//! Tests that a task's completion callback (`Done`) runs exactly once, regardless of when the state
+//! machine worker stops.
 
 use std::sync::Arc;
 
@@ -52,8 +53,8 @@ fn worker(queue: &Arc<FsmThread>) -> FsmWorker {
     )
 }
 
-/// Returns a range with a task but no entries, so that the task completes when the range is
-/// dropped.
+/// Returns an `ApplyRange` with a task but no entries. No entry completes the task, so its callback
+/// runs only when the range is dropped.
 fn range(done: Done) -> ApplyRange {
     let task =
         AcceptedTask { id: LogId::new(LogIndex(1), Term(1)), done: Some(done), context: None };
@@ -86,7 +87,7 @@ fn done_runs_exactly_once_during_worker_shutdown() {
             done
         };
         let (sender, outcome) = oneshot::channel();
-        let mut waiting = Done::wake(sender);
+        let mut waiting = Done::from_sender(sender);
         waiting.mark_accepted(&done_queue);
         let (dropped, completed, applied) = (done(0), done(1), done(2));
         let handle = thread::spawn({

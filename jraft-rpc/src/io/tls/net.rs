@@ -17,7 +17,7 @@ use super::shared::Shared;
 use super::trust::Side;
 use crate::io::{Accept, Accepted, Acceptor, Net, Stream};
 
-/// A [`Net`] that adds mutual TLS to another one. Clones share their configuration.
+/// A [`Net`] that wraps another `Net` and adds mutual TLS. Clones share their configuration.
 #[derive(Clone)]
 pub struct TlsNet {
     net: Arc<dyn Net>,
@@ -32,25 +32,27 @@ impl TlsNet {
     /// This call blocks on file I/O.
     ///
     /// # Errors
-    /// - [`TlsError::File`] if a file is unreadable or invalid, or the key does not match.
+    /// - [`TlsError::File`] if a file is unreadable or invalid, or the private key does not match
+    ///   the certificate.
     /// - [`TlsError::InvalidCertificate`] if the certificate fails verification against the CAs.
     /// - [`TlsError::InvalidName`] or [`TlsError::InvalidServerName`] if a name is malformed.
-    /// - [`TlsError::UnsupportedCpu`] if the default provider cannot run on this CPU.
+    /// - [`TlsError::UnsupportedCpu`] if the default cryptography provider cannot run on this CPU.
     pub fn new(env: &Env, net: Arc<dyn Net>, files: TlsFiles) -> Result<Self, TlsError> {
         Ok(Self { net, shared: Shared::start(env, files)?, allows_anonymous: false })
     }
 
     /// Returns a clone whose ports also accept clients without a certificate.
     ///
-    /// Such clients have only [`Access::Anyone`](jraft_spi::identity::Access::Anyone).
+    /// Such clients get the lowest access level,
+    /// [`Access::Anyone`](jraft_spi::identity::Access::Anyone).
     pub fn allow_anonymous(&self) -> Self {
         Self { allows_anonymous: true, ..self.clone() }
     }
 
     /// Replaces the configuration, for both new and open connections.
     ///
-    /// Open connections are closed if they would now be rejected or have different roles. This call
-    /// blocks on file I/O.
+    /// An open connection is closed if the new configuration rejects the peer's certificate, or
+    /// changes whether the peer is a member or an administrator. This call blocks on file I/O.
     ///
     /// # Errors
     /// Returns [`TlsError::File`], [`TlsError::InvalidCertificate`], [`TlsError::InvalidName`] or
@@ -59,13 +61,15 @@ impl TlsNet {
         self.shared.change(files)
     }
 
-    /// Returns `true` if [`TlsFiles::members`] is set. Otherwise every certificate is a member.
+    /// Returns `true` if [`TlsFiles::members`] is set. If it is not set, any peer with a
+    /// certificate from a trusted CA is treated as a group member.
     pub fn lists_members(&self) -> bool {
         !self.shared.current().files.members.is_empty()
     }
 
-    /// Checks that this process's certificate has the name that clients verify when they connect to
-    /// `host`. Returns that name if it is missing, in which case these clients cannot connect.
+    /// Returns the name that clients verify when they connect to `host`, if this process's
+    /// certificate lacks that name. Such clients cannot connect. Returns `None` if the certificate
+    /// has the name.
     pub fn missing_name(&self, host: &str) -> Option<String> {
         let current = self.shared.current();
         let name = current.files.server_name.as_deref().unwrap_or(host);
@@ -106,7 +110,8 @@ impl Net for TlsNet {
             let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
             let leaf = certificates.first().ok_or(io::ErrorKind::InvalidData)?;
             check_server(leaf, &current.files).map_err(certificate_error)?;
-            // If `server_name` is set, the handshake has verified that name instead of the host.
+            // `bind_names` requires the certificate to name the host. The handshake does not
+            // guarantee that, because it verifies `server_name` instead if that is set.
             if current.files.bind_names && !CertifiedHosts::new(leaf.clone()).contains(to.host()) {
                 let reason =
                     format!("`bind_names` is set, and the server has no certificate for {to}");

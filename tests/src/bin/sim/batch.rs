@@ -20,11 +20,11 @@ use crate::summary::Summary;
 /// The condition that ends a batch.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Until {
-    /// Before this seed.
+    /// The batch ends at this seed, which is not run.
     Seed(u64),
-    /// After this much simulated time, in nanoseconds.
+    /// The batch ends when its runs add up to this much simulated time, in nanoseconds.
     Simulated(u64),
-    /// After this much real time.
+    /// The batch ends after this much real time.
     Real(Duration),
 }
 
@@ -38,14 +38,15 @@ pub(crate) struct Batch {
     pub(crate) threads: usize,
     /// Stop after the first violation.
     pub(crate) fail_fast: bool,
-    /// Where to write the trace. Only for a single seed.
+    /// Where to write the trace. Tracing is supported only if the batch has a single seed.
     pub(crate) trace: Trace,
 }
 
 /// The result of one seed.
 pub(crate) struct RunResult {
     pub(crate) seed: u64,
-    /// An error also counts as a violation, since generated plans are always valid.
+    /// The report, or the reason why there is none. An error counts as a violation: generated plans
+    /// are always valid, so it indicates a bug in the simulator.
     pub(crate) outcome: Result<Report, String>,
     pub(crate) cpu_time: Duration,
 }

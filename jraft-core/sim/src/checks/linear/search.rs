@@ -1,31 +1,32 @@
-//! The backtracking search for a linearization, with memoization of visited configurations.
+//! The backtracking search for a linearization. It memoizes each search state (the set of
+//! linearized operations and the model's state) so that none is explored twice.
 
 use std::collections::BTreeMap;
 
 use super::events::{Bits, Event, Events, Packed};
 use super::{Budget, Completion, Model, ModelOp, Verdict, describe};
 
-/// Operations with unknown outcome and equal calls, sorted by invocation time.
+/// Operations with unknown outcome that make the same call, sorted by invocation time.
 ///
-/// They are interchangeable, so trying them in this order suffices. If a linearization uses `n` of
-/// them, it can use the first `n` instead: among the first `k` that it uses, one was invoked no
-/// earlier than the `k`th of the group. Without this rule, `n` increments with unknown outcome
-/// would give `2^n` equivalent sets.
+/// The search only tries them in this order, which avoids `2^n` equivalent subsets for `n` such
+/// operations. No linearization is lost: they differ only in invocation time, and an operation that
+/// was invoked earlier can take the place of one that was invoked later.
 struct UnknownGroup {
     /// Their positions in the history.
     operations: Vec<usize>,
     /// How many of them are linearized.
     used_count: usize,
-    /// The offset of this group in the bit set of operations with unknown outcome.
+    /// The index of this group's first bit in the second set of `Search::linearized`.
     bit_offset: usize,
 }
 
 /// A candidate for the next operation.
 #[derive(Clone, Copy)]
 enum Choice {
-    /// A completed operation, by its number among the completed ones.
+    /// A completed operation, identified by its index in `Search::completed`.
     Returned(usize),
-    /// The next operation of this group. It must have been invoked by the given time.
+    /// The next unused operation of a group. The fields are the group's index and the latest
+    /// invocation time that real-time order allows.
     Unknown(usize, u64),
 }
 
@@ -34,7 +35,8 @@ enum Choice {
 enum Cursor {
     /// At this position in the event list.
     Returned(usize),
-    /// At this group, among operations invoked by the given time.
+    /// At the group with this index. The second field is the latest invocation time that real-time
+    /// order allows.
     Unknown(usize, u64),
 }
 
@@ -48,18 +50,20 @@ pub(super) struct Search<'a, M: Model> {
     groups: Vec<UnknownGroup>,
     /// The linearized operations: the completed ones, and those with unknown outcome.
     linearized: (Bits, Bits),
-    /// Visited configurations: maps the linearized completed operations and the state to the sets
-    /// of operations with unknown outcome that were used. A visit that uses a superset of one of
-    /// those sets cannot find anything new. Keys are stored in full, since a hash collision could
-    /// hide a linearization.
+    /// The visited search states. The key is the set of linearized completed operations and the
+    /// model's state. The value lists, for each visit, the operations with unknown outcome that had
+    /// been used. A later visit that has used a superset of these has fewer options left, so it
+    /// cannot find anything new. Keys are stored in full, since a hash collision could hide a
+    /// linearization.
     visited: BTreeMap<(Packed, M::State), Vec<Bits>>,
     /// The choices so far, each with the state before it.
     stack: Vec<(Choice, M::State)>,
     state: M::State,
-    /// The longest order so far. `min_remaining` is the number of completed operations that it
-    /// omits.
+    /// The valid order with the most completed operations so far, used to explain a violation.
     longest: Vec<usize>,
+    /// The number of completed operations that `longest` omits.
     min_remaining: usize,
+    /// The number of completed operations that are not linearized yet.
     remaining: usize,
 }
 
@@ -129,9 +133,10 @@ impl<'a, M: Model> Search<'a, M> {
         Verdict::Linearizable
     }
 
-    /// Returns the next candidate. To respect real-time order, it must have been invoked before the
-    /// earliest remaining return. Operations with unknown outcome are tried last, because most are
-    /// not needed and the others can be linearized as late as necessary.
+    /// Returns the next candidate. To respect real-time order, a candidate must have been invoked
+    /// before any of the remaining operations returned. Operations with unknown outcome are tried
+    /// last: most of them can be omitted, and the rest have no return time that limits how late
+    /// they can be placed.
     fn next_choice(&self, cursor: &mut Cursor) -> Option<Choice> {
         if let Cursor::Returned(position) = *cursor {
             match self.events.at(position) {
@@ -152,7 +157,7 @@ impl<'a, M: Model> Search<'a, M> {
         Some(Choice::Unknown(group, deadline))
     }
 
-    /// Linearizes `choice` if the model allows it and the resulting configuration is new.
+    /// Linearizes `choice` if the model allows it and the resulting search state is new.
     fn try_linearize(&mut self, choice: Choice) -> bool {
         let history = self.history;
         let operation = &history[self.history_position(choice)];
@@ -186,8 +191,9 @@ impl<'a, M: Model> Search<'a, M> {
     /// Returns `false` if the previous operation has an unknown outcome, and `next_state` can also
     /// be reached by omitting that operation or by placing it after `operation`.
     ///
-    /// Pruning that case loses no linearization. The search also tries `operation` first, and the
-    /// operation with unknown outcome has no return, so it can still follow where it is needed.
+    /// Pruning that case loses no linearization. The search also tries `operation` without the
+    /// previous operation. The previous operation has no return time, so it can still be placed
+    /// later if it is needed.
     fn depends_on_previous(&self, operation: &ModelOp<M>, next_state: &M::State) -> bool {
         let Some((Choice::Unknown(group, _), previous_state)) = self.stack.last() else {
             return true;

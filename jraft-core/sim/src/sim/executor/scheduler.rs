@@ -9,13 +9,15 @@ pub enum Policy {
     Fair,
     /// Tasks are selected uniformly at random.
     Uniform,
-    /// The most recently woken task usually runs first.
+    /// The most recently woken task runs first with a probability of 85%. Otherwise, a random task
+    /// does.
     Lifo,
     /// Tasks have random priorities that change occasionally (probabilistic concurrency testing).
     Pct,
-    /// Like `Uniform`, but tasks with this name are delayed by this many microseconds per poll.
+    /// Like `Uniform`, but each poll of certain tasks is delayed. The fields are the name of those
+    /// tasks and the delay in microseconds.
     StarveTask(String, u64),
-    /// Like `StarveTask`, for all tasks of this node.
+    /// Like `StarveTask`, but delays all tasks of one node. The first field is the node's index.
     StarveNode(usize, u64),
 }
 
@@ -29,7 +31,8 @@ pub struct ReadyTask {
 /// Selects the next task according to a [`Policy`].
 pub struct Scheduler {
     policy: Policy,
-    /// Additional delays, as node, task name and microseconds.
+    /// Delays set by [`Self::slow_down`], as (node, task name, microseconds). They override the
+    /// policy's delays.
     extra_delays: Vec<(usize, String, u64)>,
     rng: SimRng,
     /// For [`Policy::Pct`]: the number of selections until the priorities change.

@@ -1,8 +1,10 @@
 //! The byte-level transport: simulated TCP connections under the real codec and connection manager.
 //!
-//! Chunks are delayed like messages, but arrive in order. Losing a chunk resets the connection. On
-//! a cut link, chunks are dropped silently. When a process exits, its connections are closed. After
-//! a power failure, the peers notice nothing until the host is up again and resets them.
+//! Each write sends one chunk of bytes. Chunks have the same random delays as messages in the
+//! message-level transport, but arrive in order. Random loss of a chunk resets the connection,
+//! whereas a partitioned (cut) link drops chunks silently. When a process exits, its connections
+//! are closed. After a power failure, the peers notice nothing until the host is up again and
+//! resets the connections.
 
 use std::collections::VecDeque;
 use std::io;
@@ -36,7 +38,7 @@ pub struct ByteNet {
 /// The retransmission interval towards a host that is powered off.
 const RETRANSMIT_NANOS: u64 = 200_000_000;
 
-/// A listening port and its process.
+/// A listening port: the process that owns it, and its accept queue.
 type Port = (ProcessId, Arc<Backlog>);
 
 /// Connections waiting to be accepted.
@@ -104,6 +106,7 @@ impl ByteNet {
 
 /// One direction of a connection.
 struct Pipe {
+    /// Identifies the pipe in the bandwidth limiter and in the key for its random numbers.
     number: u64,
     state: Mutex<PipeState>,
 }
@@ -114,8 +117,11 @@ struct PipeState {
     /// Bytes sent but not yet read. Writers get backpressure at [`PIPE_BYTES`].
     in_flight: usize,
     chunk_count: u64,
+    /// The scheduled arrival time of the latest chunk, in nanoseconds.
     last_arrival: u64,
     is_closed: bool,
+    /// With `is_closed`, the reader gets a reset instead of the end of the stream. Without it, a
+    /// chunk was dropped, and the pipe will be reset when the next one arrives.
     is_reset: bool,
     reader: Option<Waker>,
     writer: Option<Waker>,
@@ -171,7 +177,7 @@ impl ConnectionEnd {
         state.chunk_count += 1;
         let key =
             KeyedRng::new(executor.seed, 0xb17e).with(self.outbound.number).with(state.chunk_count);
-        // Half of the chunks are short, to exercise partial reads.
+        // Half of the chunks are limited to 1, 7 or 100 bytes, to exercise partial reads.
         let max_chunk = [1, 7, 100, usize::MAX, usize::MAX, usize::MAX][key.number() as usize % 6];
         let count = bytes.len().min(max_chunk).min(PIPE_BYTES);
         let mut links = self.net.links.lock();
@@ -197,7 +203,8 @@ impl ConnectionEnd {
         count
     }
 
-    /// Schedules the arrival of a chunk that has left its node, after all earlier chunks.
+    /// Schedules the arrival of a chunk that has passed the sender's bandwidth limiter. It arrives
+    /// after `delay` nanoseconds, but not before any earlier chunk.
     fn propagate(self, delay: u64, chunk: Vec<u8>) {
         let executor = Arc::clone(&self.net.executor);
         let mut state = self.outbound.state.lock();
@@ -213,7 +220,8 @@ impl ConnectionEnd {
         if links.is_cut(self.from.node, self.to.node) {
             links.stats.cut += 1;
             drop(links);
-            // The stream now has a gap, so it is reset by the first chunk after the link heals.
+            // The stream now has a gap. The first chunk that arrives after the link heals will
+            // reset it.
             self.outbound.state.lock().is_reset = true;
             return;
         }
@@ -312,6 +320,7 @@ impl AsyncWrite for ByteStream {
 impl Drop for ByteStream {
     /// Sends the end of the stream after all chunks in flight, unless the link is cut.
     fn drop(&mut self) {
+        // A host that has lost power cannot notify its peer.
         if self.0.net.links.lock().powered_off.contains(&self.0.from) {
             return;
         }

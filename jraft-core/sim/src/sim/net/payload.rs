@@ -45,6 +45,7 @@ impl Request {
         }
     }
 
+    /// Returns the total payload size of the request's log entries.
     pub(super) fn entry_bytes(&self) -> u64 {
         let Self::Raft(RaftRequest::AppendEntries(append)) = self else { return 0 };
         append.entries.entries().iter().map(|entry| entry.data.len() as u64).sum()
@@ -84,7 +85,9 @@ impl RequestHandlers {
 }
 
 impl Response {
-    /// Returns the result as scripts print it.
+    /// Returns the word that simulator scripts print for this response. Only RequestVote,
+    /// AppendEntries and TimeoutNow responses count as accepted or rejected; any other response is
+    /// printed as an error.
     pub(super) const fn summary(&self) -> &'static str {
         let is_accepted = match self {
             Self::Raft(RaftResponse::RequestVote(response)) => response.granted,

@@ -1,6 +1,7 @@
-//! Executes a plan in three phases: the faults of the plan, optionally a phase with only a healthy
-//! quorum, and a phase without faults. At the end, logs and states must be equal and the history
-//! must be linearizable. See `tests/sim/SIMULATOR.md`.
+//! Executes a plan in up to three phases. The first injects the plan's faults. In the second, which
+//! is optional, the faults end only for a quorum of the nodes. In the third, all faults end.
+//! Afterwards, all nodes must have the same log and state, and the client history must be
+//! linearizable. See `tests/sim/SIMULATOR.md`.
 
 pub(crate) mod healthy_quorum;
 pub(crate) mod quorum_loss;
@@ -33,7 +34,8 @@ use crate::checks::coverage::Coverage;
 use crate::checks::disk_log::DiskLog;
 use crate::checks::progress::check_converged;
 
-/// How long an application's clients keep running after the faults end.
+/// How long clients keep running after the faults end, in a run that tests a user's application
+/// (see [`run_app`]).
 const APP_RECOVERY_NANOS: u64 = 500_000_000;
 
 /// The result of a run.
@@ -55,7 +57,8 @@ pub struct Report {
     pub faults: FaultCounts,
     /// How often each rare protocol state was reached.
     pub coverage: Coverage,
-    /// The hits of each crash point.
+    /// How often each crash point was reached. A crash point is a named place in the code at which
+    /// the simulator can crash a node.
     pub points: BTreeMap<&'static str, u64>,
     /// Statistics of the application under test.
     pub stats: AppStats,
@@ -154,8 +157,8 @@ fn report(world: &World) -> Report {
     }
 }
 
-/// A guard that enables crash points on this thread, and makes waiting for a lock an error, until
-/// it is dropped.
+/// While this guard exists, crash points on this thread call into the simulator, and blocking on a
+/// lock panics. Blocking would deadlock, because the simulation is single-threaded.
 pub(crate) struct HookGuard;
 
 impl HookGuard {
@@ -207,8 +210,8 @@ fn fault_phase(world: &Arc<World>, plan: &Plan) {
 /// converge.
 fn recovery_phase(world: &Arc<World>) {
     world.heal();
-    // `checks/progress.rs` checks that clients are served now. With an application the phase is
-    // shorter, since most of its bugs appear during the faults.
+    // During this phase, `checks/progress.rs` checks that client requests succeed. A run that tests
+    // an application shortens the phase, since most application bugs appear during the faults.
     let has_app = world.observer.app_checker.get().is_some();
     let phase_nanos = world.election_bound() + 2_000_000_000;
     let client_time = if has_app { APP_RECOVERY_NANOS } else { phase_nanos };
@@ -216,16 +219,17 @@ fn recovery_phase(world: &Arc<World>) {
         restart_down_nodes(world, has_lost_quorum(world))
     });
     world.history.stop();
-    // With an application the faults ended only recently, so a member may still be waiting for a
-    // lost message.
+    // Once the group is marked healthy, members must determine the outcome of every new request. Do
+    // not require that after the shortened phase, when a member may still be waiting for a message
+    // that was lost during the faults.
     if let Some(requests) = world.observer.requests.as_ref().filter(|_| !has_app) {
         requests.mark_healthy(world.executor.now());
     }
     if has_lost_quorum(world) {
-        // No quorum has intact disks, so the group cannot make progress.
+        // Too few voters have intact disks, so the group cannot converge. Check only the history.
         return check_history(world);
     }
-    // A lost message may take seconds to be retried.
+    // Allow extra time, because a lost message may be retried only after several seconds.
     if !await_convergence(world, 2 * world.election_bound() + phase_nanos - client_time) {
         let state = describe(world);
         return world
@@ -245,7 +249,8 @@ pub(crate) fn run_final_checks(world: &Arc<World>) {
         return world.executor.fail(error);
     }
     check_history(world);
-    // Metrics use the node's simulated clock, so they must be deterministic too.
+    // Add each node's report to the digest. Metrics use the simulated clock, so they must be as
+    // deterministic as the rest of the run.
     for node in (0..world.nodes.len()).filter_map(|node| world.observer.node(node)) {
         let report = node.report();
         if let Some(divergence) = &report.state_divergence {
@@ -253,7 +258,7 @@ pub(crate) fn run_final_checks(world: &Arc<World>) {
         }
         format!("{report:?}").bytes().for_each(|byte| world.executor.add_to_digest(byte.into()));
     }
-    // Check for leaked task closures now, since the shutdown would run them.
+    // Check for leaked task callbacks before the shutdown, which would run them and hide the leak.
     let is_alive = |pid| world.executor.is_alive(pid);
     if let Some(number) = world.history.first_without_closure(is_alive) {
         world.executor.fail(format!("I-29: the closure of operation {number} is still pending"));
@@ -262,8 +267,11 @@ pub(crate) fn run_final_checks(world: &Arc<World>) {
     shut_down_all(world);
 }
 
-/// Starts the nodes that were still shutting down when the faults ended. Returns `result`
-/// unchanged, for use in wait conditions.
+/// Starts every node that is down and can be started. This covers nodes that were still shutting
+/// down when the faults ended.
+///
+/// Returns `result` unchanged, so that a wait condition can be wrapped in this call to restart
+/// nodes each time it is evaluated.
 pub(crate) fn restart_down_nodes(world: &Arc<World>, result: bool) -> bool {
     startable_nodes(world).for_each(|node| world.boot(node));
     result
@@ -279,7 +287,8 @@ pub(crate) fn await_convergence(world: &Arc<World>, timeout: u64) -> bool {
     loop {
         let applied_before = applied_sum(world);
         let deadline = world.executor.now() + timeout;
-        // A quorum suffices to commit and apply, so the last disk may lag.
+        // A node can apply entries that a quorum has persisted before its own disk has them, so
+        // also wait until the logs on disk are equal.
         let is_idle = |world: &World| {
             let are_clients_done = world.history.is_finished() && !has_open_requests(world);
             are_clients_done && is_converged(world) && check_same_state(world).is_ok()
@@ -294,7 +303,8 @@ pub(crate) fn await_convergence(world: &Arc<World>, timeout: u64) -> bool {
     }
 }
 
-/// Returns whether a member of a forwarding group still has requests in flight.
+/// Returns whether a running member has a client request in flight. Requests are tracked only if
+/// members forward proposals to the leader.
 fn has_open_requests(world: &World) -> bool {
     let is_open = |requests: &RequestTracker| {
         requests.first_open(|pid| world.executor.is_alive(pid)).is_some()
@@ -332,7 +342,7 @@ fn check_history(world: &World) {
     }
 }
 
-/// Returns the nodes that a corrupt disk has not prevented from starting.
+/// Returns all nodes except those that failed to start because their disk is corrupt.
 fn startable_nodes(world: &World) -> impl Iterator<Item = usize> + '_ {
     (0..world.nodes.len()).filter(|&node| !world.failed_to_start(node))
 }
@@ -347,7 +357,8 @@ pub(crate) fn is_converged(world: &World) -> bool {
         leaders += u32::from(status.role == Role::Leader);
         let is_caught_up =
             status.committed == status.last_log.index && status.applied == status.committed;
-        // A pending alarm will make the leader append an entry that advances the group time.
+        // If the state machine has scheduled a wakeup, the leader will append one more entry to
+        // trigger it, so the log is not final yet.
         let is_caught_up = is_caught_up && !world.nodes[node].machine_state.lock().alarm.is_set();
         if !is_caught_up || *last_log_id.get_or_insert(status.last_log) != status.last_log {
             return false;
@@ -417,7 +428,7 @@ fn check_same_state(world: &World) -> Result<(), String> {
     Ok(())
 }
 
-/// Shuts all nodes down, and checks that every closure has run (I-29).
+/// Shuts all nodes down, and checks that the callback of every accepted task has run (I-29).
 fn shut_down_all(world: &Arc<World>) {
     (0..world.nodes.len()).for_each(|node| world.stop(node));
     let deadline = world.executor.now() + Duration::from_secs(30).as_nanos() as u64;

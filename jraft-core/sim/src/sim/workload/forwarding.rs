@@ -1,5 +1,6 @@
-//! Client behaviour in a group whose members forward proposals to the leader. Commands go to any
-//! member. Some have a request ID, and are retried on other members until they succeed.
+//! Client behaviour in a group whose members forward proposals to the leader. A client sends its
+//! commands to any member. If a command has a request ID, a failed attempt is retried on another
+//! member, up to `MAX_ATTEMPTS` attempts in total.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +24,8 @@ use crate::sim::observer::Observer;
 pub(crate) const START_WALL_NANOS: i64 = 1_700_000_000_000_000_000;
 /// The maximum number of attempts per request.
 const MAX_ATTEMPTS: u32 = 6;
-/// The maximum time until the failure of a member is visible in its status.
+/// The maximum delay between a member's failure and the moment at which its status shows the
+/// failure.
 const FAILURE_DELAY: Duration = Duration::from_millis(50);
 /// The percentage of the RPC timeout that must elapse in simulated time before a member may time
 /// out. It is below 100 because the member's clock may run fast.
@@ -38,7 +40,8 @@ pub(crate) enum AttemptOutcome {
 }
 
 impl Client {
-    /// Performs one operation, and returns whether it succeeded.
+    /// Performs one operation through a member that forwards it to the leader. Returns whether the
+    /// operation succeeded.
     pub(crate) async fn request(
         &mut self,
         requests: &RequestTracker,
@@ -48,15 +51,16 @@ impl Client {
         let number = self.history.begin(self.number, key, call, self.observer.executor.now());
         let command = self.encode_command(Command { number, key, call });
         let id = self.rng.chance(600).then(|| self.new_request_id());
-        let mut end = Completion::Failed;
+        let mut completion = Completion::Failed;
         for _ in 0..if id.is_some() { MAX_ATTEMPTS } else { 1 } {
             match self.attempt(requests, number, id, &command).await {
                 AttemptOutcome::Succeeded(response) => {
-                    end = Completion::Returned { at: self.observer.executor.now(), response };
+                    completion =
+                        Completion::Returned { at: self.observer.executor.now(), response };
                     break;
                 }
                 AttemptOutcome::Rejected => {}
-                AttemptOutcome::Unknown => end = Completion::Unknown,
+                AttemptOutcome::Unknown => completion = Completion::Unknown,
             }
             self.next_member();
             if self.history.is_paused() {
@@ -64,8 +68,8 @@ impl Client {
             }
             self.wait_before_retry().await;
         }
-        self.history.end(number, end);
-        let Completion::Returned { response, .. } = end else { return false };
+        self.history.end(number, completion);
+        let Completion::Returned { response, .. } = completion else { return false };
         if let Output::Value(value) = response {
             self.last_read = value;
         }
@@ -74,7 +78,8 @@ impl Client {
             self.target = self.rng.index(self.member_count());
         }
         if id.is_some() && self.rng.chance(150) {
-            // Retry as if the reply had been lost. Both replies must be equal.
+            // Retry as if the reply had been lost. `AttemptChecker` verifies that the second reply
+            // equals the first.
             self.attempt(requests, number, id, &command).await;
         }
         true
@@ -88,7 +93,7 @@ impl Client {
         }
     }
 
-    /// Switches to the next member in turn, skipping those that know no leader.
+    /// Switches to the next member in round-robin order, preferring members that know a leader.
     pub(crate) fn next_member(&mut self) {
         self.last_call_failed = true;
         let member_count = self.member_count();
@@ -110,8 +115,9 @@ impl Client {
         self.observer.executor.sleep(None, Duration::from_millis(millis)).await;
     }
 
-    /// Generates a request ID, on a member or locally. Some local IDs are backdated, as for a
-    /// request that is sent late.
+    /// Generates a request ID, either through a member's API or on the client. Some of the client's
+    /// IDs are backdated by up to 5 seconds, to simulate a request that is sent long after its ID
+    /// was created.
     fn new_request_id(&mut self) -> RequestId {
         let forwarder = self.observer.forwarder(self.target).filter(|_| self.rng.chance(300));
         if let Some((_, member)) = forwarder {
@@ -148,7 +154,7 @@ impl Client {
         let task = async move {
             let result = proposal.with_index().await;
             let checker = AttemptChecker { observer, history, attempt, pid, number, member };
-            // The client may have timed out.
+            // The receiver is gone if the client has timed out.
             let _ = sender.send(checker.check(result).await);
         };
         executor.spawn(Some(pid), "request", Box::pin(task));
@@ -217,12 +223,14 @@ impl AttemptChecker {
         outcome
     }
 
-    /// Returns how long the member must try to determine the outcome, in nanoseconds.
+    /// Returns how long the member must wait for the outcome before it may report it as unknown, in
+    /// nanoseconds. There is no minimum if the member's clock has jumped, since a jump can expire
+    /// its timeout early.
     fn min_wait(&self) -> u64 {
         let checker = self.observer.checker.lock();
         let has_jumped = checker.facts.nodes[self.pid.node].jumped_at.is_some();
         let millis = checker.facts.options.rpc.rpc_default_timeout;
-        if has_jumped { 0 } else { millis * 10_000 * MIN_TIMEOUT_PERCENT }
+        if has_jumped { 0 } else { millis * 1_000_000 * MIN_TIMEOUT_PERCENT / 100 }
     }
 
     /// Returns whether the member has failed, has halted or is shutting down.

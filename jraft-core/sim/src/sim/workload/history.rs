@@ -24,8 +24,8 @@ struct Op {
     key: u64,
     call: Call,
     invoked: u64,
-    end: Option<Completion<Output>>,
-    /// The number of times that the closure of its task ran.
+    completion: Option<Completion<Output>>,
+    /// How many times the completion callback (closure) of the operation's task has run.
     closure_runs: u32,
     /// The process that accepted the task.
     accepted_by: Option<ProcessId>,
@@ -57,7 +57,7 @@ pub enum OperationState {
     Unknown,
 }
 
-/// Counts of task closures that ran without a reply.
+/// Counts of the task callbacks that reported an outcome other than `Committed`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ClosureCounts {
     /// The task was rejected, and certainly had no effect.
@@ -79,6 +79,7 @@ pub struct History {
 }
 
 impl History {
+    /// Records the invocation of an operation, and returns the operation's number.
     pub(crate) fn begin(&self, client: u32, key: u64, call: Call, now: u64) -> u64 {
         let mut ops = self.ops.lock();
         ops.push(Op {
@@ -86,7 +87,7 @@ impl History {
             key,
             call,
             invoked: now,
-            end: None,
+            completion: None,
             closure_runs: 0,
             accepted_by: None,
         });
@@ -94,35 +95,36 @@ impl History {
     }
 
     /// Records the outcome, unless there already is one. A client timeout is recorded as unknown.
-    pub(crate) fn end(&self, number: u64, end: Completion<Output>) {
-        self.ops.lock()[number as usize].end.get_or_insert(end);
+    pub(crate) fn end(&self, number: u64, completion: Completion<Output>) {
+        self.ops.lock()[number as usize].completion.get_or_insert(completion);
     }
 
     pub(crate) fn record_acceptance(&self, number: u64, pid: Option<ProcessId>) {
         self.ops.lock()[number as usize].accepted_by = pid;
     }
 
-    /// Counts the outcome passed to a closure.
+    /// Counts the outcome that a task's callback received.
     pub(crate) fn count_outcome(&self, outcome: &Outcome) {
         let mut closures = self.closures.lock();
         closures.rejected += u64::from(matches!(outcome, Outcome::Rejected(_)));
         closures.unknown += u64::from(matches!(outcome, Outcome::Unknown(_)));
     }
 
-    /// Returns the closure outcomes so far.
+    /// Returns how many task callbacks have reported a rejection or an unknown outcome so far.
     pub fn closures(&self) -> ClosureCounts {
         *self.closures.lock()
     }
 
-    /// Marks an operation as failed if its client had timed out before the rejection.
+    /// Handles a rejection that arrives after the client has timed out: changes the recorded
+    /// outcome from unknown to failed.
     pub(crate) fn record_rejection(&self, number: u64) {
-        let end = &mut self.ops.lock()[number as usize].end;
-        if end.as_ref().is_some_and(|end| *end == Completion::Unknown) {
-            *end = Some(Completion::Failed);
+        let completion = &mut self.ops.lock()[number as usize].completion;
+        if completion.as_ref().is_some_and(|completion| *completion == Completion::Unknown) {
+            *completion = Some(Completion::Failed);
         }
     }
 
-    /// Counts a run of the operation's closure, and returns the total.
+    /// Records that the operation's callback ran, and returns how many times it has run.
     pub(crate) fn count_closure_run(&self, number: u64) -> u32 {
         let op = &mut self.ops.lock()[number as usize];
         op.closure_runs += 1;
@@ -153,7 +155,7 @@ impl History {
         self.is_paused.store(is_paused, Ordering::Relaxed);
     }
 
-    /// Enforces a minimum think time from now on.
+    /// Makes clients wait for a minimum time between operations from now on.
     pub fn throttle(&self) {
         self.is_throttled.store(true, Ordering::Relaxed);
     }
@@ -185,8 +187,8 @@ impl History {
 
     /// Returns the state of operation `number`.
     pub fn operation_state(&self, number: u64) -> OperationState {
-        let end = self.ops.lock()[number as usize].end;
-        match end {
+        let completion = self.ops.lock()[number as usize].completion;
+        match completion {
             None => OperationState::Open,
             Some(Completion::Returned { .. }) => OperationState::Succeeded,
             Some(Completion::Failed) => OperationState::Failed,
@@ -199,7 +201,7 @@ impl History {
         let mut counts = OperationCounts::default();
         for op in &*self.ops.lock() {
             counts.started += 1;
-            match &op.end {
+            match &op.completion {
                 Some(Completion::Returned { .. }) => counts.succeeded += 1,
                 Some(Completion::Failed) => counts.failed += 1,
                 Some(Completion::Unknown) | None => counts.unknown += 1,
@@ -208,16 +210,17 @@ impl History {
         counts
     }
 
-    /// Returns the first operation whose closure has not run, among those accepted by a process for
-    /// which `is_relevant` returns `true`.
+    /// Returns the first operation whose callback has not run, among those accepted by a process
+    /// for which `is_relevant` returns `true`.
     pub fn first_without_closure(&self, is_relevant: impl Fn(ProcessId) -> bool) -> Option<u64> {
         let ops = self.ops.lock();
         let is_pending = |op: &Op| op.accepted_by.is_some_and(&is_relevant) && op.closure_runs == 0;
         ops.iter().position(is_pending).map(|position| position as u64)
     }
 
-    /// Checks an unknown outcome. Returns a violation message if the node has been leader since
-    /// before the operation began, since it must then know the outcome, unless its state machine or
+    /// Checks whether a node was allowed to report an operation's outcome as unknown. Returns a
+    /// violation message if the node has been leader since before the operation began, because such
+    /// a leader must know the outcome. The caller skips this check if the node's state machine or
     /// storage has failed.
     pub(crate) fn unjustified_unknown(
         &self,
@@ -270,13 +273,14 @@ impl History {
     }
 }
 
-/// Replaces unknown outcomes with what the state machines of a forwarding group recorded. With many
-/// unknown outcomes, the search would exceed its budget.
+/// Replaces each unknown outcome with the actual one, which `requests` recorded from the state
+/// machines. An operation that was never applied counts as failed. Without this step, many unknown
+/// outcomes would make the linearizability search exceed its budget.
 fn resolve_unknown(ops: &mut [Op], requests: &RequestTracker) {
     for (number, op) in (0..).zip(ops) {
-        if matches!(op.end, None | Some(Completion::Unknown)) {
+        if matches!(op.completion, None | Some(Completion::Unknown)) {
             let returned = |(response, at)| Completion::Returned { at, response };
-            op.end = Some(requests.outcome(number).map_or(Completion::Failed, returned));
+            op.completion = Some(requests.outcome(number).map_or(Completion::Failed, returned));
         }
     }
 }
@@ -315,7 +319,7 @@ impl Op {
 
     /// Returns the log position of an operation on the application under test.
     fn log_position(&self, number: u64, requests: &RequestTracker) -> Option<LogPosition> {
-        let completion = match self.end {
+        let completion = match self.completion {
             Some(Completion::Returned { at, response }) => Some((at, response)),
             _ => None,
         };
@@ -335,7 +339,7 @@ impl Op {
     }
 
     fn operation<C, A>(&self, call: C, to_response: impl FnOnce(Output) -> A) -> Operation<C, A> {
-        let completion = match self.end {
+        let completion = match self.completion {
             Some(Completion::Returned { at, response: output }) => {
                 Completion::Returned { at, response: to_response(output) }
             }

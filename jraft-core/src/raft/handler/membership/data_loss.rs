@@ -1,18 +1,23 @@
 //! Excludes voters that lost their data from the quorum, and readmits them once they catch up.
 //!
-//! Each data directory has a random ID, its incarnation. A node sends it with every response, and
-//! configuration entries record it for each voter (`ConfigurationEntry::incarnations`). From then
-//! on, a vote or an acknowledgement with another incarnation does not count. A leader's first entry
-//! records the voters that elected it. When the others have responded, it appends an entry that
-//! records them all.
+//! Each data directory has a random ID, called its incarnation. A node sends its incarnation with
+//! every response, and configuration entries record the incarnation of each voter
+//! (`ConfigurationEntry::incarnations`). Once a voter's incarnation is recorded, its votes and
+//! acknowledgements count only if they carry that incarnation. A leader's first entry records the
+//! incarnations of the voters that elected it. When the remaining voters have responded, the leader
+//! appends another entry that includes theirs.
 //!
-//! When a voter responds with a new incarnation, the leader resets its progress and sends it a
-//! recent snapshot, or the log if it cannot save one. The snapshot prevents the voter from
-//! replaying an entry that halted it or made it diverge (`Sender::withheld_index`). Once it has
-//! caught up, a joint configuration readmits it: the old voter set omits the voter, and the new one
-//! records its new incarnation. A majority of *n* voters always intersects a majority of the other
-//! *n - 1*. It therefore does not matter what the old incarnation acknowledged or voted for, or
-//! whether its directory reappears.
+//! When a voter responds with a new incarnation, the leader resets that voter's replication
+//! progress and sends it a recent snapshot, or the log if the leader cannot save snapshots. A
+//! snapshot is preferred because the directory may have been wiped after an entry halted the
+//! voter's state machine or made it diverge, and replaying that entry could do so again
+//! (`Sender::withheld_index`).
+//!
+//! Once the voter has caught up, a joint configuration readmits it: the old voter set omits the
+//! voter, and the new set contains it with its new incarnation. Committing that entry requires a
+//! majority of the other *n - 1* voters, which intersects every majority of all *n* voters in a
+//! voter that kept its data. It therefore does not matter what the old incarnation acknowledged or
+//! voted for, or whether its directory reappears.
 
 use jraft_spi::env::MonoTime;
 use jraft_spi::{Configuration, ConfigurationEntry, LogId, LogIndex, PeerId};
@@ -159,8 +164,9 @@ impl NodeState {
         }
     }
 
-    /// Appends the unchanged configuration again if the leader has learned more incarnations. Its
-    /// first entry records only the voters that elected it.
+    /// Appends a copy of the current configuration if the leader has learned incarnations that the
+    /// log does not record yet. This is needed because a leader's first entry covers only the
+    /// voters that elected it.
     pub(in crate::raft::handler) fn append_known_incarnations(&mut self, step: &mut Step) {
         let Some(leadership) = &self.leadership else { return };
         let is_idle = leadership.change.is_none() && leadership.transfer.is_none();
@@ -174,8 +180,9 @@ impl NodeState {
         }
     }
 
-    /// Returns whether the active configuration is stable and committed in the current term. A
-    /// later, uncommitted entry may add incarnations.
+    /// Returns whether the active configuration is not joint and was committed in the current term.
+    /// A later, uncommitted configuration entry is tolerated if it has the same members, since it
+    /// only records more incarnations.
     pub(super) fn is_conf_settled(&self) -> bool {
         let committed_conf = self.log.conf_at(self.committed());
         committed_conf.id.term == self.term

@@ -1,9 +1,10 @@
 //! Heartbeats, and the broadcast of the commit index to idle followers.
 //!
-//! Followers normally learn the commit index from the next entries or heartbeat. That can take 100
-//! ms by default, and delays follower reads. The leader therefore broadcasts it once everything is
-//! committed and no new entries have arrived for a short time. It does not do so under load: one
-//! message per commit would cost a third of the throughput of sequential writes.
+//! Followers normally learn the commit index from the next AppendEntries request or heartbeat. In
+//! an idle group, that takes up to 100 ms by default, and reads on followers have to wait for it.
+//! The leader therefore broadcasts the commit index once all entries are committed and no new ones
+//! have arrived for a short time. It does not broadcast after every commit, because the extra
+//! messages would reduce the throughput of sequential writes by a third.
 
 use jraft_spi::LogIndex;
 
@@ -66,7 +67,8 @@ impl NodeState {
         }
     }
 
-    /// Sends the commit index to the followers that have not received it since the timer started.
+    /// Sends a heartbeat to each follower that still lacks the commit index for which the broadcast
+    /// timer was started.
     pub(in crate::raft) fn on_commit_broadcast_tick(&mut self, step: &mut Step) {
         let Some(leadership) = &mut self.leadership else { return };
         let Some(committed) = leadership.commit_broadcast else { return };

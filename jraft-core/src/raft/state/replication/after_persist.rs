@@ -1,9 +1,10 @@
 //! The queue of messages that must not be sent until a write is persisted.
 //!
-//! Each write gets a `WriteId`, and writes become durable in that order. A deferred message waits
-//! for the latest write that it depends on. This includes retries: the second AppendEntries of a
-//! new term waits like the first. `raft::handler::replication` describes the rules. The queue is
-//! comparable to `msgsAfterAppend` in etcd.
+//! Each write gets an increasing `WriteId`, and writes become durable in ID order. A deferred
+//! message waits for the latest write that it depends on, even if an earlier request caused that
+//! write. For example, only the first AppendEntries of a new term causes the term to be written,
+//! but the response to the second must also wait for that write. `raft::handler::replication`
+//! describes the rules. The queue is comparable to `msgsAfterAppend` in etcd.
 
 use std::collections::VecDeque;
 
@@ -13,7 +14,8 @@ use jraft_spi::{LogId, LogIndex, PeerId, Term};
 use crate::raft::state::effect::ReplyTo;
 use crate::raft::state::ids::{JobId, WriteId};
 
-/// Maximum number of deferred messages. Beyond it the oldest is rejected, and the peer retries.
+/// Maximum number of deferred messages. On overflow, the oldest is removed and the request that it
+/// answers is rejected, so that the peer retries.
 pub(crate) const MAX_DEFERRED: usize = 8192;
 
 /// An action that runs once its write is durable, unless it has become invalid in the meantime.
@@ -25,13 +27,16 @@ pub(crate) enum Deferred {
     Accept(Accept),
     /// Sends this node's RequestVote messages.
     RequestVotes { term: Term, last_log: LogId },
-    /// Publishes a complete snapshot draft.
+    /// Makes a completely written snapshot the current one. `installed` is true if it was received
+    /// from the leader.
     Publish { job_id: JobId, installed: bool },
-    /// Removes the install marker, because the log now follows the snapshot without a gap.
+    /// Removes the on-disk marker of an unfinished snapshot install, because the log now follows
+    /// the snapshot without a gap.
     ClearMarker(JobId),
     /// Acknowledges InstallSnapshot.
     Installed { term: Term, reply: ReplyTo },
-    /// Stops the node, now that the divergence is persisted.
+    /// Stops the node because a leader's log conflicts with an entry that this node has committed.
+    /// The conflict is persisted first.
     Fail(LogDivergence),
 }
 
@@ -39,13 +44,14 @@ pub(crate) enum Deferred {
 #[derive(Debug)]
 pub(crate) struct Accept {
     pub(crate) term: Term,
-    /// The index that may be committed once the write is durable.
+    /// The follower advances its commit index to this index once the write is durable.
     pub(crate) commit: LogIndex,
     /// Set in responses to heartbeats and probes.
     pub(crate) last_log_index: Option<LogIndex>,
-    /// A heartbeat response also carries the member's report.
+    /// Whether this responds to a heartbeat. Only heartbeat responses carry the node's versions and
+    /// health (`MemberReport`).
     pub(crate) is_heartbeat: bool,
-    /// The number of the granted lease, or 0.
+    /// The sequence number of the leader lease that this response grants, or 0 if it grants none.
     pub(crate) lease: u64,
     pub(crate) reply: ReplyTo,
 }
@@ -55,7 +61,7 @@ pub(crate) struct Accept {
 pub(crate) struct AfterPersist {
     issued: WriteId,
     durable: WriteId,
-    /// The ID of the latest metadata write.
+    /// The ID of the latest write of the metadata, which includes the term and the vote.
     meta: WriteId,
     /// Sorted by write ID.
     queue: VecDeque<(WriteId, Deferred)>,

@@ -1,4 +1,5 @@
-//! Tests of leadership callbacks, halting, and the outcomes of orphans.
+//! Tests of leadership callbacks, halting, and the outcomes of orphans. An orphan is a task that
+//! was still pending when its leader stepped down.
 
 mod callbacks;
 
@@ -15,7 +16,8 @@ use crate::raft::state::log::EntrySlice;
 use crate::sync::Mutex;
 use crate::worker::fsm::queue::ApplyRange;
 
-/// A state machine that records its callbacks and fails on `FAILING_ENTRY`.
+/// A state machine that records its callbacks and fails on `FAILING_ENTRY`. It records applied
+/// entries only if they have the term of `FAILING_ENTRY`.
 #[derive(Clone, Default)]
 struct Recorder(Arc<Mutex<Vec<&'static str>>>);
 
@@ -159,6 +161,7 @@ fn halted_state_machine_only_receives_shutdown() {
     let slices = vec![EntrySlice::new(EntryBatch::new(vec![conf_entry]))];
     let range = ApplyRange { from_disk: None, slices, upto: LogIndex(5), tasks: Vec::new() };
     let notice = |term| FsmCommand::Notice(FsmNotice::LeaderStart(Term(term)));
+    // Entry 3 of term 7 is `FAILING_ENTRY`, so the first `apply` halts the state machine.
     let commands = [
         notice(7),
         read(3),

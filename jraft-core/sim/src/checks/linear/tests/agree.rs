@@ -1,5 +1,5 @@
-//! Cross-checks the algorithms: against brute force on short histories, and against each other on
-//! longer ones.
+//! Cross-checks the linearizability checkers: against brute force on short histories, and against
+//! each other on longer ones.
 
 use super::support::{CounterOp, Load, RegisterOp, SimRng, counter_history, register_history};
 use crate::checks::linear::counter::check_totals;
@@ -50,12 +50,14 @@ pub(super) fn brute_force<M: Model>(model: &M, history: &[ModelOp<M>]) -> bool {
     has_valid_order(model, history, &mut vec![false; history.len()], &model.initial())
 }
 
+/// Returns a random workload that is small enough for brute force.
 pub(super) fn load(rng: &mut SimRng) -> Load {
     let operations = 2 + rng.index(6);
     Load { clients: 2 + rng.index(3), operations, unknown: 30, failed: 8 }
 }
 
-/// Randomly changes outcomes and times, producing many equal times. Values stay unique.
+/// Randomly changes outcomes and timestamps, often making timestamps equal. Calls are not changed,
+/// so the written values stay unique.
 pub(super) fn mutate<C, A: Clone>(
     history: &mut [Operation<C, A>],
     rng: &mut SimRng,
@@ -97,20 +99,23 @@ fn mutated_register(load: Load, cas_percent: u64, rng: &mut SimRng) -> Vec<Regis
     history
 }
 
-fn mutated_counter(max: u64, rng: &mut SimRng) -> Vec<CounterOp> {
+/// Returns a mutated counter history in which each operation adds at most `max_addition`.
+fn mutated_counter(max_addition: u64, rng: &mut SimRng) -> Vec<CounterOp> {
     let load = load(rng);
-    let mut history = counter_history(load, max, rng);
-    let max_value = history.len() as u64 * max;
+    let mut history = counter_history(load, max_addition, rng);
+    let max_value = history.len() as u64 * max_addition;
     mutate(&mut history, rng, |rng, _| rng.below(max_value + 1));
     history
 }
 
-/// Preprocesses the history with unique values and zones.
+/// Runs the two passes that precede the search: `unique::resolve_unknown` and `zones::narrow`. For
+/// a history without compare-and-set operations, they detect every violation.
 fn preprocess(history: &[RegisterOp]) -> Result<Vec<RegisterOp>, Vec<String>> {
     unique::resolve_unknown(history).and_then(zones::narrow)
 }
 
-/// Asserts that both verdicts are frequent, since otherwise agreement proves little.
+/// Asserts that linearizable and non-linearizable histories are both frequent. Otherwise, a checker
+/// that always returns the same verdict could agree with the reference.
 pub(super) fn assert_mixed_verdicts(linearizable_count: u64, rounds: u64) {
     let percent = linearizable_count * 100 / rounds;
     assert!((15..=85).contains(&percent), "{percent} % of the histories are linearizable");
