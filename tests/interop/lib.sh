@@ -1,5 +1,7 @@
 # Helpers for the benchmark and interoperability scripts: prerequisite checks, the Rust and Java
 # builds, and result parsing. Source this file from the repository root.
+#
+# In the comment on each function, the words in capitals are its arguments.
 
 target=${CARGO_TARGET_DIR:-$PWD/target}
 programs=$target/release
@@ -17,11 +19,12 @@ require_java() {
   require mvn Maven maven
 }
 
-new_dir() { # NAME: creates a data directory; avoids /tmp, which may be a tmpfs with free fsyncs
+# Data directories are not in /tmp, which may be a tmpfs, where fsync does nothing.
+new_dir() { # NAME: creates a data directory and prints its path
   mkdir -p "$target/interop" && mktemp -d "$target/interop/$1.XXXXXX"
 }
 
-stop() { # [-SIGNAL]: stops the processes in `pids`, and removes the directory `data`
+stop() { # [-SIGNAL]: stops the processes in the array $pids, and removes the directory $data
   [ ${#pids[@]} = 0 ] || { kill "$@" "${pids[@]}"; wait "${pids[@]}"; } 2>/dev/null
   pids=()
   rm -rf "$data"
@@ -36,7 +39,8 @@ build_rust() { # [--with-tools]: builds the Rust binaries, optionally with the t
   require cargo "Rust, see README.md" rustup
   log "building this library (cargo build --release)"
   cargo build --release --package jraft-example --package jraft-bench --bins || exit 2
-  # Build these separately, or feature unification would enable test-only features above.
+  # Build the test tools separately. In a combined build, Cargo would unify features and enable
+  # test-only ones in the binaries above.
   [ $# = 0 ] || cargo build --release --package jraft-tests --bin who-leads --bin move-leader || exit 2
 }
 build_maven() { # PROJECT OUTPUT [ARGUMENT...]: builds the project, unless OUTPUT is up to date
@@ -63,7 +67,7 @@ make_certificates() { # DIR: creates a CA and one certificate that all processes
     openssl req -x509 -CA "$dir/ca.pem" -CAkey "$dir/ca.key" $key_options -subj /CN=member -addext basicConstraints=critical,CA:FALSE \
       -addext subjectAltName=IP:127.0.0.1 -keyout "$dir/own.key" -out "$dir/own.pem"
     openssl pkcs12 -export -in "$dir/own.pem" -inkey "$dir/own.key" -certfile "$dir/ca.pem" -name member -passout pass:secret -out "$dir/own.p12"
-    # Java trusts the CA only if it has its own entry, not just a place in the chain.
+    # Java trusts the CA only if the keystore has a separate entry for it, besides the chain.
     keytool -importcert -noprompt -alias ca -file "$dir/ca.pem" -keystore "$dir/own.p12" -storetype PKCS12 -storepass secret
   ) >"$dir/openssl.log" 2>&1 || { cat "$dir/openssl.log" >&2; exit 2; }
   certificates=(--cert "$dir/own.pem" --key "$dir/own.key" --ca "$dir/ca.pem")
@@ -77,7 +81,7 @@ build_sofa() { build_maven tests/interop/java "$(sofa_build_dir "$1")" -Djraft.v
 
 run_sofa() { # VERSION HEAP ARGUMENT...: execs a SOFAJRaft node with jraft-bench's arguments
   local build_dir; build_dir=$(sofa_build_dir "$1")
-  # 1.3.14 accesses JDK internals that newer JDKs encapsulate.
+  # SOFAJRaft 1.3.14 accesses JDK internals that newer JDKs encapsulate.
   exec java "-Xmx$2" "${java_certificates[@]}" --add-opens java.base/java.lang=ALL-UNNAMED --add-opens java.base/java.util=ALL-UNNAMED \
     -cp "$build_dir/classes:$build_dir/lib/*" "${main_class:-jraft.bench.BenchNode}" "${@:3}"
 }

@@ -1,15 +1,16 @@
-//! Group-level tests: real nodes through the public API, and simulator scripts.
+//! Tests of whole groups. Some run real nodes through the public API, and others run simulator
+//! scripts.
 //!
-//! They share one test binary to save link time.
+//! All of them share one test binary to save link time.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 mod access;
 mod cluster;
 mod counter_old_data;
 mod counter_options;
-// The example's simulator test runs here. If `jraft-example` depended on the simulator, all
-// examples would be built with its hooks.
-#[allow(dead_code, reason = "only the state of the example is tested")]
+// The simulator test of the `locks` example is compiled here. If `jraft-example` itself depended on
+// the simulator, all examples would be built with the simulator's hooks enabled.
+#[allow(dead_code, reason = "the test uses only the example's state machine")]
 #[path = "../../jraft-example/examples/locks.rs"]
 mod locks;
 mod members;

@@ -36,7 +36,7 @@ fn split_words(text: &str) -> Vec<String> {
 fn banned_word_uses(files: &[Source]) -> Vec<String> {
     let banned_words = banned_words();
     let mut findings = Vec::new();
-    // The API listings are generated from the sources.
+    // Skip the public API listings, because they are generated from sources that are checked here.
     for file in files.iter().filter(|file| !file.path.starts_with(".ci/public-api/")) {
         let lines = std::iter::once(file.path.as_str()).chain(file.text.lines());
         for (number, line) in lines.enumerate() {
@@ -54,7 +54,8 @@ fn banned_word_uses(files: &[Source]) -> Vec<String> {
     findings
 }
 
-/// Reports comment lines that are too wide. URLs, table rows and code blocks cannot be wrapped.
+/// Reports comment lines that are too wide. URLs, table rows and code blocks are exempt, because
+/// they cannot be wrapped.
 fn wide_comments(files: &[Source]) -> Vec<String> {
     let mut findings = Vec::new();
     for file in files.iter().filter(|file| file.is_rust()) {

@@ -26,12 +26,14 @@ pub struct PortStats {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Connections {
-    /// Connections with a member certificate, or that have carried a granted vote or an accepted
-    /// append.
+    /// Connections from group members. A connection counts as one if it presented a member
+    /// certificate, or if a vote was granted or an AppendEntries request was accepted on it.
     pub members: u64,
-    /// Other authenticated connections. Without TLS, those that have sent a complete frame.
+    /// Other authenticated connections. Without TLS, a connection counts as authenticated once it
+    /// has sent a complete frame.
     pub clients: u64,
-    /// Connections that have not authenticated yet, or are waiting for a free slot.
+    /// Connections that have not authenticated yet, or that are waiting to be admitted because the
+    /// connection limit is reached.
     pub unidentified: u64,
 }
 
@@ -50,7 +52,7 @@ pub struct BadRequests {
     pub stalled: u64,
     /// The client's certificate does not grant the required access.
     pub forbidden: u64,
-    /// Too many connections were already waiting for a response from the application.
+    /// The limit on connections with an application request in flight was reached.
     pub busy: u64,
 }
 
@@ -68,7 +70,7 @@ pub struct TlsStats {
     pub plaintext: u64,
     /// Successful reloads of changed certificate files.
     pub reloads: u64,
-    /// Reloads that failed because the changed files were inconsistent.
+    /// Reloads that failed, for example because the new key did not match the certificate.
     pub failed_reloads: u64,
     /// The expiry time of this node's certificate, in seconds since the Unix epoch.
     pub cert_expires: u64,
@@ -76,7 +78,7 @@ pub struct TlsStats {
     pub ca_expires: u64,
 }
 
-/// A client's statistics for one endpoint, since its first call.
+/// A client's statistics for one endpoint, since its first call to that endpoint.
 #[non_exhaustive]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeerStats {

@@ -1,4 +1,4 @@
-//! Waits for a condition on the state, or for leadership.
+//! Waits for a condition on the application state, or for leadership.
 
 use std::future::Future;
 
@@ -12,11 +12,11 @@ impl<A: App> AppHandle<A> {
     /// Waits until `f` returns `Some` for this node's state, and returns that value.
     ///
     /// `f` runs once at the start and again after each batch of commands, which suits long polls
-    /// and watches. It sees every command whose reply this node has already returned. The wait
-    /// continues across snapshot installation.
+    /// and watches. The state that `f` sees includes every command whose reply this node has
+    /// already returned. The wait continues across snapshot installation.
     ///
-    /// Keep `f` short, because it blocks commands. To serve thousands of watchers, use one
-    /// `wait_for` and fan out the result.
+    /// Keep `f` short, because no command is applied while it runs. To serve thousands of watchers,
+    /// use one `wait_for` and fan out the result.
     ///
     /// ```
     #[doc = include_str!("example.txt")]
@@ -38,7 +38,8 @@ impl<A: App> AppHandle<A> {
         &self,
         mut f: impl FnMut(&A) -> Option<T> + Send + 'static,
     ) -> Result<T, Rejection> {
-        // A follower may receive the leader's reply before it applies the command.
+        // A follower may return the leader's reply to a command before it has applied that command
+        // itself. Delay the first call of `f` until it has.
         let mut next_index = self.raw.last_replied();
         self.state.check_caller().map_err(|error| self.rejection(error))?;
         loop {
@@ -91,7 +92,8 @@ impl<A: App> AppHandle<A> {
                 let shut_down = || Status::new(RaftError::ESHUTDOWN, "the node has shut down");
                 return status.error.unwrap_or_else(shut_down);
             }
-            // A new leader may not yet have applied its predecessor's commands.
+            // A new leader may not yet have applied its predecessor's commands. An empty
+            // linearizable read waits until it has.
             if self.read(|_| ()).await.is_err() {
                 continue;
             }
@@ -107,7 +109,8 @@ impl<A: App> AppHandle<A> {
     }
 }
 
-/// Returns whether the node is leader and its state is usable. A halted state is out of date.
+/// Returns whether the node is leader and its state machine is running. A halted state machine
+/// applies no more commands, so its state is out of date.
 fn is_active_leader(node: &NodeStatus) -> bool {
     node.role == Role::Leader && node.halted.is_none()
 }

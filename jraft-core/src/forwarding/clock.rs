@@ -72,7 +72,7 @@ impl LeaderClock {
     /// Returns the group time if this node is leader, has clock readings from a quorum, and all
     /// members support timestamps.
     pub(super) fn time(&self, node: &Node) -> Option<GroupTime> {
-        let time = GroupTime(node.inner().group_clock());
+        let time = GroupTime(node.inner().group_time_ms());
         (time != GroupTime(0) && self.has_full_protocol(node)).then_some(time)
     }
 

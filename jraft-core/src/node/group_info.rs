@@ -4,8 +4,8 @@ use super::node_impl::NodeImpl;
 use crate::raft::state::membership::cluster_version::ClusterVersion;
 
 impl NodeImpl {
-    /// Returns the versions that all members support. They can decrease when an older member joins
-    /// or a member is downgraded.
+    /// Returns the highest protocol and application versions that all members support. The versions
+    /// can decrease when a member with older software joins or a member is downgraded.
     pub(crate) fn cluster_version(&self) -> ClusterVersion {
         self.view.group_info().cluster_version.clone()
     }
@@ -22,10 +22,11 @@ impl NodeImpl {
 
     /// Returns the group time in milliseconds since the Unix epoch, or 0 if it is unknown.
     ///
-    /// The group time is the lower median of the voters' clocks, so one wrong clock does not affect
-    /// it. Only a leader with clock readings from a majority knows it; vote responses include them.
-    /// It can move backwards slightly after a clock adjustment or a leader change.
-    pub(crate) fn group_clock(&self) -> u64 {
+    /// The group time is the lower median of the voters' wall clocks, so one wrong clock does not
+    /// affect it. It is known only on a leader that has clock readings from a majority. A new
+    /// leader gets these readings from the vote responses that elected it. The group time can move
+    /// backwards slightly after a clock adjustment or a leader change.
+    pub(crate) fn group_time_ms(&self) -> u64 {
         let clock = self.view.group_info().clock;
         clock.map_or(0, |clock| clock.time_ms(self.env.clock.now(), self.env.wall_ms()))
     }
@@ -63,16 +64,18 @@ mod tests {
                 services.push(builder.start(NoopMachine).await.unwrap());
             }
             let nodes: Vec<_> = services.iter().map(|service| service.node().inner()).collect();
+            // All members support protocol version 2, and the lowest application version is 3.
             for node in &nodes {
                 wait_until(|| {
                     (node.cluster_protocol_version(), node.cluster_app_version()) == (2, 3)
                 })
                 .await;
             }
-            let oldest: PeerId = "b:1".parse().unwrap();
+            let lowest_version_member: PeerId = "b:1".parse().unwrap();
             let has_group_info = |node: &&Arc<NodeImpl>| {
-                let error_ms = node.group_clock().abs_diff(node.env.wall_ms());
-                node.cluster_version().limiting_member.as_ref() == Some(&oldest) && error_ms < 1000
+                let error_ms = node.group_time_ms().abs_diff(node.env.wall_ms());
+                node.cluster_version().limiting_member.as_ref() == Some(&lowest_version_member)
+                    && error_ms < 1000
             };
             wait_until(|| nodes.iter().any(has_group_info)).await;
             for service in services {

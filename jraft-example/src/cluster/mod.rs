@@ -1,6 +1,7 @@
 //! A local cluster of server processes that can be killed, restarted and replaced.
 //!
-//! `counter-cluster` is built on it. It also serves as a template for testing your own service.
+//! The `counter-cluster` program is built on this module, which can also serve as a template for
+//! testing your own service.
 
 mod change;
 mod harness;
@@ -39,7 +40,8 @@ pub use verify::{Verdict, verify};
 pub struct Cluster {
     group: GroupId,
     servers: Vec<Server>,
-    /// Per server: its last reported state, and the fsync count of its previous processes.
+    /// For each server: its last reported state, and the total fsync count of its earlier
+    /// processes, which have exited.
     last_stats: Vec<(Option<Stats>, u64)>,
     runtime: Runtime,
     transport: Arc<dyn Transport>,
@@ -58,8 +60,9 @@ pub const SERVERS: usize = 3;
 impl Cluster {
     /// Creates a cluster without starting its servers.
     ///
-    /// Clients use `runtime`. Data is stored in `data`, or in a temporary directory if that is
-    /// `None`. When its first argument is `server`, `executable` must behave like `counter-server`.
+    /// Clients use `runtime`. Data is stored in the directory `data`, or in a temporary directory
+    /// if `data` is `None`. Each server is started as `executable server ...`, which must behave
+    /// like `counter-server`.
     ///
     /// # Errors
     /// Returns an error if the directory cannot be set up or the ports are unavailable.
@@ -107,7 +110,8 @@ impl Cluster {
         Ok(Server::new(peer, dir, self.executable.clone(), arguments))
     }
 
-    /// Serves a dashboard for the group from this process, so that it outlives any server.
+    /// Serves a dashboard for the group. It runs in this process, so it stays available when
+    /// servers are killed.
     ///
     /// # Errors
     /// Returns an error if the port cannot be opened.
@@ -123,7 +127,7 @@ impl Cluster {
         &self.dir
     }
 
-    /// Keeps a temporary data directory, so that a failure can be examined.
+    /// Prevents the deletion of a temporary data directory, so that a failure can be examined.
     fn keep_dir(&mut self) {
         self.temp_dir.take().map(TempDir::keep);
     }
@@ -164,7 +168,7 @@ impl Cluster {
     /// # Errors
     /// Returns an error if a process cannot be awaited or killed.
     pub async fn stop(&mut self) -> io::Result<()> {
-        // Sequentially, so that the logs show which shutdown caused which message.
+        // Stop one server at a time, so that the logs show which shutdown caused which message.
         for server in &mut self.servers {
             server.stop().await?;
         }

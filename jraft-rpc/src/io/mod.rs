@@ -24,7 +24,8 @@ pub use pending::{PendingConnections, PendingSlot};
 pub use pipe::PipeNet;
 pub use tcp::TcpNet;
 
-/// The payload of an [`io::Error`] that is caused by either side rejecting a TLS certificate.
+/// The payload of an [`io::Error`] that occurs when either side rejects the other's TLS
+/// certificate.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct RejectedCertificate(pub(crate) String);
@@ -128,8 +129,8 @@ pub trait Acceptor: Send + Sync {
     /// The handshake runs in the connection's own task, so a slow client does not block others.
     ///
     /// # Errors
-    /// Returns `UnexpectedEof` if the client disconnects without sending anything, which is not
-    /// logged. Any other error is the reason for rejecting the client.
+    /// Returns `UnexpectedEof` if the client disconnects without sending anything; the server does
+    /// not log this error. Any other error describes why the client was rejected.
     ///
     /// # Cancel safety
     /// Dropping the future closes the connection.
@@ -155,8 +156,8 @@ pub struct Authenticated {
 pub struct PeerIdentity {
     /// The names in the client's certificate, and the roles that they grant.
     pub identity: Arc<Identity>,
-    /// Checks whether the client may send requests as the member on a given host. `None` disables
-    /// the check.
+    /// Checks that a request's claimed sender has a host name for which the client's certificate is
+    /// valid. `None` disables the check.
     pub host_check: Option<HostCheck>,
     /// Whether the certificate has a name from the configured list of members. Such a connection
     /// does not count towards `max_connections`, so a member can connect even if clients have

@@ -43,8 +43,8 @@ pub fn env_with_log(log: slog::Logger) -> Env {
     tokio_env::tokio_env(1, SystemTime::now(), log)
 }
 
-/// Runs a test that may use sockets, on one thread. The clock stops while that thread is
-/// descheduled or blocked, so machine load causes no timeouts.
+/// Runs a test that may use sockets, on one thread. The test's clock stops while that thread is
+/// descheduled or blocked, so a heavily loaded machine does not cause spurious timeouts.
 pub fn run<T>(test: impl Future<Output = T>) -> T {
     run_with_timeout(Duration::from_secs(10), async {
         paced_clock::pace_clock();
@@ -52,7 +52,7 @@ pub fn run<T>(test: impl Future<Output = T>) -> T {
     })
 }
 
-/// Runs a test on virtual time, which passes only when no task can run.
+/// Runs a test on virtual time, which advances only when no task can run.
 pub fn run_paused<T>(test: impl Future<Output = T>) -> T {
     run_with_timeout(Duration::from_secs(86_400), test)
 }
@@ -127,8 +127,8 @@ impl FakeNode {
     }
 }
 
-/// Returns a successful AppendEntries response. Unlike in a real one, `last_log_index` is the first
-/// index of the request, so that tests can match the two.
+/// Returns a successful AppendEntries response. Unlike in a real response, `last_log_index` is the
+/// first index of the request, so that tests can tell which request a response belongs to.
 pub fn append_response(first_index: u64) -> RaftResponse {
     RaftResponse::AppendEntries(AppendEntriesResponse {
         term: Term(1),
@@ -203,7 +203,13 @@ impl UserProcessors for Processors {
     }
 }
 
-/// Echoes the request body, except for a few special bodies such as `reject` and `drop`.
+/// Echoes the request body, except for these bodies:
+///
+/// - `reject`: responds with an error.
+/// - `drop`: drops the replier without responding.
+/// - `keep`: never responds.
+/// - `large`: responds with more than 64 MiB.
+/// - `who`: responds with the client's identity.
 pub struct Echo;
 
 impl UserProcessor for Echo {
@@ -361,7 +367,7 @@ pub fn vote(group: &str, term: u64) -> RaftRequest {
     })
 }
 
-/// Returns a request with `count` entries starting at `first`, or a heartbeat if `count` is 0.
+/// Returns a request with `count` entries starting at `first_index`, or a heartbeat if `count` is 0.
 pub fn append(first_index: u64, count: u64) -> RaftRequest {
     append_with_payloads(
         first_index,

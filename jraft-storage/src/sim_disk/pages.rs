@@ -78,7 +78,8 @@ impl Pages {
         }
     }
 
-    /// Returns whether both files are equal in the range `offset..end`, including where they end.
+    /// Returns whether both files have the same bytes in `offset..end`. If one file ends inside the
+    /// range, the other must end at the same offset.
     pub(super) fn is_range_equal(&self, other: &Self, offset: u64, end: u64) -> bool {
         let own_end = self.len.clamp(offset, end.max(offset));
         let other_end = other.len.clamp(offset, end.max(offset));
@@ -100,8 +101,8 @@ impl Pages {
     }
 }
 
-/// Splits `offset..end` at page boundaries. Yields the page number, the offset in that page, and
-/// the range relative to `offset`.
+/// Splits `offset..end` at page boundaries. For each part, yields its page number, its offset in
+/// that page, and its byte range relative to `offset`.
 fn split_into_pages(
     offset: u64,
     end: u64,

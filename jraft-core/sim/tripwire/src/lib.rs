@@ -12,13 +12,15 @@ use std::cell::Cell;
 thread_local! {
     static ARMED: Cell<bool> = const { Cell::new(false) };
     static LAST_ACCESS: Cell<Option<&'static str>> = const { Cell::new(None) };
+    /// While this is set, `getrandom` returns bytes derived from it instead of real entropy.
     #[cfg(target_os = "linux")]
     static SEED: Cell<Option<u64>> = const { Cell::new(None) };
 }
 
-/// Derives the keys of this thread's hash maps from `seed`.
+/// Makes the hash maps of this thread deterministic, by deriving their hasher keys from `seed`.
 ///
-/// The standard library generates the keys once per thread, so call this first on a new thread.
+/// The standard library generates these keys once per thread, so call this before the thread
+/// creates its first hash map.
 pub fn seed_hash_maps(seed: u64) {
     #[cfg(target_os = "linux")]
     SEED.set(Some(seed));
@@ -136,7 +138,7 @@ mod tests {
             access_during(|| drop(std::env::var("HOME"))),
             Some("the environment of the process")
         );
-        // Hash map keys are generated once per thread.
+        // Use a new thread, because only the first `RandomState` of a thread reads entropy.
         let thread = std::thread::spawn(|| access_during(|| drop(std::hash::RandomState::new())));
         assert_eq!(
             thread.join().expect("the thread must not panic"),

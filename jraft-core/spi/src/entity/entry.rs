@@ -32,8 +32,10 @@ pub struct EntryPeers {
     pub learners: Vec<PeerId>,
     /// The old learners of a joint configuration; otherwise empty.
     pub old_learners: Vec<PeerId>,
-    /// The incarnation of each voter (0 if unknown), followed by the two values of the
-    /// [`ClusterId`](crate::ClusterId) if it is known. Empty in entries written by SOFAJRaft.
+    /// The [incarnation](crate::ConfigurationEntry::incarnation) of each voter (0 if unknown),
+    /// which identifies its data directory. If the [`ClusterId`](crate::ClusterId) is known, its
+    /// `current` and `parent` fields follow as two more elements. Empty in entries written by
+    /// SOFAJRaft.
     ///
     /// Voters are in the order of [`list_peers`](crate::ConfigurationEntry::list_peers).
     pub incarnations: Vec<u64>,
@@ -100,8 +102,8 @@ impl LogEntry {
         Self { id, kind: EntryType::Configuration, conf, data: Bytes::new(), checksum: None }
     }
 
-    /// Estimates the entry's memory use in bytes. The estimate is the same on every platform,
-    /// because memory limits are enforced against it.
+    /// Estimates the entry's memory use in bytes. The estimate uses fixed sizes, so that limits
+    /// based on it behave the same on every platform.
     pub fn estimated_bytes(&self) -> usize {
         let peer_count = self.conf.as_ref().map_or(0, |conf| conf.iter().count());
         ENTRY_BYTES + self.data.len() + PEER_BYTES * peer_count
@@ -128,10 +130,11 @@ mod tests {
     }
 
     #[test]
-    fn estimate_counts_data_and_every_id() {
+    fn estimate_counts_data_and_every_peer_id() {
+        // Each entry counts as 196 bytes plus its data, and each peer ID as 120 bytes.
         assert_eq!(
             LogEntry::data(LogId::NONE, Bytes::from_static(b"hello")).estimated_bytes(),
-            201
+            196 + 5
         );
         let peer = PeerId::empty();
         let peers = EntryPeers {

@@ -28,23 +28,23 @@ pub struct RaftMeta {
     pub term: Term,
     /// The candidate that this node voted for in the current term.
     pub voted_for: Option<PeerId>,
-    /// The longest leader lease that this node may still have to honour, in milliseconds. After a
-    /// restart it neither votes nor campaigns until such a lease would have expired.
+    /// The duration of the longest leader lease that this node has granted and that may still be
+    /// valid, in milliseconds. After a restart, the node neither votes nor campaigns for this long.
     pub longest_lease_ms: u64,
-    /// The committed cluster ID.
+    /// The cluster ID from the latest committed configuration.
     pub cluster_id: ClusterId,
     /// A configuration that an operator has forced, and that is not in the log yet.
     pub forced_conf: Option<ForcedConfiguration>,
-    /// The node's [incarnation](crate::ConfigurationEntry::incarnation), if it was renewed because
-    /// the data directory was a stale copy. Otherwise 0, and the incarnation reported by the log
-    /// storage applies.
+    /// The node's [incarnation](crate::ConfigurationEntry::incarnation), if the node generated a
+    /// new one after detecting that its data directory was a stale copy. Otherwise 0, in which case
+    /// the node uses the incarnation that the log storage reports.
     pub incarnation: u64,
-    /// A detected log divergence. While it is set, the node does not participate in the group, so
-    /// that the conflicting entries cannot overwrite its log.
+    /// A detected log divergence. While this field is set, the node does not participate in the
+    /// group, so that the leader's conflicting entries cannot overwrite the node's log.
     pub divergence: Option<LogDivergence>,
 }
 
-/// Records that a leader sent an entry that conflicts with one this node has committed.
+/// Records that a leader sent an entry that conflicts with an entry committed on this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogDivergence {
     /// The leader that sent the conflicting entry.
@@ -58,9 +58,11 @@ pub struct LogDivergence {
 pub struct ForcedConfiguration {
     /// The new members.
     pub members: Configuration,
-    /// The last term whose configurations this one overrides. A leader of a later term writes its
-    /// own configuration. An index could not serve as the bound, because a snapshot moves its
-    /// configuration to its last index.
+    /// The forced configuration overrides every configuration in the log whose term is at most this
+    /// one. It stops applying when a leader of a later term appends a configuration.
+    ///
+    /// The bound is a term because an index would not work: a configuration that is loaded from a
+    /// snapshot takes the snapshot's last index, and would then appear newer than it is.
     pub up_to_term: Term,
 }
 
@@ -77,8 +79,9 @@ pub enum DecodeMetaError {
     /// The term exceeds [`Term::MAX`], so peers would reject this node's requests.
     #[error("term {0} exceeds the maximum term {max}", max = Term::MAX)]
     TermTooLarge(Term),
-    /// An earlier version skipped this entry, or had started to, with `jraft-admin skip`. This
-    /// version would apply it, and diverge from the members that skipped it.
+    /// An earlier version of this library marked the entry at this index as skipped, or as about to
+    /// be skipped, with the removed command `jraft-admin skip`. The current version would apply the
+    /// entry, and so diverge from the members that skipped it.
     #[error("entry {0} is marked as skipped, which this version does not support")]
     SkippedEntry(LogIndex),
 }
@@ -92,7 +95,8 @@ impl RaftMeta {
     /// Encodes all fields as a `StablePBMeta` message.
     ///
     /// If only the term and the vote are set, the bytes are identical to SOFAJRaft's. Otherwise a
-    /// CRC-32 is appended. A term above [`Term::MAX`] cannot be decoded again.
+    /// CRC-32 is appended. A term above [`Term::MAX`] is encoded, but [`decode`](Self::decode)
+    /// rejects it.
     pub fn encode(&self) -> Vec<u8> {
         let vote = self.voted_for.clone().unwrap_or_else(PeerId::empty);
         let message = pb::StablePbMeta {
@@ -220,6 +224,7 @@ mod tests {
         let term = Term::MAX.next();
         let bytes = RaftMeta::new(term, None).encode();
         assert_eq!(RaftMeta::decode(&bytes), Err(DecodeMetaError::TermTooLarge(term)));
+        // The last three bytes mark entry 12 as skipped.
         let skipped = RaftMeta::decode(b"\x08\x03\x12\x03a:1\xe8\x06\x0c");
         assert_eq!(skipped, Err(DecodeMetaError::SkippedEntry(LogIndex(12))));
         assert!(matches!(RaftMeta::decode(b"\x08\x03"), Err(DecodeMetaError::Malformed(_))));

@@ -1,4 +1,5 @@
-//! Serves the hash check RPC and runs the leader's periodic check.
+//! Serves the hash check RPC and runs the leader's periodic check. A hash check detects diverged
+//! state machines by comparing the hashes of all members' states at one log index.
 
 use std::future::Future;
 use std::time::Duration;
@@ -14,12 +15,15 @@ use crate::forwarding::member::Member;
 use crate::forwarding::versions::Requirements;
 use crate::service::admin::codec::{decode, encode};
 
-/// The periodic check is skipped if encoding the state blocks commands for this long.
+/// A check serializes the state to hash it, and no command is applied meanwhile. The periodic check
+/// is skipped if serialization is known to take at least this long.
 const MAX_ENCODING_TIME: Duration = Duration::from_millis(200);
-/// The maximum delay before a new leader's first check, and after a check that did not pass.
-/// Without this limit, a group that changes leader every day would never run a daily check. A
-/// failed check is repeated early, because states differ temporarily during an upgrade that adds
-/// fields.
+/// The maximum delay before a new leader's first check, and before a check that did not pass is
+/// repeated.
+///
+/// A new leader restarts the interval, so without this limit a group that changes leader every day
+/// would never run a daily check. A failed check is repeated early because the difference may be
+/// temporary, as during a rolling upgrade that adds fields to the state.
 const MAX_RECHECK_DELAY: Duration = Duration::from_secs(3600);
 
 /// Serves the hash check RPC for one member.

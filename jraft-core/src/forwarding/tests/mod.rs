@@ -1,4 +1,5 @@
-//! Tests of forwarding groups in one process: idempotent requests, hash checks and clock skew.
+//! Tests of groups whose members forward proposals to the leader, run in one process: idempotent
+//! requests, hash checks and clock skew.
 
 mod lossy_network;
 mod raw_handle;
@@ -43,7 +44,8 @@ pub(crate) async fn send_forward_request(
     }
 }
 
-/// Records each command, and replies with the number of commands and the command itself.
+/// Records each command. The reply is the number of commands so far, followed by the command, such
+/// as `1 buy`.
 #[derive(Default)]
 struct Journal(Arc<Mutex<Vec<String>>>);
 
@@ -139,6 +141,7 @@ fn rejects_request_id_with_future_timestamp() {
     in_virtual_time(async {
         let host = TestHost::new();
         let member = host.builder("a:1", "a:1").start_forwarding(Journal::default()).await.unwrap();
+        // The leading 48 bits of a request ID are its timestamp.
         let future_id: RequestId = "7fffffff-ffff-7000-8000-000000000000".parse().unwrap();
         let error = member.handle().propose_once(future_id, "buy").await.unwrap_err();
         assert!(
@@ -219,7 +222,7 @@ fn divergence_is_reported_until_check_passes() {
             .watch()
             .until(|status| status.leader.as_ref().is_some_and(|current| *current != leader))
             .await;
-        // The new leader reports the divergence too.
+        // Only the leader reports a divergence, so the report must now come from the new leader.
         wait_for_reporters(1).await;
         lines.lock().retain(|line| line != "injected");
         let passed_check = cli.check_hash(&group, &conf).await.unwrap();
@@ -229,7 +232,8 @@ fn divergence_is_reported_until_check_passes() {
     });
 }
 
-/// An empty member must not replay the log, which could repeat the nondeterministic command.
+/// After a divergence, the log may contain a nondeterministic command. A member with an empty disk
+/// must therefore receive a snapshot, because replaying the log could make it diverge again.
 #[test]
 fn empty_member_receives_snapshot_after_divergence() {
     in_virtual_time(async {
@@ -257,7 +261,8 @@ fn with_frequent_hash_check(builder: RaftGroupBuilder) -> RaftGroupBuilder {
     builder.configure(|options| options.hash_check_interval_secs = 1)
 }
 
-/// The snapshots of a raw state machine may be large, and may differ for equal states.
+/// A raw state machine implements `StateMachine` directly instead of `App`. The check hashes
+/// snapshots, and those of a raw state machine may be large, or may differ for equal states.
 #[test]
 fn raw_state_machine_has_no_periodic_hash_check() {
     in_virtual_time(async {
@@ -266,9 +271,9 @@ fn raw_state_machine_has_no_periodic_hash_check() {
         let raw_member = raw_member.start_forwarding(Journal::default()).await.unwrap();
         raw_member.handle().propose("one").await.unwrap();
         let last_index = raw_member.node().status().last_log.index;
-        // The `App` group starts later, so the raw group's check would be due first. The third
-        // entry of the `App` group, after the configuration and the protocol version, is a hash
-        // check.
+        // Wait until an `App` group has run a check. It starts later than the raw group, so a check
+        // in the raw group would have been due by then. The check is entry 3 of the `App` group,
+        // after the configuration and the protocol version.
         let app = with_frequent_hash_check(host.builder("a:1", "a:1"))
             .start_app(Counter(0))
             .await

@@ -19,13 +19,14 @@ use crate::sync::Mutex;
 
 /// Capacity of the event buffer.
 pub(in crate::node) const MAX_EVENTS: usize = 1024;
-/// Capacity of the load sample buffer: one hour.
+/// Capacity of the load sample buffer, enough for one hour of samples.
 const MAX_SAMPLES: usize = 360;
 /// Repeated vote rejections and slow operations are recorded only once in this window.
 const DEDUP_WINDOW: Duration = Duration::from_secs(10);
-/// Minimum time between two dump files.
+/// Minimum time between two dumps of the recorded events to a file.
 const MIN_DUMP_INTERVAL: Duration = Duration::from_secs(60);
-/// Maximum length of a record's text. Errors can quote arbitrary remote input.
+/// Maximum length of a record's text. The limit is needed because an error message can quote remote
+/// input of any length.
 const MAX_TEXT_BYTES: usize = 600;
 
 /// An event and the time at which it occurred.
@@ -72,7 +73,8 @@ impl Recorder {
         events.range(events.len().saturating_sub(limit)..).cloned().collect()
     }
 
-    /// Returns whether a dump is allowed now, and if so restarts the rate limit.
+    /// Returns whether `MIN_DUMP_INTERVAL` has passed since the last dump. If so, records `now` as
+    /// the time of the last dump.
     pub(super) fn try_start_dump(&self, now: MonoTime) -> bool {
         let mut last_dump = self.last_dump.lock();
         let is_due = last_dump.is_none_or(|last| now.since(last) >= MIN_DUMP_INTERVAL);
@@ -221,6 +223,8 @@ mod tests {
     fn keeps_newest_events_and_rate_limits_dumps() {
         let recorder = Recorder::default();
         let mut dumps = 0;
+        // Add 100 events per second for 100 seconds. The buffer keeps those from second 89 on, and
+        // dumps are allowed at seconds 0 and 60.
         for number in 0..10_000 {
             recorder.add(at_secs(number / 100), LogEvent::DiskSpaceAvailable);
             dumps += u32::from(recorder.try_start_dump(at_secs(number / 100)));

@@ -99,8 +99,8 @@ impl NodeState {
         forced_conf: Option<&ForcedConfiguration>,
     ) -> ConfigurationEntry {
         let last_conf = log.last_conf();
-        // A forced configuration records no incarnations, so each member counts with its current
-        // data directory.
+        // A forced configuration records no incarnations (data directory IDs), so every member
+        // counts toward the quorum even if its data directory was replaced.
         if let Some(forced_conf) =
             forced_conf.filter(|forced_conf| is_forced_conf_active(forced_conf, log))
         {
@@ -203,7 +203,7 @@ impl NodeState {
         self.log.committed()
     }
 
-    /// Returns the running snapshot job.
+    /// Returns the progress of the running snapshot job, if there is one.
     pub(crate) fn snapshot_progress(&self) -> Option<SnapshotProgress> {
         self.snapshots.progress()
     }
@@ -227,7 +227,7 @@ impl NodeState {
         self.health.halt.as_ref().map(|halt| &halt.halted)
     }
 
-    /// Returns the rejection for callers of a node whose state machine has halted.
+    /// Returns the reason with which requests are rejected if the state machine has halted.
     pub(in crate::raft) fn halt_reason(&self) -> Option<Reason> {
         self.halted().map(|halted| Reason::Halted(halted.reason.clone()))
     }
@@ -237,18 +237,19 @@ impl NodeState {
         self.conf.list_peers().into_iter().filter(|peer| peer != self.me()).collect()
     }
 
-    /// Returns the diagnosis of a prolonged absence of a leader.
+    /// Returns the likely cause if this node has had no leader for a long time.
     pub(crate) const fn no_leader(&self) -> Option<&Status> {
         self.election.no_leader.diagnosis()
     }
 
-    /// Returns whether this node has entries or a snapshot. If not, it can only campaign to
-    /// bootstrap.
+    /// Returns whether this node has entries or a snapshot. A node with neither may campaign only
+    /// to bootstrap a new group.
     pub(in crate::raft) fn has_log(&self) -> bool {
         self.log.last() != LogId::NONE
     }
 
-    /// Returns whether a candidate with a non-empty log requested a vote recently.
+    /// Returns whether a candidate with a non-empty log requested a vote recently, which shows that
+    /// the group has already bootstrapped.
     pub(in crate::raft) fn has_seen_nonempty_log(&self, now: MonoTime) -> bool {
         let max_age = self.timing().election_timeout * 10;
         self.election.nonempty_log_seen_at.is_some_and(|seen_at| now.since(seen_at) < max_age)
@@ -262,12 +263,14 @@ impl NodeState {
             .is_some_and(|forced_conf| is_forced_conf_active(forced_conf, &self.log))
     }
 
-    /// Returns the ballot for an election, which normally needs a quorum.
+    /// Returns the ballot for an election. It normally needs a quorum, but in two cases it needs
+    /// the votes of all voters:
     ///
-    /// Bootstrap needs all votes: each proves that the voter's log is empty too, so the new group
-    /// loses no data. A forced configuration also needs all votes. Any of its members may have lost
-    /// data, which the recorded incarnations no longer reveal, and only the most complete log gets
-    /// every vote.
+    /// - At bootstrap, the candidate's log is empty. Each vote proves that the voter's log is empty
+    ///   too, so the new group overwrites no data.
+    /// - In a forced configuration, any member may have lost data, and there are no recorded
+    ///   incarnations to reveal which. Requiring every vote ensures that the member with the most
+    ///   up-to-date log wins.
     pub(in crate::raft) fn ballot(&self) -> Ballot {
         let old_conf = (!self.conf.is_stable()).then_some(&self.conf.old_conf);
         if !self.has_log() || self.has_forced_conf() {
@@ -282,8 +285,9 @@ impl NodeState {
         self.check_invariants();
     }
 
-    /// Checks invariants that are cheap enough for every step, in all builds. Skips a failed node,
-    /// which must still be able to shut down.
+    /// Checks the invariants that are cheap enough to check after every step, even in release
+    /// builds. Skips an inactive node: after a failure the invariants may not hold, and a panic
+    /// here would prevent it from shutting down.
     fn check_invariants(&self) {
         if !self.role.is_active() {
             return;
@@ -321,7 +325,7 @@ impl NodeState {
         let mut from = self.committed().next();
         self.log.commit(upto);
         let conf_index = self.conf.id.index;
-        let has_conf = from <= conf_index && conf_index <= upto;
+        let commits_conf = from <= conf_index && conf_index <= upto;
         let start =
             self.leadership.as_mut().and_then(|leadership| leadership.take_start_index(upto));
         if let Some(start) = start {
@@ -330,7 +334,7 @@ impl NodeState {
             from = start.next();
         }
         self.commit_range(from, upto, step);
-        if has_conf {
+        if commits_conf {
             self.adopt_committed_cluster_id();
             self.on_conf_committed(step);
         }

@@ -1,7 +1,8 @@
 //! The reasons for role changes, rejections and failures, as data.
 //!
-//! They are formatted by the consumer, outside the node lock. Messages and error codes are
-//! SOFAJRaft's wherever it has an equivalent, which is why some are capitalized.
+//! A reason is formatted only where it is used, outside the node lock. Where SOFAJRaft has an
+//! equivalent, the message and error code are copied from it, which is why some messages are
+//! capitalized.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -60,7 +61,8 @@ pub(crate) enum Reason {
     // Step down.
     #[error("Leader stepped down")]
     SteppedDown,
-    /// Pending proposals may or may not commit.
+    /// The error for proposals that were pending when the leader stepped down. They may still
+    /// commit.
     #[error("Leader stepped down: {0}")]
     SteppedDownBecause(Box<Self>),
     #[error("Majority of the group dies: {dead}/{total}")]
@@ -85,6 +87,7 @@ pub(crate) enum Reason {
     NoSuccessor,
     #[error("{0} is not in the current configuration")]
     NotMember(PeerId),
+    /// A leadership transfer was requested during a membership change.
     #[error("Changing the configuration")]
     JointConf,
 
@@ -129,6 +132,7 @@ pub(crate) enum Reason {
     DiskFull(Status),
     #[error("expected_term={expected} doesn't match current_term={current}")]
     TermMismatch { expected: Term, current: Term },
+    /// Too many AppendEntries responses are deferred until their entries are durable.
     #[error("too many responses waiting for fsync (limit {0})")]
     TooManyDeferred(usize),
     #[error("the node has failed or is shutting down")]
@@ -205,7 +209,7 @@ impl Reason {
             Self::VotedFor(_) => RaftError::EVOTEFORCANDIDATE,
             Self::VoteTimeout => RaftError::ETIMEDOUT,
             Self::HigherTermRequest(_) => RaftError::EHIGHERTERMREQUEST,
-            // SOFAJRaft uses the response code for vote requests too.
+            // SOFAJRaft also uses `EHIGHERTERMRESPONSE` for a vote request with a higher term.
             Self::HigherTermResponse(_) | Self::HigherTermVote(_) => RaftError::EHIGHERTERMRESPONSE,
             Self::NewLeader(_) => RaftError::ENEWLEADER,
             Self::LeaderConflict(..) => RaftError::ELEADERCONFLICT,
@@ -285,8 +289,9 @@ impl Reason {
         }
     }
 
-    /// Returns whether a leader that steps down for this reason sends TimeoutNow to the best
-    /// follower, which would otherwise only notice after an election timeout.
+    /// Returns whether a leader that steps down for this reason sends TimeoutNow to the most
+    /// suitable follower. Without it, no follower would campaign until an election timeout has
+    /// passed.
     pub(crate) const fn sends_timeout_now(&self) -> bool {
         matches!(self, Self::Shutdown | Self::Removed | Self::Failed(_) | Self::DiskStalled { .. })
     }
@@ -347,7 +352,8 @@ pub(super) fn error_suffix<'a>(
     if texts.is_empty() { String::new() } else { format!(": {}", texts.join("; ")) }
 }
 
-/// Returns a message suffix with the target of the pending change, and when to retry.
+/// Returns a message suffix with the pending change's new configuration and advice on when to
+/// retry.
 fn describe_pending_change(new_conf: &Option<Configuration>) -> String {
     let Some(new_conf) = new_conf else { return ".".to_owned() };
     format!(", to {new_conf}. Retry after the new members have caught up or timed out")

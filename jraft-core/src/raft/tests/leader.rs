@@ -12,6 +12,7 @@ use crate::node_status::Role;
 use crate::raft::state::effect::{RequestKind, TimerKind};
 use crate::raft::state::reason::Reason;
 
+/// Returns a disk with the current term `term` and one log entry for each term in `terms`.
 fn image(term: u64, terms: &[u64]) -> Image {
     Image { meta: voted(term, None), log: log(terms) }
 }
@@ -21,7 +22,8 @@ fn group_from_images(images: Vec<Image>) -> Group {
     Group::from_images(NodeOptions::default(), images, &super::support::NAMES[..size].join(","))
 }
 
-/// Responds to the request `request` on behalf of its receiver, and delivers the response.
+/// Responds to `request` on behalf of its receiver, and delivers the response. `last` is the last
+/// log index that the response reports.
 fn reply(group: &mut Group, request: &Packet, term: u64, success: bool, last: Option<u64>) {
     group.respond(request.clone(), Ok(append_response(term, success, last)));
     group.deliver_if(|packet| !packet.is_request());
@@ -63,13 +65,15 @@ fn older_term_entries_are_not_committed_by_counting() {
     let mut group = Group::from_images(options, images, "a:1,b:1,c:1");
     group.advance_ms(3000);
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
-    let is_third = |packet: &Packet| packet.append_kind().is_some() && prev_index(packet) >= 2;
+    let carries_entry_3 =
+        |packet: &Packet| packet.append_kind().is_some() && prev_index(packet) >= 2;
+    // Deliver the vote requests, then their responses.
     group.deliver_if(|packet| packet.kind() == "Vote");
     group.deliver_if(|packet| packet.kind() == "Vote");
     assert_eq!(group.state(0).role(), Role::Leader);
     // The first probes have entry 2 as their previous entry. They fail, so entry 2 is sent.
     group.deliver_if(Packet::is_request);
-    group.settle_except(is_third);
+    group.settle_except(carries_entry_3);
     let log_len = |i: usize| group.disk(i).durable.log.len();
     assert!(log_len(1) == 2 && log_len(2) == 2, "the old entry must be on all disks");
     assert_eq!(group.state(0).committed(), LogIndex::ZERO);
@@ -83,7 +87,8 @@ fn older_term_entries_are_not_committed_by_counting() {
 
 #[test]
 fn probes_and_heartbeats_acknowledge_no_entries() {
-    // All nodes have entry 2 from an earlier term. Only the leader has its first entry, entry 3.
+    // All nodes have entry 2 from an earlier term. Entry 3, which the leader appends when it is
+    // elected, never reaches the followers.
     let mut group =
         group_from_images(vec![image(3, &[1, 2]), image(3, &[1, 2]), image(3, &[1, 2])]);
     group.advance_ms(3000);
@@ -120,7 +125,8 @@ fn responses_from_earlier_term_are_ignored() {
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
     group.settle_except(|packet| packet.append_kind() == Some(AppendKind::Entries));
     assert_eq!((group.state(0).role(), group.state(0).term().0), (Role::Leader, 3));
-    // After two probes, the new append requests have the same sequence number as the old ones.
+    // Sequence numbers restart in each term. The new requests with entries follow two probes, so
+    // they have sequence number 2, like `old_requests`.
     group.net.clear();
     for replicator in group.state(0).replicators() {
         assert!(
@@ -195,8 +201,9 @@ fn cached_batch_is_dropped_on_truncation() {
     options.raft.max_entries_size = 2;
     let mut group = Group::with_options(3, options);
     group.elect(0);
-    // Entries 2 and 3 are proposed separately and sent as one batch. The batch is lost, and a
-    // leader of term 2 overwrites both.
+    // Entries 2 and 3 are proposed separately and merged into one batch, which the log caches. The
+    // requests are lost, and a leader of term 2 overwrites both entries. When node 0 is elected
+    // again, it must not send the cached batch.
     group.queue(0, 1);
     group.queue(0, 1);
     group.run_iteration(0);
@@ -220,8 +227,8 @@ fn lagging_peer_is_replicated_from_disk() {
     assert_eq!(group.members[0].applied, LogIndex(41));
 }
 
-/// Returns the bytes that a leader with this `budget` holds in memory after committing `entries`
-/// entries that one of its two peers lacks.
+/// Commits `entries` entries while one of two followers is down. Returns the bytes of log that the
+/// leader then holds in memory, with `budget` as its `max_logs_in_memory_bytes`.
 fn retained_bytes(entries: usize, budget: usize) -> usize {
     let mut options = NodeOptions::default();
     options.raft.max_logs_in_memory_bytes = budget as i64;
@@ -243,13 +250,14 @@ fn lagging_peer_retains_at_most_quarter_budget() {
     assert!(entry_bytes > 0);
     let budget = 4 * 3 * entry_bytes;
     assert_eq!((retained_bytes(0, budget), retained_bytes(2, budget)), (0, 2 * entry_bytes));
-    // The third entry exceeds the limit: the applied entries are evicted and the third remains.
+    // A quarter of the budget is exactly three entries. When the third entry reaches that limit,
+    // the two applied entries are evicted. With a limit that is one byte higher, all three remain.
     assert_eq!(retained_bytes(3, budget), entry_bytes);
     assert_eq!(retained_bytes(3, budget + 4), 3 * entry_bytes);
 }
 
 #[test]
-fn log_read_from_before_reset_is_discarded() {
+fn log_read_started_before_replicator_reset_is_discarded() {
     let mut options = NodeOptions::default();
     options.raft.max_entries_size = 8;
     let images = vec![image(1, &[1; 40]), image(1, &[1; 40]), Image::default()];
@@ -323,7 +331,8 @@ fn late_response_after_reset_is_ignored() {
         group.take(|packet| packet.append_kind() == Some(AppendKind::Entries) && packet.to == 1);
     group.lose(first[0].clone());
     group.settle();
-    // The reset discarded both requests, so their responses match nothing.
+    // Losing the first request reset the replicator, which discarded both in-flight requests. Their
+    // responses therefore match no request.
     reply(&mut group, &second[0], 1, true, None);
     reply(&mut group, &first[0], 1, true, None);
     assert_eq!(group.state(0).committed(), LogIndex(1));
@@ -364,6 +373,7 @@ fn heartbeat_detects_wiped_peer() {
 
 #[test]
 fn leader_steps_down_without_responses_for_lease_timeout() {
+    // The lease timeout is 900 ms, measured from the arrival of the last response.
     let mut group = Group::new(3);
     group.elect(0);
     group.advance_ms(800);
@@ -395,8 +405,8 @@ fn backward_clock_jump_expires_no_lease() {
     assert!(group.state(1).election.pre_vote.is_none());
 }
 
-/// Asserts whether node 0 wins in the joint configuration of {a, b, c} and {a, d, e} if only the
-/// peers in `alive` respond.
+/// Asserts that node 0 wins an election exactly if `should_win`. The joint configuration has the
+/// old voters {0, 1, 2} and the new voters {0, 3, 4}, and only the peers in `alive` respond.
 #[track_caller]
 fn check_joint(alive: &[usize], should_win: bool) {
     let list = |nodes: [usize; 3]| nodes.into_iter().map(peer).collect();
@@ -507,7 +517,8 @@ fn max_entries(max_frame_bytes: u32) -> usize {
 #[test]
 fn append_request_fits_max_frame_size() {
     assert_eq!(max_entries(64 << 20), 11);
-    // 512 bytes plus the names are reserved for the header, and about 200 bytes for each entry.
+    // A frame reserves 512 bytes for the header, and 8 for the group name and peer IDs. The data
+    // entries in this test are estimated at 199 to 204 bytes each.
     assert_eq!((max_entries(512 + 8 + 3 * 204), max_entries(512 + 8 + 3 * 199 - 1)), (3, 2));
     assert_eq!(max_entries(600), 1);
 }

@@ -1,9 +1,10 @@
 //! Orphans: tasks that were still uncommitted when their leader stepped down.
 //!
-//! The entries that this node applies next determine their outcomes. If it applies a task's entry,
-//! the task is committed. If it first applies an entry of a higher term, the task never will be,
-//! because terms never decrease along the committed log (Raft paper, 5.4). Truncation of the entry
-//! from the local log proves nothing, since another node may still have it.
+//! The outcome of an orphan is determined by the entries that this node applies later. If the node
+//! applies the task's entry, the task is committed. If the node first applies an entry of a higher
+//! term, the task can never commit, because terms never decrease along the committed log (Raft
+//! paper, 5.4). Truncation of the task's entry from the local log does not determine the outcome,
+//! since another node may still have the entry and commit it.
 
 use std::collections::BTreeMap;
 

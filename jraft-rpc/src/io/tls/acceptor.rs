@@ -145,8 +145,8 @@ impl TlsAcceptor {
     ) -> io::Result<TlsStream<Box<dyn Stream>>> {
         let mut acceptor = server::Acceptor::default();
         acceptor.read_tls(&mut first_bytes)?;
-        // Reading the `ClientHello` needs no cryptography, so it happens outside the limiter, where
-        // a slow sender cannot delay others.
+        // Reading the `ClientHello` needs no cryptography. Do it before entering the limiter, so
+        // that a client that sends it slowly cannot delay other handshakes.
         let hello = LazyConfigAcceptor::new(acceptor, stream).await?;
         self.limiter.run(client_addr, async { hello.into_stream(config).await }).await
     }
@@ -179,7 +179,8 @@ impl Acceptor for TlsAcceptor {
                 result = self.detect_and_accept(stream, client_addr) => result,
                 () = self.shared.env.sleep(HANDSHAKE_TIMEOUT) => Err(io::Error::other(format!("TLS handshake timed out after {HANDSHAKE_TIMEOUT:?}"))),
             };
-            // A client that disconnects without sending anything is a port probe, not a failure.
+            // A client that disconnects without sending anything only checked whether the port is
+            // open. Do not count that as a failed handshake.
             if result.as_ref().is_err_and(|error| error.kind() != io::ErrorKind::UnexpectedEof) {
                 self.failed_handshakes.add(1);
             }
@@ -210,7 +211,9 @@ async fn reject_plaintext(mut stream: Box<dyn Stream>) {
 const SNIFF_BYTES: usize = 16;
 /// The first byte of a TLS handshake record.
 const TLS_HANDSHAKE: u8 = 0x16;
+/// The first byte of a frame in version 1 of Bolt, SOFAJRaft's RPC protocol.
 const BOLT_V1: u8 = 1;
+/// The first byte of a frame in version 2 of Bolt.
 const BOLT_V2: u8 = 2;
 /// A fatal `protocol_version` alert.
 const PROTOCOL_VERSION_ALERT: [u8; 7] = [0x15, 3, 3, 0, 2, 2, 70];

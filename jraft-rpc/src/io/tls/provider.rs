@@ -1,5 +1,5 @@
-//! Selects the cryptography provider. Features are additive: aws-lc takes precedence over ring, and
-//! ring over graviola.
+//! Selects the cryptography provider. If the Cargo features enable several, the order of preference
+//! is aws-lc, ring, graviola.
 
 use tokio_rustls::rustls::crypto::CryptoProvider;
 
@@ -21,7 +21,7 @@ pub(super) fn provider() -> Result<(CryptoProvider, &'static str), TlsError> {
 /// Returns the provider and its name, or an error if it does not support this CPU.
 #[cfg(not(any(feature = "tls-ring", feature = "tls-aws-lc")))]
 pub(super) fn provider() -> Result<(CryptoProvider, &'static str), TlsError> {
-    // graviola panics on an unsupported CPU.
+    // Check the CPU first, because graviola panics on an unsupported one.
     #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
     if graviola::util::is_cpu_supported() {
         return Ok((rustls_graviola::default_provider(), "graviola"));

@@ -7,7 +7,7 @@ use jraft_spi::entity::{GroupId, LogIndex};
 use jraft_spi::storage::{LogEngine, OpenedLog, ReadLimit};
 
 use super::model::configuration;
-use super::{SMALL, WalEngine, WalOptions};
+use super::{SMALL_SEGMENT, WalEngine, WalOptions};
 use crate::testing::{
     Crash, SimDisk, entries, entry, new_disk, null_logger, read, shared, sized_entry, sync,
 };
@@ -308,7 +308,7 @@ impl Backend for Real {
 }
 
 fn engine(disk: Arc<dyn crate::Disk>, dir: PathBuf) -> WalEngine {
-    let options = WalOptions { segment_bytes: SMALL, ..WalOptions::default() };
+    let options = WalOptions { segment_bytes: SMALL_SEGMENT, ..WalOptions::default() };
     WalEngine::open(disk, dir, options, null_logger()).expect("the engine must open")
 }
 

@@ -119,7 +119,7 @@ fn rejects_second_group_and_double_open() {
     log.storage.append(&entries(1..=3, 1)).unwrap();
     log.sync().unwrap();
     let disk = disk.crash(Crash::Lose);
-    let options = WalOptions { segment_bytes: SMALL, ..WalOptions::default() };
+    let options = WalOptions { segment_bytes: SMALL_SEGMENT, ..WalOptions::default() };
     let mut engine =
         WalEngine::open(crate::testing::shared(disk), dir(), options, null_logger()).unwrap();
     assert!(!engine.is_new());

@@ -63,7 +63,7 @@ impl CountingDisk {
     }
 
     fn open_log(&self) -> Log {
-        open_at(Arc::new(self.clone()), &dir(), SMALL).unwrap()
+        open_at(Arc::new(self.clone()), &dir(), SMALL_SEGMENT).unwrap()
     }
 
     /// Returns a log with 120 entries, two per segment.

@@ -25,12 +25,12 @@ fn full_disk_blocks_appends_until_space_is_freed() {
     let (disk, mut written) = (new_disk(), Vec::new());
     let mut log = open(&disk).unwrap();
     let used_bytes: u64 = disk.files().iter().map(|(_, length)| length).sum();
-    disk.set_capacity(Some(used_bytes + SMALL / 2));
+    disk.set_capacity(Some(used_bytes + SMALL_SEGMENT / 2));
     let error = fill_up(&mut log, &mut written);
     assert!(error.is_full(), "{error}");
     let text = error.to_string();
     assert!(text.contains("no space left for /data/log") && text.contains("free some"), "{text}");
-    assert!(text.contains(&format!("the next log segment needs {SMALL} bytes")), "{text}");
+    assert!(text.contains(&format!("the next log segment needs {SMALL_SEGMENT} bytes")), "{text}");
     assert_eq!(written.len(), 12, "the entries must fill one segment");
     let bytes_after: u64 = disk.files().iter().map(|(_, length)| length).sum();
     assert_eq!(bytes_after, used_bytes, "the partial file must be truncated");
@@ -41,7 +41,7 @@ fn full_disk_blocks_appends_until_space_is_freed() {
     }
     let copy = disk.fork();
     assert_eq!(open(&copy).unwrap().all_entries(), written, "the log must open on a full disk");
-    disk.set_capacity(Some(used_bytes + 2 * SMALL));
+    disk.set_capacity(Some(used_bytes + 2 * SMALL_SEGMENT));
     let old_len = written.len();
     assert!(fill_up(&mut log, &mut written).is_full());
     assert!(written.len() > 2 * old_len);
@@ -51,7 +51,7 @@ fn full_disk_blocks_appends_until_space_is_freed() {
 /// If the disk fills up during an append that spans segments, a prefix of the entries is appended.
 #[test]
 fn resumes_partial_append_after_full_disk() {
-    for free_bytes in (0..8 * SMALL).step_by(3000) {
+    for free_bytes in (0..8 * SMALL_SEGMENT).step_by(3000) {
         let disk = new_disk();
         let mut log = open(&disk).unwrap();
         let used_bytes: u64 = disk.files().iter().map(|(_, length)| length).sum();
@@ -60,7 +60,7 @@ fn resumes_partial_append_after_full_disk() {
         let batch: Vec<_> =
             (1..).zip(sizes).map(|(index, size)| sized_entry(index, 1, size)).collect();
         let Err(StorageError::Full { appended, .. }) = log.storage.append(&batch) else {
-            assert!(free_bytes > 5 * SMALL);
+            assert!(free_bytes > 5 * SMALL_SEGMENT);
             continue;
         };
         assert_eq!(read(&*log.reader, 1, 99), batch[..appended], "{free_bytes} bytes free");

@@ -20,10 +20,10 @@ use jraft_spi::storage::{LogEngine, LogReader, LogStorage, Recovered, StorageErr
 use super::{WalEngine, WalOptions};
 use crate::testing::{SimDisk, null_logger, read, sync};
 
-/// A segment with a header page and 12 KiB for records.
-const SMALL: u64 = 16 * 1024;
+/// A small segment size, in bytes: a 4 KiB header page and 12 KiB for records.
+const SMALL_SEGMENT: u64 = 16 * 1024;
 
-/// An engine with its one group open.
+/// A WAL engine and the open log of its only group.
 struct Log {
     engine: WalEngine,
     storage: Box<dyn LogStorage>,
@@ -43,13 +43,13 @@ fn is_segment(path: &Path) -> bool {
     path.extension().is_some_and(|kind| kind == "wal")
 }
 
-/// Returns the segment files, excluding spares.
+/// Returns the segment files, excluding spare files that are kept for future segments.
 fn segments(disk: &SimDisk) -> Vec<PathBuf> {
     disk.paths().into_iter().filter(|path| is_segment(path)).collect()
 }
 
 fn open(disk: &SimDisk) -> Result<Log, StorageError> {
-    open_at(Arc::new(disk.clone()), &dir(), SMALL)
+    open_at(Arc::new(disk.clone()), &dir(), SMALL_SEGMENT)
 }
 
 fn open_at(

@@ -96,8 +96,11 @@ fn preallocates_incrementally_without_worker() {
 
 /// Opens a log whose files are limited to five segments, unless live entries need more.
 fn open_with_small_target(disk: &SimDisk) -> Log {
-    let options =
-        WalOptions { segment_bytes: SMALL, target_bytes: 2 * SMALL, ..WalOptions::default() };
+    let options = WalOptions {
+        segment_bytes: SMALL_SEGMENT,
+        target_bytes: 2 * SMALL_SEGMENT,
+        ..WalOptions::default()
+    };
     open_with(crate::testing::shared(disk.clone()), &dir(), options).unwrap()
 }
 
@@ -149,7 +152,8 @@ fn shrinks_to_target_size_after_compaction() {
     drop(open(&copy).unwrap());
     assert_eq!(copy.paths().len(), 5, "spares must survive a restart: {:?}", copy.paths());
     // Lowering the target frees space.
-    let options = WalOptions { segment_bytes: SMALL, target_bytes: 0, ..WalOptions::default() };
+    let options =
+        WalOptions { segment_bytes: SMALL_SEGMENT, target_bytes: 0, ..WalOptions::default() };
     let log = open_with(crate::testing::shared(disk.clone()), &dir(), options).unwrap();
     assert_eq!((log.recovered.first.0, log.recovered.last.0), (61, 60));
     assert_eq!(disk.paths().len(), 3, "{:?}", disk.paths());
@@ -215,7 +219,7 @@ fn oversized_entry_gets_dedicated_segment() {
     log.sync().unwrap();
     log.sync().unwrap();
     for path in disk.paths() {
-        assert!(disk.bytes(&path).len() as u64 <= SMALL, "{}", path.display());
+        assert!(disk.bytes(&path).len() as u64 <= SMALL_SEGMENT, "{}", path.display());
     }
 }
 
@@ -320,7 +324,7 @@ fn segment_size_can_change_between_restarts() {
     let (disk, mut written) = (new_disk(), Vec::new());
     for factor in [1, 2, 4, 1, 2] {
         let mut log =
-            open_at(crate::testing::shared(disk.clone()), &dir(), factor * SMALL).unwrap();
+            open_at(crate::testing::shared(disk.clone()), &dir(), factor * SMALL_SEGMENT).unwrap();
         assert_eq!(log.all_entries(), written, "segment size multiplied by {factor}");
         fill_until_ready(&disk, &mut log, &mut written);
     }

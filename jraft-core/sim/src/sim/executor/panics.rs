@@ -1,11 +1,13 @@
-//! Records panics of the code under test in a panic hook, because the library catches them itself.
+//! Records panics of the code under test. This needs a panic hook, because the library catches its
+//! own panics before they reach the simulator.
 
 use std::cell::Cell;
 use std::sync::Once;
 
 use super::running;
 
-/// The message of an injected state machine panic, which is not a violation.
+/// The message of a state machine panic that the simulator injects on purpose. Such a panic does
+/// not fail the run.
 pub const INJECTED_PANIC: &str = "injected panic";
 
 thread_local! {

@@ -40,15 +40,17 @@ struct LimiterState {
     rate: u64,
     /// The queued messages by connection. No queue is empty.
     queues: BTreeMap<u64, VecDeque<Transmission>>,
-    /// The time up to which progress has been accounted for.
+    /// The simulated time of the last call to `advance`, in nanoseconds.
     advanced_at: u64,
-    /// Incremented on every change of the queues, to invalidate scheduled wakeups.
+    /// Incremented whenever the next completion is recomputed. A wakeup that was scheduled for an
+    /// earlier version is ignored.
     version: u64,
 }
 
 /// A message that is not fully transmitted yet.
 struct Transmission {
-    /// The remaining size in billionths of a byte.
+    /// The remaining size in billionths of a byte. In this unit, a rate in bytes per second equals
+    /// the progress per nanosecond.
     remaining: u64,
     callback: Callback,
 }
@@ -93,7 +95,8 @@ impl RateLimiter {
         self.reschedule(state, completed);
     }
 
-    /// Drops all queued messages, to break their reference cycle with the network.
+    /// Drops all queued messages. Their callbacks hold references to the network, which owns this
+    /// limiter, so neither would otherwise be freed.
     pub fn clear(&self) {
         let queues = std::mem::take(&mut self.state.lock().queues);
         drop(queues);
@@ -163,8 +166,8 @@ mod tests {
 
     const SECOND: u64 = 1_000_000_000;
 
-    /// Sends `(connection, bytes)` messages at once, and returns `(connection, milliseconds)` in
-    /// order of completion.
+    /// Sends all `(connection, bytes)` messages at the same time. Returns
+    /// `(connection, elapsed milliseconds)` for each, in order of completion.
     fn send(
         limiter: &Arc<RateLimiter>,
         executor: &Arc<Executor>,

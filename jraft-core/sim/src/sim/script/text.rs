@@ -16,7 +16,8 @@ pub(super) struct Block {
     pub(super) commands: Vec<Command>,
 }
 
-/// Commands and their combined output.
+/// Consecutive non-blank lines of a script: commands, optionally followed by `----` and their
+/// combined output.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Paragraph {
     /// The number of the first line.
@@ -161,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn rejects_unterminated_and_nested_blocks() {
+    fn rejects_malformed_repeat_blocks() {
         assert!(Script::parse("repeat 3\nrun 1s\n").is_err());
         assert!(Script::parse("repeat 3\nrepeat 3\nend\nend\n").is_err());
         assert!(Script::parse("repeat x\nend\n").is_err());

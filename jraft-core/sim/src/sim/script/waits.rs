@@ -10,7 +10,7 @@ use super::words::{Words, parse_duration_range};
 use crate::sim::net::links::{MessageFilter, MessageKind, RuleAction};
 use crate::sim::run::{describe, is_converged};
 
-/// The time limit of commands without `within`.
+/// The timeout of a command that does not specify one with a `within` argument.
 pub(super) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(20);
 
 const NO_OUTPUT: CommandResult = Ok(String::new());
@@ -24,7 +24,9 @@ impl Scenario {
         NO_OUTPUT
     }
 
-    /// `until a leader`, `until a candidate term 3`, `until b down`, `until b last 7 within 3s`.
+    /// `until a leader`, `until a candidate term 3`, `until b down`, `until b last 7 within 3s`:
+    /// waits until a node (here `a` or `b`) meets a condition. `last 7` means that its last log
+    /// index is at least 7.
     pub(super) fn until(&mut self, words: &mut Words<'_>) -> CommandResult {
         let node = self.one_node(words)?;
         let condition = words.word()?;
@@ -89,8 +91,8 @@ impl Scenario {
         }
     }
 
-    /// `leader as L among a b within 3s`: waits for a leader, names it `L`, and names the other
-    /// nodes `F1`, `F2`, ... in order.
+    /// `leader as L among a b within 3s`: waits up to 3 s until node `a` or `b` is leader. Names
+    /// the leader `L`, and the other nodes `F1`, `F2`, ... in order. All arguments are optional.
     pub(super) fn find_leader(&mut self, words: &mut Words<'_>) -> CommandResult {
         let name = if words.take("as") { Some(words.word()?) } else { None };
         let among = if words.take("among") { Some(self.nodes(words)?) } else { None };
@@ -109,7 +111,8 @@ impl Scenario {
         Ok("one leader".to_owned())
     }
 
-    /// `no-leader 3s`: prints whether any node is leader during that time.
+    /// `no-leader 3s`: runs for the given time and prints `no leader`. If a node is leader at any
+    /// point, stops early and prints its name instead.
     pub(super) fn no_leader(&mut self, words: &mut Words<'_>) -> CommandResult {
         let time = words.time()?;
         let is_leader = |scenario: &Self, node| {

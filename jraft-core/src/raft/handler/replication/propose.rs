@@ -18,7 +18,8 @@ impl NodeState {
                 .effects
                 .extend(tasks.drain(..).map(|task| rejection_effect(task, reason.clone())));
         }
-        // Split at the request size limit, so that the disk and all peers can share each batch.
+        // Split the entries into batches that each fit into one AppendEntries request, so that the
+        // same batch can be written to disk and sent to every peer without copying.
         let limit =
             self.leadership.as_ref().expect("a leader must have leader state").batch_limit();
         let mut sizer = BatchSizer::new(limit);
@@ -56,8 +57,8 @@ impl NodeState {
         }
     }
 
-    /// Returns the reason why the node cannot accept proposals, or `None` if it can. A full log
-    /// applies backpressure.
+    /// Returns the reason why the node cannot accept proposals, or `None` if it can. Rejecting
+    /// proposals while the log is full provides backpressure.
     fn check_proposal(&self) -> Option<Reason> {
         match self.role {
             Role::Leader if self.health.halt.is_some() => self.halt_reason(),
@@ -70,8 +71,8 @@ impl NodeState {
     }
 }
 
-/// Moves the whole task into the effect, so that application destructors do not run under the node
-/// lock.
+/// Returns the effect that rejects `task`. The effect owns the whole task, so that the
+/// application's destructors run later, outside the node lock.
 fn rejection_effect(task: Task, reason: Reason) -> Effect {
     Effect::Rejected { task, reason }
 }

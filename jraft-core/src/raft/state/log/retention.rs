@@ -7,8 +7,8 @@ use jraft_spi::LogIndex;
 use jraft_spi::env::MonoTime;
 use jraft_spi::storage::Recovered;
 
-/// Checkpoints along the log. The entries between two checkpoints are assigned the age and the
-/// cumulative size of the later one.
+/// Approximates the age of entries and the size of the log from periodic checkpoints. Each entry is
+/// assigned the time and the cumulative size of the first checkpoint that includes it.
 #[derive(Debug, Default)]
 pub(crate) struct Retention {
     checkpoints: VecDeque<Checkpoint>,
@@ -69,17 +69,18 @@ impl Retention {
             self.checkpoints.pop_back();
         }
         let spacing = (limit.bytes / CHECKPOINTS_PER_LIMIT).clamp(1, MAX_CHECKPOINT_BYTES);
-        let is_new = |checkpoint: &Checkpoint| {
+        let is_checkpoint_due_after = |checkpoint: &Checkpoint| {
             checkpoint.last < last
                 && (total_bytes - checkpoint.total_bytes >= spacing
                     || now.since(checkpoint.at) >= limit.age / CHECKPOINTS_PER_LIMIT as u32)
         };
-        if self.checkpoints.back().is_none_or(is_new) {
+        if self.checkpoints.back().is_none_or(is_checkpoint_due_after) {
             self.checkpoints.push_back(Checkpoint { last, total_bytes, at: now });
         }
     }
 
-    /// Returns the last index outside `limit`: it is too old, or too many bytes follow it.
+    /// Returns the last index that `limit` does not require to be retained, because its entry is
+    /// older than `limit.age` or is followed by at least `limit.bytes` bytes.
     pub(crate) fn compactable_index(&self, limit: RetentionLimit, now: MonoTime) -> LogIndex {
         let is_expired = |checkpoint: &&Checkpoint| {
             self.total_bytes - checkpoint.total_bytes >= limit.bytes
@@ -118,7 +119,7 @@ impl Retention {
 const MAX_RECOVERED_CHECKPOINTS: u64 = 1024;
 /// Approximate number of checkpoints within the retention limit.
 const CHECKPOINTS_PER_LIMIT: u64 = 16;
-/// Maximum target distance between two checkpoints, in bytes.
+/// Upper bound on the intended spacing of checkpoints, in bytes.
 const MAX_CHECKPOINT_BYTES: u64 = 1 << 20;
 
 #[cfg(test)]
@@ -162,7 +163,7 @@ mod tests {
         assert_eq!(
             log.bytes_after(LogIndex(10)),
             110,
-            "the size must account for a truncation and a new append"
+            "truncated entries must still count toward the size"
         );
     }
 

@@ -16,7 +16,7 @@ use crate::raft::state::effect::{Effect, RequestKind, SentRequest, Step};
 use crate::raft::state::log::{BatchLimit, Log};
 use crate::raft::state::setup::Setup;
 
-/// The request fields that are common to all peers during the leader's term.
+/// Builds a leader's requests. Holds the values that are common to all peers.
 #[derive(Debug)]
 pub(crate) struct Sender {
     pub(crate) setup: Arc<Setup>,
@@ -27,10 +27,11 @@ pub(crate) struct Sender {
     pub(crate) cluster_id: ClusterId,
     /// The cluster version, which heartbeats announce.
     pub(crate) versions: SupportedVersions,
-    /// The index at which the members' states were found to differ, or zero if the leader cannot
-    /// repair the divergence.
+    /// The index at which a hash check found that the members' state machines differ. Zero if there
+    /// is no such divergence, or if the leader cannot repair it by sending a snapshot.
     pub(crate) state_diverged_at: LogIndex,
-    /// Whether the leader can expect to save a snapshot.
+    /// Whether saving a snapshot is likely to succeed: snapshots are supported, the state machine
+    /// is running, and no save has failed recently.
     pub(crate) can_save: bool,
 }
 
@@ -50,11 +51,14 @@ impl Sender {
         }
     }
 
-    /// Returns the index up to which the peer gets entries only as part of a snapshot, or zero.
+    /// Returns the last index that must reach the peer in a snapshot rather than as a log entry, or
+    /// zero if there is none. This applies in two cases:
     ///
-    /// Replaying those entries could make a member diverge again, or repeat the halt that made the
-    /// operator wipe its directory. A leader that cannot save a snapshot sends a wiped member the
-    /// log instead, since most directories are lost for other reasons.
+    /// - The members' state machines have diverged. Replaying the entries up to the divergence
+    ///   could make the peer diverge again.
+    /// - The peer has lost its data. The operator may have wiped it because an entry halted its
+    ///   state machine, and replaying that entry would halt it again. Data is usually lost for
+    ///   other reasons, however, so a leader that cannot save a snapshot sends the log instead.
     pub(crate) fn withheld_index(&self, replicator: &Replicator) -> LogIndex {
         if self.can_save {
             self.state_diverged_at.max(replicator.emptied_at())
@@ -63,7 +67,7 @@ impl Sender {
         }
     }
 
-    /// Sends as much as the peer's window allows.
+    /// Sends as many entries as the peer's window of in-flight requests allows.
     pub(crate) fn fill_window(&self, replicator: &mut Replicator, log: &mut Log, step: &mut Step) {
         if replicator.wants_probe(step.now) {
             return self.send_probe(replicator, log, step);
@@ -104,7 +108,7 @@ impl Sender {
             seq: replicator.record_sent(0, 0),
         };
         let request = (AppendKind::Probe, LogId::new(prev, term), EntryBatch::default());
-        // A probe blocks all entries, so use a short timeout in case it is lost.
+        // No entries are sent while a probe is in flight, so a lost probe must time out quickly.
         self.send(replicator, request, request_kind, self.setup.timing.election_timeout, log, step);
     }
 
@@ -121,21 +125,23 @@ impl Sender {
         let bytes = entries.entries().iter().map(|entry| entry.data.len()).sum();
         let seq = replicator.record_sent(entries.len() as u64, bytes);
         let request_kind = RequestKind::Append { version: replicator.version(), seq };
-        // The response queues behind those of all requests in flight.
+        // This request is answered only after all earlier ones, so the timeout includes the time to
+        // transmit all bytes in flight.
         let timeout = self.setup.timing.rpc + transmission_timeout(replicator.inflight_bytes());
         let request = (AppendKind::Entries, LogId::new(prev, term), entries);
         self.send(replicator, request, request_kind, timeout, log, step);
     }
 
-    /// Sends a heartbeat with the commit index, unless one is in flight. It never queues behind
-    /// entries, either here or in the transport.
+    /// Sends a heartbeat with the commit index, unless another heartbeat is in flight. Heartbeats
+    /// never queue behind entries, either here or in the transport.
     pub(crate) fn send_heartbeat(&self, replicator: &mut Replicator, log: &Log, step: &mut Step) {
         if !replicator.start_heartbeat() {
             return;
         }
         let request_kind = RequestKind::Heartbeat { version: replicator.version() };
-        // A heartbeat can overtake entries, so `prev` is the match index. If that is compacted, the
-        // heartbeat only signals liveness.
+        // A heartbeat can overtake entries in flight, so `prev` must be the match index, which the
+        // peer is known to have. If that entry is compacted, `prev` is empty and the heartbeat only
+        // signals liveness.
         let matched = replicator.matched();
         let prev = log.term_at(matched).map_or(LogId::NONE, |term| LogId::new(matched, term));
         let request = (AppendKind::Heartbeat, prev, EntryBatch::default());

@@ -35,7 +35,7 @@ fn reset_discards_appends_waiting_for_space() {
         (worker.deferred_writes.len(), &*engine.0.lock().compacted),
         (0, &[LogIndex(100)][..])
     );
-    // A reset keeps a waiting metadata save, and is queued after it.
+    // A reset does not discard a metadata save that is waiting for space, and is queued behind it.
     execute(&mut worker, append_command(0, 4, 1));
     execute(&mut worker, meta_command(0, 5));
     execute(&mut worker, reset(6, 200));
