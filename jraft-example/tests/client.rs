@@ -128,7 +128,8 @@ async fn load_prints_one_line_of_json() {
     let mut requests = 0;
     let fake = FakeTransport::new(move |_| {
         requests += 1;
-        // Virtual time advances only while all tasks are idle.
+        // Occasional timeouts let the paused clock advance, which happens only while all tasks are
+        // idle. Without them, the load would never end.
         if requests % 100 == 0 { Behavior::Timeout } else { Behavior::Applied }
     });
     let load = ["load", "--concurrency", "3", "--seconds", "5", "--reads", "50"];
@@ -175,7 +176,8 @@ fn rejects_invalid_arguments() {
     }
 }
 
-/// Under random faults, acknowledged writes and retried unresolved writes are applied exactly once.
+/// Under random faults, each write is applied exactly once if it was acknowledged, or if its
+/// outcome was unknown and `verify` retried it.
 #[tokio::test(start_paused = true)]
 async fn applies_adds_exactly_once_under_random_faults() {
     let mut unresolved_count = 0;

@@ -16,9 +16,9 @@ impl CliService {
     /// group, so it holds the partial result after an error.
     ///
     /// # Errors
-    /// Stops at the first group that fails. Returns [`AdminError::Rejected`] if it has no leader or
-    /// the transfer did not take place, and [`AdminError::Unknown`] if its leadership may have
-    /// moved.
+    /// Stops at the first group that fails. Returns [`AdminError::Rejected`] if that group has no
+    /// leader or the transfer did not take place, and [`AdminError::Unknown`] if the transfer may
+    /// have taken place.
     ///
     /// # Cancel safety
     /// Dropping the future leaves the groups partly rebalanced. The call is safe to retry.

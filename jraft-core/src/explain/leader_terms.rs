@@ -32,14 +32,14 @@ pub(super) fn known_terms(records: &[Record]) -> Vec<LeaderTerm> {
             | RecordKind::StoppedFollowing { leader, term, .. } => (leader, *term),
             _ => continue,
         };
-        // The earliest record is closest to the election.
+        // Keep the term's earliest record, whose time is the best estimate of the election time.
         let leader_term = LeaderTerm { leader: leader.clone(), term, started_at: record.at };
         terms.entry(term).or_insert(leader_term);
     }
     terms.into_values().collect()
 }
 
-/// One loss of leadership: the input of each rule.
+/// One loss of leadership. This is the input of the rules that diagnose its cause.
 pub(super) struct TermEnd<'a> {
     /// The records of all members, in causal order.
     pub(super) records: &'a [Record],
@@ -83,14 +83,14 @@ impl<'a> TermEnd<'a> {
             RecordKind::TransferStarted { term, cause } if term == self.old.term => {
                 Some(Some(cause))
             }
-            // The transfer failed and the leader resumed.
+            // Becoming leader again in the same term means that the transfer failed.
             RecordKind::BecameLeader { term } if term == self.old.term => Some(None),
             _ => None,
         });
         self_reported.last().flatten().or_else(|| self.cause_from_timeout_now())
     }
 
-    /// Returns the caller of the admin request that ended the leadership with `cause`.
+    /// Returns who sent the admin request, if any, that made the leader step down with `cause`.
     pub(super) fn requested_by(&self, cause: Cause) -> Option<&'a str> {
         let end_time = self.ended_at();
         let mut request = None;
@@ -106,13 +106,14 @@ impl<'a> TermEnd<'a> {
                 _ => {}
             }
         }
-        // A removal can take arbitrarily long, because new members catch up first.
+        // A request that removes the leader may be arbitrarily old, because the configuration
+        // change first waits for any new members to catch up.
         let is_recent = |time: u64| cause == Cause::Removed || time + CAUSE_WINDOW_MS >= end_time;
         request.filter(|(time, _)| is_recent(*time)).map(|(_, caller)| caller.as_str())
     }
 
-    /// Returns the cause in a TimeoutNow request that made a member campaign. That member need not
-    /// have won the election.
+    /// Returns the transfer cause from the old leader's TimeoutNow request, if that request made a
+    /// member campaign. The member need not have won the election.
     fn cause_from_timeout_now(&self) -> Option<Cause> {
         let max_term = self.next.map_or(u64::MAX, |next| next.term);
         let mut pending_causes = BTreeMap::new();
@@ -193,8 +194,8 @@ impl<'a> TermEnd<'a> {
         !followers.values().any(|is_following| *is_following)
     }
 
-    /// Returns the last records that are relevant to the leader change. They range from
-    /// `CAUSE_WINDOW_MS` before `end` to the election of the next leader.
+    /// Returns the records that are relevant to the leader change, from `CAUSE_WINDOW_MS` before
+    /// `end` to the election of the next leader. Keeps only the last `MAX_EVIDENCE_RECORDS`.
     pub(super) fn evidence(&self, end: u64) -> Vec<Record> {
         let window_end = self.next.map_or(u64::MAX, |next| next.started_at.max(end));
         let window = end.saturating_sub(CAUSE_WINDOW_MS)..=window_end;
@@ -206,11 +207,13 @@ impl<'a> TermEnd<'a> {
                         false
                     }
                     RecordKind::TimersLate { delay_ms, .. } => *delay_ms >= MIN_TIMER_DELAY_MS,
-                    // While there is no leader, `explain_no_leader` reports these.
+                    // If no successor has been elected, `explain_no_leader` reports these records
+                    // instead.
                     RecordKind::NoLeader { .. } => self.next.is_some(),
                     // Shows the leader's load shortly before it stepped down.
                     RecordKind::LoadSample => record.by == self.old.leader && record.at <= end,
-                    // Other causes are consequences of an election that has already started.
+                    // A follower that stops following for any other cause is only reacting to an
+                    // election that has already started.
                     RecordKind::StoppedFollowing { cause, .. } => {
                         matches!(cause, Cause::Unresponsive | Cause::Killed)
                     }

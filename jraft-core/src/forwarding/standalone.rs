@@ -1,4 +1,5 @@
-//! Drives a forwarding state machine without a node, for the simulator.
+//! Entry points for the simulator. They run a [`ForwardingStateMachine`] without a node, or start a
+//! node with a chosen application version.
 
 use bytes::Bytes;
 use jraft_spi::LogEntry;
@@ -25,6 +26,7 @@ pub fn apply_standalone(
 ) -> Result<Bytes, ApplyError> {
     let entry = [LogEntry::data(context.id, command)];
     let mut slots = [Slot::default()];
+    // The command starts at offset 0, because it has no envelope, and its reply is needed.
     let commands = Commands { starts: &[(0, true)], time: context.time, version: context.version };
     machine.on_apply(
         &mut Entries::new(&entry, &mut slots, &mut |_| {}, &|| false).without_envelopes(commands),
@@ -34,6 +36,7 @@ pub fn apply_standalone(
 
 /// Returns the hash of the state, or `None` if the state machine does not support snapshots.
 pub fn state_hash(machine: &mut dyn StateMachine) -> Option<StateHash> {
+    // Hash as application version 1, without metadata from the forwarding layer.
     Some(compute_hash(machine.on_snapshot_save()?, 1, &[]))
 }
 
@@ -48,6 +51,7 @@ impl RaftGroupBuilder {
         machine: impl ForwardingStateMachine,
         version: u32,
     ) -> Result<RaftGroupService<RawHandle>, StartError> {
+        // Accept every command, as one that requires only application version 1.
         let app_info = AppInfo { command_check: |_| Ok(1), version, periodic_hash_check: true };
         self.start_enveloped(Box::new(machine), app_info).await
     }

@@ -1,7 +1,7 @@
 //! The batch of committed entries that is passed to a state machine.
 //!
 //! Corresponds to SOFAJRaft's `Iterator`, except that the FSM worker runs the completion callbacks,
-//! so a state machine cannot forget one.
+//! so a state machine cannot forget to run one.
 
 use std::any::Any;
 use std::mem;
@@ -12,7 +12,8 @@ use jraft_spi::{LogEntry, LogId, LogIndex};
 use super::time::{ApplyContext, GroupTime};
 use crate::closure::AcceptedTask;
 
-/// The local task and the reply of an entry that is being applied.
+/// Holds the task of an entry that is being applied, if it was proposed on this node, and the state
+/// machine's reply.
 #[derive(Default)]
 pub(crate) struct Slot {
     pub(crate) task: Option<AcceptedTask>,
@@ -29,8 +30,8 @@ pub struct Entries<'a> {
     last_yielded: Option<LogId>,
     on_commit: &'a mut dyn FnMut(LogIndex),
     deadline_passed: &'a dyn Fn() -> bool,
-    /// In a forwarding group, each command is wrapped in an envelope (a header). Locates the
-    /// commands.
+    /// Where each command starts in its entry. Set only in a forwarding group (one that accepts
+    /// proposals on any member), where a header, the envelope, precedes each command.
     commands: Option<Commands<'a>>,
 }
 
@@ -88,8 +89,8 @@ impl<'a> Entries<'a> {
         }
     }
 
-    /// Returns the slots of the remaining entries. Call [`Self::skip`] for each entry that is
-    /// handled.
+    /// Returns the slots of the remaining entries. A caller that handles entries through their
+    /// slots must then call [`Self::skip`] to advance past them.
     pub(crate) fn slots(&mut self) -> &mut [Slot] {
         self.slots
     }
@@ -151,7 +152,8 @@ impl Entry<'_> {
         self.command.as_ref().unwrap_or(&self.entry.data)
     }
 
-    /// Returns the group time at this entry, which is the same on every member.
+    /// Returns the group time (the group's replicated clock) at this entry. It is the same on every
+    /// member.
     ///
     /// The time is zero in a group started with [`start`](crate::RaftGroupBuilder::start).
     pub const fn time(&self) -> GroupTime {
@@ -163,13 +165,13 @@ impl Entry<'_> {
         self.apply_context
     }
 
-    /// Returns `true` if the entry was submitted to this node, as the leader, since its last start.
+    /// Returns `true` if this node appended the entry as the leader, and has not restarted since.
     pub const fn is_local(&self) -> bool {
         self.slot.task.is_some()
     }
 
-    /// Returns `true` if a callback, a forwarding member or the deduplication table needs the
-    /// reply.
+    /// Returns `true` if the reply is needed: by a completion callback, by the member that
+    /// forwarded the command, or by the deduplication table.
     pub(crate) fn needs_reply(&self) -> bool {
         self.reply_needed || self.slot.task.as_ref().is_some_and(|task| task.done.is_some())
     }

@@ -49,10 +49,10 @@ pub struct SnapshotWriter<'a> {
     /// Called with the size of each write. Fails when the node shuts down.
     on_write: &'a (dyn Fn(usize) -> io::Result<()> + Sync),
     files: Vec<SnapshotFile>,
-    /// The first error from flushing a dropped `FileWriter`, which the state machine cannot
-    /// observe.
+    /// The first error from flushing a dropped `FileWriter`. `drop` cannot return the error to the
+    /// state machine, so `finish` reports it.
     flush_error: Option<io::Error>,
-    /// Whether only the checksums are used, for a state hash check.
+    /// Whether the files are only hashed for a state hash check, and not stored.
     is_hash_check: bool,
 }
 
@@ -115,8 +115,9 @@ impl<'a> SnapshotWriter<'a> {
     /// Returns the snapshot directory, or `None` if the snapshot is not stored in a file system.
     ///
     /// Use this if a database writes its own checkpoint, and register each file with [`Self::add`].
-    /// A hard link to a live file is sufficient if that file is never modified in place: the
-    /// library does not truncate a file that has other links.
+    /// A hard link to one of the database's files is sufficient if that file is never modified in
+    /// place. Deleting the snapshot is then safe: this library normally truncates a file before
+    /// deleting it, but not if the file has other links.
     pub fn dir(&self) -> Option<&Path> {
         self.draft.dir()
     }

@@ -24,20 +24,21 @@ use crate::timer::random_in;
 
 /// Random part of the delay before a campaign. Doubles with each attempt.
 const JITTER: Duration = Duration::from_millis(10);
-/// Additional delay per rank. A node's rank is the number of campaign rounds that it leaves to
-/// members with a higher priority.
+/// Additional delay per rank. A node's rank is the number of higher priority levels whose members
+/// should campaign before it.
 const RANK_DELAY: Duration = Duration::from_millis(50);
 /// Number of early campaigns before the node falls back to the election timeout.
 const MAX_ATTEMPTS: u32 = 7;
 
-/// Running probes by leader endpoint, shared by all nodes that follow that leader. The value is
-/// `true` if a connection has closed since the last probe started.
+/// The running probe tasks, by leader endpoint. All nodes that follow a leader share one task. The
+/// value is `true` if another connection has closed since the task last began to probe, so that it
+/// must probe again.
 #[derive(Debug, Default)]
 pub(super) struct LeaderProbes(Mutex<BTreeMap<Endpoint, bool>>);
 
 impl LeaderProbes {
-    /// Probes `leader` after one of its connections closed, and notifies `followers` if it has
-    /// exited.
+    /// Probes `leader` after one of its connections closed, and notifies `followers` if the
+    /// leader's process has exited.
     pub(super) fn start_probe(self: &Arc<Self>, leader: &Endpoint, followers: Vec<Node>) {
         let Some(first_follower) = followers.first().map(Node::inner) else { return };
         if self.0.lock().insert(leader.clone(), true).is_some() {
@@ -58,7 +59,7 @@ impl LeaderProbes {
         });
     }
 
-    /// Returns whether another probe of `leader` is needed. Unregisters the probe if not.
+    /// Returns whether another probe of `leader` is needed. If not, unregisters the probe task.
     fn take_probe_request(&self, leader: &Endpoint) -> bool {
         let mut probes = self.0.lock();
         let is_due = probes.get_mut(leader).is_some_and(mem::take);

@@ -19,7 +19,8 @@ use tokio::sync::watch;
 
 use super::{PEERS, block, blocking_runtime, test_options, wait_until};
 
-/// Keeps all commands, and records its other callbacks. Clones share their state.
+/// A state machine that records the commands that it applies, and the calls of its other callbacks.
+/// Clones share their state.
 #[derive(Clone, Default)]
 pub(crate) struct Recorder {
     commands: Arc<Mutex<Vec<String>>>,
@@ -136,7 +137,7 @@ impl RaftMetaStorage for Faulty<MemoryMetaStorage> {
     }
 }
 
-/// The log, metadata and snapshot storage of one node. They survive its restarts.
+/// The log, metadata and snapshot storage of one node, which survive restarts of the node.
 pub(crate) struct Disk {
     pub(crate) faults: Arc<Faults>,
     log: SharedLogEngine,
@@ -174,7 +175,8 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// Starts group `g`, in which a snapshot compacts the whole log, and makes node 0 its leader.
+    /// Starts three nodes as group `g`, and waits until node 0 is the leader. Log retention is
+    /// disabled, so a snapshot compacts all entries that it covers.
     pub(crate) async fn start(configure: impl FnOnce(&mut NodeOptions)) -> Self {
         let mut options = test_options();
         (options.raft.log_retention_bytes, options.raft.log_retention_for_peer_bytes) = (0, 0);

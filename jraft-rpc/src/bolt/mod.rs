@@ -1,7 +1,8 @@
 //! The frame format of bolt protocol V1. This module performs no I/O.
 //!
-//! A frame consists of a fixed-size header, a Java class name, a bolt header and the content.
-//! [`BoltCodec`] turns a connection into a stream of [`Frame`]s, for tools, proxies and tests:
+//! A frame consists of a fixed-size header, a Java class name, a variable-length section that bolt
+//! also calls a header, and the content. [`BoltCodec`] turns a connection into a stream of
+//! [`Frame`]s, for tools, proxies and tests:
 //!
 //! ```
 //! use futures_util::{SinkExt, StreamExt};

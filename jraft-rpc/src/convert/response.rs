@@ -352,9 +352,9 @@ pub fn decode_user_response(frame: &ResponseFrame) -> Result<UserMessage, Respon
 
 /// Returns whether the server has no processor for the request, and so certainly did not handle it.
 ///
-/// A jraft server sends an empty `SERVER_EXCEPTION` only in this case. A SOFAJRaft server attaches
-/// an exception both when the processor is missing and when it throws, so its response is
-/// inconclusive.
+/// A server of this library sends an empty `SERVER_EXCEPTION` only if it has no processor. A
+/// SOFAJRaft server sends that status with a Java exception attached, both when the processor is
+/// missing and when the processor throws, so a non-empty response is inconclusive.
 fn is_no_processor(frame: &ResponseFrame) -> bool {
     let is_empty = frame.class.is_empty() && frame.content.is_empty();
     match frame.status {
@@ -379,7 +379,8 @@ fn check_failure(frame: &ResponseFrame) -> Result<Option<Class>, ResponseError> 
     Ok(class)
 }
 
-/// Fails if `error` has a nonzero code. Responses embed it as field 99.
+/// Fails if `error` has a nonzero code. `error` is either a whole response, or the `error_response`
+/// field (protobuf field 99) of another response.
 fn check_error_response(error: Option<pb::ErrorResponse>) -> Result<(), ResponseError> {
     let Some(error) = error else { return Ok(()) };
     match required("error_code", error.error_code)? {

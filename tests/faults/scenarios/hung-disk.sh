@@ -4,8 +4,8 @@
 #
 # Keeps 256 proposals of 4 KiB in flight, and blocks writes with fsfreeze. Passes if:
 # - leader (frozen for 15 s): another member becomes leader and commits within 5 s.
-# - follower (15 s): no leader steps down, and every pause in commits is shorter than 1 s.
-# - all (2 s): no leader steps down.
+# - follower (frozen for 15 s): no leader steps down, and commits never pause for 1 s or more.
+# - all (frozen for 2 s): no leader steps down.
 # - `jraft-admin why` reports `disk_hung` in the first case, and no leader change in the others.
 # - All members end with the same entries.
 

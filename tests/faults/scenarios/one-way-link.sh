@@ -5,7 +5,8 @@
 # Clients can still reach the leader, and 32 of them write continuously. Passes if another member
 # acknowledges a write within 5 s, the old leader catches up within 15 s, no acknowledged write is
 # lost, and no write is applied twice. `jraft-admin why` must report `asymmetric_partition` or
-# `partitioned`: TCP stops sending without ACKs, so both directions may soon stall.
+# `partitioned`. Both are correct, because dropping one direction also drops the TCP ACKs of the
+# other, which then soon stalls too.
 
 require nft nftables
 

@@ -38,12 +38,12 @@ fn find_leader(
 ) -> Result<Option<PeerId>, Box<dyn Error>> {
     let runtime = certificates.runtime().build()?;
     let cli = CliService::new(&runtime);
-    let mut votes = BTreeMap::<PeerId, usize>::new();
+    let mut reports = BTreeMap::<PeerId, usize>::new();
     for peer in peers.peers() {
         if let Ok(leader) = block_on(cli.leader_known_to(group, peer)) {
-            *votes.entry(leader).or_default() += 1;
+            *reports.entry(leader).or_default() += 1;
         }
     }
     let quorum = peers.quorum();
-    Ok(votes.into_iter().find(|&(_, votes)| votes >= quorum).map(|(leader, _)| leader))
+    Ok(reports.into_iter().find(|&(_, reports)| reports >= quorum).map(|(leader, _)| leader))
 }

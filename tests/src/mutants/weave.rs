@@ -1,4 +1,5 @@
-//! Inserts mutants into the text of a source file, each behind a runtime switch.
+//! Inserts mutants (deliberate bugs that the tests must detect) into the text of a source file,
+//! each behind a runtime switch.
 
 use std::cmp::Reverse;
 use std::ops::Range;
@@ -61,8 +62,8 @@ fn locate<'a>(code: &[(usize, u8)], mutant: &'a str, edit: &'a Edit) -> Result<C
         [] => return Err("does not contain this code".to_owned()),
         _ => return Err(format!("contains this code {} times; add more context", found.len())),
     };
-    // An insertion goes directly after its leading context, or before its trailing context if there
-    // is none.
+    // An insertion goes directly after its leading context. Without leading context, it goes
+    // directly before its trailing context.
     let start = match (length, first) {
         (0, 1..) => window[first - 1].0 + 1,
         _ => window[first].0,
@@ -119,8 +120,10 @@ fn with_switches(
 /// Returns code that runs `mutated_code` if the mutant is active, and `fallback` otherwise.
 /// `fallback` is `original` with the switches of any nested mutants.
 fn switch(mutant: &str, original: &str, fallback: &str, mutated_code: &str) -> String {
-    let is_preparation = ["let ", "pub"].iter().any(|word| mutated_code.starts_with(word));
-    if original.is_empty() && is_preparation {
+    // An inserted variable, item or visibility is needed by other edits of the mutant, so it cannot
+    // be placed inside an `if`.
+    let is_declaration = ["let ", "pub"].iter().any(|word| mutated_code.starts_with(word));
+    if original.is_empty() && is_declaration {
         return format!(" {mutated_code} ");
     }
     let switch = format!(

@@ -1,9 +1,9 @@
 //! Deterministic randomness: sequential streams ([`SimRng`]), and values derived from a key that
-//! identifies one decision ([`KeyedRng`]). Both keep decisions independent, so that removing one
-//! event from a plan does not change the others.
+//! identifies one decision ([`KeyedRng`]). Both keep unrelated decisions independent, so that
+//! removing one event from a plan (the fault schedule of a run) does not change the other events.
 //!
 //! The name of a stream is hashed into its seed. Renaming a stream, or reordering its draws,
-//! changes the meaning of existing seeds and of the plans in the corpus.
+//! changes the runs that existing seeds and the saved plans in `tests/sim/corpus` produce.
 
 use jraft_core::env::{Rng, SeededRng};
 
@@ -53,7 +53,8 @@ impl SimRng {
 pub struct KeyedRng(u64);
 
 impl KeyedRng {
-    /// Creates the value for `purpose` under `seed`.
+    /// Derives a value from `seed` and `purpose`, an arbitrary number that distinguishes this use
+    /// of the seed from others.
     pub const fn new(seed: u64, purpose: u64) -> Self {
         Self(mix(seed ^ purpose.wrapping_mul(0x9e37_79b9_7f4a_7c15)))
     }

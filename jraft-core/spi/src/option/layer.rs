@@ -16,7 +16,8 @@ use super::{
     table::Table,
 };
 
-/// A value in a parsed options file, before option names are resolved.
+/// A value in a parsed options file, before option names are resolved. The file as a whole is a
+/// table that is layered over the current options.
 enum Layer {
     Text(String),
     Table(Vec<(String, Self)>),
@@ -27,7 +28,7 @@ enum Layer {
 /// The section in which a name is looked up.
 #[derive(Clone, Copy, PartialEq)]
 enum Section {
-    /// `NodeOptions` and both of its sections. Names are unique across them.
+    /// The top-level options and the `raft` and `rpc` sections. No name occurs in two of them.
     Anywhere,
     Raft,
     Rpc,
@@ -197,8 +198,8 @@ fn split_section(section: Section, key: &str) -> (Section, &str) {
     }
 }
 
-/// Creates the error for an unknown name. Within a section, the name and the suggestion include
-/// their section prefix.
+/// Creates the error for an unknown name, which suggests the most similar known name. If `section`
+/// is `Raft` or `Rpc`, each of the two names is shown with the prefix of its section.
 fn unknown_option_error(section: Section, unprefixed_key: &str) -> OptionError {
     let java_names =
         [java::WITHOUT_EFFECT, java::UNSUPPORTED].into_iter().flatten().map(|(name, _)| *name);
@@ -220,8 +221,8 @@ fn unknown_option_error(section: Section, unprefixed_key: &str) -> OptionError {
 }
 
 impl Layer {
-    /// Returns the value as a string. A table or a list becomes a description that no option
-    /// accepts.
+    /// Returns the value as a string. A table or a list becomes a description such as "a table",
+    /// which then fails to parse as the value of any option.
     fn into_text(self) -> String {
         match self {
             Self::Text(text) => text,

@@ -29,11 +29,12 @@ options! {
             because "heartbeats are at least 10 ms apart, so a shorter timeout would depose healthy \
              leaders";
         /// This node's election priority, overriding the one in the configuration; -1 means none.
-        /// Higher priorities campaign first, and priority 0 campaigns only after a long time
-        /// without a leader. Other members only see the priority in the configuration, as in
-        /// `host:port::100` (SOFAJRaft: -1).
+        /// Nodes with higher priorities campaign first, and a node with priority 0 campaigns only
+        /// after a long time without a leader. The override is local: other members use the
+        /// priority in the configuration, such as the 100 in `host:port::100` (SOFAJRaft: -1).
         election_priority: i32 = -1, OrMinusOne(0..=MAX);
-        /// The minimum decrease of the target priority after a failed election (SOFAJRaft: 10).
+        /// The minimum amount by which a failed election lowers the target priority, which is the
+        /// priority that a node needs to campaign (SOFAJRaft: 10).
         decay_priority_gap: u32 = 10, 0..=MAX, no_effect "the target decreases to the next lower priority of any member";
         /// The duration of the leader lease, relative to the election timeout (percent; SOFAJRaft:
         /// 90).
@@ -45,18 +46,19 @@ options! {
         snapshot_interval_secs: i64 = 3600, -MAX..=MAX;
         /// The interval between state hash checks, in which the leader compares the states of all
         /// members; 0 disables them. The first check runs an hour after the election, or after this
-        /// interval if it is shorter. Checks run only if they delay commands by less than 200 ms,
-        /// and only in groups started with `start_app`, because other state machines may write
-        /// different files for equal states (seconds; not in SOFAJRaft).
+        /// interval if it is shorter. A check is skipped if it would delay commands by 200 ms or
+        /// more. Only groups started with `start_app` are checked, because other state machines may
+        /// write different snapshot files for equal states, which would give different hashes
+        /// (seconds; not in SOFAJRaft).
         hash_check_interval_secs: u64 = 86_400, 0..=MAX;
         /// The minimum number of entries applied between two snapshots (entries; SOFAJRaft: 0).
         snapshot_log_index_margin: u64 = 0, 0..=MAX;
         /// The maximum lag at which a new peer counts as caught up and joins the configuration
         /// (entries; SOFAJRaft: 1000).
         catchup_margin: u64 = 1000, 0..=MAX;
-        /// Skips fetching snapshot files that exist locally, in the last snapshot or from an
-        /// interrupted fetch. Must also be set on the leader, which then computes a SHA-256 of each
-        /// file (SOFAJRaft: false).
+        /// Skips fetching snapshot files that this node already has, in its last snapshot or from
+        /// an interrupted fetch. Must also be set on the leader, which then computes the SHA-256
+        /// hashes by which the files are compared (SOFAJRaft: false).
         filter_before_copy_remote: bool = false, Any;
         /// Rejects admin requests, such as membership changes and leadership transfers (SOFAJRaft:
         /// false).
@@ -70,8 +72,9 @@ options! {
         /// the node's event loop (not in SOFAJRaft).
         apply_mode: ApplyMode = ApplyMode::Thread, Any;
         /// How long a node keeps applying accepted tasks during shutdown. The remaining tasks get
-        /// an unknown outcome, and are applied after the next start if they commit. Leadership
-        /// transfer may add up to 2 seconds (milliseconds; not in SOFAJRaft).
+        /// an unknown outcome, and are applied after the next start if they commit. A leader first
+        /// transfers leadership, which may take up to 2 more seconds (milliseconds; not in
+        /// SOFAJRaft).
         shutdown_timeout_ms: u64 = 5000, 0..=MAX;
         parts {
             /// Replication, log and snapshot options.

@@ -5,7 +5,7 @@ use jraft_spi::{ConfigurationEntry, LogId, LogIndex, PeerId, Term};
 use crate::node_status::Role;
 use crate::raft::state::node_state::NodeState;
 
-/// A view of a node's internal Raft state between two steps.
+/// A view of a node's internal Raft state, taken while the node is not handling an event.
 ///
 /// This is not a stable API. Applications should use `Node::status`.
 pub struct Inspector<'a>(pub(crate) &'a NodeState);

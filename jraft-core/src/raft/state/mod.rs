@@ -1,11 +1,11 @@
-//! The state of a Raft node, and the types in which handlers take input and produce output.
+//! The state of a Raft node, and the input and output types of its handlers.
 //!
-//! `node_state` is the root. It is made of `log`, `leadership`, and one part for each topic of the
-//! handlers: `election`, `replication`, `membership`, `read`, `snapshot` and `health`. No part
-//! depends on the root, so each can be read and tested alone.
+//! `node_state` defines the top-level struct, `NodeState`. It contains `log`, `leadership`, and one
+//! part for each group of handlers: `election`, `replication`, `membership`, `read`, `snapshot` and
+//! `health`. No part depends on `NodeState`, so each can be read and tested alone.
 //!
-//! `event` lists the inputs, and `effect` the outputs. `reason` and `log_event` represent errors
-//! and log lines as data.
+//! `event` lists the inputs, and `effect` the outputs. `reason` represents errors as data, and
+//! `log_event` does the same for diagnostic log messages.
 
 pub(crate) mod effect;
 pub(super) mod election;

@@ -38,7 +38,8 @@ fn snapshot_conf(index: u64, term: u64) -> ConfigurationEntry {
 }
 
 impl SingleNode {
-    /// Creates a follower in term 3 whose log has entries of these `terms` after `snapshot`.
+    /// Creates a follower in term 3. After `snapshot`, its log has one entry for each of `terms`.
+    /// `installed` sets the on-disk marker that an interrupted snapshot install leaves behind.
     fn new(snapshot: ConfigurationEntry, terms: &[u64], installed: bool) -> Self {
         let mut recovered = Recovered::empty_after(snapshot.id.index);
         for (index, &term) in (snapshot.id.index.0 + 1..).zip(terms) {
@@ -134,7 +135,9 @@ fn responses(effects: &mut Vec<Effect>) -> Vec<Result<bool, i32>> {
     replies.collect()
 }
 
-/// Describes the effects that concern snapshots.
+/// Describes the effects that concern snapshots. For example, "reset 10" empties the log so that
+/// the next index is 10, "compact 3" keeps the entries from index 3, and "clearmarker" removes the
+/// on-disk marker of an unfinished install.
 fn snapshot_actions(effects: &[Effect]) -> Vec<String> {
     let actions = effects.iter().filter_map(|effect| match effect {
         Effect::SaveState(_) => Some("save".to_owned()),
@@ -360,8 +363,8 @@ fn interrupted_install_is_finished_at_startup() {
     assert_eq!(node.state.last_log(), at(2, 3));
 }
 
-/// Returns the seconds until a follower with 20 entries of 100 bytes saves a snapshot
-/// automatically, or `None` if it saves none within 100 seconds.
+/// Returns the seconds until a follower saves a snapshot automatically, or `None` if it saves none
+/// within 100 seconds. Its log has 20 entries of 100 bytes, of which `applied` are applied.
 fn secs_until_save(applied: u64, configure: impl FnOnce(&mut NodeOptions)) -> Option<u64> {
     let mut recovered = Recovered::empty();
     (1..=20).for_each(|index| recovered.push(&data(index, 3)));
@@ -439,8 +442,8 @@ fn forced_configuration_overrides_snapshot_configuration() {
         Effect::Write { write: Write::Meta(meta), .. } => Some(meta),
         _ => None,
     });
-    // A snapshot stores the configuration at its last index, but not the index of the configuration
-    // entry.
+    // Restart from a snapshot at index 3. A snapshot does not store the index of its configuration
+    // entry, so its configuration can appear to be newer than the forced one.
     let snapshot =
         OpenedSnapshot { supported: true, last: snapshot_conf(3, 3), ..Default::default() };
     let (recovered, options) = (Recovered::empty_after(LogIndex(3)), NodeOptions::default());

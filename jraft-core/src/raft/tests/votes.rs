@@ -11,14 +11,16 @@ use crate::node_status::Role;
 use crate::raft::state::effect::TimerKind;
 use crate::raft::state::reason::Reason;
 
-/// Returns one node of three with this term, vote and log.
+/// Returns a group of three in which only node 0 runs. That node has the given `term` and `vote`,
+/// and one log entry for each of `terms`.
 fn voter(term: u64, vote: Option<usize>, terms: &[u64]) -> Group {
     let meta = voted(term, vote.map(peer).as_ref());
     let image = Image { meta, log: log(terms) };
     Group::from_images(NodeOptions::default(), vec![image], "a:1,b:1,c:1")
 }
 
-/// Requests a vote, and asserts the response and the persisted term and vote.
+/// Requests node 0's vote for candidate `from`, whose log ends at `last`. Asserts the response, and
+/// the persisted term and vote.
 #[track_caller]
 fn check_vote(group: &mut Group, from: usize, term: u64, last: LogId, granted: bool) {
     let response = group.vote(from, 0, term, last).vote_result();
@@ -215,8 +217,8 @@ fn rejecting_vote_does_not_reset_election_timer() {
 fn pre_vote_changes_no_state() {
     let mut group = voter(5, Some(2), &[1, 2]);
     group.advance_ms(2000);
-    // The node records that it has seen a candidate with a log, and one with a stale log. Trigger
-    // both before capturing the state.
+    // A pre-vote request does leave two notes in the state: that a candidate had a non-empty log,
+    // and that a candidate had a stale log. Cause both before capturing the state.
     group.pre_vote(1, 0, 6, at(1, 2));
     group.pre_vote(1, 0, 6, at(2, 2));
     let (original_state, timers) =
@@ -233,7 +235,8 @@ fn pre_vote_changes_no_state() {
         let response = group.pre_vote(from, 0, term, last).vote_result();
         assert_eq!(response, Some((5, granted)), "{from} in {term} with {last}");
     }
-    // A grant only makes the node postpone its own campaign briefly.
+    // A grant also makes the node postpone its own campaign briefly. Restore that field to its
+    // captured value before comparing.
     group.members[0].state.as_mut().unwrap().election.pre_vote_grant.grant(&peer(1), granted_at);
     assert_eq!(format!("{:?}", group.state(0)), original_state);
     assert_eq!(group.members[0].timers, timers);
@@ -313,7 +316,8 @@ fn bootstrap_vote_requires_unanimity() {
         "a candidate that does not require unanimity must be rejected"
     );
     assert_eq!(group.request(0, request(true)).vote_result(), Some((1, true)));
-    // A candidate with a log shows that the group already exists.
+    // A pre-vote from a candidate with a non-empty log shows that the group already exists, so the
+    // node rejects bootstrap votes for a while.
     let mut group = voter(0, None, &[]);
     group.advance_ms(2000);
     assert_eq!(group.pre_vote(2, 0, 5, at(7, 4)).vote_result(), Some((0, true)));

@@ -17,6 +17,7 @@ pub(crate) struct ApplyRange {
     /// First and last index of the entries that are only on disk. They precede `slices`.
     pub(crate) from_disk: Option<(LogIndex, LogIndex)>,
     pub(crate) slices: Vec<EntrySlice>,
+    /// The index of the last entry to apply.
     pub(crate) upto: LogIndex,
     /// The tasks that wait for these entries, in log order.
     pub(crate) tasks: Vec<AcceptedTask>,
@@ -35,9 +36,10 @@ pub(crate) enum FsmCommand {
         context: Option<Context>,
         outcome: Outcome,
     },
-    /// Track the tasks that were pending when this node stepped down.
+    /// Track orphans: tasks that were still pending when this node stepped down.
     Orphans(Vec<AcceptedTask>),
-    /// Complete the orphans of this term and earlier ones with an unknown outcome, after a timeout.
+    /// Complete the orphans of the given term and earlier terms with an unknown outcome. Sent when
+    /// they have timed out.
     AbandonOrphans(Term, Status),
     /// Run the callback of a task that was dropped.
     Dropped(Callback, Outcome),
@@ -51,8 +53,8 @@ pub(crate) enum FsmCommand {
 }
 
 impl Work for FsmCommand {
-    /// Runs the command's closure on the current thread. A panic is swallowed so that the remaining
-    /// closures still run; the panic hook has already reported it.
+    /// Runs the command's completion callback, if any, on the current thread. A panic is swallowed
+    /// so that the callbacks of other commands still run; the panic hook has already reported it.
     fn abandon(self) {
         let run = || match self {
             Self::Complete { done, context, outcome } => {
@@ -63,7 +65,8 @@ impl Work for FsmCommand {
                 }
             }
             Self::Dropped(callback, outcome) => callback.run(outcome),
-            // Dropping one of these commands queues the closures that it contains as `Dropped`.
+            // If one of these commands contains tasks, dropping it queues their callbacks as
+            // `Dropped` commands.
             Self::Apply(_)
             | Self::Orphans(_)
             | Self::AbandonOrphans(..)
@@ -98,10 +101,12 @@ impl FsmThread {
         self.thread.push(command);
     }
 
-    /// Returns whether the node driver should stop taking tasks until completions drain.
+    /// Returns whether the node's event loop should stop taking tasks until the worker has run some
+    /// `Complete` commands.
     ///
-    /// The in-memory log bounds accepted tasks, but nothing else bounds rejected ones. A closed
-    /// queue is never saturated, because it runs closures immediately.
+    /// The size limit of the in-memory log bounds the number of accepted tasks. Rejected tasks
+    /// never enter the log, so they need this separate limit. A closed queue is never saturated,
+    /// because it runs callbacks immediately.
     pub(crate) fn is_saturated(&self) -> bool {
         self.completions.load(Ordering::SeqCst) >= self.max_completions
             && !self.thread.queue.is_closed()
@@ -172,7 +177,7 @@ mod tests {
         assert!(queue.is_saturated() && !queue.on_completion());
         assert!(
             queue.is_saturated() && queue.on_completion(),
-            "only the completion at the limit must signal"
+            "only the completion that ends the saturation must return true"
         );
         assert!(!queue.is_saturated() && !queue.on_completion());
     }

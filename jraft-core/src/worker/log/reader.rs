@@ -38,8 +38,9 @@ pub(crate) struct EntryJob {
     pub(crate) reader: Arc<dyn LogReader>,
     pub(crate) index: LogIndex,
     pub(crate) reply: oneshot::Sender<Result<Vec<LogEntry>, StorageError>>,
-    /// Held by the job and not by its caller, so that cancelled reads cannot accumulate in the
-    /// queue. The type is erased because clippy would otherwise treat every `Node` as a lock guard.
+    /// A permit that limits the number of queued reads. The job holds it, so it stays taken even if
+    /// the caller cancels the read. The type is erased because clippy would otherwise treat every
+    /// `Node` as a lock guard.
     pub(crate) _permit: Box<dyn Send>,
 }
 
@@ -97,7 +98,7 @@ impl Work for Job {
                 let text = "the read worker has stopped or failed to start";
                 job.notify(Err(StorageError::Other(text.into())));
             }
-            // The closed channel reports the shutdown.
+            // Dropping the job closes its reply channel, which the caller interprets as a shutdown.
             Self::Entry(_) => {}
             Self::File(job) => {
                 let status = Status::new(RaftError::EHOSTDOWN, "the node is shutting down");

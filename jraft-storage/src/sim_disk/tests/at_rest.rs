@@ -3,6 +3,9 @@
 use super::*;
 
 /// Applies `corrupt` to a disk with two files, and returns the resulting content of the file `f`.
+///
+/// `f` has 1300 bytes, and its three 512-byte sectors are filled with 1, 2 and 3. `g` has 600
+/// bytes, all 9.
 fn corrupted_content(corrupt: impl FnOnce(&SimDisk)) -> Vec<u8> {
     let disk = SimDisk::new(1);
     let bytes: Vec<u8> = (0..1300_u32).map(|i| (i / 512) as u8 + 1).collect();
@@ -11,7 +14,7 @@ fn corrupted_content(corrupt: impl FnOnce(&SimDisk)) -> Vec<u8> {
     corrupt(&disk);
     let content = disk.bytes(&path("f"));
     assert_eq!(durable(&disk, "f").unwrap(), content);
-    assert_eq!(floor(&disk), u64::MAX);
+    assert_eq!(floor(&disk), u64::MAX, "no operation must remain unsynced");
     content
 }
 
@@ -55,5 +58,6 @@ fn corruption_persists_earlier_writes() {
     let handle = file(&disk, "f", b"one");
     handle.write_at(0, b"two").unwrap();
     disk.flip_bit(&path("f"), 0, 0);
+    // Flipping bit 0 turns "two" into "uwo". A floor of `u64::MAX` means that nothing is unsynced.
     assert_eq!((durable(&disk, "f").unwrap(), floor(&disk)), (b"uwo".to_vec(), u64::MAX));
 }

@@ -11,7 +11,7 @@ use crate::testing::{ManualExecutor, entry, new_disk, sized_entry};
 /// An operation on the log.
 #[derive(Clone, Debug)]
 pub(super) enum Call {
-    /// Appends entries: count and payload size.
+    /// Appends a batch. The fields are the number of entries and the payload size of each.
     Append(u64, usize),
     /// Appends a configuration entry.
     Configure,
@@ -19,7 +19,7 @@ pub(super) enum Call {
     Prefix(u64),
     /// Removes this many entries from the end.
     Suffix(u64),
-    /// Resets the log, skipping this many indexes.
+    /// Empties the log, and advances the next index by this amount.
     Reset(u64),
     Sync,
     /// Closes and reopens the log.
@@ -94,8 +94,8 @@ impl Model {
         self.states.iter().map(format_state).collect::<Vec<_>>().join("\n      ")
     }
 
-    /// Runs `call` on the model and then on the log. The model goes first, because a failed call
-    /// may still have taken effect.
+    /// Runs `call` on the model and then on the log. The model is updated first, because a call
+    /// that fails may still have changed the log.
     pub(super) fn run(&mut self, log: &mut Log, call: &Call) -> Result<(), StorageError> {
         self.term += 1;
         let (next, first, term) = (self.next(), self.current().first, self.term);
@@ -190,7 +190,8 @@ pub(super) struct Runner {
     pub(super) disk: SimDisk,
     pub(super) model: Model,
     pub(super) log: Option<Log>,
-    /// The file worker's executor, and the number of steps it runs after each call.
+    /// The executor of the worker that preallocates segment files, and the number of times that it
+    /// is polled after each call.
     executor: Option<(ManualExecutor, usize)>,
 }
 

@@ -9,11 +9,13 @@ use std::fmt;
 pub struct AppStats {
     /// The number of simulated groups.
     pub groups: u64,
-    /// The number of times that an application was woken at the group time it requested.
+    /// The number of times that an application's timer fired, at the replicated time that it
+    /// requested.
     pub wakeups: u64,
-    /// The number of completed client sessions, if the application has its own clients.
+    /// The number of completed client sessions. `None` unless the test supplies its own client
+    /// code.
     pub sessions: Option<u64>,
-    /// The count of each distinct reply.
+    /// The number of replies of each kind. The key is the reply with each number replaced by `#`.
     pub replies: BTreeMap<String, u64>,
 }
 

@@ -13,7 +13,8 @@ use crate::sim::rng::KeyedRng;
 
 /// Creates the environment of process `pid`.
 pub fn process_env(executor: &Arc<Executor>, pid: ProcessId, log: slog::Logger) -> Env {
-    // Each process gets its own seed.
+    // Each process gets its own seed. The constant is arbitrary; it separates this value from
+    // others that are derived from the run's seed.
     let seed = KeyedRng::new(executor.seed, 0xe_17).with(pid.node as u64).with(pid.epoch).number();
     let process = ProcessEnv { executor: Arc::clone(executor), pid };
     Env::new(Arc::new(process.clone()), Arc::new(SeededRng::new(seed)), Arc::new(process), log)
@@ -47,13 +48,13 @@ impl Clock for ProcessEnv {
 }
 
 impl Spawner for ProcessEnv {
-    /// Runs worker threads as tasks too, since nothing blocks in a simulation.
+    /// Runs worker threads as ordinary tasks, since nothing blocks in a simulation.
     fn spawn(&self, name: &'static str, _: &SpawnTarget, task: BoxFuture<'static, ()>) {
         self.executor.spawn(Some(self.pid), name, task);
     }
 }
 
-/// A future that completes at a local time.
+/// A future that completes when a simulated clock reaches `deadline`, in nanoseconds.
 pub struct Sleep {
     executor: Arc<Executor>,
     node: Option<usize>,

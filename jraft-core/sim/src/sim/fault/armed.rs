@@ -1,5 +1,6 @@
-//! Faults that are armed on a node and fire later: crashes at a crash point or disk operation, and
-//! disk and state machine failures.
+//! Faults that are scheduled ("armed") on a node, and fire when the node reaches a trigger: crashes
+//! at a named point in the code or at a disk operation, and failures of the disk or the state
+//! machine.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -25,15 +26,15 @@ pub struct ArmedFaults {
     pub fail_read: u64,
     /// If set, the state machine fails on its next batch: with a panic if `true`, otherwise with an
     /// error.
-    pub fail_machine: Option<bool>,
-    /// The read and state machine faults that have fired.
+    pub fail_state_machine: Option<bool>,
+    /// Counts the read errors and state machine failures that have fired.
     pub injected: FaultCounts,
     /// Whether a disk fault has fired in the current process.
     has_disk_fault: bool,
     /// Whether a state machine fault has fired in the current process.
     has_machine_fault: bool,
-    /// Whether the disk has ever been nearly full. A full disk can prevent a node from starting,
-    /// whereas a running node waits for space.
+    /// Whether the disk has ever been nearly full, which is a valid reason for a node to fail to
+    /// start. A node that is already running does not fail; it waits for space.
     was_disk_full: bool,
 }
 
@@ -48,7 +49,7 @@ impl ArmedFaults {
     }
 
     /// Returns whether a disk fault has fired in the current process.
-    pub const fn has_failed(&self) -> bool {
+    pub const fn has_disk_fault(&self) -> bool {
         self.has_disk_fault
     }
 
@@ -94,7 +95,7 @@ impl ArmedFaults {
 
     /// Returns `Some` if the state machine must fail on this batch, with `true` for a panic.
     pub fn on_apply(&mut self) -> Option<bool> {
-        let is_panic = self.fail_machine.take()?;
+        let is_panic = self.fail_state_machine.take()?;
         self.has_machine_fault = true;
         self.injected.count(if is_panic { "state machine panic" } else { "state machine error" });
         Some(is_panic)

@@ -65,7 +65,7 @@ impl World {
             }
             Action::AdvanceToWakeup => self.advance_to_wakeup(),
             Action::FailMachine(node, is_panic) => {
-                self.nodes[*node].armed.lock().fail_machine = Some(*is_panic);
+                self.nodes[*node].armed.lock().fail_state_machine = Some(*is_panic);
             }
             Action::FailSync(..)
             | Action::FailWrite(_)

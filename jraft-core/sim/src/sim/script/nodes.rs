@@ -7,7 +7,7 @@ use super::words::Words;
 use crate::sim::plan::{Action, CrashMode};
 
 /// The time limit for a start or a shutdown.
-const START_TIMEOUT: Duration = Duration::from_secs(30);
+const START_STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
 const NO_OUTPUT: CommandResult = Ok(String::new());
 
@@ -18,10 +18,11 @@ impl Scenario {
         let is_done = |scenario: &Self, node| {
             scenario.node(node).is_some() || scenario.world.executor.pid(node).is_none()
         };
-        self.wait(START_TIMEOUT, |scenario| nodes.iter().all(|&node| is_done(scenario, node)));
+        self.wait(START_STOP_TIMEOUT, |scenario| nodes.iter().all(|&node| is_done(scenario, node)));
     }
 
-    /// `crash a b power`: crashes nodes.
+    /// `crash a b power`: crashes nodes `a` and `b`. The last word is the [`CrashMode`], here a
+    /// power failure.
     pub(super) fn crash(&mut self, words: &mut Words<'_>) -> CommandResult {
         let nodes = self.nodes(words)?;
         let mode = parse_crash_mode(words)?;
@@ -29,7 +30,8 @@ impl Scenario {
         NO_OUTPUT
     }
 
-    /// `crash-at a power 1 before reply`: crashes a node when it reaches a crash point.
+    /// `crash-at a power 1 before reply`: crashes node `a` in mode `power`, the first time (`1`)
+    /// that it reaches the crash point named `before reply`.
     pub(super) fn crash_at(&mut self, words: &mut Words<'_>) -> CommandResult {
         let (node, mode, count) = (self.one_node(words)?, parse_crash_mode(words)?, words.value()?);
         let point = words.rest().join(" ");
@@ -40,7 +42,8 @@ impl Scenario {
         NO_OUTPUT
     }
 
-    /// `crash-at-op a kill 3`: crashes a node before a disk operation.
+    /// `crash-at-op a kill 3`: crashes node `a` in mode `kill`, before its third disk operation
+    /// from now.
     pub(super) fn crash_at_op(&mut self, words: &mut Words<'_>) -> CommandResult {
         let (node, mode, count) = (self.one_node(words)?, parse_crash_mode(words)?, words.value()?);
         self.world.inject(&Action::CrashAtOp(node, mode, count));
@@ -59,14 +62,15 @@ impl Scenario {
         let nodes = self.nodes(words)?;
         nodes.iter().for_each(|&node| self.world.inject(&Action::Stop(node)));
         let is_down = |scenario: &Self, node| scenario.world.executor.pid(node).is_none();
-        match self.wait(START_TIMEOUT, |scenario| nodes.iter().all(|&node| is_down(scenario, node)))
+        match self
+            .wait(START_STOP_TIMEOUT, |scenario| nodes.iter().all(|&node| is_down(scenario, node)))
         {
             true => NO_OUTPUT,
             false => Err("a node did not shut down".to_owned()),
         }
     }
 
-    /// `transfer a`: requests a leadership transfer.
+    /// `transfer a`: requests a leadership transfer to node `a`.
     pub(super) fn transfer(&mut self, words: &mut Words<'_>) -> CommandResult {
         let to = self.one_node(words)?;
         self.world.inject(&Action::Transfer(to));

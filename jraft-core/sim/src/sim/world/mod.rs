@@ -308,7 +308,7 @@ impl World {
         let sim_node = &self.nodes[node];
         // Consult the injected faults rather than the storage, since a storage error without an
         // injected fault is a bug.
-        let has_fault = sim_node.armed.lock().has_failed() || *sim_node.is_corrupt.lock();
+        let has_fault = sim_node.armed.lock().has_disk_fault() || *sim_node.is_corrupt.lock();
         if !has_fault && let Some(handle) = self.observer.node(node) {
             let reason = handle.status().error.map(|error| error.to_string()).unwrap_or_default();
             self.executor

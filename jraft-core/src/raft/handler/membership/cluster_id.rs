@@ -1,20 +1,20 @@
 //! The cluster ID, which distinguishes groups with the same name.
 //!
-//! Group names are not unique, so the first leader generates a random cluster ID at bootstrap and
-//! records it in every configuration entry. A node persists it in `raft_meta` once the entry is
-//! committed, and sends it with its requests. A request with another cluster ID is rejected with
-//! `ESTALE` before terms are compared.
+//! Group names are not unique, so the first leader generates a random cluster ID at bootstrap, and
+//! every configuration entry records it. A node persists the ID in `raft_meta` once such an entry
+//! is committed, and sends the ID with its requests. A request with another cluster ID is rejected
+//! with `ESTALE` before terms are compared.
 //!
 //! SOFAJRaft members send no ID, and every node accepts their requests. As leaders, they strip the
 //! ID from the entries that they replicate. A leader whose log has entries but no ID therefore does
 //! not generate one, because other members may still have the original. A group bootstrapped by
 //! SOFAJRaft has no ID.
 //!
-//! A forced configuration forks the group's history, because the survivors lack entries that only
-//! the lost members had. The next leader generates a new ID and records the old one as its parent.
-//! Other survivors follow it, and members that return with the old ID are rejected. The terms of
-//! the fork start far above the old ones, because entries of the two histories can share an index
-//! and must then differ in their term.
+//! Forcing a configuration after a loss of quorum forks the group's history, because the surviving
+//! members may lack entries that only the lost members had. The next leader generates a new ID and
+//! records the old one as its parent. The other survivors accept that leader, and members that
+//! return with the old ID are rejected. The terms of the fork start far above the old ones, so that
+//! different entries of the two histories never have the same index and term.
 
 use jraft_spi::env::MonoTime;
 use jraft_spi::{ClusterId, LogId, PeerId, Term};
@@ -25,9 +25,9 @@ use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
 
 impl NodeState {
-    /// Returns `reply` if the request may be processed. Otherwise rejects it and returns `None`:
-    /// this node is inactive, has diverged, or is renewing its incarnation, or the cluster IDs
-    /// differ.
+    /// Returns `reply` if the request may be processed. Rejects the request and returns `None` if
+    /// the cluster IDs differ, or if this node is inactive, has a diverged log, or has not yet
+    /// persisted the new incarnation (the ID of its data) that it generated after a data loss.
     ///
     /// Must precede the term check, because another cluster's terms are meaningless here.
     pub(in crate::raft::handler) fn check_cluster_id(
@@ -53,10 +53,11 @@ impl NodeState {
         None
     }
 
-    /// Returns the cluster ID that this node sends and checks against.
+    /// Returns the cluster ID that this node sends, and compares with the ID in requests.
     ///
-    /// A node with an uncommitted entry of a fork no longer belongs to the old history, although
-    /// another leader may still give the fork a different ID.
+    /// If the log has an uncommitted configuration entry from a fork, the node has left the old
+    /// history. The fork's ID is not final, since another leader may replace that entry, so the
+    /// result names only the parent.
     pub(in crate::raft) fn cluster_id(&self) -> ClusterId {
         let log_cluster_id = self.conf.cluster_id;
         if log_cluster_id.parent != 0 && log_cluster_id.parent == self.membership.cluster_id.current
@@ -70,12 +71,16 @@ impl NodeState {
     /// generated one.
     pub(in crate::raft::handler) fn cluster_id_for_leader(&self, now: MonoTime) -> ClusterId {
         let known_ids = [self.conf.cluster_id, self.membership.cluster_id];
-        // If the log is not empty, a SOFAJRaft leader may have stripped an ID that other members
-        // have.
-        let is_first = self.log.last() == LogId::NONE || self.is_forking();
-        // Without a data directory the group does not outlive its processes, and needs no ID.
-        let generated_id =
-            if is_first && self.membership.incarnation != 0 { self.generate_id(now) } else { 0 };
+        // Generate an ID only for a new group or a fork. Otherwise other members may already have
+        // an ID that a SOFAJRaft leader stripped from this node's entries.
+        let may_generate_id = self.log.last() == LogId::NONE || self.is_forking();
+        // Incarnation 0 means that there is no data directory. Such a group does not outlive its
+        // processes, and needs no ID.
+        let generated_id = if may_generate_id && self.membership.incarnation != 0 {
+            self.generate_id(now)
+        } else {
+            0
+        };
         let is_usable = |known_id: &ClusterId| {
             known_id.current != 0 && self.membership.cluster_id.accepts(*known_id)
         };
@@ -83,8 +88,8 @@ impl NodeState {
         known_ids.into_iter().find(is_usable).unwrap_or(new_id)
     }
 
-    /// Adopts the cluster ID of the committed configuration, and drops a forced configuration that
-    /// it supersedes.
+    /// Adopts the cluster ID of the committed configuration. Also drops any forced configuration
+    /// that the committed one supersedes.
     pub(in crate::raft) fn adopt_committed_cluster_id(&mut self) {
         let committed_conf = self.log.conf_at(self.committed());
         let committed_id = committed_conf.cluster_id;
@@ -97,15 +102,15 @@ impl NodeState {
         {
             self.persist.membership_changed = true;
         }
-        // A member that catches up replays the IDs that preceded a fork. Adopting one would make it
-        // reject its leader.
-        let has_ended =
+        // A member that catches up replays entries with IDs from before a fork. Adopting such an ID
+        // could make the member reject its leader.
+        let predates_fork =
             self.leadership.is_none() && !committed_id.accepts(self.membership.leader_cluster_id);
         // Never revert to the parent history.
         let is_new = committed_id.current != 0
             && committed_id != self.membership.cluster_id
             && self.membership.cluster_id.accepts(committed_id);
-        if is_new && !has_ended {
+        if is_new && !predates_fork {
             self.persist.membership_changed = true;
             self.membership.cluster_id = committed_id;
         }

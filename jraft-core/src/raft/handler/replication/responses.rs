@@ -1,7 +1,8 @@
 //! Handles RPC responses, and advances the leader's commit index (Raft thesis 3.5 and 3.6.2).
 //!
-//! Corresponds to `Replicator#onRpcReturned` in SOFAJRaft. Each request records its term and its
-//! replicator version, so stale responses are recognized and dropped.
+//! Corresponds to `Replicator#onRpcReturned` in SOFAJRaft. Each request records the current term
+//! and the version of the peer's replicator, which changes whenever the replicator is reset. A
+//! response is stale if either has changed since.
 
 use std::sync::Arc;
 
@@ -70,8 +71,9 @@ impl Leadership {
                     Ok(response) if is_current_term => {
                         let peer_last = response.last_log_index.unwrap_or_default();
                         if replicator.must_notify_of_loss(seq, peer_last, step.now) {
-                            // The peer must detect its data loss from a heartbeat before it catches
-                            // up. A heartbeat that is already in flight may predate its restart.
+                            // The peer has lost acknowledged entries. It can detect that only from
+                            // a heartbeat, and only before replication restores them, so pause and
+                            // send one. A heartbeat in flight may predate the peer's restart.
                             replicator
                                 .pause(new_version, step.now + self.sender.setup.timing.heartbeat);
                             replicator.end_heartbeat();
@@ -82,8 +84,7 @@ impl Leadership {
                         replicator.on_mismatch(seq, peer_last, log.first().prev(), new_version);
                         None
                     }
-                    // A response with a lower term is not from a follower of this leader. Probe
-                    // again.
+                    // A peer with a lower term has not accepted this leader. Probe it again.
                     Ok(_) => {
                         replicator.reset(new_version);
                         None
@@ -148,7 +149,8 @@ fn on_heartbeat_response(
     }
 }
 
-/// Blocks a peer after a failed request, and logs the failure with decreasing frequency.
+/// Pauses replication to a peer after a failed request, and logs repeated failures with decreasing
+/// frequency.
 pub(in crate::raft::handler) fn on_failure(
     replicator: &mut Replicator,
     new_version: Version,
@@ -156,7 +158,7 @@ pub(in crate::raft::handler) fn on_failure(
     timing: &Timing,
     step: &mut Step,
 ) {
-    // An error response is backpressure from a peer whose log is full: back off exponentially.
+    // An error response usually means that the peer's log is full, so back off exponentially.
     let is_rejected = matches!(error, Some(RpcError::Remote(_)));
     let doublings = if is_rejected { replicator.errors().min(MAX_BACKOFF_DOUBLINGS) } else { 0 };
     let max_backoff = timing.election_timeout.max(timing.heartbeat);

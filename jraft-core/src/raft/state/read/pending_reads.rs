@@ -4,13 +4,15 @@ use std::collections::BTreeMap;
 
 use crate::raft::state::effect::ReadResponder;
 
-/// A follower's ReadIndex requests, and the reads that wait for the next one.
+/// A follower's ReadIndex requests in flight, and the reads that wait for its next request.
 #[derive(Debug, Default)]
 pub(crate) struct PendingReads {
+    /// The sequence number of the last request sent.
     pub(crate) last_number: u64,
     /// The reads of each request in flight, by request number.
     pub(crate) in_flight: BTreeMap<u64, Vec<ReadResponder>>,
-    /// Reads that arrived later. They cannot join a request in flight, whose result may be stale.
+    /// Reads that wait for the next request. They cannot share a request in flight, because the
+    /// leader may have chosen its read index before these reads arrived.
     pub(crate) waiting: Vec<ReadResponder>,
 }
 
