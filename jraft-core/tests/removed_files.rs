@@ -1,4 +1,4 @@
-//! A running node detects that its files were removed.
+//! Tests that a running node detects the removal of its files.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -80,10 +80,11 @@ fn node_responds_while_its_rpcs_hang() {
         let service = builder.start(Sum::default()).await.unwrap();
         let node: &Node = service.node();
         let manager = runtime.node_manager();
-        // After this delay, several rounds of pre-votes are in flight.
+        // During this delay, the node starts several rounds of pre-votes, whose requests all hang.
         sleep_ms(1000).await;
         assert_eq!(node.status().role, Role::Follower);
-        // The node rejects pre-votes while it is campaigning.
+        // The node rejects other nodes' pre-votes while its own pre-vote round is in progress, so
+        // retry until a request arrives between two rounds.
         while !matches!(send_request(manager, vote_request(true, 1)).await, RaftResponse::RequestVote(response) if response.granted)
         {
             sleep_ms(1).await;
@@ -151,8 +152,8 @@ fn concurrent_readers_see_consistent_status() {
         let polls = [(); 16].map(|()| Arc::new(AtomicU64::new(0)));
         let readers = polls.clone().map(|polls| std::thread::spawn(reader_loop(polls)));
         for round in 0..200 {
-            // The nodes run on virtual time and the readers do not, so wait for each reader to make
-            // progress.
+            // The nodes run on virtual time and could finish before the reader threads run at all.
+            // Wait for each reader to make progress before each proposal.
             for (reader, polls) in readers.iter().zip(&polls) {
                 while polls.load(Ordering::Relaxed) <= round && !reader.is_finished() {
                     std::thread::sleep(Duration::from_micros(50));
@@ -258,7 +259,7 @@ fn role_changes_are_logged_with_terms_and_reason() {
     });
 }
 
-/// A log drain that blocks forever, like a full pipe.
+/// A `slog` drain that blocks forever, as a write to a full pipe does.
 struct HangingDrain;
 
 impl slog::Drain for HangingDrain {

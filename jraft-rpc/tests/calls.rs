@@ -1,4 +1,4 @@
-//! Round trips between a client and a server, over TCP and over pipes.
+//! Tests round trips between a client and a server, over TCP and over in-memory pipes.
 
 use std::sync::Arc;
 
@@ -69,6 +69,8 @@ fn dispatches_user_requests_by_name() {
             assert_eq!(invoke("test.Echo", b"hello").await, Ok(expected));
             let expected_empty = UserMessage::new("test.Echoed", &b""[..]);
             assert_eq!(invoke("test.Echo", b"").await, Ok(expected_empty));
+            // The bodies `reject`, `drop` and `large` make the test's handler return an error, drop
+            // the request, and send an oversized response, respectively.
             let rejection = Status::new(RaftError::EPERM, "rejected");
             assert_eq!(invoke("test.Echo", b"reject").await, Err(RpcError::Remote(rejection)));
             let error = invoke("test.Echo", b"drop").await.unwrap_err();
@@ -102,10 +104,12 @@ fn append_responses_are_ordered_except_heartbeats() {
             }
             wait_until("all requests arrive", || server.node.held_replies.lock().len() == 3).await;
             assert_eq!(server.node.first_indexes(), [1, 2, 3]);
+            // A heartbeat (a request with no entries) is answered while the other three are held.
             assert_eq!(
                 client.call(&server.endpoint, append(9, 0), TIMEOUT).await,
                 Ok(append_response(9))
             );
+            // Responses 2 and 3 must wait for response 1.
             server.node.release(3);
             server.node.release(2);
             wait_ms(20).await;

@@ -66,6 +66,8 @@ fn flipped_bit_never_panics() {
 
 #[test]
 fn rejects_invalid_fixed_header_early() {
+    // The fixed header of a valid request, without its last three fields: the lengths of the class
+    // name (2 bytes), the bolt header (2 bytes) and the content (4 bytes).
     let header_prefix = [1, 1, 0, 1, 1, 0, 0, 0, 7, 1, 0, 0, 19, 0x88];
     let with_lengths = |tail: &[u8]| [&header_prefix[..], tail].concat();
     let not_bolt = |message: &str| FrameError::NotBolt { looks_like: message.to_owned() };
@@ -125,6 +127,7 @@ fn declared_length_does_not_allocate() {
 #[test]
 fn rejects_unknown_response_status() {
     let mut bytes = encode(success_frame(7, "", b""));
+    // Byte 11 is the low byte of the response status, and 0x20 is not a defined status.
     bytes[11] = 0x20;
     let result = crate::support::decode(Accepts::Responses, MAX_CONTENT, &bytes);
     assert_eq!(result, Err(FrameError::UnknownStatus(0x20)));

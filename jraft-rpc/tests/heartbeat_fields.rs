@@ -70,7 +70,8 @@ fn heartbeats_carry_supported_versions() {
     let (default_content, decoded_default) = round_trip_request(0, SupportedVersions::MIN);
     let (content, decoded) = round_trip_request(0, REPORT.versions);
     assert_eq!((decoded_default, decoded), (SupportedVersions::MIN, REPORT.versions));
-    // Fields 103 and 104 follow the fields that SOFAJRaft and older versions read.
+    // The versions are encoded as protobuf fields 103 (value 2) and 104 (value 300), after the
+    // fields that SOFAJRaft and older jraft versions read.
     assert_eq!(content, [&default_content[..], &[0xb8, 6, 2, 0xc0, 6, 0xac, 2]].concat());
 }
 

@@ -21,7 +21,7 @@ fn check_invariants<S>(invariants: &[Invariant<S>], state: &S) -> Result<(), Str
     violation.map_or(Ok(()), |(name, _)| Err((*name).to_owned()))
 }
 
-/// The body of an `App` client.
+/// Application code that acts as one simulated client of an `App`.
 type ClientFn<A> = dyn Fn(AppHandle<A>, SimRng) -> BoxFuture<'static, ()> + Send + Sync;
 
 /// Generates an `App` command.
@@ -29,9 +29,9 @@ type GenerateCmd<A> = Box<dyn Fn(&mut SimRng) -> <A as App>::Cmd + Send + Sync>;
 
 /// The workload of an `App`.
 pub(crate) enum Clients<A: App> {
-    /// Clients propose generated commands.
+    /// Each client proposes the commands that this function generates.
     Generate(GenerateCmd<A>),
-    /// Clients run application code.
+    /// Each client runs this function.
     Run(Arc<ClientFn<A>>),
 }
 
@@ -109,8 +109,9 @@ impl<A: App> AppUnderTest for AppAdapter<A> {
         Value::read(&self.encode().ok()?).ok()
     }
 
-    /// Detects sets by decoding the same state repeatedly, since each copy of a hash set iterates
-    /// in a different order.
+    /// Returns whether the state contains a hash set. Decodes and re-encodes the same state many
+    /// times, and compares the results: each decoded copy of a hash set has its own iteration
+    /// order, so the encodings differ.
     fn has_sets(&mut self) -> bool {
         const COPIES: usize = 200;
         if self.has_sets {

@@ -7,8 +7,8 @@ use jraft_core::PeerId;
 use crate::rows::{MemberState, Row, RowKind, headlines};
 use crate::sim::plan::Plan;
 
-/// Maximum number of rows. Earlier rows are omitted. Detail rows have a separate limit of the same
-/// size.
+/// Maximum number of rows in the table; the most recent ones are kept. Detail rows (messages and
+/// log output) are counted separately, against a limit of the same size.
 const MAX_ROWS: usize = 4_000;
 
 /// The contents of the timeline page.

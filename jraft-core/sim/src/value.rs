@@ -43,7 +43,8 @@ impl Value {
         hasher.finish()
     }
 
-    /// Returns a copy with all lists sorted, since sets are encoded as lists in arbitrary order.
+    /// Returns a copy with all lists sorted, so that equal sets compare equal. A set is encoded as
+    /// a list in arbitrary order.
     pub fn without_order(&self) -> Self {
         match self {
             Self::List(items) => {
@@ -64,7 +65,8 @@ impl Value {
         Self::Map(items)
     }
 
-    /// Describes the first difference from `other` by path and values, as in
+    /// Describes the first difference from `other`, or returns `None` if there is none. The
+    /// description has the path, this value and the other value, as in
     /// `locks.printer.token: 7, not 9`.
     pub fn difference(&self, other: &Self) -> Option<String> {
         let nested_difference = |key: String, a: &Self, b: &Self| {
@@ -232,6 +234,7 @@ mod tests {
         assert_eq!(value(order).to_string(), "Buy {count: -1, item: \"tea\"}");
         let tuple = (None::<u8>, true, 1.5, [1, 2], BTreeMap::from([(3, "c d")]));
         assert_eq!(value(tuple).to_string(), "[nothing, true, 1.5, [1, 2], {3: \"c d\"}]");
+        // MessagePack never uses the byte 0xc1.
         assert!(Value::read(&[0xc1]).is_err());
     }
 

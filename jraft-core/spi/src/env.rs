@@ -78,8 +78,9 @@ pub trait Clock: Send + Sync + 'static {
     ///
     /// Dropping the future must cancel the timer and have no other effect.
     fn sleep_until(&self, deadline: MonoTime) -> BoxFuture<'static, ()>;
-    /// Returns the total time the machine has been suspended since an arbitrary origin. The
-    /// monotonic clock includes that time. The default implementation returns zero.
+    /// Returns the total time, since an arbitrary origin, for which the machine has been suspended
+    /// (in system sleep). [`now`](Self::now) keeps advancing during a suspension. The default
+    /// implementation returns zero.
     fn suspended(&self) -> Duration {
         Duration::ZERO
     }
@@ -140,7 +141,7 @@ impl Env {
         Self { clock, rng, spawn, log }
     }
 
-    /// Spawns `task` on the event loop. It must not block.
+    /// Spawns `task` on the event loop. The task must not block.
     pub fn spawn_on_loop(
         &self,
         name: &'static str,
@@ -149,7 +150,7 @@ impl Env {
         self.spawn.spawn(name, &SpawnTarget::Loop, Box::pin(task));
     }
 
-    /// Spawns `task` on a dedicated worker thread called `thread_name`. It may block.
+    /// Spawns `task` on a dedicated worker thread called `thread_name`. The task may block.
     pub fn spawn_on_thread(
         &self,
         name: &'static str,

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-/// The access level that a request requires. It is not enforced without TLS.
+/// The access level that a request requires. Access levels are enforced only if TLS is enabled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
     /// Any certificate that the listener accepts.
@@ -21,9 +21,9 @@ pub enum Access {
 pub struct Identity {
     /// The certificate's URI and DNS names. May be empty.
     pub names: Vec<String>,
-    /// Whether the peer may act as a member of the groups on this listener.
+    /// Whether the peer may act as a member of the groups served by the listener that accepted it.
     pub is_member: bool,
-    /// Whether the peer may administer the groups on this listener.
+    /// Whether the peer may administer the groups served by the listener that accepted it.
     pub is_admin: bool,
 }
 

@@ -1,5 +1,5 @@
-//! Checksums, string forms, configurations and ballots match the vectors recorded from SOFAJRaft
-//! 1.4.1.
+//! Tests that checksums, string forms, configurations and ballots match the test vectors recorded
+//! from SOFAJRaft 1.4.1.
 
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -56,7 +56,8 @@ fn peer_ids_match_sofajraft() {
     for row in rows("peer_id.tsv") {
         let peer = PeerId::try_from(unquote(&row["text"]));
         if &row["result"] != "ok" {
-            // SOFAJRaft either returns false or throws; both are a parse error here.
+            // SOFAJRaft rejects an invalid peer ID by either returning false or throwing an
+            // exception. This library returns a parse error in both cases.
             let is_rejected = &row["result"] == "fail" || row["result"].starts_with("throws ");
             assert!(is_rejected && peer.is_err(), "{row:?} {peer:?}");
             continue;
@@ -104,7 +105,8 @@ fn configuration_parsing_matches_sofajraft() {
         assert_eq!(conf.to_string(), row["to_string"], "{row:?}");
         assert_eq!(conf.is_valid().to_string(), row["is_valid"], "{row:?}");
         assert_eq!(conf.is_empty().to_string(), row["is_empty"], "{row:?}");
-        // The strict parser agrees with the lenient one on the input that it accepts.
+        // If the strict parser (`try_from`) accepts the input, it must produce the same
+        // configuration as the lenient one.
         if let Ok(strict) = Configuration::try_from(unquote(&row["text"])) {
             assert_eq!(strict.to_string(), row["to_string"], "{row:?}");
         }

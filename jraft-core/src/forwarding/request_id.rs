@@ -12,8 +12,8 @@ use crate::fsm::GroupTime;
 /// The idempotency key of a request: a version 7 UUID, which starts with its creation time.
 ///
 /// A client generates one ID per request and reuses it for retries. An HTTP service can take it
-/// from the `Idempotency-Key` header. Other UUID versions are rejected, because the group evicts
-/// IDs in sort order and relies on that order being chronological.
+/// from the `Idempotency-Key` header. Other UUID versions are rejected: the group stores a limited
+/// number of IDs and evicts the lowest first, so the lowest ID must also be the oldest.
 ///
 /// ```
 /// let id: jraft_core::RequestId = "01939c3e-6b00-7abc-8def-0123456789ab".parse()?;
@@ -47,7 +47,8 @@ pub enum ParseRequestIdError {
 }
 
 impl RequestId {
-    /// Builds an ID from a timestamp, a member's random origin and a counter.
+    /// Builds an ID from a timestamp, a random number that identifies the generating member
+    /// (`origin`), and the value of that member's request counter (`number`).
     pub(super) fn new(created_at: GroupTime, origin: u64, number: u16) -> Self {
         let mut random = [0; 10];
         random[..8].copy_from_slice(&origin.to_be_bytes());
@@ -69,7 +70,8 @@ impl RequestId {
         self.0.to_be_bytes()
     }
 
-    /// Decodes an ID from the log without validation, which was done before the ID was appended.
+    /// Decodes an ID from the log. The UUID version is not checked again, because it was checked
+    /// before the ID was appended.
     pub(super) const fn from_bytes(bytes: [u8; 16]) -> Self {
         Self(u128::from_be_bytes(bytes))
     }

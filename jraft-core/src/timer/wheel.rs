@@ -1,10 +1,13 @@
 //! A hashed timing wheel without a clock or a thread. Corresponds to the buckets of SOFAJRaft's
 //! `HashedWheelTimer`.
 //!
-//! Tick `n` ends at `start + n * tick`. An entry is due in the first tick that ends at or after its
-//! deadline, and is stored in slot `n % slots`, a linked list in a slab. Entries store their
-//! absolute tick instead of SOFAJRaft's remaining rounds, so advancing after a long pause does not
-//! visit every tick.
+//! Tick `n` ends at `start + n * tick`, where `tick` is the tick duration. An entry is due in the
+//! first tick that ends at or after its deadline. The entries of tick `n` are stored in slot
+//! `n % slots`. Each slot is a linked list, whose nodes are elements of one shared vector.
+//!
+//! SOFAJRaft stores in each entry the number of remaining revolutions, which it must decrement on
+//! every revolution. Here, entries store their absolute tick number, so advancing after a long
+//! pause can skip the ticks in which nothing is due.
 
 use std::iter;
 use std::time::Duration;
@@ -101,7 +104,7 @@ impl<T> Wheel<T> {
 
     /// Removes an entry and returns its value, or `None` if it has fired or was cancelled.
     pub fn cancel(&mut self, key: Key) -> Option<T> {
-        // A free entry keeps its ID, but has no value to remove.
+        // If the entry was freed and not reused, the ID still matches, and `remove` returns `None`.
         if self.entries.get(key.index)?.id != key.id {
             return None;
         }
@@ -125,8 +128,9 @@ impl<T> Wheel<T> {
 
     /// Returns when to call [`advance`](Self::advance) next, or `None` if the wheel is empty.
     ///
-    /// The result is never later than the first entry's firing time. It can be earlier, once for
-    /// each slot whose earliest entry was cancelled.
+    /// The result is never later than the first entry's firing time. It can be earlier, because
+    /// cancelling the earliest entry of a slot does not update the slot's due time. The next
+    /// `advance` past that time fires nothing from the slot, and corrects its due time.
     pub fn next_deadline(&self) -> Option<MonoTime> {
         self.next_due().map(|due| self.tick_end(due))
     }
@@ -157,8 +161,8 @@ impl<T> Wheel<T> {
         for slot in self.occupied_from(self.slot_index(next_tick)) {
             let earliest = self.slots[slot].earliest;
             if earliest - next_tick < self.slots.len() as u64 {
-                // Slots are visited in tick order for this round, and later rounds come after all
-                // of them.
+                // This slot is due within one revolution. Slots are visited in tick order, and
+                // those skipped so far are due only in later revolutions, so this is the minimum.
                 return Some(earliest);
             }
             min_tick = Some(min_tick.map_or(earliest, |min_tick| earliest.min(min_tick)));
@@ -245,8 +249,8 @@ impl<T> Wheel<T> {
 struct Slot {
     first: usize,
     last: usize,
-    /// Lower bound of the entries' due ticks. Cancelling an entry can make it too low; it is exact
-    /// again after the slot fires.
+    /// Lower bound of the entries' due ticks. Cancelling an entry can leave it below the true
+    /// minimum, until the slot next fires and recomputes it.
     earliest: u64,
 }
 

@@ -11,7 +11,7 @@ use jraft_core::rpc::{
     UserProcessors,
 };
 
-/// The behavior of every call. No connection is ever made.
+/// A transport that makes no connections. The variant selects how all its calls behave.
 #[derive(Clone, Copy)]
 pub(crate) enum FaultyTransport {
     /// Calls never complete.

@@ -8,7 +8,7 @@ use jraft_core::rpc::{RpcError, UserClient, UserMessage};
 
 /// A request-response transport.
 pub trait Transport: Send + Sync + 'static {
-    /// Sends `request` to `to` and waits up to `timeout` for the response.
+    /// Sends `request` to the endpoint `to`, and waits up to `timeout` for the response.
     fn invoke(
         &self,
         to: Endpoint,

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-/// Doubles the delay after each failure, up to one second, which is SOFAJRaft's retry interval.
+/// A reconnection delay that doubles after each failure. The maximum is one second, which is
+/// SOFAJRaft's retry interval.
 ///
-/// Each delay has up to 25% of jitter added, so that clients that lost the same server do not
-/// reconnect simultaneously.
+/// Each delay has up to 25% of jitter added, so that clients that lost their connections to the
+/// same server do not reconnect simultaneously.
 pub(super) struct Backoff {
     failures: u32,
     random: Box<dyn FnMut() -> u64 + Send>,

@@ -1,4 +1,5 @@
-//! The TCP network (bolt's `RpcServer` and `AbstractConnectionFactory`).
+//! Connects and listens over TCP. Corresponds to `RpcServer` and `AbstractConnectionFactory` in
+//! bolt, SOFAJRaft's RPC library.
 
 use std::future::{Future, poll_fn};
 use std::io;
@@ -64,9 +65,10 @@ fn literal_address(endpoint: &Endpoint, port: u16) -> Option<SocketAddr> {
 }
 
 /// Connects to all addresses concurrently, and returns the first connection that is established.
+/// With sequential attempts, one unresponsive address, such as a stale one or an IPv6 address
+/// without a route, would use up the timeout before the others were tried.
 ///
-/// Sequential attempts would time out on an unresponsive address, such as a stale one or an IPv6
-/// address without a route. Returns `ConnectionRefused` only if every attempt fails with it.
+/// If all attempts fail, the error is `ConnectionRefused` only if every attempt was refused.
 async fn connect_any(addresses: Vec<SocketAddr>) -> io::Result<Box<dyn Stream>> {
     let attempts = addresses.into_iter().take(MAX_ADDRESSES);
     let mut attempts: Vec<_> = attempts.map(|address| Box::pin(connect(address))).collect();
@@ -101,7 +103,8 @@ async fn connect(address: SocketAddr) -> io::Result<Box<dyn Stream>> {
     Ok(Box::new(stream))
 }
 
-/// Binds every local address of the host, since clients try all addresses of a name.
+/// Listens on every address of the endpoint's host that belongs to this machine, because a client
+/// may connect to any address that the host name resolves to.
 async fn open_port(endpoint: &Endpoint) -> io::Result<Vec<TcpListener>> {
     let mut port = port_number(endpoint)?;
     if endpoint.host().is_empty() {
@@ -146,7 +149,8 @@ fn listen_hint_error(problem: &str) -> io::Error {
     )
 }
 
-/// Binds the IPv6 wildcard address, which includes IPv4. Falls back to IPv4 if IPv6 is unavailable.
+/// Binds the IPv6 wildcard address, which also accepts IPv4 connections. Falls back to the IPv4
+/// wildcard address if IPv6 is unavailable.
 fn bind_all(port: u16) -> io::Result<TcpListener> {
     bind(SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), port)).or_else(|error| {
         if error.kind() == io::ErrorKind::AddrInUse {
@@ -170,7 +174,7 @@ fn socket_for(address: &SocketAddr) -> io::Result<TcpSocket> {
     if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }
 }
 
-/// One port, bound on at least one address.
+/// The listening sockets of one port, one for each bound address. There is at least one.
 struct TcpAccept {
     listeners: Vec<TcpListener>,
     addresses: Vec<SocketAddr>,
@@ -228,7 +232,8 @@ mod tests {
     fn unresponsive_address_does_not_delay_others() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async {
-            // Linux ignores new connections while the backlog is full.
+            // Create an unresponsive address: Linux ignores connection attempts while a listener's
+            // backlog is full.
             let socket = TcpSocket::new_v4().unwrap();
             socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
             let full_listener = socket.listen(0).unwrap();

@@ -9,7 +9,7 @@ use crate::disk::parent_dir;
 /// Sector size in bytes. A sector is written atomically.
 pub const SECTOR: u64 = 512;
 
-/// A file, independent of its name (an inode).
+/// An inode: the state of a file, independent of its directory entries.
 #[derive(Clone, Default)]
 pub(super) struct File {
     /// The current or most recent path.
@@ -19,11 +19,13 @@ pub(super) struct File {
     durable: Pages,
     /// Unsynced changes with their operation numbers, oldest first.
     unsynced: Vec<(u64, UnsyncedChange)>,
-    /// Writes that a failed sync marked clean, so that they never become durable. Each has an
-    /// operation number, a start offset and an end offset. All are older than those in `unsynced`.
+    /// Writes whose pages a failed sync marked clean without writing them, so that no later sync
+    /// persists them. Each has an operation number, a start offset and an end offset. All are older
+    /// than the changes in `unsynced`.
     lost_writes: Vec<(u64, u64, u64)>,
+    /// The number of open handles.
     pub(super) handles: usize,
-    /// Whether the file is durably unlinked. It then exists only while it is open.
+    /// Whether the file is durably unlinked. Such a file exists only while it is open.
     orphan: bool,
 }
 
@@ -33,7 +35,8 @@ enum UnsyncedChange {
     SetLen(u64),
 }
 
-/// A write of `bytes` at `offset`, followed by zeros up to `end`. Trailing zeros use no memory.
+/// A write of `bytes` at `offset`, followed by zeros up to `end`. The trailing zeros are not
+/// stored, to save memory.
 #[derive(Clone)]
 struct WriteOp {
     offset: u64,
@@ -151,7 +154,7 @@ impl WriteOp {
         }
     }
 
-    /// Applies a subset of this write's sectors.
+    /// Applies only those sectors of this write for which `survives` returns `true`.
     fn apply_torn(&self, pages: &mut Pages, survives: &mut dyn FnMut() -> bool) {
         let mut from = self.offset;
         while from < self.end {

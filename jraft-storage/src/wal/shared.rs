@@ -18,15 +18,16 @@ pub(super) struct Shared {
 }
 
 pub(super) struct State {
-    /// Each group's index, by group number.
+    /// The index of each group's entry locations, by group number.
     pub(super) groups: BTreeMap<u32, GroupIndex>,
     pub(super) tail: Tail,
-    /// The first failure, or a "closed" error. Once set, all operations return it. Nothing is
-    /// retried, because a second fsync can succeed without having written the data.
+    /// The first failure, or a "closed" error. Once it is set, all operations return it. Nothing is
+    /// retried, because after a failed fsync, a second fsync can succeed without writing the data.
     pub(super) failure: Option<StorageError>,
 }
 
-/// The pending batch at the end of the log.
+/// The end of the log: the pending batch, which collects new records in memory, and the batch that
+/// is being written.
 pub(super) struct Tail {
     pub(super) segment: Arc<Segment>,
     /// Offset of the pending batch.
@@ -36,7 +37,7 @@ pub(super) struct Tail {
     records: u32,
     /// Checksum of the last record before the pending batch.
     initial_chain: u32,
-    /// Checksum of the last record.
+    /// Checksum of the last record. The checksums form a chain: each depends on the previous one.
     chain: u32,
     /// Offset and bytes of the batch that is being written to the file.
     in_flight: Option<(u64, Arc<Vec<u8>>)>,
@@ -81,7 +82,8 @@ impl State {
 }
 
 impl Tail {
-    /// Creates an empty tail at `offset` of `segment` that continues the checksum `chain`.
+    /// Creates an empty tail at `offset` of `segment`. The first record's checksum is chained to
+    /// `chain`.
     pub(super) fn new(segment: Arc<Segment>, offset: u64, chain: u32) -> Self {
         let bytes = Vec::new();
         Self { segment, offset, bytes, records: 0, initial_chain: chain, chain, in_flight: None }
@@ -102,13 +104,16 @@ impl Tail {
     pub(super) fn start_batch(&mut self) {
         if self.bytes.is_empty() {
             self.bytes.resize(BATCH_HEADER_BYTES, 0);
-            // Set the header's last field now: readers need it to verify the first record.
+            // The rest of the header is filled in by `seal`, but its last field, the preceding
+            // checksum, is set now: readers need it to verify the batch's first record.
             self.bytes[BATCH_HEADER_BYTES - 4..].copy_from_slice(&self.chain.to_le_bytes());
             (self.initial_chain, self.records) = (self.chain, 0);
         }
     }
 
-    /// Appends a control record to the pending batch.
+    /// Appends a control record, which is a record other than a log entry, to the pending batch.
+    /// The pairs are the record's kind and group number, its index and term, and its extra bytes
+    /// and payload.
     pub(super) fn push_control(
         &mut self,
         header: (Kind, u32),
@@ -120,7 +125,8 @@ impl Tail {
         self.records += 1;
     }
 
-    /// Moves to `segment`, and returns the last checksum of the previous one.
+    /// Moves the tail to `offset` of `segment`. Returns the checksum of the last record in the
+    /// previous segment.
     pub(super) fn switch_segment(&mut self, segment: Arc<Segment>, offset: u64) -> u32 {
         assert!(self.bytes.is_empty(), "pending batch must be written before switching segments");
         self.offset = offset;
@@ -129,8 +135,8 @@ impl Tail {
         std::mem::replace(&mut self.chain, seed)
     }
 
-    /// Finalizes the pending batch and returns its offset and bytes for writing. It remains
-    /// readable while the write is in flight.
+    /// Finalizes the pending batch and returns its offset and bytes for writing. The batch remains
+    /// readable from memory while the write is in flight.
     pub(super) fn seal(&mut self, durable: Position) -> Option<(u64, Arc<Vec<u8>>)> {
         if self.bytes.is_empty() {
             return None;

@@ -198,7 +198,7 @@ mod tests {
     #[test]
     fn pending_truncation_makes_entries_non_durable() {
         let mut world = world();
-        world.facts.nodes[0].record.lock().log_truncates(LogIndex(1));
+        world.facts.nodes[0].record.lock().log_truncated(LogIndex(1));
         world.responds(0, &append(1, 3, (0, 0), &[1]), &append_response(3)).unwrap();
         assert_violates(
             &world.responds(0, &append(1, 3, (1, 1), &[3]), &append_response(3)),

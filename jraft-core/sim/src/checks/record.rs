@@ -1,5 +1,5 @@
 //! Tracks what a node wrote to its disk and which part is durable, meaning that it survives power
-//! loss.
+//! loss. Labels such as I-15 refer to the invariants in `tests/sim/INVARIANTS.md`.
 
 use std::collections::VecDeque;
 use std::ffi::OsStr;
@@ -18,7 +18,7 @@ use crate::sim::storage::snapshots::snapshot_dir;
 pub struct Fingerprint {
     /// The entry's index and term.
     pub id: LogId,
-    /// A hash of its kind, its members and its payload.
+    /// A hash of the entry's kind, configuration and payload.
     pub hash: u64,
 }
 
@@ -46,7 +46,8 @@ impl Fingerprint {
 
 /// The durability information that a [`Record`] needs from a disk.
 pub trait Durability: Send {
-    /// Returns whether all changes to a file or directory up to disk operation `op` are durable.
+    /// Returns whether all changes to the file or directory `target`, up to and including disk
+    /// operation number `op`, are durable.
     fn is_durable(&self, target: &Path, op: u64) -> bool;
 }
 
@@ -81,10 +82,12 @@ pub enum Durable<'a> {
 
 type Listener = Box<dyn FnMut(Durable<'_>) + Send>;
 
-/// A change, and the number of the disk operation that completed it, or `None` if it is incomplete.
+/// A change that is not known to be durable yet, and the number of the disk operation that
+/// completed it. The number is `None` while the change is incomplete.
 type Pending<T> = (T, Option<u64>);
 
-/// The contents of a disk backup. It may include changes that were in flight.
+/// The contents of a disk backup. Changes that were not durable when the backup was taken may or
+/// may not be part of it.
 #[derive(Default)]
 pub struct DiskCopy {
     log: DiskLog,
@@ -111,8 +114,8 @@ fn as_incomplete<T: Clone>(pending: &VecDeque<Pending<T>>) -> VecDeque<Pending<T
 /// The record of the writes to one node's disk. It outlives the node's processes.
 pub struct Record {
     disk: Box<dyn Durability>,
-    /// Whether the run has no power loss, so that the log is durable once flushed to the operating
-    /// system.
+    /// Whether crashes in this run only kill processes. Without power loss, the log is durable as
+    /// soon as it is flushed to the operating system.
     kills_only: bool,
     durable: DiskLog,
     pending: VecDeque<Pending<Change>>,
@@ -120,12 +123,12 @@ pub struct Record {
     meta_pending: VecDeque<Pending<RaftMeta>>,
     /// The term that the node recovered at its last start.
     recovered_term: Term,
-    /// Every term and vote that was ever durable. A response may be sent after a newer term is
-    /// durable.
+    /// Every term and vote that was ever durable. Older ones are kept because a node may send a
+    /// vote response after it has already persisted a newer term.
     meta_history: Vec<RaftMeta>,
     /// The last entry of the newest snapshot.
     snapshot: LogId,
-    /// Sealed or published snapshots that are not durable yet.
+    /// The last entry of each snapshot that is completely written (sealed) but not durable yet.
     snapshots_pending: VecDeque<Pending<LogId>>,
     /// Whether the newest snapshot may be corrupt, so that recovery may find an older one or none.
     corrupt: bool,
@@ -133,7 +136,7 @@ pub struct Record {
     is_torn: bool,
     /// Whether a write or fsync of the current process failed.
     failed: bool,
-    /// Whether the node has received that error.
+    /// Whether a write or fsync error has been returned to the current process.
     failure_reported: bool,
     violation: Option<String>,
     /// Notified of each change when it becomes durable.
@@ -168,8 +171,8 @@ impl Record {
         self.listener = Some(Box::new(listener));
     }
 
-    /// Advances the durable state eagerly if there is a listener. Otherwise it advances when
-    /// queried.
+    /// If there is a listener, advances the durable state now, which notifies the listener. Without
+    /// one, the durable state advances only when it is queried.
     fn notify(&mut self) {
         if self.listener.is_some() {
             self.advance_durable();
@@ -246,23 +249,23 @@ impl Record {
     }
 
     /// Records an append.
-    pub fn log_appends(&mut self, entries: &[LogEntry]) {
+    pub fn log_appended(&mut self, entries: &[LogEntry]) {
         let fingerprints = entries.iter().map(Fingerprint::from_entry).collect();
         self.pending.push_back((Change::Append(fingerprints), None));
     }
 
     /// Records the truncation of all entries after `last_kept`.
-    pub fn log_truncates(&mut self, last_kept: LogIndex) {
+    pub fn log_truncated(&mut self, last_kept: LogIndex) {
         self.pending.push_back((Change::TruncateAfter(last_kept), None));
     }
 
     /// Records the compaction of all entries before `first_kept`.
-    pub fn log_compacts(&mut self, first_kept: LogIndex) {
+    pub fn log_compacted(&mut self, first_kept: LogIndex) {
         self.pending.push_back((Change::CompactBefore(first_kept), None));
     }
 
     /// Records a log reset. The next entry has index `next`.
-    pub fn log_resets(&mut self, next: LogIndex) {
+    pub fn log_reset(&mut self, next: LogIndex) {
         self.pending.push_back((Change::Reset(next), None));
     }
 
@@ -277,7 +280,7 @@ impl Record {
         }
     }
 
-    /// Records that the last log change failed. It never becomes durable.
+    /// Records that the last log change failed. That change never becomes durable.
     pub fn log_failed(&mut self) {
         self.failed = true;
     }
@@ -301,7 +304,8 @@ impl Record {
         self.notify();
     }
 
-    /// Records the recovered log and checks it (I-15, I-16).
+    /// Records the recovered log, and checks that a crash could have produced it from the recorded
+    /// writes (I-15, I-16).
     pub fn log_opened(&mut self, recovered: &DiskLog, op: u64) {
         self.advance_durable();
         self.is_torn = self.written_log() != *recovered;
@@ -327,8 +331,8 @@ impl Record {
         log
     }
 
-    /// Returns whether `recovered` results from a prefix of the pending changes, the last of which
-    /// may be partial.
+    /// Returns whether `recovered` equals the durable log with a prefix of the pending changes
+    /// applied. If the last applied change is an append, it may be partial.
     fn is_valid_after_crash(&self, recovered: &DiskLog) -> bool {
         let mut log = self.durable.clone();
         for (change, _) in &self.pending {
@@ -367,7 +371,8 @@ impl Record {
         self.notify();
     }
 
-    /// Records the recovered term and vote and checks them (I-15).
+    /// Records the recovered term and vote, and checks that they were either durable or being saved
+    /// (I-15).
     pub fn meta_loaded(&mut self, recovered: Option<&RaftMeta>, op: u64) {
         self.advance_durable();
         self.recovered_term = recovered.map(|meta| meta.term).unwrap_or_default();
@@ -418,8 +423,8 @@ impl Record {
         }
     }
 
-    /// Returns the term at `index` in the durable log or at the end of the durable snapshot. Index
-    /// 0 has `Term::ZERO`.
+    /// Returns the term of the entry at `index`, if that entry is in the durable log or is the last
+    /// entry of the durable snapshot. Returns `Term::ZERO` for index 0.
     pub fn durable_term(&mut self, index: LogIndex) -> Option<Term> {
         if index == LogIndex::ZERO {
             return Some(Term::ZERO);
@@ -455,11 +460,11 @@ impl Record {
         self.corrupt = true;
     }
 
-    /// Records the last entry of the recovered snapshot and checks it (I-15).
+    /// Records the last entry of the recovered snapshot, and checks that the snapshot was either
+    /// durable or pending (I-15). An older snapshot is accepted only if the disk was corrupted.
     pub fn snapshot_opened(&mut self, recovered: LogId, op: u64) {
         self.advance_durable();
-        let is_pending =
-            self.snapshots_pending.iter().any(|(is_pending, _)| *is_pending == recovered);
+        let is_pending = self.snapshots_pending.iter().any(|(last, _)| *last == recovered);
         let is_older = recovered.index < self.snapshot.index && std::mem::take(&mut self.corrupt);
         if recovered != self.snapshot && !is_pending && !is_older {
             let violation = format!(
@@ -511,8 +516,8 @@ impl Record {
         self.meta.as_ref().map(|meta| meta.term).unwrap_or_default()
     }
 
-    /// Returns whether this vote was ever durable, even if a newer term replaced it or the disk was
-    /// lost. An election that depended on the vote remains valid.
+    /// Returns whether this vote was ever durable, even if a newer term has replaced it or the disk
+    /// was lost since. Neither event invalidates an election that counted the vote.
     pub fn was_durable(&mut self, term: Term, vote: &PeerId) -> bool {
         self.advance_durable();
         self.meta_history

@@ -225,7 +225,7 @@ impl<C: Check> World<C> {
     pub(super) fn persist_entries(&self, node: usize, terms: &[u64]) {
         let mut record = self.facts.nodes[node].record.lock();
         let from = record.durable_log().last().0;
-        record.log_appends(&entries(from, terms));
+        record.log_appended(&entries(from, terms));
         record.log_synced(1, &Ok(()));
     }
 

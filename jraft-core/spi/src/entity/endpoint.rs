@@ -36,9 +36,10 @@ impl Endpoint {
         self.port
     }
 
-    /// Returns `self` if a process can listen on its port.
+    /// Returns `self` if its port is in the valid range.
     ///
-    /// Use this for operator input only: SOFAJRaft nodes may send any port.
+    /// Use this only for addresses that an operator enters. Addresses in messages must not be
+    /// validated, because SOFAJRaft accepts any 32-bit integer as a port.
     ///
     /// # Errors
     ///
@@ -81,8 +82,8 @@ pub(super) const ANY_HOST: &str = "0.0.0.0";
 
 const TOO_LONG: &str = "longer than 1024 bytes";
 
-/// The maximum number of parts to split off after the host: port, idx, priority, and one more to
-/// detect excess parts.
+/// The maximum number of parts to split off after the host. A peer ID has up to three
+/// (`host:port:idx:priority`), and a fourth shows that there are too many.
 const MAX_PARTS: usize = 4;
 
 /// An endpoint or peer ID string, split at the colons.
@@ -110,8 +111,8 @@ impl<'a> Parts<'a> {
                 let (host, rest) = text.split_at(end + 1);
                 match rest.strip_prefix(':') {
                     Some(rest) => (host, rest),
-                    // SOFAJRaft accepts a missing colon after the bracket. Formatting adds it, and
-                    // the result must still fit the length limit.
+                    // SOFAJRaft accepts a missing colon after the bracket. `Display` inserts the
+                    // colon, so the input must leave one byte of the length limit for it.
                     None if text.len() == Endpoint::MAX_TEXT_LEN => return invalid(TOO_LONG),
                     None => (host, rest),
                 }
@@ -137,7 +138,8 @@ impl<'a> Parts<'a> {
     }
 }
 
-/// Creates an error with a hint if one applies, and with `reason` otherwise.
+/// Creates a parse error. If `text` has a common mistake, such as a URL scheme, a hint with the
+/// corrected address replaces `reason`.
 fn parse_error(kind: &'static str, text: &str, reason: &'static str) -> ParseError {
     match address_hint(text) {
         Some(hint) => ParseError::new(kind, text, hint),
@@ -145,8 +147,8 @@ fn parse_error(kind: &'static str, text: &str, reason: &'static str) -> ParseErr
     }
 }
 
-/// Returns whether `text` is an IPv6 address with an optional numeric scope. Interface names are
-/// rejected, because they are only meaningful on one machine.
+/// Returns whether `text` is an IPv6 address with an optional numeric scope, as in `fe80::1%2`. An
+/// interface name as the scope (`%eth0`) is rejected, because it is only meaningful on one machine.
 fn is_ipv6(text: &str) -> bool {
     let (address, scope) = text.split_once('%').unwrap_or((text, "0"));
     address.parse::<Ipv6Addr>().is_ok()

@@ -1,5 +1,6 @@
-//! Collects and caches the data for the status page. Remote members are queried on demand. Groups
-//! added with `StatusPort::watch` are also sampled periodically for the load history.
+//! Collects and caches the data for the status page. Remote members are normally queried only when
+//! the page is requested. Groups added with `StatusPort::watch` are also queried periodically, to
+//! build their load history.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -19,7 +20,7 @@ use crate::sync::Mutex;
 pub(super) struct Groups {
     pub(super) runtime: Runtime,
     cli: CliService,
-    /// Groups to show even without a local node, each with some of its members.
+    /// Groups to show even without a local node, each with some of its members to query.
     watched: Mutex<BTreeMap<GroupId, Configuration>>,
     /// The latest overview of each group, and when it was collected.
     overviews: tokio::sync::Mutex<BTreeMap<GroupId, (MonoTime, Overview)>>,
@@ -35,13 +36,14 @@ pub(super) struct History {
     pub(super) samples: VecDeque<LeaderLoad>,
 }
 
-/// Five minutes of samples.
+/// Maximum number of load samples kept per group: five minutes, at one sample every five seconds.
 const MAX_SAMPLES: usize = 60;
-/// How long an overview is cached, which bounds the RPCs that page requests cause.
+/// How long an overview is cached. This limits the rate of RPCs, however often the page is
+/// requested.
 const OVERVIEW_TTL: Duration = Duration::from_millis(900);
 /// How long diagnoses are cached before a request triggers a refresh.
 const DIAGNOSES_TTL: Duration = Duration::from_secs(3);
-/// Maximum number of leader changes shown.
+/// Maximum number of diagnoses shown. A diagnosis explains a leader change or a missing leader.
 const MAX_DIAGNOSES: usize = 10;
 /// Timeout for a status request to a remote member.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(800);
@@ -87,8 +89,8 @@ impl Groups {
         overview
     }
 
-    /// Returns the status of each member. Local nodes are read directly, because their transport
-    /// may be in-memory.
+    /// Returns the status of each member. Local nodes are read directly instead of by RPC, because
+    /// a node with an in-memory transport cannot be reached over the network.
     async fn member_statuses(&self, group: &GroupId) -> Vec<MemberStatus> {
         let nodes = self.runtime.node_manager().nodes_of(group);
         let watched = self.watched.lock().get(group).cloned();
@@ -149,7 +151,8 @@ impl Groups {
         nodes.iter().flat_map(Node::recorder).collect()
     }
 
-    /// Appends a load sample for each group, from a local node or, if there is none, the leader.
+    /// Appends a load sample to each group's history. The sample comes from a local node,
+    /// preferably the leader. If the group has no local node, it comes from the remote leader.
     pub(super) async fn sample_load(&self) {
         let names = self.names();
         self.history.lock().retain(|group, _| names.contains(group));

@@ -7,14 +7,15 @@ use jraft_spi::Term;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct WriteId(pub(crate) u64);
 
-/// The generation of a replicator. It changes with every term and reset, which identifies stale
-/// responses.
+/// The generation of a replicator, which is the leader's replication state for one peer. It changes
+/// with every new term and whenever the replicator is reset, so a response to a request of an
+/// earlier generation can be recognized as stale.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Version {
     pub(crate) term: Term,
     pub(crate) number: u64,
 }
 
-/// Identifies a snapshot job. A node runs one at a time, and ignores events of earlier ones.
+/// Identifies a snapshot job. A node runs one job at a time, and ignores events from earlier jobs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct JobId(pub(crate) u64);

@@ -1,5 +1,5 @@
 //! Checks the safety invariants of the group after every step and whenever a message is sent.
-//! `tests/sim/INVARIANTS.md` defines their numbers.
+//! Labels such as I-1 refer to the invariants in `tests/sim/INVARIANTS.md`.
 
 use std::collections::BTreeMap;
 
@@ -14,23 +14,26 @@ use super::support::Member;
 use crate::node_status::Role;
 use crate::raft::state::node_state::NodeState;
 
-/// Event counts, which show that a random search has exercised the checks.
+/// Event counts. Randomized tests use them to verify that the checks were exercised.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Stats {
     pub(super) elections: u64,
     pub(super) commits: u64,
     pub(super) truncations: u64,
+    /// Votes that were granted, excluding pre-votes.
     pub(super) grants: u64,
+    /// Successful AppendEntries responses.
     pub(super) acceptances: u64,
     pub(super) log_reads: u64,
-    /// Reads that returned a read index.
+    /// ReadIndex requests that succeeded.
     pub(super) read_indexes: u64,
     pub(super) restarts: u64,
+    /// Simulated losses of a node's disk.
     pub(super) wipes: u64,
     pub(super) unknown_outcomes: u64,
     /// Joint configurations that were committed.
     pub(super) joint_commits: u64,
-    /// Steps of leaders that had a lease.
+    /// Steps after which the node was a leader with a valid lease.
     pub(super) leased_steps: u64,
 }
 
@@ -76,11 +79,11 @@ pub(super) struct InvariantChecker {
     /// The committed entries in index order, each with the term in which it was committed.
     pub(super) committed: Vec<(LogId, Term)>,
     votes: BTreeMap<(usize, Term), PeerId>,
-    /// The previous term and the payload of every entry seen so far.
+    /// For every entry seen so far, the term of the preceding entry and the entry's own payload.
     entries: BTreeMap<LogId, (Term, Bytes)>,
     pub(super) stats: Stats,
-    /// Set after a forced configuration. The invariants do not hold across the two resulting
-    /// groups.
+    /// Set once a configuration has been forced without a quorum. That can split the members into
+    /// two independent groups, between which the invariants do not hold.
     pub(super) has_several_groups: bool,
 }
 
@@ -154,7 +157,7 @@ impl InvariantChecker {
         }
     }
 
-    /// Checks that only the latest leader holds a lease (I-25).
+    /// Checks that no node in an older term than leader `i` holds a lease (I-25).
     fn check_leases(&mut self, i: usize, now: MonoTime, state: &NodeState, members: &[Member]) {
         for (j, member) in members.iter().enumerate() {
             let Some(other) = &member.state else { continue };
@@ -171,7 +174,8 @@ impl InvariantChecker {
     }
 
     fn check_commit(&mut self, before: StateBeforeStep, state: &NodeState, members: &[Member]) {
-        // A removed leader steps down in the step that commits its removal.
+        // Also consider the role before the step, because a leader that is removed from the group
+        // steps down in the same step that commits its removal.
         let is_leader = before.role.is_leader_like() || state.role().is_leader_like();
         for index in before.committed.next().0..=state.committed().0 {
             let index = LogIndex(index);
@@ -204,7 +208,7 @@ impl InvariantChecker {
         assert_eq!(
             state.log.term_at(index),
             Some(state.term()),
-            "I-10: an entry of an older term was committed by counting"
+            "I-10: an entry of an older term was committed by counting replicas"
         );
         let conf = state.log.conf_at(index);
         for voters in [&conf.conf, &conf.old_conf].into_iter().filter(|voters| !voters.is_empty()) {
@@ -219,8 +223,8 @@ impl InvariantChecker {
         }
     }
 
-    /// Checks that entries with the same index and term have the same payload and previous term
-    /// (I-3).
+    /// Checks that entries with the same index and term also have the same payload, and follow
+    /// entries of the same term (I-3).
     pub(super) fn check_log_matching(&mut self, prev_term: Term, entries: &[LogEntry]) {
         if self.has_several_groups {
             return;
@@ -275,8 +279,8 @@ impl InvariantChecker {
         }
     }
 
-    /// Checks that the target of TimeoutNow has the whole log, and that all of it is committed
-    /// (I-37).
+    /// Checks that the target of TimeoutNow has persisted the leader's whole log, and that the
+    /// whole log is committed (I-37).
     fn check_timeout_now(leader: &Member, target: &PeerId, members: &[Member]) {
         let Some(state) = leader.state.as_ref().filter(|state| state.role().is_leader_like())
         else {

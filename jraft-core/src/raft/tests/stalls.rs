@@ -57,7 +57,8 @@ fn leader_with_stalled_disk_transfers_leadership() {
     assert!(group.state(0).can_campaign(group.now));
 }
 
-/// The commit needs node 2, which lacks entries that the leader must read from disk.
+/// With the leader's disk paused, a commit needs both followers. Node 2 lacks old entries, which
+/// the leader no longer has in memory and cannot read from its disk.
 #[test]
 fn leader_with_stalled_log_reads_transfers_leadership() {
     let mut options = NodeOptions::default();
@@ -131,8 +132,8 @@ fn stalled_leader_with_full_log_steps_down() {
     assert_eq!(group.state(0).role(), Role::Follower);
 }
 
-/// Responds for the leader's only peer: accepts heartbeats and probes, and fails requests with
-/// entries with `rejection`. Returns the number of failed requests.
+/// Answers all pending requests on behalf of the leader's only peer. Heartbeats and probes succeed,
+/// and requests that carry entries fail with `rejection`. Returns the number of failed requests.
 fn reject_entries(group: &mut Group, rejection: &Status) -> usize {
     let mut rejections = 0;
     while let Some(position) = group.net.iter().position(Packet::is_request) {
@@ -167,7 +168,7 @@ fn busy_peer_is_retried_with_backoff_and_single_request() {
     group.propose(0, 50);
     let busy = Status::new(RaftError::EBUSY, "the log is full");
     let first = reject_entries(&mut group, &busy);
-    assert!(first > 1, "the first attempt must fill the window");
+    assert!(first > 1, "the first attempt must pipeline several requests");
     let mut requests = Vec::new();
     for _ in 0..5 {
         let mut sent = 0;
@@ -198,7 +199,8 @@ fn idle_followers_get_commit_index_before_next_heartbeat() {
     let last = group.state(0).last_log().index;
     assert_eq!(group.state(0).committed(), last);
     assert!(group.state(1).committed() < last && group.state(2).committed() < last);
-    // The timer may have been started for an earlier commit.
+    // Fire the timer twice: if it was started for an earlier commit, its first expiry broadcasts
+    // only that earlier commit index.
     for _ in 0..2 {
         group.fire(0, TimerKind::CommitBroadcast);
         group.settle();
@@ -230,8 +232,8 @@ fn commit_broadcast_skips_followers_receiving_entries() {
     }
 }
 
-/// Reports a stuck state machine call to node `i` once per second. Returns the seconds at which it
-/// is logged.
+/// Once per simulated second, reports to node `i` that a call to its state machine has been running
+/// for the next value of `seconds`. Returns the values at which the node logs a warning.
 fn report_stuck_call(group: &mut Group, i: usize, seconds: std::ops::Range<u64>) -> Vec<u64> {
     let mut logged_at = Vec::new();
     for second in seconds {
@@ -267,6 +269,7 @@ fn stuck_members_are_not_transfer_targets() {
     run_heartbeats(&mut group, 0, 100);
     report_stuck_call(&mut group, 0, 5..11);
     assert_eq!(group.state(0).role(), Role::Leader);
+    // An elapsed time of zero means that the stuck call has returned.
     for i in [1, 2] {
         assert!(!group.act(i, |state, step| state.on_long_call(Duration::ZERO, step)));
     }

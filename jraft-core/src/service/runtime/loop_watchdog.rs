@@ -1,5 +1,5 @@
-//! Detects a stalled event loop from a separate thread. Application code that blocks the loop stops
-//! every node on it, so no node can report the stall.
+//! Detects a stalled event loop. Application code that blocks the loop also blocks every node on
+//! it, so the stall can only be reported from a separate thread.
 
 use std::io;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
@@ -19,7 +19,7 @@ pub(super) fn start_loop_watchdog(
     start_thread("jraft-watch", async move {
         while stop_signal.recv_timeout(timeout) == Err(RecvTimeoutError::Timeout) {
             let (sender, pong) = channel();
-            // The watchdog may have stopped.
+            // Ignore a send error, which means that the watchdog has stopped.
             env.spawn_on_loop("watchdog ping", async move { sender.send(()).unwrap_or_default() });
             let mut next_wait = timeout;
             let mut stall_time = timeout;
@@ -48,7 +48,7 @@ mod tests {
     fn warns_about_stalled_loop_with_backoff() {
         let (sender, lines) = channel();
         let sender = Mutex::new(sender);
-        // The test may have ended.
+        // Ignore a send error, which means that the test has ended.
         let log = callback_logger(move |line| sender.lock().send(line).unwrap_or_default());
         let thread = LoopThread::start(0, &log).unwrap();
         let (_stop_sender, stop_signal) = channel();

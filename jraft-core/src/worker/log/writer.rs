@@ -19,19 +19,21 @@ use crate::sync::Mutex;
 use crate::worker::thread::Worker;
 use crate::worker::{Inbox, disk_status};
 
-/// Payload bytes after which an fsync is started early, to bound the latency of a large batch.
+/// Once this many payload bytes are unsynced, an fsync starts without waiting for the end of the
+/// batch. This bounds the latency of a large batch.
 const SYNC_BYTES: usize = 4 << 20;
 
-/// Makes a disk-full error from an fsync fatal. Only writes can be retried: after a failed fsync,
-/// the contents of the disk are unknown.
+/// Converts a disk-full error from an fsync into a fatal error. A write that fails on a full disk
+/// can be retried, but an fsync cannot: after it fails, the contents of the disk are unknown.
 fn into_fatal(error: StorageError) -> StorageError {
     if error.is_full() { StorageError::Other(error.to_string()) } else { error }
 }
 
 impl LogThread {
-    /// Starts the log worker for `engine`: on a thread, or on the event loop if it never blocks.
+    /// Starts the log worker for `engine`. The worker runs on its own thread, or on the event loop
+    /// if the engine never blocks.
     pub(crate) fn start(env: &Env, name: &str, engine: Box<dyn LogEngine>) -> Arc<Self> {
-        let place = if engine.may_block() {
+        let target = if engine.may_block() {
             SpawnTarget::Thread(format!("log {name}"))
         } else {
             SpawnTarget::Loop
@@ -40,10 +42,10 @@ impl LogThread {
         handle.thread.start(
             env,
             "log",
-            &place,
+            &target,
             LogWorker::new(Arc::clone(&handle), engine, Arc::clone(&env.clock)),
         );
-        if place != SpawnTarget::Loop {
+        if target != SpawnTarget::Loop {
             let check = Self::check_files_periodically(Arc::downgrade(&handle), env.clone());
             env.spawn_on_loop("file check", check);
         }
@@ -55,6 +57,7 @@ struct Group {
     storage: Box<dyn LogStorage>,
     meta: Box<dyn RaftMetaStorage>,
     inbox: Option<Arc<Inbox>>,
+    /// Whether this group's writes require an fsync, rather than only a flush to the OS.
     sync: bool,
     /// The last write for which no fsync or flush has been started.
     last_unsynced_write: Option<WriteId>,
@@ -64,17 +67,18 @@ struct LogWorker {
     handle: Arc<LogThread>,
     engine: Box<dyn LogEngine>,
     clock: Arc<dyn Clock>,
+    /// The open groups by slot, a number that this worker assigns when it opens a group.
     groups: BTreeMap<u64, Group>,
     next_slot: u64,
-    /// The write that failed on a full disk, and all later writes. Bounded by the nodes' in-memory
-    /// logs.
+    /// The write that failed on a full disk, and all later writes, each with its group's slot. The
+    /// queue is bounded, because each node limits the size of its unpersisted entries.
     deferred_writes: Vec<(u64, Write, WriteId)>,
     /// Payload bytes written since the last fsync.
     unsynced_bytes: usize,
     /// Resolves when the latest fsync completes.
     sync_in_flight: Option<oneshot::Receiver<()>>,
-    /// The first fatal error. Afterwards, the only call to the engine is `close`. Shared with the
-    /// completion callbacks of asynchronous fsyncs.
+    /// The first fatal error. Once it is set, the worker calls no engine method except `close`.
+    /// Shared with the completion callbacks of asynchronous fsyncs.
     fatal_error: Arc<Mutex<Option<StorageError>>>,
     /// Whether the nodes were notified of `fatal_error`.
     failure_reported: bool,
@@ -96,15 +100,15 @@ impl Worker for LogWorker {
             Command::Retry => self.retry().await,
             Command::CheckFiles(sender) => {
                 self.check_files();
-                // The event loop may have stopped.
+                // Ignore a send error, which means that the event loop has stopped.
                 let _ = sender.send(());
             }
             Command::CloseGroup { slot, closed } => {
                 self.sync();
                 self.groups.remove(&slot);
                 self.deferred_writes.retain(|(write_slot, ..)| *write_slot != slot);
-                // Other groups' writes may be queued behind this group's writes, and this group's
-                // node no longer triggers retries.
+                // Retry now. Other groups' writes may have been deferred behind this group's
+                // writes, and the closed node, which requested the retries, no longer does so.
                 self.retry().await;
                 sim_point!("group closed");
                 let _ = closed.send(());
@@ -158,10 +162,11 @@ impl LogWorker {
         }
     }
 
-    /// Removes a log prefix, ahead of any writes that wait for disk space.
+    /// Removes a log prefix immediately, even if earlier writes are still waiting for disk space.
     ///
-    /// Reordering is safe because compaction affects only committed entries, and it frees space. A
-    /// disk-full error is ignored, since the next compaction covers the same entries.
+    /// This reordering is safe because compaction affects only committed entries, and it is useful
+    /// because compaction frees space. A disk-full error is ignored, since the next compaction
+    /// covers the same entries.
     fn compact(&mut self, slot: u64, first_kept: LogIndex) {
         if self.check_failure() {
             return;
@@ -213,7 +218,8 @@ impl LogWorker {
             return;
         }
         if matches!(write, Write::Log(LogChange::Reset(_))) {
-            // The reset would discard this log's waiting writes anyway.
+            // Drop this group's deferred log writes, because the reset would discard their effect
+            // anyway. Its deferred metadata writes are kept.
             self.deferred_writes.retain(|(write_slot, write, _)| {
                 *write_slot != slot || matches!(write, Write::Meta(_))
             });
@@ -290,7 +296,8 @@ impl LogWorker {
     ) -> Result<(), StorageError> {
         self.sync();
         if let Some(sync_in_flight) = self.sync_in_flight.take() {
-            // An error means that the fsync was abandoned, which its callback has already reported.
+            // A receive error means that the engine dropped the fsync without completing it. The
+            // fsync's callback has already reported that as a failure.
             drop(sync_in_flight.await);
         }
         if self.check_failure() {
@@ -309,8 +316,8 @@ impl LogWorker {
             Err(error) if error.is_full() => return Err(error),
             Err(error) => {
                 self.notify(slot, Event::Failed(disk_status(&error)));
-                // Stop writing this group. Otherwise its log could have a higher term than its
-                // metadata.
+                // Accept no more writes for this group. Otherwise its log could get entries of a
+                // higher term than the term in its persisted metadata.
                 self.groups.remove(&slot);
             }
             Ok(()) => self.notify(slot, Event::Durable(write_id)),
@@ -324,8 +331,8 @@ impl LogWorker {
         }
     }
 
-    /// Starts one fsync for the writes of all groups, or flushes if none of them has `sync`
-    /// enabled.
+    /// Starts one fsync for the unsynced writes of all groups. If none of the groups with such
+    /// writes has `sync` enabled, only flushes the writes to the operating system.
     fn sync(&mut self) {
         self.unsynced_bytes = 0;
         let mut written = self.groups.values().filter(|group| group.last_unsynced_write.is_some());
@@ -354,7 +361,7 @@ impl LogWorker {
             if let Err(error) = result {
                 fatal_error.lock().get_or_insert(error);
             }
-            // The worker may have stopped.
+            // Ignore a send error, which means that the worker no longer waits for this fsync.
             let _ = sync_sender.send(());
         });
         if needs_fsync {

@@ -8,8 +8,8 @@ use super::*;
 use crate::sim_disk::{HookAction, HookPhase};
 use crate::testing::Op;
 
-/// Fails disk operation number `op_index` with a full disk. Returns whether that operation was
-/// reached.
+/// Saves a snapshot while disk operation number `op_index` fails with a disk-full error, and checks
+/// what can be recovered. Returns `false` if the save finished before reaching that operation.
 fn run_with_full_disk(op_index: usize, installed: bool) -> bool {
     let disk = disk_with(&[10], 1);
     let mut storage = storage_on(&disk);
@@ -55,8 +55,8 @@ fn failed_draft_frees_its_space() {
         disk.set_capacity(Some(initial_bytes + free_bytes));
         let error = save(&mut storage, 20, false).map(drop).unwrap_err();
         assert!(error.to_string().contains("injected"), "{error}");
-        // The files take 3002 bytes. Only writing the table, in `seal`, fails with
-        // `StorageError::Full`.
+        // The snapshot's data files take 3002 bytes. If they fit, the save fails afterwards, when
+        // `seal` writes the `SnapshotTable`. Only that failure is reported as `StorageError::Full`.
         assert_eq!(error.is_full(), free_bytes > 3002, "{error}");
         assert_eq!(used_bytes(&disk), initial_bytes);
         assert_eq!(open_and_verify(&mut storage_on(&disk.fork())), (10, false));

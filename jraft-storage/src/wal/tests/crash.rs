@@ -1,5 +1,5 @@
-//! Tests that a crash at any disk operation recovers a prefix of the log's history that includes
-//! the last sync.
+//! Tests recovery after a crash at any disk operation. The recovered log must be in a state that it
+//! had at or after the last completed sync.
 
 use proptest::prelude::*;
 
@@ -51,8 +51,9 @@ fn assert_injected(error: &StorageError) {
     assert!(text.contains("injected"), "unexpected error: {text}");
 }
 
-/// Crashes at disk operation `op_index`, optionally again during recovery, and then appends more
-/// entries. Returns `false` if the script finished first.
+/// Runs `script` and crashes at disk operation `op_index`. If `second_crash` is set, crashes again
+/// at that operation of the recovery. Then checks that the log recovers and accepts more entries.
+/// Returns `false` if the script finished before reaching `op_index`.
 fn crash_at(
     script: &[Call],
     op_index: usize,
@@ -144,7 +145,8 @@ pub(super) fn recovers_from_crash_during_recovery() {
     }
 }
 
-/// Varies the worker's speed, so that it sometimes keeps up with the writer and sometimes lags.
+/// The file worker preallocates segment files in the background. The test varies how many steps the
+/// worker runs after each call, so that it sometimes keeps up with the writer and sometimes lags.
 #[test]
 pub(super) fn recovers_from_crash_with_file_worker() {
     for steps in [2, 1, 9].into_iter().take(sample_size(3)) {

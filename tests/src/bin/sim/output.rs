@@ -1,4 +1,5 @@
-//! Writes to standard output, tolerating a closed pipe.
+//! Writes to standard output. Unlike `print!`, exits quietly instead of panicking if the pipe is
+//! closed.
 
 use std::fmt::Arguments;
 use std::io::{self, ErrorKind, Write};

@@ -26,13 +26,13 @@ fn disk_log(fingerprints: &[Fingerprint]) -> DiskLog {
 fn flushed_entries_are_durable_without_power_loss() {
     let (mut record, disk) = record();
     disk.set_durable_floor(0);
-    record.log_appends(&entries(0, &[1, 1]));
+    record.log_appended(&entries(0, &[1, 1]));
     record.log_flushed(5, &Ok(()));
     assert!(terms(&mut record).is_empty(), "a flush must not be durable while power can fail");
     record.assume_no_power_loss();
     record.log_flushed(5, &Ok(()));
     assert_eq!(terms(&mut record), [1, 1]);
-    record.log_appends(&entries(2, &[1]));
+    record.log_appended(&entries(2, &[1]));
     assert_eq!(terms(&mut record), [1, 1]);
 }
 
@@ -40,7 +40,7 @@ fn flushed_entries_are_durable_without_power_loss() {
 fn entry_is_durable_after_fsync() {
     let (mut record, disk) = record();
     disk.set_durable_floor(5);
-    record.log_appends(&entries(0, &[1, 1]));
+    record.log_appended(&entries(0, &[1, 1]));
     record.log_synced(5, &Ok(()));
     assert!(terms(&mut record).is_empty());
     disk.set_durable_floor(6);
@@ -52,10 +52,10 @@ fn entry_is_durable_after_fsync() {
 #[test]
 fn entries_under_pending_truncation_are_not_durable() {
     let (mut record, disk) = record();
-    record.log_appends(&entries(0, &[1, 1, 1]));
+    record.log_appended(&entries(0, &[1, 1, 1]));
     record.log_synced(1, &Ok(()));
-    record.log_truncates(LogIndex(1));
-    record.log_appends(&entries(1, &[2]));
+    record.log_truncated(LogIndex(1));
+    record.log_appended(&entries(1, &[2]));
     assert_eq!(terms(&mut record), [1]);
     disk.set_durable_floor(0);
     record.log_opened(&disk_log(&[fingerprint(1, 1, "x"), fingerprint(2, 2, "x")]), 7);
@@ -68,10 +68,10 @@ fn entries_under_pending_truncation_are_not_durable() {
 #[test]
 fn allows_torn_tail_but_not_lost_entries() {
     let (mut record, disk) = record();
-    record.log_appends(&entries(0, &[1]));
+    record.log_appended(&entries(0, &[1]));
     record.log_synced(1, &Ok(()));
     disk.set_durable_floor(2);
-    record.log_appends(&entries(1, &[1, 1]));
+    record.log_appended(&entries(1, &[1, 1]));
     record.log_opened(&disk_log(&[fingerprint(1, 1, "x"), fingerprint(2, 1, "x")]), 2);
     assert!(record.is_torn() && record.take_violation().is_none());
     record.log_opened(&disk_log(&[]), 3);
@@ -81,10 +81,10 @@ fn allows_torn_tail_but_not_lost_entries() {
 #[test]
 fn crash_may_undo_unsynced_compaction_or_reset() {
     for (change, first) in
-        [(Record::log_compacts as fn(&mut Record, LogIndex), 2), (Record::log_resets, 9)]
+        [(Record::log_compacted as fn(&mut Record, LogIndex), 2), (Record::log_reset, 9)]
     {
         let (mut record, disk) = record();
-        record.log_appends(&entries(0, &[1, 1]));
+        record.log_appended(&entries(0, &[1, 1]));
         record.log_synced(1, &Ok(()));
         disk.set_durable_floor(2);
         change(&mut record, LogIndex(first));

@@ -8,8 +8,13 @@ fn executor() -> Arc<Executor> {
 
 #[test]
 #[cfg(target_os = "linux")]
-#[expect(clippy::disallowed_methods, reason = "the test checks that these are detected")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the test checks that the executor detects these calls"
+)]
 fn system_call_in_task_is_violation() {
+    // Each case has a word that the violation must contain. The last case makes no system call, and
+    // "nothing" stands for the absence of a violation.
     let cases: [(&str, fn()); 3] = [
         ("clock", || _ = std::time::Instant::now()),
         ("environment", || drop(std::env::var("HOME"))),

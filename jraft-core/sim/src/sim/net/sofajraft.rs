@@ -38,8 +38,9 @@ fn strip_entry(mut entry: LogEntry) -> LogEntry {
     entry
 }
 
-/// Removes the extension fields from an inbound request, and sets `needs_all_votes`, as SOFAJRaft
-/// votes for any candidate that would bootstrap a group.
+/// Removes the extension fields from a request that the emulated member receives, but sets
+/// `needs_all_votes`. Without that flag, this library rejects a candidate with an empty log,
+/// whereas SOFAJRaft has no such rule.
 pub fn strip_inbound_request(request: RaftRequest) -> RaftRequest {
     let mut request = strip_request(request);
     if let RaftRequest::RequestVote(vote) = &mut request {

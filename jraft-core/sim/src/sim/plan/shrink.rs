@@ -1,8 +1,8 @@
 //! Minimizes a failing plan.
 //!
 //! Random decisions are independent of each other (see `rng.rs`), so removing part of a plan leaves
-//! the rest of the run similar. A candidate plan is kept if it violates the same invariant, at any
-//! time and with any details.
+//! the rest of the run similar. A simplified plan is kept if it violates the same invariant as the
+//! original, even if the time and the message of the violation differ.
 
 use super::{Action, CrashMode, Event, Plan};
 use crate::sim::executor::scheduler::Policy;
@@ -24,8 +24,8 @@ impl Violation {
     }
 }
 
-/// Extracts the invariant name from a message: the text before the first colon, with hyphens for
-/// spaces.
+/// Extracts the invariant name from a message: the text before the first colon, with spaces
+/// replaced by hyphens.
 pub fn invariant_name(text: &str) -> String {
     let invariant = text.split(':').next().unwrap_or(text);
     invariant.split_whitespace().collect::<Vec<_>>().join("-")
@@ -34,9 +34,10 @@ pub fn invariant_name(text: &str) -> String {
 /// The result of [`shrink`].
 #[derive(Clone, Debug)]
 pub struct ShrinkResult {
-    /// The minimized plan, with comments and `expect` filled in.
+    /// The minimized plan. Its `comments` describe the violation, and its `expect` field names the
+    /// violated invariant.
     pub plan: Plan,
-    /// Its violation.
+    /// The violation that the minimized plan causes.
     pub violation: Violation,
     /// The number of runs used.
     pub runs: usize,
@@ -83,7 +84,7 @@ struct Shrinker<'a> {
     report: &'a mut dyn FnMut(&str),
 }
 
-/// A named simplification of the settings.
+/// A description, and a function that simplifies one of a plan's settings.
 type Simplification = (&'static str, fn(&mut Plan));
 
 const SIMPLIFICATIONS: [Simplification; 26] = [
@@ -132,7 +133,8 @@ impl Shrinker<'_> {
         self.simplify_events();
     }
 
-    /// Runs a candidate, and keeps it if it violates the same invariant.
+    /// Runs `plan`, and makes it the best plan if it violates the same invariant as the original.
+    /// Returns whether it did. `step` describes the simplification in the progress report.
     fn try_plan(&mut self, step: &str, plan: Plan) -> bool {
         if plan == self.best || self.rejected_plans.contains(&plan) || self.runs >= self.budget {
             return false;
@@ -165,6 +167,7 @@ impl Shrinker<'_> {
     fn remove_after_violation(&mut self) {
         let at = self.violation.at;
         self.try_change("nothing after the violation", |plan| {
+            // Event times are in microseconds, and the violation's time is in nanoseconds.
             plan.events.retain(|event| event.at * 1000 <= at);
             plan.fault_ms = plan.fault_ms.min((at / 1_000_000).saturating_add(1));
         });
@@ -298,7 +301,8 @@ mod tests {
         Event { at: time, action }
     }
 
-    /// Simulates a run that fails if node 1 crashes and node 0 then loses power.
+    /// Stands in for the simulator. The run fails if it has at least two clients, node 1 crashes,
+    /// and node 0 loses power afterwards.
     fn fake_run(plan: &Plan) -> Option<Violation> {
         let find =
             |predicate: fn(&Action) -> bool| plan.events.iter().find(|e| predicate(&e.action));

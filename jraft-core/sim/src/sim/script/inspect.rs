@@ -1,4 +1,4 @@
-//! Script commands that name nodes and print their state.
+//! Script commands that assign names to nodes, and commands that print the state of nodes.
 
 use jraft_core::status::NodeStatus;
 use jraft_core::storage::LogIndex;
@@ -12,7 +12,7 @@ const NO_OUTPUT: CommandResult = Ok(String::new());
 const COLUMNS: [&str; 7] = ["role", "term", "leader", "last", "committed", "applied", "members"];
 
 impl Scenario {
-    /// `name L as old`: gives a node another name.
+    /// `name L as old`: assigns the additional name `old` to the node `L`.
     pub(super) fn bind_name(&mut self, words: &mut Words<'_>) -> CommandResult {
         let node = self.one_node(words)?;
         words.expect("as")?;
@@ -20,7 +20,8 @@ impl Scenario {
         NO_OUTPUT
     }
 
-    /// `pick 2 up as X Y`: names random nodes, optionally only those that are `up` or `down`.
+    /// `pick 2 up as X Y`: chooses two random nodes, and names them `X` and `Y`. The optional `up`
+    /// or `down` restricts the choice to running or stopped nodes.
     pub(super) fn pick(&mut self, words: &mut Words<'_>) -> CommandResult {
         let count: usize = words.value()?;
         let state = words.word_if(|word| word == "up" || word == "down");
@@ -41,7 +42,8 @@ impl Scenario {
         NO_OUTPUT
     }
 
-    /// `status`, `status a b`, `status a role term`: prints one line per node.
+    /// `status`, `status a b`, `status a role term`: prints one line per node. The optional
+    /// arguments select the nodes and then the columns.
     pub(super) fn status(&mut self, words: &mut Words<'_>) -> CommandResult {
         let is_column = |word: &str| COLUMNS.contains(&word);
         let nodes = self.nodes_with_names(words)?;
@@ -81,7 +83,7 @@ impl Scenario {
         }
     }
 
-    /// `log a b`: prints the term of each entry.
+    /// `log a b`: prints the term of each entry in the logs of the nodes `a` and `b`.
     pub(super) fn log(&mut self, words: &mut Words<'_>) -> CommandResult {
         let nodes = self.nodes_with_names(words)?;
         let line = |(node, name): &(usize, String)| {
@@ -95,7 +97,8 @@ impl Scenario {
         Ok(nodes.iter().map(line).collect::<Vec<_>>().join("\n"))
     }
 
-    /// `durable a b`: prints the persisted term, vote and entry terms.
+    /// `durable a b`: prints what the nodes `a` and `b` have persisted: the current term, the vote,
+    /// and the term of each log entry.
     pub(super) fn durable(&mut self, words: &mut Words<'_>) -> CommandResult {
         let nodes = self.nodes_with_names(words)?;
         let line = |(node, name): &(usize, String)| {
@@ -129,7 +132,8 @@ impl Scenario {
         Ok(node_terms.iter().map(line).collect::<Vec<_>>().join("\n"))
     }
 
-    /// `mark`: sets the baseline for `term-change`, `requests` and `bytes`.
+    /// `mark`: records the highest term and the network counters, as the baseline for the commands
+    /// `term-change`, `requests` and `bytes`.
     pub(super) fn set_mark(&mut self) -> CommandResult {
         let term = (0..self.node_count()).filter_map(|node| self.node_term(node)).max();
         let stats = self.world.net.links.lock().stats;
@@ -145,7 +149,7 @@ impl Scenario {
     }
 
     /// `requests at-most 30`, `requests prevote,vote at-most 4`: compares the number of requests
-    /// since `mark` with a limit.
+    /// sent since `mark` with a limit. If request kinds are listed, only those are counted.
     pub(super) fn requests(&mut self, words: &mut Words<'_>) -> CommandResult {
         let (current, baseline) = (self.world.net.links.lock().stats, self.baseline.stats);
         let selected_kinds =
@@ -166,15 +170,16 @@ impl Scenario {
     }
 }
 
-/// Parses `at-most N` and formats the result. It shows the count only if the limit is exceeded, so
-/// that the output does not depend on the seed.
+/// Parses `at-most N` and compares `count` with `N`. The output shows `count` only if it exceeds
+/// the limit, so that the output of a passing script does not depend on the seed.
 fn format_bound(words: &mut Words<'_>, count: u64, kind: &str) -> CommandResult {
     words.expect("at-most")?;
     let max: u64 = words.value()?;
     Ok(if count <= max { format!("at most {max} {kind}") } else { format!("{count} {kind}") })
 }
 
-/// Formats terms as `1 1 2`, abbreviating long runs as `1x50`.
+/// Formats terms as `1 1 2`. Five or more equal terms in a row are abbreviated: `1x50` stands for
+/// 50 entries of term 1.
 fn format_terms(terms: impl Iterator<Item = u64>) -> String {
     let mut runs: Vec<(u64, usize)> = Vec::new();
     for term in terms {

@@ -287,7 +287,7 @@ impl LogStorage for SimLog {
         }
         let (node, before) = (self.context.pid.node, self.last_term);
         self.context.observer.observe(&Observation::Appends { node, before, entries });
-        self.context.record.lock().log_appends(entries);
+        self.context.record.lock().log_appended(entries);
         let result = self.inner.append(entries);
         let appended_entries = if let Err(StorageError::Full { appended, .. }) = &result {
             &entries[..*appended]
@@ -301,7 +301,7 @@ impl LogStorage for SimLog {
     fn truncate_prefix(&mut self, first_kept: LogIndex) -> Result<(), StorageError> {
         let node = self.context.pid.node;
         self.context.observer.observe(&Observation::Compacts { node, first_kept });
-        self.context.record.lock().log_compacts(first_kept);
+        self.context.record.lock().log_compacted(first_kept);
         let result = self.inner.truncate_prefix(first_kept);
         self.record_failure(result)
     }
@@ -310,7 +310,7 @@ impl LogStorage for SimLog {
         let node = self.context.pid.node;
         self.context.observer.observe(&Observation::Truncates { node, last_kept });
         self.last_term = None;
-        self.context.record.lock().log_truncates(last_kept);
+        self.context.record.lock().log_truncated(last_kept);
         let result = self.inner.truncate_suffix(last_kept);
         self.record_failure(result)
     }
@@ -319,7 +319,7 @@ impl LogStorage for SimLog {
         let node = self.context.pid.node;
         self.context.observer.observe(&Observation::Resets { node, next });
         self.last_term = None;
-        self.context.record.lock().log_resets(next);
+        self.context.record.lock().log_reset(next);
         let result = self.inner.reset(next);
         self.record_failure(result)
     }

@@ -2,12 +2,12 @@
 //!
 //! | module | topic |
 //! | --- | --- |
-//! | `change` | membership changes by joint consensus, and forced configurations |
+//! | `change` | membership changes by joint consensus, and configurations forced without a quorum |
 //! | `cluster_id` | distinguishing groups with the same name |
 //! | `data_loss` | excluding and readmitting voters that lost their data |
-//! | `incarnation` | detecting a stale or swapped data directory |
-//! | `divergence` | a leader whose log conflicts with a committed entry |
-//! | `version` | the cluster version and the group time |
+//! | `incarnation` | detecting a data directory that is a stale copy or belongs to another member |
+//! | `divergence` | a leader whose log conflicts with an entry that is committed on this node |
+//! | `version` | the version that all members support, and the median of the voters' wall clocks |
 
 mod change;
 mod cluster_id;
