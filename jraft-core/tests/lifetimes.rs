@@ -77,8 +77,8 @@ fn cancelled_start_leaks_no_node() {
         let mut start = Box::pin(starting_builder.start(Sum::default()));
         assert!(poll_once(start.as_mut()).is_pending());
         let node = node.await.unwrap();
-        // The node becomes leader on the event loop that started it. By then the start has
-        // completed, but its result has not been received.
+        // One event loop both starts the node and runs its election. So when the node is the
+        // leader, the start has completed, although the `start` future has not received the result.
         wait_for_role(&node, Role::Leader).await;
         drop(start);
         wait_for_role(&node, Role::Shutdown).await;
@@ -111,7 +111,7 @@ fn rejects_second_transport_on_same_address() {
         let same_transport = other_group(&network).start(Sum::default()).await.unwrap();
         same_transport.shutdown().await;
         first.shutdown().await;
-        // The address is free again.
+        // Both nodes have stopped, so a different transport can now use the address.
         other_group(&Network::new()).start(Sum::default()).await.unwrap().shutdown().await;
     });
 }
@@ -159,6 +159,7 @@ fn shutdown_skips_backlog_and_completes_every_proposal() {
     });
 }
 
+/// A waker that does nothing. Its `Arc` count shows how many clones of it are registered.
 struct CountedWaker;
 
 impl Wake for CountedWaker {
@@ -176,7 +177,8 @@ fn dropped_blocked_proposal_is_cancelled_without_leak() {
             builder(&runtime, &network).options(options).start(Sum::default()).await.unwrap();
         wait_for_role(service.node(), Role::Leader).await;
         let propose = || service.node().propose::<i64>(encode_number(1));
-        // The node cannot empty the queue until the test awaits something.
+        // The node cannot run until the test awaits something, so these two proposals keep the
+        // queue full.
         let queued = [propose(), propose()];
 
         let counted_waker = Arc::new(CountedWaker);
@@ -204,7 +206,8 @@ fn client_keeps_runtime_alive_during_calls() {
 
     use crate::support::in_real_time;
     use jraft_core::rpc::{RpcError, UserMessage};
-    // Uses real time, because the event loop thread must outlive the last `Runtime` handle.
+    // Uses real time, because the test needs a real event loop thread. It checks that this thread
+    // keeps running after the last `Runtime` handle is dropped.
     in_real_time(async {
         // Accepts connections but never responds.
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();

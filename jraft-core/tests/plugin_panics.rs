@@ -30,7 +30,7 @@ fn transport_panic_stops_node() {
     });
 }
 
-/// An in-memory log whose writer or reader panics.
+/// An in-memory log engine. Reads always panic, and writes panic unless `can_write` is set.
 struct PanickingEngine {
     inner: MemoryLogEngine,
     can_write: bool,
@@ -127,7 +127,8 @@ fn log_read_panic_stops_node() {
         service.node().watch().until(|status| status.role == Role::Leader).await;
         assert_eq!(service.node().propose::<i64>(encode_number(1)).await.unwrap(), 1);
         service.shutdown().await;
-        // The restart reads the previously applied entries from the log.
+        // After the restart, the node reads its entries from the log to apply them again, and the
+        // reader panics.
         let service = start().await.unwrap();
         let reason = service.stopped().await;
         assert!(reason.is(RaftError::ESTATEMACHINE), "{reason}");

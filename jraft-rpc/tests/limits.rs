@@ -30,12 +30,14 @@ fn expired_user_requests_free_capacity() {
         let server = Server::start(Arc::new(PipeNet::new()), Arc::default(), options).await;
         let mut raw_client = server.connect_raw().await;
         for id in 1..=4 {
+            // The payload `keep` makes the echo processor hold the request without responding.
             let request = encode_user_request(UserMessage::new("test.Echo", "keep"));
             raw_client.send(&request.to_frame(id, 500)).await;
         }
         let started = Instant::test_now();
         raw_client.send(&ping_frame(5)).await;
         assert_eq!(raw_client.response().await.id, 5, "expired requests must get no response");
+        // The server expires requests every 5 s, and only two of the four are open at a time.
         assert!((5..=15).contains(&started.elapsed().as_secs()), "{:?}", started.elapsed());
     });
 }
@@ -85,8 +87,9 @@ fn backpressured_frame_is_not_stalled() {
         let mut raw_client = RawClient::new(net.connect(listener.endpoint()).await.unwrap());
         let request = encode_user_request(UserMessage::new("test.Later", ""));
         raw_client.send(&request.to_frame(1, 300_000)).await;
-        // The server reads the start of a request, then pauses reading because a large response is
-        // unsent.
+        // The server reads the start of the second request. It then pauses reading, because the
+        // client does not read the large response to the first. That pause must not count as a
+        // stalled frame.
         let second_frame = ping_frame(2);
         raw_client.send(&second_frame[..30]).await;
         wait_ms(10).await;
@@ -116,7 +119,8 @@ fn limits_memory_across_connections() {
                 (server.connect_raw().await, frame_header.clone(), Arc::clone(&written_bytes));
             senders.push(spawn(async move {
                 raw_client.send(&frame_header).await;
-                // Send all but the last byte.
+                // Send all but the last byte, so that the server must keep the incomplete frame in
+                // memory.
                 let mut remaining = content_len - 1;
                 while remaining > 0 {
                     let chunk = vec![0; remaining.min(10_000)];
@@ -128,7 +132,9 @@ fn limits_memory_across_connections() {
             }));
         }
         wait_ms(1000).await;
-        // In addition to the limit, each pipe buffers 64 KiB and each reader holds one read.
+        // The clients can write somewhat more than the server's memory limit, because each
+        // in-memory pipe buffers 64 KiB, and the server may already have read one more buffer from
+        // each connection.
         let (limit, pipe_bytes) = (8 << 20, 40 * (64 << 10));
         let written_bytes = *written_bytes.lock();
         assert!((limit..limit + 2 * pipe_bytes).contains(&written_bytes), "{written_bytes}");
@@ -160,7 +166,8 @@ fn limits_memory_across_connections() {
     });
 }
 
-/// A network whose ports return the queued errors before any connection.
+/// A network whose listeners return the queued errors from `accept` before they accept a
+/// connection.
 #[derive(Clone)]
 struct FailingNet(PipeNet, Arc<Mutex<VecDeque<io::Error>>>);
 
@@ -192,7 +199,8 @@ impl Accept for FailingAccept {
 #[test]
 fn aborted_connection_does_not_delay_accept() {
     run_paused(async {
-        // Error 24 is EMFILE, after which the server pauses.
+        // Error 24 is EMFILE (too many open files). After each of the three errors, the server
+        // pauses for 100 ms before it calls `accept` again.
         let descriptor_error = || io::Error::from_raw_os_error(24);
         let aborted_error = || io::Error::from(io::ErrorKind::ConnectionAborted);
         for (error, pause_ms) in [(aborted_error as fn() -> io::Error, 0), (descriptor_error, 300)]
@@ -220,8 +228,8 @@ fn evicts_silent_connection_when_out_of_descriptors() {
         wait_ms(2000).await;
         busy_client.send(&ping_frame(1)).await;
         assert_eq!(busy_client.response().await.id, 1);
-        // The pending `accept` call has already checked the error queue, so the next call returns
-        // this error.
+        // Queue an EMFILE error. The pending `accept` call has already checked the queue, so a new
+        // connection is needed to complete that call. The next call then returns the error.
         net.1.lock().push_back(io::Error::from_raw_os_error(24));
         let started = Instant::test_now();
         drop(server.connect_raw().await);

@@ -9,9 +9,9 @@
 //! | [`FileMetaStorage`] | `RaftMetaStorage` | `LocalRaftMetaStorage` |
 //! | [`FileSnapshotStorage`] | `SnapshotStorage` | `LocalSnapshotStorage` |
 //!
-//! [`DataDir`] defines where each of them is stored. All file access uses the [`Disk`] trait, so
-//! that a simulator can inject faults and drop unsynced writes. `FORMAT.md` in this crate specifies
-//! the on-disk format.
+//! [`DataDir`] defines where the log, the metadata and the snapshots are stored. All file access
+//! uses the [`Disk`] trait, so that a simulator can inject faults and drop unsynced writes.
+//! `FORMAT.md` in this crate specifies the on-disk format.
 //!
 //! # Examples
 //!

@@ -10,6 +10,7 @@ use crate::sync::panic_text;
 /// Any [`std::error::Error`] converts into it with `?`.
 pub struct ApplyError {
     message: String,
+    /// How many of the most recently yielded entries were not applied.
     rolled_back: usize,
 }
 
@@ -20,7 +21,7 @@ impl ApplyError {
     }
 
     /// Declares that the last `count` entries yielded by [`Entries`](crate::Entries) were not
-    /// applied. The default is 1.
+    /// applied. Without this call, only the last entry counts as not applied.
     pub fn roll_back(mut self, count: usize) -> Self {
         self.rolled_back = count;
         self

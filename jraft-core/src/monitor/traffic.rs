@@ -6,11 +6,12 @@ use jraft_spi::stats::{PortStats, TlsStats};
 use super::text::{escape_label, write_header, write_sample};
 use crate::node::Node;
 
-/// Returns the samples of one port as pairs of label value and number. The label value is empty for
-/// a metric without an extra label.
+/// A function that returns one metric's samples for one port, as `(label value, sample value)`
+/// pairs. The label value is empty if the metric has no label other than `port`.
 type ReadValues = fn(&PortStats) -> Vec<(&'static str, u64)>;
 
-/// Name, type, label, help text and reader of each per-port metric.
+/// The per-port metrics, as `(name, type, extra label, help text, function that reads the
+/// samples)`.
 const PORT_METRICS: &[(&str, &str, &str, &str, ReadValues)] = &[
     ("connections", "gauge", "kind", "Number of open connections, by `kind` of client", |port| {
         let connections = port.connections;
@@ -46,25 +47,27 @@ const PORT_METRICS: &[(&str, &str, &str, &str, ReadValues)] = &[
         "counter",
         "result",
         "Total number of TLS handshakes, by `result`",
-        |port| tls(port, |tls| vec![("ok", tls.handshakes), ("failed", tls.failed_handshakes)]),
+        |port| {
+            tls_samples(port, |tls| vec![("ok", tls.handshakes), ("failed", tls.failed_handshakes)])
+        },
     ),
     (
         "tls_reloads_total",
         "counter",
         "result",
         "Total number of certificate reloads, by `result`",
-        |port| tls(port, |tls| vec![("ok", tls.reloads), ("failed", tls.failed_reloads)]),
+        |port| tls_samples(port, |tls| vec![("ok", tls.reloads), ("failed", tls.failed_reloads)]),
     ),
     (
         "tls_expires_timestamp_seconds",
         "gauge",
         "kind",
         "Certificate expiry as a Unix time, by `kind`: own or ca",
-        |port| tls(port, |tls| vec![("own", tls.cert_expires), ("ca", tls.ca_expires)]),
+        |port| tls_samples(port, |tls| vec![("own", tls.cert_expires), ("ca", tls.ca_expires)]),
     ),
 ];
 
-fn tls(
+fn tls_samples(
     port: &PortStats,
     values: fn(&TlsStats) -> Vec<(&'static str, u64)>,
 ) -> Vec<(&'static str, u64)> {

@@ -41,8 +41,8 @@ pub(crate) struct NodeParts {
     pub(crate) options: NodeOptions,
     /// Highest application version whose commands this member can apply.
     pub(crate) app_version: u32,
-    /// See [`NodeImpl::envelope`].
-    pub(crate) envelope: Option<ExtractCommand>,
+    /// See [`NodeImpl::extract_command`].
+    pub(crate) extract_command: Option<ExtractCommand>,
     pub(crate) initial_conf: Configuration,
     pub(crate) env: Env,
     pub(crate) timer: Timer,
@@ -105,7 +105,7 @@ impl NodeImpl {
         let app_version = parts.app_version;
         let setup = Setup { app_version, ..Setup::new(id, Arc::clone(&options)) };
         let state = NodeState::new(setup, state, env.clock.now());
-        let node = Self::new(state, options, env, &timer, client, storage, parts.envelope);
+        let node = Self::new(state, options, env, &timer, client, storage, parts.extract_command);
         node.storage.log.attach(slot, Arc::clone(&node.inbox));
         node.attach_snapshot_worker();
         node.start_fsm(parts.machine, reader);

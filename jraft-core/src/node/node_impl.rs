@@ -1,6 +1,7 @@
 //! The state and resources that a node's driver, workers and API callers share.
 //!
-//! Only the node driver writes `NodeState`; any thread may read it. Nothing blocks under its lock.
+//! Only the node driver, the task that handles the node's events, writes `NodeState`. Any thread
+//! may read it. Code that holds its lock must not block.
 
 use std::fmt;
 use std::sync::Arc;
@@ -37,8 +38,8 @@ use crate::worker::snapshot::SnapshotThread;
 /// internal entry, and an error message for a payload that cannot be decoded.
 pub(crate) type ExtractCommand = fn(Bytes) -> Result<Option<Bytes>, String>;
 
-/// Maximum number of application log reads queued at the read worker, which also serves
-/// replication.
+/// Maximum number of log reads that the application can have queued at the read worker. The limit
+/// keeps them from delaying replication, which uses the same worker.
 const MAX_ENTRY_READS: usize = 4;
 
 /// Handles to a node's storage and the workers that access it.
@@ -58,9 +59,9 @@ pub(crate) struct NodeStorage {
 pub(crate) struct NodeImpl {
     pub(crate) id: NodeId,
     pub(crate) options: Arc<NodeOptions>,
-    /// Extracts a command from its envelope, the header that forwarding adds. `None` unless the
-    /// group was started with `start_app` or `start_forwarding`.
-    pub(crate) envelope: Option<ExtractCommand>,
+    /// Extracts a command from its envelope, the header that proposal forwarding adds. `None`
+    /// unless the group was started with `start_app` or `start_forwarding`.
+    pub(crate) extract_command: Option<ExtractCommand>,
     pub(crate) env: Env,
     pub(crate) client: Arc<dyn RaftClientService>,
     pub(crate) storage: NodeStorage,
@@ -71,7 +72,7 @@ pub(crate) struct NodeImpl {
     pub(crate) inbox: Arc<Inbox>,
     pub(super) metrics: NodeMetrics,
     pub(super) readers: Readers,
-    /// One permit per application log read from disk. Further callers wait.
+    /// Limits the application's concurrent log reads from disk to `MAX_ENTRY_READS`.
     pub(super) entry_reads: Arc<Semaphore>,
     pub(super) recorder: Recorder,
     pub(super) timers: NodeTimers,
@@ -91,7 +92,7 @@ impl NodeImpl {
         timer: &Timer,
         client: Arc<dyn RaftClientService>,
         storage: NodeStorage,
-        envelope: Option<ExtractCommand>,
+        extract_command: Option<ExtractCommand>,
     ) -> Arc<Self> {
         let id = state.id().clone();
         let capacity = options.raft.disruptor_buffer_size as usize;
@@ -107,7 +108,7 @@ impl NodeImpl {
             metrics: NodeMetrics::new(env.clock.now()),
             id,
             options,
-            envelope,
+            extract_command,
             env,
             client,
             storage,
@@ -137,6 +138,7 @@ impl NodeImpl {
             task.data_checksum = Some(LogEntry::data_checksum(&task.data));
         }
         match self.proposals.push(task, when_full) {
+            // `true` means that the driver must be woken.
             Ok(true) => self.inbox.send(Event::Tasks),
             Ok(false) => {}
             Err(rejected) => {
@@ -147,10 +149,10 @@ impl NodeImpl {
         Ok(())
     }
 
-    /// Rejects payloads without an envelope in groups that need one. Such an entry would commit and
-    /// halt the state machine of every member.
+    /// Rejects a raw proposal, which has no envelope, if this group's entries must have one. Such
+    /// an entry would be committed, and would then halt the state machine of every member.
     pub(super) fn check_raw_allowed(&self) -> Result<(), Rejection> {
-        if self.envelope.is_none() {
+        if self.extract_command.is_none() {
             return Ok(());
         }
         let text = "a group started with `start_app` or `start_forwarding` does not accept raw \

@@ -84,7 +84,7 @@ pub struct RaftGroupBuilder {
     listen: Option<Result<Endpoint, ParseError>>,
     options: NodeOptions,
     app_version: u32,
-    envelope: Option<ExtractCommand>,
+    extract_command: Option<ExtractCommand>,
     option_changes: Vec<ChangeOptions>,
     runtime: Option<Runtime>,
     logger: Option<slog::Logger>,
@@ -107,7 +107,7 @@ impl RaftGroupBuilder {
             listen: None,
             options: NodeOptions::default(),
             app_version: 1,
-            envelope: None,
+            extract_command: None,
             option_changes: Vec::new(),
             runtime: None,
             logger: None,
@@ -225,7 +225,7 @@ impl RaftGroupBuilder {
     /// adds). The node then rejects tasks that are proposed directly, because they have no
     /// envelope.
     pub(crate) const fn with_envelope(mut self, extract_command: ExtractCommand) -> Self {
-        self.envelope = Some(extract_command);
+        self.extract_command = Some(extract_command);
         self
     }
 
@@ -417,7 +417,7 @@ impl RaftGroupBuilder {
             initial_conf,
             options,
             app_version: self.app_version,
-            envelope: self.envelope,
+            extract_command: self.extract_command,
             runtime,
             env,
             timer,

@@ -20,10 +20,12 @@ use crate::fsm::StateMachine;
 use crate::node::{ExtractCommand, Node, NodeImpl, NodeParts};
 use crate::sync::Mutex;
 
+/// The application's factory for one request processor.
 pub(super) type MakeProcessor = Box<dyn FnOnce(&Node) -> Arc<dyn UserProcessor> + Send>;
 
-/// A started member that the caller of `start` has not received yet. Stops the member on drop,
-/// because the caller can cancel at any time, even after the member was sent.
+/// A started member that the caller of `start` has not received yet. Dropping this value stops the
+/// member. The caller can cancel `start` at any time, even when the member is already in the result
+/// channel, and the member would otherwise keep running without an owner.
 pub(super) struct UnclaimedMember(pub(super) Option<Arc<Member>>);
 
 impl UnclaimedMember {
@@ -48,7 +50,7 @@ pub(super) struct StartPlan {
     pub(super) listen: Option<Endpoint>,
     pub(super) options: NodeOptions,
     pub(super) app_version: u32,
-    pub(super) envelope: Option<ExtractCommand>,
+    pub(super) extract_command: Option<ExtractCommand>,
     pub(super) runtime: Runtime,
     pub(super) env: Env,
     pub(super) timer: crate::timer::Timer,
@@ -58,7 +60,8 @@ pub(super) struct StartPlan {
     pub(super) rpc: Arc<dyn RaftRpcFactory>,
     pub(super) transport: Transport,
     pub(super) processors: Vec<MakeProcessor>,
-    /// The data directory, and the snapshot copy that initializes it if it is new.
+    /// The path of the data directory, and the path of a copied snapshot from which the directory
+    /// is initialized if it is new.
     #[cfg(feature = "wal")]
     pub(super) recovery: Option<(PathBuf, PathBuf)>,
 }
@@ -80,7 +83,7 @@ impl StartPlan {
             id: self.id,
             options: self.options,
             app_version: self.app_version,
-            envelope: self.envelope,
+            extract_command: self.extract_command,
             initial_conf: self.initial_conf,
             env: self.env,
             timer: self.timer,
@@ -99,8 +102,8 @@ impl StartPlan {
                 return Err(error.into());
             }
         };
-        // The factories are application code. If one panics, shut the node down before resuming the
-        // panic.
+        // The processor factories are application code. If one panics, shut the node down before
+        // resuming the panic.
         let processors = match make_processors(self.processors, &node) {
             Ok(processors) => processors,
             Err(panic) => {

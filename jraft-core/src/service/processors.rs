@@ -1,4 +1,5 @@
-//! Application requests: a listener's processor registry, and processors built from closures.
+//! Handling of application-defined RPCs: the registry of a listener's request processors, and a
+//! processor that wraps a closure.
 
 use std::collections::BTreeMap;
 use std::future::{Future, poll_fn};
@@ -60,8 +61,8 @@ pub(super) struct FnProcessor<F> {
     handler: Arc<F>,
 }
 
-/// A single poll of a handler that takes at least this long is logged, because it delays
-/// heartbeats.
+/// A warning is logged if one poll of a handler takes at least this long, because the handler then
+/// delays the heartbeats of the nodes on the same event loop.
 const SLOW_POLL_THRESHOLD: Duration = Duration::from_secs(1);
 
 impl<F> FnProcessor<F> {

@@ -78,7 +78,7 @@ mod tests {
         for class in Class::ALL {
             assert_eq!(Class::find(class.name().as_bytes()), Some(*class));
         }
-        // These are the name lengths in frames sent by SOFAJRaft.
+        // The expected lengths are taken from frames that SOFAJRaft sent.
         assert_eq!(Class::PingRequest.name().len(), 49);
         assert_eq!(Class::AppendEntriesResponse.name().len(), 59);
         assert_eq!(Class::GetLeaderRequest.name().len(), 54);

@@ -1,4 +1,4 @@
-//! Decoded frames (bolt's `RpcCommand`).
+//! Decoded frames of bolt, the RPC protocol that SOFAJRaft uses (`RpcCommand` in Java).
 
 use bytes::Bytes;
 
@@ -32,14 +32,14 @@ pub enum Frame {
     },
 }
 
-/// A request frame. After decoding, its parts share the read buffer.
+/// A request frame. After decoding, `class`, `header` and `content` are slices of the read buffer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RequestFrame {
     /// The ID that the response echoes.
     pub id: i32,
     /// Whether the sender expects no response.
     pub one_way: bool,
-    /// The serializer code, which a successful response echoes.
+    /// The code of the serialization format, such as protobuf. A successful response echoes it.
     pub codec: u8,
     /// The sender's timeout in milliseconds. Zero or negative means no timeout.
     pub timeout_ms: i32,
@@ -52,18 +52,18 @@ pub struct RequestFrame {
 }
 
 impl RequestFrame {
-    /// Returns the total length of the three parts in bytes.
+    /// Returns the total length of `class`, `header` and `content` in bytes.
     pub(crate) const fn size(&self) -> usize {
         self.class.len() + self.header.len() + self.content.len()
     }
 }
 
-/// A response frame. After decoding, its parts share the read buffer.
+/// A response frame. After decoding, `class`, `header` and `content` are slices of the read buffer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ResponseFrame {
     /// The ID of the request.
     pub id: i32,
-    /// The serializer code.
+    /// The code of the serialization format, such as protobuf.
     pub codec: u8,
     /// The transport-level status.
     pub status: ResponseStatus,

@@ -7,8 +7,8 @@ use jraft_spi::rpc::RpcError;
 
 use crate::io::RejectedCertificate;
 
-/// The reason for a failed call. Certificate errors have their own variant, so that nodes can
-/// diagnose them without parsing the message.
+/// The reason for a failed call. Certificate errors have their own variant, so that a node can
+/// recognize them without parsing the error text.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Failure {
     Certificate(String),

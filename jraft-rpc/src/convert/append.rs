@@ -1,8 +1,9 @@
-//! A hand-written codec for AppendEntries, because its cost determines the throughput of a group.
+//! A hand-written codec for AppendEntries, because the cost of encoding and decoding this request
+//! determines the throughput of a group.
 //!
-//! It avoids the copies and allocations of generated protobuf code. Hexadecimal literals such as
-//! `0x20` are protobuf keys: `field_number << 3 | wire_type`. A *meta* is SOFAJRaft's `EntryMeta`:
-//! all fields of an entry except its index and its payload.
+//! The codec avoids the copies and allocations of generated protobuf code. Hexadecimal literals
+//! such as `0x20` are protobuf keys: `field_number << 3 | wire_type`. A *meta* is SOFAJRaft's
+//! `EntryMeta`: all fields of an entry except its index and its payload.
 
 use std::ops::Range;
 
@@ -52,6 +53,7 @@ pub(super) fn encode(request: &AppendEntriesRequest) -> EncodedRequest {
             (Bytes::new(), Bytes::new())
         }
         AppendKind::Probe => {
+            // An empty `data` field distinguishes a probe from a heartbeat, which has none.
             put_varint_field(&mut fields, 0x4a, 0);
             (Bytes::new(), Bytes::new())
         }
@@ -99,8 +101,10 @@ fn put_meta(out: &mut Vec<u8>, entry: &LogEntry) {
         out.extend_from_slice(&meta);
         return;
     }
-    let checksum = entry.checksum.map_or(0, |checksum| 1 + varint_len(checksum));
-    let len = 1 + varint_len(term) + 2 + 1 + varint_len(data_len) + checksum;
+    let checksum_len = entry.checksum.map_or(0, |checksum| 1 + varint_len(checksum));
+    // Each field has a one-byte key. The fields are the term, the type (a one-byte value), the
+    // payload length and the optional checksum.
+    let len = 1 + varint_len(term) + 2 + 1 + varint_len(data_len) + checksum_len;
     put_varint(out, len as u64);
     put_meta_fields(out, entry);
 }
@@ -214,6 +218,7 @@ fn assign_indexes_and_data(
 /// The fields of a request, before validation.
 #[derive(Default)]
 struct RawRequest<'a> {
+    /// The IDs of the group, the sender and the receiver.
     ids: [Option<&'a str>; 3],
     term: Option<i64>,
     prev_term: Option<i64>,
@@ -258,6 +263,7 @@ impl<'a> RawRequest<'a> {
                 APP_VERSION => raw_request.app_version = reader.int64(key)? as u32,
                 CLUSTER_ID => {
                     let id = reader.int64(key)?.cast_unsigned();
+                    // A cluster ID consists of two numbers. Further values are ignored.
                     cluster_id.extend((cluster_id.len() < 2).then_some(id));
                 }
                 _ => reader.skip(key)?,
@@ -274,8 +280,9 @@ impl<'a> RawRequest<'a> {
             return Err(DecodeError::invalid(format!("more than {MAX_ENTRIES} entries")));
         }
         if self.entries.is_empty() {
-            // Assume that all entries are about as long as the first. The estimate is bounded by
-            // the received bytes, so a peer cannot force a large allocation.
+            // Estimate the number of entries, assuming that each meta is about as long as the
+            // first. The estimate is bounded by the received bytes, so a peer cannot force a large
+            // allocation.
             let estimated_count = (remaining / (meta.remaining() + 2) + 1).min(1024);
             self.entries.reserve(estimated_count);
             self.data_lens.reserve(estimated_count);
@@ -440,6 +447,7 @@ mod tests {
 
     #[test]
     fn rejects_field_key_above_32_bits() {
+        // The keys are 2^32 - 8 and 2^32. Both have wire type 0 and are followed by the value 0.
         assert!(decode_with(b"\xf8\xff\xff\xff\x0f\x00").is_ok());
         assert!(decode_with(b"\x80\x80\x80\x80\x10\x00").is_err());
     }
@@ -453,12 +461,15 @@ mod tests {
 
     #[test]
     fn checks_wire_type_of_surplus_cluster_ids() {
+        // Three cluster ID fields. In the second request, the third has wire type 5 instead of 0.
         assert!(decode_with(b"\xc8\x06\x01\xc8\x06\x02\xc8\x06\x03").is_ok());
         assert!(decode_with(b"\xc8\x06\x01\xc8\x06\x02\xcd\x06\0\0\0\0").is_err());
     }
 
     #[test]
     fn truncates_entry_type_to_32_bits() {
+        // One meta with term 1 and two type fields: 2 (data), then 2^32 + 1, which is truncated to
+        // 1 (no-op) and overrides the first.
         let request = decode_with(b"\x3a\x0a\x08\x01\x10\x02\x10\x81\x80\x80\x80\x10").unwrap();
         assert_eq!(request.entries.entries()[0].kind, EntryType::NoOp);
     }

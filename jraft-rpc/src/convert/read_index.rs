@@ -19,8 +19,8 @@ pub(super) fn encode(message: &ReadIndexRequest) -> EncodedRequest {
         &pb::ReadIndexRequest {
             group_id: Some(message.group.to_string()),
             server_id: Some(message.server.to_string()),
-            // SOFAJRaft sends one context per read, and always at least one. Leaders ignore their
-            // content.
+            // SOFAJRaft puts the opaque context of each batched read into `entries`, so it always
+            // sends at least one element. Leaders ignore the content.
             entries: vec![Bytes::new()],
             peer_id: message.peer.as_ref().map(ToString::to_string),
             read_only_options: Some(option.into()),
@@ -30,7 +30,7 @@ pub(super) fn encode(message: &ReadIndexRequest) -> EncodedRequest {
 
 pub(super) fn decode(content: &Bytes) -> Result<ReadIndexRequest, DecodeError> {
     let message: pb::ReadIndexRequest = parse_message(content)?;
-    // Older SOFAJRaft versions omit this field, which means `Safe`.
+    // Older SOFAJRaft versions omit this field. An absent field means `Safe`.
     let option = match message.read_only_options() {
         pb::ReadOnlyType::ReadOnlySafe => ReadOnlyOption::Safe,
         pb::ReadOnlyType::ReadOnlyLeaseBased => ReadOnlyOption::LeaseBased,

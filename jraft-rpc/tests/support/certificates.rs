@@ -74,7 +74,7 @@ impl Authority {
         self.certificate.pem()
     }
 
-    /// Issues a certificate for a new key. Returns both in PEM format.
+    /// Issues a certificate for a new key. Returns `[certificate, key]` in PEM format.
     pub fn sign(&self, params: &CertificateParams) -> [String; 2] {
         let key = Key::new();
         [params.signed_by(&key, &self.issuer).unwrap().pem(), key.pem()]
@@ -99,7 +99,8 @@ pub fn certificate_params(names: &[&str]) -> CertificateParams {
     params
 }
 
-/// Writes a certificate, its key and the trusted CAs to `dir`, and returns their configuration.
+/// Writes a certificate, its key and the trusted CAs to `dir`, and returns the `TlsFiles` that
+/// refer to these files.
 pub fn write_tls_files(dir: &Path, [certificate, key]: &[String; 2], ca_certs: &str) -> TlsFiles {
     let files = [("own.pem", certificate.as_str()), ("own.key", key), ("ca.pem", ca_certs)];
     for (name, text) in files {

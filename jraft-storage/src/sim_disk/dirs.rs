@@ -53,8 +53,9 @@ impl Image {
         // The directory's files may reappear after a power loss. Moving them to an unreachable
         // tombstone path keeps them out of a new directory with the same name.
         let tombstone = parent_dir(dir).join(format!("\0removed {}", self.last_op));
-        // Use the oldest unsynced operation in the directory, such as a file removal, because a
-        // power loss could undo that too.
+        // Record the removal under the number of the oldest unsynced operation in the directory,
+        // such as a file removal. Until the directory's removal is durable, a power loss could also
+        // undo that operation.
         let op_number = self.pending.floor(dir).unwrap_or(self.last_op);
         self.move_dir(dir, &tombstone);
         self.dirs.remove(&tombstone);
@@ -69,6 +70,7 @@ impl Image {
         Ok(())
     }
 
+    /// Records the unsynced creation (`old_path` is `None`) or renaming of the directory `path`.
     fn record_dir(&mut self, old_path: Option<&Path>, path: &Path) {
         let old_path = old_path.map(Path::to_path_buf);
         let path = path.to_path_buf();
@@ -82,7 +84,8 @@ impl Image {
         });
     }
 
-    /// Persists the entries of the subdirectories of `dir`.
+    /// Makes the creation, renaming and removal of the direct subdirectories of `dir` durable, as
+    /// an fsync of `dir` does.
     pub(super) fn sync_dirs_in(&mut self, dir: &Path) {
         let changes = std::mem::take(&mut self.dir_changes);
         let (durable, rest) =
@@ -98,7 +101,9 @@ impl Image {
         // Newest first, so that each change is undone in the state it produced.
         while let Some(change) = self.dir_changes.pop() {
             match change.old_path {
-                // If the old name is in use again, a surviving later change depends on this one.
+                // The change is not undone if another directory now has the old name. That
+                // directory results from a later change that survived, and that required the name
+                // to be free.
                 Some(old_path) if !change.survives && !self.dirs.contains(&old_path) => {
                     self.move_dir(&change.path, &old_path);
                     self.dirs.insert(old_path);
@@ -140,7 +145,8 @@ impl Image {
         self.dirs = self.dirs.iter().map(|dir| map_path(dir)).collect();
         for change in &mut self.dir_changes {
             change.path = map_path(&change.path);
-            // `from` itself is not rewritten: it may have belonged to another directory.
+            // An old path equal to `from` is not rewritten, because it may refer to an earlier
+            // directory that had the same name.
             change.old_path = change
                 .old_path
                 .take()

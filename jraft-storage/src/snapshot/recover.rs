@@ -1,4 +1,5 @@
-//! Finds the newest intact snapshot at startup. Nothing is removed until one has been found.
+//! Finds the newest intact snapshot at startup. Corrupt snapshots are removed only after an intact
+//! one has been found.
 
 use jraft_spi::entity::LogIndex;
 use jraft_spi::storage::{DATA_LOSS_REMEDY, StorageError};
@@ -35,8 +36,8 @@ pub(super) fn find_newest_intact(
     corrupt_snapshots.first().map_or(Ok(None), |newest| Err(no_intact_snapshot_error(root, newest)))
 }
 
-/// Renames the newest corrupt snapshot so that the operator can inspect it. Removes the others, and
-/// any that was quarantined earlier.
+/// Renames the newest corrupt snapshot so that the operator can inspect it. Removes the other
+/// corrupt snapshots, including any that an earlier startup renamed.
 fn quarantine(
     root: &SnapshotRoot,
     corrupt_snapshots: &[CorruptSnapshot],

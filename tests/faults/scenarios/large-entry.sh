@@ -1,4 +1,4 @@
-# Replicates maximum-size entries over a link that takes seconds to transfer each.
+# Replicates maximum-size entries over a link so slow that each entry takes seconds to transfer.
 #
 #   large-entry [RATE BYTES]      default: 100mbit 33554432 (half of max_frame_bytes)
 #
@@ -11,6 +11,7 @@ set_up_one_host
 limit_rate "$client_ns" lo "$rate"
 start_bench --warmup 0 --seconds 40 --inflight 1 --payload "$bytes"
 sleep 41
+# The capacity is in entries per 40 s. Each entry crosses the link twice, once per follower.
 committed=$(applied) step_downs=$(count_step_downs) capacity=$(calc "40 * $(bits_per_second "$rate") / 8 / 2 / $bytes" 1)
 log "  $committed entries committed in 40 s (link capacity: $capacity); $step_downs leaders stepped down"
 check "throughput reaches 80% of the link's capacity" "$committed > 0 && $committed >= int(0.8 * $capacity)"

@@ -1,5 +1,5 @@
-//! Decodes the formats of proposal forwarding: envelopes, forwarded requests and the deduplication
-//! table.
+//! Fuzzes the decoders used by proposal forwarding: those for envelopes (the headers of commands),
+//! forwarded requests and the deduplication table.
 //!
 //! These types are private, so the checks are in `jraft-core/src/forwarding/fuzz.rs`.
 #![no_main]

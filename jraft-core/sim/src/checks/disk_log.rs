@@ -6,7 +6,7 @@ use jraft_core::storage::LogIndex;
 
 use super::record::{Durable, Fingerprint};
 
-/// Consecutive log entries. Earlier entries are in a snapshot.
+/// The entries of a log, starting at index `first`. Earlier entries are in a snapshot.
 #[derive(Clone, Debug, PartialEq)]
 pub struct DiskLog {
     first: LogIndex,
@@ -16,9 +16,10 @@ pub struct DiskLog {
 /// A borrowed range of a log.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct LogSlice<'a> {
-    /// The index of the first entry, or the next index if the range is empty.
+    /// The index of the first entry. If the range is empty, the index that its first entry would
+    /// have.
     pub first: LogIndex,
-    /// The entries.
+    /// The fingerprint of each entry, in index order.
     pub fingerprints: &'a [Fingerprint],
 }
 

@@ -1,12 +1,14 @@
-//! I-15 and I-16: a node recovers exactly a state that a crash could have left on its disk.
+//! Invariants I-15 and I-16: after a crash, a node must recover one of the states that the crash
+//! could have left on its disk.
 //!
-//! [`Record`](super::record::Record) does the comparison; this check collects its result.
+//! [`Record`](super::record::Record) compares the recovered state with the earlier writes. This
+//! check only reports the violations that it finds.
 
 use super::facts::Facts;
 use super::{Check, Observation, Verdict};
 
-/// Checks the state that a node recovers after a crash (I-15, I-16). Holds whether each node's
-/// current process has been inspected.
+/// Checks the state that a node recovers after a crash (I-15, I-16). The vector has one flag per
+/// node: whether the node has been inspected since it last started.
 pub struct Recovery(Vec<bool>);
 
 impl Recovery {
@@ -23,7 +25,8 @@ impl Check for Recovery {
                 self.0[*node] = false;
                 *node
             }
-            // Recovery finishes before the first inspection.
+            // A node finishes recovery before it is first inspected, so later inspections have
+            // nothing new to report.
             Observation::Inspected { node, .. } if !self.0[*node] => {
                 self.0[*node] = true;
                 *node
@@ -46,6 +49,7 @@ mod tests {
 
     fn open_log(world: &World<Recovery>, recovered: &[super::super::record::Fingerprint]) {
         let recovered = DiskLog::new(LogIndex(1), recovered.to_vec());
+        // The number of the disk operation, 9, is arbitrary.
         world.facts.nodes[0].record.lock().log_opened(&recovered, 9);
     }
 

@@ -1,4 +1,5 @@
-//! I-8: a leader's match and next indexes are consistent, and agree with its peers' disks.
+//! Invariant I-8: a leader's match index and next index for each peer are consistent with each
+//! other, and with the log on that peer's disk.
 
 use jraft_core::PeerId;
 use jraft_core::sim::PeerProgress;
@@ -11,7 +12,7 @@ use super::{Check, Observation, Verdict};
 /// A leader's progress for one peer at the last inspection.
 struct PeerState {
     id: PeerId,
-    /// The peer's node number.
+    /// The peer's index among the simulated nodes, or `None` if no node has this ID.
     peer: Option<usize>,
     matched: LogIndex,
     next: LogIndex,
@@ -20,11 +21,12 @@ struct PeerState {
 #[derive(Default)]
 struct Leadership {
     term: Term,
-    /// The peers, in the order of `each_peer`.
+    /// The peers, in the order in which `NodeView::each_peer` visits them.
     peers: Vec<PeerState>,
 }
 
-/// Checks a leader's match and next indexes (I-8). Holds each node's most recent leader state.
+/// Checks a leader's match and next indexes (I-8). The vector holds, for each node, the indexes
+/// that were seen when it was last inspected as a leader.
 pub struct Replication(Vec<Leadership>);
 
 impl Replication {
@@ -58,8 +60,9 @@ impl Replication {
 }
 
 impl Leadership {
-    /// Returns the previous state of the peer now at `position`, accounting for added and removed
-    /// members.
+    /// Returns the recorded state of peer `id`, and makes it the element at `position`. Peers that
+    /// were recorded between `position` and `id` have been removed from the group, and are dropped.
+    /// A new peer gets an impossible next index, so that its first progress is always checked.
     fn peer_state(&mut self, position: usize, id: &PeerId, facts: &Facts) -> &mut PeerState {
         let offset = self.peers[position..].iter().position(|known| known.id == *id);
         match offset {
@@ -95,7 +98,8 @@ fn check_progress(
     }
     let is_member = view.conf().contains(progress.peer) || view.conf().is_learner(progress.peer);
     if matched == LogIndex::ZERO && !is_member {
-        // The peer was removed and is about to be added again.
+        // The peer was removed and is being added again. It has a new replicator, whose match index
+        // starts at 0.
         return Ok(());
     }
     if matched < previous.matched {
@@ -109,7 +113,8 @@ fn check_progress(
     if has_newer_term || !facts.guarantees_durability() {
         return Ok(());
     }
-    // The leader may have compacted the entry at the match index.
+    // If the leader has compacted the entry at the match index, use the term of the entry that was
+    // committed at that index.
     let leader_term = view.term_at(matched).or_else(|| Some(facts.committed_at(matched)?.id.term));
     if leader_term.is_some_and(|term| facts.holds(peer, LogId::new(matched, term))) {
         return Ok(());
@@ -142,10 +147,14 @@ mod tests {
     use super::super::support::{FakeNode, World, assert_violates};
     use super::*;
 
+    /// Returns a leader in term 3 whose entries have the terms 1, 3 and 3, with this match index
+    /// and next index for node 1.
     fn leader(matched: u64, next: u64) -> FakeNode {
         FakeNode::new(Role::Leader, 3, &[1, 3, 3]).peer(1, matched, next)
     }
 
+    /// Returns a world in which node 1 is in term 3 and has persisted the first two entries of
+    /// `leader`.
     fn world() -> World<Replication> {
         let world = World::new(Replication::new(3));
         world.persist_entries(1, &[1, 3]);
@@ -176,8 +185,8 @@ mod tests {
         decreasing.inspect(0, &leader(2, 3)).unwrap();
         assert_violates(&decreasing.inspect(0, &leader(1, 3)), "I-8");
         assert_violates(&world().inspect(0, &leader(3, 4)), "I-8");
-        let other = FakeNode { log: vec![1, 2, 3], ..leader(2, 3) };
-        assert_violates(&world().inspect(0, &other), "I-8");
+        let conflicting_leader = FakeNode { log: vec![1, 2, 3], ..leader(2, 3) };
+        assert_violates(&world().inspect(0, &conflicting_leader), "I-8");
     }
 
     #[test]

@@ -3,9 +3,10 @@
 use crate::conf::Configuration;
 use crate::entity::{GroupId, PeerId};
 
-/// An admin request. A node with the `disable_cli` option rejects all of them.
+/// An admin request. A node with the `disable_cli` option rejects all admin requests.
 ///
-/// GetLeader is not an admin request, because applications need it for routing.
+/// The `GetLeader` RPC is not an admin request and stays available, because applications need it to
+/// find the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CliRequest {
     /// The target group.
@@ -19,7 +20,8 @@ pub struct CliRequest {
     pub caller: String,
 }
 
-/// The operation of a [`CliRequest`]. All but `ResetPeer` and `Snapshot` require the leader.
+/// The operation of a [`CliRequest`]. All operations except `ResetPeer` and `Snapshot` must be sent
+/// to the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CliCommand {
     /// List the members.

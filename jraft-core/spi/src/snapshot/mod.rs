@@ -74,8 +74,8 @@ pub trait SnapshotStorage: Send + 'static {
         installed: bool,
     ) -> Result<Arc<dyn SnapshotFiles>, StorageError>;
 
-    /// Clears the `installed` flag, once the log on disk continues from the newest snapshot. Must
-    /// be idempotent.
+    /// Clears the `installed` flag. It is called once the log on disk has been adjusted to follow
+    /// the newest snapshot without a gap. Must be idempotent.
     ///
     /// # Errors
     ///
@@ -96,8 +96,9 @@ pub trait SnapshotStorage: Send + 'static {
 
     /// Deletes obsolete snapshots, except those that are still being read.
     ///
-    /// Large files are deleted incrementally. `on_freed` is called with the bytes freed by each
-    /// step, and may block to leave disk bandwidth for the log. If it fails, pruning stops.
+    /// Large files are deleted in steps. After each step, `on_freed` is called with the number of
+    /// bytes freed, and may block to leave disk bandwidth for the log. If `on_freed` fails, pruning
+    /// stops.
     ///
     /// # Errors
     ///
@@ -111,10 +112,11 @@ pub trait SnapshotStorage: Send + 'static {
 pub struct OpenedSnapshot {
     /// The newest snapshot, if any.
     pub newest: Option<Arc<dyn SnapshotFiles>>,
-    /// Whether the snapshot came from the leader, and the process may have stopped before the log
-    /// was adjusted to it.
+    /// Whether the snapshot came from the leader and [`SnapshotStorage::finish_install`] has not
+    /// been called since. If so, the log may still end before the snapshot or conflict with it.
     pub installed: bool,
-    /// The last index of each older snapshot that is retained. The log after them is not compacted.
+    /// The last index of each older snapshot that is retained. The node keeps the log entries after
+    /// these indexes, so that it can fall back to an older snapshot.
     pub older: Vec<LogIndex>,
 }
 
@@ -159,8 +161,8 @@ pub trait SnapshotFiles: Send + Sync + 'static {
     /// Returns the snapshot's table.
     fn table(&self) -> &SnapshotTable;
 
-    /// Reads from the file `name` at `offset`, and returns the number of bytes read. It is less
-    /// than `buf.len()` only at the end of the file.
+    /// Reads from the file `name` at `offset`, and returns the number of bytes read. That number is
+    /// less than `buf.len()` only at the end of the file.
     ///
     /// # Errors
     ///

@@ -20,7 +20,7 @@ pub const MAX_NAME_BYTES: usize = 1024;
 /// # Errors
 ///
 /// - [`InvalidSnapshot::FileName`] if a name is too long, reserved or repeated, could escape the
-///   snapshot directory, or is also a directory of another file.
+///   snapshot directory, or is also a parent directory in another name, as with `a` and `a/b`.
 /// - [`InvalidSnapshot::TooManyFiles`] if there are more than [`MAX_FILES`].
 pub fn check_names<'a>(names: impl Iterator<Item = &'a str>) -> Result<(), InvalidSnapshot> {
     let mut unique_names = BTreeSet::new();

@@ -17,7 +17,8 @@ impl Read for HyperStream {
         context: &mut Context<'_>,
         mut cursor: ReadBufCursor<'_>,
     ) -> Poll<io::Result<()>> {
-        // Requests are small, so the extra copy is not worth avoiding.
+        // hyper's buffer may be uninitialized, so read into a local buffer and copy. Requests are
+        // small, so the copy is cheap.
         let mut bytes = [0; 4096];
         let len = cursor.remaining().min(bytes.len());
         let mut buffer = ReadBuf::new(&mut bytes[..len]);

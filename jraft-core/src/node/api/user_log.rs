@@ -103,7 +103,7 @@ impl Node {
             if entry.kind != EntryType::Data {
                 continue;
             }
-            let command = match node.envelope {
+            let command = match node.extract_command {
                 Some(extract_command) => {
                     extract_command(entry.data).map_err(|reason| read_error(index, &reason))?
                 }

@@ -9,9 +9,10 @@ pub(in crate::node) const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::node) struct LoadSample {
     pub(in crate::node) written_entries: u64,
-    /// The longest fsync, or the age of the oldest incomplete write if that is greater.
+    /// The duration of the longest fsync, or the age of the oldest incomplete write if that is
+    /// greater.
     pub(in crate::node) max_fsync_ms: u64,
-    /// The longest `on_apply` call.
+    /// The duration of the longest `on_apply` call.
     pub(in crate::node) max_apply_ms: u64,
     pub(in crate::node) queued_proposals: u64,
 }

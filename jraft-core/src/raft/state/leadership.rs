@@ -29,27 +29,32 @@ pub(crate) struct Leadership {
     pub(crate) replicators: BTreeMap<PeerId, Replicator>,
     pub(crate) reports: PeerReports,
     pub(crate) log_hash_check: LogHashCheck,
-    /// The last [`Version`] number issued.
+    /// The number of the most recent [`Version`] (replicator generation) issued in this term.
     last_version_number: u64,
     pub(crate) ballot_box: BallotBox,
-    /// The index of this leader's first entry, until it commits and the state machine is notified.
+    /// The index of this leader's first entry. Set to `None` when that entry commits and the state
+    /// machine is notified of the leadership.
     start_index: Option<LogIndex>,
-    /// The commit index to broadcast when the timer fires, or `None` if the timer is stopped.
+    /// The commit index to send to the followers when the commit broadcast timer fires, or `None`
+    /// if that timer is stopped.
     pub(crate) commit_broadcast: Option<LogIndex>,
     /// Reads that wait for confirmation by a quorum, in arrival order.
     pub(crate) reads: VecDeque<ReadBatch>,
     pub(crate) transfer: Option<Transfer>,
     pub(crate) change: Option<Box<Change>>,
-    /// The incarnations that peers reported in this term.
+    /// The incarnations (data directory IDs) that peers reported in this term.
     pub(crate) incarnations: Incarnations,
-    /// Voters that lost their data and are not readmitted yet.
+    /// Voters that lost their data, and do not count toward a quorum until the leader readmits
+    /// them.
     pub(crate) awaiting_readmission: Vec<PeerId>,
-    /// Callers of a no-op change, such as replacing a member by itself. They wait until
+    /// Callers that requested a change to the current configuration, for example by replacing a
+    /// member with itself after it lost its data. They receive a response once
     /// `awaiting_readmission` is empty.
     pub(crate) readmission_waiters: Vec<ChangeResponder>,
     /// The earliest time of the next readmission.
     pub(crate) next_readmission: MonoTime,
-    /// After a failed transfer, the successor may still campaign and need votes until this time.
+    /// The leader does not request a lease before this time. After a failed transfer the successor
+    /// may still campaign, and a lease would stop the voters from voting for it.
     pub(crate) no_lease_before: MonoTime,
     /// The number of periodic checks that found no valid lease.
     pub(crate) checks_without_lease: u32,
@@ -87,8 +92,9 @@ impl Leadership {
         leadership
     }
 
-    /// Adds replicators for all other members, including learners. Those of removed members remain
-    /// until the configuration commits, because they must receive it too.
+    /// Adds replicators for all other members, including learners. The replicators of removed
+    /// members remain until the configuration commits, because those members must receive the entry
+    /// that removes them.
     pub(crate) fn sync_conf(&mut self, conf: &ConfigurationEntry, last: LogIndex, now: MonoTime) {
         self.replicate_to([conf.list_peers(), conf.list_learners()].concat(), last, now);
     }
@@ -103,7 +109,8 @@ impl Leadership {
         }
     }
 
-    /// Sends the commit index to the members that `conf` removes, so that they stop campaigning.
+    /// Sends the commit index to the members that `conf` removes. They stop campaigning once they
+    /// know that their removal is committed.
     pub(crate) fn notify_removed(&mut self, conf: &ConfigurationEntry, log: &Log, step: &mut Step) {
         let is_member = |peer: &PeerId| conf.contains(peer) || conf.is_learner(peer);
         for replicator in
@@ -130,7 +137,8 @@ impl Leadership {
         Version { term: self.sender.term, number: self.last_version_number }
     }
 
-    /// Returns the limit for a batch that fits into one request to any peer.
+    /// Returns the size limit for a batch of entries: the smallest of the peers' request limits, so
+    /// that the batch fits into one request to every peer.
     pub(crate) fn batch_limit(&self) -> BatchLimit {
         let limits = self
             .replicators
@@ -151,8 +159,8 @@ impl Leadership {
         self.start_index.is_none()
     }
 
-    /// Returns the index of this leader's first entry, unless it is committed.
-    pub(crate) const fn first_uncommitted(&self) -> Option<LogIndex> {
+    /// Returns the index of this leader's first entry, or `None` if that entry is committed.
+    pub(crate) const fn uncommitted_start_index(&self) -> Option<LogIndex> {
         self.start_index
     }
 
@@ -180,7 +188,8 @@ impl Leadership {
 
 /// A membership change in progress (`NodeImpl.ConfigurationCtx` in SOFAJRaft).
 ///
-/// If the leader steps down, the next one completes the change from the configuration in its log.
+/// If the leader steps down, the next leader completes the change, provided that its log contains
+/// the joint configuration.
 #[derive(Debug)]
 pub(crate) struct Change {
     /// The target configuration.
@@ -205,7 +214,7 @@ pub(crate) enum ChangeStage {
 pub(crate) struct Transfer {
     pub(crate) target: PeerId,
     pub(crate) stage: TransferStage,
-    /// The last index when the transfer began.
+    /// The leader's last index when the transfer began. The successor must first catch up to it.
     pub(crate) catch_up_index: LogIndex,
     pub(crate) started: MonoTime,
     pub(crate) deadline: MonoTime,
@@ -220,8 +229,8 @@ pub(crate) enum TransferStage {
     /// The successor has not reached `catch_up_index`, or later entries have not been sent to it.
     /// The leader serves normally.
     CatchingUp,
-    /// The leader rejects proposals, while pending entries commit and reach the successor. This
-    /// stage and the next may take one election timeout together.
+    /// The leader rejects new proposals, and waits until the pending entries are committed and have
+    /// reached the successor. This stage and the next are limited to one election timeout in total.
     Draining,
     /// The successor has been sent TimeoutNow.
     TimeoutNowSent,

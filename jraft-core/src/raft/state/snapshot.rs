@@ -23,8 +23,8 @@ pub(crate) struct OpenedSnapshot {
     pub(crate) bytes: u64,
     /// The last indexes of the older retained snapshots.
     pub(crate) older_indexes: Vec<LogIndex>,
-    /// Whether the install marker exists: a crash interrupted an install before the log was
-    /// adjusted.
+    /// Whether the latest snapshot is still marked as being installed, which means that a crash
+    /// interrupted the install, possibly before the log was adjusted to the snapshot.
     pub(crate) installed: bool,
 }
 
@@ -54,6 +54,7 @@ pub(crate) struct Snapshots {
     pub(crate) supported: bool,
     pub(crate) job: Option<Job>,
     job_count: u64,
+    /// Callers that requested a snapshot and are waiting for the result.
     pub(crate) responders: Vec<SnapshotResponder>,
     /// No automatic snapshot is saved before this time.
     pub(crate) no_save_before: MonoTime,
@@ -67,11 +68,12 @@ pub(crate) struct Snapshots {
     pub(crate) retention: Retention,
     /// When to check next whether a snapshot or a compaction is due.
     pub(crate) next_check: MonoTime,
-    /// An install that must be completed at startup.
+    /// An install that a crash interrupted, and that must be completed at startup.
     pub(crate) interrupted_install: Option<InterruptedInstall>,
 }
 
-/// An install whose snapshot was published, but whose marker was not removed before a crash.
+/// The state of the log after an interrupted install: the snapshot was published, but the node
+/// crashed before it marked the install as finished.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum InterruptedInstall {
     /// The log already follows the snapshot without a gap.
@@ -101,6 +103,7 @@ pub(crate) enum Stage {
     Loading,
 }
 
+/// An InstallSnapshot request in progress: the snapshot's last entry, and where to respond.
 #[derive(Debug)]
 pub(crate) struct Install {
     pub(crate) last: LogId,
@@ -142,7 +145,8 @@ impl Snapshots {
         (self.last, self.bytes) = (last, bytes);
     }
 
-    /// Returns the last index of the oldest retained snapshot. Compaction must not pass it.
+    /// Returns the last index of the oldest retained snapshot. Compaction must keep the entries
+    /// after that index.
     pub(crate) fn oldest_index(&self) -> LogIndex {
         self.older_indexes.last().copied().unwrap_or(self.last.index)
     }
@@ -163,7 +167,8 @@ impl Snapshots {
         job_id
     }
 
-    /// Completes the running job and records its duration. Returns the install, if it was one.
+    /// Completes the running job and records its duration. Returns its `Install`, or `None` for a
+    /// save.
     pub(crate) fn finish_job(&mut self, now: MonoTime) -> Option<Install> {
         let job = self.job.take()?;
         let duration = if job.install.is_some() {

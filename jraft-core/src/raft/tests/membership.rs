@@ -105,14 +105,15 @@ fn removed_leader_sends_one_timeout_now() {
     group.elect(0);
     let _response = group.change(0, &Change::remove_peers([peer(0)]));
     let is_transfer = |packet: &Packet| packet.kind() == "TimeoutNow";
-    // Node 3 responds late, so another node becomes the target.
+    // Delay node 3's responses, so that another node becomes the transfer target before node 3 has
+    // caught up.
     group.settle_except(|packet| packet.from == 3 || is_transfer(packet));
     group.settle_except(is_transfer);
     assert_eq!(group.deliver_if(is_transfer), 1, "one TimeoutNow request must be sent");
     assert_eq!(
         group.deliver_if(is_transfer),
         1,
-        "its response must arrive and make the leader step down"
+        "the TimeoutNow response must arrive and make the leader step down"
     );
     assert_eq!(group.state(0).role(), Role::Follower);
     assert_eq!(group.deliver_if(is_transfer), 0, "no second request must be sent");
@@ -198,15 +199,17 @@ fn removed_leader_campaigns_if_removal_is_unreplicated() {
     while !group.state(1).conf().is_stable() {
         assert!(group.deliver_if(|_| true) > 0, "the change must make progress");
     }
-    assert!(!group.state(0).conf().is_stable(), "node 0 must lack the last entry");
+    assert!(!group.state(0).conf().is_stable(), "node 0 must lack the final configuration entry");
     group.net.clear();
     group.restart(1);
     group.advance_ms(3000);
     group.fire(1, TimerKind::Election);
     group.settle();
-    assert!(group.state(0).conf().is_stable(), "node 0 must receive the last entry");
+    assert!(group.state(0).conf().is_stable(), "node 0 must receive the final configuration entry");
 }
 
+/// The removed leader is elected, but restarts before it replicates anything in its new term. It
+/// must then campaign a second time.
 #[test]
 fn removed_leader_campaigns_again_after_unreplicated_term() {
     let mut group = Group::new(2);
@@ -225,7 +228,7 @@ fn removed_leader_campaigns_again_after_unreplicated_term() {
         }
     }
     group.settle();
-    assert!(group.state(0).conf().is_stable(), "node 0 must receive the last entry");
+    assert!(group.state(0).conf().is_stable(), "node 0 must receive the final configuration entry");
 }
 
 #[test]
@@ -383,6 +386,7 @@ fn survivor_leads_after_forced_configuration() {
 fn priority_only_change_is_applied() {
     let mut group = Group::new(3);
     group.elect(0);
+    // The number after `::` is the election priority.
     let voters = ["a:1::100", "b:1::50", "c:1"].map(|peer| peer.parse().unwrap());
     for _ in 0..2 {
         let mut response = group.change(0, &Change::set_peers(voters.clone()));

@@ -1,4 +1,5 @@
-//! The membership scenarios of SOFAJRaft's `NodeTest`, step by step, and reads that depend on them.
+//! Deterministic versions of the membership scenarios in SOFAJRaft's `NodeTest`, and tests of how
+//! the membership affects reads.
 
 use jraft_spi::{Configuration, ConfigurationChange as Change, NodeOptions, RaftError, Status};
 
@@ -18,7 +19,8 @@ fn commit(group: &mut Group, leader: usize, count: u64) {
     assert_eq!(group.outcome(first + count - 1), "committed");
 }
 
-/// Asserts that these members have the same log, with `commands` commands, and have applied it.
+/// Asserts that `members` have identical logs that contain `commands` data entries, and have
+/// applied all entries.
 #[track_caller]
 fn assert_same_log(group: &mut Group, members: &[usize], commands: usize) {
     group.run(1);
@@ -30,7 +32,8 @@ fn assert_same_log(group: &mut Group, members: &[usize], commands: usize) {
     }
 }
 
-/// Waits for a change, which takes five election timeouts if a new voter is down.
+/// Runs the group until a change must have a result, and returns `response` unread. If a new voter
+/// is down, the change fails only after five election timeouts.
 fn wait_for_change(group: &mut Group, response: ResponseReceiver) -> ResponseReceiver {
     group.settle();
     group.run(7);
@@ -153,7 +156,8 @@ fn joint_configuration_waits_for_new_quorum() {
     assert_eq!(group.state(leader).conf().conf, conf(&[2, 3]));
 }
 
-/// Callers wait on a oneshot channel, so a second response is impossible.
+/// Each way in which catch-up can end must produce a response. The test need not check for a second
+/// response, because callers wait on a oneshot channel.
 #[test]
 fn every_catch_up_outcome_reaches_caller() {
     let start_change = || {
@@ -172,6 +176,7 @@ fn every_catch_up_outcome_reaches_caller() {
     assert_eq!(error_code(wait_for_change(&mut group, response)), RaftError::ECATCHUP);
 
     let (mut group, response) = start_change();
+    // A heartbeat from node 1 in term 2 makes the leader step down.
     group.heartbeat(1, 0, 2);
     assert_eq!(error_code(response), RaftError::EPERM);
 
@@ -189,6 +194,7 @@ fn new_learner_reads_at_index_of_its_addition() {
     assert_eq!(group.complete_change(0, &Change::add_learners([peer(3)])), members);
     let read = group.read_index(3);
     group.settle();
+    // The leader's first entry, 10 commands, and the entry that adds the learner.
     assert_eq!(Group::read_result(&read), Some(Ok(12)));
 }
 

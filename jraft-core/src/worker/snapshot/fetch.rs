@@ -25,8 +25,8 @@ use crate::worker::disk_status;
 /// The response to a GetFile request, or `None` if the event loop has stopped.
 type PendingChunk = BoxFuture<'static, Option<Result<RaftResponse, RpcError>>>;
 
-/// A chunk request. `position` is the number of requests in flight when it was sent, itself
-/// included.
+/// A chunk request in flight. `position` is the number of requests that were in flight when it was
+/// sent, including this one.
 struct InFlight {
     sent_at: MonoTime,
     position: u64,
@@ -125,15 +125,15 @@ impl Download<'_> {
         Ok(())
     }
 
-    /// Returns this node's latest snapshot if it contains an identical file.
+    /// Returns this node's latest snapshot if that snapshot contains a file identical to `file`.
     ///
-    /// Files are compared by SHA-256. CRC-32 is not enough: all files that end with their own CRC
-    /// have the same CRC. SOFAJRaft's snapshot tables contain neither, but may contain a checksum
-    /// from the state machine.
+    /// Files are compared by SHA-256. CRC-32 is not enough, because all files that end with their
+    /// own CRC-32 have the same overall CRC-32. A snapshot table from SOFAJRaft contains neither
+    /// value, so its files are compared by the checksum that the state machine supplied, if any.
     fn find_local_copy(&self, file: &SnapshotFile) -> Option<Arc<dyn SnapshotFiles>> {
         let local_snapshot = self.handle.newest().filter(|_| self.fetcher.reuse_files)?;
         let local_file = local_snapshot.table().find(&file.name)?;
-        // Verify the contents, in case the local file is corrupt.
+        // Read the local file instead of trusting its table, in case the file is corrupt.
         let mut checksum = FileChecksum::default();
         let is_same = if let Some(remote_hash) = &file.sha256 {
             local_file.sha256.as_ref().is_none_or(|local_hash| local_hash == remote_hash)
@@ -177,7 +177,8 @@ impl Download<'_> {
             window = (position * TARGET_LATENCY.as_micros() as u64 / latency_us)
                 .clamp(1, self.max_window(size));
             if !chunk.eof && chunk.data.len() as u64 != self.fetcher.chunk_bytes {
-                // After a short chunk, the requests in flight have the wrong offsets.
+                // The chunk was shorter than requested, so the requests in flight have the wrong
+                // offsets.
                 in_flight.clear();
             }
             received_bytes += chunk.data.len() as u64;
@@ -256,7 +257,7 @@ impl Download<'_> {
         task: impl Future<Output = T> + Send + 'static,
     ) -> BoxFuture<'static, Option<T>> {
         let (sender, result) = oneshot::channel();
-        // The download may have been cancelled.
+        // Sending fails if the download was cancelled. The result is then not needed.
         let task = async move { drop(sender.send(task.await)) };
         self.fetcher.env.spawn_on_loop("snapshot download", task);
         Box::pin(async move { result.await.ok() })
@@ -296,8 +297,8 @@ impl Download<'_> {
             let is_throttled =
                 matches!(&error, RpcError::Remote(status) if status.is(RaftError::EAGAIN));
             failures += u32::from(!is_throttled);
-            // ENOENT means that the sender closed the snapshot. Other errors may be transient: a
-            // busy SOFAJRaft server rejects requests.
+            // ENOENT means that the sender no longer serves this snapshot. Other errors may be
+            // transient: for example, a busy SOFAJRaft server rejects requests.
             let is_permanent =
                 matches!(&error, RpcError::Remote(status) if status.is(RaftError::ENOENT));
             if is_permanent || failures > MAX_RETRIES {

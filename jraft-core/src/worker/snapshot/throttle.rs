@@ -7,15 +7,18 @@ use jraft_spi::env::{Clock, MonoTime};
 
 use crate::worker::log::LogThread;
 
-/// Pauses a worker after each MiB of I/O if the log was fsynced in the meantime.
+/// Pauses a worker after each MiB of I/O, but only if the log was fsynced during that I/O. An idle
+/// log needs no disk bandwidth.
 pub(in crate::worker) struct Throttle {
     clock: Arc<dyn Clock>,
     log: Arc<LogThread>,
-    /// Ratio of a pause to the work that preceded it.
+    /// The length of a pause, as a multiple of the time spent on the I/O before it.
     pause_factor: u32,
-    /// The end of the last pause, and the log's fsync count at that time.
+    /// When the last pause ended, or would have ended if it was skipped.
     last_pause_end: MonoTime,
+    /// The log's fsync count at `last_pause_end`.
     syncs: u64,
+    /// Bytes of I/O since `last_pause_end`.
     bytes: usize,
 }
 
@@ -25,8 +28,8 @@ impl Throttle {
         Self::new(clock, log, 4)
     }
 
-    /// Creates a throttle for reads on behalf of lagging peers. It pauses less, so that they can
-    /// still catch up.
+    /// Creates a throttle for reads on behalf of lagging peers. Its pauses are shorter than those
+    /// for writes, so that the peers can still catch up.
     pub(in crate::worker) fn for_reads(clock: Arc<dyn Clock>, log: Arc<LogThread>) -> Self {
         Self::new(clock, log, 1)
     }

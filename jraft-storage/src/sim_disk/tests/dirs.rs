@@ -16,9 +16,11 @@ fn disk_with_dir(name: &str) -> SimDisk {
     disk
 }
 
-/// Returns the distinct sets of files left by many random power losses.
+/// Simulates many random power losses, and returns each distinct list of files that remained. The
+/// paths are relative to `/d`.
 fn power_loss_outcomes(disk: &SimDisk) -> BTreeSet<Vec<String>> {
-    let relative_name = |(path, _): (PathBuf, u64)| path.to_str().unwrap()[3..].to_owned();
+    let relative_name =
+        |(path, _): (PathBuf, u64)| path.to_str().unwrap()["/d/".len()..].to_owned();
     let files_after_tear = |seed| {
         disk.fork().crash(Crash::Tear(seed)).files().into_iter().map(relative_name).collect()
     };
@@ -40,7 +42,8 @@ fn directory_rename_is_atomic_under_power_loss() {
     assert_eq!(floor(&disk), disk.last_op());
     assert_eq!(disk.unsynced_floor(&path("a")), disk.last_op());
     assert_eq!(power_loss_outcomes(&disk), sets(&[&["a/f", "a/g"], &["b/f", "b/g"]]));
-    // A file created after the rename follows the directory.
+    // A file that is created and fsynced after the rename survives under whichever name the
+    // directory has after the power loss.
     disk.create(&path("b/h")).unwrap();
     disk.sync_dir(&path("b")).unwrap();
     assert_eq!(power_loss_outcomes(&disk), sets(&[&["a/f", "a/g", "a/h"], &["b/f", "b/g", "b/h"]]));
@@ -103,6 +106,7 @@ fn tree_removal_is_durable_after_parent_fsync() {
     }
     disk.remove_dir(&path("a/sub")).unwrap();
     disk.remove_dir(&path("a")).unwrap();
+    // Each of the two files may or may not reappear.
     assert_eq!(power_loss_outcomes(&disk).len(), 4);
     let disk = disk.crash(Crash::Kill);
     disk.sync_dir(Path::new("/d")).unwrap();

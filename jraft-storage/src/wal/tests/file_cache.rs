@@ -17,9 +17,9 @@ use crate::wal::file_cache::{MAX_NEWEST, MAX_OLDER};
 struct CountingDisk {
     disk: SimDisk,
     counts: Arc<Counts>,
-    /// Runs once, before the next file is opened.
+    /// A hook that runs once, just before the next file is opened.
     on_open: Arc<Mutex<Option<Hook>>>,
-    /// Runs once, after the next file is opened and before it is returned.
+    /// A hook that runs once, after the next file is opened and before `open` returns it.
     on_opened: Arc<Mutex<Option<Hook>>>,
 }
 
@@ -27,8 +27,11 @@ type Hook = Box<dyn FnOnce() + Send>;
 
 #[derive(Default)]
 struct Counts {
+    /// The number of files that are open now.
     open: AtomicUsize,
+    /// The peak of `open`.
     max: AtomicUsize,
+    /// The number of times that a file was opened or created.
     opened: AtomicUsize,
 }
 
@@ -76,7 +79,8 @@ impl CountingDisk {
         log
     }
 
-    /// Compacts a log from `log_of_many_segments` and waits until its old segments are retired.
+    /// Compacts a log from `log_of_many_segments`, and waits until its old segments are retired,
+    /// that is, no longer exist as segment files.
     fn compact(&self, log: &mut Log) {
         log.storage.truncate_prefix(LogIndex(119)).unwrap();
         while self.segment_count() > 3 {
@@ -164,8 +168,8 @@ impl Disk for CountingDisk {
     }
 }
 
-/// The maximum number of open files: both cache limits, plus one file being opened and one being
-/// filled.
+/// The maximum number of open files: the sum of both cache limits, plus one segment that a reader
+/// is opening and one that is being preallocated.
 const MAX_OPEN: usize = MAX_NEWEST + MAX_OLDER + 2;
 
 #[test]
@@ -214,7 +218,8 @@ fn caches_newest_and_recently_read_files() {
     log.sync().unwrap();
     disk.take_counts();
     for _ in 0..3 {
-        // Each segment has two entries, and one cache slot holds the prepared segment.
+        // Read the entries in the newest cached segments. Each segment has two entries, and one
+        // cache slot holds the empty segment that is prepared for the next writes.
         for index in (121 - 2 * (MAX_NEWEST as u64 - 1))..=120 {
             assert_eq!(read(&*log.reader, index, 1).len(), 1);
         }
@@ -243,7 +248,8 @@ fn read_tolerates_segment_retired_before_open() {
     assert_eq!(read(&*reader, 119, 9).len(), 2);
 }
 
-/// The space of a removed file is freed only when the file is closed.
+/// A segment that is retired while a reader opens it must not stay in the cache, because the space
+/// of a removed file is freed only when the file is closed.
 #[test]
 fn closes_segment_retired_during_open() {
     let disk = CountingDisk::new();
@@ -253,7 +259,9 @@ fn closes_segment_retired_during_open() {
     let hook_open_count = Arc::clone(&expected_open);
     *disk.on_opened.lock() = Some(Box::new(move || {
         hook_disk.compact(&mut log);
+        // Subtract the reader's file, which must be closed when the read ends.
         hook_open_count.store(hook_disk.counts.open.load(Ordering::Relaxed) - 1, Ordering::Relaxed);
+        // Leak the log, so that its files stay open.
         std::mem::forget(log);
     }));
     assert_eq!(read(&*reader, 1, 9), []);

@@ -1,4 +1,5 @@
-//! Reports a violation: prints the end of the timeline, and saves the plan.
+//! Reports an invariant violation: prints the last events of the run, and saves its plan for
+//! replay.
 
 use std::fs;
 use std::io;
@@ -14,7 +15,8 @@ use crate::batch::run_plan;
 /// The prefix of the suggested commands.
 pub(crate) const COMMAND: &str = "cargo run --release -p jraft-tests --bin sim --";
 
-/// Returns the default directory for failing plans: `target/sim` for `target/release/sim`.
+/// Returns the default directory for failing plans. If this executable is `target/release/sim`, the
+/// directory is `target/sim`.
 pub(crate) fn default_dir() -> PathBuf {
     let program = std::env::current_exe().ok();
     let target = program.as_deref().and_then(|program| program.ancestors().nth(2));
@@ -32,7 +34,7 @@ pub(crate) fn save_plan(plan: &Plan, violation: &str, dir: &Path) -> io::Result<
     Ok(relative_path(&path))
 }
 
-/// Returns `path` relative to the current directory, if it is inside it.
+/// Returns `path` relative to the current directory, or unchanged if it is outside that directory.
 pub(crate) fn relative_path(path: &Path) -> PathBuf {
     let current_dir = std::env::current_dir().unwrap_or_default();
     path.strip_prefix(&current_dir).unwrap_or(path).to_owned()
@@ -44,8 +46,9 @@ pub(crate) fn next_steps(path: &Path) -> String {
     format!("replay: {COMMAND} replay {path}\nshrink: {COMMAND} shrink {path}")
 }
 
-/// Reruns the plan and returns the end of its timeline. Also reports whether the digest differs
-/// from that of `first_report`, since nondeterminism is the more serious bug.
+/// Reruns the plan and returns the last `lines` lines of its event timeline. If the digest (the
+/// hash of all events) differs from that of `first_report`, the text starts with a notice of this,
+/// because a nondeterministic simulator is a more serious bug than the original violation.
 pub(crate) fn rerun_with_timeline(
     plan: &Plan,
     first_report: Option<&Report>,

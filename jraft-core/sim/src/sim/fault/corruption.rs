@@ -8,16 +8,18 @@ use crate::sim::rng::KeyedRng;
 use crate::sim::storage::log::DATA_DIR;
 use crate::sim::world::World;
 
-/// The parts of a data directory, as plans name them.
+/// The parts of a data directory. These are both their paths and their names in simulation plans.
 pub(crate) const DATA_DIR_PARTS: [&str; 3] = ["log", "raft_meta", "snapshot"];
 
 impl World {
     /// Flips one bit in `part`. `selector` determines the file and the bit.
     pub(crate) fn flip_bit(&self, node: usize, part: &str, selector: u64) {
-        // After a crash, corruption of the last write is indistinguishable from a torn write.
+        // A node that crashed is skipped, because it could not distinguish corruption of its last
+        // write from a torn write.
         let has_crashed =
             self.executor.last_pid(node).is_some_and(|pid| self.crashed.lock().contains(&pid));
-        // Without a cluster ID, `raft_meta` has only SOFAJRaft's fields, which have no checksum.
+        // Until a cluster ID is stored, `raft_meta` has only SOFAJRaft's fields and no checksum, so
+        // a flipped bit could not be detected.
         let has_checksum = part != "raft_meta" || self.has_cluster_id(node);
         let files = self.part_files(node, part);
         if self.executor.pid(node).is_some() || has_crashed || !has_checksum || files.is_empty() {
@@ -32,8 +34,9 @@ impl World {
 
     /// Deletes all files of `part`.
     pub(crate) fn delete_part(&self, node: usize, part: &str) {
-        // Before bootstrap, a node without `raft_meta` looks like a new node. That is safe, because
-        // the first leader needs all votes.
+        // A node has no cluster ID until the group is bootstrapped. If it loses `raft_meta` before
+        // then, it cannot detect the loss and starts as a new node, so that case is skipped. The
+        // undetected loss would be safe, because the first leader needs the votes of all members.
         let is_detectable = part != "raft_meta" || self.has_cluster_id(node);
         let files = self.part_files(node, part);
         if self.executor.pid(node).is_some() || !is_detectable || files.is_empty() {
@@ -53,7 +56,8 @@ impl World {
     fn mark_corrupt(&self, node: usize, kind: &'static str) {
         *self.nodes[node].is_corrupt.lock() = true;
         self.nodes[node].record.lock().mark_corrupt();
-        // The durability record does not model corruption.
+        // The checks cannot determine which persisted data is affected, so they treat the node as
+        // having lost its data.
         self.observer.checker.lock().facts.nodes[node].lost_data = true;
         self.faults.lock().count(kind);
     }

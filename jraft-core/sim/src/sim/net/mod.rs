@@ -1,5 +1,5 @@
-//! The simulated network: lossy links, and two transports over them. [`message`] passes values, and
-//! [`bytes`] carries the real wire format.
+//! The simulated network: lossy links, and two transports over them. [`message`] passes messages as
+//! Rust values without serializing them, and [`bytes`] carries the real wire format.
 
 pub mod bandwidth;
 pub mod bytes;

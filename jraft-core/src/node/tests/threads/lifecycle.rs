@@ -52,7 +52,7 @@ impl Fixture {
         let shutdowns = SharedCounter::default();
         let parts = NodeParts {
             app_version: 1,
-            envelope: None,
+            extract_command: None,
             id: id(),
             options: NodeOptions::default(),
             initial_conf: "a:1".parse().unwrap(),

@@ -40,8 +40,10 @@ impl NodeState {
         }
     }
 
+    /// Determines why the group has no leader, and logs the reason when that is due.
     fn diagnose_no_leader(&mut self, step: &mut Step) {
-        let defers = self.election.priority.defers() && !self.election.no_leader.has_results();
+        let defers_to_higher_priority =
+            self.election.priority.defers() && !self.election.no_leader.has_results();
         let directory_owner = self.directory_owner(self.me(), self.membership.incarnation);
         let is_member = self.conf.contains(self.me()) || self.conf.is_learner(self.me());
         let context = ElectionContext {
@@ -50,7 +52,7 @@ impl NodeState {
             other_voters: self.other_voters(),
             blocker: self
                 .campaign_blocker(step.now)
-                .or_else(|| defers.then_some(CampaignBlocker::LowPriority)),
+                .or_else(|| defers_to_higher_priority.then_some(CampaignBlocker::LowPriority)),
             has_log: self.has_log(),
             has_forced_conf: self.has_forced_conf(),
             directory_owner,
@@ -72,14 +74,16 @@ impl NodeState {
 
     /// Returns the first condition that prevents this node from campaigning.
     ///
-    /// Only voters campaign. A node with a stalled disk cannot persist its own vote, one with a
-    /// full disk cannot append entries, and one with a halted state machine cannot return results.
-    /// A node that granted a lease must honor it.
+    /// Only voters campaign. A node with a stalled disk cannot persist its own vote. A node with a
+    /// full disk could not append entries as the leader, and a node with a halted state machine
+    /// could not return results to clients. A node that granted a lease to the leader must wait
+    /// until the lease expires.
     fn campaign_blocker(&self, now: MonoTime) -> Option<CampaignBlocker> {
         let conditions = [
             (!self.promotable(), CampaignBlocker::NotVoter),
             (self.membership.divergence.is_some(), CampaignBlocker::LogDiverged),
-            // The other members would not count this node's votes or acknowledgements.
+            // The configuration records a different incarnation (data directory ID) for this node,
+            // so the other members would not count its votes or acknowledgements.
             (
                 !self.conf.matches_incarnation(self.me(), self.membership.incarnation),
                 CampaignBlocker::DataLoss,
@@ -98,8 +102,8 @@ impl NodeState {
 
     /// Returns whether this node is a voter in the last committed configuration or any later one.
     ///
-    /// A voter whose removal is not committed must still campaign: the removed members may be the
-    /// only ones that have the entry that removes them (Raft thesis 4.2.2).
+    /// A voter whose removal is not committed must still campaign. It may be the only node that has
+    /// the entry that removes it, and then no other node can be elected (Raft thesis 4.2.2).
     fn promotable(&self) -> bool {
         let is_voter = |conf: &ConfigurationEntry| conf.contains(self.me());
         is_voter(&self.conf) || self.log.confs_since(self.committed()).any(is_voter)
@@ -177,7 +181,8 @@ impl NodeState {
             return;
         };
         if !response.granted {
-            // Allow another candidate to try.
+            // This node granted its pre-vote to itself. Withdraw that grant, so that it can grant
+            // its pre-vote to another candidate.
             self.election.pre_vote_grant.withdraw();
         } else if has_same_incarnation && pre_vote.ballot.grant(&sent.peer) {
             self.elect_self(Reason::PreVoteWon, step);
@@ -220,9 +225,10 @@ impl NodeState {
         }
     }
 
-    /// Returns whether the candidate's own vote is still being persisted, so that no RequestVote
-    /// has been sent. If the disk is slower than the vote timeout, retrying would raise the term
-    /// forever.
+    /// Returns whether the candidate's own vote is still being persisted, in which case no
+    /// RequestVote has been sent yet. The election is not retried in this state: if a disk write
+    /// takes longer than the vote timeout, retries would raise the term forever without requesting
+    /// any vote.
     fn is_own_vote_pending(&self) -> bool {
         self.election
             .candidacy
@@ -272,8 +278,9 @@ impl NodeState {
         }
     }
 
-    /// Retries an election that reached no quorum in time. A node with priority 0 instead steps
-    /// down, and waits until its priority allows it to campaign again.
+    /// Retries an election that reached no quorum in time. A node with priority 0, which leads only
+    /// if no other member can, does not retry. It steps down and waits for further election
+    /// timeouts.
     pub(in crate::raft) fn on_vote_timeout(&mut self, step: &mut Step) {
         if self.role != Role::Candidate || self.is_own_vote_pending() {
             return;

@@ -23,7 +23,7 @@ impl Leadership {
         committed: LogIndex,
         now: MonoTime,
     ) {
-        let index = self.first_uncommitted().unwrap_or(committed);
+        let index = self.uncommitted_start_index().unwrap_or(committed);
         match self.reads.back_mut() {
             Some(last_batch) if last_batch.at == now && last_batch.index == index => {
                 last_batch.responders.extend(responders)

@@ -49,7 +49,8 @@ pub(crate) fn check_request(
 }
 
 impl NodeState {
-    /// Handles a heartbeat, a probe or entries. The request has passed [`check_request`].
+    /// Handles an AppendEntries request: a heartbeat, a probe for the match index, or a batch of
+    /// entries. The request has passed [`check_request`].
     pub(in crate::raft) fn on_append_entries(
         &mut self,
         request: &AppendEntriesRequest,
@@ -101,8 +102,9 @@ impl NodeState {
         self.respond_to_append(reply, response, request.kind == AppendKind::Heartbeat, step);
     }
 
-    /// Becomes a follower of `server`. Returns `false` if there are two leaders in one term; this
-    /// node then moves to the next term, which makes both leaders step down.
+    /// Makes this node a follower of `server`, the sender of a request in `term`. Returns `false`
+    /// if this node already knows a different leader in that term. It then moves to the next term
+    /// instead, which makes both leaders step down.
     pub(in crate::raft::handler) fn check_step_down(
         &mut self,
         term: Term,
@@ -126,7 +128,8 @@ impl NodeState {
         true
     }
 
-    /// Accepts a heartbeat or a probe. The response confirms a match, but acknowledges no entries.
+    /// Accepts a heartbeat or a probe. The response confirms that the log matches at
+    /// `request.prev`, but acknowledges no entries.
     fn accept_empty(&mut self, request: &AppendEntriesRequest, reply: ReplyTo, step: &mut Step) {
         let accept = Accept {
             term: request.term,
@@ -159,7 +162,8 @@ impl NodeState {
             lease: self.grant_lease(request, step.now),
             reply,
         };
-        // Wait even for duplicate entries, because the first copy may not be durable yet.
+        // Delay the response until all earlier writes are durable, even if every entry was a
+        // duplicate, because the first copy may not be durable yet.
         self.defer_until_persisted(
             self.persist.writes.last_write_id(),
             Deferred::Accept(accept),
@@ -167,8 +171,9 @@ impl NodeState {
         );
     }
 
-    /// Skips duplicate entries, truncates conflicting ones, and appends the rest. Fails with the
-    /// index of the first conflict if that entry is committed.
+    /// Skips duplicate entries, truncates the local log at the first conflict, and appends the
+    /// remaining entries. If the conflicting local entry is committed, changes nothing and fails
+    /// with its index.
     fn merge_entries(
         &mut self,
         entries: &EntrySlice,
@@ -207,8 +212,9 @@ impl NodeState {
         Ok(())
     }
 
-    /// Returns whether the in-memory log exceeds its budget or the disk is full. Proposals and
-    /// entries are then rejected, which is the source of backpressure.
+    /// Returns whether the in-memory log exceeds its budget or the disk is full. A leader then
+    /// rejects proposals and a follower rejects entries, which applies backpressure to their
+    /// senders.
     pub(in crate::raft) fn is_log_full(&self) -> bool {
         let budget = self.setup.options.raft.max_logs_in_memory_bytes;
         usize::try_from(budget).is_ok_and(|budget| self.log.bytes_in_memory() > budget)
