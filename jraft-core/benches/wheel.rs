@@ -1,9 +1,9 @@
 //! Compares the timing wheel with the `hashed_wheel_timer` crate, using 10,000 timers.
 //!
-//! The baseline cannot cancel timers, so it does not appear under "insert and cancel". It reads the
-//! wall clock and fires on its own thread, so its firing time is measured from the common deadline
-//! to the last callback. That includes the thread's wake-up latency, whereas the results for
-//! `Wheel` contain CPU work only.
+//! That crate, the baseline, cannot cancel timers, so it does not appear under "insert and cancel".
+//! It reads the wall clock and fires timers on its own thread, so its firing time is measured from
+//! the deadline that all its timers share to the last callback. That includes the thread's wake-up
+//! latency, whereas the results for `Wheel` contain CPU work only.
 #![expect(clippy::disallowed_methods, reason = "the benchmark and its baseline measure real time")]
 
 use std::hint::black_box;
@@ -18,7 +18,7 @@ use jraft_spi::env::{BoxFuture, Clock, Env, MonoTime, SeededRng, SpawnTarget, Sp
 
 const TIMERS: u64 = 10_000;
 
-/// Returns election timeouts between one and two seconds, unsorted.
+/// Returns election timeouts between one and two seconds. Multiplying by a prime shuffles them.
 fn delays() -> impl Iterator<Item = Duration> {
     (0..TIMERS).map(|n| Duration::from_micros(1_000_000 + n * 7_919 * 100 % 1_000_000))
 }
@@ -126,10 +126,12 @@ fn insert_and_fire(c: &mut Criterion) {
     group.finish();
 }
 
-/// Returns the longer of the insertion time and the time from the deadline to the last firing.
+/// Inserts timers with one shared deadline into the baseline. Returns the time that the insertions
+/// took or the time from the deadline to the last callback, whichever is longer.
 fn measure_baseline_firing() -> Duration {
     let delay = Duration::from_millis(100);
-    // About 1% of the baseline's wheels miss their start signal and never fire. Retry in that case.
+    // In about 1% of runs, the baseline's thread misses its start signal and never fires a timer.
+    // Retry in that case.
     loop {
         let mut timer = WheelTimer::new(1, 2_048).expect("valid tick and size");
         let fired = Arc::new(AtomicUsize::new(0));

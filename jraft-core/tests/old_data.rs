@@ -1,4 +1,5 @@
-//! Reads a log and a snapshot that an early version wrote, before commands had IDs and timestamps.
+//! Reads a log and a snapshot written by an early version of this library, whose commands had no
+//! request IDs or timestamps.
 //!
 //! `old_data` is the data directory of a leader that ran the state machine below. Two commands were
 //! proposed on the leader and three were forwarded by a learner. The snapshot covers the first two;
@@ -63,7 +64,7 @@ fn reads_data_directory_of_early_version() {
                 fs::remove_dir_all(dir.path().join("snapshot")).unwrap();
             }
             let runtime = runtime();
-            // The learner is not reachable.
+            // The stored configuration includes the learner, which this transport cannot reach.
             let start = || {
                 let builder = RaftGroupService::builder("stock", "127.0.0.1:1").initial_conf("-");
                 let builder = builder
@@ -76,12 +77,13 @@ fn reads_data_directory_of_early_version() {
             let stock = service.handle().read(|stock| stock.0.clone()).await.unwrap();
             let expected = [("apples".to_owned(), 3), ("pears".to_owned(), 6)];
             assert_eq!(stock, expected.into(), "with a snapshot: {has_snapshot}");
-            // Remove the learner. Otherwise the group waits for its version before accepting a
-            // request ID.
+            // Remove the learner. The leader accepts a command with a request ID only after every
+            // member has reported a protocol version that supports IDs, and the learner never
+            // responds.
             let remove_learner =
                 ConfigurationChange::remove_learners(["127.0.0.1:2".parse().unwrap()]);
             service.node().change_members(remove_learner).await.unwrap();
-            // New commands follow the old ones, and a new snapshot covers both.
+            // Append a new command after the old ones, take a snapshot of all of them, and restart.
             let id = service.handle().new_request_id();
             let take = || Order::Take { what: "pears".to_owned() };
             assert_eq!(service.handle().propose_once(id, take()).await.unwrap(), 5);

@@ -15,8 +15,9 @@
 //! curl 127.0.0.1:9083/free/printer                      # returns when the lock is free
 //! ```
 //!
-//! **Fencing tokens.** A paused holder may not know that its lock has expired. It therefore sends
-//! its token to the protected resource, which rejects any token lower than the highest it has seen.
+//! **Fencing tokens.** A client that pauses while it holds a lock may not notice that the lock has
+//! expired. Clients therefore send the lock's token to the protected resource, which rejects any
+//! token lower than the highest it has seen.
 //!
 //! **Retries.** A client that gets no response retries with the same `Idempotency-Key` header, a
 //! version 7 UUID. The request is applied at most once.
@@ -34,7 +35,8 @@ use tokio::signal::unix::{SignalKind, signal};
 #[derive(Default, Serialize, Deserialize)]
 struct Locks {
     now: GroupTime,
-    /// Log index of the current command. It increases monotonically, so it serves as the token.
+    /// Log index of the command being applied. Indexes only increase, so they serve as fencing
+    /// tokens.
     index: u64,
     held: BTreeMap<String, Lock>,
 }
@@ -156,7 +158,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         }
     };
     tokio::select! {
-        // Requests in flight are completed first.
+        // A graceful shutdown lets the HTTP requests in flight complete.
         result = async { axum::serve(listener, routes).with_graceful_shutdown(shutdown_signal).await } => result?,
         error = service.stopped() => return Err(error.into()),
     }
@@ -168,7 +170,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
 /// Tests the state machine in simulated groups with crashes, leader changes and power loss.
 #[cfg(test)]
 mod tests {
-    // Add `jraft-sim` to your `[dev-dependencies]`. Here, `jraft-tests` runs these tests.
+    // In your own project, add `jraft-sim` to `[dev-dependencies]`. In this repository, the
+    // `jraft-tests` crate compiles and runs these tests.
     use jraft_sim::{Sim, SimRng};
 
     use super::*;
@@ -192,7 +195,7 @@ mod tests {
             })
     }
 
-    /// Four seeds take about a second, which is fast enough for every change.
+    /// Four seeds take about a second, which is fast enough to run after every code change.
     #[test]
     fn invariants_hold_under_faults() {
         locks().seeds(1..5).run();

@@ -1,5 +1,6 @@
-//! How a client routes requests over its two connections (the bulk and the urgent one, each the
-//! *sibling* of the other), and how they share liveness information.
+//! How a client routes requests over its two connections to a server, and how those connections
+//! share liveness information. The *bulk* connection carries log entries and user requests, and the
+//! *urgent* one carries heartbeats and votes. Each is the *sibling* of the other.
 
 use std::time::Duration;
 
@@ -51,7 +52,8 @@ fn heartbeats_and_votes_bypass_entries() {
             let response = call(request);
             let id = urgent_connection.request_id().await;
             urgent_connection.pong(id).await;
-            // The response has the wrong class, but it shows that the request arrived.
+            // A pong is the wrong type of response to this request. The resulting error still shows
+            // that the request arrived.
             assert!(matches!(response.await, Err(RpcError::Unexpected { .. })), "{name}");
         }
         assert_eq!(started.elapsed(), Duration::ZERO);
@@ -109,7 +111,8 @@ fn silent_connection_triggers_heartbeat_on_sibling() {
             assert!(matches!(call.await, Err(RpcError::ConnectionLost { .. })));
             assert_eq!(started.elapsed().as_millis(), 4000);
             wait_ms(1).await;
-            // The idle connection reconnects only on its next call.
+            // Only the stalled connection has reconnected. The other one is idle, so if it was
+            // closed, it reconnects on its next call.
             assert_eq!(fixture.attempts_ms(), [0, 0, 4000]);
             if is_other_dead {
                 assert_eq!(other_connection.frame().await, None);
@@ -168,7 +171,8 @@ fn partition_closes_both_connections_despite_data_in_flight() {
                 }
             });
             assert!(matches!(append_call.await, Err(RpcError::ConnectionLost { .. })));
-            // If the sibling responds, the link may only be slow.
+            // If the urgent connection acknowledges heartbeats, the link may merely be slow, so the
+            // bulk connection waits longer before it closes.
             let expected = if sibling_responds { 8000..=10_000 } else { 4000..=4000 };
             assert!(expected.contains(&started.elapsed().as_millis()), "{:?}", started.elapsed());
             ack_task.abort();
@@ -199,12 +203,14 @@ fn response_ends_backoff_of_sibling() {
     });
 }
 
-/// A leader sends TimeoutNow as soon as a restarted member has acknowledged its entries.
+/// A leader sends TimeoutNow on the urgent connection as soon as a restarted member has
+/// acknowledged its entries on the bulk connection. That call must not fail just because the urgent
+/// connection has not reconnected yet.
 #[test]
 fn response_makes_calls_wait_for_sibling_reconnect() {
     run_paused(async {
         let fixture = ClientFixture::new();
-        // The second connection is in its backoff when the first one connects.
+        // This failed call leaves the urgent connection in its backoff while the bulk one connects.
         assert!(fixture.send(CallKind::Ping, TIMEOUT).await.is_err());
         let mut listener = fixture.listen().await;
         let call = fixture.send(CallKind::Entries, TIMEOUT);
@@ -221,7 +227,7 @@ fn response_makes_calls_wait_for_sibling_reconnect() {
         });
         assert_eq!(call.await, Ok(()));
 
-        // After the next failed attempt, calls fail immediately again.
+        // Once the server is gone and a reconnect attempt has failed, calls fail immediately again.
         server.await.unwrap();
         wait_ms(100).await;
         let started = Instant::test_now();

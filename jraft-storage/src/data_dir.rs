@@ -1,7 +1,7 @@
 //! The data directory: its layout, its lock and its random ID.
 //!
 //! The ID is the node's *incarnation*: it changes if the node loses its data, which lets the group
-//! detect the loss. It also appears in every WAL segment header, so that a segment from another
+//! detect the loss. The ID also appears in every WAL segment header, so that a segment from another
 //! directory is detected.
 
 use std::path::{Path, PathBuf};
@@ -42,8 +42,8 @@ pub struct DataDir {
 }
 
 impl DataDir {
-    /// Opens and locks the directory, creating it if necessary. The lock is held until the value is
-    /// dropped, so the value must outlive all use of the directory's files.
+    /// Opens and locks the directory, creating it if necessary. The lock is held until the
+    /// `DataDir` is dropped, so keep it alive as long as any of the directory's files are in use.
     pub(crate) fn open(
         disk: Arc<dyn Disk>,
         path: impl Into<PathBuf>,
@@ -70,8 +70,8 @@ impl DataDir {
         WalEngine::open(Arc::clone(&self.disk), self.path.join(LOG), options, log)
     }
 
-    /// Detects a lost log. The first segment is durable before `raft_meta` is written, so
-    /// `raft_meta` implies that a log existed.
+    /// Detects a lost log. The first log segment is made durable before `raft_meta` is written, so
+    /// if `raft_meta` exists, the log must exist too.
     fn check_log(&self) -> Result<(), StorageError> {
         let log = self.path.join(LOG);
         let meta = self.path.join(META);
@@ -89,8 +89,8 @@ impl DataDir {
 
     /// Returns the Raft metadata store of the data directory at `path`.
     ///
-    /// Performs no I/O. Open the log with [`DataDirEngine`] before using the store, because that
-    /// locks the directory. The group is ignored: a directory holds only one.
+    /// Performs no I/O. Before using the store, open the log with [`DataDirEngine`], which locks
+    /// the directory. `_group` is ignored, because a directory holds only one group.
     pub fn meta(disk: Arc<dyn Disk>, path: &Path, _group: &GroupId) -> FileMetaStorage {
         FileMetaStorage::new(disk, path.join(META))
     }
@@ -98,8 +98,8 @@ impl DataDir {
     /// Returns the snapshot store of the data directory at `path`, which retains the newest
     /// `max_snapshots` snapshots (at least one).
     ///
-    /// Performs no I/O. Open the log with [`DataDirEngine`] before using the store, because that
-    /// locks the directory. The group is ignored: a directory holds only one.
+    /// Performs no I/O. Before using the store, open the log with [`DataDirEngine`], which locks
+    /// the directory. `_group` is ignored, because a directory holds only one group.
     pub fn snapshots(
         disk: Arc<dyn Disk>,
         path: &Path,
@@ -111,7 +111,7 @@ impl DataDir {
     }
 }
 
-/// A [`LogEngine`] that stores a [`WalEngine`] log in a [`DataDir`].
+/// A [`LogEngine`] that runs a [`WalEngine`] in the `log/` subdirectory of a [`DataDir`].
 ///
 /// The first [`LogEngine::open`] creates and locks the directory. The lock is held until the engine
 /// is closed or dropped. See the [crate documentation](crate) for an example.
@@ -186,8 +186,8 @@ impl LogEngine for DataDirEngine {
 
 /// Reads the directory ID, or generates one for a new directory.
 ///
-/// A directory with neither log nor metadata also gets a new ID: the node has lost its votes and
-/// acknowledged entries, so it must rejoin as a new incarnation.
+/// An existing directory with neither log nor metadata also gets a new ID: the node has lost its
+/// votes and the entries that it acknowledged, so it must rejoin as a new incarnation.
 fn load_or_create_id(disk: &dyn Disk, path: &Path) -> Result<u64, StorageError> {
     let file = path.join(FORMAT);
     let has_format = disk.exists(&file).context("stat", &file)?;
@@ -206,7 +206,8 @@ fn load_or_create_id(disk: &dyn Disk, path: &Path) -> Result<u64, StorageError> 
         return Ok(id);
     }
     let bytes = read_small_file(disk, &file, 4096)?;
-    // A killed process may have renamed the file without fsyncing the directory.
+    // An earlier process may have been killed after it renamed `FORMAT` into place but before it
+    // fsynced the directory. Make the ID durable before it is used.
     disk.sync_dir(path).context("fsync", path)?;
     let text = String::from_utf8_lossy(&bytes);
     let id = text.strip_prefix(FORMAT_PREFIX).and_then(|rest| rest.strip_suffix('\n'));

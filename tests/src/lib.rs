@@ -27,7 +27,7 @@ pub fn setting(name: &str) -> Option<String> {
 
 /// Prints `text` even if the test passes. The harness shows `println!` output only for failed
 /// tests.
-pub fn record(text: &str) {
+pub fn print_uncaptured(text: &str) {
     let mut out = std::io::stderr().lock();
     let result = writeln!(out, "{text}");
     result.expect("standard error must be writable");
@@ -44,9 +44,11 @@ pub fn until(description: &str, timeout: Duration, mut condition: impl FnMut() -
     until_some(description, timeout, || condition().then_some(()));
 }
 
-/// Waits until `find` returns a value, and returns that value. Use it to avoid a second lookup,
-/// which could fail because a leader may step down at any time. Panics with `description` after
+/// Waits until `find` returns a value, and returns that value. Panics with `description` after
 /// `timeout`.
+///
+/// Prefer this to [`until`] followed by a lookup. That lookup could fail, for example because the
+/// leader that was just found has stepped down.
 pub fn until_some<T>(
     description: &str,
     timeout: Duration,

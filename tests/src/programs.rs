@@ -16,8 +16,8 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Builds a program as its users would, and returns its path.
 ///
-/// The binary from `cargo test --workspace` has the simulator hooks enabled by feature unification,
-/// so the program is rebuilt separately.
+/// `cargo test --workspace` also builds the program, but Cargo's feature unification enables the
+/// simulator hooks in that binary. This function therefore rebuilds it.
 pub fn program(name: &str) -> PathBuf {
     static DIR: OnceLock<PathBuf> = OnceLock::new();
     let dir = DIR.get_or_init(|| {
@@ -39,7 +39,7 @@ pub fn admin() -> PathBuf {
     built.clone()
 }
 
-/// Returns the profile directory of a test binary at `target/PROFILE/deps/TEST`.
+/// Returns `target/PROFILE`, given the path `target/PROFILE/deps/TEST` of a test binary.
 fn profile_dir(test: &Path) -> &Path {
     test.ancestors().nth(2).unwrap()
 }
@@ -53,12 +53,12 @@ pub fn cargo(arguments: &[&str]) -> Output {
 pub fn cargo_in(workspace: &Path, target: &Path, arguments: &[&str]) -> Output {
     let mut command = Command::new(env!("CARGO"));
     let (name, rest) = arguments.split_first().unwrap();
-    // With the lock file, Cargo needs the network only for packages that are not cached.
+    // With `--locked`, Cargo needs the network only for packages that are not cached.
     command.args([name, "--locked", "--target-dir"]).arg(target);
     if profile_dir(&std::env::current_exe().unwrap()).ends_with("release") {
         command.arg("--release");
     }
-    // Third-party packages are built once and shared by all workspaces.
+    // Use one build directory for all workspaces, so that third-party packages are built only once.
     command.env("CARGO_BUILD_BUILD_DIR", self::target());
     command.args(rest).current_dir(workspace).stdin(Stdio::null()).output().unwrap()
 }
@@ -135,7 +135,8 @@ impl Server {
         self
     }
 
-    /// Sends a signal with the `kill` program, because this crate forbids unsafe code.
+    /// Sends a signal with the `kill` program. Calling `libc::kill` would need unsafe code, which
+    /// this crate forbids.
     pub fn signal(&self, name: &str) {
         let pid = self.child.id().to_string();
         assert!(Command::new("kill").args([name, &pid]).status().unwrap().success());

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use jraft_tests::programs::{admin, cargo, free_addresses, root};
-use jraft_tests::{record, until, wait};
+use jraft_tests::{print_uncaptured, until, wait};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -291,7 +291,7 @@ fn rolling_upgrade_causes_no_client_errors() {
     let completed: usize = stats.iter().map(|stats| stats.completed).sum();
     let no_responses: usize = stats.iter().map(|stats| stats.no_responses).sum();
     let slowest = stats.iter().map(|stats| stats.slowest).max().unwrap();
-    record(&format!(
+    print_uncaptured(&format!(
         "{completed} requests, the slowest took {slowest:?}; {no_responses} attempts got no \
          response"
     ));
@@ -315,7 +315,7 @@ fn nondeterministic_member_is_identified() {
     let compare = || {
         let start = Instant::now();
         let (is_equal, text) = members.admin(&["check-hash"]);
-        record(&format!("after {:?}: {text}", start.elapsed()));
+        print_uncaptured(&format!("after {:?}: {text}", start.elapsed()));
         (is_equal, text)
     };
     let (is_equal, text) = compare();

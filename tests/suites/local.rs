@@ -14,7 +14,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use jraft_tests::programs::{Server, cargo, free_addresses, run, target};
-use jraft_tests::{record, setting, until_some};
+use jraft_tests::{print_uncaptured, setting, until_some};
 
 /// Runs the `kill-loop` program, which repeatedly kills a node and fails if an acknowledged command
 /// is lost or duplicated. `victim` is the flag that selects the node.
@@ -58,7 +58,7 @@ fn leader_failure_causes_no_client_errors() {
         let (out, err) =
             (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
         assert!(output.status.success(), "{out}{err}");
-        record(out.lines().last().unwrap());
+        print_uncaptured(out.lines().last().unwrap());
     }
 }
 

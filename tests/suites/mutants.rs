@@ -16,8 +16,8 @@ use std::thread::available_parallelism;
 
 use jraft_tests::mutants::copy::{Programs, SWITCH, build, copy_dir};
 use jraft_tests::mutants::{Detector, DetectorKind, MUTANTS_FILE, Mutant, parse};
+use jraft_tests::print_uncaptured;
 use jraft_tests::programs::root;
-use jraft_tests::record;
 
 /// The randomized schedule test of the Raft core, and the number of seeds to run.
 const SCHEDULES_TEST: &str = "raft::tests::random::random_schedules_preserve_invariants";
@@ -31,7 +31,8 @@ fn mutants() -> Vec<Mutant> {
 /// Builds the mutated programs once, and prints any build error once.
 fn programs() -> &'static Programs {
     static BUILT: OnceLock<Option<Programs>> = OnceLock::new();
-    let built = BUILT.get_or_init(|| build(&mutants()).map_err(|error| record(&error)).ok());
+    let built =
+        BUILT.get_or_init(|| build(&mutants()).map_err(|error| print_uncaptured(&error)).ok());
     built.as_ref().unwrap_or_else(|| panic!("the mutated sources failed to build: see above"))
 }
 
@@ -139,7 +140,7 @@ fn every_mutant_is_detected() {
             ));
         }
     }
-    record(&table);
+    print_uncaptured(&table);
     assert!(survivors.is_empty(), "surviving mutants:\n{}", survivors.join("\n"));
     assert!(
         mutants.iter().all(|mutant| !mutant.detectors.is_empty()),

@@ -11,7 +11,7 @@ use jraft_tests::programs::{root, simulator};
 use jraft_tests::sim::fault::points::POINTS;
 use jraft_tests::sim::plan::Plan;
 use jraft_tests::sources::files;
-use jraft_tests::{record, setting};
+use jraft_tests::{print_uncaptured, setting};
 use serde_json::Value;
 
 /// The simulated hours to run. `JRAFT_SIM_HOURS` overrides it.
@@ -153,7 +153,7 @@ fn runs_are_deterministic_across_processes() {
 fn ten_simulated_hours_pass_with_full_coverage() {
     let hours: f64 = setting("JRAFT_SIM_HOURS").map_or(HOURS, |hours| hours.parse().unwrap());
     let output = sim(&["run", "--hours", &hours.to_string(), "--json"]);
-    record(&String::from_utf8_lossy(&output.stdout));
+    print_uncaptured(&String::from_utf8_lossy(&output.stdout));
     let summary = json(&output);
     assert_eq!(
         summary["violations"].as_array().unwrap().len(),
@@ -168,7 +168,7 @@ fn ten_simulated_hours_pass_with_full_coverage() {
     for (name, count) in summary["coverage"].as_object().unwrap() {
         let rare = RARE.iter().find(|(other, _)| other == name);
         match rare.filter(|_| count == 0) {
-            Some((_, reason)) => record(&format!("{name} was not reached: {reason}")),
+            Some((_, reason)) => print_uncaptured(&format!("{name} was not reached: {reason}")),
             None => assert!(count.as_u64().unwrap() > 0, "{name} was never reached"),
         }
     }
@@ -186,7 +186,7 @@ fn ten_simulated_hours_pass_with_full_coverage() {
 #[ignore = "builds the simulator and takes a minute"]
 fn diagnoses_leader_changes() {
     let output = sim(&["causes", "0..500"]);
-    record(&text(&output));
+    print_uncaptured(&text(&output));
     assert_eq!(exit_code(&output), 0, "incorrect diagnosis: see above");
     let stdout = text(&output);
     let totals = stdout.lines().next_back().unwrap().split_whitespace().skip(1);

@@ -13,7 +13,7 @@ use jraft_core::{App, RaftGroupService, Runtime, block_on};
 use jraft_tests::cluster::{self, TestCluster};
 use jraft_tests::programs::free_addresses;
 use jraft_tests::world::World;
-use jraft_tests::{record, until, until_some};
+use jraft_tests::{print_uncaptured, until, until_some};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -185,7 +185,7 @@ fn relay(listener: &TcpListener, address: &str, loaded: &Sender<()>, release: &R
 #[expect(clippy::disallowed_methods, reason = "the browser and the proxy use real time")]
 fn page_shows_new_leader_without_reloading() {
     if Command::new("chromium").arg("--version").stdout(Stdio::null()).status().is_err() {
-        return record(
+        return print_uncaptured(
             "NOT TESTED: the scripts of the status page, because `chromium` is not installed",
         );
     }

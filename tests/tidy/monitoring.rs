@@ -6,7 +6,7 @@ use std::io::ErrorKind;
 use std::process::Command;
 
 use jraft_core::Runtime;
-use jraft_tests::{record, setting};
+use jraft_tests::{print_uncaptured, setting};
 
 use super::assert_clean;
 use super::source::{root, words};
@@ -122,7 +122,7 @@ fn alert_rules_pass_their_tests() {
         .current_dir(root().join(DIR))
         .output();
     match output {
-        Err(error) if error.kind() == ErrorKind::NotFound => record(
+        Err(error) if error.kind() == ErrorKind::NotFound => print_uncaptured(
             "NOT TESTED: whether alerts fire. promtool is missing; on Debian: apt-get install prometheus",
         ),
         output => {

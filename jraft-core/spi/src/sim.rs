@@ -35,7 +35,8 @@ mod hooks {
     type PointHook = Rc<dyn Fn(&'static str)>;
 
     thread_local! {
-        // A simulation runs on one thread, and must not affect other tests in the process.
+        // The hooks are thread-local, because a simulation runs on one thread and must not affect
+        // other tests in the process.
         static POINT_HOOK: RefCell<Option<PointHook>> = const { RefCell::new(None) };
         static STRICT: Cell<bool> = const { Cell::new(false) };
     }
@@ -45,7 +46,8 @@ mod hooks {
         POINT_HOOK.set(hook);
     }
 
-    /// Calls this thread's hook, if any. Use it through [`sim_point!`](crate::sim_point).
+    /// Reports to this thread's hook, if any, that the point `name` was reached. Use
+    /// [`sim_point!`](crate::sim_point) instead of calling this directly.
     pub fn point(name: &'static str) {
         let hook = POINT_HOOK.with_borrow(Clone::clone);
         if let Some(hook) = hook {
@@ -53,8 +55,9 @@ mod hooks {
         }
     }
 
-    /// Sets strict mode for this thread. A simulation is single-threaded, so waiting for a lock
-    /// would deadlock; in strict mode it panics instead.
+    /// Enables or disables strict mode for this thread. In strict mode, an attempt to acquire a
+    /// lock that is already held panics. A simulation is single-threaded, so waiting for the lock
+    /// would deadlock.
     pub fn set_strict(strict: bool) {
         STRICT.set(strict);
     }

@@ -27,7 +27,8 @@ impl<A: App> StandaloneApp<A> {
         &mut self.machine
     }
 
-    /// Returns a function that creates handles for a node running this state machine.
+    /// Returns a function that wraps the `RawHandle` of a node in a typed `AppHandle`. That node
+    /// must run this state machine.
     pub fn handle_factory(&self) -> impl Fn(RawHandle) -> AppHandle<A> + Send + Sync + use<A> {
         let state = self.state.clone();
         move |raw| AppHandle::new(raw, state.clone())
@@ -47,7 +48,8 @@ impl<A: App> StandaloneApp<A> {
     }
 }
 
-/// Encodes a command as it is stored in the log, without the envelope.
+/// Encodes a command as it is stored in the log, but without the envelope that holds metadata such
+/// as the request ID and the timestamp.
 ///
 /// # Errors
 /// Returns `EINVAL` if the command cannot be encoded, or cannot be decoded again.

@@ -9,7 +9,8 @@ use super::leader_terms::{FollowerView, TermEnd};
 use super::record::{RecordKind, StepDown};
 use super::text::{Millis, TimeOfDay, join_peers};
 
-/// A cause and its description, phrased to follow a colon.
+/// A cause and its description. The description is printed after a colon, so it starts in lower
+/// case, and "it" refers to the former leader.
 pub(super) type Finding = (Cause, String);
 
 type Rule = fn(&TermEnd<'_>) -> Option<Finding>;
@@ -30,8 +31,8 @@ pub(super) fn find_cause(term_end: &TermEnd<'_>) -> Finding {
     rules.iter().find_map(|rule| rule(term_end)).unwrap_or_else(|| unknown_cause(term_end))
 }
 
-/// Matches if the leader, its disk or its state machine failed, according to its own records or its
-/// TimeoutNow request.
+/// Matches if the leader had an internal error, or its disk or state machine failed. The evidence
+/// is the leader's own records, or the cause that it sent to its successor in a TimeoutNow request.
 fn local_failure(term_end: &TermEnd<'_>) -> Option<Finding> {
     const FAILURES: [Cause; 5] = [
         Cause::InternalError,
@@ -78,7 +79,8 @@ fn state_machine_error(term_end: &TermEnd<'_>) -> Option<String> {
 }
 
 /// Matches if the leader's timers fired late: its process was paused, its machine was suspended, or
-/// its clock jumped. The followers' last contact distinguishes a pause from a clock jump.
+/// its clock jumped. A paused leader sends nothing, so if a follower received a message from it
+/// shortly before the timers fired, the cause is a clock jump.
 fn process_stall(term_end: &TermEnd<'_>) -> Option<Finding> {
     let (step_down_at, step_down) = term_end.step_down()?;
     let silence_ms = longest_silence(step_down);
@@ -158,7 +160,7 @@ fn describe_removal(term_end: &TermEnd<'_>) -> String {
     format!("it was removed from the group{caller_suffix}")
 }
 
-/// Matches if the leader has no step-down record, and its host refuses connections.
+/// Matches if the leader has no step-down record, and a follower found the leader's port closed.
 fn process_exit(term_end: &TermEnd<'_>) -> Option<Finding> {
     let saw_closed_port = |follower: &FollowerView<'_>| follower.cause == Cause::Killed;
     (term_end.step_down().is_none()
@@ -181,7 +183,8 @@ fn asymmetric_partition(term_end: &TermEnd<'_>) -> Option<Finding> {
     let (step_down_at, step_down) = term_end.step_down()?;
     let unresponsive_peers = find_unresponsive_peers(step_down)?;
     let duration = Millis(longest_silence(step_down));
-    // Allow for gaps between messages, since a leader that gets no responses retries infrequently.
+    // A leader that gets no responses retries infrequently, so a peer that can still receive may
+    // nevertheless have had no message shortly before the step-down. Allow for that gap.
     let received_from_leader = |peer: &&PeerId| {
         let mut follower_views =
             term_end.follower_views().filter(|follower| follower.member == *peer);
@@ -208,15 +211,22 @@ fn asymmetric_partition(term_end: &TermEnd<'_>) -> Option<Finding> {
     Some((Cause::AsymmetricPartition, text))
 }
 
-/// Returns whether messages from `peer` reached the old leader while none arrived in the other
-/// direction, either before the step-down or later, when `peer` was leader.
-fn is_inbound_only(term_end: &TermEnd<'_>, peer: &PeerId, end: u64, step_down: &StepDown) -> bool {
+/// Returns whether the old leader received a message from `peer` during a period in which `peer`
+/// received nothing from the old leader. That period is either just before the step-down, or later,
+/// when `peer` was leader and reported the old leader as unresponsive.
+fn is_inbound_only(
+    term_end: &TermEnd<'_>,
+    peer: &PeerId,
+    step_down_at: u64,
+    step_down: &StepDown,
+) -> bool {
     let silences = term_end.member_records(peer).filter_map(|record| match &record.kind {
         RecordKind::PeerUnresponsive { peer, last_contact_ms }
-            if *peer == term_end.old.leader && record.at > end =>
+            if *peer == term_end.old.leader && record.at > step_down_at =>
         {
-            // A new leader counts a peer's silence from its election, which is also when the other
-            // members start following it. Exclude that moment.
+            // The reported silence may begin at the new leader's election. The old leader records
+            // that it follows the new one at about the same time, which is no evidence of a one-way
+            // link. Trim both ends of the period to exclude such records.
             Some(
                 record.at.saturating_sub(last_contact_ms + CLOCK_TOLERANCE_MS)
                     ..record.at.saturating_sub(CLOCK_TOLERANCE_MS),
@@ -224,9 +234,9 @@ fn is_inbound_only(term_end: &TermEnd<'_>, peer: &PeerId, end: u64, step_down: &
         }
         _ => None,
     });
-    let silence_before_step_down = end.saturating_sub(longest_silence(step_down))
+    let silence_before_step_down = step_down_at.saturating_sub(longest_silence(step_down))
         + CLOCK_TOLERANCE_MS
-        ..end.saturating_sub(CLOCK_TOLERANCE_MS);
+        ..step_down_at.saturating_sub(CLOCK_TOLERANCE_MS);
     let mut silences: Vec<_> = silences.collect();
     silences.push(silence_before_step_down);
     term_end.leader_records().any(|record| {
@@ -267,7 +277,7 @@ fn quorum_lost(term_end: &TermEnd<'_>) -> Option<Finding> {
     Some((Cause::QuorumLost, text))
 }
 
-/// Matches if the followers lost contact with the leader, and it has no step-down record.
+/// Matches if the leader has no step-down record, and a follower lost contact with it.
 fn leader_unresponsive(term_end: &TermEnd<'_>) -> Option<Finding> {
     let is_lost = |follower: FollowerView<'_>| follower.cause == Cause::Unresponsive;
     (term_end.step_down().is_none() && term_end.follower_views().any(is_lost)).then(|| {
@@ -299,7 +309,8 @@ fn find_unresponsive_peers(step_down: &StepDown) -> Option<Vec<&PeerId>> {
     (!unresponsive_peers.is_empty()).then_some(unresponsive_peers)
 }
 
-/// Returns the longest time since any peer's last response, in milliseconds.
+/// Returns how long the peer with the oldest response had been silent at the step-down, in
+/// milliseconds.
 fn longest_silence(step_down: &StepDown) -> u64 {
     step_down.peers.iter().map(|(_, elapsed, _)| *elapsed).max().unwrap_or_default()
 }

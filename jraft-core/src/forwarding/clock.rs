@@ -1,8 +1,10 @@
-//! Writes the group time to the log and wakes the state machine at its `wake_at` time.
+//! Writes the *group time*, the median of the voters' wall clocks, to the log, and wakes the state
+//! machine at its `wake_at` time.
 //!
-//! State machines cannot read a clock, so the leader adds a timestamp to a command at most once per
-//! [`TICK_INTERVAL`]. The *alarm* is the time returned by `wake_at`. If it is due and no command
-//! carries the time, the leader appends a *tick*: an entry that contains only a timestamp.
+//! State machines must be deterministic and cannot read a clock. Instead, the leader adds a
+//! timestamp to a command, at most once per [`TICK_INTERVAL`]. The *alarm* is the time returned by
+//! `wake_at`. If the alarm is due and no command has delivered a timestamp to trigger it, the
+//! leader appends a *tick*: an entry that contains only a timestamp.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,8 +21,8 @@ use crate::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 /// The minimum interval between timestamps. Also the maximum delay before the leader notices that
 /// the alarm has moved earlier.
 const TICK_INTERVAL: Duration = Duration::from_millis(100);
-/// The interval between ticks if the state machine does not clear its alarm. Each tick is a log
-/// entry.
+/// The interval between ticks if the alarm is *stuck*: still set to the same past time after a tick
+/// was applied. It is longer than [`TICK_INTERVAL`], because each tick adds a log entry.
 const STUCK_ALARM_INTERVAL: Duration = Duration::from_secs(1);
 /// The value of `alarm` when no alarm is set.
 const NO_ALARM: u64 = u64::MAX;
@@ -51,8 +53,9 @@ impl LeaderClock {
         }
     }
 
-    /// Records that the log contains an entry that requires [`envelope::PROTOCOL_VERSION`]. The
-    /// members' protocol versions need no further checks.
+    /// Records that the log contains an entry that requires [`envelope::PROTOCOL_VERSION`]. Such an
+    /// entry is appended only once all members support that version, so their versions need not be
+    /// checked again.
     pub(super) fn mark_protocol_recorded(&self) {
         self.is_protocol_recorded.store(true, Ordering::Relaxed);
     }
@@ -63,7 +66,8 @@ impl LeaderClock {
         self.is_protocol_recorded.load(Ordering::Relaxed)
     }
 
-    /// Returns whether all members support every envelope field.
+    /// Returns whether all members support [`envelope::PROTOCOL_VERSION`], and therefore all
+    /// metadata that a command can carry, including timestamps.
     pub(super) fn has_full_protocol(&self, node: &Node) -> bool {
         self.is_protocol_recorded()
             || node.inner().cluster_protocol_version() >= envelope::PROTOCOL_VERSION
@@ -92,8 +96,9 @@ impl LeaderClock {
         last_timestamp != MonoTime::ZERO && now.since(last_timestamp) < TICK_INTERVAL
     }
 
-    /// Returns whether a command would be applied with a stale time. Runs for every command, so the
-    /// cheapest check comes first.
+    /// Returns whether the next command needs a timestamp, but this leader does not know the group
+    /// time. The command would then be applied with a stale time. This runs for every command, so
+    /// the cheapest check comes first.
     pub(super) fn is_time_unknown(&self, node: &Node) -> bool {
         !self.has_recent_timestamp(node.inner().env.clock.now())
             && self.has_full_protocol(node)
@@ -122,19 +127,21 @@ impl LeaderClock {
         });
     }
 
-    /// Returns whether the alarm task should continue. After `false`, the next alarm spawns a new
-    /// task.
+    /// Returns whether the alarm task should continue. If not, this clears `has_alarm_task`, so
+    /// that a new task is spawned for the next alarm.
     fn should_keep_waiting(&self, node: &Node) -> bool {
         let is_needed = || self.alarm.load(Ordering::Acquire) != NO_ALARM && node.is_leader();
         if is_needed() {
             return true;
         }
         self.has_alarm_task.store(false, Ordering::Release);
-        // The alarm may have been set concurrently.
+        // An alarm that was set just before the flag was cleared has spawned no task, so check
+        // again.
         is_needed() && !self.has_alarm_task.swap(true, Ordering::AcqRel)
     }
 
-    /// Waits for the alarm for up to one interval, or appends a tick if it is due.
+    /// Appends a tick if the alarm is due. Otherwise sleeps until it is due, but for at most
+    /// [`TICK_INTERVAL`].
     async fn wait_or_tick(&self, node: &Node) {
         let env = &node.inner().env;
         let Some(now) = self.time(node) else { return env.sleep(TICK_INTERVAL).await };

@@ -16,10 +16,10 @@ pub(super) struct Metric {
 /// The type of a metric, with the function that reads its values.
 pub(super) enum Reader {
     Gauge(fn(&NodeReport) -> f64),
-    /// One gauge for each value of a label.
+    /// One gauge for each value of a label. The string is the label's name.
     Gauges(&'static str, fn(&NodeReport) -> Vec<(&str, f64)>),
     Counter(fn(&NodeReport) -> f64),
-    /// One counter for each value of a label.
+    /// One counter for each value of a label. The string is the label's name.
     Counters(&'static str, fn(&NodeReport) -> Vec<(&str, u64)>),
     Histogram(fn(&NodeReport) -> &HistogramSnapshot),
     /// One gauge for each peer. Only leaders report these.
@@ -168,7 +168,8 @@ pub(super) const METRICS: &[Metric] = &[
     ),
     metric(
         "disk_stall_seconds",
-        "Age of the oldest incomplete write. Shows a stalled disk, which histograms do not",
+        "Age of the oldest incomplete write. Reveals a stalled disk, whereas the latency \
+         histograms count only completed writes",
         Gauge(|report| seconds(report.log.disk_stall_ms)),
     ),
     metric(

@@ -50,7 +50,7 @@ impl ScriptedTransport {
         *self.0.handler.lock().unwrap() = Arc::new(handler);
     }
 
-    /// Sends a request to the node. It is delivered before this returns.
+    /// Delivers a request to the node immediately, and returns a future for the response.
     pub(crate) fn send_request(
         &self,
         request: RaftRequest,
@@ -109,7 +109,7 @@ impl RaftClientService for ScriptedTransport {
     }
 }
 
-/// A leader's snapshot: its table, and the bytes served for each file.
+/// A leader's snapshot: its table of contents, and the bytes served for each file.
 #[derive(Clone, Default)]
 pub(crate) struct RemoteSnapshot {
     pub(crate) table: SnapshotTable,
@@ -117,7 +117,8 @@ pub(crate) struct RemoteSnapshot {
 }
 
 impl RemoteSnapshot {
-    /// Creates a snapshot whose state is `text` and whose last entry is `index` in term 1.
+    /// Creates a snapshot with one file, `state`, which contains `text`. The last included entry
+    /// has index `index` and term 1.
     pub(crate) fn new(index: u64, text: &str) -> Self {
         let id = LogId::new(LogIndex(index), Term(1));
         let conf = PEERS.join(",").parse().unwrap();
@@ -137,7 +138,7 @@ impl RemoteSnapshot {
         self.files.insert(name, bytes.to_vec());
     }
 
-    /// Responds to a GetFile request like a node that has this snapshot open.
+    /// Responds to a GetFile request as a leader that serves this snapshot would.
     pub(crate) fn serve_chunk(&self, get: &GetFileRequest) -> RpcResult {
         let table = self.table.encode();
         let file = if get.name == TABLE_NAME { Some(&table) } else { self.files.get(&get.name) };
@@ -160,6 +161,7 @@ impl RemoteSnapshot {
             peer: PEERS[1].parse().unwrap(),
             term: Term(term),
             last: self.table.last.clone().into(),
+            // The reader ID, 5, is arbitrary: `serve_chunk` ignores it.
             uri: format!("remote://{leader}/5").parse().unwrap(),
         })
     }

@@ -1,10 +1,13 @@
-//! One session of a client connection: connecting, I/O, call timeouts and liveness checks (bolt's
-//! `HeartbeatHandler`).
+//! One session of a client connection, from the connection attempt until the socket closes. Handles
+//! I/O, call timeouts and liveness checks (`HeartbeatHandler` in bolt, SOFAJRaft's RPC library).
 //!
 //! A session ends on an I/O error, after [`MAX_MISSED_ACKS`] missed heartbeats on an idle
 //! connection, or after a single missed heartbeat once the endpoint is *suspected* of being
 //! unreachable. An endpoint is suspected when calls get no response for [`SUSPECT_TIMEOUT`]. In
 //! this module, heartbeats are bolt heartbeats, not Raft heartbeats.
+//!
+//! The client has two connections to each endpoint, one for bulk requests and one for urgent ones.
+//! Each is the *sibling* of the other.
 
 use std::future::Future;
 use std::io;
@@ -64,8 +67,8 @@ impl Connection {
         self.mark_up();
         let connected_at = self.now();
         let reason = self.serve(stream, &addresses).await;
-        // Only a valid frame counts as a response, because another service on the port may send a
-        // banner or an error.
+        // Receiving bytes is not enough to make the session healthy, because an unrelated service
+        // on the port may send a banner or an error. `has_response` requires a valid frame.
         let has_response = self.has_response.load(Ordering::Relaxed);
         SessionOutcome {
             started_at,
@@ -152,13 +155,14 @@ impl Connection {
             loop {
                 match codec.decode(&mut buffer) {
                     Ok(Some(frame)) => {
-                        // Signal the sibling before delivering the response, because the caller may
-                        // use the sibling right afterwards.
+                        // The first response shows that the endpoint is reachable. Signal that to
+                        // the sibling before delivering the response, because the caller may use
+                        // the sibling right afterwards.
                         if !self.has_response.swap(true, Ordering::Relaxed) {
                             self.sibling.reachable_again.store(true, Ordering::Relaxed);
                             self.sibling.reachable.notify_one();
-                            // If the sibling is older, it may be connected to a host that no longer
-                            // exists.
+                            // The member may have moved to a new host while the sibling is still
+                            // connected to the old one, so make the sibling check its connection.
                             self.sibling.suspect.notify_one();
                         }
                         self.handle_frame(&frame);
@@ -182,8 +186,8 @@ impl Connection {
     }
 
     fn handle_frame(&self, frame: &Frame) {
-        // A heartbeat ack needs no handling, because the time of every read is recorded. Late
-        // responses are dropped.
+        // A heartbeat ack needs no handling, because the liveness checks only look at the time of
+        // the last read. A response to a call that has timed out is dropped.
         if let Frame::Response(response) = frame {
             let waiter = self.state.lock().calls.remove(response.id);
             if waiter.is_some_and(|waiter| waiter.complete(&self.to, response)) {
@@ -220,7 +224,8 @@ impl Connection {
             let expired_call = self.state.lock().calls.pop_expired(now);
             let Some(Call { sent_at, timeout, waiter }) = expired_call else { return };
             self.fail(waiter, RpcError::TimedOut { to: self.to.clone(), after: timeout });
-            // A read at the same instant as the call is treated as having happened before the call.
+            // Suspect the endpoint if nothing has been read since the call was sent, nor recently.
+            // A read with the same timestamp as the call counts as earlier than the call.
             if self.last_read_at() <= sent_at && now.since(self.last_read_at()) >= SUSPECT_TIMEOUT {
                 self.mark_suspect();
             }
@@ -261,8 +266,8 @@ impl Connection {
     /// Sends a heartbeat whenever the endpoint is suspected. Returns the reason for closing the
     /// connection once a heartbeat is not acknowledged.
     ///
-    /// After a partition, TCP retransmits with exponential backoff, which delays all queued data.
-    /// Reconnecting recovers faster.
+    /// Closing the connection speeds up recovery from a partition: on the old connection, TCP would
+    /// retransmit with exponential backoff, which delays all queued data.
     async fn check_liveness_on_suspicion(&self) -> String {
         loop {
             self.signals.suspect.notified().await;
@@ -276,9 +281,9 @@ impl Connection {
         }
     }
 
-    /// Resolves once the sibling was closed as unresponsive and this connection has received
-    /// nothing either. With megabytes in flight, a heartbeat on this connection would take much
-    /// longer to time out.
+    /// Completes once the sibling was closed as unresponsive and this connection has received
+    /// nothing either. This avoids waiting for this connection's own heartbeat, whose timeout is
+    /// much longer if megabytes are in flight.
     async fn close_with_sibling(&self) -> String {
         loop {
             self.signals.sibling_dead.notified().await;
@@ -288,10 +293,11 @@ impl Connection {
         }
     }
 
-    /// Resolves once the server responds that it has no such node, and the host name no longer
-    /// resolves to any of `addresses`.
+    /// Completes once the server responds that it does not host the requested node, and the host
+    /// name no longer resolves to any of `addresses`.
     ///
-    /// Restarted containers can swap addresses, while DNS returns the old ones for some time.
+    /// Containers can swap addresses when they restart, and DNS returns the old addresses for some
+    /// time, so the client may have connected to the wrong container.
     async fn detect_address_change(&self, addresses: &[SocketAddr]) -> String {
         loop {
             self.node_not_found.notified().await;
@@ -339,17 +345,20 @@ impl Connection {
 
 /// Minimum interval between DNS lookups that check for an address change.
 const RESOLVE_INTERVAL: Duration = Duration::from_secs(1);
-/// How long the observed address is tried before the host name is tried too.
+/// How long the client tries only the source address of a member's vote request, before it also
+/// tries the member's host name.
 const OBSERVED_ADDR_HEAD_START: Duration = Duration::from_millis(200);
-/// Timeout for the TLS handshake. The server may have hundreds of handshakes queued.
+/// Timeout for the TLS handshake. It is long because the server may have hundreds of handshakes
+/// queued.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A session that lasts this long counts as healthy even without a response.
 const MIN_HEALTHY_DURATION: Duration = Duration::from_secs(1);
 /// Idle time after which a heartbeat is sent (Java: `bolt.tcp.heartbeat.interval`).
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(15);
-/// Time without a read after which a pending Raft call, or any call that times out, makes the
-/// endpoint suspect. It is longer than a scheduling pause or the retransmission of a few lost
-/// packets, but short enough that an election does not wait for three missed heartbeats.
+/// The endpoint is suspected if nothing has been read for this long, and either a Raft call is
+/// pending or a call of any kind has just timed out. The value is longer than a scheduling pause or
+/// the retransmission of a few lost packets, but short enough that an election need not wait for
+/// [`MAX_MISSED_ACKS`] missed heartbeats.
 const SUSPECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout for a heartbeat ack, if no data is ahead of the heartbeat.
 const ACK_TIMEOUT: Duration = Duration::from_secs(1);

@@ -25,11 +25,12 @@ const HAS_PEERS: u8 = 2;
 pub(super) enum Kind {
     /// A Raft log entry. The code on disk is the number of its entry type.
     Entry(EntryType),
-    /// The first record of a segment. Holds the previous segment's end offset (`index`), last
-    /// checksum (`term`) and sequence number (extra fields).
+    /// The first record of a segment, which links it to the previous segment. The `index` field
+    /// holds that segment's end offset, the `term` field holds its last checksum, and the extra
+    /// fields hold its sequence number.
     Link,
-    /// A group's state at this point: first index (`index`), next index (`term`) and name
-    /// (payload).
+    /// A group's state at this point in the log. The `index` field holds the group's first index,
+    /// the `term` field holds its next index, and the payload is its name.
     State,
     /// Removes the entries before `index`.
     TruncatePrefix,
@@ -76,6 +77,7 @@ pub(super) struct Record {
     pub(super) length: usize,
     /// The checksum, which is also the initial value for the next record's checksum.
     pub(super) crc: u32,
+    /// Size of the extra fields in bytes.
     extra: usize,
     flags: u8,
 }
@@ -131,12 +133,12 @@ impl Record {
         Ok(Self { kind, group, index, term, length, crc, extra, flags: header[6] })
     }
 
-    /// Returns the extra fields. `record` must start with this record.
+    /// Returns the extra fields. `record` is a buffer that starts with this record's encoded bytes.
     pub(super) fn extra<'a>(&self, record: &'a [u8]) -> &'a [u8] {
         &record[RECORD_HEADER_BYTES..RECORD_HEADER_BYTES + self.extra]
     }
 
-    /// Returns the payload. `record` must start with this record.
+    /// Returns the payload. `record` is a buffer that starts with this record's encoded bytes.
     pub(super) fn payload<'a>(&self, record: &'a [u8]) -> &'a [u8] {
         &record[RECORD_HEADER_BYTES + self.extra..self.length - RECORD_TRAILER_BYTES]
     }
@@ -179,8 +181,8 @@ pub(super) fn entry_length(entry: &LogEntry) -> Result<usize, StorageError> {
     Ok(length)
 }
 
-/// Appends `entry`, whose encoded size is `length`, to `out`. Returns its checksum, chained to
-/// `chain`.
+/// Appends `entry`, whose encoded size is `length`, to `out`. Returns the record's checksum, which
+/// is computed with `chain`, the previous record's checksum, as the initial value.
 #[inline]
 pub(super) fn encode_entry(
     out: &mut Vec<u8>,
@@ -211,7 +213,8 @@ pub(super) fn encode_entry(
     append_checksum(out, start, chain)
 }
 
-/// Appends a control record to `out`. Returns its checksum, chained to `chain`.
+/// Appends a control record to `out`. Returns the record's checksum, which is computed with
+/// `chain`, the previous record's checksum, as the initial value.
 pub(super) fn encode_control(
     out: &mut Vec<u8>,
     chain: u32,
@@ -271,8 +274,8 @@ fn peers_length(peers: &EntryPeers) -> usize {
     4 * 4 + text + 8 * peers.incarnations.len()
 }
 
-/// Encodes four lists, each as a count followed by length-prefixed peer strings. The incarnations
-/// fill the remaining bytes.
+/// Encodes the four lists of `peer_lists`, each as a count followed by length-prefixed peer
+/// strings. The members' incarnations follow, 8 bytes each, without a count.
 fn encode_peers(out: &mut Vec<u8>, peers: &EntryPeers) {
     let number =
         |n: usize| u32::try_from(n).expect("the size is at most MAX_PEERS_BYTES").to_le_bytes();

@@ -30,11 +30,12 @@ pub(super) struct Batch {
 /// The result of scanning the rest of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct TailScan {
-    /// The highest durable watermark in any valid batch header.
+    /// The highest durable watermark in any valid batch header. A header's watermark is the
+    /// position up to which the log had been fsynced when that batch was written.
     pub(super) durable: Option<Position>,
-    /// End of the last batch found, or the start of the scan.
+    /// The offset at which the last batch ends, or at which the scan started if it found no batch.
     pub(super) batches_end: u64,
-    /// End of the last non-zero byte, or the start of the scan.
+    /// The offset after the last non-zero byte, or at which the scan started if all bytes are zero.
     pub(super) bytes_end: u64,
 }
 
@@ -66,7 +67,8 @@ impl Window {
         Ok(&self.bytes[to_index(offset)..to_index(end.max(offset))])
     }
 
-    /// Reads and verifies the batch at `offset`, which must continue the checksum `chain`.
+    /// Reads and verifies the batch at `offset`. Its header must refer to `chain`, the checksum of
+    /// the preceding record.
     ///
     /// The inner error is a failed verification, which may just be the end of the log. The outer
     /// error is fatal.
@@ -93,7 +95,8 @@ impl Window {
         match verify(&header, body) {
             Ok(batch) => Ok(Ok(batch)),
             Err(RecordError::Corrupt(reason)) => Ok(Err(reason)),
-            // Do not treat this as a torn tail: the record may have been acknowledged.
+            // Fail instead of discarding the batch as a torn write: the record is intact, and may
+            // have been acknowledged.
             Err(RecordError::Unsupported(reason)) => Err(StorageError::Other(format!(
                 "{}: {reason} in the batch at byte {offset}; the log was written by a newer \
                  version of jraft, use that version",
@@ -167,7 +170,7 @@ fn verify(header: &BatchHeader, body: &[u8]) -> Result<Batch, RecordError> {
     Ok(Batch { header: *header, records, chain })
 }
 
-/// Minimum read size. Covers several typical batches.
+/// Minimum read size, which is large enough for several typical batches.
 const WINDOW_BYTES: u64 = 4 << 20;
 /// Bytes examined per step of `scan_tail`.
 const CHUNK_BYTES: u64 = ZEROS.len() as u64;

@@ -26,8 +26,8 @@ impl LogEntry {
         self.checksum_with(Self::data_checksum(&self.data))
     }
 
-    /// Computes the payload's contribution to the checksum. It does not depend on the entry's ID,
-    /// so it can be computed before the entry is appended.
+    /// Computes the payload's contribution to the checksum. The result does not depend on the
+    /// entry's index or term, so it can be computed before the entry is appended.
     pub fn data_checksum(data: &[u8]) -> u64 {
         crc64(data)
     }
@@ -36,8 +36,8 @@ impl LogEntry {
     pub fn checksum_with(&self, data_checksum: u64) -> u64 {
         let mut sum = u64::from(self.kind as u8) ^ self.id.checksum() ^ data_checksum;
         if let Some(conf) = &self.conf {
-            // As in SOFAJRaft, the checksum ignores the order of the peers and which list they are
-            // in.
+            // As in SOFAJRaft, the checksum ignores the order of the peers, and whether a peer is
+            // listed as a voter or a learner, in the new or the old configuration.
             sum = conf.iter().fold(sum, |sum, peer| sum ^ peer.checksum());
         }
         sum

@@ -11,7 +11,8 @@ pub enum OptionError {
     Unknown {
         /// The name as given.
         name: String,
-        /// The most similar option name, if any is close, in the same case style as `name`.
+        /// The most similar option name, if any is close. Like `name`, it is in either `snake_case`
+        /// or `camelCase`.
         nearest: Option<String>,
     },
     /// The value is invalid for this option.
@@ -24,7 +25,8 @@ pub enum OptionError {
         /// A description of the valid values.
         expected: String,
     },
-    /// The option exists in SOFAJRaft, but is configured differently here or not at all.
+    /// The option exists in SOFAJRaft, but this library either lacks the setting or configures it
+    /// in another way.
     #[error("option `{name}` is not supported: {reason}")]
     Unsupported {
         /// The name of the option.
@@ -32,13 +34,13 @@ pub enum OptionError {
         /// The reason, and what to use instead.
         reason: String,
     },
-    /// The option occurs twice in one file, for example both at the top level and nested.
+    /// The option occurs twice in one file, for example at the top level and in a nested table.
     #[error("option `{name}` is given twice")]
     Duplicate {
         /// The name of the option.
         name: String,
     },
-    /// The input is not a table of options or a `name=value` pair.
+    /// The input is neither a table of options nor a `name=value` pair.
     #[error("cannot read `{text}`: expected {expected}")]
     Syntax {
         /// The input, or a description of it.

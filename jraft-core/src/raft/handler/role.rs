@@ -74,9 +74,10 @@ impl NodeState {
         if is_single_voter {
             self.elect_self(Reason::SingleVoter, step);
         } else if !self.has_log() && !self.election.priority.has_mixed_priorities() {
-            // Bootstrap as soon as the last member is up, without waiting for an election timeout.
-            // If the group has a leader, the others reject the pre-vote. With mixed priorities the
-            // node does wait, because the preferred member may start last.
+            // Campaign at once, so that a new group elects a leader as soon as its last member is
+            // up, without waiting for an election timeout. If the group already has a leader, the
+            // other members reject the pre-vote. If the members have different election priorities,
+            // the node waits for the timeout instead, because the preferred member may start last.
             step.push(Effect::CampaignEarly { rank: 0 });
         }
     }

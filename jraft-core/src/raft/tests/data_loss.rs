@@ -1,4 +1,10 @@
-//! Members that lose their data and return with the same peer ID: incarnations and readmission.
+//! Members that lose their data and return with the same peer ID.
+//!
+//! The group detects the loss because the member's *incarnation*, the ID of its data directory, has
+//! changed. The member counts toward the quorum again once the leader has *readmitted* it.
+//!
+//! Nodes 0, 1 and 2 have the peer IDs `a:1`, `b:1` and `c:1`, and the incarnations 1, 2 and 3.
+//! `Group::wipe` multiplies an incarnation by 10.
 
 use jraft_spi::message::{RaftResponse, VoteRejection};
 use jraft_spi::{ConfigurationChange, NodeOptions};
@@ -11,7 +17,7 @@ use crate::raft::state::effect::TimerKind;
 use crate::raft::state::reason::Reason;
 
 impl Group {
-    /// Creates nodes with data directories. Node 0 leads and has recorded their incarnations.
+    /// Creates nodes with data directories. Node 0 is the leader and has recorded all incarnations.
     pub(super) fn with_directories(size: usize) -> Self {
         Self::new(size).assign_directories()
     }
@@ -47,10 +53,13 @@ fn leader_records_incarnations_once() {
     assert_eq!(group.incarnations(0), [1, 2, 3]);
     assert_eq!(group.incarnations(2), [1, 2, 3]);
     let last = group.state(0).last_log();
-    assert_eq!(last.index.0, 3, "the election and the incarnations must take one entry each");
+    assert_eq!(
+        last.index.0, 3,
+        "the election and the incarnations must each add one entry to the initial one"
+    );
     group.tick(0);
     assert_eq!(group.state(0).last_log(), last);
-    // The next leader reads them from its log.
+    // The next leader reads the incarnations from its log.
     group.crash(0);
     group.advance_ms(3000);
     group.elect(1);
@@ -96,8 +105,8 @@ fn vote_of_wiped_member_does_not_count() {
     assert_eq!(group.state(1).last_log(), group.state(0).last_log());
 }
 
-/// Node 2 was down when node 1 was replaced, and still counts it as a voter. Node 1 is then wiped,
-/// and waits to be added again.
+/// Node 2 is down while node 3 replaces node 1, so it still regards node 1 as a voter. Node 1 is
+/// then wiped. Its vote must not elect node 2, which lacks committed entries.
 #[test]
 fn wiped_node_does_not_elect_stale_candidate() {
     let mut group = Group::with_non_members(4, &[0, 1, 2]).assign_directories();
@@ -157,7 +166,8 @@ fn wiped_member_counts_after_removal_and_addition() {
 #[test]
 fn member_with_unrecorded_incarnation_does_not_campaign() {
     let mut group = Group::with_directories(3);
-    // Simulate a SOFAJRaft leader that replicated the log to the wiped member.
+    // Give node 2 a new incarnation but a complete log. This happens if it is wiped and a SOFAJRaft
+    // leader, which knows nothing of incarnations, replicates the log to it.
     group.members[2].directory = 30;
     group.restart(2);
     group.isolate(2);
@@ -240,9 +250,9 @@ fn swapped_directories_are_reported_with_owner() {
     std::mem::swap(&mut left[1].directory, &mut right[0].directory);
     (0..3).for_each(|i| group.members[i].is_wiped = true);
     (0..3).for_each(|i| group.start(i));
-    for i in [1; 3] {
+    for _ in 0..3 {
         group.advance_ms(3000);
-        group.fire(i, TimerKind::Election);
+        group.fire(1, TimerKind::Election);
         group.settle();
     }
     let message = group.state(1).no_leader().expect("there must be a diagnosis").message();
@@ -282,7 +292,8 @@ fn initial_configuration_with_foreign_node_is_reported() {
     );
 }
 
-/// The member may not know that its removal is committed.
+/// The removed member reports its removal even if, after a restart, it no longer knows that the
+/// removal is committed.
 #[test]
 fn removed_member_reports_its_removal() {
     for knows_removal in [true, false] {
@@ -303,7 +314,8 @@ fn removed_member_reports_its_removal() {
     }
 }
 
-/// A configuration is forced on the survivor, and the other members return without data.
+/// Nodes 1 and 2 lose their data. Before they reconnect, node 0 is forced to become the only
+/// member.
 #[test]
 fn wiped_member_outside_forced_configuration_reports_remedy() {
     let mut group = Group::with_directories(3);
@@ -316,7 +328,8 @@ fn wiped_member_outside_forced_configuration_reports_remedy() {
     group.heal();
     for _ in 0..4 {
         group.advance_ms(2000);
-        // Node 2 receives a pre-vote from a node with data, and reports that to node 1.
+        // From this pre-vote, node 2 learns that another node has data. It passes that on in its
+        // response to node 1's pre-vote.
         group.pre_vote(0, 2, 1, at(1, 1));
         group.fire(1, TimerKind::Election);
         group.settle();
@@ -395,8 +408,8 @@ fn replacing_member_with_itself_readmits_it() {
     response.try_recv().expect("the change must complete").expect("the change must succeed");
 }
 
-/// Node 1 votes for node 2 and is then wiped. The vote arrives after the leader has started to
-/// readmit the new incarnation.
+/// Node 1 votes for node 2 and is then wiped. The vote reaches node 2 only after the leader, node
+/// 0, has started to readmit node 1 with its new incarnation.
 #[test]
 fn old_incarnation_vote_loses_no_committed_entry() {
     let mut group = Group::with_directories(3);
@@ -441,7 +454,8 @@ fn stale_directory_copy_does_not_count_until_readmitted() {
     group.members[2].is_wiped = true;
     group.start(2);
     group.pause_disk(2);
-    // The node must persist its new incarnation before it responds.
+    // Node 2 detects that its directory is a stale copy, and takes a new incarnation. The paused
+    // disk cannot persist that incarnation, so the node rejects the pre-vote below.
     group.advance_ms(200);
     group.fire(0, TimerKind::Heartbeat);
     group.settle();
@@ -502,7 +516,8 @@ fn stale_copy_is_detected_despite_equal_log_length() {
         group.propose(1, i);
         group.settle();
     }
-    // Add entries that a later leader has since overwritten.
+    // Pad the copy to the current log length with entries of the old term, which the new leader has
+    // since overwritten.
     let overwritten_indexes = last.index.0 + 1..=group.state(2).last_log().index.0;
     copy.log.extend(overwritten_indexes.map(|index| data(index, last.term.0)));
     group.crash(2);

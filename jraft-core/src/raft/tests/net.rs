@@ -17,7 +17,8 @@ pub(super) struct Packet {
     pub(super) to: usize,
     pub(super) payload: Payload,
     pub(super) sent: SentRequest,
-    /// Generation of the requesting node. A response to an earlier generation is dropped.
+    /// The generation of the requesting node, which changes on every restart. A response is dropped
+    /// if the node has restarted since it sent the request.
     pub(super) caller_generation: u64,
 }
 
@@ -108,7 +109,8 @@ impl Group {
         let error = Err(connection_lost());
         match packet.payload {
             Payload::Request(_) => self.respond(packet, error),
-            // The requester detects this locally, so the error bypasses the network.
+            // The requesting node detects a lost response locally, so deliver the error directly
+            // instead of queueing it.
             Payload::Response(_) => {
                 self.deliver_packet(Packet { payload: Payload::Response(error), ..packet })
             }
@@ -124,8 +126,8 @@ impl Group {
         taken.into()
     }
 
-    /// Delivers the queued packets that match `predicate`, in order, but not the packets that they
-    /// cause. Returns their number.
+    /// Delivers the queued packets that match `predicate`, in order, and returns their number.
+    /// Packets that are sent as a result stay in the queue.
     pub(super) fn deliver_if(&mut self, predicate: impl Fn(&Packet) -> bool) -> usize {
         let taken = self.take(predicate);
         let count = taken.len();

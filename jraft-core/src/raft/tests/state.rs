@@ -1,4 +1,5 @@
-//! The internal assertions of `NodeState`, its role events and its log budget.
+//! Tests for the internal assertions of `NodeState`, its role change events, and its memory budget
+//! for log entries.
 
 use jraft_spi::env::MonoTime;
 use jraft_spi::{NodeOptions, Term};
@@ -89,14 +90,15 @@ fn role_event_is_logged_only_on_change() {
     assert_eq!(role_events(&step.effects), 2, "a term change must be logged too");
 }
 
-/// Proposes one entry on a single leader with a slow disk and a log budget of `budget` bytes.
-/// Returns the bytes in memory and whether the log is full.
+/// Proposes one entry on the leader of a one-node group whose disk is paused, and which may keep
+/// `budget` bytes of entries in memory. Returns the bytes in memory and whether the log is full.
 fn log_usage(budget: usize) -> (usize, bool) {
     let mut options = NodeOptions::default();
     options.raft.max_logs_in_memory_bytes = budget as i64;
     let mut group = Group::with_options(1, options);
     group.pause_disk(0);
-    // The first entry is applied, and is evicted at the end of an iteration.
+    // Evict the leader's initial entry, which is already applied, so that only the proposal counts.
+    // Eviction happens at the end of an event loop iteration.
     group.run_iteration(0);
     group.propose(0, 1);
     let state = group.state(0);

@@ -1,7 +1,8 @@
 //! The FSM worker, which owns the state machine. Corresponds to SOFAJRaft's `FSMCallerImpl`.
 //!
-//! Batches, leadership callbacks and task closures all run on this worker, sequentially and without
-//! holding a lock. A panic in a closure is logged.
+//! Batches of entries, leadership callbacks and task closures (the completion callbacks of
+//! proposals) all run on this worker, sequentially and without holding a lock. A panic in a task
+//! closure is logged.
 //!
 //! If applying an entry fails or panics, the state machine halts until the node restarts, and the
 //! worker drops all later entries. The node keeps replicating and voting, since the quorum may need
@@ -32,12 +33,13 @@ use crate::sync::panic_text;
 pub(crate) trait FsmHost: Send + Sync {
     /// Reports that all entries up to `index` are applied.
     fn set_applied(&self, index: LogIndex);
-    /// Returns whether the node is shutting down. Entries that must be read from disk are then left
-    /// for the next start.
+    /// Returns whether the node is shutting down. If so, committed entries that would have to be
+    /// read from disk are not applied until the next start.
     fn is_shutting_down(&self) -> bool;
     /// Builds the rejection for a task that was not committed.
     fn rejection(&self, status: Status) -> Rejection;
-    /// Returns whether the shutdown timeout has expired. Expiry also interrupts the current batch.
+    /// Returns whether the shutdown timeout has expired. If so, the worker stops applying entries,
+    /// even in the middle of a batch.
     fn is_past_deadline(&self) -> bool {
         false
     }
@@ -45,7 +47,8 @@ pub(crate) trait FsmHost: Send + Sync {
     fn warn(&self, text: &str);
     /// Counts a task that completed with an unknown outcome.
     fn record_unknown_outcome(&self) {}
-    /// Reports the application method that the worker enters, or `None` when it returns.
+    /// Reports the name of the application method that the worker is about to call, or `None` after
+    /// that method has returned.
     fn set_current_call(&self, _method: Option<&'static str>) {}
 }
 
@@ -62,8 +65,8 @@ pub(crate) struct FsmWorker {
     pub(super) term: Term,
     /// The newest configuration among the applied entries.
     pub(super) members: ConfigurationEntry,
-    /// Whether an installed snapshot, which is not loaded yet, has replaced the next entries to
-    /// apply.
+    /// Whether the next entries to apply have been replaced by a snapshot from the leader, which
+    /// the state machine has not loaded yet.
     pub(super) superseded: bool,
     pub(super) error: Option<Status>,
     /// Set after a failed apply. The failed entry may be partially applied.
@@ -71,6 +74,7 @@ pub(crate) struct FsmWorker {
     /// Whether `on_leader_start` was called without a matching `on_leader_stop`.
     is_leader: bool,
     applied_callbacks: BTreeMap<LogIndex, Vec<WhenApplied>>,
+    /// The tasks that were still uncommitted when this node stepped down as leader.
     pub(super) orphans: Orphans,
     pub(super) hasher: AppliedHasher,
 }
@@ -105,7 +109,7 @@ impl Worker for FsmWorker {
             FsmCommand::LoadSnapshot(job_id) => self.load_snapshot(job_id),
             FsmCommand::Shutdown(sender) => {
                 self.shut_down();
-                // The shutdown may have timed out.
+                // The receiver is gone if the shutdown has timed out.
                 let _ = sender.send(());
             }
         }
@@ -159,7 +163,8 @@ impl FsmWorker {
         self.catch_panic(|| drop(context));
     }
 
-    /// Calls the state machine and catches panics. Reports the call to the callback watchdog.
+    /// Calls the state machine and catches panics. Reports the call to the watchdog that detects
+    /// slow callbacks.
     pub(super) fn call<R>(
         &mut self,
         method: &'static str,
@@ -171,7 +176,8 @@ impl FsmWorker {
         result
     }
 
-    /// Runs task closures. The watchdog sees them as one call, since they are numerous and short.
+    /// Runs `callback`, which runs task closures. They are reported to the watchdog as a single
+    /// call, because they are numerous and short.
     pub(super) fn run_closures(&mut self, callback: impl FnOnce(&mut Self)) {
         self.host.set_current_call(Some("task closures"));
         callback(self);
@@ -206,11 +212,12 @@ impl FsmWorker {
             self.deliver_notice(&FsmNotice::LeaderStop(Reason::Failed(status.clone())));
         }
         match notice {
-            // `on_leader_start` guarantees that all earlier entries are applied, which is not true
-            // after an error.
+            // Skip `on_leader_start` after an error: the callback guarantees that all earlier
+            // entries are applied, which is no longer true.
             FsmNotice::LeaderStart(_) if self.error.is_some() => return,
             FsmNotice::LeaderStart(_) => self.is_leader = true,
-            // The leader stepped down before its first commit, so `on_leader_start` was not called.
+            // Skip `on_leader_stop` if `on_leader_start` was not called, for example because the
+            // leader stepped down before its first commit.
             FsmNotice::LeaderStop(_) if !std::mem::take(&mut self.is_leader) => return,
             _ => {}
         }
@@ -241,15 +248,15 @@ impl FsmWorker {
         self.error = Some(status);
     }
 
-    /// Halts the state machine until the node restarts. After `on_error`, only `on_shutdown` is
-    /// called. The node keeps replicating and voting.
+    /// Halts the state machine until the node restarts. It receives `on_error` now, and then no
+    /// callback other than `on_shutdown`. The node keeps replicating and voting.
     pub(super) fn halt(&mut self, halted: Halted) {
         self.halted = Some(halted.clone());
         self.deliver_notice(&FsmNotice::Error(halted.reason.clone()));
         self.inbox.send(Event::Halted(halted));
     }
 
-    /// Returns the error or halt that prevents further applies, if any.
+    /// Returns the reason why the worker no longer applies entries (an error or a halt), if any.
     pub(super) fn stop_reason(&self) -> Option<Status> {
         self.error.clone().or_else(|| self.halted.as_ref().map(|halted| halted.reason.clone()))
     }
@@ -259,7 +266,8 @@ impl FsmWorker {
         self.resolve_waiters();
     }
 
-    /// Resolves orphans, and runs the callbacks whose index is applied or never will be.
+    /// Completes the orphaned tasks whose outcome is now decided. Then runs each callback that
+    /// waits for an index, if that index has been applied or never will be.
     pub(super) fn resolve_waiters(&mut self) {
         self.resolve_orphans();
         let result = self.stop_reason().map_or(Ok(()), Err);

@@ -1,4 +1,4 @@
-//! Tests for crashes and for the handles of a dead process.
+//! Tests for simulated crashes, and for disk and file handles that a crashed process still holds.
 
 use std::collections::BTreeSet;
 
@@ -14,6 +14,8 @@ fn unsynced_writes_survive_kill_but_not_power_loss() {
     disk.create(&path("g")).unwrap();
     let disk = disk.crash(Crash::Kill);
     assert_eq!(disk.bytes(&path("f")), b"two");
+    // `floor` returns the number of the oldest unsynced operation, or `u64::MAX` if there is none.
+    // Creating "f" took operations 1 to 4, so 5 is the write of "two".
     assert_eq!((disk.files().len(), floor(&disk)), (2, 5));
     let disk = disk.crash(Crash::Lose);
     assert_eq!(disk.bytes(&path("f")), b"one");
@@ -44,6 +46,7 @@ fn torn_write_keeps_any_subset_of_sectors() {
         assert!(content[..400].iter().all(|&byte| byte == 1) && content.len() >= 1000);
         outcomes.insert(survived);
     }
+    // All 2^4 subsets of the four sectors occur.
     assert_eq!(outcomes.len(), 16);
     let content_after_tear = |seed| disk.fork().crash(Crash::Tear(seed)).bytes(&path("f"));
     assert!((0..20).all(|seed| content_after_tear(seed) == content_after_tear(seed)));
@@ -68,11 +71,12 @@ fn tear_keeps_any_subset_of_metadata_changes() {
         assert!(has_old_name != has_new_name && (length == 10 || length == 1000));
         outcomes.insert((length, has_new_name, disk.exists(&path("sub")).unwrap()));
     }
+    // The truncation, the rename and the new directory survive independently: 2^3 outcomes.
     assert_eq!(outcomes.len(), 8);
 }
 
-/// The old content must never appear under the new name, whichever directory entry changes are
-/// lost.
+/// The old file's content ("leftover") must never appear under the new file's final name ("x"), no
+/// matter which changes to the directory are lost.
 #[test]
 fn recreated_file_is_distinct_from_old_file() {
     let disk = SimDisk::new(1);
@@ -151,7 +155,7 @@ fn rejects_and_counts_operations_of_dead_process() {
     ];
     assert!(reads.iter().all(is_rejected));
     assert!(dead_disk.lock(&path("LOCK")).err().unwrap().to_string().contains("dead"));
-    assert_eq!(dead_disk.unique_id(), id, "a dead process must not advance the generator");
+    assert_eq!(dead_disk.unique_id(), id, "a dead process must not advance the ID generator");
     drop(handle);
     assert_eq!((disk.dead_process_ops(), disk.last_op()), (dead_process_ops, last_op));
     assert_eq!(disk.bytes(&path("f")), content);

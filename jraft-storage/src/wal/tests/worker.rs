@@ -1,4 +1,5 @@
-//! Tests for the file worker, which preallocates and recycles segments concurrently with writes.
+//! Tests for the file worker, which preallocates and recycles segments concurrently with writes. A
+//! *spare* is a file that is kept to become a future segment. To *fill* it is to write zeros to it.
 
 use std::sync::mpsc;
 use std::time::Duration;
@@ -10,7 +11,7 @@ use super::*;
 use crate::sim_disk::{HookAction, HookPhase};
 use crate::testing::{ManualExecutor, Op, entry, new_disk, sized_entry};
 
-/// A segment size that takes four steps to fill.
+/// A segment size that the file worker fills in four steps of 256 KiB.
 const LARGE: u64 = 1 << 20;
 
 fn open_large(disk: &SimDisk) -> (Log, ManualExecutor) {
@@ -64,6 +65,7 @@ fn writer_uses_spare_when_worker_is_stalled() {
     let op_count = disk.ops().len();
     (61..=90).for_each(|index| append_and_sync(&mut log, index, 75 << 10));
     let ops = disk.ops().split_off(op_count);
+    // A short write to a spare is only its segment header.
     let is_fill = |op: &&Op| {
         matches!(op, Op::Create(_))
             || matches!(op, Op::Write(path, _, length) if !is_segment(path) && *length > 64)
@@ -85,8 +87,8 @@ fn preallocation_grows_with_write_volume() {
     assert_eq!(disk.paths().len(), 5, "a busy log must preallocate segments: {:?}", disk.paths());
 }
 
-/// Appends an entry from another thread, as the log worker does. Panics if the calling thread
-/// blocks the append.
+/// Appends the entry with index `next` from another thread, as the log worker does. This is called
+/// in the middle of a file worker operation, and panics if that operation blocks the append.
 fn write_concurrently(mut log: Log, next: u64) -> Log {
     let (sender, receiver) = mpsc::channel();
     std::thread::scope(|threads| {
@@ -142,6 +144,7 @@ fn worker_fills_larger_chunks_when_late() {
         filled.sum()
     };
     (1..=3).for_each(|index| append_and_sync(&mut log, index, 1 << 20));
+    // The worker fills 256 KiB per step at first, and 4 MiB once the active segment is nearly full.
     assert_eq!(filled_by_one_step(&disk), 256 << 10);
     (4..=7).for_each(|index| append_and_sync(&mut log, index, 1 << 20));
     assert_eq!(filled_by_one_step(&disk), 4 << 20);

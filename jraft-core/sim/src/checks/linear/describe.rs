@@ -4,7 +4,7 @@ use std::fmt::Debug;
 
 use super::{Completion, Model, ModelOp, Operation};
 
-/// Maximum number of operations shown from the end of the longest order.
+/// Maximum number of operations to show from the end of `longest_order`.
 const MAX_LINES: usize = 12;
 
 /// Formats an operation as one line.
@@ -19,7 +19,9 @@ pub(super) fn line<C: Debug, A: Debug>(operation: &Operation<C, A>) -> String {
     }
 }
 
-/// Describes `longest_order`, given as history positions, and the operations that cannot follow it.
+/// Explains why `history` is not linearizable. `longest_order` is the longest legal sequence of
+/// operations that the search found, as indexes into `history`. The result shows the end of that
+/// sequence, and the operations that could come next in time but that the model rejects.
 pub(super) fn explain<M: Model>(
     model: &M,
     history: &[ModelOp<M>],

@@ -1,4 +1,4 @@
-//! Executes the actions of a plan, and heals all faults afterwards.
+//! Executes the actions of a fault plan, and heals all faults afterwards.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -76,8 +76,8 @@ impl World {
         }
     }
 
-    /// Advances all wall clocks to the application's next wakeup, or by an hour if it has none. A
-    /// run is usually too short to reach the wakeup otherwise.
+    /// Advances all wall clocks to the time that the application's `wake_at` returns, or by an hour
+    /// if it returns `None`. Without this jump, a run would usually end before that time.
     fn advance_to_wakeup(&self) {
         let Some((app_checker, latest_nanos)) =
             self.observer.app_checker.get().zip(self.executor.latest_wall_time())
@@ -99,7 +99,7 @@ impl World {
         let Some((pid, handle)) = self.executor.pid(node).zip(self.observer.node(node)) else {
             return;
         };
-        // The node may reject the request, or crash before it responds.
+        // Ignore the result: the node may reject the request, or crash before it responds.
         let task = async move { drop(handle.snapshot().await) };
         self.executor.spawn(Some(pid), "caller", Box::pin(task));
     }
@@ -123,7 +123,7 @@ impl World {
         self.faults.lock().count("disk stall");
         let (stalled_at, executor) = (self.executor.stall_disk(node), Arc::clone(&self.executor));
         self.executor.after(micros * 1000, move || {
-            // The disk may have resumed and stalled again in the meantime.
+            // If this stall has ended and another one has begun, do not end the newer stall early.
             if executor.stalled_since(node) == Some(stalled_at) {
                 executor.resume_disk(node);
             }
@@ -204,12 +204,13 @@ impl World {
         self.executor.set_policy(Policy::Fair);
         self.net.links.lock().heal();
         self.set_net(NetProfile::default());
+        // A rate of 0 removes the bandwidth limit.
         self.net.bandwidth.iter().for_each(|bandwidth| bandwidth.downlink.set_rate(0));
         let last_arrival = self.net.links.lock().last_arrival;
         self.observer.checker.lock().facts.quiet_at = last_arrival;
     }
 
-    /// Restores the default network profile, except for the bandwidth limit of the plan.
+    /// Resets the network to its default profile, but keeps the plan's bandwidth limit.
     pub(crate) fn keep_bandwidth_limits(&self) {
         let NetProfile { uplink, one_queue, .. } = self.plan().net;
         self.set_net(NetProfile { uplink, one_queue, ..NetProfile::default() });
@@ -225,8 +226,8 @@ impl World {
         let wall_time = self.executor.latest_wall_time().filter(|_| self.plan().forwarding);
         self.executor.clock(Some(node), |clock, now| {
             clock.set_drift(now, 0);
-            // Synchronize the wall clock. Otherwise the group time could stall until this clock has
-            // caught up.
+            // Set this wall clock to the most advanced one. The group time is the median of the
+            // voters' clocks, so it could otherwise stall until the lagging clocks have caught up.
             wall_time.inspect(|wall_time| clock.set_wall_time(now, wall_time.cast_signed()));
         });
         self.executor.resume_disk(node);

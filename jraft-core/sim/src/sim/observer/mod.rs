@@ -20,35 +20,35 @@ use crate::checks::{Checker, Observation};
 
 /// Dispatches events, and tracks the running nodes.
 pub struct Observer {
-    /// The executor.
+    /// The executor that runs the simulated processes.
     pub executor: Arc<Executor>,
     /// The invariant checks.
     pub checker: Mutex<Checker>,
-    /// The human-readable events.
+    /// The log of events for humans to read.
     pub timeline: Timeline,
-    /// The machine-readable events.
+    /// The log of events for tools to read.
     pub trace: Trace,
-    /// The client requests, if the group forwards proposals to its leader.
+    /// Tracks the client requests. Present only if the nodes forward proposals to their leader.
     pub requests: Option<RequestTracker>,
     /// The checker of the application under test, if there is one.
     pub app_checker: OnceLock<AppChecker>,
     nodes: Mutex<Vec<Option<RegisteredNode>>>,
 }
 
-/// A process that has created its node.
+/// The node that a simulated process runs.
 struct RegisteredNode {
     pid: ProcessId,
     node: Node,
     /// The handle for client commands, once a forwarding service has started.
     forwarder: Option<RawHandle>,
-    /// The published state of its state machine.
+    /// The latest state that the node's state machine has published.
     machine_state: Arc<Mutex<MachineState>>,
     /// The number of event loop iterations that the node had run at the last inspection.
     iterations: Option<u64>,
 }
 
 impl Observer {
-    /// Creates the observer of a world.
+    /// Creates the observer for one simulation run.
     pub fn new(
         executor: Arc<Executor>,
         checker: Checker,
@@ -86,7 +86,8 @@ impl Observer {
         }
     }
 
-    /// Returns the process and the command handle of a running forwarding node.
+    /// Returns the process ID of `node` and its handle for client commands, or `None` unless the
+    /// node is running and forwards proposals.
     pub fn forwarder(&self, node: usize) -> Option<(ProcessId, RawHandle)> {
         let nodes = self.nodes.lock();
         let entry = nodes[node].as_ref().filter(|entry| self.executor.is_alive(entry.pid))?;

@@ -2,9 +2,10 @@
 //! SOFAJRaft).
 //!
 //! New voters catch up before they count toward the quorum. The leader then appends a joint
-//! configuration, which needs a majority of both the old and the new voters, and then a stable one.
-//! If the leader fails in between, the next one finds the joint entry in its log and completes the
-//! change. If only learners change, the stable entry is enough.
+//! configuration, which needs a majority of both the old and the new voters. Once that is
+//! committed, it appends the *stable* configuration, which has only the new members. If the leader
+//! fails in between, the next leader finds the joint entry in its log and completes the change. If
+//! only learners change, the joint configuration is skipped.
 //!
 //! A node uses the latest configuration in its log, committed or not, and reverts to the previous
 //! one if that entry is truncated. A removed voter still campaigns until it knows that its removal
@@ -23,9 +24,10 @@ use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
 use crate::raft::state::replication::replicator::Replicator;
 
-/// Election timeouts without a response after which a new voter has failed to catch up.
+/// The number of election timeouts for which a new voter may be unresponsive before the change is
+/// aborted.
 const CATCH_UP_TIMEOUTS: u32 = 5;
-/// Maximum number of callers that may wait for all voters to be readmitted.
+/// Maximum number of callers that may wait for the readmission of voters that lost their data.
 const MAX_READMISSION_WAITERS: usize = 64;
 
 impl Leadership {
@@ -38,8 +40,8 @@ impl Leadership {
 }
 
 impl NodeState {
-    /// Returns the members, or with `only_alive` those that responded within the leader lease.
-    /// Fails unless this node is the leader.
+    /// Returns the members. If `only_alive` is set, omits those that have not responded within the
+    /// leader lease timeout. Fails unless this node is the leader.
     pub(crate) fn list_members(
         &self,
         only_alive: bool,
@@ -72,7 +74,8 @@ impl NodeState {
         let last = self.log.last().index;
         let is_forced = change.is_forced();
         let leadership = self.leadership.as_mut().expect("only a leader can plan a change");
-        // Equality ignores priorities, so compare the string forms too.
+        // Equality ignores priorities, so compare the string forms too. A change that alters
+        // nothing succeeds as soon as all voters that lost their data are readmitted.
         if new_conf == self.conf.conf && new_conf.to_string() == self.conf.conf.to_string() {
             return match leadership.awaiting_readmission.is_empty() {
                 true => respond_to_change(responder, Ok(new_conf), step),
@@ -94,9 +97,9 @@ impl NodeState {
 
     /// Returns the configuration that results from `change`, if the change can start now.
     ///
-    /// The active configuration must be committed by an entry of the current term. Otherwise an
-    /// uncommitted change from an earlier term could still take effect (see "bug in single-server
-    /// membership changes" on the raft-dev list).
+    /// The change cannot start until this leader has committed an entry of its own term, and with
+    /// it the active configuration. Otherwise an uncommitted change from an earlier term could
+    /// still take effect (see "bug in single-server membership changes" on the raft-dev list).
     fn plan_change(&self, change: &ConfigurationChange) -> Result<Configuration, Reason> {
         let Some(leadership) = &self.leadership else { return Err(Reason::NotLeader) };
         if leadership.transfer.is_some() {
@@ -117,8 +120,8 @@ impl NodeState {
         }
     }
 
-    /// Returns whether a change is blocked only by the pending commit of this leader's first entry
-    /// or of the previous change. This condition is brief, so callers can retry.
+    /// Returns whether a new change is blocked only because this leader's first entry, or the entry
+    /// of the previous change, is not committed yet. This condition is brief, so callers can retry.
     pub(crate) fn is_conf_settling(&self) -> bool {
         let is_busy =
             |leadership: &Leadership| leadership.change.is_some() || leadership.transfer.is_some();
@@ -130,7 +133,9 @@ impl NodeState {
     pub(in crate::raft::handler) fn advance_change(&mut self, step: &mut Step) {
         let Some(leadership) = &self.leadership else { return };
         let Some(change) = leadership.change.as_ref() else { return };
-        // An entry that only records incarnations may still be uncommitted.
+        // Also wait until the latest configuration entry is committed. A change can be accepted
+        // before that if the entry keeps the members and only records their incarnations (data
+        // directory IDs).
         if change.stage != ChangeStage::CatchingUp || self.committed() < self.conf.id.index {
             return;
         }
@@ -208,7 +213,8 @@ impl NodeState {
         self.append_conf_entry(ConfigurationEntry::new(LogId::NONE, conf, old_conf), step);
     }
 
-    /// Appends `entry`, keeping any incarnations that it already records.
+    /// Appends `entry` after adding the cluster ID and the members' known incarnations.
+    /// Incarnations that `entry` already has are kept.
     pub(super) fn append_conf_entry(&mut self, mut entry: ConfigurationEntry, step: &mut Step) {
         let id = LogId::new(self.log.last().index.next(), self.term);
         self.record_incarnations(&mut entry);
@@ -238,8 +244,8 @@ impl NodeState {
         }
     }
 
-    /// Transfers leadership after this leader was removed. Unlike a plain step down, this lets
-    /// pending entries commit, so their outcome is known.
+    /// Transfers leadership after this leader was removed. Stepping down at once would leave the
+    /// outcome of pending entries unknown, whereas a transfer gives them time to commit.
     fn leave_group(&mut self, step: &mut Step) {
         match self.best_successor(step.now).map(|successor| successor.peer.clone()) {
             Some(successor) => {
@@ -250,7 +256,8 @@ impl NodeState {
         }
     }
 
-    /// Fails the pending change and the readmission waiters, because this node has stepped down.
+    /// Fails the pending change and the callers that wait for a readmission, because this node has
+    /// stepped down.
     pub(in crate::raft::handler) fn abandon_change(&mut self, step: &mut Step) {
         let Some(leadership) = &mut self.leadership else { return };
         for responder in leadership.readmission_waiters.drain(..) {
@@ -274,8 +281,8 @@ impl NodeState {
         self.leader.clone().filter(|_| is_alive)
     }
 
-    /// Forces `conf` as the configuration without consensus, after permanent quorum loss. It enters
-    /// the log once its members have elected a leader.
+    /// Forces `conf` as the configuration without consensus, after permanent quorum loss. `conf` is
+    /// written to the log only once its members have elected a leader.
     pub(in crate::raft) fn on_reset_peers(
         &mut self,
         conf: Configuration,
@@ -302,8 +309,8 @@ impl NodeState {
             None if is_same && self.has_forced_conf() && self.membership.divergence.is_none() => {
                 return Ok(());
             }
-            // Force the configuration even if the members are unchanged: their incarnations may
-            // differ from those in the log.
+            // Force the configuration even if the members are unchanged: some of them may have lost
+            // their data, and would not count toward the quorum of the configuration in the log.
             None => {}
         }
         self.membership.divergence = None;

@@ -28,8 +28,8 @@ impl Leadership {
             let version = self.next_version();
             let Some(replicator) = self.replicators.get_mut(&peer) else { continue };
             if last == LogIndex::ZERO {
-                // The snapshot that the peer waited for could not be saved, so the log is still
-                // complete.
+                // There is no snapshot: the one that the peer waited for could not be saved.
+                // Nothing has been compacted either, so replicate the log instead.
                 replicator.reset(version);
             } else {
                 replicator.start_install(last, version);
@@ -61,15 +61,16 @@ impl Leadership {
         move |replicator| now.since(replicator.contact.last_response()) < timeout
     }
 
-    /// Aborts the installs of unresponsive peers if their snapshot ends before `base`, the index up
-    /// to which the log was just compacted. Such a peer would immediately need a second snapshot,
-    /// so it gets a newer one instead.
+    /// Aborts each snapshot install whose peer is unresponsive and whose snapshot ends before
+    /// `base`, the index up to which the log was just compacted. After that install, the peer would
+    /// immediately need a second snapshot, so it gets a newer one instead.
     pub(super) fn abort_stale_installs(&mut self, base: LogIndex, now: MonoTime) {
         let is_responsive = self.responsive_filter(now);
         let new_version = self.next_version();
         for replicator in self.replicators.values_mut() {
             if replicator.installs_before(base) && !is_responsive(replicator) {
-                // This also invalidates the old request, which would otherwise be retried.
+                // The new replicator version invalidates the old InstallSnapshot request, which
+                // would otherwise be retried.
                 replicator.reset(new_version);
                 replicator.mark_needs_snapshot();
             }
@@ -126,7 +127,8 @@ impl NodeState {
             Ok(RaftResponse::InstallSnapshot(result)) => Ok(result),
             other => Err(other.err()),
         };
-        // SOFAJRaft ignores a higher term here, and continues as a stale leader.
+        // Step down on a higher term. SOFAJRaft ignores the term of this response, and continues as
+        // a stale leader.
         if let Some(response) = result.as_ref().ok().filter(|result| result.term > self.term) {
             let reason = Reason::HigherTermResponse(sent.peer.clone());
             return self.step_down(response.term, reason, step);
