@@ -44,10 +44,11 @@ impl ObservedAddrs {
         observations.insert(member.clone(), Observation { ip, observed_at: now, first_tried_at });
     }
 
-    /// Returns an address to try in addition to those of the member's host name.
+    /// Returns an address to try in addition to those that the member's host name resolves to.
     ///
-    /// Behind NAT the address belongs to another machine, so it is returned only for
-    /// [`TRIAL_PERIOD`] in each [`TRIAL_INTERVAL`].
+    /// If the member is behind NAT, the observed address belongs to another machine and connecting
+    /// to it is useless. The address is therefore returned only for [`TRIAL_PERIOD`] in each
+    /// [`TRIAL_INTERVAL`].
     pub(crate) fn candidate(&self, member: &Endpoint, now: MonoTime) -> Option<SocketAddr> {
         let mut observations = self.0.lock();
         let observation = observations
@@ -68,10 +69,12 @@ fn has_ip_host(member: &Endpoint) -> bool {
     member.host().trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
 }
 
+/// Maximum number of members with an observation. One more clears all observations.
 const MAX_MEMBERS: usize = 256;
 /// How long an observation is valid. A member without a leader campaigns again within this time.
 const OBSERVATION_TTL: Duration = Duration::from_secs(10);
-/// How long an observed address is tried. Both connections to the member must have time to use it.
+/// How long an observed address is tried. A client has two connections to each member, and both
+/// must have time to reconnect.
 const TRIAL_PERIOD: Duration = Duration::from_secs(3);
 /// Minimum time between the starts of two trial periods.
 const TRIAL_INTERVAL: Duration = Duration::from_secs(60);

@@ -1,7 +1,7 @@
 #!/bin/bash
 # Runs a Rust member in an Apache Seata cluster, and checks that it counts towards the quorum.
 #
-#   tests/interop/seata.sh [TRANSACTIONS]      per step; default: 300
+#   tests/interop/seata.sh [TRANSACTIONS]      transactions per step; default: 300
 #
 # Seata 2.0 stores its transactions in a SOFAJRaft 1.3.13 group. Here the group consists of two
 # unmodified Seata servers and one Rust process, which votes and stores entries without interpreting
@@ -36,7 +36,7 @@ run_in_namespace() { # COUNT: builds, runs `run_steps` in a new namespace, and c
   build_maven tests/interop/seata "$build_dir"
   work_dir=$(new_dir seata-run)
   # When the namespace's first process exits, the kernel kills the others. With setsid, Ctrl-C
-  # reaches only this script, which then kills that process.
+  # reaches only this script, which then kills the first process.
   setsid "${namespace[@]}" tests/interop/seata.sh --inside "$work_dir" "$1" &
   trap 'kill -KILL $!' INT TERM
   wait $!
@@ -48,7 +48,8 @@ run_in_namespace() { # COUNT: builds, runs `run_steps` in a new namespace, and c
 start() { # MEMBER: starts or restarts it; 1 and 2 are Seata servers, 3 is the Rust process
   mkdir -p "$work_dir/$1"
   if [ "$1" = 3 ]; then
-    # Generates no load, and almost never campaigns: Seata's clients need a Seata server as leader.
+    # The Rust process generates no load (--seconds 0). Its long election delay keeps it from
+    # campaigning, because Seata's clients need a Seata server as leader.
     "$programs/jraft-bench" --group default --self "$address:9093" --peers "$members" --data "$work_dir/3/data" --sync true \
       --seconds 0 --warmup 3600 --set max_election_delay_ms=3600000 >>"$work_dir/3/out" 2>&1 &
   else

@@ -1,6 +1,7 @@
 //! Runs the `jraft-admin` binary against nodes that use TCP and file storage.
 //!
-//! The nodes run in a [`World`], so leadership moves only when a test causes it.
+//! The nodes run in a [`World`], whose clock stops while their thread is stalled. A slow machine
+//! therefore causes no elections, and leadership moves only when a test causes it.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 use std::net::{TcpListener, TcpStream};
@@ -40,8 +41,8 @@ impl Admin {
         out.lines().map(str::to_owned).collect()
     }
 
-    /// Runs a membership change, checks that it prints the member list for future start commands,
-    /// and returns the new voters.
+    /// Runs a membership change and returns the new voters. Also checks the hint on standard error,
+    /// which gives the member list to start the members with from now on.
     fn change_members(&self, command: &[&str]) -> Vec<String> {
         let (exit, out, err) = self.run(command);
         let voters: Vec<String> = out.lines().map(str::to_owned).collect();
@@ -99,7 +100,8 @@ fn commands_change_members_and_leadership() {
     assert!(exit == 1 && err.contains("lowers its failure tolerance from 1 to 0"), "{err}");
     assert_eq!(admin.run_ok(&["peers"]), peers);
 
-    // Replace one of the original members with the new one, then repeat the completed command.
+    // Replace one of the original members with the new one. The second run checks that the command
+    // is idempotent.
     let old = cluster.await_leader();
     let others = || peers.iter().filter(|peer| *peer != cluster.address(old)).cloned();
     let new_voters: Vec<String> = others().chain([new.clone()]).collect();
@@ -133,7 +135,7 @@ fn commands_change_members_and_leadership() {
 fn status_reports_halted_state_machines() {
     let cluster = TestCluster::start("unit", &cluster::options(1000));
     let admin = Admin { peers: [0, 1, 2].map(|index| cluster.address(index).to_owned()).join(",") };
-    // A command that does not decode as a number.
+    // The state machines halt on this command, because it does not decode as a number.
     let command = cluster.node(cluster.await_leader()).propose::<usize>(vec![7]);
     block_on(command).unwrap_err();
     let all_halted = || cluster.status().iter().all(|status| status.halted.is_some());
@@ -227,12 +229,12 @@ fn failed_commands_report_reason_and_exit_code() {
     admin.run_ok(&["remove-learner", &unused]);
     // The state machine does not support snapshots.
     assert_eq!(admin.run(&["snapshot", cluster.address(0)]).0, 1);
-    // This change blocks while it waits for the new voter.
+    // The new voter is not running, so the change is still waiting for it when `--wait` expires.
     let (exit, _, err) = admin.run(&["add", &unused, "--wait", "1"]);
     assert!(exit == 3 && err.starts_with("outcome unknown: "), "{exit} {err}");
 
-    // Two members are permanently lost. The third may continue alone, but only with confirmation
-    // and only if the group has no leader.
+    // Two members are permanently lost. `reset-peers` lets the third continue alone, but only if
+    // the operator confirms and the group has no leader.
     let survivor = cluster.address(0).to_owned();
     let survivor_admin = Admin { peers: survivor.clone() };
     let (exit, _, err) = survivor_admin.run(&["reset-peers", &survivor, "--yes"]);
@@ -297,7 +299,7 @@ fn distinguishes_groups_with_same_name() {
     let (exit, out, _) = Admin { peers: peers.concat().join(",") }.run(&["why"]);
     assert_eq!((exit, out.matches(": it belongs to another group").count()), (1, 3), "{out}");
 
-    // A node of another group that has a member's address and no leader.
+    // Add a learner whose address belongs to a leaderless node of the other group.
     let [cluster, mut other] = clusters;
     other.stop(1);
     other.stop(2);
@@ -333,7 +335,8 @@ fn hang(cluster: &mut TestCluster, index: usize) -> TcpListener {
     TcpListener::bind(cluster.address(index)).unwrap()
 }
 
-/// The `cluster` suite checks the duration of these commands on virtual time.
+/// Checks only the results. `hung_members_delay_admin_client_only_briefly` in `cluster.rs` checks
+/// on virtual time how long these operations take.
 #[test]
 #[ignore = "builds jraft-admin"]
 fn commands_tolerate_and_report_hung_members() {
@@ -374,7 +377,7 @@ fn admin_tool_explains_leader_changes() {
     assert!(exit == 0 && text.contains("127.0.0.1 requested a leadership transfer to"), "{text}");
     assert!(text.contains("What to do: see `transfer` in docs/operations.md"), "{text}");
 
-    // Read the records from files, one of which was truncated by a power failure.
+    // Read the records from a file whose last line is truncated, as after a power failure.
     let (_, timeline) = admin.json(&["why", "--timeline"]);
     let lines: Vec<String> =
         timeline["records"].as_array().unwrap().iter().map(Value::to_string).collect();

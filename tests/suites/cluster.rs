@@ -148,7 +148,8 @@ fn three_nodes_replicate_tasks() {
     cluster.node(leader).apply(with_callback).unwrap();
     let outcome = world.until_some("the callback runs", || rx.try_recv().ok());
     let Outcome::Committed(committed) = outcome else { panic!("{outcome:?}") };
-    // The leader may have appended an entry that records the members' incarnations.
+    // The index may exceed 13, because the leader may also have appended an entry that records the
+    // members' incarnations (the IDs of their data directories).
     assert!(committed.id.index >= LogIndex(13), "{committed:?}");
     cluster.await_index(committed.id.index.0);
     cluster.shutdown();
@@ -253,15 +254,16 @@ fn group_stays_available_during_rolling_restart() {
     cluster.shutdown();
 }
 
-/// The leader has reconnected its connection for entries, while its connection for TimeoutNow is
-/// still in reconnect backoff.
+/// The leader has two connections to each member. The transfer must succeed when the one that
+/// carries entries has reconnected, but the one that carries TimeoutNow is still in its backoff.
 #[test]
 fn leadership_transfers_to_just_restarted_member() {
     let world = World::with_virtual_time();
     let mut cluster = TestCluster::start_in(&world, "unit", &test_options());
     let old = cluster.await_leader();
     let next = (old + 1) % 3;
-    // A connection for entries that has been idle for a second reconnects as soon as it is needed.
+    // Let the connection for entries become idle. After a second of idleness, it reconnects on
+    // demand and without backoff.
     world.wait(Duration::from_secs(3));
     cluster.stop(next);
     world.wait(Duration::from_millis(1));
@@ -274,8 +276,8 @@ fn leadership_transfers_to_just_restarted_member() {
     cluster.shutdown();
 }
 
-/// A member is hung if the kernel accepts its connections but it never responds. Each admin call
-/// may be delayed by at most two seconds.
+/// A member is hung if the kernel accepts its connections but the member never responds. Hung
+/// members must not delay an admin call by more than two seconds.
 #[test]
 fn hung_members_delay_admin_client_only_briefly() {
     let world = World::with_virtual_time();
@@ -331,7 +333,8 @@ fn leadership_transfers_to_requested_peer() {
     cluster.shutdown();
 }
 
-/// The flight recorder is written to a file, so the cause can be diagnosed after the process exits.
+/// The leader saves its recent events (the flight recorder) to a file, so that the cause of the
+/// step-down can be diagnosed even after the process exits.
 #[test]
 fn leader_saves_its_records_on_step_down() {
     let world = World::with_virtual_time();

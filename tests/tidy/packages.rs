@@ -34,7 +34,7 @@ fn missing_package_metadata(files: &[Source]) -> Vec<String> {
 }
 
 /// Reports dependencies on workspace packages that are unpublished or have no version. Users could
-/// not build them.
+/// not build a published package that has such a dependency.
 fn unpublished_dependencies(files: &[Source]) -> Vec<String> {
     let names: BTreeSet<&str> = published_manifests(files).map(name).collect();
     let workspace = files.iter().find(|file| file.path == "Cargo.toml");
@@ -68,7 +68,8 @@ fn contents(package: &str) -> BTreeSet<String> {
     String::from_utf8(output.stdout).unwrap().lines().map(str::to_owned).collect()
 }
 
-/// Reports files that the code includes but that are missing from the package.
+/// Reports files that `text` embeds with `include_str!` or `include_bytes!`, but that are missing
+/// from the package.
 fn missing_includes(path: &str, text: &str, contents: &BTreeSet<String>) -> Vec<String> {
     let dir = Path::new(path).parent().unwrap();
     let included = ["include_str!(\"", "include_bytes!(\""]

@@ -3,7 +3,8 @@
 //! Each iteration has three steps:
 //!
 //! 1. Drain the inbox and the proposal queue.
-//! 2. Take the state lock once, run the handlers, which return effects, and publish the view.
+//! 2. Take the state lock once. Run the handlers, which return effects, and publish the view (the
+//!    part of the state that other threads can read without this lock).
 //! 3. Release the lock and execute the effects in order. Nothing blocks under the lock.
 //!
 //! Handlers are given the current time and cannot read a clock. Invariants are checked after each
@@ -43,13 +44,15 @@ pub(crate) struct NodeDriver {
     pub(super) node: Arc<NodeImpl>,
     events: Vec<Event>,
     effects: Vec<Effect>,
-    /// Empty between iterations; kept to reuse the allocation.
+    /// The proposals of the current iteration. Empty between iterations, and kept only to reuse the
+    /// allocation.
     tasks: Vec<Task>,
     /// Writes to submit to the log worker at the end of the iteration.
     writes: Writes,
     /// Tasks whose entries are appended but not yet committed, in log order.
     pending: VecDeque<AcceptedTask>,
-    /// Whether several tasks are in flight, in which case adaptive batching is beneficial.
+    /// Whether several tasks were in flight when the last batch was taken. Only then is it worth
+    /// waiting briefly for more tasks (see [`Batching`]).
     is_concurrent: bool,
     batching: Batching,
     /// When the handlers last ran. Used for latency metrics.
@@ -115,8 +118,8 @@ impl NodeDriver {
         tasks.clear();
         (self.events, self.tasks) = (events, tasks);
         while let Err(panic) = catch_unwind(AssertUnwindSafe(|| self.execute_effects())) {
-            // The remaining effects are lost, so the state no longer matches what was executed. The
-            // node must stop.
+            // The panic dropped the remaining effects, but the state assumes that they were
+            // executed, so the node must stop.
             self.update_state(|state, step| {
                 if state.role().is_active() {
                     state.on_invariant_violation(&panic_text(&*panic), step);
@@ -199,7 +202,7 @@ impl NodeDriver {
                 self.snapshots().thread.push(SnapshotCommand::Work(job_id, work));
             }
             Effect::StopFetch(job_id) => self.snapshots().interrupt(job_id),
-            // The caller may have been cancelled.
+            // Sending fails if the caller has stopped waiting, which is harmless.
             Effect::RespondSnapshot { responder, result } => {
                 drop(responder.0.send(result.map_err(|reason| reason.status())));
             }
@@ -294,8 +297,9 @@ impl NodeDriver {
 
     /// Passes the pending tasks to the FSM worker after a step-down (see `worker::fsm::orphans`).
     ///
-    /// The entries applied next determine the outcomes of these tasks. Without a quorum, no further
-    /// entry may ever be applied, so the outcomes become unknown after `rpc_default_timeout`.
+    /// The FSM worker learns whether these tasks were committed from the entries that it applies
+    /// next. Without a quorum it may never apply another entry, so after `rpc_default_timeout` it
+    /// completes the remaining tasks with an unknown outcome.
     fn orphan_pending(&mut self, reason: Status) {
         self.proposal_tracker.clear();
         let tasks = Vec::from(mem::take(&mut self.pending));
@@ -318,8 +322,8 @@ impl NodeDriver {
         }
     }
 
-    /// Completes a task on the FSM worker, since its callback and the destructor of its context may
-    /// block or panic.
+    /// Completes a task on the FSM worker instead of the event loop, because the task's callback
+    /// and the destructor of its context may block or panic.
     fn complete(&self, done: Option<Done>, context: Option<Context>, outcome: Outcome) {
         if done.is_some() || context.is_some() {
             self.send_to_fsm(FsmCommand::Complete { done, context, outcome });
@@ -361,7 +365,8 @@ fn run_handler(
 }
 
 impl Drop for NodeDriver {
-    /// Completes the pending tasks with an unknown outcome if the event loop is dropped first.
+    /// Completes the pending tasks with an unknown outcome if the event loop is dropped before the
+    /// node has shut down.
     fn drop(&mut self) {
         drop(self.node.inbox.abandon());
         let status = Status::new(RaftError::ESHUTDOWN, "the node's event loop has stopped");

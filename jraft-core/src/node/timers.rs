@@ -10,7 +10,7 @@ use jraft_spi::{NodeId, NodeOptions};
 use crate::raft::state::effect::{TimerAction, TimerKind};
 use crate::raft::state::event::Event;
 use crate::raft::state::setup::Timing;
-use crate::timer::{Adjust, LateRun, RepeatedTimer, Timer, random_in};
+use crate::timer::{Adjust, LateWakeup, RepeatedTimer, Timer, random_in};
 use crate::worker::Inbox;
 
 /// One repeated timer per kind.
@@ -55,8 +55,8 @@ impl NodeTimers {
     }
 
     /// Returns the recent occasions on which the event loop ran timers late.
-    pub(super) fn late_runs(&self) -> Vec<LateRun> {
-        self.timer.late_runs()
+    pub(super) fn late_wakeups(&self) -> Vec<LateWakeup> {
+        self.timer.late_wakeups()
     }
 
     pub(crate) fn destroy(&self) {

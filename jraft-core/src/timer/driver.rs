@@ -10,7 +10,7 @@ use std::time::Duration;
 use jraft_spi::env::{Clock, Env, MonoTime};
 use jraft_spi::metrics::HistogramSnapshot;
 
-use super::lag::{LateRun, LateRuns};
+use super::lag::{LagTracker, LateWakeup};
 use super::wheel::{Key, Wheel};
 use crate::sync::{Mutex, Notify, panic_text};
 
@@ -40,7 +40,7 @@ impl Timer {
                 ),
                 due: Vec::new(),
                 sleeping_until: None,
-                late_runs: LateRuns::new(&*env.clock),
+                lag_tracker: LagTracker::new(&*env.clock),
                 stopped: false,
             }),
         });
@@ -73,12 +73,12 @@ impl Timer {
     /// Returns the event loop lag: how late the driver woke up, for example because the loop was
     /// busy or the process was paused.
     pub fn lag(&self) -> HistogramSnapshot {
-        self.owner.0.state.lock().late_runs.histogram()
+        self.owner.0.state.lock().lag_tracker.histogram()
     }
 
     /// Returns the most recent wake-ups whose lag reached the threshold.
-    pub(crate) fn late_runs(&self) -> Vec<LateRun> {
-        self.owner.0.state.lock().late_runs.runs()
+    pub(crate) fn late_wakeups(&self) -> Vec<LateWakeup> {
+        self.owner.0.state.lock().lag_tracker.late_wakeups()
     }
 
     /// Returns the number of pending jobs.
@@ -164,7 +164,7 @@ struct State {
     due: Vec<Job>,
     /// The driver's wake-up time. `None` once a new job has woken it.
     sleeping_until: Option<MonoTime>,
-    late_runs: LateRuns,
+    lag_tracker: LagTracker,
     stopped: bool,
 }
 
@@ -193,7 +193,7 @@ impl Shared {
         }
         if state.due.is_empty() {
             let now = self.clock.now();
-            state.late_runs.record(now, &*self.clock);
+            state.lag_tracker.record(now, &*self.clock);
             state.wheel.advance(now, &mut state.due);
             state.due.reverse();
         }
@@ -201,7 +201,7 @@ impl Shared {
             return Step::Run(job);
         }
         let deadline = state.wheel.next_deadline();
-        state.late_runs.set_deadline(deadline);
+        state.lag_tracker.set_deadline(deadline);
         state.sleeping_until = Some(deadline.unwrap_or(MonoTime::from_nanos(u64::MAX)));
         Step::Sleep(deadline)
     }

@@ -9,14 +9,14 @@ use std::time::Duration;
 use jraft_spi::env::{Clock, MonoTime};
 use jraft_spi::metrics::{Histogram, HistogramSnapshot};
 
-/// Minimum lag that is recorded as a [`LateRun`].
+/// Minimum lag that is recorded as a [`LateWakeup`].
 const LAG_THRESHOLD: Duration = Duration::from_millis(50);
-/// Number of late runs retained.
-const MAX_RUNS: usize = 32;
+/// Number of late wake-ups retained.
+const MAX_LATE_WAKEUPS: usize = 32;
 
 /// A wake-up that occurred `lag` after its deadline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct LateRun {
+pub(crate) struct LateWakeup {
     /// Time of the wake-up.
     pub(crate) at: MonoTime,
     pub(crate) lag: Duration,
@@ -24,24 +24,24 @@ pub(crate) struct LateRun {
     pub(crate) suspended: bool,
 }
 
-/// A lag histogram and the most recent late runs.
-pub(super) struct LateRuns {
+/// A lag histogram and the most recent late wake-ups.
+pub(super) struct LagTracker {
     /// The driver's next deadline.
     deadline: Option<MonoTime>,
-    /// Total suspend time of the machine as of the last late run.
+    /// The total time that the machine had spent suspended, as of the last late wake-up.
     suspend_time: Duration,
-    runs: VecDeque<LateRun>,
+    late_wakeups: VecDeque<LateWakeup>,
     /// Lag of all wake-ups.
     histogram: Histogram,
 }
 
-impl LateRuns {
+impl LagTracker {
     pub(super) fn new(clock: &dyn Clock) -> Self {
         let suspend_time = clock.suspended();
         Self {
             deadline: None,
             suspend_time,
-            runs: VecDeque::new(),
+            late_wakeups: VecDeque::new(),
             histogram: Histogram::default(),
         }
     }
@@ -64,10 +64,10 @@ impl LateRuns {
         }
         let previous_suspend_time = std::mem::replace(&mut self.suspend_time, clock.suspended());
         let suspended = self.suspend_time.saturating_sub(previous_suspend_time) > lag / 2;
-        if self.runs.len() == MAX_RUNS {
-            self.runs.pop_front();
+        if self.late_wakeups.len() == MAX_LATE_WAKEUPS {
+            self.late_wakeups.pop_front();
         }
-        self.runs.push_back(LateRun { at: now, lag, suspended });
+        self.late_wakeups.push_back(LateWakeup { at: now, lag, suspended });
     }
 
     /// Returns the lag histogram.
@@ -75,8 +75,8 @@ impl LateRuns {
         self.histogram.snapshot()
     }
 
-    pub(super) fn runs(&self) -> Vec<LateRun> {
-        self.runs.iter().copied().collect()
+    pub(super) fn late_wakeups(&self) -> Vec<LateWakeup> {
+        self.late_wakeups.iter().copied().collect()
     }
 }
 
@@ -110,21 +110,22 @@ mod tests {
     }
 
     #[test]
-    fn records_runs_above_lag_threshold() {
+    fn records_wakeups_above_lag_threshold() {
         let at = |millis: u64| MonoTime::from_nanos(millis * 1_000_000);
-        let mut late_runs = LateRuns::new(&SuspendedClock(Duration::from_secs(7)));
-        let mut run = |deadline_ms: u64, now: u64, suspended: u64| {
-            late_runs.set_deadline(Some(at(deadline_ms)));
-            late_runs.record(at(now), &SuspendedClock(Duration::from_secs(suspended)));
-            late_runs.runs()
+        let mut lag_tracker = LagTracker::new(&SuspendedClock(Duration::from_secs(7)));
+        let mut wake_up = |deadline_ms: u64, now_ms: u64, suspended_secs: u64| {
+            lag_tracker.set_deadline(Some(at(deadline_ms)));
+            lag_tracker.record(at(now_ms), &SuspendedClock(Duration::from_secs(suspended_secs)));
+            lag_tracker.late_wakeups()
         };
-        assert_eq!(run(100, 149, 7), [], "lag below the threshold must not be recorded");
+        assert_eq!(wake_up(100, 149, 7), [], "lag below the threshold must not be recorded");
         let lag = Duration::from_millis(5000);
-        let paused = LateRun { at: at(5200), lag, suspended: false };
-        assert_eq!(run(200, 5200, 7), [paused]);
-        let suspended = LateRun { at: at(11_000), lag, suspended: true };
-        assert_eq!(run(6000, 11_000, 12), [paused, suspended]);
-        let max_len = (0..100).map(|round| run(round * 1000, round * 1000 + 60, 12).len()).max();
-        assert_eq!(max_len, Some(MAX_RUNS));
+        let paused = LateWakeup { at: at(5200), lag, suspended: false };
+        assert_eq!(wake_up(200, 5200, 7), [paused]);
+        let suspended = LateWakeup { at: at(11_000), lag, suspended: true };
+        assert_eq!(wake_up(6000, 11_000, 12), [paused, suspended]);
+        let max_len =
+            (0..100).map(|round| wake_up(round * 1000, round * 1000 + 60, 12).len()).max();
+        assert_eq!(max_len, Some(MAX_LATE_WAKEUPS));
     }
 }

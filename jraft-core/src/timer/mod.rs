@@ -12,6 +12,6 @@ mod tests;
 mod wheel;
 
 pub use driver::{Job, Timeout, Timer};
-pub(crate) use lag::LateRun;
+pub(crate) use lag::LateWakeup;
 pub use repeated::{Adjust, RepeatedTimer, random_in};
 pub use wheel::{Key, Wheel};

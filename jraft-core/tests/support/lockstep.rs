@@ -1,7 +1,8 @@
-//! Workers that may block on virtual time.
+//! Lets workers block while they wait for virtual time to advance.
 //!
-//! Each worker has a thread, but the thread runs only while the executor polls the worker's proxy
-//! task and waits for it. One thread runs at a time, so the schedule stays deterministic.
+//! Each worker has its own thread, and a proxy task that represents it on the executor. Polling the
+//! proxy resumes the thread, and blocks the executor until the worker has to wait again. Only one
+//! thread runs at a time, so the schedule stays deterministic.
 
 use std::cell::RefCell;
 use std::future::{Future, poll_fn};
@@ -30,7 +31,9 @@ impl Spawner for Lockstep {
 struct Worker {
     /// The waker of the current poll.
     waker: Waker,
+    /// Receives a waker each time that the proxy is polled.
     polls: Receiver<Waker>,
+    /// Signals that the worker has to wait, so that the proxy returns `Poll::Pending`.
     pending: Sender<()>,
 }
 
@@ -68,14 +71,15 @@ pub(crate) fn block<F: Future>(future: F) -> F::Output {
     loop {
         let waker = with_worker(|worker| worker.waker.clone());
         if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
-            // A nested call may have consumed a wake-up that was meant for the worker's own future.
+            // If `block` was called from inside the worker's own future, it may have consumed a
+            // wake-up that was meant for that outer future, so wake the proxy again.
             waker.wake();
             return output;
         }
         let next = with_worker(|worker| {
             worker.pending.send(()).ok().and_then(|()| worker.polls.recv().ok())
         });
-        // The test has ended: unwind the thread without a message.
+        // The channels close when the test ends. Unwind the thread without a panic message.
         let next = next.unwrap_or_else(|| resume_unwind(Box::new("the test has ended")));
         with_worker(|worker| worker.waker = next);
     }

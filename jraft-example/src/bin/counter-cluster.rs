@@ -141,7 +141,8 @@ async fn kill_leader(harness: &mut Harness, victim: usize) -> io::Result<Duratio
     Ok(failover)
 }
 
-/// Replaces a follower that has lost its disk. Returns the new server's catch-up time.
+/// Kills a follower and replaces it with an empty server, as after a disk failure. Returns the new
+/// server's catch-up time.
 async fn replace_follower(harness: &mut Harness) -> io::Result<Duration> {
     let victim = (harness.leader().await? + 1) % SERVERS;
     let old_name = harness.name(victim);

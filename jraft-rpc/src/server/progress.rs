@@ -9,7 +9,7 @@ use jraft_spi::env::MonoTime;
 pub(super) struct FrameProgress {
     /// The number of bytes received of the current frame, or 0 between frames.
     received_bytes: usize,
-    /// The start time of the current window, and the value of `received` at that time.
+    /// The start time of the current window, and the value of `received_bytes` at that time.
     window_start: (MonoTime, usize),
 }
 
@@ -36,8 +36,9 @@ impl FrameProgress {
 
 /// The period over which progress is measured.
 pub(super) const PROGRESS_WINDOW: Duration = Duration::from_secs(30);
-/// Minimum progress per window. Equivalent to 70 kbit/s, which is too slow for any Raft group. The
-/// limit prevents a client from keeping a frame incomplete forever by sending an occasional byte.
+/// Minimum progress per window. It equals 70 kbit/s, and no Raft group could work on a slower link.
+/// The limit prevents a client from keeping a frame incomplete forever by sending an occasional
+/// byte.
 const MIN_BYTES_PER_WINDOW: usize = 256 << 10;
 
 #[cfg(test)]
@@ -47,10 +48,11 @@ mod tests {
     #[test]
     fn accepts_slow_link_but_not_trickle() {
         let at = |secs: u64| MonoTime::from_nanos(secs * 1_000_000_000);
+        let header_bytes = 22;
         for (bytes_per_sec, expected_secs) in [(10_000, None), (100, Some(30)), (0, Some(30))] {
             let mut progress = FrameProgress::default();
             let stalled_at = (0..6000_u64).find(|&secs| {
-                progress.record(at(secs), 22 + bytes_per_sec * secs as usize);
+                progress.record(at(secs), header_bytes + bytes_per_sec * secs as usize);
                 progress.is_stalled(at(secs))
             });
             assert_eq!(stalled_at, expected_secs, "{bytes_per_sec}");

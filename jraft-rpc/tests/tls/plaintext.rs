@@ -17,7 +17,7 @@ fn both_sides_report_tls_mismatch() {
             "the call must fail as not sent: {call:?}"
         );
 
-        // Use a new port, because each one rate-limits its warnings.
+        // Open a new port, because the first one rate-limits its warnings and would omit the next.
         let fixture = TlsFixture::new();
         let mut port = fixture.open_port(fixture.issue_files(&["server"])).await;
         let mut browser = RawClient::new(fixture.pipes.connect(&port.endpoint).await.unwrap());
@@ -57,6 +57,7 @@ fn accepts_tls_and_plaintext_during_migration() {
         let tls = port.listener.stats().tls.unwrap();
         assert_eq!((tls.handshakes, tls.plaintext, tls.failed_handshakes), (1, 2, 0));
 
+        // End the migration: the original settings do not accept plaintext.
         net.change(files).unwrap();
         wait_until("plaintext connections are closed", || {
             port.listener.stats().connections.members == 1

@@ -77,12 +77,13 @@ impl FileSnapshot {
     }
 }
 
-/// Fails if `dir` has snapshots as subdirectories. `cp -r` into an existing directory nests the new
-/// snapshot inside an older one, so the operator must choose explicitly.
+/// Fails if a subdirectory of `dir` is a snapshot. This happens when `cp -r` copies a new snapshot
+/// to a directory that already holds an older one. Opening `dir` would silently use the older
+/// snapshot, so the operator must name the intended one.
 fn reject_nested_snapshots(disk: &dyn Disk, dir: &Path) -> Result<(), StorageError> {
-    // A missing directory is reported later, as a missing table.
+    // If `dir` does not exist, `read_table` fails afterwards, so the error can be ignored here.
     let names = disk.list(dir).unwrap_or_default();
-    let has_table = |path: &PathBuf| disk.exists(&path.join(TABLE_NAME)).is_ok_and(|actual| actual);
+    let has_table = |path: &PathBuf| disk.exists(&path.join(TABLE_NAME)).is_ok_and(|exists| exists);
     let nested_dirs = names.iter().map(|name: &OsString| dir.join(name)).filter(has_table);
     let nested_dirs: Vec<String> = nested_dirs.map(|path| path.display().to_string()).collect();
     if nested_dirs.is_empty() {
@@ -106,7 +107,8 @@ impl SnapshotFiles for FileSnapshot {
             return Err(io::Error::new(io::ErrorKind::NotFound, text));
         }
         let file = self.disk.open(&self.dir.join(name))?;
-        // The offset may come from a peer, and the operating system rejects very large ones.
+        // The offset may come from a peer. Check it first, because the operating system fails a
+        // read at a very large offset instead of returning 0 bytes.
         if offset < file.size()? { file.read_at(offset, buf) } else { Ok(0) }
     }
 
@@ -124,8 +126,9 @@ fn corruption_error(path: &Path, reason: &str) -> LoadError {
     LoadError::Corrupt(format!("{}: {reason}", path.display()))
 }
 
-/// Opens a snapshot file. Only a missing file counts as corruption: errors such as too many open
-/// files or denied permission must not quarantine the snapshot.
+/// Opens a snapshot file. Only a missing file counts as corruption. Errors such as too many open
+/// files or denied permission do not, because they would cause an intact snapshot to be
+/// quarantined.
 fn open(disk: &dyn Disk, path: &Path) -> Result<Arc<dyn DiskFile>, LoadError> {
     use io::ErrorKind::{IsADirectory, NotADirectory, NotFound};
     disk.open(path).map_err(|error| match error.kind() {
@@ -134,7 +137,8 @@ fn open(disk: &dyn Disk, path: &Path) -> Result<Arc<dyn DiskFile>, LoadError> {
     })
 }
 
-/// Verifies a file's size and checksum. Tables written by SOFAJRaft record neither.
+/// Verifies a file's size and checksum. Skips the check if the snapshot's table does not record
+/// them, as in snapshots written by SOFAJRaft.
 pub(super) fn verify_file(file: Arc<dyn DiskFile>, expected: &SnapshotFile) -> Result<(), String> {
     let Some((size, crc)) = expected.size_and_crc else { return Ok(()) };
     let actual = file.size().map_err(|error| error.to_string())?;

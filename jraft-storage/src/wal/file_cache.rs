@@ -30,7 +30,7 @@ impl FileCache {
         Self { disk, newest: Mutex::default(), older: Mutex::default() }
     }
 
-    /// Adds the file of the newest segment, evicting the oldest if the cache is full.
+    /// Adds the file of the newest segment. If `newest` is full, evicts its oldest file.
     pub(super) fn insert_newest(&self, sequence: u64, file: Arc<dyn DiskFile>) {
         insert_file(&self.newest, MAX_NEWEST, sequence, file);
     }
@@ -45,7 +45,7 @@ impl FileCache {
         let cached = remove_file(&self.older, sequence);
         let file = match cached {
             Some(file) => file,
-            // No lock is held, so other readers are not blocked.
+            // Open the file without holding a lock, so that other readers are not blocked.
             None => self.disk.open(path).context("open", path)?,
         };
         insert_file(&self.older, MAX_OLDER, sequence, Arc::clone(&file));
@@ -77,8 +77,9 @@ fn remove_file(files: &Mutex<Files>, sequence: u64) -> Option<Arc<dyn DiskFile>>
     files.remove(i).map(|(_, file)| file)
 }
 
-/// Number of newest segments that stay open: the active one, the prepared one, and those that
-/// slightly lagging followers and the state machine read.
+/// Number of newest segments that stay open: the active one, the one prepared to follow it, and
+/// those still being read for slightly lagging followers or for the state machine.
 pub(super) const MAX_NEWEST: usize = 16;
-/// Number of older segments that stay open. A few suffice, because a directory has one read worker.
+/// Number of older segments that stay open. A few suffice, because a single worker performs the
+/// reads of a log directory.
 pub(super) const MAX_OLDER: usize = 4;

@@ -38,8 +38,11 @@ pub(super) struct Writer {
 /// A truncation or reset of a group's log.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Change {
+    /// Removes the entries before this index.
     Prefix(u64),
+    /// Removes the entries after this index.
     Suffix(u64),
+    /// Removes all entries. The next entry has this index.
     Reset(u64),
 }
 
@@ -78,6 +81,7 @@ impl Writer {
             }
             this.reserve(control_length(0, name.len()))?;
             let mut state = this.shared.lock();
+            // The group's log is empty: its first and next index are both 1.
             state.tail.push_control((Kind::State, number), (1, 1), (&[], name.as_bytes()));
             Ok(())
         })
@@ -162,8 +166,9 @@ impl Writer {
         })
     }
 
-    /// Syncs, then writes an empty batch whose watermark covers the entire log. Corruption in the
-    /// last entries then cannot be mistaken for a torn tail.
+    /// Syncs, then writes an empty batch whose durable watermark records that the entire log has
+    /// been fsynced. Recovery then reports damage to the last entries as corruption, instead of
+    /// discarding them as a torn write.
     pub(super) fn close(&mut self) -> Result<(), StorageError> {
         self.sync()?;
         self.run_unless_failed(|this| {
@@ -181,7 +186,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Fails if a segment was removed.
+    /// Fails if the file of a segment in use has been deleted.
     pub(super) fn check_files(&self) -> Result<(), StorageError> {
         self.segments.iter().try_for_each(|segment| segment.check_exists())
     }
@@ -212,8 +217,8 @@ impl Writer {
         self.shared.lock().failure.clone().map_or(Ok(()), Err)
     }
 
-    /// Runs `call` unless an earlier call failed. All errors are permanent except a full disk,
-    /// after which the call can be retried.
+    /// Runs `call` unless an earlier call failed. Any error fails the log permanently, except for a
+    /// full disk, after which the call can be retried.
     fn run_unless_failed<T>(
         &mut self,
         call: impl FnOnce(&mut Self) -> Result<T, StorageError>,
@@ -256,7 +261,8 @@ impl Writer {
         let oldest_needed = self.oldest_needed_segment();
         while let Some(front) = self.segments.pop_front_if(|front| front.sequence() < oldest_needed)
         {
-            // The truncation may have been buffered after the last sync.
+            // The truncation record may still be buffered, so persist it before the segment is
+            // reused.
             self.write_batch()?;
             self.sync_written()?;
             debug!(self.log, "released log segment"; "segment" => front.sequence());
@@ -321,7 +327,8 @@ impl Writer {
     }
 }
 
-/// Records in a disk-full error how many entries were appended before it.
+/// If `error` reports a full disk, stores in it the number of entries that were appended before the
+/// disk filled up.
 fn with_appended_count(entries: usize, error: StorageError) -> StorageError {
     match error {
         StorageError::Full { dir, source, .. } => {

@@ -1,4 +1,4 @@
-//! The read barrier and the reply errors of `RawHandle`.
+//! Tests `RawHandle`: its read barrier, and the error for a reply that is not bytes.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ fn read_barrier_awaits_leader_and_acknowledged_writes() {
         let lines = Arc::clone(&journal.0);
         let members = start_three_with(&host, journal).await;
         let reader = members[2].handle();
-        // The first election is still in progress.
+        // No leader has been elected yet, so this barrier must wait for one.
         reader.read_barrier().await.unwrap();
         for count in 1..=20 {
             let (_, index) = members[0].handle().propose("x").with_index().await.unwrap();
@@ -29,6 +29,7 @@ fn read_barrier_awaits_leader_and_acknowledged_writes() {
     });
 }
 
+/// Replies with an integer, which is invalid because forwarded replies must be bytes.
 struct RepliesWithNumber;
 
 impl StateMachine for RepliesWithNumber {

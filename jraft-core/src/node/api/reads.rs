@@ -93,8 +93,8 @@ impl Future for ReadIndex {
 impl NodeImpl {
     /// Returns the read index if this leader holds a lease and has already applied that index.
     ///
-    /// Returns `None` if the state is locked. The next iteration then batches this read with
-    /// others.
+    /// Returns `None` instead of waiting if the state is locked. The caller then queues the read,
+    /// and the event loop handles it together with other reads.
     fn leased_index(&self) -> Option<LogIndex> {
         let read_leased_index = |state: &NodeState| {
             state.leased_index(self.env.clock.now()).filter(|_| state.halted().is_none())
@@ -126,7 +126,8 @@ impl NodeImpl {
         let counter = if result.is_ok() { &metrics.reads } else { &metrics.failed_reads };
         counter.add(local_readers.len() as u64);
         let applied = self.view.applied();
-        // A halted state machine may contain a partially applied entry, which must not be visible.
+        // A halted state machine may have applied only part of an entry. Fail the reads, so that
+        // they cannot observe that state.
         let result = self.view.halt_reason().map_or(result, Err);
         match result {
             Ok(index) if index > applied && !local_readers.is_empty() => {
@@ -185,8 +186,8 @@ impl NodeImpl {
     }
 }
 
-/// Completes a parked batch. Releases the batch's lock first, since completion wakes application
-/// tasks.
+/// Completes the reads of a parked batch. They are completed after the batch's lock is released,
+/// because completing a read wakes an application task.
 fn complete_parked(batch: &Batch, result: &ReadResult) {
     let readers = std::mem::take(&mut *batch.lock());
     complete_all(readers, result);

@@ -12,7 +12,7 @@ use crate::node::node_impl::NodeImpl;
 use crate::node_status::Role;
 use crate::raft::state::log_event::LogEvent;
 use crate::report::in_millis;
-use crate::timer::LateRun;
+use crate::timer::LateWakeup;
 use crate::worker::snapshot::SnapshotCommand;
 
 /// Maximum size of a dump file.
@@ -31,18 +31,24 @@ impl NodeImpl {
             let timestamp = wall_ms.saturating_sub(in_millis(now.since(time)));
             Record { at: timestamp, by: self.id.peer.clone(), text: shorten(text), kind }
         };
-        let late_run_record = |run: LateRun| {
-            let kind =
-                RecordKind::TimersLate { delay_ms: in_millis(run.lag), suspended: run.suspended };
-            let cause = if run.suspended { "the machine was suspended: " } else { "" };
-            record(run.at, format!("{cause}timers fired {} ms late", in_millis(run.lag)), kind)
+        let late_wakeup_record = |wakeup: LateWakeup| {
+            let kind = RecordKind::TimersLate {
+                delay_ms: in_millis(wakeup.lag),
+                suspended: wakeup.suspended,
+            };
+            let cause = if wakeup.suspended { "the machine was suspended: " } else { "" };
+            record(
+                wakeup.at,
+                format!("{cause}timers fired {} ms late", in_millis(wakeup.lag)),
+                kind,
+            )
         };
         let events = self.recorder.newest_events(events);
         let event_records = events
             .iter()
             .map(|recorded| record(recorded.0, event_text(&recorded.1), record_kind(&recorded.1)));
         let mut records: Vec<Record> = event_records.collect();
-        records.extend(self.timers.late_runs().into_iter().map(late_run_record));
+        records.extend(self.timers.late_wakeups().into_iter().map(late_wakeup_record));
         let samples = self.recorder.samples(samples).into_iter();
         records.extend(
             samples.map(|(time, sample)| record(time, sample.to_string(), RecordKind::LoadSample)),

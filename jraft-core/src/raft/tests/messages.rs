@@ -27,7 +27,7 @@ pub(super) fn vote_request(
     })
 }
 
-/// Builds an AppendEntries request from `from` to `to`.
+/// Builds an AppendEntries request. `from` and `to` are node numbers.
 pub(super) fn append(
     (from, to): (usize, usize),
     term: u64,
@@ -51,7 +51,7 @@ pub(super) fn append(
 }
 
 impl Group {
-    /// Sends a vote request from `from` to `to`.
+    /// Sends a RequestVote request from node `from` to node `to`.
     pub(super) fn vote(
         &mut self,
         from: usize,

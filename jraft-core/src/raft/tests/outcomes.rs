@@ -172,7 +172,7 @@ fn node_can_shut_down_after_invariant_violation() {
     let task = group.task(7);
     let state = group.members[0].state.as_mut().unwrap();
     let mut step = Step { now: group.now, effects: Vec::new() };
-    // The violation interrupts a step halfway.
+    // Simulate a handler that stops halfway: it appends an entry, then corrupts the term.
     state.on_apply(&mut vec![task], &mut step);
     state.set_term_and_vote(Term(9), None);
     state.term = Term(0);
@@ -201,7 +201,7 @@ fn invariant_violation_drops_tasks_outside_lock() {
     let state = group.members[0].state.as_mut().unwrap();
     let mut step = Step { now: group.now, effects: Vec::new() };
     state.on_apply(&mut vec![task], &mut step);
-    // A real node holds its lock during this call.
+    // In production, the driver holds the state lock during this call.
     state.on_invariant_violation("test", &mut step);
     assert_eq!(Arc::strong_count(&context), 2, "the task must not be dropped under the lock");
     drop(step);
@@ -233,7 +233,8 @@ fn full_log_rejects_tasks_until_applied() {
     assert_eq!(group.outcome(first), "committed");
     let retried_task = group.propose(0, 1);
     group.settle();
-    // The followers' logs are also full until they receive the commit index.
+    // The followers cannot free their in-memory entries until they learn that these are committed,
+    // so they accept the new entry only after a heartbeat.
     group.advance_ms(200);
     group.fire(0, TimerKind::Heartbeat);
     group.settle();

@@ -49,8 +49,8 @@ impl Group {
         result
     }
 
-    /// Completes reads, and checks linearizability (I-22): the read index covers everything that
-    /// was committed before the read started.
+    /// Completes reads, and checks linearizability (I-22 in `tests/sim/INVARIANTS.md`): the read
+    /// index covers everything that was committed before the read started.
     pub(super) fn respond_reads(
         &mut self,
         i: usize,
@@ -131,7 +131,8 @@ fn read_is_confirmed_only_by_later_requests() {
         (2, None),
         "heartbeats that predate the read must not confirm it"
     );
-    // New heartbeats were sent immediately, and one response completes the quorum.
+    // The leader sent new heartbeats as soon as it received those responses. One follower's
+    // response is enough for a quorum.
     group.deliver_if(|packet| packet.to == 1);
     group.deliver_if(|packet| !packet.is_request());
     assert_eq!(Group::read_result(&read), Some(Ok(2)));
@@ -145,7 +146,7 @@ fn append_requests_confirm_reads() {
     let heartbeats = group.net.iter().filter(|packet| packet.kind() == "Heartbeat").count();
     assert_eq!((group.net.len(), heartbeats), (2, 0));
     group.settle();
-    // The entry is newer than the read.
+    // The queued entry (index 3) was not committed when the read started, so the read index is 2.
     assert_eq!(Group::read_result(&read), Some(Ok(2)));
 }
 
@@ -277,7 +278,7 @@ fn follower_fails_reads_without_leader() {
     let no_leader_message = "No leader at term 1.".to_owned();
     assert_eq!(Group::read_result(&read), Some(Err(no_leader_message.clone())));
     assert_eq!(Group::read_result(&group.read_index(1)), Some(Err(no_leader_message)));
-    // The late response is ignored.
+    // The response to the first read arrives after that read has failed, and must be ignored.
     group.heal();
     group.settle();
 }
@@ -298,9 +299,10 @@ fn read_index_request_needs_member_and_leader() {
         let status = response.get().expect("the request must be rejected immediately").unwrap_err();
         (status.code(), status.message().to_owned())
     };
+    let eperm = 1008;
     let not_member = "Peer x:1 is not in current configuration: a:1,b:1,c:1".to_owned();
-    assert_eq!(rejection("x:1", 0), (1008, not_member));
-    assert_eq!(rejection("a:1", 1), (1008, "Is not leader.".to_owned()));
+    assert_eq!(rejection("x:1", 0), (eperm, not_member));
+    assert_eq!(rejection("a:1", 1), (eperm, "Is not leader.".to_owned()));
 }
 
 #[test]

@@ -14,17 +14,18 @@ use crate::sync::{Mutex, thread};
 
 /// Environment variable that multiplies the number of schedules.
 const MULTIPLIER_VAR: &str = "JRAFT_SCHEDULES";
-/// Fixed for reproducibility. `SHUTTLE_RANDOM_SEED` overrides it.
+/// The schedulers' seed, fixed for reproducibility. `SHUTTLE_RANDOM_SEED` overrides it.
 const SEED: u64 = 7;
-/// Bug depth of the PCT (probabilistic concurrency testing) scheduler. Most races need two or three
-/// priority changes.
+/// Bug depth of the PCT (probabilistic concurrency testing) scheduler: it looks for races that
+/// depend on up to this many orderings between threads. Most races depend on two or three.
 const PCT_DEPTH: usize = 3;
-/// Stack size in bytes. A node's handlers overflow the default.
+/// Stack size of each thread, in bytes. A node's handlers overflow shuttle's default stack.
 const STACK_BYTES: usize = 1 << 18;
 
-/// Runs `test` under `schedules` random schedules and as many PCT schedules.
+/// Runs `test` under `schedules` random schedules, and then under the same number of PCT schedules.
 ///
-/// The test fails on a deadlock, or if a thread other than an event loop task outlives it.
+/// The test fails on a deadlock, or if a thread is still running after `test` returns. Event loop
+/// tasks may still be running.
 pub(crate) fn explore(schedules: usize, test: impl Fn() + Send + Sync + 'static) {
     let multiplier =
         std::env::vars().find(|(name, _)| name == MULTIPLIER_VAR).and_then(|(_, n)| n.parse().ok());

@@ -1,5 +1,5 @@
-//! Measures failover as callers see it, by repeatedly killing the leader of three members under
-//! load.
+//! Measures failover as callers see it, by repeatedly killing the leader of a three-member group
+//! under load.
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a binary prints its results")]
 #![allow(clippy::disallowed_methods, reason = "real processes, in real time")]
@@ -17,14 +17,16 @@ use jraft_example::cluster::free_ports;
 use jraft_example::logging::to_stderr;
 use serde::{Deserialize, Serialize};
 
-/// Repeatedly kills the leader of three members while 64 callers write and read on the other two.
-/// Prints the write pauses, the number of rejected and unknown calls, and whether the sum is exact.
+/// Repeatedly kills the leader of a three-member group while 64 callers write and read on the other
+/// two members. Prints how long writes paused, how many calls were rejected or had an unknown
+/// outcome, and whether the final counter matches the acknowledged writes.
 #[derive(Parser)]
 struct Args {
     /// Number of times to kill the leader.
     #[arg(long, default_value_t = 100)]
     rounds: usize,
-    /// Suspends the leader (SIGSTOP) for this long instead, to simulate a hung machine.
+    /// Suspends the leader (SIGSTOP) for this long instead of killing it, to simulate a hung
+    /// machine.
     #[arg(long, value_name = "MS")]
     stop_ms: Option<u64>,
     /// Prints the members' logs.
@@ -57,7 +59,7 @@ struct CallStats {
     acknowledged: AtomicU64,
     rejected: AtomicU64,
     unknown: AtomicU64,
-    /// Time of the last acknowledgement since `start`.
+    /// Time from `start` to the last acknowledgement.
     last_ack_us: AtomicU64,
     /// Longest interval without an acknowledgement.
     max_gap_us: AtomicU64,
@@ -219,7 +221,7 @@ async fn run_caller(handle: &AppHandle<Counter>, stats: &CallStats) {
     }
 }
 
-/// Transfers leadership until all other members recognize the victim as leader.
+/// Transfers leadership to `victim`, retrying until all `members` recognize it as leader.
 fn make_leader(members: &[Service], victim: &PeerId) -> Result<(), Box<dyn Error>> {
     let deadline = Instant::now() + Duration::from_secs(60);
     while members.iter().any(|member| member.node().leader().as_ref() != Some(victim)) {
@@ -228,7 +230,7 @@ fn make_leader(members: &[Service], victim: &PeerId) -> Result<(), Box<dyn Error
         }
         if let Some(leader) = members.iter().find(|member| member.node().is_leader()) {
             let target = Some(victim.clone());
-            // The victim may not have caught up yet.
+            // The transfer may fail because the victim has not caught up yet. The loop retries it.
             drop(block_on(leader.node().transfer_leadership(target, Duration::from_secs(5))));
         }
         std::thread::sleep(Duration::from_millis(50));

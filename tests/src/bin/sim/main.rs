@@ -30,7 +30,7 @@ use std::time::Duration;
 use clap::Parser;
 use jraft_tests::sim::plan::Plan;
 use jraft_tests::sim::plan::shrink::{Violation, invariant_name, shrink};
-use jraft_tests::sim::plan::swarm::{generate_plan, plan_with_changes};
+use jraft_tests::sim::plan::swarm::{generate_plan, plan_with_membership_changes};
 use jraft_tests::sim::trace::Trace;
 
 use args::{Arguments, Command, CommonArgs, ReplayArgs, RunArgs, Seeds, ShrinkArgs, SoakArgs};
@@ -98,7 +98,7 @@ fn batch_from_args(args: &RunArgs) -> Result<Batch, String> {
 }
 
 fn plan_generator(common: &CommonArgs) -> fn(u64) -> Plan {
-    if common.members { plan_with_changes } else { generate_plan }
+    if common.members { plan_with_membership_changes } else { generate_plan }
 }
 
 fn threads(common: &CommonArgs) -> usize {

@@ -19,19 +19,23 @@ use crate::sim::fault::foreign_group::ServerRef;
 use crate::sim::observer::Observer;
 use crate::sim::rng::KeyedRng;
 
-/// The transport of one process.
+/// Identifies the random stream that decides which probes are falsely refused.
+const FALSE_REFUSAL_STREAM: u64 = 78;
+
+/// The transport of one simulated process.
 pub struct ObservedTransport {
     /// The underlying transport.
     pub inner: Arc<dyn RaftRpcFactory>,
-    /// Receives the messages.
+    /// The observer to which the messages are reported.
     pub observer: Arc<Observer>,
-    /// The process.
+    /// The process that uses this transport.
     pub pid: ProcessId,
     /// The clock of the process.
     pub clock: Arc<dyn Clock>,
     /// Whether to emulate SOFAJRaft by stripping protocol extensions.
     pub is_sofajraft: bool,
-    /// A slot for the node's request handler, through which fault injection calls it directly.
+    /// Set to the node's request handler when the node starts listening. Fault injection uses it to
+    /// deliver requests without the network.
     pub(crate) server: Arc<Mutex<Option<ServerRef>>>,
 }
 
@@ -99,12 +103,12 @@ impl RaftClientService for Client {
         self.inner.invoke(to, request, timeout)
     }
 
-    /// Probes the port, but reports a refused connection for 10% of the probes of a live peer, as a
-    /// proxy or firewall might.
+    /// Probes the port. For 10% of the probes that were not refused, reports a refused connection
+    /// anyway, as a proxy or firewall might.
     fn probe_port_closed(&self, to: &Endpoint) -> BoxFuture<'static, Option<MonoTime>> {
         let (observer, node, probed_at) =
             (Arc::clone(&self.observer), self.pid.node, self.clock.now());
-        let false_positive = KeyedRng::new(observer.executor.seed, 78)
+        let false_positive = KeyedRng::new(observer.executor.seed, FALSE_REFUSAL_STREAM)
             .with(node as u64)
             .with(observer.executor.now());
         let probe = self.inner.probe_port_closed(to);

@@ -33,7 +33,7 @@ pub enum Action {
     Crash(usize, CrashMode),
     /// Crashes the node the `n`-th time that it reaches the named crash point.
     CrashAt(usize, CrashMode, u64, String),
-    /// Crashes the node before the `n`-th of its next disk operations.
+    /// Crashes the node just before its `n`-th disk operation, counted from now.
     CrashAtOp(usize, CrashMode, u64),
     /// Starts the node if it is down, or restarts it if it has failed.
     Boot(usize),
@@ -51,7 +51,7 @@ pub enum Action {
     Isolate(usize),
     /// Partitions the nodes in this bit mask from the others.
     Split(u64),
-    /// Partitions the group into two halves that are both connected to this node.
+    /// Partitions the group into two halves. Only this node stays connected to both.
     Bridge(usize),
     /// Restores all links.
     Heal,
@@ -59,7 +59,7 @@ pub enum Action {
     FailSync(usize, bool),
     /// Fails the next disk write.
     FailWrite(usize),
-    /// Fails the `n`-th of the next disk reads.
+    /// Fails the `n`-th disk read, counted from now.
     FailRead(usize, u64),
     /// Fails the state machine on its next batch: with a panic if `true`, otherwise with an error.
     FailMachine(usize, bool),
@@ -75,21 +75,23 @@ pub enum Action {
     SkewWallClock(usize, i64),
     /// Advances all wall clocks to the application's next wakeup, or by an hour if it has none.
     AdvanceToWakeup,
-    /// Flips a bit in a part of the data directory. The number selects the bit. The node must be
-    /// down.
+    /// Flips a bit in the named part of the data directory: `log`, `raft_meta` or `snapshot`. The
+    /// number selects the file and the bit. The node must be down.
     FlipBit(usize, String, u64),
-    /// Deletes a part of the data directory. The node must be down.
+    /// Deletes the named part of the data directory (see [`Self::FlipBit`]). The node must be down.
     DeletePart(usize, String),
     /// Sends the node requests from another group with the same name.
     ForeignGroup(usize),
-    /// Erases the disk and restarts the node. Has no effect unless the other voters can detect the
-    /// data loss and every node that was erased earlier counts towards the quorum again.
+    /// Erases the disk and restarts the node. Has no effect if another voter could not detect the
+    /// data loss, or if a previously erased node does not yet count towards the quorum again.
     Wipe(usize),
-    /// Backs up the data directory. One backup is restored after the fault phase.
+    /// Backs up the node's data directory. After the fault phase, at most one node is rolled back
+    /// to its backup.
     Backup(usize),
     /// Requests a snapshot.
     Snapshot(usize),
-    /// Requests a leadership transfer to the node, or to the best follower if it is the leader.
+    /// Requests a leadership transfer to the node. If the node is already the leader, the target is
+    /// the best follower.
     Transfer(usize),
     /// Closes the outgoing connections of a running node.
     Disconnect(usize),
@@ -113,7 +115,7 @@ pub struct Event {
 pub struct Workload {
     /// The number of clients, each with one operation in flight.
     pub clients: u64,
-    /// The number of registers, and of counters.
+    /// The number of keys: there are this many registers and this many counters.
     pub keys: u64,
     /// The minimum and maximum think time, the pause between a client's operations, in
     /// microseconds.
@@ -135,9 +137,10 @@ pub struct Plan {
     pub seed: u64,
     /// The number of nodes, from 1 to 7.
     pub nodes: usize,
-    /// The number of learners, which are the last nodes.
+    /// The number of learners. They are the nodes with the highest numbers.
     pub learners: usize,
-    /// The number of nodes outside the initial configuration, which are the last nodes.
+    /// The number of nodes outside the initial configuration. They are the nodes with the highest
+    /// numbers, so they may overlap with the learners.
     pub non_members: usize,
     /// Election priorities by node. Nodes without an entry have priorities disabled.
     pub priorities: Vec<i32>,
@@ -236,7 +239,8 @@ impl Plan {
         self.events.iter().any(corrupts)
     }
 
-    /// Returns whether any node is outside the configuration at some time.
+    /// Returns whether the run may involve a membership change. This includes the readmission of a
+    /// node whose disk was wiped or restored from a backup.
     pub fn changes_members(&self) -> bool {
         let is_membership_change = |event: &Event| {
             matches!(event.action, Action::Members(..) | Action::Wipe(_) | Action::Backup(_))

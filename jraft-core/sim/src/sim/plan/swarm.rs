@@ -25,14 +25,14 @@ pub fn generate_plan(seed: u64) -> Plan {
         drifts: generate_drifts(&mut rng, nodes),
         options: generate_options(&mut rng),
         load: generate_load(&mut rng),
-        // Use a separate stream, so that this setting does not change the rest of the plan.
+        // Use a separate random stream, so that this draw does not change the rest of the plan.
         healthy_quorum: SimRng::new(seed, "partial").chance(500),
         ..Plan::default()
     };
     let voters = nodes - plan.learners;
     let faults = FaultWeights::new(&mut rng, nodes, voters);
     if faults.mode == KILL_ONLY && SimRng::new(seed, "sync").chance(300) {
-        // Without power failures, data in the page cache is safe.
+        // This plan has no power failures, so writes survive in the page cache without fsync.
         plan.options.push(("raft.sync".to_owned(), "false".to_owned()));
     }
     plan.events = faults.generate_events(&mut rng, fault_ms * 1000);
@@ -40,15 +40,15 @@ pub fn generate_plan(seed: u64) -> Plan {
     plan
 }
 
-/// Generates the plan for `seed`, with continuous membership changes.
-pub fn plan_with_changes(seed: u64) -> Plan {
+/// Generates the plan for `seed`, and adds membership changes that continue throughout the faults.
+pub fn plan_with_membership_changes(seed: u64) -> Plan {
     let mut plan = generate_plan(seed);
     super::rare_faults::add_continuous_membership_changes(&mut plan);
     plan
 }
 
 /// Returns the number of learners: usually none, and never so many that fewer than two voters
-/// remain. A separate stream leaves the rest of the plan unchanged.
+/// remain. Uses a separate random stream, so that it does not change the rest of the plan.
 fn generate_learners(seed: u64, nodes: usize) -> usize {
     let mut rng = SimRng::new(seed, "learners");
     let has_learners = nodes > 2 && rng.chance(150);
@@ -151,7 +151,8 @@ fn generate_load(rng: &mut SimRng) -> Workload {
 /// The value of [`FaultWeights::mode`] for plans with process kills but no power failures.
 const KILL_ONLY: u64 = 0;
 
-/// The weight of each kind of fault. Most are 0.
+/// The relative frequency of each kind of fault in one plan, and the settings for generating the
+/// faults. Most weights are 0.
 struct FaultWeights {
     nodes: usize,
     voters: usize,
@@ -197,7 +198,8 @@ impl FaultWeights {
 
     fn generate_events(&self, rng: &mut SimRng, end: u64) -> Vec<Event> {
         let mut events = Vec::new();
-        // Usually wait for the first election, which early faults might prevent entirely.
+        // Usually start the faults after the first election, since earlier ones might prevent any
+        // leader from being elected.
         let mut at = if rng.chance(800) { rng.within(500_000, 4_000_000) } else { 0 };
         while at < end {
             let add = &mut |offset: u64, action: Action| {
@@ -224,6 +226,8 @@ impl FaultWeights {
         }
     }
 
+    /// Chooses a fault by weight, and calls `add` with each of its actions and that action's delay
+    /// in microseconds.
     fn add_fault(&self, rng: &mut SimRng, add: &mut impl FnMut(u64, Action)) {
         let weights = [
             self.crash,
@@ -281,7 +285,7 @@ impl FaultWeights {
             Some(9) => {
                 add(0, Action::ClockJump(node, rng.choose(&[10_000, 1_000_000, 60_000_000])))
             }
-            // Corrupt only one disk, since a quorum must stay intact.
+            // Always corrupt node 0, so that the other voters remain an intact quorum.
             Some(10) if self.voters > 2 => {
                 add(0, Action::Stop(0));
                 add(400_000, Action::FlipBit(0, "log".to_owned(), rng.below(1 << 30)));

@@ -1,8 +1,9 @@
-//! An optional final phase: a majority is lost permanently, and the survivors are given a forced
-//! configuration. Then some of the lost members return.
+//! An optional final phase: a majority of the voters is killed, and `reset_peers` forces a
+//! configuration that contains only the survivors. Then some of the killed members restart, and
+//! must not depose the survivors' leader.
 //!
-//! All logs were equal before, so no data is lost. The returning members are a minority of the old
-//! configuration, since a majority would form a second group.
+//! All logs are equal when the phase starts, so no data is lost. Only a minority of the old
+//! configuration restarts, because a majority could elect its own leader and form a second group.
 
 use std::sync::Arc;
 
@@ -16,8 +17,8 @@ use crate::sim::plan::CrashMode;
 use crate::sim::rng::SimRng;
 use crate::sim::world::World;
 
-/// The number of election timeouts to wait before forcing the configuration, and after lost members
-/// return.
+/// The number of election timeouts to wait before forcing the configuration, and again after
+/// restarting the killed members.
 const WAIT_TIMEOUTS: u64 = 10;
 /// The time allowed for persisting the forced configuration.
 const PERSIST_NANOS: u64 = 5_000_000;
@@ -51,10 +52,10 @@ pub(crate) fn run(world: &Arc<World>) {
     let leader_before = converged_leader(world, survivors);
     lost_nodes[..(voters - 1) / 2].iter().for_each(|&node| world.boot(node));
     wait_election_timeouts(world, WAIT_TIMEOUTS);
-    let may_change =
+    let leader_may_change =
         leader_before.is_some_and(|(leader, _)| world.might_transfer_for_priority(leader));
     if converged_leader(world, survivors) != leader_before
-        && !may_change
+        && !leader_may_change
         && world.executor.violation().is_none()
     {
         let state = describe(world);
@@ -69,7 +70,8 @@ fn wait_election_timeouts(world: &Arc<World>, timeouts: u64) {
     world.run_until(world.executor.now() + nanos, |_| false);
 }
 
-/// Returns the leader and its term, if `nodes` are the voters and have equal, committed logs.
+/// Returns the leader and its term if `nodes` are the only voters, and their logs are equal and
+/// fully committed.
 fn converged_leader(world: &World, nodes: &[usize]) -> Option<(usize, Term)> {
     let handles = nodes.iter().map(|&node| Some((node, world.observer.node(node)?.status())));
     let statuses: Vec<_> = handles.collect::<Option<_>>()?;

@@ -12,7 +12,8 @@ use crate::sim::workload::history::OperationState;
 const NO_OUTPUT: CommandResult = Ok(String::new());
 
 impl Scenario {
-    /// `propose a 3`, `propose a 10 bytes 5000`: proposes counter increments without waiting.
+    /// `propose a 3`, `propose a 10 bytes 5000`: proposes that many counter increments on node `a`,
+    /// without waiting for their outcomes. `bytes` pads each command.
     pub(super) fn propose(&mut self, words: &mut Words<'_>) -> CommandResult {
         let (node, count) = (self.one_node(words)?, words.number().unwrap_or(1));
         let bytes = if words.take("bytes") { words.value()? } else { 0 };
@@ -23,6 +24,7 @@ impl Scenario {
         NO_OUTPUT
     }
 
+    /// Submits `call`, and returns the operation's number in the client history.
     fn submit(&self, node: usize, call: Call, bytes: u64) -> u64 {
         client::submit(&self.world.observer, &self.world.history, node, call, bytes)
     }
@@ -58,7 +60,8 @@ impl Scenario {
         Ok(summary)
     }
 
-    /// `load clients=3 keys=2 think=5ms..20ms payload=8 timeout=3s`: runs clients until `finish`.
+    /// `load clients=3 keys=2 think=5ms..20ms payload=8
+    /// timeout=3s`: starts clients, which run until the `finish` command.
     pub(super) fn load(&mut self, words: &mut Words<'_>) -> CommandResult {
         let mut load = Plan::default().load;
         for word in words.rest() {

@@ -1,4 +1,5 @@
-//! Each pushed task is taken exactly once or rejected, and no caller blocks forever.
+//! Checks that each task pushed to the proposal queue is either taken exactly once or rejected, and
+//! that no caller blocks forever.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -22,6 +23,7 @@ struct Fixture {
 
 const CAPACITY: usize = 1;
 
+/// What a caller does when the queue is full.
 #[derive(Clone, Copy)]
 enum PushMode {
     Reject,
@@ -63,7 +65,7 @@ impl Fixture {
         result.is_ok()
     }
 
-    /// Waits for capacity as `Proposal` does.
+    /// Pushes `task`, waiting asynchronously for capacity as the `Proposal` future does.
     fn push_async(&self, task: Task) -> Result<bool, RejectedTask> {
         let (mut task, waiter_id) = (Some(task), self.proposals.new_waiter_id());
         block_on(poll_fn(|context| {
@@ -108,7 +110,8 @@ impl Fixture {
     }
 }
 
-/// Returns a call that pushes these tasks and returns the accepted ones.
+/// Returns a thread body that pushes one task for each of `numbers`, and returns the numbers of the
+/// accepted tasks.
 fn push(fixture: &Arc<Fixture>, numbers: [u8; 2], mode: PushMode) -> Call<Vec<u8>> {
     let fixture = Arc::clone(fixture);
     Box::new(move || numbers.into_iter().filter(|number| fixture.push(*number, mode)).collect())

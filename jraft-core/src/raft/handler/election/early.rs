@@ -1,11 +1,13 @@
 //! Fast failover: campaigns without waiting for the election timeout when the leader has exited.
 //!
-//! When a process exits, its host closes its connections and refuses new ones. The RPC server
-//! reports the closed connection, and `node/leader_probe.rs` tries to reconnect. Only a refused
-//! connection is treated as an exit, and only if no leader request has arrived since. A false
-//! positive is harmless: the other members still have leader contact and reject the pre-vote, and
-//! leases are honored. Failures that do not cause a refused connection, such as a power loss, are
-//! detected only by the election timeout.
+//! When a process exits, its host closes its connections and refuses new ones. A follower's RPC
+//! server reports that the leader's connection has closed, and `node/leader_probe.rs` then tries to
+//! connect to the leader. The leader is assumed to have exited only if that connection is refused
+//! and no request from the leader has arrived since.
+//!
+//! A false positive is harmless: the other members are still in contact with the leader and reject
+//! the pre-vote, and leader leases are still honored. Failures that do not cause a refused
+//! connection, such as a power loss, are detected only by the election timeout.
 
 use jraft_spi::Endpoint;
 use jraft_spi::env::MonoTime;
@@ -18,9 +20,9 @@ use crate::raft::state::reason::Reason;
 impl NodeState {
     /// Handles a connection to the leader that was refused at time `refused_at`.
     ///
-    /// Returns this node's rank, the number of rounds that it must leave to members of higher
-    /// priority. Returns `None` if the leader may be alive, for example because a request arrived
-    /// after `refused_at`.
+    /// Returns this node's rank: the number of election rounds that are reserved for members of
+    /// higher priority. The higher the rank, the longer the node waits before it campaigns. Returns
+    /// `None` if the leader may be alive, for example because a request arrived after `refused_at`.
     pub(in crate::raft) fn on_leader_exited(
         &mut self,
         endpoint: &Endpoint,
@@ -36,11 +38,11 @@ impl NodeState {
         Some(self.election.priority.campaign_rank())
     }
 
-    /// Starts a pre-vote, unless another member is campaigning or a leader request arrived after
-    /// `since`.
+    /// Starts a pre-vote, unless another member is campaigning or a request from a leader arrived
+    /// after `since`.
     ///
-    /// Called repeatedly, starting a few milliseconds after [`Self::on_leader_exited`] or after
-    /// startup with an empty log.
+    /// Called repeatedly until a leader is known. The first call comes a few milliseconds after
+    /// [`Self::on_leader_exited`], or after the node starts with an empty log.
     pub(in crate::raft) fn on_early_campaign(&mut self, since: MonoTime, step: &mut Step) {
         let has_no_rival = self
             .election

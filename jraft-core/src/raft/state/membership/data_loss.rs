@@ -1,7 +1,9 @@
 //! Exponential backoff for readmitting a member that loses its data repeatedly.
 //!
-//! A disk that is wiped at every restart would otherwise be readmitted immediately each time. The
-//! next real loss could then leave the group without a quorum that has the data.
+//! A member that has lost its data does not count towards the quorum until the leader readmits it.
+//! Without a backoff, a member whose disk is wiped at every restart would be readmitted immediately
+//! each time, and the group would rely on a copy that keeps disappearing. If another member then
+//! lost its disk, no quorum might have the data.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,12 +14,12 @@ use jraft_spi::env::MonoTime;
 /// Maximum number of times that the backoff doubles.
 const MAX_BACKOFF_DOUBLINGS: u32 = 10;
 
-/// The readmissions of each member. Kept after stepping down, but not persisted.
+/// The readmissions of each member. The history survives a step-down, but not a restart.
 #[derive(Debug, Default)]
-pub(crate) struct DataLossHistory(BTreeMap<PeerId, Loss>);
+pub(crate) struct DataLossHistory(BTreeMap<PeerId, Readmissions>);
 
 #[derive(Debug)]
-struct Loss {
+struct Readmissions {
     doublings: u32,
     /// The time of the last readmission.
     readmitted_at: MonoTime,
@@ -25,13 +27,16 @@ struct Loss {
 
 impl DataLossHistory {
     pub(crate) fn record_readmission(&mut self, peer: &PeerId, now: MonoTime) {
-        let loss = self.0.entry(peer.clone()).or_insert(Loss { doublings: 0, readmitted_at: now });
-        *loss =
-            Loss { doublings: (loss.doublings + 1).min(MAX_BACKOFF_DOUBLINGS), readmitted_at: now };
+        let past =
+            self.0.entry(peer.clone()).or_insert(Readmissions { doublings: 0, readmitted_at: now });
+        *past = Readmissions {
+            doublings: (past.doublings + 1).min(MAX_BACKOFF_DOUBLINGS),
+            readmitted_at: now,
+        };
     }
 
-    /// Returns whether the backoff since the member's last readmission has elapsed. It doubles with
-    /// each readmission.
+    /// Returns whether enough time has passed since the member's last readmission. The required
+    /// time is `backoff`, doubled once for each readmission so far.
     pub(crate) fn has_backoff_elapsed(
         &self,
         peer: &PeerId,
@@ -40,7 +45,7 @@ impl DataLossHistory {
     ) -> bool {
         self.0
             .get(peer)
-            .is_none_or(|loss| now.since(loss.readmitted_at) >= backoff * (1 << loss.doublings))
+            .is_none_or(|past| now.since(past.readmitted_at) >= backoff * (1 << past.doublings))
     }
 
     pub(crate) fn retain(&mut self, is_member: impl Fn(&PeerId) -> bool) {

@@ -1,8 +1,9 @@
 //! Per-peer flow control: applies backpressure by limiting the bytes in flight.
 //!
-//! SOFAJRaft limits only the number of requests. On a slow link these requests take many seconds to
-//! transmit, so they time out and delay all other traffic. Here the window is the measured
-//! throughput of the link and the peer's disk, multiplied by the round-trip time plus 200 ms.
+//! SOFAJRaft limits only the number of requests in flight. On a slow link, that many requests take
+//! many seconds to transmit, so they time out and delay all other traffic. Here the limit in bytes,
+//! called the window, is `throughput * (round-trip time + 200 ms)`. Throughput is measured from the
+//! peer's acknowledgements, so it reflects both the link and the peer's disk.
 
 use std::time::Duration;
 
@@ -14,13 +15,14 @@ const MIN_WINDOW: usize = 256 << 10;
 const MAX_WINDOW: usize = 16 << 20;
 /// The minimum target size of a request, in bytes.
 const MIN_REQUEST_BYTES: usize = 64 << 10;
-/// How much work may queue at the peer, so that it stays busy while a response is in flight.
+/// How much work may queue at the peer, measured as the time to process it. The queue keeps the
+/// peer busy while its response is in flight.
 const QUEUE_TIME: Duration = Duration::from_millis(200);
 /// The minimum duration of a throughput sample.
 const RATE_INTERVAL: Duration = Duration::from_millis(200);
-/// A sample expires after one to two of these periods.
+/// The period of a [`WindowedFilter`]. A sample is kept for the current and the next period.
 const FILTER_PERIOD: Duration = Duration::from_secs(5);
-/// The throughput below which a link is treated as dead.
+/// The lowest throughput that request timeouts allow for.
 const MIN_BYTES_PER_SEC: usize = 1 << 20;
 
 /// Estimates the throughput and round-trip time of one peer.
@@ -77,8 +79,9 @@ impl FlowControl {
         usize::try_from(bytes).unwrap_or(MAX_WINDOW).clamp(MIN_WINDOW, MAX_WINDOW)
     }
 
-    /// Returns the target size of a request: about 2 ms of throughput, so that the peer's writes
-    /// overlap with the transfer. It is a power of two, so that peers tend to share batches.
+    /// Returns the target size of a request: the bytes that the peer acknowledges in about 2 ms.
+    /// Small requests let the peer write one while it receives the next. The size is rounded up to
+    /// a power of two, so that peers of similar speed get the same size and can share batches.
     pub(crate) fn request_bytes(&self) -> usize {
         let bytes = usize::try_from(self.rate.best().unwrap_or(0) / 512).unwrap_or(MAX_WINDOW);
         bytes.min(MAX_WINDOW).next_power_of_two().max(MIN_REQUEST_BYTES)
@@ -190,7 +193,7 @@ mod tests {
         );
         acknowledge_at_rate(&mut flow_control, 5000, 10_000, 5_000_000);
         assert_eq!(flow_control.window(), 1_000_000);
-        // Heartbeats expire the samples of an idle link.
+        // An idle link produces no new throughput samples, so heartbeats must expire the old ones.
         flow_control.record_round_trip(Duration::ZERO, time_at(40_000));
         assert_eq!(flow_control.window(), MIN_WINDOW);
     }

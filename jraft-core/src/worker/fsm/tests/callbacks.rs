@@ -1,4 +1,5 @@
-//! The scenarios of SOFAJRaft's `FSMCallerTest` and `IteratorTest`: arguments, rollback, failures.
+//! Tests the state machine's callbacks: their arguments, rollback and failures. The scenarios
+//! follow SOFAJRaft's `FSMCallerTest` and `IteratorTest`.
 
 use std::ops::RangeInclusive;
 
@@ -100,7 +101,8 @@ impl Fixture {
         runtime.block_on(self.worker.execute(command));
     }
 
-    /// Commits entries of term 1 whose payload is their index, each with a closure.
+    /// Commits entries of term 1 whose payload is their index. Each has a task whose completion
+    /// callback records the outcome.
     fn commit(&mut self, indexes: RangeInclusive<u64>) {
         let id = |index| LogId::new(LogIndex(index), Term(1));
         let task = |index| {
@@ -117,7 +119,8 @@ impl Fixture {
         self.run(FsmCommand::Apply(ApplyRange { from_disk: None, slices, upto, tasks }));
     }
 
-    /// Asserts that tasks 1 to `applied` committed, and that the rest of the ten failed.
+    /// Asserts that the state machine halted after entry `applied`: of the ten tasks that the test
+    /// submitted, those up to `applied` committed and the others failed.
     #[track_caller]
     fn assert_halted_after(&self, applied: u64) {
         assert_eq!(self.worker.applied, LogIndex(applied));
