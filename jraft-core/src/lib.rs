@@ -51,8 +51,8 @@
 //! - Implement [`App`], start it with [`RaftGroupService`], and use it through [`AppHandle`].
 //! - To work with raw bytes, or to share a group with SOFAJRaft nodes, implement [`StateMachine`].
 //!   [`RaftGroupBuilder`] compares the three ways to start a group.
-//! - [`Node`] has the status and the administrative operations of a node. [`NodeOptions`] and
-//!   [`RaftOptions`] configure it.
+//! - [`Node`] provides the status and the administrative operations of a node. [`NodeOptions`] and
+//!   [`RaftOptions`] configure the node.
 //! - The [guide] covers retries, time, reads, upgrades, membership changes, operations, and
 //!   migration from SOFAJRaft.
 //!
@@ -85,7 +85,7 @@
 //! | `tls-ring`, `tls-aws-lc` | no | TLS with `ring` or `aws-lc-rs` as the crypto provider |
 //! | `tracing` | no | logging through the `tracing` crate |
 
-// Labels each item with its feature on docs.rs. Requires a nightly compiler.
+// Labels each item on docs.rs with the feature flag that it needs. Requires a nightly compiler.
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
 #[cfg(feature = "app")]
@@ -159,7 +159,8 @@ pub mod members {
     };
 }
 
-/// Option values and validation errors. The options themselves are in [`NodeOptions`].
+/// The types of option values, and validation errors. The options themselves are in
+/// [`NodeOptions`].
 pub mod option {
     #[cfg(feature = "tls")]
     pub use crate::service::PlainRule;
@@ -205,7 +206,8 @@ pub mod storage {
     pub use jraft_spi::{LogEntry, LogId, LogIndex, Term};
 }
 
-/// The futures and results of proposals and reads, and the handle of a forwarding group.
+/// The futures and results of proposals and reads, and the handle for a group that runs a
+/// [`ForwardingStateMachine`].
 pub mod task {
     #[cfg(feature = "app")]
     pub use crate::app::AppProposal;

@@ -1,11 +1,13 @@
-//! Administrative operations report whether they may have taken effect.
+//! Tests that the error of an administrative operation shows whether the operation may have taken
+//! effect.
 
 use jraft_core::{AdminError, PeerId, Rejection};
 
 use crate::support::cluster::Cluster;
 use crate::support::{PEERS, TEST_TIMEOUT, in_virtual_time, wait_until};
 
-/// Starts a cluster whose node 1 is stopped and lags, so that a transfer to it stays pending.
+/// Starts a cluster whose node 1 is stopped and lacks an entry, so that a leadership transfer to
+/// that node stays pending. Returns the cluster and the ID of node 1.
 async fn cluster_with_stopped_target() -> (Cluster, PeerId) {
     let mut cluster = Cluster::start(|_| {}).await;
     cluster.stop(1).await;
@@ -32,7 +34,7 @@ fn transfer_reports_unexpected_new_leader() {
 }
 
 #[test]
-fn shutdown_after_step_down_makes_transfer_unknown() {
+fn shutdown_after_step_down_makes_transfer_outcome_unknown() {
     in_virtual_time(async {
         let (mut cluster, target) = cluster_with_stopped_target().await;
         let old_leader = cluster.node(0).clone();

@@ -25,8 +25,8 @@ use jraft_core::storage::{LogIndex, Term};
 use jraft_core::{NodeOptions, RaftError, RaftGroupService, Runtime, Status};
 use tokio::sync::{mpsc, oneshot};
 
-/// Returns all files under `dir` except the log, the marker for an incomplete log, and files kept
-/// for the next download.
+/// Returns all files under `dir`, except those that a rejected installation may change: the log,
+/// the `installing` marker, and the downloaded files that are kept in `fetched` for a retry.
 fn read_files(dir: &Path) -> BTreeMap<String, Vec<u8>> {
     let mut files = BTreeMap::new();
     for entry in std::fs::read_dir(dir).unwrap() {
@@ -67,7 +67,7 @@ impl Fixture {
         assert_eq!(read_files(self.root_dir.path()), self.initial_files, "{reason}");
     }
 
-    /// Asserts that a valid snapshot is installed, also after a restart.
+    /// Asserts that the follower installs a valid snapshot, and still has it after a restart.
     async fn assert_still_installs(self) {
         let mut valid_snapshot = RemoteSnapshot::new(20, "twenty");
         valid_snapshot.add("a/b/more", &[7; 5000]);
@@ -110,7 +110,8 @@ fn rejects_file_names_outside_snapshot() {
                 reason,
             );
         }
-        // The temporary snapshot directory is a symlink to another directory.
+        // If the temporary snapshot directory is a symlink, the directory that it points to must
+        // not be modified.
         let (outside, draft_dir) = (fixture.root_dir.path().join("outside"), "data/snapshot/temp");
         std::fs::create_dir(&outside).unwrap();
         std::fs::write(outside.join("state"), "original").unwrap();
@@ -157,7 +158,7 @@ fn rejects_files_that_differ_from_table() {
                 reason,
             );
         }
-        // The request's metadata does not match the table.
+        // The last log ID in the request differs from the one in the snapshot table.
         for (snapshot, reason) in [
             mismatched(&|snapshot| snapshot.table.last.id.index.0 += 1),
             mismatched(&|snapshot| snapshot.table.last.id.term.0 = 0),
@@ -237,8 +238,8 @@ fn invalid_file_responses_abort_download() {
     });
 }
 
-/// Installing such a snapshot would put the node's log ahead of its term, and its next start would
-/// fail.
+/// Installing such a snapshot would give the node a last log term above its current term, so its
+/// next start would fail the consistency check.
 #[test]
 fn rejects_snapshot_with_higher_term_than_its_leader() {
     in_virtual_time(async {
@@ -256,10 +257,10 @@ fn rejects_snapshot_with_higher_term_than_its_leader() {
 fn download_from_own_address_fails() {
     in_virtual_time(async {
         let fixture = Fixture::new().await;
-        let node = fixture.follower.leader.clone();
+        let transport = fixture.follower.leader.clone();
         fixture.follower.leader.set_handler(move |to, request| {
             assert_eq!(to, &PEERS[1].parse().unwrap());
-            let response = node.send_request(request);
+            let response = transport.send_request(request);
             Box::pin(async move { response.await.map_err(RpcError::Remote) })
         });
         let RaftRequest::InstallSnapshot(mut install) =
@@ -275,8 +276,7 @@ fn download_from_own_address_fails() {
     });
 }
 
-/// A leader with scripted followers: the second of [`PEERS`] has an empty log, and the third is up
-/// to date.
+/// A leader with scripted followers: `PEERS[1]` has an empty log, and `PEERS[2]` is up to date.
 struct LeaderFixture {
     node: ScriptedTransport,
     service: RaftGroupService,
@@ -339,11 +339,13 @@ impl LeaderFixture {
     }
 }
 
-/// Returns a peer's response to a healthy leader. The second peer reports an empty log.
+/// Returns the response of the scripted follower `to`. It grants every vote. `PEERS[1]` reports an
+/// empty log, and the other follower accepts all entries.
 fn peer_response(to: &Endpoint, request: &RaftRequest) -> RpcResult {
     match request {
         RaftRequest::RequestVote(vote) => {
-            // A pre-vote names the next term, which no node has yet.
+            // A pre-vote request carries the next term, but the follower is still in the current
+            // one.
             let term = if vote.pre_vote { Term(vote.term.0 - 1) } else { vote.term };
             Ok(RaftResponse::RequestVote(RequestVoteResponse {
                 term,
@@ -408,7 +410,8 @@ fn follower_reads_only_snapshot_opened_for_it() {
         drop(response);
         let (retry, response) = leader.installs.recv().await.unwrap();
         assert_eq!(retry, install);
-        // The follower cancels: its reader is closed, and the next request has a new reader ID.
+        // The follower cancels the download. The leader closes the snapshot reader, and its next
+        // request has a new reader ID.
         let cancelled = Status::new(RaftError::ECANCELED, "Cancel the copier manually.");
         response.send(Err(RpcError::Remote(cancelled))).unwrap();
         let (retry, _response) = leader.installs.recv().await.unwrap();
@@ -429,6 +432,8 @@ fn snapshot_stays_open_while_peer_reads() {
         .await;
         let (first, response) = leader.installs.recv().await.unwrap();
         let (id, mut responses) = (first.uri.reader_id, vec![response]);
+        // Keep reading for 900 ms, which exceeds both timeouts, while the leader saves newer
+        // snapshots.
         for _ in 0..18 {
             leader.service.node().propose::<()>("more").await.unwrap();
             leader.get_file(id, "state", 0, 100).await.unwrap();

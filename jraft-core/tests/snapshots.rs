@@ -12,6 +12,7 @@ use jraft_core::{
     Runtime, StateMachine,
 };
 
+/// The sum of all amounts, and the list of these amounts, which makes the snapshot grow.
 #[derive(Default, serde::Serialize, serde::Deserialize)]
 struct Sum(i64, Vec<i64>);
 
@@ -103,17 +104,19 @@ impl Group {
         for &i in members {
             self.member(i).node().snapshot().await.unwrap();
         }
-        // A leader retains entries for a member that responded recently.
+        // A leader keeps the entries that a recently active member still needs. Wait until a
+        // stopped member no longer counts as active.
         sleep_ms(1000).await;
         self.add(members[0], 1).await;
     }
 
+    /// Returns the sum and the number of applied commands, from a linearizable read on member `i`.
     async fn read(&self, i: usize) -> (i64, usize) {
         self.member(i).handle().read(|sum| (sum.0, sum.1.len())).await.unwrap()
     }
 
     /// Two members compact their logs twice while the third is down, so it must install a snapshot.
-    async fn install(configure: Configure) {
+    async fn assert_installs_snapshot(configure: Configure) {
         let mut group = Self::start(configure).await;
         assert_eq!(group.add(0, 20).await, 20);
         group.stop(2).await;
@@ -121,6 +124,7 @@ impl Group {
             group.add(0, 100).await;
             group.compact(&[0, 1]).await;
         }
+        // There are 222 commands: 20, and then twice 100 plus the one that `compact` adds.
         assert_eq!(group.member(0).node().status().last_log.index.0 / 100, 2);
         group.start_member(2).await;
         assert_eq!(group.read(2).await, (222, 222));
@@ -164,17 +168,21 @@ fn restores_snapshot_on_restart() {
 
 #[test]
 fn installs_snapshot_with_throttle() {
-    in_virtual_time(Group::install(|options| options.raft.snapshot_bytes_per_sec = 1000));
+    in_virtual_time(Group::assert_installs_snapshot(|options| {
+        options.raft.snapshot_bytes_per_sec = 1000
+    }));
 }
 
 #[test]
 fn installs_large_snapshot_in_small_chunks() {
-    in_virtual_time(Group::install(|options| options.raft.max_byte_count_per_rpc = 16));
+    in_virtual_time(Group::assert_installs_snapshot(|options| {
+        options.raft.max_byte_count_per_rpc = 16
+    }));
 }
 
 #[test]
 fn installs_snapshot_on_lagging_follower() {
-    in_virtual_time(Group::install(|_| {}));
+    in_virtual_time(Group::assert_installs_snapshot(|_| {}));
 }
 
 #[test]
@@ -227,7 +235,7 @@ fn saves_snapshot_before_shutdown_if_configured() {
     });
 }
 
-/// A state machine that saves nothing, or that cannot load what it has saved.
+/// A state machine that never loads a snapshot. Unless `can_save` is set, it also saves none.
 struct UnloadableMachine {
     can_save: bool,
 }
@@ -271,7 +279,7 @@ fn snapshot_fails_if_unsupported() {
 }
 
 #[test]
-fn shutdown_and_join_work_after_init_fails() {
+fn start_fails_repeatedly_if_snapshot_cannot_be_loaded() {
     in_virtual_time(async {
         let (storage, runtime) = (Storage::default(), runtime());
         let start = || {
@@ -332,7 +340,8 @@ fn without_fsync_recovers_from_snapshot_ahead_of_log() {
     });
 }
 
-/// Writes a file with a non-UTF-8 name into its first snapshot.
+/// Writes a file with a non-UTF-8 name into its first snapshot. The field is whether it has already
+/// done so.
 #[cfg(all(feature = "wal", target_os = "linux"))]
 struct InvalidFileName(bool);
 

@@ -9,7 +9,7 @@ use jraft_core::{Runtime, RuntimeBuilder, TlsFiles};
 /// TLS arguments shared by servers and clients.
 #[derive(Args, Clone, Debug, Default)]
 pub struct Certificates {
-    /// Enable TLS with this certificate. All files are PEM
+    /// Enable TLS with this certificate. Certificates and keys must be in PEM format
     #[arg(long, global = true, value_name = "FILE", requires = "key", requires = "ca")]
     pub cert: Option<PathBuf>,
     /// Private key of the certificate
@@ -33,10 +33,12 @@ pub struct AccessArgs {
     /// Certificate name that may run admin commands; may be repeated [default: any member]
     #[arg(long = "admin", value_name = "NAME", requires = "cert")]
     pub admins: Vec<String>,
-    /// Also accept plaintext connections (rounds 1 and 2 of a TLS migration)
+    /// Also accept plaintext connections (for the first two of the three rolling restarts that
+    /// enable TLS)
     #[arg(long, requires = "cert")]
     pub accept_plain: bool,
-    /// Connect to other nodes in plaintext (round 1 of a TLS migration)
+    /// Connect to other nodes in plaintext (for the first of the three rolling restarts that enable
+    /// TLS)
     #[arg(long, requires = "cert")]
     pub connect_plain: bool,
 }

@@ -1,9 +1,9 @@
 //! The read and write loops shared by client and server.
 //!
-//! They use [`BoltCodec`](crate::bolt::BoltCodec) without `Framed`, because `Framed` decides by
-//! itself when to read, and copies what it writes. In contrast, the server must pause reading to
-//! apply backpressure, both sides track every read (even of a partial frame), and large payloads
-//! are written without copying.
+//! They use [`BoltCodec`](crate::bolt::BoltCodec) directly, because `tokio_util`'s `Framed` decides
+//! by itself when to read, and copies what it writes. That would conflict with three requirements:
+//! the server must pause reading to apply backpressure, both sides must notice every read (even of
+//! a partial frame), and large payloads must be written without copying.
 
 use std::io;
 
@@ -17,7 +17,7 @@ use crate::out_queue::{OutQueue, write_some};
 pub(crate) trait Outbound: Sync {
     /// Calls `f` with the locked queue.
     fn with_out_queue<R>(&self, f: impl FnOnce(&mut OutQueue) -> R) -> R;
-    /// Returns the signal that is notified when the queue is no longer empty.
+    /// Returns the `Notify` that wakes [`write_loop`] when the queue is no longer empty.
     fn wake_writer(&self) -> &Notify;
     /// Records that `bytes` bytes were written.
     fn record_written(&self, bytes: usize);

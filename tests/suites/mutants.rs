@@ -1,5 +1,6 @@
-//! Mutation tests: every mutant must be detected by all of its detectors, and no detector may fail
-//! without a mutant. A surviving mutant indicates a gap in the checks.
+//! Mutation tests. A *mutant* is a deliberate bug, and its *detectors* are the tests and
+//! simulations that are expected to find it. Every detector must fail with its mutant and pass
+//! without it. A mutant that survives indicates a gap in the checks.
 //!
 //! `tests/sim/mutants.txt` defines the mutants. They are applied only to a copy of the sources,
 //! which this suite builds.
@@ -19,9 +20,10 @@ use jraft_tests::mutants::{Detector, DetectorKind, MUTANTS_FILE, Mutant, parse};
 use jraft_tests::print_uncaptured;
 use jraft_tests::programs::root;
 
-/// The randomized schedule test of the Raft core, and the number of seeds to run.
+/// The test that runs the Raft core under random schedules.
 const SCHEDULES_TEST: &str = "raft::tests::random::random_schedules_preserve_invariants";
-const SEEDS: &str = "4000";
+/// The number of seeds that [`SCHEDULES_TEST`] runs.
+const SCHEDULE_SEEDS: &str = "4000";
 
 fn mutants() -> Vec<Mutant> {
     parse(&fs::read_to_string(root().join(MUTANTS_FILE)).unwrap())
@@ -64,8 +66,8 @@ fn failure_message(
     }
 }
 
-/// Returns the full path of a test. Raft core tests are named by their file, others by their full
-/// path.
+/// Returns the full path of a test. A name of the form `file::test` is relative to `raft::tests`; a
+/// longer name is already a full path.
 fn test_path(name: &str) -> String {
     let is_full_path = name.matches("::").count() > 1;
     if is_full_path { name.to_owned() } else { format!("raft::tests::{name}") }
@@ -77,6 +79,7 @@ fn replay_violation(sim: &Path, plan: &str, mutant: Option<&str>) -> Option<Stri
     replay.args(["replay", plan]);
     let output = run_in_copy(replay, mutant);
     let printed = text(&output);
+    // A violation is printed with the name of the invariant first, such as `I-9`.
     let violation = printed.lines().find(|line| line.starts_with("I-"));
     assert_eq!(output.status.code(), Some(violation.is_some().into()), "{plan}:\n{printed}");
     violation.map(str::to_owned)
@@ -85,14 +88,14 @@ fn replay_violation(sim: &Path, plan: &str, mutant: Option<&str>) -> Option<Stri
 /// Runs a test and returns its panic message, if it fails.
 fn panic_message(program: &Path, test: &str, mutant: Option<&str>) -> Option<String> {
     let mut tests = Command::new(program);
-    tests.args([test, "--exact", "--include-ignored"]).env("JRAFT_DECISION_SEEDS", SEEDS);
+    tests.args([test, "--exact", "--include-ignored"]).env("JRAFT_DECISION_SEEDS", SCHEDULE_SEEDS);
     let output = run_in_copy(tests, mutant);
     let printed = text(&output);
     assert!(printed.contains("running 1 test\n"), "there is no test {test}:\n{printed}");
     if output.status.success() {
         return None;
     }
-    // The first line has only the location.
+    // The "panicked at" line has only the location. The message is on the next line.
     let panic = printed.lines().skip_while(|line| !line.contains("panicked at ")).nth(1);
     let panic = panic.unwrap_or_else(|| panic!("{test} failed without a panic:\n{printed}"));
     let panic = panic.strip_prefix(&format!("{test}: ")).unwrap_or(panic);
@@ -148,7 +151,7 @@ fn every_mutant_is_detected() {
     );
 }
 
-/// The schedule test already runs without mutants as part of `jraft-core`.
+/// Skips [`SCHEDULES_TEST`], because the unit tests of `jraft-core` already run it without mutants.
 #[test]
 #[ignore = "rebuilds the workspace with mutants"]
 fn detectors_pass_without_mutants() {
@@ -173,6 +176,7 @@ fn mutant_failure_is_replayed_and_shrunk() {
     let sim = |arguments: &[&str]| {
         let mut sim = Command::new(&programs.sim);
         sim.args(arguments);
+        // With mutant M7, a follower acknowledges entries before the fsync.
         let output = run_in_copy(sim, Some("M7"));
         (output.status.code(), text(&output))
     };

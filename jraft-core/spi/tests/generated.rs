@@ -1,9 +1,9 @@
-//! The committed protobuf code is up to date with `proto/`.
+//! Checks that the generated protobuf code in `src/pb` is up to date with the files in `proto/`.
 
 use std::path::Path;
 
 const FILES: [&str; 4] = ["raft.proto", "storage.proto", "rpc.proto", "cli.proto"];
-const COMMAND: &str = "UPDATE_PB=1 cargo test -p jraft-spi generated";
+const UPDATE_COMMAND: &str = "UPDATE_PB=1 cargo test -p jraft-spi generated";
 
 #[test]
 fn generated_code_is_up_to_date() {
@@ -13,7 +13,11 @@ fn generated_code_is_up_to_date() {
         std::fs::write(&path, &generated_code).unwrap();
     }
     let committed_code = std::fs::read_to_string(&path).unwrap_or_default();
-    assert!(committed_code == generated_code, "{} is out of date; run: {COMMAND}", path.display());
+    assert!(
+        committed_code == generated_code,
+        "{} is out of date; run: {UPDATE_COMMAND}",
+        path.display()
+    );
 }
 
 fn generate() -> String {

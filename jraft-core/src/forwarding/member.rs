@@ -1,4 +1,5 @@
-//! The state that a member's FSM worker shares with its handles and request processors.
+//! The state that a member's FSM worker shares with the application's handles and with the
+//! processors of incoming requests.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +17,8 @@ use crate::node::Node;
 use crate::sync::Mutex;
 use crate::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
-/// Returns the application version that an encoded command requires, or a decoding error.
+/// Returns the application version that an encoded command requires, or an error if the command
+/// cannot be decoded.
 pub(crate) type CommandCheck = fn(&[u8]) -> Result<u32, String>;
 
 /// Describes the application to the forwarding layer.
@@ -25,8 +27,8 @@ pub(crate) struct AppInfo {
     pub(crate) command_check: CommandCheck,
     /// The application version of this binary.
     pub(crate) version: u32,
-    /// Whether the leader runs the state hash check periodically. Set only for an `App`, whose
-    /// state has a canonical encoding and is hashed without disk I/O.
+    /// Whether the leader periodically checks that all members have the same state hash. Set only
+    /// for an `App`, whose state has a canonical encoding and is hashed without disk I/O.
     pub(crate) periodic_hash_check: bool,
 }
 
@@ -37,16 +39,18 @@ pub(crate) struct ForwardingState {
     pub(super) app_info: AppInfo,
     /// The application version that all members run, according to the applied log.
     version: AtomicU32,
-    /// Whether this member has finished replaying the log that it had at startup, or has failed.
+    /// Whether startup replay has ended: this member has either applied the log that it had at
+    /// startup, or stopped with an error.
     has_replayed: AtomicBool,
     pub(super) hashes: Arc<LocalHashes>,
     /// The local node. Set just before the listener opens.
     node: Mutex<Option<Node>>,
     /// The counter for generated request IDs.
     request_counter: AtomicU64,
-    /// How long the last snapshot blocked commands, in nanoseconds.
+    /// How long the last call of `on_snapshot_save` took, in nanoseconds. No command is applied
+    /// during that call.
     encoding_nanos: AtomicU64,
-    /// The highest index whose reply was returned to a caller on this member.
+    /// The highest log index of a command whose reply was returned to a caller on this member.
     last_replied: AtomicU64,
 }
 
@@ -66,8 +70,8 @@ impl ForwardingState {
         })
     }
 
-    /// Attaches the node and generates the origin, the random ID that identifies this member's
-    /// forwarded commands until it restarts.
+    /// Attaches the node and generates the *origin*: a random ID that identifies the commands that
+    /// this member forwards. It changes with every restart.
     pub(super) fn attach(&self, node: &Node) {
         let env = &node.inner().env;
         let purpose = format!("origin of {} at {}", node.inner().id, env.clock.now().as_nanos());
@@ -105,7 +109,7 @@ impl ForwardingState {
         Duration::from_nanos(self.encoding_nanos.load(Ordering::Relaxed))
     }
 
-    /// Runs a snapshot call of the state machine and records how long it blocks commands.
+    /// Runs `call`, in which the state machine encodes a snapshot, and records its duration.
     pub(super) fn measure_encoding<T>(&self, call: impl FnOnce() -> T) -> T {
         let node = self.node.lock().clone();
         let now = || node.as_ref().map_or(MonoTime::ZERO, |node| node.inner().env.clock.now());
@@ -116,14 +120,14 @@ impl ForwardingState {
         result
     }
 
-    /// Returns the member, or `None` before the node is attached.
+    /// Returns this state together with its node, or `None` before the node is attached.
     pub(super) fn member(self: &Arc<Self>) -> Option<Member> {
         let node = self.node.lock().clone();
         node.map(|node| Member { node, forwarding: Arc::clone(self) })
     }
 
-    /// Returns whether `time` is close to the wall clock. Otherwise, this member is probably
-    /// replaying old entries.
+    /// Returns whether `time`, the group time of an applied entry, is close to the wall clock. If
+    /// it is not, this member is probably replaying old entries.
     pub(super) fn is_recent(&self, time: GroupTime) -> bool {
         let node = self.node.lock().clone();
         node.is_some_and(|node| {
@@ -132,8 +136,8 @@ impl ForwardingState {
         })
     }
 
-    /// Clears a recorded divergence on a follower when a new check starts. The leader reports the
-    /// new result.
+    /// On a follower, forgets any state divergence that the previous hash check found. Called when
+    /// a new check starts, whose result the leader will report.
     pub(super) fn clear_divergence(&self) {
         let node = self.node.lock().clone();
         if let Some(node) = node.filter(|node| !node.status().role.is_leader_like()) {
@@ -141,8 +145,8 @@ impl ForwardingState {
         }
     }
 
-    /// Hashes the state on a separate thread. `metadata` is the library's part of the replicated
-    /// state.
+    /// Hashes the state on a separate thread. `save` writes the application's state, and `metadata`
+    /// is the replicated state that the library itself maintains.
     pub(super) fn spawn_hashing(&self, index: LogIndex, save: SaveSnapshot, metadata: Vec<u8>) {
         let node = self.node.lock().clone();
         let Some(node) = node else { return };
@@ -155,7 +159,7 @@ impl ForwardingState {
         });
     }
 
-    /// Sets the time at which the state machine is woken.
+    /// Sets the group time at which the state machine is woken, even if no command arrives.
     pub(super) fn set_alarm(&self, wake_at: Option<GroupTime>) {
         if self.clock.set_alarm(wake_at) {
             let node = self.node.lock().clone();
@@ -164,10 +168,10 @@ impl ForwardingState {
     }
 }
 
-/// Members skip hash check entries that are older than this.
+/// A member does not hash its state for a hash check entry that is older than this.
 const MAX_HASH_CHECK_AGE: Duration = Duration::from_secs(600);
 
-/// A node of a forwarding group and its shared state.
+/// The node and the shared state of one member of a group that forwards proposals to its leader.
 #[derive(Clone)]
 pub(super) struct Member {
     pub(super) node: Node,
@@ -179,7 +183,7 @@ impl Member {
         self.node.inner().env.clock.wall().into()
     }
 
-    /// Generates a request ID from this member's wall clock.
+    /// Generates a request ID from this member's wall clock, its origin and a counter.
     pub(super) fn new_request_id(&self) -> RequestId {
         let number = self.forwarding.request_counter.fetch_add(1, Ordering::Relaxed);
         RequestId::new(self.wall_time(), self.forwarding.tracker.origin(), number as u16)

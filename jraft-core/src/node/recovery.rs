@@ -1,9 +1,11 @@
-//! Startup checks that the metadata, log and snapshot are consistent with each other.
+//! Checks at startup that the metadata, log and snapshot are consistent with each other.
 //!
-//! The log worker never writes an entry whose term is higher than the persisted term. A snapshot is
-//! published only when the log is durable up to the snapshot's end, or together with a marker that
-//! its installation is in progress. An inconsistency therefore means data loss. The node could then
-//! vote twice or lack committed entries, so it fails to start.
+//! A crash cannot make them inconsistent. The log worker never writes an entry whose term is higher
+//! than the persisted term. A snapshot is published either after the log is durable up to the
+//! snapshot's last entry, or together with a marker that its installation is in progress.
+//!
+//! An inconsistency therefore means that data was lost. The node could then vote twice or lack
+//! committed entries, so it refuses to start.
 
 use jraft_spi::storage::{DATA_LOSS_REMEDY, RaftMeta, Recovered, StorageError};
 use jraft_spi::{LogIndex, NodeId};
@@ -41,25 +43,25 @@ pub(super) fn checked_meta(
     Ok(meta)
 }
 
-/// Checks that the log continues the snapshot. An interrupted install is exempt, because the
-/// snapshot then replaces the log.
+/// Checks that there is no gap between the snapshot and the log. The check is skipped if a crash
+/// interrupted a snapshot installation, because the snapshot then replaces the log.
 fn check_log(id: &NodeId, log: &Recovered, snapshot: &OpenedSnapshot) -> Result<(), StorageError> {
     let first = log.first;
     let last = log.last;
-    let end = snapshot.last.id;
-    if snapshot.installed || log.continues(end) {
+    let snapshot_end = snapshot.last.id;
+    if snapshot.installed || log.continues(snapshot_end) {
         return Ok(());
     }
-    Err(data_loss(if first > end.index.next() && end.index == LogIndex::ZERO {
+    Err(data_loss(if first > snapshot_end.index.next() && snapshot_end.index == LogIndex::ZERO {
         format!("the log of {id} starts at index {first}, but there is no snapshot")
-    } else if first > end.index.next() {
+    } else if first > snapshot_end.index.next() {
         format!(
             "the log of {id} starts at index {first}, but the latest readable snapshot ends \
-             at {end}: a newer snapshot was lost"
+             at {snapshot_end}: a newer snapshot was lost"
         )
     } else {
         format!(
-            "the latest snapshot of {id} ends at {end}, but its log ends at index {last}: \
+            "the latest snapshot of {id} ends at {snapshot_end}, but its log ends at index {last}: \
              the log was lost"
         )
     }))

@@ -55,7 +55,8 @@ pub struct ClientArgs {
 pub enum Action {
     /// Print the value (a linearizable read, served by any node)
     Get {
-        /// Read the local, possibly stale value of the first listed node, or of --to
+        /// Read the local, possibly stale value of the node given by --to, or else of the first
+        /// listed node
         #[arg(long)]
         local: bool,
     },
@@ -144,7 +145,8 @@ pub async fn run(
     }
 }
 
-/// A hint that is printed if a request fails after `due`.
+/// A hint to check whether the group has a leader. It is printed only if a request fails after
+/// `due`, that is, after it has been retried for a long time.
 struct Hint {
     text: String,
     due: Instant,

@@ -34,7 +34,7 @@ pub(super) enum Content {
     Raft(RaftResponse),
     User(UserMessage),
     Error(Status),
-    /// A bolt status without content.
+    /// A response that consists only of a status code of the bolt protocol.
     BoltStatus(ResponseStatus),
     /// The request timed out, so nothing is sent.
     Expired,
@@ -71,8 +71,8 @@ impl Response {
 }
 
 impl Content {
-    /// Infers the kind of the connection from this response. Only members receive a granted vote,
-    /// or a successful AppendEntries or TimeoutNow response.
+    /// Infers from this response whether the connection belongs to a member or to a client. Only a
+    /// member receives a granted vote, or a successful AppendEntries or TimeoutNow response.
     pub(super) const fn connection_kind(&self) -> ConnectionKind {
         let is_to_member = match self {
             Self::Raft(RaftResponse::RequestVote(vote)) => vote.granted,

@@ -22,10 +22,12 @@ pub(super) struct Recovery {
     pub(super) replay: Replay,
     /// The segments, oldest first. Appends continue in the last one. Empty if the directory is new.
     pub(super) segments: VecDeque<Arc<Segment>>,
+    /// Files that are not part of the log and can be reused as segments.
     pub(super) spares: Vec<PathBuf>,
     /// The end of the log.
     pub(super) end: Position,
-    /// Initial value for the next record's checksum.
+    /// The initial value for the next record's checksum. Checksums are chained from record to
+    /// record.
     pub(super) chain: u32,
 }
 
@@ -40,7 +42,8 @@ struct Scan<'a> {
     current: usize,
     offset: u64,
     chain: u32,
-    /// The highest durable watermark in the batches replayed so far.
+    /// The highest *durable watermark* in the batches replayed so far. A batch's watermark is the
+    /// position up to which the log was durable when the batch was written.
     durable: Position,
     log: &'a Logger,
 }
@@ -78,8 +81,8 @@ pub(super) fn recover(
     Ok(Recovery { replay, segments: segments.into(), spares, end, chain })
 }
 
-/// Opens all segments in order, checking for gaps, and collects the spares. Removes unusable spares
-/// and rejects unknown files.
+/// Opens all segments in order, checking for gaps, and collects the spare files. Removes unusable
+/// spares, and fails if the directory contains an unknown file.
 fn list_files(
     files: &Arc<FileCache>,
     dir: &Path,
@@ -171,8 +174,9 @@ impl Scan<'_> {
         Ok(())
     }
 
-    /// Checks the end of the current segment against the link record of the next one. A
-    /// segment is started only after the previous one is durable, so a mismatch is corruption.
+    /// Checks that replay of the current segment stopped where the next segment says it ends. The
+    /// first record of the next segment, its *link record*, stores that position. A segment is
+    /// started only after the previous one is durable, so a mismatch is corruption.
     fn check_link(
         &self,
         first: &Batch,
@@ -194,8 +198,8 @@ impl Scan<'_> {
         ))
     }
 
-    /// Classifies the position where replay stopped. It is corruption if any durable watermark is
-    /// past it. Otherwise it is the end of the log, and any torn tail is zeroed.
+    /// Decides whether replay stopped at corruption or at the end of the log. It is corruption if
+    /// any batch has a durable watermark beyond that position. Otherwise, any torn tail is zeroed.
     fn check_end(&mut self, reason: &'static str) -> Result<(), StorageError> {
         let position = self.position();
         let mut watermark = self.durable;
@@ -212,8 +216,8 @@ impl Scan<'_> {
             ));
         }
         if position.offset == DATA_START && position.segment != 1 {
-            // Earlier segments are retired only after a record in this one is durable, so it cannot
-            // be empty.
+            // No batch was replayed, yet older segments once existed. They are retired only after a
+            // record in this segment is durable, so that record must have been lost.
             return Err(
                 self.corruption_error(self.offset, format!("{reason} in the oldest segment"))
             );
@@ -235,8 +239,9 @@ impl Scan<'_> {
     /// Overwrites the torn tail, if any, with zeros.
     fn zero_torn_tail(&self, tail: &TailScan) -> Result<(), StorageError> {
         let segment = self.segment();
-        // A recycled file contains stale bytes, which never verify. Only batches with the current
-        // seed need to be erased.
+        // A recycled file contains stale bytes from its previous use. They can stay, because they
+        // never pass verification: only batches written with this segment's checksum seed must be
+        // erased.
         let zeroed = segment.header.zeroed;
         let end = if zeroed { tail.bytes_end } else { tail.batches_end };
         if end <= self.offset {
@@ -254,8 +259,8 @@ impl Scan<'_> {
         Ok(())
     }
 
-    /// Retires the segments after the end of the log, which were either prepared or torn in their
-    /// first batch. Those of the configured size become spares.
+    /// Retires the segments after the end of the log. Each of them was either prepared in advance
+    /// and never used, or its first batch is torn. Those of the configured size become spares.
     fn retire_unused_segments(
         &mut self,
         spares: &mut Vec<PathBuf>,
@@ -286,8 +291,9 @@ impl Scan<'_> {
         Ok(())
     }
 
-    /// Persists everything that was replayed. The bytes after the last watermark are rewritten
-    /// before the fsync, because the kernel marks pages clean after a failed fsync.
+    /// Persists everything that was replayed. The bytes after the last durable watermark are
+    /// written again first: if an fsync failed before the restart, the kernel has marked their
+    /// pages as clean, and another fsync alone would skip them.
     fn persist_tail(&self) -> Result<(), StorageError> {
         let segment = self.segment();
         let file = segment.file()?;

@@ -1,9 +1,10 @@
 //! The file worker, which preallocates and recycles segments in the background. Its thread exists
 //! only while there is work.
 //!
-//! Zero-filling competes with the log for disk bandwidth. While entries are being appended, the
-//! worker therefore fills only the next segment, and only as fast as the log will need it. A write
-//! waits for a file only if entries arrive faster than the disk can fill files.
+//! Filling a new segment with zeros competes with the log for disk bandwidth. While entries are
+//! being appended, the worker therefore fills only the next segment, and just fast enough to finish
+//! before the current one is full. An append has to wait for a new segment only if entries arrive
+//! faster than the disk can fill segments.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -38,7 +39,8 @@ impl FileWorker {
 
     /// Starts the worker unless it is running. `on_error` is called if a step fails.
     ///
-    /// Work that arrives while the worker is exiting waits for the next call.
+    /// If the worker is just exiting, it does not see new work. That work is then done after the
+    /// next call of `start`.
     pub(super) fn start(
         &self,
         pool: &Arc<Pool>,
@@ -78,8 +80,9 @@ struct Throttle {
 }
 
 impl Throttle {
-    /// Waits until the next step is due: the log is idle, the next segment is late, or the log has
-    /// written enough to justify filling another chunk at [`FILL_RATIO`].
+    /// Waits until the next step is due. That is the case if the log is idle, if the next segment
+    /// would otherwise not be ready in time, or if the log has grown by the size of one chunk
+    /// divided by [`FILL_RATIO`].
     async fn wait(&mut self, pool: &Pool, env: &Env) {
         let initial_bytes = self.written_bytes;
         loop {

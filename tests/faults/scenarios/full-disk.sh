@@ -1,4 +1,4 @@
-# Fills the disks of all members, or only the leader's, under load, then frees the space.
+# Fills the disks of all members, or only the leader's disk, while clients write, then frees space.
 #
 #   full-disk [all | leader]      default: both, in turn
 #
@@ -21,7 +21,7 @@ fill_all_disks() {
   done
   log "  free: $(df -h --output=avail "$work_dir"/data? | grep -v Avail | xargs)"
   [ "$(load_field acked)" = 0 ] || abort "the disks did not fill up"
-  # A leader transfers leadership if its disk fills up first.
+  # The leader may or may not have changed: it transfers leadership only if its disk fills up first.
   check_cause counter "$([ "$(count_step_downs)" = 0 ] && echo none || echo disk_full)"
   rm "$work_dir"/data?/ballast
   start=$EPOCHREALTIME elapsed=never
@@ -32,7 +32,7 @@ fill_all_disks() {
 fill_leader_disk() {
   local victim catch_up_time=never free_kib
   victim=$(leader) free_kib=$(df --output=avail -BK "$work_dir/data$(leader)" | grep -o '[0-9]*')
-  fallocate -l "$((free_kib - 1024))K" "$work_dir/data$victim/ballast" || abort "cannot create the ballast file" # leaves under one segment
+  fallocate -l "$((free_kib - 1024))K" "$work_dir/data$victim/ballast" || abort "cannot create the ballast file" # leaves 1 MiB, less than one segment
   run_load 64 15 # long enough to fill the current segment
   count_load
   start=$EPOCHREALTIME elapsed=never

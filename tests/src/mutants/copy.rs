@@ -14,11 +14,12 @@ use crate::sources::files;
 /// The environment variable that selects the active mutant in programs built from the copy.
 pub const SWITCH: &str = "JRAFT_MUTANT";
 
-/// The file that receives the switch function. Every package depends on its crate.
+/// The file to which the function `is_mutant_active` is appended. Every package depends on this
+/// file's crate, so mutated code can call the function anywhere.
 const SWITCH_FILE: &str = "jraft-core/spi/src/lib.rs";
 
-/// The manifest in which warnings are disabled. Mutated code has many, and they would obscure
-/// errors.
+/// The manifest that is edited to disable warnings. Mutated code causes many warnings, which would
+/// obscure errors.
 const LINTS_FILE: &str = "Cargo.toml";
 const LINTS: &str = "[workspace.lints.rust]\n";
 
@@ -33,7 +34,8 @@ pub struct Programs {
     pub core: PathBuf,
 }
 
-/// Returns the directory of the copy, next to the profile directories. It has its own `target`.
+/// Returns the directory of the copy, `target/mutants`. The copy is built in its own `target`
+/// subdirectory.
 pub fn copy_dir() -> PathBuf {
     target().join("mutants")
 }
@@ -42,7 +44,8 @@ pub fn copy_dir() -> PathBuf {
 ///
 /// # Errors
 ///
-/// Returns the edits that do not match their files, or the compiler output.
+/// Returns an error that lists the edits that do not match their files, or that contains the
+/// compiler output if the build fails.
 pub fn build(mutants: &[Mutant]) -> Result<Programs, String> {
     let mutated = mutate(&root(), mutants)?;
     let dir = copy_dir();
@@ -162,7 +165,8 @@ fn write(dir: &Path, mutated: &BTreeMap<PathBuf, Vec<u8>>) -> std::io::Result<()
 mod tests {
     use super::*;
 
-    /// Detects stale patterns quickly, whereas the `mutants` suite takes minutes.
+    /// Finds mutants whose original code is no longer in the sources. The `mutants` suite would
+    /// find them too, but takes minutes.
     #[test]
     fn every_mutant_matches_sources() {
         let text = fs::read_to_string(root().join(MUTANTS_FILE)).unwrap();

@@ -1,5 +1,5 @@
-//! The view of a node that the checks receive between two steps. It is a trait so that their tests
-//! can supply fake nodes.
+//! The view of a node that the invariant checks receive between two simulation steps. It is a trait
+//! so that the unit tests of the checks can supply fake nodes.
 
 use jraft_core::PeerId;
 use jraft_core::members::ConfigurationEntry;
@@ -15,17 +15,17 @@ pub trait NodeView {
     fn term(&self) -> Term;
     /// Returns the vote in the current term.
     fn voted_for(&self) -> Option<&PeerId>;
-    /// Returns the known leader.
+    /// Returns the current leader, if the node knows it.
     fn leader(&self) -> Option<&PeerId>;
     /// Returns the first index of the log.
     fn first_log(&self) -> LogIndex;
-    /// Returns the last entry, durable or not.
+    /// Returns the ID of the last entry, whether or not it is durable.
     fn last_log(&self) -> LogId;
-    /// Returns the term of an entry, durable or not.
+    /// Returns the term of the entry at `index`, whether or not that entry is durable.
     fn term_at(&self, index: LogIndex) -> Option<Term>;
     /// Returns the commit index.
     fn committed(&self) -> LogIndex;
-    /// Returns the last entry included in the newest snapshot.
+    /// Returns the ID of the last entry included in the newest snapshot.
     fn snapshot(&self) -> LogId;
     /// Returns the configuration in effect.
     fn conf(&self) -> &ConfigurationEntry;

@@ -1,8 +1,8 @@
 //! Raft RPC messages, independent of their encoding.
 //!
 //! A transport encodes them, and rejects malformed input before it reaches a node. The enums are
-//! deliberately exhaustive: a transport must handle every message, so adding one must break its
-//! build.
+//! deliberately not `#[non_exhaustive]`: a transport must handle every message, so a new variant
+//! should cause a compile error in any transport that does not handle it.
 //!
 //! Fields marked as an *extension* do not exist in SOFAJRaft, which neither sends nor reads them.
 
@@ -35,7 +35,8 @@ pub enum RaftRequest {
     TimeoutNow(TimeoutNowRequest),
     /// Requests the ID of the group's leader.
     GetLeader(GetLeaderRequest),
-    /// Requests the index that a follower must apply before it serves a linearizable read.
+    /// Requests the index up to which a follower must apply the log before it serves a linearizable
+    /// read.
     ReadIndex(ReadIndexRequest),
     /// Makes the receiver fetch and install a snapshot.
     InstallSnapshot(InstallSnapshotRequest),
@@ -111,7 +112,7 @@ pub struct RequestVoteRequest {
     pub server: PeerId,
     /// The target node.
     pub peer: PeerId,
-    /// The candidate's term; for a pre-vote its current term plus one.
+    /// The candidate's term. In a pre-vote, this is its current term plus one.
     pub term: Term,
     /// The sender's cluster ID (extension).
     pub cluster_id: ClusterId,
@@ -119,8 +120,8 @@ pub struct RequestVoteRequest {
     pub last_log: LogId,
     /// Whether this is a pre-vote.
     pub pre_vote: bool,
-    /// Whether the candidate would bootstrap a new group, which requires the votes of all voters
-    /// (extension).
+    /// Whether the candidate has an empty log and counts itself as elected only if all voters vote
+    /// for it. Such a candidate would bootstrap a new group (extension).
     pub needs_all_votes: bool,
 }
 
@@ -149,12 +150,14 @@ pub enum VoteRejection {
     NewerLog = 2,
     /// The candidate is not in the node's configuration.
     NotMember = 3,
-    /// The node has granted a leader lease, or has just started and may have granted one.
+    /// The node has granted a leader lease that has not expired, or it has just started and may
+    /// have granted one before the restart.
     LeaseActive = 4,
     /// The node has voted for another candidate, or is in a later term.
     AlreadyVoted = 5,
-    /// The candidate would bootstrap a new group, but either the node knows that the group already
-    /// has data, or the candidate does not require a unanimous vote.
+    /// The candidate has an empty log and would bootstrap a new group. The node rejects this if it
+    /// knows that the group already has data, or if the request does not set
+    /// [`RequestVoteRequest::needs_all_votes`].
     BootstrapDenied = 6,
 }
 
@@ -180,7 +183,8 @@ impl VoteRejection {
 pub enum AppendKind {
     /// Asserts leadership. Has no entries, and is never queued behind entries.
     Heartbeat,
-    /// Tests whether the follower's log contains the previous log ID. Has no entries.
+    /// Tests whether the follower's log contains the entry [`AppendEntriesRequest::prev`]. Has no
+    /// entries.
     Probe,
     /// Replicates at least one entry.
     Entries,
@@ -205,9 +209,9 @@ pub struct AppendEntriesRequest {
     pub committed: LogIndex,
     /// Whether this is a heartbeat, a probe or an append.
     pub kind: AppendKind,
-    /// The entries, in order, the first at `prev.index + 1`; empty unless `kind` is `Entries`.
+    /// The entries, in order, starting at index `prev.index + 1`. Empty unless `kind` is `Entries`.
     pub entries: EntryBatch,
-    /// A request to grant or release the leader lease (extension).
+    /// Asks the follower to grant the leader lease, or releases the lease (extension).
     pub lease: Option<LeaseRequest>,
     /// The cluster version: the highest versions that all members support, as far as the leader
     /// knows. Only set in heartbeats (extension).
@@ -231,15 +235,16 @@ pub struct LeaseRequest {
 pub struct AppendEntriesResponse {
     /// The responder's term.
     pub term: Term,
-    /// Whether the previous log ID matched and any entries are persisted.
+    /// Whether the responder's log contains the request's `prev` entry, and the responder has
+    /// persisted the request's entries, if there are any.
     pub success: bool,
-    /// The responder's last log index. Set after a mismatch, and for an accepted heartbeat or
-    /// probe.
+    /// The responder's last log index. Set if its log does not contain the request's `prev` entry,
+    /// and when it accepts a heartbeat or probe.
     pub last_log_index: Option<LogIndex>,
     /// The responder's [incarnation](ConfigurationEntry::incarnation), or 0 if not reported
     /// (extension).
     pub incarnation: u64,
-    /// The number of the [`LeaseRequest`] that the responder has accepted, or 0 (extension).
+    /// The [`LeaseRequest::number`] that the responder has accepted, or 0 if none (extension).
     pub lease: u64,
     /// The responder's versions and health. Only set for heartbeats (extension).
     pub report: MemberReport,
@@ -297,7 +302,7 @@ pub struct ReadIndexRequest {
 /// The response to a [`ReadIndexRequest`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadIndexResponse {
-    /// The index that the requester must apply before it serves the reads.
+    /// The index up to which the requester must apply the log before it serves the reads.
     pub index: LogIndex,
     /// Whether the leader confirmed its leadership. If `false`, `index` is meaningless.
     pub success: bool,
@@ -338,7 +343,8 @@ pub struct InstallSnapshotResponse {
 pub struct GetFileRequest {
     /// The reader ID from the [`SnapshotUri`], which identifies an open snapshot.
     pub reader_id: i64,
-    /// The file name, or [`TABLE_NAME`](crate::snapshot::TABLE_NAME) for the snapshot table.
+    /// The file name, or [`TABLE_NAME`](crate::snapshot::TABLE_NAME) to read the snapshot table,
+    /// which lists the snapshot's files.
     pub name: String,
     /// The offset of the chunk, in bytes.
     pub offset: u64,
@@ -357,8 +363,8 @@ pub struct GetFileResponse {
 
 /// A reference-counted batch of entries, shared by the log writer and the requests to all peers.
 ///
-/// A transport can cache the batch's encoding in it, so that entries sent to several peers are
-/// encoded only once.
+/// A transport can cache the encoded entries in the batch, so that entries sent to several peers
+/// are encoded only once.
 #[derive(Clone, Debug, Default)]
 pub struct EntryBatch {
     entries: Arc<Vec<LogEntry>>,
@@ -386,9 +392,9 @@ impl EntryBatch {
 
     /// Returns a clone of the batch for use in a request.
     ///
-    /// Concurrent requests share one cached encoding through `shared`. The entries may stay in
-    /// memory much longer than the requests, so the encoding is freed when the last request is
-    /// dropped.
+    /// Concurrent requests share one cached encoding through `shared`. The encoding is freed when
+    /// the last of these requests is dropped. It is not kept with the original batch, which may
+    /// stay in memory much longer.
     pub fn for_request(&self, shared: &mut SharedEncoding) -> Self {
         let encoded = shared.0.upgrade().unwrap_or_else(|| {
             let encoding = Arc::default();

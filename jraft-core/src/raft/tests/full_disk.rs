@@ -12,7 +12,7 @@ use crate::raft::state::ids::WriteId;
 
 const DISK_FULL_MESSAGE: &str = "no space left for /data/log: free some disk space";
 
-/// Reports that the latest write of node `i` is blocked by a full disk. Returns its ID.
+/// Notifies node `i` that its latest write is blocked by a full disk. Returns the ID of that write.
 fn fill_disk(group: &mut Group, i: usize) -> WriteId {
     let write_id = group.state(i).persist.writes.last_write_id();
     group.act(i, |state, step| state.on_full_disk(write_id, DISK_FULL_MESSAGE, step));
@@ -87,7 +87,7 @@ fn follower_rejects_entries_but_serves_other_requests() {
     group.pause_disk(1);
     let entry = |index| data(index, 1);
     let mut earlier_response = group.append(append((0, 1), 1, at(0, 0), &[entry(1)], 0));
-    let first = fill_disk(&mut group, 1);
+    let blocked_write = fill_disk(&mut group, 1);
     let rejection = group.append(append((0, 1), 1, at(1, 1), &[entry(2)], 0)).get();
     assert!(matches!(&rejection, Some(Err(status)) if is_disk_full(status)), "{rejection:?}");
     assert_eq!(group.heartbeat(0, 1, 1).append_result(), Some((1, true, Some(1))));
@@ -99,12 +99,12 @@ fn follower_rejects_entries_but_serves_other_requests() {
     assert_eq!(group.state(1).disk_full_status(), None);
     let next = append((0, 1), 1, at(1, 1), &[entry(2)], 0);
     assert_eq!(group.append(next).append_result(), Some((1, true, None)));
-    // A stale report is ignored.
-    group.act(1, |state, step| state.on_full_disk(first, DISK_FULL_MESSAGE, step));
+    // A late full-disk notification is ignored if the write has completed in the meantime.
+    group.act(1, |state, step| state.on_full_disk(blocked_write, DISK_FULL_MESSAGE, step));
     assert_eq!(group.state(1).disk_full_status(), None);
 }
 
-/// Persisting the term and vote also needs disk space.
+/// A candidate cannot persist its term and vote on a full disk, so its election waits.
 #[test]
 fn candidate_resumes_campaign_when_disk_has_space() {
     let mut group = Group::new(3);
@@ -124,7 +124,7 @@ fn candidate_resumes_campaign_when_disk_has_space() {
 }
 
 #[test]
-fn disk_stays_full_until_last_blocked_write() {
+fn disk_counts_as_full_until_last_blocked_write_is_durable() {
     let mut group = Group::new(3);
     group.elect(0);
     group.pause_disk(0);

@@ -75,7 +75,8 @@ fn transfer_makes_target_leader() {
     assert_eq!(group.outcome(task), "committed");
 }
 
-/// SOFAJRaft instead rejects tasks until the target is back or the transfer has failed.
+/// SOFAJRaft differs: its leader rejects tasks until the target has caught up or the transfer
+/// fails.
 #[test]
 fn leader_serves_while_target_catches_up() {
     let mut group = group_with_leader();

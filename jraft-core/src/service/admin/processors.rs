@@ -11,14 +11,15 @@ use super::codec::{MAX_BODY_BYTES, decode, encode};
 use crate::explain::Record;
 use crate::node::{Node, NodeManager};
 
-/// Returns the node's [`NodeReport`](crate::report::NodeReport).
+/// The name of the RPC that returns the node's [`NodeReport`](crate::report::NodeReport).
 pub(crate) const REPORT: &str = "jraft.Report";
-/// Returns the node's flight recorder data, as a `Vec<Record>`.
+/// The name of the RPC that returns the node's flight recorder data, as a `Vec<Record>`.
 pub(crate) const RECORDS: &str = "jraft.Records";
-/// Returns the node's wall clock, as a `u64` of milliseconds since the Unix epoch.
+/// The name of the RPC that returns the node's wall clock, as a `u64` of milliseconds since the
+/// Unix epoch.
 pub(crate) const CLOCK: &str = "jraft.Clock";
 
-/// The request body: the node to query. Several nodes can share a listener.
+/// The request body. It names the node to query, because several nodes can share a listener.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Target {
     pub(crate) group: GroupId,

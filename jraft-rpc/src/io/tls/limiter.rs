@@ -1,8 +1,8 @@
 //! Rate-limits TLS handshakes, so that a flood of them does not delay heartbeats.
 //!
-//! A handshake occupies the event loop for up to a millisecond. Handshakes run one step (one poll)
-//! at a time, and each step is followed by a pause four times as long. Together they therefore use
-//! at most 20% of the event loop's time.
+//! A handshake occupies the event loop for up to a millisecond. The limiter runs one step of one
+//! handshake at a time, where a step is one poll of the future. Each step is followed by a pause
+//! four times as long, so all handshakes together use at most 20% of the event loop's time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::{Future, poll_fn};
@@ -23,11 +23,13 @@ pub(super) struct HandshakeLimiter {
     env: Env,
     /// The permit to run a step, granted in FIFO order.
     step_permit: Semaphore,
-    /// A queue for hosts from which no member has connected. Only its head competes for
-    /// `step_permit`, so a member waits behind at most one handshake from these hosts.
+    /// The queue of handshakes from *unknown hosts*, from which no member has connected yet. Only
+    /// its head competes for `step_permit`, so a member waits behind at most one such handshake.
     unknown_hosts: Semaphore,
-    /// Queues by source host, so that a flood delays other hosts by one step at most.
+    /// The queues of each source host. They are separate so that a flood from one host delays a
+    /// handshake from another host by at most one step.
     hosts: Mutex<BTreeMap<String, Weak<HostQueues>>>,
+    /// The earliest time for the next step, as a [`MonoTime`] in nanoseconds.
     next_step_at: AtomicU64,
     /// Hosts from which a member has connected.
     member_hosts: Mutex<BTreeSet<String>>,
@@ -37,8 +39,8 @@ pub(super) struct HandshakeLimiter {
 struct HostQueues {
     /// The queue for the first step of a handshake.
     new: Semaphore,
-    /// The queue for later steps. It is separate, so that a handshake waits behind a flood only
-    /// once.
+    /// The queue for later steps. It is separate, so that a handshake waits behind a flood of new
+    /// handshakes only before its first step.
     started: Semaphore,
 }
 
@@ -101,8 +103,8 @@ impl HandshakeLimiter {
 
     async fn wait_for_next_step(&self) {
         let next_step_at = MonoTime::from_nanos(self.next_step_at.load(Ordering::Relaxed));
-        // Pauses below `MIN_PAUSE` are accumulated instead of slept, because timers are too coarse
-        // for them and most steps do no work.
+        // Sleep only once the pauses add up to `MIN_PAUSE`. Most steps do no work, and their pauses
+        // are too short for a timer.
         if next_step_at.since(self.env.clock.now()) >= MIN_PAUSE {
             self.env.clock.sleep_until(next_step_at).await;
         }
@@ -194,7 +196,8 @@ mod tests {
         assert!((490..=510).contains(&elapsed_ms), "{elapsed_ms}");
     }
 
-    /// Starts one handshake per address, in order. Returns how many finish before the last one.
+    /// Starts one handshake per address, in order. Returns how many of them finish before the
+    /// handshake of the last address does.
     fn count_finished_before_last(
         limiter: &HandshakeLimiter,
         clock: &ManualClock,

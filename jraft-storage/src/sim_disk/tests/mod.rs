@@ -34,7 +34,8 @@ fn durable(disk: &SimDisk, name: &str) -> Option<Vec<u8>> {
     disk.exists(&path(name)).unwrap().then(|| disk.bytes(&path(name)))
 }
 
-/// Returns the number of the oldest unsynced operation under `/d`.
+/// Returns the number of the oldest operation under `/d` that a power loss could undo, or
+/// `u64::MAX` if all are durable.
 fn floor(disk: &SimDisk) -> u64 {
     disk.unsynced_floor(Path::new("/d"))
 }
@@ -48,7 +49,7 @@ fn pages_behave_like_byte_vector() {
         for _ in 0..30 {
             let offset = (random.next_u64() % 20_000) as usize;
             let end = offset + (random.next_u64() % 9_000) as usize;
-            let copy = (pages.clone(), bytes.clone());
+            let (old_pages, old_bytes) = (pages.clone(), bytes.clone());
             match random.next_u64() % 4 {
                 0 => {
                     pages.set_len(offset as u64);
@@ -67,13 +68,13 @@ fn pages_behave_like_byte_vector() {
                 }
             }
             assert_eq!(pages.to_vec(), bytes);
-            assert_eq!(copy.0.to_vec(), copy.1, "a write must not change a clone");
+            assert_eq!(old_pages.to_vec(), old_bytes, "a write must not change a clone");
             let mut buf = vec![7; end - offset];
             let len = pages.read(offset as u64, &mut buf);
             assert_eq!(buf[..len], bytes[offset.min(bytes.len())..end.min(bytes.len())]);
             let part = |bytes: &[u8]| bytes[offset.min(bytes.len())..end.min(bytes.len())].to_vec();
-            let is_range_equal = part(&bytes) == part(&copy.1);
-            assert_eq!(pages.is_range_equal(&copy.0, offset as u64, end as u64), is_range_equal);
+            let is_range_equal = part(&bytes) == part(&old_bytes);
+            assert_eq!(pages.is_range_equal(&old_pages, offset as u64, end as u64), is_range_equal);
         }
     }
 }
@@ -127,7 +128,7 @@ fn removed_file_exists_while_open_or_removal_unsynced() {
     drop(handle);
     assert_eq!(files(&disk), 0);
     for _ in 0..20 {
-        // The same sequence as a `raft_meta` save.
+        // Replace a file atomically, as a node does when it saves its term and vote.
         drop(file(&disk, "tmp", b"x"));
         disk.rename(&path("tmp"), &path("x")).unwrap();
         disk.sync_dir(Path::new("/d")).unwrap();

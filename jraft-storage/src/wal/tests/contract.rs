@@ -84,7 +84,7 @@ fn recovers_configuration_entries(backend: &mut dyn Backend) {
     let test_log = TestLog::open_on(backend);
     let confs = &test_log.log.recovered.configurations;
     assert_eq!(
-        confs.iter().map(|confs| confs.id).collect::<Vec<_>>(),
+        confs.iter().map(|conf| conf.id).collect::<Vec<_>>(),
         [written[0].id, written[1].id]
     );
     assert_eq!(read(&*test_log.log.reader, 99, 9), written);
@@ -179,7 +179,7 @@ fn truncates_log_prefix(backend: &mut dyn Backend) {
     let mut test_log = TestLog::open_on(backend);
     assert_eq!(test_log.index_range(), (6, 10));
     assert_eq!(test_log.log.recovered.terms, [(6.into(), 1.into())]);
-    // Truncating past the end empties the log, which then accepts any index.
+    // Truncating past the end empties the log, which then accepts an entry at any index.
     test_log.log.storage.truncate_prefix(LogIndex(20)).unwrap();
     assert!(read(&*test_log.log.reader, 6, 99).is_empty());
     test_log.log.storage.append(&[entry(20, 4)]).unwrap();
@@ -213,6 +213,7 @@ fn read_respects_limits(backend: &mut dyn Backend) {
     test_log.sync();
     test_log.log.storage.append(&written[30..]).unwrap();
     for from in 1..=60 {
+        // Each case is the entry limit, the byte limit, and the number of 100-byte entries read.
         for (entries, bytes, expected) in [
             (0, 0, 1),
             (1, 0, 1),

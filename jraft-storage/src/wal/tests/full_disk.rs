@@ -94,13 +94,14 @@ fn script() -> Vec<Call> {
         Suffix(1),
         Append(9, 2000),
         Sync,
-        // Reports any maintenance failure after the previous sync.
+        // This extra sync reports an error from any segment maintenance after the previous sync.
         Sync,
     ]
 }
 
-/// Fails disk operation number `op_index` with a full disk. Returns whether that operation was
-/// reached, and whether the script completed.
+/// Runs [`script`] and makes disk operation number `op_index` fail because the disk is full, or
+/// because a quota is exceeded if `quota` is set. Returns whether that operation was reached, and
+/// whether the script completed.
 fn run_with_full_disk(op_index: usize, quota: bool) -> (bool, bool) {
     let disk = new_disk();
     let mut log = open(&disk).unwrap();
@@ -124,7 +125,8 @@ fn run_with_full_disk(op_index: usize, quota: bool) -> (bool, bool) {
     (count.load(Ordering::Relaxed) > op_index, result.is_ok())
 }
 
-/// The log either continues without loss, or fails and retains everything that was synced.
+/// After the failed operation, the log either continues without losing an entry, or returns an
+/// error and still recovers everything that was synced.
 #[test]
 fn full_disk_at_any_operation_loses_no_synced_entries() {
     let (mut op_count, mut completed_runs) = (0, 0);

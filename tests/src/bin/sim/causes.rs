@@ -1,4 +1,5 @@
-//! `sim causes`: deposes leaders with known faults, and counts the correct diagnoses.
+//! The `sim causes` command. It forces leader changes with known faults, and counts how often the
+//! library's diagnosis names the right cause.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,6 +14,7 @@ use crate::args::CausesArgs;
 struct Counts {
     correct: u64,
     incorrect: u64,
+    /// Runs in which the cause was reported as unknown.
     unknown: u64,
     /// Runs in which the leader did not change.
     unchanged: u64,

@@ -1,4 +1,5 @@
-//! `sim`: runs simulated groups, and replays and shrinks failing plans. See `sim --help`.
+//! The `sim` command, which simulates Raft groups. It also replays a failing plan (the workload and
+//! faults of one run), and shrinks it to a smaller one that still fails. See `sim --help`.
 #![allow(clippy::print_stderr, reason = "a command-line tool")]
 
 /// Like `print!`, but exits silently if standard output is closed, for example by `head`.
@@ -38,11 +39,14 @@ use batch::{Batch, RunError, RunResult, Until, run_plan};
 use progress::Progress;
 use summary::Summary;
 
-/// The exit status after a violation.
+/// The exit status if a simulation violated an invariant.
 const EXIT_VIOLATION: u8 = 1;
 
 /// The exit status if the command line or a plan is invalid.
 const EXIT_USAGE: u8 = 2;
+
+/// The number of timeline lines that `sim replay` prints for a violation by default.
+const DEFAULT_TIMELINE_LINES: usize = 60;
 
 /// The maximum number of failures that are reported in full and saved. The others are only listed.
 const MAX_REPORTED: usize = 20;
@@ -121,8 +125,8 @@ fn soak(args: &SoakArgs) -> Result<bool, String> {
     )
 }
 
-/// Runs a batch, printing failures immediately and a summary at the end. Returns whether there was
-/// a violation.
+/// Runs a batch of simulations, printing failures immediately and a summary at the end. Returns
+/// whether an invariant was violated.
 fn run_batch(batch: &Batch, common: &CommonArgs) -> Result<bool, String> {
     let dir = common.out.clone().unwrap_or_else(failure::default_dir);
     let mut failures = 0;
@@ -174,7 +178,7 @@ fn replay(args: &ReplayArgs) -> Result<bool, String> {
         }
     };
     finish_trace(&trace)?;
-    let lines = args.timeline.or_else(|| report.violation.as_ref().map(|_| 60));
+    let lines = args.timeline.or_else(|| report.violation.as_ref().map(|_| DEFAULT_TIMELINE_LINES));
     if let Some(lines) = lines {
         outln!("{}", report.timeline.show(lines));
     }

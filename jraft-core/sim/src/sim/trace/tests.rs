@@ -1,4 +1,4 @@
-//! Reads a trace back and checks it for consistency.
+//! Records the trace of a simulation, parses it, and checks that its events are consistent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::OnceLock;
@@ -21,7 +21,8 @@ impl Write for SharedBuffer {
     }
 }
 
-/// A plan with every crash mode, and isolated leaders whose entries are later truncated.
+/// A plan that crashes nodes in every mode. It also isolates each node in turn, so that a leader
+/// appends entries that are later truncated.
 const PLAN: &str = "\
 seed 5
 nodes 3
@@ -67,8 +68,9 @@ fn trace() -> &'static (Vec<Line>, u64) {
 #[derive(Default)]
 struct ReplayedNode {
     is_up: bool,
-    /// The terms of the durable entries.
+    /// The term of each durable entry, starting at index 1.
     log: Vec<u64>,
+    /// The latest persisted vote, as `(term, candidate)`.
     vote: (u64, String),
     /// All votes that were ever persisted.
     votes: Vec<(u64, String)>,
@@ -162,7 +164,7 @@ fn disk_events_match_recovery_and_acknowledgements() {
 #[ignore = "takes several seconds"]
 fn every_received_message_was_sent() {
     let (lines, _) = trace();
-    let (mut sent, mut received_counts) = (BTreeSet::new(), (0, 0));
+    let (mut sent, mut requests, mut responses) = (BTreeSet::new(), 0, 0);
     for Line { node, event, .. } in lines {
         let Some(node_name) = node else { continue };
         match event {
@@ -174,22 +176,25 @@ fn every_received_message_was_sent() {
             }
             Event::RequestReceived { from, request } => {
                 assert!(sent.contains(&format!("{from} {node_name} {request:?}")), "{request:?}");
-                received_counts.0 += 1;
+                requests += 1;
             }
             Event::ResponseReceived { from, request, response } => {
                 let message = format!("{from} {node_name} {request:?} {response:?}");
                 assert!(sent.contains(&message), "{message}");
-                received_counts.1 += 1;
+                responses += 1;
             }
             _ => {}
         }
     }
-    assert!(received_counts.0 > 500 && received_counts.1 > 500, "{received_counts:?}");
+    assert!(
+        requests > 500 && responses > 500,
+        "received {requests} requests, {responses} responses"
+    );
 }
 
 #[test]
 #[ignore = "takes several seconds"]
-fn has_header_and_footer_preserving_digest() {
+fn trace_has_header_and_footer_and_does_not_change_digest() {
     let (lines, digest) = trace();
     assert_eq!(run(&plan(), false).unwrap().digest, *digest);
     let Event::Group { seed: 5, voters, learners, options } = &lines[0].event else {

@@ -33,14 +33,15 @@ impl StateMachine for Machine {
     }
 }
 
-/// An opened node and its workers.
+/// A node that is opened but not yet started, and its workers.
 struct Fixture {
     node: Node,
     log: Arc<LogThread>,
     read_thread: Arc<ReadThread>,
     shutdowns: SharedCounter,
-    /// Numbers of accepted tasks and of callbacks that ran.
+    /// The number of tasks that `Node::apply` accepted.
     accepted: SharedCounter,
+    /// The number of task callbacks that ran.
     completed: SharedCounter,
 }
 
@@ -108,7 +109,7 @@ impl Fixture {
         Box::new(move || drop(block_on(node.propose::<()>("y"))))
     }
 
-    /// Sends a RequestVote with a higher term, so that the response waits for the disk.
+    /// Sends a RequestVote with a higher term, which the node must persist before it responds.
     fn request_vote(&self) -> Call {
         let node = self.node.clone();
         let request = RequestVoteRequest {
