@@ -25,7 +25,8 @@ fn argument<T>() -> T {
 
 fn assert_send(_: impl Future + Send) {}
 
-/// Type-checks the calls and returns their names.
+/// Checks at compile time that each call returns a `Send` future, without running it. Evaluates to
+/// the names of the methods.
 macro_rules! assert_calls_are_send {
     ($($type:ident::$method:ident($($argument:expr),*);)+) => {{
         let calls = || { $(assert_send($type::$method($($argument),*));)+ };
@@ -34,7 +35,7 @@ macro_rules! assert_calls_are_send {
     }};
 }
 
-/// Fails if a public `async fn` is missing from this list.
+/// Also fails if the crate has a public `async fn` or future type that this test does not list.
 #[test]
 fn every_public_future_is_send() {
     let calls = assert_calls_are_send! {
@@ -109,6 +110,7 @@ fn every_public_future_is_send() {
         let machine = argument::<Box<dyn jraft_core::ForwardingStateMachine>>();
         assert_send(RaftGroupBuilder::start_with_version(argument(), machine, argument()));
     };
+    // The futures that are checked above without the macro.
     let futures = [
         "AppProposal",
         "RawProposal",

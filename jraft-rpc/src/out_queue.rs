@@ -12,6 +12,7 @@ pub(crate) struct OutQueue {
     chunks: VecDeque<Bytes>,
     /// The total length of `chunks`.
     chunk_bytes: usize,
+    /// The small writes that follow `chunks`, coalesced into one buffer.
     tail: BytesMut,
     /// Bytes taken by the writer and not yet written.
     in_flight_bytes: usize,
@@ -44,7 +45,8 @@ impl OutQueue {
         !self.chunks.is_empty() || !self.tail.is_empty()
     }
 
-    /// Removes all queued data. It counts as unsent until [`Self::mark_written`] is called.
+    /// Removes and returns all queued data. The data still counts as unsent until
+    /// [`Self::mark_written`] is called.
     pub(crate) fn take(&mut self) -> VecDeque<Bytes> {
         self.close_tail();
         self.in_flight_bytes += self.chunk_bytes;
@@ -72,7 +74,8 @@ impl OutQueue {
     }
 }
 
-/// Performs one vectored write, removes the written bytes from `chunks`, and returns their number.
+/// Performs one vectored write, and removes the written bytes from `chunks`. Returns the number of
+/// bytes written.
 pub(crate) async fn write_some(
     writer: &mut (impl AsyncWrite + Unpin),
     chunks: &mut VecDeque<Bytes>,
@@ -99,7 +102,7 @@ pub(crate) async fn write_some(
     Ok(written)
 }
 
-/// Below this size, copying is cheaper than a separate slice.
+/// Below this size, copying data into the tail is cheaper than writing it as a separate slice.
 const MIN_CHUNK_BYTES: usize = 4096;
 /// Maximum number of slices per vectored write.
 const MAX_SLICES: usize = 32;

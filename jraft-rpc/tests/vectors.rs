@@ -17,7 +17,7 @@ use jraft_spi::message::{
     AppendEntriesRequest, AppendKind, CliCommand, CliRequest, CliResponse, RaftRequest,
     RaftResponse,
 };
-use jraft_spi::{EntryPeers, EntryType, PeerId, ReadOnlyOption};
+use jraft_spi::{EntryPeers, EntryType, PeerId, RaftError, ReadOnlyOption};
 use tokio_util::codec::Decoder;
 
 type Values = BTreeMap<String, String>;
@@ -47,7 +47,8 @@ impl RecordedFrame {
         Self { name, values, bytes }
     }
 
-    fn with_prefix(&self, prefix: &str) -> Values {
+    /// Returns the recorded values whose keys start with `prefix`.
+    fn values_with_prefix(&self, prefix: &str) -> Values {
         let matching_values = self.values.iter().filter(|(key, _)| key.starts_with(prefix));
         matching_values.map(|(key, value)| (key.clone(), value.clone())).collect()
     }
@@ -90,9 +91,10 @@ fn fixed_headers_match_recordings() {
             Frame::Heartbeat { id } => describe_heartbeat(id, 1, "timeout", "-1"),
             Frame::HeartbeatAck { id } => describe_heartbeat(id, 0, "status", "0"),
         };
-        assert_eq!(values, file.with_prefix("bolt."), "{}", file.name);
+        assert_eq!(values, file.values_with_prefix("bolt."), "{}", file.name);
         frame_count += 1;
     }
+    // The same frames were recorded from each of the two SOFAJRaft versions.
     assert_eq!(frame_count, 2 * 180);
 }
 
@@ -119,7 +121,9 @@ fn requests_decode_and_encode_as_recorded() {
         let Ok(Some(Frame::Request(frame))) = file.decode() else { continue };
         let Some(class) = Class::find(&frame.class) else { continue };
         let header = match frame.header.len() {
-            // The server drops this request, but its content can be checked.
+            // The server drops this request because it has no bolt header. To check its content
+            // anyway, use the first 39 bytes, which hold the group, server and peer IDs, as the
+            // header.
             0 if file.name.ends_with("append_without_header.request.txt") => &frame.content[..39],
             _ => &frame.header[..],
         };
@@ -132,16 +136,17 @@ fn requests_decode_and_encode_as_recorded() {
         };
         let timestamp = file.values.get("content.send_timestamp");
         let mut values = describe_request(&request);
-        // Some recordings omit this field, which means false. The encoder always sets it, as
-        // SOFAJRaft's `CliService` does.
-        let mut is_complete = file.values.contains_key("content.only_alive")
+        // `is_reproducible` is whether the encoder can produce the recorded bytes. It cannot if the
+        // recording omits `only_alive` (which means false), because the encoder always sets that
+        // field, as SOFAJRaft's `CliService` does.
+        let mut is_reproducible = file.values.contains_key("content.only_alive")
             || values.remove("content.only_alive").is_none();
-        let mut recorded_values = file.with_prefix("content.");
+        let mut recorded_values = file.values_with_prefix("content.");
         if let RaftRequest::ReadIndex(_) = &request {
-            // Leaders ignore the context of a read. The encoder sends an empty one, and always sets
-            // the read option.
+            // The encoder always sends an empty request context (`entries[0]`), which leaders
+            // ignore. It also always sets the read option, which a recording may omit.
             let context = recorded_values.remove("content.entries[0]");
-            is_complete &= context.is_some_and(|context| context.trim() == "hex(0)");
+            is_reproducible &= context.is_some_and(|context| context.trim() == "hex(0)");
             let option = recorded_values.entry("content.readOnlyOptions".to_owned());
             option.or_insert_with(|| "0 READ_ONLY_SAFE".to_owned());
         }
@@ -151,7 +156,7 @@ fn requests_decode_and_encode_as_recorded() {
         assert_eq!(values, recorded_values, "{}", file.name);
         let timestamp = timestamp.map_or(0, |text| text.parse().unwrap());
         let encoded = encode_request(&request, timestamp).to_frame(frame.id, frame.timeout_ms);
-        if is_complete
+        if is_reproducible
             && !frame.one_way
             && !file.name.ends_with("append_without_header.request.txt")
         {
@@ -159,6 +164,7 @@ fn requests_decode_and_encode_as_recorded() {
         }
         decoded_count += 1;
     }
+    // One count for each SOFAJRaft version.
     assert_eq!(decoded_count, 77 + 76);
     check_rejections(rejections);
 }
@@ -172,7 +178,8 @@ fn check_rejections(rejections: Vec<(String, DecodeError)>) {
         })
         .collect::<Vec<_>>();
     messages.sort();
-    // The frames of both SOFAJRaft versions produce the same errors.
+    // The frames of both SOFAJRaft versions produce the same errors, so the sorted messages form
+    // equal pairs.
     let (first_version, second_version): (Vec<_>, Vec<_>) =
         messages.chunks(2).map(|pair| (&pair[0], &pair[1])).unzip();
     assert_eq!(first_version, second_version);
@@ -189,7 +196,7 @@ fn responses_decode_and_encode_as_recorded() {
         let mut out = Vec::new();
         match decode_response(expected_response(&file, &frame), &frame) {
             Ok(response) => {
-                assert_eq!(describe_response(&response), file.with_prefix("content."));
+                assert_eq!(describe_response(&response), file.values_with_prefix("content."));
                 encode_response(&mut out, frame.id, frame.codec, &response);
                 decoded_count += 1;
             }
@@ -201,7 +208,7 @@ fn responses_decode_and_encode_as_recorded() {
                 errors += 1;
             }
             Err(ResponseError::Remote(status)) => {
-                assert_eq!(status.code(), 1004, "{}", file.name);
+                assert_eq!(status.error(), RaftError::EINTERNAL, "{}", file.name);
                 bolt_failures += 1;
                 continue;
             }
@@ -228,7 +235,8 @@ fn expected_response(file: &RecordedFrame, frame: &ResponseFrame) -> Expected {
         Some(Class::ReadIndexResponse) => Expected::ReadIndex,
         Some(Class::InstallSnapshotResponse) => Expected::InstallSnapshot,
         Some(Class::GetFileResponse) => Expected::GetFile,
-        // Of the responses with code 0, only the response to a ping has a message.
+        // SOFAJRaft reports success as an `ErrorResponse` with code 0. Only for a ping does that
+        // response also have a message.
         Some(Class::ErrorResponse) if file.values.contains_key("content.errorMsg") => {
             Expected::Ping
         }

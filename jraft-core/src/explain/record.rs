@@ -1,8 +1,8 @@
-//! Flight recorder records.
+//! The records of the flight recorder, a member's in-memory history of recent events.
 //!
-//! Records are sent over RPC and saved in dump files, which `jraft-admin why --file` reads,
-//! possibly in another version. The serialized names must therefore stay stable. An unknown kind
-//! decodes as [`RecordKind::Other`].
+//! Records are sent over RPC and saved in dump files for `jraft-admin why --file`. The reader may
+//! be a different version of this library, so the serialized names must stay stable, even where
+//! they differ from the Rust names. An unknown kind decodes as [`RecordKind::Other`].
 
 use std::fmt;
 
@@ -65,7 +65,8 @@ pub(crate) enum RecordKind {
     /// The node started following a leader.
     #[serde(rename = "follows")]
     StartedFollowing { leader: PeerId, term: u64 },
-    /// The node stopped following a leader, whose last message arrived `last_contact_ms` earlier.
+    /// The node stopped following a leader. The leader's last message arrived `last_contact_ms`
+    /// before this event.
     #[serde(rename = "leaves")]
     StoppedFollowing {
         leader: PeerId,
@@ -113,7 +114,7 @@ pub(crate) enum RecordKind {
     /// Any other event that needs the operator's attention.
     #[serde(rename = "trouble")]
     Warning,
-    /// Timers fired `delay_ms` late. `suspended` is set if the machine was suspended.
+    /// Timers fired `delay_ms` late. `suspended` is set if the host was suspended meanwhile.
     #[serde(rename = "late")]
     TimersLate {
         #[serde(rename = "by")]
@@ -139,10 +140,12 @@ pub(crate) struct StepDown {
     /// How long a peer may go without responding before it counts as unresponsive.
     #[serde(rename = "limit")]
     pub(crate) timeout_ms: u64,
-    /// For each peer: milliseconds since its last response, and the error of the last request.
+    /// For each peer: its ID, the milliseconds since its last response, and the error of the last
+    /// request to it.
     #[serde(rename = "silent")]
     pub(crate) peers: Vec<(PeerId, u64, Option<String>)>,
-    /// The error of the last request to an unresponsive peer, if a certificate was rejected.
+    /// The error of the last request to an unresponsive peer, if that request failed because a TLS
+    /// certificate was rejected.
     #[serde(default)]
     pub(crate) certificate_error: Option<String>,
 }

@@ -13,14 +13,16 @@ use crate::node::Node;
 use crate::service::{RaftGroupBuilder, RaftGroupService, StartError};
 
 impl RaftGroupBuilder {
-    /// Starts a node of a forwarding group, which accepts byte commands on every member.
+    /// Starts a node of a forwarding group: every member accepts commands as bytes, and forwards
+    /// them to the leader.
     ///
     /// As with an `App`, a command is applied at most once even if the leader fails, clients can
-    /// retry safely with [`RawHandle::propose_once`], and the log carries the group time.
+    /// retry safely with [`RawHandle::propose_once`], and the log carries the group time (a
+    /// replicated clock).
     ///
-    /// Each command is stored in an envelope, so all members must be started with this method and
-    /// none can run SOFAJRaft. The state machine sees only the command. Its reply, if any, must be
-    /// [`Bytes`](bytes::Bytes).
+    /// Each command is stored with a header that only this library understands, so all members must
+    /// be started with this method and none can run SOFAJRaft. The state machine sees the command
+    /// without the header. The state machine's reply, if any, must be [`Bytes`](bytes::Bytes).
     ///
     /// # Errors
     /// Returns a [`StartError`] in the same cases as [`start`](Self::start).
@@ -28,6 +30,7 @@ impl RaftGroupBuilder {
         self,
         machine: impl ForwardingStateMachine,
     ) -> Result<RaftGroupService<RawHandle>, StartError> {
+        // The commands are opaque bytes, so each one is valid and requires only version 1.
         let app_info = AppInfo { command_check: |_| Ok(1), version: 1, periodic_hash_check: false };
         self.start_enveloped(Box::new(machine), app_info).await
     }

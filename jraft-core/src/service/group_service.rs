@@ -42,9 +42,9 @@ pub(super) struct Member {
     /// Keeps the log workers alive until the group is closed.
     pub(super) engine: Mutex<Option<SharedLogEngine>>,
     pub(super) listener: Mutex<Option<ListenerLease>>,
-    /// Whether the resources have been released. Locked during the release, so concurrent callers
-    /// all wait for it. Only the first caller may release them, because another node with the same
-    /// ID may have started since.
+    /// Whether the resources have been released. The lock is held throughout the release, so
+    /// concurrent callers wait until it is complete. Later callers must not repeat the release,
+    /// because they could unregister another node that has since started with the same ID.
     pub(super) released: tokio::sync::Mutex<bool>,
 }
 
@@ -54,7 +54,8 @@ impl<H> RaftGroupService<H> {
         RaftGroupService { handle: convert(self.handle), member: self.member }
     }
 
-    /// Returns the handle, whose type depends on the start method.
+    /// Returns the handle for proposing and reading: a [`Node`] after `start`, an `AppHandle` after
+    /// `start_app`, and a `RawHandle` after `start_forwarding`.
     pub const fn handle(&self) -> &H {
         &self.handle
     }
@@ -72,8 +73,8 @@ impl<H> RaftGroupService<H> {
     /// Shuts the node down gracefully.
     ///
     /// Transfers leadership, rejects new tasks, completes pending ones, then fsyncs, closes and
-    /// unlocks the storage. Call it on a termination signal, so that clients of other members do
-    /// not wait for an election.
+    /// unlocks the storage. Call it on a termination signal: the transfer saves the clients of
+    /// other members from waiting for an election timeout.
     ///
     /// # Cancel safety
     /// If the future is dropped, the shutdown continues in the background.
@@ -81,11 +82,11 @@ impl<H> RaftGroupService<H> {
         self.member.0.stop().await;
     }
 
-    /// Waits until the node stops. Returns OK after a shutdown, and otherwise the error that
-    /// stopped it.
+    /// Waits until the node stops. Returns an OK status after a shutdown, and otherwise the error
+    /// that stopped the node.
     ///
-    /// Await this alongside your server, so that the process exits with its node and a supervisor
-    /// can restart it. It is cancel safe.
+    /// Await this alongside your server, so that the process exits when its node stops and a
+    /// supervisor can restart the process. This method is cancel safe.
     ///
     /// ```no_run
     /// # async fn serve() {}
@@ -123,7 +124,8 @@ impl<H> std::fmt::Debug for RaftGroupService<H> {
 }
 
 impl Member {
-    /// Stops the node in a task on the event loop, so cancellation cannot leave it half stopped.
+    /// Stops the node in a task on the event loop, so that cancelling the caller cannot leave the
+    /// node half stopped. The receiver resolves when the node has stopped.
     pub(super) fn spawn_stop(self: &Arc<Self>) -> oneshot::Receiver<()> {
         let (sender, receiver) = oneshot::channel();
         let member = Arc::clone(self);
@@ -162,7 +164,8 @@ impl Member {
             return;
         }
         let inner = self.runtime.inner();
-        // The node must stay reachable during the leadership transfer.
+        // Transfer leadership before unregistering the node, which must still receive requests
+        // during the transfer.
         self.node.inner().prepare_shutdown().await;
         inner.manager.remove(&self.node);
         self.node.inner().shutdown().await;

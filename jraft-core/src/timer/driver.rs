@@ -60,7 +60,8 @@ impl Timer {
                 return None;
             }
             let fires_at = state.wheel.fires_at(deadline);
-            // One wake-up suffices until the driver has computed its next deadline.
+            // Wake the driver if this job is due before the driver's wake-up time. Clearing that
+            // time prevents redundant wake-ups until the driver has computed a new one.
             let is_earlier = state.sleeping_until.take_if(|until| fires_at < *until).is_some();
             (state.wheel.insert(deadline, job), is_earlier)
         };
@@ -76,7 +77,7 @@ impl Timer {
         self.owner.0.state.lock().lag_tracker.histogram()
     }
 
-    /// Returns the most recent wake-ups whose lag reached the threshold.
+    /// Returns the most recent wake-ups that were late by at least `LAG_THRESHOLD` (see `lag.rs`).
     pub(crate) fn late_wakeups(&self) -> Vec<LateWakeup> {
         self.owner.0.state.lock().lag_tracker.late_wakeups()
     }
@@ -88,9 +89,9 @@ impl Timer {
 
     /// Stops the timer, drops the pending jobs and returns their number.
     ///
-    /// No job starts afterwards, except one that the driver has already dequeued when another
-    /// thread calls this method. Unlike in SOFAJRaft, a job may stop the timer, since there is no
-    /// thread to join.
+    /// No job starts afterwards, with one exception: if this method is called from another thread,
+    /// a job that the driver has already dequeued still runs. Unlike in SOFAJRaft, a job may stop
+    /// the timer, since there is no worker thread to join.
     pub fn stop(&self) -> usize {
         self.owner.0.stop()
     }
@@ -141,7 +142,8 @@ pub(super) fn catch_callback_panic<R>(
         .ok()
 }
 
-/// Shared by the handles but not by the driver, so that dropping the last handle stops the timer.
+/// Stops the timer when dropped. The `Timer` clones share it and the driver does not, so dropping
+/// the last clone stops the timer.
 struct Owner(Arc<Shared>);
 
 impl Drop for Owner {
@@ -154,7 +156,7 @@ struct Shared {
     clock: Arc<dyn Clock>,
     log: slog::Logger,
     wake: Notify,
-    /// Never held while a job runs or is dropped.
+    /// This lock is never held while a job runs or is dropped.
     state: Mutex<State>,
 }
 
@@ -162,7 +164,7 @@ struct State {
     wheel: Wheel<Job>,
     /// Expired jobs that have not run yet, in reverse order.
     due: Vec<Job>,
-    /// The driver's wake-up time. `None` once a new job has woken it.
+    /// The time at which the driver will wake up. `None` once a new job has woken the driver early.
     sleeping_until: Option<MonoTime>,
     lag_tracker: LagTracker,
     stopped: bool,

@@ -1,5 +1,5 @@
 //! Detects files that were deleted while the directory is in use, for example by a temporary-file
-//! cleaner. Writes to a deleted file still succeed, but the data is lost when it is closed.
+//! cleaner. Writes to a deleted file still succeed, but the data is lost when the file is closed.
 
 use jraft_spi::storage::StorageError;
 
@@ -15,6 +15,7 @@ impl DataDir {
         }
         check_exists(&*self.disk, &self.path.join(FORMAT))?;
         let meta = FileMetaStorage::new(self.disk.clone(), self.path.join(META));
+        // A new node has no `raft_meta` yet, so it is required only once a check has seen it.
         if self.has_meta {
             return check_exists(&*self.disk, meta.path());
         }

@@ -27,8 +27,9 @@ impl DataDir {
     /// # Errors
     ///
     /// - [`StorageError::Locked`] if the directory is in use.
-    /// - [`StorageError::Other`] if the snapshot is corrupt or contains other snapshots, or if the
-    ///   directory has log entries, which may be newer than the backup.
+    /// - [`StorageError::Other`] if the backup is corrupt, if `backup_dir` has other snapshots
+    ///   nested in it, or if the data directory has log entries, which may be newer than the
+    ///   backup.
     /// - [`StorageError::Io`] or [`StorageError::Full`] if a file operation fails.
     pub fn recover(
         disk: &Arc<dyn Disk>,
@@ -54,17 +55,20 @@ impl DataDir {
         copy_files(&source, &mut *draft).context("copy", backup_dir)?;
         let last = ConfigurationEntry::new(last, members.clone(), Configuration::default());
         let term = last.id.term;
-        // The backup lacks the writes made after the snapshot, but members of the old group may
-        // still have them. The new group therefore needs a different cluster ID.
+        // The backup lacks the writes made after the snapshot, but surviving members of the old
+        // group may still have them. A different cluster ID makes the new group reject those
+        // members, so that the two histories cannot mix.
         let cluster_id = source.table().last.cluster_id.child();
         draft.seal(&SnapshotTable { last, files: source.table().files.clone() })?;
-        // A forced configuration requires every member's vote for the first leader. This prevents
-        // restored members from bootstrapping a group without a member that has newer data.
+        // With a forced configuration, the first leader needs the vote of every member. The
+        // restored members therefore cannot elect a leader while a listed member has newer data or
+        // is unreachable.
         let forced_conf = Some(ForcedConfiguration { members: members.clone(), up_to_term: term });
         let mut meta = RaftMeta::new(term, None);
         meta.cluster_id = cluster_id;
         meta.forced_conf = forced_conf;
-        // Persist the term first: a node with a snapshot but no term does not start.
+        // Persist the term before publishing the snapshot. In the other order, a crash could leave
+        // a snapshot without a term, and the node would refuse to start.
         save_meta(Self::meta(Arc::clone(disk), path, group), meta)?;
         snapshots.publish(draft, true).map(drop)
     }

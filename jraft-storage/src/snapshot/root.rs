@@ -28,19 +28,21 @@ impl SnapshotRoot {
         &self.path
     }
 
-    /// Returns the directory of a published or quarantined snapshot, depending on `prefix`.
+    /// Returns the directory of a snapshot. `prefix` is `PUBLISHED_PREFIX` or `CORRUPT_PREFIX`.
     pub(super) fn dir(&self, prefix: &str, index: LogIndex) -> PathBuf {
         self.path.join(format!("{prefix}{index}"))
     }
 
-    /// Returns the directory of a non-resumable draft.
+    /// Returns the directory of a draft (an unpublished snapshot) that is discarded if it is
+    /// interrupted.
     pub(super) fn draft(&self) -> PathBuf {
-        self.path.join(DRAFT)
+        self.path.join(DRAFT_DIR)
     }
 
-    /// Returns the directory of a resumable draft.
+    /// Returns the directory of a downloaded draft, which is kept so that an interrupted download
+    /// can resume.
     pub(super) fn download_dir(&self) -> PathBuf {
-        self.path.join(FETCHED)
+        self.path.join(DOWNLOAD_DIR)
     }
 
     pub(super) fn create_dir(&self) -> Result<(), StorageError> {
@@ -71,8 +73,9 @@ impl SnapshotRoot {
         self.remove_throttled(dir, &|_| Ok(()))
     }
 
-    /// Like [`remove`](Self::remove), but calls `on_freed` after each truncation step of a large
-    /// file, and stops if that returns an error.
+    /// Like [`remove`](Self::remove), but lets the caller throttle the removal. Large files are
+    /// truncated in steps, and `on_freed` is called after each step. The removal stops if
+    /// `on_freed` returns an error.
     pub(super) fn remove_throttled(
         &self,
         dir: &Path,
@@ -87,7 +90,7 @@ impl SnapshotRoot {
 
     /// Returns the index in the install marker, or `None` if the marker is missing or invalid.
     pub(super) fn read_install_marker(&self) -> Result<Option<LogIndex>, StorageError> {
-        let marker = self.path.join(INSTALLING);
+        let marker = self.path.join(INSTALL_MARKER);
         if !self.disk.exists(&marker).context("stat", &marker)? {
             return Ok(None);
         }
@@ -99,12 +102,12 @@ impl SnapshotRoot {
     /// Persists an install marker for `index`, replacing any previous marker.
     pub(super) fn write_install_marker(&self, index: LogIndex) -> Result<(), StorageError> {
         let text = format!("{index}\n");
-        replace_atomically(&*self.disk, &self.path.join(INSTALLING), text.as_bytes())
+        replace_atomically(&*self.disk, &self.path.join(INSTALL_MARKER), text.as_bytes())
     }
 
     /// Removes the install marker durably.
     pub(super) fn clear_install_marker(&self) -> Result<(), StorageError> {
-        let marker = self.path.join(INSTALLING);
+        let marker = self.path.join(INSTALL_MARKER);
         if self.disk.exists(&marker).context("stat", &marker)? {
             self.disk.remove(&marker).context("remove", &marker)?;
         }
@@ -128,8 +131,8 @@ fn remove_tree(disk: &dyn Disk, path: &Path, on_freed: OnFreed<'_>) -> Result<()
 /// Removes a file, freeing its space in steps. Freeing a large file at once stalls WAL writes on
 /// the same disk, for about 250 ms per GiB on ext4.
 ///
-/// Files with other links are not truncated, because a state machine may link its live files into a
-/// snapshot.
+/// A file that has other hard links is only unlinked. It may be a live file that the state machine
+/// linked into the snapshot, and truncating it would destroy that data.
 fn remove_file(disk: &dyn Disk, path: &Path, on_freed: OnFreed<'_>) -> io::Result<()> {
     let Some(file) = disk.unlink_and_open(path)? else { return Ok(()) };
     let mut remaining_bytes = file.size()?;
@@ -147,8 +150,8 @@ const TRUNCATE_STEP_BYTES: u64 = 16 << 20;
 
 /// Name prefix of a published snapshot, followed by its index.
 pub(super) const PUBLISHED_PREFIX: &str = "snapshot_";
-/// Name prefix of a quarantined snapshot, followed by its index.
+/// Name prefix of a snapshot that was set aside because it is corrupt, followed by its index.
 pub(super) const CORRUPT_PREFIX: &str = "damaged_";
-const DRAFT: &str = "temp";
-const FETCHED: &str = "fetched";
-const INSTALLING: &str = "installing";
+const DRAFT_DIR: &str = "temp";
+const DOWNLOAD_DIR: &str = "fetched";
+const INSTALL_MARKER: &str = "installing";

@@ -21,7 +21,8 @@ pub enum ConfigurationError {
     /// The peer to remove, replace or promote is not in the configuration.
     #[error("{0} not found in current configuration")]
     NotFound(PeerId),
-    /// The current configuration is not the one that a conditional change requires.
+    /// The change was conditional on a particular current configuration, and the actual one
+    /// differs.
     #[error("the configuration is {actual}, not {expected}")]
     Mismatch {
         /// The string form of the required configuration.

@@ -17,7 +17,8 @@ use crate::forwarding::envelope::ForwardId;
 use crate::forwarding::fences::Fences;
 use crate::sync::atomic::{AtomicU64, Ordering};
 
-/// Drops some responses, and delivers some requests after reporting a lost connection.
+/// Creates clients that report a lost connection for two in seven application requests. One of the
+/// two is delivered immediately and loses its response; the other is delivered after a delay.
 struct LossyFactory {
     inner: Arc<dyn RaftRpcFactory>,
     env: Env,
@@ -151,6 +152,8 @@ fn commands_apply_once_on_lossy_network() {
     });
 }
 
+/// A fence invalidates the commands that a member sent earlier (see `fences.rs`). The member is
+/// identified by its origin, and each of its fences starts a new epoch.
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the other caller needs a thread of its own")]
 fn no_command_is_admitted_after_its_fence() {
@@ -167,6 +170,7 @@ fn no_command_is_admitted_after_its_fence() {
     let permit = fences.admit(Term(1), sender(7, 0), false).unwrap();
     let fence_thread = permit.run(|| {
         let fence_thread = send_fence();
+        // The fence must wait until the admitted command has been queued.
         admitted_rx.recv_timeout(Duration::from_millis(100)).unwrap_err();
         fence_thread
     });

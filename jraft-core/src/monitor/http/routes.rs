@@ -1,4 +1,4 @@
-//! Request routing and access checks of the status port.
+//! Request routing and access checks for the HTTP status port.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -23,7 +23,8 @@ pub(super) struct Routes {
     pub(super) groups: Arc<Groups>,
     /// Additional names that are allowed in the `Host` header.
     hosts: Mutex<Vec<String>>,
-    /// The cached metrics text and when it was rendered. Concurrent scrapes share it.
+    /// The time at which the metrics were last rendered, and their text. Scrapes within
+    /// `METRICS_TTL` reuse the text.
     metrics: Mutex<(MonoTime, String)>,
 }
 
@@ -65,7 +66,8 @@ impl Routes {
         Ok(response)
     }
 
-    /// Serves a client without a member or admin certificate: only probe results, without details.
+    /// Serves a client that has neither a member nor an admin certificate. It gets only the results
+    /// of health probes, without details.
     async fn route_unauthorized(&self, request: &Request<Incoming>) -> Reply {
         if !is_probe(request) {
             let reason = "a member or admin certificate is required\n";
@@ -115,8 +117,9 @@ impl Routes {
         }
     }
 
-    /// Returns whether the `Host` header is allowed. This prevents DNS rebinding, in which another
-    /// site points its own name at this port to read from it.
+    /// Returns whether the `Host` header is allowed. The check prevents DNS rebinding, in which a
+    /// malicious website resolves its own name to this host so that a visitor's browser reads from
+    /// this port.
     fn is_host_allowed(&self, host: &str) -> bool {
         let name = match host.rsplit_once(':') {
             Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
@@ -182,8 +185,8 @@ pub(super) fn is_probe(request: &Request<Incoming>) -> bool {
     matches!(request.uri().path(), "/livez" | "/readyz" | "/health")
 }
 
-/// Security headers. They block foreign scripts and resources even if a member's name contains
-/// markup.
+/// Security headers. They make the browser block scripts and resources from other origins, even if
+/// a member's name injects markup into the page.
 const RESPONSE_HEADERS: [(&str, &str); 4] = [
     (
         "content-security-policy",
@@ -195,7 +198,7 @@ const RESPONSE_HEADERS: [(&str, &str); 4] = [
     ("cache-control", "no-store"),
 ];
 
-/// Parses a URL query such as `a=1&b=2`, decoding `%20` and `+` in values.
+/// Parses a URL query such as `a=1&b=2`, decoding percent escapes and `+` in values.
 fn parse_query(query: &str) -> BTreeMap<String, String> {
     let pairs = query.split('&').filter_map(|pair| pair.split_once('='));
     pairs.map(|(name, value)| (name.to_owned(), percent_decode(value))).collect()

@@ -59,7 +59,8 @@ impl Node {
         }
     }
 
-    /// Logs who requested a change, and records it for diagnosing a later leader change.
+    /// Logs which caller requested `action`, and adds that to the flight recorder for diagnosing a
+    /// later leader change.
     fn record_command(&self, caller: String, action: String, step_down: Option<Cause>) {
         let node = self.inner();
         let caller = if caller.is_empty() { "an admin client".to_owned() } else { caller };
@@ -116,8 +117,9 @@ impl Node {
         let old = self.status().conf;
         match self.change_members(change).await {
             Ok(new) => Ok((old, new)),
-            // `ETIMEDOUT` means that the change may still commit. SOFAJRaft returns `EPERM`, which
-            // a client cannot distinguish from a rejection.
+            // The outcome is unknown, because the change may still commit. Report that as
+            // `ETIMEDOUT`. SOFAJRaft returns `EPERM`, which a client cannot distinguish from a
+            // rejection.
             Err(AdminError::Unknown { status }) => {
                 let text = format!("the membership change may still commit: {}", status.message());
                 Err(Status::new(RaftError::ETIMEDOUT, text))

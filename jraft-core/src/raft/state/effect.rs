@@ -19,8 +19,8 @@ use super::reason::Reason;
 use crate::closure::{AcceptedTask, Reader, Task};
 use crate::raft::state::log::EntrySlice;
 
-/// The reply channel of a request. Using or dropping it runs transport code, so handlers must move
-/// it into an effect.
+/// The reply channel of a request. Replying on it or dropping it runs transport code, which must
+/// not happen under the node lock. Handlers must therefore move it into an effect.
 pub(crate) type ReplyTo = Replier<RaftResponse>;
 
 /// The context of one state transition: its time, and the effects that it has produced.
@@ -98,19 +98,21 @@ pub(crate) enum Effect {
     Accepted(Vec<AcceptedTask>),
     /// Fails a task that was not appended.
     Rejected { task: Task, reason: Reason },
-    /// Orphans the tasks whose entries are not known to be committed, because this node has stepped
-    /// down. Their outcome is unknown for now.
+    /// Marks the pending tasks that are not known to be committed as orphaned, because this node
+    /// has stepped down. Whether they commit now depends on the next leader.
     OrphanPending { reason: Reason },
-    /// Drops effects without executing them. That runs application destructors, so it must happen
-    /// outside the node lock.
+    /// Drops these effects without executing them. Dropping them runs application destructors, so
+    /// it is left to the node driver, which does it outside the node lock.
     Abandoned(Vec<Self>),
-    /// Schedules `Event::EarlyCampaign`, after `rank` rounds for members of higher priority.
+    /// Schedules `Event::EarlyCampaign`, to campaign without waiting for the election timeout. The
+    /// delay grows with `rank`, so that members of higher priority campaign first.
     CampaignEarly { rank: u32 },
-    /// Retries the blocked writes after a delay, because the disk is full.
+    /// Retries, after a delay, the writes that failed because the disk was full.
     RetryDisk,
     /// Starts, stops or restarts a timer.
     Timer(TimerKind, TimerAction),
-    /// Adds an event to the flight recorder, and logs it if its level requires that.
+    /// Adds an event to the flight recorder and, depending on the event's severity, to the
+    /// diagnostic log.
     LogEvent(MonoTime, LogEvent),
 }
 
@@ -184,7 +186,7 @@ pub(crate) enum LogChange {
     Append(EntrySlice),
     /// Removes all entries after this index.
     TruncateSuffix(LogIndex),
-    /// Removes all entries. The next entry has this index, and follows a snapshot.
+    /// Removes all entries because a snapshot replaces them. The next entry will have this index.
     Reset(LogIndex),
 }
 
@@ -213,14 +215,15 @@ impl Write {
 /// A potentially slow operation of the snapshot worker.
 #[derive(Debug)]
 pub(crate) enum SnapshotWork {
-    /// Downloads a snapshot into a draft.
+    /// Downloads a snapshot into a draft, a snapshot that is not published yet.
     Fetch { last: ConfigurationEntry, uri: SnapshotUri },
-    /// Publishes the draft as the latest snapshot. With `installed`, first writes the install
-    /// marker, because the log does not reach the snapshot yet.
+    /// Publishes the draft as the latest snapshot. `installed` means that it came from the leader
+    /// and may be ahead of the local log. The worker then first writes the install marker, a file
+    /// that records this state in case of a crash.
     Publish { installed: bool },
     /// Deletes the draft.
     Discard,
-    /// Removes the install marker, because the durable log now follows the snapshot.
+    /// Removes the install marker, because the log on disk now continues from the snapshot.
     ClearMarker,
 }
 
@@ -229,7 +232,8 @@ pub(crate) enum SnapshotWork {
 pub(crate) enum SnapshotEvent {
     /// The state machine does not support snapshots.
     NotSupported,
-    /// All files of the draft, which ends at this index, are written.
+    /// All files of the draft are written. The index is that of the last entry that the draft
+    /// covers.
     Written(LogIndex),
     /// The draft is now the latest snapshot.
     Published { last: ConfigurationEntry, bytes: u64 },
@@ -249,7 +253,8 @@ pub(crate) enum ReadResponder {
 }
 
 impl ReadResponder {
-    /// Returns the read mode of a local reader. A remote reader's mode is in its request.
+    /// Returns the read mode of a local reader. Returns `Safe` for a remote reader, whose actual
+    /// mode is in its ReadIndex request.
     pub(crate) const fn option(&self) -> ReadOnlyOption {
         match self {
             Self::Local(reader) => reader.option(),
@@ -307,7 +312,8 @@ pub(crate) enum RequestKind {
     ReadIndex {
         number: u64,
     },
-    /// The node driver sets `last` to the last index of the snapshot that it actually sends.
+    /// InstallSnapshot. The node driver sets `last` to the last index of the snapshot that it
+    /// actually sends.
     Snapshot {
         version: Version,
         last: LogIndex,
@@ -319,7 +325,7 @@ pub(crate) enum RequestKind {
 pub(crate) enum TimerKind {
     /// Follower: the election timeout.
     Election,
-    /// Candidate: the election reached no quorum.
+    /// Candidate: the time limit for collecting a quorum of votes.
     Vote,
     /// Leader: checks the quorum and the local disk.
     StepDown,

@@ -13,12 +13,12 @@ use crate::sim::rng::KeyedRng;
 pub struct NetProfile {
     /// The minimum and maximum delay.
     pub delay: (u64, u64),
-    /// The probability of an extra delay (tail latency), and its maximum.
+    /// The probability of an extra delay (tail latency), and the maximum length of that delay.
     pub tail: (u64, u64),
     /// The probability of loss.
     pub loss: u64,
-    /// The probability that a Raft request is duplicated. Forwarded commands never are, since a
-    /// connection delivers them at most once.
+    /// The probability that a Raft request is duplicated. Forwarded commands are never duplicated,
+    /// because a real connection delivers them at most once.
     pub duplicate: u64,
     /// Whether each link is FIFO, like a single connection.
     pub in_order: bool,
@@ -146,8 +146,8 @@ impl MessageKind {
         }
     }
 
-    /// Returns whether the message uses the separate connection, so that it is not queued behind
-    /// entries.
+    /// Returns whether the message uses the separate connection for heartbeats and votes, so that
+    /// it is not queued behind entries (see [`NetProfile::one_queue`]).
     pub const fn is_urgent(self) -> bool {
         matches!(
             self,
@@ -189,10 +189,10 @@ impl MessageHeader {
 pub enum Delivery {
     /// The message is lost.
     Lost,
-    /// The message arrives after this many nanoseconds. If there is a second delay, a duplicate
-    /// arrives after that one.
+    /// The message arrives after the first delay. If there is a second delay, a duplicate arrives
+    /// after that delay. Both are in nanoseconds from the time of sending.
     Arrives(u64, Option<u64>),
-    /// A script holds the message.
+    /// A script rule holds the message back until the script releases it.
     Held,
 }
 
@@ -247,7 +247,8 @@ pub struct NetStats {
     pub duplicate: u64,
     /// Messages with an extra delay.
     pub late: u64,
-    /// Requests sent, indexed by [`MessageKind`].
+    /// The number of Raft requests sent, indexed by [`MessageKind`], whose first seven variants are
+    /// the requests.
     pub requests: [u64; 7],
     /// Bytes of entry data in those requests.
     pub entry_bytes: u64,
@@ -266,7 +267,8 @@ pub struct Links {
     pub stats: NetStats,
     /// Processes whose host lost power.
     pub powered_off: BTreeSet<ProcessId>,
-    /// The number of messages sent with each header, which distinguishes retries.
+    /// The number of messages sent with each header. A retry has the same header as the original,
+    /// so this count gives it random decisions of its own.
     send_counts: BTreeMap<MessageHeader, u32>,
     /// The latest arrival time on each link, for FIFO delivery.
     link_arrivals: Vec<u64>,
@@ -329,6 +331,8 @@ impl Links {
         }
         let count = self.send_counts.entry(header).or_default();
         *count += 1;
+        // The constant and the numbers 1 to 7 below are arbitrary keys. They make the random
+        // decisions independent of each other.
         let key = KeyedRng::new(self.seed, 0x4e7)
             .with((header.from * self.nodes + header.to) as u64)
             .with(header.kind as u64)

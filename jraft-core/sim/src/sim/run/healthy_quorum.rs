@@ -1,13 +1,14 @@
 //! The second phase of a run: a quorum of the voters is healthy, and all other nodes, the
-//! *outsiders*, are down or partitioned. The quorum must serve clients (I-27) and elect a stable
-//! leader (I-28).
+//! *outsiders*, are down, partitioned or have a stalled disk. The quorum must serve clients
+//! (invariant I-27) and elect a stable leader (I-28).
 //!
-//! The seed selects the quorum and the outage of each outsider. In some runs the group is idle
-//! before and during this phase. An isolated node then has an up-to-date log, so the live leader is
-//! the only reason to reject its pre-votes.
+//! The seed selects the quorum and the outage of each outsider. In some runs the clients are paused
+//! before and during this phase, so the log of an isolated node stays up to date. This tests that
+//! the members reject its pre-votes only because they have a live leader.
 //!
-//! With `raft.step_down_when_vote_timedout` off, a candidate can increase its term forever. In such
-//! groups the outsiders cannot send to the quorum.
+//! With `raft.step_down_when_vote_timedout` off, a candidate that receives no responses increases
+//! its term forever, and its requests would depose every leader. In such groups, the partitions
+//! therefore prevent the outsiders from sending to the quorum.
 
 use std::sync::Arc;
 
@@ -21,8 +22,8 @@ use crate::sim::plan::Workload;
 use crate::sim::rng::SimRng;
 use crate::sim::world::World;
 
-/// A leader is stable after this many election timeouts. Without a quorum it would step down
-/// earlier.
+/// A leader counts as stable after leading for this many election timeouts. A leader without a
+/// quorum would have stepped down by then.
 const STABLE_TIMEOUTS: u64 = 2;
 /// A stable leader must then keep its leadership for this many election timeouts.
 const OBSERVED_TIMEOUTS: u64 = 6;
@@ -95,11 +96,13 @@ struct HealthyQuorum {
 
 /// Runs the phase. Afterwards all nodes are healthy.
 pub(crate) fn run(world: &Arc<World>, load: Workload) {
-    // Without clients nothing is committed. With two voters, the quorum is the whole group.
+    // Skip the phase without clients, because nothing would be committed, and with fewer than three
+    // voters, because the quorum would be the whole group.
     if load.clients == 0 || world.voters() < 3 {
         return;
     }
-    // Without a committed entry the group has not bootstrapped, and bootstrap needs all members.
+    // Skip it too if no entry is committed: the group still has to bootstrap, which needs the votes
+    // of all members, not only of a quorum.
     if world.observer.checker.lock().facts.committed_at(LogIndex(1)).is_none() {
         return;
     }
@@ -119,8 +122,8 @@ pub(crate) fn run(world: &Arc<World>, load: Workload) {
     }
 }
 
-/// Heals all nodes, pauses the clients, and returns whether the logs converge. If they do not, the
-/// last phase reports the violation.
+/// Heals all nodes, pauses the clients, and returns whether the logs converge. A failure to
+/// converge is not reported here, because the last phase of the run checks convergence again.
 fn await_convergence(world: &Arc<World>) -> bool {
     world.history.set_paused(true);
     world.heal_network();
@@ -157,7 +160,7 @@ impl HealthyQuorum {
         } else {
             rng.within(quorum_size as u64, max_size as u64) as usize
         };
-        // Often exclude the leader, since those runs find the most bugs.
+        // Often make the leader an outsider, since those runs find the most bugs.
         let leader = Self::leader(world).map(|(leader, _)| leader);
         let excluded_leader = leader.filter(|_| members.len() > size && rng.chance(400));
         members.retain(|&node| Some(node) != excluded_leader);
@@ -168,12 +171,12 @@ impl HealthyQuorum {
         let bridges: Vec<usize> =
             members.iter().copied().filter(|&node| Some(node) != leader).collect();
         let bridge = rng.choose(&bridges);
-        let is_bridge = rng.chance(400);
+        let has_common_bridge = rng.chance(400);
         let may_send = world.options().raft.step_down_when_vote_timedout;
         let others = (0..world.nodes.len()).filter(|node| !members.contains(node));
         let outages = others.map(|node| {
             let outage = Outage::generate(&mut rng, &members);
-            let outage = if is_bridge { Outage::Bridged(bridge) } else { outage };
+            let outage = if has_common_bridge { Outage::Bridged(bridge) } else { outage };
             (node, if may_send { outage } else { outage.without_sending() })
         });
         let mut outages: Vec<(usize, Outage)> = outages.collect();
@@ -181,7 +184,7 @@ impl HealthyQuorum {
         if !is_idle && stall_rng.chance(100) {
             outages.iter_mut().for_each(|(_, outage)| *outage = Outage::DiskStalled);
         }
-        let are_outsiders_connected = is_bridge || rng.chance(500);
+        let are_outsiders_connected = has_common_bridge || rng.chance(500);
         Some(Self { members, outages, are_outsiders_connected, is_idle, rng })
     }
 
@@ -216,7 +219,8 @@ impl HealthyQuorum {
         });
         world.heal_network();
         if self.is_idle {
-            // The bandwidth limit can stay, since no node must catch up before an entry can commit.
+            // Keep the plan's bandwidth limit. The logs have converged, so entries can commit
+            // without waiting for a node to catch up over a slow link.
             world.keep_bandwidth_limits();
         }
         self.cut_links(world);
@@ -224,7 +228,8 @@ impl HealthyQuorum {
             world.faults.lock().count(outage.kind());
             match outage {
                 Outage::Down => world.crash(node, crate::sim::plan::CrashMode::Kill),
-                // This node's only fault is the partition, so it may become leader.
+                // A bridged node may become leader, so remove all of its faults except the
+                // partition.
                 Outage::Bridged(_) => world.heal_node(node),
                 Outage::DiskStalled => {
                     world.heal_node(node);
@@ -309,8 +314,8 @@ impl HealthyQuorum {
         })
     }
 
-    /// Runs while the progress check (I-28) verifies that the leader does not change, and then
-    /// checks that it serves clients.
+    /// Lets the group run for `OBSERVED_TIMEOUTS`, during which the progress check (I-28) verifies
+    /// that the leader does not change. Then checks that the leader serves clients.
     fn check_leader_serves(&self, world: &Arc<World>, load: Workload) -> bool {
         let may_transfer =
             Self::leader(world).is_none_or(|(leader, _)| world.might_transfer_for_priority(leader));
@@ -319,15 +324,17 @@ impl HealthyQuorum {
         }
         let timeout = world.election_timeout().as_nanos() as u64;
         let observation_time = OBSERVED_TIMEOUTS * timeout;
-        // Allow time for one request to the wrong node, and for the next operation. A partitioned
-        // follower rejects tasks immediately, but forwards reads to its leader, so they time out.
+        // Allow time for two operations if clients use ReadIndex, because the first may go to a
+        // partitioned follower. That follower rejects writes immediately, but forwards reads to its
+        // unreachable leader, so they time out.
         let attempts = if load.read_index { 2 } else { 1 };
-        // A member that forwards proposals never rejects them immediately, and clients try each
-        // member in turn.
+        // If members forward proposals, writes time out on a partitioned member too. Clients try
+        // each member in turn, so allow a further attempt for each outsider.
         let attempts =
             if world.plan().forwarding { 3 + self.outages.len() as u64 } else { attempts };
         let client_time = attempts * (load.timeout_ms * 1_000_000 + load.think_time.1 * 1000);
-        // The target of a leadership transfer may be unable to lead.
+        // Allow extra time for a failed leadership transfer, since the target may be an outsider
+        // that is unable to lead.
         let client_time =
             if may_transfer { client_time + OBSERVED_TIMEOUTS * timeout } else { client_time };
         world.run_until(world.executor.now() + observation_time, |_| false);
@@ -433,7 +440,7 @@ mod tests {
 
     #[test]
     #[ignore = "takes several seconds"]
-    fn runs_if_enabled_and_excludes_minority() {
+    fn phase_runs_only_if_applicable_and_outsiders_are_minority() {
         let option = |name: &str, value: u64| (name.to_owned(), value.to_string());
         let options = vec![
             option("election_timeout_ms", 200),

@@ -17,14 +17,15 @@ use crate::sim::observer::Observer;
 use crate::sim::plan::Workload;
 use crate::sim::rng::SimRng;
 
-/// Lower bounds for the think time range after the fault phase, in microseconds. Most of the
-/// simulated time comes after that phase, where more operations would only slow down the run.
+/// The smallest allowed values of the minimum and the maximum think time (a client's pause between
+/// operations) after the fault phase, in microseconds. Most of the simulated time comes after that
+/// phase, and frequent operations would then only slow down the run.
 const THROTTLED_THINK_MICROS: (u64, u64) = (10_000, 40_000);
 
 /// Starts the clients of a run.
 pub fn start(observer: &Arc<Observer>, history: &Arc<History>, load: Workload) {
-    // If the application has its own clients (`app/sessions.rs`), a single read-only client runs in
-    // addition.
+    // If the application under test has its own clients (`app/sessions.rs`), start only one client
+    // here. That client only reads.
     let clients = if has_sessions(observer) { 1 } else { load.clients };
     history.set_client_count(clients);
     for number in 0..clients {
@@ -52,7 +53,8 @@ fn has_sessions(observer: &Observer) -> bool {
     observer.app_checker.get().is_some_and(|app_checker| app_checker.spec().command.is_none())
 }
 
-/// Proposes an operation to a node without waiting, and returns its number in the history.
+/// Proposes an operation to node `to` without waiting for the outcome, and returns the operation's
+/// number in the history.
 pub fn submit(
     observer: &Arc<Observer>,
     history: &Arc<History>,
@@ -60,12 +62,13 @@ pub fn submit(
     call: Call,
     padding: u64,
 ) -> u64 {
+    // Each operation gets a client number of its own, above those of the regular clients.
     let client = 1000 + history.counts().started as u32;
     let number = history.begin(client, 0, call, observer.executor.now());
     let command = Command { number, key: 0, call }.encode(padding);
     let (shared_history, shared_observer) = (Arc::clone(history), Arc::clone(observer));
     let on_outcome = move |outcome| {
-        shared_history.end(number, outcome_to_end(&shared_observer, number, outcome))
+        shared_history.end(number, outcome_to_completion(&shared_observer, number, outcome))
     };
     let Some(node) = observer.node(to) else {
         history.end(number, Completion::Failed);
@@ -79,8 +82,11 @@ pub fn submit(
     number
 }
 
-/// Builds a task for process `pid`. Its closure is ignored once the process is dead, because only a
-/// destructor can run it after that.
+/// Builds a task to propose to process `pid`. The task's callback checks the outcome and passes it
+/// to `on_outcome`.
+///
+/// A simulated crash drops the task, which can still run the callback. That call is ignored,
+/// because a real crashed process would report nothing.
 fn build_task(
     observer: &Arc<Observer>,
     history: &Arc<History>,
@@ -114,7 +120,9 @@ fn build_task(
     })
 }
 
-fn outcome_to_end(observer: &Observer, number: u64, outcome: Outcome) -> Completion<Output> {
+/// Converts a task's outcome for the history, and checks that a reply belongs to operation
+/// `number`.
+fn outcome_to_completion(observer: &Observer, number: u64, outcome: Outcome) -> Completion<Output> {
     match outcome {
         Outcome::Committed(mut committed) => match committed.reply.take::<(u64, Output)>() {
             Some((reply_number, response)) if reply_number == number => {
@@ -143,8 +151,8 @@ pub(crate) struct Client {
     pub(crate) command_rng: SimRng,
     /// The presumed leader.
     pub(crate) target: usize,
-    /// The last value read. A compare-and-set expects this value, since a random one would rarely
-    /// match.
+    /// The last value read. The client uses it as the expected value of its next compare-and-set,
+    /// since a random value would rarely match.
     pub(crate) last_read: Option<u64>,
     /// Whether the last read or forwarded request failed.
     pub(crate) last_call_failed: bool,
@@ -215,8 +223,9 @@ impl Client {
         self.observer.executor.fail(format!("I-27: client {} received no reply", self.number));
     }
 
-    /// Reads with ReadIndex, and returns whether the read succeeded. Uses any node, except after a
-    /// failure, when it uses the presumed leader, since other nodes may be partitioned.
+    /// Reads with ReadIndex, and returns whether the read succeeded. Half of the reads go to a
+    /// random node, and the others to the presumed leader. A read after a failed call always goes
+    /// to the presumed leader, since other nodes may be partitioned.
     async fn read(&mut self, key: u64, call: Call) -> bool {
         let nodes = self.observer.checker.lock().facts.peers.len();
         let uses_any_node = !self.last_call_failed && self.rng.chance(500);
@@ -230,9 +239,9 @@ impl Client {
         }
         let now = self.observer.executor.now();
         // A failed read has no effect, so its outcome is never unknown.
-        let end = response
+        let completion = response
             .map_or(Completion::Failed, |response| Completion::Returned { at: now, response });
-        self.history.end(number, end);
+        self.history.end(number, completion);
         if self.last_call_failed && node == self.target {
             self.switch_target();
         }
@@ -241,13 +250,15 @@ impl Client {
 
     /// Performs one operation, and returns whether it succeeded.
     async fn perform(&mut self, key: u64, call: Call) -> bool {
+        // Adding 0 reads a counter.
         let is_read = matches!(call, Call::Read | Call::Add(0));
         if call == Call::AppRead || self.load.read_index && is_read {
             return self.read(key, call).await;
         }
         let observer = Arc::clone(&self.observer);
+        // The observer has a request tracker only if the group forwards proposals.
         if let Some(requests) = &observer.requests {
-            return self.request(requests, key, call).await;
+            return self.perform_forwarded(requests, key, call).await;
         }
         let executor = &observer.executor;
         let number = self.history.begin(self.number, key, call, executor.now());
@@ -258,7 +269,7 @@ impl Client {
         };
         let (sender, receiver) = oneshot::channel();
         let command = Command { number, key, call }.encode(self.load.payload);
-        // The client may have timed out.
+        // Sending fails if the client has timed out and dropped the receiver.
         let on_outcome = |outcome| drop(sender.send(outcome));
         let pid = self.observer.executor.pid(self.target);
         if node
@@ -276,22 +287,25 @@ impl Client {
             outcome = receiver => outcome.ok(),
             () = deadline => None,
         };
-        let end = outcome
-            .map_or(Completion::Unknown, |outcome| outcome_to_end(&self.observer, number, outcome));
-        if let Completion::Returned { response: Output::Value(value), .. } = end {
+        let completion = outcome.map_or(Completion::Unknown, |outcome| {
+            outcome_to_completion(&self.observer, number, outcome)
+        });
+        if let Completion::Returned { response: Output::Value(value), .. } = completion {
             self.last_read = value;
         }
-        let has_succeeded = matches!(end, Completion::Returned { .. });
-        self.history.end(number, end);
+        let has_succeeded = matches!(completion, Completion::Returned { .. });
+        self.history.end(number, completion);
         if !has_succeeded {
             self.switch_target();
         }
         has_succeeded
     }
 
-    /// Switches to the leader known to the current target, or to a random node.
+    /// Switches to the leader known to the current target, or to a random node. In a group that
+    /// forwards proposals, switches to the next member instead.
     fn switch_target(&mut self) {
-        if self.observer.requests.is_some() {
+        let forwards_proposals = self.observer.requests.is_some();
+        if forwards_proposals {
             return self.next_member();
         }
         let nodes = self.observer.checker.lock().facts.peers.len();

@@ -42,7 +42,7 @@ pub(crate) enum AttemptOutcome {
 impl Client {
     /// Performs one operation through a member that forwards it to the leader. Returns whether the
     /// operation succeeded.
-    pub(crate) async fn request(
+    pub(crate) async fn perform_forwarded(
         &mut self,
         requests: &RequestTracker,
         key: u64,

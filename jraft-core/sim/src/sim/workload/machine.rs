@@ -38,8 +38,8 @@ pub struct MachineState {
     pub app_state: AppState,
 }
 
-/// A timer on the group time (the replicated clock), set by additions to a counter. It exercises
-/// `wake_at`.
+/// A timer that runs on group time (the replicated clock). Adding to a counter sets it. Its purpose
+/// is to exercise `ForwardingStateMachine::wake_at`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Alarm {
     /// The deadline in milliseconds; 0 if the alarm is not set.
@@ -109,12 +109,13 @@ impl MachineState {
 const REGISTERS: &str = "registers";
 const COUNTERS: &str = "more/counters";
 const HISTORY: &str = "more/history";
-/// Filler derived from the state, so that snapshots vary in size.
+/// The name of the file with filler bytes, which are derived from the state so that snapshots vary
+/// in size.
 const PADDING: &str = "ballast";
 
 impl MachineState {
-    /// Hashes the part of the state that only commands change. The application's state also changes
-    /// with time, and is compared in `app/checker.rs`.
+    /// Hashes the part of the state that only commands change. The application's state is excluded
+    /// because it also changes with time; `app/checker.rs` compares it separately.
     pub fn hash(&self) -> u64 {
         let mut digest = Digest(self.history);
         for map in [&self.registers, &self.counters] {
@@ -192,7 +193,7 @@ pub struct SimStateMachine {
     loaded_index: Option<LogIndex>,
     /// A copy of the state for readers and checks, updated after every batch.
     published: Arc<parking_lot::Mutex<MachineState>>,
-    /// The source of injected failures.
+    /// The faults scheduled for this node, which include failures of `on_apply`.
     armed: Arc<parking_lot::Mutex<ArmedFaults>>,
 }
 
@@ -246,14 +247,15 @@ impl SimStateMachine {
         self.app.as_ref().and_then(|app| app.session())
     }
 
-    /// Executes a step on the application under test and returns its reply, or `None` if there is
-    /// no application.
+    /// Passes `step`, a command or a time update, to the application under test. Returns its reply,
+    /// or `None` if there is no application.
     fn step_app(&mut self, step: &Step) -> Result<Option<Bytes>, ApplyError> {
         let (Some(app), Some(app_checker)) = (&mut self.app, self.observer.app_checker.get())
         else {
             return Ok(None);
         };
-        // A dead process must not affect the reference instance.
+        // A crashed process runs until its current poll returns. It must not advance the reference
+        // instance, with which the checker compares all instances of the application.
         if !self.observer.executor.is_alive(self.pid) {
             return Err(ApplyError::new("the process is dead"));
         }
@@ -290,7 +292,7 @@ impl SimStateMachine {
         }
     }
 
-    /// Records that a request was applied.
+    /// Records that a forwarded client request was applied.
     fn record_applied(&self, request: u64, id: LogId, output: Output) {
         if let Some(requests) = &self.observer.requests
             && self.observer.executor.is_alive(self.pid)
@@ -314,6 +316,7 @@ impl SimStateMachine {
 
 impl StateMachine for SimStateMachine {
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
+        // `Some(true)` injects a panic, and `Some(false)` an error.
         let injected_fault = self.armed.lock().on_apply();
         match injected_fault {
             Some(true) => panic!("{INJECTED_PANIC}"),
@@ -341,7 +344,8 @@ impl StateMachine for SimStateMachine {
                 let (node, state) = (self.pid.node, self.machine_state.hash());
                 self.observer.observe(&Observation::Applies { node, fingerprint, state });
             }
-            if self.observer.requests.is_none() {
+            let forwards_proposals = self.observer.requests.is_some();
+            if !forwards_proposals {
                 entry.reply((command.number, output));
                 continue;
             }
@@ -400,7 +404,7 @@ impl StateMachine for SimStateMachine {
 impl ForwardingStateMachine for SimStateMachine {
     fn on_time(&mut self, context: &ApplyContext) {
         self.advance_time(context.id, context.time);
-        // A violation has already been reported to the executor.
+        // Ignore the error: `step_app` has already reported any violation to the executor.
         let _ = self.step_app(&Step::Time(*context));
         self.published.lock().clone_from(&self.machine_state);
     }

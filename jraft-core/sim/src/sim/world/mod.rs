@@ -1,5 +1,5 @@
 //! The simulated world: nodes with disks and clocks on a network. `lifecycle.rs` starts, stops and
-//! crashes them.
+//! crashes the nodes.
 
 mod lifecycle;
 mod service;
@@ -51,9 +51,9 @@ pub struct SimNode {
     pub record: Arc<Mutex<Record>>,
     /// The disk latency.
     pub latency: Arc<Mutex<DiskLatency>>,
-    /// The armed faults.
+    /// The faults that are scheduled to occur at a later disk operation, crash point or `on_apply`.
     pub armed: Arc<Mutex<ArmedFaults>>,
-    /// The published state of the state machine.
+    /// A copy of the state machine's state, for clients and checks to read.
     pub machine_state: Arc<Mutex<MachineState>>,
     service: Mutex<Option<Service>>,
     /// The error with which the node failed to start on a corrupt disk.
@@ -71,9 +71,9 @@ pub struct World {
     pub executor: Arc<Executor>,
     /// Passes events to the checks.
     pub observer: Arc<Observer>,
-    /// The message-level network and the links.
+    /// The network that delivers whole messages. It also holds the state of the links.
     pub net: Arc<MessageNet>,
-    /// The byte-level network, over the same links.
+    /// The network that delivers byte streams. It uses the same links as `net`.
     bytes: Arc<ByteNet>,
     /// The nodes.
     pub nodes: Vec<SimNode>,
@@ -88,8 +88,9 @@ pub struct World {
     plan: Plan,
     options: NodeOptions,
     peers: Vec<PeerId>,
-    /// Services of dead processes. They are dropped after the step, since a process can crash in
-    /// the middle of its own code.
+    /// Services of crashed processes. They are dropped only after the current executor step,
+    /// because a crash can be triggered from within the process's own code, which is then still
+    /// running.
     dead_services: Mutex<Vec<Service>>,
     has_dead_process: Mutex<bool>,
     /// The last member that lost its disk, and its old incarnation.
@@ -119,7 +120,7 @@ fn initial_conf(plan: &Plan, peers: &[PeerId]) -> Configuration {
     Configuration::new(members(voters), members(learners))
 }
 
-/// Applies the faults injected by a disk hook to its node.
+/// Crashes a node when its disk hook injects a crash, and counts the hook's other faults.
 struct DiskListener {
     world: Weak<World>,
     node: usize,
@@ -207,7 +208,8 @@ impl World {
         Ok(world)
     }
 
-    /// Installs the fault hooks of the disks, and subscribes the trace to them.
+    /// Installs the fault injection hooks on each disk, and subscribes the trace to each disk's
+    /// durable changes.
     fn install_disk_hooks(self: &Arc<Self>) {
         for (node, sim_node) in self.nodes.iter().enumerate() {
             let listener = DiskListener { world: Arc::downgrade(self), node };
@@ -229,9 +231,11 @@ impl World {
         self.net.bandwidth.iter().for_each(|bandwidth| bandwidth.uplink.set_rate(profile.uplink));
     }
 
-    /// Counts that a process reached a crash point, and crashes the node if that point is armed.
+    /// Records that a process reached a crash point, and crashes the node if a crash is scheduled
+    /// for that point.
     pub fn reach_point(&self, pid: ProcessId, name: &'static str) {
-        // A dead process runs until its poll returns. The points that it reaches are ignored.
+        // A crashed process runs until its current poll returns. Ignore the crash points that it
+        // reaches meanwhile.
         if !self.executor.is_alive(pid) {
             return;
         }
@@ -260,7 +264,8 @@ impl World {
         &self.peers
     }
 
-    /// Returns the number of voters when all nodes are members. The voters are the first nodes.
+    /// Returns the number of voters, including those that are not in the initial configuration. The
+    /// voters have the lowest node numbers.
     pub const fn voters(&self) -> usize {
         self.plan.nodes - self.plan.learners
     }
@@ -277,8 +282,8 @@ impl World {
 
     // Execution.
 
-    /// Runs one step and checks the node involved. Returns `false` after a violation, or if the
-    /// world is idle.
+    /// Runs one executor step, without advancing the time past `limit`, and checks the node that
+    /// ran. Returns `false` after a violation, or if nothing is left to run.
     pub fn step(&self, limit: u64) -> bool {
         let step = self.executor.step(limit);
         if let StepOutcome::Polled(Some(pid)) = step
@@ -286,7 +291,8 @@ impl World {
         {
             self.observer.check_node(pid.node);
             let sim_node = &self.nodes[pid.node];
-            // What a node recovers from a corrupt disk matters only if it then starts.
+            // Recovery from a corrupt disk may yield wrong data. That is a violation only if the
+            // node then starts, so it is not reported here.
             let is_corrupt = *sim_node.is_corrupt.lock();
             let violation = if is_corrupt { None } else { sim_node.record.lock().take_violation() };
             if let Some(violation) = violation {
@@ -306,8 +312,8 @@ impl World {
             return;
         }
         let sim_node = &self.nodes[node];
-        // Consult the injected faults rather than the storage, since a storage error without an
-        // injected fault is a bug.
+        // Check whether a fault was injected, not whether the storage reported an error: a storage
+        // error without an injected fault is a bug.
         let has_fault = sim_node.armed.lock().has_disk_fault() || *sim_node.is_corrupt.lock();
         if !has_fault && let Some(handle) = self.observer.node(node) {
             let reason = handle.status().error.map(|error| error.to_string()).unwrap_or_default();
@@ -326,8 +332,8 @@ impl World {
         }
     }
 
-    /// Runs until the time `until`, or until `is_done` returns `true`, and returns whether it did.
-    /// `is_done` is called every 5 ms.
+    /// Runs until the time `until`, or until `is_done` returns `true`. Returns `true` only in the
+    /// second case. `is_done` is called every 5 ms of simulated time.
     pub fn run_until(
         self: &Arc<Self>,
         until: u64,

@@ -1,7 +1,9 @@
 //! The log hash check: verifies that every member applied the same entries as the leader.
 //!
 //! Raft guarantees this, but stale copies of data directories, corruption on disk or in memory, and
-//! bugs in this library can violate it. `raft::handler::health` describes the method.
+//! bugs in this library can violate the guarantee. Each node's hash is the wrapping sum of the
+//! checksums of the entries that it has applied since it started or loaded a snapshot.
+//! `raft::handler::health` describes how the sums are compared.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +20,8 @@ pub(crate) struct LogHashCheck(BTreeMap<PeerId, Comparison>);
 struct Comparison {
     /// The indexes after which the leader's and the member's sums start.
     start_indexes: (LogIndex, LogIndex),
-    /// The member's sum minus the leader's. It is constant while both apply the same entries.
+    /// The member's sum minus the leader's. The sums differ if they start at different indexes, but
+    /// the difference stays constant while both nodes apply the same entries.
     offset: u64,
     /// The highest index up to which the entries are known to match.
     equal_upto: LogIndex,
@@ -41,7 +44,9 @@ impl LogHashCheck {
         peer_hash: AppliedHash,
         leader_hashes: &AppliedHashes,
     ) -> Option<HashMismatch> {
-        // Either side may lag too far to compare. The next hash covers these entries too.
+        // The leader has no hash for this index if it has not applied that far yet, or has already
+        // evicted the hash. Skipping is safe: sums are cumulative, so the member's next hash covers
+        // these entries too.
         let leader_hash = leader_hashes.hash_at(peer_hash.last)?;
         let start_indexes = (leader_hash.after, peer_hash.after);
         let offset = peer_hash.hash.wrapping_sub(leader_hash.hash);
@@ -54,6 +59,7 @@ impl LogHashCheck {
             // The member restarted, and applied these entries again.
             Some(previous) => (previous.offset, peer_hash.after),
             None if leader_hash.after == peer_hash.after => (0, peer_hash.after),
+            // The sums start at different indexes, so this hash only establishes the offset.
             None => (offset, peer_hash.last),
         };
         let old_mismatch = previous.and_then(|previous| previous.mismatch);
@@ -91,8 +97,8 @@ mod tests {
     use super::*;
     use crate::raft::state::health::applied_hashes::AppliedHasher;
 
-    /// Returns the hashes that a member reports at 4096, 8192 and so on if it starts after `after`.
-    /// The entry at index `corrupt_index` has a different payload.
+    /// Returns the hashes that a member reports, at every multiple of 4096, while it applies the
+    /// entries in `(after, last]`. The entry at index `corrupt_index` has a different payload.
     fn reported_hashes(after: u64, last: u64, corrupt_index: Option<u64>) -> Vec<AppliedHash> {
         let entry = |index: u64| {
             let data = if corrupt_index == Some(index) { "corrupt" } else { "valid" };
@@ -132,7 +138,8 @@ mod tests {
             record_all(&corrupt_hashes, &leader_hashes),
             [None, None, mismatch(8192, 12288), None, None]
         );
-        // A heartbeat response carries only the latest hash.
+        // A heartbeat response carries only the latest hash, so the leader may miss some. It then
+        // reports a wider range.
         assert_eq!(record_all(&corrupt_hashes[3..], &leader_hashes), [mismatch(0, 16384), None]);
     }
 
@@ -185,6 +192,7 @@ mod tests {
             last: LogIndex(interval * 4096),
             hash,
         };
+        // Every hash of the peer differs from the leader's. The leader retains only 64 hashes.
         let peer_hashes: Vec<_> = (1..=70).map(|i| hash_at(i, i + 1)).collect();
         let leader_hashes: Vec<_> = (1..=70).map(|i| hash_at(i, i)).collect();
         assert_eq!(

@@ -26,10 +26,11 @@ pub(in crate::raft) struct MembershipState {
     pub(in crate::raft) forced_conf: Option<ForcedConfiguration>,
     /// The random ID of the data directory, or 0 if the node has none.
     pub(in crate::raft) directory_id: u64,
-    /// The node's incarnation. Equals `directory_id`, unless the directory was detected as a stale
-    /// copy.
+    /// The ID by which other members detect that this node has lost data. Equals `directory_id`,
+    /// unless it was renewed because the directory was found to be a stale copy.
     pub(in crate::raft) incarnation: u64,
-    /// The write that persists a renewed incarnation. Requests are rejected until it is durable.
+    /// The write that persists a renewed incarnation. The node rejects requests until that write is
+    /// durable.
     pub(in crate::raft) incarnation_write: WriteId,
     /// The committed cluster ID.
     pub(in crate::raft) cluster_id: ClusterId,
@@ -37,7 +38,8 @@ pub(in crate::raft) struct MembershipState {
     pub(in crate::raft) leader_cluster_id: ClusterId,
     /// The number of requests rejected because of their cluster ID.
     pub(in crate::raft) cluster_id_mismatches: u64,
-    /// A conflict with a committed entry, which the operator must resolve.
+    /// Set if a leader sent an entry that conflicts with one that this node has committed. The node
+    /// stays inactive until an operator resolves the conflict.
     pub(in crate::raft) divergence: Option<LogDivergence>,
     pub(in crate::raft) data_losses: DataLossHistory,
     pub(in crate::raft) announced_version: AnnouncedVersion,
