@@ -17,8 +17,8 @@ const HEADERS: [&str; 7] =
     ["MEMBER", "ROLE", "LAG", "LAST CONTACT", "ROUND TRIP", "FSYNC p99", "APPLY p99"];
 
 impl Admin {
-    /// Redraws the table until interrupted. Returns one table if `once` is set or stdout is not
-    /// a terminal.
+    /// Redraws the table until interrupted. If `once` is set or stdout is not a terminal, returns a
+    /// single table instead. Rates are computed from two overviews taken one interval apart.
     pub(crate) async fn top(&self, once: bool) -> Result<Output, Failure> {
         let mut overview = self.overview(None).await;
         if once || !io::stdout().is_terminal() {
@@ -44,12 +44,13 @@ impl Admin {
 
     /// Serves the status page until interrupted.
     pub(crate) async fn dashboard(&self, address: &str) -> Result<Output, Failure> {
-        let port = self.runtime.serve_status(address).await;
-        let port = port.map_err(|error| Failure::invalid(error.to_string()))?;
-        let port = port.watch(self.group.clone(), self.peers.clone());
-        // Flush, so that a script reading from a pipe gets the URL now. A closed pipe is harmless.
+        let server = self.runtime.serve_status(address).await;
+        let server = server.map_err(|error| Failure::invalid(error.to_string()))?;
+        let server = server.watch(self.group.clone(), self.peers.clone());
+        // Flush, so that a script reading from a pipe gets the URL now. Ignore write errors,
+        // because the page can be served even if that pipe is closed.
         let mut out = io::stdout();
-        let _ = writeln!(out, "{}\nPress Ctrl-C to exit.", port.url()).and_then(|()| out.flush());
+        let _ = writeln!(out, "{}\nPress Ctrl-C to exit.", server.url()).and_then(|()| out.flush());
         std::future::pending().await
     }
 }

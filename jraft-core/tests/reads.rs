@@ -24,7 +24,9 @@ impl StateMachine for SignalledMachine {
     }
 }
 
-/// Starts a single-voter group with an entry that is committed but not applied.
+/// Starts a single-voter group with an entry that is committed but not applied. `max_lag` sets
+/// `max_read_index_lag`, where -1 means unlimited. Sending `true` on the returned channel applies
+/// the entry.
 async fn start_with_unapplied_entry(
     max_lag: i64,
 ) -> (Runtime, RaftGroupService, UnboundedSender<bool>) {
@@ -98,7 +100,7 @@ fn lagging_node_rejects_reads() {
     });
 }
 
-/// Repeats ten additions followed by a read on one of the nodes.
+/// Runs 20 rounds, each of which proposes ten additions and then reads on one of the nodes.
 async fn add_and_read(nodes: &[Node], leader: &Node, worker: usize) {
     for round in 0..20 {
         let proposals: Vec<_> = (0..10).map(|_| leader.propose::<i64>(encode_number(1))).collect();
@@ -151,6 +153,7 @@ fn read_on_every_node(option: ReadOnlyOption) {
         let leader = nodes.iter().find(|node| node.is_leader()).unwrap().clone();
         let work = |worker| add_and_read(&nodes, &leader, worker);
         tokio::join!(work(0), work(1), work(2), work(3), work(4));
+        // 5 workers have each added 1 ten times in each of 20 rounds.
         assert_eq!(leader.propose::<i64>(encode_number(0)).await.unwrap(), 1000);
         if option == ReadOnlyOption::LeaseBased {
             while !completes_immediately(&leader).await {

@@ -122,7 +122,7 @@ impl Kv {
     }
 }
 
-/// A state machine that counts entries.
+/// A state machine that treats each entry as a line of text, and counts the lines.
 #[derive(Default)]
 struct LineCounter(usize);
 

@@ -1,7 +1,7 @@
-//! Sends malformed input to a running group. Only the offending connection may be affected.
+//! Sends malformed input to a running group, and checks that only the connection that sent it is
+//! affected. These tests run on virtual time.
 //!
 //! `jraft-rpc/tests/malformed_input.rs` tests the transport without a node, and also covers TCP.
-//! These tests run on virtual time.
 #![cfg(target_os = "linux")]
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
@@ -105,6 +105,7 @@ fn check_reaction(label: &str, connection: &mut RawConnection, expect: &Expect) 
             assert!(connection.received.is_empty(), "{label}: {:?}", connection.received)
         }
         (Expect::Status(status), ReadOutcome::Frame(Frame::Response(response))) => {
+            // The tests use 7 as the ID of every invalid request.
             assert_eq!((response.id, response.status), (7, *status), "{label}");
             assert!(
                 response.class.is_empty() && response.content.is_empty(),
@@ -128,6 +129,7 @@ fn check_reaction(label: &str, connection: &mut RawConnection, expect: &Expect) 
 
 /// Decodes an `ErrorResponse`: the code (field 1, a varint) and the message (field 2).
 fn decode_error(content: &[u8]) -> (i32, String) {
+    // 8 is the protobuf key of field 1.
     assert_eq!(content[0], 8, "{content:?}");
     let (mut code, mut offset) = (0_i64, 1);
     loop {
@@ -184,6 +186,8 @@ fn vote(group: &str, from: &str, to: &str) -> RaftRequest {
 fn invalid_framing_closes_only_that_connection() {
     let mut fixture = Fixture::new("unit");
     let start = frame(b"x", b"", b"");
+    // In a request frame, bytes 14..16 are the length of the class name, 16..18 that of the header,
+    // and 18..22 that of the content.
     let with_length = |length: i32| [&start[..18], &length.to_be_bytes()].concat();
     let mut rng = SeededRng::new(7).stream("garbage");
     let mut garbage: Vec<u8> = (0..8192).flat_map(|_| rng().to_be_bytes()).collect();
@@ -242,6 +246,7 @@ fn invalid_requests_are_rejected_without_side_effects() {
     let with_data_len = |len: u8| {
         let mut bytes =
             request_frame(&append(group, &other, &me, &[b"0123456789", b"0123456789"]), 7);
+        // `0x20` is the protobuf key of an entry's data length, which is 10 here.
         let offset = bytes
             .windows(2)
             .position(|pair| pair == [0x20, 10])
@@ -261,7 +266,8 @@ fn invalid_requests_are_rejected_without_side_effects() {
     );
     let mut corrupt = request_frame(&append(group, &other, &me, &[b"0123456789"]), 7);
     *corrupt.last_mut().unwrap() ^= 1;
-    // Only the destination node verifies checksums. The other nodes reject the peer ID first.
+    // Only node 0, to which the request is addressed, verifies the checksum. The other nodes reject
+    // the request earlier, because its peer ID is not theirs.
     for index in 0..3 {
         let mut connection = fixture.connect(index);
         connection.send(&corrupt);
@@ -273,13 +279,13 @@ fn invalid_requests_are_rejected_without_side_effects() {
     }
     fixture.assert_healthy("a corrupt entry");
 
-    let headless = {
+    let without_header = {
         let complete = request_frame(&append(group, &other, &me, &[b"x"]), 7);
         let header = u16::from_be_bytes([complete[16], complete[17]]) as usize;
         let content = &complete[22 + class(Class::AppendEntriesRequest).len() + header..];
         frame(class(Class::AppendEntriesRequest), b"", content)
     };
-    fixture.send("entries without a header", &headless, &Expect::Ignored);
+    fixture.send("entries without a header", &without_header, &Expect::Ignored);
     let oversized = [b"\x3a\x04\x08\x01\x10\x02".repeat(200_000), b"\x4a\x00".to_vec()].concat();
     let oversized = frame(class(Class::AppendEntriesRequest), b"h", &oversized);
     fixture.send(
@@ -295,26 +301,26 @@ fn rejects_requests_for_other_group_or_peer() {
     let mut fixture = Fixture::new("unit");
     let (group, me) = (fixture.cluster.group(), fixture.cluster.address(0).to_owned());
     let outsider = "192.0.2.1:1";
-    let missing = || Expect::Error(RaftError::ENOENT, "Peer id not found");
+    let peer_not_found = || Expect::Error(RaftError::ENOENT, "Peer id not found");
     fixture.send(
         "a vote request for another group",
         &request_frame(&vote("other", outsider, &me), 7),
-        &missing(),
+        &peer_not_found(),
     );
     fixture.send(
         "a vote request for another node",
         &request_frame(&vote(group, &me, outsider), 7),
-        &missing(),
+        &peer_not_found(),
     );
     fixture.send(
         "entries for another group",
         &request_frame(&append("other", &me, &me, &[b"x"]), 7),
-        &missing(),
+        &peer_not_found(),
     );
     fixture.send(
         "entries for another node",
         &request_frame(&append(group, &me, outsider, &[b"x"]), 7),
-        &missing(),
+        &peer_not_found(),
     );
     let timeout_now = RaftRequest::TimeoutNow(TimeoutNowRequest {
         cluster_id: Default::default(),
@@ -324,7 +330,11 @@ fn rejects_requests_for_other_group_or_peer() {
         peer: me.parse().unwrap(),
         term: Term(1),
     });
-    fixture.send("TimeoutNow for another group", &request_frame(&timeout_now, 7), &missing());
+    fixture.send(
+        "TimeoutNow for another group",
+        &request_frame(&timeout_now, 7),
+        &peer_not_found(),
+    );
     let leader =
         RaftRequest::GetLeader(GetLeaderRequest { group: "other".parse().unwrap(), peer: None });
     let empty = Expect::Error(RaftError::ENOENT, "Empty nodes in group other");
@@ -363,7 +373,8 @@ fn tolerates_partial_frames_and_connection_floods() {
     fixture.finish();
 }
 
-/// Starts a node with the ID that the recorded frames address. It never campaigns.
+/// Starts a node with the peer ID to which the recorded SOFAJRaft requests are addressed. Its
+/// election timeout is an hour, so it never campaigns.
 fn start_recorded_peer(world: &World, dir: &std::path::Path) -> RaftGroupService {
     let (me, peers) = ("127.0.0.1:18182", "127.0.0.1:18181,127.0.0.1:18182,127.0.0.1:18183");
     cluster::start(world, "vec", me, peers, dir, &cluster::options(3_600_000)).unwrap().0
@@ -371,7 +382,8 @@ fn start_recorded_peer(world: &World, dir: &std::path::Path) -> RaftGroupService
 
 /// The position of the content length in a response frame.
 const CONTENT_LEN: std::ops::Range<usize> = 16..20;
-/// The key of field 100, the node's incarnation. SOFAJRaft ignores this extension.
+/// The protobuf key of field 100, the node's incarnation (the random ID of its data directory).
+/// SOFAJRaft ignores this extension.
 const INCARNATION_KEY: [u8; 2] = [0xa0, 0x06];
 
 /// Sends a recorded request and asserts that the response matches the recording byte for byte,
@@ -400,13 +412,14 @@ fn responses_match_sofajraft_recordings() {
         check_recorded(&mut connection, &format!("{version}/ping"));
         check_recorded(&mut connection, &format!("{version}/bolt.heartbeat"));
         check_recorded(&mut connection, &format!("{version}/error.unknown_group_vote"));
-        // SOFAJRaft would grant this pre-vote. This library rejects it, because it bootstraps a
-        // group only with the votes of all members.
+        // SOFAJRaft would grant this pre-vote. This library rejects it, because the first election
+        // of a group needs the votes of all members, and a SOFAJRaft candidate does not follow that
+        // rule. The expected bytes encode `term = 0, granted = false`.
         connection.send(&recorded(&format!("{version}/request_vote.prevote_granted.request")));
         assert!(connection.response().content.starts_with(b"\x08\x00\x10\x00"), "{version}");
         check_recorded(&mut connection, &format!("{version}/append_entries.probe"));
-        // Send the recorded leader's first entry. It is built here because it was captured only on
-        // the connection to another follower.
+        // Send the recorded leader's first entry. The request is built here, because the recording
+        // has it only for another follower. The expected bytes encode `term = 1, success = true`.
         connection.send(&request_frame(&first_entry(), 1));
         assert!(connection.response().content.starts_with(b"\x08\x01\x10\x01"), "{version}");
         check_recorded(&mut connection, &format!("{version}/append_entries.heartbeat"));

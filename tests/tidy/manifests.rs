@@ -43,7 +43,8 @@ fn workspace_overrides(files: &[Source]) -> Vec<String> {
         if file.path == "tests/fuzz/Cargo.toml" {
             continue;
         }
-        // Only the simulator's tripwire crate is exempt: it intercepts libc calls with `unsafe`.
+        // Only the simulator's `tripwire` crate is exempt: it needs `unsafe` to intercept libc
+        // calls, which the workspace lints do not allow.
         let is_exempt = file.path == "jraft-core/sim/tripwire/Cargo.toml";
         if !is_exempt && !file.text.contains("[lints]\nworkspace = true") {
             findings.push(format!("{}: does not inherit the workspace lints", file.path));
@@ -69,7 +70,8 @@ fn sim_feature_uses(files: &[Source]) -> Vec<String> {
     for file in files.iter().filter(|file| file.path.ends_with("Cargo.toml")) {
         let is_simulator =
             ["jraft-core/sim/Cargo.toml", "tests/fuzz/Cargo.toml"].contains(&file.path.as_str());
-        // Examples are built with the dev-dependencies.
+        // Examples are built with the dev-dependencies, so even a dev-dependency on `jraft-sim`
+        // would enable the hooks in them.
         let has_examples = file.path == "jraft-example/Cargo.toml";
         let enables_sim = |line: &&str| {
             let has_feature = line.contains("features") && line.contains("\"sim\"");
@@ -158,7 +160,7 @@ fn tls_needs_few_packages_and_no_c_compiler() {
     let (without_tls, with_tls) = (packages(""), packages("tls"));
     let added: Vec<&String> = with_tls.difference(&without_tls).collect();
     assert!((5..=11).contains(&added.len()), "{added:?}");
-    // Crates that compile C code depend on one of these.
+    // Crates that compile C code depend on `cc` or `cmake`.
     let needs_c = |names: &BTreeSet<String>| names.contains("cc") || names.contains("cmake");
     assert!(!needs_c(&with_tls) && needs_c(&packages("tls-ring")), "{added:?}");
 }

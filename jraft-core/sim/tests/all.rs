@@ -1,4 +1,4 @@
-//! Tests of the public API, in one binary to save link time and run them in parallel.
+//! Tests of the public API. They share one binary, so that they link once and run in parallel.
 
 mod bugs;
 mod clients;

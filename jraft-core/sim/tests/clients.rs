@@ -60,7 +60,7 @@ fn payment_sim<F: Future<Output = u64> + Send + 'static>(
     })
 }
 
-/// Returns the failure message for faulty clients.
+/// Runs a simulation that must fail, and returns its panic message.
 fn failure_message(sim: Sim<Bank>) -> String {
     let panic = catch_unwind(std::panic::AssertUnwindSafe(|| sim.run()));
     *panic.expect_err("the mistake must be detected").downcast::<String>().unwrap()
@@ -87,7 +87,8 @@ fn detects_retry_without_request_id() {
     assert!(message.contains("JRAFT_SIM_PLAN=") && message.contains("Plan for seed "), "{message}");
 }
 
-/// A rejected retry does not imply that the first attempt failed.
+/// The client wrongly switches to a new request ID when a retry is rejected. An earlier attempt
+/// with the old ID may have been applied, so the client can pay twice.
 #[test]
 #[ignore = "slow in a debug build"]
 fn detects_new_request_id_after_rejection() {
@@ -166,7 +167,8 @@ fn clients_can_use_tokio_time_and_tasks() {
     client.seeds(1..4).run();
 }
 
-/// Without this check, the run would never end: a busy task blocks its whole simulated process.
+/// A client that loops without yielding blocks the simulation's only thread. The simulator must
+/// report the loop, because the run would otherwise never end.
 #[test]
 #[ignore = "takes several seconds"]
 fn detects_client_that_never_yields() {

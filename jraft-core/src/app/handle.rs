@@ -49,8 +49,8 @@ impl<A: App> AppHandle<A> {
         Self { raw, state }
     }
 
-    /// Returns the underlying node. [`Node::apply`] and [`Node::propose`] reject all tasks in an
-    /// `App` group.
+    /// Returns the underlying node. Do not propose commands through it: in an `App` group,
+    /// [`Node::apply`] and [`Node::propose`] always fail. Use [`propose`](Self::propose) instead.
     pub const fn node(&self) -> &Node {
         self.raw.node()
     }
@@ -58,15 +58,15 @@ impl<A: App> AppHandle<A> {
     /// Proposes a command from any member. The returned future resolves to the result of
     /// [`App::apply`].
     ///
-    /// The command is queued before this method returns, with the exception described at
-    /// [`Node::propose`]. A follower forwards it to the leader. Rejected commands are retried for
-    /// up to `rpc_default_timeout`. If the leader fails, this member determines from the log
-    /// whether the command can still commit, and retries only if it cannot, so the command is
-    /// applied at most once.
+    /// The command is queued before this method returns, unless the queue is full and
+    /// `apply_task_mode` is `Blocking` (see [`Node::propose`]). A follower forwards the command to
+    /// the leader. Rejected commands are retried until `rpc_default_timeout` expires. If the leader
+    /// fails, this member determines from the log whether the command can still commit, and retries
+    /// only if it cannot, so the command is applied at most once.
     ///
-    /// The command is encoded and test-decoded on the calling thread, because a committed command
-    /// that cannot be decoded would halt every member. The check costs about as much as the
-    /// encoding.
+    /// The command is encoded on the calling thread, and then decoded again as a check, because a
+    /// committed command that cannot be decoded would halt every member. The check costs about as
+    /// much as the encoding.
     ///
     /// # Errors
     /// - [`ProposeError::Rejected`]: the command was not applied. Either the timeout expired, or a
@@ -101,8 +101,8 @@ impl<A: App> AppHandle<A> {
     /// Proposes a command with an idempotency key.
     ///
     /// The command is applied at most once. A retry with the same `id`, on any member and after any
-    /// restart, returns the original reply. The group keeps the last 262,144 IDs, and replies of up
-    /// to 64 KiB.
+    /// restart, returns the original reply. The group keeps the last 262,144 IDs. It keeps a reply
+    /// only if the reply is at most 64 KiB.
     ///
     /// # Errors
     /// In addition to the errors of [`propose`](Self::propose):
@@ -138,7 +138,8 @@ impl<A: App> AppHandle<A> {
         self.raw.new_request_id()
     }
 
-    /// Returns the [`App::VERSION`] that all members run, according to this member's applied log.
+    /// Returns the highest [`App::VERSION`] that all members support, as recorded in the entries
+    /// that this member has applied.
     ///
     /// Commands that require a higher version are rejected. The value never decreases.
     pub fn common_version(&self) -> u32 {

@@ -12,9 +12,9 @@ use super::{Diagnosis, order};
 
 /// Returns why the group currently has no leader.
 ///
-/// Returns `None` if the group has a leader, or if no member has been without one for three
-/// election timeouts. Records from more members give a more precise diagnosis; see
-/// [`explain`](super::explain).
+/// Returns `None` if the group has a leader, or if no member has recorded a cause yet. A member
+/// records one after three election timeouts without a leader. Records from more members give a
+/// more precise diagnosis; see [`explain`](super::explain).
 pub fn explain_no_leader(records: &[Record]) -> Option<Diagnosis> {
     let records = order::causal_order(records);
     let terms = known_terms(&records);
@@ -29,14 +29,15 @@ pub fn explain_no_leader(records: &[Record]) -> Option<Diagnosis> {
             RecordKind::NoLeader { code } => {
                 reports.insert(&record.by, (rank(code), code, record));
             }
-            // A restart may have fixed the problem.
+            // The member restarted, which may have fixed the problem that it reported.
             RecordKind::Started => {
                 reports.remove(&record.by);
             }
             _ => {}
         }
     }
-    // A member that starts can invalidate earlier reports, so prefer those after the last start.
+    // When a member starts, the reports of the other members may become outdated, for example
+    // because a quorum is now reachable. Prefer the reports made after the latest start.
     let starts = records.iter().filter(|record| record.kind == RecordKind::Started);
     let newest_start = starts.map(|record| record.at).max().unwrap_or_default();
     if reports.values().any(|(.., record)| record.at >= newest_start) {

@@ -24,9 +24,11 @@ pub struct MemorySnapshotStorage {
 #[derive(Debug, Default)]
 struct Published {
     newest: Option<Arc<Snapshot>>,
+    /// Whether `newest` came from the leader, and `finish_install` has not been called for it.
     installed: bool,
 }
 
+/// The files of a draft, and its table once the draft is sealed.
 #[derive(Debug, Default)]
 struct Content {
     files: BTreeMap<String, Vec<u8>>,
@@ -126,7 +128,7 @@ struct File {
 
 impl io::Write for File {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        // Writes after the draft was published do not affect the snapshot.
+        // `publish` moves the files out of `content`, so a later write cannot change the snapshot.
         let mut content = self.content.lock();
         content.files.entry(self.name.clone()).or_default().extend_from_slice(bytes);
         Ok(bytes.len())

@@ -1,4 +1,4 @@
-//! Displays a cluster: live on a terminal, as plain lines otherwise.
+//! Displays the state of a cluster: redrawn in place on a terminal, and as plain lines otherwise.
 
 use std::io::{self, IsTerminal, Write};
 use std::time::Duration;

@@ -40,7 +40,7 @@ fn deny(connection: &Arc<Connection>, request: &RequestFrame, reason: &str) {
 
 fn handle_raft_request(connection: &Arc<Connection>, class: Class, request: &RequestFrame) {
     if class == Class::AppendEntriesRequest && request.header.is_empty() {
-        // SOFAJRaft also drops a request without a header, so the sender expects no response.
+        // SOFAJRaft also drops such a request without a response.
         let reason = "AppendEntriesRequest without a bolt header";
         connection.report_bad_request(BadRequest::Malformed, "ignored a request", reason);
         return;
@@ -145,8 +145,9 @@ fn handle_user_request(
     processor.handle(UserRequest::new(request.content).with_identity(identity), reply);
 }
 
-/// Responds with an empty `SERVER_EXCEPTION`. That response must not be used for anything else,
-/// because clients treat it as proof that the request was not handled.
+/// Responds with an empty `SERVER_EXCEPTION` to a request whose class has no handler. That response
+/// must not be used for anything else, because clients treat it as proof that the request was not
+/// handled.
 fn respond_no_processor(connection: &Arc<Connection>, request: &RequestFrame) {
     connection.report_bad_request(
         BadRequest::NoProcessor,

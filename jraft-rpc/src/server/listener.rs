@@ -31,8 +31,8 @@ pub(crate) struct Listener {
 struct Shared {
     context: Arc<Context>,
     pending: PendingConnections,
-    /// The FIFO queue of clients that wait for a slot. Only its head searches for a connection to
-    /// evict.
+    /// Makes clients wait for a slot in FIFO order. Only the client that holds the single permit
+    /// searches for a connection to evict.
     client_queue: Semaphore,
     state: Mutex<State>,
     /// Stops the accept loop.
@@ -50,14 +50,14 @@ struct State {
 }
 
 impl State {
-    /// Returns the connections that are not being evicted.
+    /// Returns the connections that are not being evicted, each with its slot.
     fn slots(&self) -> impl Iterator<Item = (&Arc<Connection>, Slot)> {
         self.connections.values().filter_map(|connection| Some((connection, connection.slot()?)))
     }
 }
 
 impl Listener {
-    /// Starts the accept loop. `at` is the requested endpoint, whose port may be 0.
+    /// Starts the accept loop. `endpoint` is the requested endpoint, whose port may be 0.
     pub(crate) fn start(endpoint: &Endpoint, socket: Box<dyn Accept>, context: Context) -> Self {
         let endpoint = Endpoint::new(endpoint.host(), socket.port());
         let shared = Arc::new(Shared {
@@ -119,7 +119,7 @@ impl fmt::Debug for Listener {
 
 impl Shared {
     async fn accept_loop(self: Arc<Self>, mut socket: Box<dyn Accept>) {
-        // The guard also runs if the task is dropped.
+        // The guard reports the end of the loop even if the task is dropped before it finishes.
         let _guard = OnDrop(|| self.on_accept_ended());
         loop {
             let accepted = tokio::select! {
@@ -133,7 +133,8 @@ impl Shared {
                 Err(error) => {
                     self.warn("cannot accept a connection", &error.to_string());
                     // The process is most likely out of file descriptors, which the Raft log needs
-                    // too. Free one, and pause so that the retries do not spin.
+                    // too. Free one by evicting a connection, and pause so that the retries do not
+                    // spin.
                     let now = self.context.env.clock.now();
                     if !self.pending.evict()
                         && let Some(connection) =
@@ -199,8 +200,8 @@ impl Shared {
     /// Admits the connection if a slot is free or an idle client can be evicted. Returns whether it
     /// was admitted.
     ///
-    /// Only the file descriptor limit applies to members: a process with a thousand groups has
-    /// thousands of member connections.
+    /// Connections of group members are exempt from `max_connections`, and are bounded only by the
+    /// file descriptor limit, because a process with a thousand groups has thousands of them.
     fn try_admit(&self, connection: &Connection, kind: ConnectionKind) -> bool {
         let Context { env, limits, .. } = &*self.context;
         let state = self.state.lock();

@@ -1,4 +1,4 @@
-//! TLS tests. They run over pipes, and most use virtual time.
+//! TLS tests. They use in-memory pipes instead of sockets, and most use virtual time.
 
 mod access;
 mod certificates;
@@ -44,7 +44,7 @@ impl TlsFixture {
         path
     }
 
-    /// Issues a certificate for these names, and returns its configuration.
+    /// Issues a certificate for these names, and returns the TLS configuration that uses it.
     fn issue_files(&self, names: &[&str]) -> TlsFiles {
         self.authority.issue_files(&self.create_dir(&names.join("").replace('/', "_")), names)
     }
@@ -135,7 +135,7 @@ impl Clock for FakeWallClock {
         self.clock.now()
     }
 
-    /// Returns the middle of the year.
+    /// Returns the middle of the configured year. Half of an average year is 15,778,476 s.
     fn wall(&self) -> SystemTime {
         let half_years = (self.year.load(Ordering::Relaxed) - 1970) * 2 + 1;
         SystemTime::UNIX_EPOCH + Duration::from_secs(half_years * 15_778_476)

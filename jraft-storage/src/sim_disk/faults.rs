@@ -11,7 +11,7 @@ use super::op::Op;
 pub enum HookPhase {
     /// Before the operation has any effect.
     Before,
-    /// After the operation has completed or partially failed, before it returns.
+    /// After the operation has completed or partially failed, but before it returns to its caller.
     After,
 }
 
@@ -23,24 +23,24 @@ pub enum HookAction {
     /// Fails with this error, either before the operation has any effect or after it has completed.
     Fail(io::ErrorKind),
     /// Fails an [`Op::Sync`] and marks the dirty pages clean, as Linux does, so that a later sync
-    /// succeeds without writing them. For other operations, or at [`HookPhase::After`], equivalent
-    /// to [`HookAction::Fail`].
+    /// succeeds without writing them. For other operations, or at [`HookPhase::After`], this is
+    /// equivalent to [`HookAction::Fail`].
     FailAndDropPages(io::ErrorKind),
     /// Makes an [`Op::Write`] write at most this many bytes and fail with
-    /// [`io::ErrorKind::StorageFull`]. For other operations, or at [`HookPhase::After`], only
-    /// returns that error.
+    /// [`io::ErrorKind::StorageFull`]. For other operations, or at [`HookPhase::After`], this is
+    /// equivalent to [`HookAction::Fail`] with that error.
     ShortWrite(usize),
     /// Kills the process, like [`Crash::Kill`](super::Crash::Kill). This operation and all later
     /// ones fail.
     Kill,
 }
 
-/// A callback that runs before and after each mutating operation. No lock is held, so it may use or
-/// crash the disk.
+/// A callback that runs before and after each mutating operation. The disk is not locked during the
+/// call, so the callback may access the disk or simulate a crash.
 pub type Hook = Arc<dyn Fn(&Op, HookPhase) -> HookAction + Send + Sync>;
 
-/// A callback that runs before each read with its path, offset and length, and may inject an error.
-/// No lock is held.
+/// A callback that runs before each read, receives the read's path, offset and length, and may
+/// inject an error. The disk is not locked during the call.
 pub type ReadFault = Arc<dyn Fn(&Path, u64, usize) -> Option<io::ErrorKind> + Send + Sync>;
 
 /// The configured faults.
@@ -50,12 +50,15 @@ pub(super) struct Faults {
     pub(super) read: Option<ReadFault>,
     /// Set by `SimDisk::fail`.
     fail: Option<Failure>,
+    /// Whether the next file sync fails and drops its dirty pages. Set by
+    /// `SimDisk::lose_next_sync`.
     pub(super) lose_sync: bool,
 }
 
 struct Failure {
     filter: fn(&Op) -> bool,
-    /// Number of matching operations that still succeed. After that, all operations fail.
+    /// The number of operations that match `filter` and still succeed. The next matching operation
+    /// fails, and so does every operation after it, whether it matches or not.
     remaining_ops: usize,
     triggered: bool,
 }

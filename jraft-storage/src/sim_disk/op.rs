@@ -1,4 +1,4 @@
-//! The operations that can be recorded or failed.
+//! The disk operations that the simulated disk can record, or into which it can inject faults.
 
 use std::path::PathBuf;
 

@@ -1,5 +1,6 @@
-//! I-10: a leader commits only an entry of its own term that is durable on a quorum of the entry's
-//! configuration. Other nodes commit only what a leader has committed.
+//! I-10: a leader commits an entry only if it is from the leader's own term and is durable on a
+//! quorum of the configuration in effect at that entry. Other nodes commit only what a leader has
+//! committed.
 
 use jraft_core::PeerId;
 use jraft_core::storage::{LogId, Term};
@@ -40,8 +41,8 @@ impl Check for CommitRule {
     }
 }
 
-/// Checks the node's committed prefix against the entries known to be committed. By log matching
-/// (I-3), comparing the last entry suffices.
+/// Checks that the node's committed entries equal the entries known to be committed. By log
+/// matching (I-3), it suffices to compare the last index that both sequences contain.
 fn check_committed_prefix(node: usize, view: &dyn NodeView, facts: &Facts) -> Verdict {
     let prefix_len = (view.committed().0 as usize).min(facts.committed.len());
     let Some(entry) = prefix_len.checked_sub(1).map(|position| facts.committed[position].id) else {
@@ -112,6 +113,7 @@ mod tests {
         let mut world = world(&[1]);
         world.persist_entries(0, &[3]);
         assert_violates(&world.inspect(0, &leader(3, &[1, 3], 2)), "I-10");
+        // A node that lost its data may have stored the entry earlier, so the check counts it.
         world.facts.nodes[1].lost_data = true;
         world.inspect(0, &leader(3, &[1, 3], 2)).unwrap();
     }

@@ -32,9 +32,9 @@ pub struct NodeFacts {
     pub led_since: Option<u64>,
     /// The last entry of its log.
     pub last: LogId,
-    /// Its commit index; zero after a start.
+    /// Its commit index, which is reset to zero when the node starts.
     pub committed: LogIndex,
-    /// Its applied index; zero after a start.
+    /// Its applied index, which is reset to zero when the node starts.
     pub applied: LogIndex,
     /// The record of its disk writes.
     pub record: Arc<Mutex<Record>>,
@@ -47,7 +47,7 @@ pub struct NodeFacts {
 /// A committed entry.
 #[derive(Clone, Copy, Debug)]
 pub struct CommittedEntry {
-    /// The entry.
+    /// The entry's index and term.
     pub id: LogId,
     /// The lowest term in which it was observed to be committed.
     pub commit_term: Term,
@@ -73,8 +73,8 @@ pub struct Facts {
     pub nodes: Vec<NodeFacts>,
     /// The committed entries, starting at index 1.
     pub committed: Vec<CommittedEntry>,
-    /// The time at which the last message sent during the fault phase arrives. Until then, that
-    /// message delays later ones on its connection.
+    /// The time at which the last message sent during the fault phase arrives. Until then, the
+    /// network is not fully healthy: a delayed message also delays later ones on its connection.
     pub quiet_at: u64,
     /// Whether a configuration was forced, bypassing the log.
     pub conf_forced: bool,
@@ -114,7 +114,7 @@ impl Facts {
         }
     }
 
-    /// Returns the number of the node with this peer ID.
+    /// Returns the position in `nodes` of the node with this peer ID.
     pub fn node_index(&self, peer: &PeerId) -> Option<usize> {
         self.peers.iter().position(|other| other == peer)
     }
@@ -134,8 +134,9 @@ impl Facts {
         self.nodes[node].record.lock().durable_meta_term()
     }
 
-    /// Returns whether the node has `id` durably, or is exempt because of data loss or disabled
-    /// fsync.
+    /// Returns whether the entry `id` is durable on the node. Also returns `true` if durability
+    /// cannot be required, because the node lost data or because power can fail while fsync is
+    /// disabled.
     pub fn holds(&self, node: usize, id: LogId) -> bool {
         !self.guarantees_durability()
             || self.nodes[node].lost_data
@@ -162,7 +163,8 @@ impl Facts {
         facts.record.lock().replace_contents(DiskCopy::default());
     }
 
-    /// Declares that no machine will lose power, so flushed writes are durable even without fsync.
+    /// Declares that no machine will lose power, so a write that has reached the operating system
+    /// counts as durable even without fsync.
     pub fn assume_no_power_loss(&mut self) {
         if !self.options.raft.sync {
             self.kills_only = true;
@@ -187,7 +189,7 @@ impl Facts {
     /// Returns the newest configuration up to `index` in a node's log.
     pub fn newest_conf(&self, view: &dyn NodeView, index: LogIndex) -> &ConfigurationEntry {
         self.confs.newest(index, |id| match view.term_at(id.index) {
-            // Only committed entries are compacted.
+            // The entry was compacted, so it was in this node's log only if it is committed.
             None if id.index < view.first_log() => self.is_committed(id),
             term => term == Some(id.term),
         })
@@ -258,8 +260,8 @@ impl Facts {
 
     fn inspect(&mut self, node: usize, view: &dyn NodeView) {
         let conf = view.conf();
-        // A configuration loaded from a snapshot carries the snapshot's last ID, which need not be
-        // a configuration entry.
+        // A configuration loaded from a snapshot has the ID of the snapshot's last entry, which
+        // need not be a configuration entry. Record only configurations that come from the log.
         if conf.id.index > view.snapshot().index && self.confs.get(conf.id).is_none() {
             self.confs.record(conf);
         }

@@ -1,7 +1,8 @@
 //! I-35: a node that campaigns or leads has incremented its term since it started.
 //!
-//! A node that voted for itself and crashed before persisting its entries may already have led that
-//! term. Campaigning in it again could produce different entries with the same index and term.
+//! A node that restarts with a vote for itself may have been the leader of that term, and may have
+//! sent entries that it lost in the crash. If it were elected in the same term again, it could
+//! create different entries with the same index and term.
 
 use jraft_core::rpc::message::RaftRequest;
 use jraft_core::status::Role;

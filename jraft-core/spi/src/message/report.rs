@@ -2,8 +2,8 @@
 
 use crate::entity::LogIndex;
 
-/// The highest versions that a member supports. A member that reports none, such as a SOFAJRaft
-/// node, supports version 1 of both.
+/// The highest protocol and application versions that a member supports. A member that does not
+/// report them, such as a SOFAJRaft node, is assumed to support version 1 of both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SupportedVersions {
     /// The version of this library's entry and snapshot formats.
@@ -16,7 +16,7 @@ impl SupportedVersions {
     /// The lowest versions, assumed for a member that reports none.
     pub const MIN: Self = Self { protocol_version: 1, app_version: 1 };
 
-    /// Creates the versions from wire values, where 0 means absent.
+    /// Creates the versions from wire values. A value of 0 means absent, and is read as version 1.
     pub fn from_numbers(protocol_version: u32, app_version: u32) -> Self {
         Self { protocol_version: protocol_version.max(1), app_version: app_version.max(1) }
     }
@@ -53,8 +53,8 @@ pub struct MemberReport {
 /// A hash of a range of applied entries. Members that applied the same entries have the same hash.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AppliedHash {
-    /// The exclusive start of the range: 0, or the last index of the snapshot that the member
-    /// started from.
+    /// The exclusive start of the range: the last index of the snapshot that the member started
+    /// from, or 0 if it started without a snapshot.
     pub after: LogIndex,
     /// The inclusive end of the range.
     pub last: LogIndex,

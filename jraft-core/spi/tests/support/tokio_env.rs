@@ -10,7 +10,7 @@ use jraft_spi::env::{BoxFuture, Clock, Env, MonoTime, SeededRng, SpawnTarget, Sp
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
-/// The first reading of the monotonic clock. Real clocks do not start at zero either.
+/// The first reading of the monotonic clock. It is nonzero, like that of a real clock.
 const ORIGIN: MonoTime = MonoTime::from_nanos(1_000_000_000);
 
 struct TokioClock {
@@ -21,7 +21,7 @@ struct TokioClock {
 
 impl TokioClock {
     fn elapsed(&self) -> Duration {
-        // Outside the runtime's context, tokio reads the real clock.
+        // Enter the runtime, because tokio otherwise reads the real clock even if time is paused.
         let _context = self.runtime.enter();
         self.start.elapsed()
     }

@@ -167,6 +167,7 @@ fn sparkline(samples: &[Option<f64>]) -> String {
     if max <= 0.0 {
         return String::new();
     }
+    // The image is 60 samples wide. A shorter history is aligned with its right edge.
     let offset = 60_usize.saturating_sub(samples.len());
     let coordinate = |(i, sample): (usize, &Option<f64>)| {
         sample.map(|sample| format!("{},{:.1}", (offset + i) * 2, 24.0 - sample / max * 22.0))

@@ -1,5 +1,6 @@
-//! Samples a node's load into the flight recorder every 10 s. After a leader change, the samples
-//! show whether the load rose or the disk slowed down, even without Prometheus.
+//! Records a sample of a node's load in the flight recorder every 10 s. When a leader change is
+//! diagnosed, the samples show whether the load had risen or the disk had slowed down, even if no
+//! monitoring system collects the node's metrics.
 
 use jraft_spi::env::MonoTime;
 use jraft_spi::metrics::HistogramSnapshot;

@@ -1,4 +1,6 @@
-//! The cluster version and group time, which the leader derives from heartbeat responses.
+//! Tests of the cluster version (the highest versions that all members support) and the group time
+//! (a clock derived from the members' wall clocks). The leader computes both from heartbeat
+//! responses.
 
 use jraft_spi::message::{MemberReport, RaftRequest, RaftResponse, SupportedVersions};
 use jraft_spi::{ConfigurationChange, NodeOptions};
@@ -30,8 +32,8 @@ impl Group {
     }
 
     /// Runs two heartbeat rounds: one collects the members' reports, the next distributes the
-    /// result. Members in `sofajraft_members` send empty reports, like SOFAJRaft or protocol
-    /// version 1.
+    /// resulting cluster version. Members in `sofajraft_members` send empty reports, like a node
+    /// that runs SOFAJRaft or protocol version 1.
     fn exchange_reports(&mut self, leader: usize, sofajraft_members: &[usize]) {
         for _ in 0..2 {
             self.advance_ms(100);
@@ -64,7 +66,7 @@ impl Group {
     }
 
     /// Returns the offset of the group time on node `i` from the test clock, in milliseconds.
-    fn clock_error(&self, i: usize) -> Option<i64> {
+    fn group_time_offset_ms(&self, i: usize) -> Option<i64> {
         let clock = self.state(i).group_info().clock?;
         let group_ms = clock.time_ms(self.now, self.members[i].wall_ms(self.now));
         let true_ms = START_MS + self.now.as_nanos() / 1_000_000;
@@ -84,7 +86,8 @@ fn cluster_version_is_minimum_of_members() {
     group.exchange_reports(0, &[]);
     group.assert_version(0, PROTOCOL_VERSION, 3, None);
     group.assert_version(2, PROTOCOL_VERSION, 3, None);
-    // A downgraded member caps the cluster version at its own, without waiting for the leader.
+    // A downgraded member limits the cluster version to its own version, even while the leader
+    // still announces the higher one.
     group.upgrade(1, 2);
     group.fire(0, TimerKind::Heartbeat);
     group.deliver_if(Packet::is_request);
@@ -116,7 +119,8 @@ fn new_leader_inherits_cluster_version_until_members_respond() {
     group.assert_version(1, 1, 1, Some(2));
     group.exchange_reports(1, &[]);
     group.assert_version(1, PROTOCOL_VERSION, 3, None);
-    // The reports that node 1 collected as leader supersede the version announced by node 0.
+    // After it steps down, node 1 keeps the version that it computed as leader. It does not revert
+    // to the higher version that node 0 had announced.
     group.exchange_reports(1, &[2]);
     group.isolate(1);
     group.advance_ms(3000);
@@ -133,7 +137,8 @@ fn unresponsive_member_holds_cluster_version_back() {
     group.isolate(2);
     (0..200).for_each(|_| group.exchange_reports(0, &[]));
     group.assert_version(0, PROTOCOL_VERSION, 1, Some(2));
-    // After a restart, only the log records which version the group has reached.
+    // A restart discards the members' reports, so the new leader must assume the lowest versions
+    // until node 2 responds.
     (0..2).for_each(|i| group.restart(i));
     group.elect(1);
     (0..200).for_each(|_| group.exchange_reports(1, &[]));
@@ -153,12 +158,13 @@ fn cluster_version_follows_membership() {
     group.settle();
     group.assert_version(0, PROTOCOL_VERSION, 3, None);
     group.exchange_reports(0, &[]);
-    // The version that it reported before its removal is discarded.
+    // When node 3 is added again, the leader does not reuse its earlier report.
     group.isolate(3);
     drop(group.change(0, &add));
     group.settle();
     group.assert_version(0, 1, 1, None);
-    // Node 1 has received no heartbeat since the learner was added.
+    // Node 1 has received no heartbeat since the learner was added, so it still has the old cluster
+    // version.
     group.assert_version(1, PROTOCOL_VERSION, 3, None);
     group.cut_links.extend([(0, 1), (0, 2)]);
     group.elect(1);
@@ -176,10 +182,11 @@ fn single_clock_jump_does_not_move_group_time() {
             group.members[1].clock_offset_ms = 300;
             group.members[2].clock_offset_ms = -300;
             group.exchange_reports(0, &[]);
-            assert_eq!(group.clock_error(0), Some(0));
+            assert_eq!(group.group_time_offset_ms(0), Some(0));
             group.members[node].clock_offset_ms = jump;
             for _ in 0..3 {
-                let error = group.clock_error(0).expect("a majority must have reported its clock");
+                let error =
+                    group.group_time_offset_ms(0).expect("a majority must have reported its clock");
                 assert!(
                     error.abs() <= 300,
                     "clock of node {node} jumped by {jump}, group time by {error}"
@@ -195,17 +202,21 @@ fn group_time_needs_majority_of_clocks() {
     let mut group = Group::bootstrapped(3, NodeOptions::default());
     group.members[0].clock_offset_ms = HOUR_MS;
     group.elect(0);
-    assert_eq!(group.clock_error(0), None);
+    assert_eq!(group.group_time_offset_ms(0), None);
     group.exchange_reports(0, &[]);
-    assert_eq!(group.clock_error(0), Some(0));
-    assert_eq!(group.clock_error(1), None, "only the leader must have the group time");
-    // A voter is ignored if its last response is too old or its report is empty.
+    assert_eq!(group.group_time_offset_ms(0), Some(0));
+    assert_eq!(group.group_time_offset_ms(1), None, "only the leader must have the group time");
+    // A voter's clock is ignored if its last response is too old or its report is empty.
     group.isolate(1);
     group.advance_ms(1000);
     group.exchange_reports(0, &[]);
-    assert_eq!(group.clock_error(0), Some(0), "the group time must be the lower of two clocks");
+    assert_eq!(
+        group.group_time_offset_ms(0),
+        Some(0),
+        "the group time must be the lower of two clocks"
+    );
     group.exchange_reports(0, &[2]);
-    assert_eq!(group.clock_error(0), None);
+    assert_eq!(group.group_time_offset_ms(0), None);
 }
 
 #[test]
@@ -214,12 +225,16 @@ fn group_time_is_lower_of_two_clocks() {
     for (offsets, error) in [([0, HOUR_MS], 0), ([HOUR_MS, 0], 0), ([5, -7], -7)] {
         [group.members[0].clock_offset_ms, group.members[1].clock_offset_ms] = offsets;
         group.exchange_reports(0, &[]);
-        assert_eq!(group.clock_error(0), Some(error));
+        assert_eq!(group.group_time_offset_ms(0), Some(error));
     }
     let mut single_node = Group::with_versions(&[1]);
     single_node.assert_version(0, PROTOCOL_VERSION, 1, None);
     single_node.members[0].clock_offset_ms = HOUR_MS;
-    assert_eq!(single_node.clock_error(0), Some(HOUR_MS), "a single node must use its own clock");
+    assert_eq!(
+        single_node.group_time_offset_ms(0),
+        Some(HOUR_MS),
+        "a single node must use its own clock"
+    );
 }
 
 #[test]

@@ -74,6 +74,7 @@ pub(super) struct Disk {
     pub(super) written: Image,
     /// Log changes that are written but not synced.
     unsynced: VecDeque<(Write, WriteId)>,
+    /// Writes that the node has issued, but that the disk has not executed yet.
     queue: VecDeque<(Write, WriteId)>,
 }
 
@@ -143,6 +144,7 @@ impl Disk {
         image
     }
 
+    /// Returns the number of log changes that are written but not synced.
     pub(super) fn unsynced(&self) -> usize {
         self.unsynced.len()
     }

@@ -12,7 +12,8 @@ use crate::raft::state::effect::{Effect, FsmNotice, TimerKind};
 use crate::raft::state::log_event::{Level, LogEvent};
 use crate::raft::state::reason::Reason;
 
-/// Returns a follower in `term` whose log entries have the given `terms`.
+/// Returns a group whose only running node, node 0, is a follower in `term` with log entries of the
+/// given `terms`.
 fn follower(term: u64, terms: &[u64]) -> Group {
     let image = Image { meta: voted(term, None), log: log(terms) };
     Group::from_images(NodeOptions::default(), vec![image], "a:1,b:1,c:1")
@@ -22,8 +23,8 @@ fn terms(group: &Group) -> Vec<u64> {
     group.disk(0).durable.log.iter().map(|entry| entry.id.term.0).collect()
 }
 
-/// Appends entries with the terms `sent_terms` after `prev`, and asserts the response and the
-/// resulting log.
+/// Sends a follower entries with the terms `sent_terms` after `prev`. Asserts the response, given
+/// as `(term, success, last index)`, and the terms of the resulting log.
 #[track_caller]
 fn check_append(
     initial_terms: &[u64],
@@ -53,7 +54,8 @@ fn append_checks_previous_entry_and_truncates_only_conflicts() {
     check_append(&[1, 1, 2, 2], at(1, 1), &[1, 3], accepted, &[1, 1, 3]);
     check_append(&[1, 1, 2, 2], LogId::NONE, &[5], accepted, &[5]);
     check_append(&[1, 1, 2], at(2, 1), &[3, 3], accepted, &[1, 1, 3, 3]);
-    // A mismatch changes nothing and reports the last index.
+    // If the previous entry does not match, the log is unchanged and the response has its last
+    // index.
     check_append(&[1, 1], at(3, 1), &[1], (9, false, Some(2)), &[1, 1]);
     check_append(&[1, 1], at(2, 3), &[3], (9, false, Some(2)), &[1, 1]);
     check_append(&[1, 1], at(1, 2), &[3], (9, false, Some(2)), &[1, 1]);
@@ -118,7 +120,8 @@ fn two_leaders_in_one_term_force_new_term() {
     assert_eq!((group.state(0).role(), group.state(0).term().0), (Role::Follower, 2));
 }
 
-/// Asserts the commit index after one request: the leader's, capped at the last matched index.
+/// Sends one request and asserts that the follower's commit index is `committed`. It must be the
+/// minimum of the leader's commit index and the last index that the request shows to match.
 #[track_caller]
 fn check_commit(prev: LogId, sent_terms: &[u64], leader_commit: u64, committed: u64) {
     let mut group = follower(9, &[1, 1, 2, 2]);
@@ -330,8 +333,8 @@ fn full_log_rejects_entries_until_persisted() {
     assert!(second.get().unwrap().is_err(), "a full log must reject entries");
     group.resume_disk(0);
     assert_eq!(first.append_result(), Some((1, true, None)));
-    // Persisted entries are evicted even if uncommitted: committing them may require a new leader's
-    // first entry.
+    // Persisted entries are evicted from memory even if they are uncommitted. Otherwise the
+    // follower would have no room for a new leader's first entry, which is needed to commit them.
     let mut third = group.append(append((2, 0), 2, at(6, 1), &[data(7, 2)], 0));
     assert_eq!(third.append_result(), Some((2, true, None)));
     group.checker.committed = (1..8).map(|i| (at(i, 1 + i / 7), Term(2))).collect();

@@ -15,7 +15,8 @@ pub(crate) struct LogMetrics {
     pub(in crate::worker) entries: Counter,
     pub(in crate::worker) bytes: Counter,
     /// Start time of the oldest write that no fsync covers yet, in nanoseconds; 0 if there is none.
-    /// A stalled disk completes no fsync, so only this gauge and the next one reveal it.
+    /// A stalled disk completes no fsync, so the histograms do not show a stall. Only this gauge
+    /// and `syncing_since` do.
     unsynced_since: Gauge,
     /// Start time of the oldest write that the fsync in flight covers; 0 if there is none.
     syncing_since: Gauge,

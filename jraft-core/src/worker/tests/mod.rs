@@ -1,3 +1,3 @@
-//! Shuttle tests of the FSM worker.
+//! Concurrency tests of the state machine worker. They use `shuttle` to explore thread schedules.
 
 mod threads;

@@ -4,22 +4,24 @@
 //!
 //! A read that arrives at time *t* must observe everything committed by *t*.
 //!
-//! 1. The leader records its commit index (`leader`). A new leader uses the index of its first
-//!    entry instead: until that commits, an earlier leader may have committed more.
+//! 1. The leader records its commit index as the *read index* (module `leader`). A new leader uses
+//!    the index of the first entry of its term instead: until that entry commits, its commit index
+//!    may be behind that of an earlier leader.
 //! 2. It confirms its leadership: a quorum must respond, in the current term, to a request **sent
 //!    after *t***. A response to an older request is not a confirmation, even if it arrives after
 //!    *t*.
-//! 3. The read completes when that index is applied on the reader's node.
+//! 3. The read completes when the read index is applied on the reader's node.
 //!
-//! A follower obtains the index from the leader (`read_index`), with at most four requests in
-//! flight. A read never joins a request that was already sent, whose result could be stale.
+//! A follower requests the read index from the leader (module `read_index`), with at most four
+//! requests in flight. Reads can share a request, but only one that has not been sent yet: the
+//! result of an earlier request could be stale.
 //!
 //! # Leases
 //!
 //! With `read_only_options = lease_based`, the leader skips step 2 while it holds a lease. A voter
-//! that grants the lease neither votes nor campaigns for one election timeout. While a quorum has
-//! granted it, no other leader can be elected, so the leader's commit index is current.
-//! `leader_lease` is the leader's side, and `lease_grant` the voter's.
+//! that grants the lease neither votes nor campaigns for one election timeout. While the grants of
+//! a quorum are valid, no other leader can be elected, so the leader's commit index is current. The
+//! module `leader_lease` implements the leader's side, and `lease_grant` the voter's.
 
 mod leader;
 mod leader_lease;

@@ -54,8 +54,9 @@ impl NodeState {
         self.check_disk_space(step);
     }
 
-    /// Executes a deferred message. If the term has changed, a vote or an acceptance becomes a
-    /// rejection, and a campaign is dropped.
+    /// Sends a deferred message, or performs a deferred action. If the term has changed since it
+    /// was deferred, a granted vote or a successful AppendEntries response becomes a rejection, and
+    /// this node's own vote requests are not sent.
     fn release_deferred(&mut self, deferred: Deferred, step: &mut Step) {
         match deferred {
             Deferred::Vote { term, candidate, reply } => {
@@ -108,7 +109,8 @@ fn cancel_deferred(deferred: Deferred, reason: Reason, step: &mut Step) {
         Deferred::Publish { job_id, .. } => {
             step.push(Effect::Snapshot(job_id, SnapshotWork::Discard));
         }
-        // The install marker remains until the next startup, which finds that the log matches.
+        // These have no request to reject. An install marker that is not cleared is harmless: the
+        // next startup finds that the log follows the snapshot, and keeps the log.
         Deferred::ClearMarker(_) | Deferred::RequestVotes { .. } | Deferred::Fail(_) => {}
     }
 }

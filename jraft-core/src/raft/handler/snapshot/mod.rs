@@ -1,7 +1,8 @@
 //! Snapshots and log compaction (Raft paper, section 7).
 //!
-//! A node runs one snapshot job at a time (`job`): it saves its own state, or installs a snapshot
-//! from the leader (`send` is the leader's side).
+//! A node runs one snapshot job at a time (module `job`): it either saves its own state, or
+//! installs a snapshot from the leader. The module `send` implements the leader's side of an
+//! installation.
 //!
 //! | stage | save | install |
 //! | --- | --- | --- |
@@ -11,16 +12,17 @@
 //!
 //! **A saved snapshot is published only once the log is durable up to its last index.** Entries can
 //! be applied before they are durable locally, and a snapshot ahead of the log would leave a gap
-//! after a crash. Publishing is therefore deferred like a response.
+//! after a crash. Publishing therefore waits for the log write, just as a response does.
 //!
-//! An installed snapshot is ahead of the log by design. Its marker file is removed once the durable
-//! log follows the snapshot without a gap. At startup (`node/recovery.rs`), a log that has such a
-//! gap is reset if the marker exists. Otherwise the log was lost, and the node fails to start.
+//! An installed snapshot is expected to be ahead of the log, and a marker file records that the gap
+//! is legitimate. The marker is removed once the durable log follows the snapshot without a gap. If
+//! startup (`node/recovery.rs`) finds a gap and the marker exists, it resets the log. A gap without
+//! the marker means that the log was lost, and the node fails to start.
 //!
-//! Compaction (`compaction`) retains some entries before the snapshot for slightly lagging
+//! Compaction (module `compaction`) retains some entries before the snapshot for slightly lagging
 //! followers, and the entries needed by a peer that is catching up or installing a snapshot. A peer
 //! therefore does not need a second snapshot right after the first. On a full disk, compaction runs
-//! before the blocked writes, because it frees space.
+//! ahead of the writes that are waiting for space, because it frees that space.
 
 mod compaction;
 pub(crate) mod job;

@@ -26,7 +26,7 @@ impl TermIndex {
         self.base
     }
 
-    /// Returns the last log ID, which is the base if the log is empty.
+    /// Returns the ID of the last entry, or `base` if the log is empty.
     pub(crate) fn last(&self) -> LogId {
         match self.starts.back() {
             Some(&(_, term)) => LogId::new(self.last, term),
@@ -34,8 +34,8 @@ impl TermIndex {
         }
     }
 
-    /// Returns the term at `index`, including the base. Returns `Term::ZERO` for index 0, and
-    /// `None` for other indexes outside the log.
+    /// Returns the term at `index`, which may also be the index of `base`. Returns `Term::ZERO` for
+    /// index 0, and `None` for other indexes outside the log.
     pub(crate) fn term_at(&self, index: LogIndex) -> Option<Term> {
         if index == self.base.index {
             return Some(self.base.term);
@@ -93,6 +93,7 @@ impl TermIndex {
 mod tests {
     use super::*;
 
+    /// Builds an index from `(term, number of entries)` pairs.
     fn term_index(runs: &[(u64, u64)]) -> TermIndex {
         let mut terms = TermIndex::new(LogId::NONE, LogIndex::ZERO, &[]);
         for &(term, count) in runs {

@@ -1,7 +1,7 @@
 //! `jraft-bench`: one member of a benchmark group.
 //!
-//! Its lifecycle, load and payload numbering match the SOFAJRaft process in `tests/interop/java`,
-//! so both can run in one group.
+//! It starts, generates load, numbers its payloads and exits in the same way as the SOFAJRaft
+//! program in `tests/interop/java`, so the two can be members of one group.
 
 mod args;
 mod load;

@@ -3,7 +3,8 @@
 
 use std::io::{self, Read, Write};
 
-/// Writes `mib` MiB for a snapshot of `applied` entries. No two snapshots share a block.
+/// Writes `mib` blocks of 1 MiB for a snapshot of `applied` entries. The content of each block
+/// differs between snapshots, so a block from another snapshot is detected.
 pub(crate) fn write(applied: u64, mib: u32, out: &mut impl Write) -> io::Result<()> {
     let mut block = vec![0; BLOCK_SIZE];
     for number in 0..mib {
