@@ -36,7 +36,8 @@ async fn main() -> ExitCode {
         peers: args.peers,
     };
     let result = admin.run(args.command).await;
-    // Write whole lines, because other processes may share the stream.
+    // Write whole lines, so that they do not interleave with the output of other processes that
+    // share stderr.
     let mut err = io::LineWriter::new(io::stderr());
     print(result, args.json, &mut io::stdout(), &mut err).unwrap_or_else(|error| {
         // The command has run, but its outcome could not be reported.

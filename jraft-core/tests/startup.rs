@@ -1,4 +1,4 @@
-//! Builder validation of members, addresses and paths.
+//! Tests how the builder validates members, addresses and paths.
 #![cfg(feature = "wal")]
 
 use std::net::TcpStream;
@@ -31,7 +31,8 @@ fn node_without_configuration_waits_to_be_added() {
         }
         for (conf, reason) in [("d:1,-", "peer id \"-\""), ("d:1,e:1,e:1", "e:1 is listed twice")] {
             let error = start("d:1", conf).await.err().unwrap();
-            // A `main` that returns the error prints it with `Debug`.
+            // Check the `Debug` output, because that is what users see when `main` returns the
+            // error.
             assert!(format!("{error:?}").contains(reason), "{error:?}");
         }
     });
@@ -39,7 +40,8 @@ fn node_without_configuration_waits_to_be_added() {
 
 #[test]
 fn unbindable_address_error_suggests_listen_address() {
-    // Uses real time to check which TCP addresses are bound.
+    // Runs in real time, because the test opens real TCP sockets to check which addresses are
+    // bound.
     in_real_time(async {
         let port = ReservedPort::new();
         let port_number = port.number();

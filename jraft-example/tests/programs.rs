@@ -89,7 +89,8 @@ async fn help_has_examples() {
 async fn unreachable_group_exits_as_rejected() {
     let arguments = ["counter", "127.0.0.1:1", "add", "5", "--timeout-ms", "700"];
     let mut output = run(CLIENT, &arguments).await;
-    // A client that gets no CPU times out before it has tried to connect.
+    // On a busy machine, the client can time out before it even tries to connect, which gives a
+    // different error. Run it again in that case.
     for _ in 0..10 {
         if stderr(&output).contains("did not respond within") {
             output = run(CLIENT, &arguments).await;
@@ -100,7 +101,8 @@ async fn unreachable_group_exits_as_rejected() {
     assert_eq!(watch_until("127.0.0.1:1", |_| true).await, Some(1));
 }
 
-/// Runs `watch` until a line satisfies `condition`. Returns its exit status after Ctrl-C.
+/// Runs the client's `watch` command until it prints a line that satisfies `condition`. Then sends
+/// it SIGINT and returns its exit status.
 async fn watch_until(peers: &str, condition: impl Fn(&str) -> bool) -> Option<i32> {
     let mut watch = processes::start(CLIENT, &["counter", peers, "watch", "--every-ms", "50"]);
     let mut lines = BufReader::new(watch.stdout.take().unwrap()).lines();
@@ -145,7 +147,7 @@ async fn three_servers_serve_all_client_commands() {
         assert_eq!(client(&["--to", member, "get", "--local"]).await.1, "-1\n");
         assert_eq!(client(&["--to", member, "add", "-1"]).await.1, "-2\n");
     }
-    // A retry on another member is not applied again.
+    // A request that is retried with the same ID on other members is applied only once.
     let id = new_request_id();
     for member in 0..3 {
         let mut client = cluster.client(Duration::from_secs(20)).starting_at(member);
@@ -156,7 +158,7 @@ async fn three_servers_serve_all_client_commands() {
     assert_eq!(output.status.code(), Some(1));
     assert!(stderr(&output).contains("to group counter, not other"), "{}", stderr(&output));
 
-    // Retry, because an election can take the whole second of load.
+    // Repeat until a read completes, because an election can last for the whole one-second run.
     let (mut total, mut reads) = (0, 0);
     for _ in 0..60 {
         let load = client(&["load", "--concurrency", "4", "--seconds", "1", "--reads", "50"]).await;
@@ -175,7 +177,8 @@ async fn three_servers_serve_all_client_commands() {
     let has_leader = |line: &str| line.contains(" leader of term") && line.contains(&counter);
     assert_eq!(watch_until(&peers, has_leader).await, Some(0));
 
-    // Without a majority the outcome of an addition is unknown.
+    // Without a majority, an addition is either rejected (status 1) or has an unknown outcome
+    // (status 3).
     cluster.kill(0).await.unwrap();
     cluster.kill(1).await.unwrap();
     let (status, out, _) = client(&["add", "1", "--timeout-ms", "1500"]).await;
@@ -183,7 +186,8 @@ async fn three_servers_serve_all_client_commands() {
     cluster.stop().await.unwrap();
 }
 
-/// Snapshots contain the value and the dedup table, so retries stay idempotent after a restore.
+/// Snapshots contain both the counter's value and the table of applied request IDs, so retries stay
+/// idempotent after a restore.
 #[tokio::test]
 #[ignore = "takes several seconds"]
 async fn servers_recover_from_local_and_installed_snapshots() {
@@ -194,7 +198,8 @@ async fn servers_recover_from_local_and_installed_snapshots() {
     let [first, second, third] = [(); 3].map(|()| new_request_id());
     assert_eq!(client.add_once(first, 5).await, Ok(5));
 
-    // The killed follower's log will end before the other members' snapshots.
+    // Kill a follower. The others then snapshot and compact the entries that it lacks, so it has to
+    // install a snapshot when it restarts.
     let victim = (leader + 1) % 3;
     cluster.kill(victim).await.unwrap();
     assert_eq!(client.add_once(second, 10).await, Ok(15));
@@ -229,7 +234,7 @@ async fn server_prints_options_and_exits_on_eof() {
     let [data, file] = [dir.path().join("data"), file].map(|path| path.display().to_string());
     let port = free_ports(1).unwrap()[0];
     let me = format!("127.0.0.1:{port}");
-    // Its stdin is empty, so it exits immediately.
+    // The server's stdin is empty, so `--exit-on-eof` makes it exit right after startup.
     let set = "step_down_when_vote_timedout=false";
     let arguments = [&data, "counter", &me, &me, "--options", &file, "--set", set, "--exit-on-eof"];
     let output = run(SERVER, &arguments).await;
@@ -257,14 +262,15 @@ async fn sigterm_shuts_server_down_gracefully() {
     assert!(!is_listening());
 }
 
-/// Reads until all `words` have appeared, in any order. Each write arrives as one datagram, and
-/// must end with a newline.
+/// Reads the server's output until all `words` have appeared, in any order. The output goes to a
+/// datagram socket, so each write arrives separately. Asserts that each one ends with a newline.
 fn read_lines_until(words: &[&str], receiver: &UnixDatagram) {
     let mut missing = words.to_vec();
     let mut buf = vec![0; 1 << 16];
     while !missing.is_empty() {
         let length = match receiver.recv(&mut buf) {
-            // Any signal, such as SIGCHLD for another test, interrupts a read that has a timeout.
+            // A `recv` with a timeout is interrupted by any signal, such as the SIGCHLD when
+            // another test's child process exits.
             Err(error) if error.kind() == std::io::ErrorKind::Interrupted => continue,
             length => length.expect("the server must write another line"),
         };
@@ -288,7 +294,8 @@ fn writes_each_line_atomically() {
     };
     let mut first = start();
     read_lines_until(&["ready", "becomes leader"], &receiver);
-    // The data directory is in use.
+    // A second server fails because the data directory is in use. Its error must also be written as
+    // a whole line.
     let mut second = start();
     read_lines_until(&["is in use"], &receiver);
     for server in [&mut first, &mut second] {

@@ -12,8 +12,8 @@
 //! - A server binds only the address of its endpoint, not all interfaces.
 //! - A client opens two connections per endpoint, so that heartbeats and votes do not queue behind
 //!   entries.
-//! - If a member's DNS record is stale, the client also tries the source address of that member's
-//!   vote requests.
+//! - If a member's DNS record is stale, the client also tries the IP address from which that member
+//!   has sent vote requests.
 //! - Only protocol V1 is supported, which all SOFAJRaft nodes use. A V2 frame closes the
 //!   connection.
 //! - Frames, queues, connections and requests in flight are bounded. See

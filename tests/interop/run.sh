@@ -3,8 +3,9 @@
 #
 #   tests/interop/run.sh [VERSION ...]     SOFAJRaft versions; default: 1.4.1 1.3.14
 #
-# Each version runs four parts. The last three each use two groups of three processes, one with a
-# Java majority and one with a Rust majority, and finally compare a digest of the applied entries.
+# Four parts run for each version. All but `commands` run twice on a group of three processes, once
+# with a Java majority and once with a Rust majority. They end by checking that all three processes
+# have the same digest of the applied entries.
 #   commands    Java's CliService adds, removes and changes voters and learners of a Rust group.
 #   group       The leader is killed with SIGKILL and restarted, until both implementations have
 #               been leader and every process has been killed at least once.
@@ -19,7 +20,7 @@
 # Requires Rust, a JDK (11 or newer) and Maven, which downloads SOFAJRaft.
 # Environment:
 #   ROUNDS (5)            minimum number of leaders to kill
-#   LOAD_SECONDS (6)      duration of each leader's load in `group`
+#   LOAD_SECONDS (6)      how long each leader generates load in the part `group`
 #   IN_FLIGHT (64)        proposals in flight
 #   PAYLOAD (16)          bytes per proposal
 #   STATE_MIB (32)        snapshot size
@@ -69,7 +70,7 @@ start() { # INDEX: starts or restarts one process
   if [ "${kinds[$i]}" = java ]; then
     run_sofa "$version" 1g "${args[@]}" >>"$data/$port.out" 2>>"$data/$port.err" &
   else
-    # With the default retention, one run writes too little to trigger compaction.
+    # Disable log retention, because a run writes too little to trigger compaction otherwise.
     "$programs/jraft-bench" "${args[@]}" --set log_retention_bytes=0 --set read_only_options=lease_based \
       "${certificates[@]}" >>"$data/$port.out" 2>>"$data/$port.err" &
   fi
@@ -92,7 +93,7 @@ reported_leader() { "$programs/who-leads" interop "$1" "${certificates[@]}" 2>/d
 leader() { # prints the index of the leader
   local address i
   for _ in $(seq 1 300); do
-    # Followers briefly still report a killed leader, so the leader must confirm it.
+    # Followers keep reporting a killed leader for a moment, so also query the reported leader.
     address=$(reported_leader "$peers") && [ "$(reported_leader "$address")" = "$address" ] && for i in 0 1 2; do
       [ "$address" = "127.0.0.1:${ports[$i]}" ] && { echo "$i"; return; }
     done
@@ -120,7 +121,7 @@ test_group() { # KIND KIND KIND: kills and restarts processes, then compares the
   for i in 0 1 2; do start "$i"; done
   while [ "$killed_mask" != 7 ] || [[ $leader_kinds != *java* ]] || [[ $leader_kinds != *rust* ]] || [ "$rounds" -lt "$min_rounds" ]; do
     [ $((rounds += 1)) -le $((min_rounds + 10)) ] || fail "leaders after $rounds rounds were only: $leader_kinds"
-    for i in 0 1 2; do kill -0 "${pid[$i]}" 2>/dev/null || start "$i"; done # each process exits after two minutes
+    for i in 0 1 2; do kill -0 "${pid[$i]}" 2>/dev/null || start "$i"; done # a process exits by itself after about two minutes
     i=$(leader) || fail "no leader within 30 s"
     if [ "$rounds" -gt "$min_rounds" ] && [[ $leader_kinds${kinds[$i]} != *java* ]]; then
       # Rust nodes campaign sooner, so a single Java process rarely wins an election.
@@ -160,8 +161,8 @@ test_snapshots() { # KIND KIND KIND: the third process needs entries that the ot
     [ "${applied_at_kill:-0}" -gt 0 ] && break
   done
   kill_member 2 "which stays down for 20 s"
-  # If it was the leader, two recently started 1.3 members may take many seconds to elect a new one.
-  # Snapshots resume only after that.
+  # If the killed process was the leader, two recently started SOFAJRaft 1.3 members may take many
+  # seconds to elect a new one. They take no snapshots until then, so wait before counting the 20 s.
   leader >/dev/null || fail "no leader within 30 s"
   sleep 20
   i=$(leader) || fail "no leader within 30 s"
@@ -175,7 +176,8 @@ test_snapshots() { # KIND KIND KIND: the third process needs entries that the ot
   [ "$snapshot_index" -gt "$applied_at_kill" ] || fail "no snapshot was installed within 30 s"
   log "  installed a snapshot with $snapshot_index entries (leader: $(applied "$i")); waiting for the load to finish"
   wait_for_convergence
-  # A Java leader may compact entries that its follower still needs.
+  # One snapshot must suffice, except under a Java leader, which may compact entries that its
+  # follower still needs.
   [ "${kinds[$i]}" = java ] || [ "$(last_snapshot 2)" = "$snapshot_index" ] || fail "the follower needed more than one snapshot"
   stop_all TERM
   compare_digests
@@ -224,8 +226,8 @@ check_reads() { # LEADER_KIND: checks that every process completes reads
   done
   fail "reads stall under a $1 leader; read counts before:" $before "after:" $after
 }
-reads() { grep -o ' reads: [0-9]*' "$data/${ports[$1]}.err" | tail -1 | grep -oE '[0-9]+$' || echo 0; } # INDEX: prints its latest count
-applied() { grep -o ' applied: [0-9]*' "$data/${ports[$1]}.err" | tail -1 | cut -d: -f2 | tr -d ' '; } # INDEX: prints its latest count
+reads() { grep -o ' reads: [0-9]*' "$data/${ports[$1]}.err" | tail -1 | grep -oE '[0-9]+$' || echo 0; } # INDEX: prints how many reads that process has completed
+applied() { grep -o ' applied: [0-9]*' "$data/${ports[$1]}.err" | tail -1 | cut -d: -f2 | tr -d ' '; } # INDEX: prints how many entries that process has applied
 last_snapshot() { # INDEX: prints the approximate index of its last loaded snapshot, or 0
   grep -oE '(snapshot loaded: |installed snapshot; last=LogId .index=)[0-9]+' "$data/${ports[$1]}.err" | tail -1 | grep -oE '[0-9]+$' || echo 0
 }

@@ -41,7 +41,7 @@ pub struct RawConnection {
 }
 
 impl RawConnection {
-    /// Connects to `address`. The world must have virtual time.
+    /// Connects to `address`. `world` must use virtual time.
     pub fn connect(world: &World, address: &str) -> Self {
         let stream = world.block_on(world.net().connect(&address.parse().unwrap())).unwrap();
         Self { stream, world: world.clone(), buffer: BytesMut::new(), received: Vec::new() }
@@ -90,6 +90,7 @@ impl RawConnection {
 
     /// Asserts that the node still responds on this connection.
     pub fn assert_alive(&mut self) {
+        // The request ID is arbitrary.
         self.send(&request_frame(&RaftRequest::Ping, 4711));
         assert_eq!(self.response().id, 4711);
     }
@@ -120,7 +121,7 @@ pub fn class(class: Class) -> &'static [u8] {
     class.name().as_bytes()
 }
 
-/// Returns a recorded frame, for example `recorded("1.4.1/ping.request")`.
+/// Returns a frame recorded from a SOFAJRaft node, for example `recorded("1.4.1/ping.request")`.
 pub fn recorded(name: &str) -> Vec<u8> {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../jraft-rpc/tests/vectors");
     let text = fs::read_to_string(dir.join(format!("{name}.txt"))).unwrap();

@@ -87,7 +87,7 @@ fn readiness_requires_leader_but_liveness_does_not() {
         "{first_scrape}"
     );
     block_on(services[1].handle().propose(1)).unwrap();
-    // The response is cached for 100 ms.
+    // The port caches its response for 100 ms, so poll until the metrics change.
     let second_scrape = until_some("the metrics change", TIMEOUT, || {
         Some(get(&port, "/metrics").1).filter(|second_scrape| *second_scrape != first_scrape)
     });
@@ -116,7 +116,8 @@ fn readiness_requires_leader_but_liveness_does_not() {
 #[test]
 fn status_port_rejects_invalid_requests() {
     let runtime = Runtime::new().unwrap();
-    // Use a reserved port, because another process could take an ephemeral port once it is closed.
+    // The test ends by checking that the port is closed. Use a reserved port number, because
+    // another process could reuse an ephemeral one and make that check fail.
     let [address] = free_addresses();
     let port = block_on(runtime.serve_status(&address)).unwrap();
     let port = port.allow_host("status.example");
@@ -165,7 +166,8 @@ fn relay(listener: &TcpListener, address: &str, loaded: &Sender<()>, release: &R
         let mut request = [0; 8192];
         let length = browser.read(&mut request).unwrap_or(0);
         if has_scripts && request.starts_with(b"GET / ") {
-            // An error means that the test has released the proxy permanently.
+            // An error means that the test has dropped the sender, after which no request is
+            // blocked.
             let _ = release.recv();
         }
         let mut port = TcpStream::connect(address).unwrap();
@@ -179,7 +181,8 @@ fn relay(listener: &TcpListener, address: &str, loaded: &Sender<()>, release: &R
     }
 }
 
-/// The status port monitors a remote group.
+/// The status port watches a group that has no node in its own runtime. The leader changes after
+/// the browser has loaded the page, so only the page's script can show the new leader.
 #[test]
 #[ignore = "takes several seconds"]
 #[expect(clippy::disallowed_methods, reason = "the browser and the proxy use real time")]

@@ -1,4 +1,6 @@
-//! Selects what a test runs: a plan or a range of seeds. Environment variables override the seeds.
+//! Selects what a test runs: one plan, or the plans generated from a range of seeds. The
+//! environment variables `JRAFT_SIM_PLAN` and `JRAFT_SIM_SEEDS` override the seeds that the test
+//! specifies.
 
 use std::fmt;
 use std::ops::Range;
@@ -30,6 +32,7 @@ impl FromStr for Plan {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let plan: plan::Plan = text.parse()?;
+        // This public type simulates an `App`, whose members always forward commands to the leader.
         if plan.forwarding { Ok(Self(plan)) } else { Err("missing line \"forwarding\"".to_owned()) }
     }
 }
@@ -78,7 +81,7 @@ mod tests {
     #[test]
     fn rejects_invalid_plan() {
         assert!(read_plan("no/such.plan").unwrap_err().starts_with("no/such.plan: "));
-        assert!("seed 1\nhurry 5\n".parse::<Plan>().unwrap_err().contains("hurry"));
+        assert!("seed 1\nbogus 5\n".parse::<Plan>().unwrap_err().contains("bogus"));
         let typo = "seed 1\nnet delay 1..2 tail 0..0 loss 0 duplicate 0 inorder report-loss\n";
         assert!(typo.parse::<Plan>().unwrap_err().contains("expected `in-order` or `any-order`"));
         assert!(

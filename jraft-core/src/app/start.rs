@@ -7,10 +7,11 @@ use crate::forwarding::AppInfo;
 use crate::service::{RaftGroupBuilder, RaftGroupService, StartError};
 
 impl RaftGroupBuilder {
-    /// Starts a node that replicates `app`. The service's [`AppHandle`] works on any member.
+    /// Starts a node that replicates `app`. The returned service provides an [`AppHandle`], which
+    /// serves proposals and reads even if this node is not the leader.
     ///
-    /// The initial state must be identical on all members, so it must not contain per-node
-    /// settings.
+    /// `app` is the initial state. It must be identical on all members, so it must not contain
+    /// per-node settings.
     ///
     /// ```no_run
     /// # use jraft_core::{App, RaftGroupBuilder};

@@ -1,4 +1,4 @@
-//! The futures of commands proposed in a forwarding group.
+//! The futures of proposed commands, in a group whose members forward commands to the leader.
 
 use std::fmt;
 use std::future::Future;
@@ -30,8 +30,8 @@ impl RawProposal {
         Self(delivery)
     }
 
-    /// Waits for the reply and also returns the command's log index. A member that has applied this
-    /// index sees the command.
+    /// Waits for the reply and also returns the command's log index. The effect of the command is
+    /// visible on every member that has applied this index.
     ///
     /// # Errors
     /// Returns the [`ProposeError`] described at [`RawHandle::propose`](super::RawHandle::propose).
@@ -50,7 +50,8 @@ impl Future for RawProposal {
     }
 }
 
-/// The future of an enveloped command, whether it is submitted locally or forwarded.
+/// The future of a command that is already wrapped in its [`envelope`](super::envelope). The
+/// command is either submitted to the local node or forwarded to the leader.
 pub(crate) struct Delivery {
     state: State,
     requirements: Requirements,
@@ -58,8 +59,8 @@ pub(crate) struct Delivery {
 }
 
 enum State {
-    /// Submitted to the local node. The command is kept so that it can be forwarded if it is
-    /// rejected.
+    /// Submitted to the local node. The command is kept so that it can still be forwarded if the
+    /// local node rejects it, for example after losing leadership.
     Local(Submitted, Bytes),
     Remote(Forwarded),
     Rejected(Rejection),
@@ -68,7 +69,8 @@ enum State {
 /// A command that a background task is forwarding.
 struct Forwarded {
     response: oneshot::Receiver<Result<AppliedReply, ProposeError>>,
-    /// Whether the command may enter the log.
+    /// Whether the command may have reached a leader, and so may be committed. If the task is
+    /// dropped, this decides between an unknown outcome and a rejection.
     may_commit: Arc<AtomicBool>,
 }
 
@@ -97,7 +99,8 @@ impl Delivery {
         Self { state: State::Rejected(error), requirements: Requirements::new(1, None), member }
     }
 
-    /// Returns a delivery that an interceptor completes through the callback.
+    /// Returns a delivery and the callback that completes it. Used when the simulator intercepts a
+    /// proposal instead of submitting it to the node.
     #[cfg(feature = "sim")]
     pub(super) fn intercepted(member: Member) -> (Self, ProposalCallback) {
         let (sender, response) = oneshot::channel();
@@ -189,7 +192,7 @@ impl Delivery {
     }
 }
 
-/// Returns whether forwarding the command to another member cannot help.
+/// Returns whether a rejection by the local node is final, so that the command is not forwarded.
 const fn is_final(error: &Rejection) -> bool {
     matches!(error, Rejection::TooLarge(_) | Rejection::Invalid(_) | Rejection::ShuttingDown(_))
 }

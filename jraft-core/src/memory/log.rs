@@ -12,7 +12,8 @@ use crate::sync::Mutex;
 
 /// A [`LogEngine`] that keeps logs in memory and reports writes as durable immediately.
 ///
-/// A reopened group finds its previous entries for as long as the engine exists.
+/// The entries are kept until the engine is dropped, so a group that is closed and reopened
+/// recovers them.
 #[derive(Debug, Default)]
 pub struct MemoryLogEngine {
     logs: BTreeMap<GroupId, Arc<MemoryLog>>,

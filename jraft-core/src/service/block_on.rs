@@ -2,8 +2,8 @@
 
 /// Runs a future to completion, blocking the current thread.
 ///
-/// This is sufficient for every future of this library, because none depends on the caller's
-/// executor. Do not call it on the event loop, in a state machine, or in an async task.
+/// It works for every future of this library, because none of them requires the caller to run an
+/// async runtime. Do not call it on the event loop, in a state machine, or in an async task.
 pub fn block_on<F: Future>(future: F) -> F::Output {
     pollster::block_on(future)
 }

@@ -4,9 +4,9 @@
 //! - `fsm` calls the state machine.
 //! - `snapshot` writes and downloads snapshots.
 //!
-//! Each is a [`thread::WorkerThread`] that takes work from a queue and reports results to a node's
-//! [`Inbox`]. If the log, FSM or snapshot worker stops unexpectedly, its nodes fail and their
-//! callers get an error.
+//! Each worker is a [`thread::WorkerThread`] that takes work from a queue and reports results to a
+//! node's [`Inbox`]. If the `log`, `fsm` or `snapshot` worker stops unexpectedly, the nodes that
+//! use it fail, and pending calls to those nodes return an error.
 
 pub(crate) mod fsm;
 pub(crate) mod log;
@@ -19,8 +19,9 @@ use jraft_spi::{RaftError, Status};
 use crate::raft::state::event::Event;
 use crate::sync::WorkQueue;
 
-/// The events that wait for a node's next iteration. Bounded by the node's outstanding work and by
-/// each connection's limit on in-flight requests.
+/// The queue of events for the next iteration of a node's event loop. It needs no limit of its own,
+/// because it is bounded by the amount of work that the node has started and by each connection's
+/// limit on in-flight requests.
 pub(crate) type Inbox = WorkQueue<Event>;
 
 /// Converts a storage error to an `EIO` status.

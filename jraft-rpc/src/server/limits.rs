@@ -9,15 +9,16 @@ use crate::io::PendingConnections;
 /// The limits of a port, and their current usage.
 #[derive(Debug)]
 pub(crate) struct PortLimits {
-    /// Maximum number of admitted connections, excluding those of members.
+    /// Maximum number of admitted connections, excluding those of group members. A connection is
+    /// admitted once it has authenticated or, without TLS, has sent a complete frame.
     pub(super) max_clients: usize,
     /// Maximum number of admitted connections, including those of members.
     pub(super) max_admitted: usize,
     /// Maximum number of connections that are not admitted yet.
     pub(super) max_pending: usize,
-    /// Maximum number of connections with an application request in flight. The remaining
-    /// connections soon become idle and can be evicted, so a new connection, which may be a
-    /// member's, can get a slot.
+    /// Maximum number of connections with an application request in flight. It is lower than
+    /// `max_clients`, so that some connections soon become idle even under load. An idle connection
+    /// can be evicted to admit a new one, which may come from a group member.
     max_busy_connections: usize,
     busy_connections: AtomicUsize,
     max_held_bytes: usize,
@@ -25,10 +26,11 @@ pub(crate) struct PortLimits {
 }
 
 impl PortLimits {
-    /// Derives the limits from the options and from the system's limit on connections.
-    pub(crate) fn new(options: &RpcOptions, max_admitted: usize) -> Self {
-        let max_pending = PendingConnections::capacity_for(max_admitted);
-        let max_admitted = max_admitted.saturating_sub(max_pending);
+    /// Derives the limits from the options and from `connection_limit`, the total number of
+    /// connections that the operating system allows.
+    pub(crate) fn new(options: &RpcOptions, connection_limit: usize) -> Self {
+        let max_pending = PendingConnections::capacity_for(connection_limit);
+        let max_admitted = connection_limit.saturating_sub(max_pending);
         let max_clients = max_admitted.min(options.max_connections as usize).max(1);
         Self {
             max_clients,
@@ -55,7 +57,7 @@ impl PortLimits {
         self.busy_connections.fetch_sub(1, Ordering::Relaxed);
     }
 
-    /// Records that a connection's memory usage changed from `before` to `after` bytes.
+    /// Records that a connection's memory usage changed from `old_bytes` to `new_bytes`.
     pub(super) fn update_held_bytes(&self, old_bytes: usize, new_bytes: usize) {
         if new_bytes >= old_bytes {
             self.held_bytes.fetch_add(new_bytes - old_bytes, Ordering::Relaxed);
@@ -64,8 +66,9 @@ impl PortLimits {
         }
     }
 
-    /// Returns whether a connection that holds `held_bytes` of memory must pause reading. Each
-    /// connection may always use an equal share of the port's memory budget.
+    /// Returns whether a connection that holds `held_bytes` of memory must pause reading. This is
+    /// the case if the port exceeds its memory budget and the connection holds more than an equal
+    /// share of that budget.
     pub(super) fn is_over_budget(&self, held_bytes: usize) -> bool {
         let share = self.max_held_bytes / (self.max_clients + self.max_pending);
         held_bytes > share && self.held_bytes.load(Ordering::Relaxed) > self.max_held_bytes

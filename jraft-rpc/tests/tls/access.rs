@@ -4,7 +4,8 @@ use super::*;
 use jraft_rpc::io::tls::PlainRule;
 use jraft_spi::RaftError;
 
-/// Returns three lists of requests: those for members, those for admins, and those for anyone.
+/// Returns three lists of requests: those that only members may send, those that only admins may
+/// send, and those that anyone may send.
 fn requests_by_access() -> [Vec<RaftRequest>; 3] {
     let peer = || "server:1".parse().unwrap();
     let cli = |command| {

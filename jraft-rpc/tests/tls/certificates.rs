@@ -38,7 +38,8 @@ fn client_reports_untrusted_server() {
             error.contains("is not valid for server") && error.contains("other.example"),
             "{error}"
         );
-        // A shared server name replaces the host name.
+        // With `server_name`, the client expects that name in the certificate instead of the host
+        // name.
         let client = fixture.client(fixture.issue_files(&["b"]).server_name("other.example"));
         assert_eq!(ping(&client, &port.endpoint).await, Ok(RaftResponse::Ping));
 
@@ -106,7 +107,7 @@ fn both_sides_report_untrusted_client() {
         for (year, start_year, end_year, expected_log) in
             [(2001, 2000, 2002, "has expired"), (3001, 3000, 3002, "is not valid yet")]
         {
-            // Use a new port, because each one rate-limits its warnings.
+            // Use a new port for each case, because a port rate-limits its warnings.
             let fixture = TlsFixture::new();
             let mut port = fixture.open_port(fixture.issue_files(&["server"])).await;
             let mut params = certificate_params(&["b"]);
@@ -114,7 +115,7 @@ fn both_sides_report_untrusted_client() {
             params.not_after = date_time_ymd(end_year, 1, 1);
             let pair = fixture.authority.sign(&params);
             let files =
-                write_tls_files(&fixture.create_dir("late"), &pair, &fixture.authority.pem());
+                write_tls_files(&fixture.create_dir("client"), &pair, &fixture.authority.pem());
             let mut env = env();
             FakeWallClock::install(&mut env, year);
             let error =
@@ -125,12 +126,14 @@ fn both_sides_report_untrusted_client() {
     });
 }
 
-/// Running the documented certificate commands twice creates a second CA with the same name.
+/// An operator who runs the documented commands for creating certificates twice ends up with two
+/// different CAs of the same name.
 #[test]
 fn reports_recreated_ca_with_same_name() {
     run(async {
         let fixture = TlsFixture::new();
         let mut port = fixture.open_port(fixture.issue_files(&["server"])).await;
+        // The fixture's CA is also named "first".
         let recreated_ca = Authority::new("first");
         let client =
             fixture.client(recreated_ca.issue_files(&fixture.create_dir("recreated"), &["b"]));

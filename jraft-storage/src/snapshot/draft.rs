@@ -17,14 +17,15 @@ use super::table;
 use crate::disk::{Context, DiskFile, parent_dir};
 
 /// The directory of an unpublished snapshot. Dropping the draft removes the directory to free its
-/// space, unless the draft is resumable or was published.
+/// space, unless the snapshot was published or is a download that can be resumed.
 pub(super) struct FileDraft {
     root: SnapshotRoot,
     dir: PathBuf,
-    /// The table, once sealed. Shared with the storage until it starts another draft.
+    /// The snapshot's metadata and file list, set by `seal`. The snapshot storage holds a second
+    /// reference to it until the storage starts another draft.
     sealed: Arc<OnceLock<SnapshotTable>>,
-    /// Whether `seal` has been called. It must not be retried: a failed fsync marks dirty pages
-    /// clean, so a retry could succeed although data was lost.
+    /// Whether `seal` has been called. A failed `seal` must not be retried: a failed fsync marks
+    /// dirty pages clean, so a second fsync could succeed although data was lost.
     seal_attempted: bool,
     can_resume: bool,
 }
@@ -120,8 +121,9 @@ impl FileDraft {
         handle.sync_data().context_or_full("fsync", &path)
     }
 
-    /// Rejects non-UTF-8 names, which a state machine can create by writing to the directory
-    /// itself. File names are sent as strings, so other members could not download such a file.
+    /// Rejects non-UTF-8 file names, which a state machine can create by writing directly to the
+    /// draft's directory. File names are sent as strings, so other members could not download such
+    /// a file.
     fn check_utf8_names(&self, dir: &Path) -> Result<(), StorageError> {
         for name in self.root.disk.list(dir).context("list", dir)? {
             let path = dir.join(&name);
@@ -193,9 +195,11 @@ impl SnapshotDraft for FileDraft {
 
 impl Drop for FileDraft {
     fn drop(&mut self) {
-        // If the storage has started another draft, that draft now owns the directory.
+        // If the storage has dropped its reference to `sealed`, it has started another draft. That
+        // draft now owns the directory, which must then not be removed.
         if !self.can_resume && Arc::strong_count(&self.sealed) > 1 {
-            // If this fails, the next draft or the next start removes the rest.
+            // If this fails, the remaining files are removed when the next draft is created or the
+            // node restarts.
             let _ = self.root.remove(&self.dir);
         }
     }

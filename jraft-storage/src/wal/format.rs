@@ -2,7 +2,8 @@
 
 use std::fmt;
 
-/// Offset of the first batch. The header has its own page, so appends never rewrite it.
+/// Offset of the first batch in a segment. The segment header has its own page, so appends never
+/// rewrite it.
 pub(super) const DATA_START: u64 = 4096;
 /// Size of a segment header in bytes.
 pub(super) const SEGMENT_HEADER_BYTES: usize = 64;
@@ -37,11 +38,12 @@ impl fmt::Display for Position {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct SegmentHeader {
-    /// Sequence number. It is reused only if recovery discarded the segment.
+    /// The segment's sequence number. A number is used again only if recovery discarded the segment
+    /// that had it.
     pub(super) sequence: u64,
     /// File size at creation.
     pub(super) bytes: u64,
-    /// A random value, unique to this use of the file.
+    /// A random value that is chosen anew each time the file is created or recycled.
     pub(super) salt: u64,
     /// ID of the data directory.
     pub(super) directory_id: u64,
@@ -106,10 +108,12 @@ pub(super) struct BatchHeader {
     pub(super) length: u32,
     /// Number of records.
     pub(super) records: u32,
-    /// The durable watermark: everything before it was durable when this batch was written.
+    /// The durable watermark: the log was durable up to this position when this batch was written.
     pub(super) durable: Position,
-    /// Checksum of the previous record. It is the last field, so that the four bytes before any
-    /// record are the initial value of that record's checksum.
+    /// Checksum of the last record before this batch. Each record ends with its checksum, which is
+    /// the initial value for the checksum of the next record. This field comes last in the header,
+    /// so that even the first record of a batch finds its initial value in the four bytes before
+    /// it.
     pub(super) chain: u32,
 }
 

@@ -1,9 +1,10 @@
-//! I-19: a leader makes one membership change at a time. A change of voters writes a joint
-//! configuration first, and writes the new configuration once the joint one is committed.
+//! Checks invariant I-19 of `tests/sim/INVARIANTS.md`: a leader makes one membership change at a
+//! time. To change the voters, it first appends a joint configuration, and appends the new
+//! configuration only after the joint one is committed.
 //!
-//! A leader's first entry repeats the current configuration and must commit before any change.
-//! [`super::election_safety`] and [`super::commit_rule`] check that a joint configuration needs
-//! both majorities.
+//! The first entry of a leader's term repeats the current configuration, and must be committed
+//! before the leader starts a change. [`super::election_safety`] and [`super::commit_rule`] check
+//! that a joint configuration needs a majority of both the old and the new voters.
 
 use jraft_core::members::ConfigurationEntry;
 
@@ -16,7 +17,9 @@ use super::{Check, Observation, Verdict};
 /// Checks that a leader makes one membership change at a time (I-19).
 pub struct Changes;
 
-/// Returns the configuration that a leader has just appended, and its predecessor.
+/// Returns the configuration that a leader has just appended, and the configuration that precedes
+/// it in the log. Returns `None` if the node has not appended one as leader since it was last
+/// inspected.
 pub(super) fn appended_conf<'a>(
     view: &'a dyn NodeView,
     facts: &'a Facts,
@@ -62,10 +65,10 @@ impl Check for Changes {
                 violation("a joint configuration must be followed by its new configuration")
             }
             (true, false) if is_readmission(new, old) => Ok(()),
-            (true, false) if !is_same_voters(&new.old_conf, &old.conf) => {
+            (true, false) if !has_same_voters(&new.old_conf, &old.conf) => {
                 violation("the old voters differ from those of the previous configuration")
             }
-            (true, true) if !is_same_voters(&new.conf, &old.conf) => {
+            (true, true) if !has_same_voters(&new.conf, &old.conf) => {
                 violation("the voters change without a joint configuration")
             }
             _ => Ok(()),
@@ -73,18 +76,19 @@ impl Check for Changes {
     }
 }
 
-/// Returns whether a voter is readmitted with a new incarnation: the joint configuration's old
-/// voter set omits exactly that voter.
+/// Returns whether `new` readmits a voter that lost its data. Such a joint configuration keeps the
+/// same voters, gives one of them a new incarnation (the ID of its data directory), and omits only
+/// that voter from the old voter set.
 fn is_readmission(new: &ConfigurationEntry, old: &ConfigurationEntry) -> bool {
     let voters = old.conf.peers();
     let missing = voters.iter().filter(|peer| !new.old_conf.contains(peer)).collect::<Vec<_>>();
     let [readmitted] = missing[..] else { return false };
-    is_same_voters(&new.conf, &old.conf)
+    has_same_voters(&new.conf, &old.conf)
         && new.old_conf.peers().len() + 1 == voters.len()
         && new.incarnation(readmitted) != old.incarnation(readmitted)
 }
 
-fn is_same_voters(
+fn has_same_voters(
     a: &jraft_core::members::Configuration,
     b: &jraft_core::members::Configuration,
 ) -> bool {
@@ -101,6 +105,7 @@ mod tests {
     use super::super::support::{FakeNode, World, assert_violates, conf, peer};
     use super::*;
 
+    /// Returns a leader of term 3. `log` lists the term of each entry, starting at index 1.
     fn leader(conf: ConfigurationEntry, log: &[u64], committed: u64) -> FakeNode {
         FakeNode { conf, ..FakeNode::new(Role::Leader, 3, log).committed(committed) }
     }

@@ -1,5 +1,7 @@
-//! I-41: group time, the replicated clock that state machines receive, never decreases, is the same
-//! on all state machines at the same entry, and does not exceed the most advanced correct clock.
+//! Checks invariant I-41 of `tests/sim/INVARIANTS.md`. Group time is the replicated clock that
+//! state machines receive. It must never decrease, must be the same on all members at the same
+//! entry, and must not be ahead of every correct wall clock. A clock is correct if the simulator
+//! has not skewed it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,12 +12,13 @@ use jraft_core::storage::LogIndex;
 use super::facts::Facts;
 use super::{Check, Observation, Verdict};
 
-/// A leader's estimate of another clock is off by the message delay, which can be seconds.
+/// How far group time may be ahead of the correct clocks. The leader estimates the other members'
+/// clocks from their messages, so its error depends on the message delay, which can be seconds.
 const CLOCK_TOLERANCE: Duration = Duration::from_secs(10);
 
 /// Checks that group time is monotonic and the same on all members (I-41).
 pub struct GroupTimes {
-    /// The time first delivered at each entry.
+    /// For each entry, the time that was delivered to the first state machine that applied it.
     by_index: BTreeMap<LogIndex, GroupTime>,
     /// The time last delivered to each node's state machine.
     last: Vec<GroupTime>,
@@ -64,6 +67,7 @@ mod tests {
     use super::super::support::{World, assert_violates, id};
     use super::*;
 
+    /// Delivers `time` to `node` at entry `index`, while the correct clocks show 100,000 ms.
     fn deliver(world: &mut World<GroupTimes>, node: usize, index: u64, time: u64) -> Verdict {
         let (at, latest) = (id(index, 1), GroupTime(100_000));
         world.observe(&Observation::TimeDelivered { node, at, time: GroupTime(time), latest })
@@ -86,6 +90,7 @@ mod tests {
         deliver(&mut world, 0, 2, 7).unwrap();
         assert_violates(&deliver(&mut world, 1, 2, 8), "I-41");
         assert_violates(&deliver(&mut world, 0, 3, 6), "I-41");
+        // A time may be ahead of the correct clocks by exactly `CLOCK_TOLERANCE`.
         deliver(&mut world, 0, 4, 110_000).unwrap();
         assert_violates(&deliver(&mut world, 0, 5, 110_001), "I-41");
     }

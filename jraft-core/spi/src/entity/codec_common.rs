@@ -46,8 +46,8 @@ pub(super) fn type_and_id(
     Ok((EntryType::try_from(kind)?, id))
 }
 
-/// Returns the value for [`LogEntry::conf`](super::LogEntry::conf): `None` unless the entry is a
-/// configuration or lists a peer.
+/// Returns the value for [`LogEntry::conf`](super::LogEntry::conf). It is `Some` if the entry is a
+/// configuration entry or `peers` is not empty.
 pub(super) fn entry_conf(kind: EntryType, peers: EntryPeers) -> Option<Arc<EntryPeers>> {
     let has_conf = kind == EntryType::Configuration || peers.iter().next().is_some();
     has_conf.then(|| Arc::new(peers))

@@ -39,7 +39,8 @@ pub struct LogIndex(pub u64);
 
 /// The index and term of a log entry.
 ///
-/// IDs are ordered by term, then by index, so the log with the greater last ID is more up to date.
+/// IDs are ordered by term, then by index. This is the order that Raft's election restriction uses:
+/// of two logs, the one whose last entry has the greater ID is more up to date.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, Hash, Default, serde::Serialize, serde::Deserialize,
 )]
@@ -56,7 +57,8 @@ impl Term {
 
     /// The maximum term accepted from a peer or a file.
     ///
-    /// Elections never reach it. It is far below the maximum wire value, which could not be
+    /// Elections never reach it, so a higher term indicates corruption. The limit is far below
+    /// `i64::MAX`, the largest term that messages can encode, so an accepted term can always be
     /// incremented.
     pub const MAX: Self = Self(1 << 62);
 

@@ -33,10 +33,11 @@ pub struct PeerId {
 }
 
 impl PeerId {
-    /// The default priority, omitted from the string form. The member may campaign in every
-    /// election.
+    /// The default priority, which exempts the member from priority-based election: it may campaign
+    /// in every election. It is omitted from the string form.
     pub const PRIORITY_DISABLED: i32 = -1;
-    /// The priority of a member that campaigns only if no other member becomes leader.
+    /// The priority of a member that should not be leader. As a last resort, such a member still
+    /// campaigns if no other member becomes leader.
     pub const PRIORITY_NEVER: i32 = 0;
 
     /// Creates a peer ID from its parts.
@@ -54,7 +55,7 @@ impl PeerId {
         self.endpoint.is_any() && self.idx == 0
     }
 
-    /// Returns `self` if a process can listen on its port.
+    /// Checks that the port is a valid TCP port to listen on, and returns `self`.
     ///
     /// # Errors
     ///
@@ -95,7 +96,8 @@ impl PeerId {
 
     /// Decodes the output of [`Self::to_bytes`].
     pub(super) fn from_bytes(bytes: &[u8]) -> Result<Self, ParseError> {
-        // Each byte is one Latin-1 character. Convert only enough to detect oversized input.
+        // Each byte is one Latin-1 character. Convert at most one byte more than the length limit,
+        // which is enough for the parser to reject oversized input.
         let head = &bytes[..bytes.len().min(Endpoint::MAX_TEXT_LEN + 1)];
         head.iter().map(|byte| char::from(*byte)).collect::<String>().parse()
     }
@@ -183,7 +185,9 @@ mod tests {
 
     #[test]
     fn formatted_id_fits_length_limit() {
-        // An IPv6 scope may have leading zeros, which allows a valid string of any length.
+        // The scope ID of an IPv6 address may have leading zeros, so padding it gives a well-formed
+        // ID of exactly `len` bytes. The parser accepts a missing colon after the `]`, but
+        // `Display` inserts it, which makes the formatted ID one byte longer than the input.
         let text = |len: usize, rest: &str| {
             let zeros = "0".repeat(len - "[::1%1]".len() - rest.len());
             format!("[::1%{zeros}1]{rest}")

@@ -25,8 +25,9 @@ impl Group {
     }
 }
 
-/// If the member were reported ready, a rolling restart would stop the next one and lose the
-/// quorum.
+/// A member that lost its data is excluded from the quorum until it is readmitted. If it were
+/// reported as ready before that, a rolling restart would go on to stop the next member, and the
+/// group would lose its quorum.
 #[test]
 fn wiped_member_is_not_ready_until_readmitted() {
     let mut options = NodeOptions::default();
@@ -49,6 +50,7 @@ fn wiped_member_is_not_ready_until_readmitted() {
     );
     assert_eq!(group.report(0).failure_tolerance, Some(0));
 
+    // Replacing the member with itself readmits it.
     let _response = group.change(0, &ConfigurationChange::replace(peer(2), peer(2)));
     group.tick_for_a_second();
     assert_eq!(group.problems(2), [""; 0]);

@@ -17,7 +17,7 @@ use crate::raft::state::log::EntrySlice;
 /// Limit for one read of committed entries from disk.
 const READ_LIMIT: ReadLimit = ReadLimit { entries: 1024, bytes: 1 << 20 };
 
-/// The tasks that wait for the entries, in log order.
+/// The proposed tasks that are waiting for these entries to be applied, in log order.
 type Waiters = Peekable<std::vec::IntoIter<AcceptedTask>>;
 
 impl FsmWorker {
@@ -65,7 +65,8 @@ impl FsmWorker {
                 entries.retain(|entry| entry.id.index <= last);
                 self.apply_entries(&entries, waiters)?;
                 next = self.applied.next();
-                // In inline mode, a long replay must not starve the event loop.
+                // With `ApplyMode::Inline` this code runs on the event loop, which a long replay
+                // must not starve.
                 tokio::task::yield_now().await;
             }
         }
@@ -81,7 +82,7 @@ impl FsmWorker {
         }
     }
 
-    /// Applies each run of consecutive data entries as one batch, and other entries one by one.
+    /// Applies consecutive data entries as one batch, and all other entries one by one.
     fn apply_entries(&mut self, entries: &[LogEntry], waiters: &mut Waiters) -> Result<(), Status> {
         let mut rest = entries;
         while let Some(first) = rest.first() {
@@ -94,9 +95,9 @@ impl FsmWorker {
                 continue;
             }
             let is_data = |entry: &&LogEntry| entry.kind == EntryType::Data;
-            let (run, remainder) = rest.split_at(rest.iter().take_while(is_data).count());
-            self.apply_run(run, waiters)?;
-            self.term = run.last().map_or(self.term, |last| last.id.term);
+            let (batch, remainder) = rest.split_at(rest.iter().take_while(is_data).count());
+            self.apply_batch(batch, waiters)?;
+            self.term = batch.last().map_or(self.term, |last| last.id.term);
             rest = remainder;
         }
         self.hasher.add(entries, |hash| self.inbox.send(Event::Applied(hash)));
@@ -119,8 +120,8 @@ impl FsmWorker {
         self.members = conf;
     }
 
-    fn apply_run(&mut self, run: &[LogEntry], waiters: &mut Waiters) -> Result<(), Status> {
-        let mut slots: Vec<Slot> = run
+    fn apply_batch(&mut self, batch: &[LogEntry], waiters: &mut Waiters) -> Result<(), Status> {
+        let mut slots: Vec<Slot> = batch
             .iter()
             .map(|entry| Slot {
                 task: waiters
@@ -137,7 +138,7 @@ impl FsmWorker {
             host.set_applied(index);
         };
         let is_past_deadline = || host.is_past_deadline();
-        let mut entries = Entries::new(run, &mut slots, &mut publish, &is_past_deadline);
+        let mut entries = Entries::new(batch, &mut slots, &mut publish, &is_past_deadline);
         sim_point!("before apply batch");
         let result = self.call("on_apply", |machine| machine.on_apply(&mut entries));
         sim_point!("after apply batch");
@@ -159,7 +160,7 @@ impl FsmWorker {
         let failure = failure.map(|(_, cause)| halt_at(applied.next(), &cause));
         let status = failure.as_ref().map(|halted| halted.reason.clone());
         let status = status.or_else(|| is_interrupted.then(shutdown_status));
-        self.run_closures(|worker| worker.complete_run(run, slots, applied, status.as_ref()));
+        self.run_closures(|worker| worker.complete_batch(batch, slots, applied, status.as_ref()));
         if let Some(halted) = failure {
             self.halt(halted);
         }
@@ -168,14 +169,14 @@ impl FsmWorker {
 
     /// Completes the tasks of a batch. If `error` is set, the tasks after index `applied` get an
     /// unknown outcome.
-    fn complete_run(
+    fn complete_batch(
         &self,
-        run: &[LogEntry],
+        batch: &[LogEntry],
         slots: Vec<Slot>,
         applied: LogIndex,
         error: Option<&Status>,
     ) {
-        for (entry, slot) in run.iter().zip(slots) {
+        for (entry, slot) in batch.iter().zip(slots) {
             let Some(AcceptedTask { done, context, .. }) = slot.task else { continue };
             let outcome = match error.filter(|_| entry.id.index > applied) {
                 Some(status) => Outcome::Unknown(status.clone()),

@@ -26,7 +26,7 @@ pub(super) struct Shared {
     peers: Mutex<Vec<Weak<PeerCredentials>>>,
     reloads: Counter,
     failed_reloads: Counter,
-    /// The error of the last reload, kept so that it is logged only once.
+    /// The error of the last reload, kept so that a repeated error is logged only once.
     last_error: Mutex<Option<TlsError>>,
 }
 
@@ -161,8 +161,8 @@ impl Shared {
         is_unchanged
     }
 
-    /// Revokes the connections that are no longer authorized. Blocks, so it runs on a worker
-    /// thread.
+    /// Revokes the connections that match `needs_check` and are no longer authorized. This blocks,
+    /// so it must be called on a worker thread.
     fn recheck_peers(&self, needs_check: impl Fn(&PeerCredentials) -> bool) {
         let current = self.current();
         let peers: Vec<_> = self.peers.lock().iter().filter_map(Weak::upgrade).collect();
@@ -178,8 +178,8 @@ impl Shared {
         }
     }
 
-    /// Registers a connection for revocation. It is checked immediately if the configuration
-    /// changed during its handshake.
+    /// Registers a connection so that it can be revoked later. If the configuration changed during
+    /// the handshake, also checks the connection against the new configuration immediately.
     pub(super) fn track(
         &self,
         handshake_config: &Arc<ActiveConfig>,
@@ -203,7 +203,7 @@ impl Shared {
         Box::new(RevocableStream::new(stream, peer))
     }
 
-    /// Sets the reload counters and the expiry times.
+    /// Fills in the reload counters and the certificate expiry times of `stats`.
     pub(super) fn fill_stats(&self, stats: &mut TlsStats) {
         let configs = &self.current().configs;
         stats.reloads = self.reloads.get();

@@ -110,6 +110,7 @@ fn fail_action_applies_before_or_after_operation() {
     inject(&disk, |_, phase| phase == HookPhase::After, HookAction::Fail(io::ErrorKind::Other));
     file_handle.write_at(0, b"two").unwrap_err();
     file_handle.sync_data().unwrap_err();
+    // Both operations took effect despite their errors. `u64::MAX` means that nothing is unsynced.
     assert_eq!((read(&*file_handle), floor(&disk)), (b"two".to_vec(), u64::MAX));
     disk.set_hook(None);
     file_handle.write_at(0, b"six").unwrap();
@@ -150,6 +151,7 @@ fn full_disk_causes_short_write() {
     assert_eq!(file_handle.set_len(6).unwrap_err().kind(), io::ErrorKind::StorageFull);
     assert_eq!((read(&*file_handle), disk.last_op()), (b"again".to_vec(), number + 2));
     disk.remove(&path("g")).unwrap();
+    // The space of a removed file is freed only when its directory is synced.
     file_handle.set_len(6).unwrap_err();
     disk.sync_dir(Path::new("/d")).unwrap();
     file_handle.set_len(10).unwrap();

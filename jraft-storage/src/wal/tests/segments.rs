@@ -14,6 +14,7 @@ fn is_sync(op: &Op) -> bool {
     matches!(op, Op::Sync(_))
 }
 
+/// Returns whether `path` is a spare: an unused file that is kept to become a segment later.
 fn is_spare(path: &Path) -> bool {
     path.extension().is_some_and(|kind| kind == "spare")
 }
@@ -94,7 +95,8 @@ fn preallocates_incrementally_without_worker() {
     assert!(max <= 4, "expected at most 4 writes to spares per sync, got {max}");
 }
 
-/// Opens a log whose files are limited to five segments, unless live entries need more.
+/// Opens a log that keeps at most five segment files, unless its live entries need more: two for
+/// the target size, plus the three that the engine always allows in addition.
 fn open_with_small_target(disk: &SimDisk) -> Log {
     let options = WalOptions {
         segment_bytes: SMALL_SEGMENT,
@@ -151,7 +153,7 @@ fn shrinks_to_target_size_after_compaction() {
     let copy = disk.fork();
     drop(open(&copy).unwrap());
     assert_eq!(copy.paths().len(), 5, "spares must survive a restart: {:?}", copy.paths());
-    // Lowering the target frees space.
+    // Reopening with a lower target size removes spares.
     let options =
         WalOptions { segment_bytes: SMALL_SEGMENT, target_bytes: 0, ..WalOptions::default() };
     let log = open_with(crate::testing::shared(disk.clone()), &dir(), options).unwrap();
@@ -242,10 +244,12 @@ fn oversized_entry_skips_prepared_segment() {
 
 /// Returns whether a segment still contains a batch from an earlier use of its file.
 ///
-/// The watermark of a current batch is in the same segment or in the previous one.
+/// Such a batch is recognized by its durable watermark. In a batch written since the file was
+/// recycled, the watermark points into the same segment or the previous one.
 fn has_stale_batch(disk: &SimDisk) -> bool {
     segments(disk).iter().any(|path| {
         let bytes = disk.bytes(path);
+        // The offsets are those of `SegmentHeader::sequence` (16) and `BatchHeader::durable` (24).
         let sequence = get_u64(&bytes, 16);
         (4096..bytes.len()).step_by(8).any(|offset| {
             bytes[offset..].starts_with(b"JRAFTGRP") && get_u64(&bytes, offset + 24) + 1 < sequence
@@ -255,7 +259,8 @@ fn has_stale_batch(disk: &SimDisk) -> bool {
 
 #[test]
 fn recycled_segment_never_exposes_stale_records() {
-    // Equal sizes put new records at the offsets of old ones. Five of them fill a segment.
+    // All entries have the same size, so new records land at the offsets of old ones. Five entries
+    // fill a segment.
     let replace_entry = |log: &mut Log, index, term| {
         let entry = sized_entry(index, term, 2000);
         log.storage.append(std::slice::from_ref(&entry)).unwrap();
@@ -265,7 +270,8 @@ fn recycled_segment_never_exposes_stale_records() {
     };
     let mut disk = new_disk();
     let mut log = open(&disk).unwrap();
-    // The first segments are new files. Fill them, so that every round writes to a recycled one.
+    // The first segments are new files. Fill them, so that every round below writes to a recycled
+    // file.
     for index in 1..=20 {
         replace_entry(&mut log, index, 1);
     }
@@ -307,8 +313,9 @@ fn reused_sequence_number_gets_new_salt() {
     assert_ne!(salt(&disk), first);
 }
 
-/// Appends entries, adding them to `written`, until the next segment is prepared.
-fn fill_until_ready(disk: &SimDisk, log: &mut Log, written: &mut Vec<LogEntry>) {
+/// Appends entries, adding them to `written`, until the engine has created the next segment file in
+/// advance.
+fn fill_until_next_segment(disk: &SimDisk, log: &mut Log, written: &mut Vec<LogEntry>) {
     let segments = || disk.paths().iter().filter(|path| is_segment(path)).count();
     let initial_count = segments();
     while segments() == initial_count {
@@ -326,7 +333,7 @@ fn segment_size_can_change_between_restarts() {
         let mut log =
             open_at(crate::testing::shared(disk.clone()), &dir(), factor * SMALL_SEGMENT).unwrap();
         assert_eq!(log.all_entries(), written, "segment size multiplied by {factor}");
-        fill_until_ready(&disk, &mut log, &mut written);
+        fill_until_next_segment(&disk, &mut log, &mut written);
     }
     assert_eq!(open(&disk).unwrap().all_entries(), written);
 }
@@ -335,7 +342,7 @@ fn segment_size_can_change_between_restarts() {
 fn tolerates_spare_with_number_of_next_segment() {
     let (disk, mut written) = (new_disk(), Vec::new());
     let mut log = open(&disk).unwrap();
-    fill_until_ready(&disk, &mut log, &mut written);
+    fill_until_next_segment(&disk, &mut log, &mut written);
     drop(log);
     // A power loss can leave both the next segment and a spare with the same number.
     let next = disk.paths().into_iter().filter(|path| is_segment(path)).max().unwrap();
@@ -344,7 +351,7 @@ fn tolerates_spare_with_number_of_next_segment() {
     file.write_at(0, &vec![0; bytes as usize]).unwrap();
     let mut log = open(&disk).unwrap();
     for _ in 0..4 {
-        fill_until_ready(&disk, &mut log, &mut written);
+        fill_until_next_segment(&disk, &mut log, &mut written);
     }
     drop(log);
     assert_eq!(open(&disk).unwrap().all_entries(), written);
@@ -357,7 +364,7 @@ fn retired_segment_does_not_collide_with_spare() {
     let (disk, mut written) = (new_disk(), Vec::new());
     let mut log = open(&disk).unwrap();
     for _ in 0..3 {
-        fill_until_ready(&disk, &mut log, &mut written);
+        fill_until_next_segment(&disk, &mut log, &mut written);
     }
     // Recovery turns the prepared segment into a spare, and a new segment reuses its number.
     let mut log = open(&disk.crash(Crash::Kill)).unwrap();
@@ -380,7 +387,8 @@ fn retired_segment_does_not_collide_with_spare() {
     }
 }
 
-/// The sync callback runs before maintenance, so it can truncate the log in between.
+/// The sync callback runs after the fsync but before segments are retired, so a truncation that it
+/// makes is not durable yet. The engine must persist that truncation before it retires a segment.
 #[test]
 fn persists_truncation_from_sync_callback_before_retiring() {
     let disk = new_disk();

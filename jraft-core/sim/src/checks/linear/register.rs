@@ -73,16 +73,18 @@ impl Model for Register {
     }
 }
 
-/// Checks each key independently, with the full budget. A history is linearizable if every key's
-/// history is.
+/// Checks that a history of several registers, one per key, is linearizable. This holds if the
+/// history of every key is linearizable, so each key is checked separately and may use the whole
+/// `budget`.
 ///
-/// Values must be unique per key across all writes and compare-and-sets, including failed ones.
-/// Each read then identifies its write, which keeps long histories cheap to check.
+/// No two writes or compare-and-sets of a key may write the same value, even if one of them fails.
+/// The value that a read returns then identifies the operation that wrote it, which keeps long
+/// histories cheap to check.
 ///
 /// # Panics
 ///
-/// Panics if values are not unique or an operation ends before it is invoked, which is a bug in the
-/// workload or the recorder.
+/// Panics if values are not unique or an operation ends before it is invoked. Either indicates a
+/// bug in the code that generated or recorded the history.
 pub fn check_registers<K: Ord + Debug>(
     history: impl IntoIterator<Item = (K, Operation<RegisterCall, RegisterResponse>)>,
     budget: Budget,

@@ -1,5 +1,6 @@
-//! Fault injection. `inject.rs` executes the actions of a plan; the other files implement the more
-//! involved faults.
+//! Fault injection. `inject` executes the actions of a plan, and the other modules implement the
+//! more complex faults. `armed` has the faults that take effect only when a node reaches a trigger,
+//! such as a disk operation or one of the crash points listed in `points`.
 
 pub mod armed;
 pub(crate) mod corruption;

@@ -14,8 +14,9 @@ pub fn node_options(plan: &Plan, node: usize) -> Result<NodeOptions, String> {
     build_options(common.chain(overrides.map(|(_, name, value)| (name, value))))
 }
 
-/// Returns the options that the checks assume for all nodes. Their election timeout range covers
-/// the ranges of all nodes.
+/// Returns the single set of options that the invariant checks use for all nodes. These are the
+/// plan's common options, with the range of the randomized election timeout widened to include the
+/// range of every node.
 ///
 /// # Errors
 /// Returns a message that names the unknown or invalid option.

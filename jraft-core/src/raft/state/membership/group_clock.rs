@@ -1,13 +1,16 @@
 //! The group time: the median of the voters' wall clocks, as known to the leader.
 //!
-//! One clock that is wrong by years shifts the median only by the spread of the others.
+//! With three or more voters, a single clock that is wrong, even by years, cannot move the median
+//! outside the range of the other clocks.
 
 use jraft_spi::env::MonoTime;
 
-/// The two middle offsets of the other voters' wall clocks from the leader's monotonic clock, in
-/// milliseconds. They are unaffected if the leader's wall clock is set.
+/// What the leader needs to know about the other voters' wall clocks to compute the median.
 ///
-/// The median of all voters is the leader's own offset, clamped to this range.
+/// Each wall clock is represented by its offset from the leader's monotonic clock, in milliseconds,
+/// so it remains valid when the leader's own wall clock is adjusted. Only the two middle offsets,
+/// `low` and `high`, are kept. The median of all voters is the leader's own offset, clamped to
+/// `low..=high`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct GroupClock {
     low: i64,
@@ -15,8 +18,8 @@ pub(crate) struct GroupClock {
 }
 
 impl GroupClock {
-    /// Creates the clock from the other voters' offsets. With an even number of voters, the lower
-    /// of the two middle clocks is the median.
+    /// Creates the clock from the other voters' offsets. If the number of clocks, including the
+    /// leader's, is even, the lower of the two middle clocks counts as the median.
     pub(crate) fn new(mut offsets: Vec<i64>) -> Self {
         offsets.sort_unstable();
         let middle = offsets.len() / 2;

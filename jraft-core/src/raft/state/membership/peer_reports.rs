@@ -1,4 +1,5 @@
-//! The versions, clock and halt status that each member last reported to the leader.
+//! What each member last reported to the leader: the versions that it supports, its wall clock, and
+//! whether its state machine has halted.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,27 +19,30 @@ pub(crate) struct PeerReports(BTreeMap<PeerId, Reported>);
 #[derive(Clone, Copy, Debug)]
 struct Reported {
     report: MemberReport,
-    /// `None` if the report is inherited from the previous leader's announcement.
+    /// When the report arrived. `None` if the member has not reported to this leader yet, and
+    /// `report` only holds the versions that the previous leader announced.
     receipt: Option<Receipt>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Receipt {
     at: MonoTime,
-    /// The offset of the member's wall clock from the local monotonic clock, if it reported one.
+    /// The offset of the member's wall clock from the local monotonic clock, in milliseconds.
+    /// `None` if the member did not report its clock.
     offset: Option<i64>,
 }
 
 impl PeerReports {
-    /// Creates reports from the previous leader's announcement that `members` support these
-    /// versions.
+    /// Creates the initial reports of a new leader. Each of `members` is assumed to support
+    /// `versions`, which the previous leader announced as supported by all of them.
     pub(crate) fn inherited(members: Vec<PeerId>, versions: SupportedVersions) -> Self {
         let report = MemberReport { versions, ..MemberReport::default() };
         Self(members.into_iter().map(|peer| (peer, Reported { report, receipt: None })).collect())
     }
 
-    /// Records the response to a request sent at `sent_at`. Assumes that the member read its clock
-    /// halfway through the round trip, so the error is at most half the round-trip time.
+    /// Records the report in the response to a request sent at `sent_at`. Assumes that the member
+    /// read its clock halfway through the round trip, so the error of the clock offset is at most
+    /// half the round-trip time.
     pub(crate) fn record(
         &mut self,
         peer: PeerId,
@@ -51,12 +55,14 @@ impl PeerReports {
         self.0.insert(peer, Reported { report, receipt: Some(Receipt { at: now, offset }) });
     }
 
-    /// Merges newer reports, such as those in vote responses.
+    /// Adds `newer_reports`, replacing any existing reports of the same members. A new leader adds
+    /// the reports from the vote responses of its election.
     pub(crate) fn add(&mut self, newer_reports: Self) {
         self.0.extend(newer_reports.0);
     }
 
-    /// Returns the index at which the member reported that its state machine halted.
+    /// Returns the log index at which the member's state machine halted, if the member reported a
+    /// halt.
     pub(crate) fn halted_at(&self, peer: &PeerId) -> Option<LogIndex> {
         self.0.get(peer)?.report.halted_at
     }
@@ -65,7 +71,8 @@ impl PeerReports {
         self.0.retain(|peer, _| keep(peer));
     }
 
-    /// Returns the minimum versions over `members` and this node.
+    /// Returns the highest versions that this node and all of `members` support, and the member
+    /// that prevents higher ones, if any.
     pub(crate) fn cluster_version(
         &self,
         members: &[PeerId],
@@ -85,7 +92,8 @@ impl PeerReports {
         let lowest_member = member_versions.iter().min_by_key(|(versions, has_responded, _)| {
             (versions.app_version, versions.protocol_version, !has_responded)
         });
-        // A member that has not responded yet may support more than is assumed.
+        // Name a member as limiting only once it has responded. Until then its versions are
+        // assumed, and it may support higher ones.
         let limiting_member = lowest_member.filter(|(versions, has_responded, _)| {
             let is_limiting =
                 member_versions.iter().any(|(other, ..)| other.min(*versions) != *other);
@@ -101,7 +109,8 @@ impl PeerReports {
     }
 
     /// Returns the group clock, or `None` unless a majority of `voters`, including this node, has
-    /// reported its clock within `max_age`. A new leader must not use its own clock alone.
+    /// reported its clock within `max_age`. Requiring a majority keeps a new leader from relying on
+    /// its own clock alone, which might be wrong.
     pub(crate) fn clock(
         &self,
         voters: &[PeerId],

@@ -15,16 +15,17 @@ pub(crate) struct Contact {
     /// When the last response of this term arrived. The peer was alive at that time, regardless of
     /// when the request was sent.
     last_response: MonoTime,
-    /// Whether the peer was already reported as unresponsive.
+    /// Whether [`Self::detect_unresponsive`] has reported the peer since its last response.
     reported_unresponsive: bool,
-    /// The send time of the latest request that the peer responded to in this term. It followed
-    /// this leader at that time or later.
+    /// The send time of the latest request that the peer responded to in this term. The response
+    /// proves that the peer still recognized this leader at that time.
     followed_at: Option<MonoTime>,
-    /// The send time of the latest request for which the peer confirmed the current lease number,
-    /// which is either a grant or a release.
+    /// The send time of the latest request whose response confirmed the current lease number. The
+    /// leader increases that number when it releases the lease or requests it again, so the
+    /// confirmation means that the peer has either released or granted the lease.
     leased_at: Option<MonoTime>,
-    /// Whether the peer is known to honor leases. SOFAJRaft members do not, and have no
-    /// incarnation.
+    /// Whether the peer is known to honor leases. SOFAJRaft members do not. They are recognized by
+    /// their responses, which carry no incarnation (the ID of a member's data directory).
     supports_leases: bool,
     /// The send time of the latest request.
     last_sent: Option<MonoTime>,
@@ -37,7 +38,8 @@ pub(crate) struct Contact {
 }
 
 impl Contact {
-    /// Creates the record. The peer initially counts as alive for one leader lease.
+    /// Creates the record as if the peer had responded at `now`, so that the peer has time to
+    /// respond before it counts as unresponsive.
     pub(crate) const fn new(now: MonoTime) -> Self {
         Self {
             last_response: now,
@@ -70,8 +72,8 @@ impl Contact {
         std::mem::take(&mut self.reported_unresponsive).then_some(since_contact)
     }
 
-    /// Returns the time since the last response when it first exceeds `limit`, and `None`
-    /// otherwise.
+    /// Returns the time since the last response if it exceeds `limit`. Reports this only once, and
+    /// then returns `None` until the peer has responded and become unresponsive again.
     pub(crate) fn detect_unresponsive(
         &mut self,
         limit: Duration,
@@ -102,8 +104,9 @@ impl Contact {
         self.supports_leases = true;
     }
 
-    /// Returns the time since which the peer has honored no lease. The result is only meaningful
-    /// after the leader has released the lease.
+    /// Returns a time at which the peer was known not to be bound by this leader's lease, or `None`
+    /// if that is not confirmed yet. For a peer without lease support, any response confirms it.
+    /// The result is only meaningful after the leader has released the lease.
     pub(crate) const fn lease_released_at(&self) -> Option<MonoTime> {
         if self.supports_leases { self.leased_at } else { self.followed_at }
     }
@@ -112,14 +115,15 @@ impl Contact {
         self.leased_at
     }
 
-    /// Returns whether the peer could campaign once the lease is released. A recently restarted
-    /// peer may still be waiting for an earlier lease to expire, in which case its latest response
-    /// confirms no lease.
+    /// Returns whether the peer could campaign once this leader releases its lease. A recently
+    /// restarted peer cannot, while it waits out a lease that it may have granted before the
+    /// restart. The leader detects this because the peer's latest response does not confirm the
+    /// lease number.
     pub(crate) fn can_campaign(&self) -> bool {
         self.lease_released_at() >= self.followed_at
     }
 
-    /// Clears the confirmation, because the lease number has changed.
+    /// Discards the peer's confirmation of the lease number. Called when that number changes.
     pub(crate) const fn forget_lease(&mut self) {
         self.leased_at = None;
     }
@@ -143,13 +147,14 @@ impl Contact {
     }
 
     /// Counts a failure, and returns how many of its kind occurred since the peer last accepted
-    /// entries. Messages that differ only in their digits are of the same kind. The count is only
-    /// used to limit the log rate.
+    /// entries. Error messages that differ only in their digits are of the same kind. The count is
+    /// only used to rate-limit log messages.
     pub(crate) fn count_failure(&mut self, message: &str) -> u32 {
         let mut kind = message.replace(|c: char| c.is_ascii_digit(), "");
         if self.failure_counts.len() >= MAX_FAILURE_KINDS
             && !self.failure_counts.contains_key(&kind)
         {
+            // All further kinds share one counter, whose key is the empty string.
             kind.clear();
         }
         let count = self.failure_counts.entry(kind).or_default();

@@ -46,7 +46,7 @@ pub(crate) struct BenchArgs {
     /// Maximum proposals per second. Latency is then measured from each proposal's scheduled time
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=100_000_000))]
     pub(crate) rate: Option<u32>,
-    /// Snapshot interval; 0 snapshots only by log size [default: 3600]
+    /// Snapshot interval; with 0, only the log size triggers snapshots [default: 3600]
     #[arg(long, value_name = "SECONDS")]
     pub(crate) snapshot_secs: Option<u32>,
     /// Minimum number of applied entries between snapshots
@@ -61,7 +61,8 @@ pub(crate) struct BenchArgs {
     /// Where the state machine runs
     #[arg(long, value_enum, default_value_t = Apply::Thread)]
     pub(crate) apply: Apply,
-    /// Interval at which to issue a read and log the applied count; 0 disables it
+    /// Interval at which to issue a read and to print the number of applied entries; 0 disables
+    /// both
     #[arg(long, value_name = "MS", default_value_t = 0)]
     pub(crate) progress_ms: u64,
     /// TLS arguments.

@@ -203,8 +203,9 @@ async fn run_rounds(
 
 /// Takes one node down and restarts it, or transfers leadership.
 ///
-/// If the node was the leader, returns the failover time: from a kill to the next acknowledgement,
-/// or otherwise the longest interval without one.
+/// Returns the failover time, or `None` if the node was a follower. After a kill, this is the time
+/// until the next acknowledged write. After a graceful shutdown or a transfer, it is the longest
+/// interval between acknowledged writes.
 async fn run_round(
     harness: &mut Harness,
     args: &Arguments,
@@ -247,5 +248,6 @@ async fn run_round(
     Ok(failover)
 }
 
-/// Delay between a client's writes. Keeps the log short enough to replay in every round.
+/// Delay between a client's writes. It keeps the log short, because the restarted node replays its
+/// log in every round.
 const WRITE_INTERVAL: Duration = Duration::from_millis(5);

@@ -1,4 +1,5 @@
-//! Tests of a peer's progress: the window, backtracking, backoff and the commit index.
+//! Tests of the leader's replication state for one peer: the limits on requests in flight (the
+//! window), backtracking, backoff and sending the commit index.
 
 use jraft_spi::Term;
 
@@ -6,14 +7,16 @@ use super::*;
 
 /// The maximum number of requests in flight.
 const WINDOW: usize = 2;
-/// The initial window, in bytes.
-const BYTES: usize = 256 << 10;
+/// The initial limit on bytes in flight.
+const WINDOW_BYTES: usize = 256 << 10;
 const NOW: MonoTime = MonoTime::from_nanos(1_000);
 
 const fn version(number: u64) -> Version {
     Version { term: Term(1), number }
 }
 
+/// Returns the replicator of a peer that has accepted a probe at index `last`. A probe is a request
+/// without entries, which the tests send with `record_sent(0, 0)`.
 fn replicating(last: u64) -> Replicator {
     let peer = "b:1".parse().unwrap();
     let mut replicator = Replicator::new(peer, version(1), LogIndex(last), NOW);
@@ -43,7 +46,7 @@ fn window_is_bounded_by_count_and_bytes() {
     assert!(!replicator.wants_entries(NOW, WINDOW), "the request limit must close the window");
     assert_eq!(replicator.on_accepted(second, NOW), Some(LogIndex(2)));
     let mut replicator = replicating(0);
-    replicator.record_sent(1, BYTES + 1);
+    replicator.record_sent(1, WINDOW_BYTES + 1);
     assert!(!replicator.wants_entries(NOW, WINDOW), "the byte limit must close the window");
 }
 
@@ -92,6 +95,7 @@ fn backtracks_exponentially() {
         }
         unreachable!("the loop must end with a match");
     };
+    // The stride doubles after each mismatch, so 17 steps go back 2^17 - 1 entries, to 868,930.
     assert_eq!(steps(900_000), (17, 1_000_001 - (1 << 17) + 1));
     assert_eq!(steps(868_929), (1, 868_929), "the stride must restart at one");
 }
@@ -122,10 +126,10 @@ fn peer_with_lost_log_is_probed_again() {
 #[test]
 fn full_window_opens_on_response() {
     let mut replicator = replicating(0);
-    let full_request = replicator.record_sent(1, BYTES);
+    let full_request = replicator.record_sent(1, WINDOW_BYTES);
     assert!(!replicator.wants_entries(NOW, WINDOW));
     replicator.on_accepted(full_request, NOW);
-    replicator.record_sent(1, BYTES - 1);
+    replicator.record_sent(1, WINDOW_BYTES - 1);
     assert!(replicator.wants_entries(NOW, WINDOW), "acknowledged bytes must leave the window");
 }
 
