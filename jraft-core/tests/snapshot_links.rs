@@ -1,4 +1,5 @@
-//! A state machine that links its live files into snapshots, like a database checkpoint.
+//! Tests that deleting a snapshot does not damage files that the state machine has linked into it
+//! and still uses, as a database does with a checkpoint.
 #![cfg(feature = "wal")]
 
 use std::fs::{self, File};
@@ -12,13 +13,15 @@ use jraft_core::{ApplyError, Entries, RaftGroupService, StateMachine};
 use crate::support::scripted_transport::ScriptedTransport;
 use crate::support::{TEST_TIMEOUT, in_virtual_time, runtime, test_options};
 
-/// Has two live files: a large one that it hard-links, and one that it symlinks.
+/// A state machine with two files. It adds one to each snapshot as a hard link, and the other as a
+/// symbolic link.
 #[derive(Clone)]
 struct Database(PathBuf);
 
 const HARD_LINKED: &str = "table";
 const SYMLINKED: &str = "names";
-/// The size of each file. Exceeds the number of bytes that the library deletes in one step.
+/// The size of each file. The library deletes files of this size by truncating them in steps, which
+/// would destroy the contents of a linked file.
 const FILE_SIZE: u64 = 18 << 20;
 
 impl Database {

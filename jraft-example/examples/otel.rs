@@ -38,8 +38,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
         args().collect::<Vec<_>>().try_into().map_err(|_| "arguments: ME PEERS DATA_DIR")?;
     let exporter = LogExporter::builder().with_http().build()?;
     let collector = SdkLoggerProvider::builder().with_batch_exporter(exporter).build();
-    // Nodes log to the target `jraft`. Without a filter, the exporter would export the logs of its
-    // own requests.
+    // Nodes log to the target `jraft`, and this program logs to `otel`. Without a filter, the
+    // exporter would also export the logs about its own HTTP requests.
     let filter = Targets::new().with_target("jraft", Level::INFO).with_target("otel", Level::INFO);
     tracing_subscriber::registry()
         .with(filter)

@@ -8,8 +8,9 @@ use serde_json::{Value, json};
 
 /// The replicated state.
 ///
-/// Like [`Add`], it is a struct with a named field. A bare integer would decode successfully from
-/// the first byte of unrelated data, such as another application's.
+/// The state and the [`Add`] command are structs with a named field, and not bare integers. Many
+/// single bytes are valid MessagePack integers, so unrelated data, such as another application's,
+/// could be decoded as an integer without an error.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Counter {
     /// The sum of all additions.

@@ -1,4 +1,5 @@
-//! Admission and eviction when there are more connections than slots.
+//! Tests for admission and eviction at a port's connection limit. Each admitted connection occupies
+//! one *slot*. A *silent* connection has sent nothing, and is not admitted yet.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -40,10 +41,11 @@ async fn is_open(raw_client: &mut RawClient) -> bool {
 }
 
 #[test]
-fn evicts_idle_clients_not_counting_silent_connections() {
+fn evicts_longest_idle_client_and_ignores_silent_connections() {
     run_paused(async {
         let server = server(7, Arc::new(PipeNet::new())).await;
         let mut member = server.connect_raw().await;
+        // The server treats a connection as a member's once it has accepted a heartbeat from it.
         let heartbeat = encode_request(&append(1, 0), 1).to_frame(1, 1000);
         assert!(call(&mut member, &heartbeat).await.is_some());
         let mut busy_client = server.connect_raw().await;
@@ -57,7 +59,8 @@ fn evicts_idle_clients_not_counting_silent_connections() {
         let _silent_clients =
             [server.connect_raw().await, server.connect_raw().await, server.connect_raw().await];
         wait_ms(2000).await;
-        // Each new client is served immediately.
+        // Four clients are admitted so far. Three new ones get the free slots, and the fourth
+        // evicts the client that has been idle longest.
         for _ in 0..4 {
             let mut new_client = server.connect_raw().await;
             assert!(is_open(&mut new_client).await);
@@ -105,8 +108,9 @@ fn waiting_clients_are_admitted_in_order() {
         let mut busy_client = server.connect_raw().await;
         busy_client.send(&unanswered_request()).await;
         let mut waiting_clients = Vec::new();
-        // The port polls for a free slot every 100 ms. If each client polled separately, the second
-        // client would get the slot.
+        // The port polls for a free slot every 100 ms. The delays are chosen so that, if it polled
+        // separately for each waiting client, the poll for the second client would find the slot
+        // first.
         for _ in 0..2 {
             wait_ms(60).await;
             let mut raw_client = server.connect_raw().await;
@@ -150,6 +154,7 @@ fn busy_clients_leave_slots_for_members() {
     run_paused(async {
         let server = server(8, Arc::new(PipeNet::new())).await;
         let mut busy_clients = Vec::new();
+        // At most 7 of the 8 slots may have an application request in flight.
         for _ in 0..7 {
             let mut raw_client = server.connect_raw().await;
             raw_client.send(&unanswered_request()).await;

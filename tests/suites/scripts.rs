@@ -54,6 +54,7 @@ scripts! {
     fn leader_fail() {}
     fn leader_should_not_change() {}
     fn longer_log_of_older_term_loses() {}
+    // The `mit_` scripts follow the tests of the MIT 6.5840 Raft labs 3A to 3C.
     fn mit_3a_initial_election() {}
     fn mit_3a_many_elections() {}
     fn mit_3a_re_election() {}

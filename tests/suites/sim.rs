@@ -1,5 +1,5 @@
-//! Runs the simulator: it must be deterministic, replay the corpus without violations, and find
-//! none in ten simulated hours.
+//! Tests that the simulator is deterministic, and that it finds no invariant violation in the saved
+//! plans of `tests/sim/corpus` or in ten simulated hours.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 use std::collections::BTreeSet;
@@ -17,7 +17,7 @@ use serde_json::Value;
 /// The simulated hours to run. `JRAFT_SIM_HOURS` overrides it.
 const HOURS: f64 = 10.0;
 
-/// Coverage counters that may remain 0 after ten hours, with the reason.
+/// Coverage counters that may remain 0 after ten hours, each with the reason why it is rare.
 const RARE: [(&str, &str); 2] = [
     ("late_leaders", "a vote would have to be delayed for longer than a whole later election"),
     (
@@ -99,8 +99,8 @@ fn corpus() -> Vec<PathBuf> {
     plans
 }
 
-/// The corpus contains the plans of fixed bugs, and plans that fail only with a mutant
-/// (`mutants.rs`).
+/// The corpus contains plans that reproduced bugs that are now fixed, and plans that fail only when
+/// a deliberate bug is inserted (see `mutants.rs`).
 #[test]
 #[ignore = "builds the simulator and takes minutes"]
 fn corpus_replays_without_violation() {
@@ -122,7 +122,8 @@ fn excessive_clock_drift_breaks_lease_reads() {
     let plan_text =
         fs::read_to_string(root().join("tests/sim/corpus/leases-within-their-bound.plan"));
     let mut plan: Plan = plan_text.unwrap().parse().unwrap();
-    // The other checks tolerate voters whose clocks run up to 1.3 times as fast.
+    // Drifts are in parts per million. They stay below +30%, because a faster clock would violate
+    // other checks before the linearizability check (invariant I-22) fails.
     plan.drifts = vec![-500_000, 290_000, 290_000];
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(file.path(), plan.to_string()).unwrap();
@@ -131,7 +132,8 @@ fn excessive_clock_drift_breaks_lease_reads() {
     assert!(text(&output).contains("I-22"), "{}", text(&output));
 }
 
-/// Results depend neither on the process nor on concurrent runs (I-34).
+/// Two simulator processes produce the same results, even with different numbers of threads
+/// (invariant I-34).
 #[test]
 #[ignore = "builds the simulator and takes minutes"]
 fn runs_are_deterministic_across_processes() {
@@ -146,8 +148,8 @@ fn runs_are_deterministic_across_processes() {
     assert_eq!(run("1"), run("2"));
 }
 
-/// Logs the simulated time, the injected faults and the coverage. Rare states are required only
-/// with the full ten hours.
+/// Prints the simulated time, the injected faults and the coverage counters. Full coverage is
+/// required only if the run lasts at least ten simulated hours.
 #[test]
 #[ignore = "builds the simulator and takes minutes"]
 fn ten_simulated_hours_pass_with_full_coverage() {
@@ -181,7 +183,8 @@ fn ten_simulated_hours_pass_with_full_coverage() {
     assert_eq!(summary["points_missed"], serde_json::json!([]));
 }
 
-/// Deposes 500 leaders with one fault each, and logs the results.
+/// Injects one known fault into the leader in each of 500 runs, and checks that the reported cause
+/// of the leader change matches the fault.
 #[test]
 #[ignore = "builds the simulator and takes a minute"]
 fn diagnoses_leader_changes() {
@@ -191,6 +194,7 @@ fn diagnoses_leader_changes() {
     let stdout = text(&output);
     let totals = stdout.lines().next_back().unwrap().split_whitespace().skip(1);
     let counts: Vec<u64> = totals.map(|count| count.parse().unwrap()).collect();
+    // The columns count correct, incorrect and unknown diagnoses, and runs without a leader change.
     let [correct, 0, unknown, _] = counts[..] else { panic!("{counts:?}") };
     assert!(correct > 450 && unknown < 5, "{counts:?}");
 }
@@ -247,10 +251,12 @@ fn names_in_source(prefix: &str) -> BTreeSet<String> {
 fn crash_points_match_source() {
     let listed: BTreeSet<String> = POINTS.iter().map(|point| (*point).to_owned()).collect();
     let mut named = names_in_source("sim_point!(\"");
+    // The points before and after each effect are named by `("before x", "after x")` pairs.
     named.extend(names_in_source("(\"before ").into_iter().map(|name| format!("before {name}")));
     let after = names_in_source("\", \"after ").into_iter().map(|name| format!("after {name}"));
     named.extend(after);
-    // These points are reached only after an invariant violation, so no run reaches them.
+    // `Effect::Abandoned` occurs only after an invariant violation, so no passing run reaches its
+    // points.
     named.retain(|point| !point.ends_with(" abandoned"));
     assert_eq!(listed, named);
 }

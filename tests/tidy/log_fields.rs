@@ -22,7 +22,8 @@ fn logged_fields(files: &[Source]) -> Vec<String> {
             let is_macro = ["o", "debug", "info", "warn", "error", "crit"].contains(&word);
             let call = &code[offset + word.len()..];
             if is_macro && call.starts_with("!(") {
-                // Literals are blanked in `code`, but have the same offsets in the original text.
+                // String literals are blanked in `code`, so read the call from the original text,
+                // in which it has the same offsets.
                 let call = &file.text[offset..offset + word.len() + end_of_call(call)];
                 let names = call.match_indices("\" =>").map(|(end, _)| call[..end].rsplit('"'));
                 field_names.extend(names.filter_map(|mut name| name.next()).map(str::to_owned));
@@ -48,6 +49,7 @@ fn log_field_names_are_stable() {
         FIELDS,
         "update FIELDS to match the logged fields"
     );
+    // Test the check itself: of these string literals, only "b" and "c" are log fields.
     let lines = "fn f() {\n info!(log, \"(a => {}\", g(1); \"b\" => 2, \"c\" => %d);\n match e { \"f\" => 3 }\n}\n";
     assert_finds(2, "jraft-core/src/x.rs", lines, logged_fields);
 }

@@ -74,7 +74,8 @@ fn report_dir() -> PathBuf {
     target.unwrap_or_else(|| Path::new("target")).join("jraft-sim")
 }
 
-/// Returns the name of the running test, or else the caller's source location.
+/// Returns the name of the running test, which the test harness uses as the thread name. On the
+/// main thread or an unnamed one, returns the caller's source location instead.
 #[track_caller]
 pub(crate) fn test_name() -> String {
     let location = Location::caller();

@@ -63,7 +63,7 @@ impl App for Bank {
                 self.transfer_count += 1;
                 self.last_value = self.transfer_count;
             }
-            InjectedBug::Panics if self.recipients.len() == 8 => panic!("too many names"),
+            InjectedBug::Panics if self.recipients.len() == 8 => panic!("too many senders"),
             _ => {}
         }
         let balance = self.accounts.get(&from).copied().unwrap_or(100) - amount;
@@ -133,7 +133,7 @@ fn checks_user_invariant() {
 fn detects_panic() {
     let message = failure_message(InjectedBug::Panics);
     assert!(
-        message.starts_with("state machine panic: ") && message.contains("too many names"),
+        message.starts_with("state machine panic: ") && message.contains("too many senders"),
         "{message}"
     );
 }
@@ -145,7 +145,7 @@ struct Seats {
     reservations: BTreeMap<u64, GroupTime>,
     /// Bug: reservations never expire.
     never_expires: bool,
-    /// Bug: no wakeup is requested.
+    /// Bug: `wake_at` does not request a wakeup for the next expiry.
     skips_wakeup: bool,
 }
 
@@ -159,10 +159,10 @@ impl App for Seats {
         is_free
     }
 
-    fn on_time(&mut self, now: &ApplyContext) {
-        self.now = now.time;
+    fn on_time(&mut self, context: &ApplyContext) {
+        self.now = context.time;
         if !self.never_expires {
-            self.reservations.retain(|_, expiry| *expiry > now.time);
+            self.reservations.retain(|_, expiry| *expiry > context.time);
         }
     }
 

@@ -84,7 +84,8 @@ impl RpcError {
     }
 }
 
-/// Rounds a timeout for display. It is often the remainder of a deadline, with nanosecond noise.
+/// Rounds a timeout for display. A timeout is often the time left until a deadline, and would
+/// otherwise be printed with nanosecond precision.
 fn round_timeout(timeout: Duration) -> Duration {
     let unit = if timeout < Duration::from_secs(1) { 1 } else { 100 };
     let millis = timeout.saturating_add(Duration::from_millis(unit) / 2).as_millis();
@@ -123,7 +124,8 @@ pub trait RpcListener: Send + Sync {
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, the listener still closes when the listener itself is dropped.
+    /// If the future is dropped, the listener still closes, at the latest when the `RpcListener` is
+    /// dropped.
     fn close(&self) -> BoxFuture<'static, ()>;
 
     /// Returns the listener's statistics. The default implementation returns zeros.
@@ -137,8 +139,8 @@ pub trait RaftClientService: Send + Sync + 'static {
     /// Sends a Raft request. It is queued before `call` returns; the future only awaits the
     /// response.
     ///
-    /// Appends and probes to one endpoint must arrive in call order. Heartbeats, votes and other
-    /// short requests may overtake them.
+    /// AppendEntries requests to one endpoint, including the empty ones that probe its log, must
+    /// arrive in call order. Heartbeats, votes and other short requests may overtake them.
     ///
     /// # Errors
     ///
@@ -197,8 +199,8 @@ pub trait RaftClientService: Send + Sync + 'static {
 pub trait RaftServerService: Send + Sync + 'static {
     /// Submits `request`. Requests are processed in call order.
     ///
-    /// `reply` is completed during this call or later, on any thread, once the response is safe to
-    /// send.
+    /// `reply` may be completed during this call or later, and on any thread. The transport can
+    /// send the response immediately, because the state that it acknowledges is already durable.
     fn handle(&self, request: RaftRequest, reply: Replier<RaftResponse>);
 
     /// Submits `request` like [`handle`](Self::handle), and returns a future for the response.
@@ -220,8 +222,8 @@ pub trait RaftServerService: Send + Sync + 'static {
         response
     }
 
-    /// Reports that a connection that carried heartbeats from `leader` has closed, so the leader's
-    /// process may have exited.
+    /// Notifies the node that the connection on which `leader` sent its heartbeats has closed. This
+    /// may mean that the leader's process has exited.
     fn on_leader_disconnected(&self, _leader: &Endpoint) {}
 }
 
@@ -237,8 +239,8 @@ pub trait UserProcessors: Send + Sync + 'static {
 pub trait UserProcessor: Send + Sync + 'static {
     /// Returns the request name. The bolt transport sends it as the Java class name.
     fn request_name(&self) -> &str;
-    /// Returns the access level that this request requires when TLS is enabled. The transport
-    /// rejects other senders with `EACCES` before [`handle`](Self::handle) is called.
+    /// Returns the access level that this request requires when TLS is enabled. If the sender lacks
+    /// it, the transport responds with `EACCES` and does not call [`handle`](Self::handle).
     fn access(&self) -> Access;
     /// Handles a request. It runs on the event loop and must not block; `reply` may be completed
     /// later from any thread.
@@ -301,7 +303,8 @@ type SendResponse<T> = Box<dyn FnOnce(Result<T, Status>) + Send + Sync>;
 pub struct Replier<T = UserMessage>(Option<SendResponse<T>>);
 
 impl<T> Replier<T> {
-    /// Creates a replier that passes the response to `send`, on the responding thread.
+    /// Creates a replier that passes the response to the closure `send`. The closure runs on the
+    /// thread that uses or drops the replier.
     pub fn new(send: impl FnOnce(Result<T, Status>) + Send + Sync + 'static) -> Self {
         Self(Some(Box::new(send)))
     }

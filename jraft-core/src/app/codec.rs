@@ -9,8 +9,8 @@ use super::shape::{ShapeError, check_shape};
 
 /// The encoding version: the first byte of an encoded state.
 const VERSION: u8 = 1;
-/// Marks a reply that could not be encoded; the error message follows. MessagePack never uses this
-/// byte.
+/// The first byte of a reply that could not be encoded; the error message follows. No MessagePack
+/// value starts with this byte.
 const UNENCODABLE_REPLY: u8 = 0xc1;
 
 /// An error from decoding a command, reply or state.
@@ -55,7 +55,8 @@ pub(super) fn encode_command_into<C: Serialize + DeserializeOwned>(
     Ok(())
 }
 
-/// Encodes a reply. Callers receive the encoded reply whether or not their command was forwarded.
+/// Encodes a reply, or an error message if that fails. A reply is encoded even if the command was
+/// proposed on this node, so that local and forwarded commands behave the same.
 pub(super) fn encode_reply(reply: &impl Serialize) -> Bytes {
     match rmp_serde::to_vec_named(reply) {
         Ok(bytes) => bytes.into(),
@@ -118,6 +119,8 @@ mod tests {
 
     #[test]
     fn rejects_malformed_bytes() {
+        // In MessagePack: no value, an invalid marker, a truncated array, and an empty array
+        // followed by an extra byte.
         for bytes in [&[][..], &[0xc1], &[0x93, 1], &[0x90, 1]] {
             assert!(decode::<Add>(bytes).is_err(), "{bytes:?}");
             assert!(decode_reply::<Add>(bytes).is_err(), "{bytes:?}");

@@ -26,8 +26,8 @@ impl Storages {
         }
     }
 
-    /// Initializes a data directory from a snapshot copy. Runs on its own thread, because copying
-    /// is slow.
+    /// Initializes a data directory from a copy of a snapshot. Runs on its own thread, because
+    /// copying the files is slow.
     #[cfg(feature = "wal")]
     pub(super) async fn recover(
         path: std::path::PathBuf,
@@ -71,8 +71,9 @@ impl Storages {
         let mut wal =
             WalOptions { segment_bytes: options.wal_segment_bytes, ..WalOptions::default() };
         if options.snapshot_log_bytes > 0 {
-            // Members stagger their snapshots. The leader takes its snapshot last, after twice
-            // `snapshot_log_bytes` of log growth.
+            // The WAL must hold the retained log and the growth between two snapshots. Members take
+            // their snapshots at different times, and the leader takes its snapshot last, when the
+            // log has grown by twice `snapshot_log_bytes`.
             let max_growth = options.snapshot_log_bytes.saturating_mul(2);
             wal.target_bytes = max_growth.saturating_add(options.log_retention_bytes);
         }
@@ -126,7 +127,8 @@ mod tests {
             Some(ForcedConfiguration { members: members.clone(), up_to_term: Term(2) })
         );
 
-        // An operator has copied a newer snapshot into the directory of the old one.
+        // An operator has copied a newer snapshot into the directory of the old one by mistake. The
+        // error must name the nested snapshot.
         let nested_snapshot = copy.join("snapshot_9");
         std::fs::create_dir(&nested_snapshot).unwrap();
         std::fs::copy(copy.join(TABLE_NAME), nested_snapshot.join(TABLE_NAME)).unwrap();

@@ -1,8 +1,9 @@
 //! Synchronization primitives for `shuttle` tests, with the same API as the production ones.
 //!
-//! Every call is a point at which the scheduler may switch threads. All test threads run on one OS
-//! thread, so the thread API also comes from here. Shuttle treats all atomics as sequentially
-//! consistent, so it cannot detect an ordering that is too weak.
+//! Every call is a point at which the scheduler may switch threads. Shuttle runs all threads of a
+//! test on one OS thread, so code must also use the `thread` module exported here instead of
+//! `std::thread`. Shuttle treats all atomics as sequentially consistent, so it cannot detect a
+//! memory ordering that is too weak.
 
 use std::fmt;
 use std::ops::{Deref, DerefMut};
@@ -17,7 +18,7 @@ pub(crate) use shuttle::thread;
 #[derive(Debug, Default)]
 pub(crate) struct Mutex<T>(shuttle::sync::Mutex<T>);
 
-/// Holds `None` only during [`Condvar::wait`].
+/// The guard of a [`Mutex`]. The inner guard is `None` only during [`Condvar::wait`].
 pub(crate) struct MutexGuard<'a, T>(Option<shuttle::sync::MutexGuard<'a, T>>);
 
 impl<T> Mutex<T> {
@@ -94,7 +95,8 @@ impl Condvar {
     }
 }
 
-/// Tokio's `Notify` with a scheduling point before each call. The calls themselves are atomic.
+/// Tokio's `Notify` with a scheduling point before each call. Shuttle cannot switch threads inside
+/// a call.
 #[derive(Default)]
 pub(crate) struct Notify(tokio::sync::Notify);
 

@@ -18,7 +18,7 @@ pub(crate) async fn run(program: &str, arguments: &[&str]) -> Output {
     real_time::timeout(EXIT_TIMEOUT, output).await.expect("timed out").unwrap()
 }
 
-/// Starts a program whose standard output is piped.
+/// Starts a program whose standard output and standard error are piped.
 pub(crate) fn start(program: &str, arguments: &[&str]) -> Child {
     Command::new(program)
         .args(arguments)
@@ -36,7 +36,8 @@ pub(crate) async fn wait_for_exit(child: Child) -> Output {
     real_time::timeout(EXIT_TIMEOUT, output).await.expect("timed out").unwrap()
 }
 
-/// Sends a signal with `kill`, because this crate forbids unsafe code.
+/// Sends a signal by running the `kill` command. Calling `libc::kill` would need unsafe code, which
+/// this crate forbids.
 pub(crate) async fn signal(name: &str, child: &Child) {
     let pid = child.id().expect("the process must be running").to_string();
     assert!(Command::new("kill").args([name, &pid]).status().await.unwrap().success());

@@ -6,7 +6,8 @@ use super::error::{CONTENT, FrameError, guess_protocol};
 use super::frame::Accepts;
 use super::status::ResponseStatus;
 
-/// The fixed-size start of a frame. The class name, the bolt header and the content follow it.
+/// The fixed-size start of a frame. Three variable-length parts follow it: the class name, the bolt
+/// header (a separate field, despite its name) and the content.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FixedHeader {
     pub(crate) kind: FrameKind,
@@ -86,6 +87,7 @@ impl FixedHeader {
     ) -> Result<Option<Self>, FrameError> {
         let Some((kind, command)) = read_prefix(bytes, accepts)? else { return Ok(None) };
         let is_response = kind == TYPE_RESPONSE;
+        // Skip the protocol, type, command and command version, which take five bytes.
         let Some(mut rest) = bytes.get(5..fixed_len(is_response)) else { return Ok(None) };
         let id = rest.get_i32();
         let codec = rest.get_u8();
@@ -179,7 +181,7 @@ const fn fixed_len(is_response: bool) -> usize {
 const PART_NAMES: [&str; 3] = ["class name", "header", CONTENT];
 /// Maximum length of a class name or bolt header, whose length fields are `i16`.
 pub(crate) const MAX_PART_LEN: usize = i16::MAX as usize;
-/// The serializer code of Hessian2, which SOFAJRaft also sends with protobuf content.
+/// The serializer code of Hessian2. SOFAJRaft sends this code even when the content is protobuf.
 pub(crate) const CODEC_HESSIAN: u8 = 1;
 
 /// First byte of a V1 frame.

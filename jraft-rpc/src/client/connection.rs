@@ -3,9 +3,10 @@
 //! A *session* is one connection attempt and, if it succeeds, the lifetime of its socket. The
 //! *sibling* of a connection is the client's other connection to the same endpoint.
 //!
-//! Calls are queued while the connection is up, and during the first attempt after it was idle or
-//! lost, so the first vote requests after startup need no retry. If that attempt fails, the queued
-//! calls and all later ones fail immediately, as in SOFAJRaft, until a background attempt succeeds.
+//! Calls are queued while the connection is up, and during the first connection attempt after it
+//! was idle or lost. The first vote requests after startup therefore wait for the connection
+//! instead of failing. If that attempt fails, the queued calls and all later ones fail immediately,
+//! as in SOFAJRaft, until a background attempt succeeds.
 //!
 //! The queue is bounded: a server that stops reading causes calls to fail (backpressure).
 
@@ -77,15 +78,16 @@ pub(super) struct FailureCounters {
 /// Liveness information that the two connections to an endpoint exchange.
 #[derive(Debug, Default)]
 pub(super) struct LivenessSignals {
-    /// Notified when the endpoint may be unreachable, so that this connection sends a heartbeat.
+    /// Notified when the endpoint may be unreachable. This connection then sends a heartbeat to
+    /// check.
     pub(super) suspect: Notify,
     /// Notified when the sibling was closed because it was unresponsive.
     pub(super) sibling_dead: Notify,
     /// Notified when the sibling receives a response, so that this connection skips its backoff.
     pub(super) reachable: Notify,
-    /// Set when the sibling gets its first response, and cleared when an attempt of this connection
-    /// ends. While it is set, the last connect error is out of date, so calls wait for the next
-    /// attempt.
+    /// Set when the sibling receives the first response of a session, and cleared when a session of
+    /// this connection ends. While it is set, this connection's last connect error is out of date,
+    /// so new calls wait for the next attempt instead of failing with that error.
     pub(super) reachable_again: AtomicBool,
 }
 
@@ -169,7 +171,8 @@ impl Connection {
         drop(state);
         if starts_task {
             let task = ConnectionTask(Some(Arc::clone(self)));
-            // The lock must be released: a stopped event loop drops the task inside this call.
+            // The `state` lock must not be held here. If the event loop has stopped, this call
+            // drops the task, whose destructor takes the lock.
             self.shared.env.spawn_on_loop("rpc-client", task.keep_connected());
         }
         self.wake_writer.notify_one();
@@ -307,7 +310,8 @@ impl Connection {
         slog::info!(self.shared.env.log, "connected"; "to" => %self.to, "kind" => self.traffic_class);
     }
 
-    /// Records that the server processed none of the pending calls, so that they fail as not sent.
+    /// Records that the server processed none of the pending calls. `fail_all` then reports them as
+    /// not sent, as it does for any connection that is not `Up`.
     pub(super) fn mark_calls_undelivered(&self) {
         let mut state = self.state.lock();
         if state.phase == Phase::Up {
@@ -374,8 +378,8 @@ impl Connection {
 
 /// The background task of a connection.
 ///
-/// Calls cannot time out without this task, so it fails the pending calls if it is dropped early,
-/// for example when the event loop stops.
+/// This task enforces the timeouts of calls. If it is dropped early, for example when the event
+/// loop stops, it fails the pending calls, because they would otherwise wait forever.
 struct ConnectionTask(Option<Arc<Connection>>);
 
 impl ConnectionTask {
@@ -419,8 +423,8 @@ const MAX_UNSENT_BYTES_CONNECTING: usize = 4 << 20;
 /// Maximum number of calls in flight.
 const MAX_CALLS: usize = 65_536;
 /// A connection that is lost with no call in flight reconnects only if it was used within this
-/// period. A server at its connection limit evicts connections that are idle for this long, and
-/// they must not reconnect immediately.
+/// period. A server at its connection limit evicts connections that have been idle for this long,
+/// so an evicted connection does not immediately take another slot.
 const RECONNECT_WINDOW: Duration = Duration::from_secs(1);
 /// How long after the last call to keep retrying a failed connection.
 const RETRY_WINDOW: Duration = Duration::from_secs(60);

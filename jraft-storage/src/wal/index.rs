@@ -12,8 +12,8 @@ pub(super) struct GroupIndex {
     /// Last log index plus one.
     next: u64,
     runs: VecDeque<Run>,
-    /// Incremented whenever entries are removed. A reader that observes a change must retry,
-    /// because it may have read from a recycled file.
+    /// Incremented whenever entries are removed. If it changes during a read, the reader must
+    /// retry, because the segment file may have been reused for other entries.
     generation: u64,
 }
 
@@ -48,8 +48,8 @@ impl GroupIndex {
         self.generation
     }
 
-    /// Returns the first index with a known position. After recovery, a value above `first` means
-    /// that entries are missing.
+    /// Returns the first index with a known position. If it is above `first` after recovery, the
+    /// entries in between are missing from the segment files.
     pub(super) fn first_located_index(&self) -> u64 {
         self.runs.front().map_or(self.next, |run| run.first)
     }
@@ -60,7 +60,8 @@ impl GroupIndex {
         index != 0 && index != u64::MAX && (index == self.next || self.is_empty())
     }
 
-    /// Adds an entry stored at `offset..end` of `segment`. Requires [`Self::accepts`].
+    /// Adds an entry stored at `offset..end` of `segment`. The caller must have checked `index`
+    /// with [`Self::accepts`].
     #[inline]
     pub(super) fn push(&mut self, segment: &Arc<Segment>, index: u64, offset: u64, end: u64) {
         if self.is_empty() {

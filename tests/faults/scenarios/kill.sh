@@ -2,7 +2,7 @@
 #
 # 32 clients write continuously. Passes if another member acknowledges a write within 5 s, the old
 # leader catches up within 15 s, no acknowledged write is lost, no write is applied twice, and
-# `jraft-admin why` reports `killed`.
+# `jraft-admin why` reports `killed` as the cause of the leader change.
 
 inject_fault() { kill -KILL "${pid[$1]}"; wait "${pid[$1]}" 2>/dev/null; }
 remove_fault() { start_server "$1"; }

@@ -49,8 +49,9 @@ impl From<Infallible> for ParseError {
     }
 }
 
-/// Implements `TryFrom` for string types in terms of `FromStr<Err = ParseError>`. With `serde`,
-/// also serializes the type as its string form.
+/// Implements `TryFrom<&str>`, `TryFrom<&String>` and `TryFrom<String>` for a type that implements
+/// `FromStr<Err = ParseError>`. With the argument `serde`, also implements `Serialize` and
+/// `Deserialize` using the type's string form.
 macro_rules! text_conversions {
     ($type:ty, serde) => {
         $crate::entity::text_conversions!($type);

@@ -14,7 +14,7 @@ use crate::sync::Mutex;
 /// The number of most recent hashes to keep.
 const MAX_HASHES: usize = 16;
 
-/// This member's state hashes, by the index of the hash check entry.
+/// This member's state hashes, keyed by the index of the log entry that requested the hash check.
 #[derive(Debug, Default)]
 pub(in crate::forwarding) struct LocalHashes(Mutex<StateHashes>);
 
@@ -32,8 +32,9 @@ impl LocalHashes {
     }
 }
 
-/// Hashes a state by running its snapshot writer and keeping only each file's name, size and CRC.
-/// `metadata` is the library's part of the replicated state.
+/// Hashes the application's state by saving a snapshot whose contents are discarded. The hash lists
+/// the name, size and CRC of each file. `metadata`, which is the library's part of the replicated
+/// state, is hashed as one more file.
 pub(in crate::forwarding) fn compute_hash(
     save: SaveSnapshot,
     version: u32,

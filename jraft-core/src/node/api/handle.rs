@@ -83,7 +83,8 @@ impl Node {
         }
     }
 
-    /// Queues a task like [`apply`](Self::apply), but is also allowed in a forwarding group.
+    /// Queues a task like [`apply`](Self::apply), but also works in a group that was started with
+    /// `start_app` or `start_forwarding`.
     pub(crate) fn enqueue(&self, task: Task) -> Result<(), RejectedTask> {
         let is_blocking = self.inner.options.apply_task_mode == ApplyTaskMode::Blocking;
         // Blocking the event loop or a worker thread could deadlock.
@@ -130,7 +131,8 @@ impl Node {
         })
     }
 
-    /// Proposes `data` and resolves to its `Outcome`. Also allowed in a forwarding group.
+    /// Proposes `data`, and returns a future for its `Outcome`. Unlike `propose`, it also works in
+    /// a group that was started with `start_app` or `start_forwarding`.
     pub(crate) fn submit(&self, data: Bytes) -> Submitted {
         let (sender, receiver) = oneshot::channel();
         let task = Task::new(data).with_done(Done::from_sender(sender));
@@ -187,10 +189,10 @@ impl Node {
         self.inner.view.status()
     }
 
-    /// Returns the contents of the flight recorder, oldest first.
+    /// Returns this node's recent history from its in-memory flight recorder, oldest record first.
     ///
-    /// These are the last 1024 events about elections, membership, disks and snapshots, and a load
-    /// sample for every 10 s of the last hour. They are not persisted. Use
+    /// The records are the last 1024 events about elections, membership, disks and snapshots, and a
+    /// load sample for every 10 s of the last hour. They are not persisted. Use
     /// [`explain`](crate::admin::explain) to diagnose leader changes from them.
     pub fn recorder(&self) -> Vec<Record> {
         self.inner.records(usize::MAX, usize::MAX)
@@ -271,8 +273,8 @@ impl Node {
     /// Waits until this node has applied everything that was committed before the call.
     ///
     /// A read of the state machine that starts afterwards is linearizable, on any member. The
-    /// future returns the index that had to be applied; the state may be newer. Nothing is written
-    /// to the log (ReadIndex, Raft thesis 6.4).
+    /// future returns the commit index that it waited for; the node may already have applied later
+    /// entries. Nothing is written to the log (ReadIndex, Raft thesis 6.4).
     ///
     /// # Examples
     /// ```
@@ -296,7 +298,8 @@ impl Node {
         self.read_index_with(self.inner.options.raft.read_only_options)
     }
 
-    /// Performs a [`read_index`](Self::read_index) with an explicit way to confirm leadership.
+    /// Like [`read_index`](Self::read_index), but `option` selects how the leader confirms that it
+    /// is still the leader.
     ///
     /// [`ReadOnlyOption::LeaseBased`] requires
     /// [`RaftOptions::read_only_options`](crate::RaftOptions) to be `LeaseBased` on the members.
@@ -309,8 +312,8 @@ impl Node {
         ReadIndex::new(&self.inner, option)
     }
 
-    /// Transfers leadership to `to`, or to the most up-to-date follower, and returns the new
-    /// leader.
+    /// Transfers leadership to `to`, and returns the new leader. If `to` is `None`, the target is
+    /// the most up-to-date follower.
     ///
     /// This node keeps serving while the target catches up. It then rejects proposals with
     /// [`Rejection::Busy`], for at most one election timeout, until the target has the last entries
@@ -349,8 +352,8 @@ impl Node {
         self.inner.wait_on_loop(transfer).await.map_err(AdminError::after_submit)?
     }
 
-    /// Returns a rejection if the node has shut down. Submitting an operation to such a node would
-    /// yield an unknown outcome instead.
+    /// Returns a rejection if the node has shut down. Without this check, the caller of an
+    /// operation on such a node would get an unknown outcome, although nothing was done.
     pub(super) fn check_running(&self) -> Result<(), Rejection> {
         if self.inner.view.role() == Role::Shutdown {
             return Err(Rejection::shutting_down());

@@ -6,7 +6,7 @@ use std::time::Duration;
 use jraft_spi::{NodeId, NodeOptions, PeerId};
 
 /// Upper bound on the size of a request in bytes, excluding its entries, group name and peer IDs.
-const REQUEST_BYTES: usize = 512;
+const REQUEST_OVERHEAD_BYTES: usize = 512;
 
 /// The identity and options of a node.
 #[derive(Debug)]
@@ -22,9 +22,11 @@ pub(crate) struct Setup {
 
 impl Setup {
     pub(crate) fn new(id: NodeId, options: Arc<NodeOptions>) -> Self {
+        // A request contains the group name and two peer IDs. This estimate counts the name twice,
+        // and assumes that the other peer's ID is as long as this node's.
         let name_bytes = 2 * (id.group.as_str().len() + id.peer.to_string().len());
         let frame_bytes = options.rpc.max_frame_bytes as usize;
-        let max_entry_bytes = frame_bytes.saturating_sub(name_bytes + REQUEST_BYTES);
+        let max_entry_bytes = frame_bytes.saturating_sub(name_bytes + REQUEST_OVERHEAD_BYTES);
         Self { max_entry_bytes, timing: Timing::new(&options), app_version: 1, id, options }
     }
 
@@ -42,7 +44,7 @@ pub(crate) struct Timing {
     pub(crate) rpc: Duration,
     /// Timeout for InstallSnapshot.
     pub(crate) install: Duration,
-    /// Timeout for a read. The value is SOFAJRaft's.
+    /// Timeout for a linearizable read. It is the same as in SOFAJRaft.
     pub(crate) read: Duration,
     /// Delay before the commit index is broadcast to idle followers.
     pub(crate) commit_broadcast: Duration,

@@ -1,5 +1,5 @@
-//! Cluster IDs and forced configurations: survivors continue after quorum loss, and members of the
-//! old group return.
+//! Tests for cluster IDs and forced configurations. After a group loses its quorum, an operator
+//! forces a new configuration on the surviving members. The other members may return later.
 
 use jraft_spi::env::{Rng, SeededRng};
 use jraft_spi::{ClusterId, Configuration, LogEntry, LogId, LogIndex, NodeOptions};
@@ -82,7 +82,8 @@ fn returning_members_do_not_disrupt_survivor() {
         new_id.current != old_id.current && new_id.parent == old_id.current,
         "{new_id:?} after {old_id:?}"
     );
-    // Old and new entries may share an index, but never a term.
+    // The survivor skips many terms, so that its entries never have the same term as entries that
+    // the old group writes at the same index.
     assert!(term.0 > 1 << 16, "{term}");
     group.start(0);
     for _ in 0..20 {
@@ -129,7 +130,7 @@ fn new_member_replays_all_forced_configurations() {
     assert_eq!(group.disk(0).durable.meta.cluster_id, cluster_id);
 }
 
-/// A healthy group keeps its configuration, whichever member receives the request.
+/// A healthy group rejects a forced configuration, whichever member receives the request.
 #[test]
 fn healthy_group_rejects_forced_configuration() {
     let mut group = Group::with_directories(3);
@@ -151,7 +152,8 @@ fn healthy_group_rejects_forced_configuration() {
     group.elect(0);
 }
 
-/// The hosts have swapped addresses, so the log maps each directory to a different peer ID.
+/// The hosts have swapped addresses, so each data directory now runs under a different peer ID from
+/// the one that the log records for it.
 #[test]
 fn forced_configuration_recovers_swapped_directories() {
     let mut group = Group::with_directories(3);
@@ -182,9 +184,10 @@ fn forced_configuration_recovers_swapped_directories() {
     assert_eq!(group.state(0).last_log(), group.state(2).last_log());
 }
 
-/// Two members are restored from a backup, although the third has newer data.
+/// The configuration is forced on two members, as after a restore from a backup, although the third
+/// has newer data. No leader can be elected, and the members' diagnoses must explain what to do.
 #[test]
-fn members_blocking_newer_data_report_remedy() {
+fn forced_members_with_older_data_report_remedy() {
     let mut group = Group::with_directories(3);
     group.elect(2);
     group.crash(0);
@@ -228,8 +231,9 @@ fn wiped_member_leads_after_forced_configuration() {
     group.elect(1);
 }
 
-/// All members but one lose their disks, at random times. After the full configuration is forced on
-/// each, the group recovers and keeps every entry of the intact member.
+/// All members but one lose their disks, at random times. The operator then forces a configuration
+/// that lists all members on each of them. The group must recover, and keep every entry of the
+/// intact member.
 #[test]
 fn forced_members_follow_most_complete_log() {
     let mut stuck_groups = 0;
@@ -287,14 +291,15 @@ impl Group {
         self.act(i, |state, step| state.on_reset_peers(conf, step))
     }
 
-    /// Forces a configuration after a period without a leader, as an operator would. A survivor
-    /// that already follows another one receives the configuration from it.
+    /// Forces a configuration on node `i` after a period without a leader, as an operator would.
+    /// Panics if the node rejects it.
     fn reset(&mut self, i: usize, members: &[usize]) {
         self.advance_ms(2000);
         self.try_reset(i, members).unwrap();
     }
 
-    /// Restarts node `i` if it is down or has failed. Only injected failures are allowed.
+    /// Restarts node `i` if it is down or has failed. Panics if it failed for any reason other than
+    /// an injected full disk.
     fn revive(&mut self, i: usize) {
         if let Some(error) = self.members[i].state.as_ref().and_then(|state| state.error()) {
             assert!(error.message().contains("disk is full"), "{error}");
@@ -352,9 +357,9 @@ impl Group {
     }
 }
 
-/// Three of five members are lost. A configuration is forced on one or both survivors, and the
-/// others return. No log may accept entries of the other group, and the survivors must keep
-/// everything that they wrote afterward.
+/// Three of five members go down. A configuration is forced on one or both survivors, and then the
+/// three return, so that there are two groups. No member may accept entries of the other group, and
+/// the survivors must keep everything that they wrote after the configuration was forced.
 #[test]
 fn survivors_and_returning_members_never_mix_logs() {
     for seed in 0..SEEDS {
@@ -382,7 +387,8 @@ fn survivors_and_returning_members_never_mix_logs() {
                     group.run_random_actions(&swarm, &mut rng, steps, &down_nodes);
                 }
             }
-            // The other survivor stays in the old group until the new leader contacts it.
+            // Force the configuration on one survivor only. The other stays in the old group until
+            // the new leader contacts it.
             mode => {
                 let most_current_survivor =
                     survivors.iter().max_by_key(|&&i| group.state(i).last_log());
@@ -392,7 +398,8 @@ fn survivors_and_returning_members_never_mix_logs() {
                 if mode == 1 {
                     group.check_survivors(seed, survivors, survivors);
                 } else {
-                    // Both groups compete for the other survivor, which may fail as a result.
+                    // The old and the new group both send entries to the other survivor, which may
+                    // fail as a result.
                     group.run_random_actions(&swarm, &mut rng, 400, &[]);
                     continue;
                 }
@@ -404,8 +411,8 @@ fn survivors_and_returning_members_never_mix_logs() {
 }
 
 impl Group {
-    /// Starts the members in `live_nodes`, and asserts that the survivors elect one of them and
-    /// converge.
+    /// Starts the members in `live_nodes`, and asserts that one of the survivors becomes leader and
+    /// that the survivors' logs converge.
     fn check_survivors(&mut self, seed: u64, survivors: &[usize], live_nodes: &[usize]) {
         self.heal();
         for &i in live_nodes {

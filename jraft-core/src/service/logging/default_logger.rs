@@ -14,7 +14,8 @@ pub(in crate::service) fn default_logger() -> Logger {
     Logger::root(DefaultLogger, o!())
 }
 
-/// Simulations inject hundreds of failures, which would flood standard error.
+/// Whether this is a simulator build. It does not log to standard error, because simulations inject
+/// hundreds of failures.
 const IS_SIMULATED: bool = cfg!(feature = "sim");
 
 struct DefaultLogger;
@@ -24,8 +25,8 @@ impl Drain for DefaultLogger {
     type Err = Never;
 
     fn log(&self, record: &Record<'_>, values: &OwnedKVList) -> Result<(), Never> {
-        // Installing a `log` logger raises the maximum level. To silence the library, install a
-        // logger that discards everything.
+        // The maximum level is `Off` until the application installs a `log` logger. To silence the
+        // library, an application must therefore install a logger that discards everything.
         if log::max_level() != LevelFilter::Off {
             drop(StdLog.log(record, values));
         } else if !IS_SIMULATED && record.level().is_at_least(Level::Warning) {

@@ -23,7 +23,8 @@ pub(super) struct TestEnv {
 
 impl TestEnv {
     pub(super) fn new() -> Self {
-        // Start at a non-zero time to expose deadlines that ignore the clock's origin.
+        // Start at a non-zero time, to detect code that computes deadlines from zero instead of
+        // from the current time.
         let time = Time { now: MonoTime::from_nanos(12_345_678), ..Time::default() };
         let clock = Arc::new(VirtualClock { time: Arc::new(Mutex::new(time)) });
         let tasks = Arc::new(Tasks::default());
@@ -78,6 +79,7 @@ struct VirtualClock {
 struct Time {
     now: MonoTime,
     sleeps: u64,
+    /// The wakers of pending sleeps, keyed by deadline and by the sleep's sequence number.
     sleepers: BTreeMap<(MonoTime, u64), Waker>,
 }
 

@@ -1,5 +1,5 @@
-//! Tests for operation numbers and for the unsynced floor: the oldest operation that a power loss
-//! could undo.
+//! Tests for the sequence numbers of disk operations, and for the *unsynced floor*: the number of
+//! the oldest operation that a power loss could undo, or `u64::MAX` if there is none.
 
 use rand_xoshiro::Xoshiro256PlusPlus;
 use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
@@ -10,6 +10,7 @@ use super::*;
 fn unsynced_floor_tracks_writes_and_fsyncs() {
     let disk = SimDisk::new(1);
     assert_eq!((disk.last_op(), floor(&disk)), (0, u64::MAX));
+    // `file` performs four operations: create, write, file fsync and directory fsync.
     let handle = file(&disk, "f", b"one");
     assert_eq!((disk.last_op(), floor(&disk)), (4, u64::MAX));
     handle.write_at(0, b"two").unwrap();
@@ -59,7 +60,8 @@ fn unsynced_floor_covers_subdirectories() {
     );
     disk.sync_dir(Path::new("/d/b")).unwrap();
     assert_eq!((floor_at("/"), floor_at("/d"), floor_at("/d/b")), (2, 3, u64::MAX));
-    // A directory's entry is stored in its parent, and its contents depend on that entry.
+    // A new directory is durable only once its parent is fsynced. Until then, a power loss can also
+    // remove everything inside it.
     disk.create_dir_all(Path::new("/e/f")).unwrap();
     assert_eq!(
         (floor_at("/e"), floor_at("/e/f"), floor_at("/e/f/g"), floor_at("/d/b")),

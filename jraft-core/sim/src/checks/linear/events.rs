@@ -1,12 +1,13 @@
-//! The search's data structures: a time-ordered list of calls and returns from which operations can
-//! be removed and restored, and a bit set of the removed operations.
+//! Data structures for the linearizability search: a time-ordered list of calls and returns from
+//! which operations can be removed and restored, and a bit set of the removed operations.
 
 /// The position of the sentinel, which is both the start and the end of the list.
 const END: usize = 0;
 
-/// A list element. Operations are numbered in input order.
+/// A list element.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Event {
+    /// A call, with the position of its operation in the input of [`Events::new`].
     Call(usize),
     /// A return, with its time.
     Return(u64),
@@ -29,14 +30,14 @@ impl Events {
     /// Builds the list from each operation's invocation and return times.
     pub(super) fn new(spans: &[(u64, u64)]) -> Self {
         let mut order = Vec::with_capacity(2 * spans.len());
-        for (operation, &(invoked, at)) in spans.iter().enumerate() {
+        for (operation, &(invoked, returned)) in spans.iter().enumerate() {
             assert!(
-                invoked <= at,
-                "operation returned at {at}, before its invocation at {invoked}"
+                invoked <= returned,
+                "operation returned at {returned}, before its invocation at {invoked}"
             );
             // At equal times calls sort before returns, so that the operations count as concurrent.
             order.push((invoked, false, operation));
-            order.push((at, true, operation));
+            order.push((returned, true, operation));
         }
         order.sort_unstable();
         let length = order.len();
@@ -53,6 +54,7 @@ impl Events {
             };
             nodes.push(Node { event, previous: index, next: (position + 1) % (length + 1) });
         }
+        // In an empty list, the sentinel is its own successor.
         nodes[END].next %= length + 1;
         Self { nodes, positions }
     }
@@ -108,8 +110,8 @@ impl Events {
 #[derive(Clone)]
 pub(super) struct Bits(Vec<u64>);
 
-/// A lossless compact form of a set: the number of leading full words, then the rest up to the last
-/// non-empty word.
+/// A lossless compact form of a [`Bits`]: the number of leading words whose bits are all set, and
+/// the words that follow them, without trailing zero words.
 pub(super) type Packed = (usize, Box<[u64]>);
 
 impl Bits {
@@ -128,8 +130,8 @@ impl Bits {
         self.0.iter().zip(&superset.0).all(|(a, b)| a & !b == 0)
     }
 
-    /// Returns the set as a map key. Operations are removed nearly in order, so most words are full
-    /// or empty.
+    /// Returns the set in a compact form, for use as a map key. The search removes operations
+    /// nearly in order, so the set is mostly a run of ones followed by a run of zeros.
     pub(super) fn packed(&self) -> Packed {
         let full_words = self.0.iter().take_while(|word| **word == u64::MAX).count();
         let end = self.0.iter().rposition(|word| *word != 0).map_or(0, |last| last + 1);

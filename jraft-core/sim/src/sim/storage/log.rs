@@ -1,7 +1,7 @@
 //! The real write-ahead log and `raft_meta` storage on a simulated disk, with latency.
 //!
-//! A [`Record`] tracks what was written and what is durable. It queries the simulated disk rather
-//! than trusting the log.
+//! A [`Record`] tracks what was written and what is durable. It determines durability from the
+//! simulated disk, so it also detects a log that reports an fsync too early.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -34,12 +34,18 @@ pub const DATA_DIR: &str = "/data";
 /// The disk latency of a node, in microseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DiskLatency {
-    /// The minimum and maximum delay before a log fsync. A second delay from the same range passes
-    /// before its completion is reported.
+    /// The minimum and maximum delay before a log fsync. After the fsync, its completion is
+    /// reported with a second delay from the same range.
     pub log: (u64, u64),
     /// The corresponding range for persisting the term and vote.
     pub meta: (u64, u64),
 }
+
+// Keys of the random streams for the delays before and after an fsync. The values are arbitrary.
+const BEFORE_LOG_SYNC: u64 = 0x109;
+const AFTER_LOG_SYNC: u64 = 0x10a;
+const BEFORE_META_SAVE: u64 = 0x3e7a;
+const AFTER_META_SAVE: u64 = 0x3e7b;
 
 /// The dependencies of a process's storage.
 #[derive(Clone)]
@@ -58,11 +64,14 @@ pub struct StorageContext {
     pub latency: Arc<Mutex<DiskLatency>>,
     /// The log segment size.
     pub segment_bytes: u64,
-    /// The armed faults, to recognize injected read errors.
+    /// The faults that are scheduled on this node. They distinguish injected read errors from
+    /// unexpected ones.
     pub armed: Arc<Mutex<ArmedFaults>>,
 }
 
 impl StorageContext {
+    /// Sleeps for a random time within `latency`. The delay is deterministic: it depends only on
+    /// the seed, the process, `purpose` and the operation's sequence `number`.
     fn simulate_latency(&self, purpose: u64, number: u64, latency: (u64, u64)) -> Sleep {
         let key = KeyedRng::new(self.executor.seed, purpose).with(self.pid.node as u64);
         let micros = key.with(self.pid.epoch).with(number).within(latency.0, latency.1);
@@ -157,13 +166,13 @@ async fn run_syncs(
         let callbacks = jobs.take_all().await;
         number += 1;
         let latency = context.latency.lock().log;
-        context.simulate_latency(0x109, number, latency).await;
+        context.simulate_latency(BEFORE_LOG_SYNC, number, latency).await;
         let (result, op) = run_to_completion(&context.disk, |done| wal.lock().sync(done));
         if !context.executor.is_alive(context.pid) {
             return;
         }
         context.record.lock().log_synced(op, &result);
-        context.simulate_latency(0x10a, number, latency).await;
+        context.simulate_latency(AFTER_LOG_SYNC, number, latency).await;
         context.record.lock().report_result(&result);
         for done in callbacks {
             done.finish(result.clone());
@@ -172,9 +181,10 @@ async fn run_syncs(
     }
 }
 
-/// Calls `start` with a completion token. Returns the result, and the number of the last disk
-/// operation at the time of completion, since the log may write more afterwards. The real storage
-/// always completes the token before it returns.
+/// Runs a storage operation by calling `start` with a completion token. Returns the result, and the
+/// number of the last disk operation before the token was completed. That number is taken in the
+/// callback, because the log may write more before `start` returns. The real storage always
+/// completes the token before it returns.
 fn run_to_completion(
     disk: &SimDisk,
     start: impl FnOnce(Durable),
@@ -201,7 +211,7 @@ impl LogEngine for SimLogEngine {
             context.pid.node,
             recovered_log.as_slice(),
         );
-        // The term before the first entry of a compacted log is unknown.
+        // If the log is empty, its last term is known only if it was never compacted.
         let last_term = inner.recovered.terms.last().map(|&(_, term)| term);
         let last_term = last_term.or_else(|| (first == LogIndex(1)).then_some(Term::ZERO));
         let storage = SimLog {
@@ -260,8 +270,9 @@ struct SimLog {
 }
 
 impl SimLog {
-    /// Records a failed write, which may be partially on disk but never counts as durable. Unless
-    /// the disk was full, the log must not be used again.
+    /// Returns `result`, and records it if it is an error. A failed write may be partially on disk,
+    /// but never counts as durable. After any error other than a full disk, the node must not use
+    /// the log again.
     fn record_failure(&self, result: Result<(), StorageError>) -> Result<(), StorageError> {
         let Err(error) = &result else { return result };
         if !self.context.executor.is_alive(self.context.pid) {
@@ -353,7 +364,7 @@ async fn run_saves(
         for (meta, done) in jobs.take_all().await {
             number += 1;
             let latency = context.latency.lock().meta;
-            context.simulate_latency(0x3e7a, number, latency).await;
+            context.simulate_latency(BEFORE_META_SAVE, number, latency).await;
             context.record.lock().meta_saving(&meta);
             let (result, op) =
                 run_to_completion(&context.disk, |done| file.lock().save(&meta, done));
@@ -361,7 +372,7 @@ async fn run_saves(
                 return;
             }
             context.record.lock().meta_saved(op, &result);
-            context.simulate_latency(0x3e7b, number, latency).await;
+            context.simulate_latency(AFTER_META_SAVE, number, latency).await;
             context.record.lock().report_result(&result);
             done.finish(result);
         }

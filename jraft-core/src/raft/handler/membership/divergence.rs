@@ -1,8 +1,9 @@
 //! Log divergence: a leader's log conflicts with an entry that is committed on this node.
 //!
-//! Each side may have data that the other lacks, so the operator must choose one. Until then the
-//! node does not participate. The divergence is persisted: a restarted node does not know its
-//! commit index, and would let the leader overwrite its entries.
+//! The leader and this node may each have committed data that the other lacks, so the operator must
+//! choose which log to keep. Until then this node does not participate in the group. The divergence
+//! is persisted, because a restarted node does not know its commit index: it would not detect the
+//! conflict again, and would let the leader overwrite its entries.
 
 use jraft_spi::storage::LogDivergence;
 use jraft_spi::{Cause, LogIndex, PeerId};
@@ -14,8 +15,8 @@ use crate::raft::state::reason::Reason;
 use crate::raft::state::replication::after_persist::Deferred;
 
 impl NodeState {
-    /// Rejects a request that conflicts with the committed entry at `index`. The node fails once
-    /// the divergence is persisted.
+    /// Rejects a request that conflicts with the committed entry at `index`. The node enters the
+    /// error state once the divergence is persisted.
     pub(in crate::raft::handler) fn on_log_divergence(
         &mut self,
         leader: &PeerId,

@@ -1,9 +1,9 @@
 //! Election priorities (`NodeImpl#allowLaunchElection` in SOFAJRaft).
 //!
-//! While there is no leader, each election timeout is a round with a *target*: only members with at
-//! least that priority campaign. The first target is the highest priority, and each round moves to
-//! the next lower one in the configuration. Priority 0 comes last, after a long delay. Then the
-//! sequence repeats.
+//! While there is no leader, each election timeout starts a round with a *target priority*: only
+//! members with at least that priority campaign. The first target is the highest priority, and each
+//! round moves to the next lower one in the configuration. Priority 0 comes last, after a long
+//! delay. Then the sequence repeats.
 
 use jraft_spi::{ConfigurationEntry, PeerId};
 
@@ -16,15 +16,16 @@ const PRIORITY_ZERO_DELAY: usize = 5;
 #[derive(Debug)]
 pub(crate) struct Priority {
     own_priority: i32,
-    /// The target of each round.
+    /// The target priority of each round.
     targets: Vec<i32>,
     round: usize,
     never_defers: bool,
 }
 
 impl Priority {
-    /// Builds the rounds from the priorities in `conf`. The `election_priority` option overrides
-    /// this node's entry. `lost_leader` gets no round, because it is probably down.
+    /// Builds the rounds from the priorities in `conf`. The `election_priority` option, if set,
+    /// overrides the priority that `conf` lists for this node. `lost_leader` is the previous
+    /// leader; no round is reserved for it, because it is probably down.
     pub(crate) fn new(
         setup: &Setup,
         conf: &ConfigurationEntry,
@@ -84,7 +85,8 @@ impl Priority {
         u32::try_from(rank).unwrap_or(u32::MAX)
     }
 
-    /// Stops waiting for higher priorities, because a candidate lacks entries that this node has.
+    /// Stops waiting for members with higher priorities. Called when a candidate lacks entries that
+    /// this node has, because that candidate cannot get this node's vote.
     pub(crate) const fn stop_deferring(&mut self) {
         self.never_defers = true;
     }
@@ -114,7 +116,8 @@ fn targets(own_priority: i32, peers: &[PeerId], lost_leader: Option<&PeerId>) ->
     targets
 }
 
-/// Returns a sort key for priorities in which 0 is the lowest.
+/// Returns a sort key for priorities. Priority 0 sorts lowest, even below the negative values,
+/// which mean that a member has no priority.
 pub(crate) const fn rank(priority: i32) -> (bool, i32) {
     (priority != PeerId::PRIORITY_NEVER, priority)
 }
@@ -154,12 +157,13 @@ mod tests {
         assert_eq!(
             timeouts_until_campaign(10, &[100, 100, 10], Some(0)),
             2,
-            "the round must remain if another member has the same priority"
+            "the round for priority 100 must remain, because another member also has that \
+             priority"
         );
         assert_eq!(
             timeouts_until_campaign(10, &[100, 50, 10], Some(1)),
             2,
-            "the member must wait for the highest priority, which may be alive"
+            "the member must wait for the member with the highest priority, which may be alive"
         );
     }
 
@@ -182,7 +186,7 @@ mod tests {
         assert_eq!(
             timeouts_until_campaign(0, &[-1, -1, -1], None),
             7,
-            "priority 0 must also apply if only the option sets it"
+            "priority 0 must also apply if it is set by the option and not in the configuration"
         );
         assert_eq!(
             timeouts_until_campaign(0, &[0, 0, 0], None),

@@ -1,4 +1,5 @@
-//! Health state: watchdogs for the disk and the state machine, and the log hash check.
+//! Health state: watchdogs for the disk and the state machine, and the checks that all members have
+//! applied the same entries.
 //!
 //! Failure detection is described in `raft::handler::health`.
 
@@ -24,9 +25,9 @@ pub(in crate::raft) struct HealthState {
     /// Set when the state machine has halted.
     pub(in crate::raft) halt: Option<Halt>,
     pub(in crate::raft) applied_hashes: AppliedHashes,
-    /// The index at which the state hash check found a mismatch, or zero.
+    /// The index at which the members' state machines were found to have different hashes, or zero.
     pub(in crate::raft) state_diverged_at: LogIndex,
-    /// The commit index in the first leader request after startup. The node reports itself ready
-    /// once it has applied this index.
+    /// The commit index in the first request that this node received from a leader after startup.
+    /// The node reports itself ready once it has applied this index.
     pub(in crate::raft) initial_commit_index: Option<LogIndex>,
 }

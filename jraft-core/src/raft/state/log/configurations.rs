@@ -37,7 +37,8 @@ impl ConfigurationManager {
         self.entries.truncate(keep_count);
     }
 
-    /// Sets the configuration of the latest snapshot. `entry.id` is the snapshot's last entry.
+    /// Sets the configuration of the latest snapshot. `entry.id` is the ID of the last log entry
+    /// that the snapshot includes.
     pub(crate) fn set_snapshot(&mut self, entry: ConfigurationEntry) {
         self.snapshot = entry;
     }
@@ -88,7 +89,10 @@ mod tests {
     }
 
     /// Returns the index of the configuration in effect at each of `indices`.
-    fn conf_indexes<const N: usize>(manager: &ConfigurationManager, indices: [u64; N]) -> [u64; N] {
+    fn indices_in_effect<const N: usize>(
+        manager: &ConfigurationManager,
+        indices: [u64; N],
+    ) -> [u64; N] {
         indices.map(|index| manager.get(LogIndex(index)).id.index.0)
     }
 
@@ -96,11 +100,11 @@ mod tests {
     fn finds_latest_configuration_at_or_before_index() {
         let mut manager = manager_with(&[10, 20, 30]);
         assert_eq!(
-            conf_indexes(&manager, [9, 10, 19, 20, 29, 30, 99]),
+            indices_in_effect(&manager, [9, 10, 19, 20, 29, 30, 99]),
             [0, 10, 10, 20, 20, 30, 30]
         );
         manager.set_snapshot(conf_at(5));
-        assert_eq!(conf_indexes(&manager, [9, 10]), [5, 10]);
+        assert_eq!(indices_in_effect(&manager, [9, 10]), [5, 10]);
         let since = |index| manager.since(LogIndex(index)).map(|conf| conf.id.index.0);
         assert_eq!(since(9).collect::<Vec<_>>(), [5, 10, 20, 30]);
         assert_eq!(since(25).collect::<Vec<_>>(), [20, 30]);
@@ -114,7 +118,7 @@ mod tests {
         assert!(!manager.add(conf_at(10)));
         assert!(!manager.add(conf_at(9)));
         assert!(manager.add(conf_at(11)));
-        assert_eq!(conf_indexes(&manager, [9, 10, 11]), [0, 10, 11]);
+        assert_eq!(indices_in_effect(&manager, [9, 10, 11]), [0, 10, 11]);
     }
 
     #[test]
@@ -141,9 +145,9 @@ mod tests {
     fn truncates_configurations_at_both_ends() {
         let mut manager = manager_with(&[10, 20, 30, 40]);
         manager.truncate_prefix(LogIndex(20));
-        assert_eq!(conf_indexes(&manager, [19, 20]), [0, 20]);
+        assert_eq!(indices_in_effect(&manager, [19, 20]), [0, 20]);
         manager.truncate_prefix(LogIndex(21));
-        assert_eq!(conf_indexes(&manager, [20, 30]), [0, 30]);
+        assert_eq!(indices_in_effect(&manager, [20, 30]), [0, 30]);
         manager.truncate_suffix(LogIndex(30));
         assert_eq!(manager.last(), &conf_at(30));
         manager.truncate_suffix(LogIndex(29));

@@ -1,8 +1,8 @@
 //! The leader's replication progress for one peer.
 //!
-//! `Sender` consults it to decide what to send, and the response handlers update it. Corresponds to
-//! `Replicator` in SOFAJRaft, but needs no lock: it is part of the `Leadership` and is dropped with
-//! it, so a stale replicator cannot send.
+//! `Sender` reads a [`Replicator`] to decide what to send, and the response handlers update it. It
+//! corresponds to SOFAJRaft's `Replicator`, but needs no lock: it is part of the `Leadership`,
+//! which is dropped when the leader steps down, so a replicator of an earlier term cannot send.
 
 use std::collections::VecDeque;
 
@@ -23,7 +23,8 @@ pub(crate) enum ReplicatorState {
     Probe,
     /// The logs match, and requests are pipelined.
     Replicate,
-    /// The entries that the peer needs are compacted or withheld.
+    /// The entries that the peer needs are compacted, or must not be replayed on it (see
+    /// `Sender::withheld_index`).
     NeedsSnapshot,
     /// The peer is installing a snapshot that ends at this index, and is only sent heartbeats.
     Installing(LogIndex),
@@ -36,15 +37,16 @@ struct Inflight {
     first: LogIndex,
     count: u64,
     bytes: usize,
-    /// The match index when it was sent.
+    /// The peer's match index at the time when the request was sent.
     matched_when_sent: LogIndex,
 }
 
-/// Whether the peer lacks entries that it has acknowledged.
+/// Whether the peer has lost entries that it had acknowledged, and whether it knows that. The peer
+/// can detect such a loss only from a heartbeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Loss {
     None,
-    /// Detected at this time. No heartbeat sent since then has had a response.
+    /// The leader detected the loss at this time. No heartbeat sent since then has had a response.
     Detected(MonoTime),
     /// A heartbeat has revealed the loss to the peer.
     Notified,
@@ -67,29 +69,29 @@ pub(crate) struct Replicator {
     heartbeat_in_flight: bool,
     loss: Loss,
     pub(crate) contact: Contact,
-    /// The highest commit index that was sent to the peer and that it could adopt.
+    /// The highest commit index that the requests sent so far allow the peer to reach.
     commit_sent: LogIndex,
     flow_control: FlowControl,
     /// Failures since the peer last accepted entries.
     errors: u32,
-    /// The request limit after a failure. Starts at one, and doubles whenever the peer accepts
-    /// entries.
+    /// A reduced limit on the requests in flight that applies after a failure. A failure sets it to
+    /// one, and it doubles whenever the peer accepts entries.
     max_in_flight: usize,
     /// How far to decrease the next index at the next mismatch.
     stride: u64,
-    /// The new incarnation of a voter that lost its data, or 0. Such a voter receives the log, but
-    /// does not count toward the quorum.
+    /// The new incarnation (data directory ID) of a voter that lost its data, or 0. Such a voter
+    /// receives the log, but does not count toward the quorum until it is readmitted.
     pending_incarnation: u64,
     /// Requests with an older version were sent to a previous incarnation of the peer.
     first_version: Version,
-    /// If the peer lost its data, an upper bound on the indexes that it had tried to apply;
-    /// otherwise zero.
+    /// If the peer lost its data, an upper bound on the indexes that it had tried to apply before
+    /// the loss; otherwise zero.
     lost_at: LogIndex,
 }
 
 impl Replicator {
-    /// Creates a replicator in the probe state. The peer initially counts as alive for one leader
-    /// lease.
+    /// Creates a replicator in the probe state. Until its first response, the peer counts as alive
+    /// for the duration of one leader lease.
     pub(crate) fn new(peer: PeerId, version: Version, last_log: LogIndex, now: MonoTime) -> Self {
         Self {
             peer,
@@ -135,19 +137,21 @@ impl Replicator {
         *self = Self { pending_incarnation, lost_at: last_log, ..replicator };
     }
 
-    /// Detects data loss that no incarnation reveals, such as a learner's: the peer has
-    /// acknowledged entries, and now reports an empty log.
+    /// Detects that the peer lost its data: it has acknowledged entries, and now reports an empty
+    /// log. This covers peers whose incarnation is not recorded, such as learners.
     ///
-    /// The peer may still count toward the quorum, so it must not wait for an uncommitted entry.
+    /// The snapshot for such a peer only has to include `committed`, and not the whole log. The
+    /// peer may still count toward the quorum, so later entries might be unable to commit without
+    /// it.
     pub(crate) fn detect_emptied_log(&mut self, peer_last: LogIndex, committed: LogIndex) {
         if peer_last == LogIndex::ZERO && self.matched > LogIndex::ZERO {
             self.lost_at = committed;
         }
     }
 
-    /// Returns the index that the peer's first snapshot should include, if it lost its data and its
-    /// log is still empty. Otherwise returns zero.
-    pub(crate) fn emptied_at(&self) -> LogIndex {
+    /// Returns the index that the peer's first snapshot should include, if the peer lost its data
+    /// and its log is still empty. Otherwise returns zero.
+    pub(crate) fn required_snapshot_index(&self) -> LogIndex {
         if self.next_index == LogIndex(1) { self.lost_at } else { LogIndex::ZERO }
     }
 
@@ -222,16 +226,16 @@ impl Replicator {
         matches!(self.state, ReplicatorState::Installing(last) if last < index)
     }
 
-    /// Records that a snapshot ending at `last` was sent. If the response is lost, a probe at that
-    /// index shows whether the peer has it.
+    /// Records that a snapshot ending at `last` was sent. The next index moves past `last`, so that
+    /// if the response is lost, the next probe shows whether the peer has installed the snapshot.
     pub(crate) fn start_install(&mut self, last: LogIndex, version: Version) {
         self.reset(version);
         self.next_index = last.next().max(self.matched.next());
         self.state = ReplicatorState::Installing(last);
     }
 
-    /// Records that the peer has persisted a snapshot ending at `last`. A probe then finds out
-    /// whether it has more.
+    /// Records that the peer has persisted a snapshot ending at `last`. Replication resumes with a
+    /// probe at that index.
     pub(crate) fn on_installed(&mut self, last: LogIndex, version: Version) {
         self.reset(version);
         self.matched = self.matched.max(last);
@@ -262,10 +266,11 @@ impl Replicator {
         self.state == ReplicatorState::Probe && self.inflights.is_empty() && !self.is_blocked(now)
     }
 
-    /// Returns whether the window allows more entries; this is the per-peer backpressure.
+    /// Returns whether more entries may be sent now. The limits on the requests and bytes in flight
+    /// provide backpressure for each peer.
     ///
-    /// At most `max_requests` may be in flight, and fewer after a failure, because a peer with a
-    /// full log would reject them all again.
+    /// At most `max_requests` may be in flight. The limit is lower after a failure, because a peer
+    /// whose log is full would reject a whole window of requests again.
     pub(crate) fn wants_entries(&self, now: MonoTime, max_requests: usize) -> bool {
         self.state == ReplicatorState::Replicate
             && !self.is_reading
@@ -274,18 +279,20 @@ impl Replicator {
             && (self.inflight_bytes < self.flow_control.window() || self.inflights.is_empty())
     }
 
-    /// Returns whether the peer is replicating, and has matched or been sent the log up to `index`.
+    /// Returns whether the peer is in the `Replicate` state, and has or has been sent the log up to
+    /// `index`.
     pub(crate) fn has_reached(&self, index: LogIndex) -> bool {
         self.state == ReplicatorState::Replicate && self.next_index.prev() >= index
     }
 
-    /// Returns whether the peer is replicating, and has been sent everything up to `last`.
+    /// Returns whether the peer is in the `Replicate` state, and has been sent everything up to
+    /// `last`.
     pub(crate) fn has_been_sent(&self, last: LogIndex) -> bool {
         self.state == ReplicatorState::Replicate && self.next_index > last
     }
 
-    /// Returns whether the peer could advance its commit index toward `committed`, and no request
-    /// is in flight.
+    /// Returns whether the peer should be sent the commit index `committed`: it has committed
+    /// entries that it does not know to be committed, and no request is in flight.
     pub(crate) fn lacks_commit(&self, committed: LogIndex) -> bool {
         self.state == ReplicatorState::Replicate
             && self.inflights.is_empty()
@@ -376,18 +383,18 @@ impl Replicator {
         self.inflights.iter().any(|inflight| inflight.seq == seq)
     }
 
-    /// Handles a log mismatch for request `seq`: decreases the next index, or jumps to the end of
-    /// the peer's log if that is lower.
+    /// Handles a log mismatch for request `seq`: decreases the next index by `stride`, or to the
+    /// end of the peer's log if that is lower.
     ///
     /// The stride doubles each time, because a former leader may have many entries that no other
-    /// node has. Overshooting is harmless, since the peer skips duplicates.
+    /// node has. Going back too far is harmless, since the peer skips entries that it already has.
     ///
-    /// The next index falls below the match index only if the request was sent after that
-    /// acknowledgement, which means that the peer lost its log. Otherwise the response may be
-    /// stale.
+    /// The match index decreases only if the peer had already acknowledged the mismatched entry
+    /// when the request was sent, which means that the peer lost entries. Otherwise the rejection
+    /// may be older than the acknowledgement, so the next index stays above the match index.
     ///
-    /// If the next index would drop below `base`, the leader's last compacted index, the base is
-    /// probed before a snapshot is sent.
+    /// `base` is the leader's last compacted index. If the stride would skip past it, the leader
+    /// first probes at `base`, because a match there avoids sending a snapshot.
     pub(crate) fn on_mismatch(
         &mut self,
         seq: u64,
@@ -434,8 +441,9 @@ impl Replicator {
         self.max_in_flight = 1;
     }
 
-    /// Handles the rejection of request `seq`. Returns `true` if the peer lacks acknowledged
-    /// entries, and no heartbeat has revealed that to it yet.
+    /// Checks whether the rejection of request `seq` shows that the peer has lost acknowledged
+    /// entries, and records the loss. Returns `true` if there is a loss that no heartbeat has
+    /// revealed to the peer yet.
     pub(crate) fn must_notify_of_loss(
         &mut self,
         seq: u64,

@@ -61,7 +61,7 @@ impl Sender {
     ///   other reasons, however, so a leader that cannot save a snapshot sends the log instead.
     pub(crate) fn withheld_index(&self, replicator: &Replicator) -> LogIndex {
         if self.can_save {
-            self.state_diverged_at.max(replicator.emptied_at())
+            self.state_diverged_at.max(replicator.required_snapshot_index())
         } else {
             self.state_diverged_at
         }

@@ -1,7 +1,8 @@
 //! The benchmark's state machine, which counts entries and digests their payloads in order.
 //!
-//! Snapshots are compatible with the SOFAJRaft process in `tests/interop/java`: a file `digest`
-//! containing `APPLIED CRC32HEX`. An optional second file pads them to any size.
+//! Snapshots are compatible with the SOFAJRaft process in `tests/interop/java`. They have a file
+//! `digest` that contains the number of applied entries and their CRC-32 in hexadecimal. An
+//! optional second file pads a snapshot to any size.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,12 +18,13 @@ use tokio::sync::Notify;
 
 use crate::state_file;
 
-/// The `peer` field of every output line, which distinguishes it from SOFAJRaft's output.
+/// The value of the `peer` field in every output line. It names the implementation, to distinguish
+/// this program's output from that of the SOFAJRaft process.
 pub(crate) const PEER: &str = "jraft-rs";
 
 /// Counts and digests the applied entries.
 pub(crate) struct BenchMachine {
-    machine: Arc<SharedState>,
+    shared: Arc<SharedState>,
     state_mib: u32,
 }
 
@@ -53,14 +55,14 @@ pub(crate) struct ExitReport {
 
 impl BenchMachine {
     /// Creates a state machine whose snapshots are padded by `state_mib` MiB.
-    pub(crate) fn new(machine: &Arc<SharedState>, state_mib: u32) -> Self {
-        Self { machine: Arc::clone(machine), state_mib }
+    pub(crate) fn new(shared: &Arc<SharedState>, state_mib: u32) -> Self {
+        Self { shared: Arc::clone(shared), state_mib }
     }
 }
 
 impl StateMachine for BenchMachine {
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
-        let mut applied = self.machine.lock();
+        let mut applied = self.shared.lock();
         for entry in entries {
             applied.add(entry.data());
         }
@@ -68,9 +70,9 @@ impl StateMachine for BenchMachine {
     }
 
     fn on_snapshot_save(&mut self) -> Option<SaveSnapshot> {
-        self.machine.is_saving.store(true, Ordering::Relaxed);
-        self.machine.save_started.notify_one();
-        let (applied, state_mib) = (self.machine.applied(), self.state_mib);
+        self.shared.is_saving.store(true, Ordering::Relaxed);
+        self.shared.save_started.notify_one();
+        let (applied, state_mib) = (self.shared.applied(), self.state_mib);
         Some(SaveSnapshot::new(move |writer| {
             writer.write(DIGEST, applied.to_string().as_bytes())?;
             if state_mib > 0 {
@@ -88,16 +90,16 @@ impl StateMachine for BenchMachine {
         if snapshot.names().any(|name| name == STATE) {
             state_file::check(applied.count, &mut snapshot.open(STATE)?)?;
         }
-        *self.machine.lock() = applied;
+        *self.shared.lock() = applied;
         Ok(())
     }
 
     fn on_leader_start(&mut self, _term: Term) {
-        self.machine.is_leader.store(true, Ordering::SeqCst);
+        self.shared.is_leader.store(true, Ordering::SeqCst);
     }
 
     fn on_leader_stop(&mut self, _reason: &Status) {
-        self.machine.is_leader.store(false, Ordering::SeqCst);
+        self.shared.is_leader.store(false, Ordering::SeqCst);
     }
 }
 
@@ -136,7 +138,7 @@ impl SharedState {
 
     /// Clears the saving flag whenever `node` finishes a snapshot. Runs until dropped.
     ///
-    /// Polls, because a status watch would wake this thread for every applied batch.
+    /// Polls the node's status, because watching it would wake this thread for every applied batch.
     pub(crate) async fn track_snapshot_saves(&self, node: &Node) {
         loop {
             self.save_started.notified().await;
@@ -168,6 +170,7 @@ impl SharedState {
 
 /// Name of the snapshot file that holds the count and digest.
 const DIGEST: &str = "digest";
+/// Name of the snapshot file that holds the padding.
 const STATE: &str = "state";
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
