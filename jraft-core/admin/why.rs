@@ -1,5 +1,5 @@
-//! The `why` command: explains leader changes from the members' flight recorders, which hold each
-//! node's recent protocol events.
+//! The `why` command, which explains leader changes. It reads the flight recorder of each member: a
+//! buffer of the recent protocol events of that node.
 
 use std::fs;
 use std::path::PathBuf;
@@ -60,7 +60,8 @@ impl Evidence {
             match records {
                 Ok(records) => evidence.records.extend(records),
                 Err(error) => {
-                    // `ENOENT` means that there is no flight recorder, as on SOFAJRaft nodes.
+                    // `ENOENT` means that the member has no flight recorder, as is the case for
+                    // SOFAJRaft nodes. Such a member has no records that could be missing.
                     evidence.is_incomplete |= !error.is(RaftError::ENOENT);
                     evidence.missing.push(format!("no records from {peer}: {}", error.message()));
                 }
@@ -92,12 +93,13 @@ impl Evidence {
         Ok(evidence)
     }
 
+    /// Returns the messages in `missing`, each preceded by a newline.
     fn missing_lines(&self) -> String {
         self.missing.iter().map(|line| format!("\n{line}")).collect()
     }
 
     fn output(&self, no_leader: Option<&Diagnosis>, changes: &[Diagnosis]) -> Output {
-        // An ongoing outage comes first.
+        // If the group currently has no leader, explain that before the past leader changes.
         let diagnoses = || no_leader.into_iter().chain(changes);
         let paragraphs: Vec<String> = diagnoses().map(describe_diagnosis).collect();
         let text = match &paragraphs[..] {

@@ -1,4 +1,5 @@
-//! The log hash check finds a member whose log returns altered entries with valid checksums.
+//! Tests the log hash check, which compares a hash of each member's applied entries with the
+//! leader's. It must detect a member whose log returns altered entries with valid checksums.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +13,7 @@ use jraft_core::storage::{
 };
 use jraft_core::{RaftGroupBuilder, RaftGroupService};
 
-/// More entries than one range of the log hash check (4,096) covers.
+/// The check hashes ranges of 4,096 entries. This is enough entries to complete the first range.
 const ENTRY_COUNT: i64 = 5000;
 const ALTERED_INDEX: LogIndex = LogIndex(1234);
 
@@ -73,7 +74,8 @@ fn log_hash_check_identifies_divergent_member() {
             let reports = [&a, &b].map(|service| service.node().report());
             reports.into_iter().find_map(|report| report.state_divergence)
         };
-        // The member received correct entries. It reads them from its log only after a restart.
+        // So far, `c` has applied the correct entries, which it still had in memory. Only after a
+        // restart does it read them from its log, and so apply the altered one.
         c.shutdown().await;
         assert_eq!(find_divergence(), None);
         let c = faulty_builder().start(Sum::default()).await.unwrap();

@@ -61,8 +61,8 @@ async fn start_follower() -> (tempfile::TempDir, Follower) {
     (dir, follower)
 }
 
-/// Starts an installation and waits until the follower has the table and is waiting for files. The
-/// last value returned is the pending response.
+/// Sends InstallSnapshot, and waits until the follower has requested the snapshot table. Returns
+/// the leader, which withholds the files for now, and the pending response.
 async fn start_download(
     follower: &Follower,
     snapshot: &RemoteSnapshot,
@@ -184,7 +184,8 @@ fn new_leader_cancels_download_from_old_leader() {
         assert!(matches!(response, Ok(RaftResponse::AppendEntries(response)) if response.success));
         assert_rejected(first.await, RaftError::ECANCELED, "Cancel the copier manually.");
         assert_eq!(follower.leader.send_request(stale_request).await, install_response(2, false));
-        // Two leaders in one term: both must step down.
+        // This request claims a second leader for term 2. The follower rejects it and moves to term
+        // 3, which makes both leaders step down.
         assert_eq!(
             follower.leader.send_request(snapshot.request(PEERS[0], 2)).await,
             install_response(3, false)
@@ -277,8 +278,8 @@ fn rejects_install_while_saving_snapshot() {
     });
 }
 
-/// Halts a follower whose snapshot ends at index 10 by sending an entry that panics, followed by a
-/// valid one. Returns the ID of the last entry.
+/// Installs a snapshot that ends at index 10, then halts the state machine with an entry that makes
+/// it panic. A valid entry follows that one. Returns the ID of the valid entry.
 async fn halt_state_machine(follower: &Follower) -> LogId {
     let old = RemoteSnapshot::new(10, "ten");
     assert_eq!(follower.install(&old, 1).await, install_success(1));
@@ -363,7 +364,8 @@ fn local_files_are_reused_unless_corrupt() {
         let snapshot = |index, text| {
             let mut snapshot = RemoteSnapshot::new(index, text);
             snapshot.add("common", &[7; 500]);
-            // All files that end with their own CRC-32 have the same CRC-32.
+            // A file that ends with the CRC-32 of its preceding content always has the same overall
+            // CRC-32. This file differs between snapshots, so it must not be reused despite that.
             let (body, mut self_checksummed) = (index.to_be_bytes(), index.to_be_bytes().to_vec());
             self_checksummed.extend(FileChecksum::from_reader(&body[..]).unwrap().1.to_le_bytes());
             snapshot.add("self_checksummed", &self_checksummed);
@@ -388,6 +390,7 @@ fn local_files_are_reused_unless_corrupt() {
             assert_eq!(follower.leader.send_request(request).await, install_success(1));
             let names = std::mem::take(&mut *requested_files.lock().unwrap());
             assert_eq!(names, [&[TABLE_NAME], expected_files].concat(), "{index}");
+            // Corrupt the local copy, so that the next install must download it again.
             if index == 30 {
                 let common = dir.path().join("snapshot/snapshot_30/common");
                 std::fs::write(common, [8; 500]).unwrap();
@@ -441,7 +444,8 @@ fn interrupted_download_keeps_completed_files() {
                 follower.service.shutdown().await;
                 follower = Follower::start(dir.path()).await;
             }
-            // The first request from a new leader cancels any previous download.
+            // Without a restart, the old download is still running. The new leader's first request
+            // then cancels that download and fails, so it must be retried. No file is withheld.
             let requested_files = serve_all_files_except(&follower, "", &newer);
             let response = follower.leader.send_request(newer.request(PEERS[2], 2)).await;
             assert_eq!(response.is_ok(), should_restart, "{response:?}");
@@ -456,7 +460,8 @@ fn interrupted_download_keeps_completed_files() {
     }
 }
 
-/// A SOFAJRaft server rejects requests when its queues are full.
+/// A SOFAJRaft server rejects requests with bolt status 4 (`SERVER_THREADPOOL_BUSY`) when its
+/// queues are full.
 #[test]
 fn download_retries_while_leader_is_busy() {
     in_virtual_time(async {
@@ -493,6 +498,7 @@ fn downloads_files_of_unknown_length() {
                 let RaftRequest::GetFile(mut get) = request else {
                     return ready(Err(not_connected(to)));
                 };
+                // Simulate throttling by shortening every seventh chunk.
                 if get.name != TABLE_NAME && responses.fetch_add(1, Ordering::SeqCst) % 7 == 5 {
                     get.count /= 3;
                 }
@@ -507,8 +513,8 @@ fn downloads_files_of_unknown_length() {
     });
 }
 
-/// Without a limit on chunks in flight, the last of many chunks would time out and fail the
-/// download.
+/// The link to the leader is slow and carries one chunk at a time. If the follower requested all
+/// chunks at once, the last requests would time out and fail the download.
 #[test]
 fn download_limits_chunks_in_flight() {
     in_virtual_time(async {

@@ -4,8 +4,8 @@
 //! copy from these modules:
 //!
 //! - [`counter`]: the state machine and request handler, with idempotent writes.
-//! - [`server`]: the server process, with options from [`settings`], [`logging`] and graceful
-//!   shutdown.
+//! - [`server`]: the server process, with graceful shutdown. It uses [`settings`] for its options
+//!   and [`logging`] for its log.
 //! - [`certificates`]: command-line arguments for TLS.
 //! - [`client`]: a client that retries requests across members.
 //!

@@ -1,4 +1,5 @@
-//! The factory for bolt clients and servers (SOFAJRaft's `BoltRaftRpcFactory`).
+//! The factory for clients and servers of bolt, the RPC protocol that SOFAJRaft uses. Corresponds
+//! to SOFAJRaft's `BoltRaftRpcFactory`.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -47,8 +48,9 @@ impl BoltRpcFactory {
         Self { env, net, options, observed_addrs: ObservedAddrs::default() }
     }
 
-    /// Makes the factory use `observed_addrs`, so that the factories of one process share the
-    /// source addresses of vote requests.
+    /// Makes the factory share `observed_addrs` with the other factories of the process. Servers
+    /// record the source addresses of vote requests there, and clients use those addresses to reach
+    /// members whose DNS records are stale.
     #[doc(hidden)]
     #[must_use]
     pub fn with_observed_addrs(mut self, observed_addrs: &ObservedAddrs) -> Self {

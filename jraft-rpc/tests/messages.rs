@@ -33,6 +33,7 @@ fn decode_request_frame(bytes: &[u8]) -> Result<RaftRequest, DecodeError> {
 struct ProtoBuilder(Vec<u8>);
 
 impl ProtoBuilder {
+    /// Appends a varint field.
     fn number(mut self, field: u8, mut value: u64) -> Self {
         self.0.push(field << 3);
         while value >= 0x80 {
@@ -42,18 +43,24 @@ impl ProtoBuilder {
         self.0.push(value as u8);
         self
     }
+    /// Appends a length-delimited field.
     fn bytes(mut self, field: u8, bytes: impl AsRef<[u8]>) -> Self {
         let bytes = bytes.as_ref();
         self = self.number(field, bytes.len() as u64);
+        // `number` wrote the field's key and then the length, in one to three bytes. Step back over
+        // the length, and change the wire type in the key from 0 to 2.
         let key =
             self.0.len() - 1 - usize::from(bytes.len() >= 128) - usize::from(bytes.len() >= 16384);
         self.0[key - 1] |= 2;
         self.0.extend_from_slice(bytes);
         self
     }
+    /// Appends fields 1 to 3 of a request: `group_id`, `server_id` and `peer_id`.
     fn ids(self) -> Self {
         self.bytes(1, "counter").bytes(2, "a:1").bytes(3, "b:2")
     }
+    /// Builds an `AppendEntriesRequest` of term 1 whose `prev_log_index` is `prev`. Fields 4 to 9
+    /// are `term`, `prev_log_term`, `prev_log_index`, `entries`, `committed_index` and `data`.
     fn append(self, prev: u64, metas: &[Self], data: Option<&[u8]>) -> Self {
         let mut message = self.ids().number(4, 1).number(5, 1).number(6, prev);
         for meta in metas {
@@ -62,11 +69,15 @@ impl ProtoBuilder {
         let message = message.number(8, 0);
         data.map_or_else(|| message.clone(), |data| message.clone().bytes(9, data))
     }
+    /// Builds an `EntryMeta` of term 1. `kind` is 1 for a no-op, 2 for data and 3 for a
+    /// configuration. Fields 1 to 7 are `term`, `type`, `peers`, `data_len`, `old_peers`,
+    /// `checksum` and `learners`.
     fn meta(kind: u64, len: u64) -> Self {
         Self::default().number(1, 1).number(2, kind).number(4, len)
     }
 }
 
+/// The varint that a protobuf `int64` field decodes as -1.
 const MINUS_ONE: u64 = u64::MAX;
 
 fn decode_append(content: ProtoBuilder) -> Result<AppendEntriesRequest, String> {
@@ -188,7 +199,8 @@ fn rejects_invalid_append_fields() {
     let error_after = |change: fn(ProtoBuilder) -> ProtoBuilder| {
         decode_append(change(ProtoBuilder::default().append(4, &[], None))).unwrap_err()
     };
-    // The last occurrence of a field wins, so the body no longer matches the header.
+    // `change` appends a field again, and protobuf uses the last occurrence. Here that gives the
+    // body a different group ID than the header.
     let mismatch_error = "group, server or peer ID differs between bolt header and request";
     assert_eq!(error_after(|body| body.bytes(1, "else")), mismatch_error);
     assert_eq!(error_after(|body| body.number(4, MINUS_ONE)), "term is negative: -1");
@@ -305,7 +317,8 @@ fn only_empty_server_exception_means_no_processor() {
     };
     assert_eq!(error_code(ResponseStatus::SERVER_EXCEPTION, b"", b""), RaftError::ENOENT);
     assert_eq!(error_code(ResponseStatus::NO_PROCESSOR, b"", b""), RaftError::ENOENT);
-    // A SOFAJRaft server also sends this exception if a processor throws.
+    // A SOFAJRaft server attaches a Java exception both if the processor is missing and if it
+    // throws, so such a response does not prove that the processor is missing.
     let java_exception = b"com.alipay.remoting.rpc.exception.RpcServerException";
     assert_eq!(
         error_code(ResponseStatus::SERVER_EXCEPTION, java_exception, b"O"),

@@ -29,8 +29,8 @@ const WALL_AT_START: Duration = Duration::from_secs(1_767_225_600);
 
 /// A clock, a network and one thread for all nodes of a test. Clones share them.
 ///
-/// With virtual time and with TCP, the clock stops while the nodes wait for the CPU or the disk, so
-/// machine load causes neither timeouts nor elections.
+/// Whether the world uses virtual time or TCP, its clock stops while the nodes wait for the CPU or
+/// the disk, so machine load causes neither timeouts nor elections.
 #[derive(Clone)]
 pub struct World(Arc<Inner>);
 
@@ -44,7 +44,8 @@ struct Inner {
 enum Executor {
     /// Runs only inside [`World::block_on`].
     Virtual { runtime: tokio::runtime::Runtime, next_port: AtomicU16 },
-    /// Runs in the background until the stop sender is dropped.
+    /// Runs on a background thread, with a clock that follows real time, until the sender is
+    /// dropped.
     Paced(Option<(oneshot::Sender<()>, JoinHandle<()>)>),
 }
 
@@ -195,7 +196,8 @@ fn new_env(seed: u64, wall: SystemTime) -> Env {
     tokio_env::tokio_env(seed, wall, slog::Logger::root(slog::Discard, slog::o!()))
 }
 
-/// A clock that reports the system's wall time, because other processes compare it with their own.
+/// A clock whose wall time is the system's, because other processes compare that time with their
+/// own. Monotonic time comes from the wrapped clock.
 struct RealWallClock(Arc<dyn Clock>);
 
 impl Clock for RealWallClock {

@@ -19,7 +19,7 @@ struct TestGroup<const N: usize> {
     options: NodeOptions,
     world: World,
     dir: tempfile::TempDir,
-    /// All acknowledged numbers, in order.
+    /// The numbers that `add` has proposed, in order. All are acknowledged when it returns.
     acknowledged: Vec<i64>,
 }
 
@@ -82,8 +82,8 @@ impl<const N: usize> TestGroup<N> {
         self.running[index].as_ref().unwrap().1.numbers()
     }
 
-    /// Returns how many voters and learners recently responded to the leader, or zeros if there is
-    /// no leader.
+    /// Waits for a leader, and returns how many voters (including the leader) and learners it
+    /// considers alive. Returns zeros if the node has stopped being the leader.
     fn alive_counts(&self) -> [usize; 2] {
         let alive = self.leader().list_members(true).unwrap_or_default();
         [alive.peers().len(), alive.learners().len()]
@@ -112,6 +112,8 @@ impl<const N: usize> TestGroup<N> {
         });
     }
 
+    /// Proposes each number in turn, and waits until it is acknowledged. Retries a rejected
+    /// proposal, and panics on any other error.
     fn add(&mut self, numbers: std::ops::Range<i64>) {
         for number in numbers {
             self.acknowledged.push(number);
@@ -138,7 +140,8 @@ impl<const N: usize> TestGroup<N> {
     }
 }
 
-/// SOFAJRaft tests this with replicator listeners, which have no equivalent here.
+/// SOFAJRaft's version of this test uses replicator listeners. This library has none, so the test
+/// uses `list_members`, which succeeds only on the leader.
 #[test]
 fn only_leader_replicates_to_peers() {
     let group = TestGroup::<3>::start();
@@ -197,8 +200,8 @@ fn learners_replicate_but_form_no_quorum() {
     let leader = group.leader_index();
     (0..3).filter(|&index| index != leader).for_each(|index| group.stop(index));
     let committed = group.node(leader).status().committed;
-    // The call queues the proposal. Do not await its result, which takes seconds because the node
-    // waits for a new leader.
+    // `propose` queues the proposal even if its future is dropped. Awaiting the result would take
+    // seconds, because the node waits for a new leader to learn the outcome.
     drop(group.node(leader).propose::<usize>(vec![0; 8]));
     group.world.until("the leader steps down", || !group.node(leader).is_leader());
     let status = group.node(leader).status();
@@ -211,6 +214,7 @@ fn learners_replicate_but_form_no_quorum() {
 fn removing_leader_lowers_target_priority() {
     let mut group = TestGroup::<3>::empty(cluster::options(1000));
     let [a, b, c] = &group.addresses;
+    // The number after `::` is the election priority.
     let conf = format!("{a}::100,{b}::60,{c}::10");
     (0..3).for_each(|index| group.start_node(index, &conf));
     group
@@ -270,6 +274,7 @@ fn removed_member_does_not_increase_term() {
     let (leader, term) = (group.leader(), group.leader().status().term);
     let other = (0..3).map(|index| group.peer(index)).find(|peer| peer != leader.id()).unwrap();
     group.change(&ConfigurationChange::remove_peers([other.clone()]));
+    // Wait for more than two election timeouts, so that the removed member could campaign.
     group.world.wait(Duration::from_millis(2500));
     group.change(&ConfigurationChange::add_peers([other]));
     assert_eq!((group.leader().id(), group.leader().status().term), (leader.id(), term));
@@ -305,7 +310,8 @@ fn random_membership_changes_under_load() {
     let random = (0..25).map(|_| (0..5).filter(|_| rng() % 6 > 1).collect::<Vec<usize>>());
     let member_sets = random.filter(|members| !members.is_empty()).chain([vec![0, 1, 2, 3, 4]]);
     for (round, members) in (0_i64..).zip(member_sets) {
-        // The clients run while the test waits for the change.
+        // These client tasks run concurrently with the membership change below, while the test
+        // waits for it.
         for client in 0..3 {
             let (leader, acked) = (group.leader().clone(), Arc::clone(&acked));
             group.world.env().spawn_on_loop("client", async move {
@@ -337,6 +343,7 @@ fn node_outside_initial_configuration_fails_to_start() {
     let Err(error @ StartError::Identity { .. }) = started else {
         panic!("the start must fail with an identity error")
     };
+    // The error message includes this example of two addresses that do not match.
     assert!(error.to_string().contains("localhost is not 127.0.0.1"), "{error}");
 }
 

@@ -12,7 +12,7 @@ use super::assert_clean;
 use super::source::{root, words};
 
 const DIR: &str = "docs/monitoring";
-/// The heading that precedes the table, at the end of the page.
+/// The heading of the metrics table, which is the last section of `docs/monitoring/README.md`.
 const TABLE_HEADING: &str = "## All metrics\n";
 
 /// A metric as `/metrics` describes it.
@@ -22,7 +22,7 @@ struct Metric {
     help: String,
 }
 
-/// Returns all metrics that a process exports, even without a node.
+/// Returns all metrics. A runtime exports their descriptions even if it runs no node.
 fn metrics() -> Vec<Metric> {
     let log = slog::Logger::root(slog::Discard, slog::o!());
     let text = Runtime::builder().logger(log).build().unwrap().prometheus_text();
@@ -61,6 +61,7 @@ fn alerts_and_dashboard_use_existing_metrics() {
     for file in ["alerts.yml", "alerts_test.yml", "dashboard.json"] {
         assert_clean(&unknown_metrics(&read(file), &metrics));
     }
+    // Test the check itself. In each text below, exactly the first name is not exported.
     assert_eq!(unknown_metrics("rate(jraft_terms[5m]) > jraft_term", &metrics).len(), 1);
     assert_eq!(
         unknown_metrics(
@@ -93,7 +94,8 @@ fn metrics_table_is_up_to_date() {
     }
 }
 
-/// On-call operators must find every paging alert at the top of the page.
+/// Every alert that pages an on-call operator must be in the table at the top of
+/// `docs/operations.md`.
 #[test]
 fn every_paging_alert_has_runbook_entry() {
     let page = fs::read_to_string(root().join("docs/operations.md")).unwrap();

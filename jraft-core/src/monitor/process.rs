@@ -12,11 +12,14 @@ pub(super) fn render(text: &mut String) {
         }
     };
     let stat = fs::read_to_string("/proc/self/stat").unwrap_or_default();
-    // The command name is in parentheses and may contain any character.
+    // Parse only the fields after the command name, because the name, which is in parentheses, may
+    // itself contain spaces and parentheses.
     let fields: Vec<u64> = stat
         .rsplit_once(") ")
         .map(|(_, rest)| rest.split(' ').map(|field| field.parse().unwrap_or(0)).collect())
         .unwrap_or_default();
+    // Fields are numbered as in proc(5), and `fields` starts at number 3. Number 14 is `utime`, 15
+    // is `stime` and 22 is `starttime`.
     let field = |number: usize| fields.get(number - 3).map(|value| *value as f64);
     let cpu = field(14).zip(field(15)).map(|(user, system)| (user + system) / TICKS_PER_SECOND);
     write_sample("process_cpu_seconds_total", "counter", cpu);

@@ -6,7 +6,8 @@ use jraft_spi::env::{Clock, MonoTime};
 
 use crate::sync::thread;
 
-/// Maximum number of polls per iteration. Each poll yields the thread, which takes about 1 us.
+/// Maximum number of polls per event loop iteration. Each poll yields the thread, which takes about
+/// 1 us.
 const MAX_POLLS: usize = 64;
 /// Number of consecutive polls without a new task after which polling stops.
 const IDLE_POLLS: usize = 4;
@@ -14,15 +15,16 @@ const IDLE_POLLS: usize = 4;
 const TARGET_BATCH_LEN: usize = 1024;
 /// Time limit for the polls of one iteration.
 const POLL_TIMEOUT: Duration = Duration::from_micros(200);
-/// After a slow poll, polling is suspended for this multiple of its duration. This caps the
-/// overhead at 2%.
+/// If the polls of one iteration exceed `POLL_TIMEOUT`, polling is suspended for this multiple of
+/// the time that they took. Slow polls therefore use at most 2% of the event loop's time.
 const BACKOFF_FACTOR: u32 = 50;
 
 /// Polls the proposal queue for as long as it grows.
 ///
-/// After a batch completes, other threads submit their next tasks one by one. Handling all of them
-/// in one event loop iteration is cheaper than one iteration per task. A single task is never
-/// delayed.
+/// After a batch of tasks (proposals) completes, the threads that waited for them submit their next
+/// tasks one by one. Handling all of those in one event loop iteration is cheaper than one
+/// iteration per task. There is no fixed delay: if no further task arrives, polling stops after a
+/// few yields.
 #[derive(Default)]
 pub(crate) struct Batching {
     /// Polling is suspended until this time. On a busy machine a yield can take milliseconds, and
@@ -88,8 +90,9 @@ mod tests {
         }
     }
 
-    /// Calls `wait` repeatedly on a queue that grows by `growth` per poll. Returns the last length
-    /// and the number of polls.
+    /// Calls `wait` `calls` times, with a clock that advances by `step` per reading and a queue
+    /// that grows by `growth` whenever its length is read. Returns the result of the last call, and
+    /// how often the length was read. Each call reads it once before it starts to poll.
     fn count_polls(
         step: Duration,
         initial_len: usize,

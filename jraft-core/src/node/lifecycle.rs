@@ -63,7 +63,7 @@ impl NodeImpl {
         let request =
             OpenGroup { group: id.group.clone(), meta: parts.meta, sync: options.raft.sync };
         let opened = log.open(request).await?;
-        // Open snapshots after the log, which locks the directory.
+        // Open the snapshots after the log, because opening the log locks the data directory.
         let start_worker = |storage| SnapshotThread::start(&env, id.group.as_str(), storage);
         let snapshots = parts.snapshots.map(start_worker);
         let snapshot = match &snapshots {
@@ -71,11 +71,11 @@ impl NodeImpl {
             None => Ok(OpenedSnapshot::default()),
         };
         let checked = snapshot.and_then(|mut snapshot| {
-            // Snapshots are always fsynced. With `sync` off, a power loss can leave a log that ends
-            // before the snapshot. The snapshot then replaces the log, as after an interrupted
-            // install.
-            let covers_snapshot_end = opened.recovered.first <= snapshot.last.id.index;
-            snapshot.installed |= !options.raft.sync && covers_snapshot_end;
+            // Snapshots are always fsynced, but with `sync` off the log is not. A power loss can
+            // then leave a log that ends before the snapshot. Set `installed`, so that the snapshot
+            // replaces such a log, as it does after an interrupted install.
+            let log_starts_within_snapshot = opened.recovered.first <= snapshot.last.id.index;
+            snapshot.installed |= !options.raft.sync && log_starts_within_snapshot;
             let meta = checked_meta(&id, opened.meta.as_ref(), &opened.recovered, &snapshot)?;
             Ok((meta, snapshot))
         });
@@ -137,6 +137,7 @@ impl NodeImpl {
         let (sender, receiver) = oneshot::channel();
         // The receiver is dropped if the start is cancelled.
         let notify = move |result| drop(sender.send(result));
+        // Every snapshot covers index 1, so `notify` reports the result of the load.
         self.fsm.push(FsmCommand::WhenApplied(LogIndex(1), Box::new(notify)));
         let stopped_error =
             |_| Err(Status::new(RaftError::ESTATEMACHINE, "the FSM worker has stopped"));
@@ -206,13 +207,13 @@ impl NodeImpl {
         self.lifecycle.apply_deadline.store(deadline.as_nanos(), Ordering::Release);
         self.inbox.close();
         if !self.lifecycle.driver_started.swap(true, Ordering::SeqCst) {
-            // The node never started. Run one iteration to complete any tasks that are already
-            // queued.
+            // The driver never started. Run it for one iteration, to complete any proposals that
+            // are already queued.
             NodeDriver::new(Arc::clone(self)).run().await;
         }
     }
 
-    /// Stops the timers and workers after the last iteration.
+    /// Stops the timers and workers. Called after the last iteration of the node driver.
     pub(super) async fn close(&self) {
         sim_point!("driver stopped");
         self.timers.destroy();

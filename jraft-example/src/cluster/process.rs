@@ -23,8 +23,8 @@ pub struct Server {
     process: Option<Process>,
 }
 
-/// A running process. It exits when its stdin closes, so it cannot outlive this process, even after
-/// SIGKILL.
+/// A running server process. It exits when its stdin closes, so it cannot outlive its parent, even
+/// if the parent is killed with SIGKILL.
 #[derive(Debug)]
 struct Process {
     child: Child,
@@ -32,7 +32,8 @@ struct Process {
 }
 
 impl Server {
-    /// Creates a server without starting it. `arguments` follow the data directory.
+    /// Creates a server without starting it. `arguments` are passed on its command line, after the
+    /// data directory.
     pub(super) const fn new(
         peer: PeerId,
         dir: PathBuf,
@@ -83,8 +84,8 @@ impl Server {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(log.try_clone()?.into_file())
-            // With its own process group, the server does not receive Ctrl-C. This process does,
-            // and stops the servers.
+            // A separate process group keeps Ctrl-C from reaching the server. Only the parent
+            // receives the signal, and it then stops the servers.
             .process_group(0)
             .kill_on_drop(true)
             .spawn()
@@ -153,8 +154,8 @@ impl Server {
     }
 }
 
-/// Copies output to the log until the ready line, then continues in the background. Returns `false`
-/// if the output ends first.
+/// Copies the server's output to `log` until a line starts with `READY`, then keeps copying in the
+/// background. Returns `false` if the output ends before that line.
 async fn wait_until_ready(
     mut lines: Lines<BufReader<ChildStdout>>,
     mut log: File,
@@ -184,7 +185,8 @@ fn tail(file: &Path) -> io::Result<String> {
     Ok(lines[lines.len().saturating_sub(SHOWN_LINES)..].join("\n"))
 }
 
-/// The first argument that selects server mode. The arguments of `counter-server` follow.
+/// If this is its first argument, the executable runs as a server. The remaining arguments are the
+/// same as those of the `counter-server` program.
 pub(super) const SERVER: &str = "server";
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);

@@ -1,8 +1,8 @@
 //! A bounded pool for connections that have not authenticated yet.
 //!
 //! A port never stops accepting connections. If it stopped while the pool is full, legitimate
-//! clients would queue behind an attacker in the kernel's backlog. Instead, each new connection
-//! evicts an old one.
+//! clients would queue behind an attacker in the kernel's backlog. Instead, when the pool is full,
+//! each new connection evicts an old one.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -47,7 +47,7 @@ enum Stage {
     Responded,
 }
 
-/// Connections by ID, which is their order of arrival.
+/// Connections by ID. IDs are assigned in order of arrival.
 type ConnectionsById = BTreeMap<u64, Arc<Entry>>;
 
 #[derive(Default)]
@@ -76,7 +76,8 @@ impl PendingConnections {
 
     /// Adds a new connection, and returns it with a stream that reports its progress to the pool.
     ///
-    /// If the pool is full, evicts another connection and waits until its task has closed it.
+    /// If the pool is full, evicts another connection, and waits until the task that serves the
+    /// evicted connection has closed it.
     #[expect(clippy::missing_panics_doc, reason = "the semaphore is never closed")]
     pub async fn add(&self, Accepted { stream, from }: Accepted) -> (Accepted, PendingSlot) {
         if self.is_full() {
@@ -110,7 +111,8 @@ impl PendingConnections {
 }
 
 impl PendingSlot {
-    /// Resolves when the connection is evicted. Its task must then close it and drop this slot.
+    /// Resolves when the connection is evicted. The task that serves the connection must then close
+    /// it and drop this slot.
     pub async fn evicted(&self) {
         self.0.evicted.notified().await;
     }
@@ -145,7 +147,8 @@ impl Table {
     }
 
     fn victim(&self) -> Option<Arc<Entry>> {
-        // `max_by_key` returns the last maximum, so the earlier stage is selected in a tie.
+        // `max_by_key` returns the last of equal maxima. Iterate in reverse, so that a tie selects
+        // the earlier stage.
         let stages = self.stages.iter().rev();
         let hosts =
             stages.max_by_key(|hosts| hosts.values().map(ConnectionsById::len).sum::<usize>())?;

@@ -30,7 +30,8 @@ struct Input<'a> {
     close: bool,
     recompute_checksums: bool,
     operations: Vec<Operation>,
-    /// Each corruption applies to the segment at the given position, modulo the number of segments.
+    /// Pairs of a segment's position and a corruption to apply to that segment. The position is
+    /// taken modulo the number of segments.
     corruptions: Vec<(u8, Corruption<'a>)>,
 }
 
@@ -80,7 +81,8 @@ fuzz_target!(|input: Input<'_>| {
         }
     }
 
-    // Recomputing checksums also makes the stale records in a recycled segment valid again.
+    // Recomputing checksums can change the log even without a corruption, because it makes the
+    // stale records in a recycled segment valid again.
     let is_intact = input.corruptions.is_empty() && !input.recompute_checksums;
     let recovered = open(&disk).and_then(|(engine, log)| Ok((read_all(&log)?, engine, log)));
     let (mut entries, mut engine, mut log) = match recovered {
@@ -90,7 +92,8 @@ fuzz_target!(|input: Input<'_>| {
     if is_intact {
         assert_eq!(entries, expected);
     }
-    // The fuzzer can learn a checksum from comparisons and forge a record with `Overwrite`.
+    // libFuzzer observes the operands of comparisons, so it can learn the expected checksum and
+    // forge a valid record with `Overwrite`. The log may then contain entries never written.
     let is_overwritten = input.corruptions.iter().any(|c| matches!(c.1, Corruption::Overwrite { .. }));
     if !input.recompute_checksums && !is_overwritten {
         assert!(entries.iter().all(|entry| written.contains(entry)), "{entries:?}");
@@ -211,6 +214,10 @@ fn corrupt(file: &mut Vec<u8>, corruption: &Corruption<'_>) {
 
 /// Recomputes the checksums of the segment header, the batch headers and the records. Stops at the
 /// first length that is out of bounds.
+///
+/// As specified in `jraft-storage/FORMAT.md`, the segment header has its checksum at offset 60. A
+/// batch header has its own checksum at offset 8, the size of its records at offset 12, and the
+/// checksum of the previous record at offset 44.
 fn recompute_checksums(file: &mut [u8]) -> Option<()> {
     let seed = crc32(0, file.get(..60)?);
     put_u32(file, 60, seed)?;

@@ -1,7 +1,8 @@
-//! I-12: a node acknowledges entries only after they and the response's term are durable.
+//! Invariant I-12: a node acknowledges entries only after it has persisted both the entries and the
+//! term that its response carries.
 //!
-//! A response may be sent after the node has moved to a newer term. In that case everything it
-//! acknowledges must have been durable before the term changed.
+//! A response may be sent after the node has moved to a newer term. In that case everything that
+//! the response acknowledges must have been durable before the term changed.
 
 use std::collections::VecDeque;
 
@@ -13,8 +14,8 @@ use jraft_core::storage::{LogId, LogIndex, Term};
 use super::facts::Facts;
 use super::{Check, Observation, Verdict};
 
-/// Maximum number of term changes that can occur between handling a request and sending its
-/// response.
+/// How many term changes are kept per node. The check assumes that no more than this occur between
+/// handling a request and sending its response.
 const MAX_TERM_CHANGES: usize = 16;
 
 /// A node's durable state at the time that it moved to a new term.
@@ -50,7 +51,8 @@ impl Acceptance {
         });
     }
 
-    /// Checks that the request arrived, and became durable, before the node moved to a newer term.
+    /// If the node has moved to a newer term than that of `request`, checks that the request
+    /// arrived before that change, and that its term and entries were durable by then.
     fn check_late_response(
         &self,
         node: usize,
@@ -165,7 +167,7 @@ mod tests {
     };
     use super::*;
 
-    /// Returns a group in which node 0 has persisted term 3 and two entries.
+    /// Returns a group in which node 0 has persisted term 3, and two entries with terms 1 and 3.
     fn world() -> World<Acceptance> {
         let world = World::new(Acceptance::new(3));
         world.persist_meta(0, 3, None);
@@ -178,7 +180,9 @@ mod tests {
         let mut world = world();
         world.responds(0, &append(1, 3, (0, 0), &[1, 3]), &append_response(3)).unwrap();
         world.responds(0, &append(1, 3, (1, 1), &[3]), &append_response(3)).unwrap();
+        // A heartbeat acknowledges no entries, so its previous entry does not have to be durable.
         world.responds(0, &append(1, 3, (5, 3), &[]), &append_response(3)).unwrap();
+        // Once a newer term is durable, the missing entry 3 may have been truncated legally.
         world.persist_meta(0, 4, None);
         world.responds(0, &append(1, 3, (2, 3), &[3]), &append_response(3)).unwrap();
     }
@@ -225,6 +229,7 @@ mod tests {
         world.inspect(0, &FakeNode::new(Role::Follower, 3, &[1, 3, 3])).unwrap();
         world.inspect(0, &FakeNode::new(Role::Follower, 5, &[1, 3, 3])).unwrap();
         world.responds(0, &append(1, 3, (1, 1), &[3]), &append_response(3)).unwrap();
+        // Entry 3 becomes durable only after the change to term 5, which is too late.
         world.persist_entries(0, &[3]);
         assert_violates(
             &world.responds(0, &append(1, 3, (2, 3), &[3]), &append_response(3)),
@@ -259,6 +264,7 @@ mod tests {
         world.receives(0, &stale_request).unwrap();
         world.inspect(0, &FakeNode::new(Role::Follower, 5, &[1, 3])).unwrap();
         world.wait(1);
+        // The request first arrived before the change to term 5, so the node may acknowledge it.
         world.responds(0, &stale_request, &append_response(3)).unwrap();
         world.receives(0, &stale_request).unwrap();
         assert_violates(&world.responds(0, &stale_request, &append_response(3)), "I-12");

@@ -1,4 +1,5 @@
-//! I-3: entries with the same index and term are identical, and so are all entries before them.
+//! Invariant I-3 (log matching): entries with the same index and term are identical, and so are all
+//! entries before them.
 
 use jraft_core::rpc::message::RaftRequest;
 use jraft_core::storage::{LogEntry, Term};
@@ -14,8 +15,8 @@ struct KnownEntry {
     before: Option<Term>,
 }
 
-/// Checks log matching (I-3). Holds every entry ever written or sent, by index. Most indexes have a
-/// single term.
+/// Checks log matching (I-3). Holds every entry ever written or sent, in one list per log index. A
+/// list has several entries only if leaders of different terms used that index.
 #[derive(Default)]
 pub struct LogMatching(Vec<Vec<KnownEntry>>);
 

@@ -1,6 +1,8 @@
-//! The snapshot table. Corresponds to SOFAJRaft's `LocalSnapshotMetaTable`.
+//! The snapshot table, which holds the metadata of a snapshot and lists its files. Corresponds to
+//! SOFAJRaft's `LocalSnapshotMetaTable`.
 //!
-//! The table is stored next to the snapshot's files, and a follower fetches it first.
+//! The table is stored next to the snapshot's files. A follower that installs the snapshot fetches
+//! the table before the files.
 
 use std::io;
 
@@ -124,6 +126,8 @@ fn check_size(mut rest: &[u8]) -> Result<(), InvalidSnapshot> {
         match key {
             META_KEY => meta_bytes += len.min(rest.len()),
             FILE_KEY => file_count += 1,
+            // The low three bits of a key are the wire type. In a varint field, `len` was the value
+            // itself, so there is nothing to skip.
             _ if key % 8 == VARINT => continue,
             _ => {}
         }
@@ -254,7 +258,8 @@ impl FileChecksum {
 
 /// Computes the SHA-256 of the bytes that `write` writes.
 ///
-/// Files that end with their own CRC-32 all have the same CRC-32, but different SHA-256 hashes.
+/// A CRC-32 is not enough to tell whether two files are equal: all files that end with the CRC-32
+/// of their preceding content have the same overall CRC-32.
 ///
 /// # Errors
 ///
@@ -324,13 +329,16 @@ mod tests {
     #[test]
     fn rejects_oversized_table_before_decoding() {
         let decode_error = |bytes: &[u8]| SnapshotTable::decode(bytes).unwrap_err().to_string();
+        // Each pair of bytes is an empty element of `files`.
         let files = [0x12, 0].repeat(MAX_FILES + 1);
         assert_eq!(decode_error(&files), "more than 65536 files");
         assert_eq!(decode_error(&files[2..]), "missing snapshot meta");
+        // A `meta` field of 0x3fff bytes. 65 of them exceed the limit of 1 MiB.
         let meta = [&[0x0a, 0xff, 0x7f][..], &[0x1a, 0].repeat(0x3fff / 2), &[0]].concat();
         assert!(decode_error(&meta.repeat(65)).ends_with("exceeds the limit of 1048576"));
         assert_eq!(decode_error(&[0x0a, 5, 0]), "a field is truncated");
         let mut extended_table = table().encode();
+        // Unknown fields: number 3 is a varint, and number 4 is length-delimited.
         extended_table.extend([0x18, 0x96, 0x01, 0x22, 1, 0]);
         assert_eq!(
             SnapshotTable::decode(&extended_table),

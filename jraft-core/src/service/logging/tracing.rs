@@ -8,9 +8,10 @@ use tracing::{enabled, event};
 /// Returns a logger that emits `tracing` events, for
 /// [`RuntimeBuilder::logger`](crate::RuntimeBuilder::logger).
 ///
-/// The target is `jraft`. `node`, `reason` and `error` are separate fields. All other keys are
-/// joined in the field `more`, as in `to: 10.0.0.2:8081, kind: entries`. Events are emitted on the
-/// runtime's logging thread, so they have no span and reach only the global subscriber.
+/// The target of the events is `jraft`. The log keys `node`, `reason` and `error` become fields of
+/// the same name. All other keys and their values are joined into one field named `more`, as in
+/// `to: 10.0.0.2:8081, kind: entries`. Events are emitted on the runtime's logging thread, so they
+/// have no span and reach only the global subscriber.
 pub fn tracing_logger() -> Logger {
     Logger::root(TracingDrain, o!())
 }
@@ -22,7 +23,8 @@ impl Drain for TracingDrain {
     type Err = Never;
 
     fn log(&self, record: &Record<'_>, values: &OwnedKVList) -> Result<(), Never> {
-        // An event's level must be a constant. Nothing is formatted unless the event is enabled.
+        // `event!` requires a constant level, so this macro is expanded once per level. It formats
+        // nothing unless the event is enabled.
         macro_rules! emit {
             ($level:ident) => {
                 if enabled!(target: "jraft", tracing::Level::$level) {
@@ -54,7 +56,8 @@ struct Fields {
 impl Fields {
     fn from_record(record: &Record<'_>, values: &OwnedKVList) -> Self {
         let mut fields = Self::default();
-        // Skip a value that fails to format, and keep the line.
+        // Ignore formatting errors, so that the event is still emitted, with the fields collected
+        // so far.
         let _ = slog::KV::serialize(&record.kv(), record, &mut fields);
         let _ = slog::KV::serialize(values, record, &mut fields);
         fields
@@ -70,7 +73,7 @@ impl Serializer for Fields {
             _ => {
                 let more = self.more.get_or_insert_default();
                 let separator = if more.is_empty() { "" } else { ", " };
-                // slog serializes the last key first.
+                // slog serializes the last key first, so prepend to restore the original order.
                 *more = format!("{key}: {value}{separator}{more}");
             }
         }

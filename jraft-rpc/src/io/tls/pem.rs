@@ -1,4 +1,4 @@
-//! Reads the certificate files.
+//! Reads the PEM files for TLS: the certificate, its private key and the CA certificates.
 
 use std::fs::File;
 use std::io::Read;
@@ -6,7 +6,7 @@ use std::path::Path;
 
 use super::files::{TlsError, TlsFiles};
 
-/// The raw contents of the three files, which are compared to detect changes.
+/// The raw contents of the three files. Comparing them with an earlier read detects changes.
 #[derive(PartialEq, Eq)]
 pub(super) struct PemFiles {
     pub(super) certificate: Vec<u8>,
@@ -26,7 +26,7 @@ impl PemFiles {
 
 fn read_file(path: &Path) -> Result<Vec<u8>, TlsError> {
     let io_error = |error| TlsError::file(path, error);
-    // Opening a FIFO could block forever.
+    // Check the file type first, because opening a FIFO could block forever.
     if !path.metadata().map_err(io_error)?.is_file() {
         return Err(TlsError::file(path, "not a regular file"));
     }

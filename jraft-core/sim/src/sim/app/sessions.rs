@@ -1,5 +1,5 @@
-//! Runs an application's own client code inside the simulated processes, with a handle of the local
-//! member.
+//! Runs an application's own client code inside the simulated processes. The code accesses the
+//! group through a handle to the member that runs in the same process.
 //!
 //! One execution of that code is a *session*. Each client runs sessions one after another, until
 //! its process dies.
@@ -23,17 +23,19 @@ use crate::sim::plan::Plan;
 use crate::sim::rng::SimRng;
 use crate::sim::workload::history::History;
 
-/// Starts a session with a handle of the local member.
+/// A function that starts a session, given a handle to the local member and a random number
+/// generator.
 pub type Session = Arc<dyn Fn(RawHandle, SimRng) -> BoxFuture<'static, ()> + Send + Sync>;
 
-/// A client in a process.
+/// A simulated client, which runs in the same process as a member.
 struct Client {
     interceptor: Arc<Interceptor>,
     think_time: (u64, u64),
     session: Session,
 }
 
-/// Starts the clients of a process. The clients of a plan are distributed over its nodes.
+/// Starts the clients of process `pid`. The clients of a plan are assigned to the nodes
+/// round-robin.
 pub(crate) fn start_clients(
     observer: &Arc<Observer>,
     history: &Arc<History>,
@@ -109,14 +111,15 @@ impl Client {
     }
 }
 
-/// Builds a runtime with a paused clock, which `tokio::time` requires.
+/// Builds a tokio runtime, so that sessions can use `tokio::time`. Its clock is paused, and moves
+/// only in `Client::advance_time`.
 fn paused_runtime() -> Runtime {
     let build = || Builder::new_current_thread().enable_time().start_paused(true).build();
     without_tripwire(build).expect("a runtime without I/O can always be built")
 }
 
-/// Runs `call` without detection of clock access (see `jraft_tripwire`). The tokio runtime reads
-/// the system clock for its metrics, which does not affect the run.
+/// Runs `call` with `jraft_tripwire` disabled, so that reading the system clock does not fail the
+/// run. The tokio runtime reads that clock only for its metrics, which do not affect the run.
 fn without_tripwire<T>(call: impl FnOnce() -> T) -> T {
     jraft_tripwire::arm(false);
     let result = call();

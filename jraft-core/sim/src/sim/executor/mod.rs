@@ -104,7 +104,8 @@ pub struct Executor {
     violation: Mutex<Option<String>>,
 }
 
-/// The names of the tasks that a disk stall blocks. In production they are threads.
+/// The names of the tasks that a disk stall blocks. In production, each of these tasks runs on a
+/// thread that performs blocking I/O.
 const DISK_TASKS: [&str; 6] =
     ["log", "log disk", "log files", "log reader", "meta disk", "snapshots"];
 
@@ -117,7 +118,7 @@ impl NodeRunState {
 /// What one step of the executor did.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StepOutcome {
-    /// Polled a task of this process, or a global task for `None`.
+    /// Polled a task of the given process. `None` means a global task, which belongs to no process.
     Polled(Option<ProcessId>),
     /// Ran a scheduled event.
     Event,
@@ -171,15 +172,15 @@ impl Executor {
         f(&mut clocks[index], self.now())
     }
 
-    /// Returns the latest wall-clock time of any node without skew, in nanoseconds since the Unix
-    /// epoch.
+    /// Returns the highest wall-clock time among the nodes whose clocks are not skewed, in
+    /// nanoseconds since the Unix epoch.
     pub fn latest_wall_time(&self) -> Option<u64> {
         let (clocks, now) = (self.clocks.lock(), self.now());
         let nodes = &clocks[..clocks.len() - 1];
         nodes.iter().filter_map(|clock| clock.correct_wall_time(now)).max()
     }
 
-    /// Schedules `call` to run after `nanos`.
+    /// Schedules `callback` to run after `nanos` nanoseconds of simulated time.
     pub fn after(&self, nanos: u64, callback: impl FnOnce() + Send + 'static) {
         let sequence = self.event_count.fetch_add(1, Ordering::Relaxed);
         let event =
@@ -187,7 +188,7 @@ impl Executor {
         self.events.lock().push(Reverse(event));
     }
 
-    /// Sleeps for `time` on the clock of `node`, or on the global clock for `None`.
+    /// Sleeps for `duration` on the clock of `node`, or on the global clock for `None`.
     pub fn sleep(self: &Arc<Self>, node: Option<usize>, duration: Duration) -> env::Sleep {
         let until = self.clock(node, |clock, now| clock.at(now)) + duration.as_nanos() as u64;
         env::Sleep::new(self, node, until)
@@ -307,7 +308,8 @@ impl Executor {
         self.update_state(node, |state| state.is_paused = false);
     }
 
-    /// Stalls the disk of `node`, across restarts. Returns the current time.
+    /// Stalls the disk of `node` until [`Self::resume_disk`] is called, even if the node restarts.
+    /// Returns the current time.
     pub fn stall_disk(&self, node: usize) -> u64 {
         let since = self.now();
         self.states.lock()[node].stalled_since = Some(since);
@@ -339,7 +341,7 @@ impl Executor {
         self.scheduler.lock().set_policy(policy);
     }
 
-    /// Delays each poll of the tasks called `name` on `node` by `micros`.
+    /// Delays each poll of the tasks named `name` on `node` by `micros` microseconds.
     pub fn slow_down(&self, node: usize, name: &str, micros: u64) {
         self.scheduler.lock().slow_down(node, name, micros);
     }
@@ -354,7 +356,8 @@ impl Executor {
         self.violation.lock().clone()
     }
 
-    /// Adds `part` to the digest of the run, a hash that reveals nondeterminism.
+    /// Adds `part` to the digest, a hash of everything that happens in the run. If two runs of the
+    /// same plan have different digests, the simulation is not deterministic.
     pub fn add_to_digest(&self, part: u64) {
         self.digest.lock().add(part);
     }
@@ -389,7 +392,8 @@ impl Executor {
         is_due.then(|| events.pop()).flatten().map(|Reverse(event)| event.callback)
     }
 
-    /// Marks woken tasks as ready, after a delay if the policy has one.
+    /// Marks woken tasks as ready. If the scheduler delays a task, it becomes ready after that
+    /// delay.
     fn schedule_woken(self: &Arc<Self>) {
         loop {
             let woken_tasks = std::mem::take(&mut *self.woken_tasks.lock());
@@ -415,7 +419,8 @@ impl Executor {
         self.tasks.lock().ready.push(ReadyTask { task: task_id });
     }
 
-    /// Removes and returns the next task to poll. Parks the selected tasks that are blocked.
+    /// Removes the next task to poll from the ready list, and returns it. If the scheduler picks a
+    /// task that a pause or a disk stall blocks, parks that task and picks again.
     fn choose_task(&self) -> Option<u64> {
         let (mut states, mut tasks) = (self.states.lock(), self.tasks.lock());
         while !tasks.ready.is_empty() {
@@ -463,15 +468,16 @@ impl Executor {
 
     fn finish_poll(&self, task_id: u64, future: BoxFuture<'static, ()>, is_ready: bool) {
         let mut tasks = self.tasks.lock();
-        let mut finished_future = Some(future);
+        let mut future_to_drop = Some(future);
         if is_ready {
             tasks.by_id.remove(&task_id);
         } else if let Some(task) = tasks.by_id.get_mut(&task_id) {
-            // The task is no longer listed if its process ended during the poll.
-            task.future = finished_future.take();
+            // The lookup fails if the task was removed during the poll because its process ended.
+            // The future is then dropped below, after the lock is released.
+            task.future = future_to_drop.take();
         }
         drop(tasks);
-        drop(finished_future);
+        drop(future_to_drop);
     }
 
     /// Advances the time to the next event or wakeup.

@@ -18,7 +18,8 @@ use crate::sim::world::{GROUP, World};
 /// A term that no simulated group reaches.
 const FOREIGN_TERM: Term = Term(1 << 50);
 
-/// The Raft request handler of a process, valid while the process is alive.
+/// A weak reference to the Raft request handler of a process. It can be upgraded while the process
+/// is alive.
 pub(crate) type ServerRef = Weak<dyn RaftServerService>;
 
 impl World {

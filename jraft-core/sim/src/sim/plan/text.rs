@@ -131,12 +131,12 @@ impl<'a> Words<'a> {
         if word == name { Ok(()) } else { Err(format!("expected {name:?}, got {word:?}")) }
     }
 
-    /// Parses a configuration such as `0 1 learners 2`.
-    /// Parses one of two keywords as a boolean.
+    /// Parses the next word, which must be one of two keywords, as a boolean.
     fn flag(&mut self, if_true: &str, if_false: &str) -> Result<bool, String> {
         parse_flag(self.word()?, if_true, if_false)
     }
 
+    /// Parses a configuration such as `0 1 learners 2`.
     fn members(&mut self) -> Result<Action, String> {
         let (mut voters, mut learners, mut in_learners) = (Vec::new(), Vec::new(), false);
         for word in self.0.by_ref() {
@@ -389,14 +389,16 @@ impl Plan {
         if self.survivors > 0 && 2 * self.survivors >= self.nodes - self.learners {
             return Err(format!("{} survivors are not a minority of the voters", self.survivors));
         }
-        // A node with a corrupt disk could not be added back.
+        // A node with a corrupt disk may fail to start, so a membership change that removes it
+        // could not be followed by one that adds it back.
         if self.changes_members() && self.corrupts_disk() {
             return Err("a plan cannot both corrupt a disk and change the membership".to_owned());
         }
         if self.forwarding && !self.sofajraft.is_empty() {
             return Err("a forwarding group cannot have SOFAJRaft members".to_owned());
         }
-        // SOFAJRaft counts a member that has lost its data towards the quorum.
+        // SOFAJRaft counts a member that has lost its data towards the quorum, so data loss in a
+        // group with SOFAJRaft members would violate the invariants.
         let is_data_loss =
             |event: &Event| matches!(event.action, Action::Wipe(_) | Action::Backup(_));
         if !self.sofajraft.is_empty()

@@ -108,7 +108,8 @@ impl Trace {
         }
     }
 
-    /// Writes an event that the checks also receive.
+    /// Writes the trace event for `observation`, if there is one. The invariant checks receive the
+    /// same observations.
     pub(super) fn observe(&self, now: u64, observation: &Observation<'_>) {
         let Some(writer) = &self.0 else { return };
         let mut writer = writer.lock();
@@ -150,7 +151,8 @@ impl Trace {
             Observation::Loads { node, last, .. } => {
                 (*node, Event::SnapshotLoaded { index: last.index.0, term: last.term.0 })
             }
-            // Disk changes are written by `write_durable`. The other events concern no single node.
+            // The other observations are not traced. Changes to the disk are traced by
+            // `write_durable` instead, when they become durable.
             _ => return,
         };
         writer.write(now, Some(node), event);
@@ -188,13 +190,13 @@ impl Trace {
         });
     }
 
-    /// Writes the log that a node recovered.
+    /// Traces the log that a node read from its disk at startup.
     pub(super) fn log_read(&self, now: u64, node: usize, recovered: LogSlice<'_>) {
         let (first, terms) = (recovered.first.0, terms(recovered.fingerprints));
         self.write(now, Some(node), || Event::LogRead { first, terms });
     }
 
-    /// Writes the term and vote that a node recovered.
+    /// Traces the term and vote that a node read from its disk at startup.
     pub(super) fn vote_read(&self, now: u64, node: usize, recovered: Option<&RaftMeta>) {
         self.write(now, Some(node), || {
             let (term, vote) = term_and_vote(recovered);

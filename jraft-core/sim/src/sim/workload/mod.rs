@@ -1,4 +1,5 @@
-//! The workload: simulated clients, the state machine that they use, and their history.
+//! The workload: simulated clients, the state machine that they use, and the history of their
+//! operations.
 
 pub mod client;
 pub mod command;

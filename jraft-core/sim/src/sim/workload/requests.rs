@@ -21,16 +21,18 @@ pub struct RequestTracker(Mutex<TrackerState>);
 #[derive(Default)]
 struct TrackerState {
     by_number: BTreeMap<u64, Request>,
-    /// The operation numbers for the request IDs of the application's clients.
+    /// Maps the request IDs that an application's own client code uses to operation numbers, which
+    /// are the keys of `by_number`.
     by_id: BTreeMap<RequestId, u64>,
     /// The number of distinct request IDs used.
     id_count: usize,
-    /// The attempts in flight, by attempt number.
+    /// The process and the operation number of each attempt in flight, by attempt number.
     open_attempts: BTreeMap<u64, (ProcessId, u64)>,
     last_attempt: u64,
     /// The time of the last snapshot load, by node.
     snapshot_loaded_at: BTreeMap<usize, u64>,
-    /// The time since which the group is healthy, so that members can determine every outcome.
+    /// The time since which the group has been healthy. From then on, a member must be able to
+    /// determine the outcome of every new attempt.
     healthy_since: Option<u64>,
 }
 
@@ -40,9 +42,9 @@ struct Request {
     id: Option<RequestId>,
     attempts: u32,
     rejections: u32,
-    /// The entry at which it was applied.
+    /// The ID of the log entry at which the request was applied.
     at: Option<LogId>,
-    /// Its output, and the time at which it was first applied.
+    /// The output of the state machine, and the time at which the request was first applied.
     output: Option<(Output, u64)>,
     reply: Option<(LogIndex, Output)>,
 }
@@ -153,8 +155,8 @@ impl RequestTracker {
         }
     }
 
-    /// Checks an unknown outcome that a healthy member reported. `min_wait` is how long the member
-    /// must try to determine it, in nanoseconds.
+    /// Checks that a member had a valid reason to report the outcome of `attempt` as unknown.
+    /// Before it gives up, the member must try to determine the outcome for `min_wait` nanoseconds.
     ///
     /// # Errors
     /// Returns a violation if none of the reasons documented on `RawHandle::propose` applies

@@ -1,8 +1,9 @@
-//! Backoff for leadership transfers to a member with a higher priority.
+//! Backoff for leadership transfers to a member with a higher election priority (the preferred
+//! member).
 //!
-//! That member may be unable to lead, for example because it can only reach this node. Each attempt
-//! then costs an election. The backoff therefore grows exponentially, and is kept after stepping
-//! down.
+//! That member may be unable to lead, for example because this node is the only one that it can
+//! reach. Each attempt then costs an election. The backoff therefore grows exponentially, and this
+//! node keeps it when it steps down.
 
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ const MAX_BACKOFF: u32 = 3600;
 /// Schedules the next priority transfer.
 #[derive(Debug)]
 pub(crate) struct PriorityTransfer {
-    /// The time of the last attempt, or of the last transfer to this node.
+    /// When this node last attempted a priority transfer, or was last the target of a transfer.
     last_transfer_at: MonoTime,
     /// Election timeouts to wait after `last_transfer_at`.
     backoff: u32,
@@ -34,13 +35,14 @@ impl PriorityTransfer {
     /// Records an attempt. The backoff doubles if the previous attempt was recent, which means that
     /// the preferred member did not remain the leader.
     pub(crate) fn record_attempt(&mut self, now: MonoTime, timeout: Duration) {
-        let has_lasted = now.since(self.last_transfer_at) > timeout * self.backoff * 2;
-        self.backoff = if has_lasted { MIN_BACKOFF } else { (self.backoff * 2).min(MAX_BACKOFF) };
+        let should_reset = now.since(self.last_transfer_at) > timeout * self.backoff * 2;
+        self.backoff = if should_reset { MIN_BACKOFF } else { (self.backoff * 2).min(MAX_BACKOFF) };
         self.last_transfer_at = now;
     }
 
-    /// Delays the next attempt after a transfer to this node, which the operator may have requested
-    /// for maintenance of the preferred member.
+    /// Delays the next attempt after leadership is transferred to this node. An operator may have
+    /// requested that transfer to do maintenance on the preferred member, so it must not be
+    /// reversed immediately.
     pub(crate) fn on_timeout_now(&mut self, now: MonoTime) {
         self.last_transfer_at = now;
         self.backoff = self.backoff.max(MIN_BACKOFF);

@@ -1,4 +1,5 @@
-//! The health of the peers when a leader steps down, captured before its replicators are dropped.
+//! The health of a leader's peers at the time that it steps down. It is captured before the leader
+//! drops its replication state.
 
 use std::time::Duration;
 
@@ -17,9 +18,10 @@ pub(crate) struct PeerHealthSummary {
 #[derive(Debug)]
 pub(crate) struct PeerHealth {
     pub(crate) peer: PeerId,
-    /// The time since its last response.
+    /// The time since the peer's last response.
     pub(crate) since_contact: Duration,
-    /// The number of entries that it lacked, or `None` if it had acknowledged none to this leader.
+    /// How many of the leader's entries the peer lacked, or `None` if the peer had not acknowledged
+    /// any entry to this leader.
     pub(crate) lag: Option<u64>,
     /// The error of the last request, unless a response has arrived since.
     pub(crate) error: Option<RpcError>,
