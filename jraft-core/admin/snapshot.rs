@@ -11,8 +11,8 @@ use serde_json::json;
 use super::commands::Admin;
 use super::output::{Failure, Output};
 
-/// Limits the wait for a follower to 5 seconds. A healthy follower receives the commit index within
-/// one heartbeat.
+/// With `POLL_INTERVAL`, limits the wait for a follower to catch up to 5 seconds. That is ample,
+/// because a healthy follower receives the leader's commit index with the next heartbeat.
 const MAX_POLLS: u32 = 50;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 

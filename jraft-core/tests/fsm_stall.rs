@@ -12,7 +12,8 @@ use jraft_core::storage::Term;
 use jraft_core::{ApplyError, Entries, RaftGroupService, StateMachine};
 use tokio::sync::oneshot;
 
-/// The first leader blocks in `on_leader_start` until the test ends.
+/// Blocks in `on_leader_start` until the test ends. The members share one receiver, so only the
+/// first leader, which takes it, blocks.
 struct StalledMachine(Arc<Mutex<Option<oneshot::Receiver<()>>>>);
 
 impl StateMachine for StalledMachine {

@@ -1,4 +1,5 @@
-//! Members that cannot apply a committed command halt, but keep storing entries and voting.
+//! A member halts its state machine if it cannot apply a committed command. It keeps storing
+//! entries and voting.
 #![cfg(feature = "app")]
 
 use std::io;
@@ -88,7 +89,7 @@ impl TestHost {
         builder.runtime(&self.runtime).in_memory(&self.network).options(short_timeout_options())
     }
 
-    async fn start_new(&self, i: usize) -> RaftGroupService<AppHandle<NewApp>> {
+    async fn start_new_app(&self, i: usize) -> RaftGroupService<AppHandle<NewApp>> {
         self.builder(i).start_app(NewApp::default()).await.unwrap()
     }
 }
@@ -98,7 +99,7 @@ pub(crate) async fn transfer_leadership_to(node: &Node, nodes: &[&Node]) {
     loop {
         match nodes.iter().find(|other| other.is_leader()) {
             Some(leader) if leader.id() == node.id() => return,
-            // Retry a rejected transfer.
+            // Ignore errors: the loop retries a failed transfer.
             Some(leader) => {
                 drop(leader.transfer_leadership(Some(node.id().clone()), TEST_TIMEOUT).await)
             }
@@ -147,7 +148,8 @@ async fn wait_for_status(node: &Node, predicate: impl FnMut(&NodeStatus) -> bool
     node.watch().until(predicate).await
 }
 
-/// Asserts that a member halted on `Double` rejects `call` immediately and reports the halt.
+/// Asserts that `call` is rejected immediately, with an error which reports that the member halted
+/// at `halt_index` because it cannot decode `NewCommand::Double`.
 async fn assert_rejected<T>(
     call: impl Future<Output = Result<T, impl Into<AdminError>>>,
     halt_index: LogIndex,
@@ -169,7 +171,7 @@ fn outdated_member_halts_until_upgraded() {
     in_virtual_time(async {
         let host = TestHost::new();
         let old = host.builder(0).start_app(OldApp::default()).await.unwrap();
-        let [leader, other] = [host.start_new(1).await, host.start_new(2).await];
+        let [leader, other] = [host.start_new_app(1).await, host.start_new_app(2).await];
         transfer_leadership_to(leader.node(), &[old.node(), leader.node(), other.node()]).await;
         assert_eq!(leader.handle().propose(NewCommand::Add(5)).await.unwrap(), 5);
         assert_eq!(leader.handle().propose(NewCommand::Double).await.unwrap(), 10);
@@ -187,7 +189,8 @@ fn outdated_member_halts_until_upgraded() {
             "the reply must come from the leader"
         );
 
-        // The remaining member needs the halted member's vote, and then its acknowledgements.
+        // Once the leader is gone, `other` needs the halted member for a quorum: first to be
+        // elected, and then to commit.
         leader.shutdown().await;
         assert_eq!(other.handle().propose(NewCommand::Add(1)).await.unwrap(), 12);
         assert_eq!(
@@ -195,13 +198,14 @@ fn outdated_member_halts_until_upgraded() {
             Some(halt_index)
         );
         old.shutdown().await;
-        let upgraded = host.start_new(0).await;
+        let upgraded = host.start_new_app(0).await;
         assert_eq!(upgraded.handle().read(|state| state.0).await.unwrap(), 12);
         assert_eq!(upgraded.node().status().halted, None);
     });
 }
 
-/// Adds numbers. Only a fixed binary can apply [`POISON`].
+/// Adds numbers. Panics on [`POISON`] unless `is_fixed` is set, which simulates a binary with the
+/// bug fixed.
 #[derive(Default, Serialize, Deserialize)]
 struct BuggyCounter {
     total: i64,
@@ -233,7 +237,8 @@ async fn start(builder: RaftGroupBuilder, is_fixed: bool) -> Member {
 }
 
 /// Starts three members, and returns the leader, a healthy follower and a halted follower. The
-/// total is 18. Only the leader has a snapshot, which ends before the entry that caused the halt.
+/// committed commands are 5 and [`POISON`], so the total is 18. Only the leader has a snapshot,
+/// which ends before the entry that caused the halt.
 async fn start_with_halted_follower(builder: impl Fn(usize) -> RaftGroupBuilder) -> [Member; 3] {
     let a = start(builder(0), true).await;
     let b = start(builder(1), true).await;
@@ -246,7 +251,8 @@ async fn start_with_halted_follower(builder: impl Fn(usize) -> RaftGroupBuilder)
     [a, b, c]
 }
 
-/// Returns the total of a member that is catching up. Panics if it halts.
+/// Retries a read until the member has caught up, and returns the total. Panics if the member
+/// halts.
 async fn read_total(member: &Member) -> i64 {
     loop {
         match member.handle().read(|state| state.total).await {
@@ -293,8 +299,9 @@ fn wiped_member_skips_entry_that_halted_it() {
     });
 }
 
-/// The new leader can detect that the member was wiped only from the changed incarnation (the
-/// random ID) of its data directory.
+/// The new leader has never replicated to the member, so it cannot notice that the member's log
+/// became shorter. It detects the wipe from the changed incarnation (the random ID) of the member's
+/// data directory.
 #[cfg(all(feature = "wal", feature = "bolt"))]
 #[test]
 fn wiped_member_skips_halting_entry_after_leader_change() {
@@ -367,7 +374,7 @@ fn halted_leader_transfers_leadership() {
         }
         let leader = nodes[0].node().wait_for_leader(TEST_TIMEOUT).await.unwrap();
         let leader_index = PEERS.iter().position(|peer| *peer == leader.to_string()).unwrap();
-        // The next member halts too, so it cannot become the leader.
+        // The member after the leader in `PEERS` halts too, so only the third member can take over.
         should_panic[leader_index].store(true, Ordering::SeqCst);
         should_panic[(leader_index + 1) % 3].store(true, Ordering::SeqCst);
         let error = nodes[leader_index].node().propose::<i64>(encode_number(5)).await.unwrap_err();
@@ -400,7 +407,7 @@ impl App for AlwaysPanics {
 }
 
 #[test]
-fn halt_drops_while_leading_future() {
+fn halt_cancels_future_of_while_leading() {
     in_virtual_time(async {
         let builder = RaftGroupService::builder("g", "a:1")
             .initial_conf("a:1")
@@ -432,7 +439,7 @@ fn halt_drops_while_leading_future() {
 }
 
 #[test]
-fn halt_logs_entry_cause_and_remedy() {
+fn halt_logs_index_and_cause_and_remedy() {
     in_virtual_time(async {
         let lines = LogLines::default();
         let log = slog::Logger::root(slog::Drain::fuse(lines.clone()), slog::o!());
@@ -462,8 +469,9 @@ fn fully_halted_group_elects_leader_and_rejects_tasks() {
         let leader = cluster.leader().await;
         cluster.services.remove(leader).shutdown().await;
         cluster.events.remove(leader);
-        // Halted members do not campaign for ten election timeouts. The leader that is then elected
-        // may be attempting a transfer, so retry until the rejection names the halt.
+        // Halted members campaign only after ten election timeouts. The new leader is halted too,
+        // and may reject a task merely because it is trying to transfer leadership. Retry until the
+        // halt is given as the reason.
         loop {
             let node = cluster.leader_node().await;
             let error = node.propose::<i64>(encode_number(1)).await.unwrap_err();
@@ -484,7 +492,7 @@ fn fully_halted_group_elects_leader_and_rejects_tasks() {
     });
 }
 
-/// A command sets a timer, whose callback panics.
+/// A command sets a deadline, and `on_time` panics when that deadline is reached.
 #[derive(Default, Serialize, Deserialize)]
 struct Timer {
     now: GroupTime,
@@ -518,7 +526,8 @@ fn on_time_panic_halts_at_timestamp_entry() {
         let ((), command_index) = member.handle().propose(()).with_index().await.unwrap();
         let before_restart = wait_for_status(member.node(), |status| status.halted.is_some()).await;
         member.shutdown().await;
-        // After the restart, the command and the timestamp are replayed in one batch.
+        // The leader triggered `on_time` by appending an entry that holds only a timestamp. After
+        // the restart, that entry is replayed in the same batch as the command.
         let member = start().await.unwrap();
         let after_restart = wait_for_status(member.node(), |status| status.halted.is_some()).await;
         for status in [&before_restart, &after_restart] {

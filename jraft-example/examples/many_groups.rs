@@ -15,8 +15,8 @@ use std::{collections::BTreeMap, env::args, error::Error, io::stdin, path::Path}
 use jraft_core::{App, RaftGroupService, Runtime};
 use serde::{Deserialize, Serialize};
 
-/// The number of groups. It determines which group owns an account, so it must be equal on all
-/// members and never change.
+/// The number of groups. It determines which group owns an account, so it must be the same in all
+/// processes and must never change.
 const GROUPS: usize = 4;
 
 #[derive(Default, Serialize, Deserialize)]
@@ -42,7 +42,7 @@ fn group_index(name: &str) -> usize {
 async fn main() -> Result<(), Box<dyn Error>> {
     let [_, me, peers, data] =
         args().collect::<Vec<_>>().try_into().map_err(|_| "arguments: ME PEERS DATA_DIR")?;
-    // Groups on one runtime share threads, connections and ports. Each needs its own data
+    // Groups on one runtime share event loops, connections and ports. Each group needs its own data
     // directory.
     let runtime = Runtime::new()?;
     let mut groups = Vec::new();

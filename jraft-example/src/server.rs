@@ -85,8 +85,8 @@ pub const READY: &str = "ready";
 
 /// Runs the server until it is signaled to stop or the node fails.
 ///
-/// Prints the effective options, then a ready line. `base` holds the options that the command line
-/// overrides.
+/// Prints the effective options, and later a line that starts with [`READY`]. `base` holds the
+/// default options, which `args` can override.
 ///
 /// # Errors
 /// Returns an error if the options are invalid, or the node fails to start or stops on an error.
@@ -95,7 +95,8 @@ pub async fn run(args: ServerArgs, base: NodeOptions) -> Result<ExitCode, Box<dy
     let out = &mut io::stdout();
     write_banner(&options, out)?;
     out.flush()?;
-    // Install the handlers first: a supervisor may send a signal as soon as the port is open.
+    // Install the signal handlers first: a supervisor may send a signal as soon as the port is
+    // open.
     let signal = real_time::shutdown_signal()?;
     let runtime = args.certificates.runtime_with(&args.access);
     let runtime = runtime.logger(logging::to_stderr(Level::Info)).build()?;
@@ -120,7 +121,8 @@ pub async fn run(args: ServerArgs, base: NodeOptions) -> Result<ExitCode, Box<dy
     };
     // Acknowledged writes are durable, so an incomplete shutdown loses nothing.
     real_time::timeout(SHUTDOWN_TIMEOUT, service.shutdown()).await;
-    // Print last, because this blocks on a full pipe. The reader may also have exited.
+    // Print only after the shutdown, because the write blocks if stdout is a full pipe. Ignore
+    // errors, because the process that reads the pipe may have exited.
     let _ = writeln!(out, "exiting: {reason}");
     result
 }
@@ -129,7 +131,8 @@ pub async fn run(args: ServerArgs, base: NodeOptions) -> Result<ExitCode, Box<dy
 async fn start(
     builder: RaftGroupBuilder,
 ) -> Result<RaftGroupService<AppHandle<Counter>>, StartError> {
-    // The port opens before the handle exists, so early requests wait for it.
+    // The port opens before `start_app` returns the `AppHandle`, so a request that arrives in
+    // between waits until the handle is set.
     let handle = Arc::new(SetOnce::new());
     let handle_slot = Arc::clone(&handle);
     let builder = builder.on_request(counter::NAME, Access::Anyone, move |_, request| {
@@ -169,7 +172,7 @@ async fn wait_for_exit(
     exit_on_eof: bool,
 ) -> io::Result<Exit> {
     let (sender, stdin_closed) = oneshot::channel::<()>();
-    // Without the thread, keep the sender alive so that the receiver never resolves.
+    // If stdin is not watched, keep the sender alive so that `stdin_closed` never resolves.
     let _sender = if exit_on_eof {
         watch_stdin(sender)?;
         None
@@ -191,6 +194,6 @@ fn watch_stdin(sender: oneshot::Sender<()>) -> io::Result<()> {
     })
 }
 
-/// Longer than a shutdown with the default `shutdown_timeout_ms`, and shorter than the grace period
-/// of most supervisors.
+/// Time limit for a graceful shutdown. It is longer than a shutdown takes with the default
+/// `shutdown_timeout_ms`, and shorter than most supervisors wait before they kill the process.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(9);

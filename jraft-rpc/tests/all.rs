@@ -1,4 +1,5 @@
-//! The integration tests of this crate. One binary links faster and runs them concurrently.
+//! The integration tests of this crate. They form one binary, which links faster than many and runs
+//! all tests concurrently.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 mod calls;

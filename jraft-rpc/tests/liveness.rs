@@ -30,7 +30,7 @@ fn closes_idle_connection_after_missed_heartbeats() {
             assert_eq!(started.elapsed().as_secs(), 15 * round);
             server.ack(id).await;
         }
-        // One ack after every two missed heartbeats also keeps it open.
+        // The connection also stays open if only every third heartbeat is acknowledged.
         for round in 1..=9 {
             let Some(Frame::Heartbeat { id }) = server.frame().await else {
                 panic!("unexpected frame")
@@ -48,13 +48,15 @@ fn closes_idle_connection_after_missed_heartbeats() {
     });
 }
 
-/// Without a reconnect, queued data would wait for TCP's retransmission backoff after a partition.
+/// The client must reconnect after a network partition. On the old connection, queued data would
+/// wait for TCP's next retransmission, whose delay grows exponentially during the partition.
 #[test]
 fn replaces_unresponsive_connection() {
     run_paused(async {
-        // A Raft call triggers a liveness check while it is pending. An application call may be
-        // slow, so it triggers one only when it times out.
-        for (kind, timeout_ms, ends_after_ms) in [
+        // The client sends a heartbeat to check the connection when a Raft call stays unanswered,
+        // even before the call times out. An application (`User`) call may be legitimately slow, so
+        // it triggers that check only when it times out.
+        for (kind, timeout_ms, reconnect_at_ms) in [
             (CallKind::Entries, 60_000, 4000),
             (CallKind::Ping, 500, 4000),
             (CallKind::User, 1100, 4300),
@@ -75,7 +77,7 @@ fn replaces_unresponsive_connection() {
                     break;
                 }
             }
-            assert_eq!(fixture.attempts_ms(), [0, ends_after_ms], "{kind:?}");
+            assert_eq!(fixture.attempts_ms(), [0, reconnect_at_ms], "{kind:?}");
             let call = fixture.send(kind, TIMEOUT);
             let mut server = MockServer::accept(&mut *listener).await;
             let id = server.request_id().await;
@@ -146,7 +148,8 @@ async fn read_slowly(server: &mut MockServer, bytes_per_ms: usize) -> i32 {
 #[test]
 fn large_request_on_slow_link_keeps_connection() {
     run_paused(async {
-        // The link transfers 10 Mbit/s. Test it without and with a large socket buffer.
+        // The server reads 1250 bytes per millisecond (10 Mbit/s). Run the test without a socket
+        // send buffer, and with one of 4 MiB.
         for send_buffer_bytes in [0, 4 << 20] {
             let fixture = ClientFixture::new();
             fixture.net.state.lock().send_buffer_bytes = send_buffer_bytes;
@@ -161,8 +164,9 @@ fn large_request_on_slow_link_keeps_connection() {
             let id = server.request_id().await;
             server.respond(CallKind::Entries, id).await;
             assert_eq!(first_call.await, Ok(()));
-            // The transfer of 8 MiB takes over 6 s, but with the buffer the client finishes writing
-            // after about 3 s.
+            // The transfer of 8 MiB takes over 6 s. With the send buffer, the client finishes
+            // writing after about 3 s, and must not mistake the silence that follows for a dead
+            // connection.
             for mib in [8, 32] {
                 let (started, large_call) = (Instant::test_now(), call(mib, 60));
                 let id = read_slowly(&mut server, 1250).await;

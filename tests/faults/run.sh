@@ -6,11 +6,12 @@
 #   tests/faults/run.sh --clean                clean up after a run that was killed
 #
 #   --programs DIR   test the binaries in DIR (default: build and test target/release)
-#   --logs DIR       keep the output of the processes, in one directory per case
+#   --logs DIR       keep the output of the processes, in one directory per test case
 #   --help           print this text; after a scenario name, print its arguments and checks
 #
-# Requires root, iproute2 and util-linux; a scenario reports any other missing tool. All traffic
-# stays in the run's network namespaces, and all data under $TMPDIR. Both are removed on exit.
+# Requires root, iproute2 and util-linux; a scenario that needs more tools names them if missing.
+# All traffic stays in the run's network namespaces, and all data in a directory under $TMPDIR. The
+# namespaces and the data are removed on exit.
 # Exit status: 0 PASS, 1 FAIL, 2 not tested.
 set -u
 script_dir=$(cd "$(dirname "$0")" && pwd)

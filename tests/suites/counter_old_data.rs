@@ -1,4 +1,5 @@
-//! Data written before the counter was an `App` must be rejected, not misread as another value.
+//! An earlier version of the counter implemented `StateMachine` with its own encoding. The current
+//! version, an `App`, must reject that data instead of misreading it as another value.
 
 use std::path::Path;
 use std::time::Duration;
@@ -10,16 +11,18 @@ use jraft_example::counter::Counter;
 use jraft_example::server::{self, ServerArgs};
 use jraft_tests::world::World;
 
-/// An addition of 5: `version, client, sequence, delta`.
+/// A command in the old format that adds 5: a version byte, then the client ID, the sequence number
+/// and the delta as big-endian 64-bit integers.
 const ADDITION: [u8; 25] =
     [1, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 5];
 
-/// Encodes an old snapshot: `version, value`, followed by the clients.
+/// Encodes a snapshot in the old format: a version byte, the counter's value, and eight bytes that
+/// stand in for the table of clients.
 fn state(value: i64) -> Vec<u8> {
     [&[1][..], &value.to_be_bytes(), &[0, 0, 0, 0, 0, 0, 0, 3]].concat()
 }
 
-/// A state machine that writes the old on-disk format, without computing sums.
+/// A state machine that ignores commands, and saves a fixed value in the old snapshot format.
 struct OldCounter(i64);
 
 impl StateMachine for OldCounter {
@@ -41,7 +44,7 @@ fn builder(world: &World, dir: &Path) -> RaftGroupBuilder {
     server::builder(&args, NodeOptions::default(), &world.runtime().build().unwrap())
 }
 
-/// Runs the old program once. It commits one addition and, if `saves_snapshot` is set, saves
+/// Writes data as the old counter did: commits one addition and, if `saves_snapshot` is set, saves
 /// `value` in a snapshot.
 async fn write_old_data(world: &World, dir: &Path, value: i64, saves_snapshot: bool) {
     let service = builder(world, dir).start(OldCounter(value)).await.unwrap();

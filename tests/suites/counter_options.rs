@@ -71,7 +71,7 @@ impl RaftClientService for PreVoteOnlyPeers {
                 let sent_request =
                     if vote.pre_vote { SentRequest::PreVote } else { SentRequest::Vote(vote.term) };
                 let mut sent = self.sent.lock().unwrap();
-                // Both peers receive the same requests, so recording one of them is enough.
+                // Both peers receive the same requests, so record only those sent to `b:2`.
                 if to.port() == 2 {
                     sent.push(sent_request);
                 }
@@ -102,7 +102,8 @@ impl RaftClientService for PreVoteOnlyPeers {
     }
 }
 
-/// Returns the requests that a server sends, up to its third vote request.
+/// Runs a server with the extra arguments `settings` until it has sent three vote requests. Returns
+/// the pre-vote and vote requests that it sent.
 fn vote_requests_sent(settings: &[&str]) -> Vec<SentRequest> {
     let world = World::with_virtual_time();
     let dir = tempfile::tempdir().unwrap();

@@ -63,8 +63,8 @@ use crate::fsm::{ApplyContext, GroupTime};
 /// ```
 ///
 /// `apply` must be deterministic. It may depend only on `self` and `cmd`, not on clocks,
-/// randomness, the environment or hash order. Every replica, including the leader, applies the
-/// *decoded* command.
+/// randomness, the environment or the iteration order of a hash map. Every replica, including
+/// the leader, applies the command as *decoded* from the log, not the value that was proposed.
 ///
 /// Commands and replies are encoded as MessagePack with field names, so a rolling upgrade can add a
 /// field marked `#[serde(default)]`.
@@ -74,17 +74,17 @@ pub trait App: Serialize + DeserializeOwned + Send + 'static {
     /// The reply type.
     ///
     /// The proposer always receives the reply after a MessagePack round trip, even on the leader.
-    /// `Some(())` and `Some(None)` therefore become `None`, and skipped fields get their defaults.
-    /// If the round trip fails, the command is still applied and the proposer gets
-    /// [`InvalidReply`](crate::ProposeError::InvalidReply). A reply is encoded only on members that
-    /// need it.
+    /// `Some(())` and `Some(None)` therefore become `None`, and fields marked `#[serde(skip)]` get
+    /// their defaults. If the round trip fails, the command is still applied and the proposer gets
+    /// [`InvalidReply`](crate::ProposeError::InvalidReply). A member encodes a reply only if it has
+    /// to return or store it.
     type Out: Serialize + DeserializeOwned + Send + 'static;
 
     /// Applies a committed command and returns its reply.
     fn apply(&mut self, cmd: Self::Cmd) -> Self::Out;
 
-    /// Receives the group time and log position before each command, and when the time from
-    /// [`Self::wake_at`] is reached.
+    /// Receives the group time (a replicated clock) and the log position. Called before each
+    /// command, and when the time returned by [`Self::wake_at`] is reached.
     ///
     /// Use this method to store the parts of the context that `apply` needs. The calls are
     /// identical on every member, so this method may modify the state.
@@ -130,9 +130,11 @@ pub trait App: Serialize + DeserializeOwned + Send + 'static {
         None
     }
 
-    /// Called after a snapshot has replaced the previous state, including at startup.
+    /// Called on the state that was loaded from a snapshot, including at startup. The argument is
+    /// the state that it replaces.
     ///
-    /// Move process-local fields, such as channels and caches, over from the previous state.
+    /// Implement it to move process-local fields, such as channels and caches, from the old state
+    /// into `self`.
     fn on_restored(&mut self, _old: Self) {}
 
     /// Returns a cheap copy of the state, so that snapshots are encoded without blocking commands.
@@ -145,7 +147,7 @@ pub trait App: Serialize + DeserializeOwned + Send + 'static {
     ///
     /// Increase the version when you add a command, and return the new version from
     /// [`Self::required_version`] for that command. Until every member runs the new version, the
-    /// group rejects the command with an error that names a member to upgrade.
+    /// group rejects the command with an error that names a member that is not upgraded yet.
     const VERSION: u32 = 1;
 
     /// Returns the lowest [`VERSION`](Self::VERSION) that can apply the command. Default: 1.

@@ -1,9 +1,10 @@
-//! Diagnoses leader changes and failed elections from the members' flight recorders.
+//! Diagnoses leader changes and failed elections from the members' flight recorders, which hold
+//! each member's recent protocol events.
 //!
 //! The records of all members are merged into causal order (`order`) and split by term
 //! (`leader_terms`). An ordered list of rules (`rules`) then finds the cause of each leader change.
-//! The module does no I/O and reads no clock, so nodes, the admin tool and the simulator share it.
-//! SOFAJRaft has no equivalent.
+//! The module does no I/O and reads no clock, so nodes, the admin tool and the simulator can all
+//! use it. SOFAJRaft has no equivalent.
 
 mod leader_terms;
 mod no_leader;
@@ -67,8 +68,8 @@ pub fn explain(records: &[Record]) -> Vec<Diagnosis> {
 
 /// Merges the records of several members into one timeline.
 ///
-/// Timestamps are adjusted for clock skew, so that a campaign precedes its votes and an election
-/// precedes the records of the new leader's followers.
+/// Timestamps are adjusted for clock skew, so that a campaign precedes the votes for it, and a
+/// leader's election precedes the records in which other members start to follow that leader.
 pub fn timeline(records: &[Record]) -> Vec<Record> {
     order::causal_order(records)
 }

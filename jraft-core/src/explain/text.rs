@@ -5,7 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use jraft_spi::PeerId;
 
-/// The last millisecond of the year 9999, which is the maximum in RFC 3339.
+/// The last millisecond of the year 9999, which is the latest time that RFC 3339 can represent.
 const MAX_TIMESTAMP_MS: u64 = 253_402_300_799_999;
 
 /// Returns the UTC date and time of day of a Unix timestamp in milliseconds.
@@ -42,7 +42,7 @@ impl fmt::Display for Date {
     }
 }
 
-/// Displays a duration in milliseconds: `930 ms`, `5.2 s`.
+/// Displays a number of milliseconds in a suitable unit: `930 ms`, `5.2 s`, `72 s`.
 pub(super) struct Millis(pub(super) u64);
 
 impl fmt::Display for Millis {

@@ -1,8 +1,12 @@
-//! Tracks the commands that this member has forwarded until their result is known.
+//! Tracks each command that this member has forwarded, until the command's result is known.
 //!
 //! Every member applies the whole log, so it eventually sees either its command or proof that the
-//! command will never commit, after which a retry is safe. This does not depend on a response, so
-//! it works even if the leader crashes.
+//! command will never commit, after which a retry is safe. The tracker needs no response from the
+//! leader, so it works even if the leader crashes.
+//!
+//! The proof is either an entry of a later term or a *fence*: an entry after which the leader
+//! rejects all commands that this member sent earlier. Each fence starts a new *epoch*, and each
+//! command carries the epoch in which it was sent.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,7 +20,7 @@ use super::envelope::ForwardId;
 use crate::sync::Mutex;
 use crate::sync::atomic::{AtomicU64, Ordering};
 
-/// The minimum interval between a member's fences.
+/// The minimum interval between two fences from the same member.
 pub(super) const FENCE_INTERVAL: Duration = Duration::from_millis(20);
 
 /// What the local log shows about a forwarded command.
@@ -24,12 +28,13 @@ pub(super) enum Resolution {
     Applied(CommandResult),
     /// The command will never be applied.
     Dropped,
-    /// A snapshot replaced entries that this member never saw, or its state machine failed. Only
-    /// the leader's response can give the result.
+    /// The log cannot show the result, because this member installed a snapshot instead of applying
+    /// some entries, or because its state machine failed. Only the leader's response can give the
+    /// result.
     Unknown,
 }
 
-/// The sender's view of a tracked command.
+/// The handle through which the forwarding task waits for the resolution of a command.
 pub(super) struct InFlight {
     pub(super) forward_id: ForwardId,
     /// The leader rejects the command once it has accepted a fence with a later epoch.
@@ -39,10 +44,11 @@ pub(super) struct InFlight {
 
 /// This member's unresolved forwarded commands.
 pub(super) struct ForwardTracker {
-    /// The random ID that this member generated at startup, as written to its entries. 0 until the
-    /// node starts.
+    /// The random ID that this member generated at startup. It is written to each entry that the
+    /// member forwards, so that the member can recognize its own entries. 0 until the node starts.
     origin: AtomicU64,
-    /// A copy of `TrackerState::applied_term`, so that most entries need no lock.
+    /// A copy of `TrackerState::applied_term`, so that `observe_term` locks `state` only when the
+    /// term changes.
     term: AtomicU64,
     state: Mutex<TrackerState>,
 }
@@ -53,8 +59,8 @@ struct TrackerState {
     last_number: u64,
     epoch: u64,
     last_fence_at: Option<MonoTime>,
-    /// The latest fence and the term in which it was sent. `None` if that fence may not have
-    /// committed.
+    /// The latest fence and the term in which it was sent. `None` if no fence was sent, or if
+    /// `forget_fence` discarded it.
     fence: Option<(Term, ForwardId)>,
     waiters: BTreeMap<u64, Waiter>,
 }
@@ -81,8 +87,8 @@ impl ForwardTracker {
         Self { origin: AtomicU64::new(0), term: AtomicU64::new(0), state: Mutex::new(state) }
     }
 
-    /// Sets the origin. A new origin after each restart ensures that earlier entries are not
-    /// mistaken for pending commands.
+    /// Sets the origin, with its lowest bit set so that it is never 0. The origin differs after
+    /// each restart, so entries from before the restart are not mistaken for pending commands.
     pub(super) fn set_origin(&self, origin: u64) {
         self.origin.store(origin | 1, Ordering::Relaxed);
     }
@@ -114,8 +120,9 @@ impl ForwardTracker {
 
     /// Starts a new epoch and returns its fence, to be sent to the leader of `term`.
     ///
-    /// Returns `None` if the previous fence is too recent or already covers `epoch`. One fence
-    /// resolves all earlier commands, and further fences would delay commands on a slow link.
+    /// Returns `None` if the previous fence is too recent, or already invalidates the commands of
+    /// `epoch`. Fences are limited because one is enough to resolve all earlier commands, and on a
+    /// slow link, further fences would delay new commands.
     pub(super) fn next_fence(&self, term: Term, epoch: u64, now: MonoTime) -> Option<ForwardId> {
         let mut state = self.state.lock();
         let covers_epoch =
@@ -137,7 +144,7 @@ impl ForwardTracker {
     }
 
     /// Records that an entry of `term` was applied. Terms in the log never decrease, so pending
-    /// commands of earlier terms are dropped.
+    /// commands of earlier terms can no longer commit, and resolve as `Dropped`.
     pub(super) fn observe_term(&self, term: Term) {
         if self.term.load(Ordering::Relaxed) == term.0 {
             return;
@@ -150,7 +157,7 @@ impl ForwardTracker {
         );
     }
 
-    /// Drops the commands of earlier epochs if the applied fence is this member's.
+    /// If this member sent `fence`, resolves the commands of earlier epochs as `Dropped`.
     pub(super) fn fence_applied(&self, fence: ForwardId) {
         if fence.origin == self.origin() {
             self.resolve_matching(
@@ -173,7 +180,7 @@ impl ForwardTracker {
         }
         let waiter = self.state.lock().waiters.remove(&forward_id.number);
         if let Some(waiter) = waiter {
-            // The caller may have timed out.
+            // The send fails if the caller has timed out.
             drop(waiter.sender.send(Resolution::Applied(result)));
         }
     }

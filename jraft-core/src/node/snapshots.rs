@@ -31,7 +31,7 @@ impl NodeImpl {
     }
 
     /// Saves a snapshot before shutdown if `snapshot_at_shutdown` is set, to speed up the next
-    /// start.
+    /// start. Skips the snapshot if the state machine is blocked in a long call.
     pub(super) async fn save_final_snapshot(&self) {
         let is_blocked = self.current_call().is_some_and(|(_, elapsed)| elapsed >= LONG_CALL);
         if !self.options.raft.snapshot_at_shutdown || !self.view.role().is_active() || is_blocked {
@@ -44,8 +44,9 @@ impl NodeImpl {
 }
 
 impl NodeDriver {
-    /// Sends InstallSnapshot for the latest snapshot. The snapshot's files stay readable until the
-    /// peer responds or stops reading.
+    /// Sends InstallSnapshot for the latest snapshot. The request contains only a URI, from which
+    /// the peer downloads the snapshot's files. They stay available until the peer responds or
+    /// stops downloading.
     pub(super) fn send_snapshot(
         &self,
         to: &PeerId,
@@ -87,7 +88,7 @@ impl NodeDriver {
     }
 }
 
-/// Retries InstallSnapshot until the peer responds or has read nothing for `timeout`.
+/// Retries InstallSnapshot until the peer responds or has downloaded nothing for `timeout`.
 ///
 /// Retries use the same snapshot even if a newer one exists. On a slow link, a download that
 /// started over with every new snapshot would never complete.
@@ -127,10 +128,11 @@ async fn install_with_retries(
     }
 }
 
-/// Resolves once the peer has read nothing for `idle_timeout`.
+/// Resolves once the peer has downloaded nothing for `idle_timeout`.
 ///
-/// The peer may have restarted and lost the request. The request is not retried while the peer is
-/// still reading, because SOFAJRaft blocks one thread per request until the download completes.
+/// The caller then resends InstallSnapshot, because the peer may have restarted and lost the
+/// request. It must not resend while the download is progressing, because a SOFAJRaft peer blocks
+/// one thread for each such request until the download completes.
 async fn wait_until_idle(env: &Env, reader: &OpenReader, idle_timeout: Duration) {
     let sent_at = env.clock.now();
     loop {

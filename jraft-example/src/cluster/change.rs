@@ -40,7 +40,8 @@ impl Cluster {
         self.servers[last].start().await
     }
 
-    /// Kills and deletes all servers after the first three. They must no longer be members.
+    /// Kills and deletes all servers except the first three. The deleted servers must already have
+    /// been removed from the group.
     pub(super) async fn remove_extra_servers(&mut self) -> io::Result<()> {
         for server in &mut self.servers[SERVERS..] {
             server.kill().await?;
@@ -87,7 +88,8 @@ impl Cluster {
             indexes.into_iter().map(|index| self.servers[index].peer().clone()).collect();
         let deadline = real_time::now() + CHANGE_TIMEOUT;
         real_time::spawn(async move {
-            // Only an acknowledged change is known to be committed. Retries are idempotent.
+            // Retry after any error, because only a successful response proves that the change
+            // committed. Repeating the change is harmless.
             while let Err(error) = cli.change_peers(&group, &conf, &new_peers).await {
                 if real_time::now() > deadline {
                     return Err(io::Error::other(format!("membership change failed: {error}")));

@@ -1,4 +1,5 @@
-//! A closed-loop workload that records the outcome of every request.
+//! A workload that records the outcome of every request. Each worker waits for a response before it
+//! sends its next request.
 
 mod histogram;
 
@@ -39,7 +40,8 @@ pub struct WorkloadStats {
     longest_gap_us: AtomicU64,
 }
 
-/// A write with an unknown outcome. Retrying it with the same ID resolves it.
+/// A write with an unknown outcome. A retry with the same ID determines the outcome, and does not
+/// apply the write twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct UnresolvedWrite {
     /// The idempotency key.
@@ -67,7 +69,7 @@ impl Default for WorkloadStats {
 }
 
 impl WorkloadStats {
-    /// Returns the longest interval between two acknowledgements since the previous call.
+    /// Returns the longest interval between consecutive acknowledgements, and resets it to zero.
     pub fn take_longest_gap(&self) -> Duration {
         Duration::from_micros(self.longest_gap_us.swap(0, Ordering::Relaxed))
     }
@@ -77,8 +79,9 @@ impl WorkloadStats {
         self.last_start_us.load(Ordering::Relaxed) > self.micros_since_start(instant)
     }
 
-    /// Returns how often a worker saw a lower value than its earlier responses imply. Must be zero
-    /// if all deltas are positive.
+    /// Returns how often a worker received a counter value that was too low, given the previous
+    /// value that it received. If all deltas are positive, any such response is a consistency
+    /// violation.
     pub fn non_monotonic_responses(&self) -> u64 {
         self.non_monotonic_responses.load(Ordering::Relaxed)
     }
@@ -88,8 +91,8 @@ impl WorkloadStats {
         self.last_start_us.fetch_max(self.micros_since_start(started), Ordering::Relaxed);
         let now = self.micros_since_start(real_time::now());
         let last = self.last_acked_us.fetch_max(now, Ordering::Relaxed);
-        // The time before the first acknowledgement is not a gap: the workload may not have
-        // started.
+        // The time before the first acknowledgement does not count as a gap, because the statistics
+        // may have been created long before the workload started.
         let gap = if last == 0 { 0 } else { now.saturating_sub(last) };
         self.longest_gap_us.fetch_max(gap, Ordering::Relaxed);
         self.acked_sum.fetch_add(delta, Ordering::Relaxed);
@@ -111,8 +114,8 @@ pub struct Workload {
 /// Options of a [`Workload`].
 #[derive(Clone, Copy, Debug, Default)]
 pub struct WorkloadOptions {
-    /// Use deltas from 1 to 7 instead of always 1, so that a lost write and a duplicate are less
-    /// likely to cancel out.
+    /// Use deltas from 1 to 7 instead of always 1, so that a lost write and a write that was
+    /// applied twice are less likely to cancel out in the total.
     pub vary_deltas: bool,
     /// Delay between two writes of a worker.
     pub pause: Duration,
@@ -121,7 +124,8 @@ pub struct WorkloadOptions {
 }
 
 impl WorkloadOptions {
-    /// Returns whether this operation is a read. Reads are spread evenly.
+    /// Returns whether a worker's operation number `iteration` is a read. Reads are spread evenly
+    /// among the writes.
     fn is_read(&self, iteration: i64) -> bool {
         let reads_before = |iteration: i64| iteration * i64::from(self.reads) / 100;
         reads_before(iteration + 1) > reads_before(iteration)
@@ -144,7 +148,8 @@ impl Workload {
         Self { stop, workers }
     }
 
-    /// Waits for the requests in flight, and returns the writes with an unknown outcome.
+    /// Stops the workers, waits for their requests in flight, and returns the writes with an
+    /// unknown outcome.
     ///
     /// # Panics
     /// Panics if a worker panicked.

@@ -27,11 +27,12 @@ const STATUS_NAMES: [(u16, &str); 13] = [
 ];
 
 impl ResponseStatus {
-    /// The content holds the response message.
+    /// The request was handled, and the frame's content is the response message.
     pub const SUCCESS: Self = Self(0x00);
     /// The processor (request handler) threw an exception, or none is registered for the request.
     pub const SERVER_EXCEPTION: Self = Self(0x02);
-    /// No processor is registered. SOFAJRaft sends `SERVER_EXCEPTION` instead.
+    /// No processor is registered for the request. A SOFAJRaft server reports this case as
+    /// `SERVER_EXCEPTION` instead.
     pub const NO_PROCESSOR: Self = Self(0x06);
     /// The server could not deserialize the request.
     pub const SERVER_DESERIAL_EXCEPTION: Self = Self(0x12);

@@ -119,5 +119,5 @@ fn await_response<T: Send + 'static>(
     })
 }
 
-/// When the client knows this many endpoints, it removes the idle ones before it adds another.
+/// Once the client tracks this many peers, it removes the idle ones before it adds another.
 const MAX_IDLE_PEERS: usize = 256;

@@ -30,7 +30,8 @@ fn check_flood(first_bytes: &'static [u8]) {
         let files = fixture.issue_files(&["new"]);
         for _ in 0..5 {
             wait_ms(430).await;
-            // The previous client may have left one slot free.
+            // The flood fills all 1024 slots for connections that have not completed a handshake.
+            // One slot may be free, because the previous iteration's client released it.
             let pending_count = port.listener.stats().connections.unidentified;
             assert!((1023..=1024).contains(&pending_count), "{pending_count}");
             let started = tokio::time::Instant::now();
@@ -41,7 +42,7 @@ fn check_flood(first_bytes: &'static [u8]) {
         assert_eq!(
             port.listener.stats().tls.unwrap().handshakes,
             6,
-            "no client may have to reconnect"
+            "each of the six clients must perform exactly one handshake"
         );
     });
 }
@@ -49,7 +50,8 @@ fn check_flood(first_bytes: &'static [u8]) {
 /// Holds one connection open, and reopens it 1 s after the server closes it.
 async fn keep_open(net: PipeNet, to: Endpoint, first_bytes: &[u8]) {
     loop {
-        // Unlike TCP, a pipe fails at once if the backlog is full.
+        // Retry, because unlike a TCP connection, an in-memory connection fails at once if the
+        // listener's backlog is full.
         let Ok(mut stream) = net.connect(&to).await else {
             wait_ms(1).await;
             continue;

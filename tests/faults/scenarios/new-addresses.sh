@@ -1,8 +1,9 @@
 # Restarts members under the same host names with new IP addresses, one by one, then all at once.
 #
 # This models Kubernetes, where each new pod gets a new address. A host disappears without closing
-# its connections, and its member restarts at another address 2 s later. Finally all three disappear
-# and swap addresses. 32 clients write continuously. Passes if:
+# its connections, and its member restarts at another address 2 s later. Finally all three hosts
+# disappear, and each member restarts at the previous address of another. Throughout, 32 clients
+# write continuously. Passes if:
 # - A write is acknowledged within 5 s after each failure, and after the final restart.
 # - Each member catches up within 15 s, and the other members need no restart.
 # - No acknowledged write is lost, and no write is applied twice.
@@ -10,7 +11,7 @@
 
 declare -A address
 
-in_namespace() { ip netns exec "$@"; } # also uses the namespace's hosts file
+in_namespace() { ip netns exec "$@"; } # runs a command with the namespace's network and hosts file
 write_hosts_files() { # writes the current addresses to every namespace's hosts file
   local name i
   for name in "$client_ns" "${ns[@]}"; do
@@ -19,7 +20,7 @@ write_hosts_files() { # writes the current addresses to every namespace's hosts 
     { echo "127.0.0.1 localhost"; for i in 1 2 3; do echo "${address[$i]} member-$i"; done; } >"/etc/netns/$name/hosts"
   done
 }
-kill_host() { # MEMBER: kills it without sending FIN or RST to its peers
+kill_host() { # MEMBER: removes its IP address and kills it, so its peers receive no FIN or RST
   in_namespace "${ns[$1]}" ip addr flush dev eth0
   kill -KILL "${pid[$1]}"
   wait "${pid[$1]}" 2>/dev/null
@@ -29,7 +30,7 @@ restart_at() { # MEMBER ADDRESS: restarts the member at a new IP address
   address[$1]=$2
   in_namespace "${ns[$1]}" ip addr add "$2/24" dev eth0
   write_hosts_files
-  # Replaces the gratuitous ARP that a real host would send.
+  # Flush the ARP caches. A real host would update them by sending a gratuitous ARP packet.
   for name in "$client_ns" "${ns[@]}"; do in_namespace "$name" ip neigh flush all; done
   start_server "$1"
 }

@@ -32,8 +32,9 @@ fuzz_target!(|message: &[u8]| {
     let mut data = Vec::new();
     for (offset, (entry, meta)) in (1..).zip(entries.iter().zip(&mut expected.entries)) {
         assert_eq!(entry.id.index.0, actual.prev.index.0 + offset);
-        // Like protobuf-java, the decoder skips an unknown enum value, so an earlier value of the
-        // same field stays in effect. prost keeps the last value.
+        // If a field is repeated on the wire with an unknown enum value last, the hand-written
+        // decoder skips that value and keeps the earlier one, as protobuf-java does. prost keeps
+        // the unknown value, so exclude this case from the comparison.
         if EntryType::try_from(meta.r#type.unwrap()).is_err() {
             meta.r#type = Some(entry.kind as i32);
         }
@@ -47,7 +48,8 @@ fuzz_target!(|message: &[u8]| {
 });
 
 fn decode(message: &[u8]) -> Option<AppendEntriesRequest> {
-    // The bolt header repeats the first three fields, so the message is also a valid header.
+    // The header of a bolt request is a protobuf message with the first three fields of
+    // AppendEntries, so the same bytes can serve as both header and content.
     match decode_request(Class::AppendEntriesRequest, message, &Bytes::copy_from_slice(message)) {
         Ok(RaftRequest::AppendEntries(request)) => Some(request),
         Ok(other) => panic!("expected AppendEntries, got {other:?}"),

@@ -1,5 +1,5 @@
-//! I-9 and I-13: a node votes for at most one candidate per term, across restarts, and only after
-//! the vote is durable.
+//! Checks invariants I-9 and I-13: a node votes for at most one candidate per term, even across
+//! restarts, and sends a vote only after it is durable.
 
 use std::collections::BTreeMap;
 
@@ -12,13 +12,13 @@ use super::facts::Facts;
 use super::node_view::NodeView;
 use super::{Check, Observation, Verdict};
 
-/// Checks that a node casts at most one vote per term (I-9), and persists it first (I-13). Holds
-/// each node's vote in each term.
+/// Checks that a node casts at most one vote per term (I-9), and persists it first (I-13). Maps
+/// each node and term to the candidate that the node voted for.
 #[derive(Default)]
 pub struct Votes(BTreeMap<(usize, Term), PeerId>);
 
-/// Checks that a vote is not changed or cleared within a term, and that a durable vote is
-/// recovered.
+/// Checks that a vote is not changed or cleared within a term, and that a restarted node recovers
+/// the vote that it persisted.
 fn check_vote_unchanged(node: usize, view: &dyn NodeView, facts: &Facts) -> Verdict {
     let (previous, current_vote) = (&facts.nodes[node], view.voted_for());
     if previous.role != Role::Uninitialized && previous.voted_for.as_ref() == current_vote {
@@ -42,7 +42,8 @@ fn check_vote_unchanged(node: usize, view: &dyn NodeView, facts: &Facts) -> Verd
 }
 
 impl Votes {
-    /// Checks and records an outgoing vote of `node` for the request's sender.
+    /// Checks and records that `node` votes for the candidate in `request`. That candidate is
+    /// `node` itself if `node` sends the request.
     fn record_vote(&mut self, node: usize, request: &RequestVoteRequest, facts: &Facts) -> Verdict {
         let (term, candidate) = (request.term, &request.server);
         let mut record = facts.nodes[node].record.lock();
@@ -66,7 +67,8 @@ impl Votes {
     }
 }
 
-/// Checks the conditions on a grant that do not depend on earlier votes.
+/// Checks that a vote is granted in the term of the request, and that a candidate or leader of that
+/// term votes for no other node. `term` is the term in the response.
 fn check_grant(node: usize, request: &RequestVoteRequest, term: Term, facts: &Facts) -> Verdict {
     let voter = &facts.nodes[node];
     if term != request.term {
@@ -120,6 +122,7 @@ mod tests {
     use super::super::support::{FakeNode, World, assert_violates, peer, vote, vote_response};
     use super::*;
 
+    /// Makes node 0 grant its vote to `candidate` in `term`.
     fn grant_vote(world: &mut World<Votes>, candidate: usize, term: u64) -> Verdict {
         world.responds(0, &vote(candidate, term, (0, 0), false), &vote_response(term, true))
     }
@@ -178,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn detects_candidate_grant_and_term_mismatch() {
+    fn detects_grant_by_candidate_and_term_mismatch() {
         let mut world = World::new(Votes::default());
         world.persist_meta(0, 3, Some(1));
         let candidate = FakeNode { vote: Some(peer(1)), ..FakeNode::new(Role::Candidate, 3, &[]) };

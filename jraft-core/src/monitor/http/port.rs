@@ -1,4 +1,5 @@
-//! The status port's listener, connection limits and background sampling.
+//! The status port (the HTTP server for status and metrics): its listener, its connection limits,
+//! and the task that samples the nodes' load.
 
 use std::fmt;
 use std::sync::{Arc, OnceLock, Weak};
@@ -41,11 +42,12 @@ struct Server {
     closed: Notify,
 }
 
-/// Maximum number of pages, metrics and JSON responses in flight. Health probes do not count.
+/// Maximum number of concurrent requests for pages, metrics and JSON. Health probes do not count.
 const MAX_REPORTS: usize = 16;
 /// Time limit for a connection, which serves a single request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
-/// The smallest buffer that hyper allows. Valid requests are much smaller.
+/// Maximum size of a request's headers. This is the smallest buffer size that hyper allows, and
+/// valid requests are much smaller.
 const MAX_HEADER_BYTES: usize = 8192;
 /// Interval between the load samples of the status page.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
@@ -95,17 +97,8 @@ impl Runtime {
     /// Starts the status server over HTTPS, with this runtime's certificates.
     ///
     /// Serves the same paths as [`Self::serve_status`]. Clients, including browsers and Prometheus,
-    /// must present a member or admin certificate. Kubernetes probes cannot, so `/livez` and
-    /// `/readyz` return their result to any client, without details.
-    ///
-    /// # Errors
-    ///
-    /// Returns a [`StartError`] if the runtime has no certificates or has shut down, or if
-    /// `address` is invalid or cannot be bound.
-    ///
-    /// # Cancel safety
-    ///
-    /// If the future is dropped before it completes, no port stays open.
+    /// must present a member or admin certificate. Kubernetes probes cannot present one, so
+    /// `/livez` and `/readyz` also answer clients without a certificate, but omit the details.
     #[cfg(feature = "tls")]
     pub async fn serve_status_with_tls(&self, address: &str) -> Result<StatusPort, StartError> {
         self.serve_status_on(self.anonymous_tls_net()?, address, true).await
@@ -158,7 +151,7 @@ impl StatusPort {
         format!("{}://{}", if self.has_tls { "https" } else { "http" }, self.address)
     }
 
-    /// Adds a group that has no node in this process to the status page.
+    /// Makes the status page also show a group that has no node in this process.
     ///
     /// `members` lists some of the group's members, which are queried over RPC.
     pub fn watch(self, group: GroupId, members: Configuration) -> Self {
@@ -200,7 +193,8 @@ impl Server {
                 accepted = accept.accept() => accepted,
             };
             let Ok(accepted) = accepted else {
-                // The process has probably run out of file descriptors.
+                // The process has probably run out of file descriptors, so close a pending
+                // connection to free one.
                 pending.evict();
                 env.sleep(Duration::from_millis(100)).await;
                 continue;
@@ -227,8 +221,8 @@ impl Server {
         slot: &PendingSlot,
     ) {
         let Some(acceptor) = acceptor else { return self.serve(stream, true, slot).await };
-        // Unlike the Raft port, this port does not log failed handshakes, because the client
-        // reports them.
+        // Unlike the Raft port, this port does not log failed handshakes, because the HTTP client
+        // already shows the error to its user.
         let Ok(Authenticated { stream, peer }) = acceptor.handshake(stream, &from).await else {
             return;
         };
@@ -237,9 +231,9 @@ impl Server {
         self.serve(stream, is_authorized, slot).await;
     }
 
-    /// Serves one request. The connection stays in [`PendingConnections`] unless it acquires one of
-    /// `report_permits`, so a client that never sends a request or never reads its response can be
-    /// evicted.
+    /// Serves one request. A connection can be evicted while it is in [`PendingConnections`], and
+    /// leaves that pool only when it acquires one of `report_permits`. Clients that never send a
+    /// request or never read the response therefore cannot accumulate connections.
     async fn serve(&self, stream: Box<dyn Stream>, is_authorized: bool, slot: &PendingSlot) {
         // The permit is held until the response is written.
         let permit = &OnceLock::new();
@@ -260,7 +254,7 @@ impl Server {
     }
 }
 
-/// Samples the load for the page's sparklines until the port closes.
+/// Samples the nodes' load for the status page's charts, until the port closes.
 async fn sample_history(server: Weak<Server>, env: Env) {
     loop {
         let Some(server) = server.upgrade() else { return };

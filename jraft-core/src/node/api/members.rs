@@ -14,8 +14,8 @@ use crate::raft::state::event::Event;
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
 
-/// How often a membership change checks whether a new leader has committed its first entry.
-const SETTLE_POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// How often a membership change checks whether it can start; see `wait_until_conf_committed`.
+const CONF_COMMIT_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 impl Node {
     /// Returns the current configuration. With `only_alive`, omits members that have not responded
@@ -45,7 +45,7 @@ impl Node {
     /// ```
     ///
     /// # Errors
-    /// - [`AdminError::Rejected`] if the configuration is unchanged: this node is not the leader,
+    /// - [`AdminError::Rejected`] if the change was not made, because this node is not the leader,
     ///   another change is in progress, the change is invalid, or a new voter did not catch up.
     /// - [`AdminError::Unknown`] if this node lost leadership or shut down. The next leader
     ///   completes the change if its log contains the change.
@@ -58,7 +58,7 @@ impl Node {
         change: ConfigurationChange,
     ) -> Result<Configuration, AdminError> {
         self.check_running()?;
-        self.wait_until_settled().await;
+        self.wait_until_conf_committed().await;
         let (sender, receiver) = oneshot::channel();
         self.inner().inbox.send(Event::ChangeMembers(change, ChangeResponder(sender)));
         match receiver.await {
@@ -76,9 +76,10 @@ impl Node {
         }
     }
 
-    /// Waits up to one election timeout for a new leader to commit its first entry. Until then, for
-    /// example right after a leadership transfer, the leader would reject a membership change.
-    async fn wait_until_settled(&self) {
+    /// Waits up to one election timeout until this leader's first entry and the entry of the
+    /// previous change are committed. Before that, for example right after a leadership transfer,
+    /// the leader would reject a membership change.
+    async fn wait_until_conf_committed(&self) {
         if !self.inner().with_state(NodeState::is_conf_settling) {
             return;
         }
@@ -87,11 +88,12 @@ impl Node {
         let wait = self.inner().wait_on_loop(async move {
             let deadline = node.env.clock.now() + timeout;
             while node.env.clock.now() < deadline && node.with_state(NodeState::is_conf_settling) {
-                node.env.sleep(SETTLE_POLL_INTERVAL).await;
+                node.env.sleep(CONF_COMMIT_POLL_INTERVAL).await;
             }
             Ok(())
         });
-        // After a timeout or a shutdown, the change itself fails with a more specific error.
+        // Ignore the result: after a timeout or a shutdown, the membership change that follows
+        // fails with a more specific error.
         drop(wait.await);
     }
 
@@ -165,9 +167,9 @@ impl Node {
 
     /// Forces a new configuration on this node, without consensus.
     ///
-    /// **Use this only after permanent quorum loss.** Acknowledged writes that only the lost
-    /// members had are lost. If those members come back and elect a leader, the result is a split
-    /// brain.
+    /// **Use this only after permanent quorum loss.** Acknowledged writes are lost if they were
+    /// stored only on the failed members. If those members come back and elect a leader, the result
+    /// is a split brain.
     ///
     /// # Examples
     /// ```

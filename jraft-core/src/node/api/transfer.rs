@@ -1,4 +1,4 @@
-//! The caller's side of leadership transfer and of waiting for a leader.
+//! Implements the `Node` methods that transfer leadership and wait for a leader.
 //!
 //! The transfer protocol itself is in `raft::handler::election::transfer`.
 
@@ -13,7 +13,7 @@ use crate::node::node_impl::NodeImpl;
 use crate::node_status::{NodeStatus, Role};
 use crate::raft::state::event::Event;
 
-/// The maximum timeout of the leadership transfer before a shutdown.
+/// The maximum time that a leader waits for its leadership transfer when it shuts down.
 const MAX_SHUTDOWN_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl NodeImpl {
@@ -49,8 +49,8 @@ impl NodeImpl {
         self.request(|responder| Event::Transfer { target, timeout, cause, responder })
             .await
             .map_err(AdminError::after_submit)?;
-        // This node has now stepped down, unless it is the target itself. An error is therefore no
-        // longer a rejection.
+        // This node has now stepped down, unless it is the target itself. A rejection would imply
+        // that nothing changed, so an error from here on is reported as an unknown outcome.
         let leader = self.wait_for_leader(timeout).await;
         let leader = leader.map_err(|error| AdminError::Unknown { status: error.into() })?;
         match to.filter(|to| *to != leader) {
@@ -121,8 +121,9 @@ impl NodeImpl {
     }
 }
 
-/// Returns `NotMember` if the node was removed. A node that was never added keeps waiting for a
-/// leader, because it may be added at any time.
+/// Returns `NotMember` if the node was removed from the group. Returns `None` for a node that was
+/// never added, whose configuration is empty: it may be added at any time, so the caller should
+/// keep waiting for a leader.
 fn removal_rejection(node: &NodeStatus) -> Option<Rejection> {
     Rejection::not_member(node).filter(|_| !node.conf.is_empty())
 }

@@ -1,4 +1,5 @@
-//! A node's metrics and flight recorder. The metrics correspond to SOFAJRaft's `NodeMetrics`.
+//! A node's metrics, which correspond to SOFAJRaft's `NodeMetrics`, and its flight recorder, which
+//! keeps recent protocol events.
 
 pub(crate) mod leader_change;
 pub(crate) mod load_sample;

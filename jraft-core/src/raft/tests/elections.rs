@@ -17,7 +17,8 @@ fn without_step_down() -> NodeOptions {
     options
 }
 
-/// Makes node 0 of `size` a candidate, and takes its vote requests off the network.
+/// Creates a group of `size` nodes and makes node 0 a candidate. Returns the group and the
+/// undelivered vote requests, which are removed from the network.
 fn candidate(size: usize) -> (Group, Vec<Packet>) {
     let mut group = Group::bootstrapped(size, NodeOptions::default());
     group.advance_ms(2000);
@@ -27,6 +28,7 @@ fn candidate(size: usize) -> (Group, Vec<Packet>) {
     (group, requests)
 }
 
+/// Answers a vote request, and delivers the response to the candidate.
 fn reply(group: &mut Group, request: &Packet, term: u64, granted: bool) {
     group.respond(request.clone(), Ok(vote_response(term, granted)));
     group.deliver_if(|packet| !packet.is_request());
@@ -51,7 +53,7 @@ fn election_timeout_alone_does_not_change_term() {
     let old_requests = group.take(|_| true);
     group.fire(0, TimerKind::Election);
     group.deliver_if(Packet::is_request);
-    // Responses to earlier rounds do not count.
+    // Responses to earlier pre-vote rounds do not count.
     for packet in old_requests.iter().filter(|packet| packet.to == 1) {
         group.deliver_packet(Packet {
             from: 1,
@@ -118,7 +120,7 @@ fn vote_requests_wait_for_own_vote_to_persist() {
 
 #[test]
 fn vote_timeout_steps_down_or_campaigns_again() {
-    for (options, expected_term, kind) in
+    for (options, expected_term, request_kind) in
         [(NodeOptions::default(), 1, "PreVote"), (without_step_down(), 21, "Vote")]
     {
         let mut group = Group::with_options(3, options);
@@ -128,18 +130,18 @@ fn vote_timeout_steps_down_or_campaigns_again() {
         for _ in 0..20 {
             group.advance_ms(2000);
             let timers = &group.members[0].timers;
-            let kind = *timers.keys().next().unwrap();
-            group.fire(0, kind);
+            let timer = *timers.keys().next().unwrap();
+            group.fire(0, timer);
         }
         assert!(
-            group.net.iter().all(|packet| packet.kind() == kind),
-            "all requests must be of kind {kind}"
+            group.net.iter().all(|packet| packet.kind() == request_kind),
+            "all requests must be of kind {request_kind}"
         );
         assert_eq!(group.state(0).term().0, expected_term);
         group.net.clear();
         group.advance_ms(9000);
-        let kind = *group.members[0].timers.keys().next().unwrap();
-        group.fire(0, kind);
+        let timer = *group.members[0].timers.keys().next().unwrap();
+        group.fire(0, timer);
         group.settle();
         assert_role(&group, 0, Role::Leader, expected_term + 1);
     }
@@ -382,6 +384,7 @@ fn wiped_node_cannot_win_against_longer_log() {
     assert_eq!(group.state(2).role(), Role::Candidate);
 }
 
+/// In a joint configuration, a candidate needs a majority of the old voters and of the new voters.
 #[test]
 fn joint_election_needs_both_majorities() {
     use jraft_spi::{EntryPeers, LogEntry};

@@ -1,4 +1,5 @@
-//! Halted state machines: the node keeps replicating and voting, but avoids leadership.
+//! A state machine halts when it cannot apply an entry. Its node keeps replicating and voting, but
+//! avoids leadership.
 
 use std::time::Duration;
 
@@ -56,7 +57,8 @@ fn leader_stays_and_rejects_tasks_if_all_are_halted() {
     let outcomes = group.outcomes.lock().remove(&task);
     let Some([Outcome::Rejected(reason)]) = outcomes.as_deref() else { panic!("{outcomes:?}") };
     assert_eq!(reason.status().message(), "too new");
-    // Node 1 restarts with a fixed binary. The leader eventually retries the transfer.
+    // Node 1 restarts and is no longer halted, as after a bug fix. The leader eventually retries
+    // the leadership transfer.
     group.restart(1);
     group.run(12);
     assert_eq!(group.leader(), Some(1));
@@ -73,7 +75,7 @@ fn halted_node_votes_and_campaigns_as_last_resort() {
     assert_eq!(
         group.leader(),
         Some(1),
-        "the halted node must campaign, because the other may be unable to lead"
+        "the halted node must campaign, because the remaining healthy node may be unable to win"
     );
     let mut group = three_node_group();
     group.halt(1, 3);
@@ -117,8 +119,10 @@ fn transfer_skips_members_known_to_be_halted() {
     assert_eq!(group.leader(), Some(0));
 }
 
-/// A leader that can repair the divergence sends a wiped member a snapshot instead of the commands
-/// that caused it. A leader that cannot must send the log.
+/// After the members' state machines diverge, the leader normally sends a wiped member a snapshot,
+/// so that it does not replay the commands that caused the divergence. The leader cannot provide
+/// that snapshot if it has not committed the index of the divergence (99), or has halted. It must
+/// then send the log.
 #[test]
 fn unrepairable_divergence_does_not_block_replication() {
     for (index, is_halted) in [(99, false), (3, true)] {
@@ -138,8 +142,9 @@ fn unrepairable_divergence_does_not_block_replication() {
 }
 
 impl Group {
-    /// Reports a state divergence to the leader. It supports snapshots but saves none during the
-    /// test, so only the divergence makes it withhold entries from a wiped member.
+    /// Reports to the leader that the members' state machines diverged at `index`. Also enables
+    /// snapshots on the leader but prevents it from saving one. Its log is thus never compacted,
+    /// and the divergence is its only reason to withhold entries from a wiped member.
     fn diverge_at(&mut self, index: u64) {
         self.step(0, |state, step| {
             state.snapshots.supported = true;
@@ -148,7 +153,8 @@ impl Group {
         });
     }
 
-    /// Gives the leader a snapshot up to `last_index`. Returns the request that sends it, if any.
+    /// Gives the leader a snapshot up to `last_index`. Returns the InstallSnapshot request that the
+    /// leader sends as a result, if any.
     fn add_snapshot(&mut self, last_index: u64) -> Option<SentRequest> {
         self.step(0, |state, step| {
             state.snapshots.push(at(last_index, 1), 5, 1);

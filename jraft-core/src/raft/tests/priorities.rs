@@ -11,7 +11,8 @@ use super::support::{Group, log, peer};
 use super::transfer::is_timeout_now;
 use crate::node_status::Role;
 
-/// Creates a group with these priorities and one entry in each log.
+/// Creates a group whose members have these priorities and one log entry each. Priority 0 means
+/// that a member campaigns only as a last resort, and -1 that it ignores priorities.
 fn with_priorities(priorities: &[i32], options: NodeOptions) -> Group {
     let conf: Vec<String> = (priorities.iter().enumerate())
         .map(|(i, priority)| format!("{}:{}:{priority}", peer(i), 0))
@@ -74,8 +75,9 @@ fn election_respects_priorities() {
     assert!(elected_leader([0, 0, 0]).is_some());
 }
 
+/// The target priority is the priority that a member currently needs to campaign.
 #[test]
-fn all_follow_leader_and_target_highest_priority() {
+fn members_agree_on_leader_and_target_priority_is_highest() {
     for (priorities, target) in [([100, 40, 40], 100), ([100, 40, -1], 100), ([50, 0, 0], 50)] {
         let mut group = with_priorities(&priorities, NodeOptions::default());
         group.run(20);
@@ -86,14 +88,15 @@ fn all_follow_leader_and_target_highest_priority() {
 }
 
 #[test]
-fn next_highest_priority_succeeds_stopped_leader() {
+fn next_highest_priority_replaces_crashed_leader() {
     let mut group = with_priorities(&[100, 60, 10], NodeOptions::default());
     group.run(10);
     assert_eq!(group.kill_leader().0, 1);
 }
 
-/// Crashes the leader after 10 to 40 seconds, in steps of `step_secs` seconds.
-fn kill_leaders(step_secs: usize) {
+/// Checks that failover is fast and elects no member of priority 0. Each run crashes the leader at
+/// a different time, from 10 to 40 seconds after the start, in steps of `step_secs` seconds.
+fn check_failover_times(step_secs: usize) {
     for priorities in [[100, 50, 0], [100, 10, 10], [-1, -1, -1]] {
         for secs in (10..40).step_by(step_secs) {
             let mut group = with_priorities(&priorities, NodeOptions::default());
@@ -107,13 +110,13 @@ fn kill_leaders(step_secs: usize) {
 
 #[test]
 fn priorities_do_not_delay_failover() {
-    kill_leaders(3);
+    check_failover_times(3);
 }
 
 #[test]
 #[ignore = "takes several seconds"]
 fn priorities_do_not_delay_failover_at_any_time() {
-    kill_leaders(1);
+    check_failover_times(1);
 }
 
 #[test]
@@ -243,7 +246,7 @@ fn priority_transfer_to_partitioned_member_backs_off() {
     group.run(10);
     let initial_elections = group.checker.stats.elections;
     group.run(300);
-    // Attempts follow after 10, 20, 40, 80 and 160 election timeouts.
+    // The delay between transfer attempts doubles: 10, 20, 40, 80 and 160 election timeouts.
     let elections = group.checker.stats.elections - initial_elections;
     assert!((3..=8).contains(&elections), "{elections} elections");
 }

@@ -1,4 +1,4 @@
-//! The listeners of a runtime. Nodes with the same address share one.
+//! The RPC listeners of a runtime. Nodes with the same address share a listener.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,9 +31,10 @@ struct Port {
 
 /// Identifies a node's transport. Nodes that share a listener must use the same transport.
 ///
-/// Transports are compared by pointer. Holding a reference prevents that pointer from being reused.
+/// Transports are compared by pointer. Each variant keeps its transport alive, so that another
+/// transport cannot be allocated at the same memory address.
 pub(in crate::service) enum Transport {
-    /// The bolt transport.
+    /// The default transport, which implements SOFAJRaft's bolt protocol.
     BuiltIn,
     Memory(Network),
     Custom(Arc<dyn RaftRpcFactory>),
@@ -50,7 +51,8 @@ impl Transport {
     }
 }
 
-/// A node's reference to a shared listener, with the request names that it registered.
+/// A node's reference to a shared listener, with the request names of the processors that the node
+/// registered.
 pub(in crate::service) struct ListenerLease {
     pub(in crate::service) endpoint: Endpoint,
     names: Vec<String>,
@@ -61,8 +63,9 @@ impl Listeners {
         Self { ports: Mutex::default(), manager }
     }
 
-    /// Registers the processors and then opens the listener if needed, so no request arrives before
-    /// its processor.
+    /// Adds a node to the listener at `endpoint`, and opens the listener if this is its first node.
+    /// The node's request processors are registered before the listener opens, so that no request
+    /// arrives without a processor to handle it.
     pub(in crate::service) async fn join(
         &self,
         (transport, factory): (Transport, &dyn RaftRpcFactory),

@@ -108,8 +108,9 @@ impl TlsFiles {
     /// Requires each member's certificate to be valid for the host in its peer ID. Default:
     /// `false`.
     ///
-    /// This prevents a stolen certificate from impersonating other members. The certificates of
-    /// SOFAJRaft members may lack these names.
+    /// This prevents an attacker who steals one member's certificate and key from impersonating the
+    /// other members. Before you enable it in a group with SOFAJRaft members, check that their
+    /// certificates name their hosts.
     pub const fn bind_names(mut self, bind: bool) -> Self {
         self.bind_names = bind;
         self
@@ -128,7 +129,7 @@ pub enum TlsError {
         /// A description of the problem.
         reason: String,
     },
-    /// The certificate of this process fails verification against its own trusted CAs.
+    /// The certificate of this process fails verification against the CAs that this process trusts.
     #[error("the certificate in {} {reason} (trusted CAs: {})", path.display(), ca_path.display())]
     InvalidCertificate {
         /// The path of the certificate.
@@ -146,8 +147,8 @@ pub enum TlsError {
     InvalidServerName(String),
     /// The default cryptography provider does not support this CPU.
     #[error(
-        "the default TLS provider needs a CPU with AVX2, ADX and BMI2, or AES; build with the \
-         feature `tls-ring`"
+        "the default TLS provider needs AVX2, ADX and BMI2 on x86-64, or AES on ARM64; \
+         build with the feature `tls-ring`"
     )]
     UnsupportedCpu,
 }

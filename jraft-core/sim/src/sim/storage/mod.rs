@@ -1,4 +1,5 @@
-//! The real log, metadata and snapshot storage on a simulated disk, instrumented for the checks.
+//! Runs the production log, metadata and snapshot storage on a simulated disk, and records its
+//! operations for the invariant checks.
 
 pub mod log;
 pub mod snapshots;

@@ -31,14 +31,14 @@ impl World {
         self.observer.node(node).is_some_and(|node| is_healthy(node.status()))
     }
 
-    /// Starts a node if it is down. A failed or halted node is first shut down, which also runs the
-    /// closures of its pending tasks.
+    /// Starts a node if it is down, and restarts it if it has failed or halted. The restart begins
+    /// with a graceful shutdown, which runs the completion callbacks of the node's pending tasks.
     pub fn boot(self: &Arc<Self>, node: usize) {
         if let Some(handle) = self.observer.node(node) {
             if !self.is_healthy(node) {
                 self.check_halt(node, &handle.status());
                 let world = Arc::clone(self);
-                // Wait until the old process has been dropped.
+                // Delay the restart by 1 ms, so that the old process is dropped first.
                 let restart =
                     move || world.executor.clone().after(1_000_000, move || world.boot(node));
                 self.stop_then(node, restart);
@@ -81,7 +81,7 @@ impl World {
         };
         let Ok(group) = GROUP.parse::<GroupId>() else { return };
         let meta = SimMeta::new(context.clone(), &group);
-        // A non-member waits until a leader adds it.
+        // A non-member starts with an empty configuration, and waits until a leader adds it.
         let is_member = pid.node < self.plan.nodes - self.plan.non_members;
         let conf = if is_member {
             initial_conf(&self.plan, &self.peers)
@@ -90,7 +90,8 @@ impl World {
         };
         let mut snapshots = None;
         if self.plan.snapshots {
-            // The snapshot storage has no latency of its own.
+            // The snapshot storage does not simulate latency, so delay the snapshot worker by the
+            // maximum latency of the log instead.
             let micros = context.latency.lock().log.1;
             self.executor.slow_down(pid.node, "snapshots", micros);
             let max_snapshots = self.options.raft.max_snapshots as usize;
@@ -98,7 +99,8 @@ impl World {
         }
         let (published, armed) = (Arc::clone(&sim_node.machine_state), Arc::clone(&sim_node.armed));
         let machine = SimStateMachine::new(Arc::clone(&self.observer), pid, published, armed);
-        // A node learns its priority from the configuration.
+        // The peer ID omits the election priority, because a node reads its priority from the
+        // configuration.
         let peer_id = PeerId::from(self.peers[pid.node].endpoint().clone());
         let builder = RaftGroupService::builder(group, peer_id)
             .initial_conf(conf)
@@ -113,8 +115,8 @@ impl World {
         };
         let (observer, machine_state) =
             (Arc::clone(&self.observer), Arc::clone(&sim_node.machine_state));
-        // Register the node before it starts, since a single voter is elected and commits
-        // immediately.
+        // Register the node with the observer before it starts, because the only voter of a group
+        // elects itself and commits during startup.
         let builder = builder.user_processor(move |node: &Node| {
             observer.register_node(pid, node.clone(), machine_state);
             NoopProcessor
@@ -125,7 +127,8 @@ impl World {
         }
         match result {
             Ok(service) => {
-                // The corruption was harmless, or the recovery check (I-15) would have failed.
+                // Any injected disk corruption was harmless. Otherwise, the start or the recovery
+                // check (I-15) would have failed.
                 *sim_node.is_corrupt.lock() = false;
                 *sim_node.start_error.lock() = None;
                 service.attach_clients(&self.observer, &self.history, pid, &self.plan);
@@ -143,7 +146,8 @@ impl World {
         let sim_node = &self.nodes[pid.node];
         let is_corrupt = *sim_node.is_corrupt.lock();
         if is_corrupt {
-            // The recovered state does not matter, since the node did not start.
+            // Discard any violation found in the recovered state, because the node never used that
+            // state.
             sim_node.record.lock().take_violation();
             self.faults.lock().count("start failed");
             *sim_node.start_error.lock() = Some(reason.to_owned());
@@ -169,7 +173,8 @@ impl World {
         Arc::new(ObservedTransport { inner, observer, pid, clock, is_sofajraft, server })
     }
 
-    /// Crashes the process of a node. If it is being polled, the poll continues without effect.
+    /// Crashes the process of a node. If one of its tasks is being polled, that poll runs to its
+    /// end, but has no effect on the simulation.
     pub fn crash(&self, node: usize, mode: CrashMode) {
         let Some(pid) = self.executor.pid(node) else { return };
         self.record_event(Some(node), LineKind::Crashed(mode), || format!("crashes: {mode}"));
@@ -177,7 +182,8 @@ impl World {
         if mode != CrashMode::Kill {
             self.net.links.lock().powered_off.insert(pid);
         } else if !self.plan.wire {
-            // The byte-level transport closes its connections itself.
+            // With `plan.wire`, the simulated sockets close when the process dies. Without it, the
+            // connections must be closed explicitly.
             self.disconnect(node);
         }
         self.end_process(node, mode);

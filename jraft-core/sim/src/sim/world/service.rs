@@ -16,7 +16,8 @@ use crate::sim::workload::machine::SimStateMachine;
 /// A running service.
 pub(crate) enum Service {
     Plain(RaftGroupService),
-    /// A forwarding group, with the application's client code if it has any.
+    /// A service that forwards proposals to the leader, and the client code that the application
+    /// under test supplies, if any.
     Forwarding(RaftGroupService<RawHandle>, Option<Session>),
 }
 
@@ -34,8 +35,8 @@ impl Service {
         builder.start(machine).await.map(Self::Plain)
     }
 
-    /// Makes a forwarding service available to the simulated clients, and starts the application's
-    /// own clients.
+    /// Makes a forwarding service available to the simulator's built-in clients, and starts the
+    /// clients that the application under test supplies. Does nothing for a plain service.
     pub(crate) fn attach_clients(
         &self,
         observer: &Arc<Observer>,

@@ -1,4 +1,4 @@
-//! A `StatusWatch` never misses the last change.
+//! Checks under many thread schedules that a `StatusWatch` never misses the final status change.
 
 use std::sync::Arc;
 
@@ -30,6 +30,8 @@ fn new_view() -> Arc<ViewCell> {
     Arc::new(ViewCell::new(NodeStatus::new(id().group, id().peer), Arc::default()))
 }
 
+/// The status has two writers: the driver publishes the term, and the FSM worker sets the applied
+/// index.
 #[test]
 fn watch_sees_last_change_of_both_publishers() {
     explore(2_000, || {

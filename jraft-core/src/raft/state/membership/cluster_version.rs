@@ -1,5 +1,5 @@
-//! The cluster version: the highest versions that every member supports. The leader must not write
-//! anything newer.
+//! The cluster version: the highest protocol version and the highest application version that every
+//! member supports. The leader must not write anything that requires a newer version.
 
 use jraft_spi::message::SupportedVersions;
 use jraft_spi::{LogIndex, PeerId};
@@ -10,14 +10,14 @@ use super::group_clock::GroupClock;
 /// format that older releases cannot read.
 pub(crate) const PROTOCOL_VERSION: u32 = 2;
 
-/// The minimum versions over all members. The leader computes them from heartbeat responses, and
-/// followers learn them from the leader.
+/// The minimum of the versions that the members support. The leader computes it from heartbeat
+/// responses, and followers learn it from the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ClusterVersion {
     pub(crate) protocol_version: u32,
     pub(crate) app_version: u32,
-    /// The member that is known to limit the version. Set only on the leader, once that member has
-    /// responded.
+    /// The member with the lowest version, if another member supports a higher one. Set only on the
+    /// leader, and only once the limiting member has reported its versions.
     pub(crate) limiting_member: Option<PeerId>,
     /// A member that may limit the version, because it has not responded to this leader yet.
     pub(crate) unreported_member: Option<PeerId>,
@@ -42,7 +42,7 @@ impl ClusterVersion {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct GroupInfo {
     pub(crate) cluster_version: ClusterVersion,
-    /// Set only on a leader that knows the clocks of a majority.
+    /// The replicated clock. Set only on a leader that has received clock readings from a majority.
     pub(crate) clock: Option<GroupClock>,
 }
 
@@ -56,7 +56,7 @@ impl Default for GroupInfo {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct AnnouncedVersion {
     pub(crate) versions: SupportedVersions,
-    /// The commit index at that time. The announcement covers the members of that configuration,
-    /// but not necessarily later ones.
+    /// The commit index at the time of the announcement. The versions hold for the members of the
+    /// configuration at that index, but not necessarily for members that were added later.
     pub(crate) committed: LogIndex,
 }

@@ -18,8 +18,9 @@ impl Schedule {
         Self { started: real_time::now(), rate }
     }
 
-    /// Blocks until the zero-based operation `number` is due, and returns its scheduled time.
-    /// Measuring latency from that time avoids coordinated omission.
+    /// Blocks until operation `number` (counted from 0) is due, and returns its scheduled time.
+    /// Latency is measured from that time, so that it includes any time that the operation spent
+    /// waiting behind slower ones (avoiding *coordinated omission*).
     pub(crate) fn wait_for(&self, number: u64) -> Instant {
         let Some(rate) = self.rate else { return real_time::now() };
         let due = self.started + Duration::from_secs_f64(number as f64 / f64::from(rate));
