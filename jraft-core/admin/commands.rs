@@ -152,8 +152,9 @@ impl Admin {
             cli.remove_learners(group, peers, learner).await.map_err(Failure::change)?;
         }
         let mut voters = members.peers().to_vec();
-        // Replacing a voter with itself readmits it to the quorum after data loss. The leader
-        // responds once the voter has caught up.
+        // If `old` equals `new`, the voters are submitted unchanged. This request readmits a voter
+        // that was excluded from the quorum after data loss. The leader responds once that voter
+        // has caught up.
         if old != new {
             voters.retain(|voter| voter != old && voter != new);
             voters.push(new.clone());
@@ -184,8 +185,9 @@ impl Admin {
         if !members.is_learner(peer) {
             return Err(Failure::invalid(format!("{peer} is not a learner of {group}: use `add`")));
         }
-        // The learner is removed before it is added as a voter. An unreachable learner would be
-        // removed but not added, so check first that it responds.
+        // Promotion takes two membership changes: the learner is removed, and then added as a
+        // voter. If the learner were unreachable, only the removal would succeed, so check first
+        // that it responds.
         cli.leader_known_to(group, peer).await.map_err(|error| {
             Failure::rejected(error).hint("The learner must be running and following the leader.")
         })?;
@@ -221,7 +223,7 @@ impl Admin {
             Ok(status) => Some(status),
             // SOFAJRaft nodes do not implement the status RPC.
             Err(error) if error.is(RaftError::ENOENT) => None,
-            // Without the status, the safety checks below would be skipped silently.
+            // Fail on any other error, because the safety checks below need the status.
             Err(error) => return Err(Failure::rejected(error)),
         };
         if let Some(leader) = self.leader_with_quorum(status.as_ref()).await {
@@ -234,7 +236,8 @@ impl Admin {
                 "the group has a leader, {leader}: use `change`"
             )));
         }
-        // Resetting a member that lost its data would discard the whole log.
+        // Forcing a configuration on a member that lost its data would make its empty log the log
+        // of the group.
         if status.is_some_and(|status| status.last_log.index == LogIndex::ZERO) {
             return Err(Failure::invalid(format!(
                 "{survivor} has no data: choose another member; `status` shows each last index"
@@ -253,11 +256,12 @@ impl Admin {
     }
 
     /// Returns the current leader if a quorum follows it, in which case forcing a configuration
-    /// would split the group. `survivor` is the status of the member to be reset.
+    /// would split the group. `survivor` is the status of the member on which the configuration
+    /// would be forced.
     async fn leader_with_quorum(&self, survivor: Option<&NodeStatus>) -> Option<MemberStatus> {
         let conf = survivor.map_or(&self.peers, |status| &status.conf);
         let statuses = self.cli.get_member_statuses(&self.group, conf).await;
-        // Another group may now use the addresses of the lost members.
+        // Another group may now use the addresses of the lost members. Ignore that group's leader.
         let is_in_other_group = |leader: &MemberStatus| match (leader.status(), survivor) {
             (Some(leader), Some(survivor)) => !leader.cluster_id.accepts(survivor.cluster_id),
             _ => false,

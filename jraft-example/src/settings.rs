@@ -28,8 +28,8 @@ pub fn parse_members(text: &str) -> Result<Configuration, ParseError> {
 /// Command-line arguments that set node options.
 #[derive(Args, Clone, Debug, Default)]
 pub struct Settings {
-    /// Read options from a TOML file. Names are camelCase (as in SOFAJRaft) or snake_case, at top
-    /// level or in the tables raft and rpc
+    /// Read options from a TOML file. Names are camelCase (as in SOFAJRaft) or snake_case, at the
+    /// top level or in the tables `raft` and `rpc`
     #[arg(long, value_name = "FILE.toml")]
     pub options: Option<PathBuf>,
     /// Set one option, overriding the file; may be repeated
@@ -77,7 +77,7 @@ impl Settings {
             merge_file(&mut options, path)?;
         }
         for pair in &self.set {
-            // The returned warnings are also in `NodeOptions::warnings` of the result.
+            // Ignore the returned warnings: `NodeOptions::warnings` reports them again later.
             options.set_pair(pair)?;
         }
         options.validate()?;

@@ -3,7 +3,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Returns all files below `root`, relative to it, except hidden files, build output and node data.
+/// Returns the paths of all files below `root`, relative to `root`. Skips hidden files (except
+/// `.ci`), build output, and the `data` directories in which nodes store their state.
 pub fn files(root: &Path) -> Vec<PathBuf> {
     let mut paths = Vec::new();
     collect(root, Path::new(""), &mut paths);
@@ -20,7 +21,8 @@ fn collect(root: &Path, dir: &Path, paths: &mut Vec<PathBuf>) {
             continue;
         }
         let full_path = root.join(&path);
-        // Cargo tags every target directory, regardless of its name.
+        // Cargo puts a `CACHEDIR.TAG` file into every target directory, whatever the directory is
+        // named.
         let is_build_output = name == "target" || full_path.join("CACHEDIR.TAG").exists();
         if !full_path.is_dir() {
             paths.push(path);

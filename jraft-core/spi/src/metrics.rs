@@ -1,8 +1,8 @@
 //! Lock-free counters, gauges and histograms.
 //!
-//! There is no global registry: each component owns its metrics, and reports copy their values.
-//! Measure the duration of batches rather than of single operations, because reading the clock
-//! costs about as much as ten metric updates.
+//! There is no global registry: each component owns its metrics, and their values are copied when a
+//! report is requested. Measure the duration of batches rather than of single operations, because
+//! reading the clock costs about as much as ten metric updates.
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -44,14 +44,15 @@ impl Gauge {
 
 /// A histogram of durations, with four buckets per power of two.
 ///
-/// Quantiles are reported as bucket upper bounds. Above 62.5 µs, they overestimate by at most 25%.
+/// A quantile is reported as the upper bound of its bucket. For durations above 62.5 µs, this
+/// overestimates the true value by at most 25%.
 pub struct Histogram {
     buckets: [AtomicU64; BUCKETS],
     /// The sum of all samples, in nanoseconds.
     sum: AtomicU64,
 }
 
-/// The width of the first buckets, in nanoseconds.
+/// The width of the narrowest buckets, in nanoseconds.
 const UNIT_NANOS: u64 = 15_625;
 /// The number of buckets. The last one counts all samples longer than about 28 s.
 const BUCKETS: usize = 80;

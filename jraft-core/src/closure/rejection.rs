@@ -47,8 +47,9 @@ pub enum Rejection {
     Failed(Status),
 }
 
-/// The error message for calls after shutdown. A handle does not keep its node alive, so
-/// `start(..).await?.handle().clone()` shuts the node down immediately.
+/// The error message for calls after shutdown. It names a common mistake: a handle does not keep
+/// its node alive, so `start(..).await?.handle().clone()` drops the service and thereby shuts the
+/// node down.
 pub(crate) const NODE_SHUT_DOWN: &str =
     "the node has shut down; was its `RaftGroupService` dropped?";
 
@@ -87,7 +88,8 @@ impl Rejection {
         let local_id = &node.id;
         let leader = node.leader.clone();
         let message = match (&leader, node.error.as_ref().or(node.no_leader.as_ref())) {
-            // A leader can also return `EPERM`; its own message is then more specific.
+            // Even the leader can reject a request with `EPERM`. Keep the original message in that
+            // case, since "not the leader" would be wrong.
             (Some(leader), _) if leader == local_id => status.message().to_owned(),
             (Some(leader), _) => format!("{local_id} is not the leader; the leader is {leader}"),
             (None, Some(reason)) if node.error.is_some() => {

@@ -16,7 +16,7 @@ use crate::sync::{Condvar, Mutex};
 /// Tasks that the node driver has not taken yet.
 pub(crate) struct ProposalQueue {
     state: Mutex<Queue>,
-    /// Queue length, readable without the contended lock.
+    /// The number of queued tasks. It can be read without locking `state`, which is contended.
     len: AtomicUsize,
     not_full: Condvar,
     next_waiter_id: AtomicU64,
@@ -30,8 +30,8 @@ struct Queue {
     tasks: Vec<Task>,
     /// When the oldest task was queued.
     oldest_queued_at: MonoTime,
-    /// Wakers of the futures that wait for capacity, by waiter ID. Repeated polls replace the
-    /// waker.
+    /// Wakers of the futures that wait for capacity, by waiter ID. A future that is polled again
+    /// replaces its earlier waker.
     wakers: BTreeMap<u64, Waker>,
     blocked_threads: usize,
     closed: bool,
@@ -41,8 +41,8 @@ struct Queue {
 pub(crate) enum WhenFull<'a> {
     /// Reject the task.
     Reject,
-    /// Reject the task, and wake the future with this ID ([`ProposalQueue::new_waiter_id`]) when
-    /// there is capacity.
+    /// Reject the task, and wake the waker when there is capacity. The number identifies the
+    /// waiting future (see [`ProposalQueue::new_waiter_id`]).
     Wake(u64, &'a Waker),
     /// Block the calling thread.
     Wait,
@@ -123,8 +123,9 @@ impl ProposalQueue {
         let wakers = self.notify_waiters(&mut queue);
         drop(queue);
         wakers.into_values().for_each(Waker::wake);
-        // Give each batch its own `Arc`. A single shared reference count would cause a cache miss
-        // per task on the proposing threads, the event loop and the FSM worker.
+        // Each task holds a reference to the `DoneQueue`, so wrap that queue in a new `Arc` for
+        // each batch. If all tasks shared one reference count, the proposing threads, the event
+        // loop and the FSM worker would contend for it, at the cost of a cache miss per task.
         let done_queue: Arc<dyn DoneQueue> = Arc::new(BatchDoneQueue(Arc::clone(&self.done_queue)));
         out.iter_mut()
             .filter_map(|task| task.done.as_mut())
@@ -145,8 +146,8 @@ impl ProposalQueue {
         self.len.load(Ordering::Acquire)
     }
 
-    /// Unblocks waiting threads and returns the wakers of waiting futures. Wake them outside the
-    /// lock, since they can run arbitrary code.
+    /// Unblocks waiting threads and returns the wakers of waiting futures. The caller must release
+    /// the lock before it wakes them, because a waker can run arbitrary code.
     #[must_use]
     fn notify_waiters(&self, queue: &mut Queue) -> BTreeMap<u64, Waker> {
         if queue.blocked_threads > 0 {
@@ -163,6 +164,7 @@ impl Drop for ProposalQueue {
     }
 }
 
+/// A wrapper that gives one batch of tasks its own reference count. See [`ProposalQueue::take`].
 struct BatchDoneQueue(Arc<dyn DoneQueue>);
 
 impl DoneQueue for BatchDoneQueue {

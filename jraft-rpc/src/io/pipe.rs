@@ -92,5 +92,5 @@ impl Accept for PipeAccept {
 const PIPE_BYTES: usize = 64 << 10;
 /// Maximum number of connections waiting to be accepted.
 const BACKLOG: usize = 128;
-/// The lowest port that is assigned for port 0.
+/// The lowest port that can be assigned to a listener that binds to port 0.
 const FIRST_EPHEMERAL_PORT: i32 = 40_000;

@@ -23,6 +23,6 @@ pub(crate) struct Context {
     pub(crate) observed_addrs: ObservedAddrs,
     pub(crate) limits: PortLimits,
     pub(crate) metrics: PortMetrics,
-    /// Limits warnings about bad requests and connections.
+    /// Limits the rate at which warnings about bad requests and connections are logged.
     pub(crate) log_limit: LogLimit,
 }

@@ -1,4 +1,4 @@
-//! Requests that await a response. They expire, because a handler may never respond.
+//! Requests that await a response. Each has a deadline, because its handler might never respond.
 
 use std::collections::BTreeMap;
 

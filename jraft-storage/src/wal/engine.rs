@@ -24,11 +24,12 @@ use crate::disk::{Context, Disk, create_dir_durable};
 
 /// A [`LogEngine`] backed by a segmented write-ahead log in one directory.
 ///
-/// It does not lock the directory or detect a lost log; prefer
+/// It does not lock the directory or detect that the log has been deleted; prefer
 /// [`DataDirEngine`](crate::DataDirEngine), which does both.
 ///
-/// A directory holds the log of one Raft group. The format supports several, but the entries of an
-/// idle group would prevent old segments from being reclaimed.
+/// A directory holds the log of one Raft group. The file format allows several groups to share a
+/// log, but this engine does not, because the entries of an idle group would prevent old segments
+/// from being reclaimed.
 ///
 /// After a failed write or fsync, every later operation fails. [`StorageError::Full`] is the
 /// exception: the operation can be retried once space is available.
@@ -36,8 +37,8 @@ pub struct WalEngine {
     writer: Arc<Mutex<Writer>>,
     shared: Arc<Shared>,
     pool: Arc<Pool>,
-    /// Preallocates and recycles segment files. If `None`, that work runs inline after each sync
-    /// has been reported.
+    /// Preallocates and recycles segment files. If `None`, the thread that calls `sync` does that
+    /// work, after it has reported the result.
     worker: Option<FileWorker>,
     dir: PathBuf,
     /// Recovered groups that have not been opened yet, by name.
@@ -49,8 +50,8 @@ pub struct WalEngine {
 struct OpenGroup {
     name: GroupId,
     number: u32,
-    /// Can be upgraded while the group's writer exists. Once the writer is dropped, the group can
-    /// be reopened.
+    /// Can be upgraded as long as the `GroupWriter` exists. Once that is dropped, the group can be
+    /// reopened.
     in_use: Weak<()>,
 }
 
@@ -123,8 +124,8 @@ impl WalEngine {
     /// Preallocates and recycles segment files on a worker thread of `env`, concurrently with
     /// writes.
     ///
-    /// The thread exists only while there is work. Without it, this work runs after each sync and
-    /// delays the next one.
+    /// The thread exists only while there is work. If this method is not called, the work runs
+    /// after each sync and delays the next one.
     pub fn preallocate_on(&mut self, env: Env) {
         self.worker = Some(FileWorker::new(env));
         self.schedule_file_work();
@@ -171,8 +172,8 @@ impl WalEngine {
         }
     }
 
-    /// Returns a handler for background errors. It marks the log as failed, so that the next call
-    /// returns the error.
+    /// Returns a handler for background errors. It marks the log as failed, so that the next
+    /// operation on the log returns the error.
     fn failure_handler(&self) -> impl FnOnce(StorageError) + Send + use<> {
         let shared = Arc::clone(&self.shared);
         let log = self.log.clone();
@@ -202,7 +203,8 @@ impl WalEngine {
     /// Returns the group's number and a summary of its log, registering the group if it is new.
     fn load_group(&mut self, group: &GroupId) -> Result<(u32, Recovered), StorageError> {
         if let Some(OpenGroup { number, .. }) = self.open_group {
-            // The log may have changed since recovery, so persist it and scan it again.
+            // The group is being reopened, and its log may have changed since recovery. Persist the
+            // log and scan it again.
             self.writer.lock().sync()?;
             let (first, last) = {
                 let index = &self.shared.lock().groups[&number];
@@ -308,10 +310,11 @@ pub(super) fn validate_options(mut options: WalOptions) -> Result<WalOptions, St
     Ok(options)
 }
 
-/// Maximum number of pool steps to run after a sync when there is no worker. They delay the next
-/// sync.
+/// Maximum number of calls of `Pool::run_step` after a sync when there is no file worker. The
+/// number is small because these calls delay the next sync.
 const MAX_INLINE_STEPS: usize = 4;
+/// The number that identifies the directory's only group in WAL records.
 const FIRST_GROUP: u32 = 1;
-/// Maximum configurable segment size. Offsets are stored as `u32`, which must fit this size plus
-/// the largest record.
+/// Maximum configurable segment size. Offsets are stored as `u32`, so the sum of this size and the
+/// size of the largest record must fit into a `u32`.
 const MAX_SEGMENT_BYTES: u64 = 1 << 31;

@@ -2,10 +2,12 @@
 //!
 //! *Retiring* a segment removes it from the log, and either recycles or deletes its file. A *spare*
 //! is a file that is not part of the log: either newly zero-filled, or a segment retired after
-//! compaction. *Activating* a spare writes its header and renames it to the next segment.
+//! compaction. *Activating* a spare writes its header and gives it the file name of the next
+//! segment. That segment is then *prepared*; it becomes the *active* segment when the writer takes
+//! it and starts to append to it.
 //!
-//! [`Pool::run_step`] does all this in small steps, on any thread. Normally the writer only takes a
-//! *prepared* segment, which was activated in advance. If there is none, it prepares one itself.
+//! [`Pool::run_step`] does this work in small steps, on any thread, so the writer normally finds a
+//! prepared segment. If there is none, the writer prepares one itself.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -46,7 +48,8 @@ struct ReadySegments {
     written_bytes: u64,
     /// Total size of all `.wal` files.
     segment_file_bytes: u64,
-    /// Set when the disk was full. Suspends filling until the writer takes another segment.
+    /// Set when the disk was full. Suspends the zero-filling of new files until the writer takes
+    /// another segment.
     disk_full: bool,
 }
 
@@ -106,8 +109,9 @@ impl Pool {
         }
     }
 
-    /// Returns the next segment. A prepared segment may be smaller than `bytes`; the following call
-    /// then returns one that is large enough.
+    /// Returns the next segment. `bytes` is the size that the caller needs, but a segment that was
+    /// already prepared is returned even if it is smaller. The caller must then call again to get
+    /// one that is large enough.
     ///
     /// After [`StorageError::Full`], the log is unchanged and the call can be retried.
     pub(super) fn take_next(&self, bytes: u64) -> Result<Arc<Segment>, StorageError> {
@@ -147,7 +151,7 @@ impl Pool {
         }
         let result = self.run_next_job(spare_files);
         if result.as_ref().is_err_and(StorageError::is_full) {
-            // Activation and retirement are retried on a later call.
+            // A job that activates or retires a segment stays pending, so a later call retries it.
             self.ready.lock().disk_full = true;
             return Ok(false);
         }
@@ -168,7 +172,7 @@ impl Pool {
         self.spare_files.lock().closed = true;
     }
 
-    /// Returns the inputs for throttling the worker.
+    /// Returns the writer's progress, from which the file worker decides how fast to zero-fill.
     pub(super) fn progress(&self) -> Progress {
         let spare_files = self.spare_files.lock();
         let is_filling = matches!(self.next_job(&spare_files), Some(Job::Fill));
@@ -295,8 +299,9 @@ impl Pool {
         Ok(())
     }
 
-    /// Recycles the oldest released segment as a spare. Removes it instead if it has another size,
-    /// or if the files exceed the size limit.
+    /// Recycles `segment`, the oldest released one, as a spare. Deletes it instead if its size
+    /// differs from the configured segment size, or if the total size of all files exceeds the
+    /// limit.
     fn retire(&self, spare_files: &mut SpareFiles, segment: &Segment) -> Result<(), StorageError> {
         let size = segment.header.bytes;
         let segment_bytes = self.options.segment_bytes;
@@ -372,8 +377,8 @@ impl PartialFile {
     }
 }
 
-/// Writes and fsyncs zeros. A sparse file would make each WAL fsync update file system metadata
-/// too.
+/// Writes and fsyncs zeros, which allocates the file's blocks in advance. With a sparse file, each
+/// WAL fsync would also have to persist file system metadata.
 fn write_zeros(file: &dyn DiskFile, mut offset: u64, end: u64) -> std::io::Result<()> {
     while offset < end {
         let chunk = (end - offset).min(ZEROS.len() as u64) as usize;
@@ -383,7 +388,8 @@ fn write_zeros(file: &dyn DiskFile, mut offset: u64, end: u64) -> std::io::Resul
     file.sync_data()
 }
 
-/// Adds the segment size to an error, since the disk may still have space for smaller files.
+/// Adds the segment size to an error message. Otherwise a disk-full error would be confusing if the
+/// disk has some free space, but not enough for a segment.
 fn with_segment_size(error: std::io::Error, bytes: u64) -> std::io::Error {
     let size = match bytes >> 20 {
         0 => format!("{bytes} bytes"),
@@ -394,8 +400,8 @@ fn with_segment_size(error: std::io::Error, bytes: u64) -> std::io::Error {
 
 /// Removes a segment from the log by renaming it to `spare`, or by deleting it.
 ///
-/// The directory is fsynced after each segment. Otherwise a crash could undo only an earlier
-/// removal and leave a gap in the sequence.
+/// The directory is fsynced after each removal. Otherwise a crash could undo an earlier removal
+/// while keeping a later one, which would leave a gap in the sequence of segments.
 pub(super) fn retire_segment(
     files: &FileCache,
     dir: &Path,
@@ -430,14 +436,15 @@ fn next_number(spares: &[PathBuf]) -> u64 {
 pub(super) const SPARE_SUFFIX: &str = ".spare";
 /// Bytes to zero-fill per step.
 pub(super) const FILL_CHUNK_BYTES: u64 = 1 << 18;
-/// Bytes to zero-fill per step when the next segment would be late. A larger step delays writes,
-/// but far less than waiting for an entire segment.
+/// Bytes to zero-fill per step when the next segment would otherwise not be ready in time. A larger
+/// step delays log writes, but far less than if the writer had to fill an entire segment itself.
 pub(super) const LATE_FILL_CHUNK_BYTES: u64 = 1 << 22;
 /// Bytes to fill per byte of log written. With a ratio of 2, filling can start when the active
 /// segment is half full and still finish in time.
 pub(super) const FILL_RATIO: u64 = 2;
 /// One more segment is preallocated for each `segment_bytes / PREALLOCATION_FACTOR` bytes written
-/// since the log was opened. An idle log wastes no space, and a busy one soon has a reserve.
+/// since the log was opened. An idle log therefore wastes no space, while a busy log soon has spare
+/// files in reserve.
 const PREALLOCATION_FACTOR: u64 = 8;
 /// Maximum number of segments to preallocate.
 const MAX_PREALLOCATED: u64 = 4;

@@ -1,4 +1,5 @@
-//! Rebuilds each group's index and log summary from the records read during recovery.
+//! Rebuilds each group's index of entry locations, and the summary of its log (`Recovered`), from
+//! the records read during recovery.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,8 +23,8 @@ pub(super) struct Replay {
 pub(super) struct ReplayedGroup {
     pub(super) name: String,
     pub(super) index: GroupIndex,
-    /// Terms and configurations, so that the node need not read the log again. The first and last
-    /// index are tracked by `index` instead.
+    /// The log's terms and configurations, so that the node need not read the log again. The first
+    /// and last log index are not maintained here, but in the field `index`.
     summary: Recovered,
 }
 
@@ -51,6 +52,8 @@ impl Replay {
     }
 
     fn apply_state(&mut self, scanned: &ScannedRecord<'_>) -> Result<(), String> {
+        // A state record stores the group's first and next log index in the fields `index` and
+        // `term`.
         let Record { group, index: first, term: next, .. } = *scanned.record;
         let name = str::from_utf8(scanned.record.payload(scanned.bytes))
             .map_err(|_| "group name is not UTF-8".to_owned())?;
@@ -73,7 +76,8 @@ impl Replay {
         ))
     }
 
-    /// Returns the name and next index of the only group, for error messages.
+    /// Returns the group's name and next log index, for error messages. A directory has at most one
+    /// group.
     pub(super) fn error_location(&self) -> (&str, u64) {
         let only_group = self.groups.values().next();
         only_group.map_or(("", 0), |group| (group.name.as_str(), group.index.next()))
@@ -154,4 +158,5 @@ pub(super) fn decode_link(record: &Record, bytes: &[u8]) -> Option<(Position, u3
     }
     let sequence = u64::from_le_bytes(record.extra(bytes).try_into().ok()?);
     Some((Position::new(sequence, record.index), u32::try_from(record.term).ok()?))
+    // See `Kind::Link` for how a link record uses these fields.
 }

@@ -31,7 +31,8 @@ pub(crate) fn files(index: u64) -> [(&'static str, Vec<u8>); 3] {
     [("data", vec![index as u8; 3000]), ("a/b/more", index.to_string().into()), ("empty", vec![])]
 }
 
-/// Returns the table of the test snapshot at `index`.
+/// Returns the table (the last included log entry and the list of files) of the test snapshot at
+/// `index`.
 pub(crate) fn table(index: u64) -> SnapshotTable {
     let id = LogId::new(LogIndex(index), Term(index / 10 + 1));
     let conf = "a:1,b:1,c:1".parse().unwrap();
@@ -58,7 +59,7 @@ pub(crate) fn draft(
     Ok(draft)
 }
 
-/// Writes and publishes a snapshot.
+/// Writes and publishes a snapshot. `installed` marks it as received from the leader.
 pub(crate) fn save(
     storage: &mut dyn SnapshotStorage,
     index: u64,
@@ -207,6 +208,7 @@ fn held_snapshot_is_not_pruned(restart: StorageFactory<'_>) {
 fn reads_only_files_listed_in_table(restart: StorageFactory<'_>) {
     let snapshot = save(&mut *open_storage(restart), 42, false).unwrap();
     let mut buf = [0; 10];
+    // The file `a/b/more` contains the snapshot's index, "42".
     assert_eq!(snapshot.read_at("a/b/more", 1, &mut buf).unwrap(), 1);
     assert_eq!(buf[..2], *b"2\0");
     assert_eq!(snapshot.read_at("data", 2995, &mut buf).unwrap(), 5);

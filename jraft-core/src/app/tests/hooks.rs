@@ -1,4 +1,5 @@
-//! Tests of the optional `App` methods, `read_after`, `wait_for` and `while_leading`.
+//! Tests of the optional methods of `App`, and of the `AppHandle` methods `read_after`, `wait_for`
+//! and `while_leading`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,17 +18,20 @@ use crate::fsm::{ApplyContext, GroupTime};
 use crate::node_status::Role;
 use crate::service::{RaftGroupBuilder, RaftGroupService};
 
-/// Locks that expire.
+/// An application that grants locks, which expire after a given time.
 #[derive(Default, Serialize, Deserialize)]
 struct Locks {
     now: GroupTime,
+    /// The fencing token for the next lock: the index of the entry that is being applied.
     token: u64,
+    /// The expiry time and the token of each held lock, by name.
     held: BTreeMap<String, (GroupTime, u64)>,
-    /// Process-local, not replicated.
+    /// The number of calls of `fork`. This field is local to the process, and is not replicated.
     #[serde(skip)]
     forks: Arc<AtomicU64>,
 }
 
+/// Acquires the lock with this name for this many milliseconds.
 #[derive(Serialize, Deserialize)]
 struct Acquire(String, u64);
 
@@ -172,8 +176,8 @@ fn snapshot_uses_fork_and_restore_keeps_local_fields() {
         let forks = leader.handle().read(|locks| Arc::clone(&locks.forks)).await.unwrap();
         assert_eq!(forks.load(Ordering::Relaxed), 1);
         // The snapshot replaces the new member's state. A pending `wait_for` must survive that.
-        let joiner_forks = Arc::new(AtomicU64::new(77));
-        // The token 99 is not in the snapshot, so loading the snapshot must overwrite it.
+        let joiner_forks = Arc::new(AtomicU64::new(0));
+        // The initial token is an arbitrary wrong value, which loading the snapshot must overwrite.
         let state = Locks { forks: Arc::clone(&joiner_forks), token: 99, ..Locks::default() };
         let joiner = host.builder("b:1", "").start_app(state).await.unwrap();
         let watch =
@@ -241,7 +245,8 @@ fn while_leading_runs_only_on_leader() {
             });
         }
         for finished_runs in 0..3 {
-            // The next run may start before the transfer returns.
+            // Wait for the run of the current leader. It may already have started during the
+            // previous iteration's transfer.
             while runs.lock().len() <= finished_runs {
                 host.runtime.env().sleep(Duration::from_millis(5)).await;
             }
@@ -255,7 +260,7 @@ fn while_leading_runs_only_on_leader() {
     });
 }
 
-/// Increments a counter while it exists, which counts the running futures.
+/// Counts the running futures: increments a counter when created, and decrements it when dropped.
 struct RunningGuard(Arc<AtomicU64>);
 
 impl RunningGuard {
@@ -274,6 +279,8 @@ impl Drop for RunningGuard {
 #[expect(clippy::disallowed_types, reason = "tests an application that uses a HashMap")]
 type HashMap = std::collections::HashMap<u64, u64>;
 
+/// An application whose equal states have different encodings, because each `HashMap` has its own
+/// iteration order.
 #[derive(Default, Serialize, Deserialize)]
 struct Unordered(HashMap);
 

@@ -13,7 +13,7 @@ use crate::service::error::StartError;
 /// The network settings of a `RuntimeBuilder`.
 #[derive(Default)]
 pub(in crate::service) struct NetSettings {
-    /// Replaces TCP.
+    /// The network to use instead of TCP. If TLS is configured, it runs on top of this network.
     #[cfg(feature = "bolt")]
     pub(in crate::service) base: Option<Arc<dyn Net>>,
     #[cfg(feature = "tls")]
@@ -22,6 +22,7 @@ pub(in crate::service) struct NetSettings {
 
 impl NetSettings {
     pub(in crate::service) fn build(self, env: &Env) -> Result<SharedNet, StartError> {
+        // `env` is unused without the `tls` feature.
         let _ = env;
         #[cfg(feature = "bolt")]
         let base = self.base.unwrap_or_else(|| Arc::new(TcpNet));

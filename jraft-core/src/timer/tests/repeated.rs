@@ -11,7 +11,7 @@ use super::support::TestEnv;
 use crate::sync::Mutex;
 use crate::timer::{Adjust, RepeatedTimer, Timer, random_in};
 
-/// A timer with a 50 ms period that counts its calls.
+/// A timer with a 50 ms period, and the number of calls of its callback.
 struct Fixture {
     test_env: TestEnv,
     timer: RepeatedTimer,
@@ -25,7 +25,7 @@ impl Fixture {
         Self::with_adjust(Box::new(|period| period), Box::new(|_| {}))
     }
 
-    /// Creates a fixture that runs `hook` in each call, after counting the call.
+    /// Creates a fixture whose callback counts the call and then runs `hook`.
     fn with_hook(hook: impl Fn(&RepeatedTimer) + Send + Sync + 'static) -> Self {
         Self::with_adjust(Box::new(|period| period), Box::new(hook))
     }
@@ -140,7 +140,8 @@ fn restart_resets_delay() {
     assert_eq!((0..10).map(step).sum::<usize>(), 10, "each restart must begin a full delay");
 }
 
-/// Operations that leave two pending firings in SOFAJRaft when they run during a call.
+/// Ways to restart a timer. If one of them runs during the callback, SOFAJRaft's timer schedules
+/// its next firing twice.
 const RESTART_SEQUENCES: [fn(&RepeatedTimer); 3] = [
     |timer| timer.restart(),
     |timer| {
@@ -154,9 +155,10 @@ const RESTART_SEQUENCES: [fn(&RepeatedTimer); 3] = [
     },
 ];
 
-/// Runs `check` for each restart sequence, applied first in every call and then in every seventh
-/// call. The next restart would cancel a duplicate firing, so a duplicate is visible only in calls
-/// without a restart.
+/// Runs `check` twice for each restart sequence. The second argument is the interval at which the
+/// test must run the sequence: in every callback, or in every seventh. The longer interval is
+/// needed because a restart in every callback would cancel a duplicate firing before the test could
+/// see it.
 fn check_restart_sequences(check: impl Fn(fn(&RepeatedTimer), usize)) {
     for restart_sequence in RESTART_SEQUENCES {
         check(restart_sequence, 1);
@@ -181,6 +183,8 @@ fn restart_in_callback_keeps_rate() {
 #[test]
 fn concurrent_restart_during_callback_keeps_rate() {
     check_restart_sequences(|restart_sequence, interval| {
+        // The callback sends `true` and blocks until the other thread releases it. `false` ends
+        // that thread.
         let (call_sender, call_receiver) = mpsc::channel();
         let (release_sender, release_receiver) = mpsc::channel();
         let (end_sender, release_receiver) = (call_sender.clone(), Mutex::new(release_receiver));
@@ -303,7 +307,8 @@ fn random_delays_are_uniform() {
         assert!((1_000..2_000).contains(&delay.as_millis()), "{delay:?}");
         buckets[(delay.as_millis() - 1_000) as usize / 50] += 1;
     }
-    // Chi-square test with 19 degrees of freedom; 43.8 is p = 0.001. The seed is fixed.
+    // A chi-square test with 19 degrees of freedom, whose critical value for p = 0.001 is 43.8. The
+    // seed is fixed, so the test cannot fail at random.
     let expected = (ROUNDS / buckets.len()) as f64;
     let chi: f64 = buckets.iter().map(|&n| (f64::from(n) - expected).powi(2) / expected).sum();
     assert!(chi < 43.8, "{chi}: {buckets:?}");

@@ -8,7 +8,8 @@ use proptest::prelude::*;
 
 use crate::timer::{Key, Wheel};
 
-/// Non-zero, so that deadlines can precede the start and the last tick can be incomplete.
+/// The time at which the wheel starts, in nanoseconds. It is not zero, so that the tests cover
+/// deadlines before the start, and a last tick that is cut short at `u64::MAX`.
 const START: u64 = 5;
 
 #[derive(Clone, Copy, Debug)]
@@ -20,7 +21,7 @@ enum Op {
     Cancel(prop::sample::Index),
     Advance(u64),
     AdvanceTo(u64),
-    /// Follows `next_deadline` until an entry fires, as the driver does.
+    /// Advances to `next_deadline` repeatedly until an entry fires, as the timer's driver does.
     AdvanceToNext,
 }
 
@@ -143,7 +144,8 @@ fn check(tick_nanos: u64, slots: usize, ops: Vec<Op>) {
                 let now = model.now.saturating_add(nanos);
                 model.advance(&mut wheel, now);
             }
-            // With 1 ns ticks, no later tick would be left for the remaining operations.
+            // With 1 ns ticks, this would advance to the last possible tick, and entries that are
+            // inserted afterwards would have no tick to fire in.
             Op::AdvanceTo(u64::MAX) if tick_nanos == 1 => {}
             Op::AdvanceTo(now) => {
                 model.advance(&mut wheel, now);
@@ -188,6 +190,7 @@ fn stale_key_does_not_cancel_another_entry() {
 #[test]
 fn reuses_free_slab_entries() {
     let mut wheel = Wheel::new(MonoTime::ZERO, Duration::from_millis(1), 8);
+    // The fields of `Key` are private, so take the part of its `Debug` text before the field `id`.
     let slab_index = |key: Key| format!("{key:?}").split("id").next().unwrap().to_owned();
     let first = wheel.insert(MonoTime::ZERO, ());
     wheel.cancel(first);

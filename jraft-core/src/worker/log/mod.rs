@@ -47,7 +47,7 @@ pub(crate) type Writes = Vec<(Write, WriteId)>;
 
 pub(crate) enum Command {
     Open(OpenGroup, oneshot::Sender<Result<OpenedGroup, StorageError>>),
-    /// Report the group's durable writes and errors to this node.
+    /// Report the group's durable writes and errors to the node that owns `inbox`.
     Attach {
         slot: u64,
         inbox: Arc<Inbox>,
@@ -91,10 +91,10 @@ impl LogThread {
         receiver.await.map_err(|_| closed_error())?
     }
 
-    /// Registers `node` to receive the group's durable writes and errors.
+    /// Registers a node's `inbox` to receive the IDs of the group's durable writes, and its errors.
     ///
-    /// [`Event::DiskFull`] is not fatal. The write and all later ones stay queued until
-    /// [`Self::retry`] succeeds.
+    /// [`Event::DiskFull`] is not fatal. The write that did not fit and all later ones stay queued
+    /// until [`Self::retry`] succeeds.
     pub(crate) fn attach(&self, slot: u64, inbox: Arc<Inbox>) {
         self.thread.push(Command::Attach { slot, inbox });
     }
@@ -105,8 +105,8 @@ impl LogThread {
         self.thread.push_or_join(Command::Write { slot, writes }, Command::join);
     }
 
-    /// Removes the entries before `first_kept`, which must be durable and covered by a snapshot.
-    /// Completion is not reported.
+    /// Removes the entries before `first_kept`. Those entries must be durable and covered by a
+    /// snapshot. Completion is not reported.
     pub(crate) fn compact(&self, slot: u64, first_kept: LogIndex) {
         self.thread.push(Command::Compact { slot, first_kept });
     }
@@ -116,7 +116,8 @@ impl LogThread {
         self.thread.push(Command::Retry);
     }
 
-    /// Detects deletion of the engine's files, without adding work to the write path.
+    /// Periodically checks that the engine's files have not been deleted. Using a timer keeps this
+    /// check off the write path.
     pub(super) async fn check_files_periodically(handle: Weak<Self>, env: Env) {
         loop {
             env.sleep(CHECK_FILES_INTERVAL).await;
@@ -129,7 +130,8 @@ impl LogThread {
         }
     }
 
-    /// Closes a group after its queued writes are issued, and waits until it is closed.
+    /// Closes a group after its queued writes have been passed to the engine, and waits until it is
+    /// closed.
     pub(crate) async fn close_group(&self, slot: u64) {
         let (closed, receiver) = oneshot::channel();
         self.thread.push(Command::CloseGroup { slot, closed });
@@ -148,7 +150,8 @@ pub(super) fn closed_error() -> StorageError {
 }
 
 impl Command {
-    /// Merges `next` into this command if both are writes of the same group, or else returns it.
+    /// Merges `next` into this command if both are writes of the same group. Otherwise returns
+    /// `next`.
     pub(super) fn join(&mut self, next: Self) -> Option<Self> {
         match (self, next) {
             (

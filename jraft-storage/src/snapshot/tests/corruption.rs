@@ -7,7 +7,7 @@ use crate::proto_file;
 
 type Corruption = fn(&SimDisk, &Path);
 
-/// Each kind of corruption, with the text expected in its error.
+/// Pairs of the expected error text and a function that corrupts a snapshot directory.
 const CORRUPTIONS: &[(&str, Corruption)] = &[
     ("data: checksum mismatch", |disk, dir| disk.flip_bit(&dir.join("data"), 1234, 3)),
     ("data: size mismatch: expected 3000 bytes, found 2999", |disk, dir| {
@@ -21,12 +21,13 @@ const CORRUPTIONS: &[(&str, Corruption)] = &[
     ("meta: truncated name", |disk, dir| disk.truncate(&dir.join("__raft_snapshot_meta"), 0)),
     ("meta: truncated message", |disk, dir| disk.truncate(&dir.join("__raft_snapshot_meta"), 60)),
     ("meta: truncated name", |disk, dir| {
-        // A name of 2^31 - 1 bytes.
+        // The first four bytes hold the length of the protobuf message's name. Set it to 2^31 - 1.
         disk.edit(&dir.join("__raft_snapshot_meta"), |bytes| {
             bytes[..4].copy_from_slice(&i32::MAX.to_be_bytes())
         });
     }),
     ("meta: invalid message length -2147483648", |disk, dir| {
+        // The message's length follows the name's length (4 bytes) and the name (25 bytes).
         disk.edit(&dir.join("__raft_snapshot_meta"), |bytes| {
             bytes[29..33].copy_from_slice(&i32::MIN.to_be_bytes())
         });
@@ -122,8 +123,8 @@ fn install_marker_applies_only_to_its_index() {
     }
 }
 
-/// An unreadable sector is corruption. A file that cannot be opened may be intact, so its snapshot
-/// is not quarantined.
+/// A read error, as from a bad sector, counts as corruption. In contrast, a file that cannot be
+/// opened may be intact, so its snapshot is not quarantined.
 #[test]
 fn quarantines_on_read_error_but_not_on_open_error() {
     let disk = disk_with(&[10, 20], 2);

@@ -1,8 +1,11 @@
-//! Uses unique values to resolve operations with unknown outcome before the search.
+//! Simplifies a register history before the search for a linearization, by resolving operations
+//! whose outcome is unknown.
 //!
 //! Such an operation never returns, so it is concurrent with everything after it, and a hundred of
-//! them make any search infeasible. With unique values, an observed value identifies its one
-//! writer, which lets most of them be completed, dropped or merged.
+//! them make any search infeasible. However, each value in a history is written by only one
+//! operation, so observing a value proves that its writer took effect. A value is *observed* when a
+//! read returns it or a successful compare-and-set expects it. With this knowledge, most operations
+//! with unknown outcome can be completed, dropped or made interchangeable.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,23 +26,30 @@ type CasFailures = BTreeMap<Option<u64>, u64>;
 
 /// Returns an equivalent history with few unknown outcomes, or an explanation of a violation.
 ///
-/// 1. A read with unknown outcome has no effect and is dropped.
-/// 2. If an operation's value was observed, it took effect before the first observer returned, and
-///    is completed at that time.
-/// 3. If its value was not observed, it can matter only by overwriting a value and thereby making a
-///    compare-and-set fail. It is dropped unless it could explain such a failure.
-/// 4. The remaining operations are indistinguishable, except those whose value is expected by a
-///    later failed compare-and-set. The indistinguishable ones are given one shared value, so the
-///    search tries them in invocation order.
+/// The following rules apply to each operation with unknown outcome:
 ///
-/// Rule 3 is sound. Among the linearizations with the fewest unobserved operations, take one in
-/// which they occur as late as possible. Consider a consecutive run of them, the value `e` before
-/// it, and the operation after it. That operation is not a read or a successful compare-and-set,
-/// which would have observed one of their values. It is not a write or the end of the history, or
-/// the run could be omitted. It is therefore a failed compare-and-set. It expects `e`, or it could
-/// precede the run. It also directly follows the run's first operation, which suffices to make it
-/// fail. Hence each unobserved operation is followed by a failed compare-and-set that expects the
-/// value it overwrote.
+/// 1. A read has no effect and is dropped.
+/// 2. If the value that the operation writes was observed, the operation took effect before the
+///    first observer returned. It is treated as having returned at that time.
+/// 3. If the value was not observed, the operation can matter only by overwriting another value and
+///    thereby making a compare-and-set fail. It is dropped unless it could explain such a failure.
+/// 4. The values written by the remaining operations are irrelevant, unless a later failed
+///    compare-and-set expects them. All irrelevant values are replaced by one shared value. This
+///    makes their writers interchangeable, so the search tries them only in invocation order.
+///
+/// Proof of rule 3: call an operation *unobserved* if its outcome is unknown and its value was not
+/// observed. Among the linearizations with the fewest unobserved operations, take one in which they
+/// occur as late as possible. Consider a maximal run of consecutive unobserved operations. Let `e`
+/// be the register's value before the run, and `next` the operation after the run.
+///
+/// - `next` exists and is not a write, because otherwise the run could be omitted.
+/// - `next` is not a read or a successful compare-and-set, which would have observed a value that
+///   the run wrote. It is therefore a failed compare-and-set.
+/// - `next` expects `e`, because otherwise it would also fail if it were moved before the run.
+/// - The run has only one operation, because one suffices to make `next` fail.
+///
+/// Hence each unobserved operation is directly followed by a failed compare-and-set that expects
+/// the value that the operation overwrote.
 pub(super) fn resolve_unknown(history: &[Op]) -> Result<Vec<Op>, Vec<String>> {
     let observed = observed(history, &writers(history))?;
     let cas_failures = cas_failures(history);
@@ -106,8 +116,9 @@ fn check_replaced_once(resolved: &[Op]) -> Result<(), Vec<String>> {
     Ok(())
 }
 
-/// Gives the remaining operations with unknown outcome one shared, unused value. Skips an operation
-/// if a later failed compare-and-set expects its value.
+/// Makes the remaining operations with unknown outcome write one shared value, which occurs nowhere
+/// else in the history. An operation keeps its own value if a later failed compare-and-set expects
+/// that value.
 fn merge_unobserved(resolved: &mut [Op], cas_failures: &CasFailures) {
     let used_values: BTreeSet<u64> = resolved
         .iter()
@@ -173,7 +184,8 @@ fn observed(history: &[Op], writers: &Writers<'_>) -> Result<Observed, Vec<Strin
                 candidate,
             ]);
         };
-        // If the writer was a compare-and-set, it observed its expected value by the same time.
+        // If the writer was a compare-and-set, it must have succeeded. Its expected value was
+        // therefore also observed no later than `at`.
         worklist.extend(expected_value(&writer.call).map(|expected| (expected, at, writer)));
     }
     Ok(observed)

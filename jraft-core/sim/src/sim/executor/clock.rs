@@ -71,7 +71,7 @@ impl NodeClock {
         }
     }
 
-    /// Returns the monotonic local time at simulated time `world`.
+    /// Returns the monotonic local time at simulated time `sim_time`.
     pub const fn at(&self, sim_time: u64) -> u64 {
         let elapsed = sim_time - self.sim_time;
         if self.drift == 0 {
@@ -120,17 +120,17 @@ impl NodeClock {
         self.sim_time.saturating_add(u64::try_from(elapsed).unwrap_or(u64::MAX))
     }
 
-    /// Changes the drift from simulated time `world` on.
+    /// Changes the drift, starting at simulated time `sim_time`.
     pub fn set_drift(&mut self, sim_time: u64, drift: Drift) {
         (self.local, self.sim_time, self.drift) = (self.at(sim_time), sim_time, drift);
     }
 
-    /// Jumps forward by `nanos`, as after a suspend of the host.
+    /// Moves the clock forward by `nanos`, as if the host had been suspended for that long.
     pub fn jump(&mut self, sim_time: u64, nanos: u64) {
         (self.local, self.sim_time) = (self.at(sim_time) + nanos, sim_time);
     }
 
-    /// Registers a sleep until local time `until`.
+    /// Registers a sleep that ends at the local time `deadline`.
     pub fn sleep(&mut self, deadline: u64, waker: &Waker) -> Arc<SleepHandle> {
         self.sleep_count += 1;
         let handle = Arc::new(SleepHandle::default());

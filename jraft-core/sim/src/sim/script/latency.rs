@@ -7,8 +7,9 @@ use crate::sim::plan::text::parse_flag;
 const NO_OUTPUT: CommandResult = Ok(String::new());
 
 impl Scenario {
-    /// `disk a b log 500ms meta 1ms..5ms`: sets the disk latency. It applies twice, before the
-    /// fsync and before its completion is reported.
+    /// `disk a b log 500ms meta 1ms..5ms`: sets the disk latency of nodes `a` and `b`, separately
+    /// for the log and for the metadata (term and vote). The delay occurs twice: before each fsync,
+    /// and again before its completion is reported.
     pub(super) fn disk(&mut self, words: &mut Words<'_>) -> CommandResult {
         let nodes = self.nodes(words)?;
         loop {
@@ -26,7 +27,7 @@ impl Scenario {
         }
     }
 
-    /// `slow-task a 300ms log`: delays each poll of the tasks with this name.
+    /// `slow-task a 300ms log`: delays each poll of the tasks named `log` on node `a` by 300 ms.
     pub(super) fn slow_task(&mut self, words: &mut Words<'_>) -> CommandResult {
         let (node, delay) = (self.one_node(words)?, words.time()?);
         let name = words.rest().join(" ");
@@ -35,7 +36,8 @@ impl Scenario {
     }
 
     /// `net delay=1ms..20ms loss=100 duplicate=50 tail=20/300ms order=any report-loss=no`: sets the
-    /// network behaviour. Probabilities are per mille.
+    /// network behaviour. Probabilities are per mille, so `tail=20/300ms` adds up to 300 ms to the
+    /// delay of 2% of the messages.
     pub(super) fn net(&mut self, words: &mut Words<'_>) -> CommandResult {
         let mut profile = self.world.net.links.lock().profile;
         for word in words.rest() {
@@ -61,7 +63,8 @@ impl Scenario {
         NO_OUTPUT
     }
 
-    /// `downlink a b 200000`: limits the inbound requests of each node, in bytes per second.
+    /// `downlink a b 200000`: limits the bandwidth at which nodes `a` and `b` each receive
+    /// requests, in bytes per second.
     pub(super) fn downlink(&mut self, words: &mut Words<'_>) -> CommandResult {
         let (nodes, rate) = (self.nodes(words)?, words.value()?);
         nodes.iter().for_each(|&node| self.world.net.bandwidth[node].downlink.set_rate(rate));

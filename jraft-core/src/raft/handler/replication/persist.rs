@@ -1,4 +1,5 @@
-//! Issues the writes that persist the term, the vote and the log, in decision order.
+//! Issues the writes that persist the term, the vote and the log, in the order in which the node
+//! made the changes.
 
 use jraft_spi::storage::RaftMeta;
 use jraft_spi::{LogIndex, PeerId, Term};
@@ -10,8 +11,8 @@ use crate::raft::state::replication::after_persist::Deferred;
 use crate::raft::state::snapshot::InterruptedInstall;
 
 impl NodeState {
-    /// Sets the term and the vote; nothing else may change them. They are persisted before any
-    /// later write.
+    /// Sets the term and the vote, which no other function may change. They are persisted before
+    /// any later write.
     pub(in crate::raft) fn set_term_and_vote(&mut self, term: Term, voted_for: Option<PeerId>) {
         assert!(term >= self.term, "term must not decrease: {term} after {}", self.term);
         let keeps_vote = self.voted_for.is_none() || self.voted_for == voted_for;
@@ -30,7 +31,8 @@ impl NodeState {
         }
     }
 
-    /// Marks `RaftMeta` as changed, and issues its write ID so that messages can wait for it.
+    /// Marks `RaftMeta` as changed. `persist_meta` issues the write later, but its ID is allocated
+    /// now so that messages can wait for it.
     pub(in crate::raft) fn mark_meta_changed(&mut self) {
         if !self.persist.meta_changed {
             self.persist.meta_changed = true;
@@ -46,9 +48,12 @@ impl NodeState {
             false if membership_changed => self.persist.writes.issue(),
             false => return,
         };
+        // Once the leases granted before the restart have expired, the persisted duration only has
+        // to cover the leases that this process has granted.
         if !self.read.lease.is_active_from_restart(step.now) {
             self.read.persisted_lease_ms = self.read.lease.longest_ms;
         }
+        // The incarnation is stored as 0 if it equals the ID of the data directory.
         let is_directory_id = self.membership.incarnation == self.membership.directory_id;
         let incarnation = if is_directory_id { 0 } else { self.membership.incarnation };
         let mut meta = RaftMeta::new(self.term, self.voted_for.clone());
@@ -61,8 +66,8 @@ impl NodeState {
         step.push(Effect::Write { write: Write::Meta(meta), write_id });
     }
 
-    /// Issues a log write, after which the log ends at `last`. A pending `RaftMeta` change is
-    /// issued first.
+    /// Issues a log write, after which the log ends at `last`. If `RaftMeta` has changed, its write
+    /// is issued first.
     pub(in crate::raft::handler) fn persist_log_change(
         &mut self,
         write: Write,
@@ -76,7 +81,7 @@ impl NodeState {
         step.push(Effect::Write { write, write_id });
     }
 
-    /// Issues the writes for the entries appended in this iteration.
+    /// Issues the writes for the entries that were appended since the last call.
     pub(in crate::raft) fn persist_new_entries(&mut self, step: &mut Step) {
         for slice in self.log.take_unwritten() {
             let last = slice.last();

@@ -1,4 +1,5 @@
-//! Read state of a follower: the lease that it granted, and its ReadIndex requests.
+//! A node's state for linearizable reads: the lease that it has granted to a leader, and its
+//! pending ReadIndex requests.
 //!
 //! The protocol is described in `raft::handler::read`.
 

@@ -1,5 +1,5 @@
-//! Tests of the log worker, using an engine whose fsyncs complete only when the test completes
-//! them.
+//! Tests of the log worker. They use a fake engine, so that each test controls when an fsync
+//! completes.
 
 mod full_disk;
 
@@ -215,7 +215,7 @@ fn async_fsync_failure_fails_all_groups() {
     assert!(worker.open(request).is_err());
 }
 
-/// Only a write can be retried after a disk-full error.
+/// After a disk-full error, a write can be retried, but an fsync cannot.
 #[test]
 fn full_disk_during_fsync_is_fatal() {
     let engine = SlowEngine::default();
@@ -236,7 +236,7 @@ fn full_disk_during_fsync_is_fatal() {
     );
 }
 
-/// Even without fsync, data must leave the process before it is acknowledged.
+/// Even without fsync, data must be flushed to the operating system before it is acknowledged.
 #[test]
 fn flush_suffices_when_sync_is_disabled() {
     let engine = SlowEngine::default();
@@ -313,6 +313,7 @@ fn run_to_completion(worker: LogWorker) {
     assert_eq!(pin!(handle.thread.run(worker)).poll(&mut context), Poll::Ready(()));
 }
 
+/// The limit is `SYNC_BYTES`, 4 MiB.
 #[test]
 fn queued_writes_share_fsync_up_to_limit() {
     let count_syncs = |sizes: &[usize]| {
@@ -376,8 +377,8 @@ fn failed_engine_is_not_synced() {
     assert_eq!(engine.sync_count(), 0);
 }
 
-/// Returns a truncation with write ID `first`, and an append of `first..=last` with write ID
-/// `last`.
+/// Returns a command with two writes: a truncation of the entries from `first` on, with write ID
+/// `first`, and an append of the entries `first..=last`, with write ID `last`.
 fn truncate_and_append(first: u64, last: u64) -> Command {
     let entry = |index| LogEntry::data(LogId::new(LogIndex(index), Term(1)), vec![1].into());
     let slice = EntrySlice::new(EntryBatch::new((first..=last).map(entry).collect()));
@@ -406,6 +407,7 @@ fn writes_resume_in_order_after_full_disk() {
             ReportedEvents { durable: to_ids(durable), failures: 0, disk_full: to_ids(disk_full) };
         assert_eq!(reported_events(&inbox), expected);
     };
+    // The disk has space for entries 1 to 5, so the append of entries 4 to 9 is incomplete.
     check(&[3, 4], &[9]);
     engine.0.lock().capacity = Some(1);
     execute(&mut worker, Command::Retry);
@@ -441,7 +443,7 @@ pub(super) fn meta_command(slot: u64, write_id: u64) -> Command {
     Command::Write { slot, writes: vec![(Write::Meta(meta), WriteId(write_id))] }
 }
 
-/// A metadata storage whose saves the test completes.
+/// A metadata storage whose saves stay pending until the test completes them.
 #[derive(Clone, Default)]
 struct SlowMeta(Arc<Mutex<Vec<(u64, Durable)>>>);
 
@@ -455,7 +457,8 @@ impl RaftMetaStorage for SlowMeta {
     }
 }
 
-/// Returns a worker with one group, whose fsyncs and metadata saves the test completes.
+/// Returns a worker with one group. Its fsyncs and metadata saves stay pending until the test
+/// completes them.
 fn worker_with_slow_meta() -> (SlowEngine, SlowMeta, LogWorker, Arc<Inbox>) {
     let (engine, meta, inbox) =
         (SlowEngine::default(), SlowMeta::default(), Arc::<Inbox>::default());
