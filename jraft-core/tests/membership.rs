@@ -1,4 +1,5 @@
-//! Members that join after compaction and need a snapshot. Follows SOFAJRaft's `NodeTest`.
+//! Tests members that join after compaction and need a snapshot, and nodes that are not members.
+//! Follows SOFAJRaft's `NodeTest`.
 
 use crate::support::{TEST_TIMEOUT, in_virtual_time, runtime, sleep_ms};
 use jraft_core::admin::CliService;
@@ -128,12 +129,13 @@ fn change_peers_at_random_with_snapshots() {
                 group.change(ConfigurationChange::set_peers(members)).await;
             }
             for number in 0..50 {
-                // The old leader may be removed before it responds.
+                // A proposal can fail, because a leader that was just removed may step down before
+                // it responds.
                 match group.leader().await.handle().propose(round * 100 + number).await {
                     Ok(_) => added += 1,
                     Err(_) => unknown += 1,
                 }
-                // Nodes check on a timer whether a snapshot is due.
+                // Let time pass, because nodes check only periodically whether a snapshot is due.
                 sleep_ms(10).await;
             }
         }

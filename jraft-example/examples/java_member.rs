@@ -8,8 +8,9 @@
 //! tests/interop/counter.sh 127.0.0.1:8083 127.0.0.1:8081,127.0.0.1:8082,127.0.0.1:8083 data/mixed3
 //! ```
 //!
-//! The last command needs a JDK and Maven. Without them, run this program as the third member. Then
-//! type numbers in any terminal.
+//! The last command needs a JDK and Maven. If you do not have them, run this program as the third
+//! member too. Once the members are running, type a number in any terminal to add it to the
+//! counter.
 #![allow(clippy::print_stdout, reason = "examples print their results")]
 
 use std::{env::args, error::Error, io::stdin, time::Duration};
@@ -50,10 +51,12 @@ impl StateMachine for Counter {
     }
 }
 
-/// The message name. The request body is the number to add; the response is the new total.
+/// The name of the RPC that adds to the counter. The request body is the number to add; the
+/// response is the new total.
 const ADD: &str = "demo.Add";
 
-/// Sends the number to the leader, Rust or Java. As in SOFAJRaft, only the leader accepts commands.
+/// Sends the number to the leader, which may be a Rust or a Java member. As in SOFAJRaft, only the
+/// leader accepts commands.
 async fn add(node: &Node, client: &UserClient, number: i64) -> Result<i64, Box<dyn Error>> {
     let timeout = Duration::from_secs(10);
     let leader = node.wait_for_leader(timeout).await?;

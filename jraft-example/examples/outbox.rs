@@ -53,8 +53,8 @@ impl App for Shop {
 async fn send_emails(shop: AppHandle<Shop>) {
     let send_all = |_term| async {
         while let Ok((order, text)) = shop.wait_for(next_email).await {
-            // Delivery is at least once: if the leader crashes before `Sent` commits, the next
-            // leader resends. The receiver can deduplicate by order number.
+            // An email can be sent more than once: if the leader crashes before `Sent` commits, the
+            // next leader sends it again. The receiver can deduplicate by order number.
             println!("email {order}: {text}");
             if let Err(error) = shop.propose(Command::Sent(order)).await {
                 println!("email {order} stays in the outbox: {error}");

@@ -58,9 +58,11 @@ impl ConsoleMember {
         Self { child, input, output, leader_terms: Vec::new() }
     }
 
-    /// Retries a command that changes nothing until the member prints the total, and returns it.
+    /// Sends `command`, which must not change the counter, until the member responds with the
+    /// total. Returns that total.
     ///
-    /// Commands fail while there is no leader, which can take a long time on an overloaded machine.
+    /// Commands fail while there is no leader, and an election can take a long time on an
+    /// overloaded machine.
     async fn total(&mut self, command: &str) -> i64 {
         let mut errors = Vec::new();
         while errors.len() < 100 {
@@ -96,7 +98,7 @@ impl ConsoleMember {
         self.write(line).await;
         loop {
             let line = self.next_line().await?;
-            // Leadership can move at any time.
+            // Skip the messages about leadership changes, which can be printed at any time.
             if let Some(term) = line.strip_prefix("leader of term ") {
                 self.leader_terms.push(term.parse().unwrap());
             } else if !line.starts_with("no longer leader: ") {
@@ -158,18 +160,21 @@ async fn counter_survives_loss_of_one_process() {
 }
 
 /// A member process and the address of its HTTP API.
-struct HttpMember(Child, String);
+struct HttpMember {
+    child: Child,
+    http_address: String,
+}
 
 impl HttpMember {
     fn start(program: &str, me: &str, peers: &str, data: &Path) -> Self {
         let http = free_address();
         let child = Command::new(example(program))
-            .args([&http, me, peers, data.join(&me[10..]).to_str().unwrap()])
+            .args([&http, me, peers, data.join(port_of(me)).to_str().unwrap()])
             .stdout(Stdio::null())
             .kill_on_drop(true)
             .spawn()
             .unwrap();
-        Self(child, http)
+        Self { child, http_address: http }
     }
 
     /// Retries a request, such as `GET /status`, until it completes. Returns the status and body.
@@ -177,8 +182,8 @@ impl HttpMember {
         self.send_with_headers("", request, body).await
     }
 
-    /// Sends a request with the extra header lines `headers`. All requests of these tests are
-    /// idempotent, so they are also retried after an unknown outcome (504).
+    /// Sends a request with the extra header lines `headers`. Retries after a rejection (503), and
+    /// also after an unknown outcome (504), because all requests of these tests are idempotent.
     async fn send_with_headers(&self, headers: &str, request: &str, body: &str) -> (u16, String) {
         for _ in 0..200 {
             match self.try_send(headers, request, body).await {
@@ -193,7 +198,7 @@ impl HttpMember {
     }
 
     async fn try_send(&self, headers: &str, request: &str, body: &str) -> std::io::Result<String> {
-        let mut http = TcpStream::connect(&self.1).await?;
+        let mut http = TcpStream::connect(&self.http_address).await?;
         let head = format!("{request} HTTP/1.1\r\nHost: a\r\nConnection: close\r\n{headers}");
         let text = format!("{head}Content-Length: {}\r\n\r\n{body}", body.len());
         http.write_all(text.as_bytes()).await?;
@@ -225,12 +230,12 @@ async fn kv_replicates_and_recovers_from_snapshots() {
     assert_eq!(members[0].send("PUT /kv/b", "newer").await, written);
 
     for (member, me) in members.iter_mut().zip(&peers) {
-        member.0.kill().await.unwrap();
-        let snapshot_dir = dir.path().join(&me[10..]).join("snapshot");
+        member.child.kill().await.unwrap();
+        let snapshot_dir = dir.path().join(port_of(me)).join("snapshot");
         assert_eq!(std::fs::read_dir(snapshot_dir).unwrap().count(), 1, "a snapshot must exist");
     }
     let mut members: Vec<HttpMember> = peers.iter().map(start).collect();
-    // Dropping kills the process. The other two still form a quorum.
+    // Dropping a member kills its process. The other two still form a quorum.
     drop(members.pop());
     for member in &members {
         assert_eq!(member.send("GET /kv/a", "").await, missing);
@@ -247,6 +252,7 @@ async fn locks_expire_and_retries_are_idempotent() {
     let mut members: Vec<HttpMember> = peers.iter().map(start).collect();
 
     let key = "Idempotency-Key: 01939c3e-6b00-7abc-8def-0123456789ab\r\n";
+    // The path is `/locks/NAME/OWNER/SECONDS`.
     let alice = members[0].send_with_headers(key, "PUT /locks/printer/alice/600", "").await;
     assert!(alice.0 == 200 && alice.1.starts_with("token "), "{alice:?}");
     assert_eq!(members[1].send("DELETE /locks/printer/alice", "").await.0, 200);
@@ -258,11 +264,12 @@ async fn locks_expire_and_retries_are_idempotent() {
     // Bob renews the lock for only one second.
     assert_eq!(members[1].send("PUT /locks/printer/bob/1", "").await.0, 200);
 
-    // The lock expires without further commands, even if a member crashes meanwhile.
+    // Bob's lock expires without further commands, even if a member crashes meanwhile. `GET /free`
+    // waits until it has.
     drop(members.remove(0));
     assert_eq!(members[0].send("GET /free/printer", "").await, (200, "free\n".to_owned()));
     let carol = members[1].send("PUT /locks/printer/carol/600", "").await;
-    let token = |response: &str| response[6..].trim().parse::<u64>().unwrap();
+    let token = |response: &str| response["token ".len()..].trim().parse::<u64>().unwrap();
     assert!(carol.0 == 200 && token(&carol.1) > token(&alice.1), "{carol:?}");
     let invalid_key =
         members[0].send_with_headers("Idempotency-Key: 7\r\n", "PUT /locks/a/b/1", "").await;
@@ -323,6 +330,11 @@ async fn run_example(name: &str, arguments: &[&str]) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
+/// Returns the port of `address`, which the tests use to name the member's data directory.
+fn port_of(address: &str) -> &str {
+    address.rsplit_once(':').unwrap().1
+}
+
 fn free_address() -> String {
     format!("127.0.0.1:{}", free_ports(1).unwrap()[0])
 }
@@ -340,7 +352,7 @@ async fn java_member_forwards_to_leader() {
     let dir = tempfile::tempdir().unwrap();
     let peers = three_addresses();
     let start = |me: &String| {
-        ConsoleMember::start("java_member", me, &peers.join(","), &dir.path().join(&me[10..]))
+        ConsoleMember::start("java_member", me, &peers.join(","), &dir.path().join(port_of(me)))
     };
     let mut members: Vec<ConsoleMember> = peers.iter().map(start).collect();
     for (member, (number, total)) in members.iter_mut().zip([(5, 5), (7, 12), (-2, 10)]) {
@@ -366,7 +378,7 @@ async fn outbox_resumes_on_next_leader() {
     let dir = tempfile::tempdir().unwrap();
     let peers = three_addresses();
     let start = |me: &String| {
-        ConsoleMember::start("outbox", me, &peers.join(","), &dir.path().join(&me[10..]))
+        ConsoleMember::start("outbox", me, &peers.join(","), &dir.path().join(port_of(me)))
     };
     let mut members: Vec<ConsoleMember> = peers.iter().map(start).collect();
     let email = "email 1: thank you for ordering tea";
@@ -376,7 +388,7 @@ async fn outbox_resumes_on_next_leader() {
         let line = next_line.await.and_then(|line| line.unwrap());
         assert_ne!(line.as_deref(), Some(email), "follower {index} must not send email");
     }
-    // Dropping kills the process.
+    // Dropping a member kills its process.
     drop(members.remove(leader));
     order_and_find_sender(&mut members, "milk", "email 2: thank you for ordering milk").await;
 }

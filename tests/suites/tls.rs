@@ -67,12 +67,14 @@ fn runtime_in(world: &World, files: TlsFiles) -> Runtime {
     world.runtime().tls(files).build().unwrap()
 }
 
-/// Starts three TLS members on production threads and the real clock. Also returns their runtimes.
+/// Starts three TLS members, each on a default runtime with its own threads and the real clock.
+/// Also returns their runtimes.
 fn group(name: &'static str, files: impl Fn(usize) -> TlsFiles) -> (TestCluster, [Runtime; 3]) {
     start_all(TestCluster::empty(name), |index| runtime(files(index)))
 }
 
-/// Like [`group`], but in a world, where machine load cannot cause elections.
+/// Like [`group`], but uses the clock and network of `world`, so that machine load cannot cause
+/// elections.
 fn group_in(
     world: &World,
     name: &'static str,
@@ -94,8 +96,8 @@ fn start_all(
     (cluster, runtimes)
 }
 
-/// Rotates the certificates, then the CA in three steps. Every connection is replaced, and no
-/// proposal fails.
+/// Rotates the certificates, and then the CA in three steps: trust both CAs, sign with the new one,
+/// and trust only the new one. Every connection is replaced, and no proposal fails.
 #[test]
 #[ignore = "takes several seconds"]
 fn certificates_and_cas_rotate_under_load() {
@@ -178,6 +180,7 @@ fn group_migrates_to_tls_without_downtime() {
         plain.write_all(&request_frame(&RaftRequest::Ping, 1)).await.unwrap();
         plain.read_to_end(&mut response).await.unwrap();
     });
+    // 0x15 is the record type of an alert, and 3 is the major version of TLS.
     assert_eq!(response[..2], [0x15, 3], "expected a TLS alert");
     cluster.shutdown();
 }
@@ -213,9 +216,11 @@ fn only_admins_can_transfer_leadership() {
     cluster.shutdown();
 }
 
-/// Followers campaign if they receive no heartbeat for a second.
+/// A flood of handshakes must not delay heartbeats for a second, after which followers would
+/// campaign.
 ///
-/// Handshakes take no virtual time. The tests of `HandshakeLimiter` check their share of the CPU.
+/// Handshakes take no virtual time, so this test does not cover their CPU usage. The tests of
+/// `HandshakeLimiter` do.
 #[test]
 #[ignore = "takes several seconds"]
 fn handshake_flood_causes_no_election() {
@@ -237,7 +242,7 @@ fn handshake_flood_causes_no_election() {
     cluster.shutdown();
 }
 
-/// Runs on production threads, where handshakes compete with the nodes for the CPU.
+/// Runs in real time on default runtimes, where handshakes compete with the nodes for the CPU.
 #[test]
 #[ignore = "takes several seconds"]
 fn group_commits_during_handshake_flood() {
@@ -253,8 +258,9 @@ fn group_commits_during_handshake_flood() {
     cluster.shutdown();
 }
 
-/// Floods each member from `env`: 300 clients stall in the handshake, and 20 retry after each
-/// `pause` with a certificate from an untrusted CA. Returns the count of those attempts.
+/// Floods each member with clients that run in `env`. 300 clients stall in the handshake. Another
+/// 20 repeatedly attempt a handshake with a certificate from an untrusted CA, and sleep for `pause`
+/// in between. Returns a counter of those attempts.
 fn flood(
     cluster: &TestCluster,
     certificates: &Certificates,
@@ -276,11 +282,12 @@ fn flood(
         env.spawn_on_loop("flood", async move {
             loop {
                 let Ok(mut stream) = net.connect(&endpoint).await else {
-                    // The backlog is full, or the member has shut down.
+                    // The listen backlog is full, or the member has shut down.
                     clock.sleep(Duration::from_millis(10)).await;
                     continue;
                 };
                 if client < 300 {
+                    // Send only the first bytes of a ClientHello.
                     drop(stream.write_all(&[0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc]).await);
                     return std::future::pending().await;
                 }
@@ -463,7 +470,8 @@ fn manifest(file: &str) -> Vec<Value> {
     documents.map(|document| Value::deserialize(document).unwrap()).collect()
 }
 
-/// Runs the container commands as plain processes, so that no container runtime is needed.
+/// Runs the container command of the Kubernetes manifests as a plain process, so that no container
+/// runtime is needed.
 #[test]
 #[ignore = "rebuilds the example programs"]
 fn kubernetes_probes_work_with_tls() {
@@ -493,7 +501,8 @@ fn kubernetes_probes_work_with_tls() {
         assert!(script.contains(name), "{name} is not in {script}");
         script = script.replace(name, replacement);
     }
-    // The process is killed when the test ends, even if it fails.
+    // With `--exit-on-eof`, the process exits when its stdin closes, so it does not outlive a
+    // failed test.
     let mut pod = Command::new("sh");
     let pod = pod.args(["-c", &script]).stdin(Stdio::piped()).stdout(Stdio::null());
     let mut pod = pod.spawn().unwrap();

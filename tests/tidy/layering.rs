@@ -38,7 +38,7 @@ const VALUE_TYPES: &[&str] = &[
     "self::",
 ];
 
-/// The response channels, which effects may also import.
+/// The channels that carry responses to callers. Only `effect.rs` may import them.
 const RESPONSE_CHANNELS: [&str; 2] = ["tokio::sync::oneshot", "jraft_spi::rpc::Replier"];
 
 /// Identifiers that imply waiting, threads, randomness or I/O.
@@ -88,7 +88,8 @@ fn is_from_child_module(file: &Source, path: &str) -> bool {
 }
 
 fn is_value(path: &str) -> bool {
-    // Entity types are exported from the SPI root, and their names are capitalized.
+    // The root of the SPI crate exports value types such as `PeerId`. Unlike its modules, their
+    // names are capitalized.
     let is_entity = path.strip_prefix("jraft_spi::").is_some_and(|name| {
         !name.contains("::") && name.starts_with(|first: char| first.is_ascii_uppercase())
     });
@@ -106,11 +107,11 @@ const OWNERS: &[(&str, &str, &[&str])] = &[
     (
         "jraft_rpc",
         "jraft-core/src/",
-        // The status port needs its sockets.
+        // The HTTP status port uses the sockets of `jraft_rpc`.
         &["jraft-core/src/service/", "jraft-core/src/monitor/http/"],
     ),
     ("jraft_storage", "jraft-core/src/", &["jraft-core/src/service/"]),
-    // The node state is encapsulated.
+    // Only the Raft core and the node that drives it may access the node state.
     ("NodeState", "jraft-core/src/", &["jraft-core/src/raft/", "jraft-core/src/node/"]),
     // Components of the node state must not depend on `NodeState` itself.
     ("NodeState", "jraft-core/src/raft/state/", &["jraft-core/src/raft/state/node_state.rs"]),
@@ -119,18 +120,19 @@ const OWNERS: &[(&str, &str, &[&str])] = &[
         "jraft-core/src/node/",
         &["jraft-core/src/node/node_impl.rs", "jraft-core/src/node/api/manager.rs"],
     ),
-    // The lock wrappers, which panic instead of blocking in a simulation, and the thread schedule
-    // explorer.
+    // All other code must use the wrappers in `sync`, whose locks panic instead of blocking in a
+    // simulation, and can be replaced by those of `shuttle` to explore thread schedules.
     ("parking_lot", "jraft-core/src/", &["jraft-core/src/sync/"]),
     ("shuttle", "jraft-core/src/", &["jraft-core/src/sync/"]),
-    // The log storage and the state machine each have one owner.
+    // Only the log writer uses the log storage. Within `node`, only the lifecycle code uses the
+    // meta storage.
     (
         "LogStorage",
         "jraft-core/src/",
         &["jraft-core/src/worker/log/writer.rs", "jraft-core/src/memory/"],
     ),
     ("RaftMetaStorage", "jraft-core/src/node/", &["jraft-core/src/node/lifecycle.rs"]),
-    // The wire types.
+    // The protobuf types must not appear in `jraft-core`.
     ("prost", "jraft-core/src/", &[]),
     ("pb", "jraft-core/src/", &[]),
 ];
@@ -151,8 +153,8 @@ fn restricted_name_uses(files: &[Source]) -> Vec<String> {
     findings
 }
 
-/// Reports uses of `std::fs` in the programs. They must use `fs_err`, whose errors include the
-/// path.
+/// Reports uses of `std::fs` in the programs of `jraft-example`. They must use `fs_err`, whose
+/// errors include the path.
 fn std_fs_uses(files: &[Source]) -> Vec<String> {
     let programs = files.iter().filter(|file| {
         file.is_rust() && !file.is_test() && file.path.starts_with("jraft-example/src/")

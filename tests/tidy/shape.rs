@@ -40,7 +40,7 @@ fn oversized_functions(files: &[Source]) -> Vec<String> {
 
 fn missing_module_docs(files: &[Source]) -> Vec<String> {
     let undocumented = files.iter().filter(|file| {
-        // An example that the README prints is exempt, to keep it short.
+        // The example that the README reproduces is exempt, to keep it short.
         let is_readme_example = file.path == "jraft-example/examples/counter.rs";
         file.is_rust()
             && !is_readme_example
@@ -66,8 +66,8 @@ fn exposed_crates(files: &[Source]) -> Vec<String> {
     let mut findings = Vec::new();
     for file in files {
         let is_api = api_dirs.iter().any(|dir| file.path.starts_with(dir));
-        // The wire messages are public only for the transport and storage crates. They are hidden
-        // and have no stability guarantee.
+        // The protobuf messages in `pb` are public only so that the transport and storage crates
+        // can use them. They are omitted from the documentation and have no stability guarantee.
         if !is_api
             || !file.is_rust()
             || file.is_test()
@@ -89,7 +89,7 @@ fn exposed_crates(files: &[Source]) -> Vec<String> {
     findings
 }
 
-/// Returns the names that a file imports from the [`HIDDEN_CRATES`] crates.
+/// Returns the names that a file imports from [`HIDDEN_CRATES`].
 fn imports_from_hidden_crates(file: &Source) -> Vec<String> {
     // Imports inside a function cannot appear in a signature.
     let is_not_nested_import =

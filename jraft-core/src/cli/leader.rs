@@ -11,8 +11,9 @@ use super::service::CliService;
 
 /// The total timeout for querying all members of a group.
 pub(super) const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(2);
-/// The delay between the initial requests to consecutive members. If the members belong to two
-/// groups with the same name, the delay makes the first member's group respond first.
+/// The delay between the first request to one member and the first request to the next. If the
+/// given addresses belong to two different groups with the same name, the delay favours the leader
+/// of the group that is listed first.
 const STAGGER_DELAY: Duration = Duration::from_millis(50);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -23,7 +24,7 @@ impl CliService {
     /// hang.
     ///
     /// # Errors
-    /// - `EAGAIN`: no member is reachable or knows a leader. The message has the error of each.
+    /// - `EAGAIN`: no reachable member knows a leader. The message includes each member's error.
     /// - `EPERM`: none of the nodes in `conf` is a member. The message lists the known members.
     /// - `ENOENT`: the group does not exist at these addresses.
     pub async fn get_leader(
@@ -110,7 +111,7 @@ fn no_leader_error(
     conf: &Configuration,
     errors: &BTreeMap<PeerId, Status>,
 ) -> Status {
-    // Errors from non-members matter only if no node is a member.
+    // Report the error of a non-member only if none of the queried nodes is a member.
     let member_errors: Vec<&str> =
         errors.values().filter(|error| !is_non_member(error)).map(Status::message).collect();
     let first_error = conf.peers().first().and_then(|peer| errors.get(peer));

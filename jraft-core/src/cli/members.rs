@@ -53,7 +53,7 @@ pub enum MemberState<'a> {
 impl MemberStatus {
     pub(crate) fn from_report(peer: PeerId, report: NodeReport) -> Self {
         let status = &report.status;
-        // The same result as that of a `GetLeader` request.
+        // Derive from the report what a `GetLeader` request would have returned.
         let leader = status.leader.clone().ok_or_else(|| {
             Rejection::not_member(status).map_or_else(|| no_leader_known(&peer), Status::from)
         });
@@ -68,7 +68,7 @@ impl MemberStatus {
         error: Status,
     ) -> Self {
         let mut member = Self { peer, leader, report: None, members: None, report_error: None };
-        // SOFAJRaft has no report, and responds with `ENOENT`.
+        // SOFAJRaft does not implement the report request, and responds to it with `ENOENT`.
         let is_expected =
             error.is(RaftError::ENOENT) || matches!(member.state(), MemberState::Unreachable(_));
         member.report_error = (!is_expected).then_some(error);
@@ -121,8 +121,9 @@ impl MemberStatus {
 impl CliService {
     /// Returns the status of the nodes in `conf` and of every member discovered through them.
     ///
-    /// Discovery follows the leader known to each node, and the configuration of each leader. It
-    /// also follows the configuration of a node without a leader, which may have been removed.
+    /// Also queries the leader that each node reports, and the members in each leader's
+    /// configuration. If a node knows no leader, the members in its own configuration are queried,
+    /// because that node may have been removed from a group that is still running.
     ///
     /// The result has one element per node, starting with those of `conf` in their order. If a node
     /// did not respond, [`MemberStatus::leader`] holds the error. Takes at most 2 seconds.
@@ -196,8 +197,9 @@ impl CliService {
     }
 }
 
-/// Returns the first leader that some node reports and that confirms its own role. The order of
-/// `members` matters if they belong to several groups with the same name.
+/// Returns the first node that is reported as leader and also considers itself the leader. If
+/// `members` belong to several groups with the same name, their order decides which group's leader
+/// is returned.
 pub(super) fn confirmed_leader(members: &[MemberStatus]) -> Option<&MemberStatus> {
     let mut claimed_leaders = members.iter().filter_map(|member| member.leader.as_ref().ok());
     claimed_leaders

@@ -21,7 +21,7 @@ pub(super) enum CommandResult {
     Committed(LogIndex, Bytes),
     /// Applied earlier at this index, but the reply is no longer stored.
     ReplyEvicted(LogIndex),
-    /// Not applied, because a different command used the request ID at this index.
+    /// Not applied, because the different command at this index has the same request ID.
     IdReused(LogIndex),
     /// Applied at this index, but the reply of the state machine is not `Bytes`.
     InvalidReply(LogIndex),
@@ -87,7 +87,8 @@ impl CommandResult {
     }
 }
 
-/// Extracts the reply, which in a forwarding group must be `Bytes` or absent.
+/// Extracts the state machine's reply. In a group that forwards proposals to the leader, the reply
+/// must be `Bytes` or absent, because it may be sent to another node.
 pub(super) fn reply_bytes(mut reply: Reply) -> Result<Bytes, Status> {
     match reply.take::<Bytes>() {
         Some(bytes) => Ok(bytes),
@@ -145,6 +146,7 @@ mod tests {
         for result in results {
             assert_eq!(CommandResult::decode(&result.encode().into()), Ok(result));
         }
+        // Empty, no kind, unknown version, unknown kind, truncated index, and missing index.
         for bytes in [&[][..], &[1], &[9, 0, 1], &[1, 7, 0, 0, 0, 0], &[1, 0, 3], &[1, 3]] {
             assert!(CommandResult::decode(&Bytes::copy_from_slice(bytes)).is_err(), "{bytes:?}");
         }

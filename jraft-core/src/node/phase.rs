@@ -11,14 +11,16 @@ use crate::sync::thread::ThreadId;
 /// Lifecycle flags shared between threads.
 #[derive(Default)]
 pub(super) struct Lifecycle {
-    /// Whether the node driver is running or has run.
+    /// Whether the node driver, the task that handles the node's events, has been started.
     pub(super) driver_started: AtomicBool,
     /// Whether the leadership transfer before shutdown is done. Locked during the transfer.
     pub(super) transfer_done: tokio::sync::Mutex<bool>,
     pub(super) is_stopping: AtomicBool,
     /// Monotonic time in nanoseconds after which no more entries are applied. 0 until shutdown.
     pub(super) apply_deadline: AtomicU64,
+    /// The threads of the node's event loop and FSM worker, which must not block on the node.
     pub(super) own_threads: Arc<Mutex<Vec<ThreadId>>>,
-    /// The application method that the FSM worker is running, and its start time.
+    /// The name of the state machine method that the FSM worker is running, and when the call
+    /// started.
     pub(super) call: Mutex<Option<(&'static str, MonoTime)>>,
 }

@@ -7,9 +7,9 @@ use std::time::Duration;
 use super::driver::{Timeout, Timer, catch_callback_panic};
 use crate::sync::Mutex;
 
-/// Computes each delay from the period, like SOFAJRaft's `adjustTimeout`.
+/// Computes each delay of a [`RepeatedTimer`] from its period, like SOFAJRaft's `adjustTimeout`.
 ///
-/// It runs under the timer's lock, so it must not call that timer.
+/// The function runs under the timer's lock, so it must not call that timer's methods.
 pub type Adjust = Box<dyn FnMut(Duration) -> Duration + Send>;
 
 /// A timer that calls `on_trigger` periodically while it is running.
@@ -17,9 +17,10 @@ pub type Adjust = Box<dyn FnMut(Duration) -> Duration + Send>;
 /// Clones refer to the same timer and can be used from any thread, including from `on_trigger`.
 /// Dropping the last clone stops the timer. Each delay starts when the previous call returns.
 ///
-/// Every stop or restart begins a new *generation*. A firing from an older generation neither calls
-/// `on_trigger` nor reschedules, so a restart during a call leaves exactly one pending firing. In
-/// SOFAJRaft it leaves two, which doubles the rate.
+/// Every stop or restart begins a new *generation*. A timeout that was scheduled in an older
+/// generation neither calls `on_trigger` nor schedules another timeout. A restart during
+/// `on_trigger` therefore leaves exactly one timeout pending. In SOFAJRaft it leaves two, which
+/// doubles the rate.
 #[derive(Clone)]
 #[must_use = "a timer without a handle never fires"]
 pub struct RepeatedTimer {
@@ -113,7 +114,7 @@ impl State {
 }
 
 impl Inner {
-    /// Begins a new generation and schedules its first firing.
+    /// Begins a new generation and schedules its first timeout.
     fn arm(self: &Arc<Self>, state: &mut State, elapsed: Duration) {
         state.disarm();
         self.schedule(state, elapsed);
@@ -123,8 +124,8 @@ impl Inner {
         let State { period, adjust, generation, .. } = state;
         let period = *period;
         let generation = *generation;
-        // Fall back to the period if `adjust` panics. Otherwise the node would never campaign
-        // again.
+        // Fall back to the period if `adjust` panics. Otherwise the timer would stop, and a node
+        // whose election timer has stopped never campaigns again.
         let delay =
             catch_callback_panic(self.timer.log(), &self.name, || adjust(period)).unwrap_or(period);
         let timer: Weak<Self> = Arc::downgrade(self);

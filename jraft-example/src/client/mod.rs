@@ -1,6 +1,6 @@
 //! The counter's client library. Corresponds to SOFAJRaft's `CounterClient`.
 //!
-//! Any member can serve a request. If one fails, the client retries on the next.
+//! Any member can serve a request. If an attempt fails, the client retries on the next member.
 
 pub mod commands;
 mod transport;
@@ -67,7 +67,8 @@ impl CounterClient {
         })
     }
 
-    /// Returns the local, possibly stale value of the current member. Does not retry.
+    /// Returns the local, possibly stale value of the member that the client currently uses. Does
+    /// not retry.
     ///
     /// # Errors
     /// Returns [`NotAcked`] if the member is unreachable or rejects the request.

@@ -5,8 +5,8 @@
 //!
 //! - The ports lie below the default range of ephemeral ports (from 32768 on Linux, from 49152 on
 //!   macOS), so no outgoing connection takes one.
-//! - The ports are divided into blocks. A process locks a block by binding the UDP port with the
-//!   number of the block's first port. Only one process can bind it, and holds it until exit.
+//! - The ports are divided into blocks. A process locks a block by binding a UDP socket to the
+//!   block's first port number. Only one process can do so, and it keeps the socket until it exits.
 //! - A process never returns the same port twice.
 
 use std::io;
@@ -30,7 +30,8 @@ const BLOCK_SIZE: u16 = 20;
 /// # Errors
 /// Returns an error if all ports from 20000 to 31999 are in use or reserved.
 pub fn free_ports(count: usize) -> io::Result<Vec<u16>> {
-    // A random start makes it unlikely that another process takes the ports of a stopped cluster.
+    // Start at a random block, so that the ports of a stopped cluster, which it needs again when it
+    // restarts, are unlikely to be taken by another process.
     let first_block = (real_time::random() % u64::from(BLOCKS)) as u16;
     let mut reservations = reservations();
     let ports = (0..count).map(|_| reservations.next_port(first_block));
@@ -39,8 +40,8 @@ pub fn free_ports(count: usize) -> io::Result<Vec<u16>> {
     Ok(ports)
 }
 
-/// Reserves a port that an earlier process got from [`free_ports`], unless another process has
-/// locked its block since.
+/// Reserves a port that an earlier process got from [`free_ports`]. If another process has locked
+/// the port's block since, only checks that the port is unused.
 ///
 /// # Errors
 /// Returns an error if the port is in use.
@@ -71,7 +72,7 @@ impl Reservations {
     fn next_port(&mut self, first_block: u16) -> io::Result<u16> {
         let mut blocks = (first_block..BLOCKS).chain(0..first_block);
         loop {
-            // Other programs ignore the block locks.
+            // Unrelated programs do not respect the block locks, so check each port.
             let is_unused = |port: &u16| check_unused((Ipv4Addr::LOCALHOST, *port).into()).is_ok();
             if let Some(port) = self.unused.find(is_unused) {
                 return Ok(port);
@@ -89,8 +90,9 @@ impl Reservations {
     }
 }
 
-/// Checks that the address can be bound, without listening. A concurrently spawned child process
-/// shares the socket until its `exec`, and a listening socket would block the port until then.
+/// Checks that the address can be bound, without listening on it. A child process that another
+/// thread spawns at this moment inherits the socket until it calls `exec`. If the socket were
+/// listening, nobody else could bind the port during that time.
 fn check_unused(address: SocketAddr) -> io::Result<()> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     socket.set_reuseaddr(true)?;

@@ -1,4 +1,5 @@
-//! Protobuf primitives, for messages where generated code would copy or allocate.
+//! Protobuf primitives for the messages that are encoded and decoded by hand, because generated
+//! code would copy or allocate.
 
 use std::ops::Range;
 
@@ -15,6 +16,10 @@ pub(crate) struct Key {
 pub(crate) const VARINT: u8 = 0;
 /// Wire type of strings, bytes and messages.
 pub(crate) const LENGTH_DELIMITED: u8 = 2;
+/// Wire type of 8-byte numbers.
+const FIXED_64: u8 = 1;
+/// Wire type of 4-byte numbers.
+const FIXED_32: u8 = 5;
 
 /// A cursor over the fields of a message.
 pub(crate) struct Reader<'a> {
@@ -28,7 +33,8 @@ impl<'a> Reader<'a> {
         Self { bytes, offset: 0, end: bytes.len() }
     }
 
-    /// Returns a reader for a nested message. Its ranges remain relative to the outer message.
+    /// Returns a reader for the nested message at `range`. The ranges that the new reader returns
+    /// are still offsets into the outermost message.
     pub(crate) const fn nested(&self, range: &Range<usize>) -> Self {
         Self { bytes: self.bytes, offset: range.start, end: range.end }
     }
@@ -105,8 +111,8 @@ impl<'a> Reader<'a> {
         let len = match key.wire_type {
             VARINT => return self.varint().map(drop),
             LENGTH_DELIMITED => return self.range(key).map(drop),
-            1 => 8,
-            5 => 4,
+            FIXED_64 => 8,
+            FIXED_32 => 4,
             _ => return Err(wrong_wire_type(key)),
         };
         if self.remaining() < len {
@@ -210,7 +216,8 @@ mod tests {
         assert!(Reader::new(&[0xff; 10]).range(key).is_err());
         let max_varint = [0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 1];
         assert!(Reader::new(&max_varint).range(key).is_err());
-        assert!(Reader::new(&[1, 2, 3]).skip(Key { field: 1, wire_type: 5 }).is_err());
+        assert!(Reader::new(&[1, 2, 3]).skip(Key { field: 1, wire_type: FIXED_32 }).is_err());
+        // Wire type 3 starts a protobuf group, which is not supported.
         assert!(Reader::new(&[1, 2, 3]).skip(Key { field: 1, wire_type: 3 }).is_err());
         assert!(Reader::new(&[0]).key().is_err());
     }

@@ -1,5 +1,5 @@
-//! The state of an accepted connection: requests in flight, queued responses and backpressure
-//! (bolt's `Connection`).
+//! The state of an accepted connection: requests in flight, queued responses and backpressure.
+//! Corresponds to `Connection` in SOFABolt, the RPC library of SOFAJRaft.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -49,10 +49,10 @@ pub(super) struct State {
     leaders: BTreeSet<Endpoint>,
     pub(super) in_flight: InFlight,
     pub(super) kind: ConnectionKind,
-    /// When the last request completed. Before the first request, when the connection was admitted
-    /// or accepted.
+    /// When the last request completed. Until one has, when the connection was given a slot, or
+    /// else when it was accepted.
     last_active_at: MonoTime,
-    /// The number of bytes received of an incomplete frame.
+    /// The number of bytes received so far for a frame that is still incomplete.
     pub(super) buffered_bytes: usize,
     pub(super) progress: FrameProgress,
     /// Bytes that this connection has charged to the port's memory budget.
@@ -91,7 +91,7 @@ impl Connection {
         })
     }
 
-    /// Gives the connection one of the port's slots.
+    /// Gives the connection a slot, which counts toward the port's connection limit.
     pub(super) fn admit(&self, kind: ConnectionKind) {
         let mut state = self.state.lock();
         state.kind = kind;
@@ -128,8 +128,8 @@ impl Connection {
         }
     }
 
-    /// Releases the state of a closed connection, and notifies the local nodes that the leaders
-    /// that used it may have exited. Later responses are discarded.
+    /// Releases the state of a closed connection, and discards later responses. For each leader
+    /// that sent heartbeats on the connection, notifies the local nodes that it may have exited.
     pub(super) fn on_closed(&self) {
         self.expire_requests(MonoTime::from_nanos(u64::MAX));
         let leaders = self.with_state(|state| {
@@ -174,7 +174,8 @@ impl Connection {
     /// requests in flight.
     pub(super) fn track_request(&self, request: &RequestFrame, handler: Handler) -> Option<u64> {
         let Context { env, limits, .. } = &*self.context;
-        // A request that never gets a response must not use up capacity forever.
+        // Set a deadline, so that a request that never gets a response does not count toward the
+        // connection's limits forever.
         let deadline = env.clock.now() + request_timeout(request);
         let reply_to = ReplyTo::for_request(request);
         let bytes = request.size();

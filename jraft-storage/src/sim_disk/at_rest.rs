@@ -1,4 +1,4 @@
-//! Inspects and corrupts files at rest, from outside the simulated process.
+//! Inspects and corrupts files directly, as a tool outside the simulated process would.
 //!
 //! Editing a file also persists its unsynced writes, and changes both the cached and the durable
 //! content.
@@ -113,11 +113,11 @@ impl SimDisk {
 
     /// Replaces all files and directories with those of `backup`.
     pub fn restore(&self, backup: &Self) {
-        let old_image = backup.state.lock().image.clone();
+        let backup_image = backup.state.lock().image.clone();
         let image = &mut self.state.lock().image;
         let capacity = image.capacity;
         let last_op = image.last_op;
-        *image = old_image;
+        *image = backup_image;
         (image.capacity, image.last_op) = (capacity, last_op);
     }
 

@@ -1,7 +1,8 @@
-//! I-36: a leader does not send a second snapshot to a responsive node that has installed one.
+//! Checks invariant I-36 of `tests/sim/INVARIANTS.md`: a leader does not send a second snapshot to
+//! a responsive node that has installed one.
 //!
-//! The leader must retain the entries that the node needs next, unless the run's options limit
-//! per-peer log retention.
+//! To avoid a second snapshot, the leader must retain the entries that follow the first one. The
+//! check is skipped if `log_retention_for_peer_bytes` is too low for that.
 
 use std::collections::BTreeMap;
 
@@ -22,8 +23,8 @@ struct Install {
     is_complete: bool,
 }
 
-/// Checks that a responsive node is not sent a second snapshot (I-36). Holds the installs of
-/// responsive nodes, keyed by leader and follower.
+/// Checks that a responsive node is not sent a second snapshot (I-36). Holds the latest snapshot
+/// sent to each responsive node, keyed by leader and follower.
 #[derive(Default)]
 pub struct Installs(BTreeMap<(usize, usize), Install>);
 
@@ -56,7 +57,9 @@ impl Installs {
         }
     }
 
-    /// Drops the install of an unresponsive node, for which the leader need not retain entries.
+    /// Stops tracking `peer` if it has not responded to leader `node` for an election timeout, or
+    /// if the leader's clock has jumped since the last response. The leader may then consider the
+    /// peer unresponsive, and need not retain entries for it.
     fn forget_unresponsive(&mut self, node: usize, peer: usize, facts: &Facts) {
         let timeout = facts.options.election_timeout_ms * 1_000_000;
         let jumped_at = facts.nodes[node].jumped_at.unwrap_or_default();
@@ -121,7 +124,8 @@ mod tests {
     };
     use super::*;
 
-    /// Returns a group in which node 0 has installed a snapshot from leader 1.
+    /// Returns a group in which node 0 has installed a snapshot up to index 7 from node 1, the
+    /// leader of term 3. The request is sent twice, because a retry is not a violation.
     fn world() -> World<Installs> {
         let mut world = World::new(Installs::default());
         let request = install(1, 3, (7, 2));

@@ -6,7 +6,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::value::OptionValue;
 
-/// Defines an enum option. Each variant is displayed as its first name and parsed from any of them.
+/// Defines an enum option. Each variant lists one or more spellings: all of them are parsed, and
+/// the first is displayed.
 macro_rules! choice {
     (
         $(#[$attribute:meta])*

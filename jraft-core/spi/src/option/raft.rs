@@ -28,9 +28,9 @@ options! {
         /// The maximum size of a batched log write (bytes; SOFAJRaft: 262144).
         max_append_buffer_size: u32 = 262_144, 1..=MAX,
             no_effect "each write takes all queued entries, up to 4 MiB";
-        /// The maximum random delay added to each election timeout, to avoid split votes. It can be
-        /// short, because a member grants its pre-vote to only one candidate at a time
-        /// (milliseconds; SOFAJRaft: 1000).
+        /// The maximum random delay added to each election timeout, to avoid split votes. A short
+        /// delay is enough, because a member grants its pre-vote to only one candidate at a time,
+        /// which makes split votes rare (milliseconds; SOFAJRaft: 1000).
         max_election_delay_ms: u64 = 200, 1..=MAX, because "without a random delay, split votes could repeat indefinitely";
         /// The maximum size of the entries held in memory until they are persisted and applied. At
         /// the limit, the node applies backpressure and accepts no new entries. -1 means unlimited,
@@ -62,8 +62,8 @@ options! {
         /// quorum. `lease_based` relies on a lease from a quorum, and requires all clocks to run at
         /// nearly the same rate; see `leader_lease_time_ratio` (SOFAJRaft: ReadOnlySafe).
         read_only_options: ReadOnlyOption = ReadOnlyOption::Safe, Any;
-        /// The maximum lag behind the leader's commit index at which a follower serves reads; -1
-        /// means unlimited (entries; SOFAJRaft: -1).
+        /// A member rejects a read if its applied index is more than this far behind the leader's
+        /// commit index; -1 means unlimited (entries; SOFAJRaft: -1).
         max_read_index_lag: i64 = -1, OrMinusOne(0..=MAX);
         /// Makes a candidate whose election times out step down and run a pre-vote before it
         /// increments its term again. If disabled, a node that can send but not receive deposes
@@ -71,15 +71,16 @@ options! {
         step_down_when_vote_timedout: bool = true, Any;
         /// The size of a write-ahead log segment file (bytes; not in SOFAJRaft).
         wal_segment_bytes: u64 = 64 * 1024 * 1024, 8192..=MAX_SEGMENT_BYTES;
-        /// Triggers a snapshot when the log has grown by this much since the last one, or by the
-        /// size of that snapshot if it is larger; 0 disables the trigger (bytes; not in SOFAJRaft).
+        /// Triggers a snapshot when the log has grown by this much since the last snapshot. If that
+        /// snapshot is larger than this value, its size is the threshold instead; 0 disables the
+        /// trigger (bytes; not in SOFAJRaft).
         snapshot_log_bytes: u64 = 256 * 1024 * 1024, 0..=i64::MAX;
         /// Takes a snapshot during graceful shutdown, so that the next start replays fewer entries
         /// (not in SOFAJRaft).
         snapshot_at_shutdown: bool = false, Any;
-        /// Lets the leader restore a voter that lost its data directory, and readmit it to the
-        /// quorum once it has caught up. If disabled, the voter must be removed and added again
-        /// (not in SOFAJRaft).
+        /// Lets the leader replicate the data again to a voter that lost its data directory, and
+        /// readmit the voter to the quorum once it has caught up. If disabled, the voter must be
+        /// removed and added again (not in SOFAJRaft).
         readmit_after_data_loss: bool = true, Any;
         /// Makes the leader transfer leadership to a higher-priority member once that member has
         /// caught up (not in SOFAJRaft).
@@ -102,5 +103,5 @@ options! {
     }
 }
 
-/// The write-ahead log stores offsets within a segment in four bytes.
+/// The maximum of `wal_segment_bytes`. An offset within a segment must fit in four bytes.
 const MAX_SEGMENT_BYTES: i64 = 1 << 31;

@@ -49,8 +49,9 @@ impl AdminError {
 
     /// Classifies the failure of a request that was sent to a remote node.
     pub(crate) fn from_response(status: Status) -> Self {
-        // A SOFAJRaft leader that steps down during a change uses the same code as a follower that
-        // rejects it. Only the message differs (`NodeImpl.ConfigurationCtx#reset`).
+        // A SOFAJRaft leader that steps down during a membership change responds with `EPERM`,
+        // although the change may still commit. A follower rejects a change with the same code, so
+        // only the message distinguishes the two (`NodeImpl.ConfigurationCtx#reset`).
         if status.is(RaftError::EPERM) && status.message() == SOFAJRAFT_STEPPED_DOWN {
             return Self::Unknown { status };
         }
@@ -59,8 +60,8 @@ impl AdminError {
 
     /// Classifies the failure of a transfer request that was sent to a remote node.
     pub(crate) fn from_transfer_response(status: Status) -> Self {
-        // The remote node encodes `OtherLeader` as `ECANCELED`, but the response does not name the
-        // leader.
+        // The remote node encodes `OtherLeader` as `ECANCELED`. The response has no field for the
+        // new leader, so that variant cannot be reconstructed here.
         if status.is(RaftError::ECANCELED) {
             return Self::Unknown { status };
         }

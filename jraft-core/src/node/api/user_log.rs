@@ -45,7 +45,8 @@ pub enum UserLogError {
         /// The index of the missing entry.
         index: LogIndex,
     },
-    /// All entries from the requested index to the last applied index are internal.
+    /// There is no command from the requested index to the last applied index, only internal
+    /// entries such as configuration changes.
     #[error("No user log between index:{index} and last_applied_index:{applied}")]
     NoUserLog {
         /// The requested index.
@@ -70,10 +71,11 @@ impl Node {
     /// include everything that the group has committed. Entries that are no longer in memory are
     /// read on a background thread, so the future never blocks and runs on any executor.
     ///
-    /// In a group started with `start_app` or [`start_forwarding`], the envelope around the command
-    /// is removed, and the library's own control entries are skipped. The command of an `App` is
-    /// returned as MessagePack; decode it with `rmp_serde::from_slice`. A request that was retried
-    /// with `propose_once` is applied once, but each attempt that reached the log is returned.
+    /// In a group started with `start_app` or [`start_forwarding`], the header that the library
+    /// adds to each command is removed, and the library's own control entries are skipped. The
+    /// command of an `App` is returned as MessagePack; decode it with `rmp_serde::from_slice`. A
+    /// request that was retried with `propose_once` is applied once, but each attempt that reached
+    /// the log is returned.
     ///
     /// Follows SOFAJRaft's `Node.readCommittedUserLog`.
     ///

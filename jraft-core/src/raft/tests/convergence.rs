@@ -69,7 +69,7 @@ pub(super) fn heal_and_converge(group: &mut Group) {
                 return;
             }
         }
-        group.next_timer();
+        group.fire_next_timer();
     }
     panic!("the healed group does not converge: {}", describe(group));
 }

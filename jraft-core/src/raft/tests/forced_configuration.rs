@@ -247,7 +247,7 @@ fn forced_members_follow_most_complete_log() {
             group.resume_disk(i);
         }
         (0..100).for_each(|_| {
-            group.next_timer();
+            group.fire_next_timer();
             group.settle();
         });
         if latest_leader(&group).is_some() {
@@ -420,7 +420,7 @@ impl Group {
             self.resume_disk(i);
         }
         for _ in 0..300 {
-            self.next_timer();
+            self.fire_next_timer();
             self.settle();
             let is_leader = |i: &&usize| {
                 let (state, survivor_count) = (self.state(**i), survivors.len());

@@ -1,9 +1,9 @@
 //! Deterministic tests of the Raft state, without tasks or I/O.
 //!
-//! `support` runs a group of `NodeState`s with a network, disks and a clock that the test controls.
-//! After every step, `invariants` checks the safety invariants that `tests/sim/INVARIANTS.md`
-//! numbers I-1, I-2 and so on. `random` runs random schedules; set `JRAFT_DECISION_SEEDS` to change
-//! their number.
+//! The `support` module runs a group of `NodeState`s with a network, disks and a clock that the
+//! test controls. After every step, the `invariants` module checks the safety invariants (I-1, I-2
+//! and so on in `tests/sim/INVARIANTS.md`). The `random` module runs random event schedules; set
+//! `JRAFT_DECISION_SEEDS` to change how many.
 
 mod cluster_version;
 mod convergence;

@@ -32,7 +32,7 @@ impl Group {
     pub(super) fn run(&mut self, secs: u64) {
         let deadline = self.now + Duration::from_secs(secs);
         while self.now < deadline {
-            self.next_timer();
+            self.fire_next_timer();
             self.settle();
         }
     }
@@ -51,7 +51,7 @@ impl Group {
                 self.now.since(crashed_at) < Duration::from_secs(60),
                 "a leader must be elected within a minute"
             );
-            self.next_timer();
+            self.fire_next_timer();
             self.settle();
         }
         (self.leader().expect("there must be a leader"), self.now.since(crashed_at))
@@ -223,7 +223,7 @@ fn failed_priority_transfer_backs_off() {
     group.force_election(0);
     let mut attempts = 0;
     for _ in 0..200 {
-        group.next_timer();
+        group.fire_next_timer();
         for packet in group.take(is_timeout_now) {
             attempts += 1;
             group.deliver_packet(Packet {

@@ -86,14 +86,15 @@ fn simultaneous_candidates_elect_leader_in_any_message_order() {
         group.crash(2);
         group.advance_ms(2000);
         for i in 0..2 {
-            // Even seeds split the pre-vote, odd seeds the vote.
+            // Both nodes start at once: with a pre-vote for even seeds, and with a vote for odd
+            // seeds.
             if seed % 2 == 0 { group.fire(i, TimerKind::Election) } else { campaign(&mut group, i) }
         }
         let deadline = group.now + Duration::from_secs(10);
         while group.leader().is_none() {
             assert!(group.now < deadline, "seed {seed}: a leader must be elected");
             match group.net.len() {
-                0 => group.next_timer(),
+                0 => group.fire_next_timer(),
                 len => group.deliver(next_random() as usize % len),
             }
         }
@@ -269,7 +270,7 @@ fn vote_timeout_reports_etimedout_unless_node_failed() {
 }
 
 #[test]
-fn unpersisted_vote_is_free_after_crash() {
+fn node_may_vote_again_if_crash_loses_unpersisted_vote() {
     let mut group = bootstrapped(3);
     group.pause_disk(0);
     let mut response = group.vote(1, 0, 2, at(1, 0));
@@ -280,7 +281,8 @@ fn unpersisted_vote_is_free_after_crash() {
     assert_eq!(group.vote(2, 0, 2, at(1, 0)).vote_result(), Some((2, true)));
 }
 
-/// One task handles all events of a node, so the race has only these two outcomes.
+/// Node 0 wins its pre-vote while node 1 requests its vote. A node handles one event at a time, so
+/// the two orders tested here are the only possible ones.
 #[test]
 fn concurrent_campaign_and_request_cast_one_vote() {
     let start = || {
@@ -304,8 +306,8 @@ fn concurrent_campaign_and_request_cast_one_vote() {
     assert_eq!(group.disk(0).durable.meta, voted(1, Some(&peer(1))));
 }
 
-/// Runs `cause`, and returns the status of the last `on_leader_stop` or `on_stop_following` of node
-/// `i`.
+/// Runs `cause`, and returns the status that node `i` last passed to its state machine's
+/// `on_leader_stop` or `on_stop_following`.
 fn stop_reason(i: usize, cause: impl FnOnce(&mut Group)) -> Status {
     let mut group = group_with_leader();
     cause(&mut group);

@@ -18,6 +18,7 @@ impl Member {
 }
 
 impl Group {
+    /// Starts or restarts a timer of node `i`, as if it had been started `elapsed` ago.
     pub(super) fn arm(&mut self, i: usize, kind: TimerKind, elapsed: Duration) {
         let timing = *self.state(i).timing();
         let has_jitter = matches!(kind, TimerKind::Election | TimerKind::Vote);
@@ -35,7 +36,8 @@ impl Group {
         self.members[i].timers.insert(kind, deadline);
     }
 
-    /// Fires a timer regardless of its deadline. A running timer restarts unless the node stops it.
+    /// Fires a timer regardless of its deadline. Timers are periodic: one that was running is
+    /// restarted first, and the node's handler may then stop it.
     pub(super) fn fire(&mut self, i: usize, kind: TimerKind) {
         if self.members[i].timers.contains_key(&kind) {
             self.arm(i, kind, Duration::ZERO);
@@ -54,7 +56,7 @@ impl Group {
     }
 
     /// Advances the clock to the earliest deadline and fires that timer.
-    pub(super) fn next_timer(&mut self) {
+    pub(super) fn fire_next_timer(&mut self) {
         let members = self.members.iter().enumerate();
         let deadlines = members.flat_map(|(i, member)| {
             member.timers.iter().map(move |(kind, deadline)| (*deadline, i, *kind))

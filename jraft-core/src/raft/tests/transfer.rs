@@ -236,7 +236,7 @@ fn invalid_transfer_is_rejected() {
         "a second transfer must be rejected"
     );
     let mut single_node = Group::new(1);
-    single_node.next_timer();
+    single_node.fire_next_timer();
     assert_eq!(
         error_code(single_node.transfer(0, None)),
         RaftError::UNKNOWN,

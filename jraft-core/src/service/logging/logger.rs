@@ -19,8 +19,8 @@ const MAX_QUEUED_LINES: usize = 4096;
 
 struct PanicCatcher(Logger);
 
-/// Wraps `logger` to catch its panics. A full disk or closed pipe would otherwise stop a node's
-/// event loop.
+/// Wraps `logger` to catch its panics. Some loggers panic on a full disk or a closed pipe, which
+/// would otherwise stop a node's event loop.
 pub(in crate::service) fn catch_logger_panics(logger: Logger) -> Logger {
     Logger::root(PanicCatcher(logger), o!())
 }
@@ -51,7 +51,7 @@ impl LogTask {
             Self::Dropped(logger, lines) => {
                 slog::warn!(logger, "{} log lines were dropped: the logger is too slow", lines);
             }
-            // The caller may have timed out.
+            // The send fails if the caller has stopped waiting for the flush.
             Self::Flush(sender) => drop(sender.send(())),
         }
     }
@@ -111,8 +111,8 @@ impl LogThread {
         Ok(Arc::new(Self { inbox }))
     }
 
-    /// Wraps `logger` so that it is called on this thread, where its blocking and panics cannot
-    /// affect the caller.
+    /// Wraps `logger` so that it is called on the logging thread, where it can block or panic
+    /// without affecting the caller.
     pub(in crate::service) fn relay(self: &Arc<Self>, logger: Logger) -> Logger {
         let thread = AssertUnwindSafe(Arc::clone(self));
         Logger::root(Relay { logger: catch_logger_panics(logger), thread }, o!())
@@ -142,7 +142,8 @@ impl Drain for Relay {
     type Err = Never;
 
     fn log(&self, record: &Record<'_>, values: &OwnedKVList) -> Result<(), Never> {
-        // Do not call `is_enabled`: it may wait for the lock of a blocked logger.
+        // Queue every line without calling the logger's `is_enabled`, because that call may wait
+        // for a lock that the blocked logger holds.
         self.thread.inbox.add(&self.logger, record, values);
         Ok(())
     }

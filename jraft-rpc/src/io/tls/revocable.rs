@@ -63,7 +63,7 @@ impl PeerCredentials {
     }
 }
 
-/// A stream whose reads fail once its [`PeerCredentials`] is revoked.
+/// A stream whose reads fail once [`PeerCredentials::revoke`] has been called.
 pub(super) struct RevocableStream {
     stream: Box<dyn Stream>,
     peer: Arc<PeerCredentials>,
@@ -85,8 +85,9 @@ impl AsyncRead for RevocableStream {
             return Poll::Ready(Err(certificate_error(reason)));
         }
         match ready!(Pin::new(&mut self.stream).poll_read(context, buffer)) {
-            // Many peers exit without `close_notify`. Frames are length-prefixed, so truncation is
-            // still detected.
+            // Many peers exit without sending the TLS `close_notify` alert, so treat that as a
+            // normal end of stream. Frames are length-prefixed, so a truncated frame is still
+            // detected.
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Poll::Ready(Ok(())),
             result => Poll::Ready(result.map_err(|error| translate_error(error.kind(), &error))),
         }
@@ -124,7 +125,8 @@ impl AsyncWrite for RevocableStream {
 }
 
 impl Drop for RevocableStream {
-    /// Sends `close_notify` if that does not block. Some clients log an error without it.
+    /// Sends the TLS `close_notify` alert if that does not block. Some clients log an error if a
+    /// connection closes without the alert.
     fn drop(&mut self) {
         let _ = Pin::new(&mut self.stream).poll_shutdown(&mut Context::from_waker(Waker::noop()));
     }

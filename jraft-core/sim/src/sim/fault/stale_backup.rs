@@ -1,9 +1,9 @@
-//! Restores a data directory from a stale backup after the fault phase.
+//! Restores a data directory from a stale backup, after the phase of the run that injects faults.
 //!
-//! The data loss is detectable only while the leader remembers acknowledgements for entries that
-//! the node now lacks, which a new leader would not. The backup is therefore restored only when no
-//! fault can depose the leader. The backup must also contain the current configuration, since with
-//! an older one the node could elect itself.
+//! A leader detects the data loss when the node lacks entries that it has acknowledged to that
+//! leader. A new leader would not know of these acknowledgements, so the backup is restored only
+//! when no fault can depose the leader. The backup must also contain the current configuration,
+//! since with an older one the node could elect itself.
 
 use std::sync::Arc;
 
@@ -20,15 +20,19 @@ use crate::sim::world::World;
 /// A copy of a node's disk.
 pub(crate) struct Backup {
     disk: SimDisk,
+    /// The checker's record of what the disk contains.
     record_copy: DiskCopy,
+    /// The node's persisted configuration at the time of the backup.
     members: ConfigurationEntry,
 }
 
 impl World {
-    /// Backs up the data directory of `node`, if its incarnation is in its persisted configuration.
+    /// Backs up the data directory of `node`. Does nothing unless the node's persisted
+    /// configuration records its incarnation (the ID of its data directory).
     pub(crate) fn back_up(&self, node: usize) {
         let members = self.persisted_conf(node);
-        // Without fsync, a node may always lack acknowledged entries.
+        // Without fsync, a node can lose acknowledged entries in any power failure, so the scenario
+        // is skipped.
         if !self.options().raft.sync || members.incarnation(&self.peers()[node]).is_none() {
             return;
         }
@@ -65,7 +69,8 @@ impl World {
         self.observer.observe(&Observation::Wiped { node });
     }
 
-    /// Returns whether the backup of `node` lacks entries that it acknowledged to a stable leader.
+    /// Returns whether the backup of `node` lacks entries that the node has acknowledged to the
+    /// current leader, and has the same non-joint configuration as the node has now.
     fn has_stale_backup(&self, node: usize) -> bool {
         let match_index =
             (0..self.nodes.len()).filter_map(|leader| self.match_index_on_leader(leader, node));

@@ -9,8 +9,8 @@ use crate::sim::plan::Action;
 const NO_OUTPUT: CommandResult = Ok(String::new());
 
 impl Scenario {
-    /// `cut a b from c d`: cuts the links between two lists of nodes. Without `both_ways`, it cuts
-    /// only the direction from the second list to the first.
+    /// `cut a b from c d`: cuts the links between two lists of nodes. If `both_ways` is false (the
+    /// `cut-one-way` command), cuts only the direction from the second list to the first.
     pub(super) fn cut(&mut self, words: &mut Words<'_>, both_ways: bool) -> CommandResult {
         let receivers = self.nodes(words)?;
         words.expect("from")?;
@@ -33,7 +33,8 @@ impl Scenario {
         NO_OUTPUT
     }
 
-    /// `heal`: restores all links and removes all rules. Held messages stay held.
+    /// `heal`: restores all links and removes all `hold`, `drop` and `pass` rules. Messages that
+    /// are already held stay held.
     pub(super) fn heal(&mut self) -> CommandResult {
         self.world.inject(&Action::Heal);
         NO_OUTPUT
@@ -55,7 +56,8 @@ impl Scenario {
         Ok(filter)
     }
 
-    /// `hold vote from a`, `drop append to c`, `pass vote from a to b`: adds a rule.
+    /// `hold vote from a`, `drop append to c`, `pass vote from a to b`: adds a rule that holds,
+    /// drops or delivers the matching messages that are sent from now on.
     pub(super) fn rule(&mut self, name: &str, words: &mut Words<'_>) -> CommandResult {
         let action = match name {
             "hold" => RuleAction::Hold,
@@ -67,8 +69,9 @@ impl Scenario {
         NO_OUTPUT
     }
 
-    /// `release 1 vote to b`: delivers held messages, all of them by default. `reverse` starts with
-    /// the newest, and `copy` delivers copies and keeps the originals held.
+    /// `release 1 vote to b`: delivers the given number of matching held messages, or all of them
+    /// if there is no number. With the word `reverse`, the newest is delivered first. With `copy`,
+    /// the messages also stay held, so that they can be delivered again.
     pub(super) fn release(&mut self, words: &mut Words<'_>) -> CommandResult {
         let expected = words.number();
         let (reverse, copy) = (words.take("reverse"), words.take("copy"));

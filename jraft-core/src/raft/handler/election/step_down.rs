@@ -1,5 +1,5 @@
-//! Decides when a leader must step down: on quorum loss (Raft thesis 6.2), a stalled disk, or a
-//! halted or stuck state machine.
+//! Decides when a leader must step down: on quorum loss (Raft thesis 6.2), on a stalled disk, or if
+//! the state machine has halted after an error or is stuck in a call.
 //!
 //! Corresponds to `NodeImpl#handleStepDownTimeout` in SOFAJRaft, which only checks the quorum.
 
@@ -16,7 +16,8 @@ use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
 use crate::raft::state::replication::replicator::Replicator;
 
-/// Election timeouts without any commit after which a leader with a stalled disk steps down.
+/// The number of election timeouts after which a leader with a stalled disk steps down even if the
+/// group is not committing entries.
 const MAX_STALLED_TIMEOUTS: u32 = 5;
 
 impl NodeState {
@@ -73,9 +74,9 @@ impl NodeState {
     /// Handles a state machine call that has run for `elapsed`; zero means that it has returned.
     /// Returns whether to log a warning.
     ///
-    /// A leader starts a transfer at the second warning. Peers that are stuck on the same entry
-    /// have detected that by then, and reject the transfer. The leader then continues, and retries
-    /// at the next warning.
+    /// A leader starts a leadership transfer at the second warning about the same call. By then, a
+    /// peer that is stuck on the same entry has noticed its own long call, and rejects the
+    /// transfer. In that case this node remains the leader, and retries at the next warning.
     pub(in crate::raft) fn on_long_call(&mut self, elapsed: Duration, step: &mut Step) -> bool {
         let warnings = self.health.fsm.observe(elapsed);
         if warnings > 1
@@ -94,8 +95,8 @@ impl NodeState {
         self.transfer_if_halted(step);
     }
 
-    /// Starts a transfer if the state machine has halted and a retry is due. Such a leader cannot
-    /// return results, so it remains leader only if no other member can lead.
+    /// Starts a leadership transfer if the state machine has halted and the next attempt is due. A
+    /// halted leader cannot apply commands, so it remains leader only if no other member can lead.
     fn transfer_if_halted(&mut self, step: &mut Step) {
         if self.health.halt.as_mut().is_some_and(|halt| halt.is_due(step.now)) {
             self.transfer_after_halt(step);
@@ -119,6 +120,8 @@ impl NodeState {
         }
     }
 
+    /// Returns whether `peer` counts toward the quorum check: it is this node, or it responded
+    /// within the leader lease and is not awaiting readmission after a data loss.
     pub(in crate::raft::handler) fn is_alive(&self, peer: &PeerId, now: MonoTime) -> bool {
         let replicator =
             self.leadership.as_ref().and_then(|leadership| leadership.replicators.get(peer));
@@ -134,11 +137,12 @@ impl NodeState {
     ///
     /// The disk must have completed no write for an election timeout, and one of these must hold:
     ///
-    /// - The quorum kept committing for an election timeout.
-    /// - Everything is committed, and the log is full.
-    /// - The stall has lasted [`MAX_STALLED_TIMEOUTS`], and a follower has the whole log. Other
-    ///   followers may need entries that are only on the stalled disk, and can get them from that
-    ///   follower once it leads.
+    /// - The group kept committing entries for an election timeout, so the other disks work.
+    /// - All entries are committed, but the leader rejects proposals because its in-memory log or
+    ///   its disk is full.
+    /// - The stall has lasted [`MAX_STALLED_TIMEOUTS`] election timeouts, and a follower has the
+    ///   whole log. The other followers may need entries that this leader cannot read from its
+    ///   disk, and can get them from that follower once it is the leader.
     fn is_disk_stalled(&self, now: MonoTime) -> bool {
         let timeout = self.timing().election_timeout;
         let stalled_for = self.health.disk.lag_duration(now);

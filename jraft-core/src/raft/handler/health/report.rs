@@ -22,7 +22,7 @@ impl NodeState {
         report.warnings =
             warnings.into_iter().flatten().map(|reason| reason.message().to_owned()).collect();
         report.log.applied = applied.0;
-        self.add_log(now, &mut report.log);
+        self.add_to_log_report(now, &mut report.log);
         if let Some(leadership) = &self.leadership {
             let last = self.last_log().index.0;
             let peers = leadership.replicators.values();
@@ -34,7 +34,7 @@ impl NodeState {
         report.checks = self.checks(now, applied);
     }
 
-    fn add_log(&self, now: MonoTime, report: &mut LogReport) {
+    fn add_to_log_report(&self, now: MonoTime, report: &mut LogReport) {
         report.first = self.log.first().0;
         report.last = self.log.last().index.0;
         report.committed = self.log.committed().0;
@@ -70,15 +70,16 @@ impl NodeState {
         }
     }
 
-    /// Returns the readiness checks, which show whether clients and a rolling restart can rely on
-    /// this node. Their only dependency on other members is that a leader must exist.
+    /// Returns the readiness checks, which show whether this node can serve clients and whether a
+    /// rolling restart may proceed. The checks require a leader, but otherwise do not depend on the
+    /// health of other members.
     fn checks(&self, now: MonoTime, applied: LogIndex) -> Vec<Check> {
         let is_member = self.conf.contains(self.me()) || self.conf.is_learner(self.me());
         let member_problem = match () {
             () if !self.role.is_active() => Some(format!("node is in state {}", self.role)),
             () if !is_member => Some("node is waiting to be added to a group".to_owned()),
-            // This node does not count toward the quorum, so restarting another member could stop
-            // the group.
+            // This node does not count toward the quorum, so restarting another member could leave
+            // the group without a quorum.
             () if !self.conf.matches_incarnation(self.me(), self.membership.incarnation) => Some(
                 "node lost its data and is excluded from the quorum until the leader readmits it"
                     .to_owned(),
@@ -98,6 +99,7 @@ impl NodeState {
         let ready_index = self.health.initial_commit_index.unwrap_or(LogIndex::ZERO);
         let apply_lag = ready_index.0.saturating_sub(applied.0);
         let apply_problem = (apply_lag > 0).then(|| format!("{apply_lag} entries behind"));
+        // A restarted node does not vote until any lease that it granted earlier has expired.
         let has_restart_lease =
             self.read.lease.is_active_from_restart(now) && !self.conf.is_learner(self.me());
         let vote_problem =

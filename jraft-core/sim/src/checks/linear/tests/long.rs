@@ -1,4 +1,5 @@
-//! Tests with histories as long as a simulated run's, both linearizable and with known violations.
+//! Tests the checker on histories as long as those of a simulated run. Some are linearizable, and
+//! others contain a planted violation.
 
 use std::time::{Duration, Instant};
 
@@ -115,8 +116,9 @@ fn detects_two_successful_swaps() {
 
 #[test]
 fn detects_unexplained_failed_swaps() {
-    // The search's worst case: it tries every assignment of the operations with unknown outcome, so
-    // use the lighter loads.
+    // Each of the failed compare-and-sets below must be explained by its own operation of unknown
+    // outcome, and there is one too few of those. This is the worst case for the search, which
+    // tries every such pairing, so only the lighter loads are used.
     let is_light = |load: &Load, cas_percent| load.clients == 5 && load.unknown + cas_percent < 50;
     for (label, load, cas_percent, seed) in
         loads().filter(|(_, load, cas_percent, _)| is_light(load, *cas_percent))
@@ -141,7 +143,8 @@ fn detects_unexplained_failed_swaps() {
     }
 }
 
-/// Returns the totals of the operations invoked in the second half.
+/// Returns the counter values that were returned to the operations invoked in the second half of
+/// the history.
 fn second_half(history: &mut [CounterOp]) -> impl Iterator<Item = &mut u64> {
     let middle = history[history.len() / 2].invoked;
     history.iter_mut().filter(move |operation| operation.invoked > middle).filter_map(|operation| {
@@ -180,7 +183,8 @@ fn detects_lost_or_duplicated_addition() {
 
 #[test]
 fn exhausted_budget_is_inconclusive() {
-    // 23 concurrent writes and a read of an unwritten value force the search to try every subset.
+    // With 23 concurrent writes and a read of a value that was never written, the search must try
+    // every subset of the writes.
     let mut history = register_history(
         Load { clients: 1, unknown: 0, failed: 0, operations: 24 },
         0,

@@ -18,10 +18,12 @@ impl SimRng {
         Self(SeededRng::new(seed).stream("histories"))
     }
 
+    /// Returns a number in `0..end`.
     pub(super) fn below(&mut self, end: u64) -> u64 {
         (self.0)() % end
     }
 
+    /// Returns `true` with a probability of `chance` percent.
     pub(super) fn percent(&mut self, chance: u64) -> bool {
         self.below(100) < chance
     }
@@ -31,7 +33,7 @@ impl SimRng {
     }
 }
 
-/// A model that also computes results.
+/// A [`Model`] that can also execute a call, which returns the next state and the response.
 pub(super) trait Object: Model {
     fn execute(&self, state: &Self::State, call: &Self::Call) -> (Self::State, Self::Response);
 }
@@ -64,12 +66,14 @@ impl Object for Counter {
 pub(super) struct Load {
     pub(super) clients: usize,
     pub(super) operations: usize,
-    /// Percentages of operations with unknown outcome and of rejected operations.
+    /// The percentage of operations whose outcome is unknown.
     pub(super) unknown: u64,
+    /// The percentage of operations that are rejected.
     pub(super) failed: u64,
 }
 
-/// Generates a linearizable history. `next_call` receives the state and an increasing number.
+/// Generates a linearizable history. `next_call` chooses each call. It receives the object's
+/// current state, and the operation's sequence number for use as a unique value.
 pub(super) fn generate_history<M: Object>(
     model: &M,
     load: Load,
@@ -78,7 +82,8 @@ pub(super) fn generate_history<M: Object>(
 ) -> Vec<ModelOp<M>> {
     let mut history: Vec<ModelOp<M>> = Vec::new();
     let mut state = model.initial();
-    // Each client's pending operation, and its response if that is in flight.
+    // For each client, the position in `history` of its pending operation, and the response if the
+    // operation has already taken effect.
     let mut clients: Vec<Option<(usize, Option<M::Response>)>> = Vec::new();
     clients.resize_with(load.clients, || None);
     // Operations that their clients abandoned but that may still take effect.
