@@ -156,6 +156,7 @@ pub(super) fn decode_link(record: &Record, bytes: &[u8]) -> Option<(Position, u3
     if record.kind != Kind::Link {
         return None;
     }
+    // See `Kind::Link` for how a link record uses these fields.
     let sequence = u64::from_le_bytes(record.extra(bytes).try_into().ok()?);
     Some((Position::new(sequence, record.index), u32::try_from(record.term).ok()?))
     // See `Kind::Link` for how a link record uses these fields.
