@@ -159,5 +159,4 @@ pub(super) fn decode_link(record: &Record, bytes: &[u8]) -> Option<(Position, u3
     // See `Kind::Link` for how a link record uses these fields.
     let sequence = u64::from_le_bytes(record.extra(bytes).try_into().ok()?);
     Some((Position::new(sequence, record.index), u32::try_from(record.term).ok()?))
-    // See `Kind::Link` for how a link record uses these fields.
 }
