@@ -1,4 +1,5 @@
-//! `Node::read_committed_user_log`: from memory, from disk, and in groups with envelopes.
+//! Tests of `Node::read_committed_user_log`: reads from memory, from disk, and in forwarding
+//! groups, whose entries wrap each command in an envelope.
 
 use std::pin::pin;
 use std::sync::atomic::Ordering;
@@ -17,6 +18,7 @@ async fn read(node: &Node, index: u64) -> Result<(u64, Bytes), UserLogError> {
     node.read_committed_user_log(LogIndex(index)).await.map(|log| (log.index.0, log.data))
 }
 
+/// Returns the expected result of reading the command `hello{n}` at `index`.
 fn hello_entry(index: u64, n: u64) -> Result<(u64, Bytes), UserLogError> {
     Ok((index, format!("hello{n}").into()))
 }
@@ -65,7 +67,8 @@ fn reads_committed_user_log() {
         assert_eq!(read(leader, 11).await, Err(UserLogError::Compacted { index: LogIndex(11) }));
         assert_eq!(message(5).await, "User log is deleted at index: 5");
 
-        // Each change of voters writes two configuration entries: 12 to 15.
+        // Each change of voters writes two configuration entries, so these two changes occupy
+        // indexes 12 to 15.
         leader.remove_peer(PEERS[2].parse().unwrap()).await.unwrap();
         leader.add_peer(PEERS[2].parse().unwrap()).await.unwrap();
         wait_until(|| leader.status().applied.0 == 15).await;
@@ -97,7 +100,8 @@ fn evicted_entries_are_read_from_disk() {
             assert_eq!(node.status().last_log.index.0, 11);
             disk.faults.read_threads.lock().unwrap().clear();
             assert_eq!(scan(node).await, expected);
-            // The test shares its thread with the event loop, which must not read from disk.
+            // Each of the 11 entries was read from disk, and none of them on this thread. The test
+            // shares its thread with the event loop, which must not block on the disk.
             let read_threads = disk.faults.read_threads.lock().unwrap();
             assert!(
                 read_threads.len() == 11 && !read_threads.contains(&std::thread::current().id()),
@@ -184,6 +188,8 @@ fn cancelled_reads_do_not_accumulate() {
         }
         faults.block_reads.send_replace(false);
         assert_eq!(read(cluster.node(0), 3).await, hello_entry(3, 1));
+        // A node runs at most 4 reads at a time. The other 96 were cancelled while they were
+        // queued.
         assert_eq!(
             faults.read_threads.lock().unwrap().len(),
             4 + 1,
@@ -192,7 +198,8 @@ fn cancelled_reads_do_not_accumulate() {
     });
 }
 
-/// Uses production threads, because the caller must run outside of any tokio runtime.
+/// Uses the default `Runtime` with real threads instead of virtual time, because the caller must
+/// run outside of any tokio runtime.
 #[test]
 #[cfg(feature = "wal")]
 fn reads_wal_after_restart_without_tokio() {
@@ -225,7 +232,8 @@ fn forwarding_group_hides_envelopes_and_internal_entries() {
             services.push(builder.start_forwarding(Recorder::default()).await.unwrap());
         }
         let mut expected = Vec::new();
-        // The leader proposes one of these, and followers forward the others.
+        // Each member proposes one command. The leader appends its own directly, and the followers
+        // forward theirs.
         for (service, command) in services.iter().zip(["a", "b", "c"]) {
             let (_, index) = service.handle().propose(command).with_index().await.unwrap();
             expected.push((index.0, Bytes::from(command)));
@@ -241,6 +249,7 @@ fn forwarding_group_hides_envelopes_and_internal_entries() {
         let (_, index) = handle.propose_once(id, "d").with_index().await.unwrap();
         assert!(index.0 > expected[2].0 + 1, "an internal entry must precede the command");
         handle.propose_once(id, "d").await.unwrap();
+        // The retry is not applied again, but it has its own log entry, which the scan returns.
         expected.extend([(index.0, "d".into()), (index.0 + 1, "d".into())]);
         for service in &services {
             service.node().read_index().await.unwrap();
@@ -258,6 +267,7 @@ fn app_commands_are_returned_as_messagepack() {
         let counter = crate::support::counter::Counter::default();
         let service = builder.in_memory(&Network::new()).start_app(counter).await.unwrap();
         let (_, index) = service.handle().propose(300).with_index().await.unwrap();
+        // `cd 01 2c` is the MessagePack encoding of 300.
         assert_eq!(scan(service.node()).await, [(index.0, Bytes::from_static(b"\xcd\x01\x2c"))]);
     });
 }

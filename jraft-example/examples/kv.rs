@@ -16,7 +16,8 @@
 //! curl -X POST 127.0.0.1:9081/snapshot             # also automatic, once an hour
 //! ```
 //!
-//! The store survives the loss of one member, and loses no data if all are killed and restarted.
+//! The store remains available if one member fails. Killing and restarting all members loses no
+//! data.
 #![allow(clippy::print_stdout, reason = "examples print their results")]
 
 use std::{collections::BTreeMap, env::args, error::Error};

@@ -1,4 +1,5 @@
-//! Runs a short demo, and checks that no process survives it, however it exits.
+//! Runs the cluster demo briefly, and checks that it leaves no process behind, regardless of how it
+//! exits.
 #![cfg(target_os = "linux")]
 
 use std::path::Path;
@@ -52,7 +53,7 @@ async fn demo_kills_leader_and_loses_no_write() {
     }
     assert_eq!(count_processes(dir.path()), 0);
 
-    // A second run resumes with the previous value and the final membership.
+    // A second run resumes with the counter value and the membership that the first run ended with.
     let counter = |lines: &str| -> i64 {
         let line = lines.lines().find_map(|line| line.split_once("counter     ")).unwrap().1;
         line.split(' ').next().unwrap().replace(',', "").parse().unwrap()
@@ -66,6 +67,7 @@ async fn demo_kills_leader_and_loses_no_write() {
 #[tokio::test]
 #[ignore = "takes several seconds"]
 async fn interrupted_demo_leaves_no_process() {
+    // The demo exits with code 130 on any signal that it can handle. SIGKILL leaves no exit code.
     for (name, status) in
         [("-INT", Some(130)), ("-TERM", Some(130)), ("-HUP", Some(130)), ("-KILL", None)]
     {

@@ -31,9 +31,12 @@ fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_else(|| panic!("expected a string, got {value}"))
 }
 
-/// A pod of the manifest, with local addresses in place of host names.
+/// A local process that stands in for a pod of the Kubernetes manifest, with local addresses in
+/// place of host names.
 struct Pod {
+    /// The address of the Raft port.
     me: String,
+    /// The address of the HTTP status port.
     status: String,
     _process: Child,
 }
@@ -118,8 +121,9 @@ async fn pods_bootstrap_and_extra_pod_waits() {
     fourth.wait_for_status(ready, 200).await;
 }
 
-/// The TLS patch starts the first of three rounds. The values of `PLAIN` for the other rounds are
-/// those in `docs/deploy/README.md`.
+/// TLS is enabled in three rolling restarts (rounds), which differ in the variable `PLAIN`. The
+/// patch `kubernetes-tls.yaml` sets it for the first round. The values for the other two rounds are
+/// copied from `docs/deploy/README.md`.
 #[tokio::test]
 #[ignore = "takes several seconds"]
 async fn pods_enable_tls_in_three_rounds() {
@@ -152,7 +156,8 @@ fn compose_file_commands_parse() {
         let args = ServerArgs::try_parse_from(command).unwrap();
         assert_eq!(args.me.to_string(), format!("{name}:8081"));
         assert!(args.peers.contains(&args.me) && args.status.is_some(), "{args:?}");
-        // Docker interprets `c:/data` as a Windows path.
+        // A volume name needs more than one letter, because Docker interprets `c:/data` as a
+        // Windows path.
         let (volume, _) = text(&services[name]["volumes"][0]).split_once(':').unwrap();
         assert!(volume.len() > 1, "the name of the volume {volume:?} is too short");
     }

@@ -42,11 +42,15 @@ fn bench_codec() {
         }
         let encode_time = started.elapsed();
         let request = RaftRequest::AppendEntries(request);
-        let frame = encode_request(&request, 0).to_frame(7, 5000);
+        let (wall_ms, request_id, timeout_ms) = (0, 7, 5000);
+        let frame = encode_request(&request, wall_ms).to_frame(request_id, timeout_ms);
         let started = Instant::now();
         for _ in 0..rounds {
-            // The batch is cached, as it is for every peer after the first.
-            std::hint::black_box(encode_request(&request, 0).to_frame(7, 5000));
+            // This reuses the cached encoding of the batch, as a leader does when it sends the same
+            // batch to further peers.
+            std::hint::black_box(
+                encode_request(&request, wall_ms).to_frame(request_id, timeout_ms),
+            );
         }
         let frame_time = started.elapsed();
         let started = Instant::now();

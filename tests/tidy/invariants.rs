@@ -47,10 +47,11 @@ fn undocumented_invariants(files: &[Source]) -> Vec<String> {
     findings
 }
 
-/// The `documents` module checks that the files which the page references exist.
+/// The `documents` module separately checks that every file named in `INVARIANTS.md` exists.
 #[test]
 fn every_invariant_is_documented() {
     assert_clean(&undocumented_invariants(repository()));
+    // The unknown ID is split, so that the check does not find it in this file.
     let unknown = concat!("// I-1, I-2 and I", "-999, but not API", "-999");
     assert_finds(1, "x.rs", unknown, undocumented_invariants);
 }

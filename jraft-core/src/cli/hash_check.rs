@@ -3,8 +3,8 @@
 //! 1. The leader appends a hash check entry to the log ([`HashCheckRequest::Start`]).
 //! 2. On applying that entry, each member hashes the snapshot encoding of its state.
 //! 3. The checker polls every member for the hash at that index ([`HashCheckRequest::Poll`]).
-//! 4. On a mismatch it notifies all members ([`HashCheckRequest::Diverged`]), so that a later
-//!    leader still reports the divergence.
+//! 4. On a mismatch, the checker notifies all members ([`HashCheckRequest::Diverged`]), so that the
+//!    divergence is still reported after a leader change.
 //!
 //! Both [`CliService`] and the leader's periodic check use [`HashChecker`]. SOFAJRaft has no
 //! equivalent.
@@ -30,8 +30,8 @@ use crate::service::admin::codec::{decode, encode};
 const HASH_TIMEOUT: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Returns the name of the hash check RPC. It includes the node, because each node registers its
-/// own processor.
+/// Returns the name of the hash check RPC. The name includes the group and the peer ID, because
+/// several nodes can share a server and each registers its own processor.
 pub(crate) fn hash_check_rpc_name(group: &GroupId, peer: &PeerId) -> String {
     format!("jraft.HashCheck/{group}/{peer}")
 }
@@ -39,9 +39,9 @@ pub(crate) fn hash_check_rpc_name(group: &GroupId, peer: &PeerId) -> String {
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum HashCheckRequest {
-    /// Makes the leader append a hash check entry. The response is its `LogIndex`.
+    /// Makes the leader append a hash check entry. The response is the entry's `LogIndex`.
     Start,
-    /// The response is a [`HashProgress`].
+    /// Requests the member's recent hashes. The response is a [`HashProgress`].
     Poll,
     /// Reports a mismatch at `index`. The response is `()`.
     Diverged { index: LogIndex, message: String },
@@ -53,16 +53,17 @@ pub(crate) type StateHashes = BTreeMap<LogIndex, StateHash>;
 /// The response to [`HashCheckRequest::Poll`].
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct HashProgress {
-    /// The applied index. Must be read before `hashes`, or an entry that is applied between the two
-    /// reads would appear to have been skipped.
+    /// The applied index. The member must read it before `hashes`. Otherwise, an entry that is
+    /// applied between the two reads would count as applied but have no hash, as if it had been
+    /// skipped.
     pub(crate) applied: LogIndex,
     pub(crate) halted: Option<Halted>,
     pub(crate) hashes: StateHashes,
 }
 
 impl HashProgress {
-    /// Returns why the member will never compute a hash at `index`, or `None` if it has one or
-    /// still may.
+    /// Returns why the member will never compute a hash at `index`, or `None` if it has that hash
+    /// or may still compute it.
     fn unavailable_reason(&self, index: LogIndex) -> Option<String> {
         if self.hashes.contains_key(&index) {
             return None;
@@ -114,9 +115,9 @@ pub struct HashCheck {
 impl CliService {
     /// Compares the state hashes of all members at one log index.
     ///
-    /// Each member encodes its state as for a snapshot. Unless the `App` implements `fork`, it
-    /// applies no commands meanwhile. A mismatch is reported but not repaired, because the majority
-    /// may hold the wrong state.
+    /// Each member encodes its state as for a snapshot. Unless the `App` implements `fork`, the
+    /// member applies no commands while it does so. A mismatch is reported but not repaired,
+    /// because the majority may hold the wrong state.
     ///
     /// # Errors
     /// Returns `ENOENT` if the group was not started with `start_app` or `start_forwarding`,
@@ -136,7 +137,7 @@ impl CliService {
         let index = loop {
             let leader = self.get_leader(group, conf).await?;
             match checker.call(&leader, &HashCheckRequest::Start).await {
-                // A new leader must first learn the protocol version of every member.
+                // A new leader returns `EBUSY` until it knows the protocol version of every member.
                 Err(error) if error.is(RaftError::EBUSY) && self.env.clock.now() < deadline => {
                     self.env.sleep(POLL_INTERVAL).await;
                 }
@@ -145,8 +146,9 @@ impl CliService {
         };
         let check = checker.collect(&members, index).await;
         if check.has_diverged() {
-            // The leader also broadcasts the divergence, but could miss a member that the operator
-            // stops as soon as this method returns.
+            // The leader also broadcasts the divergence, but the operator may stop a member as soon
+            // as this method returns, before that broadcast arrives. So notify the members here
+            // too.
             checker.broadcast_divergence(&members, &check).await;
         }
         Ok(check)
@@ -175,7 +177,8 @@ impl HashChecker<'_> {
         HashCheck::new(index, requests.collect().await)
     }
 
-    /// Notifies all members of a mismatch. Failures are ignored: the next check notifies again.
+    /// Notifies all members of a mismatch. Failures are ignored, because the next check sends the
+    /// notification again.
     pub(crate) async fn broadcast_divergence(&self, members: &Configuration, check: &HashCheck) {
         let request = HashCheckRequest::Diverged { index: check.index, message: check.to_string() };
         let mut requests = FuturesUnordered::new();

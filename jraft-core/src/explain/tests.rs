@@ -1,5 +1,6 @@
-//! Tests the evidence for each cause and the precedence of the rules. `sim causes` checks the same
-//! causes with real nodes.
+//! Tests the diagnosis of leader changes with hand-written records: the evidence for each cause,
+//! and the precedence of the rules. The simulator's `sim causes` command checks the same causes
+//! with records from running nodes.
 
 use jraft_spi::Cause;
 
@@ -7,7 +8,7 @@ use super::support::record;
 use super::{Record, RecordKind, StepDown, explain, explain_no_leader};
 
 const SECOND: u64 = 1000;
-/// When the old leader steps down.
+/// The time at which the old leader steps down, in milliseconds.
 const END: u64 = 100 * SECOND;
 
 /// A group of three in which `a` is leader in term 7. `diagnose` elects `b` in term 8.
@@ -52,8 +53,8 @@ impl Scenario {
         self
     }
 
-    /// Records that both followers lose the leader. Their last contact was `silence_ms` before
-    /// `END`.
+    /// Records that both followers stop following the leader, 500 ms after `END`. They last
+    /// received a message from it `silence_ms` before `END`.
     fn with_leader_lost(mut self, cause: Cause, silence_ms: u64) -> Self {
         for name in ["b:1", "c:1"] {
             let leader = "a:1".parse().unwrap();
@@ -131,7 +132,8 @@ fn self_reported_failure_takes_precedence() {
     assert_eq!(scenario.with_record("a:1", END, timer_delay).cause(), Cause::DiskHung);
 }
 
-/// A closed port does not prove a crash: the process may have exited after the step-down.
+/// The followers report `Killed` when they find the leader's port closed. That does not prove that
+/// a crash ended the term, because the process may have exited after the leader stepped down.
 #[test]
 fn step_down_record_takes_precedence_over_closed_port() {
     let scenario =
@@ -195,7 +197,8 @@ fn names_caller_of_admin_request() {
     .diagnose()
     .text;
     assert!(text.contains(transfer), "{text}");
-    // The request can be much older than the removal, because new members catch up first.
+    // The request can be much older than the removal, because a membership change first waits for
+    // new members to catch up.
     let scenario = with_admin_request(Scenario::new(), 2 * SECOND, Cause::Removed);
     let text = transfer_started(scenario, Cause::Removed).diagnose().text;
     assert!(text.contains(removal), "{text}");
@@ -204,7 +207,8 @@ fn names_caller_of_admin_request() {
         .diagnose();
     assert!(text.text.contains(reset), "{}", text.text);
 
-    // These requests are unrelated: the transfer came from a direct API call.
+    // None of these admin requests caused the transfer, so it is attributed to a direct API call
+    // and no caller is named.
     let failed_request = with_admin_request(Scenario::new(), END - 5000, Cause::Transfer);
     let failed_request =
         failed_request.with_record("a:1", END - 4000, RecordKind::BecameLeader { term: 7 });
@@ -231,7 +235,7 @@ fn distinguishes_pause_from_clock_jump() {
         .with_step_down(Cause::QuorumLost, 5050)
         .with_leader_lost(Cause::Unresponsive, 5000);
     assert_eq!(scenario.with_record("a:1", END, timer_delay(true)).cause(), Cause::Suspended);
-    // An old timer delay is unrelated.
+    // A timer delay long before the step-down is not considered its cause.
     let scenario = Scenario::new()
         .with_step_down(Cause::QuorumLost, 950)
         .with_leader_lost(Cause::Unresponsive, 900);
@@ -253,7 +257,7 @@ fn detects_asymmetric_partition() {
             .with_leader_lost(Cause::Unresponsive, 900)
     };
     assert_eq!(partitioned().cause(), Cause::Partitioned);
-    // `a` received a vote request from `b`, but `b` received nothing.
+    // `a` received a vote request from `b`, while `b` received nothing from `a`.
     let candidate = || "b:1".parse().unwrap();
     let no_outbound = partitioned().with_record(
         "a:1",
@@ -261,7 +265,8 @@ fn detects_asymmetric_partition() {
         RecordKind::VoteRejected { candidate: candidate() },
     );
     assert_eq!(no_outbound.cause(), Cause::AsymmetricPartition);
-    // `a` follows `b`, which gets no response for another second.
+    // `a` starts to follow the new leader `b`, so it receives messages from `b`. Yet `b` gets no
+    // response from `a` for another second.
     let started_following = RecordKind::StartedFollowing { leader: candidate(), term: 8 };
     let peer = "a:1".parse().unwrap();
     let no_outbound = partitioned().with_record("a:1", END + 650, started_following);
@@ -354,7 +359,8 @@ fn no_leader_diagnosis_uses_current_reports() {
     );
     let restarted = disk_full.with_record("b:1", END + 8000, RecordKind::Started);
     assert_eq!(code(&restarted), Some(Cause::StaleLog));
-    // `b` restarted without its data, and the report of `c` predates that.
+    // `b` restarted without its data. The report of `c` predates that restart, so the new report of
+    // `b` takes precedence.
     let data_lost = no_leader(restarted.clone(), "b:1", 8500, Cause::DataLoss);
     assert_eq!(code(&data_lost), Some(Cause::DataLoss));
     let elected = restarted.with_record("b:1", END + 9000, RecordKind::BecameLeader { term: 8 });
@@ -371,7 +377,8 @@ fn decodes_records_from_newer_versions() {
     let original = record("a:1", 5, RecordKind::BecameLeader { term: 7 });
     let json = serde_json::to_string(&original).unwrap();
     assert_eq!(serde_json::from_str::<Record>(&json).unwrap(), original);
-    let future_json = json.replace("leads", "abdicates").replace("\"at\"", "\"new\":1,\"at\"");
+    // `BecameLeader` is serialized as `leads`. Replace that kind, and add an unknown field.
+    let future_json = json.replace("leads", "unknown_kind").replace("\"at\"", "\"new\":1,\"at\"");
     assert_eq!(serde_json::from_str::<Record>(&future_json).unwrap().kind, RecordKind::Other);
     let bytes = rmp_serde::to_vec_named(&original).unwrap();
     assert_eq!(rmp_serde::from_slice::<Record>(&bytes).unwrap(), original);

@@ -1,4 +1,5 @@
-//! The format of log entries and forwarded requests in a forwarding group.
+//! The format of log entries and forwarded requests in a forwarding group, that is, a group whose
+//! followers forward proposals to the leader. An *envelope* is the header in front of each body.
 //!
 //! ```text
 //! 01 flags [time u64] [origin u64, number u64] [request ID, 16 bytes] body
@@ -18,17 +19,18 @@ use jraft_spi::Term;
 use super::request_id::RequestId;
 use crate::fsm::GroupTime;
 
-/// The encoding version: the first byte of every envelope, result and metadata file.
+/// The encoding version. It is the first byte of every envelope, of every encoded command result
+/// and of the snapshot's metadata file.
 pub(super) const VERSION: u8 = 1;
-/// The protocol version that supports all fields. Older members decode only fences, and commands
-/// that have neither a request ID nor a time.
+/// The lowest protocol version that supports all envelope fields. Members with an older version can
+/// decode only fences, and commands that have neither a request ID nor a time.
 pub(super) const PROTOCOL_VERSION: u32 = 2;
 const FORWARDED: u8 = 0x01;
 const REQUEST_ID: u8 = 0x02;
 const TIME: u8 = 0x04;
 const FENCE: u8 = 0x40;
 const CONTROL: u8 = 0x80;
-/// A control entry that only carries the time.
+/// The kind byte of a control entry that only carries the group time.
 const TICK: u8 = 0;
 const HASH_CHECK: u8 = 3;
 const RAISE_VERSION: u8 = 4;
@@ -50,7 +52,7 @@ pub(super) struct ForwardId {
     /// Identifies the sender. Generated at random each time a member starts.
     pub(super) origin: u64,
     /// The sequence number of a command. For a fence, the sender's new *epoch*: the number of
-    /// fences that it has issued.
+    /// fences that the sender has issued.
     pub(super) number: u64,
 }
 
@@ -67,8 +69,10 @@ pub(super) struct Envelope {
 pub(super) enum Content {
     /// An application command that starts at this byte offset.
     Command(usize),
-    /// See [`Fences`](super::fences::Fences).
+    /// A fence, which invalidates the sender's commands that are still in flight. See
+    /// [`Fences`](super::fences::Fences).
     Fence(ForwardId),
+    /// A control entry that only advances the group time.
     Tick,
     /// Makes every member hash its state at this index.
     HashCheck,
@@ -161,8 +165,8 @@ pub(super) fn raise_version(version: u32, time: GroupTime) -> Vec<u8> {
     with_time(&[VERSION, CONTROL, RAISE_VERSION, a, b, c, d], time)
 }
 
-/// Returns a control entry that starts a state hash check. Its time lets a member skip the check
-/// when it replays the entry much later.
+/// Returns a control entry that starts a state hash check. The entry carries `time`, so that a
+/// member that replays it much later can skip the check.
 pub(super) fn hash_check(time: GroupTime) -> Vec<u8> {
     with_time(&[VERSION, CONTROL, HASH_CHECK], time)
 }
@@ -177,8 +181,8 @@ pub(super) fn with_forward_id(command: &[u8], forward_id: ForwardId) -> Vec<u8> 
     insert_field(command, FORWARDED, &forward_id_bytes(forward_id))
 }
 
-/// Adds a timestamp. Fields are inserted at the front and the timestamp comes first, so call this
-/// last.
+/// Adds a timestamp. Call this after adding the other fields: each field is inserted in front of
+/// the existing ones, and the format requires the timestamp to be the first.
 pub(super) fn with_time(command: &[u8], time: GroupTime) -> Vec<u8> {
     insert_field(command, TIME, &time.0.to_be_bytes())
 }
@@ -195,7 +199,8 @@ fn insert_field(command: &[u8], flag: u8, bytes: &[u8]) -> Vec<u8> {
 
 /// A request to the leader to append a payload to the log.
 pub(super) struct ForwardRequest {
-    /// The leader's term. The payload is appended in this term or not at all.
+    /// The term in which the sender believes the receiver to be leader. The payload is appended in
+    /// this term or not at all.
     pub(super) term: Term,
     /// The number of fences that the sender has issued.
     pub(super) epoch: u64,
@@ -253,7 +258,8 @@ mod tests {
         assert_eq!(envelope.request, Some(request()));
         let tick = Envelope::decode(&tick(GroupTime(3))).unwrap();
         assert_eq!((tick.content, tick.time), (Content::Tick, Some(GroupTime(3))));
-        for len in 0..18 + 8 + 16 {
+        // Any input that ends before the start of the body is invalid.
+        for len in 0..start {
             assert!(Envelope::decode(&encoded[..len]).is_err(), "{len}");
         }
     }

@@ -1,4 +1,5 @@
-//! The checks of the `envelope` fuzz target in `tests/fuzz`, which need private types.
+//! The checks of the `envelope` fuzz target in `tests/fuzz`. They are in this crate because they
+//! use its private types.
 
 use bytes::Bytes;
 

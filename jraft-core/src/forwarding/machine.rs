@@ -1,8 +1,8 @@
 //! The state machine that wraps the application's state machine in a forwarding group.
 //!
-//! It removes envelopes, executes control entries, filters duplicate requests and resolves this
-//! member's forwarded commands. It owns the library's part of the replicated state: the group time,
-//! the application version and the dedup table.
+//! It strips the envelope from each command, executes control entries, filters duplicate requests
+//! and delivers the results of the commands that this member forwarded. It owns the library's part
+//! of the replicated state: the group time, the application version and the dedup table.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -23,8 +23,9 @@ use crate::fsm::{
 };
 use crate::node_status::LeaderChange;
 
-/// The snapshot file for the library's part of the state: `VERSION, time u64, application version
-/// u32, dedup table`. Omitted while all of these have their initial values.
+/// The snapshot file for the library's part of the state. It contains `VERSION`, the group time
+/// (`u64`), the application version (`u32`) and the dedup table. The file is omitted while the last
+/// three have their initial values.
 const METADATA_FILE: &str = "jraft.state";
 
 /// Wraps the application's state machine.
@@ -37,7 +38,8 @@ pub(super) struct EnvelopeMachine {
     dedup: DedupTable,
     /// The envelopes of the batch that is passed to `inner` next.
     envelopes: Vec<Envelope>,
-    /// The command offset and reply flag of each entry in that batch. See [`Commands`].
+    /// For each entry in that batch, the offset of the command in the payload, and whether its
+    /// reply is needed. See [`Commands`].
     starts: Vec<(usize, bool)>,
 }
 
@@ -78,7 +80,7 @@ impl EnvelopeMachine {
         true
     }
 
-    /// Looks the entry's request up in the dedup table.
+    /// Returns the earlier result from the dedup table if the entry repeats a request.
     fn previous_result(&self, entry: &LogEntry, envelope: &Envelope) -> Option<CommandResult> {
         let Content::Command(start) = envelope.content else { return None };
         self.dedup.lookup(envelope.request?, fingerprint(&entry.data[start..]))
@@ -101,8 +103,9 @@ impl EnvelopeMachine {
         self.forwarding.spawn_hashing(index, save, metadata);
     }
 
-    /// Batches commands up to the next entry that needs separate handling, and adds their request
-    /// IDs to the dedup table.
+    /// Collects the next batch of commands, and adds their request IDs to the dedup table. The
+    /// batch ends before any entry that is not a command, is a duplicate, or carries a new
+    /// timestamp.
     fn gather_batch(&mut self, entries: &[LogEntry]) {
         self.envelopes.clear();
         self.starts.clear();
@@ -228,6 +231,7 @@ impl EnvelopeMachine {
         Ok(())
     }
 
+    /// Schedules a wake-up for the group time that the application requests through `wake_at`.
     fn set_alarm(&self) {
         self.forwarding.set_alarm(self.inner.wake_at());
     }
@@ -236,10 +240,11 @@ impl EnvelopeMachine {
 impl StateMachine for EnvelopeMachine {
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
         while let remaining @ [_, ..] = entries.remaining() {
+            // `apply_next` advances only past applied entries, so there is nothing to roll back.
             self.apply_next(remaining, entries).map_err(|error| error.roll_back(0))?;
         }
-        // `wake_at` sees the state after the whole batch, so a panic in it is attributed to the
-        // last entry.
+        // `wake_at` is called once, after all entries are applied, so a panic in it is attributed
+        // to the last entry.
         catch_panic("wake_at", || self.set_alarm())
     }
 
@@ -267,8 +272,8 @@ impl StateMachine for EnvelopeMachine {
         self.inner.on_stop_following(change);
     }
 
-    /// Resolves the commands that were forwarded in earlier terms. Every term starts with a
-    /// configuration entry.
+    /// Also resolves this member's pending commands from earlier terms, which can no longer commit.
+    /// Doing so here covers every term change, because each term starts with a configuration entry.
     fn on_configuration_committed(&mut self, conf: &Configuration, id: LogId) {
         self.forwarding.tracker.observe_term(id.term);
         self.inner.on_configuration_committed(conf, id);

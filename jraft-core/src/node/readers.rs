@@ -14,12 +14,14 @@ use crate::sync::atomic::AtomicUsize;
 pub(super) struct Readers {
     pub(super) max_pending: usize,
     pub(super) pending: Arc<AtomicUsize>,
-    /// Reads that wait for their read index to be applied, ordered by deadline. The FSM worker owns
-    /// the batches, so the reads fail if the worker stops.
+    /// Batches of reads that wait for their read index to be applied, as
+    /// `(deadline, read index, batch)`, ordered by deadline. The references are weak because the
+    /// FSM worker owns the batches: if the worker stops, it drops them, which fails the reads.
     pub(super) parked: Mutex<VecDeque<(MonoTime, LogIndex, Weak<Batch>)>>,
 }
 
-/// Reads with the same read index. Emptied by the FSM worker or on timeout.
+/// Reads with the same read index. The FSM worker removes and completes them when that index is
+/// applied, unless they have timed out first.
 pub(super) type Batch = Mutex<Vec<Reader>>;
 
 impl Readers {

@@ -1,4 +1,5 @@
-//! A fake transport: a real counter behind a scripted network.
+//! A fake transport for client tests. It applies requests to a local `Counter`, and the test
+//! chooses which requests fail.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
@@ -53,7 +54,7 @@ impl State {
 }
 
 impl FakeTransport {
-    /// Creates a fake that calls `decide` with the target address of each request.
+    /// Creates a fake that calls `choose_behavior` with the target address of each request.
     pub(crate) fn new(choose_behavior: impl FnMut(&str) -> Behavior + Send + 'static) -> Arc<Self> {
         let (counter, responses) = (Counter::default(), BTreeMap::new());
         let state = State {
@@ -91,6 +92,8 @@ impl FakeTransport {
         self.state.lock().unwrap().requests.iter().map(|(_, operation)| operation.clone()).collect()
     }
 
+    /// Handles one request. The outer error is a network failure, and the inner one is an error
+    /// response from the server.
     fn handle(
         &self,
         to: &Endpoint,

@@ -36,8 +36,9 @@ pub(super) fn parse_optional_peer(
     text.map(|text| parse_peer(field, Some(text))).transpose()
 }
 
-/// Parses a term, rejecting values that no election can reach. A node that adopted such a term
-/// would persist it and could never campaign again.
+/// Parses a term. Rejects negative values, and values above `Term::MAX`, which no real sequence of
+/// elections can reach. A node that adopted such a high term would persist it and could never
+/// campaign again.
 pub(super) fn parse_term(field: &str, value: Option<i64>) -> Result<Term, DecodeError> {
     let value = required(field, value)?;
     let term = u64::try_from(value).map(Term).map_err(|_| negative_error(field, value))?;

@@ -21,7 +21,8 @@ fn reloads_only_consistent_files() {
             (tls.reloads, tls.failed_reloads)
         };
 
-        // The key no longer matches, as when only one of the two files has been copied.
+        // Replace the certificate but not its key, as when an operator has copied only one of the
+        // two files so far.
         let [certificate, key] = fixture.authority.sign(&certificate_params(&["server"]));
         std::fs::write(path.join("own.pem"), &certificate).unwrap();
         wait_ms(3 * RELOAD_WAIT_MS).await;
@@ -76,6 +77,8 @@ fn revokes_connections_of_removed_ca_or_name() {
         assert!(error.contains("does not trust the CA of our certificate"), "{error}");
         assert_eq!(port.listener.stats().connections.clients, 1);
 
+        // The new client's certificate is for `c`. It keeps its access while `c` is listed as a
+        // member, and loses it when only `d` is.
         net.change(files.clone().members(["c"])).unwrap();
         wait_ms(1).await;
         ping(&new_client, &port.endpoint).await.unwrap();

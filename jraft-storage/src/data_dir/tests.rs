@@ -65,10 +65,12 @@ fn lock_excludes_same_process() {
     drop(DataDir::open(disk, dir.path()).unwrap());
 }
 
+/// The environment variable that tells the child process which directory to lock.
 const CHILD_DIR: &str = "JRAFT_TEST_LOCKED_DIR";
 
-/// Takes the lock, prints "locked" and waits to be killed. The next test runs this one in a child
-/// process. It does nothing in a normal test run.
+/// Takes the lock, prints "locked" and waits to be killed.
+/// `lock_excludes_other_process_until_holder_exits` runs this function in a child process. It does
+/// nothing in a normal test run.
 #[test]
 fn child_process_holds_lock() {
     let Some(path) = std::env::var_os(CHILD_DIR) else { return };
@@ -121,6 +123,7 @@ fn engine_holds_lock_while_open() {
     assert_eq!(second.open(&group).unwrap().recovered.last.0, 3);
 }
 
+/// Persists Raft metadata with the given term.
 fn save(node: &mut NodeStorage, term: u64) -> Result<(), StorageError> {
     let (sender, receiver) = std::sync::mpsc::channel();
     node.meta.load()?;
@@ -129,7 +132,8 @@ fn save(node: &mut NodeStorage, term: u64) -> Result<(), StorageError> {
     receiver.recv().unwrap()
 }
 
-/// A voter that lost its log would vote for candidates that lack entries which it has acknowledged.
+/// A voter that lost its log must not start, because it could vote for a candidate that lacks
+/// entries which the voter has acknowledged.
 #[test]
 fn rejects_metadata_without_log_on_every_start() {
     let disk = new_disk();
@@ -205,6 +209,7 @@ fn fsyncs_parent_of_each_new_directory() {
         sync("/a/b"),
     ];
     assert_eq!(disk.ops()[..expected.len()], expected);
+    // `u64::MAX` means that no operation is left unsynced.
     assert_eq!(disk.unsynced_floor(Path::new("/")), u64::MAX);
 }
 
@@ -234,6 +239,7 @@ fn rejects_invalid_format_file() {
     };
     assert_rejected("", "unsupported format");
     assert_rejected("jraft data directory, format 2, number 0000000000000001\n", "format 2");
+    // The ID must have exactly 16 digits. The next two cases have 15 and 17.
     assert_rejected(
         "jraft data directory, format 1, number 000000000000001\n",
         "unsupported format",
@@ -242,6 +248,7 @@ fn rejects_invalid_format_file() {
         "jraft data directory, format 1, number 00000000000000001\n",
         "unsupported format",
     );
+    // This file is well-formed, but its ID is not that of this directory.
     assert_rejected(
         "jraft data directory, format 1, number 0000000000000001\n",
         "another data directory",

@@ -1,9 +1,9 @@
 //! An in-memory disk for deterministic simulation, with fault injection and crashes.
 //!
 //! A [`SimDisk`] is the disk of one machine. It uses no clock or system call, and derives all
-//! random choices from seeds. The simulated process uses it through [`Disk`](crate::Disk). A crash
-//! invalidates that process's handles and open files. The inherent methods are for the simulator,
-//! and work on any handle, even an invalidated one.
+//! random choices from seeds. The simulated process uses it through the [`Disk`](crate::Disk)
+//! trait. A crash invalidates that process's handles and open files. The methods defined on
+//! `SimDisk` itself are for the simulator, and work on any handle, even an invalidated one.
 //!
 //! # Durability model
 //!
@@ -42,6 +42,7 @@ use image::Image;
 #[derive(Clone)]
 pub struct SimDisk {
     state: Arc<Mutex<State>>,
+    /// The epoch of the process that owns this handle. A crash makes it stale.
     epoch: u64,
 }
 
@@ -94,7 +95,8 @@ impl SimDisk {
         self.boot()
     }
 
-    /// Returns a valid handle for the running process.
+    /// Returns a handle for the current process, that is, the one started after the latest crash.
+    /// Works even if `self` was invalidated by a crash.
     pub fn boot(&self) -> Self {
         let epoch = self.state.lock().epoch;
         Self { state: Arc::clone(&self.state), epoch }
@@ -110,10 +112,10 @@ impl SimDisk {
         Self::from_parts(image, state.last_unique_id, recorded_ops, state.epoch)
     }
 
-    /// Returns the number of the last mutating operation, or 0 if there was none.
+    /// Returns the sequence number of the last mutating operation, or 0 if there was none.
     ///
-    /// Numbers increase by one, also across crashes. Syncs are counted; rejected operations are
-    /// not.
+    /// Operations are numbered consecutively, and a crash does not reset the numbering. Syncs are
+    /// counted; rejected operations are not.
     pub fn last_op(&self) -> u64 {
         self.state.lock().image.last_op
     }
@@ -165,7 +167,7 @@ impl SimDisk {
     /// Limits the total size of all files, in bytes.
     ///
     /// A removed file counts until its removal is durable. A write or `set_len` beyond the limit
-    /// fails with [`io::ErrorKind::StorageFull`], in the case of a write after writing what fits.
+    /// fails with [`io::ErrorKind::StorageFull`]. Such a write first stores the bytes that fit.
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.state.lock().image.capacity = bytes;
     }
@@ -193,7 +195,8 @@ impl SimDisk {
         };
         let action = scheduled.unwrap_or_else(|| run_hook(HookPhase::Before));
         let result = self.lock_for(action)?.run(&op, action, run);
-        // If several faults apply, the caller gets the last error.
+        // If the hook fails the operation or kills the process at this point, that error replaces
+        // `result`, even if `result` is an error too.
         drop(self.lock_for(run_hook(HookPhase::After))?);
         result
     }
@@ -225,8 +228,8 @@ impl State {
         self.image.crash(crash);
     }
 
-    /// Rejects an operation from a dead process. Otherwise returns its scheduled fault and the
-    /// hook.
+    /// Rejects an operation from a crashed process. Otherwise returns the fault that is scheduled
+    /// for the operation, if any, and the current hook.
     fn admit(&mut self, epoch: u64, op: &Op) -> io::Result<(Option<HookAction>, Option<Hook>)> {
         if epoch != self.epoch {
             self.dead_process_ops += 1;

@@ -1,6 +1,8 @@
-//! Decodes a snapshot table, which a follower downloads from the leader and reads from disk.
+//! Decodes a snapshot table: the list of a snapshot's files and its metadata. A follower downloads
+//! the table from the leader, and every node reads it from disk.
 //!
-//! An accepted table must survive a round trip, and no file name may leave the snapshot directory.
+//! An accepted table must survive a round trip, and no file name in it may refer to a path outside
+//! the snapshot directory.
 #![no_main]
 
 use std::path::{Component, Path};
@@ -14,7 +16,8 @@ use libfuzzer_sys::fuzz_target;
 const MESSAGE_NAME: &[u8] = b"jraft.LocalSnapshotPbMeta";
 
 fuzz_target!(|message: &[u8]| {
-    // Treat the input as the complete file, to cover the length prefixes.
+    // First treat the input as the complete table file, to exercise the parsing of its length
+    // prefixes. Below, the input is only the protobuf message inside that file.
     open_from_disk(1, message);
 
     let Ok(table) = SnapshotTable::decode(message) else { return };
@@ -28,7 +31,8 @@ fuzz_target!(|message: &[u8]| {
     let prefixed = |part: &[u8]| [&(part.len() as u32).to_be_bytes(), part].concat();
     let file = [prefixed(MESSAGE_NAME), prefixed(message)].concat();
     let opened = open_from_disk(table.last.id.index.0, &file);
-    // The directory contains only the table, so opening succeeds if it lists no files.
+    // The directory contains only the table file, so opening succeeds exactly if the table lists no
+    // files.
     assert_eq!(opened, table.files.is_empty().then_some(table));
 });
 

@@ -8,7 +8,7 @@ use jraft_core::storage::{LogId, LogIndex, Term};
 
 /// All configurations known to be in some log.
 pub struct Confs {
-    /// The initial configuration, which is in no log entry.
+    /// The configuration that the group starts with. No log entry contains it.
     initial: ConfigurationEntry,
     /// Keyed by the entry's index and term.
     logged: BTreeMap<(LogIndex, Term), ConfigurationEntry>,
@@ -38,14 +38,14 @@ impl Confs {
     }
 
     /// Returns the newest configuration at or before `max_index` whose log ID satisfies
-    /// `is_in_log`.
+    /// `is_in_log`, or the initial configuration if there is none.
     pub fn newest(
         &self,
         max_index: LogIndex,
         is_in_log: impl Fn(LogId) -> bool,
     ) -> &ConfigurationEntry {
-        let max_index = ..=(max_index, Term(u64::MAX));
-        let candidates = self.logged.range(max_index).rev().map(|(_, conf)| conf);
+        let key_range = ..=(max_index, Term(u64::MAX));
+        let candidates = self.logged.range(key_range).rev().map(|(_, conf)| conf);
         candidates.into_iter().find(|conf| is_in_log(conf.id)).unwrap_or(&self.initial)
     }
 }
@@ -61,14 +61,14 @@ fn has_same_peers(a: &[PeerId], b: &[PeerId]) -> bool {
 }
 
 /// Returns whether the voters selected by `includes` form a quorum, which in a joint configuration
-/// means a majority of both the old and the new voters. Deliberately independent of the code under
-/// test.
+/// means a majority of both the old and the new voters. Does not use the library's quorum logic,
+/// because that is the code under test.
 pub fn is_majority(conf: &ConfigurationEntry, includes: impl Fn(&PeerId) -> bool) -> bool {
     find_minority(conf, includes).is_none()
 }
 
-/// Returns the voter set of `conf` (new or old) in which `includes` selects no majority, and the
-/// number of voters that it selects there.
+/// Finds a voter set of `conf` (new or old) in which the voters selected by `includes` are not a
+/// majority. Returns the number of selected voters, and that set.
 pub fn find_minority(
     conf: &ConfigurationEntry,
     includes: impl Fn(&PeerId) -> bool,
@@ -89,11 +89,15 @@ mod tests {
         let mut confs = Confs::new(conf(0, 0, &[0, 1, 2], &[]).conf);
         confs.record(&conf(3, 1, &[0, 1], &[]));
         confs.record(&conf(3, 2, &[0, 2], &[]));
-        let summary = |max_index: u64, term: u64| {
+        let voters_and_term = |max_index: u64, term: u64| {
             let entry = confs.newest(LogIndex(max_index), |id| id.term == Term(term));
-            entry.conf.peers().len() * 10 + entry.id.term.0 as usize
+            (entry.conf.peers().len(), entry.id.term.0)
         };
-        assert_eq!([summary(2, 1), summary(3, 1), summary(9, 2), summary(9, 3)], [30, 21, 22, 30]);
+        let initial = (3, 0);
+        assert_eq!(voters_and_term(2, 1), initial);
+        assert_eq!(voters_and_term(3, 1), (2, 1));
+        assert_eq!(voters_and_term(9, 2), (2, 2));
+        assert_eq!(voters_and_term(9, 3), initial);
         assert!(confs.get(id(3, 2)).is_some() && confs.get(id(3, 3)).is_none());
     }
 

@@ -1,8 +1,9 @@
 //! I-21: a snapshot contains exactly the state after its last entry, and loading one never moves a
 //! state machine backwards.
 //!
-//! Also the snapshot part of I-11: only entries covered by a snapshot are compacted, and only an
-//! installed snapshot may be ahead of the log.
+//! This module also checks the snapshot part of I-11: only entries covered by a snapshot are
+//! compacted, and a snapshot may be ahead of the node's durable log only if it was installed from
+//! the leader.
 
 use jraft_core::members::ConfigurationEntry;
 use jraft_core::storage::{LogId, LogIndex};
@@ -64,6 +65,8 @@ fn check_contents(node: usize, last: LogId, state: u64, facts: &Facts) -> Verdic
     }
 }
 
+/// Checks that a snapshot has the committed configuration, and is ahead of neither the node's
+/// durable term nor, unless it was `installed` from the leader, the node's durable log.
 fn check_against_disk(
     node: usize,
     last: &ConfigurationEntry,
@@ -92,6 +95,7 @@ fn check_against_disk(
     Err(format!("I-11: node {node} has a snapshot up to {id}, ahead of its log: {disk}"))
 }
 
+/// Checks that compacted index <= snapshot index <= commit index.
 fn check_index_order(node: usize, view: &dyn NodeView) -> Verdict {
     let (compacted, snapshot) = (view.first_log().0.saturating_sub(1), view.snapshot().index);
     let committed = view.committed();
@@ -153,6 +157,8 @@ mod tests {
 
     #[test]
     fn detects_wrong_snapshot_contents() {
+        // The cases are: a wrong state, a wrong term, an uncommitted index, loading a wrong state,
+        // loading a snapshot behind the applied index, and a wrong configuration.
         assert_violates(&publish(&mut world(), 0, id(3, 3), 8, false), "I-21");
         assert_violates(&publish(&mut world(), 0, id(3, 1), 7, false), "I-21");
         assert_violates(&publish(&mut world(), 0, id(4, 3), 7, false), "I-21");

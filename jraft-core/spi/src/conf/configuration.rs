@@ -28,17 +28,19 @@ pub struct Configuration {
 }
 
 impl Configuration {
-    /// Creates a configuration. Duplicate learners are removed; duplicate voters are kept, and
-    /// rejected by [`check`](Self::check).
+    /// Creates a configuration with the voters `peers`. Duplicate learners are removed. Duplicate
+    /// voters are kept, so that [`check`](Self::check) can report them.
     pub fn new(peers: Vec<PeerId>, mut learners: Vec<PeerId>) -> Self {
         let mut seen = BTreeSet::new();
         learners.retain(|learner| seen.insert(learner.clone()));
         Self { peers, learners }
     }
 
-    /// Parses `text` as SOFAJRaft does, ignoring invalid items and anything after `/learner`.
+    /// Parses `text` as SOFAJRaft does: invalid members are skipped, and any text that follows a
+    /// member's `/learner` suffix is ignored.
     ///
-    /// Returns `None` if `text` is blank. Use [`str::parse`] for operator input.
+    /// Returns `None` if `text` is blank. For operator input, use [`str::parse`], which reports
+    /// invalid members.
     pub fn parse_lenient(text: &str) -> Option<Self> {
         if text.trim().is_empty() {
             return None;
@@ -277,6 +279,7 @@ mod tests {
     fn duplicate_learners_are_ignored() {
         let parse = |text: &str| text.parse::<Configuration>().unwrap();
         let one_learner = parse("a:1,b:1/learner");
+        // `::5` is an election priority, which is not part of a peer's identity.
         assert_eq!(parse("a:1,b:1/learner,b:1::5/learner"), one_learner);
         let two_learners = parse("a:1,b:1/learner,c:1/learner,b:1/learner");
         assert_eq!(two_learners.to_string(), "a:1,b:1/learner,c:1/learner");

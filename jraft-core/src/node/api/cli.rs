@@ -64,7 +64,8 @@ impl Node {
     fn record_command(&self, caller: String, action: String, step_down: Option<Cause>) {
         let node = self.inner();
         let caller = if caller.is_empty() { "an admin client".to_owned() } else { caller };
-        let event = LogEvent::AdminRequest { by: caller, request: action, ends: step_down };
+        let event =
+            LogEvent::AdminRequest { by: caller, request: action, step_down_cause: step_down };
         slog::info!(node.env.log, "{}", event);
         node.recorder.add(node.env.clock.now(), event);
     }

@@ -65,8 +65,9 @@ impl NodeManager {
         }
     }
 
-    /// Returns SOFAJRaft's message for an unknown peer, followed by the local node's ID, because
-    /// confusing `localhost` with `127.0.0.1` is a common mistake.
+    /// Returns SOFAJRaft's error message for an unknown peer. If the group has exactly one local
+    /// node, appends its ID. This reveals a common mistake: addressing `127.0.0.1` as `localhost`,
+    /// or vice versa.
     fn unknown_peer_message(&self, group: &GroupId, peer: &PeerId) -> String {
         let text = format!("Peer id not found: {peer}, group: {group}");
         match &self.nodes_of(group)[..] {
@@ -138,8 +139,8 @@ impl RaftServerService for NodeManager {
     }
 
     fn on_leader_disconnected(&self, leader: &Endpoint) {
-        // Include nodes without a leader: a request from this leader may still be queued, and would
-        // make them follow it.
+        // Also include nodes that have no leader. A request from the disconnected leader may still
+        // be queued at such a node, which would then start to follow that leader.
         let may_follow = |node: &Node| node.leader().is_none_or(|peer| peer.endpoint() == leader);
         self.probes.start_probe(leader, self.all().into_iter().filter(may_follow).collect());
     }

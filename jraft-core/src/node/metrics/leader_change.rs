@@ -1,4 +1,4 @@
-//! Logs the diagnosis of a leader change on the new leader, so that the cause is available from the
+//! Makes a new leader log why the leadership changed, so that an operator can find the cause in the
 //! logs alone.
 
 use jraft_spi::Term;
@@ -18,8 +18,8 @@ pub(in crate::node) struct LeaderChangeLogger {
 }
 
 impl LeaderChangeLogger {
-    /// Called once per second. Logs on the second call in a term, because some evidence arrives
-    /// after the election.
+    /// Called once per second. Waits until the second call in a term before it logs, because some
+    /// evidence of the cause arrives only after the election.
     pub(in crate::node) fn poll(&mut self, node: &NodeImpl) {
         if node.view.role() != Role::Leader {
             return;

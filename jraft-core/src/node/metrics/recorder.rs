@@ -177,9 +177,10 @@ pub(super) fn record_kind(event: &LogEvent) -> RecordKind {
         }
         LogEvent::NoLeader(_, code) => RecordKind::NoLeader { code: *code },
         LogEvent::LongCall(..) => RecordKind::StateMachineFailed { reason: event.to_string() },
-        LogEvent::AdminRequest { by, ends, .. } => {
-            RecordKind::AdminRequest { caller: shorten(by.clone()), step_down_cause: *ends }
-        }
+        LogEvent::AdminRequest { by, step_down_cause, .. } => RecordKind::AdminRequest {
+            caller: shorten(by.clone()),
+            step_down_cause: *step_down_cause,
+        },
         LogEvent::SlowDisk(_) | LogEvent::DiskStalled(_) | LogEvent::SlowCall(..) => {
             RecordKind::Warning
         }

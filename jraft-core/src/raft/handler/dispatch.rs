@@ -18,7 +18,8 @@ impl NodeState {
             Event::Halted(halted) => self.on_halted(halted, step),
             Event::Applied(hash) => self.health.applied_hashes.add(hash),
             Event::Timer(kind) => self.on_timer(kind, step),
-            // The node driver drains the proposal queue itself, in one batch.
+            // This event only signals that the proposal queue is not empty. The node driver drains
+            // that queue itself, in one batch.
             Event::Tasks => {}
             Event::Request { request, reply, arrived_at } => {
                 self.on_request(request, reply, arrived_at, step);

@@ -1,4 +1,5 @@
-//! Notable events, as data. The flight recorder keeps all of them, and most are also logged.
+//! Notable events, as structured values. The flight recorder (the node's in-memory history of
+//! recent events) receives all of them, and most are also logged.
 //!
 //! They are formatted outside the node lock, as a message followed by `key=value` fields.
 
@@ -18,9 +19,10 @@ use crate::node_status::{Halted, Role};
 /// An entry for the flight recorder and the log.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LogEvent {
-    /// An admin request. `ends` is the cause to report if it makes the leader step down.
+    /// An admin request from the caller `by`. If the request makes the leader step down,
+    /// `step_down_cause` is reported as the cause.
     #[error("admin request: {request}; from={by}")]
-    AdminRequest { by: String, request: String, ends: Option<Cause> },
+    AdminRequest { by: String, request: String, step_down_cause: Option<Cause> },
     #[error("slow disk write; duration_ms={}", .0.as_millis())]
     SlowDisk(Duration),
     /// A leader's write has not completed yet.
@@ -28,7 +30,7 @@ pub(crate) enum LogEvent {
     DiskStalled(Duration),
     #[error("slow state machine call; method={0} duration_ms={ms}", ms = .1.as_millis())]
     SlowCall(&'static str, Duration),
-    /// The role or the term changed. A leader that steps down adds the health of its peers.
+    /// The role or the term changed. `peer_health` is set when a leader steps down.
     #[error("{} of term {} becomes {} of term {}", .from.0, .from.1, .to.0, .to.1)]
     Role {
         from: (Role, Term),
@@ -51,7 +53,8 @@ pub(crate) enum LogEvent {
     PeerUnresponsive { peer: PeerId, since_contact: Duration, error: Option<RpcError> },
     #[error("peer is responding again; peer={peer} last_contact_ms={}", since_contact.as_millis())]
     PeerRecovered { peer: PeerId, since_contact: Duration },
-    /// The leader's log conflicts with these entries.
+    /// This node removed the entries from `first` to `last`, because they conflict with the
+    /// leader's log.
     #[error(
         "truncating conflicting entries {} to {} of terms {} to {} for leader {leader}{}",
         .first.index, .last.index, .first.term, .last.term, if is_large_truncation(first, last) { STALE_COPY_ADVICE } else { "" }
@@ -78,7 +81,8 @@ pub(crate) enum LogEvent {
          is excluded from the quorum until the leader readmits it"
     )]
     StaleDirectory,
-    /// A node of another group, or of the history before a forced configuration, sent a request.
+    /// This node rejected a request from a node with a different cluster ID. The sender belongs to
+    /// another group, or to this group as it was before `reset_peers` forced a new configuration.
     #[error(
         "cluster ID mismatch: rejected a node that belongs to another group of this name, \
          or to this group before reset-peers. Keep both data directories until you have \
@@ -93,10 +97,10 @@ pub(crate) enum LogEvent {
          election_timeout_ms; reads fall back to ReadIndex"
     )]
     NoLease,
-    /// The diagnosis of a prolonged absence of a leader.
+    /// The group has had no leader for a long time. Contains the diagnosis.
     #[error("{}", .0.message())]
     NoLeader(Status, Cause),
-    /// A new node without an initial configuration.
+    /// This node is new and has no initial configuration, so it waits to be added to a group.
     #[error("no configuration yet; waiting to be added to a group")]
     AwaitingMembership,
     /// The log's configuration differs from the initial one, and takes precedence.
@@ -119,17 +123,19 @@ pub(crate) enum LogEvent {
     SnapshotFetching { last: LogId, from: PeerId },
     #[error("installed snapshot; last={0}")]
     SnapshotInstalled(LogId),
-    /// A save or an install failed.
+    /// Saving or installing a snapshot failed.
     #[error("snapshot failed; error={0}")]
     SnapshotFailed(Status),
     #[error("peer installed snapshot; peer={peer} last={last}")]
     SnapshotSent { peer: PeerId, last: LogIndex },
-    /// A state machine call is still running after this long.
+    /// A call of the named state machine method is still running after the given duration.
     #[error(
         "state machine call is blocking all applies, and deadlocks if it waits for a \
          command of its own group; method={0} elapsed_secs={secs}", secs = .1.as_secs()
     )]
     LongCall(&'static str, Duration),
+    /// The state machine halted. The reason ends with advice to restart the member, which is what
+    /// "Until then" in the message refers to.
     #[error(
         "{}. Until then it stores entries and votes, but serves no reads. See \"Halted state \
          machines\" in docs/operations.md", .0.reason.message()

@@ -1,4 +1,4 @@
-//! Shuttle tests of `WorkQueue`.
+//! Tests of `WorkQueue` under `shuttle`, which explores thread interleavings.
 
 use std::sync::Arc;
 
@@ -7,7 +7,8 @@ use shuttle::future::block_on;
 use super::support::{Call, explore, run_concurrently};
 use crate::sync::{WorkQueue, thread};
 
-/// Each item is either taken once, in order, or rejected.
+/// Each item is either rejected by `push` or taken by the worker exactly once. The items of each
+/// producer are taken in order.
 #[test]
 fn worker_drains_accepted_work_and_stops() {
     explore(3_000, || {

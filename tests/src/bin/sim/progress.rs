@@ -1,4 +1,5 @@
-//! Progress output: one updating line on a terminal, periodic lines otherwise.
+//! Progress output. On a terminal, one line is updated in place. Otherwise, a new line is printed
+//! periodically.
 
 use std::io::{IsTerminal, stderr};
 use std::time::Duration;
@@ -8,7 +9,7 @@ use crate::summary::{Summary, thousands};
 /// The state of the progress output.
 pub(crate) struct Progress {
     is_terminal: bool,
-    /// When the next line is due.
+    /// The elapsed time at which the next line is due.
     next_due: Duration,
     /// Whether a progress line is on the terminal.
     is_visible: bool,
@@ -24,7 +25,7 @@ impl Progress {
         }
     }
 
-    /// Prints a line if one is due. `fraction` is the completed fraction.
+    /// Prints a line if one is due. `fraction` is the completed share of the run, from 0 to 1.
     pub(crate) fn tick(&mut self, summary: &Summary, elapsed: Duration, fraction: f64) {
         if elapsed < self.next_due {
             return;

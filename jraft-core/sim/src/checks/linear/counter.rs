@@ -1,4 +1,4 @@
-//! The counter model: a monotonic number whose additions return the new total.
+//! The counter model: a total that never decreases. Each addition returns the new total.
 
 use super::{Budget, Completion, Model, Operation, Verdict, check, describe};
 
@@ -41,7 +41,8 @@ impl Model for Counter {
 
 type Op = Operation<CounterCall, u64>;
 
-/// Checks a counter history, first arithmetically and then by search.
+/// Checks that a counter history is linearizable: first by comparing the returned totals, and then
+/// by searching for a valid order of the operations.
 ///
 /// # Panics
 ///
@@ -57,18 +58,19 @@ pub fn check_counter(history: &[Op], budget: Budget) -> Verdict {
 #[derive(Clone, Copy)]
 struct Transition<'a> {
     from: u64,
-    /// The return time.
     to: u64,
+    /// The time at which the operation returned.
     at: u64,
     operation: &'a Op,
 }
 
-/// Finds contradictions without a search, since each result fixes the totals before and after its
-/// operation.
+/// Finds contradictions without a search, since each result determines the totals before and after
+/// its operation.
 ///
-/// If every addition is 1, this function finds all violations and therefore cross-checks the
-/// search. Sorting by total orders the completed operations, and the earliest additions with
-/// unknown outcome fill the gaps.
+/// If every addition is 1, this function finds all violations, so it can be used to cross-check the
+/// search. In that case, the returned totals determine the order of the completed operations, and
+/// each gap between them must be filled by additions with unknown outcome, earliest invocation
+/// first.
 pub(super) fn check_totals(history: &[Op]) -> Result<(), Vec<String>> {
     let mut transitions = Vec::new();
     for operation in history {
@@ -89,7 +91,8 @@ pub(super) fn check_totals(history: &[Op]) -> Result<(), Vec<String>> {
     check_gaps(&transitions, history)
 }
 
-/// Checks that no operation starts from a lower total than one returned before its invocation.
+/// Checks that no operation starts from a total that is lower than a total returned before the
+/// operation was invoked.
 fn check_real_time_order(transitions: &[Transition<'_>]) -> Result<(), Vec<String>> {
     let mut calls: Vec<&Transition<'_>> = transitions.iter().collect();
     calls.sort_by_key(|transition| transition.operation.invoked);
@@ -111,8 +114,8 @@ fn check_real_time_order(transitions: &[Transition<'_>]) -> Result<(), Vec<Strin
     Ok(())
 }
 
-/// Checks that additions do not overlap and that no total falls inside one. `transitions` must be
-/// sorted.
+/// Checks that no two additions cover the same range of totals, and that no read returns a total
+/// strictly inside the range of an addition. `transitions` must be sorted by total.
 fn check_no_overlap(transitions: &[Transition<'_>]) -> Result<(), Vec<String>> {
     let mut highest: Option<&Transition<'_>> = None;
     for transition in transitions {
@@ -128,8 +131,9 @@ fn check_no_overlap(transitions: &[Transition<'_>]) -> Result<(), Vec<String>> {
     Ok(())
 }
 
-/// Checks that additions with unknown outcome, invoked early enough, account for every gap.
-/// `transitions` must be sorted.
+/// Checks every gap, that is, every part of a total that the completed additions do not explain.
+/// Additions with unknown outcome must make up the difference, and must have been invoked before
+/// that total was returned. `transitions` must be sorted by total.
 fn check_gaps(transitions: &[Transition<'_>], history: &[Op]) -> Result<(), Vec<String>> {
     let mut unknown_additions: Vec<(u64, u64)> = history
         .iter()
@@ -137,6 +141,7 @@ fn check_gaps(transitions: &[Transition<'_>], history: &[Op]) -> Result<(), Vec<
         .map(|operation| (operation.invoked, operation.call.amount()))
         .collect();
     unknown_additions.sort_unstable();
+    // Replace each amount with the sum of the amounts up to and including it.
     let mut sum = 0_u64;
     for (_, amount) in &mut unknown_additions {
         sum = sum.saturating_add(*amount);

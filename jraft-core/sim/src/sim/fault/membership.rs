@@ -14,14 +14,15 @@ use crate::sim::run::{await_or_fail, restart_down_nodes};
 use crate::sim::storage::log::DATA_DIR;
 use crate::sim::world::World;
 
-/// The time limit for making all nodes members. The leader abandons a new voter that is
-/// unresponsive for five election timeouts, and the request is then retried.
+/// The time limit, in election timeouts, for making all nodes members. It allows for retries,
+/// because the leader aborts a change if a new voter is unresponsive for five election timeouts.
 const MAX_ELECTION_TIMEOUTS: u64 = 120;
 /// The interval at which the membership change is retried.
 const RETRY_NANOS: u64 = 100_000_000;
 
 impl World {
-    /// Requests this configuration from every node that considers itself leader.
+    /// Sends a request to change to these voters and learners to every node that considers itself
+    /// leader.
     pub(crate) fn request_members(&self, voters: &[usize], learners: &[usize]) {
         let to_peers =
             |nodes: &[usize]| nodes.iter().map(|&node| self.peers()[node].clone()).collect();
@@ -31,15 +32,16 @@ impl World {
         );
     }
 
-    /// Requests `conf` from every leader, and sets `is_confirmed` when one of them confirms the
-    /// change.
+    /// Sends a request to change to `conf` to every node that considers itself leader, and sets
+    /// `is_confirmed` when one of them confirms the change.
     fn request_conf(&self, conf: &Configuration, is_confirmed: &Arc<AtomicBool>) {
         for node in 0..self.nodes.len() {
             let process = self.executor.pid(node).zip(self.observer.node(node));
             let Some((pid, handle)) = process.filter(|(_, handle)| handle.is_leader()) else {
                 continue;
             };
-            // A voter cannot become a learner directly, so it is removed first.
+            // A voter cannot become a learner directly, so this request only removes it. A later
+            // request can then add it as a learner.
             let is_voter = |peer: &&_| handle.status().conf.contains(peer);
             let learners = conf.learners().iter().filter(|peer| !is_voter(peer)).cloned().collect();
             let change =
@@ -70,8 +72,8 @@ impl World {
         let (disk, format_path) = (&self.nodes[node].disk, Path::new(DATA_DIR).join("FORMAT"));
         let format_bytes = disk.bytes(&format_path);
         self.lose_disk(node, old_incarnation);
-        // Sometimes keep the `FORMAT` file, since an operator may delete only the files named in an
-        // error.
+        // In half of the cases, keep the `FORMAT` file. This simulates an operator who deletes only
+        // the files named in a startup error.
         if KeyedRng::new(self.executor.seed, 0xf0a7).with(self.executor.now()).chance(500) {
             disk.put_file(&format_path, &format_bytes);
         }
@@ -79,7 +81,8 @@ impl World {
         self.boot(node);
     }
 
-    /// Returns whether the last wiped member counts towards the quorum again.
+    /// Returns whether the most recently wiped member counts towards the quorum again. Also returns
+    /// `true` if no member was wiped.
     pub(crate) fn is_readmitted(&self) -> bool {
         let wiped = *self.wiped.lock();
         wiped.is_none_or(|(node, old_incarnation)| {
@@ -111,7 +114,8 @@ impl World {
     }
 }
 
-/// Ends all faults, and makes all nodes members again.
+/// Ends all faults, and makes all nodes members again. Then restores one node from a stale backup,
+/// if a suitable one exists, and waits until that node is readmitted.
 pub(crate) fn restore_membership(world: &Arc<World>) {
     world.heal();
     let (voters, learners) = world.peers().split_at(world.voters());
@@ -131,6 +135,7 @@ fn await_readmission(world: &Arc<World>) {
         return;
     }
     let timeout = MAX_ELECTION_TIMEOUTS * world.election_timeout().as_nanos() as u64;
+    // Pause the clients after a quarter of the time limit, so that the member can catch up.
     let pause_at = world.executor.now() + timeout / 4;
     let is_readmitted = |world: &Arc<World>| {
         world.history.set_paused(world.executor.now() >= pause_at);
@@ -148,8 +153,8 @@ fn add_all_members(world: &Arc<World>, conf: &Configuration) {
     }
     let timeout = MAX_ELECTION_TIMEOUTS * world.election_timeout().as_nanos() as u64;
     let (is_confirmed, mut requested_at) = (Arc::default(), 0);
-    // With some options the leader sends one small entry at a time, and new members cannot catch up
-    // under load, so clients pause after a quarter of the time limit.
+    // With some options, the leader sends only one small entry at a time, so new members cannot
+    // catch up while clients keep writing. Pause the clients after a quarter of the time limit.
     let pause_at = world.executor.now() + timeout / 4;
     let is_done = |world: &Arc<World>| {
         world.history.set_paused(world.executor.now() >= pause_at);

@@ -1,5 +1,5 @@
-//! The message-level transport: requests and responses are passed as values, and each is delayed,
-//! lost or duplicated independently.
+//! The message-level transport: requests and responses are passed as Rust values without being
+//! encoded, and each is delayed, lost or duplicated independently.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -38,11 +38,11 @@ struct Rpc {
     reply: ReplySlot,
 }
 
-/// A request or response held by a script.
+/// A request or response that a scenario script has intercepted, to deliver or discard it later.
 pub struct HeldMessage {
     /// Identifies the message.
     pub header: MessageHeader,
-    /// Whether a response is an acceptance, a rejection or an error; empty for a request.
+    /// Describes a response as an acceptance, a rejection or an error. Empty for a request.
     pub summary: &'static str,
     deliver: Box<dyn Fn() + Send>,
 }
@@ -57,7 +57,8 @@ impl HeldMessage {
 /// The message-level network of a simulation.
 pub struct MessageNet {
     executor: Arc<Executor>,
-    /// The links.
+    /// The state of the links between the nodes, which determines whether and when each message
+    /// arrives.
     pub links: Arc<Mutex<Links>>,
     /// The bandwidth limits, by node.
     pub bandwidth: Vec<Bandwidth>,
@@ -87,7 +88,8 @@ impl Inbox {
         }
     }
 
-    /// Returns the next request, after yielding to other tasks.
+    /// Returns the next request. Always yields first, so that a full inbox cannot starve other
+    /// tasks.
     async fn pop(&self) -> Rpc {
         let mut is_first_poll = true;
         std::future::poll_fn(|context| {
@@ -150,7 +152,8 @@ impl MessageNet {
         port.filter(|port| self.executor.is_alive(port.pid))
     }
 
-    /// Returns the ID of the connection to or from `peer` on which a message travels.
+    /// Returns the ID of the connection to or from `peer` on which a message travels. Each peer has
+    /// two IDs, because heartbeats and votes may use a separate connection.
     fn connection(&self, peer: usize, header: &MessageHeader) -> u64 {
         let is_separate = header.kind.is_urgent() && !self.links.lock().profile.one_queue;
         2 * peer as u64 + u64::from(is_separate)
@@ -211,13 +214,15 @@ impl MessageNet {
         }
     }
 
-    /// Fails the call with a connection error, if the profile reports losses.
+    /// Fails the call with a connection error, if the network profile has `reports_loss` set and
+    /// the link is not cut. Otherwise the call times out.
     fn report_loss(self: &Arc<Self>, rpc: &Rpc, reason: &str) {
         let header = rpc.header;
         let links = self.links.lock();
         if !links.profile.reports_loss || links.is_cut(header.from, header.to) {
             return;
         }
+        // Use the maximum message delay, converted from microseconds to nanoseconds.
         let delay = links.profile.delay.1 * 1000;
         drop(links);
         let to = self.peers[header.to].endpoint().clone();

@@ -17,7 +17,7 @@ use crate::sim::world::World;
 /// The output of a command. An error ends the script.
 pub(super) type CommandResult = Result<String, String>;
 
-/// Executes commands. It has no scenario until `group` creates one.
+/// Executes the commands of a script. `scenario` is `None` until the `group` command has run.
 pub(super) struct Interpreter {
     with_timeline: bool,
     scenario: Option<Scenario>,
@@ -25,7 +25,8 @@ pub(super) struct Interpreter {
 
 /// The simulated world of a script, and the state of its commands.
 pub(super) struct Scenario {
-    // Declared first, so that the hooks are removed before the world is dropped.
+    // Declared first, so that the simulator's thread-local hooks are removed before the world is
+    // dropped.
     _hooks: HookGuard,
     pub(super) world: Arc<World>,
     /// Node names bound by the script, the newest last.
@@ -36,7 +37,8 @@ pub(super) struct Scenario {
     pub(super) pending_proposals: Vec<u64>,
 }
 
-/// The baseline recorded by `mark`.
+/// The term and network statistics that the `mark` command recorded. Later commands report changes
+/// relative to them.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Baseline {
     pub(super) term: u64,
@@ -66,7 +68,8 @@ impl Interpreter {
             return Err("a script must begin with `group`".to_owned());
         };
         let output = scenario.command(name, &mut words);
-        // A violation takes precedence, since it is the likely cause of any other error.
+        // Report an invariant violation in preference to the command's own error, which the
+        // violation has probably caused.
         HookGuard::report_panic(&scenario.world);
         if let Some(violation) = scenario.world.executor.violation() {
             return Err(violation);
@@ -75,8 +78,8 @@ impl Interpreter {
         words.end().map(|()| output)
     }
 
-    /// `group 5 learners 1 non-members 1 seed 7 down wire election_timeout_ms=500`: creates the
-    /// group.
+    /// Executes the `group` command, which creates the group. Example: `group 5 learners 1
+    /// non-members 1 seed 7 down wire election_timeout_ms=500`.
     fn group(&mut self, words: &mut Words<'_>) -> CommandResult {
         if self.scenario.is_some() {
             return Err("the script already has a group".to_owned());
@@ -117,8 +120,8 @@ impl Interpreter {
 }
 
 impl Scenario {
-    /// Elects the first leader, which needs all members, and then restarts all nodes so that there
-    /// is no leader.
+    /// Completes the group's first election, which requires all members to be up. Then restarts all
+    /// nodes, so that the script begins without a leader.
     fn bootstrap(&mut self, nodes: usize) -> CommandResult {
         let names = ["a", "b", "c", "d", "e"][..nodes].join(" ");
         for line in [
@@ -195,7 +198,8 @@ impl Scenario {
         self.world.observer.node(node)
     }
 
-    /// Resolves a node name.
+    /// Resolves a name that the script has bound, or a node's letter (its host name: `a`, `b` and
+    /// so on).
     fn resolve_name(&self, name: &str) -> Option<usize> {
         let binding = self.names.iter().rev().find(|(bound, _)| bound == name);
         let letter = || {
@@ -240,7 +244,8 @@ impl Scenario {
         Ok(nodes)
     }
 
-    /// Parses node names and returns them as written. Defaults to all nodes.
+    /// Parses node names, and returns each node with its name as the script wrote it. Returns all
+    /// nodes if no name is given.
     pub(super) fn nodes_with_names(
         &self,
         words: &mut Words<'_>,
@@ -273,7 +278,8 @@ impl Scenario {
         }
     }
 
-    /// Returns the leader that a quorum of its voters follows in its term.
+    /// Returns the node that is leader and that a quorum of its voters recognizes as leader of the
+    /// same term.
     pub(super) fn leader(&self) -> Option<usize> {
         let statuses = (0..self.node_count()).map(|node| self.node(node).map(|node| node.status()));
         let statuses: Vec<_> = statuses.collect();

@@ -1,8 +1,8 @@
 //! Scenario scripts: text files with commands for a simulated group and their expected output.
 //!
 //! A script is a list of paragraphs. Each has commands and, after a line of dashes, their output. A
-//! script runs with a fixed seed and all invariant checks, and only with the faults that it
-//! injects. `tests/sim/scripts/README.md` lists the commands.
+//! script runs with a fixed seed and with all invariant checks enabled. No faults occur other than
+//! those that the script injects. `tests/sim/scripts/README.md` lists the commands.
 
 mod inspect;
 mod interpreter;
@@ -20,9 +20,10 @@ use self::text::{Paragraph, Script};
 /// The number of timeline lines shown with a failure.
 const TIMELINE_LINES: usize = 80;
 
-/// Runs a script and compares its output.
+/// Runs a script and compares its actual output with the expected output.
 ///
-/// Recording the timeline is slow, so only a failing script is run a second time with it.
+/// Recording the timeline of events is slow, so the first run omits it. If the script fails, it is
+/// run again with recording enabled.
 ///
 /// # Errors
 /// Returns the line number, the violation or unexpected output, and the end of the timeline.
@@ -64,7 +65,8 @@ fn check_paragraph(interpreter: &mut Interpreter, paragraph: &Paragraph) -> Resu
     ))
 }
 
-/// Executes a paragraph and returns its output.
+/// Executes a paragraph and returns its output. All rounds of a `repeat` block must print the same
+/// output, which is returned once.
 fn execute_paragraph(
     interpreter: &mut Interpreter,
     paragraph: &Paragraph,

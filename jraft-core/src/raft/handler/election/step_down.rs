@@ -98,7 +98,7 @@ impl NodeState {
     /// Starts a leadership transfer if the state machine has halted and the next attempt is due. A
     /// halted leader cannot apply commands, so it remains leader only if no other member can lead.
     fn transfer_if_halted(&mut self, step: &mut Step) {
-        if self.health.halt.as_mut().is_some_and(|halt| halt.is_due(step.now)) {
+        if self.health.halt.as_mut().is_some_and(|halt| halt.begin_attempt_if_due(step.now)) {
             self.transfer_after_halt(step);
         }
     }

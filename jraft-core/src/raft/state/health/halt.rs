@@ -1,7 +1,7 @@
 //! The state of a node whose state machine has halted at an entry that it cannot apply.
 //!
-//! A halted leader cannot return results, so it tries to transfer its leadership. The other members
-//! may have halted too.
+//! A halted leader cannot return results, so it tries to transfer its leadership. Other members may
+//! have halted too and reject the transfer, so the leader tries each in turn, and retries later.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use jraft_spi::env::MonoTime;
 
 use crate::node_status::Halted;
 
-/// Election timeouts between transfer attempts.
+/// The interval between transfer attempts, in election timeouts.
 const TRANSFER_RETRY_TIMEOUTS: u32 = 10;
 
 /// A halt, and the transfer attempts that followed it.
@@ -29,7 +29,7 @@ impl Halt {
     }
 
     /// Returns whether a transfer attempt is due. If so, makes all peers eligible again.
-    pub(crate) fn is_due(&mut self, now: MonoTime) -> bool {
+    pub(crate) fn begin_attempt_if_due(&mut self, now: MonoTime) -> bool {
         let is_due = now >= self.next_attempt_at;
         if is_due {
             self.rejecting_peers.clear();

@@ -1,8 +1,9 @@
 //! The incarnations that peers have reported.
 //!
-//! An incarnation identifies a data directory, so that a member that lost its data cannot vote or
-//! acknowledge under its old identity (see `raft::handler::membership::data_loss`). SOFAJRaft
-//! members have none, and are identified by their peer ID alone.
+//! An incarnation identifies a data directory. It changes when a member loses its data, which
+//! prevents that member from voting or acknowledging entries under its old identity (see
+//! `raft::handler::membership::data_loss`). SOFAJRaft members have no incarnation, and are
+//! identified by their peer ID alone.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +14,8 @@ use jraft_spi::PeerId;
 pub(crate) struct Incarnations(BTreeMap<PeerId, u64>);
 
 impl Incarnations {
-    /// Records a peer's incarnation. Ignores 0, which means that it has none.
+    /// Records a peer's incarnation. Ignores the value 0, which means that the peer has no
+    /// incarnation.
     pub(crate) fn record(&mut self, peer: &PeerId, incarnation: u64) {
         if incarnation != 0 {
             self.0.insert(peer.clone(), incarnation);

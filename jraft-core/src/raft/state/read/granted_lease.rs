@@ -5,21 +5,24 @@ use std::time::Duration;
 use jraft_spi::Term;
 use jraft_spi::env::MonoTime;
 
-/// While the lease is active, this node neither votes nor campaigns.
+/// A promise not to help elect another leader. While the lease is active, this node neither votes
+/// nor campaigns.
 #[derive(Debug)]
 pub(crate) struct GrantedLease {
-    /// The term and number of the latest lease request. Older requests are ignored.
+    /// The term and lease number of the latest lease request. Older requests are ignored.
     pub(crate) latest_request: (Term, u64),
     pub(crate) expires_at: MonoTime,
     /// The longest lease that this process has granted, in milliseconds.
     pub(crate) longest_ms: u64,
-    /// Any lease granted before the last restart has expired by this time. A release does not
-    /// shorten it, because the release may refer to a different lease.
+    /// Any lease granted before the last restart has expired by this time. When a leader releases
+    /// its lease, this time does not change, because the node cannot tell whether that is the lease
+    /// that it granted before the restart.
     restart_lease_expires_at: MonoTime,
 }
 
 impl GrantedLease {
-    /// Creates the state at startup. `longest_ms` bounds the leases granted before the restart.
+    /// Creates the state at startup. `longest_ms` is the persisted duration of the longest lease
+    /// that was granted before the restart.
     pub(crate) fn new(longest_ms: u64, now: MonoTime) -> Self {
         let restart_lease_expires_at = now + Duration::from_millis(longest_ms);
         Self {

@@ -1,7 +1,8 @@
 //! Computes the commit index: the highest index that a quorum has persisted.
 //!
-//! SOFAJRaft's `BallotBox` keeps one ballot per entry. This keeps one range per configuration and
-//! the match index of each peer, which is equivalent because acknowledgements are cumulative.
+//! SOFAJRaft's `BallotBox` keeps one ballot per entry. This implementation keeps one range of
+//! entries per configuration, and the match index of each peer. The two are equivalent, because
+//! acknowledging an entry also acknowledges all earlier ones.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -18,8 +19,9 @@ struct Range {
 /// Counts the acknowledgements that a leader receives in its term.
 #[derive(Debug)]
 pub(crate) struct BallotBox {
-    /// The first uncommitted index of this term. Entries of earlier terms commit with it, never by
-    /// counting replicas (Raft thesis 3.6.2).
+    /// The first uncommitted index of this term. Entries of earlier terms are committed only
+    /// indirectly, when an entry of this term is, and never by counting their replicas (Raft thesis
+    /// 3.6.2).
     pending_index: LogIndex,
     ranges: VecDeque<Range>,
     match_indexes: BTreeMap<PeerId, LogIndex>,
@@ -50,7 +52,8 @@ impl BallotBox {
         if last < self.pending_index { None } else { self.advance() }
     }
 
-    /// Commits everything up to the highest index that has a quorum in its own configuration.
+    /// Commits all entries up to the highest one that a quorum has persisted. Each entry needs a
+    /// quorum of the configuration of its range.
     fn advance(&mut self) -> Option<LogIndex> {
         let mut first = self.pending_index;
         let mut commit_index = None;
@@ -61,7 +64,6 @@ impl BallotBox {
             }
             first = range.last.next();
         }
-        // A pending index is always above the commit index.
         let committed = commit_index?;
         self.pending_index = committed.next();
         while self.ranges.front().is_some_and(|range| range.last <= committed) {
@@ -82,6 +84,7 @@ impl BallotBox {
     }
 
     fn majority_index(&self, conf: &Configuration) -> LogIndex {
+        // A stack buffer avoids an allocation for groups of up to 15 voters.
         let mut match_indexes = [LogIndex::ZERO; 15];
         let peers = conf.peers();
         let match_index = |peer| self.match_indexes.get(peer).copied().unwrap_or_default();

@@ -50,7 +50,7 @@ impl Visit for FieldVisitor {
     }
 }
 
-/// Returns the events produced by the lines that `emit` logs.
+/// Calls `emit` with a logger, and returns the `tracing` events that its log calls produce.
 fn capture_events(emit: impl FnOnce(&Logger)) -> Vec<BTreeMap<&'static str, String>> {
     let events = RecordedEvents::default();
     tracing::subscriber::with_default(Collector(Arc::clone(&events)), || {
@@ -72,6 +72,7 @@ fn line_becomes_event_with_fields() {
             ("message", "leader of term 3"),
             node,
             ("reason", "timeout"),
+            // Keys that have no `tracing` field of their own are joined in `more`.
             ("more", "to: b:1, tries: 2"),
         ],
         &[("level", "WARN"), ("message", "cannot connect"), node, ("error", "refused")],

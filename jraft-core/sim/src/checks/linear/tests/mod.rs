@@ -1,5 +1,5 @@
-//! Tests of the checker: against brute force on short histories, and on long histories with known
-//! verdicts.
+//! Tests of the linearizability checker: against brute force on short histories, and on long
+//! histories with known verdicts.
 
 mod agree;
 mod dial;
