@@ -16,8 +16,7 @@
 //! curl -X POST 127.0.0.1:9081/snapshot             # also automatic, once an hour
 //! ```
 //!
-//! The store remains available if one member fails. Killing and restarting all members loses no
-//! data.
+//! The store tolerates the failure of one member. Killing and restarting all members loses no data.
 #![allow(clippy::print_stdout, reason = "examples print their results")]
 
 use std::{collections::BTreeMap, env::args, error::Error};
