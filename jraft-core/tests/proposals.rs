@@ -42,7 +42,7 @@ fn proposals_and_tasks_keep_submission_order() {
 }
 
 #[test]
-fn only_accepting_node_counts_proposal() {
+fn proposal_is_counted_only_by_node_that_accepted_it() {
     in_virtual_time(async {
         let cluster = TestCluster::start(test_options()).await;
         let leader = cluster.leader_node().await;
@@ -149,7 +149,7 @@ fn reply_type_mismatch_reports_log_id() {
 }
 
 #[test]
-fn state_machine_failure_halts_only_apply() {
+fn state_machine_failure_halts_applying_but_node_stays_active() {
     for command in [FAIL, PANIC] {
         in_virtual_time(async {
             let mut cluster = TestCluster::start(test_options()).await;
@@ -175,7 +175,7 @@ fn state_machine_failure_halts_only_apply() {
 }
 
 #[test]
-fn closure_panic_is_isolated() {
+fn callback_panic_is_isolated() {
     in_virtual_time(async {
         let cluster = TestCluster::start(test_options()).await;
         let node = cluster.leader_node().await;
@@ -185,7 +185,7 @@ fn closure_panic_is_isolated() {
 }
 
 #[test]
-fn every_closure_runs_once_under_overload() {
+fn every_callback_runs_once_under_overload() {
     in_virtual_time(async {
         let mut options = test_options();
         options.raft.disruptor_buffer_size = 2;
@@ -277,7 +277,7 @@ fn busy_callers_do_not_starve_event_loop() {
         let service = single_voter(&runtime(), options).await;
         let node = service.node();
         let stop = Arc::new(AtomicBool::new(false));
-        let spawn_load = |node: Node, stop: Arc<AtomicBool>| {
+        let load_loop = |node: Node, stop: Arc<AtomicBool>| {
             move || {
                 while !stop.load(Ordering::Relaxed) {
                     node.apply(Task::new(encode_number(1)))
@@ -287,7 +287,7 @@ fn busy_callers_do_not_starve_event_loop() {
         };
         #[allow(clippy::disallowed_methods, reason = "simulates the threads of an application")]
         let callers: Vec<_> = (0..2)
-            .map(|_| std::thread::spawn(spawn_load(node.clone(), Arc::clone(&stop))))
+            .map(|_| std::thread::spawn(load_loop(node.clone(), Arc::clone(&stop))))
             .collect();
         // The commit index must keep advancing, which shows that the callers do not monopolize the
         // event loop.
@@ -386,7 +386,7 @@ fn failed_replay_suppresses_on_leader_start() {
 }
 
 #[test]
-fn following_starts_and_stops_in_pairs() {
+fn start_and_stop_following_callbacks_are_paired() {
     in_virtual_time(async {
         let mut cluster = TestCluster::start(test_options()).await;
         let leader = cluster.leader().await;

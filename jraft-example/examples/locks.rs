@@ -96,7 +96,7 @@ impl App for Locks {
     }
 }
 
-type Member = State<AppHandle<Locks>>;
+type LocksHandle = State<AppHandle<Locks>>;
 type Response = Result<String, (StatusCode, String)>;
 
 fn http_error(error: impl Into<ProposeError>) -> (StatusCode, String) {
@@ -106,7 +106,7 @@ fn http_error(error: impl Into<ProposeError>) -> (StatusCode, String) {
 }
 
 async fn acquire(
-    locks: Member,
+    locks: LocksHandle,
     Path((name, owner, seconds)): Path<(String, String, u32)>,
     headers: HeaderMap,
 ) -> Response {
@@ -125,13 +125,13 @@ async fn acquire(
     }
 }
 
-async fn release(locks: Member, Path((name, owner)): Path<(String, String)>) -> Response {
+async fn release(locks: LocksHandle, Path((name, owner)): Path<(String, String)>) -> Response {
     // Releasing is idempotent, so it needs no request ID.
     locks.propose(Command::Release { name, owner }).await.map_err(http_error)?;
     Ok("released\n".to_owned())
 }
 
-async fn free(locks: Member, Path(name): Path<String>) -> Response {
+async fn wait_until_free(locks: LocksHandle, Path(name): Path<String>) -> Response {
     let is_free = move |locks: &Locks| (!locks.held.contains_key(&name)).then_some(());
     locks.wait_for(is_free).await.map_err(http_error)?;
     Ok("free\n".to_owned())
@@ -146,7 +146,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let routes = Router::new()
         .route("/locks/{name}/{owner}/{seconds}", routing::put(acquire))
         .route("/locks/{name}/{owner}", routing::delete(release))
-        .route("/free/{name}", routing::get(free))
+        .route("/free/{name}", routing::get(wait_until_free))
         .with_state(service.handle().clone());
     let listener = tokio::net::TcpListener::bind(&http).await?;
     println!("listening on http://{http}");

@@ -15,9 +15,9 @@ pub(super) enum ShapeError {
 
 /// Checks that `bytes` holds exactly one value, nested at most [`MAX_DEPTH`] levels deep.
 ///
-/// rmp-serde checks neither sufficiently. Its depth limit is 1,024 and does not count nested enums.
-/// It also ignores trailing bytes, so it could decode the first byte of unrelated data as a number.
-/// Other malformed input passes this check, and is left for the decoder to reject.
+/// rmp-serde's own checks are not sufficient. Its depth limit is 1,024 and does not count nested
+/// enums. It also ignores trailing bytes, so it could decode the first byte of unrelated data as a
+/// number. Other malformed input passes `check_shape`, and is left for the decoder to reject.
 pub(super) fn check_shape(mut bytes: &[u8]) -> Result<(), ShapeError> {
     // The number of values remaining at each nesting level.
     let mut pending = vec![1u64];
@@ -39,8 +39,9 @@ pub(super) fn check_shape(mut bytes: &[u8]) -> Result<(), ShapeError> {
     if bytes.is_empty() { Ok(()) } else { Err(ShapeError::TrailingBytes(bytes.len())) }
 }
 
-/// Parses the header of the next value. Returns its length in bytes, excluding any nested values,
-/// and the number of values nested directly in it. Returns `None` if the header is truncated.
+/// Parses the header of the next value. Returns the value's length in bytes, excluding any nested
+/// values, and the number of values nested directly in it. Returns `None` if the header is
+/// truncated.
 fn next_value(bytes: &[u8]) -> Option<(usize, u64)> {
     let (&marker, rest) = bytes.split_first()?;
     let read_length = |width: usize| {

@@ -66,7 +66,7 @@ pub(crate) enum RecordKind {
     #[serde(rename = "follows")]
     StartedFollowing { leader: PeerId, term: u64 },
     /// The node stopped following a leader. The leader's last message arrived `last_contact_ms`
-    /// before this event.
+    /// milliseconds before this event.
     #[serde(rename = "leaves")]
     StoppedFollowing {
         leader: PeerId,

@@ -201,7 +201,7 @@ impl NodeDriver {
             Effect::Snapshot(job_id, work) => {
                 self.snapshots().thread.push(SnapshotCommand::Work(job_id, work));
             }
-            Effect::StopFetch(job_id) => self.snapshots().interrupt(job_id),
+            Effect::StopFetch(job_id) => self.snapshots().cancel_download(job_id),
             // Sending fails if the caller has stopped waiting, which is harmless.
             Effect::RespondSnapshot { responder, result } => {
                 drop(responder.0.send(result.map_err(|reason| reason.status())));

@@ -36,7 +36,7 @@ impl FileDraft {
         root: SnapshotRoot,
         sealed: Arc<OnceLock<SnapshotTable>>,
     ) -> Result<Self, StorageError> {
-        let dir = root.draft();
+        let dir = root.draft_dir();
         root.remove(&dir)?;
         root.remove(&root.download_dir())?;
         root.disk.create_dir_all(&dir).context_or_full("create", &dir)?;
@@ -50,7 +50,7 @@ impl FileDraft {
         files: &[SnapshotFile],
     ) -> Result<Self, StorageError> {
         let dir = root.download_dir();
-        root.remove(&root.draft())?;
+        root.remove(&root.draft_dir())?;
         root.disk.create_dir_all(&dir).context_or_full("create", &dir)?;
         let draft = Self { root, dir, sealed, seal_attempted: false, can_resume: true };
         let files = files.iter().filter(|file| file.sha256.is_some());

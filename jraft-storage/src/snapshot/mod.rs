@@ -72,7 +72,7 @@ impl FileSnapshotStorage {
         let root = SnapshotRoot::new(disk, root.into());
         let max_snapshots = max_snapshots.max(1);
         let readers = BTreeMap::new();
-        let draft = root.draft();
+        let draft = root.draft_dir();
         let sealed = Arc::default();
         Self { root, max_snapshots, log, newest: LogIndex::ZERO, readers, draft, sealed }
     }
@@ -107,7 +107,7 @@ impl SnapshotStorage for FileSnapshotStorage {
         // A killed process may have published a snapshot without fsyncing the directory.
         self.root.sync()?;
         let newest = find_newest_intact(&self.root, &self.log)?;
-        self.root.remove(&self.root.draft())?;
+        self.root.remove(&self.root.draft_dir())?;
         let installed = match (&newest, self.root.read_install_marker()?) {
             (Some(newest), Some(marker_index)) => newest.index() == marker_index,
             _ => false,
@@ -123,7 +123,7 @@ impl SnapshotStorage for FileSnapshotStorage {
     }
 
     fn create(&mut self) -> Result<Box<dyn SnapshotDraft>, StorageError> {
-        (self.draft, self.sealed) = (self.root.draft(), Arc::default());
+        (self.draft, self.sealed) = (self.root.draft_dir(), Arc::default());
         Ok(Box::new(FileDraft::new(self.root.clone(), Arc::clone(&self.sealed))?))
     }
 

@@ -35,7 +35,7 @@ impl SnapshotRoot {
 
     /// Returns the directory of a draft (an unpublished snapshot) that is discarded if it is
     /// interrupted.
-    pub(super) fn draft(&self) -> PathBuf {
+    pub(super) fn draft_dir(&self) -> PathBuf {
         self.path.join(DRAFT_DIR)
     }
 

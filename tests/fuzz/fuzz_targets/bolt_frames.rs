@@ -53,7 +53,7 @@ fn decode(accepts: Accepts, stream: &[u8], read_size: usize) -> (Vec<Frame>, boo
 fn check_request(frame: &RequestFrame) {
     let Some(class) = Class::find(&frame.class) else { return };
     let Ok(request) = decode_request(class, &frame.header, &frame.content) else { return };
-    let encoded = encode_request(&request, 0).to_frame(frame.id, frame.timeout_ms);
+    let encoded = encode_request(&request, /* wall_ms */ 0).to_frame(frame.id, frame.timeout_ms);
     let (frames, _) = decode(Accepts::Requests, &encoded, usize::MAX);
     let [Frame::Request(frame)] = &frames[..] else { panic!("expected one request: {frames:?}") };
     assert_eq!(decode_request(class, &frame.header, &frame.content), Ok(request));

@@ -51,7 +51,7 @@ fn locate<'a>(code: &[(usize, u8)], mutant: &'a str, edit: &'a Edit) -> Result<C
     let [before, original, mutated_code, after] =
         marked.ok_or("needs exactly one change, marked as [-original-]{+mutated+}")?;
     let pattern = non_whitespace(&[before, original, after].concat());
-    let (first, length) = (non_whitespace(before).len(), non_whitespace(original).len());
+    let (before_len, original_len) = (non_whitespace(before).len(), non_whitespace(original).len());
     if pattern.is_empty() {
         return Err("needs existing code as context for the insertion".to_owned());
     }
@@ -64,11 +64,11 @@ fn locate<'a>(code: &[(usize, u8)], mutant: &'a str, edit: &'a Edit) -> Result<C
     };
     // An insertion goes directly after its leading context. Without leading context, it goes
     // directly before its trailing context.
-    let start = match (length, first) {
-        (0, 1..) => window[first - 1].0 + 1,
-        _ => window[first].0,
+    let start = match (original_len, before_len) {
+        (0, 1..) => window[before_len - 1].0 + 1,
+        _ => window[before_len].0,
     };
-    let end = if length == 0 { start } else { window[first + length - 1].0 + 1 };
+    let end = if original_len == 0 { start } else { window[before_len + original_len - 1].0 + 1 };
     Ok(Change { range: start..end, mutant, mutated_code: mutated_code.trim() })
 }
 

@@ -5,7 +5,7 @@
 use jraft_core::PeerId;
 use jraft_core::storage::{LogId, Term};
 
-use super::confs::find_minority;
+use super::confs::find_voter_set_without_quorum;
 use super::facts::Facts;
 use super::node_view::NodeView;
 use super::{Check, Observation, Verdict};
@@ -63,8 +63,8 @@ fn check_quorum(node: usize, id: LogId, term: Term, view: &dyn NodeView, facts: 
         ));
     }
     let has_entry =
-        |peer: &PeerId| facts.node_index(peer).is_some_and(|node| facts.holds(node, id));
-    let Some((count, voters)) = find_minority(facts.conf_at(view, id.index), has_entry) else {
+        |peer: &PeerId| facts.node_index(peer).is_some_and(|node| facts.counts_as_durable(node, id));
+    let Some((count, voters)) = find_voter_set_without_quorum(facts.conf_at(view, id.index), has_entry) else {
         return Ok(());
     };
     let disk = facts.nodes[node].record.lock().describe();

@@ -64,12 +64,12 @@ fn has_same_peers(a: &[PeerId], b: &[PeerId]) -> bool {
 /// means a majority of both the old and the new voters. Does not use the library's quorum logic,
 /// because that is the code under test.
 pub fn is_majority(conf: &ConfigurationEntry, includes: impl Fn(&PeerId) -> bool) -> bool {
-    find_minority(conf, includes).is_none()
+    find_voter_set_without_quorum(conf, includes).is_none()
 }
 
 /// Finds a voter set of `conf` (new or old) in which the voters selected by `includes` are not a
 /// majority. Returns the number of selected voters, and that set.
-pub fn find_minority(
+pub fn find_voter_set_without_quorum(
     conf: &ConfigurationEntry,
     includes: impl Fn(&PeerId) -> bool,
 ) -> Option<(usize, &Configuration)> {

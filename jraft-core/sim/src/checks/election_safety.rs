@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use jraft_core::PeerId;
 use jraft_core::storage::Term;
 
-use super::confs::find_minority;
+use super::confs::find_voter_set_without_quorum;
 use super::facts::Facts;
 use super::node_view::NodeView;
 use super::{Check, Observation, Verdict};
@@ -41,7 +41,7 @@ fn check_vote_quorum(node: usize, view: &dyn NodeView, facts: &Facts) -> Verdict
         let voter = facts.node_index(peer);
         voter.is_some_and(|voter| facts.nodes[voter].record.lock().was_durable(term, candidate))
     };
-    match find_minority(view.conf(), has_voted) {
+    match find_voter_set_without_quorum(view.conf(), has_voted) {
         Some((count, voters)) => Err(format!(
             "I-1: node {node} leads term {term} with durable votes from only {count} of {voters}"
         )),

@@ -41,7 +41,7 @@ pub struct NodeFacts {
     /// Whether its disk was wiped or corrupted. Raft guarantees nothing about the lost data.
     pub lost_data: bool,
     /// The simulated time of its last clock jump.
-    pub jumped_at: Option<u64>,
+    pub clock_jumped_at: Option<u64>,
 }
 
 /// A committed entry.
@@ -96,7 +96,7 @@ impl Facts {
             applied: LogIndex::ZERO,
             record,
             lost_data: false,
-            jumped_at: None,
+            clock_jumped_at: None,
         };
         let nodes = records.into_iter().map(node).collect();
         let confs = Confs::new(Configuration::new(peers.clone(), Vec::new()));
@@ -137,7 +137,7 @@ impl Facts {
     /// Returns whether the entry `id` is durable on the node. Also returns `true` if durability
     /// cannot be required, because the node lost data or because power can fail while fsync is
     /// disabled.
-    pub fn holds(&self, node: usize, id: LogId) -> bool {
+    pub fn counts_as_durable(&self, node: usize, id: LogId) -> bool {
         !self.guarantees_durability()
             || self.nodes[node].lost_data
             || self.holds_durably(&mut self.nodes[node].record.lock(), id)
@@ -237,7 +237,7 @@ impl Facts {
                 }
             }
             Observation::Loads { node, last, .. } => self.nodes[*node].applied = last.index,
-            Observation::ClockJumps { node } => self.nodes[*node].jumped_at = Some(self.now),
+            Observation::ClockJumps { node } => self.nodes[*node].clock_jumped_at = Some(self.now),
             Observation::Appends { entries, .. } => {
                 let confs = entries.iter().filter_map(ConfigurationEntry::from_entry);
                 confs.for_each(|conf| self.confs.record(&conf));

@@ -12,26 +12,26 @@ use super::{Check, Observation, Verdict};
 
 /// What the check has observed about a node since the node last started.
 #[derive(Clone, Copy, Default)]
-struct Process {
+struct ContactHistory {
     /// When the latest accepted request from a leader arrived.
     contact: Option<u64>,
     /// When a TimeoutNow or a refused connection last allowed the node to campaign early.
-    exempted_at: Option<u64>,
+    early_campaign_allowed_at: Option<u64>,
 }
 
 /// Checks that a node with recent leader contact does not campaign (I-32).
-pub struct FreshLeader(Vec<Process>);
+pub struct FreshLeader(Vec<ContactHistory>);
 
 impl FreshLeader {
     /// Creates the check for `nodes` nodes.
     pub fn new(nodes: usize) -> Self {
-        Self(vec![Process::default(); nodes])
+        Self(vec![ContactHistory::default(); nodes])
     }
 
     fn check_campaign(&self, node: usize, kind: &str, facts: &Facts) -> Verdict {
-        let Process { contact, exempted_at } = self.0[node];
+        let ContactHistory { contact, early_campaign_allowed_at } = self.0[node];
         let timeout = facts.options.election_timeout_ms * 1_000_000;
-        let may_campaign_early = exempted_at.is_some_and(|at| facts.now - at < 2 * timeout);
+        let may_campaign_early = early_campaign_allowed_at.is_some_and(|at| facts.now - at < 2 * timeout);
         let Some(contact) = contact.filter(|_| !may_campaign_early) else { return Ok(()) };
         if !has_recent_contact(node, contact, facts) {
             return Ok(());
@@ -45,17 +45,17 @@ impl FreshLeader {
 /// consider the leader alive.
 pub fn has_recent_contact(node: usize, contact: u64, facts: &Facts) -> bool {
     let timeout = facts.options.election_timeout_ms * 1_000_000;
-    facts.now - contact < timeout / 4 * 3 && facts.nodes[node].jumped_at < Some(contact)
+    facts.now - contact < timeout / 4 * 3 && facts.nodes[node].clock_jumped_at < Some(contact)
 }
 
 impl Check for FreshLeader {
     fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
         match observation {
-            Observation::Started { node, .. } => self.0[*node] = Process::default(),
+            Observation::Started { node, .. } => self.0[*node] = ContactHistory::default(),
             Observation::Receives { node, request: RaftRequest::TimeoutNow(_) } => {
-                self.0[*node].exempted_at = Some(facts.now);
+                self.0[*node].early_campaign_allowed_at = Some(facts.now);
             }
-            Observation::ConnectionRefused { node } => self.0[*node].exempted_at = Some(facts.now),
+            Observation::ConnectionRefused { node } => self.0[*node].early_campaign_allowed_at = Some(facts.now),
             Observation::Responds {
                 node,
                 received_at,
@@ -96,12 +96,12 @@ mod tests {
     fn allows_campaign_after_election_timeout_or_timeout_now() {
         let mut timed_out = world();
         timed_out.wait(650);
-        timed_out.sends(0, &vote(0, 4, (0, 0), true)).unwrap();
+        timed_out.sends(0, &vote(0, 4, (0, 0), /* pre_vote */ true)).unwrap();
         let mut transferred = world();
         transferred.receives(0, &timeout_now(1, 3)).unwrap();
-        transferred.sends(0, &vote(0, 4, (0, 0), false)).unwrap();
+        transferred.sends(0, &vote(0, 4, (0, 0), /* pre_vote */ false)).unwrap();
         let mut other_node = world();
-        other_node.sends(2, &vote(2, 4, (0, 0), true)).unwrap();
+        other_node.sends(2, &vote(2, 4, (0, 0), /* pre_vote */ true)).unwrap();
     }
 
     #[test]

@@ -62,10 +62,10 @@ impl Installs {
     /// peer unresponsive, and need not retain entries for it.
     fn forget_unresponsive(&mut self, node: usize, peer: usize, facts: &Facts) {
         let timeout = facts.options.election_timeout_ms * 1_000_000;
-        let jumped_at = facts.nodes[node].jumped_at.unwrap_or_default();
+        let clock_jumped_at = facts.nodes[node].clock_jumped_at.unwrap_or_default();
         self.0.retain(|key, tracked| {
             *key != (node, peer)
-                || facts.now - tracked.last_contact <= timeout && jumped_at <= tracked.last_contact
+                || facts.now - tracked.last_contact <= timeout && clock_jumped_at <= tracked.last_contact
         });
     }
 

@@ -168,8 +168,8 @@ pub enum Observation<'a> {
         at: LogId,
         /// The group time.
         time: GroupTime,
-        /// The most advanced wall clock among the nodes whose clocks were not skewed. It is an
-        /// upper bound for `time`.
+        /// The highest time shown by any node's wall clock, ignoring clocks that the simulator has
+        /// skewed. It is an upper bound for `time`.
         latest: GroupTime,
     },
     /// A node publishes a snapshot, that is, makes a completely written snapshot its current one.

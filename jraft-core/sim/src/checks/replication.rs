@@ -116,7 +116,7 @@ fn check_progress(
     // If the leader has compacted the entry at the match index, use the term of the entry that was
     // committed at that index.
     let leader_term = view.term_at(matched).or_else(|| Some(facts.committed_at(matched)?.id.term));
-    if leader_term.is_some_and(|term| facts.holds(peer, LogId::new(matched, term))) {
+    if leader_term.is_some_and(|term| facts.counts_as_durable(peer, LogId::new(matched, term))) {
         return Ok(());
     }
     let peer_term = facts.durable_term(peer, matched);

@@ -65,13 +65,13 @@ impl Groups {
     }
 
     /// Returns the sorted IDs of all groups that have a local node or are watched.
-    pub(super) fn names(&self) -> Vec<GroupId> {
+    pub(super) fn group_ids(&self) -> Vec<GroupId> {
         let nodes = self.runtime.node_manager().all();
-        let mut names: Vec<_> = nodes.iter().map(|node| node.group().clone()).collect();
-        names.extend(self.watched.lock().keys().cloned());
-        names.sort();
-        names.dedup();
-        names
+        let mut ids: Vec<_> = nodes.iter().map(|node| node.group().clone()).collect();
+        ids.extend(self.watched.lock().keys().cloned());
+        ids.sort();
+        ids.dedup();
+        ids
     }
 
     pub(super) async fn overview(&self, group: &GroupId) -> Overview {
@@ -154,9 +154,9 @@ impl Groups {
     /// Appends a load sample to each group's history. The sample comes from a local node,
     /// preferably the leader. If the group has no local node, it comes from the remote leader.
     pub(super) async fn sample_load(&self) {
-        let names = self.names();
-        self.history.lock().retain(|group, _| names.contains(group));
-        for group in names {
+        let ids = self.group_ids();
+        self.history.lock().retain(|group, _| ids.contains(group));
+        for group in ids {
             let nodes = self.runtime.node_manager().nodes_of(&group);
             let is_leader = |node: &&Node| node.is_leader();
             let report = match nodes.iter().find(is_leader).or_else(|| nodes.first()) {

@@ -147,7 +147,7 @@ impl Routes {
 
     /// Returns the requested group if it is known, or all groups if none was requested.
     fn selected_groups(&self, group: Option<&str>) -> Vec<GroupId> {
-        let mut names = self.groups.names();
+        let mut names = self.groups.group_ids();
         names.retain(|name| group.is_none_or(|group| name.as_ref() == group));
         names
     }

@@ -224,7 +224,7 @@ pub(crate) enum SnapshotWork {
     /// Deletes the draft.
     Discard,
     /// Removes the install marker, because the log on disk now continues from the snapshot.
-    ClearMarker,
+    ClearInstallMarker,
 }
 
 /// The progress or the outcome of a snapshot job.

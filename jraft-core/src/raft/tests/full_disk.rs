@@ -83,6 +83,8 @@ fn leader_steps_down_if_only_its_disk_is_full() {
 #[test]
 fn follower_rejects_entries_but_serves_other_requests() {
     let mut group = Group::new(3);
+    // Node 0 sends requests to node 1 in term 1. `append_result` returns
+    // `(term, success, last index)`, and `vote_result` returns `(term, granted)`.
     assert_eq!(group.heartbeat(0, 1, 1).append_result(), Some((1, true, Some(0))));
     group.pause_disk(1);
     let entry = |index| data(index, 1);
@@ -92,6 +94,7 @@ fn follower_rejects_entries_but_serves_other_requests() {
     assert!(matches!(&rejection, Some(Err(status)) if is_disk_full(status)), "{rejection:?}");
     assert_eq!(group.heartbeat(0, 1, 1).append_result(), Some((1, true, Some(1))));
     group.advance_ms(3000);
+    // Node 2 requests a pre-vote for term 2.
     assert_eq!(group.pre_vote(2, 1, 2, at(1, 1)).vote_result(), Some((1, true)));
     assert_eq!(earlier_response.get(), None, "only durable entries must be acknowledged");
     group.resume_disk(1);

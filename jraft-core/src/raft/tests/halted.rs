@@ -60,7 +60,7 @@ fn leader_stays_and_rejects_tasks_if_all_are_halted() {
     // Node 1 restarts and is no longer halted, as after a bug fix. The leader eventually retries
     // the leadership transfer.
     group.restart(1);
-    group.run(12);
+    group.run_secs(12);
     assert_eq!(group.leader(), Some(1));
 }
 
@@ -172,7 +172,7 @@ fn diverged_member_is_repaired_by_snapshot_past_divergence() {
     let mut group = three_node_group();
     group.diverge_at(3);
     group.wipe(2);
-    (0..5).for_each(|_| group.run(1));
+    (0..5).for_each(|_| group.run_secs(1));
     assert_eq!(group.state(2).last_log(), LogId::NONE, "the log must be withheld");
     assert_eq!(group.add_snapshot(2), None);
     let sent = group.add_snapshot(3).expect("a snapshot that covers the divergence must be sent");

@@ -98,7 +98,7 @@ impl Group {
     fn deliver_request(&mut self, to: usize, request: RaftRequest, packet: Packet) {
         let (reply, response) = reply_to();
         if let RaftRequest::AppendEntries(append) = &request {
-            check_request(append, true).expect("nodes must send valid requests");
+            check_request(append, /* verify_checksums */ true).expect("nodes must send valid requests");
         }
         self.members[to].calls.push(Call { request: request.clone(), packet, response });
         self.act(to, |state, step| dispatch_request(state, &request, reply, step));

@@ -29,7 +29,7 @@ fn priority_transfer_options() -> NodeOptions {
 
 impl Group {
     /// Runs the group for `secs` seconds, firing timers in order and delivering all packets.
-    pub(super) fn run(&mut self, secs: u64) {
+    pub(super) fn run_secs(&mut self, secs: u64) {
         let deadline = self.now + Duration::from_secs(secs);
         while self.now < deadline {
             self.fire_next_timer();
@@ -60,7 +60,7 @@ impl Group {
 
 fn elected_leader(priorities: [i32; 3]) -> Option<usize> {
     let mut group = with_priorities(&priorities, NodeOptions::default());
-    group.run(20);
+    group.run_secs(20);
     group.leader()
 }
 
@@ -80,7 +80,7 @@ fn election_respects_priorities() {
 fn members_agree_on_leader_and_target_priority_is_highest() {
     for (priorities, target) in [([100, 40, 40], 100), ([100, 40, -1], 100), ([50, 0, 0], 50)] {
         let mut group = with_priorities(&priorities, NodeOptions::default());
-        group.run(20);
+        group.run_secs(20);
         let leader = group.leader().expect("there must be a leader");
         assert!((0..3).all(|i| group.state(i).leader() == Some(&peer(leader))), "{priorities:?}");
         assert_eq!(group.state(0).target_priority(), target, "{priorities:?}");
@@ -90,7 +90,7 @@ fn members_agree_on_leader_and_target_priority_is_highest() {
 #[test]
 fn next_highest_priority_replaces_crashed_leader() {
     let mut group = with_priorities(&[100, 60, 10], NodeOptions::default());
-    group.run(10);
+    group.run_secs(10);
     assert_eq!(group.kill_leader().0, 1);
 }
 
@@ -100,7 +100,7 @@ fn check_failover_times(step_secs: usize) {
     for priorities in [[100, 50, 0], [100, 10, 10], [-1, -1, -1]] {
         for secs in (10..40).step_by(step_secs) {
             let mut group = with_priorities(&priorities, NodeOptions::default());
-            group.run(secs);
+            group.run_secs(secs);
             let (leader, failover_time) = group.kill_leader();
             assert!(failover_time <= Duration::from_secs(2), "{priorities:?}: {failover_time:?}");
             assert!(priorities[leader] != 0, "{priorities:?}");
@@ -122,9 +122,9 @@ fn priorities_do_not_delay_failover_at_any_time() {
 #[test]
 fn each_dead_higher_priority_member_costs_one_timeout() {
     let mut group = with_priorities(&[100, 90, 80, 70, 60], NodeOptions::default());
-    group.run(10);
+    group.run_secs(10);
     group.crash(1);
-    group.run(10);
+    group.run_secs(10);
     let (leader, failover_time) = group.kill_leader();
     assert!(
         leader == 2 && failover_time <= Duration::from_secs(4),
@@ -135,7 +135,7 @@ fn each_dead_higher_priority_member_costs_one_timeout() {
 #[test]
 fn zero_priority_member_replicates_missing_entries_then_transfers() {
     let mut group = with_priorities(&[100, 50, 0], NodeOptions::default());
-    group.run(10);
+    group.run_secs(10);
     group.isolate(1);
     let task = group.propose(0, 1);
     group.settle();
@@ -145,7 +145,7 @@ fn zero_priority_member_replicates_missing_entries_then_transfers() {
     let (leader, failover_time) = group.kill_leader();
     assert_eq!(leader, 2, "node 2 must win, because node 1 lacks the entry");
     assert!((1..=3).contains(&failover_time.as_secs()), "{failover_time:?}");
-    group.run(2);
+    group.run_secs(2);
     assert_eq!(group.leader(), Some(1));
     assert!(group.state(1).committed() > last.index);
     assert_eq!(group.checker.stats.elections, 3);
@@ -157,9 +157,9 @@ fn member_deferring_to_higher_priority_reports_reason() {
     group.crash(0);
     group.crash(1);
     let no_leader = |group: &Group| group.state(2).no_leader().map(ToString::to_string);
-    group.run(10);
+    group.run_secs(10);
     assert!(no_leader(&group).unwrap().contains("c:1 cannot campaign: it is waiting for"));
-    group.run(20);
+    group.run_secs(20);
     assert!(
         no_leader(&group).unwrap().contains("a:1::100 is unreachable"),
         "{:?}",
@@ -170,7 +170,7 @@ fn member_deferring_to_higher_priority_reports_reason() {
 #[test]
 fn removed_leader_transfers_to_zero_priority_as_last_resort() {
     let mut group = with_priorities(&[100, 0, 0], NodeOptions::default());
-    group.run(10);
+    group.run_secs(10);
     let mut response = group.change(0, &ConfigurationChange::remove_peers([peer(0)]));
     group.settle();
     assert!(response.try_recv().expect("the change must complete").is_ok());
@@ -178,7 +178,7 @@ fn removed_leader_transfers_to_zero_priority_as_last_resort() {
         [Some(1), Some(2)].contains(&group.leader()),
         "a successor must be elected without a timeout"
     );
-    group.run(20);
+    group.run_secs(20);
     assert_eq!(group.checker.stats.elections, 2, "the successor must remain the leader");
 }
 
@@ -196,23 +196,23 @@ fn transfer_target_among_equal_logs_is_chosen_by_priority() {
 #[test]
 fn preferred_member_regains_leadership_after_catching_up() {
     let mut group = with_priorities(&[100, 60, 10], priority_transfer_options());
-    group.run(10);
+    group.run_secs(10);
     assert_eq!(group.kill_leader().0, 1);
     group.propose(1, 3);
     group.start(0);
-    group.run(2);
+    group.run_secs(2);
     assert_eq!(group.leader(), Some(0));
 }
 
 #[test]
 fn manual_transfer_delays_priority_transfer() {
     let mut group = with_priorities(&[100, 60, 0], priority_transfer_options());
-    group.run(10);
+    group.run_secs(10);
     for target in [1, 2] {
         let _response = group.transfer(0, Some(target));
-        group.run(9);
+        group.run_secs(9);
         assert_eq!(group.leader(), Some(target));
-        group.run(3);
+        group.run_secs(3);
         assert_eq!(group.leader(), Some(0));
     }
 }
@@ -243,9 +243,9 @@ fn failed_priority_transfer_backs_off() {
 fn priority_transfer_to_partitioned_member_backs_off() {
     let mut group = with_priorities(&[50, 100, 10, 10, 10], priority_transfer_options());
     group.cut_links = (2..5).flat_map(|other| [(1, other), (other, 1)]).collect();
-    group.run(10);
+    group.run_secs(10);
     let initial_elections = group.checker.stats.elections;
-    group.run(300);
+    group.run_secs(300);
     // The delay between transfer attempts doubles: 10, 20, 40, 80 and 160 election timeouts.
     let elections = group.checker.stats.elections - initial_elections;
     assert!((3..=8).contains(&elections), "{elections} elections");

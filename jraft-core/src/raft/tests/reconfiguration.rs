@@ -23,7 +23,7 @@ fn commit(group: &mut Group, leader: usize, count: u64) {
 /// applied all entries.
 #[track_caller]
 fn assert_same_log(group: &mut Group, members: &[usize], commands: usize) {
-    group.run(1);
+    group.run_secs(1);
     let log = &group.disk(members[0]).durable.log;
     assert_eq!(log.iter().filter(|entry| entry.conf.is_none()).count(), commands);
     for &i in members {
@@ -32,11 +32,11 @@ fn assert_same_log(group: &mut Group, members: &[usize], commands: usize) {
     }
 }
 
-/// Runs the group until a change must have a result, and returns `response` unread. If a new voter
-/// is down, the change fails only after five election timeouts.
+/// Runs the group long enough for a membership change to succeed or fail, and returns `response`
+/// unread. If a new voter is down, the change fails only after five election timeouts.
 fn wait_for_change(group: &mut Group, response: ResponseReceiver) -> ResponseReceiver {
     group.settle();
-    group.run(7);
+    group.run_secs(7);
     response
 }
 
@@ -49,7 +49,7 @@ fn assert_changed(group: &mut Group, response: ResponseReceiver, voters: &[usize
 fn membership_change_without_leader_fails_with_eperm() {
     let mut group =
         Group::from_images(NodeOptions::default(), vec![Image::default()], "a:1,b:1,c:1");
-    group.run(5);
+    group.run_secs(5);
     for change in [Change::add_peers([peer(3)]), Change::remove_peers([peer(1)])] {
         assert_eq!(error_code(group.change(0, &change)), RaftError::EPERM);
     }
@@ -107,11 +107,11 @@ fn survivor_resets_group_and_adds_wiped_members() {
     group.crash(1);
     commit(&mut group, 0, 10);
     group.crash(2);
-    group.run(3);
+    group.run_secs(3);
     assert_eq!(group.leader(), None);
 
     reset(&mut group, &[0]);
-    group.run(3);
+    group.run_secs(3);
     assert_eq!(group.leader(), Some(0));
     for i in [1, 2] {
         group.wipe(i);
@@ -150,14 +150,14 @@ fn joint_configuration_waits_for_new_quorum() {
     assert_eq!(group.leader(), None);
 
     group.start(3);
-    group.run(10);
+    group.run_secs(10);
     let leader = group.leader().expect("a leader must be elected once both quorums are up");
     assert!(leader >= 2 && group.state(leader).conf().is_stable());
     assert_eq!(group.state(leader).conf().conf, conf(&[2, 3]));
 }
 
-/// Each way in which catch-up can end must produce a response. The test need not check for a second
-/// response, because callers wait on a oneshot channel.
+/// However the catch-up of a new member ends, the caller must get a response. The test need not
+/// check for a second response, because callers wait on a oneshot channel.
 #[test]
 fn every_catch_up_outcome_reaches_caller() {
     let start_change = || {
@@ -199,7 +199,7 @@ fn new_learner_reads_at_index_of_its_addition() {
 }
 
 #[test]
-fn read_fails_one_acknowledgement_short_of_quorum() {
+fn read_fails_when_one_acknowledgement_short_of_quorum() {
     let mut group = Group::new(4);
     group.elect(0);
     commit(&mut group, 0, 10);

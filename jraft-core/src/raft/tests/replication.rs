@@ -164,7 +164,7 @@ fn every_member_has_replicator_even_if_unreachable() {
     assert_eq!(matched(&group), [2, 0, 2, 0]);
     group.start(2);
     group.start(4);
-    group.run(1);
+    group.run_secs(1);
     assert_eq!(matched(&group), [2; 4]);
     group.complete_change(0, &ConfigurationChange::remove_peers([peer(2)]));
     assert!(group.state(0).replicators().all(|replicator| replicator.peer != peer(2)));

@@ -41,15 +41,15 @@ fn leader_without_followers_cannot_force_reelection() {
     let mut group = group_with_leader();
     group.crash(1);
     group.crash(2);
-    group.run(2);
+    group.run_secs(2);
     assert_role(&group, 0, Role::Follower, 1);
     campaign(&mut group, 0);
-    group.run(5);
+    group.run_secs(5);
     assert_role(&group, 0, Role::Follower, 2);
 
     group.start(1);
     group.start(2);
-    group.run(10);
+    group.run_secs(10);
     assert!(group.leader().is_some());
     assert!((1..3).all(|i| group.disk(i).durable.log == group.disk(0).durable.log));
 }

@@ -50,13 +50,13 @@ impl LogMetrics {
 
     pub(super) fn end_sync(&self, start: SyncStart, clock: &dyn Clock) {
         self.syncing_since.set(0);
-        self.sync.record(clock.now().since(start.0), 1);
+        self.sync.record(clock.now().since(start.0), /* count */ 1);
     }
 
     /// Records that the metadata and all earlier writes are durable.
     pub(super) fn end_meta_fsync(&self, start: MonoTime, clock: &dyn Clock) {
         self.set_idle();
-        self.meta_fsync.record(clock.now().since(start), 1);
+        self.meta_fsync.record(clock.now().since(start), /* count */ 1);
     }
 
     pub(crate) fn add_to_report(&self, now: MonoTime, report: &mut LogReport) {

@@ -320,8 +320,8 @@ impl Download<'_> {
         future: BoxFuture<'static, Option<T>>,
     ) -> Result<T, Status> {
         let stopped = async {
-            while !self.handle.is_interrupted(self.job_id) {
-                self.handle.stop.notified().await;
+            while !self.handle.should_stop_download(self.job_id) {
+                self.handle.stop_download.notified().await;
             }
         };
         tokio::select! {

@@ -40,10 +40,13 @@ pub(crate) enum SnapshotCommand {
     /// Sets the node inbox to which the worker reports results, and the fetcher with which it
     /// downloads snapshots.
     Attach(Arc<Inbox>, Fetcher),
+    /// Writes the captured state into a draft. The `ConfigurationEntry` holds the ID of the last
+    /// included entry and the configuration at that entry.
     Save(JobId, ConfigurationEntry, SaveSnapshot),
+    /// Runs any other step of a job, such as downloading or publishing the draft.
     Work(JobId, SnapshotWork),
-    /// Removes obsolete snapshots. Sent when a peer has finished downloading a snapshot, which
-    /// could not be removed until then.
+    /// Removes obsolete snapshots. Sent when a peer has finished a download, because a snapshot
+    /// cannot be removed while a peer is reading it.
     Prune,
     /// Writes the node's flight recorder (its history of recent events) to a file.
     SaveRecords(RenderRecords),
@@ -62,9 +65,9 @@ pub(crate) struct SnapshotThread {
     pub(crate) thread: WorkerThread<SnapshotCommand>,
     newest: Mutex<Option<Arc<dyn SnapshotFiles>>>,
     /// The job of the most recently cancelled download.
-    interrupted_job: Mutex<Option<JobId>>,
+    cancelled_download: Mutex<Option<JobId>>,
     /// Notified when a download is cancelled or the worker is closed.
-    pub(super) stop: Notify,
+    pub(super) stop_download: Notify,
     /// Bytes written for the current or most recent snapshot.
     pub(crate) written_bytes: Arc<AtomicU64>,
     /// Slows snapshot I/O while the log is busy.
@@ -90,9 +93,9 @@ impl SnapshotThread {
     }
 
     /// Cancels a download.
-    pub(crate) fn interrupt(&self, job_id: JobId) {
-        *self.interrupted_job.lock() = Some(job_id);
-        self.stop.notify_one();
+    pub(crate) fn cancel_download(&self, job_id: JobId) {
+        *self.cancelled_download.lock() = Some(job_id);
+        self.stop_download.notify_one();
     }
 
     /// Returns the latest snapshot. It stays on disk while the caller holds it.
@@ -101,8 +104,8 @@ impl SnapshotThread {
     }
 
     /// Returns whether this download was cancelled or the worker is closed.
-    pub(super) fn is_interrupted(&self, job_id: JobId) -> bool {
-        self.is_closed() || *self.interrupted_job.lock() == Some(job_id)
+    pub(super) fn should_stop_download(&self, job_id: JobId) -> bool {
+        self.is_closed() || *self.cancelled_download.lock() == Some(job_id)
     }
 
     pub(super) fn is_closed(&self) -> bool {
@@ -127,7 +130,7 @@ impl SnapshotThread {
     /// Aborts the current job and stops the worker.
     pub(crate) fn close(&self) {
         self.thread.close();
-        self.stop.notify_one();
+        self.stop_download.notify_one();
     }
 }
 
@@ -152,6 +155,7 @@ struct SnapshotWorker {
     handle: Arc<SnapshotThread>,
     storage: Box<dyn SnapshotStorage>,
     draft: Option<(JobId, Draft)>,
+    /// Set by [`SnapshotCommand::Attach`].
     attached: Option<(Arc<Inbox>, Fetcher)>,
 }
 
@@ -176,6 +180,7 @@ impl Worker for SnapshotWorker {
         }
     }
 
+    /// Reports to the node that this worker panicked or never started.
     fn fail(&mut self) {
         if let Some((inbox, _)) = &self.attached {
             let text = "the snapshot worker has stopped";
@@ -206,7 +211,7 @@ impl SnapshotWorker {
                 let text = "the snapshot was discarded before it was published";
                 self.notify(job_id, SnapshotEvent::Failed(Status::new(RaftError::ECANCELED, text)));
             }
-            SnapshotWork::ClearMarker => self.warn_on_error(|storage| storage.finish_install()),
+            SnapshotWork::ClearInstallMarker => self.warn_on_error(|storage| storage.finish_install()),
         }
     }
 

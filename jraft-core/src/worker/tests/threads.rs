@@ -49,13 +49,13 @@ fn worker(queue: &Arc<FsmThread>) -> FsmWorker {
         Arc::default(),
         Arc::clone(queue),
         reader,
-        None,
+        /* snapshots */ None,
     )
 }
 
 /// Returns an `ApplyRange` with a task but no entries. No entry completes the task, so its callback
 /// runs only when the range is dropped.
-fn range(done: Done) -> ApplyRange {
+fn range_without_entries(done: Done) -> ApplyRange {
     let task =
         AcceptedTask { id: LogId::new(LogIndex(1), Term(1)), done: Some(done), context: None };
     let tasks = vec![task];
@@ -76,8 +76,8 @@ fn shut_down_worker(queue: &FsmThread) {
 
 #[test]
 fn done_runs_exactly_once_during_worker_shutdown() {
-    explore(1_500, || {
-        let queue = Arc::new(FsmThread::new(1));
+    explore(/* schedules */ 1_500, || {
+        let queue = Arc::new(FsmThread::new(/* max_completions */ 1));
         let runs: [SharedCounter; 3] = Default::default();
         let done_queue = Arc::clone(&queue) as Arc<dyn DoneQueue>;
         let done = |i: usize| {
@@ -110,7 +110,7 @@ fn done_runs_exactly_once_during_worker_shutdown() {
                 },
                 completed,
             ),
-            call_with(|queue, done| queue.push(FsmCommand::Apply(range(done))), applied),
+            call_with(|queue, done| queue.push(FsmCommand::Apply(range_without_entries(done))), applied),
             call_with(|_, done| drop(done), waiting),
             Box::new(move || assert!(matches!(block_on(outcome), Ok(Outcome::Unknown(_))))),
             Box::new({

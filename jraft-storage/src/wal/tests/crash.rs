@@ -14,31 +14,31 @@ fn script() -> Vec<Call> {
         Append(3, 0),
         Sync,
         Append(1, 700),
-        Configure,
+        AppendConfiguration,
         Sync,
-        Suffix(2),
+        TruncateSuffix(2),
         Append(4, 300),
         Append(1, 5000),
         Sync,
         Append(1, 5000),
-        Prefix(3),
+        TruncatePrefix(3),
         Sync,
         Reopen,
         Append(2, 6000),
         Sync,
         Append(1, 20_000),
         Sync,
-        Prefix(7),
+        TruncatePrefix(7),
         Sync,
         Append(3, 3000),
-        Suffix(1),
+        TruncateSuffix(1),
         Append(1, 10),
         Sync,
         Reset(5),
         Append(2, 2000),
         Sync,
         Append(2, 2000),
-        Prefix(9),
+        TruncatePrefix(9),
         Sync,
         Append(5, 100),
         Sync,
@@ -151,7 +151,7 @@ pub(super) fn recovers_from_crash_during_recovery() {
 pub(super) fn recovers_from_crash_with_file_worker() {
     for steps in [2, 1, 9].into_iter().take(sample_size(3)) {
         let crash = |op_count, mode, second_crash| {
-            crash_runner_at(Runner::with_worker(steps), &script(), op_count, mode, second_crash)
+            crash_runner_at(Runner::with_preallocation_worker(steps), &script(), op_count, mode, second_crash)
         };
         let mut op_count = 0;
         while crash(op_count, Crash::Kill, None) {
@@ -175,9 +175,9 @@ fn call() -> impl Strategy<Value = Call> {
     prop_oneof![
         6 => (1..6_u64, prop_oneof![Just(0), 1..200_usize, 1000..6000_usize]).prop_map(|(n, b)| Call::Append(n, b)),
         1 => (13_000..40_000_usize).prop_map(|bytes| Call::Append(1, bytes)),
-        1 => Just(Call::Configure),
-        2 => (0..20_u64).prop_map(Call::Prefix),
-        2 => (0..8_u64).prop_map(Call::Suffix),
+        1 => Just(Call::AppendConfiguration),
+        2 => (0..20_u64).prop_map(Call::TruncatePrefix),
+        2 => (0..8_u64).prop_map(Call::TruncateSuffix),
         1 => (0..9_u64).prop_map(Call::Reset),
         6 => Just(Call::Sync),
         1 => Just(Call::Reopen),

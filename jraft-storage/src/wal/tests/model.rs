@@ -14,11 +14,11 @@ pub(super) enum Call {
     /// Appends a batch. The fields are the number of entries and the payload size of each.
     Append(u64, usize),
     /// Appends a configuration entry.
-    Configure,
+    AppendConfiguration,
     /// Removes this many entries from the start, possibly more than exist.
-    Prefix(u64),
+    TruncatePrefix(u64),
     /// Removes this many entries from the end.
-    Suffix(u64),
+    TruncateSuffix(u64),
     /// Empties the log, and advances the next index by this amount.
     Reset(u64),
     Sync,
@@ -55,7 +55,7 @@ impl Model {
         self.current().first
     }
 
-    fn next(&self) -> u64 {
+    fn next_index(&self) -> u64 {
         self.current().first + self.current().entries.len() as u64
     }
 
@@ -85,7 +85,7 @@ impl Model {
                 self.format_states()
             ));
         }
-        check_recovered(&log.recovered, &actual)?;
+        check_recovered_summary(&log.recovered, &actual)?;
         self.states = vec![actual];
         Ok(())
     }
@@ -98,7 +98,7 @@ impl Model {
     /// that fails may still have changed the log.
     pub(super) fn run(&mut self, log: &mut Log, call: &Call) -> Result<(), StorageError> {
         self.term += 1;
-        let (next, first, term) = (self.next(), self.current().first, self.term);
+        let (next, first, term) = (self.next_index(), self.current().first, self.term);
         match *call {
             Call::Append(count, bytes) => {
                 let new_entry = |index| {
@@ -108,12 +108,12 @@ impl Model {
                 self.record_append(&batch);
                 append(log, &batch)
             }
-            Call::Configure => {
+            Call::AppendConfiguration => {
                 let batch = [configuration(next, term)];
                 self.record_append(&batch);
                 append(log, &batch)
             }
-            Call::Prefix(count) => {
+            Call::TruncatePrefix(count) => {
                 let index = first + count;
                 self.push_state(|state| {
                     state.entries.drain(..state.entries.len().min(count as usize));
@@ -121,7 +121,7 @@ impl Model {
                 });
                 retry_if_full(|| log.storage.truncate_prefix(LogIndex(index)))
             }
-            Call::Suffix(count) => {
+            Call::TruncateSuffix(count) => {
                 let index = next - count.min(next - first);
                 self.push_state(|state| state.entries.truncate((index - first) as usize));
                 retry_if_full(|| log.storage.truncate_suffix(LogIndex(index - 1)))
@@ -168,7 +168,8 @@ pub(super) fn configuration(index: u64, term: u64) -> LogEntry {
     LogEntry::configuration(LogId::new(LogIndex(index), Term(term)), peers).with_checksum()
 }
 
-fn check_recovered(recovered: &Recovered, actual: &LogState) -> Result<(), String> {
+/// Checks that `recovered`, the summary returned when the log was opened, describes `actual`.
+fn check_recovered_summary(recovered: &Recovered, actual: &LogState) -> Result<(), String> {
     let mut expected = Recovered::empty();
     (expected.first, expected.last) = (LogIndex(actual.first), LogIndex(actual.first - 1));
     actual.entries.iter().for_each(|entry| expected.push(entry));
@@ -201,8 +202,8 @@ impl Runner {
         Self { disk, model: Model::new(), log: None, executor: None }
     }
 
-    pub(super) fn with_worker(steps: usize) -> Self {
-        Self { executor: Some((ManualExecutor::default(), steps)), ..Self::new() }
+    pub(super) fn with_preallocation_worker(polls_per_call: usize) -> Self {
+        Self { executor: Some((ManualExecutor::default(), polls_per_call)), ..Self::new() }
     }
 
     pub(super) fn open(&mut self) -> Result<(), StorageError> {
@@ -222,8 +223,8 @@ impl Runner {
             }
             let log = self.log.as_mut().expect("the log must be open");
             self.model.run(log, call)?;
-            if let Some((executor, steps)) = &self.executor {
-                for _ in 0..*steps {
+            if let Some((executor, polls_per_call)) = &self.executor {
+                for _ in 0..*polls_per_call {
                     executor.poll_once();
                 }
             }

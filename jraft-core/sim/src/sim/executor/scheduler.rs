@@ -95,6 +95,7 @@ impl Scheduler {
             Policy::Uniform | Policy::StarveTask(..) | Policy::StarveNode(..) => {
                 self.rng.index(ready.len())
             }
+            // 850 per mille.
             Policy::Lifo if self.rng.chance(850) => last,
             Policy::Lifo => self.rng.index(ready.len()),
             Policy::Pct => self.choose_by_priority(ready),

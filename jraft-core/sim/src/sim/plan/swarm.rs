@@ -17,6 +17,7 @@ pub fn generate_plan(seed: u64) -> Plan {
         nodes,
         learners: generate_learners(seed, nodes),
         fault_ms,
+        // `chance` takes a probability in per mille.
         wire: rng.chance(150),
         policy: generate_policy(&mut rng, nodes),
         net: generate_net(&mut rng),
@@ -74,6 +75,7 @@ fn generate_net(rng: &mut SimRng) -> NetProfile {
         if rng.chance(500) { rng.choose(values) } else { 0 }
     };
     NetProfile {
+        // The probability of an extra delay, and its maximum length.
         delay,
         tail: (choose_or_zero(rng, &[2, 10, 50]), rng.choose(&[20_000, 300_000, 4_000_000])),
         loss: choose_or_zero(rng, &[1, 10, 50, 200]),
@@ -157,16 +159,16 @@ struct FaultWeights {
     nodes: usize,
     voters: usize,
     crash: u64,
-    at_point: u64,
-    at_op: u64,
-    blackout: u64,
+    crash_at_point: u64,
+    crash_at_disk_op: u64,
+    crash_all_nodes: u64,
     stop: u64,
     pause: u64,
     partition: u64,
-    link: u64,
+    link_flaps: u64,
     disk: u64,
-    clock: u64,
-    flip: u64,
+    clock_fault: u64,
+    bit_flip: u64,
     /// The typical time between two faults, in microseconds.
     interval: u64,
     /// The crash mode: 0 for kills, 1 for power failures, 2 for torn writes, 3 for a mix.
@@ -181,16 +183,16 @@ impl FaultWeights {
             nodes,
             voters,
             crash: weight_or_zero(500, 10),
-            at_point: weight_or_zero(400, 10),
-            at_op: weight_or_zero(400, 10),
-            blackout: weight_or_zero(200, 2),
+            crash_at_point: weight_or_zero(400, 10),
+            crash_at_disk_op: weight_or_zero(400, 10),
+            crash_all_nodes: weight_or_zero(200, 2),
             stop: weight_or_zero(200, 3),
             pause: weight_or_zero(300, 6),
             partition: weight_or_zero(500, 10),
-            link: weight_or_zero(300, 10),
+            link_flaps: weight_or_zero(300, 10),
             disk: weight_or_zero(250, 4),
-            clock: weight_or_zero(200, 4),
-            flip: weight_or_zero(100, 2),
+            clock_fault: weight_or_zero(200, 4),
+            bit_flip: weight_or_zero(100, 2),
             interval: rng.choose(&[100_000, 400_000, 1_500_000]),
             mode: rng.below(4),
         }
@@ -231,16 +233,16 @@ impl FaultWeights {
     fn add_fault(&self, rng: &mut SimRng, add: &mut impl FnMut(u64, Action)) {
         let weights = [
             self.crash,
-            self.at_point,
-            self.at_op,
-            self.blackout,
+            self.crash_at_point,
+            self.crash_at_disk_op,
+            self.crash_all_nodes,
             self.stop,
             self.pause,
             self.partition,
-            self.link,
+            self.link_flaps,
             self.disk,
-            self.clock,
-            self.flip,
+            self.clock_fault,
+            self.bit_flip,
         ];
         let mut remaining = rng.below(weights.iter().sum());
         let kind = weights.iter().position(|&weight| {
@@ -250,6 +252,7 @@ impl FaultWeights {
         });
         let node = rng.index(self.nodes);
         let outage_micros = rng.choose(&[500, 5_000, 30_000, 300_000, 2_000_000]);
+        // `kind` is an index into `weights`.
         match kind {
             Some(0) => {
                 add(0, Action::Crash(node, self.crash_mode(rng)));
@@ -338,7 +341,7 @@ impl FaultWeights {
         add: &mut impl FnMut(u64, Action),
     ) {
         match rng.below(4) {
-            0 => add(0, Action::FailSync(node, rng.chance(500))),
+            0 => add(0, Action::FailSync(node, /* loses data */ rng.chance(500))),
             1 => add(0, Action::FailWrite(node)),
             2 => add(0, Action::FreeSpace(node, rng.choose(&[0, 1_000, 20_000]))),
             _ => return add(0, Action::SlowDisk(node, rng.choose(&[20_000, 200_000, 1_000_000]))),

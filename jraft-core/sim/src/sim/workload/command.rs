@@ -123,7 +123,7 @@ impl Command {
     }
 
     /// Encodes this command and appends `app_command`, a command for the application under test.
-    pub fn encode_with(&self, app_command: &[u8]) -> Bytes {
+    pub fn encode_with_app_command(&self, app_command: &[u8]) -> Bytes {
         [&self.encode(0), app_command].concat().into()
     }
 

@@ -88,7 +88,7 @@ impl Client {
     fn encode_command(&mut self, command: Command) -> Bytes {
         let app_checker = self.observer.app_checker.get();
         match app_checker.and_then(|app_checker| app_checker.spec().command.as_ref()) {
-            Some(generate) => command.encode_with(&generate(&mut self.command_rng)),
+            Some(generate) => command.encode_with_app_command(&generate(&mut self.command_rng)),
             None => command.encode(self.load.payload),
         }
     }
@@ -228,7 +228,7 @@ impl AttemptChecker {
     /// its timeout early.
     fn min_wait(&self) -> u64 {
         let checker = self.observer.checker.lock();
-        let has_jumped = checker.facts.nodes[self.pid.node].jumped_at.is_some();
+        let has_jumped = checker.facts.nodes[self.pid.node].clock_jumped_at.is_some();
         let millis = checker.facts.options.rpc.rpc_default_timeout;
         if has_jumped { 0 } else { millis * 1_000_000 * MIN_TIMEOUT_PERCENT / 100 }
     }

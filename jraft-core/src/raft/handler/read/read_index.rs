@@ -56,14 +56,14 @@ impl NodeState {
         if pending.waiting.is_empty() || pending.in_flight.len() >= MAX_READ_INDEX_IN_FLIGHT {
             return;
         }
-        pending.last_number += 1;
+        pending.last_request_number += 1;
         let batch = std::mem::take(&mut pending.waiting);
         // Allow a lease read only if the leader explicitly requests leases from its followers. A
         // SOFAJRaft leader does not: it assumes that it has a lease, which is not safe to rely on.
-        let allows_lease = self.read.lease.is_wanted_in(self.term)
+        let allows_lease = self.read.lease.is_requested_in_term(self.term)
             && batch.iter().all(|responder| responder.option() == ReadOnlyOption::LeaseBased);
-        pending.in_flight.insert(pending.last_number, batch);
-        let kind = RequestKind::ReadIndex { number: pending.last_number };
+        pending.in_flight.insert(pending.last_request_number, batch);
+        let kind = RequestKind::ReadIndex { number: pending.last_request_number };
         let request = RaftRequest::ReadIndex(ReadIndexRequest {
             group: self.id().group.clone(),
             server: self.me().clone(),

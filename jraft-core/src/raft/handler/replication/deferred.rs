@@ -70,8 +70,8 @@ impl NodeState {
             Deferred::Publish { job_id, installed } => {
                 step.push(Effect::Snapshot(job_id, SnapshotWork::Publish { installed }));
             }
-            Deferred::ClearMarker(job_id) => {
-                step.push(Effect::Snapshot(job_id, SnapshotWork::ClearMarker))
+            Deferred::ClearInstallMarker(job_id) => {
+                step.push(Effect::Snapshot(job_id, SnapshotWork::ClearInstallMarker))
             }
             Deferred::Installed { term, reply } => self.release_install(term, reply, step),
         }
@@ -111,6 +111,6 @@ fn cancel_deferred(deferred: Deferred, reason: Reason, step: &mut Step) {
         }
         // These have no request to reject. An install marker that is not cleared is harmless: the
         // next startup finds that the log follows the snapshot, and keeps the log.
-        Deferred::ClearMarker(_) | Deferred::RequestVotes { .. } | Deferred::Fail(_) => {}
+        Deferred::ClearInstallMarker(_) | Deferred::RequestVotes { .. } | Deferred::Fail(_) => {}
     }
 }

@@ -100,7 +100,7 @@ impl NodeState {
                 step,
             );
         }
-        let deferred = Deferred::ClearMarker(JobId::default());
+        let deferred = Deferred::ClearInstallMarker(JobId::default());
         self.defer_until_persisted(self.persist.writes.last_write_id(), deferred, step);
     }
 

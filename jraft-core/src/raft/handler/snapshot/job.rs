@@ -124,7 +124,7 @@ impl NodeState {
         self.align_log_with_snapshot(last, step);
         self.defer_until_persisted(
             self.persist.writes.last_write_id(),
-            Deferred::ClearMarker(job_id),
+            Deferred::ClearInstallMarker(job_id),
             step,
         );
         if is_new {

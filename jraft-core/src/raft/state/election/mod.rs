@@ -32,6 +32,7 @@ pub(in crate::raft) struct ElectionState {
     pub(in crate::raft) pre_vote_round: u64,
     pub(in crate::raft) pre_vote_grant: PreVoteGrant,
     pub(in crate::raft) candidacy: Option<Candidacy>,
+    /// Tracks why this node has no leader, for diagnostics.
     pub(in crate::raft) no_leader: NoLeader,
     /// When a candidate with a non-empty log last requested a vote. Such a request proves that the
     /// group already exists, so a node without data must not help to bootstrap a second group.
@@ -51,7 +52,7 @@ impl ElectionState {
             candidacy: None,
             no_leader: NoLeader::default(),
             nonempty_log_seen_at: None,
-            priority: Priority::new(setup, conf, None),
+            priority: Priority::new(setup, conf, /* lost_leader */ None),
             priority_transfer: PriorityTransfer::new(now),
         }
     }

@@ -34,7 +34,7 @@ impl GrantedLease {
     }
 
     /// Returns whether the leader of `term` requests leases.
-    pub(crate) fn is_wanted_in(&self, term: Term) -> bool {
+    pub(crate) fn is_requested_in_term(&self, term: Term) -> bool {
         self.latest_request.0 == term && self.latest_request.1 > 0
     }
 

@@ -8,7 +8,7 @@ use crate::raft::state::effect::ReadResponder;
 #[derive(Debug, Default)]
 pub(crate) struct PendingReads {
     /// The sequence number of the last request sent.
-    pub(crate) last_number: u64,
+    pub(crate) last_request_number: u64,
     /// The reads of each request in flight, by request number.
     pub(crate) in_flight: BTreeMap<u64, Vec<ReadResponder>>,
     /// Reads that wait for the next request. They cannot share a request in flight, because the

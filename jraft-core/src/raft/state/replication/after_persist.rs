@@ -32,7 +32,7 @@ pub(crate) enum Deferred {
     Publish { job_id: JobId, installed: bool },
     /// Removes the on-disk marker of an unfinished snapshot install, because the log now follows
     /// the snapshot without a gap.
-    ClearMarker(JobId),
+    ClearInstallMarker(JobId),
     /// Acknowledges InstallSnapshot.
     Installed { term: Term, reply: ReplyTo },
     /// Stops the node because a leader's log conflicts with an entry that this node has committed.
