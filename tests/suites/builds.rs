@@ -43,13 +43,13 @@ const UPGRADE: [(&str, &str); 5] = [
     fn wake_at(&self)",
     ),
     (
-        "async fn free(",
-        "async fn seize(locks: Member, Path((name, owner)): Path<(String, String)>) -> Response {
+        "async fn wait_until_free(",
+        "async fn seize(locks: LocksHandle, Path((name, owner)): Path<(String, String)>) -> Response {
             let lock = locks.propose(Command::Seize { name, owner }).await.map_err(http_error)?;
             Ok(format!(\"{:?}\\n\", lock.map(|lock| lock.owner)))
         }
 
-        async fn free(",
+        async fn wait_until_free(",
     ),
     (".route(\"/free/", ".route(\"/seize/{name}/{owner}\", routing::put(seize)).route(\"/free/"),
 ];
