@@ -114,7 +114,8 @@ async fn add_and_read(nodes: &[Node], leader: &Node, worker: usize) {
     }
 }
 
-async fn completes_immediately(node: &Node) -> bool {
+/// Returns whether a read on `node` succeeds on its first poll, as a lease read does.
+async fn read_succeeds_immediately(node: &Node) -> bool {
     tokio::select! {
         biased;
         index = node.read_index() => index.is_ok(),
@@ -123,12 +124,12 @@ async fn completes_immediately(node: &Node) -> bool {
 }
 
 #[test]
-fn members_and_learners_read_during_writes() {
+fn voters_and_learners_read_during_writes() {
     read_on_every_node(ReadOnlyOption::Safe);
 }
 
 #[test]
-fn members_and_learners_read_with_leader_lease() {
+fn voters_and_learners_read_with_leader_lease() {
     read_on_every_node(ReadOnlyOption::LeaseBased);
 }
 
@@ -156,7 +157,7 @@ fn read_on_every_node(option: ReadOnlyOption) {
         // 5 workers have each added 1 ten times in each of 20 rounds.
         assert_eq!(leader.propose::<i64>(encode_number(0)).await.unwrap(), 1000);
         if option == ReadOnlyOption::LeaseBased {
-            while !completes_immediately(&leader).await {
+            while !read_succeeds_immediately(&leader).await {
                 sleep_ms(10).await;
             }
         }

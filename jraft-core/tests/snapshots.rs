@@ -307,7 +307,7 @@ fn start_fails_repeatedly_if_snapshot_cannot_be_loaded() {
 }
 
 #[test]
-fn without_fsync_recovers_from_snapshot_ahead_of_log() {
+fn recovers_from_snapshot_ahead_of_log_if_fsync_is_disabled() {
     in_virtual_time(async {
         let (runtime, network, mut storage) = (runtime(), Network::new(), Storage::default());
         let start_single_node = async |storage: &Storage, sync: bool| {
@@ -328,6 +328,7 @@ fn without_fsync_recovers_from_snapshot_ahead_of_log() {
         assert_eq!(service.handle().propose(9).await.unwrap(), 9);
         service.node().snapshot().await.unwrap();
         service.shutdown().await;
+        // Simulate the loss of the log, which is tolerated only if fsync is disabled.
         storage.log = Storage::default().log;
         let error = start_single_node(&storage, true)
             .await
@@ -340,10 +341,11 @@ fn without_fsync_recovers_from_snapshot_ahead_of_log() {
     });
 }
 
-/// Writes a file with a non-UTF-8 name into its first snapshot. The field is whether it has already
-/// done so.
+/// Writes a file with a non-UTF-8 name into its first snapshot.
 #[cfg(all(feature = "wal", target_os = "linux"))]
-struct InvalidFileName(bool);
+struct InvalidFileName {
+    has_saved: bool,
+}
 
 #[cfg(all(feature = "wal", target_os = "linux"))]
 impl StateMachine for InvalidFileName {
@@ -353,7 +355,7 @@ impl StateMachine for InvalidFileName {
     }
 
     fn on_snapshot_save(&mut self) -> Option<SaveSnapshot> {
-        let is_first_snapshot = !std::mem::replace(&mut self.0, true);
+        let is_first_snapshot = !std::mem::replace(&mut self.has_saved, true);
         Some(SaveSnapshot::new(move |writer| {
             if is_first_snapshot {
                 let name = std::os::unix::ffi::OsStringExt::from_vec(b"caf\xe9".to_vec());
@@ -380,7 +382,7 @@ fn non_utf8_file_name_fails_only_one_snapshot() {
         let builder = builder
             .rpc(Arc::new(crate::support::scripted_transport::ScriptedTransport::new()))
             .data_dir(dir.path());
-        let service = builder.start(InvalidFileName(false)).await.unwrap();
+        let service = builder.start(InvalidFileName { has_saved: false }).await.unwrap();
         wait_for_leadership(&service).await;
         service.node().propose::<()>("x").await.unwrap();
         let error = service.node().snapshot().await.unwrap_err();

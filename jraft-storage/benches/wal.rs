@@ -33,7 +33,7 @@ struct Wal {
     syncs: bool,
     /// Whether old entries are compacted periodically.
     compacts: bool,
-    next: u64,
+    next_index: u64,
     first_index: u64,
 }
 
@@ -61,7 +61,7 @@ fn bench_recycled_segments(dir: &Path, window: Duration) {
     print_header("recycled segments");
     for bytes in [16, 256, 4096] {
         for batch in [1, 32, 256] {
-            let mut wal = Wal::open(&dir.join(format!("wal-{bytes}-{batch}")), true);
+            let mut wal = Wal::open(&dir.join(format!("wal-{bytes}-{batch}")));
             let mut baseline = PlainFile::open(&dir.join("plain"), encoded_size(batch, bytes));
             wal.warm_up();
             let payload = payload(bytes);
@@ -88,7 +88,7 @@ fn bench_new_segments(dir: &Path, window: Duration) {
             let (mut wal_samples, mut plain_samples) = (Vec::new(), Vec::new());
             for _ in 0..3 {
                 let path = dir.join("new");
-                let mut wal = Wal::open(&path, true);
+                let mut wal = Wal::open(&path);
                 wal.compacts = false;
                 measure(window, &mut wal_samples, || wal.run_round(batch as u64, &payload));
                 // Stop the WAL's file worker before measuring the baseline.
@@ -130,7 +130,8 @@ fn print_row(bytes: usize, batch: usize, wal_samples: Vec<f64>, plain_samples: V
 }
 
 fn bench_encoding(dir: &Path) {
-    let mut wal = Wal::open(dir, false);
+    let mut wal = Wal::open(dir);
+    wal.syncs = false;
     for bytes in [16, 256, 4096] {
         let payload = payload(bytes);
         let mut min_secs = f64::MAX;
@@ -147,7 +148,8 @@ fn bench_encoding(dir: &Path) {
 }
 
 fn bench_recovery(dir: &Path) {
-    let mut wal = Wal::open(dir, false);
+    let mut wal = Wal::open(dir);
+    wal.syncs = false;
     let payload = payload(256);
     let count = 1_000_000;
     for _ in 0..count / 1000 {
@@ -180,7 +182,7 @@ fn bench_recovery(dir: &Path) {
 }
 
 impl Wal {
-    fn open(dir: &Path, sync: bool) -> Self {
+    fn open(dir: &Path) -> Self {
         let log = slog::Logger::root(slog::Discard, slog::o!());
         let mut engine = WalEngine::open(disk(), dir, options(), log.clone()).unwrap();
         let (clock, rng) = (Arc::new(ThreadEnv(Instant::now())), Arc::new(SeededRng::new(1)));
@@ -189,18 +191,18 @@ impl Wal {
         Self {
             engine,
             storage: opened_log.storage,
-            syncs: sync,
+            syncs: true,
             compacts: true,
-            next: 1,
+            next_index: 1,
             first_index: 1,
         }
     }
 
     fn batch(&mut self, count: u64, payload: &Bytes) -> Vec<LogEntry> {
-        let first = self.next;
-        self.next += count;
+        let first = self.next_index;
+        self.next_index += count;
         let id = |index| LogId::new(LogIndex(index), Term(1));
-        (first..self.next).map(|index| LogEntry::data(id(index), payload.clone())).collect()
+        (first..self.next_index).map(|index| LogEntry::data(id(index), payload.clone())).collect()
     }
 
     fn sync(&mut self) {
@@ -211,8 +213,8 @@ impl Wal {
         }
     }
 
-    /// Writes and compacts enough entries to leave segments for recycling. The measurement then
-    /// excludes the time to zero-fill new files, as the baseline's does.
+    /// Writes and compacts enough entries to leave segments for recycling. The time to zero-fill
+    /// new files is then excluded from the measurement, as it is for the baseline.
     fn warm_up(&mut self) {
         let payload = payload(4096);
         for _ in 0..200 {
@@ -220,7 +222,7 @@ impl Wal {
             self.storage.append(&batch).unwrap();
             self.sync();
         }
-        self.first_index = self.next;
+        self.first_index = self.next_index;
         self.storage.truncate_prefix(LogIndex(self.first_index)).unwrap();
         self.sync();
     }
@@ -230,8 +232,8 @@ impl Wal {
         let batch = self.batch(count, payload);
         self.storage.append(&batch).unwrap();
         let retained_entries = (48 << 20) / (payload.len() + RECORD_OVERHEAD) as u64;
-        if self.compacts && self.next - self.first_index > 2 * retained_entries {
-            self.first_index = self.next - retained_entries;
+        if self.compacts && self.next_index - self.first_index > 2 * retained_entries {
+            self.first_index = self.next_index - retained_entries;
             self.storage.truncate_prefix(LogIndex(self.first_index)).unwrap();
         }
         self.sync();

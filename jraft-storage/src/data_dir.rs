@@ -38,7 +38,7 @@ pub struct DataDir {
     id: u64,
     lock: Box<dyn DiskLock>,
     /// Whether `raft_meta` existed at the last `check_files`.
-    has_meta: bool,
+    has_seen_meta: bool,
 }
 
 impl DataDir {
@@ -52,7 +52,7 @@ impl DataDir {
         create_dir_durable(&*disk, &path)?;
         let lock = disk.lock(&path.join(LOCK))?;
         let id = load_or_create_id(&*disk, &path)?;
-        Ok(Self { disk, path, id, lock, has_meta: false })
+        Ok(Self { disk, path, id, lock, has_seen_meta: false })
     }
 
     /// Returns the random ID of this directory.

@@ -42,7 +42,7 @@ impl Requirements {
 
     /// Returns the requirements of a control entry: one that the library itself proposes, such as a
     /// state hash check.
-    pub(super) const fn control() -> Self {
+    pub(super) const fn for_control_entry() -> Self {
         Self { protocol_version: envelope::PROTOCOL_VERSION, version: 1, request: None }
     }
 

@@ -181,7 +181,7 @@ impl NodeImpl {
 
     /// Returns whether the current thread is this node's event loop or FSM worker. These threads
     /// must not block on the node.
-    pub(crate) fn is_own_thread(&self) -> bool {
+    pub(crate) fn is_on_event_loop_or_fsm_worker(&self) -> bool {
         self.lifecycle.own_threads.lock().contains(&thread::current().id())
     }
 

@@ -126,7 +126,7 @@ impl NodeImpl {
     }
 
     /// Checks a task's size, adds its checksum if enabled, and queues it.
-    pub(super) fn push(
+    pub(super) fn enqueue_task(
         &self,
         mut task: Task,
         when_full: &WhenFull<'_>,
@@ -151,7 +151,7 @@ impl NodeImpl {
 
     /// Rejects a raw proposal, which has no envelope, if this group's entries must have one. Such
     /// an entry would be committed, and would then halt the state machine of every member.
-    pub(super) fn check_raw_allowed(&self) -> Result<(), Rejection> {
+    pub(super) fn check_direct_proposal_allowed(&self) -> Result<(), Rejection> {
         if self.extract_command.is_none() {
             return Ok(());
         }
@@ -179,7 +179,7 @@ impl NodeImpl {
     }
 
     /// Sends a request to the node driver and waits for its result.
-    pub(super) async fn request(
+    pub(super) async fn request_from_driver(
         &self,
         make_event: impl FnOnce(Responder) -> Event,
     ) -> Result<(), Rejection> {

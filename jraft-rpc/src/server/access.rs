@@ -67,10 +67,10 @@ pub(super) fn impersonation_reason(
     request: &RaftRequest,
 ) -> Option<String> {
     let peer = peer?;
-    let host_check = peer.host_check.as_ref()?;
+    let is_valid_for_host = peer.host_check.as_ref()?;
     let sender = claimed_sender(request)?;
     let reason = || format!("{} has no certificate for {sender}", peer.identity);
-    (!host_check(sender.endpoint().host())).then(reason)
+    (!is_valid_for_host(sender.endpoint().host())).then(reason)
 }
 
 const fn claimed_sender(request: &RaftRequest) -> Option<&PeerId> {

@@ -16,10 +16,10 @@ impl DataDir {
         check_exists(&*self.disk, &self.path.join(FORMAT))?;
         let meta = FileMetaStorage::new(self.disk.clone(), self.path.join(META));
         // A new node has no `raft_meta` yet, so it is required only once a check has seen it.
-        if self.has_meta {
+        if self.has_seen_meta {
             return check_exists(&*self.disk, meta.path());
         }
-        self.has_meta = meta.exists()?;
+        self.has_seen_meta = meta.exists()?;
         Ok(())
     }
 }

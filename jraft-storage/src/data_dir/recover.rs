@@ -39,7 +39,9 @@ impl DataDir {
         log: &Logger,
     ) -> Result<(), StorageError> {
         let dir = Self::open(Arc::clone(disk), path)?;
-        let mut snapshots = Self::snapshots(Arc::clone(disk), path, group, 1, log.clone());
+        let max_snapshots = 1;
+        let mut snapshots =
+            Self::snapshots(Arc::clone(disk), path, group, max_snapshots, log.clone());
         if snapshots.open()?.newest.is_some() {
             slog::warn!(
                 log,
@@ -50,10 +52,10 @@ impl DataDir {
         }
         dir.ensure_empty_log(group, log)?;
         let source = FileSnapshot::open(disk, backup_dir)?;
-        let last = source.table().last.id;
+        let last_id = source.table().last.id;
         let mut draft = snapshots.create()?;
         copy_files(&source, &mut *draft).context("copy", backup_dir)?;
-        let last = ConfigurationEntry::new(last, members.clone(), Configuration::default());
+        let last = ConfigurationEntry::new(last_id, members.clone(), Configuration::default());
         let term = last.id.term;
         // The backup lacks the writes made after the snapshot, but surviving members of the old
         // group may still have them. A different cluster ID makes the new group reject those
@@ -70,7 +72,9 @@ impl DataDir {
         // Persist the term before publishing the snapshot. In the other order, a crash could leave
         // a snapshot without a term, and the node would refuse to start.
         save_meta(Self::meta(Arc::clone(disk), path, group), meta)?;
-        snapshots.publish(draft, true).map(drop)
+        // Like a snapshot that is installed from a leader, this one is ahead of the local log.
+        let installed = true;
+        snapshots.publish(draft, installed).map(drop)
     }
 
     /// Fails if the log has entries. Creates an empty log if there is none.

@@ -14,6 +14,7 @@ use super::shared::{Location, Shared};
 
 pub(super) struct GroupReader {
     pub(super) shared: Arc<Shared>,
+    /// The number that identifies the group in the WAL's records.
     pub(super) group: u32,
     pub(super) name: GroupId,
 }
@@ -29,8 +30,8 @@ struct ReadSpan {
     offsets: Vec<u32>,
     /// A copy of the bytes, if they have not been written to the file yet.
     bytes: Option<Vec<u8>>,
-    /// The generation of the group's index when the span was located. The generation increases
-    /// whenever entries are removed.
+    /// The generation of the group's offset index when the span was located. The generation
+    /// increases whenever entries are removed.
     generation: u64,
 }
 
@@ -54,11 +55,11 @@ impl LogReader for GroupReader {
             };
             let next = from.0.saturating_add(count as u64);
             let Some(span) = self.next_span(next, remaining_limit)? else { return Ok(()) };
-            let expected = *generation.get_or_insert(span.generation);
+            let expected_generation = *generation.get_or_insert(span.generation);
             let result = self.decode(span, next, remaining_limit, out);
             // Retry after a concurrent truncation: the bytes may have been overwritten, and entries
             // from before and after the truncation must not be mixed.
-            if self.generation() != expected {
+            if self.generation() != expected_generation {
                 out.truncate(start_len);
                 generation = None;
                 continue;
@@ -85,18 +86,19 @@ impl GroupReader {
         if let Some(error) = &state.failure {
             return Err(error.clone());
         }
-        let index = state.groups.get(&self.group).expect("reader's group is registered");
-        let Some((run, i)) = index.find(from) else { return Ok(None) };
-        let offsets = run.offsets(i);
-        let first = u64::from(offsets[0]);
-        let max_offset = first
+        let group_index = state.groups.get(&self.group).expect("reader's group is registered");
+        // A run is a sequence of consecutive entries in one segment.
+        let Some((run, position_in_run)) = group_index.find(from) else { return Ok(None) };
+        let offsets = run.offsets(position_in_run);
+        let first_offset = u64::from(offsets[0]);
+        let max_offset = first_offset
             + (limit.bytes.min(CHUNK_BYTES) + RECORD_HEADER_BYTES + RECORD_TRAILER_BYTES) as u64;
         let max_entries = limit.entries.clamp(1, CHUNK_ENTRIES);
         let count = offsets[..max_entries.min(offsets.len())]
             .partition_point(|&offset| u64::from(offset) <= max_offset)
             .max(1);
-        let start = first - RECORD_TRAILER_BYTES as u64;
-        let end = run.entry_end(i + count - 1);
+        let start = first_offset - RECORD_TRAILER_BYTES as u64;
+        let end = run.entry_end(position_in_run + count - 1);
         let (bytes, end) = match state.tail.locate(&run.segment, start, end) {
             Location::InMemory(bytes) => (Some(bytes), end),
             Location::InFile(end) => (None, end),
@@ -108,22 +110,22 @@ impl GroupReader {
             .filter(|&offset| u64::from(offset) < readable_end)
             .collect();
         let segment = Arc::clone(&run.segment);
-        let generation = index.generation();
+        let generation = group_index.generation();
         Ok(Some(ReadSpan { segment, start, end, offsets, bytes, generation }))
     }
 
     fn decode(
         &self,
         mut span: ReadSpan,
-        first: u64,
+        first_index: u64,
         limit: ReadLimit,
         out: &mut Vec<LogEntry>,
     ) -> Result<(), StorageError> {
-        let bytes = Bytes::from(span.bytes()?);
+        let bytes = Bytes::from(span.read_bytes()?);
         let mut payload_bytes = 0;
-        for (index, &offset) in (first..).zip(&span.offsets) {
+        for (index, &offset) in (first_index..).zip(&span.offsets) {
             let position = (u64::from(offset) - span.start) as usize;
-            let entry = self.entry(&bytes, position, index).map_err(|reason| {
+            let entry = self.decode_entry(&bytes, position, index).map_err(|reason| {
                 corruption_error(
                     &span.segment.path,
                     u64::from(offset),
@@ -141,7 +143,12 @@ impl GroupReader {
         Ok(())
     }
 
-    fn entry(&self, bytes: &Bytes, position: usize, index: u64) -> Result<LogEntry, &'static str> {
+    fn decode_entry(
+        &self,
+        bytes: &Bytes,
+        position: usize,
+        index: u64,
+    ) -> Result<LogEntry, &'static str> {
         let record = bytes.get(position..).ok_or("truncated record")?;
         let record = Record::parse(record, get_u32(bytes, position - RECORD_TRAILER_BYTES))
             .map_err(RecordError::reason)?;
@@ -153,7 +160,7 @@ impl GroupReader {
 }
 
 impl ReadSpan {
-    fn bytes(&mut self) -> Result<Vec<u8>, StorageError> {
+    fn read_bytes(&mut self) -> Result<Vec<u8>, StorageError> {
         if let Some(bytes) = self.bytes.take() {
             return Ok(bytes);
         }

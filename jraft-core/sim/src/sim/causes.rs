@@ -111,9 +111,10 @@ pub fn run_seed(seed: u64) -> Result<CauseResult, String> {
     let (fault, expected) = FAULTS[seed as usize % FAULTS.len()];
     let mut rng = SimRng::new(seed, "causes");
     let plan = generate_plan(seed, fault, &mut rng);
-    let world = World::new(&plan, false, Trace::off())?;
+    let with_timeline = false;
+    let world = World::new(&plan, with_timeline, Trace::off())?;
     let hooks = HookGuard::install(&world);
-    let reported = depose_leader(&world, fault, &mut rng);
+    let diagnoses = depose_leader(&world, fault, &mut rng);
     HookGuard::report_panic(&world);
     let violation = world.executor.violation();
     drop(hooks);
@@ -121,7 +122,7 @@ pub fn run_seed(seed: u64) -> Result<CauseResult, String> {
     match violation {
         Some(violation) => Err(violation),
         None => {
-            let (reported, no_leader) = reported?;
+            let (reported, no_leader) = diagnoses?;
             Ok(CauseResult { fault, expected, reported, no_leader })
         }
     }
@@ -159,7 +160,7 @@ fn generate_plan(seed: u64, fault: Fault, rng: &mut SimRng) -> Plan {
 /// The diagnosis of the leader change, and [`CauseResult::no_leader`].
 type Diagnoses = (Option<Diagnosis>, [Option<Cause>; 2]);
 
-/// Elects a leader, injects `fault`, and returns what the diagnosis reports.
+/// Elects a leader, injects `fault`, and returns the resulting diagnoses.
 fn depose_leader(world: &Arc<World>, fault: Fault, rng: &mut SimRng) -> Result<Diagnoses, String> {
     let timeout_ns = world.election_timeout().as_nanos() as u64;
     // Bootstrap needs the votes of all members.
@@ -196,6 +197,7 @@ fn depose_leader(world: &Arc<World>, fault: Fault, rng: &mut SimRng) -> Result<D
         explain_no_leader(&collect_records(world)).map(|diagnosis| diagnosis.code);
     world.heal();
     world.run_until(world.executor.now() + 3 * timeout_ns, |_| false);
+    // Take the first leader change since the fault, with 500 ms of tolerance for clock errors.
     let reported = explain(&collect_records(world))
         .into_iter()
         .find(|diagnosis| diagnosis.at + 500 >= fault_at_ms);
@@ -207,9 +209,15 @@ fn fault_actions(fault: Fault, leader: usize, world: &World, rng: &mut SimRng) -
     let others: Vec<usize> = (0..world.nodes.len()).filter(|node| *node != leader).collect();
     let target = others[rng.index(others.len())];
     match fault {
-        Fault::FailDisk if rng.chance(500) => vec![Action::FailSync(leader, false)],
+        Fault::FailDisk if rng.chance(500) => {
+            let loses_unsynced_data = false;
+            vec![Action::FailSync(leader, loses_unsynced_data)]
+        }
         Fault::FailDisk => vec![Action::FailWrite(leader)],
-        Fault::FailMachine => vec![Action::FailMachine(leader, rng.chance(500))],
+        Fault::FailMachine => {
+            let panics = rng.chance(500);
+            vec![Action::FailMachine(leader, panics)]
+        }
         Fault::FillDisk => vec![Action::FreeSpace(leader, rng.choose(&[0, 1_000]))],
         Fault::HangDisk => vec![Action::StallDisk(leader, 20 * timeout_us)],
         Fault::ClockJump => {
@@ -219,7 +227,10 @@ fn fault_actions(fault: Fault, leader: usize, world: &World, rng: &mut SimRng) -
         Fault::Transfer => vec![Action::Transfer(target)],
         Fault::HigherPriority => vec![Action::Boot(0)],
         Fault::Stop => vec![Action::Stop(leader)],
-        Fault::Remove => vec![Action::Members(others, Vec::new())],
+        Fault::Remove => {
+            let (voters, learners) = (others, Vec::new());
+            vec![Action::Members(voters, learners)]
+        }
         Fault::Kill => vec![Action::Crash(leader, CrashMode::Kill)],
         Fault::PowerOff => vec![Action::Crash(leader, CrashMode::Power)],
         Fault::BlockInbound => others.iter().map(|other| Action::Cut(*other, leader)).collect(),
@@ -262,7 +273,8 @@ fn collect_records(world: &World) -> Vec<Record> {
         let Some(handle) = world.observer.node(node) else { continue };
         let node_ms =
             world.executor.clock(Some(node), |clock, now| clock.wall_time(now)) / 1_000_000;
-        // A real tool can only estimate the clock offset, so add up to 20 ms of error.
+        // A real tool can only estimate the clock offset, so add up to 20 ms of error. The 5 is an
+        // arbitrary key that makes this random value independent of others.
         let offset_error = KeyedRng::new(world.executor.seed, 5).with(node as u64).within(0, 20);
         records.extend(handle.recorder().into_iter().map(|mut record| {
             record.at = (record.at + global_ms + offset_error).saturating_sub(node_ms);

@@ -40,9 +40,10 @@ impl HashCheckProcessor {
 
 /// Appends a hash check entry on the leader and returns its index.
 fn start_check(leader: &Member) -> impl Future<Output = Result<LogIndex, Status>> + Send + use<> {
-    let submission = Requirements::control().check(leader).map(|()| {
-        let time = leader.forwarding.clock.time(&leader.node).unwrap_or_default();
-        leader.node.submit(envelope::hash_check(time).into())
+    // The library proposes this entry itself, and every member must run a version that supports it.
+    let submission = Requirements::for_control_entry().check(leader).map(|()| {
+        let group_time = leader.forwarding.clock.time(&leader.node).unwrap_or_default();
+        leader.node.submit(envelope::hash_check(group_time).into())
     });
     async move {
         match submission?.await {
@@ -99,8 +100,10 @@ async fn collect_and_report(leader: &Member, index: LogIndex) -> bool {
         shared.record_hash_check(Some((index, check.to_string())));
         checker.broadcast_divergence(&members, &check).await;
     } else if check.is_consistent() {
+        // Clear any divergence that an earlier check recorded.
         shared.record_hash_check(None);
     } else {
+        // The check is inconclusive, for example because a member returned no hash.
         slog::warn!(shared.env.log, "{}", check);
     }
     check.is_consistent()

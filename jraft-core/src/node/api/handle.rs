@@ -23,8 +23,8 @@ use crate::node::view::StatusWatch;
 use crate::node_status::{NodeStatus, Role};
 #[cfg(feature = "sim")]
 use crate::raft::handler::inspect::Inspector;
-use crate::raft::handler::replication::append::check_request;
-use crate::raft::handler::snapshot::job::check_install;
+use crate::raft::handler::replication::append::validate_append_entries;
+use crate::raft::handler::snapshot::job::validate_install_snapshot;
 use crate::raft::state::effect::ReplyTo;
 use crate::raft::state::event::Event;
 use crate::worker::fsm::queue::FsmCommand;
@@ -77,7 +77,7 @@ impl Node {
     ///
     /// Other rejections, such as [`Rejection::NotLeader`], are passed to the callback.
     pub fn apply(&self, task: Task) -> Result<(), RejectedTask> {
-        match self.inner.check_raw_allowed() {
+        match self.inner.check_direct_proposal_allowed() {
             Ok(()) => self.enqueue(task),
             Err(reason) => Err(RejectedTask { task: Box::new(task), reason }),
         }
@@ -88,10 +88,10 @@ impl Node {
     pub(crate) fn enqueue(&self, task: Task) -> Result<(), RejectedTask> {
         let is_blocking = self.inner.options.apply_task_mode == ApplyTaskMode::Blocking;
         // Blocking the event loop or a worker thread could deadlock.
-        if is_blocking && !self.inner.is_own_thread() {
-            return self.inner.push(task, &WhenFull::Wait);
+        if is_blocking && !self.inner.is_on_event_loop_or_fsm_worker() {
+            return self.inner.enqueue_task(task, &WhenFull::Wait);
         }
-        self.inner.push(task, &WhenFull::Reject)
+        self.inner.enqueue_task(task, &WhenFull::Reject)
     }
 
     /// Proposes a command, and returns a future for the state machine's reply.
@@ -125,7 +125,7 @@ impl Node {
     /// queues the command when it is polled and there is capacity, and dropping it before that
     /// cancels the proposal.
     pub fn propose<R: Send + 'static>(&self, data: impl Into<Bytes>) -> Proposal<R> {
-        Proposal::new(match self.inner.check_raw_allowed() {
+        Proposal::new(match self.inner.check_direct_proposal_allowed() {
             Ok(()) => self.submit(data.into()),
             Err(reason) => Submitted::rejected(Arc::clone(&self.inner), reason),
         })
@@ -136,12 +136,16 @@ impl Node {
     pub(crate) fn submit(&self, data: Bytes) -> Submitted {
         let (sender, receiver) = oneshot::channel();
         let task = Task::new(data).with_done(Done::from_sender(sender));
-        match self.inner.push(task, &WhenFull::Reject) {
+        match self.inner.enqueue_task(task, &WhenFull::Reject) {
             Ok(()) => Submitted::queued(Arc::clone(&self.inner), receiver),
             Err(RejectedTask { task, reason }) => {
                 let is_blocking = self.inner.options.apply_task_mode == ApplyTaskMode::Blocking;
                 if is_blocking && matches!(reason, Rejection::Busy(_)) {
-                    return Submitted::waiting(Arc::clone(&self.inner), *task, receiver);
+                    return Submitted::waiting_for_capacity(
+                        Arc::clone(&self.inner),
+                        *task,
+                        receiver,
+                    );
                 }
                 Submitted::rejected(Arc::clone(&self.inner), reason)
             }
@@ -195,7 +199,8 @@ impl Node {
     /// load sample for every 10 s of the last hour. They are not persisted. Use
     /// [`explain`](crate::admin::explain) to diagnose leader changes from them.
     pub fn recorder(&self) -> Vec<Record> {
-        self.inner.records(usize::MAX, usize::MAX)
+        let (max_events, max_samples) = (usize::MAX, usize::MAX);
+        self.inner.records(max_events, max_samples)
     }
 
     /// Subscribes to changes of the [`status`](Self::status).
@@ -376,7 +381,8 @@ impl Node {
         self.inner.with_state(|state| f(&Inspector(state)))
     }
 
-    /// Returns the number of event loop iterations. The state cannot change unless this increases.
+    /// Returns the number of event loop iterations. The Raft state cannot change unless this number
+    /// increases.
     #[cfg(feature = "sim")]
     #[doc(hidden)]
     pub fn iterations(&self) -> u64 {
@@ -411,9 +417,9 @@ impl Node {
         let arrived = node.env.clock.now();
         let validation = match &request {
             RaftRequest::AppendEntries(request) => {
-                check_request(request, node.options.raft.enable_log_entry_checksum)
+                validate_append_entries(request, node.options.raft.enable_log_entry_checksum)
             }
-            RaftRequest::InstallSnapshot(request) => check_install(request),
+            RaftRequest::InstallSnapshot(request) => validate_install_snapshot(request),
             _ => Ok(()),
         };
         if let Err(status) = validation {

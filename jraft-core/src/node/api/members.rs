@@ -80,14 +80,16 @@ impl Node {
     /// previous change are committed. Before that, for example right after a leadership transfer,
     /// the leader would reject a membership change.
     async fn wait_until_conf_committed(&self) {
-        if !self.inner().with_state(NodeState::is_conf_settling) {
+        if !self.inner().with_state(NodeState::is_waiting_for_conf_commit) {
             return;
         }
         let node = Arc::clone(self.inner());
         let timeout = Duration::from_millis(node.options.election_timeout_ms);
         let wait = self.inner().wait_on_loop(async move {
             let deadline = node.env.clock.now() + timeout;
-            while node.env.clock.now() < deadline && node.with_state(NodeState::is_conf_settling) {
+            while node.env.clock.now() < deadline
+                && node.with_state(NodeState::is_waiting_for_conf_commit)
+            {
                 node.env.sleep(CONF_COMMIT_POLL_INTERVAL).await;
             }
             Ok(())
@@ -162,7 +164,10 @@ impl Node {
     /// The request is submitted on the first poll. Dropping the future does not withdraw it.
     pub async fn cancel_change(&self) -> Result<(), AdminError> {
         self.check_running()?;
-        self.inner().request(Event::CancelChange).await.map_err(AdminError::after_submit)
+        self.inner()
+            .request_from_driver(Event::CancelChange)
+            .await
+            .map_err(AdminError::after_submit)
     }
 
     /// Forces a new configuration on this node, without consensus.
@@ -193,7 +198,7 @@ impl Node {
             .validate_ports()
             .map_err(|reason| self.rejection(&Reason::InvalidChange(reason.to_string())))?;
         self.inner()
-            .request(|caller| Event::ResetPeers(conf, caller))
+            .request_from_driver(|responder| Event::ResetPeers(conf, responder))
             .await
             .map_err(AdminError::after_submit)
     }

@@ -195,7 +195,7 @@ impl Submitted {
         Self { state: SubmitState::Rejected(Some(reason)), node }
     }
 
-    pub(crate) fn waiting(
+    pub(crate) fn waiting_for_capacity(
         node: Arc<NodeImpl>,
         task: Task,
         receiver: oneshot::Receiver<Outcome>,
@@ -226,7 +226,9 @@ impl Future for Submitted {
                 }
                 SubmitState::Waiting { task, receiver, waiter_id } => {
                     let Some(retried_task) = task.take() else { return Poll::Pending };
-                    match this.node.push(retried_task, &WhenFull::Wake(*waiter_id, context.waker()))
+                    match this
+                        .node
+                        .enqueue_task(retried_task, &WhenFull::Wake(*waiter_id, context.waker()))
                     {
                         Ok(()) => {
                             let (_, unused) = oneshot::channel();

@@ -46,7 +46,7 @@ impl NodeImpl {
         cause: Cause,
     ) -> Result<PeerId, AdminError> {
         let target = to.clone();
-        self.request(|responder| Event::Transfer { target, timeout, cause, responder })
+        self.request_from_driver(|responder| Event::Transfer { target, timeout, cause, responder })
             .await
             .map_err(AdminError::after_submit)?;
         // This node has now stepped down, unless it is the target itself. A rejection would imply

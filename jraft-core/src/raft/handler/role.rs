@@ -88,7 +88,7 @@ impl NodeState {
             return;
         }
         if self.role == Role::Candidate {
-            step.timer(TimerKind::Vote, TimerAction::Stop);
+            step.update_timer(TimerKind::Vote, TimerAction::Stop);
         }
         let last = self.log.last().index;
         let peer_health = self
@@ -145,7 +145,7 @@ impl NodeState {
     pub(in crate::raft) fn restart_election_timer(&self, step: &mut Step) {
         if !self.conf.is_learner(self.me()) {
             let elapsed = step.now.since(self.election.last_leader_contact);
-            step.timer(TimerKind::Election, TimerAction::RestartSince(elapsed));
+            step.update_timer(TimerKind::Election, TimerAction::RestartSince(elapsed));
         }
     }
 
@@ -158,7 +158,7 @@ impl NodeState {
         step.record(LogEvent::NodeFailed(error.clone()));
         if self.role.is_active() {
             self.step_down(self.term, Reason::Failed(error.clone()), step);
-            step.timer(TimerKind::Election, TimerAction::Stop);
+            step.update_timer(TimerKind::Election, TimerAction::Stop);
             self.drop_deferred(step);
             self.drop_snapshots(step);
         }
@@ -192,7 +192,7 @@ impl NodeState {
         step.record(LogEvent::Role { from, to, reason: reason.clone(), peer_health: None });
         step.record(LogEvent::NodeFailed(status.clone()));
         for timer in TimerKind::ALL {
-            step.timer(timer, TimerAction::Stop);
+            step.update_timer(timer, TimerAction::Stop);
         }
         step.push(Effect::OrphanPending { reason });
         step.notify_fsm(FsmNotice::Error(status.clone()));
@@ -202,7 +202,7 @@ impl NodeState {
     /// Begins to shut down.
     pub(crate) fn on_shutdown(&mut self, step: &mut Step) {
         self.step_down(self.term, Reason::Shutdown, step);
-        step.timer(TimerKind::Election, TimerAction::Stop);
+        step.update_timer(TimerKind::Election, TimerAction::Stop);
         self.drop_deferred(step);
         self.drop_snapshots(step);
         if self.role < Role::Shutting {

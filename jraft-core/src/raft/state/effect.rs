@@ -35,7 +35,7 @@ impl Step {
         self.effects.push(effect);
     }
 
-    pub(crate) fn timer(&mut self, kind: TimerKind, action: TimerAction) {
+    pub(crate) fn update_timer(&mut self, kind: TimerKind, action: TimerAction) {
         self.push(Effect::Timer(kind, action));
     }
 
@@ -62,7 +62,8 @@ impl Step {
 pub(crate) enum Effect {
     /// Persists `write` after all earlier writes. Completes with `Event::Durable`.
     Write { write: Write, write_id: WriteId },
-    /// Reads entries from disk for a lagging peer. Completes with `Event::LogRead`.
+    /// Reads entries from disk for a lagging peer. Completes with `Event::LogRead`. `version` is
+    /// the generation of the peer's replicator, and is used to detect a stale result.
     ReadLog { peer: PeerId, version: Version, from: LogIndex, limit: ReadLimit },
     /// Sends a request. Completes with `Event::Response`.
     Send { to: PeerId, request: RaftRequest, timeout: Duration, sent: SentRequest },
@@ -98,8 +99,8 @@ pub(crate) enum Effect {
     Accepted(Vec<AcceptedTask>),
     /// Fails a task that was not appended.
     Rejected { task: Task, reason: Reason },
-    /// Marks the pending tasks that are not known to be committed as orphaned, because this node
-    /// has stepped down. Whether they commit now depends on the next leader.
+    /// Reports that this node has stepped down, so the next leader decides whether the pending
+    /// tasks commit. Those that are not known to be committed are tracked as orphans from now on.
     OrphanPending { reason: Reason },
     /// Drops these effects without executing them. Dropping them runs application destructors, so
     /// it is left to the node driver, which does it outside the node lock.
@@ -215,11 +216,12 @@ impl Write {
 /// A potentially slow operation of the snapshot worker.
 #[derive(Debug)]
 pub(crate) enum SnapshotWork {
-    /// Downloads a snapshot into a draft, a snapshot that is not published yet.
+    /// Downloads a snapshot into a draft (an unpublished snapshot). `last` holds the ID of the
+    /// snapshot's last entry and the configuration at that entry.
     Fetch { last: ConfigurationEntry, uri: SnapshotUri },
     /// Publishes the draft as the latest snapshot. `installed` means that it came from the leader
-    /// and may be ahead of the local log. The worker then first writes the install marker, a file
-    /// that records this state in case of a crash.
+    /// and may be ahead of the local log. In that case the worker first writes the install marker,
+    /// a file that tells crash recovery that the snapshot may be ahead of the log.
     Publish { installed: bool },
     /// Deletes the draft.
     Discard,
@@ -294,7 +296,9 @@ pub(crate) struct SentRequest {
     pub(crate) kind: RequestKind,
 }
 
-/// The type of a [`SentRequest`].
+/// The type of a [`SentRequest`]. `round`, `seq` and `number` are sequence numbers of pre-vote
+/// rounds, AppendEntries requests and ReadIndex requests. `version` is the generation of the peer's
+/// replicator when the request was sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RequestKind {
     PreVote {
@@ -320,7 +324,7 @@ pub(crate) enum RequestKind {
     },
 }
 
-/// The timers of a node. Each runs in only one role.
+/// The timers of a node. Each timer runs in only one role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum TimerKind {
     /// Follower: the election timeout.

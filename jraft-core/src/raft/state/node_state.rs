@@ -139,7 +139,7 @@ impl NodeState {
         match (old_conf.is_learner(self.me()), self.conf.is_learner(self.me())) {
             // A learner was promoted, and has no election timer yet.
             (true, false) if self.role == Role::Follower => self.restart_election_timer(step),
-            (false, true) => step.timer(TimerKind::Election, TimerAction::Stop),
+            (false, true) => step.update_timer(TimerKind::Election, TimerAction::Stop),
             _ => {}
         }
         self.election.priority = Priority::new(&self.setup, &self.conf, None);

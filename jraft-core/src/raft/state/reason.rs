@@ -89,7 +89,7 @@ pub(crate) enum Reason {
     NotMember(PeerId),
     /// A leadership transfer was requested during a membership change.
     #[error("Changing the configuration")]
-    JointConf,
+    TransferDuringConfChange,
 
     // Membership changes.
     #[error("Doing another configuration change{}", describe_pending_change(.0))]
@@ -101,7 +101,7 @@ pub(crate) enum Reason {
     #[error("Peer {} failed to catch up{}", .0, error_suffix(.1))]
     NotCaughtUp(PeerId, Option<RpcError>),
     #[error("only {alive} of the {total} new voters are responsive{}", error_suffix(errors))]
-    NoNewQuorum { alive: usize, total: usize, errors: Vec<RpcError> },
+    NewVotersLackQuorum { alive: usize, total: usize, errors: Vec<RpcError> },
     #[error("the change was cancelled")]
     Cancelled,
     #[error("This node was removed.")]
@@ -134,7 +134,7 @@ pub(crate) enum Reason {
     TermMismatch { expected: Term, current: Term },
     /// Too many AppendEntries responses are deferred until their entries are durable.
     #[error("too many responses waiting for fsync (limit {0})")]
-    TooManyDeferred(usize),
+    TooManyDeferredResponses(usize),
     #[error("the node has failed or is shutting down")]
     Stopped,
     #[error("{}", describe_divergence(.0))]
@@ -186,7 +186,7 @@ pub(crate) enum Reason {
     #[error("Is loading another snapshot.")]
     InstallingSnapshot,
     #[error("A newer snapshot is under installing")]
-    InstallingNewer,
+    InstallingNewerSnapshot,
     #[error("Interrupted by the retry InstallSnapshotRequest")]
     InstallRetried,
     #[error("{0}")]
@@ -231,7 +231,7 @@ impl Reason {
             Self::TransferTimedOut { timeout_now_sent: true, .. } => RaftError::ETIMEDOUT,
             Self::TransferTimedOut { timeout_now_sent: false, .. }
             | Self::NotCaughtUp(..)
-            | Self::NoNewQuorum { .. } => RaftError::ECATCHUP,
+            | Self::NewVotersLackQuorum { .. } => RaftError::ECATCHUP,
             Self::Cancelled => RaftError::ECANCELED,
             Self::Removed => RaftError::ELEADERREMOVED,
             Self::ResetPeers => RaftError::ESETPEER,
@@ -246,16 +246,16 @@ impl Reason {
             | Self::NotMember(_)
             | Self::HasLeader(_)
             | Self::InvalidChange(_)
-            | Self::InstallingNewer => RaftError::EINVAL,
+            | Self::InstallingNewerSnapshot => RaftError::EINVAL,
             Self::ClusterIdMismatch(_) => CLUSTER_ID_MISMATCH,
             Self::InstallRetried => RaftError::EINTR,
             Self::TransferInProgress
             | Self::TimeoutNowRejected(..)
-            | Self::JointConf
+            | Self::TransferDuringConfChange
             | Self::ChangeInProgress(_)
             | Self::LogFull(_)
             | Self::DiskFull(_)
-            | Self::TooManyDeferred(_)
+            | Self::TooManyDeferredResponses(_)
             | Self::SavingSnapshot
             | Self::InstallingSnapshot
             | Self::RenewingIncarnation

@@ -16,6 +16,7 @@ pub(super) struct Image {
 }
 
 impl Image {
+    /// Returns the result of recovering this log at startup.
     pub(super) fn recovered(&self) -> Recovered {
         let mut recovered = Recovered::empty();
         self.log.iter().for_each(|entry| recovered.push(entry));
@@ -93,7 +94,7 @@ impl Disk {
     }
 
     /// If the next queued write is a metadata save, syncs the log and then persists the metadata.
-    pub(super) fn finish_save(&mut self) -> Option<WriteId> {
+    pub(super) fn finish_meta_save(&mut self) -> Option<WriteId> {
         let (save, write_id) =
             self.queue.pop_front_if(|(write, _)| matches!(write, Write::Meta(_)))?;
         self.sync();
@@ -103,13 +104,13 @@ impl Disk {
     }
 
     /// Returns the next queued write if it is a log change.
-    pub(super) fn next_write(&self) -> Option<&Write> {
+    pub(super) fn next_log_change(&self) -> Option<&Write> {
         self.queue.front().map(|(write, _)| write).filter(|_| !self.is_meta_next())
     }
 
     /// Writes the next log change without syncing it. Returns `false` if there is none.
     pub(super) fn write_one(&mut self) -> bool {
-        if self.next_write().is_none() {
+        if self.next_log_change().is_none() {
             return false;
         }
         let Some((write, write_id)) = self.queue.pop_front() else { return false };
@@ -151,6 +152,6 @@ impl Disk {
 }
 
 /// Returns metadata with this term and vote.
-pub(super) fn voted(term: u64, candidate: Option<&PeerId>) -> RaftMeta {
+pub(super) fn meta_with_vote(term: u64, candidate: Option<&PeerId>) -> RaftMeta {
     RaftMeta::new(Term(term), candidate.cloned())
 }

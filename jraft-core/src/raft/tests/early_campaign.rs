@@ -31,8 +31,8 @@ impl Group {
     /// Triggers an early campaign on node `i`. Returns whether that node has no known leader
     /// afterwards.
     fn campaign_early(&mut self, i: usize) -> bool {
-        let since = self.now;
-        self.act(i, |state, step| state.on_early_campaign(since, step));
+        let scheduled_at = self.now;
+        self.act(i, |state, step| state.on_early_campaign(scheduled_at, step));
         self.state(i).leader().is_none()
     }
 }
@@ -60,7 +60,7 @@ fn exited_leader_is_replaced_in_next_term() {
 }
 
 #[test]
-fn early_campaign_needs_quorum_to_detect_exit() {
+fn early_campaign_succeeds_only_once_quorum_has_detected_exit() {
     let mut group = group_with_leader(3, NodeOptions::default());
     group.crash(0);
     assert!(group.detect_leader_exit(1));
@@ -136,8 +136,8 @@ fn lease_delays_early_campaign() {
     (0..3).for_each(|_| group.heartbeat_round());
     group.crash(0);
     assert!(group.detect_leader_exit(1) && group.detect_leader_exit(2));
-    // The followers' lease promise lasts about one election timeout (1,000 ms), so the campaign
-    // fails after 900 ms and succeeds 100 ms later.
+    // With leases, a follower refuses to vote for about one election timeout (1,000 ms) after the
+    // last heartbeat. The campaign therefore fails after 900 ms, and succeeds 100 ms later.
     group.advance_ms(900);
     assert!(group.campaign_early(1));
     group.settle();
@@ -151,23 +151,23 @@ fn lease_delays_early_campaign() {
 #[test]
 fn early_campaign_is_cancelled_by_newer_leader_contact() {
     let mut group = group_with_leader(3, NodeOptions::default());
-    let since = group.now;
+    let scheduled_at = group.now;
     group.advance_ms(10);
     group.heartbeat_round();
     group.crash(0);
     let endpoint = peer(0).endpoint().clone();
     let now = group.now;
     assert!(group.act(1, |state, step| state.on_leader_exited(&endpoint, now, step)).is_some());
-    group.act(1, |state, step| state.on_early_campaign(since, step));
+    group.act(1, |state, step| state.on_early_campaign(scheduled_at, step));
     assert!(
         group.net.is_empty(),
-        "a campaign that predates the last leader contact must be ignored"
+        "a campaign that was scheduled before the last leader contact must be ignored"
     );
     assert!(group.campaign_early(1) && !group.net.is_empty());
 }
 
 #[test]
-fn only_new_group_without_priorities_campaigns_at_start() {
+fn campaigns_at_start_only_in_new_group_without_priorities() {
     let mut group = Group::new(3);
     assert_eq!(group.early_campaigners, [0, 1, 2]);
     group.early_campaigners.clear();

@@ -180,7 +180,7 @@ fn late_grant_after_higher_term_does_not_elect() {
     reply(&mut group, &requests[1], 2, false);
     reply(&mut group, &requests[2], 1, true);
     assert_role(&group, 0, Role::Follower, 2);
-    assert_eq!(group.disk(0).durable.meta, super::disk::voted(2, None));
+    assert_eq!(group.disk(0).durable.meta, super::disk::meta_with_vote(2, None));
 }
 
 #[test]
@@ -395,7 +395,7 @@ fn joint_election_needs_both_majorities() {
     };
     let entry = LogEntry::configuration(at(2, 1), peers).with_checksum();
     let joint = [data(1, 1), entry];
-    let image = || Image { meta: super::disk::voted(1, None), log: joint.to_vec() };
+    let image = || Image { meta: super::disk::meta_with_vote(1, None), log: joint.to_vec() };
     for (grants, role) in [
         (vec![1, 2], Role::Candidate),
         (vec![3, 4], Role::Candidate),

@@ -3,11 +3,11 @@
 use jraft_spi::{EntryPeers, LogEntry, LogId, LogIndex, NodeOptions, Term};
 
 use super::convergence::check_timers;
-use super::disk::{Image, voted};
+use super::disk::{Image, meta_with_vote};
 use super::messages::append;
 use super::support::{Group, at, data, log, peer, reply_to};
 use crate::node_status::Role;
-use crate::raft::handler::replication::append::check_request;
+use crate::raft::handler::replication::append::validate_append_entries;
 use crate::raft::state::effect::{Effect, FsmNotice, TimerKind};
 use crate::raft::state::log_event::{Level, LogEvent};
 use crate::raft::state::reason::Reason;
@@ -15,7 +15,7 @@ use crate::raft::state::reason::Reason;
 /// Returns a group whose only running node, node 0, is a follower in `term` with log entries of the
 /// given `terms`.
 fn follower(term: u64, terms: &[u64]) -> Group {
-    let image = Image { meta: voted(term, None), log: log(terms) };
+    let image = Image { meta: meta_with_vote(term, None), log: log(terms) };
     Group::from_images(NodeOptions::default(), vec![image], "a:1,b:1,c:1")
 }
 
@@ -77,7 +77,7 @@ fn every_role_adopts_higher_term() {
         assert!(response.append_result().unwrap().1);
         assert_eq!((group.state(0).role(), group.state(0).term().0), (Role::Follower, 8));
         assert_eq!(group.state(0).leader(), Some(&peer(1)));
-        assert_eq!(group.disk(0).durable.meta, voted(8, None));
+        assert_eq!(group.disk(0).durable.meta, meta_with_vote(8, None));
         check_timers(&group);
         assert!(group.members[0].timers[&TimerKind::Election].since(group.now).as_millis() >= 1000);
         assert_eq!(group.heartbeat(2, 0, 7).append_result(), Some((8, false, None)));
@@ -231,7 +231,7 @@ fn log_divergence_persists_until_forced_configuration() {
 #[test]
 fn check_request_rejects_malformed_entries() {
     let request = |prev, entries: &[LogEntry]| append((1, 0), 5, prev, entries, 0);
-    let is_rejected = |request| check_request(&request, true).is_err();
+    let is_rejected = |request| validate_append_entries(&request, true).is_err();
     assert!(!is_rejected(request(at(1, 1), &[data(2, 1), data(3, 5)])));
     assert!(is_rejected(request(at(1, 1), &[data(3, 1)])), "a gap in the indexes must be rejected");
     assert!(
@@ -245,7 +245,7 @@ fn check_request_rejects_malformed_entries() {
         is_rejected(request(at(1, 1), &[corrupt.clone()])),
         "a wrong checksum must be rejected"
     );
-    assert!(check_request(&request(at(1, 1), &[corrupt]), false).is_ok());
+    assert!(validate_append_entries(&request(at(1, 1), &[corrupt]), false).is_ok());
 }
 
 #[test]
@@ -283,7 +283,7 @@ fn promoted_learner_campaigns() {
             EntryPeers { peers: list(voters), learners: list(learners), ..EntryPeers::default() };
         LogEntry::configuration(at(index, 1), peers).with_checksum()
     };
-    let image = vec![Image { meta: voted(1, None), log: Vec::new() }];
+    let image = vec![Image { meta: meta_with_vote(1, None), log: Vec::new() }];
     let mut group = Group::from_images(NodeOptions::default(), image, "b:1,c:1,a:1/learner");
     group.append(append((1, 0), 1, LogId::NONE, &[data(1, 1)], 0)).append_result();
     assert!(group.members[0].timers.is_empty(), "a learner must have no timer");
@@ -344,7 +344,7 @@ fn full_log_rejects_entries_until_persisted() {
 
 #[test]
 fn compacted_previous_entry_matches() {
-    let images = vec![Image { meta: voted(1, None), log: log(&[1, 1, 1, 1]) }; 3];
+    let images = vec![Image { meta: meta_with_vote(1, None), log: log(&[1, 1, 1, 1]) }; 3];
     let mut group = Group::from_images(NodeOptions::default(), images, "a:1,b:1,c:1");
     // The checker must know that an earlier leader committed these entries.
     group.checker.committed = (1..=4).map(|index| (at(index, 1), Term(1))).collect();

@@ -5,7 +5,7 @@ use jraft_spi::env::{Rng, SeededRng};
 use jraft_spi::{ClusterId, Configuration, LogEntry, LogId, LogIndex, NodeOptions};
 
 use super::convergence::{heal_and_converge, latest_leader};
-use super::disk::{Disk, Image, voted};
+use super::disk::{Disk, Image, meta_with_vote};
 use super::messages::append;
 use super::random::{DataLoss, Swarm, TestRng, give_directories, run_random_action, run_schedule};
 use super::support::{Group, at, data, peer};
@@ -281,7 +281,8 @@ impl Group {
             self.crash(i);
             let log = longest_log[..rng.below(longest_log.len() + 1)].to_vec();
             let term = self.disk(i).durable.meta.term.max(last_id(&log).unwrap_or_default().term);
-            self.members[i].disk = Disk::from_image(Image { meta: voted(term.0, None), log });
+            self.members[i].disk =
+                Disk::from_image(Image { meta: meta_with_vote(term.0, None), log });
             self.start(i);
         }
     }

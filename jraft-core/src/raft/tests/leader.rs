@@ -4,7 +4,7 @@ use jraft_spi::message::{AppendKind, RaftRequest};
 use jraft_spi::rpc::RpcError;
 use jraft_spi::{EntryPeers, LogEntry, LogIndex, NodeOptions};
 
-use super::disk::{Image, voted};
+use super::disk::{Image, meta_with_vote};
 use super::messages::append_response;
 use super::net::{Packet, Payload};
 use super::support::{Group, Read, at, data, log, peer};
@@ -14,7 +14,7 @@ use crate::raft::state::reason::Reason;
 
 /// Returns a disk with the current term `term` and one log entry for each term in `terms`.
 fn image(term: u64, terms: &[u64]) -> Image {
-    Image { meta: voted(term, None), log: log(terms) }
+    Image { meta: meta_with_vote(term, None), log: log(terms) }
 }
 
 fn group_from_images(images: Vec<Image>) -> Group {
@@ -161,7 +161,7 @@ fn higher_term_in_any_append_response_steps_down() {
         let requests = group.take(|packet| packet.append_kind() == Some(kind));
         reply(&mut group, &requests[0], 4, false, None);
         assert_eq!((group.state(0).role(), group.state(0).term().0), (Role::Follower, 4));
-        assert_eq!(group.disk(0).durable.meta, voted(4, None));
+        assert_eq!(group.disk(0).durable.meta, meta_with_vote(4, None));
         assert!(group.state(0).leadership.is_none());
     }
 }
@@ -413,7 +413,7 @@ fn check_joint(alive: &[usize], should_win: bool) {
     let peers =
         EntryPeers { peers: list([0, 3, 4]), old_peers: list([0, 1, 2]), ..EntryPeers::default() };
     let joint = LogEntry::configuration(at(1, 1), peers).with_checksum();
-    let image = Image { meta: voted(1, None), log: vec![joint] };
+    let image = Image { meta: meta_with_vote(1, None), log: vec![joint] };
     let options = NodeOptions::default();
     let mut group = Group::from_images(options, vec![image; 5], "a:1,b:1,c:1");
     for i in (1..5).filter(|i| !alive.contains(i)) {

@@ -6,7 +6,7 @@ use jraft_spi::message::{AppendKind, RaftRequest, RaftResponse};
 use jraft_spi::rpc::RpcError;
 
 use super::support::{Call, Group, reply_to};
-use crate::raft::handler::replication::append::check_request;
+use crate::raft::handler::replication::append::validate_append_entries;
 use crate::raft::state::effect::{ReplyTo, RequestKind, SentRequest, Step};
 use crate::raft::state::node_state::NodeState;
 
@@ -98,7 +98,7 @@ impl Group {
     fn deliver_request(&mut self, to: usize, request: RaftRequest, packet: Packet) {
         let (reply, response) = reply_to();
         if let RaftRequest::AppendEntries(append) = &request {
-            check_request(append, /* verify_checksums */ true).expect("nodes must send valid requests");
+            validate_append_entries(append, /* verify_checksums */ true).expect("nodes must send valid requests");
         }
         self.members[to].calls.push(Call { request: request.clone(), packet, response });
         self.act(to, |state, step| dispatch_request(state, &request, reply, step));

@@ -12,7 +12,7 @@ use jraft_spi::{
 };
 
 use super::convergence::check_timers;
-use super::disk::{Image, voted};
+use super::disk::{Image, meta_with_vote};
 use super::messages::{append, append_response, vote_response};
 use super::net::{Packet, Payload, connection_lost};
 use super::support::{Group, at, log, peer};
@@ -28,7 +28,7 @@ use crate::raft::state::snapshot::OpenedSnapshot;
 /// Returns a group in which node 0 has just won term 2. Every log had ten entries before the
 /// election, and the leader's first probes are in flight.
 fn probing_group(size: usize) -> Group {
-    let image = Image { meta: voted(1, None), log: log(&[1; 10]) };
+    let image = Image { meta: meta_with_vote(1, None), log: log(&[1; 10]) };
     let conf = super::support::NAMES[..size].join(",");
     let mut group = Group::from_images(NodeOptions::default(), vec![image; size], &conf);
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
@@ -153,7 +153,7 @@ fn stopping_leader_sends_timeout_now_and_ignores_failure() {
 #[test]
 fn every_member_has_replicator_even_if_unreachable() {
     let conf = "a:1,b:1,c:1,d:1/learner,e:1/learner";
-    let image = Image { meta: voted(1, None), log: log(&[1]) };
+    let image = Image { meta: meta_with_vote(1, None), log: log(&[1]) };
     let mut group = Group::from_images(NodeOptions::default(), vec![image; 5], conf);
     let matched = |group: &Group| -> Vec<u64> {
         group.state(0).replicators().map(|replicator| replicator.matched().0).collect()
@@ -203,7 +203,7 @@ impl CompactedLeader {
         let conf = "a:1,b:1".parse().unwrap();
         let last = ConfigurationEntry { conf, id: at(11, 1), ..Default::default() };
         let opened = RecoveredState {
-            meta: voted(1, None),
+            meta: meta_with_vote(1, None),
             recovered: Recovered::empty_after(LogIndex(11)),
             initial_conf: last.conf.clone(),
             snapshot: OpenedSnapshot { supported: true, last, ..Default::default() },

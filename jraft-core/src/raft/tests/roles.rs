@@ -7,7 +7,7 @@ use jraft_spi::message::{RaftResponse, TimeoutNowResponse};
 use jraft_spi::{LogId, NodeOptions, RaftError, Status, Term};
 
 use super::convergence::check_timers;
-use super::disk::{Image, voted};
+use super::disk::{Image, meta_with_vote};
 use super::messages::{append_response, vote_response};
 use super::support::{Group, at, log, peer};
 use super::transfer::is_timeout_now;
@@ -131,7 +131,7 @@ impl Voter {
 fn role_term_and_vote_follow_sequential_model() {
     for seed in 0..100 {
         let mut next_random = SeededRng::new(seed).stream("events");
-        let image = Image { meta: voted(1, None), log: log(&[1, 1]) };
+        let image = Image { meta: meta_with_vote(1, None), log: log(&[1, 1]) };
         let mut group = Group::from_images(NodeOptions::default(), vec![image], "a:1,b:1,c:1");
         let mut model = Voter { role: Role::Follower, term: 1, vote: None };
         for _ in 0..100 {
@@ -204,7 +204,7 @@ fn higher_term_vote_response_steps_down() {
         group.respond(request, Ok(vote_response(4, true)));
         group.settle();
         assert_role(&group, 0, Role::Follower, 4);
-        assert_eq!(group.disk(0).durable.meta, voted(4, None));
+        assert_eq!(group.disk(0).durable.meta, meta_with_vote(4, None));
     }
 }
 
@@ -303,7 +303,7 @@ fn concurrent_campaign_and_request_cast_one_vote() {
     group.fire(0, TimerKind::Election);
     assert_role(&group, 0, Role::Follower, 1);
     assert!(group.net.iter().all(|packet| !packet.is_request()));
-    assert_eq!(group.disk(0).durable.meta, voted(1, Some(&peer(1))));
+    assert_eq!(group.disk(0).durable.meta, meta_with_vote(1, Some(&peer(1))));
 }
 
 /// Runs `cause`, and returns the status that node `i` last passed to its state machine's

@@ -308,7 +308,7 @@ impl Group {
 
     /// Completes the pending metadata save. Returns `false` if there is none.
     pub(super) fn save(&mut self, i: usize) -> bool {
-        let Some(write_id) = self.members[i].disk.finish_save() else { return false };
+        let Some(write_id) = self.members[i].disk.finish_meta_save() else { return false };
         self.step(i, |state, step| state.on_durable(write_id, step));
         self.run_iteration(i);
         true
@@ -316,7 +316,7 @@ impl Group {
 
     /// Writes the next log change without syncing it. Returns `false` if there is none.
     pub(super) fn write(&mut self, i: usize) -> bool {
-        if let Some(Write::Log(LogChange::Append(slice))) = self.members[i].disk.next_write() {
+        if let Some(Write::Log(LogChange::Append(slice))) = self.members[i].disk.next_log_change() {
             let prev_term = self.members[i].disk.written.term_at(slice.first().prev());
             self.checker
                 .check_log_matching(prev_term.expect("the log must have no gaps"), slice.entries());

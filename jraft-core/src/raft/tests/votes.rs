@@ -4,7 +4,7 @@
 use jraft_spi::message::RaftRequest;
 use jraft_spi::{LogId, NodeOptions, RaftError, Status};
 
-use super::disk::{Image, voted};
+use super::disk::{Image, meta_with_vote};
 use super::messages::{append, vote_request};
 use super::support::{Group, at, data, log, peer};
 use crate::node_status::Role;
@@ -14,7 +14,7 @@ use crate::raft::state::reason::Reason;
 /// Returns a group of three in which only node 0 runs. That node has the given `term` and `vote`,
 /// and one log entry for each of `terms`.
 fn voter(term: u64, vote: Option<usize>, terms: &[u64]) -> Group {
-    let meta = voted(term, vote.map(peer).as_ref());
+    let meta = meta_with_vote(term, vote.map(peer).as_ref());
     let image = Image { meta, log: log(terms) };
     Group::from_images(NodeOptions::default(), vec![image], "a:1,b:1,c:1")
 }
@@ -75,7 +75,7 @@ fn adopts_higher_term_before_deciding_vote() {
     check_vote(&mut group, 1, 7, at(2, 2), true);
     let mut group = voter(2, Some(2), &[1, 2]);
     check_vote(&mut group, 1, 7, at(1, 1), false);
-    assert_eq!(group.disk(0).durable.meta, voted(7, None));
+    assert_eq!(group.disk(0).durable.meta, meta_with_vote(7, None));
 }
 
 #[test]
@@ -157,7 +157,7 @@ fn higher_term_cancels_deferred_grant() {
     assert_eq!(new_vote.vote_result(), None);
     group.save(0);
     assert_eq!(new_vote.vote_result(), Some((3, true)));
-    assert_eq!(group.disk(0).durable.meta, voted(3, Some(&peer(2))));
+    assert_eq!(group.disk(0).durable.meta, meta_with_vote(3, Some(&peer(2))));
 }
 
 #[test]

@@ -58,7 +58,8 @@ impl Work for FsmCommand {
     fn abandon(self) {
         let run = || match self {
             Self::Complete { done, context, outcome } => {
-                // The context is dropped last, since its destructor may panic.
+                // This binding drops the context after the callback has run, since the context's
+                // destructor may panic.
                 let _context = context;
                 if let Some(done) = done {
                     done.run(outcome);
@@ -84,20 +85,25 @@ impl Work for FsmCommand {
 pub(crate) struct FsmThread {
     pub(crate) thread: WorkerThread<FsmCommand>,
     /// Number of `Complete` commands that are queued or running.
-    completions: AtomicUsize,
-    /// Number of completions at which backpressure applies.
+    pending_completions: AtomicUsize,
+    /// Number of pending `Complete` commands at which backpressure applies.
     max_completions: usize,
 }
 
 impl FsmThread {
-    /// Creates a handle that is saturated at `max_completions` queued completions.
+    /// Creates a handle that applies backpressure once `max_completions` `Complete` commands are
+    /// pending.
     pub(crate) fn new(max_completions: usize) -> Self {
-        Self { thread: WorkerThread::default(), completions: AtomicUsize::new(0), max_completions }
+        Self {
+            thread: WorkerThread::default(),
+            pending_completions: AtomicUsize::new(0),
+            max_completions,
+        }
     }
 
     pub(crate) fn push(&self, command: FsmCommand) {
         let added_completions = usize::from(matches!(command, FsmCommand::Complete { .. }));
-        self.completions.fetch_add(added_completions, Ordering::SeqCst);
+        self.pending_completions.fetch_add(added_completions, Ordering::SeqCst);
         self.thread.push(command);
     }
 
@@ -108,13 +114,13 @@ impl FsmThread {
     /// never enter the log, so they need this separate limit. A closed queue is never saturated,
     /// because it runs callbacks immediately.
     pub(crate) fn is_saturated(&self) -> bool {
-        self.completions.load(Ordering::SeqCst) >= self.max_completions
+        self.pending_completions.load(Ordering::SeqCst) >= self.max_completions
             && !self.thread.queue.is_closed()
     }
 
-    /// Records a finished completion. Returns `true` if that ends the saturation.
+    /// Records that a `Complete` command has finished. Returns `true` if that ends the saturation.
     pub(crate) fn on_completion(&self) -> bool {
-        self.completions.fetch_sub(1, Ordering::SeqCst) == self.max_completions
+        self.pending_completions.fetch_sub(1, Ordering::SeqCst) == self.max_completions
     }
 }
 
@@ -151,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn closures_run_after_worker_stops_despite_panics() {
+    fn callbacks_run_after_worker_stops_despite_panics() {
         let queue = FsmThread::new(8);
         let calls = std::sync::Arc::new(AtomicUsize::new(0));
         let panicking_command = || {

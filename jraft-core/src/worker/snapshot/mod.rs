@@ -211,7 +211,9 @@ impl SnapshotWorker {
                 let text = "the snapshot was discarded before it was published";
                 self.notify(job_id, SnapshotEvent::Failed(Status::new(RaftError::ECANCELED, text)));
             }
-            SnapshotWork::ClearInstallMarker => self.warn_on_error(|storage| storage.finish_install()),
+            SnapshotWork::ClearInstallMarker => {
+                self.warn_on_error(|storage| storage.finish_install())
+            }
         }
     }
 

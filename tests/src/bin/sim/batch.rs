@@ -138,15 +138,16 @@ impl Batch {
     }
 
     fn is_done(&self, summary: &Summary) -> bool {
-        let simulated = matches!(self.until, Until::Simulated(time) if summary.time >= time);
+        let simulated =
+            matches!(self.until, Until::Simulated(time) if summary.simulated_ns >= time);
         simulated || self.fail_fast && !summary.violations.is_empty()
     }
 
     /// Returns the completed fraction, from 0 to 1.
     fn completed_fraction(&self, summary: &Summary, stopwatch: &Stopwatch) -> f64 {
         match self.until {
-            Until::Seed(end) => summary.seeds as f64 / (end - self.first_seed) as f64,
-            Until::Simulated(time) => summary.time as f64 / time as f64,
+            Until::Seed(end) => summary.runs as f64 / (end - self.first_seed) as f64,
+            Until::Simulated(time) => summary.simulated_ns as f64 / time as f64,
             Until::Real(limit) => stopwatch.elapsed().as_secs_f64() / limit.as_secs_f64(),
         }
     }

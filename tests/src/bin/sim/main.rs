@@ -185,7 +185,7 @@ fn replay(args: &ReplayArgs) -> Result<bool, String> {
     let mut summary = Summary::new(plan.seed);
     summary.threads = 1;
     summary.add(&report);
-    out!("{}", summary.counts());
+    out!("{}", summary.format_counts());
     let expected = plan.expect.as_deref();
     match &report.violation {
         None => outln!("no violation"),

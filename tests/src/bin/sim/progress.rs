@@ -33,12 +33,12 @@ impl Progress {
         let interval =
             if self.is_terminal { Duration::from_millis(500) } else { Duration::from_secs(5) };
         self.next_due = elapsed + interval;
-        let speed = summary.time as f64 / 1e9 / elapsed.as_secs_f64();
+        let speed = summary.simulated_ns as f64 / 1e9 / elapsed.as_secs_f64();
         let line = format!(
             "{:5.1} %  {:.2} simulated hours, {} seeds, {} x real time, {} violations",
             fraction.min(1.0) * 100.0,
             summary.hours(),
-            thousands(summary.seeds),
+            thousands(summary.runs),
             thousands(speed as u64),
             summary.violations.len()
         );

@@ -19,16 +19,16 @@ use crate::batch::RunResult;
 pub(crate) struct Summary {
     pub(crate) first_seed: u64,
     /// The number of runs.
-    pub(crate) seeds: u64,
+    pub(crate) runs: u64,
     /// Simulated nanoseconds.
-    pub(crate) time: u64,
+    pub(crate) simulated_ns: u64,
     messages: u64,
     polls: u64,
     operations: OperationCounts,
     faults: FaultCounts,
     coverage: Coverage,
     /// How often each crash point was reached.
-    points: BTreeMap<&'static str, u64>,
+    crash_points: BTreeMap<&'static str, u64>,
     /// The seed and the violation message of each failed run.
     pub(crate) violations: Vec<(u64, String)>,
     /// A hash over the digests of all runs, for comparing two batches.
@@ -48,12 +48,12 @@ impl Summary {
 
     /// Returns the seed of the next run.
     pub(crate) const fn next_seed(&self) -> u64 {
-        self.first_seed + self.seeds
+        self.first_seed + self.runs
     }
 
     /// Adds a run. Runs must be added in seed order.
     pub(crate) fn add_result(&mut self, result: &RunResult) {
-        self.seeds += 1;
+        self.runs += 1;
         self.cpu_time += result.cpu_time;
         if let Some(error) = result.violation() {
             self.violations.push((result.seed, error.to_owned()));
@@ -65,7 +65,7 @@ impl Summary {
 
     /// Adds the counts of a run.
     pub(crate) fn add(&mut self, report: &Report) {
-        self.time += report.time;
+        self.simulated_ns += report.time;
         self.messages += report.messages;
         self.polls += report.polls;
         let (sum, counts) = (&mut self.operations, &report.operations);
@@ -76,19 +76,20 @@ impl Summary {
         self.faults.add(&report.faults);
         self.coverage.add(&report.coverage);
         for (name, count) in &report.points {
-            *self.points.entry(name).or_default() += count;
+            *self.crash_points.entry(name).or_default() += count;
         }
         self.digest.add(report.digest);
     }
 
     /// Returns the total simulated time in hours. A run's time counts once, not once per node.
     pub(crate) fn hours(&self) -> f64 {
-        self.time as f64 / 3600e9
+        self.simulated_ns as f64 / 3600e9
     }
 
     /// Returns the simulated seconds per second of wall-clock time and per second of CPU time.
     fn speeds(&self) -> (f64, f64) {
-        let speed_ratio = |time: Duration| self.time as f64 / 1e9 / time.as_secs_f64().max(1e-9);
+        let speed_ratio =
+            |time: Duration| self.simulated_ns as f64 / 1e9 / time.as_secs_f64().max(1e-9);
         (speed_ratio(self.real_time), speed_ratio(self.cpu_time))
     }
 
@@ -99,15 +100,15 @@ impl Summary {
         row(
             &mut text,
             "seeds",
-            format!("{} ({} to {last})", thousands(self.seeds), self.first_seed),
+            format!("{} ({} to {last})", thousands(self.runs), self.first_seed),
         );
-        text.push_str(&self.counts());
-        let missed_points = self.missed_points();
-        let (reached, total) = (POINTS.len() - missed_points.len(), POINTS.len());
+        text.push_str(&self.format_counts());
+        let missed_crash_points = self.missed_crash_points();
+        let (reached, total) = (POINTS.len() - missed_crash_points.len(), POINTS.len());
         row(
             &mut text,
             "crash points reached",
-            format!("{reached} of {total}{}", describe_missed(&missed_points)),
+            format!("{reached} of {total}{}", describe_missed(&missed_crash_points)),
         );
         let (real_time_ratio, cpu_time_ratio) = self.speeds();
         let (real_time_ratio, cpu_time_ratio) =
@@ -126,7 +127,7 @@ impl Summary {
     }
 
     /// Formats only the counters.
-    pub(crate) fn counts(&self) -> String {
+    pub(crate) fn format_counts(&self) -> String {
         let mut text = String::new();
         row(&mut text, "simulated hours", format!("{:.3}", self.hours()));
         row(&mut text, "messages", thousands(self.messages));
@@ -154,8 +155,8 @@ impl Summary {
         [("started", started), ("succeeded", succeeded), ("rejected", failed), ("unknown", unknown)]
     }
 
-    fn missed_points(&self) -> Vec<&'static str> {
-        POINTS.into_iter().filter(|point| !self.points.contains_key(point)).collect()
+    fn missed_crash_points(&self) -> Vec<&'static str> {
+        POINTS.into_iter().filter(|point| !self.crash_points.contains_key(point)).collect()
     }
 
     fn digest(&self) -> String {
@@ -170,15 +171,15 @@ impl Summary {
             violations.map(|(seed, text)| json!({ "seed": seed, "text": text })).collect();
         json!({
             "first_seed": self.first_seed,
-            "seeds": self.seeds,
+            "seeds": self.runs,
             "simulated_hours": self.hours(),
             "messages": self.messages,
             "polls": self.polls,
             "operations": self.outcomes().into_iter().collect::<BTreeMap<_, _>>(),
             "faults": self.faults.0,
             "coverage": self.coverage.rows().into_iter().collect::<BTreeMap<_, _>>(),
-            "points": self.points,
-            "points_missed": self.missed_points(),
+            "points": self.crash_points,
+            "points_missed": self.missed_crash_points(),
             "violations": violations,
             "digest": self.digest(),
             "speed": {

@@ -18,8 +18,8 @@ const MILLION: u128 = 1_000_000;
 #[derive(Debug)]
 pub struct NodeClock {
     /// The start of the current linear segment, in simulated time and in local time.
-    sim_time: u64,
-    local: u64,
+    segment_start_sim: u64,
+    segment_start_local: u64,
     drift: Drift,
     /// Offset of the wall clock from the monotonic clock, in nanoseconds.
     wall_offset: i64,
@@ -61,8 +61,8 @@ impl NodeClock {
     /// Creates a clock that reads `local` nanoseconds at the start of the run.
     pub const fn new(local: u64, drift: Drift) -> Self {
         Self {
-            sim_time: 0,
-            local,
+            segment_start_sim: 0,
+            segment_start_local: local,
             drift,
             wall_offset: 0,
             is_skewed: false,
@@ -72,17 +72,17 @@ impl NodeClock {
     }
 
     /// Returns the monotonic local time at simulated time `sim_time`.
-    pub const fn at(&self, sim_time: u64) -> u64 {
-        let elapsed = sim_time - self.sim_time;
+    pub const fn local_time(&self, sim_time: u64) -> u64 {
+        let elapsed = sim_time - self.segment_start_sim;
         if self.drift == 0 {
-            return self.local + elapsed;
+            return self.segment_start_local + elapsed;
         }
-        self.local + (elapsed as u128 * self.rate() / MILLION) as u64
+        self.segment_start_local + (elapsed as u128 * self.rate() / MILLION) as u64
     }
 
     /// Returns the wall-clock time in nanoseconds since the Unix epoch.
     pub const fn wall_time(&self, sim_time: u64) -> u64 {
-        self.at(sim_time).saturating_add_signed(self.wall_offset)
+        self.local_time(sim_time).saturating_add_signed(self.wall_offset)
     }
 
     /// Returns the wall-clock time, or `None` if it is skewed.
@@ -92,7 +92,7 @@ impl NodeClock {
 
     /// Sets the wall clock and clears its skew. The monotonic clock is unaffected.
     pub const fn set_wall_time(&mut self, sim_time: u64, nanos: i64) {
-        self.wall_offset = nanos - self.at(sim_time).cast_signed();
+        self.wall_offset = nanos - self.local_time(sim_time).cast_signed();
         self.is_skewed = false;
     }
 
@@ -115,19 +115,21 @@ impl NodeClock {
 
     /// Returns the earliest simulated time at which this clock reads `local`.
     fn sim_time_at(&self, local: u64) -> u64 {
-        let remaining = u128::from(local.saturating_sub(self.local));
+        let remaining = u128::from(local.saturating_sub(self.segment_start_local));
         let elapsed = (remaining * MILLION).div_ceil(self.rate().max(1));
-        self.sim_time.saturating_add(u64::try_from(elapsed).unwrap_or(u64::MAX))
+        self.segment_start_sim.saturating_add(u64::try_from(elapsed).unwrap_or(u64::MAX))
     }
 
     /// Changes the drift, starting at simulated time `sim_time`.
     pub fn set_drift(&mut self, sim_time: u64, drift: Drift) {
-        (self.local, self.sim_time, self.drift) = (self.at(sim_time), sim_time, drift);
+        (self.segment_start_local, self.segment_start_sim, self.drift) =
+            (self.local_time(sim_time), sim_time, drift);
     }
 
     /// Moves the clock forward by `nanos`, as if the host had been suspended for that long.
     pub fn jump(&mut self, sim_time: u64, nanos: u64) {
-        (self.local, self.sim_time) = (self.at(sim_time) + nanos, sim_time);
+        (self.segment_start_local, self.segment_start_sim) =
+            (self.local_time(sim_time) + nanos, sim_time);
     }
 
     /// Registers a sleep that ends at the local time `deadline`.
@@ -153,7 +155,7 @@ impl NodeClock {
 
     /// Removes all expired sleeps, and appends their wakers to `wakers` in deadline order.
     pub fn take_expired(&mut self, sim_time: u64, wakers: &mut Vec<Waker>) {
-        let now = self.at(sim_time);
+        let now = self.local_time(sim_time);
         while self.sleepers.peek().is_some_and(|Reverse(sleeper)| sleeper.deadline <= now) {
             let Some(Reverse(sleeper)) = self.sleepers.pop() else { return };
             wakers.extend(sleeper.handle.waker.lock().take());
@@ -196,7 +198,7 @@ mod tests {
             let mut clock = NodeClock::new(5_000, drift);
             let handle = clock.sleep(6_000, Waker::noop());
             let at = clock.next_wakeup().unwrap();
-            assert!(clock.at(at) >= 6_000 && clock.at(at - 1) < 6_000, "{drift}");
+            assert!(clock.local_time(at) >= 6_000 && clock.local_time(at - 1) < 6_000, "{drift}");
             let mut wakers = Vec::new();
             clock.take_expired(at - 1, &mut wakers);
             assert_eq!(wakers.len(), 0);
@@ -209,11 +211,11 @@ mod tests {
     #[test]
     fn drift_change_keeps_time_continuous() {
         let mut clock = NodeClock::new(0, 500_000);
-        assert_eq!(clock.at(1_000), 1_500);
+        assert_eq!(clock.local_time(1_000), 1_500);
         clock.set_drift(1_000, -500_000);
-        assert_eq!((clock.at(1_000), clock.at(2_000)), (1_500, 2_000));
+        assert_eq!((clock.local_time(1_000), clock.local_time(2_000)), (1_500, 2_000));
         clock.jump(2_000, 7);
-        assert_eq!(clock.at(2_000), 2_007);
+        assert_eq!(clock.local_time(2_000), 2_007);
     }
 
     #[test]

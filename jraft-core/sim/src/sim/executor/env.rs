@@ -28,7 +28,7 @@ struct ProcessEnv {
 
 impl ProcessEnv {
     fn local_nanos(&self) -> u64 {
-        self.executor.clock(Some(self.pid.node), |clock, now| clock.at(now))
+        self.executor.clock(Some(self.pid.node), |clock, now| clock.local_time(now))
     }
 }
 
@@ -76,7 +76,7 @@ impl Future for Sleep {
         let this = &mut *self;
         let executor = Arc::clone(&this.executor);
         executor.clock(this.node, |clock, now| {
-            if clock.at(now) >= this.deadline {
+            if clock.local_time(now) >= this.deadline {
                 return Poll::Ready(());
             }
             match &this.handle {

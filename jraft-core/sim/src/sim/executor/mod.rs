@@ -190,7 +190,8 @@ impl Executor {
 
     /// Sleeps for `duration` on the clock of `node`, or on the global clock for `None`.
     pub fn sleep(self: &Arc<Self>, node: Option<usize>, duration: Duration) -> env::Sleep {
-        let until = self.clock(node, |clock, now| clock.at(now)) + duration.as_nanos() as u64;
+        let until =
+            self.clock(node, |clock, now| clock.local_time(now)) + duration.as_nanos() as u64;
         env::Sleep::new(self, node, until)
     }
 

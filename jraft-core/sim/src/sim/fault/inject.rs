@@ -212,8 +212,8 @@ impl World {
 
     /// Resets the network to its default profile, but keeps the plan's bandwidth limit.
     pub(crate) fn keep_bandwidth_limits(&self) {
-        let NetProfile { uplink, one_queue, .. } = self.plan().net;
-        self.set_net(NetProfile { uplink, one_queue, ..NetProfile::default() });
+        let NetProfile { uplink, shares_one_connection, .. } = self.plan().net;
+        self.set_net(NetProfile { uplink, shares_one_connection, ..NetProfile::default() });
     }
 
     /// Ends all faults of a node, and starts it unless a corrupt disk has already prevented it from

@@ -29,7 +29,7 @@ pub struct NetProfile {
     pub uplink: u64,
     /// Whether heartbeats and votes are queued behind entries, as on SOFAJRaft's single connection.
     /// Otherwise they use a separate connection.
-    pub one_queue: bool,
+    pub shares_one_connection: bool,
 }
 
 impl Default for NetProfile {
@@ -43,7 +43,7 @@ impl Default for NetProfile {
             in_order: true,
             reports_loss: true,
             uplink: 0,
-            one_queue: false,
+            shares_one_connection: false,
         }
     }
 }
@@ -147,8 +147,8 @@ impl MessageKind {
     }
 
     /// Returns whether the message uses the separate connection for heartbeats and votes, so that
-    /// it is not queued behind entries (see [`NetProfile::one_queue`]).
-    pub const fn is_urgent(self) -> bool {
+    /// it is not queued behind entries (see [`NetProfile::shares_one_connection`]).
+    pub const fn is_heartbeat_or_vote(self) -> bool {
         matches!(
             self,
             Self::PreVote
@@ -355,11 +355,12 @@ impl Links {
     }
 
     fn random_delay(&mut self, key: KeyedRng) -> u64 {
-        let (from, to) = self.profile.delay;
-        let is_late = key.with(5).chance(self.profile.tail.0);
+        let (min_delay, max_delay) = self.profile.delay;
+        let (tail_chance, max_tail) = self.profile.tail;
+        let is_late = key.with(5).chance(tail_chance);
         self.stats.late += u64::from(is_late);
-        let tail = if is_late { key.with(6).within(0, self.profile.tail.1) } else { 0 };
-        (key.with(7).within(from, to) + tail) * 1000
+        let tail = if is_late { key.with(6).within(0, max_tail) } else { 0 };
+        (key.with(7).within(min_delay, max_delay) + tail) * 1000
     }
 
     fn arrival_time(&mut self, header: MessageHeader, key: KeyedRng, now: u64) -> u64 {

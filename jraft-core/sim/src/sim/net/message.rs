@@ -155,7 +155,8 @@ impl MessageNet {
     /// Returns the ID of the connection to or from `peer` on which a message travels. Each peer has
     /// two IDs, because heartbeats and votes may use a separate connection.
     fn connection(&self, peer: usize, header: &MessageHeader) -> u64 {
-        let is_separate = header.kind.is_urgent() && !self.links.lock().profile.one_queue;
+        let is_separate =
+            header.kind.is_heartbeat_or_vote() && !self.links.lock().profile.shares_one_connection;
         2 * peer as u64 + u64::from(is_separate)
     }
 

@@ -48,7 +48,7 @@ fn add_slow_uplink(plan: &mut Plan) {
     let entry_ms = timeout / rng.choose(&[4, 8]);
     plan.net.uplink =
         (plan.load.payload + OVERHEAD_BYTES) * (plan.nodes as u64 - 1) * 1000 / entry_ms;
-    plan.net.one_queue = rng.chance(500);
+    plan.net.shares_one_connection = rng.chance(500);
     // At this bandwidth, a request with several entries would take too long to send.
     plan.options.retain(|(name, _)| name != "raft.max_entries_size");
     plan.options.push(("raft.max_entries_size".to_owned(), "1".to_owned()));

@@ -248,8 +248,16 @@ impl fmt::Display for Plan {
             writeln!(f, "wire")?;
         }
         writeln!(f, "policy {}", self.policy)?;
-        let NetProfile { delay, tail, loss, duplicate, in_order, reports_loss, uplink, one_queue } =
-            self.net;
+        let NetProfile {
+            delay,
+            tail,
+            loss,
+            duplicate,
+            in_order,
+            reports_loss,
+            uplink,
+            shares_one_connection,
+        } = self.net;
         let (order, reports_loss) = (
             if in_order { "in-order" } else { "any-order" },
             if reports_loss { "report-loss" } else { "silent-loss" },
@@ -260,7 +268,11 @@ impl fmt::Display for Plan {
             delay.0, delay.1, tail.0, tail.1
         )?;
         if uplink > 0 {
-            writeln!(f, "uplink {uplink} {}", if one_queue { "one-queue" } else { "two-queues" })?;
+            writeln!(
+                f,
+                "uplink {uplink} {}",
+                if shares_one_connection { "one-queue" } else { "two-queues" }
+            )?;
         }
         let DiskLatency { log, meta } = self.disk;
         writeln!(
@@ -339,7 +351,7 @@ impl Plan {
             "net" => self.net = words.net()?,
             "uplink" => {
                 self.net.uplink = words.value()?;
-                self.net.one_queue = words.word()? == "one-queue";
+                self.net.shares_one_connection = words.word()? == "one-queue";
             }
             "disk" => {
                 words.expect("log")?;

@@ -55,7 +55,7 @@ impl Scenario {
                 "order" => profile.in_order = parse_flag(value, "fifo", "any")?,
                 "report-loss" => profile.reports_loss = parse_flag(value, "yes", "no")?,
                 "uplink" => profile.uplink = number(value)?,
-                "queues" => profile.one_queue = parse_flag(value, "one", "two")?,
+                "queues" => profile.shares_one_connection = parse_flag(value, "one", "two")?,
                 _ => return Err(error()),
             }
         }

@@ -23,7 +23,7 @@ impl NodeState {
     /// be committed through an entry of the current term (Raft thesis 3.6.2).
     pub(super) fn become_leader(&mut self, step: &mut Step) {
         assert_eq!(self.role, Role::Candidate, "only a candidate can become leader");
-        step.timer(TimerKind::Vote, TimerAction::Stop);
+        step.update_timer(TimerKind::Vote, TimerAction::Stop);
         let candidacy = self.election.candidacy.take().expect("a candidate must have a candidacy");
         self.leader = Some(self.me().clone());
         self.election.no_leader = NoLeader::default();
@@ -39,8 +39,8 @@ impl NodeState {
         self.leadership = Some(Box::new(leadership));
         self.update_group_info(step.now);
         self.append_conf(conf.conf.clone(), conf.old_conf.clone(), step);
-        step.timer(TimerKind::StepDown, TimerAction::Restart);
-        step.timer(TimerKind::Heartbeat, TimerAction::Restart);
+        step.update_timer(TimerKind::StepDown, TimerAction::Restart);
+        step.update_timer(TimerKind::Heartbeat, TimerAction::Restart);
     }
 
     /// Appends new entries to the leader's log and registers them with the ballot box. A
@@ -68,7 +68,7 @@ impl NodeState {
 
     pub(in crate::raft::handler) fn end_leadership(&mut self, reason: &Reason, step: &mut Step) {
         for timer in [TimerKind::StepDown, TimerKind::Heartbeat, TimerKind::CommitBroadcast] {
-            step.timer(timer, TimerAction::Stop);
+            step.update_timer(timer, TimerAction::Stop);
         }
         self.persist_new_entries(step);
         let is_successor_campaigning = self.is_successor_campaigning();

@@ -195,7 +195,7 @@ impl NodeState {
             return;
         }
         if self.role == Role::Follower {
-            step.timer(TimerKind::Election, TimerAction::Stop);
+            step.update_timer(TimerKind::Election, TimerAction::Stop);
         }
         self.forget_leader(&Reason::Campaigning, step);
         self.election.pre_vote = None;
@@ -203,7 +203,7 @@ impl NodeState {
         self.change_role(Role::Candidate, term, reason, step);
         self.set_term_and_vote(term, Some(self.me().clone()));
         self.election.pre_vote_grant.grant(self.setup.me(), step.now);
-        step.timer(TimerKind::Vote, TimerAction::Restart);
+        step.update_timer(TimerKind::Vote, TimerAction::Restart);
         let own_vote = self.persist.writes.meta_write_id();
         let ballot = self.ballot();
         let incarnations = Incarnations::default();

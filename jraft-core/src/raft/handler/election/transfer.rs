@@ -59,7 +59,7 @@ impl NodeState {
         }
         leadership.check_no_change()?;
         if !self.conf.is_stable() {
-            return Err(Reason::JointConf);
+            return Err(Reason::TransferDuringConfChange);
         }
         match target {
             None => self

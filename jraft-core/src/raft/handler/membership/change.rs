@@ -122,7 +122,7 @@ impl NodeState {
 
     /// Returns whether a new change is blocked only because this leader's first entry, or the entry
     /// of the previous change, is not committed yet. This condition is brief, so callers can retry.
-    pub(crate) fn is_conf_settling(&self) -> bool {
+    pub(crate) fn is_waiting_for_conf_commit(&self) -> bool {
         let is_busy =
             |leadership: &Leadership| leadership.change.is_some() || leadership.transfer.is_some();
         let may_change = self.is_conf_settled();
@@ -169,7 +169,8 @@ impl NodeState {
                 .iter()
                 .filter_map(|peer| find_replicator(peer)?.contact.last_error())
                 .collect();
-            let reason = Reason::NoNewQuorum { alive: alive_count, total: voters.len(), errors };
+            let reason =
+                Reason::NewVotersLackQuorum { alive: alive_count, total: voters.len(), errors };
             return self.abort_change(reason, step);
         }
         let new_conf = change.new_conf.clone();

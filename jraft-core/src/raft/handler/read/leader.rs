@@ -38,9 +38,9 @@ impl Leadership {
     }
 
     /// Completes the reads that a quorum has confirmed, and fails those that have timed out.
-    fn release_reads(&mut self, conf: &ConfigurationEntry, log: &Log, step: &mut Step) {
+    fn complete_reads(&mut self, conf: &ConfigurationEntry, log: &Log, step: &mut Step) {
         let confirmed_at = self.quorum_time(conf, step.now, |replicator: &Replicator| {
-            replicator.contact.followed_at()
+            replicator.contact.leadership_confirmed_at()
         });
         let is_confirmed = |batch: &mut ReadBatch| {
             Some(batch.at) <= confirmed_at && batch.index <= log.committed()
@@ -50,8 +50,8 @@ impl Leadership {
             self.respond_to_reads(responders, index, log, step);
         }
         let now = step.now;
-        let timeout = self.sender.setup.timing.read;
-        let has_timed_out = |batch: &mut ReadBatch| now.since(batch.at) >= timeout;
+        let read_timeout = self.sender.setup.timing.read;
+        let has_timed_out = |batch: &mut ReadBatch| now.since(batch.at) >= read_timeout;
         while let Some(ReadBatch { responders, .. }) = self.reads.pop_front_if(has_timed_out) {
             step.push(Effect::RespondReads { responders, result: Err(Reason::ReadTimedOut) });
         }
@@ -75,9 +75,9 @@ impl Leadership {
         }
     }
 
-    /// Returns the latest time `t` such that a quorum of voters has a time of at least `t`. Each
-    /// peer's time is given by `peer_time`, and the leader's is `now`. A joint configuration needs
-    /// a majority of both the old and the new voters.
+    /// Returns the latest time `t` such that `peer_time` is at least `t` for a quorum of voters.
+    /// The leader itself counts with the time `now`. A joint configuration needs a majority of both
+    /// the old and the new voters.
     pub(super) fn quorum_time(
         &self,
         conf: &ConfigurationEntry,
@@ -132,7 +132,7 @@ impl NodeState {
         else {
             return;
         };
-        leadership.release_reads(&self.conf, &self.log, step);
+        leadership.complete_reads(&self.conf, &self.log, step);
         leadership.confirm_leadership(&self.conf, &self.log, step);
     }
 }

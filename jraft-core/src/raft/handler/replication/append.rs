@@ -16,7 +16,7 @@ use crate::raft::state::replication::after_persist::{Accept, Deferred};
 
 /// Validates indexes, terms and checksums. Runs before the request is queued, so checksums are not
 /// computed under the node lock.
-pub(crate) fn check_request(
+pub(crate) fn validate_append_entries(
     request: &AppendEntriesRequest,
     verify_checksums: bool,
 ) -> Result<(), Status> {
@@ -50,7 +50,7 @@ pub(crate) fn check_request(
 
 impl NodeState {
     /// Handles an AppendEntries request: a heartbeat, a probe for the match index, or a batch of
-    /// entries. The request has passed [`check_request`].
+    /// entries. The request has passed [`validate_append_entries`].
     pub(in crate::raft) fn on_append_entries(
         &mut self,
         request: &AppendEntriesRequest,

@@ -33,7 +33,7 @@ impl Leadership {
         if self.commit_broadcast.is_none() {
             self.commit_broadcast = self.commit_to_broadcast(log);
             if self.commit_broadcast.is_some() {
-                step.timer(TimerKind::CommitBroadcast, TimerAction::Restart);
+                step.update_timer(TimerKind::CommitBroadcast, TimerAction::Restart);
             }
         }
     }
@@ -75,7 +75,7 @@ impl NodeState {
         leadership.broadcast_commit(committed, &self.log, step);
         leadership.commit_broadcast = leadership.commit_to_broadcast(&self.log);
         if leadership.commit_broadcast.is_none() {
-            step.timer(TimerKind::CommitBroadcast, TimerAction::Stop);
+            step.update_timer(TimerKind::CommitBroadcast, TimerAction::Stop);
         }
     }
 }

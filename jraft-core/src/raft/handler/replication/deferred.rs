@@ -26,7 +26,7 @@ impl NodeState {
             return self.release_deferred(deferred, step);
         }
         if let Some(oldest) = self.persist.writes.hold(write_id, deferred) {
-            cancel_deferred(oldest, Reason::TooManyDeferred(MAX_DEFERRED), step);
+            cancel_deferred(oldest, Reason::TooManyDeferredResponses(MAX_DEFERRED), step);
         }
     }
 

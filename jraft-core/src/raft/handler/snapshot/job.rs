@@ -21,7 +21,7 @@ use crate::raft::state::snapshot::{Install, Job, Stage};
 
 /// Rejects a snapshot whose last term exceeds the leader's term. After installing it, the node
 /// would fail to restart, because its log would be newer than its term.
-pub(crate) fn check_install(request: &InstallSnapshotRequest) -> Result<(), Status> {
+pub(crate) fn validate_install_snapshot(request: &InstallSnapshotRequest) -> Result<(), Status> {
     let last = request.last.id;
     let term = request.term;
     if last.term <= term {
@@ -218,7 +218,7 @@ impl NodeState {
             let old_reply = std::mem::replace(&mut install.reply, reply);
             step.reject(old_reply, Reason::InstallRetried);
         } else if install.last.index > last.index {
-            step.reject(reply, Reason::InstallingNewer);
+            step.reject(reply, Reason::InstallingNewerSnapshot);
         } else {
             step.reject(reply, Reason::InstallingSnapshot);
             if stage == Stage::Draft {

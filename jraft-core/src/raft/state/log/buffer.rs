@@ -103,9 +103,9 @@ impl BatchSizer {
 struct BufferedSlice {
     slice: EntrySlice,
     bytes: usize,
-    /// The encoded form of this slice, shared by the requests that carry it. The encoding contains
-    /// a copy of the payloads that `bytes` does not count, so this is a weak reference, and the
-    /// copy is freed with the last request.
+    /// The encoded form of this slice, shared by the requests that carry it. `SharedEncoding` is a
+    /// weak reference, because the encoding contains a copy of the payloads that `bytes` does not
+    /// count. The copy is freed when the last of those requests is dropped.
     encoding: SharedEncoding,
 }
 
@@ -213,6 +213,7 @@ impl LogBuffer {
         self.entries_from(position, from).take_while(|entry| sizer.try_add(entry)).count()
     }
 
+    /// Returns the position in `slices` of the slice that contains `index`.
     fn position(&self, index: LogIndex) -> usize {
         let next_position = self.slices.partition_point(|buffered| buffered.slice.first() <= index);
         assert!(next_position > 0, "index {index} must be in memory");

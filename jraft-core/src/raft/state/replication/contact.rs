@@ -19,7 +19,7 @@ pub(crate) struct Contact {
     reported_unresponsive: bool,
     /// The send time of the latest request that the peer responded to in this term. The response
     /// proves that the peer still recognized this leader at that time.
-    followed_at: Option<MonoTime>,
+    leadership_confirmed_at: Option<MonoTime>,
     /// The send time of the latest request whose response confirmed the current lease number. The
     /// leader increases that number when it releases the lease or requests it again, so the
     /// confirmation means that the peer has either released or granted the lease.
@@ -44,7 +44,7 @@ impl Contact {
         Self {
             last_response: now,
             reported_unresponsive: false,
-            followed_at: None,
+            leadership_confirmed_at: None,
             leased_at: None,
             supports_leases: false,
             last_sent: None,
@@ -90,12 +90,12 @@ impl Contact {
 
     /// Records a response in this term to a request sent at `sent_at`.
     pub(crate) fn record_following(&mut self, sent_at: MonoTime, incarnation: u64) {
-        self.followed_at = self.followed_at.max(Some(sent_at));
+        self.leadership_confirmed_at = self.leadership_confirmed_at.max(Some(sent_at));
         self.supports_leases |= incarnation != 0;
     }
 
-    pub(crate) const fn followed_at(&self) -> Option<MonoTime> {
-        self.followed_at
+    pub(crate) const fn leadership_confirmed_at(&self) -> Option<MonoTime> {
+        self.leadership_confirmed_at
     }
 
     /// Records that the response to a request sent at `sent_at` confirmed the current lease number.
@@ -108,7 +108,7 @@ impl Contact {
     /// if that is not confirmed yet. For a peer without lease support, any response confirms it.
     /// The result is only meaningful after the leader has released the lease.
     pub(crate) const fn lease_released_at(&self) -> Option<MonoTime> {
-        if self.supports_leases { self.leased_at } else { self.followed_at }
+        if self.supports_leases { self.leased_at } else { self.leadership_confirmed_at }
     }
 
     pub(crate) const fn leased_at(&self) -> Option<MonoTime> {
@@ -120,7 +120,7 @@ impl Contact {
     /// restart. The leader detects this because the peer's latest response does not confirm the
     /// lease number.
     pub(crate) fn can_campaign(&self) -> bool {
-        self.lease_released_at() >= self.followed_at
+        self.lease_released_at() >= self.leadership_confirmed_at
     }
 
     /// Discards the peer's confirmation of the lease number. Called when that number changes.

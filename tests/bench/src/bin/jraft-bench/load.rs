@@ -56,9 +56,9 @@ struct Measurements {
     stop: AtomicBool,
     failed: AtomicU64,
     /// Whether an operation was rejected since the submitter last checked.
-    rejected: AtomicBool,
+    needs_backoff: AtomicBool,
     latency: Histogram,
-    latency_saving: Histogram,
+    latency_during_snapshot: Histogram,
     read_latency: Histogram,
 }
 
@@ -81,7 +81,7 @@ impl Load {
         let (seconds, fsyncs) = (started.elapsed().as_secs_f64(), node.fsyncs() - fsyncs_before);
         measurements.stop.store(true, Ordering::SeqCst);
         let reads = &measurements.read_latency;
-        let (latency, saving) = (&measurements.latency, &measurements.latency_saving);
+        let (latency, saving) = (&measurements.latency, &measurements.latency_during_snapshot);
         Ok(LoadReport {
             peer: PEER,
             ops_per_s: (latency.count() as f64 / seconds).round() as u64,
@@ -131,7 +131,7 @@ fn submit(
         // Start timing after acquiring the permit, as the SOFAJRaft benchmark does. Otherwise the
         // latency would include the wait for an earlier operation to complete.
         let submitted = schedule.wait_for(number - 1);
-        if measurements.rejected.swap(false, Ordering::Relaxed) {
+        if measurements.needs_backoff.swap(false, Ordering::Relaxed) {
             thread::park_timeout(REJECTION_BACKOFF);
         }
         let context = Arc::clone(&context);
@@ -161,7 +161,7 @@ impl Measurements {
     fn record_read(&self, succeeded: bool, submitted: Instant) {
         if !succeeded {
             self.failed.fetch_add(1, Ordering::Relaxed);
-            self.rejected.store(true, Ordering::Relaxed);
+            self.needs_backoff.store(true, Ordering::Relaxed);
         } else if self.is_recording.load(Ordering::Relaxed) {
             self.read_latency.record(submitted.elapsed());
         }
@@ -173,13 +173,13 @@ impl Measurements {
                 let latency = submitted.elapsed();
                 self.latency.record(latency);
                 if is_saving {
-                    self.latency_saving.record(latency);
+                    self.latency_during_snapshot.record(latency);
                 }
             }
             Outcome::Committed(_) => {}
             Outcome::Rejected(_) => {
                 self.failed.fetch_add(1, Ordering::Relaxed);
-                self.rejected.store(true, Ordering::Relaxed);
+                self.needs_backoff.store(true, Ordering::Relaxed);
             }
             Outcome::Unknown(_) => {
                 self.failed.fetch_add(1, Ordering::Relaxed);
