@@ -83,7 +83,7 @@ async fn add_without_response_has_unknown_outcome() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn retries_lost_response_with_same_id() {
+async fn retries_with_same_id_after_lost_response() {
     let fake = FakeTransport::script(&[
         Behavior::ResponseLost,
         Behavior::Timeout,
@@ -117,7 +117,7 @@ async fn overflow_is_rejected_without_retry() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn to_flag_contacts_only_one_node() {
+async fn contacts_only_node_given_by_to_option() {
     let fake = FakeTransport::script(&[Behavior::NotConnected, Behavior::Applied]);
     assert_eq!(run(&fake, &["--to", "b:1", "add", "5"]).await.1, "5\n");
     assert_eq!(fake.requests(), ["b:1", "b:1"]);
@@ -203,10 +203,11 @@ async fn applies_adds_exactly_once_under_random_faults() {
         }
         unresolved_count += unresolved.len();
         let mut client = fake.client(Duration::from_secs(1000));
-        let verdict = verify(&mut client, 0, acked, &unresolved).await.unwrap();
+        let initial_value = 0;
+        let verdict = verify(&mut client, initial_value, acked, &unresolved).await.unwrap();
         assert!(verdict.is_consistent(), "seed {seed}: {verdict:?}");
         assert!(acked > 0 && verdict.growth == fake.value(), "seed {seed}: {verdict:?}");
-        let mismatch = verify(&mut client, 0, acked + 1, &unresolved).await.unwrap();
+        let mismatch = verify(&mut client, initial_value, acked + 1, &unresolved).await.unwrap();
         assert!(!mismatch.is_consistent(), "seed {seed}: {mismatch:?}");
     }
     assert!(unresolved_count > 100, "only {unresolved_count} writes had an unknown outcome");
@@ -217,7 +218,8 @@ async fn verify_fails_if_outcome_stays_unknown() {
     let fake = FakeTransport::script(&[Behavior::Timeout]);
     let write = UnresolvedWrite { id: new_request_id(), delta: 1 };
     let mut client = fake.client(Duration::from_secs(1));
-    let error = verify(&mut client, 0, 0, &[write]).await.unwrap_err();
+    let (initial_value, acked) = (0, 0);
+    let error = verify(&mut client, initial_value, acked, &[write]).await.unwrap_err();
     assert!(matches!(error, NotAcked::Unknown(_)));
     assert!(matches!(fake.operations()[0], Operation::Add { id, .. } if id == write.id));
 }

@@ -150,7 +150,7 @@ async fn three_servers_serve_all_client_commands() {
     // A request that is retried with the same ID on other members is applied only once.
     let id = new_request_id();
     for member in 0..3 {
-        let mut client = cluster.client(Duration::from_secs(20)).starting_at(member);
+        let mut client = cluster.client(Duration::from_secs(20)).starting_at_member(member);
         assert_eq!(client.add_once(id, 2).await, Ok(0));
     }
 

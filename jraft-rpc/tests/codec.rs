@@ -16,7 +16,8 @@ fn decode(bytes: &[u8]) -> Result<Option<Frame>, FrameError> {
 }
 
 fn encode_frame(request: &RaftRequest) -> Bytes {
-    encode_request(request, 1).to_frame(7, 5000)
+    let (wall_ms, id, timeout_ms) = (1, 7, 5000);
+    encode_request(request, wall_ms).to_frame(id, timeout_ms)
 }
 
 #[test]
@@ -101,7 +102,7 @@ fn rejects_invalid_fixed_header_early() {
             assert!(buffer.capacity() < 100, "{error}");
         }
     }
-    // Content of exactly the maximum length is accepted.
+    // A content length of exactly the maximum is accepted: the decoder waits for the content.
     assert_eq!(decode(&with_lengths(&[0, 0, 0, 0, 0, 0, 3, 0xe8])), Ok(None));
     // The command version, the serializer code and the timeout are not validated.
     let unusual_header = [1, 1, 0, 1, 77, 0, 0, 0, 7, 0xff, 0x80, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];

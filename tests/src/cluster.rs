@@ -158,18 +158,18 @@ impl TestCluster {
     /// Like [`Self::start`], but with the clock and network of `world`.
     pub fn start_in(world: &World, group: &'static str, options: &NodeOptions) -> Self {
         let mut cluster = Self::empty_in(world, group);
-        (0..3).for_each(|index| cluster.start_one(index, options));
+        (0..3).for_each(|index| cluster.start_node(index, options));
         cluster.await_leader();
         cluster
     }
 
     /// Starts the node of member `index`.
-    pub fn start_one(&mut self, index: usize, options: &NodeOptions) {
-        self.start_one_on(&self.world.runtime().build().unwrap(), index, options);
+    pub fn start_node(&mut self, index: usize, options: &NodeOptions) {
+        self.start_node_on(&self.world.runtime().build().unwrap(), index, options);
     }
 
-    /// Like [`Self::start_one`], but on the given runtime.
-    pub fn start_one_on(&mut self, runtime: &Runtime, index: usize, options: &NodeOptions) {
+    /// Like [`Self::start_node`], but on the given runtime.
+    pub fn start_node_on(&mut self, runtime: &Runtime, index: usize, options: &NodeOptions) {
         let addresses: Vec<&str> =
             self.members.iter().map(|member| member.address.as_str()).collect();
         let peers = addresses.join(",");
@@ -220,7 +220,7 @@ impl TestCluster {
     }
 
     /// Returns the data directory of member `index`.
-    pub fn data(&self, index: usize) -> &Path {
+    pub fn data_dir(&self, index: usize) -> &Path {
         &self.members[index].data
     }
 
@@ -253,7 +253,7 @@ impl TestCluster {
 
     /// Proposes a number to the leader, and asserts that the reply matches the count of
     /// acknowledged numbers.
-    pub fn add(&mut self, number: i64) {
+    pub fn commit_number(&mut self, number: i64) {
         self.acknowledged.push(number);
         let count = self.world.until_some("a leader commits the proposal", || {
             match self.propose(self.leader()?, number) {
@@ -299,7 +299,7 @@ impl TestCluster {
     /// Waits until the last log, commit and applied indexes of all running nodes are equal and at
     /// least `min_index`. The exact index is not predictable, because the leader may append an
     /// extra configuration entry to record the IDs of the members' data directories.
-    pub fn await_index(&self, min_index: u64) {
+    pub fn await_log_index(&self, min_index: u64) {
         self.world.until("all indexes are equal", || {
             let statuses = self.status();
             let last = statuses[0].last_log.index;

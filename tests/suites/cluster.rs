@@ -16,7 +16,8 @@ use jraft_tests::world::World;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn test_options() -> NodeOptions {
-    cluster::options(1000)
+    let election_timeout_ms = 1000;
+    cluster::options(election_timeout_ms)
 }
 
 #[test]
@@ -24,9 +25,10 @@ fn node_starts_and_shuts_down() {
     let world = World::with_virtual_time();
     let dir = tempfile::tempdir().unwrap();
     let [me] = world.addresses();
+    let no_members = "";
     for _ in 0..2 {
         let (service, _) =
-            cluster::start(&world, "unit", &me, "", dir.path(), &test_options()).unwrap();
+            cluster::start(&world, "unit", &me, no_members, dir.path(), &test_options()).unwrap();
         let status = service.node().status();
         assert_eq!((status.role, status.leader), (Role::Follower, None));
         let node = service.node().clone();
@@ -94,7 +96,7 @@ fn single_node_group_commits() {
 fn node_without_quorum_has_no_leader() {
     let world = World::with_virtual_time();
     let mut cluster = TestCluster::empty_in(&world, "unit");
-    cluster.start_one(0, &test_options());
+    cluster.start_node(0, &test_options());
     world.wait(Duration::from_secs(1));
     for number in 0..10 {
         match cluster.propose(0, number) {
@@ -109,7 +111,7 @@ fn node_without_quorum_has_no_leader() {
 fn isolated_leader_steps_down_and_keeps_its_term() {
     let world = World::with_virtual_time();
     let mut cluster = TestCluster::start_in(&world, "unit", &test_options());
-    cluster.add(1);
+    cluster.commit_number(1);
     let leader = cluster.await_leader();
     let term = cluster.node(leader).status().term;
     let followers = [(leader + 1) % 3, (leader + 2) % 3];
@@ -123,9 +125,9 @@ fn isolated_leader_steps_down_and_keeps_its_term() {
         (Role::Follower, term),
         "an isolated node must not increase its term"
     );
-    followers.iter().for_each(|&index| cluster.start_one(index, &test_options()));
+    followers.iter().for_each(|&index| cluster.start_node(index, &test_options()));
     cluster.await_leader();
-    cluster.add(2);
+    cluster.commit_number(2);
     cluster.await_convergence();
     cluster.shutdown();
 }
@@ -134,11 +136,11 @@ fn isolated_leader_steps_down_and_keeps_its_term() {
 fn three_nodes_replicate_tasks() {
     let world = World::with_virtual_time();
     let mut cluster = TestCluster::start_in(&world, "unit", &test_options());
-    cluster.await_index(1);
+    cluster.await_log_index(1);
     for number in 0..10 {
-        cluster.add(number);
+        cluster.commit_number(number);
     }
-    cluster.await_index(11);
+    cluster.await_log_index(11);
     cluster.await_convergence();
     // One task without a callback, and one with a callback.
     let leader = cluster.await_leader();
@@ -151,7 +153,7 @@ fn three_nodes_replicate_tasks() {
     // The index may exceed 13, because the leader may also have appended an entry that records the
     // members' incarnations (the IDs of their data directories).
     assert!(committed.id.index >= LogIndex(13), "{committed:?}");
-    cluster.await_index(committed.id.index.0);
+    cluster.await_log_index(committed.id.index.0);
     cluster.shutdown();
 }
 
@@ -162,9 +164,9 @@ fn three_nodes_replicate_with_soft_memory_limit() {
     options.raft.max_logs_in_memory_bytes = 100;
     let mut cluster = TestCluster::start_in(&world, "unit", &options);
     for number in 0..10 {
-        cluster.add(number);
+        cluster.commit_number(number);
     }
-    cluster.await_index(11);
+    cluster.await_log_index(11);
     cluster.await_convergence();
     cluster.shutdown();
 }
@@ -179,9 +181,9 @@ fn group_replicates_with_checksums() {
     };
     let mut cluster = TestCluster::empty_in(&world, "unit");
     for enabled in [[true; 3], [false, true, true], [false; 3], [true; 3]] {
-        (0..3).for_each(|index| cluster.start_one(index, &with_checksums(enabled[index])));
+        (0..3).for_each(|index| cluster.start_node(index, &with_checksums(enabled[index])));
         cluster.await_leader();
-        cluster.add(5);
+        cluster.commit_number(5);
         cluster.await_convergence();
         (0..3).for_each(|index| cluster.stop(index));
     }
@@ -192,14 +194,14 @@ fn group_replicates_with_checksums() {
 fn group_survives_leader_failure() {
     let world = World::with_virtual_time();
     let mut cluster = TestCluster::start_in(&world, "unit", &test_options());
-    (0..10).for_each(|number| cluster.add(number));
+    (0..10).for_each(|number| cluster.commit_number(number));
     let old = cluster.await_leader();
     cluster.stop(old);
-    (10..20).for_each(|number| cluster.add(number));
+    (10..20).for_each(|number| cluster.commit_number(number));
     cluster.wipe(old);
-    cluster.start_one(old, &test_options());
+    cluster.start_node(old, &test_options());
     cluster.readmit(old);
-    (20..30).for_each(|number| cluster.add(number));
+    (20..30).for_each(|number| cluster.commit_number(number));
     cluster.await_convergence();
     cluster.shutdown();
 }
@@ -208,7 +210,7 @@ fn group_survives_leader_failure() {
 fn leader_remains_stable() {
     let world = World::with_virtual_time();
     let cluster = TestCluster::start_in(&world, "unit", &test_options());
-    cluster.await_index(1);
+    cluster.await_log_index(1);
     let before: Vec<_> =
         cluster.status().into_iter().map(|status| (status.term, status.leader)).collect();
     world.wait(Duration::from_millis(2500));
@@ -224,8 +226,8 @@ fn restarted_follower_recovers() {
     let mut cluster = TestCluster::start_in(&world, "unit", &test_options());
     let follower = (cluster.await_leader() + 1) % 3;
     cluster.stop(follower);
-    (0..30).for_each(|number| cluster.add(number));
-    cluster.start_one(follower, &test_options());
+    (0..30).for_each(|number| cluster.commit_number(number));
+    cluster.start_node(follower, &test_options());
     cluster.await_convergence();
     cluster.shutdown();
 }
@@ -237,7 +239,7 @@ fn group_stays_available_during_rolling_restart() {
     let world = World::with_virtual_time();
     let mut cluster = TestCluster::start_in(&world, "unit", &test_options());
     for round in 0..3_i64 {
-        cluster.add(round);
+        cluster.commit_number(round);
         let old = cluster.await_leader();
         let term = cluster.node(old).status().term;
         cluster.stop(old);
@@ -248,8 +250,8 @@ fn group_stays_available_during_rolling_restart() {
             term.next(),
             "the transfer must take exactly one term"
         );
-        cluster.add(round + 100);
-        cluster.start_one(old, &test_options());
+        cluster.commit_number(round + 100);
+        cluster.start_node(old, &test_options());
     }
     cluster.shutdown();
 }
@@ -267,8 +269,8 @@ fn leadership_transfers_to_just_restarted_member() {
     world.wait(Duration::from_secs(3));
     cluster.stop(next);
     world.wait(Duration::from_millis(1));
-    cluster.start_one(next, &test_options());
-    cluster.add(1);
+    cluster.start_node(next, &test_options());
+    cluster.commit_number(1);
     let peer = cluster.node(next).id().clone();
     let transfer = cluster.node(old).transfer_leadership(Some(peer.clone()), TIMEOUT);
     assert_eq!(world.block_on(transfer).unwrap(), peer);
@@ -294,7 +296,7 @@ fn hung_members_delay_admin_client_only_briefly() {
         responses.iter().filter(|response| response.status().is_some()).count()
     };
 
-    let _first = hang(&mut cluster, 0);
+    let _first_listener = hang(&mut cluster, 0);
     let leader = cluster.node(cluster.await_leader()).id().clone();
     assert_eq!(world.timeout(limit, cli.get_leader(&group, &conf)), Some(Ok(leader.clone())));
     let peers = world.timeout(limit, cli.get_peers(&group, &conf));
@@ -303,7 +305,7 @@ fn hung_members_delay_admin_client_only_briefly() {
     assert_eq!(world.timeout(limit, transfer), Some(Ok(())));
     assert_eq!(count_responding(), 2);
 
-    let _second = hang(&mut cluster, 1);
+    let _second_listener = hang(&mut cluster, 1);
     world.until("the leader steps down", || cluster.leader().is_none());
     assert_eq!(count_responding(), 1);
     world.timeout(limit, cli.get_leader(&group, &conf)).unwrap().unwrap_err();
@@ -341,7 +343,7 @@ fn leader_saves_its_records_on_step_down() {
     let mut cluster = TestCluster::start_in(&world, "unit", &test_options());
     let leader = cluster.await_leader();
     (0..3).filter(|index| *index != leader).for_each(|index| cluster.stop(index));
-    let dir = cluster.data(leader).join("recorder");
+    let dir = cluster.data_dir(leader).join("recorder");
     let records: Vec<Record> = world.until_some("the records are saved", || {
         let file = std::fs::read_dir(&dir).ok()?.next()?.unwrap().path();
         assert!(file.to_str().unwrap().ends_with("-quorum_lost.jsonl"), "{}", file.display());

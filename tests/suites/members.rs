@@ -354,11 +354,11 @@ fn rolling_disk_loss_preserves_all_data() {
     let world = World::with_virtual_time();
     let mut cluster = TestCluster::start_in(&world, "unit", &cluster::options(1000));
     for index in [0, 1, 2, 0] {
-        (0..20).for_each(|number| cluster.add(number));
+        (0..20).for_each(|number| cluster.commit_number(number));
         cluster.stop(index);
         cluster.wipe(index);
-        cluster.add(20);
-        cluster.start_one(index, &cluster::options(1000));
+        cluster.commit_number(20);
+        cluster.start_node(index, &cluster::options(1000));
         let is_readmitting = |expected: bool| {
             let is_leader = |status: &&NodeStatus| status.role == Role::Leader;
             cluster

@@ -89,7 +89,7 @@ fn start_all(
 ) -> (TestCluster, [Runtime; 3]) {
     let runtimes = [0, 1, 2].map(|index| {
         let runtime = runtime(index);
-        cluster.start_one_on(&runtime, index, &cluster::options(1000));
+        cluster.start_node_on(&runtime, index, &cluster::options(1000));
         runtime
     });
     cluster.await_leader();
@@ -105,7 +105,7 @@ fn certificates_and_cas_rotate_under_load() {
     let name = |index: usize| format!("m{index}");
     let (mut cluster, runtimes) =
         group_in(&world, "reload", |index| certificates.files(&name(index)));
-    cluster.add(1);
+    cluster.commit_number(1);
     let leader = cluster.await_leader();
     let term = cluster.node(leader).status().term;
     let mut count = 1;
@@ -144,7 +144,7 @@ fn certificates_and_cas_rotate_under_load() {
         (Some(leader), term),
         "the leader and term must not change"
     );
-    cluster.await_index(1);
+    cluster.await_log_index(1);
     cluster.shutdown();
 }
 
@@ -153,7 +153,7 @@ fn certificates_and_cas_rotate_under_load() {
 fn group_migrates_to_tls_without_downtime() {
     let (world, certificates) = (World::with_virtual_time(), Certificates::new());
     let mut cluster = TestCluster::start_in(&world, "migration", &cluster::options(1000));
-    cluster.add(1);
+    cluster.commit_number(1);
     let steps: [fn(TlsFiles) -> TlsFiles; 3] = [
         |files| files.plain(PlainRule::Accept).connect_plain(true),
         |files| files.plain(PlainRule::Accept),
@@ -163,11 +163,11 @@ fn group_migrates_to_tls_without_downtime() {
     for step in steps {
         for index in 0..3 {
             cluster.stop(index);
-            cluster.add(number + 1);
+            cluster.commit_number(number + 1);
             let files = step(certificates.files(&index.to_string()));
-            cluster.start_one_on(&runtime_in(&world, files), index, &cluster::options(1000));
+            cluster.start_node_on(&runtime_in(&world, files), index, &cluster::options(1000));
             number += 2;
-            cluster.add(number);
+            cluster.commit_number(number);
             // Wait for this member to catch up before stopping the next one.
             let last = cluster.node(cluster.await_leader()).status().last_log.index;
             world
@@ -191,7 +191,7 @@ fn only_admins_can_transfer_leadership() {
     let (mut cluster, runtimes) = group_in(&world, "access", |index| {
         certificates.files(&format!("m{index}")).members(["m0", "m1", "m2"]).admins(["admin"])
     });
-    cluster.add(1);
+    cluster.commit_number(1);
     let peers = [0, 1, 2].map(|index| cluster.address(index).to_owned()).join(",");
     let peers: Configuration = peers.parse().unwrap();
     let group = cluster.group().parse().unwrap();
@@ -211,7 +211,7 @@ fn only_admins_can_transfer_leadership() {
             assert_eq!(status.is_ok(), is_admin || is_member, "{status:?}");
         }
     });
-    cluster.add(2);
+    cluster.commit_number(2);
     cluster.await_convergence();
     cluster.shutdown();
 }
@@ -227,14 +227,14 @@ fn handshake_flood_causes_no_election() {
     let (world, certificates) = (World::with_virtual_time(), Certificates::new());
     let (mut cluster, _runtimes) =
         group_in(&world, "flood", |index| certificates.files(&format!("m{index}")));
-    cluster.add(1);
+    cluster.commit_number(1);
     let leader = cluster.await_leader();
     let term = cluster.node(leader).status().term;
     let handshakes = flood(&cluster, &certificates, world.env(), Duration::from_secs(1));
     for number in 2..52 {
         world.wait(Duration::from_millis(100));
         let start = world.now();
-        cluster.add(number);
+        cluster.commit_number(number);
         assert!(world.now().since(start) < Duration::from_secs(1), "{number}");
     }
     assert!(handshakes.load(Ordering::Relaxed) >= 200, "{handshakes:?}");
@@ -251,7 +251,7 @@ fn group_commits_during_handshake_flood() {
     let attacker = cluster::silent_runtime().build().unwrap();
     let handshakes = flood(&cluster, &certificates, &attacker.env(), Duration::ZERO);
     until("the flood reaches 200 handshakes", TIMEOUT, || {
-        cluster.add(1);
+        cluster.commit_number(1);
         handshakes.load(Ordering::Relaxed) >= 200
     });
     cluster.await_convergence();
@@ -306,7 +306,7 @@ fn admin_tool_supports_tls() {
     let (world, certificates) = (World::with_tcp(), Certificates::new());
     let (mut cluster, _runtimes) =
         group_in(&world, "tool", |index| certificates.files(&format!("m{index}")));
-    cluster.add(1);
+    cluster.commit_number(1);
     let run = |arguments: &[&str]| {
         let mut command = Command::new(admin());
         command.args(["tool", cluster.address(0), "leader"]).args(arguments).output().unwrap()
@@ -334,7 +334,7 @@ fn admin_tool_reports_access_errors() {
     let (world, certificates) = (World::with_tcp(), Certificates::new());
     let files = |index| certificates.files(&format!("m{index}")).members(["m0", "m1", "m2"]);
     let (mut cluster, _runtimes) = group_in(&world, "denied", files);
-    cluster.add(1);
+    cluster.commit_number(1);
     drop(certificates.files("client"));
     let voters = [0, 1, 2].map(|index| cluster.address(index)).join(",");
     for (name, arguments, expected) in [

@@ -52,7 +52,7 @@ impl Fixture {
     fn new(group: &'static str) -> Self {
         let mut cluster =
             TestCluster::start_in(&World::with_virtual_time(), group, &cluster::options(2000));
-        cluster.add(1);
+        cluster.commit_number(1);
         cluster.await_convergence();
         let terms = cluster.status().iter().map(|status| status.term).collect();
         Self { cluster, initial_memory_kib: memory_kib(), terms }
@@ -76,7 +76,7 @@ impl Fixture {
     /// Asserts that the group still commits promptly and that memory use is bounded.
     fn assert_healthy(&mut self, label: &str) {
         let start = self.cluster.world().now();
-        self.cluster.add(3);
+        self.cluster.commit_number(3);
         let elapsed = self.cluster.world().now().since(start);
         assert!(elapsed < MAX_PROPOSAL_LATENCY, "{label}: a proposal took {elapsed:?}");
         let growth = memory_kib().saturating_sub(self.initial_memory_kib);

@@ -20,6 +20,7 @@ fn checksums_match_sofajraft() {
     }
 }
 
+/// The payload is a slice of a larger buffer, and only that slice may affect the checksum.
 #[test]
 fn slice_checksum_matches_sofajraft() {
     for row in rows("log_entry_slice_checksum.tsv") {

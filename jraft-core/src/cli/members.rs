@@ -190,7 +190,8 @@ impl CliService {
         };
         let mut member = MemberStatus::without_report(peer, leader, error);
         if member.is_leader() {
-            let members = self.request_members(group, &member.peer, false, remaining()).await;
+            let only_alive = false;
+            let members = self.request_members(group, &member.peer, only_alive, remaining()).await;
             member.members = members.ok();
         }
         member

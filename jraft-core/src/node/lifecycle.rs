@@ -271,7 +271,7 @@ impl FsmHost for NodeImpl {
         self.rejection(status)
     }
 
-    fn is_past_deadline(&self) -> bool {
+    fn is_past_shutdown_deadline(&self) -> bool {
         // Called for every entry, so read the clock only during shutdown.
         let deadline = self.lifecycle.apply_deadline.load(Ordering::Acquire);
         deadline > 0 && self.env.clock.now().as_nanos() >= deadline

@@ -122,7 +122,7 @@ pub async fn run(
             "run `jraft-admin {} {peers} why` to check whether the group has a leader",
             args.group
         ),
-        due: real_time::now() + timeout / 2,
+        print_after: real_time::now() + timeout / 2,
     };
     let new_client =
         || CounterClient::new(Arc::clone(&transport), args.group.clone(), &peers, timeout);
@@ -133,7 +133,7 @@ pub async fn run(
         Action::Get { local: false } => print_result(new_client().get().await, &hint, out, err),
         Action::Add { delta } => print_result(new_client().add(delta).await, &hint, out, err),
         Action::Load(load) => {
-            let client = |index: u16| new_client().starting_at(index.into());
+            let client = |index: u16| new_client().starting_at_member(index.into());
             let clients = (0..load.concurrency).map(client).collect();
             let report = run_load(clients, Duration::from_secs(load.seconds), load.reads).await;
             writeln!(out, "{}", serde_json::to_string(&report)?)?;
@@ -146,10 +146,10 @@ pub async fn run(
 }
 
 /// A hint to check whether the group has a leader. It is printed only if a request fails after
-/// `due`, that is, after it has been retried for a long time.
+/// `print_after`, which means that the request was retried for a long time.
 struct Hint {
     text: String,
-    due: Instant,
+    print_after: Instant,
 }
 
 fn print_result(
@@ -172,7 +172,7 @@ fn print_result(
             UNKNOWN
         }
     };
-    if real_time::now() >= hint.due {
+    if real_time::now() >= hint.print_after {
         writeln!(err, "{}", hint.text)?;
     }
     Ok(status)
@@ -211,25 +211,28 @@ impl LoadReport {
     }
 }
 
-async fn run_load(clients: Vec<CounterClient>, duration: Duration, reads: u8) -> LoadReport {
+async fn run_load(clients: Vec<CounterClient>, duration: Duration, read_percent: u8) -> LoadReport {
     let stats = Arc::new(WorkloadStats::default());
     let started = real_time::now();
-    let workload =
-        Workload::start(clients, WorkloadOptions { reads, ..WorkloadOptions::default() }, &stats);
+    let workload = Workload::start(
+        clients,
+        WorkloadOptions { reads: read_percent, ..WorkloadOptions::default() },
+        &stats,
+    );
     real_time::sleep(duration).await;
-    let acked_in_time = stats.acked.load(Ordering::Relaxed);
-    let reads_in_time = stats.read_latency.count();
+    let acked_before_stop = stats.acked.load(Ordering::Relaxed);
+    let reads_before_stop = stats.read_latency.count();
     let seconds = started.elapsed().as_secs_f64();
     workload.stop().await;
     LoadReport {
         acked: stats.acked.load(Ordering::Relaxed),
         unknown: stats.unknown.load(Ordering::Relaxed),
         failed: stats.failed.load(Ordering::Relaxed),
-        ops_per_s: (acked_in_time as f64 / seconds).round() as u64,
+        ops_per_s: (acked_before_stop as f64 / seconds).round() as u64,
         p50_us: stats.latency.quantile_us(0.5),
         p99_us: stats.latency.quantile_us(0.99),
         longest_gap_ms: stats.take_longest_gap().as_millis() as u64,
-        reads_per_s: (reads_in_time as f64 / seconds).round() as u64,
+        reads_per_s: (reads_before_stop as f64 / seconds).round() as u64,
         read_p50_us: stats.read_latency.quantile_us(0.5),
     }
 }

@@ -47,7 +47,7 @@ impl CounterClient {
     }
 
     /// Sets the index of the first member to contact, to spread clients across members.
-    pub fn starting_at(mut self, member: usize) -> Self {
+    pub fn starting_at_member(mut self, member: usize) -> Self {
         self.next = member % self.members.len();
         self
     }

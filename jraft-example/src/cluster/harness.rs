@@ -35,7 +35,7 @@ impl Harness {
 
     /// Prints a message that stays on screen when the live display is redrawn.
     pub fn report(&mut self, text: &str) {
-        self.screen.report(text);
+        self.screen.print_event(text);
     }
 
     /// Removes the live display. Messages can still be printed.
@@ -45,7 +45,7 @@ impl Harness {
 
     /// Starts a workload with `clients` concurrent clients.
     pub fn start_workload(&self, clients: u16, options: WorkloadOptions) -> Workload {
-        let client = |index: u16| self.client().starting_at(index.into());
+        let client = |index: u16| self.client().starting_at_member(index.into());
         let clients = (0..clients).map(client).collect();
         Workload::start(clients, options, &self.workload_stats)
     }

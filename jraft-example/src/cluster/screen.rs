@@ -35,7 +35,7 @@ pub(super) struct View {
 /// An output for events and cluster state.
 pub(super) trait Screen: Send {
     /// Prints an event, which stays on screen.
-    fn report(&mut self, text: &str);
+    fn print_event(&mut self, text: &str);
     /// Shows the current state.
     fn show(&mut self, view: &View);
     /// Removes the live display.
@@ -67,8 +67,8 @@ impl<W: Write + Send> PlainScreen<W> {
 }
 
 impl<W: Write + Send> Screen for PlainScreen<W> {
-    fn report(&mut self, text: &str) {
-        for line in lines(text, self.started.elapsed(), self.columns) {
+    fn print_event(&mut self, text: &str) {
+        for line in timestamped_lines(text, self.started.elapsed(), self.columns) {
             // Keep running if the reader has closed the pipe.
             let _ = writeln!(self.out, "{line}").and_then(|()| self.out.flush());
         }
@@ -80,8 +80,8 @@ impl<W: Write + Send> Screen for PlainScreen<W> {
         }
         self.last_shown = Some(real_time::now());
         let nodes: Vec<String> = view.nodes.iter().map(describe_briefly).collect();
-        let total = total(view);
-        self.report(&format!("{total} | {}", nodes.join(" | ")));
+        let total = describe_throughput(view);
+        self.print_event(&format!("{total} | {}", nodes.join(" | ")));
     }
 }
 
@@ -107,8 +107,8 @@ fn bar(template: &str) -> ProgressBar {
 }
 
 impl Screen for LiveScreen {
-    fn report(&mut self, text: &str) {
-        for line in lines(text, self.started.elapsed(), Some(textwrap::termwidth())) {
+    fn print_event(&mut self, text: &str) {
+        for line in timestamped_lines(text, self.started.elapsed(), Some(textwrap::termwidth())) {
             // Keep running if the terminal has closed.
             let _ = self.progress.println(line);
         }
@@ -130,7 +130,7 @@ impl Screen for LiveScreen {
             bar.set_position(node.stats.as_ref().map_or(0, |stats| stats.applied));
             bar.set_message(describe(node));
         }
-        self.total.set_message(total(view));
+        self.total.set_message(describe_throughput(view));
         self.total.tick();
     }
 
@@ -142,7 +142,7 @@ impl Screen for LiveScreen {
 }
 
 /// Prefixes each line of `text` with the elapsed time, and wraps it at `columns`, if given.
-fn lines(text: &str, elapsed: Duration, columns: Option<usize>) -> Vec<String> {
+fn timestamped_lines(text: &str, elapsed: Duration, columns: Option<usize>) -> Vec<String> {
     let width = columns.unwrap_or(usize::MAX);
     let options = Options::new(width).word_splitter(WordSplitter::NoHyphenation);
     let options = options.break_words(false).subsequent_indent("           ");
@@ -175,7 +175,7 @@ fn describe_briefly(node: &NodeView) -> String {
     }
 }
 
-fn total(view: &View) -> String {
+fn describe_throughput(view: &View) -> String {
     format!("{} acknowledged, {}/s", format_count(view.acked), format_count(view.ops_per_s))
 }
 
@@ -193,13 +193,13 @@ mod tests {
     #[test]
     fn wraps_lines_only_on_terminal() {
         let text = "throughput  1,000 per second over 15 s, the fail-over included";
-        let wrapped = lines(text, Duration::ZERO, Some(40));
+        let wrapped = timestamped_lines(text, Duration::ZERO, Some(40));
         let second = "           over 15 s, the fail-over";
         assert_eq!(
             wrapped,
             ["   0.0s  throughput  1,000 per second", second, "           included"]
         );
-        assert_eq!(lines(text, Duration::ZERO, None), [format!("   0.0s  {text}")]);
+        assert_eq!(timestamped_lines(text, Duration::ZERO, None), [format!("   0.0s  {text}")]);
     }
 
     #[test]
@@ -221,7 +221,7 @@ mod tests {
         let view = View { nodes, acked: 1000, ops_per_s: 7 };
         let mut out = Vec::new();
         let mut screen = PlainScreen::new(&mut out, None);
-        screen.report("first\nsecond");
+        screen.print_event("first\nsecond");
         screen.show(&view);
         screen.show(&view);
         let expected = "   0.0s  first\n   0.0s  second\n   0.0s  1,000 acknowledged, 7/s \

@@ -54,12 +54,14 @@ impl TrafficClass {
 
 impl Peer {
     pub(super) fn new(shared: &Arc<Shared>, to: &Endpoint) -> Self {
-        let signals = [Arc::<LivenessSignals>::default(), Arc::default()];
+        // Each connection gets its own signals, followed by those of the other connection.
+        let bulk_signals = Arc::<LivenessSignals>::default();
+        let urgent_signals = Arc::<LivenessSignals>::default();
         let connection =
             |label, signals| Connection::new(Arc::clone(shared), to.clone(), label, signals);
         Self {
-            bulk: connection("entries", [&signals[0], &signals[1]]),
-            urgent: connection("heartbeats", [&signals[1], &signals[0]]),
+            bulk: connection("entries", [&bulk_signals, &urgent_signals]),
+            urgent: connection("heartbeats", [&urgent_signals, &bulk_signals]),
         }
     }
 

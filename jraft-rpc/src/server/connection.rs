@@ -221,7 +221,7 @@ impl Connection {
         state.last_active_at = env.clock.now();
         state.kind = state.kind.max(content.connection_kind());
         let mut put = |response: Response| {
-            response.put(&mut state.out_queue, options.max_frame_bytes as usize)
+            response.write_to(&mut state.out_queue, options.max_frame_bytes as usize)
         };
         let response = Response { reply_to: request.reply_to, content };
         match request.position {

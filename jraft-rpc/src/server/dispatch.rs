@@ -166,7 +166,7 @@ fn printable_class(request: &RequestFrame) -> String {
 fn respond_now(connection: &Arc<Connection>, request: &RequestFrame, content: Content) {
     let max_content = connection.context.options.max_frame_bytes as usize;
     let response = Response { reply_to: ReplyTo::for_request(request), content };
-    connection.with_state(|state| response.put(&mut state.out_queue, max_content));
+    connection.with_state(|state| response.write_to(&mut state.out_queue, max_content));
 }
 
 const MAX_LOGGED_NAME_LEN: usize = 100;

@@ -42,7 +42,7 @@ pub(super) enum Content {
 
 impl Response {
     /// Appends the response frame to `out`, unless the request was one-way or has expired.
-    pub(super) fn put(self, out: &mut OutQueue, max_content: usize) {
+    pub(super) fn write_to(self, out: &mut OutQueue, max_content: usize) {
         let ReplyTo { id, codec, one_way } = self.reply_to;
         if one_way {
             return;

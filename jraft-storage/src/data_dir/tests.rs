@@ -31,7 +31,8 @@ fn reopen_preserves_id_log_and_metadata() {
     assert_eq!(node.meta.load().unwrap().unwrap().term.0, 3);
     assert_eq!(read(&*node.log.reader, 1, 99), entries(1..=9, 3));
     let group = "g".parse().unwrap();
-    let mut snapshots = DataDir::snapshots(disk, &path, &group, 1, null_logger());
+    let max_snapshots = 1;
+    let mut snapshots = DataDir::snapshots(disk, &path, &group, max_snapshots, null_logger());
     assert!(snapshots.open().unwrap().newest.is_none());
     for name in ["LOCK", "FORMAT", "log", "raft_meta/raft_meta", "snapshot"] {
         assert!(path.join(name).exists(), "{name}");
@@ -124,12 +125,19 @@ fn engine_holds_lock_while_open() {
 }
 
 /// Persists Raft metadata with the given term.
-fn save(node: &mut NodeStorage, term: u64) -> Result<(), StorageError> {
+fn save_term(node: &mut NodeStorage, term: u64) -> Result<(), StorageError> {
     let (sender, receiver) = std::sync::mpsc::channel();
     node.meta.load()?;
     let meta = RaftMeta::new(term.into(), None);
     node.meta.save(&meta, Durable::new(move |result| sender.send(result).unwrap()));
     receiver.recv().unwrap()
+}
+
+/// Returns a disk that completes `op_count` operations, and fails all later ones.
+fn disk_failing_after(op_count: usize) -> SimDisk {
+    let disk = new_disk();
+    disk.fail(op_count, |_| true);
+    disk
 }
 
 /// A voter that lost its log must not start, because it could vote for a candidate that lacks
@@ -138,7 +146,7 @@ fn save(node: &mut NodeStorage, term: u64) -> Result<(), StorageError> {
 fn rejects_metadata_without_log_on_every_start() {
     let disk = new_disk();
     let mut node = NodeStorage::on(&disk).unwrap();
-    save(&mut node, 3).unwrap();
+    save_term(&mut node, 3).unwrap();
     drop(node);
     // A node that has voted but has no entries can restart.
     drop(NodeStorage::on(&disk).unwrap());
@@ -155,7 +163,7 @@ fn rejects_metadata_without_log_on_every_start() {
 fn recovers_from_crash_during_first_start_and_vote() {
     let start_and_vote = |disk: &SimDisk| -> Result<(), StorageError> {
         let mut node = NodeStorage::on(disk)?;
-        save(&mut node, 1)?;
+        save_term(&mut node, 1)?;
         node.log.storage.append(&entries(1..=3, 1))?;
         sync(&mut node.engine)
     };
@@ -164,8 +172,7 @@ fn recovers_from_crash_during_first_start_and_vote() {
         let crashes = (0..8).map(Crash::Tear).chain([Crash::Kill, Crash::Lose]);
         let mut completed = true;
         for crash in crashes {
-            let disk = new_disk();
-            disk.fail(op_count, |_| true);
+            let disk = disk_failing_after(op_count);
             completed &= start_and_vote(&disk).is_ok();
             let disk = disk.crash(crash);
             NodeStorage::on(&disk)
@@ -183,8 +190,7 @@ fn recovers_from_crash_during_first_start_and_vote() {
 #[test]
 fn recovers_from_crash_during_directory_creation() {
     for (op_count, seed) in (0..40).flat_map(|op_count| (0..6).map(move |seed| (op_count, seed))) {
-        let disk = new_disk();
-        disk.fail(op_count, |_| true);
+        let disk = disk_failing_after(op_count);
         let _ = NodeStorage::on(&disk);
         let disk = disk.crash(Crash::Tear(seed));
         let node =
@@ -209,7 +215,7 @@ fn fsyncs_parent_of_each_new_directory() {
         sync("/a/b"),
     ];
     assert_eq!(disk.ops()[..expected.len()], expected);
-    // `u64::MAX` means that no operation is left unsynced.
+    // `unsynced_floor` returns the number of the oldest unsynced operation, or `u64::MAX` if none.
     assert_eq!(disk.unsynced_floor(Path::new("/")), u64::MAX);
 }
 
@@ -218,8 +224,7 @@ fn fsyncs_parent_of_each_new_directory() {
 fn persists_directories_created_by_killed_process() {
     let path = "/a/b/data";
     for op_count in 0..40 {
-        let disk = new_disk();
-        disk.fail(op_count, |_| true);
+        let disk = disk_failing_after(op_count);
         let _ = DataDir::open(shared(disk.clone()), path);
         let disk = disk.crash(Crash::Kill);
         let id = NodeStorage::at(shared(disk.clone()), Path::new(path)).unwrap().dir.id();

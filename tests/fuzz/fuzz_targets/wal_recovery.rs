@@ -27,11 +27,11 @@ const BATCH_HEADER_BYTES: usize = 48;
 
 #[derive(Arbitrary, Debug)]
 struct Input<'a> {
-    close: bool,
+    close_before_crash: bool,
     recompute_checksums: bool,
     operations: Vec<Operation>,
-    /// Pairs of a segment's position and a corruption to apply to that segment. The position is
-    /// taken modulo the number of segments.
+    /// Pairs of an index into the list of segments and a corruption to apply to that segment. The
+    /// index is taken modulo the number of segments.
     corruptions: Vec<(u8, Corruption<'a>)>,
 }
 
@@ -60,14 +60,14 @@ fuzz_target!(|input: Input<'_>| {
     let disk = SimDisk::new(1);
     let (mut engine, mut log) = open(&disk).unwrap();
     let (expected, written) = write(&mut engine, &mut log, &input.operations);
-    if input.close {
+    if input.close_before_crash {
         engine.close().unwrap();
     }
     let disk = disk.crash(Crash::Kill);
 
-    for (position, corruption) in &input.corruptions {
+    for (segment_index, corruption) in &input.corruptions {
         let segments = segments(&disk);
-        let Some(path) = segments.get(usize::from(*position) % segments.len().max(1)) else {
+        let Some(path) = segments.get(usize::from(*segment_index) % segments.len().max(1)) else {
             break;
         };
         match corruption {
@@ -221,17 +221,17 @@ fn corrupt(file: &mut Vec<u8>, corruption: &Corruption<'_>) {
 fn recompute_checksums(file: &mut [u8]) -> Option<()> {
     let seed = crc32(0, file.get(..60)?);
     put_u32(file, 60, seed)?;
-    let mut chain = seed;
+    let mut chained_checksum = seed;
     let mut batch = DATA_START;
     while file.get(batch..)?.starts_with(b"JRAFTGRP") {
         let mut record = batch + BATCH_HEADER_BYTES;
         let end = record + get_u32(file, batch + 12)? as usize;
-        put_u32(file, batch + 44, chain)?;
+        put_u32(file, batch + 44, chained_checksum)?;
         put_u32(file, batch + 8, crc32(seed, &file[batch + 12..record]))?;
         while record < end {
             let trailer = record + (get_u32(file, record)? as usize).checked_sub(4)?;
-            chain = crc32(chain, file.get(record..trailer)?);
-            put_u32(file, trailer, chain)?;
+            chained_checksum = crc32(chained_checksum, file.get(record..trailer)?);
+            put_u32(file, trailer, chained_checksum)?;
             record = trailer + 4;
         }
         batch = end.next_multiple_of(8);

@@ -29,7 +29,7 @@ pub struct NodeFacts {
     /// The leader that it knew of.
     pub leader: Option<PeerId>,
     /// The time at which it became leader of its term, or `None` if it is not the leader.
-    pub led_since: Option<u64>,
+    pub leader_since: Option<u64>,
     /// The last entry of its log.
     pub last: LogId,
     /// Its commit index, which is reset to zero when the node starts.
@@ -90,7 +90,7 @@ impl Facts {
             term: Term::ZERO,
             voted_for: None,
             leader: None,
-            led_since: None,
+            leader_since: None,
             last: LogId::NONE,
             committed: LogIndex::ZERO,
             applied: LogIndex::ZERO,
@@ -222,7 +222,7 @@ impl Facts {
                 (node.up, node.epoch) = (true, *epoch);
                 (node.role, node.leader) = (Role::Uninitialized, None);
                 (node.committed, node.applied) = (LogIndex::ZERO, LogIndex::ZERO);
-                (node.last, node.voted_for, node.led_since) = (LogId::NONE, None, None);
+                (node.last, node.voted_for, node.leader_since) = (LogId::NONE, None, None);
                 node.record.lock().process_started();
             }
             Observation::Exited { node } => self.nodes[*node].up = false,
@@ -285,8 +285,8 @@ impl Facts {
         }
         let facts = &mut self.nodes[node];
         let is_still_leader = facts.role.is_leader_like() && facts.term == view.term();
-        let since = facts.led_since.filter(|_| is_still_leader).unwrap_or(self.now);
-        facts.led_since = view.role().is_leader_like().then_some(since);
+        let since = facts.leader_since.filter(|_| is_still_leader).unwrap_or(self.now);
+        facts.leader_since = view.role().is_leader_like().then_some(since);
         facts.role = view.role();
         facts.term = view.term();
         if facts.voted_for.as_ref() != view.voted_for() {

@@ -68,7 +68,7 @@ pub(super) fn snake_case(input: &str) -> Option<String> {
     }
     let is_pure_camel_case =
         !input.contains('_') && !input.starts_with(|c: char| c.is_ascii_uppercase());
-    is_pure_camel_case.then(|| split_words(input))
+    is_pure_camel_case.then(|| insert_underscores(input))
 }
 
 /// Returns the entry of `names` that is closest to `input`, if any is close enough.
@@ -79,7 +79,7 @@ pub(super) fn nearest_name(
     if input.len() > MAX_NAME_LEN {
         return None;
     }
-    let normalized_input = split_words(input);
+    let normalized_input = insert_underscores(input);
     let max_distance = (normalized_input.len() / 3).max(1);
     let (distance, name) = names
         .into_iter()
@@ -97,7 +97,8 @@ fn is_camel_case(input: &str) -> bool {
     input.contains(|c: char| c.is_ascii_uppercase())
 }
 
-fn split_words(input: &str) -> String {
+/// Lowercases `input`, and puts an underscore before each word that began with a capital letter.
+fn insert_underscores(input: &str) -> String {
     let mut name = String::with_capacity(input.len() + 8);
     for c in input.chars() {
         if c.is_ascii_uppercase() && !name.is_empty() && !name.ends_with('_') {

@@ -81,7 +81,7 @@ impl NodeOptions {
     /// invalid value, and [`OptionError::Unsupported`] for a SOFAJRaft option that holds an object
     /// or a path. On error, `self` is unchanged.
     pub fn set(&mut self, name: &str, value: &str) -> Result<Vec<OptionWarning>, OptionError> {
-        self.assign_named(Section::Anywhere, name, value).map(Vec::from_iter)
+        self.set_in_section(Section::Anywhere, name, value).map(Vec::from_iter)
     }
 
     /// Sets one option from a `name=value` string, ignoring whitespace around both parts.
@@ -124,7 +124,7 @@ impl NodeOptions {
                     self.apply_table(subsection, table, seen, warnings)?;
                 }
                 (layer, _) => {
-                    warnings.extend(self.assign_named(section, &key, &layer.into_text())?);
+                    warnings.extend(self.set_in_section(section, &key, &layer.into_text())?);
                     let (_, unprefixed_key) = split_section(section, &key);
                     if !seen.insert(java::snake_case(unprefixed_key).unwrap_or_default()) {
                         return Err(OptionError::Duplicate { name: key });
@@ -136,7 +136,7 @@ impl NodeOptions {
     }
 
     /// Sets one option. `key` may have a section prefix.
-    fn assign_named(
+    fn set_in_section(
         &mut self,
         section: Section,
         key: &str,

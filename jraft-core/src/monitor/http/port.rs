@@ -43,13 +43,13 @@ struct Server {
 }
 
 /// Maximum number of concurrent requests for pages, metrics and JSON. Health probes do not count.
-const MAX_REPORTS: usize = 16;
+const MAX_CONCURRENT_REPORTS: usize = 16;
 /// Time limit for a connection, which serves a single request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 /// Maximum size of a request's headers. This is the smallest buffer size that hyper allows, and
 /// valid requests are much smaller.
 const MAX_HEADER_BYTES: usize = 8192;
-/// Interval between the load samples of the status page.
+/// Interval between the samples of the nodes' load that the status page charts.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 
 impl Runtime {
@@ -91,7 +91,8 @@ impl Runtime {
              `serve_status_with_tls` for HTTPS";
             warn!(self.env().log, "{}", text; "address" => address);
         }
-        self.serve_status_on(Arc::new(TcpNet), address, false).await
+        let has_tls = false;
+        self.serve_status_on(Arc::new(TcpNet), address, has_tls).await
     }
 
     /// Starts the status server over HTTPS, with this runtime's certificates.
@@ -101,7 +102,8 @@ impl Runtime {
     /// `/livez` and `/readyz` also answer clients without a certificate, but omit the details.
     #[cfg(feature = "tls")]
     pub async fn serve_status_with_tls(&self, address: &str) -> Result<StatusPort, StartError> {
-        self.serve_status_on(self.anonymous_tls_net()?, address, true).await
+        let has_tls = true;
+        self.serve_status_on(self.tls_net_with_optional_client_auth()?, address, has_tls).await
     }
 
     async fn serve_status_on(
@@ -121,18 +123,18 @@ impl Runtime {
         let listen_error = |reason: String| {
             StartError::from(RpcError::Listen { endpoint: endpoint.clone(), reason })
         };
-        let accept = bind_result
+        let listener = bind_result
             .await
             .map_err(|_| listen_error("the runtime has shut down".to_owned()))?
             .map_err(|error| listen_error(error.to_string()))?;
-        let address = Endpoint::new(endpoint.host(), accept.port());
+        let address = Endpoint::new(endpoint.host(), listener.port());
         let groups = Groups::new(self);
         let server = Arc::new(Server {
             routes: Arc::new(Routes::new(groups)),
-            report_permits: Semaphore::new(MAX_REPORTS),
+            report_permits: Semaphore::new(MAX_CONCURRENT_REPORTS),
             closed: Notify::new(),
         });
-        env.spawn_on_loop("status port", Arc::clone(&server).accept(accept, env.clone()));
+        env.spawn_on_loop("status port", Arc::clone(&server).accept_loop(listener, env.clone()));
         env.spawn_on_loop("status history", sample_history(Arc::downgrade(&server), env.clone()));
         let log = env.log.clone();
         info!(log, "status port listening"; "address" => %address);
@@ -183,14 +185,14 @@ impl fmt::Debug for StatusPort {
 }
 
 impl Server {
-    async fn accept(self: Arc<Self>, mut accept: Box<dyn Accept>, env: Env) {
-        let capacity = PendingConnections::capacity_for(accept.connection_limit());
+    async fn accept_loop(self: Arc<Self>, mut listener: Box<dyn Accept>, env: Env) {
+        let capacity = PendingConnections::capacity_for(listener.connection_limit());
         let pending = PendingConnections::new(capacity);
         loop {
             let accepted = tokio::select! {
                 biased;
                 () = self.closed.notified() => return,
-                accepted = accept.accept() => accepted,
+                accepted = listener.accept() => accepted,
             };
             let Ok(accepted) = accepted else {
                 // The process has probably run out of file descriptors, so close a pending
@@ -201,7 +203,7 @@ impl Server {
             };
             let (accepted, slot) = pending.add(accepted).await;
             let server = Arc::clone(&self);
-            let acceptor = accept.acceptor();
+            let acceptor = listener.acceptor();
             let timeout = env.sleep(REQUEST_TIMEOUT);
             env.spawn_on_loop("status request", async move {
                 tokio::select! {
@@ -220,7 +222,11 @@ impl Server {
         Accepted { stream, from }: Accepted,
         slot: &PendingSlot,
     ) {
-        let Some(acceptor) = acceptor else { return self.serve(stream, true, slot).await };
+        let Some(acceptor) = acceptor else {
+            // Without TLS there is no handshake, and every client is authorized.
+            let is_authorized = true;
+            return self.serve(stream, is_authorized, slot).await;
+        };
         // Unlike the Raft port, this port does not log failed handshakes, because the HTTP client
         // already shows the error to its user.
         let Ok(Authenticated { stream, peer }) = acceptor.handshake(stream, &from).await else {

@@ -36,7 +36,7 @@ impl Runtime {
 
     /// Returns a TLS network that also accepts clients without a certificate.
     #[cfg(feature = "http")]
-    pub(crate) fn anonymous_tls_net(&self) -> Result<Arc<dyn Net>, StartError> {
+    pub(crate) fn tls_net_with_optional_client_auth(&self) -> Result<Arc<dyn Net>, StartError> {
         Ok(Arc::new(self.tls()?.allow_anonymous()))
     }
 

@@ -8,7 +8,7 @@ use jraft_spi::storage::ReadLimit;
 use jraft_spi::{ConfigurationEntry, EntryType, LogEntry, LogIndex, RaftError, Status, sim_point};
 
 use super::queue::ApplyRange;
-use super::{FsmWorker, halt_at, shutdown_status, superseded_status};
+use super::{FsmWorker, halt_at, replaced_by_snapshot_status, shutdown_status};
 use crate::closure::{AcceptedTask, Committed, Outcome, Reply};
 use crate::fsm::{ApplyError, Entries, Slot};
 use crate::raft::state::event::Event;
@@ -24,7 +24,7 @@ impl FsmWorker {
     pub(super) async fn apply(&mut self, range: ApplyRange) {
         let mut waiters = range.tasks.into_iter().peekable();
         if self.stop_reason().is_none()
-            && !self.superseded
+            && !self.log_replaced_by_snapshot
             && let Err(status) = self.apply_all(range.from_disk, &range.slices, &mut waiters).await
             && self.halted.is_none()
         {
@@ -34,15 +34,15 @@ impl FsmWorker {
                 self.fail(status);
             }
         }
-        let superseded = self.superseded.then(superseded_status);
-        if let Some(status) = self.stop_reason().or(superseded) {
+        let replaced_status = self.log_replaced_by_snapshot.then(replaced_by_snapshot_status);
+        if let Some(status) = self.stop_reason().or(replaced_status) {
             waiters.for_each(|task| {
                 self.complete(task.done, task.context, Outcome::Unknown(status.clone()));
             });
         } else {
             assert_eq!(self.applied, range.upto, "all committed entries must be applied");
         }
-        self.resolve_waiters();
+        self.resolve_orphans_and_applied_callbacks();
     }
 
     async fn apply_all(
@@ -59,8 +59,8 @@ impl FsmWorker {
                 }
                 entries.clear();
                 if let Err(status) = self.read(next, &mut entries) {
-                    self.superseded = self.is_superseded();
-                    return if self.superseded { Ok(()) } else { Err(status) };
+                    self.log_replaced_by_snapshot = self.is_log_replaced_by_snapshot();
+                    return if self.log_replaced_by_snapshot { Ok(()) } else { Err(status) };
                 }
                 entries.retain(|entry| entry.id.index <= last);
                 self.apply_entries(&entries, waiters)?;
@@ -137,8 +137,8 @@ impl FsmWorker {
             published = published.max(index);
             host.set_applied(index);
         };
-        let is_past_deadline = || host.is_past_deadline();
-        let mut entries = Entries::new(batch, &mut slots, &mut publish, &is_past_deadline);
+        let is_past_shutdown_deadline = || host.is_past_shutdown_deadline();
+        let mut entries = Entries::new(batch, &mut slots, &mut publish, &is_past_shutdown_deadline);
         sim_point!("before apply batch");
         let result = self.call("on_apply", |machine| machine.on_apply(&mut entries));
         sim_point!("after apply batch");
@@ -148,7 +148,7 @@ impl FsmWorker {
         let result =
             result.unwrap_or_else(|panic| Err(ApplyError::from_panic("on_apply", &*panic)));
         let failure = match result {
-            Ok(()) if remaining == 0 || host.is_past_deadline() => None,
+            Ok(()) if remaining == 0 || host.is_past_shutdown_deadline() => None,
             Ok(()) => Some((0, format!("on_apply returned with {remaining} entries left"))),
             Err(error) => Some((error.rolled_back(), error.to_string())),
         };
@@ -160,7 +160,9 @@ impl FsmWorker {
         let failure = failure.map(|(_, cause)| halt_at(applied.next(), &cause));
         let status = failure.as_ref().map(|halted| halted.reason.clone());
         let status = status.or_else(|| is_interrupted.then(shutdown_status));
-        self.run_closures(|worker| worker.complete_batch(batch, slots, applied, status.as_ref()));
+        self.run_task_closures(|worker| {
+            worker.complete_batch(batch, slots, applied, status.as_ref())
+        });
         if let Some(halted) = failure {
             self.halt(halted);
         }

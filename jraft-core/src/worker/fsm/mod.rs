@@ -7,6 +7,9 @@
 //! If applying an entry fails or panics, the state machine halts until the node restarts, and the
 //! worker drops all later entries. The node keeps replicating and voting, since the quorum may need
 //! it, but rejects reads and saves no snapshots. A halted leader transfers leadership.
+//!
+//! An *orphan* is a task that was still uncommitted when this node stepped down as leader. The
+//! worker keeps it until later entries determine its outcome, or until it times out.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -40,7 +43,7 @@ pub(crate) trait FsmHost: Send + Sync {
     fn rejection(&self, status: Status) -> Rejection;
     /// Returns whether the shutdown timeout has expired. If so, the worker stops applying entries,
     /// even in the middle of a batch.
-    fn is_past_deadline(&self) -> bool {
+    fn is_past_shutdown_deadline(&self) -> bool {
         false
     }
     /// Logs a warning.
@@ -67,7 +70,7 @@ pub(crate) struct FsmWorker {
     pub(super) members: ConfigurationEntry,
     /// Whether the next entries to apply have been replaced by a snapshot from the leader, which
     /// the state machine has not loaded yet.
-    pub(super) superseded: bool,
+    pub(super) log_replaced_by_snapshot: bool,
     pub(super) error: Option<Status>,
     /// Set after a failed apply. The failed entry may be partially applied.
     pub(super) halted: Option<Halted>,
@@ -87,20 +90,21 @@ impl Worker for FsmWorker {
             FsmCommand::Apply(range) => self.apply(range).await,
             FsmCommand::Notice(notice) => self.handle_notice(&notice),
             FsmCommand::Complete { done, context, outcome } => {
-                self.run_closures(|worker| worker.complete(done, context, outcome));
+                self.run_task_closures(|worker| worker.complete(done, context, outcome));
                 if self.handle.on_completion() {
+                    // Backpressure has ended, so wake the event loop to take new tasks.
                     self.inbox.send(Event::Tasks);
                 }
             }
             FsmCommand::Dropped(callback, outcome) => {
-                self.run_closures(|worker| worker.catch_panic(|| callback.run(outcome)));
+                self.run_task_closures(|worker| worker.catch_panic(|| callback.run(outcome)));
             }
             FsmCommand::Orphans(tasks) => {
                 self.orphans.add(tasks);
-                self.run_closures(Self::resolve_orphans);
+                self.run_task_closures(Self::resolve_orphans);
             }
             FsmCommand::AbandonOrphans(max_term, reason) => {
-                self.run_closures(|worker| {
+                self.run_task_closures(|worker| {
                     worker.abandon_orphans(&reason, |id| id.term <= max_term)
                 });
             }
@@ -142,7 +146,7 @@ impl FsmWorker {
             applied: LogIndex::ZERO,
             term: Term::ZERO,
             members: ConfigurationEntry::default(),
-            superseded: false,
+            log_replaced_by_snapshot: false,
             error: None,
             halted: None,
             is_leader: false,
@@ -176,11 +180,11 @@ impl FsmWorker {
         result
     }
 
-    /// Runs `callback`, which runs task closures. They are reported to the watchdog as a single
-    /// call, because they are numerous and short.
-    pub(super) fn run_closures(&mut self, callback: impl FnOnce(&mut Self)) {
+    /// Calls `run`, which invokes task closures. The whole of `run` is reported to the watchdog as
+    /// a single call, because task closures are numerous and short.
+    pub(super) fn run_task_closures(&mut self, run: impl FnOnce(&mut Self)) {
         self.host.set_current_call(Some("task closures"));
-        callback(self);
+        run(self);
         self.host.set_current_call(None);
     }
 
@@ -199,7 +203,7 @@ impl FsmWorker {
     fn handle_notice(&mut self, notice: &FsmNotice) {
         if let FsmNotice::Error(status) = notice {
             self.error.get_or_insert_with(|| status.clone());
-            self.resolve_waiters();
+            self.resolve_orphans_and_applied_callbacks();
         }
         if self.halted.is_none() {
             self.deliver_notice(notice);
@@ -243,6 +247,7 @@ impl FsmWorker {
         self.log_if_panicked(result, notice.method());
     }
 
+    /// Stops applying entries, and reports a fatal error to the node.
     pub(super) fn fail(&mut self, status: Status) {
         self.inbox.send(Event::Failed(status.clone()));
         self.error = Some(status);
@@ -263,12 +268,12 @@ impl FsmWorker {
 
     fn when_applied(&mut self, index: LogIndex, callback: WhenApplied) {
         self.applied_callbacks.entry(index).or_default().push(callback);
-        self.resolve_waiters();
+        self.resolve_orphans_and_applied_callbacks();
     }
 
     /// Completes the orphaned tasks whose outcome is now decided. Then runs each callback that
     /// waits for an index, if that index has been applied or never will be.
-    pub(super) fn resolve_waiters(&mut self) {
+    pub(super) fn resolve_orphans_and_applied_callbacks(&mut self) {
         self.resolve_orphans();
         let result = self.stop_reason().map_or(Ok(()), Err);
         while let Some(entry) = self.applied_callbacks.first_entry() {
@@ -307,7 +312,7 @@ impl FsmWorker {
 
     fn shut_down(&mut self) {
         self.error.get_or_insert_with(shutdown_status);
-        self.resolve_waiters();
+        self.resolve_orphans_and_applied_callbacks();
         let result = self.call("on_shutdown", |machine| machine.on_shutdown());
         self.log_if_panicked(result, "on_shutdown");
     }
@@ -326,7 +331,7 @@ pub(super) fn shutdown_status() -> Status {
     Status::new(RaftError::ESHUTDOWN, "the node has shut down")
 }
 
-pub(super) fn superseded_status() -> Status {
+pub(super) fn replaced_by_snapshot_status() -> Status {
     let text = "the entry was replaced by an installed snapshot, so its reply is unavailable";
     Status::new(RaftError::ESTALE, text)
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use jraft_spi::{ConfigurationEntry, LogId, RaftError, Status, sim_point};
 
-use super::{FsmWorker, halt_at, superseded_status};
+use super::{FsmWorker, halt_at, replaced_by_snapshot_status};
 use crate::fsm::SnapshotReader;
 use crate::raft::state::effect::SnapshotEvent;
 use crate::raft::state::event::Event;
@@ -64,7 +64,7 @@ impl FsmWorker {
             Ok(Err(error)) => Some(error.to_string()),
             Err(panic) => Some(format!("panicked: {}", panic_text(&*panic))),
         };
-        self.superseded = false;
+        self.log_replaced_by_snapshot = false;
         if let Some(reason) = failure {
             let cause = format!("cannot load the snapshot up to {}: {reason}", last.id);
             if job_id == JobId::default() {
@@ -76,9 +76,9 @@ impl FsmWorker {
                 self.halt(halt_at(last.id.index, &cause));
                 self.inbox.send(Event::Snapshot(job_id, SnapshotEvent::Loaded));
             }
-            return self.resolve_waiters();
+            return self.resolve_orphans_and_applied_callbacks();
         }
-        self.abandon_orphans(&superseded_status(), |id| id.index <= last.id.index);
+        self.abandon_orphans(&replaced_by_snapshot_status(), |id| id.index <= last.id.index);
         self.term = last.id.term;
         let id = last.id;
         self.set_configuration(last);
@@ -86,11 +86,11 @@ impl FsmWorker {
         self.publish_applied(id.index);
         sim_point!("after snapshot load");
         self.inbox.send(Event::Snapshot(job_id, SnapshotEvent::Loaded));
-        self.resolve_waiters();
+        self.resolve_orphans_and_applied_callbacks();
     }
 
     /// Returns whether the latest snapshot covers the next entry to apply.
-    pub(super) fn is_superseded(&self) -> bool {
+    pub(super) fn is_log_replaced_by_snapshot(&self) -> bool {
         let snapshot = self.snapshots.as_ref().and_then(|handle| handle.newest());
         snapshot.is_some_and(|snapshot| snapshot.table().last.id.index > self.applied)
     }

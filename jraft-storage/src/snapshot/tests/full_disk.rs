@@ -8,6 +8,9 @@ use super::*;
 use crate::sim_disk::{HookAction, HookPhase};
 use crate::testing::Op;
 
+/// The `installed` flag of a snapshot that was taken locally, and not received from the leader.
+const NOT_INSTALLED: bool = false;
+
 /// Saves a snapshot while disk operation number `op_index` fails with a disk-full error, and checks
 /// what can be recovered. Returns `false` if the save finished before reaching that operation.
 fn run_with_full_disk(op_index: usize, installed: bool) -> bool {
@@ -29,9 +32,9 @@ fn run_with_full_disk(op_index: usize, installed: bool) -> bool {
         newest == 20 || (newest == 10 && !is_saved),
         "full disk at operation {op_index}: recovered snapshot {newest}"
     );
-    save(&mut storage, 30, false)
+    save(&mut storage, 30, NOT_INSTALLED)
         .unwrap_or_else(|error| panic!("after a full disk at {op_index}: {error}"));
-    assert_eq!(open_and_verify(&mut storage_on(&disk.crash(Crash::Lose))), (30, false));
+    assert_eq!(open_and_verify(&mut storage_on(&disk.crash(Crash::Lose))), (30, NOT_INSTALLED));
     count.load(Ordering::Relaxed) > op_index
 }
 
@@ -53,14 +56,14 @@ fn failed_draft_frees_its_space() {
     storage.open().unwrap();
     for free_bytes in (0..initial_bytes).step_by(100) {
         disk.set_capacity(Some(initial_bytes + free_bytes));
-        let error = save(&mut storage, 20, false).map(drop).unwrap_err();
+        let error = save(&mut storage, 20, NOT_INSTALLED).map(drop).unwrap_err();
         assert!(error.to_string().contains("injected"), "{error}");
         // The snapshot's data files take 3002 bytes. If they fit, the save fails afterwards, when
         // `seal` writes the `SnapshotTable`. Only that failure is reported as `StorageError::Full`.
         assert_eq!(error.is_full(), free_bytes > 3002, "{error}");
         assert_eq!(used_bytes(&disk), initial_bytes);
-        assert_eq!(open_and_verify(&mut storage_on(&disk.fork())), (10, false));
+        assert_eq!(open_and_verify(&mut storage_on(&disk.fork())), (10, NOT_INSTALLED));
     }
     disk.set_capacity(Some(2 * initial_bytes + 100));
-    save(&mut storage, 20, false).unwrap();
+    save(&mut storage, 20, NOT_INSTALLED).unwrap();
 }

@@ -39,8 +39,8 @@ fn strip_entry(mut entry: LogEntry) -> LogEntry {
 }
 
 /// Removes the extension fields from a request that the emulated member receives, but sets
-/// `needs_all_votes`. Without that flag, this library rejects a candidate with an empty log,
-/// whereas SOFAJRaft has no such rule.
+/// `needs_all_votes`. The emulated member runs this library, which rejects a candidate with an
+/// empty log unless the request has that flag. A real SOFAJRaft member has no such rule.
 pub fn strip_inbound_request(request: RaftRequest) -> RaftRequest {
     let mut request = strip_request(request);
     if let RaftRequest::RequestVote(vote) = &mut request {

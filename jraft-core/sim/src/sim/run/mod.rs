@@ -138,10 +138,10 @@ fn report(world: &World) -> Report {
     world.nodes.iter().for_each(|node| faults.add(&node.armed.lock().injected));
     let operations = world.history.counts();
     let mut coverage = world.observer.checker.lock().tracker.coverage.clone();
-    let closures = world.history.closures();
+    let callback_outcomes = world.history.callback_outcomes();
     coverage.committed += operations.succeeded;
-    coverage.unknown += closures.unknown;
-    coverage.rejected += closures.rejected;
+    coverage.unknown += callback_outcomes.unknown;
+    coverage.rejected += callback_outcomes.rejected;
     Report {
         violation: world.executor.violation(),
         digest: world.executor.digest(),
@@ -260,7 +260,7 @@ pub(crate) fn run_final_checks(world: &Arc<World>) {
     }
     // Check for leaked task callbacks before the shutdown, which would run them and hide the leak.
     let is_alive = |pid| world.executor.is_alive(pid);
-    if let Some(number) = world.history.first_without_closure(is_alive) {
+    if let Some(number) = world.history.first_with_pending_callback(is_alive) {
         world.executor.fail(format!("I-29: the closure of operation {number} is still pending"));
     }
     quorum_loss::run(world);
@@ -290,7 +290,8 @@ pub(crate) fn await_convergence(world: &Arc<World>, timeout: u64) -> bool {
         // A node can apply entries that a quorum has persisted before its own disk has them, so
         // also wait until the logs on disk are equal.
         let is_idle = |world: &World| {
-            let are_clients_done = world.history.is_finished() && !has_open_requests(world);
+            let are_clients_done =
+                world.history.all_clients_finished() && !has_open_requests(world);
             are_clients_done && is_converged(world) && check_same_state(world).is_ok()
         };
         let is_done = |world: &Arc<World>| restart_down_nodes(world, is_idle(world));
@@ -380,7 +381,7 @@ pub(crate) fn describe(world: &World) -> String {
         }
     };
     let mut text = (0..world.nodes.len()).map(describe_node).collect::<Vec<_>>().join("; ");
-    if !world.history.is_finished() {
+    if !world.history.all_clients_finished() {
         text.push_str("; clients are still waiting");
     }
     if has_open_requests(world) {
@@ -439,7 +440,7 @@ fn shut_down_all(world: &Arc<World>) {
         world.executor.fail("a node did not shut down");
     }
     let crashed = world.crashed.lock().clone();
-    if let Some(number) = world.history.first_without_closure(|pid| !crashed.contains(&pid)) {
+    if let Some(number) = world.history.first_with_pending_callback(|pid| !crashed.contains(&pid)) {
         world.executor.fail(format!("I-29: the closure of operation {number} never ran"));
     }
 }

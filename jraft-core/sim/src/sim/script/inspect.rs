@@ -14,7 +14,7 @@ const COLUMNS: [&str; 7] = ["role", "term", "leader", "last", "committed", "appl
 impl Scenario {
     /// `name L as old`: assigns the additional name `old` to the node `L`.
     pub(super) fn bind_name(&mut self, words: &mut Words<'_>) -> CommandResult {
-        let node = self.one_node(words)?;
+        let node = self.parse_node(words)?;
         words.expect("as")?;
         self.set_name(node, words.word()?);
         NO_OUTPUT

@@ -227,17 +227,17 @@ impl Scenario {
     }
 
     /// Parses one node name.
-    pub(super) fn one_node(&self, words: &mut Words<'_>) -> Result<usize, String> {
+    pub(super) fn parse_node(&self, words: &mut Words<'_>) -> Result<usize, String> {
         let word = words.word()?;
         self.resolve_name(word).ok_or_else(|| format!("unknown node {word:?}"))
     }
 
     /// Parses one or more node names, or `all`.
-    pub(super) fn nodes(&self, words: &mut Words<'_>) -> Result<Vec<usize>, String> {
+    pub(super) fn parse_nodes(&self, words: &mut Words<'_>) -> Result<Vec<usize>, String> {
         if words.take("all") {
             return Ok((0..self.node_count()).collect());
         }
-        let mut nodes = vec![self.one_node(words)?];
+        let mut nodes = vec![self.parse_node(words)?];
         while let Some(word) = words.word_if(|word| self.resolve_name(word).is_some()) {
             nodes.extend(self.resolve_name(word));
         }

@@ -11,7 +11,7 @@ impl Scenario {
     /// for the log and for the metadata (term and vote). The delay occurs twice: before each fsync,
     /// and again before its completion is reported.
     pub(super) fn disk(&mut self, words: &mut Words<'_>) -> CommandResult {
-        let nodes = self.nodes(words)?;
+        let nodes = self.parse_nodes(words)?;
         loop {
             let is_log = match words.word_if(|_| true) {
                 Some("log") => true,
@@ -29,7 +29,7 @@ impl Scenario {
 
     /// `slow-task a 300ms log`: delays each poll of the tasks named `log` on node `a` by 300 ms.
     pub(super) fn slow_task(&mut self, words: &mut Words<'_>) -> CommandResult {
-        let (node, delay) = (self.one_node(words)?, words.time()?);
+        let (node, delay) = (self.parse_node(words)?, words.time()?);
         let name = words.rest().join(" ");
         self.world.executor.slow_down(node, &name, delay.as_micros() as u64);
         NO_OUTPUT
@@ -66,7 +66,7 @@ impl Scenario {
     /// `downlink a b 200000`: limits the bandwidth at which nodes `a` and `b` each receive
     /// requests, in bytes per second.
     pub(super) fn downlink(&mut self, words: &mut Words<'_>) -> CommandResult {
-        let (nodes, rate) = (self.nodes(words)?, words.value()?);
+        let (nodes, rate) = (self.parse_nodes(words)?, words.value()?);
         nodes.iter().for_each(|&node| self.world.net.bandwidth[node].downlink.set_rate(rate));
         NO_OUTPUT
     }

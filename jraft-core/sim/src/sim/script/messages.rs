@@ -12,9 +12,9 @@ impl Scenario {
     /// `cut a b from c d`: cuts the links between two lists of nodes. If `both_ways` is false (the
     /// `cut-one-way` command), cuts only the direction from the second list to the first.
     pub(super) fn cut(&mut self, words: &mut Words<'_>, both_ways: bool) -> CommandResult {
-        let receivers = self.nodes(words)?;
+        let receivers = self.parse_nodes(words)?;
         words.expect("from")?;
-        let senders = self.nodes(words)?;
+        let senders = self.parse_nodes(words)?;
         for &node in &receivers {
             for &other in senders.iter().filter(|&&other| other != node) {
                 self.world.inject(&Action::Cut(other, node));
@@ -28,7 +28,7 @@ impl Scenario {
 
     /// `isolate a b`: cuts all links of each node.
     pub(super) fn isolate(&mut self, words: &mut Words<'_>) -> CommandResult {
-        let nodes = self.nodes(words)?;
+        let nodes = self.parse_nodes(words)?;
         nodes.iter().for_each(|&node| self.world.inject(&Action::Isolate(node)));
         NO_OUTPUT
     }
@@ -46,8 +46,8 @@ impl Scenario {
         let mut filter = MessageFilter::default();
         while let Some(word) = words.word_if(|_| true) {
             match word {
-                "from" => filter.from = self.nodes(words)?,
-                "to" => filter.to = self.nodes(words)?,
+                "from" => filter.from = self.parse_nodes(words)?,
+                "to" => filter.to = self.parse_nodes(words)?,
                 "term" => filter.term = Some(words.value()?),
                 "index" => filter.index = Some(words.value()?),
                 names => filter.kinds = parse_kinds(names)?,

@@ -24,7 +24,7 @@ impl Scenario {
     /// `crash a b power`: crashes nodes `a` and `b`. The last word is the [`CrashMode`], here a
     /// power failure.
     pub(super) fn crash(&mut self, words: &mut Words<'_>) -> CommandResult {
-        let nodes = self.nodes(words)?;
+        let nodes = self.parse_nodes(words)?;
         let mode = parse_crash_mode(words)?;
         nodes.iter().for_each(|&node| self.world.inject(&Action::Crash(node, mode)));
         NO_OUTPUT
@@ -33,7 +33,8 @@ impl Scenario {
     /// `crash-at a power 1 before reply`: crashes node `a` in mode `power`, the first time (`1`)
     /// that it reaches the crash point named `before reply`.
     pub(super) fn crash_at(&mut self, words: &mut Words<'_>) -> CommandResult {
-        let (node, mode, count) = (self.one_node(words)?, parse_crash_mode(words)?, words.value()?);
+        let (node, mode, count) =
+            (self.parse_node(words)?, parse_crash_mode(words)?, words.value()?);
         let point = words.rest().join(" ");
         if !crate::sim::fault::points::POINTS.contains(&point.as_str()) {
             return Err(format!("unknown crash point {point:?}"));
@@ -45,21 +46,22 @@ impl Scenario {
     /// `crash-at-op a kill 3`: crashes node `a` in mode `kill`, before its third disk operation
     /// from now.
     pub(super) fn crash_at_op(&mut self, words: &mut Words<'_>) -> CommandResult {
-        let (node, mode, count) = (self.one_node(words)?, parse_crash_mode(words)?, words.value()?);
+        let (node, mode, count) =
+            (self.parse_node(words)?, parse_crash_mode(words)?, words.value()?);
         self.world.inject(&Action::CrashAtOp(node, mode, count));
         NO_OUTPUT
     }
 
     /// `boot a b`: starts nodes.
     pub(super) fn boot(&mut self, words: &mut Words<'_>) -> CommandResult {
-        let nodes = self.nodes(words)?;
+        let nodes = self.parse_nodes(words)?;
         self.start(&nodes);
         NO_OUTPUT
     }
 
     /// `stop a b`: shuts nodes down gracefully.
     pub(super) fn stop(&mut self, words: &mut Words<'_>) -> CommandResult {
-        let nodes = self.nodes(words)?;
+        let nodes = self.parse_nodes(words)?;
         nodes.iter().for_each(|&node| self.world.inject(&Action::Stop(node)));
         let is_down = |scenario: &Self, node| scenario.world.executor.pid(node).is_none();
         match self
@@ -72,22 +74,22 @@ impl Scenario {
 
     /// `transfer a`: requests a leadership transfer to node `a`.
     pub(super) fn transfer(&mut self, words: &mut Words<'_>) -> CommandResult {
-        let to = self.one_node(words)?;
+        let to = self.parse_node(words)?;
         self.world.inject(&Action::Transfer(to));
         NO_OUTPUT
     }
 
     /// `members a b`, `members a b learners c`: requests a membership change.
     pub(super) fn members(&mut self, words: &mut Words<'_>) -> CommandResult {
-        let voters = self.nodes(words)?;
-        let learners = if words.take("learners") { self.nodes(words)? } else { Vec::new() };
+        let voters = self.parse_nodes(words)?;
+        let learners = if words.take("learners") { self.parse_nodes(words)? } else { Vec::new() };
         self.world.inject(&Action::Members(voters, learners));
         NO_OUTPUT
     }
 
     /// `pause a b 200ms`: pauses processes.
     pub(super) fn pause(&mut self, words: &mut Words<'_>) -> CommandResult {
-        let nodes = self.nodes(words)?;
+        let nodes = self.parse_nodes(words)?;
         let micros = words.time()?.as_micros() as u64;
         nodes.iter().for_each(|&node| self.world.inject(&Action::Pause(node, micros)));
         NO_OUTPUT
@@ -95,7 +97,7 @@ impl Scenario {
 
     /// `stall-disk a b 3s`, `stall-disk a`: stalls disks for a time, or until `resume-disk`.
     pub(super) fn stall_disk(&mut self, words: &mut Words<'_>) -> CommandResult {
-        let nodes = self.nodes(words)?;
+        let nodes = self.parse_nodes(words)?;
         let time = if words.peek().is_some() { Some(words.time()?) } else { None };
         for node in nodes {
             match time {
@@ -108,7 +110,7 @@ impl Scenario {
 
     /// `resume-disk a b`: ends disk stalls.
     pub(super) fn resume_disk(&mut self, words: &mut Words<'_>) -> CommandResult {
-        let nodes = self.nodes(words)?;
+        let nodes = self.parse_nodes(words)?;
         nodes.iter().for_each(|&node| self.world.executor.resume_disk(node));
         NO_OUTPUT
     }
@@ -116,14 +118,14 @@ impl Scenario {
     /// `fail-sync a`, `fail-sync a losing`: fails the next fsync. With `losing`, the unsynced data
     /// is also lost.
     pub(super) fn fail_sync(&mut self, words: &mut Words<'_>) -> CommandResult {
-        let (node, loses_data) = (self.one_node(words)?, words.take("losing"));
+        let (node, loses_data) = (self.parse_node(words)?, words.take("losing"));
         self.world.inject(&Action::FailSync(node, loses_data));
         NO_OUTPUT
     }
 
     /// `fail-write a`: fails the next write.
     pub(super) fn fail_write(&mut self, words: &mut Words<'_>) -> CommandResult {
-        let node = self.one_node(words)?;
+        let node = self.parse_node(words)?;
         self.world.inject(&Action::FailWrite(node));
         NO_OUTPUT
     }

@@ -15,7 +15,7 @@ impl Scenario {
     /// `propose a 3`, `propose a 10 bytes 5000`: proposes that many counter increments on node `a`,
     /// without waiting for their outcomes. `bytes` pads each command.
     pub(super) fn propose(&mut self, words: &mut Words<'_>) -> CommandResult {
-        let (node, count) = (self.one_node(words)?, words.number().unwrap_or(1));
+        let (node, count) = (self.parse_node(words)?, words.number().unwrap_or(1));
         let bytes = if words.take("bytes") { words.value()? } else { 0 };
         for _ in 0..count {
             let number = self.submit(node, Call::Add(1), bytes);

@@ -28,7 +28,7 @@ impl Scenario {
     /// waits until a node (here `a` or `b`) meets a condition. `last 7` means that its last log
     /// index is at least 7.
     pub(super) fn until(&mut self, words: &mut Words<'_>) -> CommandResult {
-        let node = self.one_node(words)?;
+        let node = self.parse_node(words)?;
         let condition = words.word()?;
         let index = match condition {
             "last" | "committed" | "applied" => LogIndex(words.value()?),
@@ -73,7 +73,7 @@ impl Scenario {
 
     /// `elect a`: drops the vote and pre-vote requests of all other nodes until `a` is leader.
     pub(super) fn elect(&mut self, words: &mut Words<'_>) -> CommandResult {
-        let node = self.one_node(words)?;
+        let node = self.parse_node(words)?;
         let from = (0..self.node_count()).filter(|&other| other != node).collect();
         let others = MessageFilter {
             from,
@@ -95,7 +95,7 @@ impl Scenario {
     /// the leader `L`, and the other nodes `F1`, `F2`, ... in order. All arguments are optional.
     pub(super) fn find_leader(&mut self, words: &mut Words<'_>) -> CommandResult {
         let name = if words.take("as") { Some(words.word()?) } else { None };
-        let among = if words.take("among") { Some(self.nodes(words)?) } else { None };
+        let among = if words.take("among") { Some(self.parse_nodes(words)?) } else { None };
         let timeout = words.within(DEFAULT_TIMEOUT)?;
         let is_allowed = |node: &usize| among.as_ref().is_none_or(|among| among.contains(node));
         if !self.wait(timeout, |scenario| scenario.leader().filter(is_allowed).is_some()) {

@@ -101,16 +101,16 @@ fn build_task(
         if pid.is_some_and(|pid| !executor.is_alive(pid)) {
             return;
         }
-        if history.count_closure_run(number) > 1 {
+        if history.count_callback_run(number) > 1 {
             executor.fail(format!("I-29: the closure of operation {number} ran twice"));
         }
         history.count_outcome(&outcome);
         match &outcome {
-            Outcome::Rejected(_) => history.record_rejection(number),
+            Outcome::Rejected(_) => history.record_late_rejection(number),
             Outcome::Unknown(status)
                 if matches!(status.error(), RaftError::ESTATEMACHINE | RaftError::EIO) => {}
             Outcome::Unknown(status) => {
-                if let Some(error) = history.unjustified_unknown(number, pid, &observer) {
+                if let Some(error) = history.unknown_outcome_violation(number, pid, &observer) {
                     executor.fail(format!("I-29: {error}: {status}"));
                 }
             }

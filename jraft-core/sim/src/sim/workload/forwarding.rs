@@ -201,7 +201,7 @@ impl AttemptChecker {
             Err(ProposeError::Rejected(_)) => {
                 let all_rejected = requests.record_rejection(self.attempt);
                 if all_rejected == Ok(true) {
-                    self.history.record_rejection(self.number);
+                    self.history.record_late_rejection(self.number);
                 }
                 (all_rejected.map(drop), AttemptOutcome::Rejected)
             }

@@ -25,8 +25,8 @@ struct Op {
     call: Call,
     invoked: u64,
     completion: Option<Completion<Output>>,
-    /// How many times the completion callback (closure) of the operation's task has run.
-    closure_runs: u32,
+    /// How many times the completion callback of the operation's task has run.
+    callback_runs: u32,
     /// The process that accepted the task.
     accepted_by: Option<ProcessId>,
 }
@@ -59,7 +59,7 @@ pub enum OperationState {
 
 /// Counts of the task callbacks that reported an outcome other than `Committed`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ClosureCounts {
+pub struct CallbackOutcomeCounts {
     /// The task was rejected, and certainly had no effect.
     pub rejected: u64,
     /// The node could not determine the outcome.
@@ -75,7 +75,7 @@ pub struct History {
     is_paused: AtomicBool,
     is_throttled: AtomicBool,
     running_clients: Mutex<u64>,
-    closures: Mutex<ClosureCounts>,
+    callback_outcomes: Mutex<CallbackOutcomeCounts>,
 }
 
 impl History {
@@ -88,7 +88,7 @@ impl History {
             call,
             invoked: now,
             completion: None,
-            closure_runs: 0,
+            callback_runs: 0,
             accepted_by: None,
         });
         ops.len() as u64 - 1
@@ -105,19 +105,19 @@ impl History {
 
     /// Counts the outcome that a task's callback received.
     pub(crate) fn count_outcome(&self, outcome: &Outcome) {
-        let mut closures = self.closures.lock();
-        closures.rejected += u64::from(matches!(outcome, Outcome::Rejected(_)));
-        closures.unknown += u64::from(matches!(outcome, Outcome::Unknown(_)));
+        let mut callback_outcomes = self.callback_outcomes.lock();
+        callback_outcomes.rejected += u64::from(matches!(outcome, Outcome::Rejected(_)));
+        callback_outcomes.unknown += u64::from(matches!(outcome, Outcome::Unknown(_)));
     }
 
     /// Returns how many task callbacks have reported a rejection or an unknown outcome so far.
-    pub fn closures(&self) -> ClosureCounts {
-        *self.closures.lock()
+    pub fn callback_outcomes(&self) -> CallbackOutcomeCounts {
+        *self.callback_outcomes.lock()
     }
 
     /// Handles a rejection that arrives after the client has timed out: changes the recorded
     /// outcome from unknown to failed.
-    pub(crate) fn record_rejection(&self, number: u64) {
+    pub(crate) fn record_late_rejection(&self, number: u64) {
         let completion = &mut self.ops.lock()[number as usize].completion;
         if completion.as_ref().is_some_and(|completion| *completion == Completion::Unknown) {
             *completion = Some(Completion::Failed);
@@ -125,10 +125,10 @@ impl History {
     }
 
     /// Records that the operation's callback ran, and returns how many times it has run.
-    pub(crate) fn count_closure_run(&self, number: u64) -> u32 {
+    pub(crate) fn count_callback_run(&self, number: u64) -> u32 {
         let op = &mut self.ops.lock()[number as usize];
-        op.closure_runs += 1;
-        op.closure_runs
+        op.callback_runs += 1;
+        op.callback_runs
     }
 
     /// Stops clients from starting new operations.
@@ -181,7 +181,7 @@ impl History {
     }
 
     /// Returns whether all clients have finished.
-    pub fn is_finished(&self) -> bool {
+    pub fn all_clients_finished(&self) -> bool {
         *self.running_clients.lock() == 0
     }
 
@@ -212,9 +212,13 @@ impl History {
 
     /// Returns the first operation whose callback has not run, among those accepted by a process
     /// for which `is_relevant` returns `true`.
-    pub fn first_without_closure(&self, is_relevant: impl Fn(ProcessId) -> bool) -> Option<u64> {
+    pub fn first_with_pending_callback(
+        &self,
+        is_relevant: impl Fn(ProcessId) -> bool,
+    ) -> Option<u64> {
         let ops = self.ops.lock();
-        let is_pending = |op: &Op| op.accepted_by.is_some_and(&is_relevant) && op.closure_runs == 0;
+        let is_pending =
+            |op: &Op| op.accepted_by.is_some_and(&is_relevant) && op.callback_runs == 0;
         ops.iter().position(is_pending).map(|position| position as u64)
     }
 
@@ -222,7 +226,7 @@ impl History {
     /// violation message if the node has been leader since before the operation began, because such
     /// a leader must know the outcome. The caller skips this check if the node's state machine or
     /// storage has failed.
-    pub(crate) fn unjustified_unknown(
+    pub(crate) fn unknown_outcome_violation(
         &self,
         number: u64,
         pid: Option<ProcessId>,
@@ -231,7 +235,7 @@ impl History {
         let invoked = self.ops.lock()[number as usize].invoked;
         let node = pid?.node;
         let facts = &observer.checker.lock().facts;
-        let since = facts.nodes[node].led_since.filter(|&since| since < invoked)?;
+        let since = facts.nodes[node].leader_since.filter(|&since| since < invoked)?;
         Some(format!(
             "node {node} reported operation {number} as unknown, but has been leader \
              since {since}"
@@ -317,7 +321,9 @@ impl Op {
         Some(self.operation(call, to_response))
     }
 
-    /// Returns the log position of an operation on the application under test.
+    /// Returns the log position of an `App` or `AppRead` operation: the index at which the write
+    /// was applied, or the last applied index that the read observed. Returns `None` for other
+    /// operations, and if there is no such index.
     fn log_position(&self, number: u64, requests: &RequestTracker) -> Option<LogPosition> {
         let completion = match self.completion {
             Some(Completion::Returned { at, response }) => Some((at, response)),

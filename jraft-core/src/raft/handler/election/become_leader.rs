@@ -101,7 +101,7 @@ impl NodeState {
     pub(crate) fn on_iteration_end(&mut self, applied: LogIndex, step: &mut Step) {
         self.advance_change(step);
         self.persist_new_entries(step);
-        let state_diverged_at = self.repairable_divergence();
+        let state_diverged_at = self.repairable_divergence_index();
         let can_save = self.can_save(step.now);
         if let Some(leadership) = &mut self.leadership {
             leadership.sender.state_diverged_at = state_diverged_at;

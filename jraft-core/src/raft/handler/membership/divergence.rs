@@ -29,7 +29,7 @@ impl NodeState {
         self.membership.divergence = Some(divergence.clone());
         self.defer_until_persisted(
             self.persist.writes.meta_write_id(),
-            Deferred::Fail(divergence.clone()),
+            Deferred::FailOnDivergence(divergence.clone()),
             step,
         );
         step.reject(reply, Reason::CommittedConflict(divergence));

@@ -62,7 +62,7 @@ impl NodeState {
             Deferred::Vote { term, candidate, reply } => {
                 self.release_vote(term, &candidate, reply, step);
             }
-            Deferred::Fail(divergence) => {
+            Deferred::FailOnDivergence(divergence) => {
                 self.on_error(&Reason::CommittedConflict(divergence).status(), step)
             }
             Deferred::Accept(accept) => self.release_accept(accept, step),
@@ -73,7 +73,7 @@ impl NodeState {
             Deferred::ClearInstallMarker(job_id) => {
                 step.push(Effect::Snapshot(job_id, SnapshotWork::ClearInstallMarker))
             }
-            Deferred::Installed { term, reply } => self.release_install(term, reply, step),
+            Deferred::AcknowledgeInstall { term, reply } => self.release_install(term, reply, step),
         }
     }
 
@@ -105,12 +105,14 @@ fn cancel_deferred(deferred: Deferred, reason: Reason, step: &mut Step) {
     match deferred {
         Deferred::Vote { reply, .. }
         | Deferred::Accept(Accept { reply, .. })
-        | Deferred::Installed { reply, .. } => step.reject(reply, reason),
+        | Deferred::AcknowledgeInstall { reply, .. } => step.reject(reply, reason),
         Deferred::Publish { job_id, .. } => {
             step.push(Effect::Snapshot(job_id, SnapshotWork::Discard));
         }
         // These have no request to reject. An install marker that is not cleared is harmless: the
         // next startup finds that the log follows the snapshot, and keeps the log.
-        Deferred::ClearInstallMarker(_) | Deferred::RequestVotes { .. } | Deferred::Fail(_) => {}
+        Deferred::ClearInstallMarker(_)
+        | Deferred::RequestVotes { .. }
+        | Deferred::FailOnDivergence(_) => {}
     }
 }

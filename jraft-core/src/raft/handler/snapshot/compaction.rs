@@ -27,7 +27,7 @@ impl NodeState {
         let last = self.log.last().index;
         let total_bytes = self.log.appended_bytes();
         self.snapshots.retention.update(last, total_bytes, self.retention_limit(), step.now);
-        if self.may_save(applied, step)
+        if self.can_start_saving_now(applied, step)
             && (self.peer_awaits_snapshot(applied, step) || self.is_snapshot_due(applied, step))
         {
             self.save_snapshot(step);
@@ -61,9 +61,9 @@ impl NodeState {
     /// Returns the index at which the members' states diverged, if this node can repair that by
     /// sending a snapshot that covers the index. Returns zero otherwise, or if the states have not
     /// diverged.
-    pub(in crate::raft::handler) fn repairable_divergence(&self) -> LogIndex {
-        let has_state = self.snapshots.supported && self.health.halt.is_none();
-        if has_state && self.health.state_diverged_at <= self.committed() {
+    pub(in crate::raft::handler) fn repairable_divergence_index(&self) -> LogIndex {
+        let can_provide_snapshot = self.snapshots.supported && self.health.halt.is_none();
+        if can_provide_snapshot && self.health.state_diverged_at <= self.committed() {
             self.health.state_diverged_at
         } else {
             LogIndex::ZERO
@@ -79,7 +79,7 @@ impl NodeState {
     }
 
     /// Returns whether saving can start now: there are new entries, and no snapshot job is running.
-    fn may_save(&self, applied: LogIndex, step: &Step) -> bool {
+    fn can_start_saving_now(&self, applied: LogIndex, step: &Step) -> bool {
         applied > self.snapshots.last.index && self.snapshots.is_idle() && self.can_save(step.now)
     }
 
@@ -94,10 +94,11 @@ impl NodeState {
         let interval = Duration::from_secs(interval) * percent / 100;
         let is_due_by_time =
             interval > Duration::ZERO && step.now.since(snapshots.last_completed_at) >= interval;
-        let bytes = options.raft.snapshot_log_bytes;
-        let limit = bytes.max(snapshots.bytes) / 100 * u64::from(percent);
+        let configured_bytes = options.raft.snapshot_log_bytes;
+        // The size threshold is at least the size of the latest snapshot.
+        let limit = configured_bytes.max(snapshots.bytes) / 100 * u64::from(percent);
         let log_growth = self.snapshots.retention.bytes_after(snapshots.last.index);
-        is_due_by_time || (bytes > 0 && log_growth >= limit)
+        is_due_by_time || (configured_bytes > 0 && log_growth >= limit)
     }
 
     /// Returns the percentage by which to scale the snapshot interval and size threshold.
@@ -124,14 +125,16 @@ impl NodeState {
         let compactable =
             self.snapshots.retention.compactable_index(self.retention_limit(), step.now);
         let mut upto = compactable.min(self.snapshots.oldest_index()).min(applied);
-        let retention_floor =
-            self.leadership.as_ref().and_then(|leadership| leadership.retention_floor(step.now));
-        if let Some(retention_floor) =
-            retention_floor.filter(|retention_floor| *retention_floor < upto)
+        let compactable_for_peers = self
+            .leadership
+            .as_ref()
+            .and_then(|leadership| leadership.compactable_for_peers(step.now));
+        if let Some(compactable_for_peers) =
+            compactable_for_peers.filter(|compactable_for_peers| *compactable_for_peers < upto)
         {
             let limit = self.setup.options.raft.log_retention_for_peer_bytes;
-            if self.snapshots.retention.bytes_after(retention_floor) <= limit {
-                upto = retention_floor;
+            if self.snapshots.retention.bytes_after(compactable_for_peers) <= limit {
+                upto = compactable_for_peers;
             }
         }
         if upto >= self.log.first() {

@@ -188,7 +188,7 @@ impl NodeState {
             return self.on_log_divergence(&request.server, last.index, reply, step);
         }
         if !self.is_beyond_commit(last.index) {
-            let deferred = Deferred::Installed { term: self.term, reply };
+            let deferred = Deferred::AcknowledgeInstall { term: self.term, reply };
             return self.defer_until_persisted(self.persist.writes.last_write_id(), deferred, step);
         }
         if !self.snapshots.supported {
@@ -242,7 +242,7 @@ impl NodeState {
     fn complete_install(&mut self, step: &mut Step) {
         let Some(Install { last, reply }) = self.snapshots.finish_job(step.now) else { return };
         step.record(LogEvent::SnapshotInstalled(last));
-        let deferred = Deferred::Installed { term: self.term, reply };
+        let deferred = Deferred::AcknowledgeInstall { term: self.term, reply };
         self.defer_until_persisted(self.persist.writes.last_write_id(), deferred, step);
     }
 

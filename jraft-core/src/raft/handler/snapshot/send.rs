@@ -48,7 +48,7 @@ impl Leadership {
 
     /// Returns the highest index that can be compacted without removing entries that a responsive
     /// peer needs.
-    pub(super) fn retention_floor(&self, now: MonoTime) -> Option<LogIndex> {
+    pub(super) fn compactable_for_peers(&self, now: MonoTime) -> Option<LogIndex> {
         let is_responsive = self.responsive_filter(now);
         let responsive_peers =
             self.replicators.values().filter(|replicator| is_responsive(replicator));

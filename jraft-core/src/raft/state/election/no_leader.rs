@@ -156,7 +156,7 @@ impl NoLeader {
         if voters - unresponsive_voters - voters_without_data < votes_needed {
             return if unresponsive_voters > 0 { Cause::NoQuorum } else { Cause::DataLoss };
         }
-        let is_rejected = |reasons: &[VoteRejection]| {
+        let is_rejected_for = |reasons: &[VoteRejection]| {
             let results = context.other_voters.iter().filter_map(|peer| self.results.get(peer));
             results.into_iter().any(|result| match result {
                 VoteResult::Rejected(Some(reason)) => reasons.contains(reason),
@@ -164,11 +164,11 @@ impl NoLeader {
             })
         };
         match () {
-            () if is_rejected(&[VoteRejection::NewerLog, VoteRejection::BootstrapDenied]) => {
+            () if is_rejected_for(&[VoteRejection::NewerLog, VoteRejection::BootstrapDenied]) => {
                 Cause::StaleLog
             }
-            () if is_rejected(&[VoteRejection::LeaseActive]) => Cause::WaitingForLease,
-            () if is_rejected(&[VoteRejection::AlreadyVoted]) => Cause::SplitVote,
+            () if is_rejected_for(&[VoteRejection::LeaseActive]) => Cause::WaitingForLease,
+            () if is_rejected_for(&[VoteRejection::AlreadyVoted]) => Cause::SplitVote,
             () => Cause::Unknown,
         }
     }
@@ -177,21 +177,22 @@ impl NoLeader {
     /// reverted, so it does not count while the other voters still accept this node as a member.
     fn was_removed(&self, context: &ElectionContext) -> bool {
         context.is_excluded
-            && (context.blocker == Some(CampaignBlocker::NotVoter) || self.is_unknown_to_others())
+            && (context.blocker == Some(CampaignBlocker::NotVoter)
+                || self.is_rejected_as_non_member())
     }
 
     /// Returns whether a voter rejected this node as a non-member.
-    fn is_unknown_to_others(&self) -> bool {
-        let is_unknown = |result: &VoteResult| {
+    fn is_rejected_as_non_member(&self) -> bool {
+        let is_non_member_rejection = |result: &VoteResult| {
             matches!(result, VoteResult::Rejected(Some(VoteRejection::NotMember)))
         };
-        self.results.values().any(is_unknown)
+        self.results.values().any(is_non_member_rejection)
     }
 
     /// Returns whether a voter rejected this node because the voter, or another member known to it,
     /// has entries that this node lacks.
     fn is_rejected_for_stale_log(&self) -> bool {
-        let has_data = |result: &VoteResult| {
+        let is_stale_log_rejection = |result: &VoteResult| {
             matches!(
                 result,
                 VoteResult::Rejected(Some(
@@ -199,7 +200,7 @@ impl NoLeader {
                 ))
             )
         };
-        self.results.values().any(has_data)
+        self.results.values().any(is_stale_log_rejection)
     }
 
     fn explain(&self, context: &ElectionContext) -> String {
@@ -231,7 +232,7 @@ impl NoLeader {
             }
             () if self.results.values().any(has_lost_data) => DATA_LOSS_ADVICE,
             () if context.blocker == Some(CampaignBlocker::DataLoss) => DATA_LOSS_ADVICE,
-            () if self.is_unknown_to_others() => REMOVED_ADVICE,
+            () if self.is_rejected_as_non_member() => REMOVED_ADVICE,
             () if self.results.values().any(is_other_cluster) => CLUSTER_ID_ADVICE,
             () => "",
         };
@@ -264,7 +265,7 @@ impl NoLeader {
     /// Returns advice for a node without data. An unreachable member may have the only copy of the
     /// group's data, so the advice is to start such members before changing the configuration.
     fn bootstrap_advice(&self, context: &ElectionContext) -> &'static str {
-        if self.is_unknown_to_others() {
+        if self.is_rejected_as_non_member() {
             return ". This node has no data, and one of its peers belongs to a group that excludes \
              it. To join that group, add this node with `jraft-admin .. add`. Otherwise \
              correct the peer list";

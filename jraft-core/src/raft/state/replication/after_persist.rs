@@ -34,10 +34,10 @@ pub(crate) enum Deferred {
     /// the snapshot without a gap.
     ClearInstallMarker(JobId),
     /// Acknowledges InstallSnapshot.
-    Installed { term: Term, reply: ReplyTo },
+    AcknowledgeInstall { term: Term, reply: ReplyTo },
     /// Stops the node because a leader's log conflicts with an entry that this node has committed.
     /// The conflict is persisted first.
-    Fail(LogDivergence),
+    FailOnDivergence(LogDivergence),
 }
 
 /// A successful AppendEntries response.
@@ -46,7 +46,8 @@ pub(crate) struct Accept {
     pub(crate) term: Term,
     /// The follower advances its commit index to this index once the write is durable.
     pub(crate) commit: LogIndex,
-    /// Set in responses to heartbeats and probes.
+    /// The index of the follower's last log entry. `Some` only in responses to heartbeats and
+    /// probes.
     pub(crate) last_log_index: Option<LogIndex>,
     /// Whether this responds to a heartbeat. Only heartbeat responses carry the node's versions and
     /// health (`MemberReport`).
