@@ -90,7 +90,8 @@ fn append_responses_are_ordered_except_heartbeats() {
     for net in networks() {
         run(async {
             let server =
-                Server::start(net, FakeNode::holding_entries(), RpcOptions::default()).await;
+                Server::start(net, FakeNode::holding_append_responses(), RpcOptions::default())
+                    .await;
             let client = server.factory.client();
             let order = Arc::new(parking_lot::Mutex::new(Vec::new()));
             let mut tasks = Vec::new();

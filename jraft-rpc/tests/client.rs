@@ -25,7 +25,7 @@ fn first_calls_wait_for_connection() {
         let (first_call, second_call) = (fixture.ping(), fixture.ping());
         let mut server = MockServer::accept(&mut *listener).await;
         for _ in 0..2 {
-            let id = server.request_id().await;
+            let id = server.next_request_id().await;
             server.pong(id).await;
         }
         assert_eq!(
@@ -54,7 +54,7 @@ fn calls_fail_fast_while_reconnecting_in_background() {
         let mut listener = fixture.listen().await;
         let mut server = MockServer::accept(&mut *listener).await;
         let response = fixture.ping();
-        let id = server.request_id().await;
+        let id = server.next_request_id().await;
         server.pong(id).await;
         assert_eq!(response.await, Ok(RaftResponse::Ping));
     });
@@ -67,7 +67,7 @@ fn lost_connection_fails_calls_and_reconnects() {
         let mut listener = fixture.listen().await;
         let (first_call, second_call) = (fixture.ping(), fixture.ping());
         let mut server = MockServer::accept(&mut *listener).await;
-        let id = server.request_id().await;
+        let id = server.next_request_id().await;
         server.pong(id).await;
         assert_eq!(first_call.await, Ok(RaftResponse::Ping));
         drop(server);
@@ -79,7 +79,7 @@ fn lost_connection_fails_calls_and_reconnects() {
         // Calls wait for the new connection.
         let third_call = fixture.ping();
         let mut server = MockServer::accept(&mut *listener).await;
-        let id = server.request_id().await;
+        let id = server.next_request_id().await;
         server.pong(id).await;
         assert_eq!(third_call.await, Ok(RaftResponse::Ping));
         fixture.assert_retry_delays(&[50]);
@@ -90,11 +90,11 @@ fn lost_connection_fails_calls_and_reconnects() {
 fn calls_wait_only_for_first_reconnect_attempt() {
     run_paused(async {
         let fixture = ClientFixture::new();
-        fixture.net.state.lock().is_slow = true;
+        fixture.net.state.lock().is_connect_slow = true;
         let mut listener = fixture.listen().await;
         let first_call = fixture.ping();
         let mut server = MockServer::accept(&mut *listener).await;
-        let id = server.request_id().await;
+        let id = server.next_request_id().await;
         server.pong(id).await;
         first_call.await.unwrap();
         drop(server);
@@ -102,13 +102,14 @@ fn calls_wait_only_for_first_reconnect_attempt() {
         wait_ms(1).await;
         let second_call = fixture.ping();
         let mut server = MockServer::accept(&mut *listener).await;
-        let id = server.request_id().await;
+        let id = server.next_request_id().await;
         server.pong(id).await;
         assert_eq!(second_call.await, Ok(RaftResponse::Ping));
         drop((server, listener));
-        // Two attempts have succeeded and the third is refused. Once a fourth has started, the
-        // client has recorded that failure.
-        wait_until("the reconnect is refused", || fixture.attempts_ms().len() == 4).await;
+        // Two attempts have succeeded and the third is refused. The start of a fourth attempt shows
+        // that the client has recorded the failure of the third.
+        wait_until("the reconnect is refused", || fixture.connect_attempt_times_ms().len() == 4)
+            .await;
         let started = Instant::test_now();
         assert!(fixture.ping().await.unwrap_err().is_not_sent());
         assert_eq!(started.elapsed(), Duration::ZERO);
@@ -154,13 +155,13 @@ fn idle_connection_reconnects_on_next_call() {
         for attempts in 1..=3 {
             let call = fixture.ping();
             let mut server = MockServer::accept(&mut *listener).await;
-            let id = server.request_id().await;
+            let id = server.next_request_id().await;
             server.pong(id).await;
             assert_eq!(call.await, Ok(RaftResponse::Ping));
             wait_ms(2000).await;
             drop(server);
             wait_ms(20_000).await;
-            assert_eq!(fixture.attempts_ms().len(), attempts);
+            assert_eq!(fixture.connect_attempt_times_ms().len(), attempts);
         }
     });
 }
@@ -171,13 +172,13 @@ fn stops_retrying_unused_endpoint() {
         let fixture = ClientFixture::new();
         assert!(fixture.ping().await.is_err());
         wait_ms(70_000).await;
-        let attempts = fixture.attempts_ms().len();
+        let attempts = fixture.connect_attempt_times_ms().len();
         wait_ms(600_000).await;
-        assert_eq!(fixture.attempts_ms().len(), attempts);
+        assert_eq!(fixture.connect_attempt_times_ms().len(), attempts);
         let mut listener = fixture.listen().await;
         let call = fixture.ping();
         let mut server = MockServer::accept(&mut *listener).await;
-        let id = server.request_id().await;
+        let id = server.next_request_id().await;
         server.pong(id).await;
         assert_eq!(call.await, Ok(RaftResponse::Ping), "the next call must reconnect");
     });
@@ -234,7 +235,7 @@ fn calls_time_out_individually_ignoring_late_responses() {
         let mut server = MockServer::accept(&mut *listener).await;
         let mut ids = Vec::new();
         for _ in 0..4 {
-            ids.push(server.request_id().await);
+            ids.push(server.next_request_id().await);
         }
         let [slow_call, fast_call, medium_call, longest_call] = calls;
         let timed_out = |ms| RpcError::TimedOut {
@@ -313,7 +314,7 @@ fn stalled_server_causes_backpressure() {
         let first_call =
             fixture.client.invoke(&fixture.endpoint, UserMessage::new("x", ""), TIMEOUT);
         let mut server = MockServer::accept(&mut *listener).await;
-        let id = server.request_id().await;
+        let id = server.next_request_id().await;
         server.pong(id).await;
         first_call.await.unwrap();
         let body = Bytes::from(vec![0; 1 << 20]);
@@ -341,10 +342,10 @@ fn stalled_server_causes_backpressure() {
         assert_eq!((overflows, timeouts), (136, 64));
         // The client recovers once the server reads again.
         for _ in 0..64 {
-            server.request_id().await;
+            server.next_request_id().await;
         }
         let response = fixture.client.invoke(&fixture.endpoint, UserMessage::new("x", ""), TIMEOUT);
-        let id = server.request_id().await;
+        let id = server.next_request_id().await;
         server.pong(id).await;
         assert!(response.await.is_ok());
     });
@@ -382,7 +383,7 @@ fn malformed_response_closes_connection() {
             let mut listener = fixture.listen().await;
             let call = fixture.ping();
             let mut server = MockServer::accept(&mut *listener).await;
-            server.request_id().await;
+            server.next_request_id().await;
             server.send(bytes).await;
             assert!(matches!(call.await, Err(RpcError::ConnectionLost { .. })), "{bytes:?}");
         }
@@ -396,7 +397,7 @@ fn dropping_client_closes_connections_and_fails_calls() {
         let mut listener = fixture.listen().await;
         let call = fixture.ping();
         let mut server = MockServer::accept(&mut *listener).await;
-        server.request_id().await;
+        server.next_request_id().await;
         drop(fixture.client);
         assert!(matches!(call.await, Err(RpcError::ConnectionLost { .. })));
         assert_eq!(server.frame().await, None);
@@ -442,7 +443,7 @@ fn stopping_event_loop_fails_calls() {
         let mut listener = fixture.listen().await;
         let call = fixture.ping();
         let mut server = MockServer::accept(&mut *listener).await;
-        server.request_id().await;
+        server.next_request_id().await;
         (fixture, call, server)
     });
     drop(event_loop);
@@ -467,7 +468,7 @@ fn closed_port_drops_connections_and_can_reopen() {
             port_reservation.set_reuseaddr(true).unwrap();
             port_reservation.bind(([0, 0, 0, 0], 0).into()).unwrap();
             let endpoint = format!("127.0.0.1:{}", port_reservation.local_addr().unwrap().port());
-            let node = FakeNode::holding_entries();
+            let node = FakeNode::holding_append_responses();
             let server =
                 Server::start_at(&endpoint, Arc::clone(&net), node, RpcOptions::default()).await;
             let client = server.factory.client();
@@ -496,12 +497,12 @@ fn closed_port_drops_connections_and_can_reopen() {
 }
 
 /// A network in which every host name resolves to `address`.
-struct SingleNameNet {
+struct SingleAddressNet {
     pipes: PipeNet,
     address: Mutex<&'static str>,
 }
 
-impl Net for SingleNameNet {
+impl Net for SingleAddressNet {
     fn connect(&self, _: &Endpoint) -> BoxFuture<'static, io::Result<Box<dyn Stream>>> {
         self.pipes.connect(&self.address.lock().parse().unwrap())
     }
@@ -521,7 +522,8 @@ impl Net for SingleNameNet {
 fn reconnects_after_enoent_and_dns_change() {
     run_paused(async {
         let [old_addr, new_addr] = ["127.0.0.1:1", "127.0.0.2:1"];
-        let net = Arc::new(SingleNameNet { pipes: PipeNet::new(), address: Mutex::new(old_addr) });
+        let net =
+            Arc::new(SingleAddressNet { pipes: PipeNet::new(), address: Mutex::new(old_addr) });
         let start = async |endpoint| {
             let net = Arc::clone(&net) as Arc<dyn Net>;
             Server::start_at(endpoint, net, Arc::default(), RpcOptions::default()).await
@@ -529,7 +531,7 @@ fn reconnects_after_enoent_and_dns_change() {
         let (old_server, new_server) = (start(old_addr).await, start(new_addr).await);
         let client = old_server.factory.client();
         let member = "member:1".parse().unwrap();
-        // Both servers respond with ENOENT for this group.
+        // Both servers respond with ENOENT, because neither hosts the group "unknown".
         let call = async || client.call(&member, vote("unknown", 7), TIMEOUT).await.unwrap_err();
         call().await;
         *net.address.lock() = new_addr;
@@ -544,7 +546,8 @@ fn reconnects_after_enoent_and_dns_change() {
 }
 
 /// A restarted container has a new address, while its name still resolves to the old, unreachable
-/// one. Once it has sent a vote request, it can be reached at the source address of that request.
+/// one. Once the container has sent a vote request, the receiver can reach it at the source address
+/// of that request.
 #[test]
 fn reaches_candidate_at_its_observed_address() {
     run(async {

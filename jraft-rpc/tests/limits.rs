@@ -48,7 +48,8 @@ fn connection_awaiting_responses_is_not_idle() {
         let mut options = RpcOptions::default();
         options.max_open_requests_per_connection = 1;
         let server =
-            Server::start(Arc::new(PipeNet::new()), FakeNode::holding_entries(), options).await;
+            Server::start(Arc::new(PipeNet::new()), FakeNode::holding_append_responses(), options)
+                .await;
         let mut raw_client = server.connect_raw().await;
         raw_client.send(&encode_request(&append(1, 1), 1).to_frame(1, 300_000)).await;
         raw_client.send(&ping_frame(2)).await;

@@ -18,7 +18,7 @@ fn closes_idle_connection_after_missed_heartbeats() {
         let mut listener = fixture.listen().await;
         let call = fixture.ping();
         let mut server = MockServer::accept(&mut *listener).await;
-        let id = server.request_id().await;
+        let id = server.next_request_id().await;
         server.pong(id).await;
         call.await.unwrap();
         let started = Instant::test_now();
@@ -66,21 +66,21 @@ fn replaces_unresponsive_connection() {
             let mut listener = fixture.listen().await;
             let call = fixture.send(kind, TIMEOUT);
             let mut unresponsive_server = MockServer::accept(&mut *listener).await;
-            let id = unresponsive_server.request_id().await;
+            let id = unresponsive_server.next_request_id().await;
             unresponsive_server.respond(kind, id).await;
             call.await.unwrap();
             let timeout = Duration::from_millis(timeout_ms);
             for _ in 0..60 {
                 // Each call times out, except the last one, which fails when the connection closes.
                 assert!(!fixture.send(kind, timeout).await.unwrap_err().is_not_sent());
-                if fixture.attempts_ms().len() == 2 {
+                if fixture.connect_attempt_times_ms().len() == 2 {
                     break;
                 }
             }
-            assert_eq!(fixture.attempts_ms(), [0, reconnect_at_ms], "{kind:?}");
+            assert_eq!(fixture.connect_attempt_times_ms(), [0, reconnect_at_ms], "{kind:?}");
             let call = fixture.send(kind, TIMEOUT);
             let mut server = MockServer::accept(&mut *listener).await;
-            let id = server.request_id().await;
+            let id = server.next_request_id().await;
             server.respond(kind, id).await;
             assert_eq!(call.await, Ok(()));
         }
@@ -95,7 +95,7 @@ fn slow_peer_keeps_its_connection() {
         let call = |ms| fixture.send(CallKind::User, Duration::from_millis(ms));
         let slow_call = call(60_000);
         let mut server = MockServer::accept(&mut *listener).await;
-        let slow_id = server.request_id().await;
+        let slow_id = server.next_request_id().await;
         // While other calls get responses, no heartbeat is sent.
         for _ in 0..4 {
             let (long_call, short_call) = (call(5000), call(2000));
@@ -122,7 +122,7 @@ fn slow_peer_keeps_its_connection() {
         }
         server.pong(slow_id).await;
         assert_eq!(slow_call.await, Ok(()));
-        assert_eq!(fixture.attempts_ms(), [0]);
+        assert_eq!(fixture.connect_attempt_times_ms(), [0]);
     });
 }
 
@@ -161,7 +161,7 @@ fn large_request_on_slow_link_keeps_connection() {
             };
             let first_call = fixture.send(CallKind::Entries, TIMEOUT);
             let mut server = MockServer::accept(&mut *listener).await;
-            let id = server.request_id().await;
+            let id = server.next_request_id().await;
             server.respond(CallKind::Entries, id).await;
             assert_eq!(first_call.await, Ok(()));
             // The transfer of 8 MiB takes over 6 s. With the send buffer, the client finishes
@@ -182,7 +182,7 @@ fn large_request_on_slow_link_keeps_connection() {
             let id = read_slowly(&mut server, 1250).await;
             server.respond(CallKind::Entries, id).await;
             assert_eq!(call.await, Ok(()));
-            assert_eq!(fixture.attempts_ms(), [0]);
+            assert_eq!(fixture.connect_attempt_times_ms(), [0]);
         }
     });
 }

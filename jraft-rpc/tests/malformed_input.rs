@@ -24,7 +24,7 @@ fn run_with_healthy_client<F: Future<Output = ()>>(
     for net in nets {
         run(async {
             let server = Arc::new(Server::start(net, Arc::default(), options.clone()).await);
-            let (client, net) = server.counted_client();
+            let (client, net) = server.client_with_connection_counter();
             assert_eq!(
                 client.call(&server.endpoint, append(1, 1), TIMEOUT).await,
                 Ok(append_response(1))
@@ -43,6 +43,7 @@ fn run_with_healthy_client<F: Future<Output = ()>>(
     }
 }
 
+/// Encodes a request frame with request ID 7.
 fn frame(class: &[u8], header: &[u8], content: &[u8], timeout_ms: i32) -> Vec<u8> {
     let [class, header, content] = [class, header, content].map(Bytes::copy_from_slice);
     let (id, one_way, codec) = (7, false, 1);
@@ -50,7 +51,7 @@ fn frame(class: &[u8], header: &[u8], content: &[u8], timeout_ms: i32) -> Vec<u8
 }
 
 fn ping(id: i32) -> Vec<u8> {
-    encode_request(&RaftRequest::Ping, 1).to_frame(id, 1000).to_vec()
+    encode_request(&RaftRequest::Ping, /* wall_ms */ 1).to_frame(id, /* timeout_ms */ 1000).to_vec()
 }
 
 /// Asserts that the server responds to a ping on this connection.
@@ -239,7 +240,8 @@ fn one_way_and_headerless_requests_get_no_response() {
     run_with_healthy_client(RpcOptions::default(), |server| async move {
         let mut raw_client = server.connect_raw().await;
         let request = encode_request(&append(50, 0), 1).to_frame(1, 1);
-        // Skip the fixed header (22 bytes), the class name (58) and the bolt header (41).
+        // Skip the fixed header (22 bytes), the class name (58) and the variable-length `header`
+        // field (41). The server ignores an AppendEntries request whose `header` is empty.
         let content = &request[22 + 58 + 41..];
         let class = Class::AppendEntriesRequest.name().as_bytes();
         raw_client.send(&frame(class, b"", content, 1000)).await;
@@ -307,7 +309,7 @@ fn stops_reading_at_in_flight_limit() {
     let mut options = RpcOptions::default();
     options.max_open_requests_per_connection = 4;
     run_with_healthy_client(options, |server| async move {
-        *server.node.holds_entries.lock() = true;
+        *server.node.holds_append_responses.lock() = true;
         let mut raw_client = server.connect_raw().await;
         for first_index in 11..=30 {
             let request =
@@ -324,7 +326,7 @@ fn stops_reading_at_in_flight_limit() {
             server.node.release(first_index);
             assert_eq!(raw_client.response().await.id, first_index as i32);
         }
-        *server.node.holds_entries.lock() = false;
+        *server.node.holds_append_responses.lock() = false;
     });
 }
 
@@ -387,7 +389,7 @@ fn expired_raft_request_frees_capacity() {
         let mut options = RpcOptions::default();
         options.max_open_requests_per_connection = 2;
         let net: Arc<dyn Net> = Arc::new(PipeNet::new());
-        let server = Server::start(net, FakeNode::holding_entries(), options).await;
+        let server = Server::start(net, FakeNode::holding_append_responses(), options).await;
         let mut raw_client = server.connect_raw().await;
         for first_index in 1..=2 {
             raw_client
@@ -395,7 +397,7 @@ fn expired_raft_request_frees_capacity() {
                 .await;
         }
         wait_until("both requests arrive", || server.node.held_replies.lock().len() == 2).await;
-        *server.node.holds_entries.lock() = false;
+        *server.node.holds_append_responses.lock() = false;
         raw_client.send(&encode_request(&append(3, 1), 1).to_frame(3, 500)).await;
         // The expired requests get no response and do not block the third.
         assert_eq!(raw_client.response().await.id, 3);

@@ -81,7 +81,7 @@ fn evicts_longest_idle_client_and_ignores_silent_connections() {
 fn new_client_waits_while_all_slots_are_busy() {
     run_paused(async {
         let server = server(2, Arc::new(PipeNet::new())).await;
-        *server.node.holds_entries.lock() = true;
+        *server.node.holds_append_responses.lock() = true;
         let mut busy_clients = [server.connect_raw().await, server.connect_raw().await];
         for (first_index, busy_client) in (1..).zip(&mut busy_clients) {
             busy_client.send(&encode_request(&append(first_index, 1), 1).to_frame(1, 60_000)).await;
@@ -185,7 +185,7 @@ fn busy_clients_leave_slots_for_members() {
 fn silent_connections_do_not_delay_calls() {
     run_paused(async {
         let server = server(1024, Arc::new(PipeNet::new())).await;
-        let (member, net) = server.counted_client();
+        let (member, net) = server.client_with_connection_counter();
         assert_eq!(
             member.call(&server.endpoint, append(1, 1), TIMEOUT).await,
             Ok(append_response(1))

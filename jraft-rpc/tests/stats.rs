@@ -59,7 +59,8 @@ fn counts_bytes_and_bad_requests() {
 fn counts_failed_calls_by_reason() {
     run_paused(async {
         let net = Arc::new(PipeNet::new());
-        let server = Server::start(net, FakeNode::holding_entries(), RpcOptions::default()).await;
+        let server =
+            Server::start(net, FakeNode::holding_append_responses(), RpcOptions::default()).await;
         let client = server.factory.client();
         let short_timeout = Duration::from_millis(20);
         client.call(&server.endpoint, append(1, 1), short_timeout).await.unwrap_err();

@@ -21,7 +21,7 @@ async fn connect(
     for kind in [CallKind::Entries, CallKind::Ping] {
         let call = fixture.send(kind, TIMEOUT);
         let mut server = MockServer::accept(&mut *listener).await;
-        let id = server.request_id().await;
+        let id = server.next_request_id().await;
         server.respond(kind, id).await;
         assert_eq!(call.await, Ok(()));
         connections.push(server);
@@ -50,7 +50,7 @@ fn heartbeats_and_votes_bypass_entries() {
         for request in [heartbeat, vote("counter", 7), RaftRequest::GetLeader(get_leader)] {
             let name = request.name();
             let response = call(request);
-            let id = urgent_connection.request_id().await;
+            let id = urgent_connection.next_request_id().await;
             urgent_connection.pong(id).await;
             // A pong is the wrong type of response to this request. The resulting error still shows
             // that the request arrived.
@@ -58,14 +58,14 @@ fn heartbeats_and_votes_bypass_entries() {
         }
         assert_eq!(started.elapsed(), Duration::ZERO);
         for response in [large_call, probe] {
-            let id = bulk_connection.request_id().await;
+            let id = bulk_connection.next_request_id().await;
             bulk_connection.respond(CallKind::Entries, id).await;
             assert_eq!(response.await, Ok(append_response(1)));
         }
-        let id = bulk_connection.request_id().await;
+        let id = bulk_connection.next_request_id().await;
         bulk_connection.pong(id).await;
         assert!(user_call.await.is_ok());
-        assert_eq!(fixture.attempts_ms(), [0, 0]);
+        assert_eq!(fixture.connect_attempt_times_ms(), [0, 0]);
     });
 }
 
@@ -77,11 +77,11 @@ fn opens_each_connection_lazily() {
             let mut listener = fixture.listen().await;
             let call = fixture.send(kind, TIMEOUT);
             let mut server = MockServer::accept(&mut *listener).await;
-            let id = server.request_id().await;
+            let id = server.next_request_id().await;
             server.respond(kind, id).await;
             assert_eq!(call.await, Ok(()));
             wait_ms(10_000).await;
-            assert_eq!(fixture.attempts_ms(), [0]);
+            assert_eq!(fixture.connect_attempt_times_ms(), [0]);
         }
     });
 }
@@ -100,7 +100,7 @@ fn silent_connection_triggers_heartbeat_on_sibling() {
             };
             let started = Instant::test_now();
             let call = fixture.send(stalled_kind, Duration::from_secs(60));
-            stalled_connection.request_id().await;
+            stalled_connection.next_request_id().await;
             let Some(Frame::Heartbeat { id }) = other_connection.frame().await else {
                 panic!("unexpected frame")
             };
@@ -113,7 +113,7 @@ fn silent_connection_triggers_heartbeat_on_sibling() {
             wait_ms(1).await;
             // Only the stalled connection has reconnected. The other one is idle, so if it was
             // closed, it reconnects on its next call.
-            assert_eq!(fixture.attempts_ms(), [0, 0, 4000]);
+            assert_eq!(fixture.connect_attempt_times_ms(), [0, 0, 4000]);
             if is_other_dead {
                 assert_eq!(other_connection.frame().await, None);
             }
@@ -122,7 +122,7 @@ fn silent_connection_triggers_heartbeat_on_sibling() {
                 TIMEOUT,
             ));
             wait_ms(1).await;
-            assert_eq!(fixture.attempts_ms().len(), if is_other_dead { 4 } else { 3 });
+            assert_eq!(fixture.connect_attempt_times_ms().len(), if is_other_dead { 4 } else { 3 });
         }
     });
 }
@@ -139,7 +139,7 @@ fn response_on_new_connection_triggers_sibling_check() {
         wait_ms(1).await;
         let call = fixture.send(CallKind::Ping, TIMEOUT);
         let mut urgent_connection = MockServer::accept(&mut *listener).await;
-        let id = urgent_connection.request_id().await;
+        let id = urgent_connection.next_request_id().await;
         let started = Instant::test_now();
         urgent_connection.pong(id).await;
         assert_eq!(call.await, Ok(()));
@@ -189,13 +189,13 @@ fn response_ends_backoff_of_sibling() {
         wait_ms(500).await;
         assert!(fixture.send(CallKind::Ping, TIMEOUT).await.is_err());
         wait_ms(4000).await;
-        let attempts_before = fixture.attempts_ms().len();
+        let attempts_before = fixture.connect_attempt_times_ms().len();
         let mut listener = fixture.listen().await;
         let mut first_connection = MockServer::accept(&mut *listener).await;
-        assert_eq!(fixture.attempts_ms().len(), attempts_before + 1);
+        assert_eq!(fixture.connect_attempt_times_ms().len(), attempts_before + 1);
         // One of these calls fails, because its connection is still down.
         drop((fixture.send(CallKind::Ping, TIMEOUT), fixture.send(CallKind::Entries, TIMEOUT)));
-        let id = first_connection.request_id().await;
+        let id = first_connection.next_request_id().await;
         first_connection.pong(id).await;
         let started = Instant::test_now();
         MockServer::accept(&mut *listener).await;
@@ -215,14 +215,14 @@ fn response_makes_calls_wait_for_sibling_reconnect() {
         let mut listener = fixture.listen().await;
         let call = fixture.send(CallKind::Entries, TIMEOUT);
         let mut bulk_connection = MockServer::accept(&mut *listener).await;
-        let id = bulk_connection.request_id().await;
+        let id = bulk_connection.next_request_id().await;
         bulk_connection.respond(CallKind::Entries, id).await;
         assert_eq!(call.await, Ok(()));
 
         let call = fixture.send(CallKind::Ping, TIMEOUT);
         let server = spawn(async move {
             let mut urgent_connection = MockServer::accept(&mut *listener).await;
-            let id = urgent_connection.request_id().await;
+            let id = urgent_connection.next_request_id().await;
             urgent_connection.pong(id).await;
         });
         assert_eq!(call.await, Ok(()));

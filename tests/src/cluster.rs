@@ -134,12 +134,12 @@ pub struct TestCluster {
 
 impl TestCluster {
     /// Creates three members with TCP addresses, without starting their nodes.
-    pub fn empty(group: &'static str) -> Self {
-        Self::empty_in(&World::with_tcp(), group)
+    pub fn unstarted(group: &'static str) -> Self {
+        Self::unstarted_in(&World::with_tcp(), group)
     }
 
-    /// Like [`Self::empty`], but with the clock and network of `world`.
-    pub fn empty_in(world: &World, group: &'static str) -> Self {
+    /// Like [`Self::unstarted`], but with the clock and network of `world`.
+    pub fn unstarted_in(world: &World, group: &'static str) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let member = |(index, address): (usize, String)| Member {
             address,
@@ -157,7 +157,7 @@ impl TestCluster {
 
     /// Like [`Self::start`], but with the clock and network of `world`.
     pub fn start_in(world: &World, group: &'static str, options: &NodeOptions) -> Self {
-        let mut cluster = Self::empty_in(world, group);
+        let mut cluster = Self::unstarted_in(world, group);
         (0..3).for_each(|index| cluster.start_node(index, options));
         cluster.await_leader();
         cluster
@@ -260,7 +260,9 @@ impl TestCluster {
                 Ok(count) => Some(count),
                 Err(ProposeError::Rejected(_)) => None,
                 // With real time, an overloaded machine can cause a leader change. Read the count
-                // to find out whether the proposal committed, and retry if it did not.
+                // to find out whether the proposal committed. `acknowledged` already includes this
+                // number, so a count that is one lower means that it did not, and the proposal is
+                // retried.
                 Err(ProposeError::Unknown { .. }) if !self.world.has_virtual_time() => {
                     Some(self.committed_count())
                         .filter(|count| count + 1 != self.acknowledged.len())

@@ -95,7 +95,7 @@ fn single_node_group_commits() {
 #[test]
 fn node_without_quorum_has_no_leader() {
     let world = World::with_virtual_time();
-    let mut cluster = TestCluster::empty_in(&world, "unit");
+    let mut cluster = TestCluster::unstarted_in(&world, "unit");
     cluster.start_node(0, &test_options());
     world.wait(Duration::from_secs(1));
     for number in 0..10 {
@@ -179,7 +179,7 @@ fn group_replicates_with_checksums() {
         options.raft.enable_log_entry_checksum = enabled;
         options
     };
-    let mut cluster = TestCluster::empty_in(&world, "unit");
+    let mut cluster = TestCluster::unstarted_in(&world, "unit");
     for enabled in [[true; 3], [false, true, true], [false; 3], [true; 3]] {
         (0..3).for_each(|index| cluster.start_node(index, &with_checksums(enabled[index])));
         cluster.await_leader();

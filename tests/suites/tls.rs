@@ -70,7 +70,7 @@ fn runtime_in(world: &World, files: TlsFiles) -> Runtime {
 /// Starts three TLS members, each on a default runtime with its own threads and the real clock.
 /// Also returns their runtimes.
 fn group(name: &'static str, files: impl Fn(usize) -> TlsFiles) -> (TestCluster, [Runtime; 3]) {
-    start_all(TestCluster::empty(name), |index| runtime(files(index)))
+    start_all(TestCluster::unstarted(name), |index| runtime(files(index)))
 }
 
 /// Like [`group`], but uses the clock and network of `world`, so that machine load cannot cause
@@ -80,7 +80,7 @@ fn group_in(
     name: &'static str,
     files: impl Fn(usize) -> TlsFiles,
 ) -> (TestCluster, [Runtime; 3]) {
-    start_all(TestCluster::empty_in(world, name), |index| runtime_in(world, files(index)))
+    start_all(TestCluster::unstarted_in(world, name), |index| runtime_in(world, files(index)))
 }
 
 fn start_all(

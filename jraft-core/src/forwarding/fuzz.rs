@@ -13,10 +13,10 @@ use super::envelope::{self, Content, Envelope, ForwardRequest};
 /// Panics if a decoded value does not survive a round trip through its encoder.
 pub fn fuzz_forwarding(input: &[u8]) {
     if let Ok(decoded) = Envelope::decode(input)
-        && let Content::Command(start) = decoded.content
+        && let Content::Command(command_offset) = decoded.content
     {
         let mut encoded = envelope::header(decoded.request);
-        encoded.extend_from_slice(&input[start..]);
+        encoded.extend_from_slice(&input[command_offset..]);
         if let Some(forward_id) = decoded.forward_id {
             encoded = envelope::with_forward_id(&encoded, forward_id);
         }
@@ -31,7 +31,7 @@ pub fn fuzz_forwarding(input: &[u8]) {
     if let Some(table) = DedupTable::decode(input) {
         let encode = |table: &DedupTable| {
             let mut encoded = Vec::new();
-            table.encode(&mut encoded, true);
+            table.encode(&mut encoded, /* with_replies */ true);
             encoded
         };
         let encoded = encode(&table);

@@ -368,7 +368,7 @@ impl Drop for NodeDriver {
     /// Completes the pending tasks with an unknown outcome if the event loop is dropped before the
     /// node has shut down.
     fn drop(&mut self) {
-        drop(self.node.inbox.abandon());
+        drop(self.node.inbox.close_and_drain());
         let status = Status::new(RaftError::ESHUTDOWN, "the node's event loop has stopped");
         self.abandon_pending(&status);
     }

@@ -72,10 +72,10 @@ impl NodeImpl {
         };
         let checked = snapshot.and_then(|mut snapshot| {
             // Snapshots are always fsynced, but with `sync` off the log is not. A power loss can
-            // then leave a log that ends before the snapshot. Set `installed`, so that the snapshot
+            // then leave a log that ends before the snapshot. Set the flag, so that the snapshot
             // replaces such a log, as it does after an interrupted install.
             let log_starts_within_snapshot = opened.recovered.first <= snapshot.last.id.index;
-            snapshot.installed |= !options.raft.sync && log_starts_within_snapshot;
+            snapshot.is_install_interrupted |= !options.raft.sync && log_starts_within_snapshot;
             let meta = checked_meta(&id, opened.meta.as_ref(), &opened.recovered, &snapshot)?;
             Ok((meta, snapshot))
         });

@@ -43,13 +43,14 @@ pub(super) fn checked_meta(
     Ok(meta)
 }
 
-/// Checks that there is no gap between the snapshot and the log. The check is skipped if a crash
-/// interrupted a snapshot installation, because the snapshot then replaces the log.
+/// Checks that the log contains the snapshot's last entry or starts immediately after it. The check
+/// is skipped if a crash interrupted a snapshot installation, because the snapshot then replaces
+/// the log.
 fn check_log(id: &NodeId, log: &Recovered, snapshot: &OpenedSnapshot) -> Result<(), StorageError> {
     let first = log.first;
     let last = log.last;
     let snapshot_end = snapshot.last.id;
-    if snapshot.installed || log.continues(snapshot_end) {
+    if snapshot.is_install_interrupted || log.continues(snapshot_end) {
         return Ok(());
     }
     Err(data_loss(if first > snapshot_end.index.next() && snapshot_end.index == LogIndex::ZERO {

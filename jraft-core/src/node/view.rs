@@ -113,7 +113,7 @@ impl ViewCell {
             | clone_if_changed(&mut view.error, state.error())
             | clone_if_changed(&mut view.halted, state.halted())
             | clone_if_changed(&mut view.disk_full, state.disk_full_status())
-            | clone_if_changed(&mut view.no_leader, state.no_leader());
+            | clone_if_changed(&mut view.no_leader, state.no_leader_diagnosis());
         if view.awaiting_readmission != state.awaiting_readmission() {
             view.awaiting_readmission = state.awaiting_readmission().to_vec();
             changed = true;

@@ -85,7 +85,7 @@ impl<T> WorkQueue<T> {
     }
 
     /// Closes the queue after its consumer has stopped, and returns the remaining work.
-    pub(crate) fn abandon(&self) -> Vec<T> {
+    pub(crate) fn close_and_drain(&self) -> Vec<T> {
         let mut state = self.state.lock();
         state.closed = true;
         std::mem::take(&mut state.work)
@@ -146,10 +146,10 @@ mod tests {
     }
 
     #[test]
-    fn abandon_returns_queued_work() {
+    fn close_and_drain_returns_queued_work() {
         let queue = WorkQueue::default();
         queue.push(1).unwrap();
-        assert_eq!(queue.abandon(), [1]);
+        assert_eq!(queue.close_and_drain(), [1]);
         assert_eq!(queue.push(2), Err(2));
         let mut context = Context::from_waker(Waker::noop());
         assert_eq!(pin!(queue.take(&mut Vec::new())).poll(&mut context), Poll::Ready(false));

@@ -121,7 +121,7 @@ impl<T: Worker> RunLoop<T> {
 impl<T: Worker> Drop for RunLoop<T> {
     fn drop(&mut self) {
         if !self.is_done {
-            let remaining_work = self.queue.abandon();
+            let remaining_work = self.queue.close_and_drain();
             self.worker.fail();
             self.batch.drain(..).rev().chain(remaining_work).for_each(Work::abandon);
         }

@@ -32,7 +32,7 @@ pub struct NetState {
     attempts: Vec<Duration>,
     first_attempt_at: Option<Instant>,
     pub should_hang: bool,
-    pub is_slow: bool,
+    pub is_connect_slow: bool,
     /// The size of a simulated socket send buffer in bytes. 0 disables it.
     pub send_buffer_bytes: usize,
 }
@@ -46,10 +46,10 @@ impl Net for UnreliableNet {
         if state.should_hang {
             return Box::pin(std::future::pending());
         }
-        let (connect_future, is_slow, send_buffer_bytes) =
-            (self.pipes.connect(to), state.is_slow, state.send_buffer_bytes);
+        let (connect_future, is_connect_slow, send_buffer_bytes) =
+            (self.pipes.connect(to), state.is_connect_slow, state.send_buffer_bytes);
         Box::pin(async move {
-            if is_slow {
+            if is_connect_slow {
                 wait_ms(100).await;
             }
             let mut stream = connect_future.await?;
@@ -112,7 +112,7 @@ impl ClientFixture {
     /// Asserts that the delays between consecutive connection attempts start with `expected_ms`.
     /// Each delay may be up to 25% longer because of jitter.
     pub fn assert_retry_delays(&self, expected_ms: &[u128]) {
-        let attempts = self.attempts_ms();
+        let attempts = self.connect_attempt_times_ms();
         assert!(attempts.len() > expected_ms.len(), "{attempts:?}");
         for (pair, expected) in attempts.windows(2).zip(expected_ms) {
             let delay = pair[1] - pair[0];
@@ -120,7 +120,7 @@ impl ClientFixture {
         }
     }
 
-    pub fn attempts_ms(&self) -> Vec<u128> {
+    pub fn connect_attempt_times_ms(&self) -> Vec<u128> {
         self.net.state.lock().attempts.iter().map(Duration::as_millis).collect()
     }
 }
@@ -149,7 +149,7 @@ impl MockServer {
     }
 
     /// Returns the ID of the next request, ignoring heartbeats.
-    pub async fn request_id(&mut self) -> i32 {
+    pub async fn next_request_id(&mut self) -> i32 {
         loop {
             match self.frame().await {
                 Some(Frame::Request(request)) => return request.id,

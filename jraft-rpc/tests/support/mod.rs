@@ -94,15 +94,15 @@ pub async fn wait_until(description: &str, mut condition: impl FnMut() -> bool) 
 pub struct FakeNode {
     pub requests: Mutex<Vec<RaftRequest>>,
     /// Whether responses to requests with entries are held until [`Self::release`].
-    pub holds_entries: Mutex<bool>,
+    pub holds_append_responses: Mutex<bool>,
     pub held_replies: Mutex<Vec<(u64, Replier<RaftResponse>)>>,
 }
 
 impl FakeNode {
     /// Creates a node that holds its responses to requests with entries.
-    pub fn holding_entries() -> Arc<Self> {
+    pub fn holding_append_responses() -> Arc<Self> {
         let node = Self::default();
-        *node.holds_entries.lock() = true;
+        *node.holds_append_responses.lock() = true;
         Arc::new(node)
     }
 
@@ -157,7 +157,7 @@ impl RaftServerService for FakeNode {
             })),
             RaftRequest::AppendEntries(append) => {
                 let first_index = append.prev.index.0 + 1;
-                if append.kind == AppendKind::Entries && *self.holds_entries.lock() {
+                if append.kind == AppendKind::Entries && *self.holds_append_responses.lock() {
                     return self.held_replies.lock().push((first_index, reply));
                 }
                 Ok(append_response(first_index))
@@ -273,7 +273,7 @@ impl Server {
     }
 
     /// Returns a client, and a network that counts its connections.
-    pub fn counted_client(&self) -> (Arc<dyn RaftClientService>, Arc<CountingNet>) {
+    pub fn client_with_connection_counter(&self) -> (Arc<dyn RaftClientService>, Arc<CountingNet>) {
         let net = Arc::new(CountingNet {
             inner: Arc::clone(&self.net),
             connections: AtomicUsize::new(0),

@@ -56,7 +56,7 @@ impl Image {
         // Record the removal under the number of the oldest unsynced operation in the directory,
         // such as a file removal. Until the directory's removal is durable, a power loss could also
         // undo that operation.
-        let op_number = self.pending.floor(dir).unwrap_or(self.last_op);
+        let op_number = self.pending.oldest_under(dir).unwrap_or(self.last_op);
         self.move_dir(dir, &tombstone);
         self.dirs.remove(&tombstone);
         let old_path = Some(dir.to_path_buf());

@@ -158,7 +158,7 @@ impl Image {
 
     /// Returns the number of the oldest operation under `dir` that a power loss could undo.
     pub(super) fn unsynced_floor(&self, dir: &Path) -> Option<u64> {
-        self.dir_changes_floor(dir).into_iter().chain(self.pending.floor(dir)).min()
+        self.dir_changes_floor(dir).into_iter().chain(self.pending.oldest_under(dir)).min()
     }
 
     fn dir_changes_floor(&self, dir: &Path) -> Option<u64> {

@@ -1,12 +1,12 @@
-//! An index of unsynced operations by directory. It makes finding the oldest one cheap, which the
-//! simulator does after every step.
+//! An index of unsynced operations by directory. The simulator looks up the oldest unsynced
+//! operation after every step, and the index makes that lookup cheap.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
 
-/// Holds the sequence numbers of unsynced operations: the oldest one for each file's content, and
-/// every one that creates, renames or removes a file.
+/// Holds the sequence numbers of unsynced operations: for each file, the oldest unsynced change to
+/// its content, and in addition every unsynced operation that creates, renames or removes a file.
 #[derive(Clone, Default)]
 pub(super) struct Pending {
     /// The operation numbers in each directory. Empty sets are removed. Paths sort by component, so
@@ -30,11 +30,11 @@ impl Pending {
         }
     }
 
-    /// Replaces the number of a file's oldest unsynced operation (its *floor*). `None` means that
-    /// the file has no unsynced operation.
-    pub(super) fn replace(&mut self, dir: &Path, old_floor: Option<u64>, new_floor: Option<u64>) {
-        old_floor.into_iter().for_each(|number| self.remove(dir, number));
-        new_floor.into_iter().for_each(|number| self.insert(dir, number));
+    /// Replaces the number of a file's oldest unsynced operation. `None` means that the file has no
+    /// unsynced operation.
+    pub(super) fn replace(&mut self, dir: &Path, old_number: Option<u64>, new_number: Option<u64>) {
+        old_number.into_iter().for_each(|number| self.remove(dir, number));
+        new_number.into_iter().for_each(|number| self.insert(dir, number));
     }
 
     /// Updates the paths after a directory was renamed.
@@ -49,7 +49,7 @@ impl Pending {
     }
 
     /// Returns the lowest operation number in `dir` and its descendants.
-    pub(super) fn floor(&self, dir: &Path) -> Option<u64> {
+    pub(super) fn oldest_under(&self, dir: &Path) -> Option<u64> {
         let range = (Bound::Included(dir), Bound::Unbounded);
         let descendants =
             self.by_dir.range::<Path, _>(range).take_while(|(path, _)| path.starts_with(dir));

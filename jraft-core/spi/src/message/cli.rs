@@ -15,8 +15,8 @@ pub struct CliRequest {
     pub peer: Option<PeerId>,
     /// The operation to perform.
     pub command: CliCommand,
-    /// The caller's address and certificate names, for logging. Set by the receiving transport; not
-    /// sent over the wire.
+    /// The caller's address and the names in its TLS certificate, for logging. Set by the receiving
+    /// transport; not sent over the wire.
     pub caller: String,
 }
 

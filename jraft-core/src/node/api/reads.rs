@@ -42,9 +42,9 @@ enum ReadState {
 
 impl ReadIndex {
     pub(in crate::node) fn new(node: &Arc<NodeImpl>, option: ReadOnlyOption) -> Self {
-        let leased_index =
-            if option == ReadOnlyOption::LeaseBased { node.leased_index() } else { None };
-        if let Some(index) = leased_index {
+        let lease_read_index =
+            if option == ReadOnlyOption::LeaseBased { node.lease_read_index() } else { None };
+        if let Some(index) = lease_read_index {
             node.metrics.callers.leased_reads.add(1);
             return Self { state: ReadState::Ready(index), node: Arc::clone(node) };
         }
@@ -95,9 +95,9 @@ impl NodeImpl {
     ///
     /// Returns `None` instead of waiting if the state is locked. The caller then queues the read,
     /// and the event loop handles it together with other reads.
-    fn leased_index(&self) -> Option<LogIndex> {
+    fn lease_read_index(&self) -> Option<LogIndex> {
         let read_leased_index = |state: &NodeState| {
-            state.leased_index(self.env.clock.now()).filter(|_| state.halted().is_none())
+            state.lease_read_index(self.env.clock.now()).filter(|_| state.halted().is_none())
         };
         let index = self.try_with_state(read_leased_index)??;
         (index <= self.view.applied()).then_some(index)

@@ -64,7 +64,7 @@ impl NodeState {
         let RecoveredState { meta, mut recovered, initial_conf, snapshot } = recovered_state;
         let directory_id = recovered.incarnation;
         let mut interrupted_install = None;
-        if snapshot.installed {
+        if snapshot.is_install_interrupted {
             interrupted_install = Some(InterruptedInstall::LogMatches);
             if !recovered.continues(snapshot.last.id) {
                 interrupted_install = Some(InterruptedInstall::LogNeedsReset);
@@ -118,7 +118,7 @@ impl NodeState {
     }
 
     /// Activates the latest configuration in the log, after an append or a truncation.
-    pub(in crate::raft) fn sync_conf(&mut self, step: &mut Step) {
+    pub(in crate::raft) fn activate_latest_conf(&mut self, step: &mut Step) {
         if self.log.last_conf().id != self.conf.id {
             self.reload_conf(step);
         }
@@ -238,7 +238,7 @@ impl NodeState {
     }
 
     /// Returns the likely cause if this node has had no leader for a long time.
-    pub(crate) const fn no_leader(&self) -> Option<&Status> {
+    pub(crate) const fn no_leader_diagnosis(&self) -> Option<&Status> {
         self.election.no_leader.diagnosis()
     }
 

@@ -25,7 +25,7 @@ pub(crate) struct OpenedSnapshot {
     pub(crate) older_indexes: Vec<LogIndex>,
     /// Whether the latest snapshot is still marked as being installed, which means that a crash
     /// interrupted the install, possibly before the log was adjusted to the snapshot.
-    pub(crate) installed: bool,
+    pub(crate) is_install_interrupted: bool,
 }
 
 impl From<jraft_spi::snapshot::OpenedSnapshot> for OpenedSnapshot {
@@ -35,7 +35,7 @@ impl From<jraft_spi::snapshot::OpenedSnapshot> for OpenedSnapshot {
             supported: true,
             last: table.map(|table| table.last.clone()).unwrap_or_default(),
             bytes: table.map(SnapshotTable::bytes).unwrap_or_default(),
-            installed: opened.installed,
+            is_install_interrupted: opened.installed,
             older_indexes: opened.older,
         }
     }

@@ -28,12 +28,12 @@ impl Group {
             self.restart(i);
         }
         self.elect(0);
-        self.tick(0);
+        self.run_heartbeat_round(0);
         self
     }
 
     /// Fires the heartbeat and step-down timers of leader `i`, and delivers all packets.
-    pub(super) fn tick(&mut self, i: usize) {
+    pub(super) fn run_heartbeat_round(&mut self, i: usize) {
         self.fire(i, TimerKind::Heartbeat);
         self.settle();
         self.fire(i, TimerKind::StepDown);
@@ -57,7 +57,7 @@ fn leader_records_incarnations_once() {
         last.index.0, 3,
         "the election and the incarnations must each add one entry to the initial one"
     );
-    group.tick(0);
+    group.run_heartbeat_round(0);
     assert_eq!(group.state(0).last_log(), last);
     // The next leader reads the incarnations from its log.
     group.crash(0);
@@ -70,13 +70,13 @@ fn leader_records_incarnations_once() {
 fn members_without_directories_have_no_incarnation() {
     let mut group = Group::new(3);
     group.elect(0);
-    group.tick(0);
+    group.run_heartbeat_round(0);
     assert_eq!(group.state(0).last_log().index.0, 1);
     assert!(group.incarnations(0).is_empty());
     group.wipe(2);
     group.isolate(1);
     let task = group.propose(0, 1);
-    group.tick(0);
+    group.run_heartbeat_round(0);
     assert_eq!(group.outcome(task), "committed");
 }
 
@@ -143,11 +143,11 @@ fn wiped_member_counts_after_removal_and_addition() {
     group.isolate(1);
     let task = group.propose(0, 1);
     group.settle();
-    group.tick(0);
+    group.run_heartbeat_round(0);
     assert_eq!(group.outcome(task), "pending");
     group.heal();
     group.advance_ms(200);
-    group.tick(0);
+    group.run_heartbeat_round(0);
     assert_eq!(group.outcome(task), "committed");
     for change in
         [ConfigurationChange::remove_peers([peer(2)]), ConfigurationChange::add_peers([peer(2)])]
@@ -223,7 +223,8 @@ fn wiped_majority_does_not_bootstrap_second_group() {
         group.settle();
     }
     assert_eq!(group.state(0).role(), Role::Follower, "node 0 alone must not form a quorum");
-    let message = group.state(0).no_leader().expect("there must be a diagnosis").message();
+    let message =
+        group.state(0).no_leader_diagnosis().expect("there must be a diagnosis").message();
     assert!(
         message.contains("b:1 is excluded from the quorum because it lost its data"),
         "{message}"
@@ -231,7 +232,8 @@ fn wiped_majority_does_not_bootstrap_second_group() {
     group.fire(1, TimerKind::Election);
     group.fire(1, TimerKind::Election);
     group.fire(1, TimerKind::Election);
-    let message = group.state(1).no_leader().expect("there must be a diagnosis").message();
+    let message =
+        group.state(1).no_leader_diagnosis().expect("there must be a diagnosis").message();
     assert!(
         message.contains("it has no data, but another member does")
             && message.contains("reset-peers"),
@@ -255,14 +257,16 @@ fn swapped_directories_are_reported_with_owner() {
         group.fire(1, TimerKind::Election);
         group.settle();
     }
-    let message = group.state(1).no_leader().expect("there must be a diagnosis").message();
+    let message =
+        group.state(1).no_leader_diagnosis().expect("there must be a diagnosis").message();
     assert!(message.contains("its data directory belongs to c:1. Stop the nodes"), "{message}");
     for _ in 0..3 {
         group.advance_ms(3000);
         group.fire(0, TimerKind::Election);
         group.settle();
     }
-    let message = group.state(0).no_leader().expect("there must be a diagnosis").message();
+    let message =
+        group.state(0).no_leader_diagnosis().expect("there must be a diagnosis").message();
     assert!(
         message
             .contains("b:1 is excluded from the quorum because it has the data directory of c:1"),
@@ -285,7 +289,8 @@ fn initial_configuration_with_foreign_node_is_reported() {
         }
         group.settle();
     }
-    let message = group.state(0).no_leader().expect("there must be a diagnosis").message();
+    let message =
+        group.state(0).no_leader_diagnosis().expect("there must be a diagnosis").message();
     assert!(
         message.contains("c:1 rejected") && message.contains("correct the peer list"),
         "{message}"
@@ -307,9 +312,10 @@ fn removed_member_reports_its_removal() {
             group.advance_ms(3000);
             group.fire(2, TimerKind::Election);
             group.settle();
-            group.tick(0);
+            group.run_heartbeat_round(0);
         }
-        let message = group.state(2).no_leader().expect("there must be a diagnosis").message();
+        let message =
+            group.state(2).no_leader_diagnosis().expect("there must be a diagnosis").message();
         assert!(message.starts_with("c:1 was removed from the group; stop it"), "{message}");
     }
 }
@@ -334,7 +340,8 @@ fn wiped_member_outside_forced_configuration_reports_remedy() {
         group.fire(1, TimerKind::Election);
         group.settle();
     }
-    let message = group.state(1).no_leader().expect("there must be a diagnosis").message();
+    let message =
+        group.state(1).no_leader_diagnosis().expect("there must be a diagnosis").message();
     assert!(message.contains("add this node with `jraft-admin .. add`"), "{message}");
 }
 
@@ -348,13 +355,17 @@ fn bootstrap_waits_for_all_members_and_reports_missing_ones() {
         group.settle();
         assert_eq!(group.state(0).role(), Role::Follower);
     }
-    let message =
-        group.state(0).no_leader().expect("there must be a diagnosis").message().to_owned();
+    let message = group
+        .state(0)
+        .no_leader_diagnosis()
+        .expect("there must be a diagnosis")
+        .message()
+        .to_owned();
     assert!(message.contains("; c:1 is unreachable (") && !message.contains("b:1"), "{message}");
     assert!(message.contains("If a missing member has data, start it."), "{message}");
     group.heal();
     group.elect(0);
-    assert_eq!(group.state(0).no_leader(), None);
+    assert_eq!(group.state(0).no_leader_diagnosis(), None);
 }
 
 #[test]
@@ -366,7 +377,7 @@ fn leader_readmits_member_after_data_loss() {
     group.wipe(2);
     for _ in 0..40 {
         group.advance_ms(100);
-        group.tick(0);
+        group.run_heartbeat_round(0);
     }
     assert_eq!(group.incarnations(0), [1, 2, 30]);
     assert_eq!(group.incarnations(2), [1, 2, 30]);
@@ -378,12 +389,12 @@ fn leader_readmits_member_after_data_loss() {
     group.heal();
     for _ in 0..10 {
         group.advance_ms(100);
-        group.tick(0);
+        group.run_heartbeat_round(0);
     }
     group.wipe(1);
     for _ in 0..40 {
         group.advance_ms(100);
-        group.tick(0);
+        group.run_heartbeat_round(0);
     }
     assert_eq!(group.incarnations(0), [1, 20, 30]);
     assert!(group.state(0).conf().is_stable());
@@ -397,13 +408,13 @@ fn replacing_member_with_itself_readmits_it() {
     group.wipe(2);
     for _ in 0..40 {
         group.advance_ms(100);
-        group.tick(0);
+        group.run_heartbeat_round(0);
     }
     assert_eq!(group.incarnations(0), [1, 2, 3], "the member must not be readmitted automatically");
     let mut response = group.change(0, &ConfigurationChange::replace(peer(2), peer(2)));
     group.settle();
     assert!(response.try_recv().is_err(), "the change must wait until the member is readmitted");
-    group.tick(0);
+    group.run_heartbeat_round(0);
     assert_eq!(group.incarnations(0), [1, 2, 30]);
     response.try_recv().expect("the change must complete").expect("the change must succeed");
 }
@@ -415,7 +426,7 @@ fn old_incarnation_vote_loses_no_committed_entry() {
     let mut group = Group::with_directories(3);
     for _ in 0..12 {
         group.advance_ms(100);
-        group.tick(0);
+        group.run_heartbeat_round(0);
     }
     group.cut_links.extend([(0, 2), (2, 0)]);
     group.act(2, |state, step| state.elect_self(Reason::TimeoutNow, step));
@@ -426,7 +437,7 @@ fn old_incarnation_vote_loses_no_committed_entry() {
     group.cut_links.extend([(1, 2), (2, 1)]);
     for _ in 0..8 {
         group.advance_ms(50);
-        group.tick(0);
+        group.run_heartbeat_round(0);
     }
     let task = group.propose(0, 1);
     group.settle();
@@ -447,7 +458,7 @@ fn stale_directory_copy_does_not_count_until_readmitted() {
     let copy = group.disk(2).durable.clone();
     let task = group.propose(0, 1);
     group.settle();
-    group.tick(0);
+    group.run_heartbeat_round(0);
     assert_eq!(group.outcome(task), "committed");
     group.crash(2);
     group.members[2].disk = Disk::from_image(copy);
@@ -476,7 +487,7 @@ fn stale_directory_copy_does_not_count_until_readmitted() {
     group.heal();
     for _ in 0..40 {
         group.advance_ms(100);
-        group.tick(0);
+        group.run_heartbeat_round(0);
     }
     let incarnations = group.incarnations(0);
     assert!(incarnations[..2] == [1, 2] && incarnations[2] != 3, "{incarnations:?}");

@@ -46,7 +46,7 @@ fn responses_in_new_term_wait_for_term_to_persist() {
     let responses =
         [first_heartbeat.append_result(), heartbeat.append_result(), duplicate.append_result()];
     assert_eq!(responses, [None; 3]);
-    assert!(group.save(0));
+    assert!(group.finish_meta_save(0));
     assert_eq!(first_heartbeat.append_result(), Some((4, true, Some(1))));
     assert_eq!(heartbeat.append_result(), Some((4, true, Some(1))));
     assert_eq!(duplicate.append_result(), Some((4, true, None)));
@@ -101,7 +101,7 @@ fn entries_are_written_after_their_term() {
         !group.write(0) && !group.sync(0),
         "entries must not be written before their term is durable"
     );
-    group.save(0);
+    group.finish_meta_save(0);
     assert!(group.write(0) && group.sync(0));
     // Wherever the node crashes, no entry on disk has a term above the persisted term, so the node
     // can restart.
@@ -109,7 +109,7 @@ fn entries_are_written_after_their_term() {
         let mut group = follower(&[1]);
         group.append(append((1, 0), 6, at(1, 1), &[data(2, 6)], 0));
         if surviving_writes > 0 {
-            group.save(0);
+            group.finish_meta_save(0);
             group.write(0);
         }
         group.crash_keeping(0, surviving_writes, keeps_meta);
@@ -132,7 +132,7 @@ fn truncation_invalidates_writes_in_flight() {
         LogIndex(1),
         "truncated entries must not count as durable"
     );
-    group.save(0);
+    group.finish_meta_save(0);
     group.write(0);
     group.sync(0);
     assert_eq!(group.state(0).log.durable(), LogIndex(1), "only the truncation must be durable");
@@ -182,7 +182,7 @@ fn full_queue_fails_oldest_deferred_response() {
     let mut responses: Vec<_> = (0..=MAX_DEFERRED).map(|_| group.heartbeat(1, 0, 2)).collect();
     assert!(responses[0].get().unwrap().is_err(), "the oldest response must fail");
     assert!(responses[1].get().is_none());
-    group.save(0);
+    group.finish_meta_save(0);
     let completed = responses[1..].iter_mut().filter_map(|response| response.append_result());
     assert_eq!(completed.filter(|&(term, success, _)| success && term == 2).count(), MAX_DEFERRED);
 }

@@ -89,7 +89,7 @@ impl Disk {
     }
 
     /// Returns whether the next queued write is a metadata save.
-    pub(super) fn is_meta_next(&self) -> bool {
+    pub(super) fn is_next_write_meta(&self) -> bool {
         matches!(self.queue.front(), Some((Write::Meta(_), _)))
     }
 
@@ -105,7 +105,7 @@ impl Disk {
 
     /// Returns the next queued write if it is a log change.
     pub(super) fn next_log_change(&self) -> Option<&Write> {
-        self.queue.front().map(|(write, _)| write).filter(|_| !self.is_meta_next())
+        self.queue.front().map(|(write, _)| write).filter(|_| !self.is_next_write_meta())
     }
 
     /// Writes the next log change without syncing it. Returns `false` if there is none.
@@ -133,7 +133,7 @@ impl Disk {
     /// unsynced writes. If `keeps_meta` is set and a metadata save is next, all unsynced writes and
     /// that save survive.
     pub(super) fn crash(&mut self, surviving_writes: usize, keeps_meta: bool) -> Image {
-        let keeps_meta = keeps_meta && self.is_meta_next();
+        let keeps_meta = keeps_meta && self.is_next_write_meta();
         let surviving_writes = if keeps_meta { self.unsynced.len() } else { surviving_writes };
         let mut image = self.durable.clone();
         self.unsynced.iter().take(surviving_writes).for_each(|(write, _)| image.execute(write));

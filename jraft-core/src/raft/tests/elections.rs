@@ -104,7 +104,7 @@ fn vote_requests_wait_for_own_vote_to_persist() {
     group.advance_ms(2000);
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
     assert!(group.net.is_empty());
-    group.save(0);
+    group.finish_meta_save(0);
     let requests = group.take(|packet| packet.kind() == "Vote");
     assert_eq!(requests.len(), 2);
     // If persisting fails, no request is sent, so the other nodes keep their term.
@@ -113,7 +113,7 @@ fn vote_requests_wait_for_own_vote_to_persist() {
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
     let error = Status::new(RaftError::EIO, "no space");
     group.act(0, |state, step| state.on_error(&error, step));
-    group.save(0);
+    group.finish_meta_save(0);
     assert!(group.net.is_empty());
     assert_role(&group, 0, Role::Error, 1);
 }
@@ -260,7 +260,7 @@ fn own_vote_counts_only_when_durable() {
         candidacy.ballot.clone().grant(&peer(1))
     };
     assert!(!wins_with_one_more_vote(&group));
-    group.save(0);
+    group.finish_meta_save(0);
     assert!(wins_with_one_more_vote(&group));
     group.deliver_if(Packet::is_request);
     group.deliver_if(|packet| packet.from == 1);

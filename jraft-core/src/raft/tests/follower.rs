@@ -219,7 +219,7 @@ fn log_divergence_persists_until_forced_configuration() {
     assert!(rejection.message().contains("its log has diverged"), "{rejection}");
     assert_eq!(terms(&group), [1, 1, 2]);
     assert!(group.members[0].timers.is_empty(), "the node must not campaign");
-    let status = group.state(0).no_leader().expect("there must be a diagnosis");
+    let status = group.state(0).no_leader_diagnosis().expect("there must be a diagnosis");
     assert!(status.message().contains("log divergence: entry 2"), "{status}");
     let single_voter = "a:1".parse().unwrap();
     group.act(0, |state, step| state.on_reset_peers(single_voter, step)).unwrap();

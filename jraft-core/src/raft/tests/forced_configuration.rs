@@ -1,5 +1,6 @@
 //! Tests for cluster IDs and forced configurations. After a group loses its quorum, an operator
-//! forces a new configuration on the surviving members. The other members may return later.
+//! forces a new configuration on the surviving members. The other members may return later. Forcing
+//! a configuration creates a new cluster ID, whose `parent` is the previous one.
 
 use jraft_spi::env::{Rng, SeededRng};
 use jraft_spi::{ClusterId, Configuration, LogEntry, LogId, LogIndex, NodeOptions};
@@ -7,7 +8,9 @@ use jraft_spi::{ClusterId, Configuration, LogEntry, LogId, LogIndex, NodeOptions
 use super::convergence::{heal_and_converge, latest_leader};
 use super::disk::{Disk, Image, meta_with_vote};
 use super::messages::append;
-use super::random::{DataLoss, Swarm, TestRng, give_directories, run_random_action, run_schedule};
+use super::random::{
+    ActionWeights, DataLoss, TestRng, give_directories, run_random_action, run_schedule,
+};
 use super::support::{Group, at, data, peer};
 use crate::node_status::Role;
 use crate::raft::state::effect::TimerKind;
@@ -22,9 +25,9 @@ fn first_leader_generates_cluster_id_and_all_persist_it() {
     let mut group = Group::with_directories(3);
     let cluster_id = group.state(0).conf().cluster_id;
     assert!(cluster_id.current != 0 && cluster_id.parent == 0, "{cluster_id:?}");
-    group.tick(0);
+    group.run_heartbeat_round(0);
     group.elect(1);
-    group.tick(1);
+    group.run_heartbeat_round(1);
     for i in 0..3 {
         assert_eq!(group.state(i).conf().cluster_id, cluster_id);
         assert_eq!(
@@ -46,14 +49,14 @@ fn follower_accepts_leader_whose_log_lacks_cluster_id() {
     group.start(1);
     group.crash(2);
     let task = group.propose(0, 1);
-    group.tick(0);
+    group.run_heartbeat_round(0);
     assert_eq!(group.outcome(task), "committed");
 }
 
 #[test]
 fn request_with_other_cluster_id_is_rejected() {
     let mut group = Group::with_directories(3);
-    group.tick(0);
+    group.run_heartbeat_round(0);
     let (term, last) = (group.state(1).term(), group.state(1).last_log());
     let other_id = ClusterId { current: 99, parent: 0 };
     let next = last.index.0 + 1;
@@ -65,7 +68,9 @@ fn request_with_other_cluster_id_is_rejected() {
     assert_eq!((group.state(1).term(), group.state(1).last_log()), (term, last));
     // SOFAJRaft members send no cluster ID.
     entries.cluster_id = ClusterId::UNKNOWN;
-    assert!(group.append(entries).append_result().expect("a response must have been sent").1);
+    let (_, success, _) =
+        group.append(entries).append_result().expect("a response must have been sent");
+    assert!(success);
     assert_eq!(group.state(1).last_log(), at(next, term.0 + 9));
 }
 
@@ -75,7 +80,7 @@ fn returning_members_do_not_disrupt_survivor() {
     let old_id = group.state(0).conf().cluster_id;
     group.crash(0);
     group.crash(1);
-    group.reset(2, &[2]);
+    group.force_conf(2, &[2]);
     group.elect(2);
     let (new_id, term) = (group.state(2).conf().cluster_id, group.state(2).term());
     assert!(
@@ -106,12 +111,12 @@ fn new_member_replays_all_forced_configurations() {
     let mut group = Group::with_directories(3);
     group.crash(0);
     group.restart(2);
-    group.reset(1, &[1, 2]);
-    group.reset(2, &[1, 2]);
+    group.force_conf(1, &[1, 2]);
+    group.force_conf(2, &[1, 2]);
     group.elect(2);
     group.crash(1);
     group.restart(2);
-    group.reset(2, &[2]);
+    group.force_conf(2, &[2]);
     group.elect(2);
     let (cluster_id, term) = (group.state(2).conf().cluster_id, group.state(2).term());
     let log = group.disk(2).durable.log.clone();
@@ -121,10 +126,9 @@ fn new_member_replays_all_forced_configurations() {
         let id = entry.id;
         let mut request = append((2, 0), term.0, prev, &[entry], id.index.0);
         request.cluster_id = cluster_id;
-        assert!(
-            group.append(request).append_result().expect("a response must have been sent").1,
-            "entry {id}"
-        );
+        let (_, success, _) =
+            group.append(request).append_result().expect("a response must have been sent");
+        assert!(success, "entry {id}");
         prev = id;
     }
     assert_eq!(group.disk(0).durable.meta.cluster_id, cluster_id);
@@ -134,21 +138,21 @@ fn new_member_replays_all_forced_configurations() {
 #[test]
 fn healthy_group_rejects_forced_configuration() {
     let mut group = Group::with_directories(3);
-    group.tick(0);
+    group.run_heartbeat_round(0);
     let original_conf = group.state(0).conf().clone();
     for i in 0..3 {
-        let rejection = group.try_reset(i, &[i]).unwrap_err().to_string();
+        let rejection = group.try_force_conf(i, &[i]).unwrap_err().to_string();
         assert!(rejection.contains("has a live leader, a:1"), "{rejection}");
-        group.try_reset(i, &[0, 1, 2]).expect("the current configuration must be accepted");
+        group.try_force_conf(i, &[0, 1, 2]).expect("the current configuration must be accepted");
     }
     assert_eq!((group.state(0).conf(), group.state(0).role()), (&original_conf, Role::Leader));
     // The leader has lost its quorum, but has not stepped down yet.
     group.isolate(0);
     group.advance_ms(3000);
     assert_eq!(group.state(0).role(), Role::Leader);
-    let rejection = group.try_reset(0, &[1]).unwrap_err().to_string();
+    let rejection = group.try_force_conf(0, &[1]).unwrap_err().to_string();
     assert!(rejection.contains("a:1 is not a voter in b:1"), "{rejection}");
-    group.reset(0, &[0]);
+    group.force_conf(0, &[0]);
     group.elect(0);
 }
 
@@ -177,7 +181,7 @@ fn forced_configuration_recovers_swapped_directories() {
         "a node with another member's directory must not be elected"
     );
     for i in 0..3 {
-        group.reset(i, &[0, 1, 2]);
+        group.force_conf(i, &[0, 1, 2]);
     }
     group.elect(0);
     assert_eq!(group.outcome(task), "committed");
@@ -196,7 +200,7 @@ fn forced_members_with_older_data_report_remedy() {
     group.restart(2);
     for i in [0, 1] {
         group.start(i);
-        group.reset(i, &[0, 1, 2]);
+        group.force_conf(i, &[0, 1, 2]);
     }
     for i in [0, 1, 2].repeat(4) {
         group.advance_ms(3000);
@@ -206,7 +210,8 @@ fn forced_members_with_older_data_report_remedy() {
     for (i, advice) in
         [(0, "elects the member with the most recent log"), (2, "If this member has newer data")]
     {
-        let message = group.state(i).no_leader().expect("there must be a diagnosis").message();
+        let message =
+            group.state(i).no_leader_diagnosis().expect("there must be a diagnosis").message();
         assert!(
             message.contains(advice) && message.contains("listing all running members"),
             "{message}"
@@ -219,7 +224,7 @@ fn forced_members_with_older_data_report_remedy() {
 fn wiped_member_leads_after_forced_configuration() {
     let mut group = Group::with_directories(3);
     group.wipe(1);
-    group.tick(0);
+    group.run_heartbeat_round(0);
     assert_ne!(
         group.state(1).last_log().index,
         LogIndex(0),
@@ -227,7 +232,7 @@ fn wiped_member_leads_after_forced_configuration() {
     );
     group.crash(0);
     group.crash(2);
-    group.reset(1, &[1]);
+    group.force_conf(1, &[1]);
     group.elect(1);
 }
 
@@ -256,14 +261,14 @@ fn forced_members_follow_most_complete_log() {
         stuck_groups += 1;
         let mut rng = TestRng(SeededRng::new(seed).stream("told"));
         group.restore_log_prefixes(&mut rng);
-        let swarm = Swarm::without_changes(&mut rng);
+        let action_weights = ActionWeights::without_membership_changes(&mut rng);
         for &i in &all_nodes {
             group.revive(i);
             group.advance_ms(2000);
             // This fails if the other members have elected a leader in the meantime.
-            drop(group.try_reset(i, &all_nodes));
+            drop(group.try_force_conf(i, &all_nodes));
             let steps = [0, 5, 30][rng.below(3)];
-            group.run_random_actions(&swarm, &mut rng, steps, &[]);
+            group.run_random_actions(&action_weights, &mut rng, steps, &[]);
         }
         heal_and_converge(&mut group);
     }
@@ -287,16 +292,16 @@ impl Group {
         }
     }
 
-    fn try_reset(&mut self, i: usize, members: &[usize]) -> Result<(), Reason> {
+    fn try_force_conf(&mut self, i: usize, members: &[usize]) -> Result<(), Reason> {
         let conf = Configuration::new(members.iter().map(|&i| peer(i)).collect(), Vec::new());
         self.act(i, |state, step| state.on_reset_peers(conf, step))
     }
 
     /// Forces a configuration on node `i` after a period without a leader, as an operator would.
     /// Panics if the node rejects it.
-    fn reset(&mut self, i: usize, members: &[usize]) {
+    fn force_conf(&mut self, i: usize, members: &[usize]) {
         self.advance_ms(2000);
-        self.try_reset(i, members).unwrap();
+        self.try_force_conf(i, members).unwrap();
     }
 
     /// Restarts node `i` if it is down or has failed. Panics if it failed for any reason other than
@@ -343,13 +348,13 @@ impl Group {
 
     fn run_random_actions(
         &mut self,
-        swarm: &Swarm,
+        action_weights: &ActionWeights,
         rng: &mut TestRng,
         steps: usize,
         down_nodes: &[usize],
     ) {
         for _ in 0..steps {
-            run_random_action(self, swarm, rng);
+            run_random_action(self, action_weights, rng);
             self.check_followers();
             for &i in down_nodes.iter().filter(|&&i| self.is_up(i)).collect::<Vec<_>>() {
                 self.crash(i);
@@ -368,11 +373,11 @@ fn survivors_and_returning_members_never_mix_logs() {
         let mut group = Group::with_options(5, NodeOptions::default());
         give_directories(&mut group);
         // Distribute the cluster ID to all members.
-        group.tick(0);
-        let swarm = Swarm::without_changes(&mut rng);
-        group.run_random_actions(&swarm, &mut rng, 100, &[]);
+        group.run_heartbeat_round(0);
+        let action_weights = ActionWeights::without_membership_changes(&mut rng);
+        group.run_random_actions(&action_weights, &mut rng, 100, &[]);
         let down_nodes = [2, 3, 4];
-        group.run_random_actions(&swarm, &mut rng, 10, &down_nodes);
+        group.run_random_actions(&action_weights, &mut rng, 10, &down_nodes);
         group.checker.has_several_groups = true;
         let survivors = if rng.chance(30) { &[0][..] } else { &[0, 1] };
         survivors.iter().for_each(|&i| group.revive(i));
@@ -383,9 +388,9 @@ fn survivors_and_returning_members_never_mix_logs() {
             0 => {
                 for &i in survivors {
                     group.revive(i);
-                    group.reset(i, survivors);
+                    group.force_conf(i, survivors);
                     let steps = [0, 5, 30][rng.below(3)];
-                    group.run_random_actions(&swarm, &mut rng, steps, &down_nodes);
+                    group.run_random_actions(&action_weights, &mut rng, steps, &down_nodes);
                 }
             }
             // Force the configuration on one survivor only. The other stays in the old group until
@@ -395,18 +400,18 @@ fn survivors_and_returning_members_never_mix_logs() {
                     survivors.iter().max_by_key(|&&i| group.state(i).last_log());
                 let most_current_survivor =
                     *most_current_survivor.expect("there must be a survivor");
-                group.reset(most_current_survivor, survivors);
+                group.force_conf(most_current_survivor, survivors);
                 if mode == 1 {
                     group.check_survivors(seed, survivors, survivors);
                 } else {
                     // The old and the new group both send entries to the other survivor, which may
                     // fail as a result.
-                    group.run_random_actions(&swarm, &mut rng, 400, &[]);
+                    group.run_random_actions(&action_weights, &mut rng, 400, &[]);
                     continue;
                 }
             }
         }
-        group.run_random_actions(&swarm, &mut rng, 100, &[]);
+        group.run_random_actions(&action_weights, &mut rng, 100, &[]);
         group.check_survivors(seed, survivors, &[0, 1, 2, 3, 4]);
     }
 }

@@ -134,7 +134,7 @@ fn unrepairable_divergence_does_not_block_replication() {
         group.wipe(2);
         (0..5).for_each(|_| {
             group.advance_ms(200);
-            group.tick(0);
+            group.run_heartbeat_round(0);
             group.settle();
         });
         assert_eq!(group.state(2).last_log(), group.state(0).last_log(), "{index}");

@@ -20,7 +20,7 @@ impl Group {
     fn tick_for_a_second(&mut self) {
         for _ in 0..10 {
             self.advance_ms(100);
-            self.tick(0);
+            self.run_heartbeat_round(0);
         }
     }
 }

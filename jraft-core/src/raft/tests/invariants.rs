@@ -161,7 +161,7 @@ impl InvariantChecker {
     fn check_leases(&mut self, i: usize, now: MonoTime, state: &NodeState, members: &[Member]) {
         for (j, member) in members.iter().enumerate() {
             let Some(other) = &member.state else { continue };
-            let is_leased = other.leased_index(now).is_some();
+            let is_leased = other.lease_read_index(now).is_some();
             self.stats.leased_steps += u64::from(is_leased && j == i);
             let is_old = other.term() < state.term();
             assert!(

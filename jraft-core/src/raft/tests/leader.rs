@@ -175,7 +175,7 @@ fn log_read_from_earlier_term_is_discarded() {
     group.pause_disk(0);
     group.advance_ms(3000);
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
-    group.save(0);
+    group.finish_meta_save(0);
     group.settle();
     assert_eq!((group.state(0).role(), group.state(0).term().0), (Role::Leader, 2));
     let Read { peer, version, from, limit } = group.members[0].reads.pop_front().unwrap();
@@ -265,7 +265,7 @@ fn log_read_started_before_replicator_reset_is_discarded() {
     group.pause_disk(0);
     group.advance_ms(3000);
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
-    group.save(0);
+    group.finish_meta_save(0);
     group.settle();
     assert!(group.read(0), "the read of entries 1 to 8 must be pending");
     for packet in group.take(|packet| packet.to == 2) {

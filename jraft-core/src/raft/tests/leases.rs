@@ -32,7 +32,7 @@ fn group_with_lease(size: usize) -> Group {
 impl Group {
     /// Returns the read index that node 0 can serve from its lease.
     fn lease_index(&self) -> Option<u64> {
-        self.state(0).leased_index(self.now).map(|index| index.0)
+        self.state(0).lease_read_index(self.now).map(|index| index.0)
     }
 
     pub(super) fn heartbeat_round(&mut self) {

@@ -159,7 +159,7 @@ fn shutdown_cancels_candidacy() {
     group.pause_disk(0);
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
     group.act(0, |state, step| state.on_shutdown(step));
-    group.save(0);
+    group.finish_meta_save(0);
     assert!(group.net.is_empty(), "no RequestVote must be sent");
     check_timers(&group);
 }

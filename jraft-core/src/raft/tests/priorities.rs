@@ -156,7 +156,7 @@ fn member_deferring_to_higher_priority_reports_reason() {
     let mut group = with_priorities(&[100, 50, 0], NodeOptions::default());
     group.crash(0);
     group.crash(1);
-    let no_leader = |group: &Group| group.state(2).no_leader().map(ToString::to_string);
+    let no_leader = |group: &Group| group.state(2).no_leader_diagnosis().map(ToString::to_string);
     group.run_secs(10);
     assert!(no_leader(&group).unwrap().contains("c:1 cannot campaign: it is waiting for"));
     group.run_secs(20);

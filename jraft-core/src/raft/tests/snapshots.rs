@@ -62,7 +62,12 @@ impl SingleNode {
         options.raft.log_retention_bytes = 0;
         configure(&mut options);
         let meta = RaftMeta::new(Term(3), None);
-        let snapshot = OpenedSnapshot { supported: true, last, installed, ..Default::default() };
+        let snapshot = OpenedSnapshot {
+            supported: true,
+            last,
+            is_install_interrupted: installed,
+            ..Default::default()
+        };
         Self::open(meta, recovered, snapshot, options)
     }
 

@@ -244,8 +244,8 @@ impl Group {
         self.start(i);
     }
 
-    /// Makes the disk of node `i` progress only through [`Self::save`], [`Self::write`] and
-    /// [`Self::sync`].
+    /// Makes the disk of node `i` progress only through [`Self::finish_meta_save`], [`Self::write`]
+    /// and [`Self::sync`].
     pub(super) fn pause_disk(&mut self, i: usize) {
         self.members[i].is_disk_paused = true;
     }
@@ -303,11 +303,11 @@ impl Group {
     }
 
     pub(super) fn run_disks(&mut self, i: usize) {
-        while self.save(i) || self.write(i) || self.sync(i) || self.read(i) {}
+        while self.finish_meta_save(i) || self.write(i) || self.sync(i) || self.read(i) {}
     }
 
     /// Completes the pending metadata save. Returns `false` if there is none.
-    pub(super) fn save(&mut self, i: usize) -> bool {
+    pub(super) fn finish_meta_save(&mut self, i: usize) -> bool {
         let Some(write_id) = self.members[i].disk.finish_meta_save() else { return false };
         self.step(i, |state, step| state.on_durable(write_id, step));
         self.run_iteration(i);

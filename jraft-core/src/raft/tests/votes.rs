@@ -101,7 +101,7 @@ fn grants_no_vote_if_persisting_fails() {
     let error = Status::new(RaftError::EIO, "no space");
     group.act(0, |state, step| state.on_error(&error, step));
     assert!(response.get().unwrap().is_err(), "the deferred grant must fail");
-    group.save(0);
+    group.finish_meta_save(0);
     assert_eq!(group.state(0).role(), Role::Error);
     for term in [3, 9] {
         assert!(group.vote(1, 0, term, LogId::NONE).get().unwrap().is_err());
@@ -123,7 +123,7 @@ fn own_vote_survives_crash_right_after_save() {
     let mut group = voter(1, None, &[1]);
     group.pause_disk(0);
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
-    group.crash_keeping(0, 0, true);
+    group.crash_keeping(0, /* surviving_writes */ 0, /* keeps_meta */ true);
     group.start(0);
     group.resume_disk(0);
     check_vote(&mut group, 1, 2, at(9, 1), false);
@@ -152,10 +152,10 @@ fn higher_term_cancels_deferred_grant() {
     group.pause_disk(0);
     let mut old_vote = group.vote(1, 0, 2, LogId::NONE);
     let mut new_vote = group.vote(2, 0, 3, LogId::NONE);
-    group.save(0);
+    group.finish_meta_save(0);
     assert_eq!(old_vote.vote_result(), Some((3, false)));
     assert_eq!(new_vote.vote_result(), None);
-    group.save(0);
+    group.finish_meta_save(0);
     assert_eq!(new_vote.vote_result(), Some((3, true)));
     assert_eq!(group.disk(0).durable.meta, meta_with_vote(3, Some(&peer(2))));
 }
@@ -217,8 +217,8 @@ fn rejecting_vote_does_not_reset_election_timer() {
 fn pre_vote_changes_no_state() {
     let mut group = voter(5, Some(2), &[1, 2]);
     group.advance_ms(2000);
-    // A pre-vote request does leave two notes in the state: that a candidate had a non-empty log,
-    // and that a candidate had a stale log. Cause both before capturing the state.
+    // A pre-vote request does record two facts in the state: that a candidate had a non-empty log,
+    // and that a candidate had a stale log. Send a request of each kind before capturing the state.
     group.pre_vote(1, 0, 6, at(1, 2));
     group.pre_vote(1, 0, 6, at(2, 2));
     let (original_state, timers) =
@@ -235,12 +235,12 @@ fn pre_vote_changes_no_state() {
         let response = group.pre_vote(from, 0, term, last).vote_result();
         assert_eq!(response, Some((5, granted)), "{from} in {term} with {last}");
     }
-    // A grant also makes the node postpone its own campaign briefly. Restore that field to its
-    // captured value before comparing.
+    // Granting a pre-vote also sets `pre_vote_grant`, which briefly postpones the node's own
+    // campaign. Restore that field to its captured value before comparing.
     group.members[0].state.as_mut().unwrap().election.pre_vote_grant.grant(&peer(1), granted_at);
     assert_eq!(format!("{:?}", group.state(0)), original_state);
     assert_eq!(group.members[0].timers, timers);
-    assert!(!group.disk(0).is_meta_next());
+    assert!(!group.disk(0).is_next_write_meta());
 }
 
 #[test]
@@ -300,12 +300,13 @@ fn learner_never_campaigns() {
     assert_eq!((group.state(0).role(), group.state(0).term().0), (Role::Follower, 3));
 }
 
+/// A *bootstrap vote* is a vote for a candidate with an empty log, in a group's first election.
 #[test]
 fn bootstrap_vote_requires_unanimity() {
     let mut group = voter(0, None, &[]);
     group.advance_ms(2000);
     let request = |needs_all_votes: bool| {
-        let mut request = vote_request(1, 0, 1, LogId::NONE, false);
+        let mut request = vote_request(1, 0, 1, LogId::NONE, /* pre_vote */ false);
         let RaftRequest::RequestVote(vote) = &mut request else { unreachable!() };
         vote.needs_all_votes = needs_all_votes;
         request

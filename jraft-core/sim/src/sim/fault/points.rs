@@ -1,6 +1,9 @@
 //! The crash points: named places in the code under test at which a fault plan can crash a node.
-//! Most are declared with `sim_point!`. The points before and after each effect of the Raft core
-//! are listed in `Effect::crash_points`.
+//! Most are the points before and after an effect of the Raft core, and are named after that effect
+//! (see `Effect::crash_points`). For example, "after respond reads" follows `Effect::RespondReads`.
+//! The others are declared with `sim_point!`. Among them, "before closure" precedes a task's
+//! completion callback, "before apply waiter" precedes a callback that waits for an index to be
+//! applied, and "applied published" follows an update of the applied index in the node's status.
 
 /// The crash points that generated plans use. The generator picks them by index, so reordering this
 /// list changes the plan that a seed produces.

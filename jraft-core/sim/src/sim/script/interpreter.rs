@@ -80,6 +80,10 @@ impl Interpreter {
 
     /// Executes the `group` command, which creates the group. Example: `group 5 learners 1
     /// non-members 1 seed 7 down wire election_timeout_ms=500`.
+    ///
+    /// The first number is the node count. `down` leaves the nodes stopped, `wire` passes messages
+    /// through the real codec and transport, and `sofajraft` lists the nodes that emulate
+    /// SOFAJRaft.
     fn group(&mut self, words: &mut Words<'_>) -> CommandResult {
         if self.scenario.is_some() {
             return Err("the script already has a group".to_owned());
@@ -154,11 +158,11 @@ impl Scenario {
             "slow-task" => self.slow_task(words),
             "net" => self.net(words),
             "downlink" => self.downlink(words),
-            "cut" => self.cut(words, true),
-            "cut-one-way" => self.cut(words, false),
+            "cut" => self.cut(words, /* both_ways */ true),
+            "cut-one-way" => self.cut(words, /* both_ways */ false),
             "isolate" => self.isolate(words),
             "heal" => self.heal(),
-            "hold" | "drop" | "pass" => self.rule(name, words),
+            "hold" | "drop" | "pass" => self.add_message_rule(name, words),
             "release" => self.release(words),
             "discard" => self.discard(words),
             "held" => self.held(words),

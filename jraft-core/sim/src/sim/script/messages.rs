@@ -58,7 +58,7 @@ impl Scenario {
 
     /// `hold vote from a`, `drop append to c`, `pass vote from a to b`: adds a rule that holds,
     /// drops or delivers the matching messages that are sent from now on.
-    pub(super) fn rule(&mut self, name: &str, words: &mut Words<'_>) -> CommandResult {
+    pub(super) fn add_message_rule(&mut self, name: &str, words: &mut Words<'_>) -> CommandResult {
         let action = match name {
             "hold" => RuleAction::Hold,
             "drop" => RuleAction::Drop,

@@ -53,7 +53,7 @@ impl NodeState {
         let slice = EntrySlice::new(EntryBatch::new(entries));
         let last = slice.last();
         self.log.append(slice);
-        self.sync_conf(step);
+        self.activate_latest_conf(step);
         let leadership = self.leadership.as_mut().expect("only a leader can append new entries");
         leadership.ballot_box.append_pending(last, &self.conf);
     }

@@ -30,7 +30,7 @@ impl NodeState {
         step: &mut Step,
     ) -> Option<u32> {
         let leader = self.leader.clone().filter(|leader| leader.endpoint() == endpoint)?;
-        if self.role != Role::Follower || self.election.last_leader_request > refused_at {
+        if self.role != Role::Follower || self.election.last_leader_request_arrival > refused_at {
             return None;
         }
         self.forget_leader(&Reason::LeaderExited(leader), step);
@@ -53,7 +53,7 @@ impl NodeState {
             self.election.priority.is_last_resort() && self.election.priority.defers();
         let is_due = self.role == Role::Follower
             && self.leader.is_none()
-            && self.election.last_leader_request <= since;
+            && self.election.last_leader_request_arrival <= since;
         if is_due && has_no_rival && !defers_to_others {
             self.start_pre_vote(step);
         }

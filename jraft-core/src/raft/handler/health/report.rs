@@ -18,7 +18,8 @@ impl NodeState {
                 Some(elapsed_ms(now, self.election.last_leader_contact));
         }
         let halt_reason = self.halted().map(|halted| &halted.reason);
-        let warnings = [self.error(), halt_reason, self.disk_full_status(), self.no_leader()];
+        let warnings =
+            [self.error(), halt_reason, self.disk_full_status(), self.no_leader_diagnosis()];
         report.warnings =
             warnings.into_iter().flatten().map(|reason| reason.message().to_owned()).collect();
         report.log.applied = applied.0;

@@ -36,7 +36,7 @@ impl NodeState {
     /// - This node's incarnation already differs from the recorded one, as after losing all its
     ///   data.
     /// - `sync` is disabled, so a power failure is expected to lose acknowledged entries.
-    pub(in crate::raft::handler) fn lacks_acknowledged(
+    pub(in crate::raft::handler) fn has_lost_acknowledged_entries(
         &self,
         request: &AppendEntriesRequest,
     ) -> bool {

@@ -67,7 +67,7 @@ impl NodeState {
     }
 
     /// Records the cluster version announced in a heartbeat.
-    pub(in crate::raft::handler) fn on_announced_version(
+    pub(in crate::raft::handler) fn record_announced_cluster_version(
         &mut self,
         heartbeat: &AppendEntriesRequest,
         now: MonoTime,

@@ -90,7 +90,7 @@ impl Leadership {
 
 impl NodeState {
     /// Returns the read index if this leader holds a valid lease.
-    pub(crate) fn leased_index(&self, now: MonoTime) -> Option<LogIndex> {
+    pub(crate) fn lease_read_index(&self, now: MonoTime) -> Option<LogIndex> {
         let leadership = self.leadership.as_ref().filter(|_| self.role == Role::Leader)?;
         let is_valid =
             leadership.is_first_entry_committed() && leadership.has_lease(&self.conf, now);

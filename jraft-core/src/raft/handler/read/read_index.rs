@@ -121,7 +121,7 @@ impl NodeState {
         step: &mut Step,
     ) {
         let allows_lease = option == ReadOnlyOption::LeaseBased;
-        let lease_index = if allows_lease { self.leased_index(step.now) } else { None };
+        let lease_index = if allows_lease { self.lease_read_index(step.now) } else { None };
         let committed = self.committed();
         match (&mut self.leadership, lease_index) {
             _ if responders.is_empty() => {}

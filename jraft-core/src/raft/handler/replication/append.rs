@@ -59,18 +59,21 @@ impl NodeState {
         step: &mut Step,
     ) {
         let sender = (&request.server, request.cluster_id);
+        // `check_cluster_id` returns `None` if it has rejected the request.
         let Some(reply) = self.check_cluster_id(sender, reply, step) else { return };
         if request.term < self.term || !self.check_step_down(request.term, &request.server, step) {
             return self.reject_append(request, reply, None, step);
         }
         self.membership.leader_cluster_id = request.cluster_id;
         self.election.last_leader_contact = step.now;
-        self.election.last_leader_request = arrived_at;
+        self.election.last_leader_request_arrival = arrived_at;
         self.health.initial_commit_index.get_or_insert(request.committed);
         if request.kind == AppendKind::Heartbeat {
-            self.on_announced_version(request, step.now);
+            self.record_announced_cluster_version(request, step.now);
         }
-        if self.lacks_acknowledged(request) {
+        if self.has_lost_acknowledged_entries(request) {
+            // This node has lost data. A new incarnation (the ID of its data) makes the leader
+            // exclude it from quorums until it is readmitted.
             self.renew_incarnation(step);
             return step.reject(reply, Reason::RenewingIncarnation);
         }
@@ -84,6 +87,8 @@ impl NodeState {
         }
     }
 
+    /// Responds with `success: false`. `last_log_index` is `Some` only after a log mismatch, as a
+    /// hint for the leader's next attempt.
     fn reject_append(
         &self,
         request: &AppendEntriesRequest,
@@ -208,7 +213,7 @@ impl NodeState {
             self.log.append(new_entries);
             self.persist_new_entries(step);
         }
-        self.sync_conf(step);
+        self.activate_latest_conf(step);
         Ok(())
     }
 

@@ -146,7 +146,7 @@ impl NodeState {
         if !self.log.install(id, last) {
             self.persist_log_change(Write::Log(LogChange::Reset(id.index.next())), id.index, step);
         }
-        self.sync_conf(step);
+        self.activate_latest_conf(step);
         self.adopt_committed_cluster_id();
     }
 
@@ -180,7 +180,7 @@ impl NodeState {
         }
         self.membership.leader_cluster_id = request.cluster_id;
         self.election.last_leader_contact = step.now;
-        self.election.last_leader_request = arrived_at;
+        self.election.last_leader_request_arrival = arrived_at;
         let last = request.last.id;
         if last.index <= self.committed()
             && self.log.term_at(last.index).is_some_and(|local_term| local_term != last.term)

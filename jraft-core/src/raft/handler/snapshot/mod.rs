@@ -6,7 +6,7 @@
 //!
 //! | stage | save | install |
 //! | --- | --- | --- |
-//! | draft | the state is captured between batches | the leader's files are fetched |
+//! | draft | capture the state between two apply batches | fetch the leader's files into `temp/` |
 //! | publish | fsync, and rename `temp/` to `snapshot_N` | the same, after writing a marker |
 //! | load | | reset the log if needed, load the state |
 //!
@@ -21,8 +21,8 @@
 //!
 //! Compaction (module `compaction`) retains some entries before the snapshot for slightly lagging
 //! followers, and the entries needed by a peer that is catching up or installing a snapshot. A peer
-//! therefore does not need a second snapshot right after the first. On a full disk, compaction runs
-//! ahead of the writes that are waiting for space, because it frees that space.
+//! therefore does not need a second snapshot right after the first. On a full disk, compaction does
+//! not wait for earlier log writes, because those writes need the space that it frees.
 
 mod compaction;
 pub(crate) mod job;

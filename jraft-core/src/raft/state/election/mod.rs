@@ -26,7 +26,7 @@ pub(in crate::raft) struct ElectionState {
     /// from the leader, grants a vote or steps down.
     pub(in crate::raft) last_leader_contact: MonoTime,
     /// When the last request from the leader arrived, as opposed to when it was processed.
-    pub(in crate::raft) last_leader_request: MonoTime,
+    pub(in crate::raft) last_leader_request_arrival: MonoTime,
     pub(in crate::raft) pre_vote: Option<PreVoteRound>,
     /// The number of the latest pre-vote round.
     pub(in crate::raft) pre_vote_round: u64,
@@ -45,7 +45,7 @@ impl ElectionState {
     pub(in crate::raft) fn new(setup: &Setup, conf: &ConfigurationEntry, now: MonoTime) -> Self {
         Self {
             last_leader_contact: now,
-            last_leader_request: now,
+            last_leader_request_arrival: now,
             pre_vote: None,
             pre_vote_round: 0,
             pre_vote_grant: PreVoteGrant::new(setup.timing.election_timeout),

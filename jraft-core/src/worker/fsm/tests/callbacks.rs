@@ -92,7 +92,7 @@ impl Fixture {
         let calls = Calls::default();
         let reader = MemoryLogEngine::new().open(&"g".parse().unwrap()).unwrap().reader;
         let (machine, host) = (Box::new(Machine(calls.clone(), on_apply)), Arc::new(calls.clone()));
-        let handle = Arc::new(FsmThread::new(1));
+        let handle = Arc::new(FsmThread::new(/* max_completions */ 1));
         Self { worker: FsmWorker::new(machine, host, Arc::default(), handle, reader, None), calls }
     }
 
@@ -163,7 +163,7 @@ fn missing_committed_entry_fails_node() {
     let (upto, from_disk) = (LogIndex(11), Some((LogIndex(11), LogIndex(11))));
     fixture.run(FsmCommand::Apply(ApplyRange { from_disk, slices: vec![], upto, tasks: vec![] }));
     let expected = Status::new(RaftError::EIO, "Corrupted entry at index=11, not found");
-    let events = fixture.worker.inbox.abandon();
+    let events = fixture.worker.inbox.close_and_drain();
     assert!(matches!(&events[..], [Event::Failed(status)] if *status == expected));
     assert_eq!(
         (fixture.worker.applied, fixture.calls.with_prefix("batch ")),
@@ -213,7 +213,7 @@ fn apply_panic_is_not_retried_and_allows_shutdown() {
 }
 
 #[test]
-fn rollback_fails_closures_of_rolled_back_entries() {
+fn rollback_fails_tasks_of_rolled_back_entries() {
     let mut fixture = Fixture::new(|entries, _| {
         entries.for_each(drop);
         Err(ApplyError::new("test").roll_back(5))
@@ -226,6 +226,7 @@ fn rollback_fails_closures_of_rolled_back_entries() {
     assert_eq!(fixture.calls.with_prefix("error "), [error]);
 }
 
+/// `Entries::commit` marks the entries visited so far as applied. It is unrelated to a Raft commit.
 #[test]
 fn rollback_stops_at_last_commit() {
     let mut fixture = Fixture::new(|entries, calls| {
