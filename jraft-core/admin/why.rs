@@ -27,15 +27,15 @@ impl Admin {
             return Err(Failure::rejected(Status::new(RaftError::EAGAIN, message)));
         }
         let latest_time = records.iter().map(|record| record.at).max().unwrap_or_default();
-        let start = args.since.map_or(0, |period| latest_time.saturating_sub(in_millis(period)));
+        let start_time = args.since.map_or(0, |period| latest_time.saturating_sub(in_millis(period)));
         if args.timeline {
             let records = timeline(records);
-            let lines = records.iter().filter(|record| record.at >= start).map(Record::to_string);
+            let lines = records.iter().filter(|record| record.at >= start_time).map(Record::to_string);
             let text = lines.collect::<Vec<_>>().join("\n");
             return Ok(Output::new(text + &missing, json!({ "records": records })));
         }
         let mut changes = explain(records);
-        changes.retain(|change| change.at >= start);
+        changes.retain(|change| change.at >= start_time);
         if args.since.is_none() {
             changes.drain(..changes.len().saturating_sub(args.last));
         }
@@ -99,7 +99,8 @@ impl Evidence {
     }
 
     fn output(&self, no_leader: Option<&Diagnosis>, changes: &[Diagnosis]) -> Output {
-        // If the group currently has no leader, explain that before the past leader changes.
+        // `no_leader` explains why the group currently has no leader, if that is the case. It is
+        // printed before the past leader changes.
         let diagnoses = || no_leader.into_iter().chain(changes);
         let paragraphs: Vec<String> = diagnoses().map(describe_diagnosis).collect();
         let text = match &paragraphs[..] {

@@ -11,7 +11,7 @@ use crate::support::{PEERS, TEST_TIMEOUT, in_virtual_time, wait_until};
 async fn cluster_with_stopped_target() -> (Cluster, PeerId) {
     let mut cluster = Cluster::start(|_| {}).await;
     cluster.stop(1).await;
-    cluster.commit(0..1).await;
+    cluster.commit(0..1).await; // One entry.
     (cluster, PEERS[1].parse().unwrap())
 }
 

@@ -20,6 +20,7 @@ const HOURS: f64 = 10.0;
 /// Coverage counters that may remain 0 after ten hours, each with the reason why it is rare.
 const RARE: [(&str, &str); 2] = [
     ("late_leaders", "a vote would have to be delayed for longer than a whole later election"),
+    // Committed entries that a node never applied, because it installed a snapshot instead.
     (
         "superseded_entries",
         "a state machine would have to read its log more slowly than a snapshot arrives",
@@ -180,6 +181,7 @@ fn ten_simulated_hours_pass_with_full_coverage() {
             "fault {kind:?} was never injected"
         );
     }
+    // Every crash point must have been reached.
     assert_eq!(summary["points_missed"], serde_json::json!([]));
 }
 

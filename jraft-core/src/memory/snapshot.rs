@@ -28,7 +28,8 @@ struct Published {
     installed: bool,
 }
 
-/// The files of a draft, and its table once the draft is sealed.
+/// The files of a draft (a snapshot that is still being written). `table`, which lists the files
+/// and the last included entry, is set when the draft is sealed, that is, complete.
 #[derive(Debug, Default)]
 struct Content {
     files: BTreeMap<String, Vec<u8>>,
@@ -81,7 +82,7 @@ impl SnapshotStorage for MemorySnapshotStorage {
         Ok(())
     }
 
-    fn prune(&mut self, _removed: &dyn Fn(usize) -> io::Result<()>) -> Result<(), StorageError> {
+    fn prune(&mut self, _on_freed: &dyn Fn(usize) -> io::Result<()>) -> Result<(), StorageError> {
         Ok(())
     }
 }

@@ -64,7 +64,7 @@ impl NodeImpl {
 
     /// Waits for a shutdown step that the application or the disk may block indefinitely. Logs a
     /// warning and returns on timeout.
-    pub(crate) async fn wait_during_shutdown(
+    pub(crate) async fn await_shutdown_step(
         &self,
         component: &str,
         step: impl Future<Output = ()>,

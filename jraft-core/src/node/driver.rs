@@ -65,6 +65,13 @@ pub(crate) struct NodeDriver {
 /// Delay before a write to a full disk is retried.
 const FULL_DISK_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Whether an iteration is the last one before the node closes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Iteration {
+    Normal,
+    Last,
+}
+
 impl NodeDriver {
     pub(crate) fn new(node: Arc<NodeImpl>) -> Self {
         Self {
@@ -86,7 +93,7 @@ impl NodeDriver {
     pub(crate) async fn run(mut self) {
         let node = Arc::clone(&self.node);
         while node.inbox.take(&mut self.events).await {
-            self.iterate(false);
+            self.iterate(Iteration::Normal);
             if !node.inbox.is_empty() {
                 // Under sustained load the inbox is never empty. Let sockets, timers and other
                 // nodes on this event loop run.
@@ -94,14 +101,14 @@ impl NodeDriver {
             }
         }
         self.events.push(Event::Shutdown);
-        self.iterate(true);
+        self.iterate(Iteration::Last);
         node.close().await;
         self.update_state(|state, _| state.on_closed());
         sim_point!("node closed");
     }
 
-    fn iterate(&mut self, is_last: bool) {
-        self.take_tasks(is_last);
+    fn iterate(&mut self, iteration: Iteration) {
+        self.take_tasks(iteration);
         let mut events = mem::take(&mut self.events);
         let mut tasks = mem::take(&mut self.tasks);
         let applied = self.node.view.applied();
@@ -110,7 +117,7 @@ impl NodeDriver {
                 run_handler(state, step, |state, step| state.handle_event(event, step));
             }
             if !tasks.is_empty() {
-                run_handler(state, step, |state, step| state.on_apply(&mut tasks, step));
+                run_handler(state, step, |state, step| state.on_proposals(&mut tasks, step));
             }
             run_handler(state, step, |state, step| state.on_iteration_end(applied, step));
         });
@@ -163,7 +170,7 @@ impl NodeDriver {
     }
 
     /// Takes all queued tasks as one batch, unless the FSM worker applies backpressure.
-    fn take_tasks(&mut self, is_last: bool) {
+    fn take_tasks(&mut self, iteration: Iteration) {
         let proposals = &self.node.proposals;
         let queue_len = if self.is_concurrent {
             self.batching.wait(&*self.node.env.clock, || proposals.len())
@@ -175,7 +182,7 @@ impl NodeDriver {
         }
         self.is_concurrent = queue_len > 1 || !self.pending.is_empty();
         // The last iteration ignores backpressure, since no later one could take the tasks.
-        if is_last || !self.node.fsm.is_saturated() {
+        if iteration == Iteration::Last || !self.node.fsm.is_saturated() {
             self.batch_queued_at = proposals.take(&mut self.tasks);
         }
     }
@@ -295,7 +302,8 @@ impl NodeDriver {
         self.pending.drain(..count).collect()
     }
 
-    /// Passes the pending tasks to the FSM worker after a step-down (see `worker::fsm::orphans`).
+    /// Passes the pending tasks to the FSM worker after a step-down. Such tasks are called orphans:
+    /// whether they commit now depends on the next leader (see `worker::fsm::orphans`).
     ///
     /// The FSM worker learns whether these tasks were committed from the entries that it applies
     /// next. Without a quorum it may never apply another entry, so after `rpc_default_timeout` it
@@ -338,7 +346,7 @@ impl NodeDriver {
         self.node.metrics.iteration.record_event(event);
         let log = &self.node.env.log;
         match (event.level(), event) {
-            (Level::Recorder, _) => {}
+            (Level::RecorderOnly, _) => {}
             (Level::Info, LogEvent::Role { reason, .. }) => {
                 slog::info!(log, "{}", event; "reason" => %reason)
             }

@@ -219,14 +219,14 @@ impl NodeImpl {
         self.timers.destroy();
         if let Some(snapshots) = &self.storage.snapshots {
             snapshots.close();
-            self.wait_during_shutdown("a snapshot", snapshots.thread.wait_stopped()).await;
+            self.await_shutdown_step("a snapshot", snapshots.thread.wait_stopped()).await;
         }
-        self.wait_during_shutdown("the disk", self.storage.log.close_group(self.storage.slot))
+        self.await_shutdown_step("the disk", self.storage.log.close_group(self.storage.slot))
             .await;
         sim_point!("log closed");
         let (sender, receiver) = oneshot::channel();
         self.fsm.push(FsmCommand::Shutdown(sender));
-        self.wait_during_shutdown("the state machine", async { drop(receiver.await) }).await;
+        self.await_shutdown_step("the state machine", async { drop(receiver.await) }).await;
         sim_point!("state machine stopped");
         self.warn_if_unapplied();
         self.fsm.thread.close();

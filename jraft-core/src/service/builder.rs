@@ -356,7 +356,7 @@ impl RaftGroupBuilder {
         if started.is_err() {
             // Flush the logger, because its messages have more detail than the error, and the
             // process may exit next.
-            runtime.flush_log().await;
+            runtime.flush_logger().await;
         }
         started?.claim().map(RaftGroupService::new).ok_or_else(stopped_error)
     }

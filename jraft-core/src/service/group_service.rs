@@ -100,7 +100,7 @@ impl<H> RaftGroupService<H> {
     /// ```
     pub async fn stopped(&self) -> Status {
         let reason = self.member.0.node.inner().stopped().await;
-        self.member.0.runtime.flush_log().await;
+        self.member.0.runtime.flush_logger().await;
         reason
     }
 }
@@ -139,7 +139,7 @@ impl Member {
     }
 
     /// Registers the member to be stopped by [`Runtime::shutdown`].
-    pub(super) fn stop_with_runtime(self: &Arc<Self>) {
+    pub(super) fn register_for_runtime_shutdown(self: &Arc<Self>) {
         let member = Arc::clone(self);
         let stop = Arc::new(move || member.spawn_stop());
         self.runtime.inner().members.lock().push((Arc::as_ptr(self).addr(), stop));
@@ -154,7 +154,7 @@ impl Member {
     pub(super) async fn release_engine(&self) {
         let engine = self.engine.lock().take();
         if let Some(engine) = engine {
-            self.node.inner().wait_during_shutdown("the disk", engine.release()).await;
+            self.node.inner().await_shutdown_step("the disk", engine.release()).await;
         }
     }
 
@@ -171,10 +171,10 @@ impl Member {
         self.node.inner().shutdown().await;
         let listener = self.listener.lock().take();
         if let Some(listener) = listener {
-            inner.listeners.leave(listener).await;
+            inner.listeners.release(listener).await;
         }
         self.release_engine().await;
-        inner.members.lock().retain(|(address, _)| *address != std::ptr::from_ref(self).addr());
-        self.runtime.flush_log().await;
+        inner.members.lock().retain(|(member_pointer, _)| *member_pointer != std::ptr::from_ref(self).addr());
+        self.runtime.flush_logger().await;
     }
 }

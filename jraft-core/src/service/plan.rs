@@ -133,7 +133,7 @@ impl StartPlan {
                 return Err(error);
             }
         }
-        member.stop_with_runtime();
+        member.register_for_runtime_shutdown();
         node.inner().start().await;
         Ok(member)
     }

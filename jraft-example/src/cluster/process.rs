@@ -77,7 +77,7 @@ impl Server {
         fs::create_dir_all(&self.dir)?;
         let log = OpenOptions::new().create(true).append(true).open(self.log_file())?;
         let mut child = Command::new(&self.executable)
-            .arg(SERVER)
+            .arg(SERVER_SUBCOMMAND)
             .arg(&self.dir)
             .args(&self.arguments)
             .arg("--exit-on-eof")
@@ -187,7 +187,7 @@ fn tail(file: &Path) -> io::Result<String> {
 
 /// If this is its first argument, the executable runs as a server. The remaining arguments are the
 /// same as those of the `counter-server` program.
-pub(super) const SERVER: &str = "server";
+pub(super) const SERVER_SUBCOMMAND: &str = "server";
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 const SHOWN_LINES: usize = 5;

@@ -11,7 +11,7 @@ use clap::{Args, Parser};
 use jraft_core::{NodeOptions, Runtime};
 use slog::Level;
 
-use super::process::SERVER;
+use super::process::SERVER_SUBCOMMAND;
 use super::screen::screen;
 use super::{Cluster, Harness};
 use crate::logging::{exit_status, print_error, to_stderr};
@@ -38,7 +38,7 @@ pub struct ClusterArgs {
 pub async fn run<A: Parser + AsRef<ClusterArgs>>(
     job: impl AsyncFnOnce(A, &mut Harness) -> io::Result<bool>,
 ) -> ExitCode {
-    let is_server = env::args_os().nth(1).is_some_and(|first| first == SERVER);
+    let is_server = env::args_os().nth(1).is_some_and(|first| first == SERVER_SUBCOMMAND);
     exit_status(if is_server {
         server::run(ServerArgs::parse_from(env::args_os().skip(1)), options()).await
     } else {

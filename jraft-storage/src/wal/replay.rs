@@ -41,6 +41,7 @@ impl Replay {
     /// inconsistent with the records before it.
     pub(super) fn apply(&mut self, scanned: &ScannedRecord<'_>) -> Result<(), String> {
         let record = scanned.record;
+        // A link record starts a segment and identifies the previous one. It belongs to no group.
         if record.kind == Kind::Link {
             return Ok(()); // Checked by `Scan::check_link`.
         }
@@ -76,8 +77,8 @@ impl Replay {
         ))
     }
 
-    /// Returns the group's name and next log index, for error messages. A directory has at most one
-    /// group.
+    /// Returns the group's name and next log index, for error messages. Although the record format
+    /// allows several groups, a log directory holds at most one.
     pub(super) fn error_location(&self) -> (&str, u64) {
         let only_group = self.groups.values().next();
         only_group.map_or(("", 0), |group| (group.name.as_str(), group.index.next()))

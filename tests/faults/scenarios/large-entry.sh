@@ -12,7 +12,9 @@ limit_rate "$client_ns" lo "$rate"
 start_bench --warmup 0 --seconds 40 --inflight 1 --payload "$bytes"
 sleep 41
 # The capacity is in entries per 40 s. Each entry crosses the link twice, once per follower.
-committed=$(applied) step_downs=$(count_step_downs) capacity=$(calc "40 * $(bits_per_second "$rate") / 8 / 2 / $bytes" 1)
+capacity=$(calc "40 * $(bits_per_second "$rate") / 8 / 2 / $bytes" 1) # with one decimal place
+committed=$(applied) # the highest number of entries that any member has applied
+step_downs=$(count_step_downs)
 log "  $committed entries committed in 40 s (link capacity: $capacity); $step_downs leaders stepped down"
 check "throughput reaches 80% of the link's capacity" "$committed > 0 && $committed >= int(0.8 * $capacity)"
 check "no leader steps down" "$step_downs == 0"

@@ -36,7 +36,8 @@ restart_at() { # MEMBER ADDRESS: restarts the member at a new IP address
 }
 check_write() { # PEERS: checks that one of them acknowledges a write within 5 s
   local start=$EPOCHREALTIME elapsed=never
-  retry_for 10 add "$1" 500 && elapsed=$(seconds_since "$start")
+  local timeout_ms=500
+  retry_for 10 add "$1" "$timeout_ms" && elapsed=$(seconds_since "$start")
   log "  time to an acknowledged write: $elapsed s"
   check "a write is acknowledged within 5 s" "\"$elapsed\" != \"never\" && $elapsed + 0 <= 5"
 }
@@ -54,7 +55,7 @@ for i in 1 2 3; do address[$i]=10.77.0.$i host[$i]=member-$i:9080; done
 peers=${host[1]},${host[2]},${host[3]}
 write_hosts_files
 start_counter
-run_load 32 40 & load_pid=$!
+run_load 32 40 & load_pid=$! # 32 clients for 40 s
 sleep 2
 
 for i in 1 2 3; do
@@ -64,7 +65,7 @@ for i in 1 2 3; do
   log "  killing the host of member $i; member $old_leader is the leader"
   kill_host "$i"
   check_write "$others"
-  [ "$old_leader" != "$i" ] || check_cause counter unresponsive
+  [ "$old_leader" != "$i" ] || check_cause counter unresponsive # the group is "counter"
   sleep 2
   restart_at "$i" "10.77.0.1$i"
   check_catch_up "$i"
@@ -79,4 +80,4 @@ check_write "$peers"
 for i in 1 2 3; do check_catch_up "$i"; done
 wait "$load_pid"
 count_load
-check_counter
+check_counter # no acknowledged write is lost, and none is applied twice

@@ -52,8 +52,9 @@ mod tests {
     use super::super::support::{FakeNode, World, assert_violates};
     use super::*;
 
-    /// Returns a group in which entries 1 and 2 were committed in term 3. In these tests, a log
-    /// such as `[1, 3]` lists the term of each entry.
+    /// Returns a group in which entries 1 and 2 were committed in term 3. The arguments of
+    /// `FakeNode::new` are the role, the term and the log. A log such as `[1, 3]` lists the term of
+    /// each entry.
     fn world() -> World<Completeness> {
         let mut world = World::new(Completeness::new(3));
         world.inspect(0, &FakeNode::new(Role::Leader, 3, &[1, 3]).committed(2)).unwrap();

@@ -132,9 +132,9 @@ struct Election {
     candidates: Vec<usize>,
 }
 
-/// Per-node state that the counters need in addition to the [`Facts`].
+/// Per-node state that the tracker needs in addition to the [`Facts`].
 #[derive(Clone, Copy, Default)]
-struct NodeCounters {
+struct TrackedNode {
     /// Whether the node has been inspected since it last started.
     is_inspected: bool,
     /// The last index submitted to the node's log storage.
@@ -144,7 +144,7 @@ struct NodeCounters {
     /// Whether a snapshot install is in progress.
     is_installing: bool,
     /// The node's commit index before its most recent snapshot install.
-    committed: LogIndex,
+    committed_before_install: LogIndex,
     /// The log ID of the node's configuration at the last inspection, if that was a joint one.
     joint: Option<LogId>,
 }
@@ -155,17 +155,18 @@ pub struct CoverageTracker {
     /// The counters so far. The simulation runner fills in the counters of client outcomes.
     pub coverage: Coverage,
     open_elections: BTreeMap<Term, Election>,
-    newest_leader: Term,
-    nodes: Vec<NodeCounters>,
+    newest_leader_term: Term,
+    nodes: Vec<TrackedNode>,
 }
 
 impl CoverageTracker {
     /// Updates the counters for `observation`. `facts` must not include that observation yet.
     pub fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) {
-        self.nodes.resize(facts.nodes.len(), NodeCounters::default());
+        self.nodes.resize(facts.nodes.len(), TrackedNode::default());
         match observation {
+            // `epoch` is the number of times that the node has started, including this start.
             Observation::Started { node, epoch } => {
-                self.nodes[*node] = NodeCounters::default();
+                self.nodes[*node] = TrackedNode::default();
                 self.coverage.restarts += u64::from(*epoch > 1);
             }
             Observation::Inspected { node, view } => self.inspect(*node, *view, facts),
@@ -190,11 +191,11 @@ impl CoverageTracker {
                 self.coverage.truncations += 1;
                 self.coverage.long_truncations += u64::from(last_written.0 > last_kept.0 + 1);
             }
-            Observation::Exited { node } => self.interrupt_install(*node),
+            Observation::Exited { node } => self.count_interrupted_install(*node),
             Observation::Resets { .. } => self.coverage.log_resets += 1,
             Observation::Publishes { node, installed: true, .. } => {
                 let node_state = &mut self.nodes[*node];
-                (node_state.is_installing, node_state.committed) =
+                (node_state.is_installing, node_state.committed_before_install) =
                     (false, facts.nodes[*node].committed);
                 self.coverage.snapshots_installed += 1;
             }
@@ -227,7 +228,7 @@ impl CoverageTracker {
             self.coverage.meta_waits += u64::from(waits_for_meta);
         }
         if previous.term < view.term() && previous.term > Term::ZERO {
-            self.interrupt_install(node);
+            self.count_interrupted_install(node);
         }
         if (previous.role, previous.term) != (view.role(), view.term()) {
             self.count_role_change(node, view, facts);
@@ -265,7 +266,7 @@ impl CoverageTracker {
         coverage.learners_promoted += promoted.count() as u64;
     }
 
-    fn interrupt_install(&mut self, node: usize) {
+    fn count_interrupted_install(&mut self, node: usize) {
         let is_installing = std::mem::take(&mut self.nodes[node].is_installing);
         self.coverage.installs_interrupted += u64::from(is_installing);
     }
@@ -276,8 +277,9 @@ impl CoverageTracker {
             self.coverage.starts_from_snapshot += 1;
             return;
         }
-        let skipped = node_facts.applied.0 as usize..self.nodes[node].committed.0 as usize;
+        let skipped = node_facts.applied.0 as usize..self.nodes[node].committed_before_install.0 as usize;
         let skipped = facts.committed.get(skipped).unwrap_or_default().iter();
+        // An entry has a fingerprint only if some state machine has applied it.
         let skipped = skipped.filter(|entry| entry.fingerprint.is_some()).count();
         self.coverage.superseded_entries += skipped as u64;
     }
@@ -313,13 +315,13 @@ impl CoverageTracker {
     fn count_election(&mut self, view: &dyn NodeView, facts: &Facts) {
         let term = view.term();
         self.coverage.elections += 1;
-        if term < self.newest_leader {
+        if term < self.newest_leader_term {
             self.coverage.late_leaders += 1;
         }
         // Add 1 for the entry that the new leader has already appended in its own term.
         let has_uncommitted = facts.committed.len() as u64 + 1 < view.last_log().index.0;
         self.coverage.leaders_with_uncommitted_entries += u64::from(has_uncommitted);
-        self.newest_leader = self.newest_leader.max(term);
+        self.newest_leader_term = self.newest_leader_term.max(term);
         self.open_elections.remove(&term);
         let later_elections = self.open_elections.split_off(&term);
         let past_elections = std::mem::replace(&mut self.open_elections, later_elections);
@@ -442,6 +444,9 @@ mod tests {
     fn counts_stale_and_duplicate_requests() {
         let mut world = world();
         inspect(&mut world, 0, Role::Follower, 3, &[1, 3]);
+        // The arguments of `vote` and `append` are the sender, its term, and the `(index, term)` of
+        // the last or preceding entry. The final argument is the pre-vote flag for `vote`, and the
+        // terms of the entries for `append`.
         for request in [
             vote(1, 2, (0, 0), false),
             vote(1, 2, (0, 0), true),

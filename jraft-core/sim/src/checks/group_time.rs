@@ -1,7 +1,7 @@
 //! Checks invariant I-41 of `tests/sim/INVARIANTS.md`. Group time is the replicated clock that
 //! state machines receive. It must never decrease, must be the same on all members at the same
-//! entry, and must not be ahead of every correct wall clock. A clock is correct if the simulator
-//! has not skewed it.
+//! entry, and must not exceed the highest time shown by a correct wall clock. A clock is correct if
+//! the simulator has not skewed it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -33,12 +33,12 @@ impl GroupTimes {
 
 impl Check for GroupTimes {
     fn observe(&mut self, observation: &Observation<'_>, _: &Facts) -> Verdict {
-        let (node, at, time, latest) = match observation {
+        let (node, at, time, max_correct_time) = match observation {
             Observation::Started { node, .. } => {
                 self.last[*node] = GroupTime(0);
                 return Ok(());
             }
-            Observation::TimeDelivered { node, at, time, latest } => (*node, *at, *time, *latest),
+            Observation::TimeDelivered { node, at, time, max_correct_time } => (*node, *at, *time, *max_correct_time),
             _ => return Ok(()),
         };
         let previous = std::mem::replace(&mut self.last[node], time);
@@ -53,9 +53,9 @@ impl Check for GroupTimes {
                 "I-41: the time at {at} is {time} on node {node}, but {expected} on others"
             ));
         }
-        if time > latest + CLOCK_TOLERANCE {
+        if time > max_correct_time + CLOCK_TOLERANCE {
             return Err(format!(
-                "I-41: the time at {at} is {time}, but no correct clock is past {latest}"
+                "I-41: the time at {at} is {time}, but no correct clock is past {max_correct_time}"
             ));
         }
         Ok(())
@@ -69,8 +69,8 @@ mod tests {
 
     /// Delivers `time` to `node` at entry `index`, while the correct clocks show 100,000 ms.
     fn deliver(world: &mut World<GroupTimes>, node: usize, index: u64, time: u64) -> Verdict {
-        let (at, latest) = (id(index, 1), GroupTime(100_000));
-        world.observe(&Observation::TimeDelivered { node, at, time: GroupTime(time), latest })
+        let (at, max_correct_time) = (id(index, 1), GroupTime(100_000));
+        world.observe(&Observation::TimeDelivered { node, at, time: GroupTime(time), max_correct_time })
     }
 
     #[test]

@@ -170,7 +170,7 @@ pub enum Observation<'a> {
         time: GroupTime,
         /// The highest time shown by any node's wall clock, ignoring clocks that the simulator has
         /// skewed. It is an upper bound for `time`.
-        latest: GroupTime,
+        max_correct_time: GroupTime,
     },
     /// A node publishes a snapshot, that is, makes a completely written snapshot its current one.
     Publishes {

@@ -1,5 +1,5 @@
-//! Makes a new leader log why the leadership changed, so that an operator can find the cause in the
-//! logs alone.
+//! Logs the cause of a leader change on the new leader, so that an operator can find the cause in
+//! the logs alone.
 
 use jraft_spi::Term;
 
@@ -25,10 +25,11 @@ impl LeaderChangeLogger {
             return;
         }
         let term = node.view.status().term;
+        let max_load_samples = 0;
         if self.term != term {
             (self.term, self.is_logged) = (term, false);
         } else if !std::mem::replace(&mut self.is_logged, true)
-            && let Some(diagnosis) = explain(&node.records(RECENT_EVENTS, 0)).last()
+            && let Some(diagnosis) = explain(&node.records(RECENT_EVENTS, max_load_samples)).last()
         {
             slog::info!(node.env.log, "{}", diagnosis.text; "cause" => %diagnosis.code);
         }

@@ -151,7 +151,7 @@ pub(crate) enum LogEvent {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Level {
     /// Kept in the flight recorder only.
-    Recorder,
+    RecorderOnly,
     /// This level and the higher ones are also logged.
     Info,
     Warning,
@@ -171,7 +171,7 @@ impl LogEvent {
             | Self::VoteRejected { .. }
             | Self::TimeoutNowReceived { .. }
             | Self::PeerUnresponsive { .. }
-            | Self::PeerRecovered { .. } => Level::Recorder,
+            | Self::PeerRecovered { .. } => Level::RecorderOnly,
             Self::AdminRequest { .. }
             | Self::Role { .. }
             | Self::StartFollowing { .. }

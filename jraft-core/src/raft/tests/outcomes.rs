@@ -47,7 +47,7 @@ fn expected_term_mismatch_rejects_only_that_task() {
         task => task,
     });
     let mut tasks = tasks.collect();
-    group.act(0, |state, step| state.on_apply(&mut tasks, step));
+    group.act(0, |state, step| state.on_proposals(&mut tasks, step));
     assert_outcome(&group, 2, "rejected", RaftError::EPERM);
     assert_eq!((group.outcome(1), group.outcome(3)), ("committed", "committed"));
     let outcomes = group.outcomes.lock();
@@ -173,7 +173,7 @@ fn node_can_shut_down_after_invariant_violation() {
     let state = group.members[0].state.as_mut().unwrap();
     let mut step = Step { now: group.now, effects: Vec::new() };
     // Simulate a handler that stops halfway: it appends an entry, then corrupts the term.
-    state.on_apply(&mut vec![task], &mut step);
+    state.on_proposals(&mut vec![task], &mut step);
     state.set_term_and_vote(Term(9), None);
     state.term = Term(0);
     state.on_invariant_violation("test", &mut step);
@@ -200,7 +200,7 @@ fn invariant_violation_drops_tasks_outside_lock() {
     let task = group.task(7).context(Arc::clone(&context));
     let state = group.members[0].state.as_mut().unwrap();
     let mut step = Step { now: group.now, effects: Vec::new() };
-    state.on_apply(&mut vec![task], &mut step);
+    state.on_proposals(&mut vec![task], &mut step);
     // In production, the driver holds the state lock during this call.
     state.on_invariant_violation("test", &mut step);
     assert_eq!(Arc::strong_count(&context), 2, "the task must not be dropped under the lock");

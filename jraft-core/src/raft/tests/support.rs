@@ -485,7 +485,7 @@ impl Group {
         let first = self.tasks + 1;
         self.tasks += count;
         let mut tasks = (first..=self.tasks).map(|number| self.task(number)).collect();
-        self.step(i, |state, step| state.on_apply(&mut tasks, step));
+        self.step(i, |state, step| state.on_proposals(&mut tasks, step));
         first
     }
 

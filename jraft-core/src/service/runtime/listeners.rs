@@ -103,7 +103,7 @@ impl Listeners {
     }
 
     /// Unregisters a node's processors, and closes the listener if no other node uses it.
-    pub(in crate::service) async fn leave(&self, lease: ListenerLease) {
+    pub(in crate::service) async fn release(&self, lease: ListenerLease) {
         let mut ports = self.ports.lock().await;
         let Some(port) = ports.get_mut(&lease.endpoint) else { return };
         port.registry.remove(&lease.names);

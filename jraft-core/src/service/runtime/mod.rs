@@ -253,7 +253,7 @@ impl Runtime {
 
     /// Waits until the queued log lines are written, since the process may exit right after a node
     /// stops. Gives up after [`LOG_FLUSH_TIMEOUT`], because the logger may be blocked.
-    pub(super) async fn flush_log(&self) {
+    pub(super) async fn flush_logger(&self) {
         let Some(thread) = &self.inner.log else { return };
         let env = self.env();
         let flushed = thread.flush();

@@ -36,7 +36,7 @@ struct InFlight {
 /// The state of one download.
 struct Download<'a> {
     fetcher: &'a Fetcher,
-    handle: &'a SnapshotThread,
+    snapshot_thread: &'a SnapshotThread,
     job_id: JobId,
     source: SnapshotUri,
     started_at: MonoTime,
@@ -46,14 +46,15 @@ impl Fetcher {
     /// Downloads the snapshot that ends at `last` into a sealed draft.
     pub(super) async fn fetch(
         &self,
-        handle: &SnapshotThread,
+        snapshot_thread: &SnapshotThread,
         job_id: JobId,
         (last, source): (ConfigurationEntry, SnapshotUri),
         storage: &mut dyn SnapshotStorage,
     ) -> Result<Draft, Status> {
         let download =
-            Download { fetcher: self, handle, job_id, source, started_at: self.env.clock.now() };
+            Download { fetcher: self, snapshot_thread, job_id, source, started_at: self.env.clock.now() };
         let mut table = download.fetch_table(&last).await?;
+        // `resume` returns a draft that keeps the complete files of an interrupted download.
         let draft = if self.reuse_files { storage.resume(&table.files) } else { storage.create() };
         let mut draft = draft.map_err(|error| disk_status(&error))?;
         for file in &mut table.files {
@@ -89,6 +90,7 @@ impl Download<'_> {
         draft: &mut dyn SnapshotDraft,
     ) -> Result<(), Status> {
         let name = file.name.clone();
+        // The draft already has the file if an interrupted download completed it.
         if self.fetcher.reuse_files && draft.read(&name).is_ok() {
             return Ok(());
         }
@@ -103,7 +105,7 @@ impl Download<'_> {
             let size = file.size_and_crc.map(|(size, _)| size);
             self.fetch_chunks(&name, size, |data| {
                 checksum.update(data);
-                self.handle
+                self.snapshot_thread
                     .record_write(data.len())
                     .and_then(|()| writer.write_all(data))
                     .map_err(write_error)
@@ -131,7 +133,7 @@ impl Download<'_> {
     /// own CRC-32 have the same overall CRC-32. A snapshot table from SOFAJRaft contains neither
     /// value, so its files are compared by the checksum that the state machine supplied, if any.
     fn find_local_copy(&self, file: &SnapshotFile) -> Option<Arc<dyn SnapshotFiles>> {
-        let local_snapshot = self.handle.newest().filter(|_| self.fetcher.reuse_files)?;
+        let local_snapshot = self.snapshot_thread.newest().filter(|_| self.fetcher.reuse_files)?;
         let local_file = local_snapshot.table().find(&file.name)?;
         // Read the local file instead of trusting its table, in case the file is corrupt.
         let mut checksum = FileChecksum::default();
@@ -200,7 +202,7 @@ impl Download<'_> {
             return Ok(());
         }
         let min_elapsed = Duration::from_millis(
-            self.handle.written_bytes.load(Ordering::Relaxed) * 1000 / bytes_per_sec,
+            self.snapshot_thread.written_bytes.load(Ordering::Relaxed) * 1000 / bytes_per_sec,
         );
         let delay = min_elapsed.saturating_sub(env.clock.now().since(self.started_at));
         if delay.is_zero() {
@@ -320,8 +322,8 @@ impl Download<'_> {
         future: BoxFuture<'static, Option<T>>,
     ) -> Result<T, Status> {
         let stopped = async {
-            while !self.handle.should_stop_download(self.job_id) {
-                self.handle.stop_download.notified().await;
+            while !self.snapshot_thread.should_stop_download(self.job_id) {
+                self.snapshot_thread.stop_download.notified().await;
             }
         };
         tokio::select! {

@@ -18,6 +18,7 @@ use crate::io::Stream;
 pub(super) struct PeerCredentials {
     /// The peer's certificate chain, leaf first. Empty for a plaintext connection.
     pub(super) certificates: Vec<CertificateDer<'static>>,
+    /// Whether the peer is the TLS client or the TLS server.
     pub(super) side: Side,
     /// The names and roles of a client, as determined during the handshake.
     pub(super) identity: Option<Arc<Identity>>,

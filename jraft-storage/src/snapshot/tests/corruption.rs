@@ -55,7 +55,7 @@ fn dir(index: u64) -> PathBuf {
 #[test]
 fn quarantines_corrupt_snapshot_and_uses_older_one() {
     for (expected, corrupt) in CORRUPTIONS {
-        let disk = disk_with(&[10, 20], 2);
+        let disk = disk_with_snapshots(&[10, 20], 2);
         corrupt(&disk, &dir(20));
         let names = disk.list(&dir(20)).unwrap();
         assert_eq!(open_and_verify(&mut storage_retaining(&disk, 2)), (10, false), "{expected}");
@@ -76,7 +76,7 @@ fn quarantines_corrupt_snapshot_and_uses_older_one() {
 
 #[test]
 fn quarantines_only_newest_corrupt_snapshot() {
-    let disk = disk_with(&[10, 20, 30, 40], 4);
+    let disk = disk_with_snapshots(&[10, 20, 30, 40], 4);
     for index in [20, 30, 40] {
         disk.truncate(&dir(index).join("data"), 0);
     }
@@ -87,7 +87,7 @@ fn quarantines_only_newest_corrupt_snapshot() {
 #[test]
 fn open_fails_without_changes_if_all_snapshots_are_corrupt() {
     for (expected, corrupt) in CORRUPTIONS {
-        let disk = disk_with(&[10, 20], 2);
+        let disk = disk_with_snapshots(&[10, 20], 2);
         disk.put_file(&Path::new(ROOT).join("temp/data"), b"half a draft");
         disk.truncate(&dir(10).join("data"), 5);
         corrupt(&disk, &dir(20));
@@ -108,7 +108,7 @@ fn open_fails_without_changes_if_all_snapshots_are_corrupt() {
 
 #[test]
 fn install_marker_applies_only_to_its_index() {
-    let disk = disk_with(&[10], 2);
+    let disk = disk_with_snapshots(&[10], 2);
     let mut storage = storage_retaining(&disk, 2);
     storage.open().unwrap();
     save(&mut storage, 20, true).unwrap();
@@ -127,7 +127,7 @@ fn install_marker_applies_only_to_its_index() {
 /// opened may be intact, so its snapshot is not quarantined.
 #[test]
 fn quarantines_on_read_error_but_not_on_open_error() {
-    let disk = disk_with(&[10, 20], 2);
+    let disk = disk_with_snapshots(&[10, 20], 2);
     disk.set_read_fault(Some(Arc::new(|path, _, _| {
         path.ends_with("snapshot_20/data").then_some(ErrorKind::Other)
     })));

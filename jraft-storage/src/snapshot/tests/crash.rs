@@ -68,7 +68,7 @@ pub(super) fn crash_during_save_leaves_old_or_new_snapshot() {
     for old_indexes in [&[][..], &[10], &[5, 10]] {
         let newest = old_indexes.last().copied().unwrap_or(0);
         crash_at_each_operation(
-            &disk_with(old_indexes, 2),
+            &disk_with_snapshots(old_indexes, 2),
             &|storage| save(storage, 20, false).map(drop),
             |snapshot, completed| {
                 assert!(
@@ -83,7 +83,7 @@ pub(super) fn crash_during_save_leaves_old_or_new_snapshot() {
 #[test]
 pub(super) fn install_marker_is_durable_before_publish() {
     crash_at_each_operation(
-        &disk_with(&[10], 1),
+        &disk_with_snapshots(&[10], 1),
         &|storage| save(storage, 20, true).map(drop),
         |snapshot, completed| {
             assert!(
@@ -96,7 +96,7 @@ pub(super) fn install_marker_is_durable_before_publish() {
 
 #[test]
 pub(super) fn crash_while_clearing_install_marker_keeps_snapshot() {
-    let disk = disk_with(&[10], 1);
+    let disk = disk_with_snapshots(&[10], 1);
     let mut storage = storage_on(&disk);
     storage.open().unwrap();
     save(&mut storage, 20, true).unwrap();
@@ -112,7 +112,7 @@ pub(super) fn crash_during_cleanup_keeps_newest_snapshot() {
     // The disk holds more snapshots than the storage is configured to retain, so the oldest ones
     // are removed.
     crash_at_each_operation(
-        &disk_with(&[5, 10, 20], 3),
+        &disk_with_snapshots(&[5, 10, 20], 3),
         &|storage| storage.prune(&|_| Ok(())),
         |snapshot, _| assert_eq!(snapshot, (20, false)),
     );
@@ -120,7 +120,7 @@ pub(super) fn crash_during_cleanup_keeps_newest_snapshot() {
 
 #[test]
 pub(super) fn crash_during_quarantine_keeps_intact_snapshot() {
-    let disk = disk_with(&[5, 10, 20, 30], 4);
+    let disk = disk_with_snapshots(&[5, 10, 20, 30], 4);
     for index in [20, 30] {
         disk.flip_bit(&Path::new(ROOT).join(format!("snapshot_{index}/data")), 2999, 0);
     }

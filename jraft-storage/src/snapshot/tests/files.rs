@@ -3,6 +3,12 @@
 //! A *draft* is a snapshot that is still being written. `seal` writes its file table and fsyncs it,
 //! and `publish` renames it into place. The boolean that `save` and `publish` take, and that
 //! `open_and_verify` returns, is `true` for a snapshot installed from the leader.
+//!
+//! A test snapshot is identified by its last log index: `files(20)` and `table(20)` are the files
+//! and the file table of the snapshot that ends at entry 20. `disk_with_snapshots` takes such
+//! indexes, and the number of snapshots to retain.
+//!
+//! `Crash::Lose` is a power loss that drops all unsynced changes.
 
 use std::io::{ErrorKind, Write as _};
 
@@ -20,7 +26,7 @@ fn names(disk: &SimDisk) -> Vec<String> {
 
 #[test]
 fn snapshot_is_durable_before_rename() {
-    let disk = disk_with(&[10], 1);
+    let disk = disk_with_snapshots(&[10], 1);
     let op_count = disk.ops().len();
     let mut storage = storage_on(&disk);
     storage.open().unwrap();
@@ -53,7 +59,7 @@ fn snapshot_is_durable_before_rename() {
 
 #[test]
 fn retains_newest_and_open_snapshots() {
-    let disk = disk_with(&[10, 20, 30], 2);
+    let disk = disk_with_snapshots(&[10, 20, 30], 2);
     assert_eq!(names(&disk), ["snapshot_20", "snapshot_30"]);
     let mut storage = storage_retaining(&disk, 2);
     let open_snapshot = storage.open().unwrap().newest.unwrap();
@@ -71,7 +77,7 @@ fn retains_newest_and_open_snapshots() {
 
 #[test]
 fn open_removes_draft_and_keeps_unknown_files() {
-    let disk = disk_with(&[10], 1);
+    let disk = disk_with_snapshots(&[10], 1);
     let unknown_files = [
         "snapshot_007/x",
         "snapshot_+8/x",
@@ -91,7 +97,7 @@ fn open_removes_draft_and_keeps_unknown_files() {
 
 #[test]
 fn removes_abandoned_draft() {
-    let disk = disk_with(&[10], 1);
+    let disk = disk_with_snapshots(&[10], 1);
     let mut storage = storage_on(&disk);
     storage.open().unwrap();
     drop(draft(&mut storage, 20).unwrap());
@@ -104,7 +110,7 @@ fn removes_abandoned_draft() {
 
 #[test]
 fn seal_rejects_size_mismatch_and_invalid_name() {
-    let disk = disk_with(&[], 1);
+    let disk = disk_with_snapshots(&[], 1);
     let mut storage = storage_on(&disk);
     let mut draft = storage.create().unwrap();
     for (name, _) in files(20) {
@@ -122,13 +128,14 @@ fn seal_rejects_size_mismatch_and_invalid_name() {
 /// lost. The draft must therefore stay unusable.
 #[test]
 fn never_publishes_draft_after_failed_fsync() {
-    let disk = disk_with(&[10], 1);
+    let disk = disk_with_snapshots(&[10], 1);
     let mut storage = storage_on(&disk);
     storage.open().unwrap();
     let mut draft = storage.create().unwrap();
     for (name, bytes) in files(20) {
         draft.create(name).unwrap().write_all(&bytes).unwrap();
     }
+    // The next fsync fails and drops the dirty pages.
     disk.lose_next_sync();
     draft.seal(&table(20)).unwrap_err();
     let error = draft.seal(&table(20)).unwrap_err().to_string();
@@ -142,7 +149,7 @@ fn never_publishes_draft_after_failed_fsync() {
 /// snapshot is still needed.
 #[test]
 fn keeps_old_snapshot_if_directory_fsync_fails() {
-    let disk = disk_with(&[10], 1);
+    let disk = disk_with_snapshots(&[10], 1);
     let mut storage = storage_on(&disk);
     storage.open().unwrap();
     let (draft, handle) = (draft(&mut storage, 20).unwrap(), disk.clone());
@@ -163,10 +170,11 @@ fn keeps_old_snapshot_if_directory_fsync_fails() {
 /// The marker of a failed installation must not apply to a later local snapshot at the same index.
 #[test]
 fn local_snapshot_clears_stale_install_marker() {
-    let disk = disk_with(&[10], 1);
+    let disk = disk_with_snapshots(&[10], 1);
     let mut storage = storage_on(&disk);
     storage.open().unwrap();
     let draft = draft(&mut storage, 20).unwrap();
+    // Fail the first rename of `temp`, and every operation after it.
     disk.fail(0, |op| matches!(op, Op::Rename(from, _) if from.ends_with("temp")));
     storage.publish(draft, true).map(drop).unwrap_err();
     let disk = disk.fork();
@@ -208,7 +216,7 @@ fn state_machine_can_write_draft_directory_directly() {
 /// An interrupted download leaves its files for the next attempt.
 #[test]
 fn resume_keeps_only_intact_required_files() {
-    let disk = disk_with(&[10], 1);
+    let disk = disk_with_snapshots(&[10], 1);
     let mut storage = storage_on(&disk);
     storage.open().unwrap();
     let mut draft = storage.resume(&[]).unwrap();
@@ -241,7 +249,7 @@ fn resume_keeps_only_intact_required_files() {
 /// this test relies on the fact that all files that end with their own CRC-32 have the same CRC-32.
 #[test]
 fn resume_discards_file_with_crc_collision() {
-    let disk = disk_with(&[10], 1);
+    let disk = disk_with_snapshots(&[10], 1);
     let mut storage = storage_on(&disk);
     storage.open().unwrap();
     let append_crc = |text: &[u8]| {

@@ -28,7 +28,7 @@ fn storage_retaining(disk: &SimDisk, max_snapshots: usize) -> FileSnapshotStorag
 }
 
 /// Returns a disk with snapshots at `indexes`.
-fn disk_with(indexes: &[u64], max_snapshots: usize) -> SimDisk {
+fn disk_with_snapshots(indexes: &[u64], max_snapshots: usize) -> SimDisk {
     let disk = new_disk();
     let mut storage = storage_retaining(&disk, max_snapshots);
     storage.open().unwrap();

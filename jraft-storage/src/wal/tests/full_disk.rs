@@ -1,4 +1,7 @@
 //! Tests for a full disk, and for resuming once space is available.
+//!
+//! `Crash::Lose` is a power loss that drops all unsynced changes. `read(reader, 1, 99)` reads up to
+//! 99 entries, starting at index 1.
 
 use std::io::ErrorKind;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -72,6 +75,8 @@ fn resumes_partial_append_after_full_disk() {
     }
 }
 
+/// Returns the calls that the test makes. `Append` takes the number of entries and the size of
+/// each. The truncations take the number of entries to remove.
 fn script() -> Vec<Call> {
     use Call::*;
     vec![
@@ -102,12 +107,12 @@ fn script() -> Vec<Call> {
 /// Runs [`script`] and makes disk operation number `op_index` fail because the disk is full, or
 /// because a quota is exceeded if `quota` is set. Returns whether that operation was reached, and
 /// whether the script completed.
-fn run_with_full_disk(op_index: usize, quota: bool) -> (bool, bool) {
+fn run_with_full_disk(op_index: usize, is_quota_error: bool) -> (bool, bool) {
     let disk = new_disk();
     let mut log = open(&disk).unwrap();
     let count = Arc::new(AtomicUsize::new(0));
     let hook_count = Arc::clone(&count);
-    let kind = if quota { ErrorKind::QuotaExceeded } else { ErrorKind::StorageFull };
+    let kind = if is_quota_error { ErrorKind::QuotaExceeded } else { ErrorKind::StorageFull };
     disk.set_hook(Some(Arc::new(move |_: &Op, phase| {
         let should_fail =
             phase == HookPhase::Before && hook_count.fetch_add(1, Ordering::Relaxed) == op_index;

@@ -22,7 +22,7 @@ pub struct Bandwidth {
 }
 
 impl Bandwidth {
-    /// Creates unlimited rate limiters.
+    /// Creates both rate limiters, initially without a limit.
     pub fn new(executor: &Arc<Executor>) -> Self {
         Self { uplink: RateLimiter::new(executor), downlink: RateLimiter::new(executor) }
     }
@@ -58,7 +58,7 @@ struct Transmission {
 const BILLION: u64 = 1_000_000_000;
 
 impl RateLimiter {
-    /// Creates an unlimited rate limiter.
+    /// Creates a rate limiter that has no limit until `set_rate` is called.
     pub fn new(executor: &Arc<Executor>) -> Arc<Self> {
         Arc::new(Self { executor: Arc::clone(executor), state: Mutex::default() })
     }
@@ -95,8 +95,8 @@ impl RateLimiter {
         self.reschedule(state, completed);
     }
 
-    /// Drops all queued messages. Their callbacks hold references to the network, which owns this
-    /// limiter, so neither would otherwise be freed.
+    /// Drops all queued messages, to break a reference cycle: their callbacks hold references to
+    /// the network, which owns this limiter.
     pub fn clear(&self) {
         let queues = std::mem::take(&mut self.state.lock().queues);
         drop(queues);
@@ -188,7 +188,7 @@ mod tests {
     }
 
     fn limiter(rate: u64) -> (Arc<RateLimiter>, Arc<Executor>) {
-        let executor = Executor::new(1, 1, Policy::Fair);
+        let (seed, node_count) = (1, 1); let executor = Executor::new(seed, node_count, Policy::Fair);
         let limiter = RateLimiter::new(&executor);
         limiter.set_rate(rate);
         (limiter, executor)

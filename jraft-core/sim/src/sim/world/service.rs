@@ -16,8 +16,8 @@ use crate::sim::workload::machine::SimStateMachine;
 /// A running service.
 pub(crate) enum Service {
     Plain(RaftGroupService),
-    /// A service that forwards proposals to the leader, and the client code that the application
-    /// under test supplies, if any.
+    /// A service that forwards proposals to the leader. The `Session`, if present, is a function
+    /// that runs one client of the application under test.
     Forwarding(RaftGroupService<RawHandle>, Option<Session>),
 }
 

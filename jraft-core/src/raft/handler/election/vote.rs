@@ -18,7 +18,7 @@ use crate::raft::state::reason::Reason;
 use crate::raft::state::replication::after_persist::Deferred;
 
 impl NodeState {
-    /// Handles a RequestVote, which may be a pre-vote.
+    /// Handles a RequestVote, which may be a pre-vote. `request.server` is the candidate.
     pub(in crate::raft) fn on_request_vote(
         &mut self,
         request: &RequestVoteRequest,
@@ -34,7 +34,7 @@ impl NodeState {
             let rejection = self.check_pre_vote(request, step.now);
             match rejection {
                 None => self.grant_pre_vote(&request.server, step.now),
-                Some(VoteRejection::NewerLog) => self.election.priority.stop_deferring(),
+                Some(VoteRejection::NewerLog) => self.election.priority.stop_deferring_to_higher_priorities(),
                 Some(_) => {}
             }
             return match rejection {
@@ -61,7 +61,8 @@ impl NodeState {
         let term = self.term;
         let incarnation = self.membership.incarnation;
         let granted = rejection.is_none();
-        // The node driver fills in the report's wall clock time when it sends the response.
+        // `report` describes this member, for example the versions that it supports. The node
+        // driver fills in its wall clock time when it sends the response.
         let report = self.report();
         let response = RequestVoteResponse { term, granted, incarnation, rejection, report };
         step.reply(reply, RaftResponse::RequestVote(response));
@@ -82,6 +83,7 @@ impl NodeState {
             return Some(VoteRejection::LeaseActive);
         }
         if request.term < self.term {
+            // `AlreadyVoted` is also the reason for a stale term.
             return Some(VoteRejection::AlreadyVoted);
         }
         self.check_candidate_log(request, now).or_else(|| {
@@ -145,6 +147,7 @@ impl NodeState {
         }
         if self.voted_for.is_none() {
             let candidate = request.server.clone();
+            // Stepping down within the same term ends any campaign of this node.
             self.step_down(self.term, Reason::VotedFor(candidate.clone()), step);
             self.set_term_and_vote(self.term, Some(candidate.clone()));
             self.election.pre_vote_grant.grant(&candidate, step.now);
@@ -159,7 +162,7 @@ impl NodeState {
 
     /// Responds to a RequestVote after the vote has been persisted. Rejects it instead if the term
     /// has changed or the node has become inactive in the meantime.
-    pub(in crate::raft::handler) fn release_vote(
+    pub(in crate::raft::handler) fn respond_to_persisted_vote(
         &self,
         term: Term,
         candidate: &PeerId,
@@ -184,7 +187,7 @@ impl NodeState {
         if request.term > self.term {
             let reason = Reason::HigherTermRequest(request.server.clone());
             self.step_down(request.term, reason, step);
-            return respond_to_timeout_now(reply, self.term, false, step);
+            return reject_timeout_now(reply, self.term, step);
         }
         // A node with an empty log must not campaign here, because winning would bootstrap a new
         // group. It could win: a SOFAJRaft member that voted for it in the same term, before it
@@ -194,9 +197,9 @@ impl NodeState {
             && !self.health.fsm.is_stuck()
             && self.can_campaign(step.now);
         if request.term < self.term || !is_eligible {
-            return respond_to_timeout_now(reply, self.term, false, step);
+            return reject_timeout_now(reply, self.term, step);
         }
-        respond_to_timeout_now(reply, self.term.next(), true, step);
+        let response = TimeoutNowResponse { term: self.term.next(), success: true }; step.reply(reply, RaftResponse::TimeoutNow(response));
         step.record(LogEvent::TimeoutNowReceived {
             leader: request.server.clone(),
             cause: request.cause,
@@ -206,7 +209,7 @@ impl NodeState {
     }
 }
 
-fn respond_to_timeout_now(reply: ReplyTo, term: Term, success: bool, step: &mut Step) {
-    let response = TimeoutNowResponse { term, success };
+fn reject_timeout_now(reply: ReplyTo, term: Term, step: &mut Step) {
+    let response = TimeoutNowResponse { term, success: false };
     step.reply(reply, RaftResponse::TimeoutNow(response));
 }

@@ -41,7 +41,7 @@ impl NodeState {
     }
 
     /// Clears the disk-full condition if the blocked write has become durable.
-    pub(in crate::raft::handler) fn check_disk_space(&mut self, step: &mut Step) {
+    pub(in crate::raft::handler) fn clear_disk_full_if_unblocked(&mut self, step: &mut Step) {
         if self
             .health
             .disk

@@ -51,7 +51,7 @@ impl NodeState {
         while let Some(deferred) = self.persist.writes.release() {
             self.release_deferred(deferred, step);
         }
-        self.check_disk_space(step);
+        self.clear_disk_full_if_unblocked(step);
     }
 
     /// Sends a deferred message, or performs a deferred action. If the term has changed since it
@@ -60,7 +60,7 @@ impl NodeState {
     fn release_deferred(&mut self, deferred: Deferred, step: &mut Step) {
         match deferred {
             Deferred::Vote { term, candidate, reply } => {
-                self.release_vote(term, &candidate, reply, step);
+                self.respond_to_persisted_vote(term, &candidate, reply, step);
             }
             Deferred::FailOnDivergence(divergence) => {
                 self.on_error(&Reason::CommittedConflict(divergence).status(), step)

@@ -12,7 +12,7 @@ use crate::raft::state::reason::Reason;
 impl NodeState {
     /// Appends a batch of tasks in order. They are persisted and replicated at the end of the event
     /// loop iteration.
-    pub(crate) fn on_apply(&mut self, tasks: &mut Vec<Task>, step: &mut Step) {
+    pub(crate) fn on_proposals(&mut self, tasks: &mut Vec<Task>, step: &mut Step) {
         if let Some(reason) = self.check_proposal() {
             return step
                 .effects

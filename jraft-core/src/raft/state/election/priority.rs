@@ -87,7 +87,7 @@ impl Priority {
 
     /// Stops waiting for members with higher priorities. Called when a candidate lacks entries that
     /// this node has, because that candidate cannot get this node's vote.
-    pub(crate) const fn stop_deferring(&mut self) {
+    pub(crate) const fn stop_deferring_to_higher_priorities(&mut self) {
         self.never_defers = true;
     }
 

@@ -16,8 +16,8 @@ use crate::raft::state::log::EntrySlice;
 use crate::sync::Mutex;
 use crate::worker::fsm::queue::ApplyRange;
 
-/// A state machine that records its callbacks and fails on `FAILING_ENTRY`. It records applied
-/// entries only if they have the term of `FAILING_ENTRY`.
+/// A state machine that records its callbacks and fails on `FAILING_ENTRY`. It records an applied
+/// entry only if the entry is from the same term as `FAILING_ENTRY`.
 #[derive(Clone, Default)]
 struct Recorder(Arc<Mutex<Vec<&'static str>>>);
 
