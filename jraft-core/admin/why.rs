@@ -27,10 +27,12 @@ impl Admin {
             return Err(Failure::rejected(Status::new(RaftError::EAGAIN, message)));
         }
         let latest_time = records.iter().map(|record| record.at).max().unwrap_or_default();
-        let start_time = args.since.map_or(0, |period| latest_time.saturating_sub(in_millis(period)));
+        let start_time =
+            args.since.map_or(0, |period| latest_time.saturating_sub(in_millis(period)));
         if args.timeline {
             let records = timeline(records);
-            let lines = records.iter().filter(|record| record.at >= start_time).map(Record::to_string);
+            let lines =
+                records.iter().filter(|record| record.at >= start_time).map(Record::to_string);
             let text = lines.collect::<Vec<_>>().join("\n");
             return Ok(Output::new(text + &missing, json!({ "records": records })));
         }

@@ -221,8 +221,7 @@ impl NodeImpl {
             snapshots.close();
             self.await_shutdown_step("a snapshot", snapshots.thread.wait_stopped()).await;
         }
-        self.await_shutdown_step("the disk", self.storage.log.close_group(self.storage.slot))
-            .await;
+        self.await_shutdown_step("the disk", self.storage.log.close_group(self.storage.slot)).await;
         sim_point!("log closed");
         let (sender, receiver) = oneshot::channel();
         self.fsm.push(FsmCommand::Shutdown(sender));

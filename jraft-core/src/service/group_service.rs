@@ -174,7 +174,10 @@ impl Member {
             inner.listeners.release(listener).await;
         }
         self.release_engine().await;
-        inner.members.lock().retain(|(member_pointer, _)| *member_pointer != std::ptr::from_ref(self).addr());
+        inner
+            .members
+            .lock()
+            .retain(|(member_pointer, _)| *member_pointer != std::ptr::from_ref(self).addr());
         self.runtime.flush_logger().await;
     }
 }

@@ -40,7 +40,8 @@ pub fn env() -> Env {
 
 #[allow(clippy::disallowed_methods, reason = "tests use tokio's clock directly")]
 pub fn env_with_log(log: slog::Logger) -> Env {
-    let seed = 1; tokio_env::tokio_env(seed, SystemTime::now(), log)
+    let seed = 1;
+    tokio_env::tokio_env(seed, SystemTime::now(), log)
 }
 
 /// Runs a test that may use sockets, on one thread. The test's clock stops while that thread is

@@ -277,7 +277,8 @@ impl CoverageTracker {
             self.coverage.starts_from_snapshot += 1;
             return;
         }
-        let skipped = node_facts.applied.0 as usize..self.nodes[node].committed_before_install.0 as usize;
+        let skipped =
+            node_facts.applied.0 as usize..self.nodes[node].committed_before_install.0 as usize;
         let skipped = facts.committed.get(skipped).unwrap_or_default().iter();
         // An entry has a fingerprint only if some state machine has applied it.
         let skipped = skipped.filter(|entry| entry.fingerprint.is_some()).count();

@@ -38,7 +38,9 @@ impl Check for GroupTimes {
                 self.last[*node] = GroupTime(0);
                 return Ok(());
             }
-            Observation::TimeDelivered { node, at, time, max_correct_time } => (*node, *at, *time, *max_correct_time),
+            Observation::TimeDelivered { node, at, time, max_correct_time } => {
+                (*node, *at, *time, *max_correct_time)
+            }
             _ => return Ok(()),
         };
         let previous = std::mem::replace(&mut self.last[node], time);
@@ -70,7 +72,12 @@ mod tests {
     /// Delivers `time` to `node` at entry `index`, while the correct clocks show 100,000 ms.
     fn deliver(world: &mut World<GroupTimes>, node: usize, index: u64, time: u64) -> Verdict {
         let (at, max_correct_time) = (id(index, 1), GroupTime(100_000));
-        world.observe(&Observation::TimeDelivered { node, at, time: GroupTime(time), max_correct_time })
+        world.observe(&Observation::TimeDelivered {
+            node,
+            at,
+            time: GroupTime(time),
+            max_correct_time,
+        })
     }
 
     #[test]

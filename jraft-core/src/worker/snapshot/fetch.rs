@@ -51,8 +51,13 @@ impl Fetcher {
         (last, source): (ConfigurationEntry, SnapshotUri),
         storage: &mut dyn SnapshotStorage,
     ) -> Result<Draft, Status> {
-        let download =
-            Download { fetcher: self, snapshot_thread, job_id, source, started_at: self.env.clock.now() };
+        let download = Download {
+            fetcher: self,
+            snapshot_thread,
+            job_id,
+            source,
+            started_at: self.env.clock.now(),
+        };
         let mut table = download.fetch_table(&last).await?;
         // `resume` returns a draft that keeps the complete files of an interrupted download.
         let draft = if self.reuse_files { storage.resume(&table.files) } else { storage.create() };

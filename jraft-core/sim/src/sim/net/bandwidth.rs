@@ -188,7 +188,8 @@ mod tests {
     }
 
     fn limiter(rate: u64) -> (Arc<RateLimiter>, Arc<Executor>) {
-        let (seed, node_count) = (1, 1); let executor = Executor::new(seed, node_count, Policy::Fair);
+        let (seed, node_count) = (1, 1);
+        let executor = Executor::new(seed, node_count, Policy::Fair);
         let limiter = RateLimiter::new(&executor);
         limiter.set_rate(rate);
         (limiter, executor)

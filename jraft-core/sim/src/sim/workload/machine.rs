@@ -309,7 +309,12 @@ impl SimStateMachine {
         if self.observer.executor.is_alive(self.pid) {
             let latest = self.observer.executor.latest_wall_time().unwrap_or(u64::MAX) / 1_000_000;
             let (node, max_correct_time) = (self.pid.node, GroupTime(latest));
-            self.observer.observe(&Observation::TimeDelivered { node, at: id, time, max_correct_time });
+            self.observer.observe(&Observation::TimeDelivered {
+                node,
+                at: id,
+                time,
+                max_correct_time,
+            });
         }
     }
 }

@@ -34,7 +34,9 @@ impl NodeState {
             let rejection = self.check_pre_vote(request, step.now);
             match rejection {
                 None => self.grant_pre_vote(&request.server, step.now),
-                Some(VoteRejection::NewerLog) => self.election.priority.stop_deferring_to_higher_priorities(),
+                Some(VoteRejection::NewerLog) => {
+                    self.election.priority.stop_deferring_to_higher_priorities()
+                }
                 Some(_) => {}
             }
             return match rejection {
@@ -199,7 +201,8 @@ impl NodeState {
         if request.term < self.term || !is_eligible {
             return reject_timeout_now(reply, self.term, step);
         }
-        let response = TimeoutNowResponse { term: self.term.next(), success: true }; step.reply(reply, RaftResponse::TimeoutNow(response));
+        let response = TimeoutNowResponse { term: self.term.next(), success: true };
+        step.reply(reply, RaftResponse::TimeoutNow(response));
         step.record(LogEvent::TimeoutNowReceived {
             leader: request.server.clone(),
             cause: request.cause,
