@@ -8,15 +8,15 @@ use super::{assert_clean, repository};
 const PAGES: [(&str, &str); 2] =
     [("README.md", "docs/README.zh.md"), ("docs/sofajraft.md", "docs/sofajraft.zh.md")];
 /// The page with the Java/Rust comparison table. Each code cell of the table must appear in the
-/// `JAVA` or the `RUST` program.
-const TABLE: &str = "docs/sofajraft.md";
-const JAVA: &str = include_str!("../interop/java/src/main/java/demo/Snippets.java");
-const RUST: &str = "jraft-core/tests/sofajraft_snippets.rs";
+/// `JAVA_SOURCE` or the `RUST_PATH` program.
+const TABLE_PAGE: &str = "docs/sofajraft.md";
+const JAVA_SOURCE: &str = include_str!("../interop/java/src/main/java/demo/Snippets.java");
+const RUST_PATH: &str = "jraft-core/tests/sofajraft_snippets.rs";
 const MIN_TABLE_ROWS: usize = 12;
 
 /// Returns the level of each heading. Lines in code blocks are skipped, because there `#` starts a
 /// comment.
-fn headings(text: &str) -> Vec<usize> {
+fn heading_levels(text: &str) -> Vec<usize> {
     let mut in_code = false;
     let mut levels = Vec::new();
     for line in text.lines() {
@@ -46,8 +46,8 @@ fn without_comment(line: &str) -> &str {
 /// Reports the structural differences between a page and its translation.
 fn differences(english: &str, chinese: &str) -> Vec<String> {
     let mut findings = Vec::new();
-    let expected = headings(english);
-    let actual = headings(chinese);
+    let expected = heading_levels(english);
+    let actual = heading_levels(chinese);
     if expected != actual {
         findings.push(format!("heading levels are {actual:?}, expected {expected:?}"));
     }
@@ -128,8 +128,8 @@ fn translations_match_english_structure() {
 #[test]
 fn comparison_table_contains_only_compiled_code() {
     let files = repository();
-    let table = &find_file(files, TABLE).text;
-    assert_clean(&uncompiled_table_lines(table, JAVA, &find_file(files, RUST).text));
+    let table = &find_file(files, TABLE_PAGE).text;
+    assert_clean(&uncompiled_table_lines(table, JAVA_SOURCE, &find_file(files, RUST_PATH).text));
     let table = "| Java | Rust |\n| - | - |\n| `a.b();` | `a.b()?;` |\n".to_owned();
     let extra_rows = "| `a.b();` | `a.b()?;` |\n".repeat(MIN_TABLE_ROWS - 1);
     let check = |table: &str, java, rust| uncompiled_table_lines(table, java, rust).len();

@@ -157,7 +157,7 @@ impl<'a> TermEnd<'a> {
 
     /// Returns when the leadership ended from the followers' point of view. A paused leader steps
     /// down only when it resumes, possibly after a successor was elected.
-    pub(super) fn effective_end(&self) -> u64 {
+    pub(super) fn ended_at_for_followers(&self) -> u64 {
         let end_time = self.ended_at();
         let Some(next) = self.next.filter(|next| next.started_at < end_time) else {
             return end_time;

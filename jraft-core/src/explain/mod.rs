@@ -79,7 +79,7 @@ fn diagnose(term_end: &TermEnd<'_>) -> Option<Diagnosis> {
     if !term_end.has_ended() {
         return None;
     }
-    let end_time = term_end.effective_end();
+    let end_time = term_end.ended_at_for_followers();
     let (code, reason) = rules::find_cause(term_end);
     let old = term_end.old;
     let mut text = format!(

@@ -37,7 +37,7 @@ pub(super) struct LeaderClock {
     /// Whether a task is waiting for the alarm.
     has_alarm_task: AtomicBool,
     /// Whether the applied log contains an entry that requires [`envelope::PROTOCOL_VERSION`].
-    is_protocol_recorded: AtomicBool,
+    is_protocol_version_recorded: AtomicBool,
     /// Whether the warning about a stuck alarm has been logged.
     has_warned: AtomicBool,
 }
@@ -48,7 +48,7 @@ impl LeaderClock {
             last_timestamp: AtomicU64::new(0),
             alarm: AtomicU64::new(NO_ALARM),
             has_alarm_task: AtomicBool::new(false),
-            is_protocol_recorded: AtomicBool::new(false),
+            is_protocol_version_recorded: AtomicBool::new(false),
             has_warned: AtomicBool::new(false),
         }
     }
@@ -56,20 +56,20 @@ impl LeaderClock {
     /// Records that the log contains an entry that requires [`envelope::PROTOCOL_VERSION`]. Such an
     /// entry is appended only once all members support that version, so their versions need not be
     /// checked again.
-    pub(super) fn mark_protocol_recorded(&self) {
-        self.is_protocol_recorded.store(true, Ordering::Relaxed);
+    pub(super) fn mark_protocol_version_recorded(&self) {
+        self.is_protocol_version_recorded.store(true, Ordering::Relaxed);
     }
 
     /// Returns whether the applied log records that the group has reached
     /// [`envelope::PROTOCOL_VERSION`].
-    pub(super) fn is_protocol_recorded(&self) -> bool {
-        self.is_protocol_recorded.load(Ordering::Relaxed)
+    pub(super) fn is_protocol_version_recorded(&self) -> bool {
+        self.is_protocol_version_recorded.load(Ordering::Relaxed)
     }
 
     /// Returns whether all members support [`envelope::PROTOCOL_VERSION`], and therefore all
     /// metadata that a command can carry, including timestamps.
     pub(super) fn has_full_protocol(&self, node: &Node) -> bool {
-        self.is_protocol_recorded()
+        self.is_protocol_version_recorded()
             || node.inner().cluster_protocol_version() >= envelope::PROTOCOL_VERSION
     }
 

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use jraft_spi::{LogIndex, RaftError, Status};
 
-use super::envelope::{EnvelopeError, VERSION};
+use super::envelope::{EnvelopeError, ENCODING_VERSION};
 use crate::closure::{Outcome, Reply};
 use crate::node::ProposeError;
 
@@ -46,7 +46,7 @@ impl CommandResult {
 
     pub(super) fn encode(&self) -> Vec<u8> {
         let response =
-            |kind: u8, number: &[u8], rest: &[u8]| [&[VERSION, kind], number, rest].concat();
+            |kind: u8, number: &[u8], rest: &[u8]| [&[ENCODING_VERSION, kind], number, rest].concat();
         let with_status = |kind: u8, status: &Status| {
             response(kind, &status.code().to_be_bytes(), status.message().as_bytes())
         };
@@ -62,7 +62,7 @@ impl CommandResult {
 
     pub(super) fn decode(bytes: &Bytes) -> Result<Self, EnvelopeError> {
         let (kind, body) = match &bytes[..] {
-            [VERSION, kind, body @ ..] => (*kind, body),
+            [ENCODING_VERSION, kind, body @ ..] => (*kind, body),
             [version, _, ..] => return Err(EnvelopeError::Version(*version)),
             truncated => return Err(EnvelopeError::Length(truncated.len())),
         };

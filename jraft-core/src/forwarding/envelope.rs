@@ -21,7 +21,7 @@ use crate::fsm::GroupTime;
 
 /// The encoding version. It is the first byte of every envelope, of every encoded command result
 /// and of the snapshot's metadata file.
-pub(super) const VERSION: u8 = 1;
+pub(super) const ENCODING_VERSION: u8 = 1;
 /// The lowest protocol version that supports all envelope fields. Members with an older version can
 /// decode only fences, and commands that have neither a request ID nor a time.
 pub(super) const PROTOCOL_VERSION: u32 = 2;
@@ -83,7 +83,7 @@ pub(super) enum Content {
 impl Envelope {
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, EnvelopeError> {
         let (flags, mut rest) = match bytes {
-            [VERSION, flags, rest @ ..] => (*flags, rest),
+            [ENCODING_VERSION, flags, rest @ ..] => (*flags, rest),
             [version, _, ..] => return Err(EnvelopeError::Version(*version)),
             truncated => return Err(EnvelopeError::Length(truncated.len())),
         };
@@ -149,31 +149,31 @@ fn take_forward_id(bytes: &mut &[u8]) -> Option<ForwardId> {
 /// Returns an envelope header, to which the caller appends the command.
 pub(crate) fn header(request: Option<RequestId>) -> Vec<u8> {
     match request {
-        None => vec![VERSION, 0],
-        Some(request) => [&[VERSION, REQUEST_ID][..], &request.to_bytes()].concat(),
+        None => vec![ENCODING_VERSION, 0],
+        Some(request) => [&[ENCODING_VERSION, REQUEST_ID][..], &request.to_bytes()].concat(),
     }
 }
 
 /// Returns a control entry that only carries the time.
 pub(super) fn tick(time: GroupTime) -> Vec<u8> {
-    with_time(&[VERSION, CONTROL, TICK], time)
+    with_time(&[ENCODING_VERSION, CONTROL, TICK], time)
 }
 
 /// Returns a control entry that records that all members run application version `version`.
 pub(super) fn raise_version(version: u32, time: GroupTime) -> Vec<u8> {
     let [a, b, c, d] = version.to_be_bytes();
-    with_time(&[VERSION, CONTROL, RAISE_VERSION, a, b, c, d], time)
+    with_time(&[ENCODING_VERSION, CONTROL, RAISE_VERSION, a, b, c, d], time)
 }
 
 /// Returns a control entry that starts a state hash check. The entry carries `time`, so that a
 /// member that replays it much later can skip the check.
 pub(super) fn hash_check(time: GroupTime) -> Vec<u8> {
-    with_time(&[VERSION, CONTROL, HASH_CHECK], time)
+    with_time(&[ENCODING_VERSION, CONTROL, HASH_CHECK], time)
 }
 
 /// Returns a fence entry.
 pub(super) fn fence(fence: ForwardId) -> Vec<u8> {
-    insert_field(&[VERSION, 0], FENCE, &forward_id_bytes(fence))
+    insert_field(&[ENCODING_VERSION, 0], FENCE, &forward_id_bytes(fence))
 }
 
 /// Adds a forward ID to a command that is sent to the leader.

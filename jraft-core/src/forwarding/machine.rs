@@ -11,7 +11,7 @@ use jraft_spi::{Configuration, LogEntry, LogId, LogIndex, Status, Term};
 
 use super::command_result::{CommandResult, reply_bytes};
 use super::dedup::{DedupTable, fingerprint};
-use super::envelope::{Content, Envelope, VERSION};
+use super::envelope::{Content, Envelope, ENCODING_VERSION};
 use super::hash_check::processor::spawn_periodic_check;
 use super::member::ForwardingState;
 use super::versions::spawn_version_recorder;
@@ -23,9 +23,9 @@ use crate::fsm::{
 };
 use crate::node_status::LeaderChange;
 
-/// The snapshot file for the library's part of the state. It contains `VERSION`, the group time
-/// (`u64`), the application version (`u32`) and the dedup table. The file is omitted while the last
-/// three have their initial values.
+/// The snapshot file for the library's part of the state. It contains `ENCODING_VERSION`, the group
+/// time (`u64`), the application version (`u32`) and the dedup table. The file is omitted while the
+/// last three have their initial values.
 const METADATA_FILE: &str = "jraft.state";
 
 /// Wraps the application's state machine.
@@ -40,7 +40,7 @@ pub(super) struct EnvelopeMachine {
     envelopes: Vec<Envelope>,
     /// For each entry in that batch, the offset of the command in the payload, and whether its
     /// reply is needed. See [`Commands`].
-    starts: Vec<(usize, bool)>,
+    offsets: Vec<(usize, bool)>,
 }
 
 impl EnvelopeMachine {
@@ -55,12 +55,13 @@ impl EnvelopeMachine {
             version: 1,
             dedup: DedupTable::default(),
             envelopes: Vec::new(),
-            starts: Vec::new(),
+            offsets: Vec::new(),
         }
     }
 
-    /// Handles an entry that `inner` must not see: a control entry, a fence or a duplicate request.
-    /// Returns `false` for any other entry.
+    /// Handles an entry that `inner` must not see: a control entry, a duplicate request or a fence
+    /// (an entry that invalidates its sender's commands that are still in flight). Returns `false`
+    /// for any other entry.
     fn handle_internal(&mut self, entry: &LogEntry, envelope: &Envelope, slot: &mut Slot) -> bool {
         let previous_result = self.previous_result(entry, envelope);
         if matches!(envelope.content, Content::Command(_)) && previous_result.is_none() {
@@ -71,7 +72,7 @@ impl EnvelopeMachine {
             self.forwarding.tracker.fence_applied(fence);
         }
         if envelope.content == Content::HashCheck {
-            self.forwarding.clear_divergence();
+            self.forwarding.clear_state_divergence();
             self.start_hashing(entry.id.index);
         }
         if let Some(result) = previous_result {
@@ -91,15 +92,17 @@ impl EnvelopeMachine {
         let mark_unavailable = |reason: &str| {
             self.forwarding.hashes.put(index, StateHash::Unavailable(reason.to_owned()));
         };
-        if !self.forwarding.is_recent(self.time) {
+        // These reasons appear in the hash check report, where "it" is this member.
+        if !self.forwarding.is_near_wall_clock(self.time) {
             return mark_unavailable("it applied the entry too late, or its clock is wrong");
         }
         let encode = || self.inner.on_snapshot_save();
-        let Some(save) = self.forwarding.measure_encoding(encode) else {
+        let Some(save) = self.forwarding.time_snapshot_encoding(encode) else {
             return mark_unavailable("its state machine does not support snapshots");
         };
         let mut metadata = self.time.0.to_be_bytes().to_vec();
-        self.dedup.encode(&mut metadata, false);
+        let with_replies = false; // Members may store different replies.
+        self.dedup.encode(&mut metadata, with_replies);
         self.forwarding.spawn_hashing(index, save, metadata);
     }
 
@@ -108,11 +111,11 @@ impl EnvelopeMachine {
     /// timestamp.
     fn gather_batch(&mut self, entries: &[LogEntry]) {
         self.envelopes.clear();
-        self.starts.clear();
+        self.offsets.clear();
         for entry in entries {
             let Ok(envelope) = Envelope::decode(&entry.data) else { return };
             let Content::Command(start) = envelope.content else { return };
-            if envelope.time.is_some() && !self.starts.is_empty() {
+            if envelope.time.is_some() && !self.offsets.is_empty() {
                 return;
             }
             if let Some(request) = envelope.request {
@@ -122,7 +125,7 @@ impl EnvelopeMachine {
                 }
                 self.dedup.insert(request, entry.id.index, Some(checksum));
             }
-            self.starts.push((start, envelope.forward_id.is_some() || envelope.request.is_some()));
+            self.offsets.push((start, envelope.forward_id.is_some() || envelope.request.is_some()));
             self.envelopes.push(envelope);
         }
     }
@@ -160,11 +163,11 @@ impl EnvelopeMachine {
         remaining: &[LogEntry],
         entries: &mut Entries<'_>,
     ) -> Result<(), ApplyError> {
-        let commands = Commands { starts: &self.starts, time: self.time, version: self.version };
+        let commands = Commands { offsets: &self.offsets, time: self.time, version: self.version };
         let mut unwrapped = entries.without_envelopes(commands);
         let result = catch_panic("on_apply", || self.inner.on_apply(&mut unwrapped))
             .and_then(|result| result);
-        let consumed = self.starts.len() - unwrapped.len();
+        let consumed = self.offsets.len() - unwrapped.len();
         let rolled_back = result.as_ref().err().map_or(0, ApplyError::rolled_back);
         let applied = consumed.saturating_sub(rolled_back);
         self.complete(&remaining[..applied], entries.slots());
@@ -206,7 +209,9 @@ impl EnvelopeMachine {
 
     /// Advances the group time. It never moves backwards.
     fn advance_time(&mut self, time: GroupTime, id: LogId) {
-        self.forwarding.clock.mark_protocol_recorded();
+        // The leader timestamps entries only once all members support the required protocol
+        // version.
+        self.forwarding.clock.mark_protocol_version_recorded();
         if time > self.time {
             self.time = time;
             self.inner.on_time(&ApplyContext::new(id, time, self.version));
@@ -249,7 +254,7 @@ impl StateMachine for EnvelopeMachine {
     }
 
     fn on_leader_start(&mut self, term: Term) {
-        self.forwarding.end_replay();
+        self.forwarding.mark_replay_ended();
         self.inner.on_leader_start(term);
         self.set_alarm();
         if let Some(member) = self.forwarding.member() {
@@ -280,14 +285,15 @@ impl StateMachine for EnvelopeMachine {
     }
 
     fn on_snapshot_save(&mut self) -> Option<SaveSnapshot> {
-        let save = self.forwarding.measure_encoding(|| self.inner.on_snapshot_save())?;
+        let save = self.forwarding.time_snapshot_encoding(|| self.inner.on_snapshot_save())?;
         if self.time == GroupTime(0) && self.version == 1 && self.dedup == DedupTable::default() {
             return Some(save);
         }
-        let mut metadata = vec![VERSION];
+        let mut metadata = vec![ENCODING_VERSION];
         metadata.extend_from_slice(&self.time.0.to_be_bytes());
         metadata.extend_from_slice(&self.version.to_be_bytes());
-        self.dedup.encode(&mut metadata, true);
+        let with_replies = true;
+        self.dedup.encode(&mut metadata, with_replies);
         Some(SaveSnapshot::new(move |writer| {
             save.run(writer)?;
             Ok(writer.write(METADATA_FILE, &metadata)?)
@@ -306,16 +312,16 @@ impl StateMachine for EnvelopeMachine {
         self.inner.on_snapshot_load(snapshot)?;
         (self.time, self.dedup) = (time, dedup);
         if time != GroupTime(0) {
-            self.forwarding.clock.mark_protocol_recorded();
+            self.forwarding.clock.mark_protocol_version_recorded();
         }
-        self.forwarding.tracker.mark_all_unknown();
+        self.forwarding.tracker.resolve_all_as_unknown();
         self.set_alarm();
         Ok(())
     }
 
     fn on_error(&mut self, reason: &Status) {
-        self.forwarding.tracker.mark_all_unknown();
-        self.forwarding.end_replay();
+        self.forwarding.tracker.resolve_all_as_unknown();
+        self.forwarding.mark_replay_ended();
         self.inner.on_error(reason);
     }
 
@@ -333,7 +339,7 @@ fn decode_metadata(bytes: &[u8]) -> Option<(GroupTime, u32, DedupTable)> {
     let (encoding_version, rest) = bytes.split_first_chunk::<1>()?;
     let (time, rest) = rest.split_first_chunk()?;
     let (version, rest) = rest.split_first_chunk()?;
-    if encoding_version != &[VERSION] {
+    if encoding_version != &[ENCODING_VERSION] {
         return None;
     }
     let time = GroupTime(u64::from_be_bytes(*time));

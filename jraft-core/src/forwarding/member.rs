@@ -92,7 +92,7 @@ impl ForwardingState {
         self.has_replayed.load(Ordering::Acquire)
     }
 
-    pub(super) fn end_replay(&self) {
+    pub(super) fn mark_replay_ended(&self) {
         self.has_replayed.store(true, Ordering::Release);
     }
 
@@ -110,7 +110,7 @@ impl ForwardingState {
     }
 
     /// Runs `call`, in which the state machine encodes a snapshot, and records its duration.
-    pub(super) fn measure_encoding<T>(&self, call: impl FnOnce() -> T) -> T {
+    pub(super) fn time_snapshot_encoding<T>(&self, call: impl FnOnce() -> T) -> T {
         let node = self.node.lock().clone();
         let now = || node.as_ref().map_or(MonoTime::ZERO, |node| node.inner().env.clock.now());
         let started = now();
@@ -128,7 +128,7 @@ impl ForwardingState {
 
     /// Returns whether `time`, the group time of an applied entry, is close to the wall clock. If
     /// it is not, this member is probably replaying old entries.
-    pub(super) fn is_recent(&self, time: GroupTime) -> bool {
+    pub(super) fn is_near_wall_clock(&self, time: GroupTime) -> bool {
         let node = self.node.lock().clone();
         node.is_some_and(|node| {
             let now = GroupTime::from(node.inner().env.clock.wall());
@@ -138,7 +138,7 @@ impl ForwardingState {
 
     /// On a follower, forgets any state divergence that the previous hash check found. Called when
     /// a new check starts, whose result the leader will report.
-    pub(super) fn clear_divergence(&self) {
+    pub(super) fn clear_state_divergence(&self) {
         let node = self.node.lock().clone();
         if let Some(node) = node.filter(|node| !node.status().role.is_leader_like()) {
             node.inner().record_hash_check(None);

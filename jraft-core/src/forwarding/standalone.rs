@@ -27,7 +27,7 @@ pub fn apply_standalone(
     let entry = [LogEntry::data(context.id, command)];
     let mut slots = [Slot::default()];
     // The command starts at offset 0, because it has no envelope, and its reply is needed.
-    let commands = Commands { starts: &[(0, true)], time: context.time, version: context.version };
+    let commands = Commands { offsets: &[(0, true)], time: context.time, version: context.version };
     machine.on_apply(
         &mut Entries::new(&entry, &mut slots, &mut |_| {}, &|| false).without_envelopes(commands),
     )?;

@@ -169,7 +169,7 @@ impl ForwardTracker {
     }
 
     /// Resolves all pending commands as unknown.
-    pub(super) fn mark_all_unknown(&self) {
+    pub(super) fn resolve_all_as_unknown(&self) {
         self.resolve_matching(|_| (), |_| true, || Resolution::Unknown);
     }
 

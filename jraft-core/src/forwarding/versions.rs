@@ -156,7 +156,7 @@ pub(super) fn spawn_version_recorder(leader: Member, term: Term) {
     let env = leader.node.inner().env.clone();
     env.clone().spawn_on_loop("version recorder", async move {
         let forwarding = &leader.forwarding;
-        while !forwarding.clock.is_protocol_recorded()
+        while !forwarding.clock.is_protocol_version_recorded()
             || forwarding.version() < forwarding.app_info.version
         {
             let status = leader.node.status();
@@ -165,7 +165,7 @@ pub(super) fn spawn_version_recorder(leader: Member, term: Term) {
             }
             let version = version_to_record(&leader);
             if let Some(time) = forwarding.clock.time(&leader.node)
-                && (version > forwarding.version() || !forwarding.clock.is_protocol_recorded())
+                && (version > forwarding.version() || !forwarding.clock.is_protocol_version_recorded())
             {
                 // If the entry is rejected or lost, the next iteration retries.
                 drop(leader.node.submit(envelope::raise_version(version, time).into()).await);

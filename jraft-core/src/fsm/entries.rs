@@ -40,7 +40,7 @@ pub struct Entries<'a> {
 pub(crate) struct Commands<'a> {
     /// For each entry, the offset of the command in the payload, and whether the reply is needed by
     /// the member that forwarded the command or by the deduplication table.
-    pub(crate) starts: &'a [(usize, bool)],
+    pub(crate) offsets: &'a [(usize, bool)],
     pub(crate) time: GroupTime,
     pub(crate) version: u32,
 }
@@ -78,7 +78,7 @@ impl<'a> Entries<'a> {
     /// Returns an iterator over the next commands, without their envelopes. Does not advance
     /// `self`.
     pub(crate) fn without_envelopes<'b>(&'b mut self, commands: Commands<'b>) -> Entries<'b> {
-        let count = commands.starts.len();
+        let count = commands.offsets.len();
         Entries {
             entries: &self.entries[..count],
             slots: &mut self.slots[..count],
@@ -114,11 +114,12 @@ impl<'a> Iterator for Entries<'a> {
         self.slots = slots;
         self.last_yielded = Some(entry.id);
         let Some(commands) = &mut self.commands else {
+            // Without envelopes, the group time stays at 0 and the application version at 1.
             let apply_context = ApplyContext::new(entry.id, GroupTime(0), 1);
             return Some(Entry { entry, slot, command: None, apply_context, reply_needed: false });
         };
-        let ((start, reply_needed), starts) = commands.starts.split_first()?;
-        commands.starts = starts;
+        let ((start, reply_needed), offsets) = commands.offsets.split_first()?;
+        commands.offsets = offsets;
         let command = Some(entry.data.slice(*start..));
         let apply_context = ApplyContext::new(entry.id, commands.time, commands.version);
         Some(Entry { entry, slot, command, apply_context, reply_needed: *reply_needed })

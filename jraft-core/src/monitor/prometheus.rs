@@ -66,16 +66,16 @@ fn render(reports: &[NodeReport]) -> String {
                     write_sample(&mut text, name, labels, read(report))
                 }
                 Reader::Gauges(label, read) => {
-                    for (value, number) in read(report) {
-                        write_sample(&mut text, name, &with_label(labels, label, value), number);
+                    for (label_value, number) in read(report) {
+                        write_sample(&mut text, name, &with_label(labels, label, label_value), number);
                     }
                 }
                 Reader::Counters(label, read) => {
-                    for (value, count) in read(report) {
+                    for (label_value, count) in read(report) {
                         write_sample(
                             &mut text,
                             name,
-                            &with_label(labels, label, value),
+                            &with_label(labels, label, label_value),
                             count as f64,
                         );
                     }

@@ -46,7 +46,7 @@ impl NodeImpl {
     /// call has been running.
     pub(super) fn current_call(&self) -> Option<(&'static str, Duration)> {
         let now = self.env.clock.now();
-        self.lifecycle.call.lock().map(|(method, started_at)| (method, now.since(started_at)))
+        self.lifecycle.running_fsm_call.lock().map(|(method, started_at)| (method, now.since(started_at)))
     }
 
     /// Sends [`Event::LongCall`] to the node's driver task if the current call has run for at least

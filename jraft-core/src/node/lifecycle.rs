@@ -287,7 +287,7 @@ impl FsmHost for NodeImpl {
     fn set_current_call(&self, method: Option<&'static str>) {
         let now = self.env.clock.now();
         let call = method.map(|method| (method, now));
-        let previous_call = std::mem::replace(&mut *self.lifecycle.call.lock(), call);
+        let previous_call = std::mem::replace(&mut *self.lifecycle.running_fsm_call.lock(), call);
         self.metrics.fsm.record_call_change(method, previous_call, now);
         let slow_threshold = Duration::from_millis(self.options.election_timeout_ms / 10);
         if let Some((method, since)) =

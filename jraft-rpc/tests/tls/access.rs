@@ -22,8 +22,8 @@ fn requests_by_access() -> [Vec<RaftRequest>; 3] {
     let get_leader = GetLeaderRequest { group: "g".parse().unwrap(), peer: Some(peer()) };
     let member_requests = vec![
         vote("g", 5),
-        append(1, 0),
-        append(1, 1),
+        append(1, 0), // A heartbeat.
+        append(1, 1), // One entry.
         RaftRequest::GetFile(get_file),
         RaftRequest::ReadIndex(read_index),
     ];
@@ -129,6 +129,7 @@ fn every_certificate_has_full_access_by_default() {
     });
 }
 
+/// With `bind_names`, a member's certificate must be valid for the host in its peer ID.
 #[test]
 fn bind_names_prevents_impersonation() {
     run(async {
@@ -190,7 +191,7 @@ fn sends_nothing_to_non_member_server() {
 }
 
 #[test]
-fn bind_names_checks_host_despite_server_name() {
+fn bind_names_checks_host_even_if_server_name_is_set() {
     run_paused(async {
         for (host, is_accepted) in [("server", true), ("other", false)] {
             let fixture = TlsFixture::new();

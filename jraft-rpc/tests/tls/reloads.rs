@@ -37,7 +37,7 @@ fn reloads_only_consistent_files() {
         ping(&fixture.client(fixture.issue_files(&["d"])), &port.endpoint).await.unwrap();
         // The existing connection is unaffected.
         ping(&client, &port.endpoint).await.unwrap();
-        assert_eq!(client.stats()[0].lost, 0);
+        assert_eq!(client.stats()[0].lost, 0, "no call may lose its connection");
     });
 }
 
@@ -47,8 +47,8 @@ fn revokes_connections_of_removed_ca_or_name() {
         let fixture = TlsFixture::new();
         let new_ca = Authority::new("second");
         let both_cas = fixture.authority.pem() + &new_ca.pem();
-        let pair = fixture.authority.sign(&certificate_params(&["server"]));
-        let files = write_tls_files(&fixture.create_dir("server"), &pair, &both_cas);
+        let cert_and_key = fixture.authority.sign(&certificate_params(&["server"]));
+        let files = write_tls_files(&fixture.create_dir("server"), &cert_and_key, &both_cas);
         let net = fixture.net(&env(), files.clone());
         let port_net = Arc::clone(&net);
         let mut port = Port::open(|_| port_net).await;
@@ -104,10 +104,10 @@ fn closes_connection_when_certificate_expires() {
         let mut port = port.await;
         let mut params = certificate_params(&["b"]);
         params.not_after = date_time_ymd(2050, 1, 1);
-        let pair = fixture.authority.sign(&params);
+        let cert_and_key = fixture.authority.sign(&params);
         let client = fixture.client(write_tls_files(
             &fixture.create_dir("b"),
-            &pair,
+            &cert_and_key,
             &fixture.authority.pem(),
         ));
         ping(&client, &port.endpoint).await.unwrap();

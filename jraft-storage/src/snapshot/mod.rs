@@ -56,7 +56,7 @@ pub struct FileSnapshotStorage {
     draft: PathBuf,
     /// The metadata and file list of the current draft. The draft stores them here when it is
     /// sealed.
-    sealed: Arc<OnceLock<SnapshotTable>>,
+    sealed_table: Arc<OnceLock<SnapshotTable>>,
 }
 
 impl FileSnapshotStorage {
@@ -73,8 +73,8 @@ impl FileSnapshotStorage {
         let max_snapshots = max_snapshots.max(1);
         let readers = BTreeMap::new();
         let draft = root.draft_dir();
-        let sealed = Arc::default();
-        Self { root, max_snapshots, log, newest: LogIndex::ZERO, readers, draft, sealed }
+        let sealed_table = Arc::default();
+        Self { root, max_snapshots, log, newest: LogIndex::ZERO, readers, draft, sealed_table }
     }
 
     /// Records `snapshot` as the newest and removes snapshots beyond the retention limit.
@@ -82,7 +82,8 @@ impl FileSnapshotStorage {
         let snapshot = Arc::new(snapshot);
         self.newest = snapshot.index();
         self.readers.insert(self.newest, Arc::downgrade(&snapshot));
-        if let Err(error) = self.prune(&|_| Ok(())) {
+        let no_throttling = |_freed_bytes: usize| Ok(());
+        if let Err(error) = self.prune(&no_throttling) {
             warn!(self.log, "failed to remove old snapshot"; "error" => %error);
         }
         snapshot
@@ -123,13 +124,13 @@ impl SnapshotStorage for FileSnapshotStorage {
     }
 
     fn create(&mut self) -> Result<Box<dyn SnapshotDraft>, StorageError> {
-        (self.draft, self.sealed) = (self.root.draft_dir(), Arc::default());
-        Ok(Box::new(FileDraft::new(self.root.clone(), Arc::clone(&self.sealed))?))
+        (self.draft, self.sealed_table) = (self.root.draft_dir(), Arc::default());
+        Ok(Box::new(FileDraft::new(self.root.clone(), Arc::clone(&self.sealed_table))?))
     }
 
     fn resume(&mut self, files: &[SnapshotFile]) -> Result<Box<dyn SnapshotDraft>, StorageError> {
-        (self.draft, self.sealed) = (self.root.download_dir(), Arc::default());
-        Ok(Box::new(FileDraft::resume(self.root.clone(), Arc::clone(&self.sealed), files)?))
+        (self.draft, self.sealed_table) = (self.root.download_dir(), Arc::default());
+        Ok(Box::new(FileDraft::resume(self.root.clone(), Arc::clone(&self.sealed_table), files)?))
     }
 
     fn publish(
@@ -137,7 +138,7 @@ impl SnapshotStorage for FileSnapshotStorage {
         draft: Box<dyn SnapshotDraft>,
         installed: bool,
     ) -> Result<Arc<dyn SnapshotFiles>, StorageError> {
-        let Some(table) = self.sealed.get().cloned() else {
+        let Some(table) = self.sealed_table.get().cloned() else {
             return Err(StorageError::Other("cannot publish an unsealed snapshot draft".into()));
         };
         let index = table.last.id.index;

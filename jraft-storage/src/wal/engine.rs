@@ -279,11 +279,11 @@ impl LogStorage for GroupWriter {
     }
 
     fn truncate_prefix(&mut self, first_kept: LogIndex) -> Result<(), StorageError> {
-        self.writer.lock().apply_change(self.group, Change::Prefix(first_kept.0))
+        self.writer.lock().apply_change(self.group, Change::TruncatePrefix(first_kept.0))
     }
 
     fn truncate_suffix(&mut self, last_kept: LogIndex) -> Result<(), StorageError> {
-        self.writer.lock().apply_change(self.group, Change::Suffix(last_kept.0))
+        self.writer.lock().apply_change(self.group, Change::TruncateSuffix(last_kept.0))
     }
 
     fn reset(&mut self, next: LogIndex) -> Result<(), StorageError> {

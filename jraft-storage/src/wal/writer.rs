@@ -1,4 +1,7 @@
 //! The write path: buffers records, writes and fsyncs batches, and rolls over to the next segment.
+//!
+//! Records are buffered in the `tail` of the shared state. A record that is not a log entry is a
+//! *control record*: it has a kind, a group number, two numeric fields, extra bytes and a payload.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -27,8 +30,9 @@ pub(super) struct Writer {
     written: Position,
     /// Everything before this position has been fsynced.
     durable: Position,
-    /// End position and last checksum of the previous segment.
-    link: (Position, u32),
+    /// End position and last checksum of the previous segment. The active segment's link record
+    /// stores them.
+    previous_segment_end: (Position, u32),
     /// Bytes written since the last `run_maintenance`.
     unreported_bytes: u64,
     sync_count: u64,
@@ -39,9 +43,9 @@ pub(super) struct Writer {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Change {
     /// Removes the entries before this index.
-    Prefix(u64),
+    TruncatePrefix(u64),
     /// Removes the entries after this index.
-    Suffix(u64),
+    TruncateSuffix(u64),
     /// Removes all entries. The next entry has this index.
     Reset(u64),
 }
@@ -64,7 +68,7 @@ impl Writer {
             names,
             written: end,
             durable: end,
-            link: (Position::default(), 0),
+            previous_segment_end: (Position::default(), 0),
             unreported_bytes: 0,
             sync_count: 0,
             log,
@@ -75,13 +79,13 @@ impl Writer {
     pub(super) fn register_group(&mut self, number: u32, name: &str) -> Result<(), StorageError> {
         self.run_unless_failed(|this| {
             this.names.insert(number, name.to_owned());
+            // The group's log is empty: its first and next index are both 1.
             this.shared.lock().groups.insert(number, GroupIndex::new(1, 1));
-            if this.begin_segment() {
+            if this.buffer_preamble_if_needed() {
                 return Ok(()); // The segment's first records already register every group.
             }
             this.reserve(control_length(0, name.len()))?;
             let mut state = this.shared.lock();
-            // The group's log is empty: its first and next index are both 1.
             state.tail.push_control((Kind::State, number), (1, 1), (&[], name.as_bytes()));
             Ok(())
         })
@@ -92,7 +96,7 @@ impl Writer {
         self.check_not_failed()?;
         self.check_entries(group, entries)?;
         self.run_unless_failed(|this| {
-            this.begin_segment();
+            this.buffer_preamble_if_needed();
             let mut rest = entries;
             while let Some(first) = rest.first() {
                 let length = entry_length(first)?;
@@ -121,19 +125,20 @@ impl Writer {
             ));
         }
         self.run_unless_failed(|this| {
-            this.begin_segment();
+            this.buffer_preamble_if_needed();
+            // The record has no extra bytes and no payload.
             this.reserve(control_length(0, 0))?;
             let state = &mut *this.shared.lock();
-            let index = state.groups.get_mut(&group).expect("writer's group is registered");
+            let group_index = state.groups.get_mut(&group).expect("writer's group is registered");
             let (changed, kind, number) = match change {
-                Change::Prefix(first) => {
-                    (index.truncate_prefix(first), Kind::TruncatePrefix, first)
+                Change::TruncatePrefix(first) => {
+                    (group_index.truncate_prefix(first), Kind::TruncatePrefix, first)
                 }
-                Change::Suffix(last) => (index.truncate_suffix(last), Kind::TruncateSuffix, last),
+                Change::TruncateSuffix(last) => (group_index.truncate_suffix(last), Kind::TruncateSuffix, last),
                 Change::Reset(next) => (true, Kind::Reset, next),
             };
             if let Change::Reset(next) = change {
-                index.reset(next);
+                group_index.reset(next);
             }
             if changed {
                 state.tail.push_control((kind, group), (number, 0), (&[], &[]));
@@ -197,12 +202,12 @@ impl Writer {
 
     fn check_entries(&self, group: u32, entries: &[LogEntry]) -> Result<(), StorageError> {
         let state = self.shared.lock();
-        let index = state.groups.get(&group).expect("writer's group is registered");
+        let group_index = state.groups.get(&group).expect("writer's group is registered");
         let mut expected = None;
         for entry in entries {
             let actual = entry.id.index.0;
-            if !expected.map_or_else(|| index.accepts(actual), |expected| expected == actual) {
-                let expected = expected.unwrap_or_else(|| index.next());
+            if !expected.map_or_else(|| group_index.accepts(actual), |expected| expected == actual) {
+                let expected = expected.unwrap_or_else(|| group_index.next());
                 return Err(StorageError::Other(format!(
                     "non-contiguous entries: expected index {expected}, got {actual}"
                 )));
@@ -288,26 +293,26 @@ impl Writer {
             debug!(self.log, "switched to next log segment"; "segment" => next.sequence());
             self.written = Position::new(next.sequence(), DATA_START);
             self.segments.push_back(Arc::clone(&next));
-            let chain = self.shared.lock().tail.switch_segment(next, DATA_START);
-            self.link = (self.durable, chain);
-            self.begin_segment();
+            let last_checksum = self.shared.lock().tail.switch_segment(next, DATA_START);
+            self.previous_segment_end = (self.durable, last_checksum);
+            self.buffer_preamble_if_needed();
         }
     }
 
     /// If the active segment is empty, buffers its preamble: a link to the previous segment and the
     /// state of each group. Returns whether it did.
-    fn begin_segment(&mut self) -> bool {
+    fn buffer_preamble_if_needed(&mut self) -> bool {
         let state = &mut *self.shared.lock();
         if self.written.offset != DATA_START || state.tail.pending_bytes() > 0 {
             return false;
         }
-        let (end, chain) = self.link;
+        let (end, last_checksum) = self.previous_segment_end;
         let sequence = end.segment.to_le_bytes();
-        let numbers = (end.offset, u64::from(chain));
+        let numbers = (end.offset, u64::from(last_checksum));
         state.tail.push_control((Kind::Link, 0), numbers, (&sequence, &[]));
         for (&number, name) in &self.names {
-            let index = &state.groups[&number];
-            let numbers = (index.first(), index.next());
+            let group_index = &state.groups[&number];
+            let numbers = (group_index.first(), group_index.next());
             state.tail.push_control((Kind::State, number), numbers, (&[], name.as_bytes()));
         }
         true
@@ -315,6 +320,7 @@ impl Writer {
 
     fn preamble_length(&self) -> u64 {
         let states = self.names.values().map(|name| control_length(0, name.len()));
+        // The 8 extra bytes of the link record are the previous segment's sequence number.
         (control_length(8, 0) + states.sum::<usize>()) as u64 + ALIGN
     }
 

@@ -2,7 +2,7 @@
 //! could have left on its disk.
 //!
 //! [`Record`](super::record::Record) compares the recovered state with the earlier writes. This
-//! check only reports the violations that it finds.
+//! check only reports the violations that `Record` finds.
 
 use super::facts::Facts;
 use super::{Check, Observation, Verdict};

@@ -78,9 +78,9 @@ options! {
         /// Takes a snapshot during graceful shutdown, so that the next start replays fewer entries
         /// (not in SOFAJRaft).
         snapshot_at_shutdown: bool = false, Any;
-        /// Lets the leader replicate the data again to a voter that lost its data directory, and
-        /// readmit the voter to the quorum once it has caught up. If disabled, the voter must be
-        /// removed and added again (not in SOFAJRaft).
+        /// Lets the leader restore a voter that lost its data directory: the leader replicates the
+        /// data to the voter, and readmits it to the quorum once it has caught up. If disabled, the
+        /// voter must be removed and added again (not in SOFAJRaft).
         readmit_after_data_loss: bool = true, Any;
         /// Makes the leader transfer leadership to a higher-priority member once that member has
         /// caught up (not in SOFAJRaft).

@@ -20,7 +20,7 @@ const LIVENESS_TIMEOUT: Duration = Duration::from_secs(5);
 /// it.
 pub(super) async fn check_liveness(runtime: &Runtime) -> Health {
     let mut checks = Vec::new();
-    for (number, env) in runtime.loops().into_iter().enumerate() {
+    for (number, env) in runtime.loop_envs().into_iter().enumerate() {
         let (sender, receiver) = oneshot::channel();
         env.spawn_on_loop("health", async move {
             let _ = sender.send(());

@@ -22,9 +22,8 @@ const MAX_DUMP_BYTES: usize = 128 << 10;
 const MAX_DUMP_SAMPLES: usize = 30;
 
 impl NodeImpl {
-    /// Returns the newest events and load samples, and all timer delays, sorted by time. `events`
-    /// and `samples` are the maximum counts.
-    pub(in crate::node) fn records(&self, events: usize, samples: usize) -> Vec<Record> {
+    /// Returns the newest events and load samples, and all timer delays, sorted by time.
+    pub(in crate::node) fn records(&self, max_events: usize, max_samples: usize) -> Vec<Record> {
         let now = self.env.clock.now();
         let wall_ms = self.env.wall_ms();
         let record = |time: MonoTime, text: String, kind: RecordKind| {
@@ -43,13 +42,13 @@ impl NodeImpl {
                 kind,
             )
         };
-        let events = self.recorder.newest_events(events);
+        let events = self.recorder.newest_events(max_events);
         let event_records = events
             .iter()
             .map(|recorded| record(recorded.0, event_text(&recorded.1), record_kind(&recorded.1)));
         let mut records: Vec<Record> = event_records.collect();
         records.extend(self.timers.late_wakeups().into_iter().map(late_wakeup_record));
-        let samples = self.recorder.samples(samples).into_iter();
+        let samples = self.recorder.samples(max_samples).into_iter();
         records.extend(
             samples.map(|(time, sample)| record(time, sample.to_string(), RecordKind::LoadSample)),
         );
@@ -108,7 +107,7 @@ impl NodeImpl {
 /// Returns the cause if the event is a node failure or an unintended step-down.
 fn dump_cause(event: &LogEvent) -> Option<Cause> {
     const INTENTIONAL: [Cause; 3] = [Cause::ShutDown, Cause::Removed, Cause::ResetPeers];
-    let LogEvent::Role { from, to, reason, .. } = event else { return None };
-    let needs_dump = from.0 == Role::Leader && to.0 != Role::Transferring || to.0 == Role::Error;
+    let LogEvent::Role { from: (old_role, _), to: (new_role, _), reason, .. } = event else { return None };
+    let needs_dump = *old_role == Role::Leader && *new_role != Role::Transferring || *new_role == Role::Error;
     Some(reason.cause()).filter(|cause| needs_dump && !INTENTIONAL.contains(cause))
 }

@@ -12,7 +12,7 @@ fn install(snapshot_id: LogId) -> (bool, LogIndex, LogId) {
     let mut recovered = Recovered::empty();
     log(&[1, 1, 2]).iter().for_each(|entry| recovered.push(entry));
     let mut log = Log::new(&recovered, &ConfigurationEntry::default());
-    let is_retained = log.install(
+    let is_retained = log.install_snapshot(
         snapshot_id,
         ConfigurationEntry { id: snapshot_id, ..ConfigurationEntry::default() },
     );

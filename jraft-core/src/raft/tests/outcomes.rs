@@ -98,9 +98,11 @@ fn leader_writes_queued_entries_when_stepping_down() {
     let mut group = Group::new(3);
     group.elect(0);
     let task = group.queue(0, 3);
+    // A heartbeat from node 1 in term 4 deposes node 0.
     group.heartbeat(1, 0, 4).append_result();
     assert_eq!(group.outcome(task), "unknown");
     assert_eq!(group.disk(0).durable.log.len(), 4, "the persisted log must have no gap");
+    // Node 1, as leader of term 4, overwrites everything after the first entry.
     let overwrite = super::messages::append(
         (1, 0),
         4,
@@ -221,7 +223,7 @@ fn invariant_violation_responds_outside_lock() {
 }
 
 #[test]
-fn full_log_rejects_tasks_until_applied() {
+fn tasks_are_rejected_while_log_memory_is_full() {
     let mut options = NodeOptions::default();
     options.raft.max_logs_in_memory_bytes = 1500;
     let mut group = Group::with_options(3, options);
@@ -254,7 +256,7 @@ fn node_that_fails_before_start_stays_failed() {
 }
 
 #[test]
-fn log_limit_overshoot_is_one_request() {
+fn memory_limit_is_exceeded_by_at_most_one_request() {
     let mut options = NodeOptions::default();
     options.raft.max_logs_in_memory_bytes = 1500;
     options.raft.max_entries_size = 2;

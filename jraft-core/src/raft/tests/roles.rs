@@ -64,7 +64,7 @@ fn follow_counts(group: &Group, i: usize) -> (usize, usize) {
 }
 
 #[test]
-fn leader_change_stops_and_starts_following_once() {
+fn followers_get_one_stop_and_one_start_notice_per_leader_change() {
     let mut group = Group::new(5);
     let counts = |group: &Group| [1, 2, 3, 4].map(|i| follow_counts(group, i));
     group.elect(0);
@@ -194,7 +194,7 @@ fn heartbeat_of_same_term_postpones_election() {
 }
 
 #[test]
-fn higher_term_vote_response_steps_down() {
+fn node_steps_down_on_higher_term_in_vote_response() {
     for kind in ["PreVote", "Vote"] {
         let mut group = bootstrapped(3);
         group.advance_ms(2000);
@@ -209,7 +209,7 @@ fn higher_term_vote_response_steps_down() {
 }
 
 #[test]
-fn higher_term_in_timeout_now_response_steps_down() {
+fn leader_steps_down_on_higher_term_in_timeout_now_response() {
     let mut group = group_with_leader();
     let _response = group.transfer(0, Some(2));
     let request = group.take(is_timeout_now).remove(0);
@@ -281,10 +281,10 @@ fn node_may_vote_again_if_crash_loses_unpersisted_vote() {
     assert_eq!(group.vote(2, 0, 2, at(1, 0)).vote_result(), Some((2, true)));
 }
 
-/// Node 0 wins its pre-vote while node 1 requests its vote. A node handles one event at a time, so
-/// the two orders tested here are the only possible ones.
+/// Node 0 wins its pre-vote at about the time that a vote request from node 1 arrives. A node
+/// handles one event at a time, so the two orders tested here are the only possible ones.
 #[test]
-fn concurrent_campaign_and_request_cast_one_vote() {
+fn node_votes_once_if_its_campaign_races_with_vote_request() {
     let start = || {
         let mut group = bootstrapped(3);
         group.advance_ms(2000);

@@ -54,11 +54,11 @@ pub(super) struct Inner {
     pub(super) listeners: Listeners,
     pub(super) net: SharedNet,
     #[cfg(feature = "wal")]
-    directories: Mutex<std::collections::BTreeMap<std::path::PathBuf, super::engine::WeakEngine>>,
+    engines_by_dir: Mutex<std::collections::BTreeMap<std::path::PathBuf, super::engine::WeakEngine>>,
     user_client: Mutex<Option<Arc<dyn RaftClientService>>>,
-    /// The running members and the functions that stop them, keyed by the member's address in
-    /// memory. The node ID would not be unique: a stopping member releases its ID before it is
-    /// removed from this list, so a new member with the same ID may start in between.
+    /// The function that stops each running member, keyed by the member's pointer value. The node
+    /// ID would not be a unique key: a stopping member releases its ID before it is removed from
+    /// this list, so a new member with the same ID may start in between.
     pub(super) members: Mutex<Vec<(usize, StopMember)>>,
     /// The logging thread. `None` with a custom `Env`: a simulator has no threads, and its logger
     /// neither blocks nor needs flushing.
@@ -146,7 +146,7 @@ impl RuntimeBuilder {
             listeners: Listeners::new(Arc::clone(&manager)),
             manager,
             #[cfg(feature = "wal")]
-            directories: Mutex::default(),
+            engines_by_dir: Mutex::default(),
             user_client: Mutex::new(None),
             members: Mutex::default(),
             log,
@@ -197,7 +197,7 @@ impl Runtime {
 
     /// Returns the environment of each event loop.
     #[cfg(feature = "http")]
-    pub(crate) fn loops(&self) -> Vec<Env> {
+    pub(crate) fn loop_envs(&self) -> Vec<Env> {
         self.inner.loops.iter().map(|event_loop| event_loop.env.clone()).collect()
     }
 
@@ -290,18 +290,18 @@ impl Runtime {
         options: jraft_storage::WalOptions,
         log: &slog::Logger,
     ) -> super::engine::SharedLogEngine {
-        let mut directories = self.inner.directories.lock();
+        let mut engines_by_dir = self.inner.engines_by_dir.lock();
         // Canonicalize the path if it exists, so that all paths to one directory yield the same
         // engine.
         let key = path.canonicalize().unwrap_or_else(|_| path.to_owned());
-        if let Some(engine) = directories.get(&key).and_then(super::engine::WeakEngine::upgrade) {
+        if let Some(engine) = engines_by_dir.get(&key).and_then(super::engine::WeakEngine::upgrade) {
             return engine;
         }
         let disk = Arc::new(jraft_storage::RealDisk::new());
         let engine = jraft_storage::DataDirEngine::new(disk, path, options, log.clone());
         let engine = engine.preallocate_on(self.env());
         let engine = super::engine::SharedLogEngine::new(engine);
-        directories.insert(key, engine.downgrade());
+        engines_by_dir.insert(key, engine.downgrade());
         engine
     }
 }

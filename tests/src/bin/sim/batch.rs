@@ -32,7 +32,7 @@ pub(crate) enum Until {
 #[derive(Clone)]
 pub(crate) struct Batch {
     /// Generates the plan of a seed.
-    pub(crate) plan: fn(u64) -> Plan,
+    pub(crate) plan_for_seed: fn(u64) -> Plan,
     pub(crate) first_seed: u64,
     pub(crate) until: Until,
     pub(crate) threads: usize,
@@ -93,7 +93,7 @@ impl Batch {
                 return;
             }
             let cpu_start = thread_cpu_time();
-            let outcome = run_plan(&(self.plan)(seed), false, &self.trace);
+            let outcome = run_plan(&(self.plan_for_seed)(seed), false, &self.trace);
             let outcome = outcome.map_err(|error| error.to_string());
             let cpu_time = thread_cpu_time().saturating_sub(cpu_start);
             if results.send(RunResult { seed, outcome, cpu_time }).is_err() {

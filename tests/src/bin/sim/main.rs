@@ -52,6 +52,7 @@ const DEFAULT_TIMELINE_LINES: usize = 60;
 const MAX_REPORTED: usize = 20;
 
 fn main() -> ExitCode {
+    // `Ok(true)` means that an invariant was violated.
     let result = match Arguments::parse().command {
         Command::Run(args) => {
             batch_from_args(&args).and_then(|batch| run_batch(&batch, &args.common))
@@ -97,8 +98,8 @@ fn batch_from_args(args: &RunArgs) -> Result<Batch, String> {
     let max_runs = if hours.is_some() { u64::MAX } else { seeds.end - seeds.first };
     let threads = threads(common).min(usize::try_from(max_runs).unwrap_or(usize::MAX));
     let trace = create_trace(trace.as_deref())?;
-    let plan = plan_generator(common);
-    Ok(Batch { plan, first_seed, until, threads, fail_fast: common.fail_fast, trace })
+    let plan_for_seed = plan_generator(common);
+    Ok(Batch { plan_for_seed, first_seed, until, threads, fail_fast: common.fail_fast, trace })
 }
 
 fn plan_generator(common: &CommonArgs) -> fn(u64) -> Plan {
@@ -120,7 +121,7 @@ fn soak(args: &SoakArgs) -> Result<bool, String> {
     let (threads, fail_fast) = (threads(&args.common), args.common.fail_fast);
     let trace = Trace::off();
     run_batch(
-        &Batch { plan: plan_generator(&args.common), first_seed, until, threads, fail_fast, trace },
+        &Batch { plan_for_seed: plan_generator(&args.common), first_seed, until, threads, fail_fast, trace },
         &args.common,
     )
 }
@@ -136,8 +137,8 @@ fn run_batch(batch: &Batch, common: &CommonArgs) -> Result<bool, String> {
         failures += 1;
         if failures <= MAX_REPORTED {
             progress.clear();
-            let lines = if failures == 1 { common.timeline } else { 0 };
-            print_failure(&(batch.plan)(result.seed), result, error, &dir, lines);
+            let timeline_lines = if failures == 1 { common.timeline } else { 0 };
+            print_failure(&(batch.plan_for_seed)(result.seed), result, error, &dir, timeline_lines);
         }
     });
     progress.clear();
@@ -149,10 +150,10 @@ fn run_batch(batch: &Batch, common: &CommonArgs) -> Result<bool, String> {
     Ok(!summary.violations.is_empty())
 }
 
-fn print_failure(plan: &Plan, result: &RunResult, error: &str, dir: &Path, lines: usize) {
+fn print_failure(plan: &Plan, result: &RunResult, error: &str, dir: &Path, timeline_lines: usize) {
     outln!("seed {}: {error}", result.seed);
-    if lines > 0 {
-        outln!("{}", failure::rerun_with_timeline(plan, result.outcome.as_ref().ok(), lines));
+    if timeline_lines > 0 {
+        outln!("{}", failure::rerun_with_timeline(plan, result.outcome.as_ref().ok(), timeline_lines));
     }
     match failure::save_plan(plan, error, dir) {
         Ok(path) => outln!("{}\n", failure::next_steps(&path)),
@@ -169,7 +170,8 @@ fn read_plan(path: &Path) -> Result<Plan, String> {
 fn replay(args: &ReplayArgs) -> Result<bool, String> {
     let plan = read_plan(&args.plan)?;
     let trace = create_trace(args.trace.as_deref())?;
-    let report = match run_plan(&plan, true, &trace) {
+    let with_timeline = true;
+    let report = match run_plan(&plan, with_timeline, &trace) {
         Ok(report) => report,
         Err(RunError::Plan(reason)) => return Err(format!("{}: {reason}", args.plan.display())),
         Err(panic) => {
@@ -178,9 +180,9 @@ fn replay(args: &ReplayArgs) -> Result<bool, String> {
         }
     };
     finish_trace(&trace)?;
-    let lines = args.timeline.or_else(|| report.violation.as_ref().map(|_| DEFAULT_TIMELINE_LINES));
-    if let Some(lines) = lines {
-        outln!("{}", report.timeline.show(lines));
+    let timeline_lines = args.timeline.or_else(|| report.violation.as_ref().map(|_| DEFAULT_TIMELINE_LINES));
+    if let Some(timeline_lines) = timeline_lines {
+        outln!("{}", report.timeline.show(timeline_lines));
     }
     let mut summary = Summary::new(plan.seed);
     summary.threads = 1;
@@ -202,7 +204,8 @@ fn replay(args: &ReplayArgs) -> Result<bool, String> {
 
 fn shrink_plan(args: &ShrinkArgs) -> Result<bool, String> {
     let plan = read_plan(&args.plan)?;
-    let mut run = |plan: &Plan| match run_plan(plan, false, &Trace::off()) {
+    let with_timeline = false;
+    let mut run = |plan: &Plan| match run_plan(plan, with_timeline, &Trace::off()) {
         Ok(report) => report.violation.map(|text| Violation { text, at: report.time }),
         Err(panic @ RunError::Panic(_)) => {
             Some(Violation { text: panic.to_string(), at: u64::MAX })

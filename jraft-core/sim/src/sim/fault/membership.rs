@@ -124,7 +124,7 @@ pub(crate) fn restore_membership(world: &Arc<World>) {
     // Wait for messages delayed during the fault phase, which could depose the leader.
     let quiet_at = world.observer.checker.lock().facts.quiet_at;
     world.run_until(quiet_at, |_| false);
-    if world.run_until(world.executor.now() + world.election_bound(), World::restore_backup) {
+    if world.run_until(world.executor.now() + world.election_time_limit(), World::restore_backup) {
         await_readmission(world);
     }
 }

@@ -3,8 +3,9 @@
 //! (invariant I-27) and elect a stable leader (I-28).
 //!
 //! The seed selects the quorum and the outage of each outsider. In some runs the clients are paused
-//! before and during this phase, so the log of an isolated node stays up to date. This tests that
-//! the members reject its pre-votes only because they have a live leader.
+//! before and during this phase, so the log of an isolated node stays up to date. The quorum then
+//! cannot reject that node's pre-votes because of a stale log, and must reject them because it has
+//! a live leader.
 //!
 //! With `raft.step_down_when_vote_timedout` off, a candidate that receives no responses increases
 //! its term forever, and its requests would depose every leader. In such groups, the partitions
@@ -106,7 +107,8 @@ pub(crate) fn run(world: &Arc<World>, load: Workload) {
     if world.observer.checker.lock().facts.committed_at(LogIndex(1)).is_none() {
         return;
     }
-    let is_idle =
+    // `chance` takes a probability per mille.
+        let is_idle =
         SimRng::new(world.executor.seed, "idle core").chance(500) && await_convergence(world);
     let quorum = HealthyQuorum::generate(world, is_idle);
     if quorum.is_none() || !is_idle || world.executor.violation().is_some() {
@@ -131,7 +133,7 @@ fn await_convergence(world: &Arc<World>) -> bool {
         |world: &Arc<World>| (0..world.nodes.len()).for_each(|node| world.heal_node(node));
     heal_all(world);
     world.run_until(world.executor.now() + rpc_timeout(world), |_| false);
-    world.run_until(world.executor.now() + world.election_bound(), |world| {
+    world.run_until(world.executor.now() + world.election_time_limit(), |world| {
         heal_all(world);
         is_converged(world)
     })
@@ -172,12 +174,12 @@ impl HealthyQuorum {
             members.iter().copied().filter(|&node| Some(node) != leader).collect();
         let bridge = rng.choose(&bridges);
         let has_common_bridge = rng.chance(400);
-        let may_send = world.options().raft.step_down_when_vote_timedout;
+        let outsiders_may_send = world.options().raft.step_down_when_vote_timedout;
         let others = (0..world.nodes.len()).filter(|node| !members.contains(node));
         let outages = others.map(|node| {
             let outage = Outage::generate(&mut rng, &members);
             let outage = if has_common_bridge { Outage::Bridged(bridge) } else { outage };
-            (node, if may_send { outage } else { outage.without_sending() })
+            (node, if outsiders_may_send { outage } else { outage.without_sending() })
         });
         let mut outages: Vec<(usize, Outage)> = outages.collect();
         let mut stall_rng = SimRng::new(world.executor.seed, "stuck");
@@ -279,10 +281,10 @@ impl HealthyQuorum {
     /// Waits for a stable leader, and for all requests from before the phase to time out.
     fn await_stable_leader(&self, world: &Arc<World>) -> bool {
         world.observer.observe(&Observation::HealthyQuorum { members: &self.members });
-        let keeps_leading = Self::leader(world).is_some_and(|(leader, _)| {
+        let must_keep_leading = Self::leader(world).is_some_and(|(leader, _)| {
             self.members.contains(&leader) && !world.might_transfer_for_priority(leader)
         });
-        if self.is_idle && keeps_leading {
+        if self.is_idle && must_keep_leading {
             // The group was healthy before, so this leader must not change from now on.
             world.observer.observe(&Observation::StableLeader);
         }
@@ -304,7 +306,7 @@ impl HealthyQuorum {
                 && now - started_at >= rpc_timeout
         };
         let timeout =
-            world.election_bound() + STABLE_TIMEOUTS * election_timeout + self::rpc_timeout(world);
+            world.election_time_limit() + STABLE_TIMEOUTS * election_timeout + self::rpc_timeout(world);
         await_or_fail(world, timeout, is_stable, || {
             let millis = timeout / 1_000_000;
             format!(
@@ -427,7 +429,8 @@ mod tests {
 
     /// Runs `plan` and returns the number of outsiders.
     fn count_outsiders(plan: &Plan) -> u64 {
-        let report = run(plan, false).unwrap();
+        let with_timeline = false;
+        let report = run(plan, with_timeline).unwrap();
         assert_eq!(report.violation, None, "{plan}");
         report
             .faults

@@ -43,7 +43,7 @@ pub(crate) fn run(world: &Arc<World>) {
     survivors.iter().for_each(|&node| world.crash(node, CrashMode::Kill));
     survivors.iter().for_each(|&node| world.boot(node));
     let has_leader = |world: &Arc<World>| converged_leader(world, survivors).is_some();
-    if !await_or_fail(world, 2 * world.election_bound(), has_leader, || {
+    if !await_or_fail(world, 2 * world.election_time_limit(), has_leader, || {
         "I-27: the survivors did not recover".to_owned()
     }) {
         return;

@@ -26,7 +26,7 @@ pub(crate) const START_WALL_NANOS: i64 = 1_700_000_000_000_000_000;
 const MAX_ATTEMPTS: u32 = 6;
 /// The maximum delay between a member's failure and the moment at which its status shows the
 /// failure.
-const FAILURE_DELAY: Duration = Duration::from_millis(50);
+const MAX_STATUS_LAG: Duration = Duration::from_millis(50);
 /// The percentage of the RPC timeout that must elapse in simulated time before a member may time
 /// out. It is below 100 because the member's clock may run fast.
 const MIN_TIMEOUT_PERCENT: u64 = 60;
@@ -50,6 +50,7 @@ impl Client {
     ) -> bool {
         let number = self.history.begin(self.number, key, call, self.observer.executor.now());
         let command = self.encode_command(Command { number, key, call });
+        // `chance` takes a probability per mille.
         let id = self.rng.chance(600).then(|| self.new_request_id());
         let mut completion = Completion::Failed;
         for _ in 0..if id.is_some() { MAX_ATTEMPTS } else { 1 } {
@@ -173,6 +174,7 @@ pub(crate) struct AttemptChecker {
     pub(crate) history: Arc<History>,
     pub(crate) attempt: Attempt,
     pub(crate) pid: ProcessId,
+    /// The number of the operation in `history`.
     pub(crate) number: u64,
     pub(crate) member: RawHandle,
 }
@@ -207,8 +209,8 @@ impl AttemptChecker {
             }
             Err(ProposeError::Unknown { status }) => {
                 let now = executor.now();
-                executor.sleep(None, FAILURE_DELAY).await;
-                let verdict = requests.check_unknown(self.attempt, &status, now, self.min_wait());
+                executor.sleep(None, MAX_STATUS_LAG).await;
+                let verdict = requests.check_unknown_outcome(self.attempt, &status, now, self.min_wait());
                 (if self.is_stopping() { Ok(()) } else { verdict }, AttemptOutcome::Unknown)
             }
             Err(other) => (

@@ -161,7 +161,7 @@ impl RequestTracker {
     /// # Errors
     /// Returns a violation if none of the reasons documented on `RawHandle::propose` applies
     /// (I-40).
-    pub fn check_unknown(
+    pub fn check_unknown_outcome(
         &self,
         attempt: Attempt,
         status: &Status,
@@ -262,13 +262,13 @@ mod tests {
         let requests = RequestTracker::default();
         let status = Status::new(RaftError::ETIMEDOUT, "");
         let attempt = requests.begin(7, None, PID, 10);
-        assert_violates(requests.check_unknown(attempt, &status, 109, 100), "I-40");
-        requests.check_unknown(attempt, &status, 110, 100).unwrap();
+        assert_violates(requests.check_unknown_outcome(attempt, &status, 109, 100), "I-40");
+        requests.check_unknown_outcome(attempt, &status, 110, 100).unwrap();
         requests.record_snapshot_load(0, 20);
-        requests.check_unknown(attempt, &status, 30, 100).unwrap();
+        requests.check_unknown_outcome(attempt, &status, 30, 100).unwrap();
         requests.mark_healthy(50);
         assert_violates(
-            requests.check_unknown(requests.begin(8, None, PID, 50), &status, 200, 100),
+            requests.check_unknown_outcome(requests.begin(8, None, PID, 50), &status, 200, 100),
             "I-40",
         );
     }

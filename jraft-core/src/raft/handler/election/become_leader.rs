@@ -133,7 +133,7 @@ impl NodeState {
         let peers = self.leadership.as_ref().map(|leadership| leadership.replicators.values());
         let min_matched = peers.and_then(|peers| peers.map(Replicator::matched).min());
         let evictable_index = min_matched.filter(|_| has_spare_memory).unwrap_or(applied);
-        self.log.release(evictable_index.min(applied));
+        self.log.evict_from_memory(evictable_index.min(applied));
         // A follower whose memory is full of uncommitted entries must still accept more. Otherwise
         // it could never receive the first entry of a new leader's term, without which nothing
         // commits. The follower therefore evicts its durable entries, which can be read back from
@@ -141,7 +141,7 @@ impl NodeState {
         // backpressure to proposals.
         let waits_for_commit = applied >= self.committed() && self.leadership.is_none();
         if waits_for_commit && self.is_log_full() {
-            self.log.release(self.log.durable());
+            self.log.evict_from_memory(self.log.durable());
         }
     }
 }

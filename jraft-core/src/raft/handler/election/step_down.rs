@@ -80,7 +80,7 @@ impl NodeState {
     pub(in crate::raft) fn on_long_call(&mut self, elapsed: Duration, step: &mut Step) -> bool {
         let warnings = self.health.fsm.observe(elapsed);
         if warnings > 1
-            && let Ok(successor) = self.successor(None, step.now)
+            && let Ok(successor) = self.resolve_transfer_target(None, step.now)
         {
             let timeout = self.timing().election_timeout;
             self.start_transfer(successor, timeout, Cause::StateMachineFailed, None, step);
@@ -104,7 +104,7 @@ impl NodeState {
     }
 
     fn transfer_after_halt(&mut self, step: &mut Step) {
-        let Ok(successor) = self.successor(None, step.now) else { return };
+        let Ok(successor) = self.resolve_transfer_target(None, step.now) else { return };
         let timeout = self.timing().election_timeout;
         let Some(halt) = &mut self.health.halt else { return };
         halt.record_attempt(step.now, timeout);
@@ -113,7 +113,7 @@ impl NodeState {
 
     /// Tries the next successor after `peer` rejected a transfer from this halted leader. The
     /// peer's state machine has most likely halted too.
-    pub(super) fn on_successor_rejected(&mut self, peer: PeerId, step: &mut Step) {
+    pub(super) fn try_next_successor_if_halted(&mut self, peer: PeerId, step: &mut Step) {
         if let Some(halt) = &mut self.health.halt {
             halt.record_rejection(peer);
             self.transfer_after_halt(step);

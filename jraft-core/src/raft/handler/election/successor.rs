@@ -62,7 +62,7 @@ impl NodeState {
         let is_ready = |peer: &&PeerId| {
             let replicator = leadership.replicators.get(peer);
             replicator.is_some_and(|replicator| {
-                replicator.has_been_sent(last) && !self.is_halted(replicator)
+                replicator.has_been_sent_up_to(last) && !self.is_halted(replicator)
             }) && self.is_alive(peer, step.now)
         };
         let ready_peers = self.conf.conf.peers().iter().filter(is_ready);
@@ -73,7 +73,7 @@ impl NodeState {
         else {
             return;
         };
-        if self.successor(Some(target.clone()), step.now).is_ok() {
+        if self.resolve_transfer_target(Some(target.clone()), step.now).is_ok() {
             self.election.priority_transfer.record_attempt(step.now, timeout);
             self.start_transfer(target, timeout, Cause::Priority, None, step);
         }

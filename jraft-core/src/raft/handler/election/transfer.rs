@@ -38,7 +38,7 @@ impl NodeState {
         responder: Responder,
         step: &mut Step,
     ) {
-        match self.successor(target, step.now) {
+        match self.resolve_transfer_target(target, step.now) {
             Ok(target) if target == *self.me() => {
                 step.push(Effect::Respond { responder, result: Ok(()) });
             }
@@ -48,7 +48,7 @@ impl NodeState {
     }
 
     /// Checks that a transfer can start now, and returns its target.
-    pub(super) fn successor(
+    pub(super) fn resolve_transfer_target(
         &self,
         target: Option<PeerId>,
         now: MonoTime,
@@ -57,7 +57,7 @@ impl NodeState {
         if leadership.transfer.is_some() {
             return Err(Reason::TransferInProgress);
         }
-        leadership.check_no_change()?;
+        leadership.check_no_membership_change()?;
         if !self.conf.is_stable() {
             return Err(Reason::TransferDuringConfChange);
         }
@@ -141,7 +141,7 @@ impl NodeState {
         let last = self.log.last().index;
         let successor = leadership.replicators.get(&transfer.target);
         let is_caught_up = |replicator: &Replicator| {
-            replicator.matched() >= transfer.catch_up_index && replicator.has_been_sent(last)
+            replicator.matched() >= transfer.catch_up_index && replicator.has_been_sent_up_to(last)
         };
         let is_lagging =
             !successor.is_some_and(is_caught_up) || !leadership.is_first_entry_committed();
@@ -167,6 +167,8 @@ impl NodeState {
             self.change_role(Role::Leader, self.term, reason.clone(), step);
             step.notify_fsm(FsmNotice::LeaderStart(self.term));
             if let Some(leadership) = &mut self.leadership {
+                // The successor may still campaign, and a lease would stop the voters from voting
+                // for it.
                 leadership.no_lease_before = step.now + self.setup.timing.election_timeout;
             }
         }
@@ -228,7 +230,7 @@ impl NodeState {
             ) => {}
             other => {
                 self.abort_transfer(Reason::TimeoutNowRejected(target.clone(), other.err()), step);
-                self.on_successor_rejected(target, step);
+                self.try_next_successor_if_halted(target, step);
             }
         }
     }

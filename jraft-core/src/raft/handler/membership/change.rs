@@ -33,7 +33,7 @@ const MAX_READMISSION_WAITERS: usize = 64;
 impl Leadership {
     /// Fails if a membership change is in progress, during which neither another change nor a
     /// transfer may start.
-    pub(in crate::raft::handler) fn check_no_change(&self) -> Result<(), Reason> {
+    pub(in crate::raft::handler) fn check_no_membership_change(&self) -> Result<(), Reason> {
         let pending_conf = self.change.as_ref().map(|change| change.new_conf.clone());
         pending_conf.map_or(Ok(()), |new_conf| Err(Reason::ChangeInProgress(Some(new_conf))))
     }
@@ -105,7 +105,7 @@ impl NodeState {
         if leadership.transfer.is_some() {
             return Err(Reason::TransferInProgress);
         }
-        leadership.check_no_change()?;
+        leadership.check_no_membership_change()?;
         if !self.is_conf_settled() {
             return Err(Reason::ChangeInProgress(None));
         }
@@ -292,7 +292,7 @@ impl NodeState {
         if !self.role.is_active() {
             return Err(Reason::NotActive(self.id().clone(), self.role));
         }
-        self.leadership.as_ref().map_or(Ok(()), |leadership| leadership.check_no_change())?;
+        self.leadership.as_ref().map_or(Ok(()), |leadership| leadership.check_no_membership_change())?;
         if !conf.is_valid() {
             return Err(Reason::InvalidChange(format!(
                 "{conf:?} has no voters, or lists a voter as a learner"

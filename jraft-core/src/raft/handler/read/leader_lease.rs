@@ -33,7 +33,7 @@ impl Leadership {
         let Some(lease) = &mut self.sender.lease else { return };
         lease.number += 1;
         lease.ms = if is_wanted { self.sender.setup.options.election_timeout_ms } else { 0 };
-        self.replicators.values_mut().for_each(|replicator| replicator.contact.forget_lease());
+        self.replicators.values_mut().for_each(|replicator| replicator.contact.forget_lease_confirmation());
     }
 
     /// Releases the lease, so that a successor need not wait for it to expire.
@@ -79,7 +79,7 @@ impl Leadership {
     /// Returns whether a quorum currently honors the lease, so that no other leader can be elected.
     fn has_lease(&self, conf: &ConfigurationEntry, now: MonoTime) -> bool {
         let granted_at = || {
-            self.quorum_time(conf, now, |replicator: &Replicator| replicator.contact.leased_at())
+            self.quorum_time(conf, now, |replicator: &Replicator| replicator.contact.lease_confirmed_at())
         };
         self.wants_lease()
             && granted_at().is_some_and(|granted_at| {

@@ -43,9 +43,9 @@ impl Leadership {
         if let Some(response) = response {
             replicator.on_response(step);
             if replicator.pending_incarnation() == 0 {
-                replicator.contact.record_following(sent.at, response.incarnation);
+                replicator.contact.record_leadership_confirmation(sent.at, response.incarnation);
                 if self.sender.lease.is_some_and(|lease| lease.number == response.lease) {
-                    replicator.contact.record_lease(sent.at);
+                    replicator.contact.record_lease_confirmation(sent.at);
                 }
             }
         } else if let Err(error) = &result {

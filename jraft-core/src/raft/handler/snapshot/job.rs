@@ -143,7 +143,7 @@ impl NodeState {
     /// retained only if the log contains the snapshot's last entry.
     fn align_log_with_snapshot(&mut self, last: ConfigurationEntry, step: &mut Step) {
         let id = last.id;
-        if !self.log.install(id, last) {
+        if !self.log.install_snapshot(id, last) {
             self.persist_log_change(Write::Log(LogChange::Reset(id.index.next())), id.index, step);
         }
         self.activate_latest_conf(step);

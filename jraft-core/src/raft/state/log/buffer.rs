@@ -156,7 +156,7 @@ impl LogBuffer {
     }
 
     /// Evicts the batches that end at or before `upto`.
-    pub(crate) fn release(&mut self, upto: LogIndex) {
+    pub(crate) fn evict(&mut self, upto: LogIndex) {
         while self.slices.front().is_some_and(|buffered| buffered.slice.last() <= upto) {
             if let Some(buffered) = self.slices.pop_front() {
                 self.bytes -= buffered.bytes;
@@ -281,9 +281,9 @@ mod tests {
         assert_eq!(buffer.bytes(), 6 * ENTRY_BYTES);
         buffer.truncate_suffix(LogIndex(4));
         assert_eq!(buffer.bytes(), 4 * ENTRY_BYTES);
-        buffer.release(LogIndex(2));
+        buffer.evict(LogIndex(2));
         assert_eq!((buffer.bytes(), buffer.first()), (2 * ENTRY_BYTES, Some(LogIndex(3))));
-        buffer.release(LogIndex(3));
+        buffer.evict(LogIndex(3));
         assert_eq!(buffer.first(), Some(LogIndex(3)), "only whole batches must be evicted");
         buffer.truncate_suffix(LogIndex(2));
         assert_eq!((buffer.bytes(), buffer.first()), (0, None));

@@ -30,7 +30,7 @@ pub(crate) struct Log {
     /// The commit index.
     committed: LogIndex,
     /// The last index for which a write has been issued.
-    submitted: LogIndex,
+    last_submitted: LogIndex,
     /// The writes in flight, each with the index up to which the log is durable once it completes.
     writes: VecDeque<(WriteId, LogIndex)>,
     /// The last durable index.
@@ -63,7 +63,7 @@ impl Log {
             buffer: LogBuffer::default(),
             confs,
             committed: snapshot_id.index,
-            submitted: recovered.last,
+            last_submitted: recovered.last,
             writes: VecDeque::new(),
             durable: recovered.last,
             appended_bytes: 0,
@@ -170,18 +170,18 @@ impl Log {
     /// Returns the entries appended since the last call, which the caller must persist.
     pub(crate) fn take_unwritten(&mut self) -> Vec<EntrySlice> {
         let last = self.last().index;
-        if self.submitted >= last {
+        if self.last_submitted >= last {
             return Vec::new();
         }
-        let slices = self.buffer.slices(self.submitted.next(), last);
-        self.submitted = last;
+        let slices = self.buffer.slices(self.last_submitted.next(), last);
+        self.last_submitted = last;
         slices
     }
 
     /// Ensures that entries for which no write has been issued yet are never persisted. Called
     /// after the node has failed.
     pub(crate) fn discard_unwritten(&mut self) {
-        self.submitted = self.last().index;
+        self.last_submitted = self.last().index;
     }
 
     /// Records that the log will be durable up to `last` when `write_id` completes.
@@ -213,7 +213,7 @@ impl Log {
         self.terms.truncate_suffix(last_kept);
         self.buffer.truncate_suffix(last_kept);
         self.confs.truncate_suffix(last_kept);
-        self.submitted = self.submitted.min(last_kept);
+        self.last_submitted = self.last_submitted.min(last_kept);
         self.durable = self.durable.min(last_kept);
         for (_, last) in &mut self.writes {
             *last = (*last).min(last_kept);
@@ -231,9 +231,11 @@ impl Log {
         assert_eq!(upto, safe_index, "compacted entries must be committed and durable");
         self.set_snapshot_conf(upto);
         self.terms.compact(upto);
-        self.buffer.release(upto);
+        self.buffer.evict(upto);
     }
 
+    /// Makes the configuration in effect at `index` the snapshot's configuration, and discards the
+    /// configuration entries up to `index`.
     fn set_snapshot_conf(&mut self, index: LogIndex) {
         let conf = self.confs.get(index).clone();
         self.confs.set_snapshot(conf);
@@ -244,32 +246,32 @@ impl Log {
     ///
     /// If the log contains that entry, later entries are retained. Otherwise the log is reset, and
     /// this returns `false`. A snapshot at or below the commit index changes nothing.
-    pub(crate) fn install(&mut self, base: LogId, conf: ConfigurationEntry) -> bool {
+    pub(crate) fn install_snapshot(&mut self, base: LogId, conf: ConfigurationEntry) -> bool {
         if base.index <= self.committed {
             return true;
         }
         let is_match = self.matches(base);
         if is_match {
             self.terms.compact(base.index);
-            self.buffer.release(base.index);
+            self.buffer.evict(base.index);
             self.confs.truncate_prefix(base.index.next());
         } else {
             self.terms.reset(base);
             self.buffer = LogBuffer::default();
             self.confs = ConfigurationManager::default();
             self.writes.clear();
-            self.submitted = base.index;
+            self.last_submitted = base.index;
         }
         self.confs.set_snapshot(conf);
         self.committed = base.index;
         self.durable = if is_match { self.durable.max(base.index) } else { base.index };
-        self.submitted = self.submitted.max(base.index);
+        self.last_submitted = self.last_submitted.max(base.index);
         is_match
     }
 
     /// Evicts durable entries up to `upto` from memory.
-    pub(crate) fn release(&mut self, upto: LogIndex) {
-        self.buffer.release(upto.min(self.durable));
+    pub(crate) fn evict_from_memory(&mut self, upto: LogIndex) {
+        self.buffer.evict(upto.min(self.durable));
     }
 
     /// Returns a batch that starts at `from`, if that entry is in memory.

@@ -56,7 +56,7 @@ fn panics_on_compacting_uncommitted_entries() {
 #[test]
 fn install_retains_suffix_of_matching_log() {
     let mut log = log();
-    assert!(log.install(LogId::new(LogIndex(5), Term(3)), conf((3, 2), "a:1")));
+    assert!(log.install_snapshot(LogId::new(LogIndex(5), Term(3)), conf((3, 2), "a:1")));
     assert_eq!(
         (log.first(), log.last().index, log.committed()),
         (LogIndex(6), LogIndex(6), LogIndex(5))
@@ -68,7 +68,7 @@ fn install_retains_suffix_of_matching_log() {
 fn install_resets_conflicting_or_short_log() {
     for base in [LogId::new(LogIndex(5), Term(4)), LogId::new(LogIndex(9), Term(4))] {
         let mut log = log();
-        assert!(!log.install(base, conf((8, 4), "a:1")), "{base}");
+        assert!(!log.install_snapshot(base, conf((8, 4), "a:1")), "{base}");
         assert_eq!((log.last(), log.committed(), log.durable()), (base, base.index, base.index));
         assert_eq!(log.term_at(base.index), Some(Term(4)));
         assert_eq!((log.bytes_in_memory(), log.last_conf()), (0, &conf((8, 4), "a:1")));
@@ -127,7 +127,7 @@ fn retains_replacement_entries_until_durable() {
         log.record_write(WriteId(1), LogIndex(20));
         let base = entry(10, if resets { 2 } else { 1 }).id;
         if resets {
-            assert!(!log.install(base, ConfigurationEntry::default()));
+            assert!(!log.install_snapshot(base, ConfigurationEntry::default()));
         } else {
             log.truncate_suffix(base.index);
         }
@@ -137,10 +137,10 @@ fn retains_replacement_entries_until_durable() {
         append(&mut log, 11..=12, 2);
         log.record_write(WriteId(2), LogIndex(12));
         log.commit(LogIndex(12));
-        log.release(LogIndex(12));
+        log.evict_from_memory(LogIndex(12));
         assert_eq!(in_memory(&log), [11, 12]);
         log.on_durable(WriteId(2));
-        log.release(LogIndex(12));
+        log.evict_from_memory(LogIndex(12));
         assert_eq!(in_memory(&log), Vec::<u64>::new());
     }
 }

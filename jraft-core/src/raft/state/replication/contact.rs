@@ -23,7 +23,7 @@ pub(crate) struct Contact {
     /// The send time of the latest request whose response confirmed the current lease number. The
     /// leader increases that number when it releases the lease or requests it again, so the
     /// confirmation means that the peer has either released or granted the lease.
-    leased_at: Option<MonoTime>,
+    lease_confirmed_at: Option<MonoTime>,
     /// Whether the peer is known to honor leases. SOFAJRaft members do not. They are recognized by
     /// their responses, which carry no incarnation (the ID of a member's data directory).
     supports_leases: bool,
@@ -45,7 +45,7 @@ impl Contact {
             last_response: now,
             reported_unresponsive: false,
             leadership_confirmed_at: None,
-            leased_at: None,
+            lease_confirmed_at: None,
             supports_leases: false,
             last_sent: None,
             reachable: true,
@@ -89,7 +89,7 @@ impl Contact {
     }
 
     /// Records a response in this term to a request sent at `sent_at`.
-    pub(crate) fn record_following(&mut self, sent_at: MonoTime, incarnation: u64) {
+    pub(crate) fn record_leadership_confirmation(&mut self, sent_at: MonoTime, incarnation: u64) {
         self.leadership_confirmed_at = self.leadership_confirmed_at.max(Some(sent_at));
         self.supports_leases |= incarnation != 0;
     }
@@ -99,8 +99,8 @@ impl Contact {
     }
 
     /// Records that the response to a request sent at `sent_at` confirmed the current lease number.
-    pub(crate) fn record_lease(&mut self, sent_at: MonoTime) {
-        self.leased_at = self.leased_at.max(Some(sent_at));
+    pub(crate) fn record_lease_confirmation(&mut self, sent_at: MonoTime) {
+        self.lease_confirmed_at = self.lease_confirmed_at.max(Some(sent_at));
         self.supports_leases = true;
     }
 
@@ -108,24 +108,24 @@ impl Contact {
     /// if that is not confirmed yet. For a peer without lease support, any response confirms it.
     /// The result is only meaningful after the leader has released the lease.
     pub(crate) const fn lease_released_at(&self) -> Option<MonoTime> {
-        if self.supports_leases { self.leased_at } else { self.leadership_confirmed_at }
+        if self.supports_leases { self.lease_confirmed_at } else { self.leadership_confirmed_at }
     }
 
-    pub(crate) const fn leased_at(&self) -> Option<MonoTime> {
-        self.leased_at
+    pub(crate) const fn lease_confirmed_at(&self) -> Option<MonoTime> {
+        self.lease_confirmed_at
     }
 
     /// Returns whether the peer could campaign once this leader releases its lease. A recently
-    /// restarted peer cannot, while it waits out a lease that it may have granted before the
-    /// restart. The leader detects this because the peer's latest response does not confirm the
-    /// lease number.
+    /// restarted peer cannot campaign until any lease that it may have granted before the restart
+    /// has expired. The leader detects this case because the peer's latest response does not
+    /// confirm the lease number.
     pub(crate) fn can_campaign(&self) -> bool {
         self.lease_released_at() >= self.leadership_confirmed_at
     }
 
     /// Discards the peer's confirmation of the lease number. Called when that number changes.
-    pub(crate) const fn forget_lease(&mut self) {
-        self.leased_at = None;
+    pub(crate) const fn forget_lease_confirmation(&mut self) {
+        self.lease_confirmed_at = None;
     }
 
     pub(crate) const fn on_request_sent(&mut self, now: MonoTime) {

@@ -287,7 +287,7 @@ impl Replicator {
 
     /// Returns whether the peer is in the `Replicate` state, and has been sent everything up to
     /// `last`.
-    pub(crate) fn has_been_sent(&self, last: LogIndex) -> bool {
+    pub(crate) fn has_been_sent_up_to(&self, last: LogIndex) -> bool {
         self.state == ReplicatorState::Replicate && self.next_index > last
     }
 
