@@ -44,8 +44,8 @@ pub(crate) struct Args {
     /// Verify server certificates against this name instead of the host name
     #[arg(long, global = true, value_name = "NAME", requires = "cert")]
     server_name: Option<String>,
-    /// Connect only to nodes whose certificate has this name; repeatable [default: any certificate
-    /// issued by the CA]
+    /// Connect only to nodes whose certificate contains this name; can be given more than once
+    /// [default: any certificate issued by the CA]
     #[arg(long = "member", global = true, value_name = "NAME", requires = "cert")]
     member_names: Vec<String>,
 }
@@ -114,7 +114,8 @@ pub(crate) enum Command {
         /// The voter to remove
         peer: PeerId,
     },
-    /// Set the voters in one membership change. A SOFAJRaft leader also removes all learners
+    /// Replace the set of voters in one membership change. If the leader is a SOFAJRaft node, the
+    /// change also removes all learners
     Change {
         /// All voters after the change: host:port,host:port,host:port
         #[arg(value_parser = parse_peers)]
@@ -142,8 +143,8 @@ pub(crate) enum Command {
         /// The learner to remove
         peer: PeerId,
     },
-    /// Promote a learner to voter: remove it, then add it as a voter. If interrupted, retry or use
-    /// `add`
+    /// Promote a learner to voter: remove it, then add it as a voter. If the command is
+    /// interrupted, run it again or finish with `add`
     Promote {
         /// The learner to promote
         peer: PeerId,
@@ -279,8 +280,9 @@ Force a new configuration after permanent quorum loss. Unsafe: committed writes 
 A group without a quorum cannot commit entries, including membership changes. This command sets the
 voters on one surviving node without consensus. PEERS must be that node only.
 
-Writes that only the lost members stored are lost, even if they were acknowledged. If those members
-are still running and elect a leader, the group splits in two, so make sure that they cannot return.
+Writes that were stored only on the missing members are lost, even if they were acknowledged. If
+those members are still running and elect a leader, the group splits in two, so make sure that they
+cannot return.
 Afterwards, add new members with `add`.
 
 The command is rejected if a quorum still follows a leader. Use `change` in that case.";

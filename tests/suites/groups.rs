@@ -1,5 +1,5 @@
-//! Tests of whole groups. Some run real nodes through the public API, and others run simulator
-//! scripts.
+//! Tests of whole Raft groups. Some tests run real nodes through the public API, and others run
+//! simulator scripts.
 //!
 //! All of them share one test binary to save link time.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]

@@ -157,8 +157,8 @@ fn browse(url: &str) -> Option<String> {
 }
 
 /// Proxies the browser's requests to the status port. Signals `loaded` once the page and its
-/// scripts have been served, then blocks further page requests until `release` is signalled or
-/// dropped.
+/// scripts have been served. After that, the script's requests for the updated page are blocked
+/// until `release` is signalled or dropped.
 fn relay(listener: &TcpListener, address: &str, loaded: &Sender<()>, release: &Receiver<()>) {
     let mut has_scripts = false;
     for stream in listener.incoming() {
@@ -181,8 +181,8 @@ fn relay(listener: &TcpListener, address: &str, loaded: &Sender<()>, release: &R
     }
 }
 
-/// The status port watches a group that has no node in its own runtime. The leader changes after
-/// the browser has loaded the page, so only the page's script can show the new leader.
+/// The status port reports on a group whose nodes all run in other runtimes. The leader changes
+/// after the browser has loaded the page, so only the page's script can show the new leader.
 #[test]
 #[ignore = "takes several seconds"]
 #[expect(clippy::disallowed_methods, reason = "the browser and the proxy use real time")]

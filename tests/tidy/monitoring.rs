@@ -61,7 +61,8 @@ fn alerts_and_dashboard_use_existing_metrics() {
     for file in ["alerts.yml", "alerts_test.yml", "dashboard.json"] {
         assert_clean(&unknown_metrics(&read(file), &metrics));
     }
-    // Test the check itself. In each text below, exactly the first name is not exported.
+    // Test `unknown_metrics` itself. In each text below, the first name is unknown and the second
+    // is exported.
     assert_eq!(unknown_metrics("rate(jraft_terms[5m]) > jraft_term", &metrics).len(), 1);
     assert_eq!(
         unknown_metrics(

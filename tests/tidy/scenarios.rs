@@ -38,6 +38,7 @@ fn uncovered_scenarios(files: &[Source]) -> Vec<String> {
 fn every_scenario_names_existing_tests() {
     assert_clean(&uncovered_scenarios(repository()));
     let check = uncovered_scenarios;
+    // The first argument is the expected number of findings.
     assert_finds(1, PAGE, "| T-1 | requirement | `deleted_test`. *Differs: `x`* |", check);
     assert_finds(1, PAGE, "| T-1 | requirement | *Differs: x* |", check);
     assert_finds(0, PAGE, "| T-1 | requirement | *Not applicable: `x`* |", check);

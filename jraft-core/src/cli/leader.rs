@@ -12,8 +12,8 @@ use super::service::CliService;
 /// The total timeout for querying all members of a group.
 pub(super) const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The delay between the first request to one member and the first request to the next. If the
-/// given addresses belong to two different groups with the same name, the delay favours the leader
-/// of the group that is listed first.
+/// given addresses belong to two different groups with the same name, the delay makes it likely
+/// that the result is the leader of the first address's group.
 const STAGGER_DELAY: Duration = Duration::from_millis(50);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -32,7 +32,8 @@ impl CliService {
         group: &GroupId,
         conf: &Configuration,
     ) -> Result<PeerId, Status> {
-        self.find_leader(group, conf, DISCOVERY_TIMEOUT, false).await
+        let should_retry = false;
+        self.find_leader(group, conf, DISCOVERY_TIMEOUT, should_retry).await
     }
 
     /// Returns the leader of the group, retrying until one is elected or `timeout` expires.
@@ -46,7 +47,8 @@ impl CliService {
         conf: &Configuration,
         timeout: Duration,
     ) -> Result<PeerId, Status> {
-        self.find_leader(group, conf, timeout, true).await
+        let should_retry = true;
+        self.find_leader(group, conf, timeout, should_retry).await
     }
 
     async fn find_leader(
@@ -69,7 +71,7 @@ impl CliService {
         for (peer, position) in conf.peers().iter().zip(0..) {
             requests.push(request(peer.clone(), STAGGER_DELAY * position));
         }
-        let mut discovered = BTreeSet::new();
+        let mut reported_leaders = BTreeSet::new();
         let mut errors = BTreeMap::new();
         while let Some((peer, response)) = requests.next().await {
             let error = match response {
@@ -78,7 +80,7 @@ impl CliService {
                 Ok(leader) => {
                     let message =
                         format!("{peer} follows {leader}, which did not confirm its leadership");
-                    if discovered.insert(leader.clone()) {
+                    if reported_leaders.insert(leader.clone()) {
                         requests.push(request(leader, Duration::ZERO));
                     }
                     Status::new(RaftError::EAGAIN, message)

@@ -11,7 +11,7 @@ use jraft_spi::{Configuration, LogEntry, LogId, LogIndex, Status, Term};
 
 use super::command_result::{CommandResult, reply_bytes};
 use super::dedup::{DedupTable, fingerprint};
-use super::envelope::{Content, Envelope, ENCODING_VERSION};
+use super::envelope::{Content, ENCODING_VERSION, Envelope};
 use super::hash_check::processor::spawn_periodic_check;
 use super::member::ForwardingState;
 use super::versions::spawn_version_recorder;
@@ -69,7 +69,7 @@ impl EnvelopeMachine {
         }
         self.forwarding.tracker.observe_term(entry.id.term);
         if let Content::Fence(fence) = envelope.content {
-            self.forwarding.tracker.fence_applied(fence);
+            self.forwarding.tracker.on_fence_applied(fence);
         }
         if envelope.content == Content::HashCheck {
             self.forwarding.clear_state_divergence();
@@ -200,7 +200,7 @@ impl EnvelopeMachine {
 
     fn deliver_result(&self, envelope: &Envelope, slot: &mut Slot, result: CommandResult) {
         if let Some(forward_id) = envelope.forward_id {
-            self.forwarding.tracker.command_applied(forward_id, result.clone());
+            self.forwarding.tracker.on_command_applied(forward_id, result.clone());
         }
         if slot.task.is_some() {
             slot.reply = Some(Box::new(result));

@@ -1,8 +1,8 @@
 //! Tracks each command that this member has forwarded, until the command's result is known.
 //!
-//! Every member applies the whole log, so it eventually sees either its command or proof that the
-//! command will never commit, after which a retry is safe. The tracker needs no response from the
-//! leader, so it works even if the leader crashes.
+//! Every member applies the whole log, so it eventually sees either the command that it forwarded
+//! or proof that the command will never commit. After such proof, a retry is safe. The tracker
+//! needs no response from the leader, so it works even if the leader crashes.
 //!
 //! The proof is either an entry of a later term or a *fence*: an entry after which the leader
 //! rejects all commands that this member sent earlier. Each fence starts a new *epoch*, and each
@@ -56,7 +56,7 @@ pub(super) struct ForwardTracker {
 struct TrackerState {
     /// The highest term of an applied entry.
     applied_term: Term,
-    last_number: u64,
+    last_command_number: u64,
     epoch: u64,
     last_fence_at: Option<MonoTime>,
     /// The latest fence and the term in which it was sent. `None` if no fence was sent, or if
@@ -78,7 +78,7 @@ impl ForwardTracker {
         let waiters = BTreeMap::new();
         let state = TrackerState {
             applied_term,
-            last_number: 0,
+            last_command_number: 0,
             epoch: 0,
             last_fence_at: None,
             fence: None,
@@ -87,8 +87,9 @@ impl ForwardTracker {
         Self { origin: AtomicU64::new(0), term: AtomicU64::new(0), state: Mutex::new(state) }
     }
 
-    /// Sets the origin, with its lowest bit set so that it is never 0. The origin differs after
-    /// each restart, so entries from before the restart are not mistaken for pending commands.
+    /// Sets the origin, with its lowest bit set so that it is never 0. The caller picks a new
+    /// origin after each restart, so entries from before the restart are not mistaken for pending
+    /// commands.
     pub(super) fn set_origin(&self, origin: u64) {
         self.origin.store(origin | 1, Ordering::Relaxed);
     }
@@ -101,8 +102,8 @@ impl ForwardTracker {
     pub(super) fn register(&self, term: Term) -> InFlight {
         let (sender, resolution) = oneshot::channel();
         let mut state = self.state.lock();
-        state.last_number += 1;
-        let number = state.last_number;
+        state.last_command_number += 1;
+        let number = state.last_command_number;
         let epoch = state.epoch;
         if state.applied_term > term {
             drop(sender.send(Resolution::Dropped));
@@ -118,11 +119,12 @@ impl ForwardTracker {
         drop(waiter);
     }
 
-    /// Starts a new epoch and returns its fence, to be sent to the leader of `term`.
+    /// Starts a new epoch and returns the ID of its fence, to be sent to the leader of `term`. The
+    /// `number` of that ID is the new epoch.
     ///
     /// Returns `None` if the previous fence is too recent, or already invalidates the commands of
-    /// `epoch`. Fences are limited because one is enough to resolve all earlier commands, and on a
-    /// slow link, further fences would delay new commands.
+    /// `epoch`. Fences are rate limited because one is enough to resolve all earlier commands, and
+    /// on a slow link, further fences would delay new commands.
     pub(super) fn next_fence(&self, term: Term, epoch: u64, now: MonoTime) -> Option<ForwardId> {
         let mut state = self.state.lock();
         let covers_epoch =
@@ -157,8 +159,9 @@ impl ForwardTracker {
         );
     }
 
-    /// If this member sent `fence`, resolves the commands of earlier epochs as `Dropped`.
-    pub(super) fn fence_applied(&self, fence: ForwardId) {
+    /// Handles an applied fence. If this member sent it, the commands of earlier epochs resolve as
+    /// `Dropped`.
+    pub(super) fn on_fence_applied(&self, fence: ForwardId) {
         if fence.origin == self.origin() {
             self.resolve_matching(
                 |_| (),
@@ -174,7 +177,7 @@ impl ForwardTracker {
     }
 
     /// Resolves an applied command if this member forwarded it.
-    pub(super) fn command_applied(&self, forward_id: ForwardId, result: CommandResult) {
+    pub(super) fn on_command_applied(&self, forward_id: ForwardId, result: CommandResult) {
         if forward_id.origin != self.origin() {
             return;
         }

@@ -14,7 +14,7 @@ use crate::raft::state::health::fsm_watchdog::LONG_CALL;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Timeout for each step of a shutdown. Abandoning a step loses no acknowledged writes, because
-/// they are already in the log.
+/// such writes are already in the log.
 const SHUTDOWN_STEP_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl NodeImpl {
@@ -42,16 +42,20 @@ impl NodeImpl {
         self.env.spawn_on_loop("callback watchdog", watchdog);
     }
 
-    /// Returns the name of the state machine method that the FSM worker is in, and how long that
+    /// Returns the name of the state machine method that is currently running, and how long that
     /// call has been running.
     pub(super) fn current_call(&self) -> Option<(&'static str, Duration)> {
         let now = self.env.clock.now();
-        self.lifecycle.running_fsm_call.lock().map(|(method, started_at)| (method, now.since(started_at)))
+        self.lifecycle
+            .running_fsm_call
+            .lock()
+            .map(|(method, started_at)| (method, now.since(started_at)))
     }
 
     /// Sends [`Event::LongCall`] to the node's driver task if the current call has run for at least
-    /// [`LONG_CALL`], and returns whether it has. `was_long` is the result of the previous check.
-    /// When a long call has ended, one more event with an empty method name reports that.
+    /// [`LONG_CALL`], and returns whether the call has run that long. `was_long` is the result of
+    /// the previous check. The end of a long call is reported by one more event, with an empty
+    /// method name.
     fn check_current_call(&self, was_long: bool) -> bool {
         let long_call = self.current_call().filter(|(_, elapsed)| *elapsed >= LONG_CALL);
         if long_call.is_none() && !was_long {

@@ -387,7 +387,7 @@ impl RaftGroupBuilder {
             (None, None) => Transport::BuiltIn,
         };
         if matches!(transport, Transport::BuiltIn) {
-            runtime.inner().net.check_tls(id.peer.endpoint().host(), &env.log);
+            runtime.inner().net.warn_if_tls_misconfigured(id.peer.endpoint().host(), &env.log);
         }
         if let Some(network) = &self.network {
             storages = storages.or_in_memory();
@@ -406,7 +406,7 @@ impl RaftGroupBuilder {
             meta: storages.meta.ok_or_else(|| missing("metadata storage", "data_dir"))?,
             snapshots: storages.snapshots,
             rpc: rpc
-                .or_else(|| runtime.inner().net.factory(&env, &options.rpc))
+                .or_else(|| runtime.inner().net.default_transport(&env, &options.rpc))
                 .ok_or_else(|| missing("a transport", "rpc"))?,
             listen: match transport {
                 Transport::Memory(_) => None,

@@ -39,7 +39,8 @@ impl SharedLogEngine {
         Self(Arc::new(Inner { engine: Mutex::new(Some(engine)), workers: OnceLock::new() }))
     }
 
-    /// Returns the workers. The first call starts them on `env`, an event loop of `runtime`.
+    /// Returns the workers. The first call starts them on `env`, which must be the environment of
+    /// one of `runtime`'s event loops.
     pub(super) fn workers<R>(&self, env: &Env, name: &str, runtime: &R) -> Workers
     where
         R: Clone + Send + 'static,
@@ -53,7 +54,8 @@ impl SharedLogEngine {
                 engine = Box::new(EventLoopEngine { engine, _runtime: runtime.clone() });
             }
             let log = LogThread::start(env, name, engine);
-            let read = reader::start(env, name, may_block.then(|| Arc::clone(&log)));
+            let log_to_yield_to = may_block.then(|| Arc::clone(&log));
+            let read = reader::start(env, name, log_to_yield_to);
             Workers { log, read }
         });
         workers.clone()

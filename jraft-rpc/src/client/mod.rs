@@ -1,7 +1,8 @@
 //! The RPC client (SOFAJRaft's `BoltRpcClient`).
 //!
-//! It keeps up to two connections per endpoint (`peer`), reconnects in the background
-//! (`connection`), and detects dead connections with timeouts and bolt heartbeats (`session`).
+//! The client keeps up to two connections per endpoint (module `peer`), reconnects in the
+//! background (module `connection`), and detects dead connections with timeouts and bolt heartbeats
+//! (module `session`).
 
 mod backoff;
 mod connection;
@@ -53,7 +54,7 @@ impl BoltClient {
         if let Some(peer) = peers.get(to) {
             return Arc::clone(peer);
         }
-        if peers.len() >= MAX_IDLE_PEERS {
+        if peers.len() >= PEER_CLEANUP_THRESHOLD {
             peers.retain(|_, peer| !peer.is_idle());
         }
         let peer = Arc::new(Peer::new(&self.shared, to));
@@ -120,4 +121,4 @@ fn await_response<T: Send + 'static>(
 }
 
 /// Once the client tracks this many peers, it removes the idle ones before it adds another.
-const MAX_IDLE_PEERS: usize = 256;
+const PEER_CLEANUP_THRESHOLD: usize = 256;

@@ -128,7 +128,7 @@ impl Shared {
                 accepted = self.accept_one(&mut *socket) => accepted,
             };
             match accepted {
-                Ok((accepted, slot)) => self.spawn_connection(accepted, slot),
+                Ok((accepted, pending_slot)) => self.spawn_connection(accepted, pending_slot),
                 Err(error) if is_connection_error(&error) => {}
                 Err(error) => {
                     self.warn("cannot accept a connection", &error.to_string());
@@ -156,7 +156,11 @@ impl Shared {
         Ok(self.pending.add(socket.accept().await?).await)
     }
 
-    fn spawn_connection(self: &Arc<Self>, Accepted { stream, from }: Accepted, slot: PendingSlot) {
+    fn spawn_connection(
+        self: &Arc<Self>,
+        Accepted { stream, from }: Accepted,
+        pending_slot: PendingSlot,
+    ) {
         let (id, connection) = {
             let mut state = self.state.lock();
             if state.is_closing {
@@ -173,17 +177,17 @@ impl Shared {
             let _guard = OnDrop(|| shared.on_connection_ended(id));
             tokio::select! {
                 biased;
-                () = slot.evicted() => connection.warn(
+                () = pending_slot.evicted() => connection.warn(
                     "closed an unauthenticated connection",
                     "too many connections have not authenticated",
                 ),
-                () = connection.serve(stream, shared.admit(&connection, &slot)) => {}
+                () = connection.serve(stream, shared.admit(&connection, &pending_slot)) => {}
             }
         });
     }
 
     /// Waits for a free slot, and moves the connection from the pending pool to that slot.
-    async fn admit(&self, connection: &Connection, slot: &PendingSlot) {
+    async fn admit(&self, connection: &Connection, pending_slot: &PendingSlot) {
         let is_member = connection.peer.get().is_some_and(|peer| peer.is_listed_member);
         let kind = if is_member { ConnectionKind::Member } else { ConnectionKind::Client };
         let _queue_permit = if is_member { None } else { self.client_queue.acquire().await.ok() };
@@ -194,14 +198,15 @@ impl Shared {
             );
             self.context.env.sleep(RETRY_INTERVAL).await;
         }
-        slot.release();
+        pending_slot.release();
     }
 
     /// Admits the connection if a slot is free or an idle client can be evicted. Returns whether it
     /// was admitted.
     ///
-    /// Connections of group members are exempt from `max_connections`, and are bounded only by the
-    /// file descriptor limit, because a process with a thousand groups has thousands of them.
+    /// Connections of group members are exempt from `max_connections` (`limits.max_clients`),
+    /// because a process with a thousand groups has thousands of such connections. They are bounded
+    /// only by `limits.max_admitted`, which is derived from the file descriptor limit.
     fn try_admit(&self, connection: &Connection, kind: ConnectionKind) -> bool {
         let Context { env, limits, .. } = &*self.context;
         let state = self.state.lock();

@@ -1,4 +1,4 @@
-//! Selects the connection to evict when a port has reached its connection limit. Each open
+//! Selects the connection to evict when a port has reached its connection limit. Each admitted
 //! connection occupies one *slot*.
 
 use jraft_spi::env::MonoTime;
@@ -7,17 +7,17 @@ use std::time::Duration;
 /// What is known about the peer of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum ConnectionKind {
-    /// The connection is not admitted yet: it has not authenticated or, without TLS, has not sent a
-    /// complete frame.
+    /// The connection has not been admitted to a slot yet: it has not authenticated or, without
+    /// TLS, has not sent a complete frame.
     Unidentified,
     /// The connection is admitted, and counts towards `max_connections`.
     Client,
     /// The peer is considered a group member: its certificate is listed as a member's, or this node
-    /// granted it a vote or accepted its AppendEntries or TimeoutNow request.
+    /// has granted the peer a vote or accepted an AppendEntries or TimeoutNow request from it.
     Member,
 }
 
-/// The state of an occupied slot.
+/// The state of a connection that is relevant for eviction.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Slot {
     pub(super) kind: ConnectionKind,

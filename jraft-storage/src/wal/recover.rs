@@ -141,7 +141,7 @@ impl Scan<'_> {
     fn replay_all(&mut self) -> Result<&'static str, StorageError> {
         let mut window = Window::new(Arc::clone(self.segment()));
         loop {
-            let reason = match window.batch(self.offset, self.chain)? {
+            let reason = match window.read_batch(self.offset, self.chain)? {
                 Ok(batch) => {
                     self.replay_batch(&batch, &mut window)?;
                     continue;
@@ -152,7 +152,9 @@ impl Scan<'_> {
                 return Ok(reason);
             };
             let mut next_window = Window::new(Arc::clone(&next));
-            let Ok(batch) = next_window.batch(DATA_START, next.seed)? else { return Ok(reason) };
+            let Ok(batch) = next_window.read_batch(DATA_START, next.seed)? else {
+                return Ok(reason);
+            };
             self.check_link(&batch, &mut next_window, reason)?;
             (self.current, self.offset, self.chain) = (self.current + 1, DATA_START, next.seed);
             window = next_window;
@@ -162,7 +164,7 @@ impl Scan<'_> {
     fn replay_batch(&mut self, batch: &Batch, window: &mut Window) -> Result<(), StorageError> {
         let segment = Arc::clone(self.segment());
         for (offset, record) in &batch.records {
-            let bytes = window.record(*offset, record)?;
+            let bytes = window.record_bytes(*offset, record)?;
             let scanned = ScannedRecord { segment: &segment, offset: *offset, record, bytes };
             if let Err(reason) = self.replay.apply(&scanned) {
                 return Err(self.corruption_error(*offset, reason));
@@ -184,7 +186,7 @@ impl Scan<'_> {
         reason: &str,
     ) -> Result<(), StorageError> {
         let link = match first.records.first() {
-            Some((offset, record)) => decode_link(record, window.record(*offset, record)?),
+            Some((offset, record)) => decode_link(record, window.record_bytes(*offset, record)?),
             None => None,
         };
         if link == Some((self.position(), self.chain)) {
@@ -205,10 +207,10 @@ impl Scan<'_> {
         let mut watermark = self.durable;
         for segment in &self.segments[self.current + 1..] {
             let tail = Window::new(Arc::clone(segment)).scan_tail(DATA_START)?;
-            watermark = watermark.max(tail.durable.unwrap_or_default());
+            watermark = watermark.max(tail.durable_watermark.unwrap_or_default());
         }
         let tail = Window::new(Arc::clone(self.segment())).scan_tail(self.offset)?;
-        watermark = watermark.max(tail.durable.unwrap_or_default());
+        watermark = watermark.max(tail.durable_watermark.unwrap_or_default());
         if position < watermark {
             return Err(self.corruption_error(
                 self.offset,
@@ -243,7 +245,7 @@ impl Scan<'_> {
         // never pass verification: only batches written with this segment's checksum seed must be
         // erased.
         let zeroed = segment.header.zeroed;
-        let end = if zeroed { tail.bytes_end } else { tail.batches_end };
+        let end = if zeroed { tail.nonzero_bytes_end } else { tail.batches_end };
         if end <= self.offset {
             return Ok(());
         }

@@ -23,7 +23,7 @@ pub(super) struct Batch {
     pub(super) header: BatchHeader,
     /// The records and their offsets in the segment.
     pub(super) records: Vec<(u64, Record)>,
-    /// Checksum of the last record.
+    /// The checksum of the last record, which the header of the next batch must repeat.
     pub(super) chain: u32,
 }
 
@@ -32,11 +32,12 @@ pub(super) struct Batch {
 pub(super) struct TailScan {
     /// The highest durable watermark in any valid batch header. A header's watermark is the
     /// position up to which the log had been fsynced when that batch was written.
-    pub(super) durable: Option<Position>,
-    /// The offset at which the last batch ends, or at which the scan started if it found no batch.
+    pub(super) durable_watermark: Option<Position>,
+    /// The offset at which the last batch ends. If the scan found no batch, its start offset.
     pub(super) batches_end: u64,
-    /// The offset after the last non-zero byte, or at which the scan started if all bytes are zero.
-    pub(super) bytes_end: u64,
+    /// The offset after the last non-zero byte. If all bytes are zero, the start offset of the
+    /// scan.
+    pub(super) nonzero_bytes_end: u64,
 }
 
 impl Window {
@@ -67,12 +68,12 @@ impl Window {
         Ok(&self.bytes[to_index(offset)..to_index(end.max(offset))])
     }
 
-    /// Reads and verifies the batch at `offset`. Its header must refer to `chain`, the checksum of
+    /// Reads and verifies the batch at `offset`. Its header must contain `chain`, the checksum of
     /// the preceding record.
     ///
     /// The inner error is a failed verification, which may just be the end of the log. The outer
     /// error is fatal.
-    pub(super) fn batch(
+    pub(super) fn read_batch(
         &mut self,
         offset: u64,
         chain: u32,
@@ -106,7 +107,11 @@ impl Window {
     }
 
     /// Returns the bytes of a record in a verified batch.
-    pub(super) fn record(&mut self, offset: u64, record: &Record) -> Result<&[u8], StorageError> {
+    pub(super) fn record_bytes(
+        &mut self,
+        offset: u64,
+        record: &Record,
+    ) -> Result<&[u8], StorageError> {
         self.slice(offset, record.length as u64)
     }
 
@@ -114,7 +119,8 @@ impl Window {
     pub(super) fn scan_tail(&mut self, start: u64) -> Result<TailScan, StorageError> {
         let size = self.segment.header.bytes;
         let seed = self.segment.seed;
-        let mut tail = TailScan { durable: None, batches_end: start, bytes_end: start };
+        let mut tail =
+            TailScan { durable_watermark: None, batches_end: start, nonzero_bytes_end: start };
         let mut offset = start.next_multiple_of(ALIGN);
         while offset < size {
             let bytes = self.slice(offset, CHUNK_BYTES)?;
@@ -136,13 +142,14 @@ impl Window {
 impl TailScan {
     fn scan_chunk(&mut self, bytes: &[u8], offset: u64, seed: u32) {
         let last = bytes.iter().rposition(|&byte| byte != 0);
-        self.bytes_end = self.bytes_end.max(last.map_or(0, |last| offset + last as u64 + 1));
+        self.nonzero_bytes_end =
+            self.nonzero_bytes_end.max(last.map_or(0, |last| offset + last as u64 + 1));
         for i in (0..bytes.len()).step_by(ALIGN as usize) {
             if !bytes[i..].starts_with(&BATCH_MAGIC) {
                 continue;
             }
             if let Some(header) = BatchHeader::decode(&bytes[i..], offset + i as u64, seed) {
-                self.durable = self.durable.max(Some(header.durable));
+                self.durable_watermark = self.durable_watermark.max(Some(header.durable));
                 self.batches_end = self.batches_end.max(header.end());
             }
         }

@@ -75,7 +75,7 @@ pub struct Facts {
     pub committed: Vec<CommittedEntry>,
     /// The time at which the last message sent during the fault phase arrives. Until then, the
     /// network is not fully healthy: a delayed message also delays later ones on its connection.
-    pub quiet_at: u64,
+    pub last_delayed_arrival: u64,
     /// Whether a configuration was forced, bypassing the log.
     pub conf_forced: bool,
 }
@@ -109,7 +109,7 @@ impl Facts {
             confs,
             nodes,
             committed: Vec::new(),
-            quiet_at: 0,
+            last_delayed_arrival: 0,
             conf_forced: false,
         }
     }

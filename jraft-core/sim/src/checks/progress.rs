@@ -115,7 +115,7 @@ impl Check for Progress {
         else {
             return Ok(());
         };
-        window.check_term(*node, view.term(), facts.now >= facts.quiet_at)?;
+        window.check_term(*node, view.term(), facts.now >= facts.last_delayed_arrival)?;
         let is_up = |peer: &PeerId| facts.node_index(peer).is_some_and(|node| facts.nodes[node].up);
         let conf = facts.committed_conf(LogIndex(facts.committed.len() as u64));
         // Bootstrap needs all voters. Afterwards a quorum is enough.
@@ -271,7 +271,7 @@ mod tests {
     #[test]
     fn counts_terms_after_delayed_messages_arrive() {
         let mut world = healed_world();
-        world.facts.quiet_at = world.facts.now + 4_000_000_000;
+        world.facts.last_delayed_arrival = world.facts.now + 4_000_000_000;
         world.wait(3_999);
         world.inspect(1, &FakeNode::new(Role::Candidate, 20, &[])).unwrap();
         world.wait(1);

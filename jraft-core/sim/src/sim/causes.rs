@@ -118,7 +118,7 @@ pub fn run_seed(seed: u64) -> Result<CauseResult, String> {
     HookGuard::report_panic(&world);
     let violation = world.executor.violation();
     drop(hooks);
-    world.end();
+    world.tear_down();
     match violation {
         Some(violation) => Err(violation),
         None => {
@@ -151,10 +151,10 @@ fn generate_plan(seed: u64, fault: Fault, rng: &mut SimRng) -> Plan {
     let load =
         Workload { clients: rng.choose(&[1, 3]), think_time, payload: 300, ..Plan::default().load };
     let drifts = (0..nodes).map(|_| rng.within(0, 2000) as i64 - 1000).collect();
-    // `wire` selects the real transport, which cannot establish a connection over a one-way link.
+    // The real transport cannot establish a connection over a one-way link.
     // With it, blocking the leader's outbound messages would block its inbound messages too.
-    let wire = fault != Fault::BlockOutbound && rng.chance(250);
-    Plan { seed, nodes, priorities, wire, net, drifts, options, load, ..Plan::default() }
+    let real_transport = fault != Fault::BlockOutbound && rng.chance(250);
+    Plan { seed, nodes, priorities, real_transport, net, drifts, options, load, ..Plan::default() }
 }
 
 /// The diagnosis of the leader change, and [`CauseResult::no_leader`].
@@ -162,7 +162,7 @@ type Diagnoses = (Option<Diagnosis>, [Option<Cause>; 2]);
 
 /// Elects a leader, injects `fault`, and returns the resulting diagnoses.
 fn depose_leader(world: &Arc<World>, fault: Fault, rng: &mut SimRng) -> Result<Diagnoses, String> {
-    let timeout_ns = world.election_timeout().as_nanos() as u64;
+    let timeout_ns = world.max_election_timeout().as_nanos() as u64;
     // Bootstrap needs the votes of all members.
     (0..world.nodes.len()).for_each(|node| world.boot(node));
     client::start(&world.observer, &world.history, world.plan().load);
@@ -205,7 +205,7 @@ fn depose_leader(world: &Arc<World>, fault: Fault, rng: &mut SimRng) -> Result<D
 }
 
 fn fault_actions(fault: Fault, leader: usize, world: &World, rng: &mut SimRng) -> Vec<Action> {
-    let timeout_us = world.election_timeout().as_micros() as u64;
+    let timeout_us = world.max_election_timeout().as_micros() as u64;
     let others: Vec<usize> = (0..world.nodes.len()).filter(|node| *node != leader).collect();
     let target = others[rng.index(others.len())];
     match fault {
@@ -216,9 +216,9 @@ fn fault_actions(fault: Fault, leader: usize, world: &World, rng: &mut SimRng) -
         Fault::FailDisk => vec![Action::FailWrite(leader)],
         Fault::FailMachine => {
             let panics = rng.chance(500);
-            vec![Action::FailMachine(leader, panics)]
+            vec![Action::FailStateMachine(leader, panics)]
         }
-        Fault::FillDisk => vec![Action::FreeSpace(leader, rng.choose(&[0, 1_000]))],
+        Fault::FillDisk => vec![Action::LimitFreeSpace(leader, rng.choose(&[0, 1_000]))],
         Fault::HangDisk => vec![Action::StallDisk(leader, 20 * timeout_us)],
         Fault::ClockJump => {
             vec![Action::ClockJump(leader, rng.within(timeout_us, 60 * timeout_us))]
@@ -272,7 +272,7 @@ fn collect_records(world: &World) -> Vec<Record> {
     for node in 0..world.nodes.len() {
         let Some(handle) = world.observer.node(node) else { continue };
         let node_ms =
-            world.executor.clock(Some(node), |clock, now| clock.wall_time(now)) / 1_000_000;
+            world.executor.with_clock(Some(node), |clock, now| clock.wall_time(now)) / 1_000_000;
         // A real tool can only estimate the clock offset, so add up to 20 ms of error. The 5 is an
         // arbitrary key that makes this random value independent of others.
         let offset_error = KeyedRng::new(world.executor.seed, 5).with(node as u64).within(0, 20);

@@ -21,8 +21,8 @@ pub enum ConfigurationError {
     /// The peer to remove, replace or promote is not in the configuration.
     #[error("{0} not found in current configuration")]
     NotFound(PeerId),
-    /// The change was conditional on a particular current configuration, and the actual one
-    /// differs.
+    /// The membership change was to be made only if the current configuration is `expected`, but it
+    /// is `actual`.
     #[error("the configuration is {actual}, not {expected}")]
     Mismatch {
         /// The string form of the required configuration.

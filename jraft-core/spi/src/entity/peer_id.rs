@@ -74,8 +74,8 @@ impl PeerId {
         self.idx
     }
 
-    /// Returns the election priority. A negative value disables priorities; for 0, see
-    /// [`PRIORITY_NEVER`](Self::PRIORITY_NEVER).
+    /// Returns the election priority. A negative value exempts this member from priority-based
+    /// election; for 0, see [`PRIORITY_NEVER`](Self::PRIORITY_NEVER).
     pub fn priority(&self) -> i32 {
         self.priority
     }

@@ -7,9 +7,9 @@ use jraft_spi::Term;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct WriteId(pub(crate) u64);
 
-/// The generation of a replicator, which is the leader's replication state for one peer. It changes
-/// with every new term and whenever the replicator is reset, so a response to a request of an
-/// earlier generation can be recognized as stale.
+/// The version of a replicator, which is the leader's replication state for one peer. The version
+/// changes with every new term and whenever the replicator is reset, so a response to a request
+/// that was sent under an earlier version can be recognized as stale.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Version {
     pub(crate) term: Term,

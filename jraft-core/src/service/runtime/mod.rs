@@ -54,7 +54,8 @@ pub(super) struct Inner {
     pub(super) listeners: Listeners,
     pub(super) net: SharedNet,
     #[cfg(feature = "wal")]
-    engines_by_dir: Mutex<std::collections::BTreeMap<std::path::PathBuf, super::engine::WeakEngine>>,
+    engines_by_dir:
+        Mutex<std::collections::BTreeMap<std::path::PathBuf, super::engine::WeakEngine>>,
     user_client: Mutex<Option<Arc<dyn RaftClientService>>>,
     /// The function that stops each running member, keyed by the member's pointer value. The node
     /// ID would not be a unique key: a stopping member releases its ID before it is removed from
@@ -216,7 +217,7 @@ impl Runtime {
         let mut client = self.inner.user_client.lock();
         let client = client.get_or_insert_with(|| {
             let env = &self.inner.loops[0].env;
-            match self.inner.net.factory(env, &RpcOptions::default()) {
+            match self.inner.net.default_transport(env, &RpcOptions::default()) {
                 Some(factory) => factory.client(),
                 None => Arc::new(NoTransport),
             }
@@ -294,7 +295,8 @@ impl Runtime {
         // Canonicalize the path if it exists, so that all paths to one directory yield the same
         // engine.
         let key = path.canonicalize().unwrap_or_else(|_| path.to_owned());
-        if let Some(engine) = engines_by_dir.get(&key).and_then(super::engine::WeakEngine::upgrade) {
+        if let Some(engine) = engines_by_dir.get(&key).and_then(super::engine::WeakEngine::upgrade)
+        {
             return engine;
         }
         let disk = Arc::new(jraft_storage::RealDisk::new());

@@ -51,15 +51,18 @@ pub(in crate::service) struct SharedNet {
 }
 
 impl SharedNet {
-    /// Warns if the TLS settings of the member at `host` are likely to be wrong.
+    /// Warns if the TLS settings are likely to be wrong for a local member whose address has the
+    /// host name `host`.
     #[cfg(feature = "tls")]
-    pub(in crate::service) fn check_tls(&self, host: &str, log: &slog::Logger) {
+    pub(in crate::service) fn warn_if_tls_misconfigured(&self, host: &str, log: &slog::Logger) {
+        // `lists_members` returns whether `TlsFiles::members` is set.
         if self.tls.as_ref().is_some_and(|tls| !tls.lists_members()) {
             slog::warn!(
                 log,
                 "`members` is not set: every certificate of the CA can write to the log"
             );
         }
+        // `missing_name` returns the name that peers expect, if the local certificate lacks it.
         if let Some(name) = self.tls.as_ref().and_then(|tls| tls.missing_name(host)) {
             slog::warn!(
                 log,
@@ -71,11 +74,11 @@ impl SharedNet {
     }
 
     #[cfg(not(feature = "tls"))]
-    pub(in crate::service) fn check_tls(&self, _: &str, _: &slog::Logger) {}
+    pub(in crate::service) fn warn_if_tls_misconfigured(&self, _: &str, _: &slog::Logger) {}
 
     /// Returns the default transport.
     #[cfg(feature = "bolt")]
-    pub(in crate::service) fn factory(
+    pub(in crate::service) fn default_transport(
         &self,
         env: &Env,
         options: &RpcOptions,
@@ -92,7 +95,7 @@ impl SharedNet {
 
     /// Returns `None`: no transport is compiled in.
     #[cfg(not(feature = "bolt"))]
-    pub(in crate::service) fn factory(
+    pub(in crate::service) fn default_transport(
         &self,
         _: &Env,
         _: &RpcOptions,

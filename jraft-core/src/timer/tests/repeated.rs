@@ -86,6 +86,7 @@ fn resumes_after_stop_and_restart() {
 #[test]
 fn restart_since_shortens_first_delay() {
     let fixture = Fixture::new();
+    // The argument is the time that has already elapsed, so 20 ms of the first delay remain.
     fixture.timer.restart_since(Duration::from_millis(30));
     assert_eq!(fixture.calls_in(25), 1);
     assert_eq!(fixture.calls_in(40), 0, "only the first delay must be shortened");
@@ -155,10 +156,10 @@ const RESTART_SEQUENCES: [fn(&RepeatedTimer); 3] = [
     },
 ];
 
-/// Runs `check` twice for each restart sequence. The second argument is the interval at which the
-/// test must run the sequence: in every callback, or in every seventh. The longer interval is
-/// needed because a restart in every callback would cancel a duplicate firing before the test could
-/// see it.
+/// Calls `check(restart_sequence, interval)` for each restart sequence, with the intervals 1 and 7.
+/// `check` must run the sequence in every `interval`-th callback. The longer interval is needed
+/// because a restart in every callback would cancel a duplicate firing before the test could see
+/// it.
 fn check_restart_sequences(check: impl Fn(fn(&RepeatedTimer), usize)) {
     for restart_sequence in RESTART_SEQUENCES {
         check(restart_sequence, 1);
@@ -183,8 +184,8 @@ fn restart_in_callback_keeps_rate() {
 #[test]
 fn concurrent_restart_during_callback_keeps_rate() {
     check_restart_sequences(|restart_sequence, interval| {
-        // The callback sends `true` and blocks until the other thread releases it. `false` ends
-        // that thread.
+        // The callback sends `true` to the spawned thread, and blocks until that thread releases
+        // it. At the end, the test sends `false` to stop the thread.
         let (call_sender, call_receiver) = mpsc::channel();
         let (release_sender, release_receiver) = mpsc::channel();
         let (end_sender, release_receiver) = (call_sender.clone(), Mutex::new(release_receiver));
@@ -217,7 +218,8 @@ fn concurrent_restart_during_callback_keeps_rate() {
 fn callback_panic_does_not_stop_timer() {
     let fixture = Fixture::with_hook(|_| panic!("injected panic"));
     fixture.timer.restart();
-    assert_eq!((fixture.calls_in(500), fixture.test_env.log_lines()), (10, 10));
+    assert_eq!(fixture.calls_in(500), 10);
+    assert_eq!(fixture.test_env.log_lines(), 10, "each panic must be logged");
 }
 
 #[test]
@@ -277,7 +279,8 @@ fn dropping_last_handle_cancels_firing() {
 
 #[test]
 fn random_delays_are_uniform() {
-    // Runs 10,000 rounds with the default election timeout settings.
+    // The delays use the default election timeout settings: one second, plus a random extra of up
+    // to one second.
     const ROUNDS: usize = 10_000;
     let test_env = TestEnv::new();
     let (timer, clock) = (test_env.timer(), test_env.env.clock.clone());

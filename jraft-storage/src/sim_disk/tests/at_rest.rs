@@ -9,12 +9,12 @@ use super::*;
 fn corrupted_content(corrupt: impl FnOnce(&SimDisk)) -> Vec<u8> {
     let disk = SimDisk::new(1);
     let bytes: Vec<u8> = (0..1300_u32).map(|i| (i / 512) as u8 + 1).collect();
-    file(&disk, "f", &bytes);
-    file(&disk, "g", &[9; 600]);
+    create_durable_file(&disk, "f", &bytes);
+    create_durable_file(&disk, "g", &[9; 600]);
     corrupt(&disk);
     let content = disk.bytes(&path("f"));
-    assert_eq!(durable(&disk, "f").unwrap(), content);
-    assert_eq!(floor(&disk), u64::MAX, "no operation must remain unsynced");
+    assert_eq!(durable_content(&disk, "f").unwrap(), content);
+    assert_eq!(oldest_unsynced_op(&disk), u64::MAX, "no operation must remain unsynced");
     content
 }
 
@@ -40,24 +40,27 @@ fn truncates_extends_removes_and_replaces_files() {
     assert_eq!(corrupted_content(|disk| disk.put_file(&path("f"), b"old")), b"old");
     let disk = SimDisk::new(1);
     disk.create(&path("g")).unwrap();
-    file(&disk, "f", b"one");
+    create_durable_file(&disk, "f", b"one");
     disk.put_file(&path("strange"), b"?");
-    assert_eq!(durable(&disk, "strange").unwrap(), b"?");
+    assert_eq!(durable_content(&disk, "strange").unwrap(), b"?");
     assert_eq!(disk.files(), [(path("f"), 3), (path("g"), 0), (path("strange"), 1)]);
     disk.create(&path("h")).unwrap();
     disk.remove_file(&path("h"));
     let reappears = |seed| disk.fork().crash(Crash::Tear(seed)).exists(&path("h")).unwrap();
     assert!(!(0..20).any(reappears));
     disk.remove_file(&path("f"));
-    assert_eq!((durable(&disk, "f"), disk.files().len()), (None, 2));
+    assert_eq!((durable_content(&disk, "f"), disk.files().len()), (None, 2));
 }
 
 #[test]
 fn corruption_persists_earlier_writes() {
     let disk = SimDisk::new(1);
-    let handle = file(&disk, "f", b"one");
+    let handle = create_durable_file(&disk, "f", b"one");
     handle.write_at(0, b"two").unwrap();
     disk.flip_bit(&path("f"), 0, 0);
-    // Flipping bit 0 turns "two" into "uwo". A floor of `u64::MAX` means that nothing is unsynced.
-    assert_eq!((durable(&disk, "f").unwrap(), floor(&disk)), (b"uwo".to_vec(), u64::MAX));
+    // Flipping bit 0 turns "two" into "uwo". `u64::MAX` means that nothing is unsynced.
+    assert_eq!(
+        (durable_content(&disk, "f").unwrap(), oldest_unsynced_op(&disk)),
+        (b"uwo".to_vec(), u64::MAX)
+    );
 }

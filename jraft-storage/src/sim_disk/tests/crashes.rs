@@ -9,23 +9,23 @@ use super::*;
 #[test]
 fn unsynced_writes_survive_kill_but_not_power_loss() {
     let disk = SimDisk::new(1);
-    let handle = file(&disk, "f", b"one");
+    let handle = create_durable_file(&disk, "f", b"one");
     handle.write_at(0, b"two").unwrap();
     disk.create(&path("g")).unwrap();
     let disk = disk.crash(Crash::Kill);
     assert_eq!(disk.bytes(&path("f")), b"two");
-    // `floor` returns the number of the oldest unsynced operation, or `u64::MAX` if there is none.
-    // Creating "f" took operations 1 to 4, so 5 is the write of "two".
-    assert_eq!((disk.files().len(), floor(&disk)), (2, 5));
+    // Creating "f" took operations 1 to 4, so the oldest unsynced operation is number 5, the write
+    // of "two". `u64::MAX` means that nothing is unsynced.
+    assert_eq!((disk.files().len(), oldest_unsynced_op(&disk)), (2, 5));
     let disk = disk.crash(Crash::Lose);
     assert_eq!(disk.bytes(&path("f")), b"one");
-    assert_eq!((disk.files().len(), floor(&disk)), (1, u64::MAX));
+    assert_eq!((disk.files().len(), oldest_unsynced_op(&disk)), (1, u64::MAX));
 }
 
 #[test]
 fn torn_write_keeps_any_subset_of_sectors() {
     let disk = SimDisk::new(1);
-    let handle = file(&disk, "f", &[1; 1000]);
+    let handle = create_durable_file(&disk, "f", &[1; 1000]);
     // The write starts and ends inside a sector, and touches four sectors.
     handle.write_at(400, &[2; 1500]).unwrap();
     let mut outcomes = BTreeSet::new();
@@ -53,10 +53,10 @@ fn torn_write_keeps_any_subset_of_sectors() {
 }
 
 #[test]
-fn tear_keeps_any_subset_of_metadata_changes() {
+fn torn_crash_keeps_any_subset_of_metadata_changes() {
     let disk = SimDisk::new(1);
-    let handle = file(&disk, "f", &[1; 1000]);
-    file(&disk, "g", b"");
+    let handle = create_durable_file(&disk, "f", &[1; 1000]);
+    create_durable_file(&disk, "g", b"");
     handle.set_len(10).unwrap();
     disk.rename(&path("g"), &path("h")).unwrap();
     disk.create_dir_all(Path::new("/d")).unwrap();
@@ -80,7 +80,7 @@ fn tear_keeps_any_subset_of_metadata_changes() {
 #[test]
 fn recreated_file_is_distinct_from_old_file() {
     let disk = SimDisk::new(1);
-    file(&disk, "tmp", b"leftover");
+    create_durable_file(&disk, "tmp", b"leftover");
     let handle = disk.create(&path("tmp")).unwrap();
     handle.write_at(0, b"new").unwrap();
     handle.sync_data().unwrap();
@@ -98,7 +98,7 @@ fn recreated_file_is_distinct_from_old_file() {
 #[test]
 fn file_has_one_name_after_lost_renames() {
     let disk = SimDisk::new(1);
-    file(&disk, "a", b"one");
+    create_durable_file(&disk, "a", b"one");
     disk.rename(&path("a"), &path("b")).unwrap();
     disk.rename(&path("b"), &path("c")).unwrap();
     let file_lists = (0..50).map(|seed| disk.fork().crash(Crash::Tear(seed)).files());
@@ -111,23 +111,23 @@ fn file_has_one_name_after_lost_renames() {
 fn losing_directory_loses_its_contents() {
     let disk = SimDisk::new(1);
     disk.create_dir_all(&path("sub")).unwrap();
-    file(&disk, "sub/f", b"one").sync_data().unwrap();
+    create_durable_file(&disk, "sub/f", b"one").sync_data().unwrap();
     disk.sync_dir(&path("sub")).unwrap();
-    assert_eq!(durable(&disk, "sub/f"), None);
+    assert_eq!(durable_content(&disk, "sub/f"), None);
     disk.sync_dir(Path::new("/d")).unwrap();
     assert_eq!(
-        durable(&disk, "sub/f"),
+        durable_content(&disk, "sub/f"),
         None,
         "the file must be lost until the parent's entry is durable"
     );
     disk.sync_dir(Path::new("/")).unwrap();
-    assert_eq!(durable(&disk, "sub/f").unwrap(), b"one");
+    assert_eq!(durable_content(&disk, "sub/f").unwrap(), b"one");
 }
 
 #[test]
 fn rejects_and_counts_operations_of_dead_process() {
     let dead_disk = SimDisk::new(1);
-    let handle = file(&dead_disk, "f", b"one");
+    let handle = create_durable_file(&dead_disk, "f", b"one");
     let id = dead_disk.unique_id();
     let disk = dead_disk.crash(Crash::Kill);
     let (last_op, content) = (disk.last_op(), disk.bytes(&path("f")));
@@ -162,7 +162,7 @@ fn rejects_and_counts_operations_of_dead_process() {
 }
 
 #[test]
-fn crash_releases_lock_and_stale_guard_is_inert() {
+fn crash_releases_lock_and_dropping_stale_guard_has_no_effect() {
     let disk = SimDisk::new(1);
     let lock = path("LOCK");
     let first = disk.lock(&lock).unwrap();

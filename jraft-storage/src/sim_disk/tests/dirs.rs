@@ -9,10 +9,10 @@ fn disk_with_dir(name: &str) -> SimDisk {
     let disk = SimDisk::new(1);
     disk.create_dir_all(&path(name)).unwrap();
     for file_name in ["f", "g"] {
-        file(&disk, &format!("{name}/{file_name}"), file_name.as_bytes());
+        create_durable_file(&disk, &format!("{name}/{file_name}"), file_name.as_bytes());
     }
     path(name).ancestors().for_each(|dir| disk.sync_dir(dir).unwrap());
-    assert_eq!(floor(&disk), u64::MAX);
+    assert_eq!(oldest_unsynced_op(&disk), u64::MAX);
     disk
 }
 
@@ -39,7 +39,7 @@ fn directory_rename_is_atomic_under_power_loss() {
         (disk.bytes(&path("b/f")), disk.exists(&path("a")).unwrap()),
         (b"f".to_vec(), false)
     );
-    assert_eq!(floor(&disk), disk.last_op());
+    assert_eq!(oldest_unsynced_op(&disk), disk.last_op());
     assert_eq!(disk.unsynced_floor(&path("a")), disk.last_op());
     assert_eq!(power_loss_outcomes(&disk), sets(&[&["a/f", "a/g"], &["b/f", "b/g"]]));
     // A file that is created and fsynced after the rename survives under whichever name the
@@ -49,7 +49,7 @@ fn directory_rename_is_atomic_under_power_loss() {
     assert_eq!(power_loss_outcomes(&disk), sets(&[&["a/f", "a/g", "a/h"], &["b/f", "b/g", "b/h"]]));
     disk.sync_dir(Path::new("/d")).unwrap();
     assert_eq!(
-        (power_loss_outcomes(&disk), floor(&disk)),
+        (power_loss_outcomes(&disk), oldest_unsynced_op(&disk)),
         (sets(&[&["b/f", "b/g", "b/h"]]), u64::MAX)
     );
 }
@@ -57,7 +57,7 @@ fn directory_rename_is_atomic_under_power_loss() {
 #[test]
 fn renames_unsynced_directory() {
     let disk = SimDisk::new(1);
-    file(&disk, "x", b"");
+    create_durable_file(&disk, "x", b"");
     disk.create_dir_all(&path("a/sub")).unwrap();
     disk.sync_dir(Path::new("/")).unwrap();
     disk.create(&path("a/sub/f")).unwrap();
@@ -72,7 +72,10 @@ fn renames_unsynced_directory() {
         "`sub` must not be durable before its parent is fsynced"
     );
     disk.sync_dir(&path("b")).unwrap();
-    assert_eq!((power_loss_outcomes(&disk), floor(&disk)), (sets(&[&["b/sub/f", "x"]]), u64::MAX));
+    assert_eq!(
+        (power_loss_outcomes(&disk), oldest_unsynced_op(&disk)),
+        (sets(&[&["b/sub/f", "x"]]), u64::MAX)
+    );
 }
 
 #[test]
@@ -85,7 +88,7 @@ fn removed_directory_may_reappear_until_parent_fsync() {
     disk.remove(&path("a/g")).unwrap();
     disk.remove_dir(&path("a")).unwrap();
     assert!(!disk.exists(&path("a")).unwrap() && disk.list(Path::new("/d")).unwrap().is_empty());
-    assert_eq!((floor(&disk), disk.unsynced_floor(&path("a"))), (first_op, first_op));
+    assert_eq!((oldest_unsynced_op(&disk), disk.unsynced_floor(&path("a"))), (first_op, first_op));
     assert_eq!(power_loss_outcomes(&disk), sets(&[&[], &["a/f"], &["a/g"], &["a/f", "a/g"]]));
     // A new directory with the same name never contains files of the old one.
     disk.create_dir_all(&path("a")).unwrap();
@@ -94,7 +97,10 @@ fn removed_directory_may_reappear_until_parent_fsync() {
     let is_mixed = |names: &Vec<String>| names.contains(&"a/new".into()) && names.len() > 1;
     assert!(!power_loss_outcomes(&disk).iter().any(is_mixed), "{:?}", power_loss_outcomes(&disk));
     disk.sync_dir(Path::new("/d")).unwrap();
-    assert_eq!((power_loss_outcomes(&disk), floor(&disk)), (sets(&[&["a/new"]]), u64::MAX));
+    assert_eq!(
+        (power_loss_outcomes(&disk), oldest_unsynced_op(&disk)),
+        (sets(&[&["a/new"]]), u64::MAX)
+    );
     assert_eq!(disk.remove_dir(&path("b")).unwrap_err().kind(), io::ErrorKind::NotFound);
 }
 
@@ -110,7 +116,7 @@ fn tree_removal_is_durable_after_parent_fsync() {
     assert_eq!(power_loss_outcomes(&disk).len(), 4);
     let disk = disk.crash(Crash::Kill);
     disk.sync_dir(Path::new("/d")).unwrap();
-    assert_eq!((power_loss_outcomes(&disk), floor(&disk)), (sets(&[&[]]), u64::MAX));
+    assert_eq!((power_loss_outcomes(&disk), oldest_unsynced_op(&disk)), (sets(&[&[]]), u64::MAX));
 }
 
 #[test]
@@ -142,7 +148,7 @@ fn reused_directory_name_does_not_mix_contents() {
 fn directory_rename_rejects_existing_target_and_other_parent() {
     let disk = disk_with_dir("a");
     disk.create_dir_all(&path("b")).unwrap();
-    file(&disk, "f", b"");
+    create_durable_file(&disk, "f", b"");
     for (to, kind) in [
         ("b", io::ErrorKind::AlreadyExists),
         ("f", io::ErrorKind::AlreadyExists),

@@ -14,6 +14,7 @@ fn inject(disk: &SimDisk, filter: fn(&Op, HookPhase) -> bool, action: HookAction
 #[test]
 fn hook_runs_before_and_after_each_operation() {
     let disk = SimDisk::new(1);
+    // Start recording the operations that `ops` returns.
     disk.record();
     let calls = Arc::new(Mutex::new(Vec::new()));
     let (hook_calls, handle) = (Arc::clone(&calls), disk.clone());
@@ -21,7 +22,7 @@ fn hook_runs_before_and_after_each_operation() {
         hook_calls.lock().push((op.clone(), phase, handle.last_op()));
         HookAction::Proceed
     })));
-    file(&disk, "f", b"one").set_len(9).unwrap();
+    create_durable_file(&disk, "f", b"one").set_len(9).unwrap();
     disk.rename(&path("f"), &path("g")).unwrap();
     disk.remove(&path("g")).unwrap();
     disk.set_hook(None);
@@ -48,7 +49,7 @@ fn hook_runs_before_and_after_each_operation() {
 fn hook_can_crash_during_fsync() {
     for phase in [HookPhase::Before, HookPhase::After] {
         let disk = SimDisk::new(1);
-        let file_handle = file(&disk, "f", b"one");
+        let file_handle = create_durable_file(&disk, "f", b"one");
         file_handle.write_at(0, b"two").unwrap();
         let handle = disk.clone();
         disk.set_hook(Some(Arc::new(move |op, current_phase| {
@@ -76,7 +77,7 @@ fn hook_can_crash_during_fsync() {
 fn kill_action_takes_effect_immediately() {
     for phase in [HookPhase::Before, HookPhase::After] {
         let disk = SimDisk::new(1);
-        let file_handle = file(&disk, "f", b"one");
+        let file_handle = create_durable_file(&disk, "f", b"one");
         let is_write = match phase {
             HookPhase::Before => {
                 |op: &Op, phase| matches!(op, Op::Write(..)) && phase == HookPhase::Before
@@ -97,7 +98,7 @@ fn kill_action_takes_effect_immediately() {
 #[test]
 fn fail_action_applies_before_or_after_operation() {
     let disk = SimDisk::new(1);
-    let file_handle = file(&disk, "f", b"one");
+    let file_handle = create_durable_file(&disk, "f", b"one");
     inject(
         &disk,
         |_, phase| phase == HookPhase::Before,
@@ -111,7 +112,7 @@ fn fail_action_applies_before_or_after_operation() {
     file_handle.write_at(0, b"two").unwrap_err();
     file_handle.sync_data().unwrap_err();
     // Both operations took effect despite their errors. `u64::MAX` means that nothing is unsynced.
-    assert_eq!((read(&*file_handle), floor(&disk)), (b"two".to_vec(), u64::MAX));
+    assert_eq!((read(&*file_handle), oldest_unsynced_op(&disk)), (b"two".to_vec(), u64::MAX));
     disk.set_hook(None);
     file_handle.write_at(0, b"six").unwrap();
 }
@@ -119,7 +120,7 @@ fn fail_action_applies_before_or_after_operation() {
 #[test]
 fn failed_fsync_drops_dirty_pages() {
     let disk = SimDisk::new(1);
-    let file_handle = file(&disk, "f", b"one");
+    let file_handle = create_durable_file(&disk, "f", b"one");
     file_handle.write_at(0, b"two").unwrap();
     inject(
         &disk,
@@ -131,7 +132,7 @@ fn failed_fsync_drops_dirty_pages() {
     disk.set_hook(None);
     file_handle.sync_data().unwrap();
     assert_eq!(
-        (read(&*file_handle), durable(&disk, "f").unwrap()),
+        (read(&*file_handle), durable_content(&disk, "f").unwrap()),
         (b"two".to_vec(), b"one".to_vec())
     );
 }
@@ -139,8 +140,8 @@ fn failed_fsync_drops_dirty_pages() {
 #[test]
 fn full_disk_causes_short_write() {
     let disk = SimDisk::new(1);
-    let file_handle = file(&disk, "f", b"one");
-    file(&disk, "g", b"12345");
+    let file_handle = create_durable_file(&disk, "f", b"one");
+    create_durable_file(&disk, "g", b"12345");
     disk.set_capacity(Some(10));
     let error = file_handle.write_at(1, b"abcdefgh").unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::StorageFull);
@@ -167,7 +168,8 @@ fn full_disk_causes_short_write() {
 #[test]
 fn fails_nth_matching_operation_and_all_later_ones() {
     let disk = SimDisk::new(1);
-    let file_handle = file(&disk, "f", b"one");
+    let file_handle = create_durable_file(&disk, "f", b"one");
+    // Let one more fsync succeed. The next fsync fails, and so does every operation after it.
     disk.fail(1, |op| matches!(op, Op::Sync(_)));
     file_handle.sync_data().unwrap();
     file_handle.write_at(0, b"two").unwrap();
@@ -175,13 +177,13 @@ fn fails_nth_matching_operation_and_all_later_ones() {
     file_handle.write_at(0, b"six").unwrap_err();
     let disk = disk.crash(Crash::Kill);
     disk.open(&path("f")).unwrap().sync_data().unwrap();
-    assert_eq!(durable(&disk, "f").unwrap(), b"two");
+    assert_eq!(durable_content(&disk, "f").unwrap(), b"two");
 }
 
 #[test]
 fn injects_read_fault() {
     let disk = SimDisk::new(1);
-    let file_handle = file(&disk, "f", b"one");
+    let file_handle = create_durable_file(&disk, "f", b"one");
     disk.set_read_fault(Some(Arc::new(|file, offset, len| {
         let should_fail = file.ends_with("f") && (offset..offset + len as u64).contains(&2);
         should_fail.then_some(io::ErrorKind::InvalidData)

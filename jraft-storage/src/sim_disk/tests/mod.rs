@@ -14,7 +14,7 @@ fn path(name: &str) -> PathBuf {
 }
 
 /// Creates a file whose content and name are durable.
-fn file(disk: &SimDisk, name: &str, bytes: &[u8]) -> Arc<dyn DiskFile> {
+fn create_durable_file(disk: &SimDisk, name: &str, bytes: &[u8]) -> Arc<dyn DiskFile> {
     let file = disk.create(&path(name)).unwrap();
     file.write_at(0, bytes).unwrap();
     file.sync_data().unwrap();
@@ -29,14 +29,14 @@ fn read(file: &dyn DiskFile) -> Vec<u8> {
 }
 
 /// Returns the content that a file would have after a power loss.
-fn durable(disk: &SimDisk, name: &str) -> Option<Vec<u8>> {
+fn durable_content(disk: &SimDisk, name: &str) -> Option<Vec<u8>> {
     let disk = disk.fork().crash(Crash::Lose);
     disk.exists(&path(name)).unwrap().then(|| disk.bytes(&path(name)))
 }
 
 /// Returns the number of the oldest operation under `/d` that a power loss could undo, or
 /// `u64::MAX` if all are durable.
-fn floor(disk: &SimDisk) -> u64 {
+fn oldest_unsynced_op(disk: &SimDisk) -> u64 {
     disk.unsynced_floor(Path::new("/d"))
 }
 
@@ -91,28 +91,31 @@ fn unique_ids_depend_on_seed() {
 #[test]
 fn fork_is_independent() {
     let disk = SimDisk::new(1);
-    let handle = file(&disk, "f", b"one");
+    let handle = create_durable_file(&disk, "f", b"one");
     disk.set_hook(Some(Arc::new(|_, _| HookAction::Fail(io::ErrorKind::Other))));
     let copy = disk.fork();
     disk.set_hook(None);
     let copy_handle = copy.open(&path("f")).unwrap();
     copy_handle.write_at(0, b"two").unwrap();
     assert_eq!((read(&*handle), read(&*copy_handle)), (b"one".to_vec(), b"two".to_vec()));
-    assert_eq!((floor(&disk), floor(&copy)), (u64::MAX, disk.last_op() + 1));
+    assert_eq!(
+        (oldest_unsynced_op(&disk), oldest_unsynced_op(&copy)),
+        (u64::MAX, disk.last_op() + 1)
+    );
     copy.crash(Crash::Lose);
     assert!(copy_handle.size().is_err());
     assert_eq!(read(&*handle), b"one");
 }
 
 #[test]
-fn removed_file_exists_while_open_or_removal_unsynced() {
+fn removed_file_is_kept_until_closed_and_removal_is_durable() {
     let disk = SimDisk::new(1);
-    let files = |disk: &SimDisk| disk.state.lock().image.files.len();
-    let handle = file(&disk, "f", b"one");
+    let file_count = |disk: &SimDisk| disk.state.lock().image.files.len();
+    let handle = create_durable_file(&disk, "f", b"one");
     disk.remove(&path("f")).unwrap();
     assert_eq!(read(&*handle), b"one");
     assert_eq!(
-        durable(&disk, "f").unwrap(),
+        durable_content(&disk, "f").unwrap(),
         b"one",
         "the file must survive until its removal is durable"
     );
@@ -120,27 +123,27 @@ fn removed_file_exists_while_open_or_removal_unsynced() {
     handle.write_at(3, b" more").unwrap();
     assert_eq!(read(&*handle), b"one more");
     assert_eq!(
-        floor(&disk),
+        oldest_unsynced_op(&disk),
         u64::MAX,
         "writes to a durably unlinked file must not count as unsynced"
     );
-    assert_eq!(files(&disk), 1);
+    assert_eq!(file_count(&disk), 1);
     drop(handle);
-    assert_eq!(files(&disk), 0);
+    assert_eq!(file_count(&disk), 0);
     for _ in 0..20 {
         // Replace a file atomically, as a node does when it saves its term and vote.
-        drop(file(&disk, "tmp", b"x"));
+        drop(create_durable_file(&disk, "tmp", b"x"));
         disk.rename(&path("tmp"), &path("x")).unwrap();
         disk.sync_dir(Path::new("/d")).unwrap();
     }
-    assert_eq!(files(&disk), 1);
+    assert_eq!(file_count(&disk), 1);
 }
 
 #[test]
 fn rejects_cross_directory_rename_and_lists_directories() {
     let disk = SimDisk::new(1);
     disk.create_dir_all(&path("sub")).unwrap();
-    file(&disk, "f", b"one");
+    create_durable_file(&disk, "f", b"one");
     let error = disk.rename(&path("f"), &path("sub/f")).unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::CrossesDevices);
     assert_eq!(disk.list(Path::new("/d")).unwrap(), ["f", "sub"]);

@@ -9,26 +9,26 @@ use super::*;
 #[test]
 fn unsynced_floor_tracks_writes_and_fsyncs() {
     let disk = SimDisk::new(1);
-    assert_eq!((disk.last_op(), floor(&disk)), (0, u64::MAX));
-    // `file` performs four operations: create, write, file fsync and directory fsync.
-    let handle = file(&disk, "f", b"one");
-    assert_eq!((disk.last_op(), floor(&disk)), (4, u64::MAX));
+    assert_eq!((disk.last_op(), oldest_unsynced_op(&disk)), (0, u64::MAX));
+    // Creating the file takes four operations: create, write, file fsync and directory fsync.
+    let handle = create_durable_file(&disk, "f", b"one");
+    assert_eq!((disk.last_op(), oldest_unsynced_op(&disk)), (4, u64::MAX));
     handle.write_at(0, b"two").unwrap();
     handle.set_len(9).unwrap();
-    assert_eq!((disk.last_op(), floor(&disk)), (6, 5));
+    assert_eq!((disk.last_op(), oldest_unsynced_op(&disk)), (6, 5));
     handle.sync_data().unwrap();
-    assert_eq!((disk.last_op(), floor(&disk)), (7, u64::MAX));
+    assert_eq!((disk.last_op(), oldest_unsynced_op(&disk)), (7, u64::MAX));
     disk.rename(&path("f"), &path("g")).unwrap();
     handle.write_at(0, b"three").unwrap();
     handle.sync_data().unwrap();
-    assert_eq!(floor(&disk), 8, "fsyncing a file must not persist its name");
+    assert_eq!(oldest_unsynced_op(&disk), 8, "fsyncing a file must not persist its name");
     disk.sync_dir(Path::new("/d")).unwrap();
-    assert_eq!(floor(&disk), u64::MAX);
+    assert_eq!(oldest_unsynced_op(&disk), u64::MAX);
     disk.remove(&path("g")).unwrap();
-    assert_eq!(floor(&disk), disk.last_op());
+    assert_eq!(oldest_unsynced_op(&disk), disk.last_op());
     disk.sync_dir(Path::new("/")).unwrap();
     assert_eq!(
-        floor(&disk),
+        oldest_unsynced_op(&disk),
         disk.last_op() - 1,
         "fsyncing another directory must not persist the removal"
     );
@@ -40,11 +40,17 @@ fn name_is_durable_after_directory_fsync() {
     let handle = disk.create(&path("f")).unwrap();
     handle.write_at(0, b"one").unwrap();
     handle.sync_data().unwrap();
-    assert_eq!((durable(&disk, "f"), floor(&disk)), (None, 1));
+    assert_eq!((durable_content(&disk, "f"), oldest_unsynced_op(&disk)), (None, 1));
     disk.sync_dir(Path::new("/d")).unwrap();
-    assert_eq!((durable(&disk, "f").unwrap(), floor(&disk)), (b"one".to_vec(), u64::MAX));
+    assert_eq!(
+        (durable_content(&disk, "f").unwrap(), oldest_unsynced_op(&disk)),
+        (b"one".to_vec(), u64::MAX)
+    );
     disk.rename(&path("f"), &path("g")).unwrap();
-    assert_eq!((durable(&disk, "f").unwrap(), durable(&disk, "g")), (b"one".to_vec(), None));
+    assert_eq!(
+        (durable_content(&disk, "f").unwrap(), durable_content(&disk, "g")),
+        (b"one".to_vec(), None)
+    );
 }
 
 #[test]
@@ -76,28 +82,31 @@ fn unsynced_floor_covers_subdirectories() {
 #[test]
 fn dropped_pages_stay_unsynced_until_rewritten() {
     let disk = SimDisk::new(1);
-    let handle = file(&disk, "f", b"one");
+    let handle = create_durable_file(&disk, "f", b"one");
     handle.write_at(0, b"two").unwrap();
     let lost_op = disk.last_op();
     disk.lose_next_sync();
     assert!(handle.sync_data().unwrap_err().to_string().contains("pages dropped"));
     handle.write_at(3, b"...").unwrap();
     handle.sync_data().unwrap();
-    assert_eq!((read(&*handle), floor(&disk)), (b"two...".to_vec(), lost_op));
-    assert_eq!(durable(&disk, "f").unwrap(), b"one...");
+    assert_eq!((read(&*handle), oldest_unsynced_op(&disk)), (b"two...".to_vec(), lost_op));
+    assert_eq!(durable_content(&disk, "f").unwrap(), b"one...");
     let disk = disk.crash(Crash::Kill);
-    assert_eq!(floor(&disk), lost_op, "the page cache must outlive the process");
+    assert_eq!(oldest_unsynced_op(&disk), lost_op, "the page cache must outlive the process");
     let handle = disk.open(&path("f")).unwrap();
     handle.write_at(0, b"two").unwrap();
     handle.sync_data().unwrap();
-    assert_eq!((durable(&disk, "f").unwrap(), floor(&disk)), (b"two...".to_vec(), u64::MAX));
+    assert_eq!(
+        (durable_content(&disk, "f").unwrap(), oldest_unsynced_op(&disk)),
+        (b"two...".to_vec(), u64::MAX)
+    );
     handle.set_len(2).unwrap();
     disk.lose_next_sync();
     handle.sync_data().unwrap_err();
     handle.sync_data().unwrap();
-    assert_eq!(floor(&disk), disk.last_op() - 2);
+    assert_eq!(oldest_unsynced_op(&disk), disk.last_op() - 2);
     let disk = disk.crash(Crash::Lose);
-    assert_eq!((disk.bytes(&path("f")), floor(&disk)), (b"two...".to_vec(), u64::MAX));
+    assert_eq!((disk.bytes(&path("f")), oldest_unsynced_op(&disk)), (b"two...".to_vec(), u64::MAX));
 }
 
 /// Compares the incrementally maintained floor with one computed from all files and names.

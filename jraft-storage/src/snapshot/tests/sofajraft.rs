@@ -3,7 +3,7 @@
 use super::*;
 
 /// Copies the snapshot at `index` from `tests/vectors` to a temporary directory.
-fn copy_vector(index: u64) -> tempfile::TempDir {
+fn copy_sofajraft_snapshot(index: u64) -> tempfile::TempDir {
     let from =
         Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/vectors/snapshot_{index}"));
     let dir = tempfile::tempdir().unwrap();
@@ -18,7 +18,8 @@ fn copy_vector(index: u64) -> tempfile::TempDir {
 }
 
 fn storage(dir: &tempfile::TempDir) -> FileSnapshotStorage {
-    FileSnapshotStorage::new(Arc::new(RealDisk::new()), dir.path(), 1, null_logger())
+    let max_snapshots = 1;
+    FileSnapshotStorage::new(Arc::new(RealDisk::new()), dir.path(), max_snapshots, null_logger())
 }
 
 fn read_file(snapshot: &dyn SnapshotFiles, name: &str) -> Vec<u8> {
@@ -31,7 +32,7 @@ fn read_file(snapshot: &dyn SnapshotFiles, name: &str) -> Vec<u8> {
 
 #[test]
 fn opens_sofajraft_snapshot_with_all_fields() {
-    let dir = copy_vector(300);
+    let dir = copy_sofajraft_snapshot(300);
     let snapshot = storage(&dir).open().unwrap().newest.unwrap();
     let last = &snapshot.table().last;
     assert_eq!((last.id.index, last.id.term), (LogIndex(300), jraft_spi::Term(7)));
@@ -50,18 +51,19 @@ fn opens_sofajraft_snapshot_with_all_fields() {
 
 #[test]
 fn saves_snapshot_after_sofajraft_snapshot() {
-    let dir = copy_vector(9);
+    let dir = copy_sofajraft_snapshot(9);
     let mut storage = storage(&dir);
     let snapshot = storage.open().unwrap().newest.unwrap();
     assert_eq!(read_file(&*snapshot, "dir/more").len(), 40);
     drop(snapshot);
-    save(&mut storage, 20, false).unwrap();
-    assert_eq!(open_and_verify(&mut self::storage(&dir)), (20, false));
+    let (index, is_installed) = (20, false);
+    save(&mut storage, index, is_installed).unwrap();
+    assert_eq!(open_and_verify(&mut self::storage(&dir)), (index, is_installed));
 }
 
 #[test]
 fn detects_missing_file_in_sofajraft_snapshot() {
-    let dir = copy_vector(300);
+    let dir = copy_sofajraft_snapshot(300);
     std::fs::write(dir.path().join("snapshot_300/data"), "another length").unwrap();
     assert!(
         storage(&dir).open().is_ok(),

@@ -121,7 +121,7 @@ pub(crate) struct CommonArgs {
     pub(crate) json: bool,
     /// Change the membership of each group continuously
     #[arg(long)]
-    pub(crate) members: bool,
+    pub(crate) change_members: bool,
     /// Number of parallel runs [default: one per core]
     #[arg(long, value_name = "N")]
     pub(crate) threads: Option<NonZeroUsize>,

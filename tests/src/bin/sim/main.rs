@@ -103,7 +103,7 @@ fn batch_from_args(args: &RunArgs) -> Result<Batch, String> {
 }
 
 fn plan_generator(common: &CommonArgs) -> fn(u64) -> Plan {
-    if common.members { plan_with_membership_changes } else { generate_plan }
+    if common.change_members { plan_with_membership_changes } else { generate_plan }
 }
 
 fn threads(common: &CommonArgs) -> usize {
@@ -121,7 +121,14 @@ fn soak(args: &SoakArgs) -> Result<bool, String> {
     let (threads, fail_fast) = (threads(&args.common), args.common.fail_fast);
     let trace = Trace::off();
     run_batch(
-        &Batch { plan_for_seed: plan_generator(&args.common), first_seed, until, threads, fail_fast, trace },
+        &Batch {
+            plan_for_seed: plan_generator(&args.common),
+            first_seed,
+            until,
+            threads,
+            fail_fast,
+            trace,
+        },
         &args.common,
     )
 }
@@ -153,7 +160,10 @@ fn run_batch(batch: &Batch, common: &CommonArgs) -> Result<bool, String> {
 fn print_failure(plan: &Plan, result: &RunResult, error: &str, dir: &Path, timeline_lines: usize) {
     outln!("seed {}: {error}", result.seed);
     if timeline_lines > 0 {
-        outln!("{}", failure::rerun_with_timeline(plan, result.outcome.as_ref().ok(), timeline_lines));
+        outln!(
+            "{}",
+            failure::rerun_with_timeline(plan, result.outcome.as_ref().ok(), timeline_lines)
+        );
     }
     match failure::save_plan(plan, error, dir) {
         Ok(path) => outln!("{}\n", failure::next_steps(&path)),
@@ -180,7 +190,8 @@ fn replay(args: &ReplayArgs) -> Result<bool, String> {
         }
     };
     finish_trace(&trace)?;
-    let timeline_lines = args.timeline.or_else(|| report.violation.as_ref().map(|_| DEFAULT_TIMELINE_LINES));
+    let timeline_lines =
+        args.timeline.or_else(|| report.violation.as_ref().map(|_| DEFAULT_TIMELINE_LINES));
     if let Some(timeline_lines) = timeline_lines {
         outln!("{}", report.timeline.show(timeline_lines));
     }

@@ -16,7 +16,7 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
-    /// Creates the progress output, which starts after two seconds.
+    /// Creates the progress output. The first line is due after two seconds.
     pub(crate) fn new() -> Self {
         Self {
             is_terminal: stderr().is_terminal(),

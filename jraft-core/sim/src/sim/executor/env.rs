@@ -28,7 +28,7 @@ struct ProcessEnv {
 
 impl ProcessEnv {
     fn local_nanos(&self) -> u64 {
-        self.executor.clock(Some(self.pid.node), |clock, now| clock.local_time(now))
+        self.executor.with_clock(Some(self.pid.node), |clock, now| clock.local_time(now))
     }
 }
 
@@ -38,7 +38,8 @@ impl Clock for ProcessEnv {
     }
 
     fn wall(&self) -> SystemTime {
-        let wall_time = self.executor.clock(Some(self.pid.node), |clock, now| clock.wall_time(now));
+        let wall_time =
+            self.executor.with_clock(Some(self.pid.node), |clock, now| clock.wall_time(now));
         SystemTime::UNIX_EPOCH + Duration::from_nanos(wall_time)
     }
 
@@ -75,7 +76,7 @@ impl Future for Sleep {
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
         let this = &mut *self;
         let executor = Arc::clone(&this.executor);
-        executor.clock(this.node, |clock, now| {
+        executor.with_clock(this.node, |clock, now| {
             if clock.local_time(now) >= this.deadline {
                 return Poll::Ready(());
             }

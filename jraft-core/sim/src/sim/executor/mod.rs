@@ -166,7 +166,11 @@ impl Executor {
     }
 
     /// Calls `f` with the clock of `node` (the global clock for `None`) and the simulated time.
-    pub fn clock<R>(&self, node: Option<usize>, f: impl FnOnce(&mut NodeClock, u64) -> R) -> R {
+    pub fn with_clock<R>(
+        &self,
+        node: Option<usize>,
+        f: impl FnOnce(&mut NodeClock, u64) -> R,
+    ) -> R {
         let mut clocks = self.clocks.lock();
         let index = node.unwrap_or(clocks.len() - 1);
         f(&mut clocks[index], self.now())
@@ -174,14 +178,14 @@ impl Executor {
 
     /// Returns the highest wall-clock time among the nodes whose clocks are not skewed, in
     /// nanoseconds since the Unix epoch.
-    pub fn latest_wall_time(&self) -> Option<u64> {
+    pub fn max_correct_wall_time(&self) -> Option<u64> {
         let (clocks, now) = (self.clocks.lock(), self.now());
         let nodes = &clocks[..clocks.len() - 1];
         nodes.iter().filter_map(|clock| clock.correct_wall_time(now)).max()
     }
 
     /// Schedules `callback` to run after `nanos` nanoseconds of simulated time.
-    pub fn after(&self, nanos: u64, callback: impl FnOnce() + Send + 'static) {
+    pub fn schedule_after(&self, nanos: u64, callback: impl FnOnce() + Send + 'static) {
         let sequence = self.event_count.fetch_add(1, Ordering::Relaxed);
         let event =
             ScheduledEvent { at: self.now() + nanos, sequence, callback: Box::new(callback) };
@@ -191,7 +195,7 @@ impl Executor {
     /// Sleeps for `duration` on the clock of `node`, or on the global clock for `None`.
     pub fn sleep(self: &Arc<Self>, node: Option<usize>, duration: Duration) -> env::Sleep {
         let until =
-            self.clock(node, |clock, now| clock.local_time(now)) + duration.as_nanos() as u64;
+            self.with_clock(node, |clock, now| clock.local_time(now)) + duration.as_nanos() as u64;
         env::Sleep::new(self, node, until)
     }
 
@@ -408,7 +412,7 @@ impl Executor {
                 let delay = self.scheduler.lock().delay(node, task.name);
                 if delay > 0 {
                     let executor = Arc::clone(self);
-                    self.after(delay * 1000, move || executor.make_ready(task_id));
+                    self.schedule_after(delay * 1000, move || executor.make_ready(task_id));
                 } else {
                     tasks.ready.push(ReadyTask { task: task_id });
                 }

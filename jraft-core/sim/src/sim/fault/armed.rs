@@ -59,7 +59,7 @@ impl ArmedFaults {
     }
 
     /// Returns whether an injected fault may prevent the node from starting.
-    pub const fn may_not_start(&self) -> bool {
+    pub const fn may_fail_to_start(&self) -> bool {
         self.has_disk_fault || self.was_disk_full
     }
 
@@ -88,7 +88,7 @@ impl ArmedFaults {
         self.fail_read = self.fail_read.saturating_sub(1);
         if must_fail {
             self.has_disk_fault = true;
-            self.injected.count("read error");
+            self.injected.increment("read error");
         }
         must_fail
     }
@@ -97,7 +97,11 @@ impl ArmedFaults {
     pub fn on_apply(&mut self) -> Option<bool> {
         let is_panic = self.fail_state_machine.take()?;
         self.has_machine_fault = true;
-        self.injected.count(if is_panic { "state machine panic" } else { "state machine error" });
+        self.injected.increment(if is_panic {
+            "state machine panic"
+        } else {
+            "state machine error"
+        });
         Some(is_panic)
     }
 
@@ -145,7 +149,7 @@ pub struct FaultCounts(pub BTreeMap<&'static str, u64>);
 
 impl FaultCounts {
     /// Counts one fault.
-    pub fn count(&mut self, kind: &'static str) {
+    pub fn increment(&mut self, kind: &'static str) {
         *self.0.entry(kind).or_default() += 1;
     }
 

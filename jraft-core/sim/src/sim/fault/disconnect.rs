@@ -27,7 +27,7 @@ impl World {
             }
             let (executor, from) = (self.executor.clone(), self.peers()[node].endpoint().clone());
             let delay = key.with(peer as u64).within(0, MAX_DELAY_MICROS) * 1000;
-            self.executor.after(delay, move || {
+            self.executor.schedule_after(delay, move || {
                 if executor.is_alive(pid) {
                     server.on_leader_disconnected(&from);
                 }

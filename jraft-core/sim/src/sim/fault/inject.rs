@@ -24,8 +24,8 @@ impl World {
         match action {
             Action::Crash(node, mode) => self.crash(*node, *mode),
             Action::CrashAt(node, mode, nth, point) => {
-                let armed = (point.clone(), (*nth).max(1), *mode);
-                self.nodes[*node].armed.lock().points.push(armed);
+                let crash_point = (point.clone(), (*nth).max(1), *mode);
+                self.nodes[*node].armed.lock().points.push(crash_point);
             }
             Action::CrashAtOp(node, mode, nth) => {
                 self.nodes[*node].armed.lock().at_op = Some(((*nth).max(1), *mode));
@@ -36,51 +36,51 @@ impl World {
             Action::StallDisk(node, micros) => self.stall_disk_for(*node, *micros),
             Action::Wipe(node) => self.wipe(*node),
             Action::Backup(node) => self.back_up(*node),
-            Action::FlipBit(node, part, number) => self.flip_bit(*node, part, *number),
+            Action::FlipBit(node, part, selector) => self.flip_bit(*node, part, *selector),
             Action::DeletePart(node, part) => self.delete_part(*node, part),
             Action::ForeignGroup(node) => self.send_foreign_requests(*node),
             Action::Snapshot(node) => self.request_snapshot(*node),
             Action::Transfer(node) => self.request_transfer(*node),
             Action::Disconnect(node) => {
-                self.faults.lock().count("disconnect");
+                self.faults.lock().increment("disconnect");
                 self.disconnect(*node);
             }
-            Action::Members(voters, learners) => self.request_members(voters, learners),
+            Action::Members(voters, learners) => self.request_membership_change(voters, learners),
             Action::Blackout(mode) => {
                 (0..self.nodes.len()).for_each(|node| self.crash(node, *mode));
             }
             Action::Drift(node, drift) => {
-                self.executor.clock(Some(*node), |clock, now| clock.set_drift(now, *drift));
-                self.faults.lock().count("clock drift");
+                self.executor.with_clock(Some(*node), |clock, now| clock.set_drift(now, *drift));
+                self.faults.lock().increment("clock drift");
             }
             Action::ClockJump(node, micros) => {
-                self.executor.clock(Some(*node), |clock, now| clock.jump(now, micros * 1000));
+                self.executor.with_clock(Some(*node), |clock, now| clock.jump(now, micros * 1000));
                 self.observer.observe(&Observation::ClockJumps { node: *node });
-                self.faults.lock().count("clock jump");
+                self.faults.lock().increment("clock jump");
             }
             Action::SkewWallClock(node, millis) => {
                 self.executor
-                    .clock(Some(*node), |clock, _| clock.skew_wall_time(millis * 1_000_000));
-                self.faults.lock().count("wall clock skew");
+                    .with_clock(Some(*node), |clock, _| clock.skew_wall_time(millis * 1_000_000));
+                self.faults.lock().increment("wall clock skew");
             }
             Action::AdvanceToWakeup => self.advance_to_wakeup(),
-            Action::FailMachine(node, is_panic) => {
+            Action::FailStateMachine(node, is_panic) => {
                 self.nodes[*node].armed.lock().fail_state_machine = Some(*is_panic);
             }
             Action::FailSync(..)
             | Action::FailWrite(_)
             | Action::FailRead(..)
-            | Action::FreeSpace(..)
+            | Action::LimitFreeSpace(..)
             | Action::SlowDisk(..) => self.inject_disk_fault(action),
             _ => self.inject_net_fault(action),
         }
     }
 
-    /// Advances all wall clocks to the time that the application's `wake_at` returns, or by an hour
-    /// if it returns `None`. Without this jump, a run would usually end before that time.
+    /// Advances all wall clocks to the application's next scheduled wakeup (`wake_at`), or by an
+    /// hour if none is scheduled. Without this jump, a run would usually end before the wakeup.
     fn advance_to_wakeup(&self) {
         let Some((app_checker, latest_nanos)) =
-            self.observer.app_checker.get().zip(self.executor.latest_wall_time())
+            self.observer.app_checker.get().zip(self.executor.max_correct_wall_time())
         else {
             return;
         };
@@ -90,9 +90,9 @@ impl World {
             return;
         }
         for node in 0..self.nodes.len() {
-            self.executor.clock(Some(node), |clock, _| clock.advance_wall_time(advance));
+            self.executor.with_clock(Some(node), |clock, _| clock.advance_wall_time(advance));
         }
-        self.faults.lock().count("wall clock advance");
+        self.faults.lock().increment("wall clock advance");
     }
 
     fn request_snapshot(&self, node: usize) {
@@ -108,10 +108,10 @@ impl World {
         let Some(pid) = self.executor.pid(node).filter(|_| !self.executor.is_paused(node)) else {
             return;
         };
-        self.faults.lock().count("pause");
+        self.faults.lock().increment("pause");
         self.executor.pause(node);
         let executor = Arc::clone(&self.executor);
-        self.executor.after(micros * 1000, move || {
+        self.executor.schedule_after(micros * 1000, move || {
             if executor.is_alive(pid) {
                 executor.resume(node);
             }
@@ -120,9 +120,9 @@ impl World {
 
     /// Stalls the disk for `micros`, unless the node is healed earlier.
     fn stall_disk_for(self: &Arc<Self>, node: usize, micros: u64) {
-        self.faults.lock().count("disk stall");
+        self.faults.lock().increment("disk stall");
         let (stalled_at, executor) = (self.executor.stall_disk(node), Arc::clone(&self.executor));
-        self.executor.after(micros * 1000, move || {
+        self.executor.schedule_after(micros * 1000, move || {
             // If this stall has ended and another one has begun, do not end the newer stall early.
             if executor.stalled_since(node) == Some(stalled_at) {
                 executor.resume_disk(node);
@@ -139,16 +139,14 @@ impl World {
             Action::Reconnect(from, to) => return links.set_cut(*from, *to, false),
             Action::Cut(from, to) => {
                 links.set_cut(*from, *to, true);
-                return self.faults.lock().count("link cut");
+                return self.faults.lock().increment("link cut");
             }
             Action::Isolate(node) => Box::new(move |from, to| from == *node || to == *node),
             Action::Split(mask) => Box::new(move |from, to| (mask >> from ^ mask >> to) & 1 == 1),
             Action::Bridge(node) => {
-                let locate = move |index: usize| (index < nodes / 2, index == *node);
+                let is_in_first_half = move |index: usize| index < nodes / 2;
                 Box::new(move |from, to| {
-                    let ((from_half, from_is_bridge), (to_half, to_is_bridge)) =
-                        (locate(from), locate(to));
-                    from_half != to_half && !from_is_bridge && !to_is_bridge
+                    is_in_first_half(from) != is_in_first_half(to) && from != *node && to != *node
                 })
             }
             _ => return,
@@ -157,7 +155,7 @@ impl World {
             links.set_cut(from, to, true);
         }
         drop(links);
-        self.faults.lock().count("partition");
+        self.faults.lock().increment("partition");
     }
 
     fn inject_disk_fault(&self, action: &Action) {
@@ -174,7 +172,7 @@ impl World {
                 self.nodes[node].armed.lock().fail_read = nth;
                 return;
             }
-            Action::FreeSpace(node, bytes) => {
+            Action::LimitFreeSpace(node, bytes) => {
                 let disk = &self.nodes[node].disk;
                 let used: u64 = disk.files().iter().map(|(_, length)| length).sum();
                 disk.set_capacity(Some(used + bytes));
@@ -188,7 +186,7 @@ impl World {
             }
             _ => return,
         };
-        self.faults.lock().count(kind);
+        self.faults.lock().increment(kind);
     }
 
     /// Ends all faults and starts all nodes.
@@ -203,31 +201,32 @@ impl World {
     pub(crate) fn heal_network(&self) {
         self.executor.set_policy(Policy::Fair);
         self.net.links.lock().heal();
-        self.set_net(NetProfile::default());
+        self.set_net_profile(NetProfile::default());
         // A rate of 0 removes the bandwidth limit.
         self.net.bandwidth.iter().for_each(|bandwidth| bandwidth.downlink.set_rate(0));
         let last_arrival = self.net.links.lock().last_arrival;
-        self.observer.checker.lock().facts.quiet_at = last_arrival;
+        self.observer.checker.lock().facts.last_delayed_arrival = last_arrival;
     }
 
     /// Resets the network to its default profile, but keeps the plan's bandwidth limit.
-    pub(crate) fn keep_bandwidth_limits(&self) {
+    pub(crate) fn reset_net_except_bandwidth(&self) {
         let NetProfile { uplink, shares_one_connection, .. } = self.plan().net;
-        self.set_net(NetProfile { uplink, shares_one_connection, ..NetProfile::default() });
+        self.set_net_profile(NetProfile { uplink, shares_one_connection, ..NetProfile::default() });
     }
 
-    /// Ends all faults of a node, and starts it unless a corrupt disk has already prevented it from
-    /// starting.
+    /// Ends all faults of a node and starts the node, unless an earlier start failed because its
+    /// disk is corrupt.
     pub(crate) fn heal_node(self: &Arc<Self>, node: usize) {
         let sim_node = &self.nodes[node];
         sim_node.armed.lock().disarm();
         *sim_node.latency.lock() = DiskLatency { log: (100, 400), meta: (100, 400) };
         sim_node.disk.set_capacity(None);
-        let wall_time = self.executor.latest_wall_time().filter(|_| self.plan().forwarding);
-        self.executor.clock(Some(node), |clock, now| {
+        let wall_time = self.executor.max_correct_wall_time().filter(|_| self.plan().forwarding);
+        self.executor.with_clock(Some(node), |clock, now| {
             clock.set_drift(now, 0);
-            // Set this wall clock to the most advanced one. The group time is the median of the
-            // voters' clocks, so it could otherwise stall until the lagging clocks have caught up.
+            // Set this wall clock to the most advanced one. The group time (the replicated clock)
+            // is the median of the voters' wall clocks and never decreases, so it could otherwise
+            // stall until the lagging clocks have caught up.
             wall_time.inspect(|wall_time| clock.set_wall_time(now, wall_time.cast_signed()));
         });
         self.executor.resume_disk(node);

@@ -23,7 +23,7 @@ const RETRY_NANOS: u64 = 100_000_000;
 impl World {
     /// Sends a request to change to these voters and learners to every node that considers itself
     /// leader.
-    pub(crate) fn request_members(&self, voters: &[usize], learners: &[usize]) {
+    pub(crate) fn request_membership_change(&self, voters: &[usize], learners: &[usize]) {
         let to_peers =
             |nodes: &[usize]| nodes.iter().map(|&node| self.peers()[node].clone()).collect();
         self.request_conf(
@@ -64,7 +64,7 @@ impl World {
     /// voters can detect the data loss, so nothing happens unless each of them has persisted the
     /// member's incarnation (the random ID of its data directory).
     pub(crate) fn wipe(self: &Arc<Self>, node: usize) {
-        let mut others = (0..self.voters()).filter(|&other| other != node);
+        let mut others = (0..self.voter_count()).filter(|&other| other != node);
         if !self.is_readmitted() || !others.all(|other| self.knows_incarnation(other, node)) {
             return;
         }
@@ -77,7 +77,7 @@ impl World {
         if KeyedRng::new(self.executor.seed, 0xf0a7).with(self.executor.now()).chance(500) {
             disk.put_file(&format_path, &format_bytes);
         }
-        self.faults.lock().count("disk wiped");
+        self.faults.lock().increment("disk wiped");
         self.boot(node);
     }
 
@@ -118,12 +118,12 @@ impl World {
 /// if a suitable one exists, and waits until that node is readmitted.
 pub(crate) fn restore_membership(world: &Arc<World>) {
     world.heal();
-    let (voters, learners) = world.peers().split_at(world.voters());
+    let (voters, learners) = world.peers().split_at(world.voter_count());
     add_all_members(world, &Configuration::new(voters.to_vec(), learners.to_vec()));
     await_readmission(world);
     // Wait for messages delayed during the fault phase, which could depose the leader.
-    let quiet_at = world.observer.checker.lock().facts.quiet_at;
-    world.run_until(quiet_at, |_| false);
+    let last_delayed_arrival = world.observer.checker.lock().facts.last_delayed_arrival;
+    world.run_until(last_delayed_arrival, |_| false);
     if world.run_until(world.executor.now() + world.election_time_limit(), World::restore_backup) {
         await_readmission(world);
     }
@@ -134,7 +134,7 @@ fn await_readmission(world: &Arc<World>) {
     if world.executor.violation().is_some() {
         return;
     }
-    let timeout = MAX_ELECTION_TIMEOUTS * world.election_timeout().as_nanos() as u64;
+    let timeout = MAX_ELECTION_TIMEOUTS * world.max_election_timeout().as_nanos() as u64;
     // Pause the clients after a quarter of the time limit, so that the member can catch up.
     let pause_at = world.executor.now() + timeout / 4;
     let is_readmitted = |world: &Arc<World>| {
@@ -151,7 +151,7 @@ fn add_all_members(world: &Arc<World>, conf: &Configuration) {
     if world.executor.violation().is_some() {
         return;
     }
-    let timeout = MAX_ELECTION_TIMEOUTS * world.election_timeout().as_nanos() as u64;
+    let timeout = MAX_ELECTION_TIMEOUTS * world.max_election_timeout().as_nanos() as u64;
     let (is_confirmed, mut requested_at) = (Arc::default(), 0);
     // With some options, the leader sends only one small entry at a time, so new members cannot
     // catch up while clients keep writing. Pause the clients after a quarter of the time limit.

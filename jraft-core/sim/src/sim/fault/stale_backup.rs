@@ -44,9 +44,9 @@ impl World {
     /// Restores the backup of the first node for which the leader can detect the data loss. Returns
     /// whether a backup was restored.
     pub(crate) fn restore_backup(self: &Arc<Self>) -> bool {
-        let stale_node = (0..self.voters()).find(|&node| self.has_stale_backup(node));
+        let stale_node = (0..self.voter_count()).find(|&node| self.has_stale_backup(node));
         // The other voters must form a quorum to readmit the node.
-        let Some(node) = stale_node.filter(|_| self.voters() > 2) else { return false };
+        let Some(node) = stale_node.filter(|_| self.voter_count() > 2) else { return false };
         let restorable =
             self.committed_incarnation(node).zip(self.nodes[node].backup.lock().take());
         let Some((incarnation, Backup { disk, record_copy, .. })) = restorable else {
@@ -55,7 +55,7 @@ impl World {
         self.lose_disk(node, incarnation);
         self.nodes[node].disk.restore(&disk);
         self.nodes[node].record.lock().replace_contents(record_copy);
-        self.faults.lock().count("stale backup");
+        self.faults.lock().increment("stale backup");
         self.boot(node);
         true
     }

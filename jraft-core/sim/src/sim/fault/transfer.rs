@@ -35,12 +35,12 @@ impl World {
 pub(crate) fn check_transfer(world: &Arc<World>) {
     let is_leader =
         |node: &usize| world.observer.node(*node).is_some_and(|handle| handle.is_leader());
-    let Some(leader) = (0..world.voters()).find(is_leader) else { return };
+    let Some(leader) = (0..world.voter_count()).find(is_leader) else { return };
     let is_eligible = |node: &usize| {
         let is_up = *node != leader && world.observer.node(*node).is_some();
         is_up && world.peers()[*node].priority() != PeerId::PRIORITY_NEVER
     };
-    let targets: Vec<usize> = (0..world.voters()).filter(is_eligible).collect();
+    let targets: Vec<usize> = (0..world.voter_count()).filter(is_eligible).collect();
     // Skip the check if the leader might start a transfer of its own, which would interfere.
     if targets.is_empty() || world.might_transfer_for_priority(leader) {
         return;

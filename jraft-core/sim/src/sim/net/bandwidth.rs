@@ -113,7 +113,7 @@ impl RateLimiter {
         drop(state);
         if let Some(delay) = next {
             let limiter = Arc::clone(self);
-            self.executor.after(delay, move || limiter.wake(version));
+            self.executor.schedule_after(delay, move || limiter.wake(version));
         }
         completed.into_iter().for_each(|callback| callback());
     }

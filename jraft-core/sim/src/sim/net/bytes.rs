@@ -212,7 +212,7 @@ impl ConnectionEnd {
         let (last_arrival, mut links) = (state.last_arrival, self.net.links.lock());
         links.last_arrival = links.last_arrival.max(last_arrival);
         drop((links, state));
-        executor.after(last_arrival - executor.now(), move || self.deliver(&chunk));
+        executor.schedule_after(last_arrival - executor.now(), move || self.deliver(&chunk));
     }
 
     fn deliver(self, chunk: &[u8]) {
@@ -240,7 +240,7 @@ impl ConnectionEnd {
             let is_retrying = std::mem::replace(&mut self.outbound.state.lock().is_reset, true);
             if !is_retrying {
                 let executor = Arc::clone(&self.net.executor);
-                executor.after(RETRANSMIT_NANOS, move || self.retransmit());
+                executor.schedule_after(RETRANSMIT_NANOS, move || self.retransmit());
             }
             return;
         }
@@ -330,7 +330,7 @@ impl Drop for ByteStream {
             let executor = Arc::clone(&end.net.executor);
             let delay =
                 end.outbound.state.lock().last_arrival.saturating_sub(executor.now()) + 100_000;
-            executor.after(delay, move || {
+            executor.schedule_after(delay, move || {
                 if !end.net.links.lock().is_cut(end.from.node, end.to.node) {
                     end.outbound.close(false);
                     end.inbound.close(true);

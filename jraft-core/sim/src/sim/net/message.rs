@@ -191,7 +191,7 @@ impl MessageNet {
             Delivery::Arrives(delay_nanos, duplicate_delay) => {
                 for delay in [Some(delay_nanos), duplicate_delay].into_iter().flatten() {
                     let (net, rpc) = (Arc::clone(self), rpc.clone());
-                    self.executor.after(delay, move || net.receive(rpc));
+                    self.executor.schedule_after(delay, move || net.receive(rpc));
                 }
             }
         }
@@ -229,7 +229,7 @@ impl MessageNet {
         let to = self.peers[header.to].endpoint().clone();
         let error = RpcError::ConnectionLost { to, reason: reason.to_owned() };
         let (net, rpc) = (Arc::clone(self), rpc.clone());
-        self.executor.after(delay, move || net.complete(&rpc, Err(error)));
+        self.executor.schedule_after(delay, move || net.complete(&rpc, Err(error)));
     }
 
     fn respond(self: &Arc<Self>, rpc: Rpc, response: RpcResult) {
@@ -254,7 +254,7 @@ impl MessageNet {
             }
             Delivery::Arrives(delay, _) => {
                 let net = Arc::clone(self);
-                self.executor.after(delay, move || {
+                self.executor.schedule_after(delay, move || {
                     let is_cut = net.links.lock().is_cut(header.from, header.to);
                     if !is_cut {
                         net.complete(&rpc, response);

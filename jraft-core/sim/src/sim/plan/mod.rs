@@ -62,9 +62,9 @@ pub enum Action {
     /// Fails the `n`-th disk read, counted from now.
     FailRead(usize, u64),
     /// Fails the state machine on its next batch: with a panic if `true`, otherwise with an error.
-    FailMachine(usize, bool),
+    FailStateMachine(usize, bool),
     /// Limits the free disk space to this many bytes.
-    FreeSpace(usize, u64),
+    LimitFreeSpace(usize, u64),
     /// Sets the maximum fsync latency to this many microseconds.
     SlowDisk(usize, u64),
     /// Sets the clock drift in parts per million.
@@ -150,7 +150,7 @@ pub struct Plan {
     /// member, and retry them.
     pub forwarding: bool,
     /// Whether messages pass through the real codec and transport.
-    pub wire: bool,
+    pub real_transport: bool,
     /// The task scheduling policy.
     pub policy: Policy,
     /// The network behaviour.
@@ -160,7 +160,7 @@ pub struct Plan {
     /// Whether nodes save snapshots and compact their logs.
     pub snapshots: bool,
     /// The log segment size in bytes.
-    pub segment: u64,
+    pub segment_bytes: u64,
     /// Clock drift by node, in parts per million.
     pub drifts: Vec<i64>,
     /// Options for all nodes, as name and value.
@@ -192,12 +192,12 @@ impl Default for Plan {
             priorities: Vec::new(),
             sofajraft: Vec::new(),
             forwarding: false,
-            wire: false,
+            real_transport: false,
             policy: Policy::Fair,
             net: NetProfile::default(),
             disk: DiskLatency { log: (100, 400), meta: (100, 400) },
             snapshots: false,
-            segment: 64 << 10,
+            segment_bytes: 64 << 10,
             drifts: Vec::new(),
             options: Vec::new(),
             node_overrides: Vec::new(),
@@ -268,8 +268,8 @@ impl Action {
             | Self::FailSync(node, _)
             | Self::FailWrite(node)
             | Self::FailRead(node, _)
-            | Self::FailMachine(node, _)
-            | Self::FreeSpace(node, _)
+            | Self::FailStateMachine(node, _)
+            | Self::LimitFreeSpace(node, _)
             | Self::SlowDisk(node, _)
             | Self::Drift(node, _)
             | Self::ClockJump(node, _)

@@ -338,8 +338,8 @@ fn add_node_failures(plan: &mut Plan) {
     for _ in 0..rng.choose(&[1, 3, 8]) {
         let (at, node) = (rng.within(500_000, plan.fault_ms * 1000), rng.index(plan.nodes));
         let action = match rng.below(4) {
-            0 => Action::FailMachine(node, true),
-            1 => Action::FailMachine(node, false),
+            0 => Action::FailStateMachine(node, true),
+            1 => Action::FailStateMachine(node, false),
             _ => Action::FailRead(node, rng.choose(&[1, 2, 5, 20])),
         };
         let restart_at = at + rng.choose(&[400_000, 1_000_000, 3_000_000]);

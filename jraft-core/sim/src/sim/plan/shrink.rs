@@ -111,7 +111,7 @@ const SIMPLIFICATIONS: [Simplification; 26] = [
     ("no bandwidth limit", |plan| plan.net.uplink = 0),
     ("separate heartbeat connection", |plan| plan.net.shares_one_connection = false),
     ("default disk latency", |plan| plan.disk = Plan::default().disk),
-    ("default segment size", |plan| plan.segment = Plan::default().segment),
+    ("default segment size", |plan| plan.segment_bytes = Plan::default().segment_bytes),
     ("fair scheduling", |plan| plan.policy = Policy::Fair),
     ("clocks without drift", |plan| plan.drifts.clear()),
 ];

@@ -18,11 +18,11 @@ pub fn generate_plan(seed: u64) -> Plan {
         learners: generate_learners(seed, nodes),
         fault_ms,
         // `chance` takes a probability in per mille.
-        wire: rng.chance(150),
+        real_transport: rng.chance(150),
         policy: generate_policy(&mut rng, nodes),
         net: generate_net(&mut rng),
         disk: generate_disk(&mut rng),
-        segment: rng.choose(&[16 << 10, 64 << 10, 64 << 10, 256 << 10]),
+        segment_bytes: rng.choose(&[16 << 10, 64 << 10, 64 << 10, 256 << 10]),
         drifts: generate_drifts(&mut rng, nodes),
         options: generate_options(&mut rng),
         load: generate_load(&mut rng),
@@ -343,7 +343,7 @@ impl FaultWeights {
         match rng.below(4) {
             0 => add(0, Action::FailSync(node, /* loses data */ rng.chance(500))),
             1 => add(0, Action::FailWrite(node)),
-            2 => add(0, Action::FreeSpace(node, rng.choose(&[0, 1_000, 20_000]))),
+            2 => add(0, Action::LimitFreeSpace(node, rng.choose(&[0, 1_000, 20_000]))),
             _ => return add(0, Action::SlowDisk(node, rng.choose(&[20_000, 200_000, 1_000_000]))),
         }
         // Restart the node in case it failed.

@@ -54,9 +54,9 @@ impl fmt::Display for Action {
             Self::FailSync(node, true) => write!(f, "fail-sync {node} lose"),
             Self::FailWrite(node) => write!(f, "fail-write {node}"),
             Self::FailRead(node, nth) => write!(f, "fail-read {node} {nth}"),
-            Self::FailMachine(node, false) => write!(f, "fail-machine {node} error"),
-            Self::FailMachine(node, true) => write!(f, "fail-machine {node} panic"),
-            Self::FreeSpace(node, bytes) => write!(f, "free-space {node} {bytes}"),
+            Self::FailStateMachine(node, false) => write!(f, "fail-machine {node} error"),
+            Self::FailStateMachine(node, true) => write!(f, "fail-machine {node} panic"),
+            Self::LimitFreeSpace(node, bytes) => write!(f, "free-space {node} {bytes}"),
             Self::SlowDisk(node, micros) => write!(f, "slow-disk {node} {micros}"),
             Self::Drift(node, drift) => write!(f, "drift {node} {drift}"),
             Self::ClockJump(node, micros) => write!(f, "clock-jump {node} {micros}"),
@@ -197,8 +197,8 @@ impl FromStr for Action {
             "fail-sync" => Self::FailSync(words.value()?, words.flag("lose", "keep")?),
             "fail-write" => Self::FailWrite(words.value()?),
             "fail-read" => Self::FailRead(words.value()?, words.value()?),
-            "fail-machine" => Self::FailMachine(words.value()?, words.flag("panic", "error")?),
-            "free-space" => Self::FreeSpace(words.value()?, words.value()?),
+            "fail-machine" => Self::FailStateMachine(words.value()?, words.flag("panic", "error")?),
+            "free-space" => Self::LimitFreeSpace(words.value()?, words.value()?),
             "slow-disk" => Self::SlowDisk(words.value()?, words.value()?),
             "drift" => Self::Drift(words.value()?, words.value()?),
             "clock-jump" => Self::ClockJump(words.value()?, words.value()?),
@@ -244,7 +244,7 @@ impl fmt::Display for Plan {
         if self.forwarding {
             writeln!(f, "forwarding")?;
         }
-        if self.wire {
+        if self.real_transport {
             writeln!(f, "wire")?;
         }
         writeln!(f, "policy {}", self.policy)?;
@@ -278,7 +278,7 @@ impl fmt::Display for Plan {
         writeln!(
             f,
             "disk log {}..{} meta {}..{} segment {}",
-            log.0, log.1, meta.0, meta.1, self.segment
+            log.0, log.1, meta.0, meta.1, self.segment_bytes
         )?;
         if self.snapshots {
             writeln!(f, "snapshots")?;
@@ -346,7 +346,7 @@ impl Plan {
             "priorities" => self.priorities = words.values()?,
             "sofajraft" => self.sofajraft = words.values()?,
             "forwarding" => self.forwarding = true,
-            "wire" => self.wire = true,
+            "wire" => self.real_transport = true,
             "policy" => self.policy = words.policy()?,
             "net" => self.net = words.net()?,
             "uplink" => {
@@ -359,7 +359,7 @@ impl Plan {
                 words.expect("meta")?;
                 self.disk.meta = words.range()?;
                 words.expect("segment")?;
-                self.segment = words.value()?;
+                self.segment_bytes = words.value()?;
             }
             "snapshots" => self.snapshots = true,
             "drifts" => self.drifts = words.values()?,

@@ -99,7 +99,7 @@ struct HealthyQuorum {
 pub(crate) fn run(world: &Arc<World>, load: Workload) {
     // Skip the phase without clients, because nothing would be committed, and with fewer than three
     // voters, because the quorum would be the whole group.
-    if load.clients == 0 || world.voters() < 3 {
+    if load.clients == 0 || world.voter_count() < 3 {
         return;
     }
     // Skip it too if no entry is committed: the group still has to bootstrap, which needs the votes
@@ -108,7 +108,7 @@ pub(crate) fn run(world: &Arc<World>, load: Workload) {
         return;
     }
     // `chance` takes a probability per mille.
-        let is_idle =
+    let is_idle =
         SimRng::new(world.executor.seed, "idle core").chance(500) && await_convergence(world);
     let quorum = HealthyQuorum::generate(world, is_idle);
     if quorum.is_none() || !is_idle || world.executor.violation().is_some() {
@@ -147,7 +147,7 @@ const fn rpc_timeout(world: &World) -> u64 {
 impl HealthyQuorum {
     /// Selects the quorum and the outages. Returns `None` if no quorum has intact disks.
     fn generate(world: &World, is_idle: bool) -> Option<Self> {
-        let voters = world.voters();
+        let voters = world.voter_count();
         let quorum_size = voters / 2 + 1;
         let mut rng = SimRng::new(world.executor.seed, "core");
         let is_intact =
@@ -223,11 +223,11 @@ impl HealthyQuorum {
         if self.is_idle {
             // Keep the plan's bandwidth limit. The logs have converged, so entries can commit
             // without waiting for a node to catch up over a slow link.
-            world.keep_bandwidth_limits();
+            world.reset_net_except_bandwidth();
         }
         self.cut_links(world);
         for &(node, outage) in &self.outages {
-            world.faults.lock().count(outage.kind());
+            world.faults.lock().increment(outage.kind());
             match outage {
                 Outage::Down => world.crash(node, crate::sim::plan::CrashMode::Kill),
                 // A bridged node may become leader, so remove all of its faults except the
@@ -264,7 +264,7 @@ impl HealthyQuorum {
     /// Returns the leader that a majority follows, and its term.
     fn leader(world: &World) -> Option<(usize, Term)> {
         let status = |node: usize| world.observer.node(node).map(|node| node.status());
-        let statuses: Vec<_> = (0..world.voters()).map(status).collect();
+        let statuses: Vec<_> = (0..world.voter_count()).map(status).collect();
         let is_leader = |node: &usize| {
             let Some(node_status) = statuses[*node].as_ref() else { return false };
             let peer = Some(&world.peers()[*node]);
@@ -288,7 +288,7 @@ impl HealthyQuorum {
             // The group was healthy before, so this leader must not change from now on.
             world.observer.observe(&Observation::StableLeader);
         }
-        let election_timeout = world.election_timeout().as_nanos() as u64;
+        let election_timeout = world.max_election_timeout().as_nanos() as u64;
         let rpc_timeout = if self.is_idle { 0 } else { rpc_timeout(world) };
         let started_at = world.executor.now();
         let mut last_leader = None;
@@ -305,8 +305,9 @@ impl HealthyQuorum {
             now - stable_since >= STABLE_TIMEOUTS * election_timeout
                 && now - started_at >= rpc_timeout
         };
-        let timeout =
-            world.election_time_limit() + STABLE_TIMEOUTS * election_timeout + self::rpc_timeout(world);
+        let timeout = world.election_time_limit()
+            + STABLE_TIMEOUTS * election_timeout
+            + self::rpc_timeout(world);
         await_or_fail(world, timeout, is_stable, || {
             let millis = timeout / 1_000_000;
             format!(
@@ -324,7 +325,7 @@ impl HealthyQuorum {
         if !may_transfer {
             world.observer.observe(&Observation::StableLeader);
         }
-        let timeout = world.election_timeout().as_nanos() as u64;
+        let timeout = world.max_election_timeout().as_nanos() as u64;
         let observation_time = OBSERVED_TIMEOUTS * timeout;
         // Allow time for two operations if clients use ReadIndex, because the first may go to a
         // partitioned follower. That follower rejects writes immediately, but forwards reads to its
@@ -358,7 +359,7 @@ impl HealthyQuorum {
 
     /// Heals the outsiders, one at a time.
     fn heal_outsiders(&mut self, world: &Arc<World>) {
-        let election_timeout = world.election_timeout().as_nanos() as u64;
+        let election_timeout = world.max_election_timeout().as_nanos() as u64;
         while !self.outages.is_empty() && world.executor.violation().is_none() {
             let index = self.rng.index(self.outages.len());
             let (node, _) = self.outages.remove(index);

@@ -111,7 +111,7 @@ fn run_phases(world: Arc<World>, plan: &Plan) -> Result<Report, String> {
     HookGuard::report_panic(&world);
     let report = report(&world);
     world.observer.trace.write_footer(report.time, report.violation.clone());
-    world.end();
+    world.tear_down();
     Ok(report)
 }
 
@@ -193,7 +193,7 @@ impl Drop for HookGuard {
 fn fault_phase(world: &Arc<World>, plan: &Plan) {
     for event in &plan.events {
         let (weak_world, action) = (Arc::downgrade(world), event.action.clone());
-        world.executor.after(event.at * 1000, move || {
+        world.executor.schedule_after(event.at * 1000, move || {
             if let Some(world) = weak_world.upgrade() {
                 world.inject(&action);
             }
@@ -316,7 +316,7 @@ fn has_open_requests(world: &World) -> bool {
 /// Returns whether too few voters have intact disks. Progress requires a quorum, and bootstrap
 /// requires all voters.
 fn has_lost_quorum(world: &World) -> bool {
-    let voters = world.voters();
+    let voters = world.voter_count();
     let is_bootstrapped = world.observer.checker.lock().facts.committed_at(LogIndex(1)).is_some();
     let required = if is_bootstrapped { voters / 2 + 1 } else { voters };
     startable_nodes(world).filter(|&node| node < voters).count() < required

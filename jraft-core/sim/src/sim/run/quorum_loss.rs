@@ -25,7 +25,7 @@ const PERSIST_NANOS: u64 = 5_000_000;
 
 /// Runs the phase if the plan enables it. The group must have converged.
 pub(crate) fn run(world: &Arc<World>) {
-    let (voters, survivor_count) = (world.voters(), world.plan().survivors);
+    let (voters, survivor_count) = (world.voter_count(), world.plan().survivors);
     let is_corrupt = (0..world.nodes.len()).any(|node| world.failed_to_start(node));
     if survivor_count == 0 || is_corrupt || world.executor.violation().is_some() {
         return;
@@ -48,7 +48,7 @@ pub(crate) fn run(world: &Arc<World>) {
     }) {
         return;
     }
-    world.faults.lock().count("quorum lost");
+    world.faults.lock().increment("quorum lost");
     let leader_before = converged_leader(world, survivors);
     lost_nodes[..(voters - 1) / 2].iter().for_each(|&node| world.boot(node));
     wait_election_timeouts(world, WAIT_TIMEOUTS);
@@ -66,7 +66,7 @@ pub(crate) fn run(world: &Arc<World>) {
 }
 
 fn wait_election_timeouts(world: &Arc<World>, timeouts: u64) {
-    let nanos = timeouts * world.election_timeout().as_nanos() as u64;
+    let nanos = timeouts * world.max_election_timeout().as_nanos() as u64;
     world.run_until(world.executor.now() + nanos, |_| false);
 }
 

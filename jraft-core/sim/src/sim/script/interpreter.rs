@@ -98,7 +98,7 @@ impl Interpreter {
                 ("seed", _) => plan.seed = words.value()?,
                 ("priorities", _) => plan.priorities = words.numbers(),
                 ("sofajraft", _) => plan.sofajraft = words.numbers(),
-                ("wire", _) => plan.wire = true,
+                ("wire", _) => plan.real_transport = true,
                 ("down", _) => should_boot = false,
                 ("bootstrapped", _) => is_bootstrapped = true,
                 (_, Some((name, value))) => plan.options.push((name.to_owned(), value.to_owned())),

@@ -59,7 +59,7 @@ impl Scenario {
                 _ => return Err(error()),
             }
         }
-        self.world.set_net(profile);
+        self.world.set_net_profile(profile);
         NO_OUTPUT
     }
 

@@ -21,8 +21,8 @@ impl Write for SharedBuffer {
     }
 }
 
-/// A plan that crashes nodes in every mode. It also isolates each node in turn, so that a leader
-/// appends entries that are later truncated.
+/// A plan that crashes nodes in every crash mode. It also isolates each node in turn, so that a
+/// leader appends entries that are later truncated.
 const PLAN: &str = "\
 seed 5
 nodes 3
@@ -46,17 +46,20 @@ at 6100000 boot 1
 at 6100000 boot 2
 ";
 
+const WITH_TIMELINE: bool = false;
+
 fn plan() -> Plan {
     PLAN.parse().unwrap()
 }
 
-/// Returns the trace of the plan and the digest of the run.
+/// Returns the trace of `PLAN` and the digest (a hash of all events) of its run. The plan runs only
+/// once for all tests.
 fn trace() -> &'static (Vec<Line>, u64) {
     static ONCE: OnceLock<(Vec<Line>, u64)> = OnceLock::new();
     ONCE.get_or_init(|| {
         let file = SharedBuffer::default();
         let trace = Trace::from_writer(file.clone());
-        let report = run_traced(&plan(), false, &trace).unwrap();
+        let report = run_traced(&plan(), WITH_TIMELINE, &trace).unwrap();
         trace.finish().unwrap();
         assert_eq!(report.violation, None);
         let text = String::from_utf8(file.0.lock().clone()).unwrap();
@@ -196,7 +199,7 @@ fn every_received_message_was_sent() {
 #[ignore = "takes several seconds"]
 fn trace_has_header_and_footer_and_does_not_change_digest() {
     let (lines, digest) = trace();
-    assert_eq!(run(&plan(), false).unwrap().digest, *digest);
+    assert_eq!(run(&plan(), WITH_TIMELINE).unwrap().digest, *digest);
     let Event::Group { seed: 5, voters, learners, options } = &lines[0].event else {
         panic!("{:?}", lines[0])
     };
@@ -221,6 +224,6 @@ fn reports_write_error() {
     }
     let plan = Plan { fault_ms: 10, nodes: 1, ..Plan::default() };
     let trace = Trace::from_writer(FullDisk);
-    run_traced(&plan, false, &trace).unwrap();
+    run_traced(&plan, WITH_TIMELINE, &trace).unwrap();
     assert_eq!(trace.finish().unwrap_err().to_string(), "disk full");
 }

@@ -307,7 +307,8 @@ impl SimStateMachine {
     fn advance_time(&mut self, id: LogId, time: GroupTime) {
         self.machine_state.alarm.advance_time(time);
         if self.observer.executor.is_alive(self.pid) {
-            let latest = self.observer.executor.latest_wall_time().unwrap_or(u64::MAX) / 1_000_000;
+            let latest =
+                self.observer.executor.max_correct_wall_time().unwrap_or(u64::MAX) / 1_000_000;
             let (node, max_correct_time) = (self.pid.node, GroupTime(latest));
             self.observer.observe(&Observation::TimeDelivered {
                 node,

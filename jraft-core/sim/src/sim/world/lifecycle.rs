@@ -36,11 +36,12 @@ impl World {
     pub fn boot(self: &Arc<Self>, node: usize) {
         if let Some(handle) = self.observer.node(node) {
             if !self.is_healthy(node) {
-                self.check_halt(node, &handle.status());
+                self.check_halt_is_expected(node, &handle.status());
                 let world = Arc::clone(self);
                 // Delay the restart by 1 ms, so that the old process is dropped first.
-                let restart =
-                    move || world.executor.clone().after(1_000_000, move || world.boot(node));
+                let restart = move || {
+                    world.executor.clone().schedule_after(1_000_000, move || world.boot(node))
+                };
                 self.stop_then(node, restart);
             }
             return;
@@ -67,7 +68,7 @@ impl World {
         let Ok(runtime) = Runtime::builder().env(env).build() else { return };
         let Ok(options) = node_options(&self.plan, pid.node) else { return };
         if self.plan.node_overrides.iter().any(|(node, ..)| *node == pid.node) {
-            self.faults.lock().count("per-node options");
+            self.faults.lock().increment("per-node options");
         }
         let context = StorageContext {
             executor: Arc::clone(&self.executor),
@@ -76,7 +77,7 @@ impl World {
             disk: sim_node.disk.boot(),
             record: Arc::clone(&sim_node.record),
             latency: Arc::clone(&sim_node.latency),
-            segment_bytes: self.plan.segment,
+            segment_bytes: self.plan.segment_bytes,
             armed: Arc::clone(&sim_node.armed),
         };
         let Ok(group) = GROUP.parse::<GroupId>() else { return };
@@ -91,14 +92,15 @@ impl World {
         let mut snapshots = None;
         if self.plan.snapshots {
             // The snapshot storage does not simulate latency, so delay the snapshot worker by the
-            // maximum latency of the log instead.
-            let micros = context.latency.lock().log.1;
-            self.executor.slow_down(pid.node, "snapshots", micros);
+            // maximum latency of a log fsync instead.
+            let (_, max_micros) = context.latency.lock().log;
+            self.executor.slow_down(pid.node, "snapshots", max_micros);
             let max_snapshots = self.options.raft.max_snapshots as usize;
             snapshots = Some(SimSnapshots::new(context.clone(), &group, max_snapshots));
         }
-        let (published, armed) = (Arc::clone(&sim_node.machine_state), Arc::clone(&sim_node.armed));
-        let machine = SimStateMachine::new(Arc::clone(&self.observer), pid, published, armed);
+        let (published_state, armed) =
+            (Arc::clone(&sim_node.machine_state), Arc::clone(&sim_node.armed));
+        let machine = SimStateMachine::new(Arc::clone(&self.observer), pid, published_state, armed);
         // The peer ID omits the election priority, because a node reads its priority from the
         // configuration.
         let peer_id = PeerId::from(self.peers[pid.node].endpoint().clone());
@@ -115,8 +117,9 @@ impl World {
         };
         let (observer, machine_state) =
             (Arc::clone(&self.observer), Arc::clone(&sim_node.machine_state));
-        // Register the node with the observer before it starts, because the only voter of a group
-        // elects itself and commits during startup.
+        // Register the node with the observer before the node starts, because the only voter of a
+        // group elects itself and commits during startup. The `user_processor` factory is called
+        // early enough for that; the processor that it returns does nothing.
         let builder = builder.user_processor(move |node: &Node| {
             observer.register_node(pid, node.clone(), machine_state);
             NoopProcessor
@@ -127,8 +130,8 @@ impl World {
         }
         match result {
             Ok(service) => {
-                // Any injected disk corruption was harmless. Otherwise, the start or the recovery
-                // check (I-15) would have failed.
+                // Any injected disk corruption was harmless. Otherwise the node would have failed
+                // to start, or the check of its recovered state (invariant I-15) would have failed.
                 *sim_node.is_corrupt.lock() = false;
                 *sim_node.start_error.lock() = None;
                 service.attach_clients(&self.observer, &self.history, pid, &self.plan);
@@ -149,24 +152,24 @@ impl World {
             // Discard any violation found in the recovered state, because the node never used that
             // state.
             sim_node.record.lock().take_violation();
-            self.faults.lock().count("start failed");
+            self.faults.lock().increment("start failed");
             *sim_node.start_error.lock() = Some(reason.to_owned());
-        } else if !sim_node.armed.lock().may_not_start() {
+        } else if !sim_node.armed.lock().may_fail_to_start() {
             self.executor.fail(format!("I-15: node {} cannot start: {reason}", pid.node));
         }
         self.crash(pid.node, CrashMode::Kill);
     }
 
     fn transport(&self, pid: ProcessId, env: &Env) -> Arc<dyn RaftRpcFactory> {
-        let inner = if self.plan.wire {
+        let inner = if self.plan.real_transport {
             let options = self.options.rpc.clone();
-            Arc::new(BoltRpcFactory::new(env.clone(), self.bytes.for_process(pid), options))
+            Arc::new(BoltRpcFactory::new(env.clone(), self.byte_net.for_process(pid), options))
         } else {
             self.net.factory(pid, env)
         };
         let is_sofajraft = self.plan.sofajraft.contains(&pid.node);
         if is_sofajraft {
-            self.faults.lock().count("SOFAJRaft member");
+            self.faults.lock().increment("SOFAJRaft member");
         }
         let server = Arc::clone(&self.nodes[pid.node].server);
         let (observer, clock) = (Arc::clone(&self.observer), Arc::clone(&env.clock));
@@ -181,13 +184,13 @@ impl World {
         self.crashed.lock().insert(pid);
         if mode != CrashMode::Kill {
             self.net.links.lock().powered_off.insert(pid);
-        } else if !self.plan.wire {
-            // With `plan.wire`, the simulated sockets close when the process dies. Without it, the
-            // connections must be closed explicitly.
+        } else if !self.plan.real_transport {
+            // With the real transport, the simulated sockets close when the process dies. Otherwise
+            // the connections must be closed explicitly.
             self.disconnect(node);
         }
         self.end_process(node, mode);
-        self.faults.lock().count(match mode {
+        self.faults.lock().increment(match mode {
             CrashMode::Kill => "kill",
             CrashMode::Power => "power loss",
             CrashMode::Tear(_) => "torn power loss",
@@ -220,7 +223,7 @@ impl World {
         let Some(pid) = self.executor.pid(node) else { return };
         let Some(service) = self.nodes[node].service.lock().take() else { return };
         self.record_event(Some(node), LineKind::Shutdown, || "shuts down".to_owned());
-        self.faults.lock().count("shutdown");
+        self.faults.lock().increment("shutdown");
         let world = Arc::clone(self);
         let task = async move {
             service.shutdown().await;

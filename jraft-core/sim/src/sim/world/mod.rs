@@ -47,7 +47,7 @@ use crate::checks::record::Record;
 pub struct SimNode {
     /// The disk. Each process gets a new handle.
     pub disk: SimDisk,
-    /// Tracks what was written and what is durable.
+    /// A record of what the node wrote and what is durable, against which recovery is checked.
     pub record: Arc<Mutex<Record>>,
     /// The disk latency.
     pub latency: Arc<Mutex<DiskLatency>>,
@@ -74,7 +74,7 @@ pub struct World {
     /// The network that delivers whole messages. It also holds the state of the links.
     pub net: Arc<MessageNet>,
     /// The network that delivers byte streams. It uses the same links as `net`.
-    bytes: Arc<ByteNet>,
+    byte_net: Arc<ByteNet>,
     /// The nodes.
     pub nodes: Vec<SimNode>,
     /// The client operations.
@@ -93,7 +93,8 @@ pub struct World {
     /// running.
     dead_services: Mutex<Vec<Service>>,
     has_dead_process: Mutex<bool>,
-    /// The last member that lost its disk, and its old incarnation.
+    /// The last node whose disk was wiped, and its incarnation (the random ID of its data
+    /// directory) before the wipe.
     pub(crate) wiped: Mutex<Option<(usize, u64)>>,
 }
 
@@ -120,7 +121,8 @@ fn initial_conf(plan: &Plan, peers: &[PeerId]) -> Configuration {
     Configuration::new(members(voters), members(learners))
 }
 
-/// Crashes a node when its disk hook injects a crash, and counts the hook's other faults.
+/// Receives the faults that a node's disk hook injects. It crashes the node on an injected crash,
+/// and counts all other faults.
 struct DiskListener {
     world: Weak<World>,
     node: usize,
@@ -135,7 +137,7 @@ impl FaultListener for DiskListener {
 
     fn on_fault(&self, kind: &'static str) {
         if let Some(world) = self.world.upgrade() {
-            world.faults.lock().count(kind);
+            world.faults.lock().increment(kind);
         }
     }
 }
@@ -168,7 +170,7 @@ impl World {
         for node in 0..plan.nodes {
             let drift = plan.drifts.get(node).copied().unwrap_or(0);
             let start = KeyedRng::new(plan.seed, 0xc10c).with(node as u64).within(1, 1 << 40);
-            executor.clock(Some(node), |clock, now| {
+            executor.with_clock(Some(node), |clock, now| {
                 *clock = NodeClock::new(start, drift);
                 if plan.forwarding {
                     clock.set_wall_time(now, START_WALL_NANOS);
@@ -185,12 +187,12 @@ impl World {
             Observer::new(Arc::clone(&executor), Checker::new(facts), timeline, trace, requests);
         let links = Arc::new(Mutex::new(Links::new(plan.seed, plan.nodes, plan.net)));
         let net = MessageNet::new(&executor, peers.clone(), links);
-        let bytes = ByteNet::new(&executor, peers.clone(), &net);
+        let byte_net = ByteNet::new(&executor, peers.clone(), &net);
         let world = Arc::new(Self {
             executor,
             observer,
             net,
-            bytes,
+            byte_net,
             nodes,
             history: Arc::default(),
             faults: Mutex::default(),
@@ -204,7 +206,7 @@ impl World {
             wiped: Mutex::default(),
         });
         world.install_disk_hooks();
-        world.set_net(plan.net);
+        world.set_net_profile(plan.net);
         Ok(world)
     }
 
@@ -217,7 +219,7 @@ impl World {
             let (armed, record) = (Arc::clone(&sim_node.armed), Arc::clone(&sim_node.record));
             sim_node.disk.set_read_fault(Some(Arc::new(move |_, _, _| {
                 let must_fail = armed.lock().on_read();
-                // An unreadable sector counts as corruption.
+                // The recovery check treats an unreadable sector like disk corruption.
                 must_fail.then(|| record.lock().mark_corrupt());
                 must_fail.then_some(ErrorKind::Other)
             })));
@@ -226,7 +228,7 @@ impl World {
     }
 
     /// Changes the network behaviour.
-    pub fn set_net(&self, profile: NetProfile) {
+    pub fn set_net_profile(&self, profile: NetProfile) {
         self.net.links.lock().profile = profile;
         self.net.bandwidth.iter().for_each(|bandwidth| bandwidth.uplink.set_rate(profile.uplink));
     }
@@ -266,7 +268,7 @@ impl World {
 
     /// Returns the number of voters, including those that are not in the initial configuration. The
     /// voters have the lowest node numbers.
-    pub const fn voters(&self) -> usize {
+    pub const fn voter_count(&self) -> usize {
         self.plan.nodes - self.plan.learners
     }
 
@@ -282,8 +284,9 @@ impl World {
 
     // Execution.
 
-    /// Runs one executor step, without advancing the time past `limit`, and checks the node that
-    /// ran. Returns `false` after a violation, or if nothing is left to run.
+    /// Runs one executor step, without advancing the simulated time past `limit`, and checks the
+    /// invariants of the node that ran. Returns `false` after a violation, or if nothing is left to
+    /// run.
     pub fn step(&self, limit: u64) -> bool {
         let step = self.executor.step(limit);
         if let StepOutcome::Polled(Some(pid)) = step
@@ -298,7 +301,7 @@ impl World {
             if let Some(violation) = violation {
                 self.executor.fail(format!("{violation} (node {})", pid.node));
             }
-            self.check_failure(pid.node);
+            self.check_error_state_is_expected(pid.node);
         }
         if std::mem::take(&mut *self.has_dead_process.lock()) {
             self.drop_dead_processes();
@@ -307,7 +310,7 @@ impl World {
     }
 
     /// Checks that a node enters the error state only after a disk fault.
-    fn check_failure(&self, node: usize) {
+    fn check_error_state_is_expected(&self, node: usize) {
         if self.observer.checker.lock().facts.nodes[node].role != Role::Error {
             return;
         }
@@ -323,7 +326,7 @@ impl World {
     }
 
     /// Checks that a state machine halts only after an injected failure or read error.
-    fn check_halt(&self, node: usize, status: &NodeStatus) {
+    fn check_halt_is_expected(&self, node: usize, status: &NodeStatus) {
         if let Some(halted) = &status.halted
             && !self.nodes[node].armed.lock().may_halt()
         {
@@ -370,7 +373,7 @@ impl World {
     }
 
     /// Breaks the reference cycles of the world, so that its memory is freed.
-    pub fn end(&self) {
+    pub fn tear_down(&self) {
         for node in 0..self.nodes.len() {
             self.executor.stop(node);
             self.observer.unregister_node(node);
@@ -384,12 +387,17 @@ impl World {
             uplink.clear();
             downlink.clear();
         }
-        // Dropping a task may create new ones.
-        while !matches!(self.executor.take_all(), (tasks, 0) if tasks.is_empty()) {}
+        // Dropping a task may create new tasks and events, so repeat until there are none.
+        loop {
+            let (tasks, event_count) = self.executor.take_all();
+            if tasks.is_empty() && event_count == 0 {
+                break;
+            }
+        }
     }
 
     /// Returns the maximum randomized election timeout.
-    pub fn election_timeout(&self) -> Duration {
+    pub fn max_election_timeout(&self) -> Duration {
         let raft = &self.options.raft;
         Duration::from_millis(self.options.election_timeout_ms + raft.max_election_delay_ms)
     }
@@ -397,7 +405,7 @@ impl World {
     /// Returns the time limit for a healthy quorum to elect a leader and commit an entry, in
     /// nanoseconds.
     pub fn election_time_limit(&self) -> u64 {
-        max_election_timeouts(&self.peers) * self.election_timeout().as_nanos() as u64
+        max_election_timeouts(&self.peers) * self.max_election_timeout().as_nanos() as u64
     }
 
     /// Returns whether `leader` may transfer leadership on its own initiative, to a member of
@@ -406,7 +414,8 @@ impl World {
         let rank = |peer: &PeerId| (peer.priority() != PeerId::PRIORITY_NEVER, peer.priority());
         let leader_rank = rank(&self.peers[leader]);
         let has_preferred_peer =
-            self.peers[..self.voters()].iter().any(|peer| rank(peer) > leader_rank);
-        has_preferred_peer && (self.options.raft.prefer_higher_priority || !leader_rank.0)
+            self.peers[..self.voter_count()].iter().any(|peer| rank(peer) > leader_rank);
+        let has_priority_never = self.peers[leader].priority() == PeerId::PRIORITY_NEVER;
+        has_preferred_peer && (self.options.raft.prefer_higher_priority || has_priority_never)
     }
 }

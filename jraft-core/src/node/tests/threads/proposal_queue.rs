@@ -22,6 +22,8 @@ struct Fixture {
 }
 
 const CAPACITY: usize = 1;
+const MAX_COMPLETIONS: usize = 1;
+const SCHEDULES: usize = 1_000;
 
 /// What a caller does when the queue is full.
 #[derive(Clone, Copy)]
@@ -35,7 +37,7 @@ impl Fixture {
     fn new() -> Arc<Self> {
         let proposals = ProposalQueue::new(
             CAPACITY,
-            Arc::new(FsmThread::new(1)),
+            Arc::new(FsmThread::new(MAX_COMPLETIONS)),
             Arc::<ManualClock>::default(),
         );
         Arc::new(Self { proposals, inbox: WorkQueue::default() })
@@ -50,6 +52,7 @@ impl Fixture {
             PushMode::Await => self.push_async(task),
         };
         match result {
+            // `Ok(true)` means that the queue was empty, so the driver must be woken.
             Ok(true) => self.inbox.send(()),
             Ok(false) => {}
             Err(ref rejected) => {
@@ -65,7 +68,8 @@ impl Fixture {
         result.is_ok()
     }
 
-    /// Pushes `task`, waiting asynchronously for capacity as the `Proposal` future does.
+    /// Pushes `task`, waiting asynchronously for capacity as the `Proposal` future does. Returns
+    /// whether the queue was empty.
     fn push_async(&self, task: Task) -> Result<bool, RejectedTask> {
         let (mut task, waiter_id) = (Some(task), self.proposals.new_waiter_id());
         block_on(poll_fn(|context| {
@@ -80,7 +84,8 @@ impl Fixture {
         }))
     }
 
-    /// Drains the queue as the node driver does, until it is closed.
+    /// Drains the queue as the node driver does, until the queue is closed. Returns the tasks'
+    /// numbers.
     fn take_all(&self) -> Vec<u8> {
         let (mut taken_tasks, mut batching, clock) =
             (Vec::new(), Batching::default(), ManualClock::default());
@@ -110,16 +115,16 @@ impl Fixture {
     }
 }
 
-/// Returns a thread body that pushes one task for each of `numbers`, and returns the numbers of the
-/// accepted tasks.
-fn push(fixture: &Arc<Fixture>, numbers: [u8; 2], mode: PushMode) -> Call<Vec<u8>> {
+/// Returns a thread body. The body pushes one task for each of `numbers`, and returns the numbers
+/// of the accepted tasks.
+fn push_thread(fixture: &Arc<Fixture>, numbers: [u8; 2], mode: PushMode) -> Call<Vec<u8>> {
     let fixture = Arc::clone(fixture);
     Box::new(move || numbers.into_iter().filter(|number| fixture.push(*number, mode)).collect())
 }
 
 #[test]
 fn each_task_is_taken_once_or_rejected_on_close() {
-    explore(1_000, || {
+    explore(SCHEDULES, || {
         let fixture = Fixture::new();
         let driver = Arc::clone(&fixture);
         let driver = thread::spawn(move || driver.take_all());
@@ -131,9 +136,9 @@ fn each_task_is_taken_once_or_rejected_on_close() {
             })
         };
         let accepted = run_concurrently([
-            push(&fixture, [1, 2], PushMode::Reject),
-            push(&fixture, [3, 4], PushMode::Block),
-            push(&fixture, [5, 6], PushMode::Await),
+            push_thread(&fixture, [1, 2], PushMode::Reject),
+            push_thread(&fixture, [3, 4], PushMode::Block),
+            push_thread(&fixture, [5, 6], PushMode::Await),
             close,
         ]);
         let taken_tasks = driver.join().unwrap();
@@ -151,14 +156,14 @@ fn each_task_is_taken_once_or_rejected_on_close() {
 
 #[test]
 fn blocked_callers_resume_when_queue_drains() {
-    explore(1_000, || {
+    explore(SCHEDULES, || {
         let fixture = Fixture::new();
         let driver = Arc::clone(&fixture);
         let driver = thread::spawn(move || driver.take_all());
         let accepted = run_concurrently([
-            push(&fixture, [1, 2], PushMode::Block),
-            push(&fixture, [3, 4], PushMode::Block),
-            push(&fixture, [5, 6], PushMode::Await),
+            push_thread(&fixture, [1, 2], PushMode::Block),
+            push_thread(&fixture, [3, 4], PushMode::Block),
+            push_thread(&fixture, [5, 6], PushMode::Await),
         ]);
         assert!(accepted.iter().all(|accepted| accepted.len() == 2));
         fixture.close();
@@ -168,14 +173,14 @@ fn blocked_callers_resume_when_queue_drains() {
 
 #[test]
 fn blocked_callers_are_rejected_on_close() {
-    explore(1_000, || {
+    explore(SCHEDULES, || {
         let fixture = Fixture::new();
         assert!(fixture.push(0, PushMode::Reject));
         let closer = Arc::clone(&fixture);
         let closer = thread::spawn(move || closer.close());
         let accepted = run_concurrently([
-            push(&fixture, [1, 2], PushMode::Block),
-            push(&fixture, [3, 4], PushMode::Await),
+            push_thread(&fixture, [1, 2], PushMode::Block),
+            push_thread(&fixture, [3, 4], PushMode::Await),
         ]);
         assert!(accepted.iter().all(Vec::is_empty));
         closer.join().unwrap();

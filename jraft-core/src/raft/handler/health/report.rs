@@ -102,7 +102,7 @@ impl NodeState {
         let apply_problem = (apply_lag > 0).then(|| format!("{apply_lag} entries behind"));
         // A restarted node does not vote until any lease that it granted earlier has expired.
         let has_restart_lease =
-            self.read.lease.is_active_from_restart(now) && !self.conf.is_learner(self.me());
+            self.read.lease.is_active_from_before_restart(now) && !self.conf.is_learner(self.me());
         let vote_problem =
             has_restart_lease.then(|| "node has just started and cannot vote yet".to_owned());
         vec![

@@ -44,6 +44,6 @@ impl NodeState {
         self.persist_lease_duration(lease.ms);
         // A lease granted before this node restarted stays in force even if the leader now requests
         // a release. Until it expires, this node confirms no request.
-        if self.read.lease.is_active_from_restart(now) { 0 } else { lease.number }
+        if self.read.lease.is_active_from_before_restart(now) { 0 } else { lease.number }
     }
 }

@@ -50,7 +50,7 @@ impl NodeState {
         };
         // Once the leases granted before the restart have expired, the persisted duration only has
         // to cover the leases that this process has granted.
-        if !self.read.lease.is_active_from_restart(step.now) {
+        if !self.read.lease.is_active_from_before_restart(step.now) {
             self.read.persisted_lease_ms = self.read.lease.longest_ms;
         }
         // The incarnation is stored as 0 if it equals the ID of the data directory.

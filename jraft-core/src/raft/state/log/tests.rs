@@ -13,8 +13,8 @@ fn conf(log_id: (u64, u64), peers: &str) -> ConfigurationEntry {
     ConfigurationEntry::new(id, peers.parse().unwrap(), Default::default())
 }
 
-/// Returns a durable log with terms 1, 1, 2, 2, 3, 3 and commit index 4. Entry 3 is a
-/// configuration.
+/// Returns a durable log whose six entries have the terms 1, 1, 2, 2, 3, 3, with commit index 4.
+/// Entry 3 is a configuration entry.
 fn log() -> Log {
     let mut log = Log::new(&Recovered::empty(), &ConfigurationEntry::default());
     let mut entries: Vec<_> =
@@ -31,7 +31,7 @@ fn log() -> Log {
 }
 
 #[test]
-fn compaction_retains_base_and_configuration() {
+fn compaction_retains_last_compacted_term_and_configuration() {
     let mut log = log();
     log.compact(LogIndex(3));
     assert_eq!((log.first(), log.last()), (LogIndex(4), LogId::new(LogIndex(6), Term(3))));
@@ -56,7 +56,8 @@ fn panics_on_compacting_uncommitted_entries() {
 #[test]
 fn install_retains_suffix_of_matching_log() {
     let mut log = log();
-    assert!(log.install_snapshot(LogId::new(LogIndex(5), Term(3)), conf((3, 2), "a:1")));
+    let is_retained = log.install_snapshot(LogId::new(LogIndex(5), Term(3)), conf((3, 2), "a:1"));
+    assert!(is_retained);
     assert_eq!(
         (log.first(), log.last().index, log.committed()),
         (LogIndex(6), LogIndex(6), LogIndex(5))
@@ -68,7 +69,8 @@ fn install_retains_suffix_of_matching_log() {
 fn install_resets_conflicting_or_short_log() {
     for base in [LogId::new(LogIndex(5), Term(4)), LogId::new(LogIndex(9), Term(4))] {
         let mut log = log();
-        assert!(!log.install_snapshot(base, conf((8, 4), "a:1")), "{base}");
+        let is_retained = log.install_snapshot(base, conf((8, 4), "a:1"));
+        assert!(!is_retained, "{base}");
         assert_eq!((log.last(), log.committed(), log.durable()), (base, base.index, base.index));
         assert_eq!(log.term_at(base.index), Some(Term(4)));
         assert_eq!((log.bytes_in_memory(), log.last_conf()), (0, &conf((8, 4), "a:1")));
@@ -117,16 +119,18 @@ fn finds_configuration_by_index() {
     assert_eq!(log.last_conf(), &joint);
 }
 
+/// Entries that replace a discarded suffix must stay in memory until their own write is durable,
+/// even if the write of the discarded entries completes in the meantime.
 #[test]
 fn retains_replacement_entries_until_durable() {
-    for resets in [false, true] {
+    for installs_snapshot in [false, true] {
         let mut log = Log::new(&Recovered::empty(), &ConfigurationEntry::default());
         append(&mut log, 1..=10, 1);
         append(&mut log, 11..=20, 3);
         log.take_unwritten();
         log.record_write(WriteId(1), LogIndex(20));
-        let base = entry(10, if resets { 2 } else { 1 }).id;
-        if resets {
+        let base = entry(10, if installs_snapshot { 2 } else { 1 }).id;
+        if installs_snapshot {
             assert!(!log.install_snapshot(base, ConfigurationEntry::default()));
         } else {
             log.truncate_suffix(base.index);

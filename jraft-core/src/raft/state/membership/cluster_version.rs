@@ -16,10 +16,11 @@ pub(crate) const PROTOCOL_VERSION: u32 = 2;
 pub(crate) struct ClusterVersion {
     pub(crate) protocol_version: u32,
     pub(crate) app_version: u32,
-    /// The member with the lowest version, if another member supports a higher one. Set only on the
-    /// leader, and only once the limiting member has reported its versions.
+    /// The member with the lowest version, or `None` if all members have the same version. Set only
+    /// on the leader, and only once the limiting member has reported its versions.
     pub(crate) limiting_member: Option<PeerId>,
-    /// A member that may limit the version, because it has not responded to this leader yet.
+    /// A member whose versions are unknown, because it has not responded to this leader yet. It may
+    /// be the one that limits the cluster version.
     pub(crate) unreported_member: Option<PeerId>,
 }
 

@@ -12,24 +12,24 @@ pub(crate) struct GrantedLease {
     /// The term and lease number of the latest lease request. Older requests are ignored.
     pub(crate) latest_request: (Term, u64),
     pub(crate) expires_at: MonoTime,
-    /// The longest lease that this process has granted, in milliseconds.
+    /// The longest lease that this node has granted since its last restart, in milliseconds.
     pub(crate) longest_ms: u64,
     /// Any lease granted before the last restart has expired by this time. When a leader releases
-    /// its lease, this time does not change, because the node cannot tell whether that is the lease
-    /// that it granted before the restart.
-    restart_lease_expires_at: MonoTime,
+    /// its lease, this time does not change, because the node cannot determine whether the released
+    /// lease is the one that it granted before the restart.
+    pre_restart_lease_expires_at: MonoTime,
 }
 
 impl GrantedLease {
     /// Creates the state at startup. `longest_ms` is the persisted duration of the longest lease
     /// that was granted before the restart.
     pub(crate) fn new(longest_ms: u64, now: MonoTime) -> Self {
-        let restart_lease_expires_at = now + Duration::from_millis(longest_ms);
+        let pre_restart_lease_expires_at = now + Duration::from_millis(longest_ms);
         Self {
             latest_request: (Term(0), 0),
             expires_at: now,
             longest_ms: 0,
-            restart_lease_expires_at,
+            pre_restart_lease_expires_at,
         }
     }
 
@@ -40,11 +40,11 @@ impl GrantedLease {
 
     /// Returns whether this node must neither vote nor campaign.
     pub(crate) fn is_active(&self, now: MonoTime) -> bool {
-        now < self.expires_at.max(self.restart_lease_expires_at)
+        now < self.expires_at.max(self.pre_restart_lease_expires_at)
     }
 
     /// Returns whether a lease granted before the restart may still be active.
-    pub(crate) fn is_active_from_restart(&self, now: MonoTime) -> bool {
-        now < self.restart_lease_expires_at
+    pub(crate) fn is_active_from_before_restart(&self, now: MonoTime) -> bool {
+        now < self.pre_restart_lease_expires_at
     }
 }

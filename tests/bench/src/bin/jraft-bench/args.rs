@@ -12,7 +12,8 @@ use jraft_example::settings::{Settings, SettingsError, parse_member, parse_membe
 /// Run one member of a benchmark group
 ///
 /// Start one process per peer. The leader generates load and prints one line of JSON. On SIGTERM,
-/// each process prints the number of applied entries and the CRC-32 of their payloads in order.
+/// each process prints the number of applied entries, and a CRC-32 computed over their payloads in
+/// log order.
 #[derive(Parser, Clone, Debug)]
 #[command(name = "jraft-bench", version, after_help = EXAMPLES)]
 pub(crate) struct BenchArgs {
@@ -40,7 +41,8 @@ pub(crate) struct BenchArgs {
     /// Percentage of operations that are linearizable reads (no log entry)
     #[arg(long, value_name = "PERCENT", default_value_t = 0, value_parser = clap::value_parser!(u8).range(0..=100))]
     pub(crate) reads: u8,
-    /// Proposal size in bytes: an 8-byte big-endian sequence number, truncated or zero-padded
+    /// Proposal size in bytes. The payload is an 8-byte big-endian sequence number, truncated or
+    /// zero-padded to this size
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u32).range(0..=33_554_432))]
     pub(crate) payload: u32,
     /// Maximum proposals per second. Latency is then measured from each proposal's scheduled time
