@@ -15,8 +15,8 @@ use jraft_example::real_time;
 use jraft_example::settings::Settings;
 use tokio::io::{AsyncBufReadExt, BufReader};
 
-/// Starts three servers with short election timeouts and the given options. Also returns the index
-/// of the leader.
+/// Starts three servers with short election timeouts and the given options. Returns the cluster and
+/// the index of its leader.
 async fn start_cluster(runtime: &Runtime, options: &[&str]) -> (Cluster, usize) {
     let fast_options =
         ["election_timeout_ms=300", "max_election_delay_ms=200", "wal_segment_bytes=1048576"];
@@ -68,8 +68,9 @@ async fn usage_error_exits_with_2() {
     }
 }
 
+/// `kill-loop` is a separate program. Using it as a subcommand prints the command to run instead.
 #[tokio::test]
-async fn kill_loop_subcommand_prints_its_replacement() {
+async fn kill_loop_subcommand_points_to_separate_program() {
     let output = run(CLUSTER, &["kill-loop", "--rounds", "5"]).await;
     assert_eq!(output.status.code(), Some(2));
     let command = "cargo run --release --bin kill-loop -- --rounds 5\n";
@@ -98,12 +99,12 @@ async fn unreachable_group_exits_as_rejected() {
     }
     assert_eq!(output.status.code(), Some(1), "{}", stderr(&output));
     assert_eq!(stdout(&output), "");
-    assert_eq!(watch_until("127.0.0.1:1", |_| true).await, Some(1));
+    assert_eq!(run_watch_until("127.0.0.1:1", |_| true).await, Some(1));
 }
 
 /// Runs the client's `watch` command until it prints a line that satisfies `condition`. Then sends
 /// it SIGINT and returns its exit status.
-async fn watch_until(peers: &str, condition: impl Fn(&str) -> bool) -> Option<i32> {
+async fn run_watch_until(peers: &str, condition: impl Fn(&str) -> bool) -> Option<i32> {
     let mut watch = processes::start(CLIENT, &["counter", peers, "watch", "--every-ms", "50"]);
     let mut lines = BufReader::new(watch.stdout.take().unwrap()).lines();
     let mut line = String::new();
@@ -161,9 +162,9 @@ async fn three_servers_serve_all_client_commands() {
     // Repeat until a read completes, because an election can last for the whole one-second run.
     let (mut total, mut reads) = (0, 0);
     for _ in 0..60 {
-        let load = client(&["load", "--concurrency", "4", "--seconds", "1", "--reads", "50"]).await;
-        assert_eq!(load.0, 0, "{load:?}");
-        let line: serde_json::Value = serde_json::from_str(&load.1).unwrap();
+        let (status, out, err) = client(&["load", "--concurrency", "4", "--seconds", "1", "--reads", "50"]).await;
+        assert_eq!(status, 0, "{out}{err}");
+        let line: serde_json::Value = serde_json::from_str(&out).unwrap();
         total += line["acked"].as_i64().unwrap();
         reads = line["reads_per_s"].as_u64().unwrap();
         if reads > 0 {
@@ -175,7 +176,7 @@ async fn three_servers_serve_all_client_commands() {
 
     let counter = format!("counter {total},");
     let has_leader = |line: &str| line.contains(" leader of term") && line.contains(&counter);
-    assert_eq!(watch_until(&peers, has_leader).await, Some(0));
+    assert_eq!(run_watch_until(&peers, has_leader).await, Some(0));
 
     // Without a majority, an addition is either rejected (status 1) or has an unknown outcome
     // (status 3).
@@ -262,10 +263,10 @@ async fn sigterm_shuts_server_down_gracefully() {
     assert!(!is_listening());
 }
 
-/// Reads the server's output until all `words` have appeared, in any order. The output goes to a
-/// datagram socket, so each write arrives separately. Asserts that each one ends with a newline.
-fn read_lines_until(words: &[&str], receiver: &UnixDatagram) {
-    let mut missing = words.to_vec();
+/// Reads the server's output until all `phrases` have appeared, in any order. The output goes to a
+/// datagram socket, so each write arrives separately. Asserts that each write ends with a newline.
+fn read_lines_until(phrases: &[&str], receiver: &UnixDatagram) {
+    let mut missing = phrases.to_vec();
     let mut buf = vec![0; 1 << 16];
     while !missing.is_empty() {
         let length = match receiver.recv(&mut buf) {
@@ -276,7 +277,7 @@ fn read_lines_until(words: &[&str], receiver: &UnixDatagram) {
         };
         let text = str::from_utf8(&buf[..length]).unwrap();
         assert!(text.ends_with('\n'), "partial line: {text:?}");
-        missing.retain(|words| !text.contains(words));
+        missing.retain(|phrase| !text.contains(phrase));
     }
 }
 

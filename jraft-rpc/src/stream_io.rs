@@ -18,7 +18,7 @@ pub(crate) trait Outbound: Sync {
     /// Calls `f` with the locked queue.
     fn with_out_queue<R>(&self, f: impl FnOnce(&mut OutQueue) -> R) -> R;
     /// Returns the `Notify` that wakes [`write_loop`] when the queue is no longer empty.
-    fn wake_writer(&self) -> &Notify;
+    fn writer_wakeup(&self) -> &Notify;
     /// Records that `bytes` bytes were written.
     fn record_written(&self, bytes: usize);
 }
@@ -31,7 +31,7 @@ pub(crate) async fn write_loop(
     loop {
         let mut chunks = outbound.with_out_queue(OutQueue::take);
         if chunks.is_empty() {
-            outbound.wake_writer().notified().await;
+            outbound.writer_wakeup().notified().await;
             continue;
         }
         while !chunks.is_empty() {

@@ -43,6 +43,7 @@ fn counts_bytes_and_bad_requests() {
         http_client.send(b"GET / HTTP/1.1\r\n\r\n").await;
         assert_eq!(http_client.frame().await, None);
         let bad_requests = server.listener.stats().bad_requests;
+        // The HTTP request counts as a malformed frame.
         assert_eq!(
             (
                 bad_requests.unknown,

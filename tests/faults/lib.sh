@@ -185,10 +185,10 @@ add() { # PEERS TIMEOUT_MS: adds 1, and succeeds if the write is acknowledged
   client "$1" --timeout-ms "$2" add 1 >/dev/null
   case $? in 0) acked=$((acked + 1)) ;; 3) unknown=$((unknown + 1)); false ;; *) false ;; esac
 }
-run_load() { # CLIENTS SECONDS: generates load; call `count_load` afterwards to update `acked` and `unknown`
+run_load() { # CLIENTS SECONDS: generates load; call `record_load_results` afterwards to update `acked` and `unknown`
   client "$peers" --timeout-ms 5000 load --concurrency "$1" --seconds "$2" >"$work_dir/load.out"
 }
-count_load() {
+record_load_results() {
   acked=$((acked + $(load_field acked))) unknown=$((unknown + $(load_field unknown)))
   log "  load: $(load_field acked) acknowledged, $(load_field unknown) unknown, $(load_field failed) rejected"
 }
@@ -221,7 +221,7 @@ run_failover() { # CAUSE...: under load, runs `inject_fault LEADER`, then `remov
   remove_fault "$victim"
   retry_for 15 has_value "$victim" "${target:-1}" && catch_up_time=$(seconds_since "$start")
   wait "$load_pid"
-  count_load
+  record_load_results
   log "  old leader: member $victim; failover time: $elapsed s; catch-up time: $catch_up_time s"
   check "another member acknowledges a write within 5 s" "\"$elapsed\" != \"never\" && $elapsed + 0 <= 5"
   check "the old leader catches up within 15 s" "\"$catch_up_time\" != \"never\""

@@ -21,7 +21,7 @@ use std::time::Duration;
     clippy::disallowed_methods,
     reason = "tests, unlike nodes, are configured by the environment"
 )]
-pub fn setting(name: &str) -> Option<String> {
+pub fn env_setting(name: &str) -> Option<String> {
     std::env::var(name).ok()
 }
 

@@ -46,7 +46,7 @@ fn profile_dir(test: &Path) -> &Path {
 
 /// Runs Cargo on this repository, with the profile and target directory of this test.
 pub fn cargo(arguments: &[&str]) -> Output {
-    cargo_in(&root(), &target(), arguments)
+    cargo_in(&root(), &target_dir(), arguments)
 }
 
 /// Like [`cargo`], but for another workspace and target directory.
@@ -59,12 +59,12 @@ pub fn cargo_in(workspace: &Path, target: &Path, arguments: &[&str]) -> Output {
         command.arg("--release");
     }
     // Use one build directory for all workspaces, so that third-party packages are built only once.
-    command.env("CARGO_BUILD_BUILD_DIR", self::target());
+    command.env("CARGO_BUILD_BUILD_DIR", self::target_dir());
     command.args(rest).current_dir(workspace).stdin(Stdio::null()).output().unwrap()
 }
 
 /// Returns the target directory of this test.
-pub fn target() -> PathBuf {
+pub fn target_dir() -> PathBuf {
     profile_dir(&std::env::current_exe().unwrap()).parent().unwrap().to_owned()
 }
 

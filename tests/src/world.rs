@@ -18,7 +18,7 @@ use jraft_rpc::io::{Net, PipeNet, TcpNet};
 use tokio::sync::oneshot;
 
 use crate::programs::free_addresses;
-use crate::setting;
+use crate::env_setting;
 
 /// The timeout of every wait, measured on the world's clock.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -55,7 +55,7 @@ impl World {
     /// The nodes run only while the test waits in a method of this world, and the clock jumps to
     /// the next timer whenever no task can run. `JRAFT_TEST_SEED` sets the random seed.
     pub fn with_virtual_time() -> Self {
-        let seed = setting("JRAFT_TEST_SEED")
+        let seed = env_setting("JRAFT_TEST_SEED")
             .map_or(1, |seed| seed.parse().expect("JRAFT_TEST_SEED must be an unsigned integer"));
         let runtime = paused_runtime();
         let env = {

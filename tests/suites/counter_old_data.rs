@@ -18,7 +18,7 @@ const ADDITION: [u8; 25] =
 
 /// Encodes a snapshot in the old format: a version byte, the counter's value, and eight bytes that
 /// stand in for the table of clients.
-fn state(value: i64) -> Vec<u8> {
+fn encode_old_snapshot(value: i64) -> Vec<u8> {
     [&[1][..], &value.to_be_bytes(), &[0, 0, 0, 0, 0, 0, 0, 3]].concat()
 }
 
@@ -32,7 +32,7 @@ impl StateMachine for OldCounter {
     }
 
     fn on_snapshot_save(&mut self) -> Option<SaveSnapshot> {
-        let state = state(self.0);
+        let state = encode_old_snapshot(self.0);
         Some(SaveSnapshot::new(move |writer| Ok(writer.write("state", &state)?)))
     }
 }
@@ -44,13 +44,13 @@ fn builder(world: &World, dir: &Path) -> RaftGroupBuilder {
     server::builder(&args, NodeOptions::default(), &world.runtime().build().unwrap())
 }
 
-/// Writes data as the old counter did: commits one addition and, if `saves_snapshot` is set, saves
-/// `value` in a snapshot.
-async fn write_old_data(world: &World, dir: &Path, value: i64, saves_snapshot: bool) {
-    let service = builder(world, dir).start(OldCounter(value)).await.unwrap();
+/// Writes data as the old counter did: commits one addition and, if `snapshot_value` is given,
+/// saves that value in a snapshot.
+async fn write_old_data(world: &World, dir: &Path, snapshot_value: Option<i64>) {
+    let service = builder(world, dir).start(OldCounter(snapshot_value.unwrap_or(0))).await.unwrap();
     service.node().wait_for_leader(Duration::from_secs(30)).await.unwrap();
     service.node().propose::<()>(ADDITION.to_vec()).await.unwrap();
-    if saves_snapshot {
+    if snapshot_value.is_some() {
         service.node().snapshot().await.unwrap();
     }
     service.shutdown().await;
@@ -60,7 +60,8 @@ async fn write_old_data(world: &World, dir: &Path, value: i64, saves_snapshot: b
 fn old_addition_halts_counter() {
     let (world, dir) = (World::with_virtual_time(), tempfile::tempdir().unwrap());
     world.block_on(async {
-        write_old_data(&world, dir.path(), 0, false).await;
+        let no_snapshot = None;
+        write_old_data(&world, dir.path(), no_snapshot).await;
         let service = builder(&world, dir.path()).start_app(Counter::default()).await.unwrap();
         let status = service.node().watch().until(|status| status.halted.is_some()).await;
         let reason = status.halted.expect("the state machine must halt").reason.to_string();
@@ -74,7 +75,7 @@ fn old_addition_halts_counter() {
 fn old_snapshot_is_rejected_at_startup() {
     for value in [0, 5, 300, i64::MAX, -1, i64::MIN] {
         let (world, dir) = (World::with_virtual_time(), tempfile::tempdir().unwrap());
-        world.block_on(write_old_data(&world, dir.path(), value, true));
+        world.block_on(write_old_data(&world, dir.path(), Some(value)));
         let started = world.block_on(builder(&world, dir.path()).start_app(Counter::default()));
         let reason = started.expect_err("the old snapshot must be rejected").to_string();
         assert!(reason.contains("cannot load the snapshot"), "{value}: {reason}");

@@ -13,16 +13,16 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use jraft_tests::programs::{Server, cargo, free_addresses, run, target};
-use jraft_tests::{print_uncaptured, setting, until_some};
+use jraft_tests::programs::{Server, cargo, free_addresses, run, target_dir};
+use jraft_tests::{print_uncaptured, env_setting, until_some};
 
 /// Runs the `kill-loop` program, which repeatedly kills a node and fails if an acknowledged command
-/// is lost or duplicated. `victim` is the flag that selects the node.
-fn check_kill_loop(victim: &str, rounds: &str) {
+/// is lost or duplicated. `victim_flag` selects the node to kill.
+fn check_kill_loop(victim_flag: &str, rounds: &str) {
     let settings = ["--set", "election_timeout_ms=300", "--set", "max_election_delay_ms=200"];
     // Failover is slow on a loaded machine, and its duration is not under test.
     let relaxed_limits = ["--max-ms", "60000", "--p50-ms", "60000", "--p99-ms", "60000"];
-    let arguments = [&["--rounds", rounds, victim], &settings[..], &relaxed_limits[..]].concat();
+    let arguments = [&["--rounds", rounds, victim_flag], &settings[..], &relaxed_limits[..]].concat();
     let output = run("kill-loop", &arguments);
     let (out, err) =
         (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
@@ -40,7 +40,7 @@ fn check_kill_loop(victim: &str, rounds: &str) {
 #[test]
 #[ignore = "rebuilds the example programs and takes minutes"]
 fn kills_neither_lose_nor_duplicate_commands() {
-    let rounds = setting("JRAFT_KILL_ROUNDS").unwrap_or_else(|| "10".to_owned());
+    let rounds = env_setting("JRAFT_KILL_ROUNDS").unwrap_or_else(|| "10".to_owned());
     check_kill_loop("--leader", &rounds);
     check_kill_loop("--random", &rounds);
 }
@@ -225,7 +225,7 @@ fn opentelemetry_collector_receives_node_and_application_logs() {
     listener.set_nonblocking(true).unwrap();
     let [me] = free_addresses();
     let data = tempfile::tempdir().unwrap();
-    let mut program = Command::new(target().join(profile).join("examples/otel"))
+    let mut program = Command::new(target_dir().join(profile).join("examples/otel"))
         .args([&me, &me, data.path().to_str().unwrap()])
         .env("OTEL_EXPORTER_OTLP_ENDPOINT", format!("http://{}", listener.local_addr().unwrap()))
         .stdin(Stdio::piped())
@@ -234,6 +234,7 @@ fn opentelemetry_collector_receives_node_and_application_logs() {
         .unwrap();
     program.stdin.take().unwrap().write_all(b"5\n").unwrap();
     let mut lines = String::new();
+    // The node logs its election, and the application logs "counted" after the addition.
     while !(lines.contains("leader of term 1") && lines.contains("counted")) {
         lines += &receive_export(&listener);
     }

@@ -4,7 +4,7 @@
 use std::fs;
 use std::path::PathBuf;
 
-use jraft_tests::setting;
+use jraft_tests::env_setting;
 use jraft_tests::sim::script::{rewrite, run_script};
 
 fn scripts_dir() -> PathBuf {
@@ -19,7 +19,7 @@ fn read_script(name: &str) -> String {
 #[track_caller]
 fn check_script(name: &str) {
     let text = read_script(name);
-    if setting("JRAFT_WRITE_SCRIPTS").is_some() {
+    if env_setting("JRAFT_WRITE_SCRIPTS").is_some() {
         let rewritten = rewrite(&text).unwrap_or_else(|error| panic!("{name}: {error}"));
         fs::write(scripts_dir().join(name).with_extension("txt"), rewritten).unwrap();
     }

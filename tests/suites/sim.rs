@@ -11,7 +11,7 @@ use jraft_tests::programs::{root, simulator};
 use jraft_tests::sim::fault::points::POINTS;
 use jraft_tests::sim::plan::Plan;
 use jraft_tests::sources::files;
-use jraft_tests::{print_uncaptured, setting};
+use jraft_tests::{print_uncaptured, env_setting};
 use serde_json::Value;
 
 /// The simulated hours to run. `JRAFT_SIM_HOURS` overrides it.
@@ -154,7 +154,7 @@ fn runs_are_deterministic_across_processes() {
 #[test]
 #[ignore = "builds the simulator and takes minutes"]
 fn ten_simulated_hours_pass_with_full_coverage() {
-    let hours: f64 = setting("JRAFT_SIM_HOURS").map_or(HOURS, |hours| hours.parse().unwrap());
+    let hours: f64 = env_setting("JRAFT_SIM_HOURS").map_or(HOURS, |hours| hours.parse().unwrap());
     let output = sim(&["run", "--hours", &hours.to_string(), "--json"]);
     print_uncaptured(&String::from_utf8_lossy(&output.stdout));
     let summary = json(&output);

@@ -67,7 +67,7 @@ fn raft_core_impurities(files: &[Source]) -> Vec<String> {
     let mut findings = Vec::new();
     for file in raft_core_files(files) {
         let is_effect = file.path.ends_with("effect.rs");
-        for path in file.uses() {
+        for path in file.import_paths() {
             let is_response_channel = is_effect && RESPONSE_CHANNELS.contains(&path.as_str());
             if !is_response_channel && !is_value(&path) && !is_from_child_module(file, &path) {
                 findings.push(format!("{}: the Raft core must not import {path}", file.path));
@@ -197,7 +197,7 @@ fn upward_imports(files: &[Source]) -> Vec<String> {
             findings.push(format!("{}: {dir} is missing from the list of layers", file.path));
             continue;
         };
-        for path in file.uses() {
+        for path in file.import_paths() {
             let other = path.strip_prefix("crate::").and_then(|path| path.split("::").next());
             if other.and_then(layer_index).is_some_and(|other| other < own_layer) {
                 findings.push(format!(

@@ -6,7 +6,7 @@ use std::io::ErrorKind;
 use std::process::Command;
 
 use jraft_core::Runtime;
-use jraft_tests::{print_uncaptured, setting};
+use jraft_tests::{print_uncaptured, env_setting};
 
 use super::assert_clean;
 use super::source::{root, words};
@@ -85,7 +85,7 @@ fn metrics_table_is_up_to_date() {
     for Metric { name, kind, help } in metrics().iter().filter(|metric| !metric.help.is_empty()) {
         expected.push_str(&format!("| `{name}` | {kind} | {help} |\n"));
     }
-    if setting("JRAFT_WRITE_TABLES").is_some() {
+    if env_setting("JRAFT_WRITE_TABLES").is_some() {
         fs::write(root().join(DIR).join("README.md"), &expected).unwrap();
     } else {
         assert!(

@@ -26,11 +26,11 @@ fn oversized_functions(files: &[Source]) -> Vec<String> {
         for function in file.functions() {
             let in_tests = function.is_test || file.is_test();
             let limit = if in_tests { MAX_TEST_LINES } else { MAX_FUNCTION_LINES };
-            if function.lines > limit {
+            if function.line_count > limit {
                 let (path, line, name) = (&file.path, function.line, &function.name);
                 findings.push(format!(
                     "{path}:{line}: {name} has {} lines, more than {limit}",
-                    function.lines
+                    function.line_count
                 ));
             }
         }
@@ -95,7 +95,7 @@ fn imports_from_hidden_crates(file: &Source) -> Vec<String> {
     let is_not_nested_import =
         |line: &&str| !line.starts_with(' ') || !line.trim_start().starts_with("use ");
     let lines: Vec<&str> = file.non_test_code().lines().filter(is_not_nested_import).collect();
-    let uses = Source::new("x.rs", &lines.join("\n")).uses().into_iter();
+    let uses = Source::new("x.rs", &lines.join("\n")).import_paths().into_iter();
     let hidden =
         uses.filter(|path| HIDDEN_CRATES.iter().any(|name| path.starts_with(&format!("{name}::"))));
     hidden

@@ -25,14 +25,14 @@ pub(crate) struct Source {
 pub(crate) struct Function {
     pub(crate) name: String,
     pub(crate) line: usize,
-    pub(crate) lines: usize,
+    pub(crate) line_count: usize,
     /// Whether it has `#[test]` or a similar attribute.
     pub(crate) is_test: bool,
 }
 
 impl Source {
     pub(crate) fn new(path: &str, text: &str) -> Self {
-        let code = if path.ends_with(".rs") { blank(text) } else { String::new() };
+        let code = if path.ends_with(".rs") { blank_comments_and_literals(text) } else { String::new() };
         let next_starts = text.match_indices('\n').map(|(offset, _)| offset + 1);
         Self {
             path: path.to_owned(),
@@ -78,7 +78,7 @@ impl Source {
     }
 
     /// Returns the full path of every import in the non-test code.
-    pub(crate) fn uses(&self) -> Vec<String> {
+    pub(crate) fn import_paths(&self) -> Vec<String> {
         self.imports().into_iter().map(|(path, _)| path).collect()
     }
 
@@ -114,12 +114,12 @@ impl Source {
                 // This is a function pointer type, `fn(..)`.
                 continue;
             }
-            let Some(body) = body_end(bytes, offset) else { continue };
+            let Some(end) = body_end(bytes, offset) else { continue };
             let line = self.line_number(offset);
             functions.push(Function {
                 name: name.to_owned(),
                 line,
-                lines: self.line_number(body) - line + 1,
+                line_count: self.line_number(end) - line + 1,
                 is_test: self.has_test_attribute(line),
             });
         }
@@ -273,7 +273,7 @@ fn body_end(code: &[u8], from: usize) -> Option<usize> {
 }
 
 /// Replaces comments and literals with spaces.
-fn blank(text: &str) -> String {
+fn blank_comments_and_literals(text: &str) -> String {
     let bytes = text.as_bytes();
     let mut out = Vec::with_capacity(bytes.len());
     let mut offset = 0;
@@ -282,7 +282,7 @@ fn blank(text: &str) -> String {
             b'/' if bytes.get(offset + 1) == Some(&b'/') => end_of_line(bytes, offset),
             b'/' if bytes.get(offset + 1) == Some(&b'*') => end_of_comment(bytes, offset),
             b'"' => end_of_string(bytes, offset),
-            b'r' if is_raw(bytes, offset) => end_of_raw(bytes, offset),
+            b'r' if is_raw_string_start(bytes, offset) => end_of_raw_string(bytes, offset),
             b'\'' => end_of_char(text, offset),
             _ => offset,
         };
@@ -327,14 +327,15 @@ fn end_of_string(bytes: &[u8], from: usize) -> usize {
     (offset + 1).min(bytes.len())
 }
 
-fn is_raw(bytes: &[u8], offset: usize) -> bool {
+/// Returns whether the `r` at `offset` starts a raw string literal.
+fn is_raw_string_start(bytes: &[u8], offset: usize) -> bool {
     let before = offset.checked_sub(1).map_or(b' ', |before| bytes[before]);
     let is_token_start = !before.is_ascii_alphanumeric() && before != b'_' || before == b'b';
     let hashes = bytes[offset + 1..].iter().take_while(|&&byte| byte == b'#').count();
     is_token_start && bytes.get(offset + 1 + hashes) == Some(&b'"')
 }
 
-fn end_of_raw(bytes: &[u8], from: usize) -> usize {
+fn end_of_raw_string(bytes: &[u8], from: usize) -> usize {
     let hashes = bytes[from + 1..].iter().take_while(|&&byte| byte == b'#').count();
     let end = [&b"\""[..], &b"#".repeat(hashes)].concat();
     let content_start = from + 2 + hashes;
@@ -377,7 +378,7 @@ mod tests {
     fn imports_are_expanded_and_exclude_tests() {
         let text = "use a::{b, c::{d as e, self}};\nfn f() { use g::h; }\n#[cfg(test)]\nmod t {\nuse i::j;\n}";
         for text in [text, &text.replace("(test)", "(all(test, not(x)))")] {
-            assert_eq!(Source::new("x.rs", text).uses(), ["a::b", "a::c::d", "a::c::self", "g::h"]);
+            assert_eq!(Source::new("x.rs", text).import_paths(), ["a::b", "a::c::d", "a::c::self", "g::h"]);
         }
     }
 
@@ -388,7 +389,7 @@ mod tests {
         let functions: Vec<_> = source
             .functions()
             .iter()
-            .map(|f| (f.name.as_str(), f.line, f.lines, f.is_test))
+            .map(|f| (f.name.as_str(), f.line, f.line_count, f.is_test))
             .collect();
         assert_eq!(functions, [("some", 3, 2, false), ("two", 7, 4, true)]);
     }

@@ -13,9 +13,11 @@ const MAX_ROWS: usize = 4_000;
 
 /// The contents of the timeline page.
 pub(crate) struct Page<'a> {
+    /// The name of the failed test.
     pub(crate) test: &'a str,
     pub(crate) violation: &'a str,
     pub(crate) plan: &'a Plan,
+    /// The peer ID of each node, for the column headers.
     pub(crate) names: &'a [PeerId],
     pub(crate) rows: &'a [Row],
 }
@@ -123,7 +125,7 @@ fn append_row(page: &mut String, row_index: usize, row: &Row) {
         page,
         format_args!("<tr class=\"{class}\" id=\"{row_index}\"><td>{}</td>", format_millis(row.at)),
     );
-    if let Some(text) = &row.global {
+    if let Some(text) = &row.global_text {
         let (columns, text) = (row.cells.len(), escape_html(text));
         return append(
             page,
@@ -136,6 +138,7 @@ fn append_row(page: &mut String, row_index: usize, row: &Row) {
             append(page, format_args!("<td class=\"{role}\"></td>"));
             continue;
         };
+        // Only the first node to apply a command shows its text. The others show their delay.
         let shows_delay = row.kind == RowKind::Command && row.first_node != Some(node);
         let delay_class = if shows_delay { " late" } else { "" };
         append(

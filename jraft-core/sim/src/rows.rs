@@ -32,7 +32,7 @@ pub(crate) struct Row {
     pub(crate) at: u64,
     pub(crate) kind: RowKind,
     /// The text of an event that concerns the whole group.
-    pub(crate) global: Option<String>,
+    pub(crate) global_text: Option<String>,
     /// The text for each member.
     pub(crate) cells: Vec<Option<String>>,
     /// The member on which the event occurred first, or `None` for a global event.
@@ -54,7 +54,7 @@ pub(crate) enum MemberState {
 impl Row {
     /// Returns a one-line summary, such as `node 1: becomes leader of term 3`.
     pub(crate) fn headline(&self) -> String {
-        if let Some(global) = &self.global {
+        if let Some(global) = &self.global_text {
             // The caller has already printed the violation's message above the list of headlines.
             let is_violation = self.kind == RowKind::Violation;
             return if is_violation { "invariant violated".to_owned() } else { global.clone() };
@@ -91,10 +91,10 @@ pub(crate) fn build_rows(lines: &[Line], member_count: usize) -> Vec<Row> {
 /// violation.
 pub(crate) fn headlines(rows: &[Row]) -> Vec<(usize, &Row)> {
     let has_node_violation =
-        rows.iter().any(|row| row.kind == RowKind::Violation && row.global.is_none());
+        rows.iter().any(|row| row.kind == RowKind::Violation && row.global_text.is_none());
     let is_headline = |row: &Row| match row.kind {
         RowKind::Milestone | RowKind::Fault => true,
-        RowKind::Violation => row.global.is_none() || !has_node_violation,
+        RowKind::Violation => row.global_text.is_none() || !has_node_violation,
         RowKind::Detail | RowKind::Event | RowKind::Command => false,
     };
     let candidates: Vec<_> = rows.iter().enumerate().filter(|(_, row)| is_headline(row)).collect();
@@ -183,7 +183,7 @@ impl<'a> RowBuilder<'a> {
             self.catch_up_row = None;
         }
         let states = self.states.clone();
-        self.rows.push(Row { at, kind, global, cells, first_node: node, states });
+        self.rows.push(Row { at, kind, global_text: global, cells, first_node: node, states });
     }
 }
 
@@ -299,7 +299,7 @@ mod tests {
         let row = |row: &Row| {
             let cells: Vec<&str> =
                 row.cells.iter().map(|cell| cell.as_deref().unwrap_or("")).collect();
-            format!("{:?} {}", row.kind, row.global.clone().unwrap_or_else(|| cells.join("|")))
+            format!("{:?} {}", row.kind, row.global_text.clone().unwrap_or_else(|| cells.join("|")))
         };
         build_rows(lines, 2).iter().map(row).collect()
     }

@@ -152,7 +152,7 @@ impl CliService {
             discovered.extend(member.leader.iter().chain(confs.flat_map(all_members)).cloned());
             members.push(member);
         }
-        members.sort_by_key(|member| position(conf, &member.peer));
+        members.sort_by_key(|member| position_in_conf(conf, &member.peer));
         members
     }
 
@@ -213,6 +213,6 @@ pub(super) fn all_members(conf: &Configuration) -> impl Iterator<Item = &PeerId>
 }
 
 /// Returns a sort key that orders peers as in `conf`, with non-members last.
-pub(super) fn position(conf: &Configuration, peer: &PeerId) -> usize {
+pub(super) fn position_in_conf(conf: &Configuration, peer: &PeerId) -> usize {
     all_members(conf).position(|member| member == peer).unwrap_or(usize::MAX)
 }

@@ -12,7 +12,7 @@ use jraft_spi::GroupId;
 use jraft_spi::metrics::HistogramSnapshot;
 use serde::Serialize;
 
-use super::members::{MemberState, MemberStatus, confirmed_leader, position};
+use super::members::{MemberState, MemberStatus, confirmed_leader, position_in_conf};
 use crate::report::NodeReport;
 
 /// The maximum tolerated difference between a member's clock and the median of all members' clocks.
@@ -98,9 +98,12 @@ pub enum MemberRole {
     Leader,
     Follower,
     Learner,
+    /// The node is a member, but knows no leader.
     NoLeader,
+    /// The process at this address does not run such a node.
     NotFound,
     Unreachable,
+    /// The node rejected the status request.
     Rejected,
 }
 
@@ -145,14 +148,15 @@ pub struct LeaderLoad {
 impl Overview {
     /// Assesses the group. Rates cover the time since the overview `previous`.
     ///
-    /// The nodes may belong to several groups with the same name. The overview then describes the
-    /// group of the first node in `statuses` whose leader confirms that it is the leader.
+    /// The nodes may belong to several groups with the same name. The overview then describes only
+    /// one of them: that of the first leader that is named in `statuses` and also reports itself as
+    /// the leader.
     pub fn new(group: &GroupId, statuses: &[MemberStatus], previous: Option<&Self>) -> Self {
         let leader = confirmed_leader(statuses);
         let conf = leader.and_then(|leader| leader.members.as_ref());
         let mut statuses: Vec<_> = statuses.iter().collect();
         statuses
-            .sort_by_key(|member| (conf.map(|conf| position(conf, &member.peer)), &member.peer));
+            .sort_by_key(|member| (conf.map(|conf| position_in_conf(conf, &member.peer)), &member.peer));
         let clocks = statuses.iter().filter_map(|member| Some(member.report.as_ref()?.wall_ms));
         let median_ms = median_clock(clocks.collect());
         let mut members: Vec<_> =
@@ -199,14 +203,14 @@ impl MemberRow {
         if kind == Membership::OtherGroup {
             warnings.push(OTHER_GROUP_WARNING.to_owned());
         }
-        let follows_leader =
-            member.leader.is_ok() && leader.is_none_or(|leader| member.leader == leader.leader);
+        let knows_current_leader =
+            member.leader.is_ok() && leader.is_none_or(|current| member.leader == current.leader);
         Self {
             kind,
             role,
             reachable: role != MemberRole::Unreachable,
-            // The group does not depend on a non-member.
-            unhealthy: kind != Membership::NonMember && !(follows_leader && warnings.is_empty()),
+            // A non-member is never unhealthy, because its failure does not affect the group.
+            unhealthy: kind != Membership::NonMember && !(knows_current_leader && warnings.is_empty()),
             leader: member.leader.as_ref().ok().map(ToString::to_string),
             term: status.map(|status| status.term.0),
             last_log_index: status.map(|status| status.last_log.index.0),
@@ -324,8 +328,8 @@ fn summary_without_leader(rows: &[MemberRow]) -> String {
     if reachable.peek().is_some() && reachable.all(|row| row.role == MemberRole::NotFound) {
         return "No node of this group found. Check the group name and the addresses.".to_owned();
     }
-    // The leader may be unreachable only from this machine, for example because of a stale DNS
-    // entry.
+    // A follower may know a leader that is running but cannot be reached from this machine, for
+    // example because of a stale DNS entry.
     let unreachable_leader = rows.iter().find_map(|follower| {
         let leader = follower.leader.as_ref()?;
         rows.iter()
@@ -388,6 +392,7 @@ mod tests {
         ["a:1", "b:1", "c:1"].map(|peer| member(peer, "a:1", 1))
     }
 
+    /// Returns the status of `peer`, which reports `leader` as the leader.
     fn member(peer: &str, leader: &str, cluster_id: u64) -> MemberStatus {
         let mut report = NodeReport::for_test(peer);
         report.status.cluster_id = ClusterId { current: cluster_id, parent: 0 };
@@ -421,7 +426,7 @@ mod tests {
     }
 
     #[test]
-    fn unreachable_node_is_unhealthy_only_as_member() {
+    fn unreachable_node_is_unhealthy_only_if_it_is_a_member() {
         let mut statuses = healthy_statuses();
         statuses[2].leader = Err(Status::new(RaftError::EHOSTDOWN, "connection refused"));
         assert_eq!(unhealthy(&statuses), ["c:1"]);

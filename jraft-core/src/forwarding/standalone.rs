@@ -2,7 +2,7 @@
 //! node with a chosen application version.
 
 use bytes::Bytes;
-use jraft_spi::LogEntry;
+use jraft_spi::{LogEntry, LogIndex};
 
 use super::command_result::reply_bytes;
 use super::handle::RawHandle;
@@ -26,18 +26,24 @@ pub fn apply_standalone(
 ) -> Result<Bytes, ApplyError> {
     let entry = [LogEntry::data(context.id, command)];
     let mut slots = [Slot::default()];
-    // The command starts at offset 0, because it has no envelope, and its reply is needed.
-    let commands = Commands { offsets: &[(0, true)], time: context.time, version: context.version };
+    // In a log, a command follows an envelope, which is the forwarding layer's header. This command
+    // has none, so it starts at offset 0.
+    let (offset, needs_reply) = (0, true);
+    let starts = [(offset, needs_reply)];
+    let commands = Commands { offsets: &starts, time: context.time, version: context.version };
+    let (mut on_commit, deadline_passed) = (|_: LogIndex| {}, || false);
     machine.on_apply(
-        &mut Entries::new(&entry, &mut slots, &mut |_| {}, &|| false).without_envelopes(commands),
+        &mut Entries::new(&entry, &mut slots, &mut on_commit, &deadline_passed).without_envelopes(commands),
     )?;
     Ok(reply_bytes(Reply::new(slots[0].reply.take()))?)
 }
 
 /// Returns the hash of the state, or `None` if the state machine does not support snapshots.
 pub fn state_hash(machine: &mut dyn StateMachine) -> Option<StateHash> {
-    // Hash as application version 1, without metadata from the forwarding layer.
-    Some(compute_hash(machine.on_snapshot_save()?, 1, &[]))
+    // The state consists of the application's files only: there is no metadata from the forwarding
+    // layer.
+    let (app_version, metadata) = (1, &[]);
+    Some(compute_hash(machine.on_snapshot_save()?, app_version, metadata))
 }
 
 impl RaftGroupBuilder {
@@ -51,7 +57,7 @@ impl RaftGroupBuilder {
         machine: impl ForwardingStateMachine,
         version: u32,
     ) -> Result<RaftGroupService<RawHandle>, StartError> {
-        // Accept every command, as one that requires only application version 1.
+        // Accept every command, and report that it requires only application version 1.
         let app_info = AppInfo { command_check: |_| Ok(1), version, periodic_hash_check: true };
         self.start_enveloped(Box::new(machine), app_info).await
     }

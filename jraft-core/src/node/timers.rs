@@ -13,9 +13,10 @@ use crate::raft::state::setup::Timing;
 use crate::timer::{Adjust, LateWakeup, RepeatedTimer, Timer, random_in};
 use crate::worker::Inbox;
 
-/// One repeated timer per kind.
+/// One repeated timer per [`TimerKind`].
 pub(crate) struct NodeTimers {
     timers: BTreeMap<TimerKind, RepeatedTimer>,
+    /// The underlying scheduler, on which all the repeated timers run.
     timer: Timer,
 }
 
@@ -74,7 +75,7 @@ fn delay_adjuster(kind: TimerKind, id: &NodeId, options: &NodeOptions, env: &Env
             return Box::new(|period| period);
         }
     };
-    let extra = Duration::from_millis(options.raft.max_election_delay_ms);
+    let max_jitter = Duration::from_millis(options.raft.max_election_delay_ms);
     let mut stream = env.rng.stream(&format!("{purpose} of {id}"));
-    Box::new(move |period| random_in(period, extra, &mut stream))
+    Box::new(move |period| random_in(period, max_jitter, &mut stream))
 }

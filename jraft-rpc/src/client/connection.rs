@@ -48,7 +48,7 @@ pub(super) struct Connection {
     traffic_class: &'static str,
     pub(super) shared: Arc<Shared>,
     pub(super) state: Mutex<State>,
-    wake_writer: Notify,
+    writer_wakeup: Notify,
     /// Notified when a new call needs the timer to fire earlier.
     pub(super) wake_timer: Notify,
     pub(super) close_signal: Notify,
@@ -128,7 +128,7 @@ impl Connection {
                 calls: PendingCalls::default(),
                 last_used_at: MonoTime::ZERO,
             }),
-            wake_writer: Notify::new(),
+            writer_wakeup: Notify::new(),
             wake_timer: Notify::new(),
             close_signal: Notify::new(),
             node_not_found: Notify::new(),
@@ -175,7 +175,7 @@ impl Connection {
             // drops the task, whose destructor takes the lock.
             self.shared.env.spawn_on_loop("rpc-client", task.keep_connected());
         }
-        self.wake_writer.notify_one();
+        self.writer_wakeup.notify_one();
         if is_earliest {
             self.wake_timer.notify_one();
         }
@@ -407,8 +407,8 @@ impl Outbound for Connection {
         f(&mut self.state.lock().out_queue)
     }
 
-    fn wake_writer(&self) -> &Notify {
-        &self.wake_writer
+    fn writer_wakeup(&self) -> &Notify {
+        &self.writer_wakeup
     }
 
     fn record_written(&self, bytes: usize) {

@@ -320,7 +320,7 @@ impl Connection {
             FixedHeader::without_body(FrameKind::Heartbeat, self.next_id()).put(out.tail());
             (has_data_ahead, self.written_bytes() + out.unsent_bytes() as u64)
         });
-        self.wake_writer().notify_one();
+        self.writer_wakeup().notify_one();
         loop {
             let written_bytes = self.written_bytes();
             self.shared.env.sleep(self.ack_timeout()).await;

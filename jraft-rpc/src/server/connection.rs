@@ -31,7 +31,7 @@ pub(super) struct Connection {
     /// The client's identity, set by the TLS handshake.
     pub(super) peer: OnceLock<PeerIdentity>,
     pub(super) state: Mutex<State>,
-    wake_writer: Notify,
+    writer_wakeup: Notify,
     /// Whether more requests may be read. `false` while too much is in flight or unsent.
     pub(super) has_capacity: AtomicBool,
     /// Wakes the reader when `has_capacity` becomes `true`.
@@ -83,7 +83,7 @@ impl Connection {
                 is_evicted: false,
                 has_ended: false,
             }),
-            wake_writer: Notify::new(),
+            writer_wakeup: Notify::new(),
             has_capacity: AtomicBool::new(true),
             capacity_available: Notify::new(),
             stop_signal: Notify::new(),
@@ -150,7 +150,7 @@ impl Connection {
         if state.has_ended {
             state.out_queue = OutQueue::default();
         } else if state.out_queue.has_queued() {
-            self.wake_writer.notify_one();
+            self.writer_wakeup.notify_one();
         }
         let unsent_bytes = state.out_queue.unsent_bytes();
         if unsent_bytes > MAX_UNSENT_BYTES {
@@ -261,8 +261,8 @@ impl Outbound for Connection {
         self.with_state(|state| f(&mut state.out_queue))
     }
 
-    fn wake_writer(&self) -> &Notify {
-        &self.wake_writer
+    fn writer_wakeup(&self) -> &Notify {
+        &self.writer_wakeup
     }
 
     fn record_written(&self, bytes: usize) {

@@ -17,9 +17,12 @@ pub(crate) struct Context {
     pub(crate) env: Env,
     pub(crate) options: RpcOptions,
     pub(crate) raft: Arc<dyn RaftServerService>,
+    /// The handlers of application-defined requests.
     pub(crate) processors: Arc<dyn UserProcessors>,
     /// Authenticates new connections. `None` without TLS.
     pub(crate) acceptor: Option<Arc<dyn Acceptor>>,
+    /// The IP addresses from which members recently sent vote requests. Clients try them if DNS is
+    /// stale.
     pub(crate) observed_addrs: ObservedAddrs,
     pub(crate) limits: PortLimits,
     pub(crate) metrics: PortMetrics,

@@ -44,7 +44,8 @@ impl TlsFixture {
         path
     }
 
-    /// Issues a certificate for these names, and returns the TLS configuration that uses it.
+    /// Issues a certificate for these subject names, and returns the TLS configuration that uses
+    /// it.
     fn issue_files(&self, names: &[&str]) -> TlsFiles {
         self.authority.issue_files(&self.create_dir(&names.join("").replace('/', "_")), names)
     }

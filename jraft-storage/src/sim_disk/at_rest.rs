@@ -124,13 +124,13 @@ impl SimDisk {
     /// Creates or overwrites a file durably.
     pub fn put_file(&self, path: &Path, bytes: &[u8]) {
         let image = &mut self.state.lock().image;
-        let id = image.id(path).unwrap_or_else(|_| {
-            let id = image.add(File::new(path));
+        let id = image.file_id(path).unwrap_or_else(|_| {
+            let id = image.add_file(File::new(path));
             image.names.insert(path.to_path_buf(), id);
             image.durable_names.insert(path.to_path_buf(), id);
             id
         });
-        image.change(id, |file| file.replace(bytes));
+        image.modify_file(id, |file| file.replace(bytes));
     }
 }
 

@@ -26,7 +26,7 @@ pub(super) struct File {
     /// The number of open handles.
     pub(super) handles: usize,
     /// Whether the file is durably unlinked. Such a file exists only while it is open.
-    orphan: bool,
+    is_durably_unlinked: bool,
 }
 
 #[derive(Clone)]
@@ -54,7 +54,7 @@ impl File {
     }
 
     /// Returns the number of the oldest operation that a power loss could undo.
-    pub(super) fn unsynced_floor(&self) -> Option<u64> {
+    pub(super) fn oldest_unsynced_op(&self) -> Option<u64> {
         let unsynced = self.unsynced.first().map(|(op_number, _)| *op_number);
         self.lost_writes.first().map(|(op_number, ..)| *op_number).or(unsynced)
     }
@@ -71,7 +71,7 @@ impl File {
 
     fn record(&mut self, op_number: u64, change: UnsyncedChange) {
         change.apply(&mut self.written);
-        if !self.orphan {
+        if !self.is_durably_unlinked {
             self.unsynced.push((op_number, change));
         }
     }
@@ -117,8 +117,8 @@ impl File {
     }
 
     /// Marks the file as durably unlinked, so that no crash can restore it.
-    pub(super) fn orphan(&mut self) {
-        self.orphan = true;
+    pub(super) fn mark_durably_unlinked(&mut self) {
+        self.is_durably_unlinked = true;
         self.unsynced.clear();
         self.lost_writes.clear();
     }

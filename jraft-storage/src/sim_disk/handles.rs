@@ -151,10 +151,10 @@ impl DiskFile for SimFile {
     fn sync_data(&self) -> io::Result<()> {
         self.disk.change(Op::Sync(self.path()), |image, action| {
             if let HookAction::FailAndDropPages(kind) = action {
-                image.change(self.id, |file| file.drop_dirty_pages());
+                image.modify_file(self.id, |file| file.drop_dirty_pages());
                 return Err(io::Error::new(kind, "injected fsync error, dirty pages dropped"));
             }
-            image.change(self.id, |file| file.sync());
+            image.modify_file(self.id, |file| file.sync());
             Ok(())
         })
     }

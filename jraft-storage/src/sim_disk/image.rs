@@ -16,7 +16,7 @@ use crate::disk::parent_dir;
 #[derive(Clone, Default)]
 pub(super) struct Image {
     pub(super) files: BTreeMap<u64, File>,
-    next_file: u64,
+    last_file_id: u64,
     /// File IDs by path, as the process sees them.
     pub(super) names: BTreeMap<PathBuf, u64>,
     /// File IDs by path, including only the changes that have been fsynced.
@@ -27,6 +27,7 @@ pub(super) struct Image {
     pub(super) dirs: BTreeSet<PathBuf>,
     /// Unsynced changes to `dirs`, oldest first.
     pub(super) dir_changes: Vec<DirChange>,
+    /// The sequence numbers of the unsynced operations on files, by directory.
     pub(super) pending: Pending,
     /// The sequence number of the last mutating operation.
     pub(super) last_op: u64,
@@ -35,7 +36,7 @@ pub(super) struct Image {
 }
 
 impl Image {
-    pub(super) fn id(&self, path: &Path) -> io::Result<u64> {
+    pub(super) fn file_id(&self, path: &Path) -> io::Result<u64> {
         self.names.get(path).copied().ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
@@ -43,22 +44,22 @@ impl Image {
         self.files.get(&id).expect("an open or linked file exists")
     }
 
-    /// Calls `run` to modify a file, and updates `pending` with the file's oldest unsynced
-    /// operation.
-    pub(super) fn change<T>(&mut self, id: u64, run: impl FnOnce(&mut File) -> T) -> T {
+    /// Calls `run` to modify a file, and then updates `pending` if the file's oldest unsynced
+    /// operation has changed.
+    pub(super) fn modify_file<T>(&mut self, id: u64, run: impl FnOnce(&mut File) -> T) -> T {
         let file = self.files.get_mut(&id).expect("an open or linked file exists");
-        let old_floor = file.unsynced_floor();
+        let oldest_before = file.oldest_unsynced_op();
         let result = run(file);
-        let new_floor = file.unsynced_floor();
-        if old_floor != new_floor {
-            self.pending.replace(file.dir(), old_floor, new_floor);
+        let oldest_after = file.oldest_unsynced_op();
+        if oldest_before != oldest_after {
+            self.pending.replace(file.dir(), oldest_before, oldest_after);
         }
         result
     }
 
     pub(super) fn open(&mut self, path: &Path) -> io::Result<u64> {
-        let id = self.id(path)?;
-        self.change(id, |file| file.handles += 1);
+        let id = self.file_id(path)?;
+        self.modify_file(id, |file| file.handles += 1);
         Ok(id)
     }
 
@@ -67,36 +68,36 @@ impl Image {
         if self.names.contains_key(path) {
             self.remove(path)?;
         }
-        let id = self.add(File::new(path));
+        let id = self.add_file(File::new(path));
         self.change_names(NameChange::Link(path.to_path_buf(), id));
         self.open(path)
     }
 
     /// Adds a file that has no directory entry yet, and returns its ID.
-    pub(super) fn add(&mut self, file: File) -> u64 {
-        self.next_file += 1;
-        self.files.insert(self.next_file, file);
-        self.next_file
+    pub(super) fn add_file(&mut self, file: File) -> u64 {
+        self.last_file_id += 1;
+        self.files.insert(self.last_file_id, file);
+        self.last_file_id
     }
 
     pub(super) fn rename(&mut self, from: &Path, to: &Path) -> io::Result<()> {
         if self.has_dir(from) {
             return self.rename_dir(from, to);
         }
-        let id = self.id(from)?;
+        let id = self.file_id(from)?;
         if parent_dir(from) != parent_dir(to) {
             // Durability would be ambiguous if only one of the two directories were synced.
             return Err(io::ErrorKind::CrossesDevices.into());
         }
         if from != to {
             self.change_names(NameChange::Rename(from.to_path_buf(), to.to_path_buf(), id));
-            self.change(id, |file| file.name = to.to_path_buf());
+            self.modify_file(id, |file| file.name = to.to_path_buf());
         }
         Ok(())
     }
 
     pub(super) fn remove(&mut self, path: &Path) -> io::Result<()> {
-        let id = self.id(path)?;
+        let id = self.file_id(path)?;
         self.change_names(NameChange::Unlink(path.to_path_buf(), id));
         Ok(())
     }
@@ -126,7 +127,7 @@ impl Image {
         let fitting_len = self.max_len(id).saturating_sub(offset).min(bytes.len() as u64) as usize;
         let op_number = self.last_op;
         let len = fitting_len.min(limit);
-        self.change(id, |file| file.write(op_number, offset, &bytes[..len]));
+        self.modify_file(id, |file| file.write(op_number, offset, &bytes[..len]));
         len
     }
 
@@ -135,7 +136,7 @@ impl Image {
             return Err(io::ErrorKind::StorageFull.into());
         }
         let op_number = self.last_op;
-        self.change(id, |file| file.set_len(op_number, len));
+        self.modify_file(id, |file| file.set_len(op_number, len));
         Ok(())
     }
 
@@ -157,28 +158,28 @@ impl Image {
     }
 
     /// Returns the number of the oldest operation under `dir` that a power loss could undo.
-    pub(super) fn unsynced_floor(&self, dir: &Path) -> Option<u64> {
-        self.dir_changes_floor(dir).into_iter().chain(self.pending.oldest_under(dir)).min()
+    pub(super) fn oldest_unsynced_op(&self, dir: &Path) -> Option<u64> {
+        self.oldest_unsynced_dir_op(dir).into_iter().chain(self.pending.oldest_under(dir)).min()
     }
 
-    fn dir_changes_floor(&self, dir: &Path) -> Option<u64> {
+    fn oldest_unsynced_dir_op(&self, dir: &Path) -> Option<u64> {
         let changes = self.dir_changes.iter().filter(|change| change.touches(dir));
         changes.map(|change| change.op_number).min()
     }
 
-    /// Like `unsynced_floor`, but considers only the files that match `filter`.
-    pub(super) fn filtered_floor(&self, dir: &Path, filter: &dyn Fn(&Path) -> bool) -> Option<u64> {
+    /// Like `oldest_unsynced_op`, but considers only the files that match `filter`.
+    pub(super) fn oldest_unsynced_op_matching(&self, dir: &Path, filter: &dyn Fn(&Path) -> bool) -> Option<u64> {
         let matches = |path: &Path| path.starts_with(dir) && filter(path);
         let files =
-            self.files.values().filter(|file| matches(&file.name)).filter_map(File::unsynced_floor);
+            self.files.values().filter(|file| matches(&file.name)).filter_map(File::oldest_unsynced_op);
         let names = self.changes.iter().filter(|(_, change)| matches(change.path()));
         let numbers = files.chain(names.map(|(op_number, _)| *op_number));
-        numbers.chain(self.dir_changes_floor(dir)).min()
+        numbers.chain(self.oldest_unsynced_dir_op(dir)).min()
     }
 
     /// Closes one handle.
     pub(super) fn close(&mut self, id: u64) {
-        let handles = self.change(id, |file| {
+        let handles = self.modify_file(id, |file| {
             file.handles -= 1;
             file.handles
         });
@@ -196,8 +197,8 @@ impl Image {
         let pending = &mut self.pending;
         self.files.retain(|id, file| {
             if !linked_files.contains(id) {
-                pending.replace(file.dir(), file.unsynced_floor(), None);
-                file.orphan();
+                pending.replace(file.dir(), file.oldest_unsynced_op(), None);
+                file.mark_durably_unlinked();
             }
             linked_files.contains(id) || file.handles > 0
         });

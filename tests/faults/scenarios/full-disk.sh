@@ -16,7 +16,7 @@ fill_all_disks() {
   for i in 1 2 3; do fallocate -l 84M "$work_dir/data$i/ballast" || abort "cannot create the ballast file"; done
   for _ in $(seq 20); do
     run_load 64 4
-    count_load
+    record_load_results
     [ "$(load_field acked)" = 0 ] && break
   done
   log "  free: $(df -h --output=avail "$work_dir"/data? | grep -v Avail | xargs)"
@@ -34,7 +34,7 @@ fill_leader_disk() {
   victim=$(leader) free_kib=$(df --output=avail -BK "$work_dir/data$(leader)" | grep -o '[0-9]*')
   fallocate -l "$((free_kib - 1024))K" "$work_dir/data$victim/ballast" || abort "cannot create the ballast file" # leaves 1 MiB, less than one segment
   run_load 64 15 # long enough to fill the current segment
-  count_load
+  record_load_results
   start=$EPOCHREALTIME elapsed=never
   retry_for 10 add "$peers" 1000 && elapsed=$(seconds_since "$start")
   log "  old leader: member $victim; new leader: member $(leader); time to an acknowledged write: $elapsed s"

@@ -12,6 +12,7 @@ begin_case "$connections idle connections to each member"
 set_up_one_host
 ulimit -n $((connections + 1000)) || abort "cannot raise the file descriptor limit"
 start_counter
+# `add PEERS TIMEOUT_MS` increments the counter, and counts an acknowledged write in `acked`.
 retry_for 10 add "$peers" 1000 || abort "no write was acknowledged before the fault"
 for i in 1 2 3; do
   in_namespace "$client_ns" bash -c "for i in \$(seq $connections); do exec {socket}<>/dev/tcp/${host[$i]/:/\/} || exit; done

@@ -79,5 +79,5 @@ for i in 1 2 3; do restart_at "$i" "10.77.0.1$((i % 3 + 1))"; done
 check_write "$peers"
 for i in 1 2 3; do check_catch_up "$i"; done
 wait "$load_pid"
-count_load
+record_load_results
 check_counter # no acknowledged write is lost, and none is applied twice

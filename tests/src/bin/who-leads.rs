@@ -38,12 +38,12 @@ fn find_leader(
 ) -> Result<Option<PeerId>, Box<dyn Error>> {
     let runtime = certificates.runtime().build()?;
     let cli = CliService::new(&runtime);
-    let mut reports = BTreeMap::<PeerId, usize>::new();
+    let mut count_by_leader = BTreeMap::<PeerId, usize>::new();
     for peer in peers.peers() {
         if let Ok(leader) = block_on(cli.leader_known_to(group, peer)) {
-            *reports.entry(leader).or_default() += 1;
+            *count_by_leader.entry(leader).or_default() += 1;
         }
     }
     let quorum = peers.quorum();
-    Ok(reports.into_iter().find(|&(_, reports)| reports >= quorum).map(|(leader, _)| leader))
+    Ok(count_by_leader.into_iter().find(|&(_, count)| count >= quorum).map(|(leader, _)| leader))
 }

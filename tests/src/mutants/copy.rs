@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::weave::weave;
 use super::{Edit, MUTANTS_FILE, Mutant};
-use crate::programs::{cargo_in, root, target};
+use crate::programs::{cargo_in, root, target_dir};
 use crate::sources::files;
 
 /// The environment variable that selects the active mutant in programs built from the copy.
@@ -37,7 +37,7 @@ pub struct Programs {
 /// Returns the directory of the copy, `target/mutants`. The copy is built in its own `target`
 /// subdirectory.
 pub fn copy_dir() -> PathBuf {
-    target().join("mutants")
+    target_dir().join("mutants")
 }
 
 /// Updates and builds the copy. Unchanged files are neither rewritten nor recompiled.

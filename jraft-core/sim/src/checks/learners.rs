@@ -11,20 +11,22 @@ use super::facts::Facts;
 use super::node_view::NodeView;
 use super::{Check, Observation, Verdict};
 
-/// Checks that a learner never campaigns or leads (I-20). The vector records, for each node,
-/// whether it was a learner when it was last inspected.
-pub struct Learners(Vec<bool>);
+/// Checks that a learner never campaigns or leads (I-20).
+pub struct Learners {
+    /// For each node, whether it was a learner when it was last inspected.
+    was_learner: Vec<bool>,
+}
 
 impl Learners {
     /// Creates the check for `nodes` nodes.
     pub fn new(nodes: usize) -> Self {
-        Self(vec![false; nodes])
+        Self { was_learner: vec![false; nodes] }
     }
 
     fn inspect(&mut self, node: usize, view: &dyn NodeView, facts: &Facts) -> Verdict {
-        self.0[node] = is_learner(&facts.peers[node], view);
+        self.was_learner[node] = is_learner(&facts.peers[node], view);
         let role = view.role();
-        if self.0[node] && (role == Role::Candidate || role.is_leader_like()) {
+        if self.was_learner[node] && (role == Role::Candidate || role.is_leader_like()) {
             return Err(format!("I-20: learner {node} is a {role} in term {}", view.term()));
         }
         Ok(())
@@ -41,10 +43,10 @@ fn is_learner(peer: &PeerId, view: &dyn NodeView) -> bool {
 impl Check for Learners {
     fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
         match observation {
-            Observation::Started { node, .. } => self.0[*node] = false,
+            Observation::Started { node, .. } => self.was_learner[*node] = false,
             Observation::Inspected { node, view } => return self.inspect(*node, *view, facts),
             Observation::Sends { node, request: request @ RaftRequest::RequestVote(_) }
-                if self.0[*node] =>
+                if self.was_learner[*node] =>
             {
                 return Err(format!("I-20: learner {node} sent a {}", request.name()));
             }
@@ -62,34 +64,43 @@ mod tests {
     use super::super::support::{FakeNode, World, assert_violates, peer, vote};
     use super::*;
 
-    /// Returns a view in which node 0 is a learner. With `is_old_voter`, node 0 is also a voter in
-    /// the old configuration.
-    fn learner(role: Role, is_old_voter: bool) -> FakeNode {
+    /// Returns the state of a node with the given role. In its configuration, nodes 1 and 2 are
+    /// voters and node 0 is a learner. The configuration is joint if `old_voters` is not empty.
+    fn view(role: Role, old_voters: &[usize]) -> FakeNode {
         let conf = Configuration::new(vec![peer(1), peer(2)], vec![peer(0)]);
-        let old = if is_old_voter { vec![peer(0), peer(1)] } else { Vec::new() };
+        let old = old_voters.iter().copied().map(peer).collect();
         let old = Configuration::new(old, Vec::new());
         let conf = ConfigurationEntry::new(LogId::NONE, conf, old);
         FakeNode { conf, ..FakeNode::new(role, 3, &[]) }
     }
 
+    fn vote_request(candidate: usize) -> RaftRequest {
+        vote(candidate, 4, (0, 0), false)
+    }
+
+    fn pre_vote_request(candidate: usize) -> RaftRequest {
+        vote(candidate, 4, (0, 0), true)
+    }
+
     #[test]
     fn allows_voters_to_campaign() {
         let mut world = World::new(Learners::new(3));
-        world.inspect(0, &learner(Role::Follower, false)).unwrap();
-        world.inspect(1, &learner(Role::Leader, false)).unwrap();
-        world.sends(1, &vote(1, 4, (0, 0), true)).unwrap();
-        world.inspect(0, &learner(Role::Candidate, true)).unwrap();
-        world.sends(0, &vote(0, 4, (0, 0), false)).unwrap();
+        world.inspect(0, &view(Role::Follower, &[])).unwrap();
+        world.inspect(1, &view(Role::Leader, &[])).unwrap();
+        world.sends(1, &pre_vote_request(1)).unwrap();
+        // Node 0 may campaign while it is still a voter in the old configuration.
+        world.inspect(0, &view(Role::Candidate, &[0, 1])).unwrap();
+        world.sends(0, &vote_request(0)).unwrap();
     }
 
     #[test]
     fn detects_campaigning_learner() {
         for role in [Role::Candidate, Role::Leader, Role::Transferring] {
             let mut world = World::new(Learners::new(3));
-            assert_violates(&world.inspect(0, &learner(role, false)), "I-20");
+            assert_violates(&world.inspect(0, &view(role, &[])), "I-20");
         }
         let mut world = World::new(Learners::new(3));
-        world.inspect(0, &learner(Role::Follower, false)).unwrap();
-        assert_violates(&world.sends(0, &vote(0, 4, (0, 0), true)), "I-20");
+        world.inspect(0, &view(Role::Follower, &[])).unwrap();
+        assert_violates(&world.sends(0, &pre_vote_request(0)), "I-20");
     }
 }

@@ -14,7 +14,7 @@ use super::{Check, Observation, Verdict};
 #[derive(Clone, Default)]
 struct NodeHistory {
     /// Whether the node has been inspected since it last started.
-    is_inspected: bool,
+    was_inspected_since_start: bool,
     /// The highest term in which the node voted or accepted an AppendEntries, across restarts.
     acknowledged_term: Term,
 }
@@ -31,7 +31,7 @@ impl Order {
     fn inspect(&mut self, node: usize, view: &dyn NodeView, facts: &Facts) -> Verdict {
         let previous = &facts.nodes[node];
         let history = &mut self.0[node];
-        let min_term = if std::mem::replace(&mut history.is_inspected, true) {
+        let min_term = if std::mem::replace(&mut history.was_inspected_since_start, true) {
             previous.term
         } else {
             previous.record.lock().durable_meta_term().max(history.acknowledged_term)
@@ -52,6 +52,7 @@ impl Order {
         check_index_order(node, view)
     }
 
+    /// Records that `node` voted or accepted an AppendEntries in `term`.
     fn acknowledge(&mut self, node: usize, term: Term) {
         let acknowledged_term = &mut self.0[node].acknowledged_term;
         *acknowledged_term = term.max(*acknowledged_term);
@@ -71,7 +72,7 @@ fn check_index_order(node: usize, view: &dyn NodeView) -> Verdict {
     }
     if last.term > view.term() {
         return Err(format!(
-            "I-11: node {node} in term {} has the newer entry {last}",
+            "I-11: node {node} is in term {}, but its last entry {last} has a higher term",
             view.term()
         ));
     }
@@ -82,7 +83,7 @@ impl Check for Order {
     fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
         match observation {
             Observation::Inspected { node, view } => return self.inspect(*node, *view, facts),
-            Observation::Started { node, .. } => self.0[*node].is_inspected = false,
+            Observation::Started { node, .. } => self.0[*node].was_inspected_since_start = false,
             Observation::Wiped { node } => self.0[*node] = NodeHistory::default(),
             Observation::Sends { node, request: RaftRequest::RequestVote(request) }
                 if !request.pre_vote =>
@@ -107,7 +108,7 @@ impl Check for Order {
                 self.acknowledge(*node, response.term);
             }
             Observation::Applies { node, fingerprint, .. }
-                if self.0[*node].is_inspected
+                if self.0[*node].was_inspected_since_start
                     && fingerprint.id.index > facts.nodes[*node].committed =>
             {
                 let (applied, committed) = (fingerprint.id.index, facts.nodes[*node].committed);
@@ -130,6 +131,7 @@ mod tests {
     };
     use super::*;
 
+    /// Returns a follower. `log` holds the term of each entry, starting at index 1.
     fn follower(term: u64, log: &[u64], committed: u64) -> FakeNode {
         FakeNode::new(Role::Follower, term, log).committed(committed)
     }

@@ -150,7 +150,7 @@ mod tests {
     /// Returns a leader in term 3 whose entries have the terms 1, 3 and 3, with this match index
     /// and next index for node 1.
     fn leader(matched: u64, next: u64) -> FakeNode {
-        FakeNode::new(Role::Leader, 3, &[1, 3, 3]).peer(1, matched, next)
+        FakeNode::new(Role::Leader, 3, &[1, 3, 3]).with_peer(1, matched, next)
     }
 
     /// Returns a world in which node 1 is in term 3 and has persisted the first two entries of
@@ -192,9 +192,9 @@ mod tests {
     #[test]
     fn resets_state_of_readded_peer() {
         let mut world = world();
-        let with_both_peers = leader(2, 3).peer(2, 0, 4);
+        let with_both_peers = leader(2, 3).with_peer(2, 0, 4);
         world.inspect(0, &with_both_peers).unwrap();
-        world.inspect(0, &FakeNode::new(Role::Leader, 3, &[1, 3, 3]).peer(2, 0, 1)).unwrap();
+        world.inspect(0, &FakeNode::new(Role::Leader, 3, &[1, 3, 3]).with_peer(2, 0, 1)).unwrap();
         world.inspect(0, &with_both_peers).unwrap();
         let conf = super::super::support::conf(3, 3, &[0, 2], &[]);
         world.inspect(0, &FakeNode { conf, ..leader(0, 4) }).unwrap();

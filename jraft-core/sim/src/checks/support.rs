@@ -23,14 +23,18 @@ use super::node_view::NodeView;
 use super::record::{Durability, Fingerprint, Record};
 use super::{Check, Observation, Verdict};
 
+/// The sequence number that the fixture reports for every disk operation.
+const DISK_OP: u64 = 1;
+
 /// A disk on which the test decides which operations are durable. By default, all of them are.
 #[derive(Clone)]
 pub(super) struct FakeDisk(Arc<AtomicU64>);
 
 impl FakeDisk {
-    /// Makes exactly the operations with a number below `floor` durable.
-    pub(super) fn set_durable_floor(&self, floor: u64) {
-        self.0.store(floor, Ordering::Relaxed);
+    /// Makes the disk operations with a sequence number below `first_unsynced_op` durable, and all
+    /// others not durable.
+    pub(super) fn make_durable_below(&self, first_unsynced_op: u64) {
+        self.0.store(first_unsynced_op, Ordering::Relaxed);
     }
 }
 
@@ -87,11 +91,13 @@ impl FakeNode {
         }
     }
 
+    /// Sets the commit index.
     pub(super) fn committed(self, committed: u64) -> Self {
         Self { committed, ..self }
     }
 
-    pub(super) fn peer(mut self, node: usize, matched: u64, next: u64) -> Self {
+    /// Adds this leader's replication progress for `node`: its match index and next index.
+    pub(super) fn with_peer(mut self, node: usize, matched: u64, next: u64) -> Self {
         self.peers.push((peer(node), matched, next, 0));
         self
     }
@@ -186,6 +192,7 @@ impl<C: Check> World<C> {
         self.observe(&Observation::Inspected { node, view })
     }
 
+    /// Observes that `node` starts or restarts. The epoch counts a node's starts.
     pub(super) fn start(&mut self, node: usize) -> Verdict {
         let epoch = self.facts.nodes[node].epoch + 1;
         self.observe(&Observation::Started { node, epoch })
@@ -226,14 +233,14 @@ impl<C: Check> World<C> {
         let mut record = self.facts.nodes[node].record.lock();
         let from = record.durable_log().last().0;
         record.log_appended(&entries(from, terms));
-        record.log_synced(1, &Ok(()));
+        record.log_synced(DISK_OP, &Ok(()));
     }
 
     /// Durably saves a node's term and vote.
     pub(super) fn persist_meta(&self, node: usize, term: u64, vote: Option<usize>) {
         let mut record = self.facts.nodes[node].record.lock();
         record.meta_saving(&RaftMeta::new(Term(term), vote.map(peer)));
-        record.meta_saved(1, &Ok(()));
+        record.meta_saved(DISK_OP, &Ok(()));
     }
 }
 
@@ -328,6 +335,7 @@ pub(super) fn install_response(term: u64) -> RaftResponse {
     RaftResponse::InstallSnapshot(response)
 }
 
+/// Returns a RequestVote request. `last` is the index and term of the candidate's last entry.
 pub(super) fn vote(candidate: usize, term: u64, last: (u64, u64), pre_vote: bool) -> RaftRequest {
     RaftRequest::RequestVote(RequestVoteRequest {
         cluster_id: Default::default(),

@@ -147,7 +147,7 @@ mod tests {
         assert_violates(&grant_vote(&mut world, 1, 3), "I-13");
         world.persist_meta(0, 3, Some(2));
         assert_violates(&grant_vote(&mut world, 1, 3), "I-13");
-        world.disks[0].set_durable_floor(0);
+        world.disks[0].make_durable_below(0);
         world.persist_meta(0, 4, Some(0));
         assert_violates(&world.sends(0, &vote(0, 4, (0, 0), false)), "I-13");
     }

@@ -19,10 +19,10 @@ use crate::raft::state::reason::Reason;
 impl Group {
     /// Creates nodes with data directories. Node 0 is the leader and has recorded all incarnations.
     pub(super) fn with_directories(size: usize) -> Self {
-        Self::new(size).assign_directories()
+        Self::new(size).with_data_directories_and_leader()
     }
 
-    pub(super) fn assign_directories(mut self) -> Self {
+    pub(super) fn with_data_directories_and_leader(mut self) -> Self {
         for i in 0..self.members.len() {
             self.members[i].directory = i as u64 + 1;
             self.restart(i);
@@ -49,7 +49,7 @@ impl Group {
 
 #[test]
 fn leader_records_incarnations_once() {
-    let mut group = Group::bootstrapped(3, NodeOptions::default()).assign_directories();
+    let mut group = Group::bootstrapped(3, NodeOptions::default()).with_data_directories_and_leader();
     assert_eq!(group.incarnations(0), [1, 2, 3]);
     assert_eq!(group.incarnations(2), [1, 2, 3]);
     let last = group.state(0).last_log();
@@ -109,7 +109,7 @@ fn vote_of_wiped_member_does_not_count() {
 /// then wiped. Its vote must not elect node 2, which lacks committed entries.
 #[test]
 fn wiped_node_does_not_elect_stale_candidate() {
-    let mut group = Group::with_non_members(4, &[0, 1, 2]).assign_directories();
+    let mut group = Group::with_non_members(4, &[0, 1, 2]).with_data_directories_and_leader();
     group.crash(2);
     let change = ConfigurationChange::set_peers([peer(0), peer(2), peer(3)]);
     let mut response = group.change(0, &change);
@@ -404,7 +404,7 @@ fn leader_readmits_member_after_data_loss() {
 fn replacing_member_with_itself_readmits_it() {
     let mut options = NodeOptions::default();
     options.raft.readmit_after_data_loss = false;
-    let mut group = Group::bootstrapped(3, options).assign_directories();
+    let mut group = Group::bootstrapped(3, options).with_data_directories_and_leader();
     group.wipe(2);
     for _ in 0..40 {
         group.advance_ms(100);

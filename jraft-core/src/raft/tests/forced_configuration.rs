@@ -40,7 +40,7 @@ fn first_leader_generates_cluster_id_and_all_persist_it() {
 
 #[test]
 fn follower_accepts_leader_whose_log_lacks_cluster_id() {
-    let mut group = Group::bootstrapped(3, NodeOptions::default()).assign_directories();
+    let mut group = Group::bootstrapped(3, NodeOptions::default()).with_data_directories_and_leader();
     // Only node 1 has the cluster ID, as if a SOFAJRaft leader had omitted it from the other logs.
     let mut image = group.disk(1).durable.clone();
     image.meta.cluster_id = ClusterId { current: 7, parent: 0 };

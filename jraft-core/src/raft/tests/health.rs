@@ -17,6 +17,7 @@ impl Group {
         self.report(i).checks.into_iter().filter_map(|check| check.problem).collect()
     }
 
+    /// Runs for a second, firing the timers of the leader (node 0) every 100 ms.
     fn tick_for_a_second(&mut self) {
         for _ in 0..10 {
             self.advance_ms(100);
@@ -32,7 +33,7 @@ impl Group {
 fn wiped_member_is_not_ready_until_readmitted() {
     let mut options = NodeOptions::default();
     options.raft.readmit_after_data_loss = false;
-    let mut group = Group::bootstrapped(3, options).assign_directories();
+    let mut group = Group::bootstrapped(3, options).with_data_directories_and_leader();
     group.tick_for_a_second();
     assert_eq!(group.problems(2), [""; 0]);
     assert_eq!(group.report(0).failure_tolerance, Some(1));

@@ -23,6 +23,7 @@ pub(super) fn vote_request(
         term: Term(term),
         last_log,
         pre_vote,
+        // A candidate with an empty log would bootstrap the group, which requires all votes.
         needs_all_votes: last_log == LogId::NONE,
     })
 }

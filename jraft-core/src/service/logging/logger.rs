@@ -65,6 +65,7 @@ struct Inbox {
 }
 
 impl Inbox {
+    /// Queues a line, or counts it as dropped if the queue is full.
     fn add(&self, logger: &Logger, record: &Record<'_>, values: &OwnedKVList) {
         if self.queued_lines.fetch_add(1, Ordering::Relaxed) < MAX_QUEUED_LINES {
             let line = LogTask::Line(logger.clone(), AsyncRecord::from(record, values));
@@ -91,7 +92,7 @@ impl Inbox {
     async fn write_all(self: Arc<Self>) {
         let mut work = Vec::new();
         while self.queue.take(&mut work).await {
-            let lines = work.iter().filter(|work| matches!(work, LogTask::Line(..))).count();
+            let lines = work.iter().filter(|task| matches!(task, LogTask::Line(..))).count();
             self.queued_lines.fetch_sub(lines, Ordering::Relaxed);
             work.drain(..).for_each(LogTask::execute);
         }

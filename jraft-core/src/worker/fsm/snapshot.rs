@@ -22,6 +22,7 @@ impl FsmWorker {
         if let Some(status) = self.stop_reason() {
             return self.inbox.send(Event::Snapshot(job_id, SnapshotEvent::Failed(status)));
         }
+        // The snapshot's metadata: the ID of the last applied entry, and the configuration.
         let last =
             ConfigurationEntry { id: LogId::new(self.applied, self.term), ..self.members.clone() };
         sim_point!("before snapshot capture");
@@ -82,6 +83,7 @@ impl FsmWorker {
         self.term = last.id.term;
         let id = last.id;
         self.set_configuration(last);
+        // The running hash of the applied entries starts again after the snapshot.
         self.hasher.restart(id.index);
         self.publish_applied(id.index);
         sim_point!("after snapshot load");

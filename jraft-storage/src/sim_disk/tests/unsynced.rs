@@ -135,7 +135,7 @@ fn unsynced_floor_matches_naive_computation() {
 fn naive_floor(disk: &SimDisk, dir: &Path) -> u64 {
     let image = &disk.state.lock().image;
     let files = image.files.values().filter(|file| file.dir().starts_with(dir));
-    let files = files.filter_map(|file| file.unsynced_floor());
+    let files = files.filter_map(|file| file.oldest_unsynced_op());
     let names = image.changes.iter().filter(|(_, change)| change.dir().starts_with(dir));
     let dir_changes = image.dir_changes.iter().filter(|change| change.touches(dir));
     let numbers =

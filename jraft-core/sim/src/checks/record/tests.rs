@@ -2,7 +2,7 @@
 //!
 //! Disk operations are numbered. The number passed to `log_flushed`, `log_synced`, `log_opened` and
 //! the corresponding snapshot and metadata methods is that of the last disk operation so far.
-//! `set_durable_floor(n)` makes exactly the operations below `n` durable; initially, all are.
+//! `make_durable_below(n)` makes exactly the operations below `n` durable; initially, all are.
 
 use crate::checks::support::{FakeDisk, entries, fingerprint, peer};
 
@@ -25,7 +25,7 @@ fn disk_log(fingerprints: &[Fingerprint]) -> DiskLog {
 #[test]
 fn flushed_entries_are_durable_without_power_loss() {
     let (mut record, disk) = record();
-    disk.set_durable_floor(0);
+    disk.make_durable_below(0);
     record.log_appended(&entries(0, &[1, 1]));
     record.log_flushed(5, &Ok(()));
     assert!(terms(&mut record).is_empty(), "a flush must not be durable while power can fail");
@@ -39,11 +39,11 @@ fn flushed_entries_are_durable_without_power_loss() {
 #[test]
 fn entry_is_durable_after_fsync() {
     let (mut record, disk) = record();
-    disk.set_durable_floor(5);
+    disk.make_durable_below(5);
     record.log_appended(&entries(0, &[1, 1]));
     record.log_synced(5, &Ok(()));
     assert!(terms(&mut record).is_empty());
-    disk.set_durable_floor(6);
+    disk.make_durable_below(6);
     assert_eq!(terms(&mut record), [1, 1]);
     assert_eq!(record.durable_term(LogIndex(3)), None);
     assert_eq!(record.durable_term(LogIndex(0)), Some(Term::ZERO));
@@ -57,11 +57,11 @@ fn entries_under_pending_truncation_are_not_durable() {
     record.log_truncated(LogIndex(1));
     record.log_appended(&entries(1, &[2]));
     assert_eq!(terms(&mut record), [1]);
-    disk.set_durable_floor(0);
+    disk.make_durable_below(0);
     record.log_opened(&disk_log(&[fingerprint(1, 1, "x"), fingerprint(2, 2, "x")]), 7);
     assert!(!record.is_torn());
     assert_eq!(terms(&mut record), [1]);
-    disk.set_durable_floor(u64::MAX);
+    disk.make_durable_below(u64::MAX);
     assert_eq!(terms(&mut record), [1, 2]);
 }
 
@@ -70,7 +70,7 @@ fn allows_torn_tail_but_not_lost_entries() {
     let (mut record, disk) = record();
     record.log_appended(&entries(0, &[1]));
     record.log_synced(1, &Ok(()));
-    disk.set_durable_floor(2);
+    disk.make_durable_below(2);
     record.log_appended(&entries(1, &[1, 1]));
     record.log_opened(&disk_log(&[fingerprint(1, 1, "x"), fingerprint(2, 1, "x")]), 2);
     assert!(record.is_torn() && record.take_violation().is_none());
@@ -86,13 +86,13 @@ fn crash_may_undo_unsynced_compaction_or_reset() {
         let (mut record, disk) = record();
         record.log_appended(&entries(0, &[1, 1]));
         record.log_synced(1, &Ok(()));
-        disk.set_durable_floor(2);
+        disk.make_durable_below(2);
         change(&mut record, LogIndex(first));
         record.log_synced(2, &Ok(()));
         assert_eq!(record.durable_log().first, LogIndex(first));
         record.log_opened(&disk_log(&[fingerprint(1, 1, "x"), fingerprint(2, 1, "x")]), 3);
         assert!(record.is_torn() && record.take_violation().is_none());
-        disk.set_durable_floor(u64::MAX);
+        disk.make_durable_below(u64::MAX);
         change(&mut record, LogIndex(first));
         record.log_synced(4, &Ok(()));
         record.log_opened(&disk_log(&[fingerprint(1, 1, "x"), fingerprint(2, 1, "x")]), 5);
@@ -104,13 +104,13 @@ fn crash_may_undo_unsynced_compaction_or_reset() {
 fn tracks_durable_snapshot() {
     let (mut record, disk) = record();
     let last_id = |index| LogId::new(LogIndex(index), Term(1));
-    disk.set_durable_floor(3);
+    disk.make_durable_below(3);
     record.snapshot_sealed(last_id(4));
     record.snapshot_published(3);
     assert_eq!((record.durable_snapshot(), record.durable_last()), (LogId::NONE, LogIndex(0)));
     record.snapshot_opened(last_id(4), 3);
     assert!(record.take_violation().is_none());
-    disk.set_durable_floor(4);
+    disk.make_durable_below(4);
     assert_eq!((record.durable_snapshot(), record.durable_last()), (last_id(4), LogIndex(4)));
     assert_eq!(record.durable_term(LogIndex(4)), Some(Term(1)));
     record.snapshot_opened(LogId::NONE, 5);
@@ -125,11 +125,11 @@ fn retains_votes_of_older_terms() {
     assert!(!record.was_durable(Term(3), &peer(1)));
     record.meta_saved(1, &Ok(()));
     assert!(record.was_durable(Term(3), &peer(1)));
-    disk.set_durable_floor(2);
+    disk.make_durable_below(2);
     record.meta_saving(&meta(4, None));
     record.meta_saved(2, &Ok(()));
     assert_eq!(record.durable_meta_term(), Term(3));
-    disk.set_durable_floor(u64::MAX);
+    disk.make_durable_below(u64::MAX);
     assert_eq!(record.durable_meta(), meta(4, None));
     assert!(record.was_durable(Term(3), &peer(1)) && !record.was_durable(Term(3), &peer(2)));
 }

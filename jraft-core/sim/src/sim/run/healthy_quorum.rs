@@ -16,7 +16,7 @@ use std::sync::Arc;
 use jraft_core::status::Role;
 use jraft_core::storage::{LogIndex, Term};
 
-use super::{await_or_fail, describe, is_converged};
+use super::{await_or_fail, describe_world, is_converged};
 use crate::checks::Observation;
 use crate::sim::observer::columns::LineKind;
 use crate::sim::plan::Workload;
@@ -348,7 +348,7 @@ impl HealthyQuorum {
             return false;
         }
         if world.history.counts().succeeded == replies_before {
-            let (state, members) = (describe(world), &self.members);
+            let (state, members) = (describe_world(world), &self.members);
             world
                 .executor
                 .fail(format!("I-27: the healthy quorum {members:?} served no client: {state}"));

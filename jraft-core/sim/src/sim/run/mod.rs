@@ -231,7 +231,7 @@ fn recovery_phase(world: &Arc<World>) {
     }
     // Allow extra time, because a lost message may be retried only after several seconds.
     if !await_convergence(world, 2 * world.election_time_limit() + phase_nanos - client_time) {
-        let state = describe(world);
+        let state = describe_world(world);
         return world
             .executor
             .fail(format!("I-27: the nodes did not converge after all faults ended: {state}"));
@@ -332,7 +332,7 @@ pub(crate) fn await_or_fail(
 ) -> bool {
     let is_done = world.run_until(world.executor.now() + timeout, condition);
     if !is_done && world.executor.violation().is_none() {
-        world.executor.fail(format!("{}: {}", error(), describe(world)));
+        world.executor.fail(format!("{}: {}", error(), describe_world(world)));
     }
     is_done
 }
@@ -369,7 +369,7 @@ pub(crate) fn is_converged(world: &World) -> bool {
 }
 
 /// Describes the state of all nodes and clients, for a violation message.
-pub(crate) fn describe(world: &World) -> String {
+pub(crate) fn describe_world(world: &World) -> String {
     let describe_node = |node: usize| match world.observer.node(node) {
         None => format!("node {node} is down"),
         Some(handle) => {

@@ -11,7 +11,7 @@ use jraft_core::members::Configuration;
 use jraft_core::status::Role;
 use jraft_core::storage::Term;
 
-use super::{await_or_fail, describe};
+use super::{await_or_fail, describe_world};
 use crate::checks::Observation;
 use crate::sim::plan::CrashMode;
 use crate::sim::rng::SimRng;
@@ -58,7 +58,7 @@ pub(crate) fn run(world: &Arc<World>) {
         && !leader_may_change
         && world.executor.violation().is_none()
     {
-        let state = describe(world);
+        let state = describe_world(world);
         world
             .executor
             .fail(format!("I-28: a removed member deposed the leader of the survivors: {state}"));

@@ -238,7 +238,7 @@ impl Scenario {
 
     /// Parses one or more node names, or `all`.
     pub(super) fn parse_nodes(&self, words: &mut Words<'_>) -> Result<Vec<usize>, String> {
-        if words.take("all") {
+        if words.take_keyword("all") {
             return Ok((0..self.node_count()).collect());
         }
         let mut nodes = vec![self.parse_node(words)?];
@@ -255,7 +255,7 @@ impl Scenario {
         words: &mut Words<'_>,
     ) -> Result<Vec<(usize, String)>, String> {
         if words.peek().is_none_or(|word| self.resolve_name(word).is_none()) {
-            words.take("all");
+            words.take_keyword("all");
             return Ok((0..self.node_count()).map(|node| (node, self.node_name(node))).collect());
         }
         let mut nodes = Vec::new();

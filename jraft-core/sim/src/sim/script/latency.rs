@@ -29,7 +29,7 @@ impl Scenario {
 
     /// `slow-task a 300ms log`: delays each poll of the tasks named `log` on node `a` by 300 ms.
     pub(super) fn slow_task(&mut self, words: &mut Words<'_>) -> CommandResult {
-        let (node, delay) = (self.parse_node(words)?, words.time()?);
+        let (node, delay) = (self.parse_node(words)?, words.duration()?);
         let name = words.rest().join(" ");
         self.world.executor.slow_down(node, &name, delay.as_micros() as u64);
         NO_OUTPUT

@@ -74,7 +74,7 @@ impl Scenario {
     /// the messages also stay held, so that they can be delivered again.
     pub(super) fn release(&mut self, words: &mut Words<'_>) -> CommandResult {
         let expected = words.number();
-        let (reverse, copy) = (words.take("reverse"), words.take("copy"));
+        let (reverse, copy) = (words.take_keyword("reverse"), words.take_keyword("copy"));
         let filter = self.parse_filter(words)?;
         let count = expected.map_or(usize::MAX, |count| count as usize);
         let messages = self.take_held(&filter, count, reverse);
@@ -91,10 +91,13 @@ impl Scenario {
     /// `discard vote to b`: drops held messages.
     pub(super) fn discard(&mut self, words: &mut Words<'_>) -> CommandResult {
         let filter = self.parse_filter(words)?;
-        self.take_held(&filter, usize::MAX, false);
+        let (count, reverse) = (usize::MAX, false);
+        self.take_held(&filter, count, reverse);
         NO_OUTPUT
     }
 
+    /// Removes and returns up to `count` matching held messages. Starts with the oldest, or with
+    /// the newest if `reverse` is true.
     fn take_held(&self, filter: &MessageFilter, count: usize, reverse: bool) -> Vec<HeldMessage> {
         let mut held = self.world.net.held.lock();
         let positions = (0..held.len()).filter(|&position| filter.matches(&held[position].header));

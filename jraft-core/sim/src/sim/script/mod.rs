@@ -20,6 +20,9 @@ use self::text::{Paragraph, Script};
 /// The number of timeline lines shown with a failure.
 const TIMELINE_LINES: usize = 80;
 
+const WITH_TIMELINE: bool = true;
+const WITHOUT_TIMELINE: bool = false;
+
 /// Runs a script and compares its actual output with the expected output.
 ///
 /// Recording the timeline of events is slow, so the first run omits it. If the script fails, it is
@@ -33,8 +36,9 @@ pub fn run_script(text: &str) -> Result<(), String> {
         let mut interpreter = Interpreter::new(with_timeline);
         script.paragraphs().try_for_each(|paragraph| check_paragraph(&mut interpreter, paragraph))
     };
-    let Err(first_error) = execute(false) else { return Ok(()) };
-    execute(true)?;
+    let Err(first_error) = execute(WITHOUT_TIMELINE) else { return Ok(()) };
+    execute(WITH_TIMELINE)?;
+    // The second run passed, so the simulation is not deterministic (invariant I-34).
     Err(format!("I-34: the script fails only without a timeline: {first_error}"))
 }
 
@@ -44,7 +48,7 @@ pub fn run_script(text: &str) -> Result<(), String> {
 /// Returns an error if the script is invalid, a command fails, or an invariant is violated.
 pub fn rewrite(text: &str) -> Result<String, String> {
     let mut script = Script::parse(text)?;
-    let mut interpreter = Interpreter::new(true);
+    let mut interpreter = Interpreter::new(WITH_TIMELINE);
     for paragraph in script.paragraphs_mut() {
         paragraph.output = execute_paragraph(&mut interpreter, paragraph)?;
     }

@@ -82,7 +82,7 @@ impl Scenario {
     /// `members a b`, `members a b learners c`: requests a membership change.
     pub(super) fn members(&mut self, words: &mut Words<'_>) -> CommandResult {
         let voters = self.parse_nodes(words)?;
-        let learners = if words.take("learners") { self.parse_nodes(words)? } else { Vec::new() };
+        let learners = if words.take_keyword("learners") { self.parse_nodes(words)? } else { Vec::new() };
         self.world.inject(&Action::Members(voters, learners));
         NO_OUTPUT
     }
@@ -90,7 +90,7 @@ impl Scenario {
     /// `pause a b 200ms`: pauses processes.
     pub(super) fn pause(&mut self, words: &mut Words<'_>) -> CommandResult {
         let nodes = self.parse_nodes(words)?;
-        let micros = words.time()?.as_micros() as u64;
+        let micros = words.duration()?.as_micros() as u64;
         nodes.iter().for_each(|&node| self.world.inject(&Action::Pause(node, micros)));
         NO_OUTPUT
     }
@@ -98,7 +98,7 @@ impl Scenario {
     /// `stall-disk a b 3s`, `stall-disk a`: stalls disks for a time, or until `resume-disk`.
     pub(super) fn stall_disk(&mut self, words: &mut Words<'_>) -> CommandResult {
         let nodes = self.parse_nodes(words)?;
-        let time = if words.peek().is_some() { Some(words.time()?) } else { None };
+        let time = if words.peek().is_some() { Some(words.duration()?) } else { None };
         for node in nodes {
             match time {
                 Some(time) => self.world.inject(&Action::StallDisk(node, time.as_micros() as u64)),
@@ -118,7 +118,7 @@ impl Scenario {
     /// `fail-sync a`, `fail-sync a losing`: fails the next fsync. With `losing`, the unsynced data
     /// is also lost.
     pub(super) fn fail_sync(&mut self, words: &mut Words<'_>) -> CommandResult {
-        let (node, loses_data) = (self.parse_node(words)?, words.take("losing"));
+        let (node, loses_data) = (self.parse_node(words)?, words.take_keyword("losing"));
         self.world.inject(&Action::FailSync(node, loses_data));
         NO_OUTPUT
     }

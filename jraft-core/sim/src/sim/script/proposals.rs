@@ -16,7 +16,7 @@ impl Scenario {
     /// without waiting for their outcomes. `bytes` pads each command.
     pub(super) fn propose(&mut self, words: &mut Words<'_>) -> CommandResult {
         let (node, count) = (self.parse_node(words)?, words.number().unwrap_or(1));
-        let bytes = if words.take("bytes") { words.value()? } else { 0 };
+        let bytes = if words.take_keyword("bytes") { words.value()? } else { 0 };
         for _ in 0..count {
             let number = self.submit(node, Call::Add(1), bytes);
             self.pending_proposals.push(number);
@@ -36,7 +36,7 @@ impl Scenario {
     /// `outcomes`, `outcomes within 3s`: waits for the pending proposals, and prints their
     /// outcomes.
     pub(super) fn outcomes(&mut self, words: &mut Words<'_>) -> CommandResult {
-        let timeout = words.within(DEFAULT_TIMEOUT)?;
+        let timeout = words.timeout_or(DEFAULT_TIMEOUT)?;
         self.wait(timeout, |scenario| {
             !scenario.pending_proposals.iter().any(|&number| scenario.is_pending(number))
         });
@@ -102,6 +102,6 @@ impl Scenario {
         if run::await_convergence(&self.world, 2 * self.world.election_time_limit()) {
             return Ok(());
         }
-        Err(format!("I-27: the healed group did not converge: {}", run::describe(&self.world)))
+        Err(format!("I-27: the healed group did not converge: {}", run::describe_world(&self.world)))
     }
 }

@@ -8,7 +8,7 @@ use jraft_core::storage::LogIndex;
 use super::interpreter::{CommandResult, Scenario};
 use super::words::{Words, parse_duration_range};
 use crate::sim::net::links::{MessageFilter, MessageKind, RuleAction};
-use crate::sim::run::{describe, is_converged};
+use crate::sim::run::{describe_world, is_converged};
 
 /// The timeout of a command that does not specify one with a `within` argument.
 pub(super) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(20);
@@ -35,14 +35,14 @@ impl Scenario {
             "down" | "up" | "leader" | "candidate" | "follower" | "failed" => LogIndex::ZERO,
             other => return Err(format!("unknown condition {other:?}")),
         };
-        let term: Option<u64> = if words.take("term") { Some(words.value()?) } else { None };
-        let timeout = words.within(DEFAULT_TIMEOUT)?;
+        let term: Option<u64> = if words.take_keyword("term") { Some(words.value()?) } else { None };
+        let timeout = words.timeout_or(DEFAULT_TIMEOUT)?;
         let is_reached = |scenario: &Self| {
             let Some(handle) = scenario.node(node) else {
                 return condition == "down" && scenario.world.executor.pid(node).is_none();
             };
             let status = handle.status();
-            let is_reached = match condition {
+            let meets_condition = match condition {
                 "up" => true,
                 "leader" => status.role == Role::Leader,
                 "candidate" => status.role == Role::Candidate,
@@ -53,22 +53,22 @@ impl Scenario {
                 "applied" => status.applied >= index,
                 _ => false,
             };
-            is_reached && term.is_none_or(|term| term == status.term.0)
+            meets_condition && term.is_none_or(|term| term == status.term.0)
         };
         if self.wait(timeout, is_reached) {
             return NO_OUTPUT;
         }
-        Err(format!("condition not met within {timeout:?}: {}", describe(&self.world)))
+        Err(format!("condition not met within {timeout:?}: {}", describe_world(&self.world)))
     }
 
     /// `until-converged`: waits until all nodes are up, have one leader, and have applied the same
     /// log.
     pub(super) fn until_converged(&mut self, words: &mut Words<'_>) -> CommandResult {
-        let timeout = words.within(DEFAULT_TIMEOUT)?;
+        let timeout = words.timeout_or(DEFAULT_TIMEOUT)?;
         if self.wait(timeout, |scenario| is_converged(&scenario.world)) {
             return Ok("converged".to_owned());
         }
-        Ok(describe(&self.world))
+        Ok(describe_world(&self.world))
     }
 
     /// `elect a`: drops the vote and pre-vote requests of all other nodes until `a` is leader.
@@ -87,16 +87,16 @@ impl Scenario {
         if is_elected {
             NO_OUTPUT
         } else {
-            Err(format!("the node was not elected: {}", describe(&self.world)))
+            Err(format!("the node was not elected: {}", describe_world(&self.world)))
         }
     }
 
     /// `leader as L among a b within 3s`: waits up to 3 s until node `a` or `b` is leader. Names
     /// the leader `L`, and the other nodes `F1`, `F2`, ... in order. All arguments are optional.
     pub(super) fn find_leader(&mut self, words: &mut Words<'_>) -> CommandResult {
-        let name = if words.take("as") { Some(words.word()?) } else { None };
-        let among = if words.take("among") { Some(self.parse_nodes(words)?) } else { None };
-        let timeout = words.within(DEFAULT_TIMEOUT)?;
+        let name = if words.take_keyword("as") { Some(words.word()?) } else { None };
+        let among = if words.take_keyword("among") { Some(self.parse_nodes(words)?) } else { None };
+        let timeout = words.timeout_or(DEFAULT_TIMEOUT)?;
         let is_allowed = |node: &usize| among.as_ref().is_none_or(|among| among.contains(node));
         if !self.wait(timeout, |scenario| scenario.leader().filter(is_allowed).is_some()) {
             return Ok(format!("no leader within {timeout:?}"));
@@ -114,7 +114,7 @@ impl Scenario {
     /// `no-leader 3s`: runs for the given time and prints `no leader`. If a node is leader at any
     /// point, stops early and prints its name instead.
     pub(super) fn no_leader(&mut self, words: &mut Words<'_>) -> CommandResult {
-        let time = words.time()?;
+        let time = words.duration()?;
         let is_leader = |scenario: &Self, node| {
             scenario.node(node).is_some_and(|handle| handle.status().role == Role::Leader)
         };

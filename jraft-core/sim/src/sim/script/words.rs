@@ -30,13 +30,13 @@ impl<'a> Words<'a> {
     }
 
     /// Consumes the next word if it equals `word`, and returns whether it did.
-    pub(super) fn take(&mut self, word: &str) -> bool {
+    pub(super) fn take_keyword(&mut self, word: &str) -> bool {
         self.word_if(|next| next == word).is_some()
     }
 
     /// Consumes `word`, or fails.
     pub(super) fn expect(&mut self, word: &str) -> Result<(), String> {
-        if self.take(word) { Ok(()) } else { Err(format!("expected {word:?}")) }
+        if self.take_keyword(word) { Ok(()) } else { Err(format!("expected {word:?}")) }
     }
 
     /// Parses the next word.
@@ -61,13 +61,13 @@ impl<'a> Words<'a> {
     }
 
     /// Parses a duration such as `500ms`.
-    pub(super) fn time(&mut self) -> Result<Duration, String> {
+    pub(super) fn duration(&mut self) -> Result<Duration, String> {
         parse_duration(self.word()?)
     }
 
     /// Parses an optional timeout such as `within 3s`. Returns `default` if there is none.
-    pub(super) fn within(&mut self, default: Duration) -> Result<Duration, String> {
-        if self.take("within") { self.time() } else { Ok(default) }
+    pub(super) fn timeout_or(&mut self, default: Duration) -> Result<Duration, String> {
+        if self.take_keyword("within") { self.duration() } else { Ok(default) }
     }
 
     /// Consumes all remaining words.
@@ -136,11 +136,11 @@ mod tests {
     #[test]
     fn consumes_only_matching_words() {
         let mut words = Words::new("run 3 within 5s end");
-        assert_eq!((words.take("stop"), words.take("run")), (false, true));
+        assert_eq!((words.take_keyword("stop"), words.take_keyword("run")), (false, true));
         assert_eq!((words.number(), words.number()), (Some(3), None));
-        assert_eq!(words.within(Duration::ZERO), Ok(Duration::from_secs(5)));
+        assert_eq!(words.timeout_or(Duration::ZERO), Ok(Duration::from_secs(5)));
         assert!(words.end().is_err());
-        assert_eq!(words.within(Duration::ZERO), Ok(Duration::ZERO));
+        assert_eq!(words.timeout_or(Duration::ZERO), Ok(Duration::ZERO));
         assert!(words.end().is_ok());
     }
 

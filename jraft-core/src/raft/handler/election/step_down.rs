@@ -38,11 +38,12 @@ impl NodeState {
         }
         self.transfer_if_halted(step);
         self.prefer_higher_priority(step);
-        self.append_known_incarnations(step);
+        self.append_conf_if_incarnations_changed(step);
         self.readmit_voter(step);
-        self.check_lease(step);
+        self.renew_lease_request_or_warn(step);
     }
 
+    /// Logs a warning if the local disk has stalled, or a peer has become unresponsive.
     fn record_stalls(&mut self, step: &mut Step) {
         let limit = self.timing().leader_lease / 2;
         if let Some(elapsed) = self.health.disk.detect_stall(limit, step.now) {
@@ -78,14 +79,14 @@ impl NodeState {
     /// peer that is stuck on the same entry has noticed its own long call, and rejects the
     /// transfer. In that case this node remains the leader, and retries at the next warning.
     pub(in crate::raft) fn on_long_call(&mut self, elapsed: Duration, step: &mut Step) -> bool {
-        let warnings = self.health.fsm.observe(elapsed);
-        if warnings > 1
+        let warning_number = self.health.fsm.observe(elapsed);
+        if warning_number > 1
             && let Ok(successor) = self.resolve_transfer_target(None, step.now)
         {
             let timeout = self.timing().election_timeout;
             self.start_transfer(successor, timeout, Cause::StateMachineFailed, None, step);
         }
-        warnings > 0
+        warning_number > 0
     }
 
     /// Records that the state machine has halted. Only a restart clears this.
@@ -99,11 +100,12 @@ impl NodeState {
     /// halted leader cannot apply commands, so it remains leader only if no other member can lead.
     fn transfer_if_halted(&mut self, step: &mut Step) {
         if self.health.halt.as_mut().is_some_and(|halt| halt.begin_attempt_if_due(step.now)) {
-            self.transfer_after_halt(step);
+            self.attempt_transfer_after_halt(step);
         }
     }
 
-    fn transfer_after_halt(&mut self, step: &mut Step) {
+    /// Makes one attempt to transfer leadership away from this halted leader.
+    fn attempt_transfer_after_halt(&mut self, step: &mut Step) {
         let Ok(successor) = self.resolve_transfer_target(None, step.now) else { return };
         let timeout = self.timing().election_timeout;
         let Some(halt) = &mut self.health.halt else { return };
@@ -116,7 +118,7 @@ impl NodeState {
     pub(super) fn try_next_successor_if_halted(&mut self, peer: PeerId, step: &mut Step) {
         if let Some(halt) = &mut self.health.halt {
             halt.record_rejection(peer);
-            self.transfer_after_halt(step);
+            self.attempt_transfer_after_halt(step);
         }
     }
 
@@ -127,6 +129,7 @@ impl NodeState {
             self.leadership.as_ref().and_then(|leadership| leadership.replicators.get(peer));
         let lease = self.timing().leader_lease;
         let is_alive = |replicator: &Replicator| {
+            // A peer has a pending incarnation (nonzero) while it awaits readmission.
             replicator.pending_incarnation() == 0
                 && replicator.contact.has_responded_within(lease, now)
         };
@@ -151,11 +154,11 @@ impl NodeState {
         }
         let last = self.log.last().index;
         if self.committed() == last {
-            return self.is_log_full() || self.health.disk.quorum_progress_duration() >= timeout;
+            return self.is_log_full() || self.health.disk.time_group_kept_committing() >= timeout;
         }
         let successor_has_all =
             self.best_successor(now).is_some_and(|successor| successor.matched() == last);
-        self.health.disk.quorum_progress_duration() >= timeout
+        self.health.disk.time_group_kept_committing() >= timeout
             || stalled_for >= timeout * MAX_STALLED_TIMEOUTS && successor_has_all
     }
 

@@ -158,7 +158,7 @@ impl NodeState {
             return self.abort_change(reason, step);
         }
         if !added.iter().all(|peer| {
-            find_replicator(peer).is_some_and(|replicator| replicator.has_reached(catch_up_index))
+            find_replicator(peer).is_some_and(|replicator| replicator.has_been_sent_up_to(catch_up_index))
         }) {
             return;
         }

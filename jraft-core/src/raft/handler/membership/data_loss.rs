@@ -121,7 +121,7 @@ impl NodeState {
         let is_ready = |replicator: &&Replicator| {
             replicator.pending_incarnation() != 0
                 && replicator.contact.has_responded_within(timing.leader_lease, now)
-                && replicator.has_reached(catch_up_index)
+                && replicator.has_been_sent_up_to(catch_up_index)
                 && (is_requested
                     || self.membership.data_losses.has_backoff_elapsed(
                         &replicator.peer,
@@ -167,7 +167,7 @@ impl NodeState {
     /// Appends a copy of the current configuration if the leader has learned incarnations that the
     /// log does not record yet. This is needed because a leader's first entry covers only the
     /// voters that elected it.
-    pub(in crate::raft::handler) fn append_known_incarnations(&mut self, step: &mut Step) {
+    pub(in crate::raft::handler) fn append_conf_if_incarnations_changed(&mut self, step: &mut Step) {
         let Some(leadership) = &self.leadership else { return };
         let is_idle = leadership.change.is_none() && leadership.transfer.is_none();
         if !is_idle || !self.conf.is_stable() || self.committed() < self.conf.id.index {

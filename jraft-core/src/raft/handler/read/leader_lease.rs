@@ -23,8 +23,8 @@ use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::replication::replicator::Replicator;
 
-/// The leader logs a warning once [`NodeState::check_lease`] has found no lease this many times.
-/// That check runs every half election timeout.
+/// The leader logs a warning once [`NodeState::renew_lease_request_or_warn`] has found no lease
+/// this many times. That check runs every half election timeout.
 const NO_LEASE_WARNING_CHECKS: u32 = 3;
 
 impl Leadership {
@@ -99,7 +99,7 @@ impl NodeState {
 
     /// Requests the lease again after a failed transfer. Warns once per term if the quorum follows
     /// this leader but grants no lease.
-    pub(in crate::raft::handler) fn check_lease(&mut self, step: &mut Step) {
+    pub(in crate::raft::handler) fn renew_lease_request_or_warn(&mut self, step: &mut Step) {
         let Some(leadership) = &mut self.leadership else { return };
         let is_wanted = leadership.wants_lease();
         if !is_wanted && leadership.transfer.is_none() && leadership.no_lease_before <= step.now {

@@ -20,7 +20,7 @@ impl Leadership {
         let committed = log.committed();
         let is_idle = committed == log.last().index;
         let any_lacks_commit =
-            || self.replicators.values().any(|peer| peer.lacks_commit(committed));
+            || self.replicators.values().any(|peer| peer.needs_commit_index(committed));
         (is_idle && any_lacks_commit()).then_some(committed)
     }
 
@@ -45,7 +45,7 @@ impl Leadership {
         step: &mut Step,
     ) {
         for replicator in
-            self.replicators.values_mut().filter(|replicator| replicator.lacks_commit(committed))
+            self.replicators.values_mut().filter(|replicator| replicator.needs_commit_index(committed))
         {
             self.sender.send_heartbeat(replicator, log, step);
         }

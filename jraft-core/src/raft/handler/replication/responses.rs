@@ -70,7 +70,7 @@ impl Leadership {
                     }
                     Ok(response) if is_current_term => {
                         let peer_last = response.last_log_index.unwrap_or_default();
-                        if replicator.must_notify_of_loss(seq, peer_last, step.now) {
+                        if replicator.detect_unnotified_loss(seq, peer_last, step.now) {
                             // The peer has lost acknowledged entries. It can detect that only from
                             // a heartbeat, and only before replication restores them, so pause and
                             // send one. A heartbeat in flight may predate the peer's restart.
@@ -163,7 +163,7 @@ pub(in crate::raft::handler) fn on_failure(
     let doublings = if is_rejected { replicator.errors().min(MAX_BACKOFF_DOUBLINGS) } else { 0 };
     let max_backoff = timing.election_timeout.max(timing.heartbeat);
     replicator
-        .block(new_version, step.now + (timing.heartbeat * (1 << doublings)).min(max_backoff));
+        .pause_after_failure(new_version, step.now + (timing.heartbeat * (1 << doublings)).min(max_backoff));
     let failures = replicator
         .contact
         .count_failure(&error.as_ref().map_or_else(String::new, ToString::to_string));

@@ -68,7 +68,7 @@ impl Leadership {
         let is_responsive = self.responsive_filter(now);
         let new_version = self.next_version();
         for replicator in self.replicators.values_mut() {
-            if replicator.installs_before(base) && !is_responsive(replicator) {
+            if replicator.is_installing_snapshot_older_than(base) && !is_responsive(replicator) {
                 // The new replicator version invalidates the old InstallSnapshot request, which
                 // would otherwise be retried.
                 replicator.reset(new_version);

@@ -102,7 +102,7 @@ impl DiskWatchdog {
     /// Returns the part of [`Self::lag_duration`] during which the group kept committing entries.
     /// It distinguishes a stall of only the local disk from a stall of all disks, which stops
     /// commits.
-    pub(crate) fn quorum_progress_duration(&self) -> Duration {
+    pub(crate) fn time_group_kept_committing(&self) -> Duration {
         self.lag.map_or(Duration::ZERO, |lag| lag.last_commit.since(lag.started_at))
     }
 

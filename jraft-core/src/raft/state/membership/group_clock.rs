@@ -7,10 +7,10 @@ use jraft_spi::env::MonoTime;
 
 /// What the leader needs to know about the other voters' wall clocks to compute the median.
 ///
-/// Each wall clock is represented by its offset from the leader's monotonic clock, in milliseconds,
-/// so it remains valid when the leader's own wall clock is adjusted. Only the two middle offsets,
-/// `low` and `high`, are kept. The median of all voters is the leader's own offset, clamped to
-/// `low..=high`.
+/// Each wall clock is represented by its offset from the leader's monotonic clock, in milliseconds.
+/// These offsets remain valid when the leader's own wall clock is adjusted. Only the two middle
+/// offsets, `low` and `high`, are kept. The median of all voters is the leader's own offset,
+/// clamped to `low..=high`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct GroupClock {
     low: i64,

@@ -34,6 +34,7 @@ pub(crate) enum ReplicatorState {
 #[derive(Clone, Copy, Debug)]
 struct Inflight {
     seq: u64,
+    /// The index of the request's first entry.
     first: LogIndex,
     count: u64,
     bytes: usize,
@@ -57,19 +58,22 @@ enum Loss {
 pub(crate) struct Replicator {
     pub(crate) peer: PeerId,
     state: ReplicatorState,
+    /// Changes whenever the requests in flight are dropped. Each request records the version, so
+    /// that a stale response can be recognized. Methods that take a `version` set it as the new
+    /// one, unless they are documented otherwise.
     version: Version,
     next_seq: u64,
     next_index: LogIndex,
     matched: LogIndex,
     inflights: VecDeque<Inflight>,
     inflight_bytes: usize,
-    blocked_until: Option<MonoTime>,
+    paused_until: Option<MonoTime>,
     /// Whether entries are being read from disk.
     is_reading: bool,
     heartbeat_in_flight: bool,
     loss: Loss,
     pub(crate) contact: Contact,
-    /// The highest commit index that the requests sent so far allow the peer to reach.
+    /// The highest commit index that the peer can have learned from the requests sent so far.
     commit_sent: LogIndex,
     flow_control: FlowControl,
     /// Failures since the peer last accepted entries.
@@ -77,16 +81,16 @@ pub(crate) struct Replicator {
     /// A reduced limit on the requests in flight that applies after a failure. A failure sets it to
     /// one, and it doubles whenever the peer accepts entries.
     max_in_flight: usize,
-    /// How far to decrease the next index at the next mismatch.
+    /// The number of entries by which the next mismatch decreases `next_index`.
     stride: u64,
     /// The new incarnation (data directory ID) of a voter that lost its data, or 0. Such a voter
     /// receives the log, but does not count toward the quorum until it is readmitted.
     pending_incarnation: u64,
     /// Requests with an older version were sent to a previous incarnation of the peer.
-    first_version: Version,
+    incarnation_first_version: Version,
     /// If the peer lost its data, an upper bound on the indexes that it had tried to apply before
     /// the loss; otherwise zero.
-    lost_at: LogIndex,
+    max_applied_before_loss: LogIndex,
 }
 
 impl Replicator {
@@ -102,7 +106,7 @@ impl Replicator {
             matched: LogIndex::ZERO,
             inflights: VecDeque::new(),
             inflight_bytes: 0,
-            blocked_until: None,
+            paused_until: None,
             is_reading: false,
             heartbeat_in_flight: false,
             loss: Loss::None,
@@ -113,8 +117,8 @@ impl Replicator {
             max_in_flight: usize::MAX,
             stride: 1,
             pending_incarnation: 0,
-            first_version: version,
-            lost_at: LogIndex::ZERO,
+            incarnation_first_version: version,
+            max_applied_before_loss: LogIndex::ZERO,
         }
     }
 
@@ -134,7 +138,7 @@ impl Replicator {
         now: MonoTime,
     ) {
         let replicator = Self::new(self.peer.clone(), version, last_log, now);
-        *self = Self { pending_incarnation, lost_at: last_log, ..replicator };
+        *self = Self { pending_incarnation, max_applied_before_loss: last_log, ..replicator };
     }
 
     /// Detects that the peer lost its data: it has acknowledged entries, and now reports an empty
@@ -145,14 +149,14 @@ impl Replicator {
     /// it.
     pub(crate) fn detect_emptied_log(&mut self, peer_last: LogIndex, committed: LogIndex) {
         if peer_last == LogIndex::ZERO && self.matched > LogIndex::ZERO {
-            self.lost_at = committed;
+            self.max_applied_before_loss = committed;
         }
     }
 
     /// Returns the index that the peer's first snapshot should include, if the peer lost its data
     /// and its log is still empty. Otherwise returns zero.
     pub(crate) fn required_snapshot_index(&self) -> LogIndex {
-        if self.next_index == LogIndex(1) { self.lost_at } else { LogIndex::ZERO }
+        if self.next_index == LogIndex(1) { self.max_applied_before_loss } else { LogIndex::ZERO }
     }
 
     /// Returns the new incarnation of a voter that is not readmitted yet, or 0.
@@ -168,7 +172,7 @@ impl Replicator {
 
     /// Returns whether a request of this version was sent to a previous incarnation of the peer.
     pub(crate) const fn predates_incarnation(&self, version: Version) -> bool {
-        version.number < self.first_version.number
+        version.number < self.incarnation_first_version.number
     }
 
     pub(crate) const fn version(&self) -> Version {
@@ -218,11 +222,11 @@ impl Replicator {
 
     /// Returns whether to send a snapshot now.
     pub(crate) fn wants_snapshot(&self, now: MonoTime) -> bool {
-        self.state == ReplicatorState::NeedsSnapshot && !self.is_blocked(now)
+        self.state == ReplicatorState::NeedsSnapshot && !self.is_paused(now)
     }
 
     /// Returns whether the peer is installing a snapshot that ends before `index`.
-    pub(crate) fn installs_before(&self, index: LogIndex) -> bool {
+    pub(crate) fn is_installing_snapshot_older_than(&self, index: LogIndex) -> bool {
         matches!(self.state, ReplicatorState::Installing(last) if last < index)
     }
 
@@ -263,7 +267,7 @@ impl Replicator {
 
     /// Returns whether to send a probe now.
     pub(crate) fn wants_probe(&self, now: MonoTime) -> bool {
-        self.state == ReplicatorState::Probe && self.inflights.is_empty() && !self.is_blocked(now)
+        self.state == ReplicatorState::Probe && self.inflights.is_empty() && !self.is_paused(now)
     }
 
     /// Returns whether more entries may be sent now. The limits on the requests and bytes in flight
@@ -274,26 +278,21 @@ impl Replicator {
     pub(crate) fn wants_entries(&self, now: MonoTime, max_requests: usize) -> bool {
         self.state == ReplicatorState::Replicate
             && !self.is_reading
-            && !self.is_blocked(now)
+            && !self.is_paused(now)
             && self.inflights.len() < max_requests.min(self.max_in_flight)
             && (self.inflight_bytes < self.flow_control.window() || self.inflights.is_empty())
     }
 
-    /// Returns whether the peer is in the `Replicate` state, and has or has been sent the log up to
-    /// `index`.
-    pub(crate) fn has_reached(&self, index: LogIndex) -> bool {
-        self.state == ReplicatorState::Replicate && self.next_index.prev() >= index
-    }
-
-    /// Returns whether the peer is in the `Replicate` state, and has been sent everything up to
-    /// `last`.
+    /// Returns whether the peer is in the `Replicate` state, and already has or has been sent all
+    /// entries up to `last`.
     pub(crate) fn has_been_sent_up_to(&self, last: LogIndex) -> bool {
         self.state == ReplicatorState::Replicate && self.next_index > last
     }
 
-    /// Returns whether the peer should be sent the commit index `committed`: it has committed
-    /// entries that it does not know to be committed, and no request is in flight.
-    pub(crate) fn lacks_commit(&self, committed: LogIndex) -> bool {
+    /// Returns whether the peer should be sent the commit index `committed`. This is the case if
+    /// the peer's log contains entries that it does not yet know to be committed, and no request is
+    /// in flight.
+    pub(crate) fn needs_commit_index(&self, committed: LogIndex) -> bool {
         self.state == ReplicatorState::Replicate
             && self.inflights.is_empty()
             && !self.heartbeat_in_flight
@@ -305,8 +304,8 @@ impl Replicator {
         self.commit_sent = self.commit_sent.max(committed);
     }
 
-    fn is_blocked(&self, now: MonoTime) -> bool {
-        self.blocked_until.is_some_and(|until| now < until)
+    fn is_paused(&self, now: MonoTime) -> bool {
+        self.paused_until.is_some_and(|until| now < until)
     }
 
     /// Records a probe or entries as in flight, and advances the next index. Returns the request's
@@ -340,7 +339,7 @@ impl Replicator {
         self.flow_control.record_round_trip(now.since(sent_at), now);
         if matches!(self.loss, Loss::Detected(at) if at <= sent_at) {
             self.loss = Loss::Notified;
-            self.blocked_until = None;
+            self.paused_until = None;
         }
     }
 
@@ -362,7 +361,7 @@ impl Replicator {
         let request = self.inflights.remove(position)?;
         self.inflight_bytes -= request.bytes;
         self.state = ReplicatorState::Replicate;
-        self.blocked_until = None;
+        self.paused_until = None;
         self.loss = Loss::None;
         self.stride = 1;
         if request.count == 0 {
@@ -434,26 +433,26 @@ impl Replicator {
         self.is_reading = false;
     }
 
-    /// Records a failure, and pauses until `until`.
-    pub(crate) fn block(&mut self, version: Version, until: MonoTime) {
+    /// Records a failure, limits the peer to one request in flight, and pauses until `until`.
+    pub(crate) fn pause_after_failure(&mut self, version: Version, until: MonoTime) {
         self.pause(version, until);
         self.errors = self.errors.saturating_add(1);
         self.max_in_flight = 1;
     }
 
     /// Checks whether the rejection of request `seq` shows that the peer has lost acknowledged
-    /// entries, and records the loss. Returns `true` if there is a loss that no heartbeat has
-    /// revealed to the peer yet.
-    pub(crate) fn must_notify_of_loss(
+    /// entries, and records the loss. Returns `true` if the peer must still be notified of the loss
+    /// by a heartbeat.
+    pub(crate) fn detect_unnotified_loss(
         &mut self,
         seq: u64,
         peer_last: LogIndex,
         now: MonoTime,
     ) -> bool {
-        let follows_acknowledged = |request: &Inflight| {
+        let prev_was_acknowledged = |request: &Inflight| {
             request.seq == seq && request.first.prev() <= request.matched_when_sent
         };
-        if peer_last >= self.matched && !self.inflights.iter().any(follows_acknowledged) {
+        if peer_last >= self.matched && !self.inflights.iter().any(prev_was_acknowledged) {
             return false;
         }
         if self.loss == Loss::None {
@@ -465,7 +464,7 @@ impl Replicator {
     /// Pauses until `until`, and then probes again.
     pub(crate) fn pause(&mut self, version: Version, until: MonoTime) {
         self.reset(version);
-        self.blocked_until = Some(until);
+        self.paused_until = Some(until);
     }
 
     /// Handles a rejected heartbeat, which means that the peer lost acknowledged entries. Returns

@@ -17,10 +17,12 @@ fn write(client: u32, value: u64, times: (u64, u64)) -> RegisterOp {
     completed(client, RegisterCall::Write(value), times, RegisterResponse::Written)
 }
 
+/// Returns a read that returned `value`.
 fn read(client: u32, value: u64, times: (u64, u64)) -> RegisterOp {
     completed(client, RegisterCall::Read, times, RegisterResponse::Value(Some(value)))
 }
 
+/// Returns a compare-and-set from `old` to `new`. `swapped` is whether it reported success.
 fn cas(client: u32, old: u64, new: u64, times: (u64, u64), swapped: bool) -> RegisterOp {
     let call = RegisterCall::CompareAndSet { expected: Some(old), new };
     completed(client, call, times, RegisterResponse::Swapped(swapped))
@@ -31,6 +33,7 @@ fn unknown_write(client: u32, value: u64, invoked: u64) -> RegisterOp {
     Operation { client, call: RegisterCall::Write(value), invoked, completion: Completion::Unknown }
 }
 
+/// Returns an increment of the counter by 1, which returned the new value `total`.
 fn add(client: u32, times: (u64, u64), total: u64) -> CounterOp {
     completed(client, CounterCall::Add(1), times, total)
 }
@@ -138,7 +141,7 @@ fn unknown_write_takes_effect_at_most_once() {
 }
 
 #[test]
-fn unobserved_unknown_write_explains_failed_swap() {
+fn write_with_unknown_outcome_can_explain_failed_swap() {
     let failed_cas = cas(2, 10, 11, (5, 6), false);
     assert!(!is_linearizable(&[write(1, 10, (1, 2)), failed_cas]));
     assert!(is_linearizable(&[write(1, 10, (1, 2)), unknown_write(3, 99, 3), failed_cas]));
@@ -248,6 +251,7 @@ fn explanation_names_both_successful_swaps() {
 
 #[test]
 fn violation_takes_precedence_over_inconclusive_key() {
+    // Checking key 1 takes more steps than the budget allows. Key 2 has a violation.
     let slow = (1..=9).map(|value| (1, write(1, value, (value, 20 - value))));
     let slow = slow.chain([(1, read(2, 3, (30, 31)))]);
     let invalid = [(2, read(2, 77, (1, 2)))];

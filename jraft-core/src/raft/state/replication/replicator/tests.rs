@@ -106,7 +106,7 @@ fn resumes_from_oldest_request_after_failure() {
     replicator.record_sent(2, 1);
     replicator.record_sent(2, 1);
     let until = MonoTime::from_nanos(2_000);
-    replicator.block(version(2), until);
+    replicator.pause_after_failure(version(2), until);
     assert_eq!((replicator.next_index(), replicator.errors()), (LogIndex(5), 1));
     assert!(!replicator.wants_probe(NOW) && replicator.wants_probe(until));
 }
@@ -149,7 +149,7 @@ fn sends_one_request_at_a_time_after_rejection() {
     let mut replicator = replicating(0);
     for failures in 1..=3 {
         replicator.record_sent(1, 1);
-        replicator.block(version(1 + u64::from(failures)), NOW);
+        replicator.pause_after_failure(version(1 + u64::from(failures)), NOW);
         assert_eq!(replicator.errors(), failures);
         let probe = replicator.record_sent(0, 0);
         replicator.on_accepted(probe, NOW);
@@ -166,7 +166,7 @@ fn sends_one_request_at_a_time_after_rejection() {
 #[test]
 fn request_limit_doubles_after_rejection() {
     let mut replicator = replicating(0);
-    replicator.block(version(2), NOW);
+    replicator.pause_after_failure(version(2), NOW);
     let probe = replicator.record_sent(0, 0);
     assert_eq!(replicator.on_accepted(probe, NOW), None);
     let mut in_flight = Vec::new();
@@ -205,23 +205,23 @@ fn idle_peer_lacks_commit_index_until_sent() {
     let mut replicator = replicating(0);
     let entries = replicator.record_sent(5, 1);
     assert!(
-        !replicator.lacks_commit(LogIndex(3)),
+        !replicator.needs_commit_index(LogIndex(3)),
         "no broadcast must be due before entries are acknowledged"
     );
     replicator.on_accepted(entries, NOW);
-    assert!(replicator.lacks_commit(LogIndex(3)));
+    assert!(replicator.needs_commit_index(LogIndex(3)));
     replicator.record_commit_sent(LogIndex(3));
-    assert!(!replicator.lacks_commit(LogIndex(3)) && replicator.lacks_commit(LogIndex(9)));
+    assert!(!replicator.needs_commit_index(LogIndex(3)) && replicator.needs_commit_index(LogIndex(9)));
     replicator.record_commit_sent(LogIndex(5));
     assert!(
-        !replicator.lacks_commit(LogIndex(9)),
+        !replicator.needs_commit_index(LogIndex(9)),
         "no broadcast must be due beyond the match index"
     );
     let next = replicator.record_sent(1, 1);
     replicator.on_accepted(next, NOW);
     replicator.record_sent(1, 1);
     assert!(
-        !replicator.lacks_commit(LogIndex(9)),
+        !replicator.needs_commit_index(LogIndex(9)),
         "no broadcast must be due while entries are in flight"
     );
 }
