@@ -127,7 +127,8 @@ impl Scenario {
     /// Completes the group's first election, which requires all members to be up. Then restarts all
     /// nodes, so that the script begins without a leader.
     fn bootstrap(&mut self, nodes: usize) -> CommandResult {
-        let names = ["a", "b", "c", "d", "e"][..nodes].join(" ");
+        let names: Vec<String> = ('a'..='z').take(nodes).map(String::from).collect();
+        let names = names.join(" ");
         for line in [
             "elect a",
             "until-converged",
