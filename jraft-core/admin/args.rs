@@ -200,7 +200,7 @@ pub(crate) struct WhyArgs {
 
 impl Command {
     /// Returns how long to wait for a leader, or `None` if the command does not need one.
-    pub(crate) const fn leader_timeout(&self) -> Option<Duration> {
+    pub(crate) const fn leader_wait_timeout(&self) -> Option<Duration> {
         match self {
             Self::Status
             | Self::Top { .. }

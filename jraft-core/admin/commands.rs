@@ -25,7 +25,7 @@ pub(crate) struct Admin {
 
 impl Admin {
     pub(crate) async fn run(&self, command: Command) -> Result<Output, Failure> {
-        if let Some(timeout) = command.leader_timeout() {
+        if let Some(timeout) = command.leader_wait_timeout() {
             self.wait_for_leader(timeout).await?;
         }
         let Self { cli, group, peers, .. } = self;
@@ -57,12 +57,12 @@ impl Admin {
                 .add_peer(group, peers, &peer)
                 .await
                 .map(new_voters_output)
-                .map_err(Failure::change),
+                .map_err(Failure::from_change_error),
             Command::Remove { peer } => cli
                 .remove_peer(group, peers, &peer)
                 .await
                 .map(new_voters_output)
-                .map_err(Failure::change),
+                .map_err(Failure::from_change_error),
             Command::Change { voters, yes } => {
                 self.change(&voters, yes).await.map(new_voters_output)
             }
@@ -71,11 +71,12 @@ impl Admin {
                 .add_learners(group, peers, &[peer])
                 .await
                 .map(learners_output)
-                .map_err(Failure::change),
+                .map_err(Failure::from_change_error),
             Command::RemoveLearner { peer } => self.remove_learner(peer).await.map(learners_output),
             Command::Promote { peer } => self.promote(&peer).await.map(new_voters_output),
             Command::Transfer { to: TransferTarget(to) } => {
-                cli.transfer_leader(group, peers, to.as_ref()).await.map_err(Failure::change)?;
+                let result = cli.transfer_leader(group, peers, to.as_ref()).await;
+                result.map_err(Failure::from_change_error)?;
                 self.leader().await
             }
             Command::Snapshot { peer } => self.snapshot(&peer).await,
@@ -134,13 +135,14 @@ impl Admin {
             confirm(is_confirmed, &prompt)?;
         }
         let voters = self.cli.change_peers(&self.group, &self.peers, new.peers()).await;
-        voters.map_err(Failure::change)
+        voters.map_err(Failure::from_change_error)
     }
 
     /// Replaces the voter `old` with `new`. Does nothing if `new` has already replaced `old`.
     async fn replace(&self, old: &PeerId, new: &PeerId) -> Result<Vec<PeerId>, Failure> {
         let Self { cli, group, peers, .. } = self;
         let members = self.members().await?;
+        // `contains` matches only voters, not learners.
         if !members.contains(old) {
             return match members.contains(new) {
                 true => Ok(members.peers().to_vec()),
@@ -149,7 +151,7 @@ impl Admin {
         }
         if members.is_learner(new) {
             let learner = std::slice::from_ref(new);
-            cli.remove_learners(group, peers, learner).await.map_err(Failure::change)?;
+            cli.remove_learners(group, peers, learner).await.map_err(Failure::from_change_error)?;
         }
         let mut voters = members.peers().to_vec();
         // If `old` equals `new`, the voters are submitted unchanged. This request readmits a voter
@@ -160,7 +162,8 @@ impl Admin {
             voters.push(new.clone());
         }
         let voters = cli.change_peers(group, peers, &voters).await;
-        voters.map_err(|error| Failure::change(error).hint(format!("Retry `replace {old} {new}`.")))
+        let hint = format!("Retry `replace {old} {new}`.");
+        voters.map_err(|error| Failure::from_change_error(error).hint(hint))
     }
 
     async fn remove_learner(&self, peer: PeerId) -> Result<Vec<PeerId>, Failure> {
@@ -172,7 +175,7 @@ impl Admin {
         if !members.is_learner(&peer) {
             return Err(Failure::invalid(format!("{peer} is not a learner of {group}")));
         }
-        cli.remove_learners(group, peers, &[peer]).await.map_err(Failure::change)
+        cli.remove_learners(group, peers, &[peer]).await.map_err(Failure::from_change_error)
     }
 
     /// Promotes a learner to voter. Does nothing if `peer` is already a voter.
@@ -192,7 +195,8 @@ impl Admin {
             Failure::rejected(error).hint("The learner must be running and following the leader.")
         })?;
         cli.learner_to_follower(group, peers, peer).await.map_err(|error| {
-            Failure::change(error).hint(format!("If it is no longer a learner, run `add {peer}`."))
+            Failure::from_change_error(error)
+                .hint(format!("If it is no longer a learner, run `add {peer}`."))
         })
     }
 
@@ -203,7 +207,7 @@ impl Admin {
         let lines: Vec<String> =
             leaders.iter().map(|(group, leader)| format!("{group}  {leader}")).collect();
         let text = lines.join("\n");
-        result.map_err(|error| Failure::change(error).hint(text.clone()))?;
+        result.map_err(|error| Failure::from_change_error(error).hint(text.clone()))?;
         Ok(Output::new(text, json!({ "leaders": leaders })))
     }
 
@@ -227,6 +231,7 @@ impl Admin {
             Err(error) => return Err(Failure::rejected(error)),
         };
         if let Some(leader) = self.leader_with_quorum(status.as_ref()).await {
+            // A leader's `members` is the group's current configuration.
             if leader.members.is_some_and(|members| same_voters(&members, voters)) {
                 let message = format!("the voters are already {voters}: nothing changed");
                 return Ok(Output::message(message));
@@ -251,7 +256,7 @@ impl Admin {
         );
         confirm(is_confirmed, &prompt)?;
         let result = self.cli.reset_peer(&self.group, survivor, voters.peers()).await;
-        result.map_err(Failure::change)?;
+        result.map_err(Failure::from_change_error)?;
         Ok(Output::message(format!("set the voters of {survivor} to {voters} without consensus")))
     }
 
@@ -261,7 +266,8 @@ impl Admin {
     async fn leader_with_quorum(&self, survivor: Option<&NodeStatus>) -> Option<MemberStatus> {
         let conf = survivor.map_or(&self.peers, |status| &status.conf);
         let statuses = self.cli.get_member_statuses(&self.group, conf).await;
-        // Another group may now use the addresses of the lost members. Ignore that group's leader.
+        // Another group may now use the addresses of the lost members. Ignore that group's leader,
+        // which is recognized by a cluster ID that does not accept RPCs from the survivor.
         let is_in_other_group = |leader: &MemberStatus| match (leader.status(), survivor) {
             (Some(leader), Some(survivor)) => !leader.cluster_id.accepts(survivor.cluster_id),
             _ => false,

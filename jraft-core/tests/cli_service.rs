@@ -430,7 +430,7 @@ fn route_table_finds_leader_and_members() {
 }
 
 #[test]
-fn timed_out_change_is_unknown_and_continues() {
+fn timed_out_change_reports_unknown_outcome_and_still_completes() {
     in_virtual_time(async {
         let mut fixture = Fixture::with_members(ALL_PEERS).await;
         let (group, all_peers) = (group_id("g"), conf(ALL_PEERS));
@@ -445,7 +445,7 @@ fn timed_out_change_is_unknown_and_continues() {
 }
 
 #[test]
-fn change_interrupted_on_leader_is_unknown() {
+fn change_reports_unknown_outcome_if_leader_loses_quorum() {
     in_virtual_time(async {
         let mut fixture = Fixture::new();
         // Long enough to stop two nodes before the leader detects the loss of quorum.

@@ -10,7 +10,8 @@ use jraft_core::rpc::RaftServerService;
 use jraft_core::rpc::message::{CliCommand, CliRequest, RaftRequest};
 use jraft_core::{Node, RaftGroupService};
 
-/// Waits for a record that contains the given text, and returns it.
+/// Waits until the node's flight recorder has a record that contains `text`, and returns the
+/// record's full text.
 async fn wait_for_record(node: &Node, text: &str) -> String {
     loop {
         let records = node.recorder();

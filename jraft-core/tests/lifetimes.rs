@@ -171,6 +171,7 @@ fn dropped_blocked_proposal_is_cancelled_without_leak() {
     in_virtual_time(async {
         let mut options = test_options();
         options.apply_task_mode = ApplyTaskMode::Blocking;
+        // The capacity of the proposal queue. The name comes from SOFAJRaft.
         options.raft.disruptor_buffer_size = 2;
         let (runtime, network) = (runtime(), Network::new());
         let service =

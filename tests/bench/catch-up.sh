@@ -14,11 +14,11 @@
 #                      by default because the members share a disk and CPUs
 set -u
 cd "$(dirname "$0")/../.." || exit 2
-. tests/interop/lib.sh
+. tests/interop/lib.sh # defines `stop SIGNAL`, which kills $pids and removes $data
 case ${1:-} in
   -h | --help) print_help tests/bench/catch-up.sh; exit ;;
 esac
-mib=${1:-1024} in_flight=${IN_FLIGHT:-1024} limit=${RATE:-100000000}
+mib=${1:-1024} in_flight=${IN_FLIGHT:-1024} snapshot_rate_limit=${RATE:-100000000}
 ports=(19291 19292 19293)
 peers=$(printf ',127.0.0.1:%s' "${ports[@]}"); peers=${peers:1}
 data="" pids=()
@@ -57,7 +57,7 @@ print_row "half load" "$line"
 log "running two members until a snapshot of $mib MiB has compacted the log"
 data=$(new_dir catch-up)
 args=(--warmup 60 --seconds 40 --rate "$rate" --snapshot-secs 25 --state-mib "$mib" --set log_retention_bytes=0
-  --set "snapshot_bytes_per_sec=$limit")
+  --set "snapshot_bytes_per_sec=$snapshot_rate_limit")
 for port in "${ports[@]:0:2}"; do start "$port" "${args[@]}"; done
 sleep 62 # the warmup takes 60 s, so the third member starts just after the measurement begins
 late_port=${ports[2]} start_ns=$(date +%s%N)

@@ -3,6 +3,8 @@
 #
 # Every resource of a test case is named after the case's directory, so that `clean` can find its
 # namespaces, processes and mounts even if the run was killed.
+#
+# run.sh sets $scenario, $programs (the directory of the binaries) and $logs (where to save logs).
 
 failures=0 work_dir="" peers="" client_ns="" options=()
 declare -A host ns pid
@@ -19,8 +21,8 @@ retry_for() { # SECONDS COMMAND...: retries the command until it succeeds, or fa
   local deadline=$((${EPOCHREALTIME/./} + $1 * 1000000)); shift
   until "$@"; do [ "${EPOCHREALTIME/./}" -lt "$deadline" ] || return 1; sleep 0.1; done
 }
-calc() { awk "BEGIN {printf \"%.${2:-0}f\", ($1)}"; }
-seconds_since() { calc "$EPOCHREALTIME - $1" 1; } # TIME: prints the elapsed seconds
+calc() { awk "BEGIN {printf \"%.${2:-0}f\", ($1)}"; } # EXPRESSION [DECIMALS]: evaluates it with awk
+seconds_since() { calc "$EPOCHREALTIME - $1" 1; } # START_TIME: prints the elapsed seconds
 
 # --- Setup and cleanup
 

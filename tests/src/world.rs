@@ -29,8 +29,9 @@ const WALL_AT_START: Duration = Duration::from_secs(1_767_225_600);
 
 /// A clock, a network and one thread for all nodes of a test. Clones share them.
 ///
-/// Whether the world uses virtual time or TCP, its clock stops while the nodes wait for the CPU or
-/// the disk, so machine load causes neither timeouts nor elections.
+/// A world uses either virtual time and in-memory pipes, or real time and TCP. In both cases its
+/// clock stops while the nodes wait for the CPU or the disk, so machine load causes neither
+/// timeouts nor elections.
 #[derive(Clone)]
 pub struct World(Arc<Inner>);
 

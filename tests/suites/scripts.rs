@@ -81,10 +81,10 @@ scripts! {
     fn partition_chain() {}
     fn paused_follower() {}
     fn pre_vote_is_not_binding() {}
+    fn priorities_do_not_delay_failover() {}
     fn priority_0_has_the_last_entry() {}
     fn priority_0_members_take_over() {}
-    fn priority_killed_leader() {}
-    fn priority_preferred_cannot_lead() {}
+    fn priority_transfer_retries_with_backoff() {}
     fn quorum_lost_and_restored() {}
     fn receive_only_leader_steps_down() {}
     fn recover_follower() {}
@@ -97,7 +97,7 @@ scripts! {
     fn single_node_with_learner() {}
     fn slow_follower() {}
     fn slow_uplink() {}
-    fn slow_uplink_on_the_wire() {}
+    fn slow_uplink_with_real_transport() {}
     fn slow_uplink_with_one_queue() {}
     fn small_queues_do_not_deadlock() {}
     fn split_vote_resolves() {}
@@ -109,7 +109,7 @@ scripts! {
     fn term_persists_before_entries() {}
     fn terms_persist_in_order() {}
     fn transfer_late_timeout_now() {}
-    fn transfer_to_lagging() {}
+    fn transfer_to_lagging_member() {}
     fn truncated_entries_are_not_replicated() {}
 }
 

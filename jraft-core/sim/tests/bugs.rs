@@ -18,9 +18,12 @@ use serde::{Deserialize, Serialize};
 /// Accounts with an initial balance of 100, and state used by the injected bugs.
 #[derive(Default, Serialize, Deserialize)]
 struct Bank {
+    /// The balance of each account.
     accounts: BTreeMap<u64, i64>,
+    /// The latest recipient of each sender.
     recipients: HashMap<u64, u64>,
     senders: HashSet<u64>,
+    /// Where the injected bugs store their nondeterministic result.
     last_value: u64,
     #[serde(skip)]
     transfer_count: u64,
@@ -171,7 +174,16 @@ impl App for Seats {
     }
 }
 
-fn run_seats(never_expires: bool, skips_wakeup: bool) {
+#[derive(Clone, Copy, PartialEq)]
+enum SeatBug {
+    None,
+    NeverExpires,
+    NeverExpiresAndSkipsWakeup,
+}
+
+fn run_seats(bug: SeatBug) {
+    let never_expires = bug != SeatBug::None;
+    let skips_wakeup = bug == SeatBug::NeverExpiresAndSkipsWakeup;
     Sim::new(
         move || Seats { never_expires, skips_wakeup, ..Seats::default() },
         |rng| rng.below(20),
@@ -185,12 +197,12 @@ fn run_seats(never_expires: bool, skips_wakeup: bool) {
 #[test]
 #[ignore = "slow in a debug build"]
 fn advances_time_to_wakeups() {
-    run_seats(false, false);
-    for (skips_wakeup, prefix) in
-        [(false, "repeated wakeup: "), (true, "expired seats are released: ")]
-    {
-        let panic =
-            catch_unwind(|| run_seats(true, skips_wakeup)).expect_err("the bug must be detected");
+    run_seats(SeatBug::None);
+    for (bug, prefix) in [
+        (SeatBug::NeverExpires, "repeated wakeup: "),
+        (SeatBug::NeverExpiresAndSkipsWakeup, "expired seats are released: "),
+    ] {
+        let panic = catch_unwind(|| run_seats(bug)).expect_err("the bug must be detected");
         let message = panic.downcast::<String>().expect("the panic payload must be a string");
         assert!(message.starts_with(prefix), "{message}");
     }

@@ -59,7 +59,7 @@ fn correct_state_machine_passes() {
 }
 
 #[test]
-fn failure_writes_replayable_plan_and_page() {
+fn failure_writes_replayable_plan_and_html() {
     let failure_message = |sim: Sim<ByteCounter>| {
         let panic = catch_unwind(std::panic::AssertUnwindSafe(|| sim.run())).unwrap_err();
         *panic.downcast::<String>().unwrap()
@@ -68,7 +68,7 @@ fn failure_writes_replayable_plan_and_page() {
     let message = failure_message(counter_sim(true).seeds(23..24));
     assert!(message.starts_with("state divergence: "), "{message}");
     let read_report = |extension: &str| {
-        let name = format!("failure_writes_replayable_plan_and_page.{extension}");
+        let name = format!("failure_writes_replayable_plan_and_html.{extension}");
         let path = message.split_whitespace().find(|word| word.ends_with(&name)).unwrap();
         fs::read_to_string(path.trim_start_matches("JRAFT_SIM_PLAN=")).unwrap()
     };

@@ -72,8 +72,8 @@ impl Storages {
             WalOptions { segment_bytes: options.wal_segment_bytes, ..WalOptions::default() };
         if options.snapshot_log_bytes > 0 {
             // The WAL must hold the retained log and the growth between two snapshots. Members take
-            // their snapshots at different times, and the leader takes its snapshot last, when the
-            // log has grown by twice `snapshot_log_bytes`.
+            // their snapshots at different times. The leader is the last to do so, and waits until
+            // the log has grown by twice `snapshot_log_bytes`.
             let max_growth = options.snapshot_log_bytes.saturating_mul(2);
             wal.target_bytes = max_growth.saturating_add(options.log_retention_bytes);
         }
@@ -113,7 +113,8 @@ mod tests {
         let id = LogId::new(LogIndex(5), Term(2));
         let last = ConfigurationEntry::new(id, "c:1".parse().unwrap(), Configuration::default());
         draft.seal(&SnapshotTable { last, files: Vec::new() }).unwrap();
-        snapshots.publish(draft, false).unwrap();
+        let is_installed_from_leader = false;
+        snapshots.publish(draft, is_installed_from_leader).unwrap();
 
         let copy = old_dir.join("snapshot/snapshot_5");
         let dyn_disk = disk.clone() as Arc<_>;

@@ -51,7 +51,8 @@ impl RepeatedTimer {
         self.restart_since(Duration::ZERO);
     }
 
-    /// Restarts the timer with its first delay shortened by `elapsed`.
+    /// Restarts the timer as if it had been restarted `elapsed` ago: its first delay is shortened
+    /// by that much.
     pub fn restart_since(&self, elapsed: Duration) {
         let mut state = self.inner.state.lock();
         if !state.destroyed {

@@ -18,7 +18,7 @@ pub(super) struct Shared {
 }
 
 pub(super) struct State {
-    /// The index of each group's entry locations, by group number.
+    /// For each group number, the index that maps the group's entries to their locations.
     pub(super) groups: BTreeMap<u32, GroupIndex>,
     pub(super) tail: Tail,
     /// The first failure, or a "closed" error. Once it is set, all operations return it. Nothing is
@@ -112,8 +112,8 @@ impl Tail {
     }
 
     /// Appends a control record, which is a record other than a log entry, to the pending batch.
-    /// The pairs are the record's kind and group number, its index and term, and its extra bytes
-    /// and payload.
+    /// `header` is the record's kind and group number, `numbers` is its index and term, and `rest`
+    /// is its extra bytes and payload.
     pub(super) fn push_control(
         &mut self,
         header: (Kind, u32),
@@ -136,7 +136,8 @@ impl Tail {
     }
 
     /// Finalizes the pending batch and returns its offset and bytes for writing. The batch remains
-    /// readable from memory while the write is in flight.
+    /// readable from memory while the write is in flight. `durable`, which is stored in the batch's
+    /// header, is the position up to which the log has been fsynced.
     pub(super) fn seal(&mut self, durable: Position) -> Option<(u64, Arc<Vec<u8>>)> {
         if self.bytes.is_empty() {
             return None;

@@ -9,9 +9,9 @@
 //! (bootstrap), fewer than all voters. In the second phase, clients may be idle, so no commit is
 //! required either while the leader has committed its whole log.
 //!
-//! The number of new terms is limited only after the last message sent during the faults has
-//! arrived. Until then, that message can delay later ones on its connection, which separates a node
-//! from the leader and causes legitimate elections.
+//! The limit on the number of new terms applies only once the last message sent during the faults
+//! has arrived. Until then, that message can delay later ones on its connection, which separates a
+//! node from the leader and causes legitimate elections.
 
 use jraft_core::PeerId;
 use jraft_core::storage::{LogId, LogIndex, Term};
@@ -31,17 +31,18 @@ const PRIORITY_0_TIMEOUTS: usize = 5;
 /// How long a lost snapshot chunk delays a snapshot installation, in nanoseconds: the request times
 /// out after 10 s and is retried 1 s later, as in SOFAJRaft. This also delays commits if the
 /// installing node is needed for a quorum.
-const CHUNK_RETRY: u64 = 11_000_000_000;
+const LOST_CHUNK_DELAY: u64 = 11_000_000_000;
 
 /// The period during which the check has been waiting for the next commit.
 struct Window {
     /// The start of the period, in nanoseconds.
-    at: u64,
+    started_at: u64,
     /// The number of committed entries at the start of the period.
-    committed: usize,
+    initial_commit_count: usize,
     /// The highest term when the last message sent during the faults arrived.
-    term: Term,
-    /// The healthy quorum, or empty if all nodes are healthy.
+    baseline_term: Term,
+    /// The nodes for which faults have ended in the first phase. Empty in the second phase, in
+    /// which all nodes are healthy.
     quorum: Vec<usize>,
     /// The highest term in the healthy quorum at the time when its leader became stable.
     stable_term: Option<Term>,
@@ -56,23 +57,23 @@ pub struct Progress(Option<Window>);
 impl Window {
     fn start(facts: &Facts, quorum: &[usize]) -> Self {
         Self {
-            at: facts.now,
-            committed: facts.committed.len(),
-            term: highest_term(facts, |_| true),
+            started_at: facts.now,
+            initial_commit_count: facts.committed.len(),
+            baseline_term: highest_term(facts, |_| true),
             quorum: quorum.to_vec(),
             stable_term: None,
             needs_snapshot: false,
         }
     }
 
-    /// Checks that elections terminate (I-28). `is_quiet` is true once all messages sent during the
-    /// faults have arrived.
-    fn check_term(&mut self, node: usize, term: Term, is_quiet: bool) -> Verdict {
+    /// Checks that elections terminate (I-28). `is_backlog_delivered` is true once all messages
+    /// sent during the faults have arrived.
+    fn check_term(&mut self, node: usize, term: Term, is_backlog_delivered: bool) -> Verdict {
         if !self.quorum.is_empty() && !self.quorum.contains(&node) {
             return Ok(());
         }
-        if !is_quiet {
-            self.term = self.term.max(term);
+        if !is_backlog_delivered {
+            self.baseline_term = self.baseline_term.max(term);
         }
         if let Some(stable_term) = self.stable_term.filter(|stable_term| term > *stable_term) {
             let kind = "the stable leader was deposed";
@@ -80,8 +81,8 @@ impl Window {
                 "I-28: {kind}: node {node} is in term {term}, was in {stable_term}"
             ));
         }
-        if term.0 > self.term.0 + MAX_NEW_TERMS {
-            let initial_term = self.term;
+        if term.0 > self.baseline_term.0 + MAX_NEW_TERMS {
+            let initial_term = self.baseline_term;
             return Err(format!(
                 "I-28: elections do not terminate: term {term}, was {initial_term} when \
                  faults ended"
@@ -123,23 +124,25 @@ impl Check for Progress {
         let has_quorum = is_majority(conf, is_up) && !is_bootstrapping;
         let is_fully_committed =
             view.role().is_leader_like() && view.committed() == view.last_log().index;
-        let is_idle = !has_quorum || is_fully_committed && window.quorum.is_empty();
-        if is_idle || facts.committed.len() > window.committed {
-            (window.at, window.committed) = (facts.now, facts.committed.len());
+        let is_commit_optional = !has_quorum || is_fully_committed && window.quorum.is_empty();
+        if is_commit_optional || facts.committed.len() > window.initial_commit_count {
+            (window.started_at, window.initial_commit_count) = (facts.now, facts.committed.len());
             window.needs_snapshot = false;
             return Ok(());
         }
-        let waited = facts.now - window.at;
-        let lacks_prefix = |node: &NodeFacts| node.up && node.last.index.next() < view.first_log();
+        let waited = facts.now - window.started_at;
+        let needs_compacted_entries =
+            |node: &NodeFacts| node.up && node.last.index.next() < view.first_log();
         window.needs_snapshot |=
-            view.role().is_leader_like() && facts.nodes.iter().any(lacks_prefix);
-        if waited <= commit_timeout(facts) + if window.needs_snapshot { CHUNK_RETRY } else { 0 } {
+            view.role().is_leader_like() && facts.nodes.iter().any(needs_compacted_entries);
+        let snapshot_delay = if window.needs_snapshot { LOST_CHUNK_DELAY } else { 0 };
+        if waited <= commit_timeout(facts) + snapshot_delay {
             return Ok(());
         }
         let millis = waited / 1_000_000;
         Err(format!(
             "I-27: no commit for {millis} ms after index {}: {}",
-            window.committed,
+            window.initial_commit_count,
             describe_nodes(facts)
         ))
     }
@@ -151,8 +154,8 @@ fn commit_timeout(facts: &Facts) -> u64 {
     let timeout = options.election_timeout_ms + options.raft.max_election_delay_ms;
     // If a leader's last request was lost, it sends nothing more to that node until the request
     // times out.
-    let request = options.rpc.rpc_default_timeout;
-    (max_election_timeouts(&facts.peers) * timeout + request) * 1_000_000
+    let request_timeout = options.rpc.rpc_default_timeout;
+    (max_election_timeouts(&facts.peers) * timeout + request_timeout) * 1_000_000
 }
 
 /// Returns the maximum number of election timeouts until a healthy quorum commits. Each additional

@@ -13,7 +13,7 @@ use super::{Check, Observation, Verdict};
 struct PeerState {
     id: PeerId,
     /// The peer's index among the simulated nodes, or `None` if no node has this ID.
-    peer: Option<usize>,
+    node_index: Option<usize>,
     matched: LogIndex,
     next: LogIndex,
 }
@@ -60,17 +60,19 @@ impl Replication {
 }
 
 impl Leadership {
-    /// Returns the recorded state of peer `id`, and makes it the element at `position`. Peers that
-    /// were recorded between `position` and `id` have been removed from the group, and are dropped.
-    /// A new peer gets an impossible next index, so that its first progress is always checked.
+    /// Returns the recorded state of peer `id`, and makes it the element at `position`. If the peer
+    /// is found further along the list, the peers from `position` up to it have left the group, and
+    /// are dropped. A new peer gets an impossible next index, so that its first progress is always
+    /// checked.
     fn peer_state(&mut self, position: usize, id: &PeerId, facts: &Facts) -> &mut PeerState {
         let offset = self.peers[position..].iter().position(|known| known.id == *id);
         match offset {
             Some(removed) => drop(self.peers.drain(position..position + removed)),
             None => {
-                let (peer, matched, next) =
+                let (node_index, matched, next) =
                     (facts.node_index(id), LogIndex::ZERO, LogIndex(u64::MAX));
-                self.peers.insert(position, PeerState { id: id.clone(), peer, matched, next });
+                let state = PeerState { id: id.clone(), node_index, matched, next };
+                self.peers.insert(position, state);
             }
         }
         &mut self.peers[position]
@@ -90,7 +92,7 @@ fn check_progress(
             progress.peer
         ));
     }
-    let Some(peer) = previous.peer else {
+    let Some(peer) = previous.node_index else {
         return Err(format!("{} is an unknown peer", progress.peer));
     };
     if previous.matched == matched || facts.nodes[peer].lost_data {

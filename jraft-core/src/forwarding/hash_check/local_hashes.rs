@@ -37,7 +37,7 @@ impl LocalHashes {
 /// state, is hashed as one more file.
 pub(in crate::forwarding) fn compute_hash(
     save: SaveSnapshot,
-    version: u32,
+    app_version: u32,
     metadata: &[u8],
 ) -> StateHash {
     let mut draft = NullDraft;
@@ -53,7 +53,7 @@ pub(in crate::forwarding) fn compute_hash(
                 None => file.name.clone(),
             });
             StateHash::Computed {
-                app_version: version,
+                app_version,
                 hash: file_hashes.collect::<Vec<_>>().join(","),
             }
         }

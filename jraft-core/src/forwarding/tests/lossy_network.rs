@@ -152,8 +152,9 @@ fn commands_apply_once_on_lossy_network() {
     });
 }
 
-/// A fence invalidates the commands that a member sent earlier (see `fences.rs`). The member is
-/// identified by its origin, and each of its fences starts a new epoch.
+/// A fence is a request that invalidates the commands that its sender forwarded earlier (see
+/// `fences.rs`). `origin` identifies the sender, and each of its fences starts a new epoch. The
+/// last argument of `admit` is true for a fence and false for a command.
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the other caller needs a thread of its own")]
 fn no_command_is_admitted_after_its_fence() {

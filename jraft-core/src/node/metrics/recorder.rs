@@ -133,6 +133,7 @@ pub(super) fn event_text(event: &LogEvent) -> String {
 /// Extracts the parts of an event that are relevant to leader changes.
 pub(super) fn record_kind(event: &LogEvent) -> RecordKind {
     match event {
+        // `from` and `to` are pairs of a role and a term.
         LogEvent::Role { from, to, reason, peer_health } => {
             let term = to.1.0;
             match (from.0, to.0) {
@@ -176,6 +177,7 @@ pub(super) fn record_kind(event: &LogEvent) -> RecordKind {
             RecordKind::StateMachineFailed { reason: shorten(halted.reason.message().to_owned()) }
         }
         LogEvent::NoLeader(_, code) => RecordKind::NoLeader { code: *code },
+        // Unlike a `SlowCall`, this state machine call is still running, and blocks all applies.
         LogEvent::LongCall(..) => RecordKind::StateMachineFailed { reason: event.to_string() },
         LogEvent::AdminRequest { by, step_down_cause, .. } => RecordKind::AdminRequest {
             caller: shorten(by.clone()),

@@ -173,9 +173,9 @@ impl NodeState {
         let reason = Reason::InvariantViolated(description.to_owned());
         let from = (self.role, self.term);
         self.role = Role::Error;
-        let mut readers = self.read.pending.take_readers();
+        let mut readers = self.read.pending.take_responders();
         if let Some(leadership) = &mut self.leadership {
-            readers.append(&mut leadership.take_readers());
+            readers.append(&mut leadership.take_responders());
         }
         self.leader = None;
         self.leadership = None;

@@ -1,5 +1,5 @@
-//! Applies committed entries. Consecutive data entries form one batch, and configuration entries
-//! are applied between batches.
+//! Applies committed entries. Consecutive data entries form one batch, and all other entries are
+//! applied between batches.
 
 use std::iter::Peekable;
 use std::sync::Arc;
@@ -18,14 +18,14 @@ use crate::raft::state::log::EntrySlice;
 const READ_LIMIT: ReadLimit = ReadLimit { entries: 1024, bytes: 1 << 20 };
 
 /// The proposed tasks that are waiting for these entries to be applied, in log order.
-type Waiters = Peekable<std::vec::IntoIter<AcceptedTask>>;
+type PendingTasks = Peekable<std::vec::IntoIter<AcceptedTask>>;
 
 impl FsmWorker {
     pub(super) async fn apply(&mut self, range: ApplyRange) {
-        let mut waiters = range.tasks.into_iter().peekable();
+        let mut tasks = range.tasks.into_iter().peekable();
         if self.stop_reason().is_none()
             && !self.log_replaced_by_snapshot
-            && let Err(status) = self.apply_all(range.from_disk, &range.slices, &mut waiters).await
+            && let Err(status) = self.apply_all(range.from_disk, &range.slices, &mut tasks).await
             && self.halted.is_none()
         {
             if self.host.is_shutting_down() {
@@ -36,12 +36,13 @@ impl FsmWorker {
         }
         let replaced_status = self.log_replaced_by_snapshot.then(replaced_by_snapshot_status);
         if let Some(status) = self.stop_reason().or(replaced_status) {
-            waiters.for_each(|task| {
+            tasks.for_each(|task| {
                 self.complete(task.done, task.context, Outcome::Unknown(status.clone()));
             });
         } else {
             assert_eq!(self.applied, range.upto, "all committed entries must be applied");
         }
+        // Orphans are the tasks that were still uncommitted when this node stepped down as leader.
         self.resolve_orphans_and_applied_callbacks();
     }
 
@@ -49,7 +50,7 @@ impl FsmWorker {
         &mut self,
         from_disk: Option<(LogIndex, LogIndex)>,
         slices: &[EntrySlice],
-        waiters: &mut Waiters,
+        tasks: &mut PendingTasks,
     ) -> Result<(), Status> {
         if let Some((mut next, last)) = from_disk {
             let mut entries = Vec::new();
@@ -63,14 +64,14 @@ impl FsmWorker {
                     return if self.log_replaced_by_snapshot { Ok(()) } else { Err(status) };
                 }
                 entries.retain(|entry| entry.id.index <= last);
-                self.apply_entries(&entries, waiters)?;
+                self.apply_entries(&entries, tasks)?;
                 next = self.applied.next();
                 // With `ApplyMode::Inline` this code runs on the event loop, which a long replay
                 // must not starve.
                 tokio::task::yield_now().await;
             }
         }
-        slices.iter().try_for_each(|slice| self.apply_entries(slice.entries(), waiters))
+        slices.iter().try_for_each(|slice| self.apply_entries(slice.entries(), tasks))
     }
 
     fn read(&self, from: LogIndex, entries: &mut Vec<LogEntry>) -> Result<(), Status> {
@@ -83,12 +84,16 @@ impl FsmWorker {
     }
 
     /// Applies consecutive data entries as one batch, and all other entries one by one.
-    fn apply_entries(&mut self, entries: &[LogEntry], waiters: &mut Waiters) -> Result<(), Status> {
+    fn apply_entries(
+        &mut self,
+        entries: &[LogEntry],
+        tasks: &mut PendingTasks,
+    ) -> Result<(), Status> {
         let mut rest = entries;
         while let Some(first) = rest.first() {
             assert_eq!(first.id.index, self.applied.next(), "entries must be applied in order");
             if first.kind != EntryType::Data {
-                self.apply_configuration_entry(first);
+                self.apply_non_data_entry(first);
                 self.term = first.id.term;
                 self.publish_applied(first.id.index);
                 rest = &rest[1..];
@@ -96,7 +101,7 @@ impl FsmWorker {
             }
             let is_data = |entry: &&LogEntry| entry.kind == EntryType::Data;
             let (batch, remainder) = rest.split_at(rest.iter().take_while(is_data).count());
-            self.apply_batch(batch, waiters)?;
+            self.apply_batch(batch, tasks)?;
             self.term = batch.last().map_or(self.term, |last| last.id.term);
             rest = remainder;
         }
@@ -104,8 +109,10 @@ impl FsmWorker {
         Ok(())
     }
 
-    fn apply_configuration_entry(&mut self, entry: &LogEntry) {
+    fn apply_non_data_entry(&mut self, entry: &LogEntry) {
+        // Of the non-data entries, only configuration entries have an effect.
         let Some(mut conf) = ConfigurationEntry::from_entry(entry) else { return };
+        // An entry from a SOFAJRaft leader lacks the cluster ID and the data directory IDs.
         conf.inherit_missing(&self.members);
         self.set_configuration(conf);
     }
@@ -120,12 +127,13 @@ impl FsmWorker {
         self.members = conf;
     }
 
-    fn apply_batch(&mut self, batch: &[LogEntry], waiters: &mut Waiters) -> Result<(), Status> {
+    fn apply_batch(&mut self, batch: &[LogEntry], tasks: &mut PendingTasks) -> Result<(), Status> {
         let mut slots: Vec<Slot> = batch
             .iter()
             .map(|entry| Slot {
-                task: waiters
+                task: tasks
                     .next_if(|task| task.id == entry.id)
+                    // The task may have been proposed before this node stepped down as leader.
                     .or_else(|| self.orphans.take(entry.id)),
                 reply: None,
             })
@@ -142,6 +150,8 @@ impl FsmWorker {
         sim_point!("before apply batch");
         let result = self.call("on_apply", |machine| machine.on_apply(&mut entries));
         sim_point!("after apply batch");
+        // The state machine has consumed the entries up to `yielded`. If it fails, it reports how
+        // many of those it rolled back.
         let yielded = entries.last_yielded();
         let remaining = entries.len();
         let yielded = yielded.map_or(applied_before, |id| id.index);

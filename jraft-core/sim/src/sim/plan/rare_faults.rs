@@ -329,7 +329,7 @@ fn enable_quorum_loss(plan: &mut Plan) {
     }
 }
 
-/// Adds read errors and state machine failures on single members.
+/// Adds disk read errors and state machine failures, each of which affects one member.
 fn add_node_failures(plan: &mut Plan) {
     let mut rng = SimRng::new(plan.seed, "failures of one");
     if !rng.chance(100) {
@@ -337,6 +337,8 @@ fn add_node_failures(plan: &mut Plan) {
     }
     for _ in 0..rng.choose(&[1, 3, 8]) {
         let (at, node) = (rng.within(500_000, plan.fault_ms * 1000), rng.index(plan.nodes));
+        // The state machine panics (`true`) or returns an error (`false`), or the n-th next disk
+        // read fails.
         let action = match rng.below(4) {
             0 => Action::FailStateMachine(node, true),
             1 => Action::FailStateMachine(node, false),

@@ -32,11 +32,14 @@ impl NodeState {
         let conf = Arc::clone(&self.conf);
         let setup = Arc::clone(&self.setup);
         let mut leadership = Leadership::new(setup, self.term, &self.conf, last, step.now);
+        // Keep what the voters sent with their votes: their incarnations (data directory IDs), and
+        // their reports of supported versions and wall clock time.
         leadership.incarnations = candidacy.incarnations;
         leadership.reports = self.initial_peer_reports();
         leadership.reports.add(candidacy.reports);
         leadership.sender.cluster_id = self.cluster_id_for_leader(step.now);
         self.leadership = Some(Box::new(leadership));
+        // Recompute the cluster version and the group clock from the reports.
         self.update_group_info(step.now);
         self.append_conf(conf.conf.clone(), conf.old_conf.clone(), step);
         step.update_timer(TimerKind::StepDown, TimerAction::Restart);
@@ -74,7 +77,7 @@ impl NodeState {
         let is_successor_campaigning = self.is_successor_campaigning();
         self.reject_reads(reason, step);
         self.end_transfer(step);
-        self.abandon_change(step);
+        self.abandon_conf_change(step);
         if reason.sends_timeout_now()
             && !is_successor_campaigning
             && let Some(successor) =
@@ -87,6 +90,7 @@ impl NodeState {
         }
         self.leadership = None;
         self.retain_cluster_version(step.now);
+        // The next leader decides whether the tasks that are still uncommitted (orphans) commit.
         step.push(Effect::OrphanPending {
             reason: Reason::SteppedDownBecause(Box::new(reason.clone())),
         });
@@ -97,15 +101,16 @@ impl NodeState {
     }
 
     /// Ends an event loop iteration: persists new entries, sends them to every peer whose window of
-    /// in-flight requests has room, and advances reads, transfers and compaction.
+    /// in-flight requests has room, and advances membership changes, reads, transfers and
+    /// compaction.
     pub(crate) fn on_iteration_end(&mut self, applied: LogIndex, step: &mut Step) {
-        self.advance_change(step);
+        self.advance_conf_change(step);
         self.persist_new_entries(step);
         let state_diverged_at = self.repairable_divergence_index();
-        let can_save = self.can_save(step.now);
+        let can_save_snapshot = self.can_save_snapshot(step.now);
         if let Some(leadership) = &mut self.leadership {
             leadership.sender.state_diverged_at = state_diverged_at;
-            leadership.sender.can_save = can_save;
+            leadership.sender.can_save_snapshot = can_save_snapshot;
             for replicator in leadership.replicators.values_mut() {
                 leadership.sender.fill_window(replicator, &mut self.log, step);
             }

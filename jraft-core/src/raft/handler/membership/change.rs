@@ -130,7 +130,7 @@ impl NodeState {
     }
 
     /// Appends the new configuration once the new voters have caught up, or aborts the change.
-    pub(in crate::raft::handler) fn advance_change(&mut self, step: &mut Step) {
+    pub(in crate::raft::handler) fn advance_conf_change(&mut self, step: &mut Step) {
         let Some(leadership) = &self.leadership else { return };
         let Some(change) = leadership.change.as_ref() else { return };
         // Also wait until the latest configuration entry is committed. A change can be accepted
@@ -259,7 +259,7 @@ impl NodeState {
 
     /// Fails the pending change and the callers that wait for a readmission, because this node has
     /// stepped down.
-    pub(in crate::raft::handler) fn abandon_change(&mut self, step: &mut Step) {
+    pub(in crate::raft::handler) fn abandon_conf_change(&mut self, step: &mut Step) {
         let Some(leadership) = &mut self.leadership else { return };
         for responder in leadership.readmission_waiters.drain(..) {
             respond_to_change(responder, Err(ChangeError::Unknown(Reason::SteppedDown)), step);

@@ -33,7 +33,7 @@ impl Leadership {
     }
 
     /// Removes and returns all queued reads.
-    pub(in crate::raft::handler) fn take_readers(&mut self) -> Vec<ReadResponder> {
+    pub(in crate::raft::handler) fn take_responders(&mut self) -> Vec<ReadResponder> {
         std::mem::take(&mut self.reads).into_iter().flat_map(|batch| batch.responders).collect()
     }
 

@@ -135,9 +135,9 @@ impl NodeState {
 
     /// Fails all pending reads, because the leader has changed. Reads are always safe to retry.
     pub(in crate::raft::handler) fn reject_reads(&mut self, reason: &Reason, step: &mut Step) {
-        let mut responders = self.read.pending.take_readers();
+        let mut responders = self.read.pending.take_responders();
         if let Some(leadership) = &mut self.leadership {
-            responders.append(&mut leadership.take_readers());
+            responders.append(&mut leadership.take_responders());
         }
         if responders.is_empty() {
             return;

@@ -72,7 +72,7 @@ impl NodeState {
 
     /// Returns whether a snapshot can be saved. That requires snapshot support, a running state
     /// machine, and no recent failure to save.
-    pub(in crate::raft) fn can_save(&self, now: MonoTime) -> bool {
+    pub(in crate::raft) fn can_save_snapshot(&self, now: MonoTime) -> bool {
         self.snapshots.supported
             && self.health.halt.is_none()
             && now >= self.snapshots.no_save_before
@@ -80,7 +80,9 @@ impl NodeState {
 
     /// Returns whether saving can start now: there are new entries, and no snapshot job is running.
     fn can_start_saving_now(&self, applied: LogIndex, step: &Step) -> bool {
-        applied > self.snapshots.last.index && self.snapshots.is_idle() && self.can_save(step.now)
+        applied > self.snapshots.last.index
+            && self.snapshots.is_idle()
+            && self.can_save_snapshot(step.now)
     }
 
     fn is_snapshot_due(&self, applied: LogIndex, step: &Step) -> bool {

@@ -18,7 +18,7 @@ pub(crate) struct PendingReads {
 
 impl PendingReads {
     /// Removes and returns all reads.
-    pub(crate) fn take_readers(&mut self) -> Vec<ReadResponder> {
+    pub(crate) fn take_responders(&mut self) -> Vec<ReadResponder> {
         let in_flight = std::mem::take(&mut self.in_flight).into_values().flatten();
         in_flight.chain(std::mem::take(&mut self.waiting)).collect()
     }

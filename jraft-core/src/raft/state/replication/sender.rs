@@ -32,7 +32,7 @@ pub(crate) struct Sender {
     pub(crate) state_diverged_at: LogIndex,
     /// Whether saving a snapshot is likely to succeed: snapshots are supported, the state machine
     /// is running, and no save has failed recently.
-    pub(crate) can_save: bool,
+    pub(crate) can_save_snapshot: bool,
 }
 
 impl Sender {
@@ -47,7 +47,7 @@ impl Sender {
             cluster_id: ClusterId::UNKNOWN,
             versions: SupportedVersions::MIN,
             state_diverged_at: LogIndex::ZERO,
-            can_save: false,
+            can_save_snapshot: false,
         }
     }
 
@@ -60,7 +60,7 @@ impl Sender {
     ///   state machine, and replaying that entry would halt it again. Data is usually lost for
     ///   other reasons, however, so a leader that cannot save a snapshot sends the log instead.
     pub(crate) fn withheld_index(&self, replicator: &Replicator) -> LogIndex {
-        if self.can_save {
+        if self.can_save_snapshot {
             self.state_diverged_at.max(replicator.required_snapshot_index())
         } else {
             self.state_diverged_at
