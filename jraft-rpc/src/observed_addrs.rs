@@ -23,7 +23,7 @@ pub struct ObservedAddrs(Arc<Mutex<BTreeMap<Endpoint, Observation>>>);
 struct Observation {
     ip: IpAddr,
     observed_at: MonoTime,
-    /// When a client first tried this address.
+    /// When a client first tried this address in the latest trial period.
     first_tried_at: Option<MonoTime>,
 }
 
@@ -69,7 +69,8 @@ fn has_ip_host(member: &Endpoint) -> bool {
     member.host().trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
 }
 
-/// Maximum number of members with an observation. One more clears all observations.
+/// Maximum number of members with an observation. Recording a further member first clears all
+/// observations.
 const MAX_MEMBERS: usize = 256;
 /// How long an observation is valid. A member without a leader campaigns again within this time.
 const OBSERVATION_TTL: Duration = Duration::from_secs(10);

@@ -222,6 +222,7 @@ fn rejects_invalid_append_fields() {
 fn rejects_terms_above_maximum() {
     let max_term = Term::MAX.0;
     let ids = || ProtoBuilder::default().ids();
+    // Fields 4 to 7 are `term`, `last_log_term`, `last_log_index` and `pre_vote`.
     let vote = |term, log_term| ids().number(4, term).number(5, log_term).number(6, 0).number(7, 0);
     let entry = |term| ProtoBuilder::default().number(1, term).number(2, 1);
     let append = |term, prev, entry_term| {
@@ -306,7 +307,7 @@ fn rejects_invalid_group_and_peer_ids() {
 }
 
 #[test]
-fn only_empty_server_exception_means_no_processor() {
+fn server_exception_means_missing_processor_only_if_empty() {
     let error_code = |status, class: &'static [u8], content: &'static [u8]| {
         let (class, content) = (Bytes::from_static(class), Bytes::from_static(content));
         let frame = ResponseFrame { id: 1, codec: 1, status, class, header: Bytes::new(), content };
@@ -356,6 +357,7 @@ fn error_responses_reach_caller() {
     // An error can be embedded as field 99, as SOFAJRaft does over gRPC.
     let error = ProtoBuilder::default().number(1, 1002).bytes(2, "again");
     let mut response = ProtoBuilder::default().number(1, 1).number(2, 0);
+    // `0x9a, 0x06` is the key of field 99, which is too large for `ProtoBuilder`.
     response.0.extend_from_slice(&[0x9a, 0x06, error.0.len() as u8]);
     response.0.extend_from_slice(&error.0);
     let embedded_error_frame = frame_with_class(Class::RequestVoteResponse.name(), response.0);

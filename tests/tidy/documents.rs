@@ -219,7 +219,7 @@ fn runbook_mismatches(files: &[Source]) -> Vec<String> {
         findings.extend(
             documented
                 .symmetric_difference(&causes)
-                .map(|word| format!("{word}: needs both a cause and a runbook section")),
+                .map(|name| format!("{name}: needs both a cause and a runbook section")),
         );
     }
     findings
@@ -228,6 +228,7 @@ fn runbook_mismatches(files: &[Source]) -> Vec<String> {
 #[test]
 fn every_leader_change_cause_has_runbook_section() {
     assert_clean(&runbook_mismatches(repository()));
+    // The count excludes `Cause::Unknown`.
     let cause_count = Cause::ALL.len() - 1;
     assert_finds(cause_count, "docs/operations.md", "# x", runbook_mismatches);
     assert_finds(cause_count + 1, "docs/operations.md", "### rain", runbook_mismatches);

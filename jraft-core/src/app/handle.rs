@@ -147,7 +147,7 @@ impl<A: App> AppHandle<A> {
     }
 
     fn encode(&self, id: Option<RequestId>, cmd: &A::Cmd) -> Result<Vec<u8>, Rejection> {
-        self.state.check_caller().map_err(Rejection::Invalid)?;
+        self.state.check_not_reentrant().map_err(Rejection::Invalid)?;
         let mut command = envelope_header(id);
         encode_command_into(&mut command, cmd).map_err(|error| {
             Rejection::Invalid(Status::new(RaftError::EINVAL, error.to_string()))

@@ -36,7 +36,7 @@ impl<A: App> AppHandle<A> {
         &self,
         f: impl FnOnce(&A) -> T + Send + 'static,
     ) -> Result<T, Rejection> {
-        self.state.check_caller().map_err(|error| self.rejection(error))?;
+        self.state.check_not_reentrant().map_err(|error| self.rejection(error))?;
         #[cfg(feature = "sim")]
         let f = {
             let on_read = self.raw.begin_read();
@@ -76,7 +76,7 @@ impl<A: App> AppHandle<A> {
         if self.node().applied() >= index {
             return self.read_local(f).await;
         }
-        self.state.check_caller().map_err(|error| self.rejection(error))?;
+        self.state.check_not_reentrant().map_err(|error| self.rejection(error))?;
         let shared = self.node().inner();
         let timeout = Duration::from_millis(shared.options.rpc.rpc_default_timeout);
         let deadline = shared.env.sleep(timeout);

@@ -29,8 +29,8 @@ struct Value<A> {
 /// The reason why [`State::try_read`] did not run its closure.
 pub(super) enum TryReadError<F> {
     /// The FSM worker or another reader holds the lock. Contains the closure, which has not run.
-    /// The read must not be retried: it is reentrant and would deadlock, or `apply` has panicked.
     Locked(F),
+    /// The read must not be retried: it is reentrant and would deadlock, or `apply` has panicked.
     Rejected(Status),
 }
 
@@ -56,12 +56,12 @@ impl<A: App> State<A> {
         if let Some(value) = self.0.value.try_lock() {
             return StateGuard::new(value, &self.0.holder).read(f).map_err(TryReadError::Rejected);
         }
-        self.check_caller().map_err(TryReadError::Rejected)?;
+        self.check_not_reentrant().map_err(TryReadError::Rejected)?;
         Err(TryReadError::Locked(f))
     }
 
     /// Fails with `EINVAL` if the calling thread holds the lock and would deadlock.
-    pub(super) fn check_caller(&self) -> Result<(), Status> {
+    pub(super) fn check_not_reentrant(&self) -> Result<(), Status> {
         if *self.0.holder.lock() != Some(current().id()) {
             return Ok(());
         }

@@ -41,7 +41,7 @@ impl<A: App> AppHandle<A> {
         // A follower may return the leader's reply to a command before it has applied that command
         // itself. Delay the first call of `f` until it has.
         let mut next_index = self.raw.last_replied();
-        self.state.check_caller().map_err(|error| self.rejection(error))?;
+        self.state.check_not_reentrant().map_err(|error| self.rejection(error))?;
         loop {
             let node = self.node().clone();
             let query = move |app: &A| (f(app), f, node.applied());

@@ -44,9 +44,9 @@ pub(super) struct TermEnd<'a> {
     /// The records of all members, in causal order.
     pub(super) records: &'a [Record],
     /// The term whose leader lost leadership.
-    pub(super) old: &'a LeaderTerm,
+    pub(super) old_term: &'a LeaderTerm,
     /// The next term that has a known leader.
-    pub(super) next: Option<&'a LeaderTerm>,
+    pub(super) next_term: Option<&'a LeaderTerm>,
 }
 
 /// A follower's record of losing its leader.
@@ -62,7 +62,7 @@ impl<'a> TermEnd<'a> {
     /// Returns the time and details of the leader's own step-down record.
     pub(super) fn step_down(&self) -> Option<(u64, &'a StepDown)> {
         self.leader_records().find_map(|record| match &record.kind {
-            RecordKind::SteppedDown(step_down) if step_down.term == self.old.term => {
+            RecordKind::SteppedDown(step_down) if step_down.term == self.old_term.term => {
                 Some((record.at, step_down))
             }
             _ => None,
@@ -70,7 +70,7 @@ impl<'a> TermEnd<'a> {
     }
 
     pub(super) fn leader_records(&self) -> impl Iterator<Item = &'a Record> {
-        self.member_records(&self.old.leader)
+        self.member_records(&self.old_term.leader)
     }
 
     pub(super) fn member_records(&self, member: &PeerId) -> impl Iterator<Item = &'a Record> {
@@ -80,11 +80,11 @@ impl<'a> TermEnd<'a> {
     /// Returns the cause of a leadership transfer, as recorded by the leader or by its successor.
     pub(super) fn transfer_cause(&self) -> Option<Cause> {
         let self_reported = self.leader_records().filter_map(|record| match record.kind {
-            RecordKind::TransferStarted { term, cause } if term == self.old.term => {
+            RecordKind::TransferStarted { term, cause } if term == self.old_term.term => {
                 Some(Some(cause))
             }
             // Becoming leader again in the same term means that the transfer failed.
-            RecordKind::BecameLeader { term } if term == self.old.term => Some(None),
+            RecordKind::BecameLeader { term } if term == self.old_term.term => Some(None),
             _ => None,
         });
         self_reported.last().flatten().or_else(|| self.cause_from_timeout_now())
@@ -115,16 +115,16 @@ impl<'a> TermEnd<'a> {
     /// Returns the transfer cause from the old leader's TimeoutNow request, if that request made a
     /// member campaign. The member need not have won the election.
     fn cause_from_timeout_now(&self) -> Option<Cause> {
-        let max_term = self.next.map_or(u64::MAX, |next| next.term);
+        let max_term = self.next_term.map_or(u64::MAX, |next| next.term);
         let mut pending_causes = BTreeMap::new();
         for record in self.records {
             match &record.kind {
-                RecordKind::TimeoutNowReceived { leader, cause } if *leader == self.old.leader => {
+                RecordKind::TimeoutNowReceived { leader, cause } if *leader == self.old_term.leader => {
                     pending_causes.insert(&record.by, *cause);
                 }
                 RecordKind::Campaigned { term } => {
                     let cause = pending_causes.remove(&record.by);
-                    if *term > self.old.term && *term <= max_term && cause.is_some() {
+                    if *term > self.old_term.term && *term <= max_term && cause.is_some() {
                         return cause;
                     }
                 }
@@ -136,7 +136,7 @@ impl<'a> TermEnd<'a> {
 
     /// Returns the records of followers that stopped following the leader.
     pub(super) fn follower_views(&self) -> impl Iterator<Item = FollowerView<'a>> {
-        let old = self.old;
+        let old = self.old_term;
         self.records.iter().filter_map(move |record| match &record.kind {
             RecordKind::StoppedFollowing { leader, term, last_contact_ms, cause }
                 if *leader == old.leader && *term == old.term =>
@@ -151,7 +151,7 @@ impl<'a> TermEnd<'a> {
     /// Returns the best estimate of when the leadership ended.
     pub(super) fn ended_at(&self) -> u64 {
         let last_contact = self.follower_views().map(|follower| follower.last_contact).max();
-        let next = self.next.map_or(self.old.started_at, |next| next.started_at);
+        let next = self.next_term.map_or(self.old_term.started_at, |next| next.started_at);
         self.step_down().map(|(time, _)| time).or(last_contact).unwrap_or(next)
     }
 
@@ -159,7 +159,7 @@ impl<'a> TermEnd<'a> {
     /// down only when it resumes, possibly after a successor was elected.
     pub(super) fn ended_at_for_followers(&self) -> u64 {
         let end_time = self.ended_at();
-        let Some(next) = self.next.filter(|next| next.started_at < end_time) else {
+        let Some(next) = self.next_term.filter(|next| next.started_at < end_time) else {
             return end_time;
         };
         let last_contact = self.follower_views().map(|follower| follower.last_contact);
@@ -171,10 +171,10 @@ impl<'a> TermEnd<'a> {
 
     /// Returns whether the records show that the leadership has ended.
     pub(super) fn has_ended(&self) -> bool {
-        if self.next.is_some() || self.step_down().is_some() {
+        if self.next_term.is_some() || self.step_down().is_some() {
             return true;
         }
-        let became_leader = RecordKind::BecameLeader { term: self.old.term };
+        let became_leader = RecordKind::BecameLeader { term: self.old_term.term };
         if self.leader_records().any(|record| record.kind == became_leader) {
             return false;
         }
@@ -182,10 +182,10 @@ impl<'a> TermEnd<'a> {
         let mut followers = BTreeMap::new();
         for record in self.records {
             match &record.kind {
-                RecordKind::StartedFollowing { term, .. } if *term == self.old.term => {
+                RecordKind::StartedFollowing { term, .. } if *term == self.old_term.term => {
                     followers.insert(&record.by, true);
                 }
-                RecordKind::StoppedFollowing { term, .. } if *term == self.old.term => {
+                RecordKind::StoppedFollowing { term, .. } if *term == self.old_term.term => {
                     followers.insert(&record.by, false);
                 }
                 _ => {}
@@ -197,10 +197,10 @@ impl<'a> TermEnd<'a> {
     /// Returns the records that are relevant to the leader change, from `CAUSE_WINDOW_MS` before
     /// `end` to the election of the next leader. Keeps only the last `MAX_EVIDENCE_RECORDS`.
     pub(super) fn evidence(&self, end: u64) -> Vec<Record> {
-        let window_end = self.next.map_or(u64::MAX, |next| next.started_at.max(end));
+        let window_end = self.next_term.map_or(u64::MAX, |next| next.started_at.max(end));
         let window = end.saturating_sub(CAUSE_WINDOW_MS)..=window_end;
         let is_relevant = |record: &&Record| {
-            let is_new = |term: u64| term > self.old.term;
+            let is_new = |term: u64| term > self.old_term.term;
             window.contains(&record.at)
                 && match &record.kind {
                     RecordKind::Other | RecordKind::Started | RecordKind::VoteRejected { .. } => {
@@ -209,9 +209,9 @@ impl<'a> TermEnd<'a> {
                     RecordKind::TimersLate { delay_ms, .. } => *delay_ms >= MIN_TIMER_DELAY_MS,
                     // If no successor has been elected, `explain_no_leader` reports these records
                     // instead.
-                    RecordKind::NoLeader { .. } => self.next.is_some(),
+                    RecordKind::NoLeader { .. } => self.next_term.is_some(),
                     // Shows the leader's load shortly before it stepped down.
-                    RecordKind::LoadSample => record.by == self.old.leader && record.at <= end,
+                    RecordKind::LoadSample => record.by == self.old_term.leader && record.at <= end,
                     // A follower that stops following for any other cause is only reacting to an
                     // election that has already started.
                     RecordKind::StoppedFollowing { cause, .. } => {

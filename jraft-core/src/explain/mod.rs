@@ -58,10 +58,10 @@ pub struct Diagnosis {
 pub fn explain(records: &[Record]) -> Vec<Diagnosis> {
     let records = order::causal_order(records);
     let terms = known_terms(&records);
-    let term_ends = terms.iter().enumerate().map(|(index, old)| TermEnd {
+    let term_ends = terms.iter().enumerate().map(|(index, old_term)| TermEnd {
         records: &records,
-        old,
-        next: terms.get(index + 1),
+        old_term,
+        next_term: terms.get(index + 1),
     });
     term_ends.filter_map(|term_end| diagnose(&term_end)).collect()
 }
@@ -81,14 +81,14 @@ fn diagnose(term_end: &TermEnd<'_>) -> Option<Diagnosis> {
     }
     let end_time = term_end.ended_at_for_followers();
     let (code, reason) = rules::find_cause(term_end);
-    let old = term_end.old;
+    let old = term_end.old_term;
     let mut text = format!(
         "{} was leader in term {} until {}: {reason}.",
         old.leader,
         old.term,
         Date(end_time)
     );
-    text += &match term_end.next {
+    text += &match term_end.next_term {
         Some(next) => {
             let gap = next.started_at.saturating_sub(end_time);
             let gap =

@@ -115,7 +115,7 @@ fn process_stall(term_end: &TermEnd<'_>) -> Option<Finding> {
 /// Matches if the leader transferred its leadership.
 fn leadership_transfer(term_end: &TermEnd<'_>) -> Option<Finding> {
     let cause = term_end.transfer_cause()?;
-    let target = term_end.next.map_or_else(String::new, |next| format!(" to {}", next.leader));
+    let target = term_end.next_term.map_or_else(String::new, |next| format!(" to {}", next.leader));
     let text = match cause {
         Cause::Transfer => match term_end.requested_by(cause) {
             Some(caller) => format!("{caller} requested a leadership transfer{target}"),
@@ -183,8 +183,8 @@ fn asymmetric_partition(term_end: &TermEnd<'_>) -> Option<Finding> {
     let (step_down_at, step_down) = term_end.step_down()?;
     let unresponsive_peers = find_unresponsive_peers(step_down)?;
     let duration = Millis(longest_silence(step_down));
-    // A leader that gets no responses retries infrequently, so a peer that can still receive may
-    // nevertheless have had no message shortly before the step-down. Allow for that gap.
+    // A leader that gets no responses retries infrequently. Even a peer that it can reach may
+    // therefore have received nothing shortly before the step-down, so allow for that gap.
     let received_from_leader = |peer: &&PeerId| {
         let mut follower_views =
             term_end.follower_views().filter(|follower| follower.member == *peer);
@@ -222,11 +222,11 @@ fn is_inbound_only(
 ) -> bool {
     let silences = term_end.member_records(peer).filter_map(|record| match &record.kind {
         RecordKind::PeerUnresponsive { peer, last_contact_ms }
-            if *peer == term_end.old.leader && record.at > step_down_at =>
+            if *peer == term_end.old_term.leader && record.at > step_down_at =>
         {
-            // The reported silence may begin at the new leader's election. The old leader records
-            // that it follows the new one at about the same time, which is no evidence of a one-way
-            // link. Trim both ends of the period to exclude such records.
+            // The reported silence may begin at the new leader's election. At about the same time,
+            // the old leader records that it follows the new one. Start the period earlier by the
+            // clock tolerance, so that it includes that record.
             Some(
                 record.at.saturating_sub(last_contact_ms + CLOCK_TOLERANCE_MS)
                     ..record.at.saturating_sub(CLOCK_TOLERANCE_MS),
@@ -279,8 +279,8 @@ fn quorum_lost(term_end: &TermEnd<'_>) -> Option<Finding> {
 
 /// Matches if the leader has no step-down record, and a follower lost contact with it.
 fn leader_unresponsive(term_end: &TermEnd<'_>) -> Option<Finding> {
-    let is_lost = |follower: FollowerView<'_>| follower.cause == Cause::Unresponsive;
-    (term_end.step_down().is_none() && term_end.follower_views().any(is_lost)).then(|| {
+    let lost_contact = |follower: FollowerView<'_>| follower.cause == Cause::Unresponsive;
+    (term_end.step_down().is_none() && term_end.follower_views().any(lost_contact)).then(|| {
         let text = "it stopped responding and has not reported a cause: its process, machine or \
          network link is down";
         (Cause::Unresponsive, text.to_owned())
@@ -288,7 +288,7 @@ fn leader_unresponsive(term_end: &TermEnd<'_>) -> Option<Finding> {
 }
 
 fn unknown_cause(term_end: &TermEnd<'_>) -> Finding {
-    let leader = &term_end.old.leader;
+    let leader = &term_end.old_term.leader;
     let text = match term_end.leader_records().next() {
         Some(first_record) => {
             format!(
@@ -301,7 +301,8 @@ fn unknown_cause(term_end: &TermEnd<'_>) -> Finding {
     (Cause::Unknown, text)
 }
 
-/// Returns the peers that exceeded the timeout, or `None` if there are none.
+/// Returns the peers that had not responded within the timeout when the leader stepped down, or
+/// `None` if there are none.
 fn find_unresponsive_peers(step_down: &StepDown) -> Option<Vec<&PeerId>> {
     let unresponsive_peers =
         step_down.peers.iter().filter(|(_, elapsed, _)| *elapsed > step_down.timeout_ms);

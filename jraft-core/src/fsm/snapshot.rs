@@ -45,8 +45,9 @@ impl fmt::Debug for SaveSnapshot {
 
 /// Creates the files of a new snapshot, which takes effect only when all of them are durable.
 pub struct SnapshotWriter<'a> {
+    /// The storage for the unfinished snapshot.
     draft: &'a mut dyn SnapshotDraft,
-    /// Called with the size of each write. Fails when the node shuts down.
+    /// Called with the size of each write. Returns an error if the node is shutting down.
     on_write: &'a (dyn Fn(usize) -> io::Result<()> + Sync),
     files: Vec<SnapshotFile>,
     /// The first error from flushing a dropped `FileWriter`. `drop` cannot return the error to the

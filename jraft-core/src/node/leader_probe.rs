@@ -24,15 +24,15 @@ use crate::timer::random_in;
 
 /// Random part of the delay before a campaign. Doubles with each attempt.
 const JITTER: Duration = Duration::from_millis(10);
-/// Additional delay per rank. A node's rank is the number of higher priority levels whose members
-/// should campaign before it.
+/// Additional delay per rank. A node's rank is the number of priority levels that may campaign
+/// before it does.
 const RANK_DELAY: Duration = Duration::from_millis(50);
 /// Number of early campaigns before the node falls back to the election timeout.
 const MAX_ATTEMPTS: u32 = 7;
 
-/// The running probe tasks, by leader endpoint. All nodes that follow a leader share one task. The
-/// value is `true` if another connection has closed since the task last began to probe, so that it
-/// must probe again.
+/// The running probe tasks, by leader endpoint. All local nodes that follow the same leader share
+/// one task. The value is `true` if another connection has closed since the task last began to
+/// probe, so that the task must probe again.
 #[derive(Debug, Default)]
 pub(super) struct LeaderProbes(Mutex<BTreeMap<Endpoint, bool>>);
 
@@ -50,9 +50,9 @@ impl LeaderProbes {
         let client = Arc::clone(&first_follower.client);
         env.spawn_on_loop("leader probe", async move {
             while probes.take_probe_request(&leader) {
-                if let Some(probed_at) = client.probe_port_closed(&leader).await {
+                if let Some(refused_at) = client.probe_port_closed(&leader).await {
                     for node in &followers {
-                        node.inner().inbox.send(Event::LeaderExited(leader.clone(), probed_at));
+                        node.inner().inbox.send(Event::LeaderExited(leader.clone(), refused_at));
                     }
                 }
             }

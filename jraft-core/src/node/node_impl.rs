@@ -59,21 +59,24 @@ pub(crate) struct NodeStorage {
 pub(crate) struct NodeImpl {
     pub(crate) id: NodeId,
     pub(crate) options: Arc<NodeOptions>,
-    /// Extracts a command from its envelope, the header that proposal forwarding adds. `None`
-    /// unless the group was started with `start_app` or `start_forwarding`.
+    /// Strips the envelope (the header that proposal forwarding adds) from an entry's payload.
+    /// `None` unless the group was started with `start_app` or `start_forwarding`.
     pub(crate) extract_command: Option<ExtractCommand>,
     pub(crate) env: Env,
     pub(crate) client: Arc<dyn RaftClientService>,
     pub(crate) storage: NodeStorage,
     pub(crate) fsm: Arc<FsmThread>,
     pub(crate) proposals: ProposalQueue,
+    /// The copy of the node's status that the driver publishes for other threads.
     pub(crate) view: Arc<ViewCell>,
     /// Events for the node driver.
     pub(crate) inbox: Arc<Inbox>,
     pub(super) metrics: NodeMetrics,
+    /// The linearizable reads that are pending.
     pub(super) readers: Readers,
     /// Limits the application's concurrent log reads from disk to `MAX_ENTRY_READS`.
-    pub(super) entry_reads: Arc<Semaphore>,
+    pub(super) entry_read_permits: Arc<Semaphore>,
+    /// Keeps recent protocol events for diagnosis.
     pub(super) recorder: Recorder,
     pub(super) timers: NodeTimers,
     pub(super) lifecycle: Lifecycle,
@@ -114,7 +117,7 @@ impl NodeImpl {
             storage,
             fsm,
             readers: Readers::new(capacity),
-            entry_reads: Arc::new(Semaphore::new(MAX_ENTRY_READS)),
+            entry_read_permits: Arc::new(Semaphore::new(MAX_ENTRY_READS)),
             recorder: Recorder::default(),
             view: Arc::new(ViewCell::new(status, snapshot_bytes.unwrap_or_default())),
             inbox,
@@ -151,7 +154,7 @@ impl NodeImpl {
 
     /// Rejects a raw proposal, which has no envelope, if this group's entries must have one. Such
     /// an entry would be committed, and would then halt the state machine of every member.
-    pub(super) fn check_direct_proposal_allowed(&self) -> Result<(), Rejection> {
+    pub(super) fn check_raw_proposal_allowed(&self) -> Result<(), Rejection> {
         if self.extract_command.is_none() {
             return Ok(());
         }
@@ -173,7 +176,8 @@ impl NodeImpl {
         Err(Rejection::TooLarge(Status::new(RaftError::EINVAL, text)))
     }
 
-    /// Builds a rejection from `status`, adding the current leader or members as a hint.
+    /// Builds a rejection from `status`, and adds the current leader or the list of members as a
+    /// hint for where to retry.
     pub(crate) fn rejection(&self, status: Status) -> Rejection {
         Rejection::new(status, &self.view.status())
     }

@@ -81,6 +81,7 @@ fn save_is_atomic_under_crashes() {
     for (op_index, seed) in (0..12).flat_map(|op_index| (0..16).map(move |seed| (op_index, seed))) {
         let disk = new_disk();
         save(&mut storage(&disk), &meta(4, "a:1")).unwrap();
+        // Operation number `op_index` of the next save fails, as do all later operations.
         disk.fail(op_index, |_| true);
         let is_saved = save(&mut storage(&disk), &meta(5, "b:1")).is_ok();
         let disk = disk.crash(if seed == 0 { Crash::Kill } else { Crash::Tear(seed) });
@@ -95,7 +96,7 @@ fn save_is_atomic_under_crashes() {
 }
 
 #[test]
-fn failed_save_is_permanent() {
+fn failed_save_makes_all_later_operations_fail() {
     for filter in [
         (|op| matches!(op, Op::Create(_))) as fn(&Op) -> bool,
         |op| matches!(op, Op::Write(..)),
@@ -298,8 +299,10 @@ fn bit_flip_never_changes_checksummed_metadata() {
     }
 }
 
+/// Earlier versions had the command `jraft-admin skip`, and listed the log entries to skip in this
+/// file. This version must refuse to load such a file.
 #[test]
-fn rejects_skipped_entries_and_explains_remedy() {
+fn rejects_list_of_skipped_entries_and_explains_remedy() {
     // Both lists hold pairs of index and term.
     for (skipped, skip_pending) in [(vec![12, 3, 15, 3], vec![]), (vec![], vec![12, 3])] {
         let votedfor = Some("a:1".to_owned());

@@ -38,10 +38,10 @@ pub struct WalEngine {
     shared: Arc<Shared>,
     pool: Arc<Pool>,
     /// Preallocates and recycles segment files. If `None`, the thread that calls `sync` does that
-    /// work, after it has reported the result.
+    /// work, after reporting the result of the sync.
     worker: Option<FileWorker>,
     dir: PathBuf,
-    /// Recovered groups that have not been opened yet, by name.
+    /// The number and log summary of each recovered group that has not been opened yet, by name.
     recovered_groups: BTreeMap<String, (u32, Recovered)>,
     open_group: Option<OpenGroup>,
     log: Logger,
@@ -49,6 +49,7 @@ pub struct WalEngine {
 
 struct OpenGroup {
     name: GroupId,
+    /// Identifies the group in WAL records.
     number: u32,
     /// Can be upgraded as long as the `GroupWriter` exists. Once that is dropped, the group can be
     /// reopened.
@@ -85,6 +86,8 @@ impl WalEngine {
         let options = validate_options(options)?;
         create_dir_durable(&*disk, &dir)?;
         let files = Arc::new(FileCache::new(disk));
+        // `end` is the position after the last record, and `chain` is the initial value for the
+        // checksum of the next record.
         let Recovery { replay, mut segments, spares, mut end, mut chain } =
             recover(&files, &dir, &options, &log)?;
         let pool = Arc::new(Pool::new(files, dir.clone(), options, &segments, spares));

@@ -43,7 +43,7 @@ struct ReadySegments {
     released_segments: VecDeque<Arc<Segment>>,
     /// Sequence number and write offset of the active segment.
     active_sequence: u64,
-    offset: u64,
+    active_offset: u64,
     /// Bytes written since the log was opened.
     written_bytes: u64,
     /// Total size of all `.wal` files.
@@ -59,7 +59,7 @@ struct SpareFiles {
     /// The new file that is being zero-filled.
     partial: Option<PartialFile>,
     /// Number for the name of the next spare.
-    number: u64,
+    next_number: u64,
     /// Set when the engine is dropped. Another engine may then own the directory.
     closed: bool,
 }
@@ -90,14 +90,14 @@ impl Pool {
             next: None,
             released_segments: VecDeque::new(),
             active_sequence: segments.back().map_or(0, |segment| segment.sequence()),
-            offset: 0,
+            active_offset: 0,
             written_bytes: 0,
             segment_file_bytes: segments.iter().map(|segment| segment.header.bytes).sum(),
             disk_full: false,
         };
-        let number = next_number(&spares);
+        let next_number = next_spare_number(&spares);
         let spares = spares.into_iter().map(|path| Spare { path, zeroed: false }).collect();
-        let spare_files = SpareFiles { spares, partial: None, number, closed: false };
+        let spare_files = SpareFiles { spares, partial: None, next_number, closed: false };
         let disk = Arc::clone(&files.disk);
         Self {
             disk,
@@ -109,12 +109,10 @@ impl Pool {
         }
     }
 
-    /// Returns the next segment. `bytes` is the size that the caller needs, but a segment that was
-    /// already prepared is returned even if it is smaller. The caller must then call again to get
-    /// one that is large enough.
-    ///
-    /// After [`StorageError::Full`], the log is unchanged and the call can be retried.
-    pub(super) fn take_next(&self, bytes: u64) -> Result<Arc<Segment>, StorageError> {
+    /// Returns the next segment. `min_bytes` is the size that the caller needs, but a segment that
+    /// was already prepared is returned even if it is smaller. The caller must then call again to
+    /// get one that is large enough.
+    pub(super) fn take_next(&self, min_bytes: u64) -> Result<Arc<Segment>, StorageError> {
         if let Some(next) = self.take_ready() {
             return Ok(next);
         }
@@ -123,7 +121,7 @@ impl Pool {
         if let Some(next) = self.take_ready() {
             return Ok(next);
         }
-        self.prepare_next(spare_files, bytes)?;
+        self.prepare_next(spare_files, min_bytes)?;
         Ok(self.take_ready().expect("next segment was just prepared"))
     }
 
@@ -134,7 +132,7 @@ impl Pool {
     /// Records the write offset in the active segment, and the bytes written since the last call.
     pub(super) fn record_progress(&self, offset: u64, new_bytes: u64) {
         let mut ready = self.ready.lock();
-        ready.offset = offset;
+        ready.active_offset = offset;
         ready.written_bytes += new_bytes;
     }
 
@@ -183,7 +181,7 @@ impl Pool {
         let filled_bytes = spare_files.partial.as_ref().map_or(0, |partial| partial.filled_bytes);
         let ready = self.ready.lock();
         let size = self.options.segment_bytes;
-        let remaining_bytes = size.saturating_sub(ready.offset);
+        let remaining_bytes = size.saturating_sub(ready.active_offset);
         let has_next = ready.next.is_some() || !spare_files.spares.is_empty();
         let urgency = if is_filling && has_next {
             Urgency::Relaxed
@@ -221,9 +219,9 @@ impl Pool {
         let ready = self.ready.lock();
         let available_files = spare_files.spares.len() + usize::from(ready.next.is_some());
         let size = self.options.segment_bytes;
-        let target_reserve =
+        let wanted_files =
             (ready.written_bytes / (size / PREALLOCATION_FACTOR)).min(MAX_PREALLOCATED) as usize;
-        let is_needed_soon = ready.offset > size / 2 || target_reserve > 0;
+        let is_needed_soon = ready.active_offset > size / 2 || wanted_files > 0;
         if is_needed_soon && ready.next.is_none() && !spare_files.spares.is_empty() {
             return Some(Job::Activate);
         }
@@ -232,16 +230,16 @@ impl Pool {
         }
         let total_bytes = ready.segment_file_bytes + spare_files.spares.len() as u64 * size;
         let is_within_limit = total_bytes + size <= self.options.max_total_bytes();
-        let is_wanted = available_files < target_reserve && is_within_limit
+        let is_wanted = available_files < wanted_files && is_within_limit
             || available_files == 0 && is_needed_soon;
         (is_wanted && !ready.disk_full).then_some(Job::Fill)
     }
 
     /// Activates a spare as the next segment. Fills a new file instead if there is no spare, or if
-    /// `bytes` exceeds the configured segment size.
-    fn prepare_next(&self, spare_files: &mut SpareFiles, bytes: u64) -> Result<(), StorageError> {
+    /// `min_bytes` exceeds the configured segment size.
+    fn prepare_next(&self, spare_files: &mut SpareFiles, min_bytes: u64) -> Result<(), StorageError> {
         let segment_bytes = self.options.segment_bytes;
-        if bytes <= segment_bytes
+        if min_bytes <= segment_bytes
             && let Some(spare) = spare_files.spares.last()
         {
             let file = self.disk.open(&spare.path).context("open", &spare.path)?;
@@ -249,9 +247,10 @@ impl Pool {
             spare_files.spares.pop();
             return Ok(());
         }
-        self.fill(spare_files, bytes.max(segment_bytes))?;
+        self.fill(spare_files, min_bytes.max(segment_bytes))?;
         let partial = spare_files.partial.as_mut().expect("fill created the file");
-        let result = self.activate(&partial.file, &partial.path, partial.filled_bytes, true);
+        let zeroed = true;
+        let result = self.activate(&partial.file, &partial.path, partial.filled_bytes, zeroed);
         partial.truncate_if_full(result)?;
         spare_files.partial = None;
         Ok(())
@@ -321,8 +320,8 @@ impl Pool {
     }
 
     fn new_spare_path(&self, spare_files: &mut SpareFiles) -> PathBuf {
-        spare_files.number += 1;
-        self.dir.join(spare_name(spare_files.number - 1))
+        spare_files.next_number += 1;
+        self.dir.join(spare_name(spare_files.next_number - 1))
     }
 }
 
@@ -359,7 +358,7 @@ impl ReadySegments {
     fn take(&mut self) -> Option<Arc<Segment>> {
         let next = self.next.take()?;
         self.active_sequence = next.sequence();
-        self.offset = 0;
+        self.active_offset = 0;
         self.disk_full = false;
         Some(next)
     }
@@ -420,7 +419,7 @@ pub(super) fn retire_segment(
 
 /// Returns a path for a spare that does not collide with `spares`.
 pub(super) fn new_spare_path(dir: &Path, spares: &[PathBuf]) -> PathBuf {
-    dir.join(spare_name(next_number(spares)))
+    dir.join(spare_name(next_spare_number(spares)))
 }
 
 /// Returns the file name of a spare. Its number is unrelated to segment sequence numbers.
@@ -428,7 +427,7 @@ fn spare_name(number: u64) -> String {
     format!("{number:020}{SPARE_SUFFIX}")
 }
 
-fn next_number(spares: &[PathBuf]) -> u64 {
+fn next_spare_number(spares: &[PathBuf]) -> u64 {
     let number = |path: &PathBuf| path.file_stem()?.to_str()?.parse::<u64>().ok();
     spares.iter().filter_map(number).max().map_or(1, |last| last.saturating_add(1))
 }

@@ -26,6 +26,7 @@ pub(super) fn appended_conf<'a>(
 ) -> Option<(&'a ConfigurationEntry, &'a ConfigurationEntry)> {
     let new = view.conf();
     let is_from_current_term = view.role().is_leader_like() && new.id.term == view.term();
+    // `facts.confs` holds the configurations seen in earlier inspections, by log ID.
     (is_from_current_term && facts.confs.get(new.id).is_none())
         .then(|| (new, facts.newest_conf(view, new.id.index.prev())))
 }
@@ -110,7 +111,8 @@ mod tests {
         FakeNode { conf, ..FakeNode::new(Role::Leader, 3, log).committed(committed) }
     }
 
-    /// Returns a group whose leader is in term 3 and has written its first entry at index 2.
+    /// Returns a test world in which the leader of term 3 has appended the first entry of its term,
+    /// at index 2. The arguments of `conf` are the index, the term, the voters and the old voters.
     fn world() -> World<Changes> {
         let mut world = World::new(Changes);
         world.inspect(0, &leader(conf(2, 3, &[0, 1, 2], &[]), &[1, 3], 0)).unwrap();

@@ -86,7 +86,7 @@ impl ConfigurationChange {
     }
 
     /// Applies the change even if a majority of the new voters is unreachable. The group may then
-    /// be unavailable until they respond.
+    /// be unavailable until a majority of them is reachable.
     #[must_use = "this returns the modified change"]
     pub const fn force(mut self) -> Self {
         self.forced = true;

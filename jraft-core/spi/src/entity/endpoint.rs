@@ -89,7 +89,9 @@ const MAX_PARTS: usize = 4;
 /// An endpoint or peer ID string, split at the colons.
 pub(super) struct Parts<'a> {
     pub(super) host: &'a str,
+    /// The parts after the host.
     pub(super) rest: Vec<&'a str>,
+    /// What is being parsed, such as "endpoint". Used in error messages.
     kind: &'static str,
     text: &'a str,
 }

@@ -6,7 +6,7 @@ use super::{
     raft::RaftOptions,
     rpc::RpcOptions,
     table::{Table, options},
-    value::{Any, MAX, OrMinusOne},
+    value::{Any, JAVA_INT_MAX, OrMinusOne},
 };
 
 options! {
@@ -25,17 +25,17 @@ options! {
     pub struct NodeOptions {
         /// How long a follower waits without contact from the leader before it campaigns. A random
         /// delay of up to `max_election_delay_ms` is added (milliseconds; SOFAJRaft: 1000).
-        election_timeout_ms: u64 = 1000, 10..=MAX,
+        election_timeout_ms: u64 = 1000, 10..=JAVA_INT_MAX,
             because "heartbeats are at least 10 ms apart, so a shorter timeout would depose healthy \
              leaders";
         /// This node's election priority, overriding the one in the configuration; -1 means none.
         /// Nodes with higher priorities campaign first, and a node with priority 0 campaigns only
         /// after a long time without a leader. The override is local: other members use the
         /// priority in the configuration, such as the 100 in `host:port::100` (SOFAJRaft: -1).
-        election_priority: i32 = -1, OrMinusOne(0..=MAX);
+        election_priority: i32 = -1, OrMinusOne(0..=JAVA_INT_MAX);
         /// The minimum amount by which a failed election lowers the target priority, which is the
         /// priority that a node needs to campaign (SOFAJRaft: 10).
-        decay_priority_gap: u32 = 10, 0..=MAX, no_effect "the target decreases to the next lower priority of any member";
+        decay_priority_gap: u32 = 10, 0..=JAVA_INT_MAX, no_effect "the target decreases to the next lower priority of any member";
         /// The duration of the leader lease, relative to the election timeout (percent; SOFAJRaft:
         /// 90).
         leader_lease_time_ratio: u32 = 90, 1..=100,
@@ -43,19 +43,19 @@ options! {
              during it";
         /// The interval between periodic snapshots; 0 or less disables them (seconds; SOFAJRaft:
         /// 3600).
-        snapshot_interval_secs: i64 = 3600, -MAX..=MAX;
+        snapshot_interval_secs: i64 = 3600, -JAVA_INT_MAX..=JAVA_INT_MAX;
         /// The interval between state hash checks, in which the leader compares the states of all
         /// members; 0 disables them. The first check runs an hour after the election, or after this
         /// interval if it is shorter. A check is skipped if it would delay commands by 200 ms or
         /// more. Only groups started with `start_app` are checked, because other state machines may
         /// write different snapshot files for equal states, which would give different hashes
         /// (seconds; not in SOFAJRaft).
-        hash_check_interval_secs: u64 = 86_400, 0..=MAX;
+        hash_check_interval_secs: u64 = 86_400, 0..=JAVA_INT_MAX;
         /// The minimum number of entries applied between two snapshots (entries; SOFAJRaft: 0).
-        snapshot_log_index_margin: u64 = 0, 0..=MAX;
+        snapshot_log_index_margin: u64 = 0, 0..=JAVA_INT_MAX;
         /// The maximum lag at which a new peer counts as caught up and joins the configuration
         /// (entries; SOFAJRaft: 1000).
-        catchup_margin: u64 = 1000, 0..=MAX;
+        catchup_margin: u64 = 1000, 0..=JAVA_INT_MAX;
         /// Skips fetching snapshot files that this node already has, in its last snapshot or from
         /// an interrupted fetch. Must also be set on the leader, which then computes the SHA-256
         /// hashes by which the files are compared (SOFAJRaft: false).
@@ -75,7 +75,7 @@ options! {
         /// an unknown outcome, and are applied after the next start if they commit. A leader first
         /// transfers leadership, which may take up to 2 more seconds (milliseconds; not in
         /// SOFAJRaft).
-        shutdown_timeout_ms: u64 = 5000, 0..=MAX;
+        shutdown_timeout_ms: u64 = 5000, 0..=JAVA_INT_MAX;
         parts {
             /// Replication, log and snapshot options.
             raft: RaftOptions,

@@ -3,7 +3,7 @@
 use super::{
     choice::ReadOnlyOption,
     table::options,
-    value::{AlwaysTrue, Any, MAX, OrMinusOne},
+    value::{AlwaysTrue, Any, JAVA_INT_MAX, OrMinusOne},
 };
 
 options! {
@@ -18,28 +18,28 @@ options! {
     /// ```
     pub struct RaftOptions {
         /// The maximum size of a snapshot chunk fetched by one request (bytes; SOFAJRaft: 131072).
-        max_byte_count_per_rpc: u32 = 131_072, 1..=MAX;
+        max_byte_count_per_rpc: u32 = 131_072, 1..=JAVA_INT_MAX;
         /// The maximum number of entries per AppendEntries request. Receivers accept up to 65536
         /// (entries; SOFAJRaft: 1024).
         max_entries_size: u32 = 1024, 1..=65_536;
         /// The maximum payload of an AppendEntries request. A larger entry is sent on its own
         /// (bytes; SOFAJRaft: 524288).
-        max_body_size: u32 = 524_288, 1..=MAX;
+        max_body_size: u32 = 524_288, 1..=JAVA_INT_MAX;
         /// The maximum size of a batched log write (bytes; SOFAJRaft: 262144).
-        max_append_buffer_size: u32 = 262_144, 1..=MAX,
+        max_append_buffer_size: u32 = 262_144, 1..=JAVA_INT_MAX,
             no_effect "each write takes all queued entries, up to 4 MiB";
         /// The maximum random delay added to each election timeout, to avoid split votes. A short
         /// delay is enough, because a member grants its pre-vote to only one candidate at a time,
         /// which makes split votes rare (milliseconds; SOFAJRaft: 1000).
-        max_election_delay_ms: u64 = 200, 1..=MAX, because "without a random delay, split votes could repeat indefinitely";
+        max_election_delay_ms: u64 = 200, 1..=JAVA_INT_MAX, because "without a random delay, split votes could repeat indefinitely";
         /// The maximum size of the entries held in memory until they are persisted and applied. At
         /// the limit, the node applies backpressure and accepts no new entries. -1 means unlimited,
         /// which lets a slow disk exhaust memory (bytes; SOFAJRaft: -1).
         max_logs_in_memory_bytes: i64 = 256 * 1024 * 1024, OrMinusOne(1..=i64::MAX);
         /// The number of heartbeats per election timeout (SOFAJRaft: 10).
-        election_heartbeat_factor: u32 = 10, 1..=MAX;
+        election_heartbeat_factor: u32 = 10, 1..=JAVA_INT_MAX;
         /// The maximum number of tasks or reads dequeued at a time (tasks; SOFAJRaft: 32).
-        apply_batch: u32 = 32, 1..=MAX, no_effect "all queued tasks are processed in one batch";
+        apply_batch: u32 = 32, 1..=JAVA_INT_MAX, no_effect "all queued tasks are processed in one batch";
         /// Fsyncs the log before an entry counts as persisted. If disabled, a power failure can
         /// lose acknowledged entries (SOFAJRaft: true).
         sync: bool = true, Any;
@@ -51,10 +51,10 @@ options! {
         replicator_pipeline: bool = true, Any;
         /// The maximum number of AppendEntries requests in flight to one peer (requests; SOFAJRaft:
         /// 256).
-        max_replicator_inflight_msgs: u32 = 256, 1..=MAX;
+        max_replicator_inflight_msgs: u32 = 256, 1..=JAVA_INT_MAX;
         /// The capacity of each of the node's queues: proposals, reads and entries to apply
         /// (events; SOFAJRaft: 16384).
-        disruptor_buffer_size: u32 = 16384, 1..=MAX;
+        disruptor_buffer_size: u32 = 16384, 1..=JAVA_INT_MAX;
         /// Stores a checksum with each entry, and verifies it when the entry is read or received.
         /// If disabled, corrupt entries can be applied undetected (SOFAJRaft: false).
         enable_log_entry_checksum: bool = true, Any;
@@ -64,7 +64,7 @@ options! {
         read_only_options: ReadOnlyOption = ReadOnlyOption::Safe, Any;
         /// A member rejects a read if its applied index is more than this far behind the leader's
         /// commit index; -1 means unlimited (entries; SOFAJRaft: -1).
-        max_read_index_lag: i64 = -1, OrMinusOne(0..=MAX);
+        max_read_index_lag: i64 = -1, OrMinusOne(0..=JAVA_INT_MAX);
         /// Makes a candidate whose election times out step down and run a pre-vote before it
         /// increments its term again. If disabled, a node that can send but not receive deposes
         /// every new leader (SOFAJRaft: true).
@@ -95,7 +95,7 @@ options! {
         log_retention_bytes: u64 = 64 * 1024 * 1024, 0..=i64::MAX;
         /// The maximum time for which the log before the snapshot index is retained (seconds; not
         /// in SOFAJRaft).
-        log_retention_secs: u64 = 3600, 0..=MAX;
+        log_retention_secs: u64 = 3600, 0..=JAVA_INT_MAX;
         /// The maximum amount of log retained for a follower that is fetching a snapshot or
         /// catching up. A follower that needs more receives another snapshot (bytes; not in
         /// SOFAJRaft).

@@ -2,34 +2,34 @@
 
 use super::{
     table::options,
-    value::{Any, MAX},
+    value::{Any, JAVA_INT_MAX},
 };
 
 options! {
     /// Transport options: the `rpc` section of [`NodeOptions`](super::NodeOptions).
     pub struct RpcOptions {
         /// The timeout for connecting to a peer (milliseconds; SOFAJRaft: 1000).
-        rpc_connect_timeout_ms: u64 = 1000, 1..=MAX;
+        rpc_connect_timeout_ms: u64 = 1000, 1..=JAVA_INT_MAX;
         /// The timeout for requests that have no timeout option of their own (milliseconds;
         /// SOFAJRaft: 5000).
-        rpc_default_timeout: u64 = 5000, 1..=MAX;
+        rpc_default_timeout: u64 = 5000, 1..=JAVA_INT_MAX;
         /// How long a leader waits for the next chunk request from a follower that is downloading a
         /// snapshot. A SOFAJRaft leader applies this timeout to the entire installation, so
         /// increase it on such a leader if the state is large (milliseconds; SOFAJRaft: 300000).
-        rpc_install_snapshot_timeout: u64 = 300_000, 1..=MAX;
+        rpc_install_snapshot_timeout: u64 = 300_000, 1..=JAVA_INT_MAX;
         /// Adds a checksum to each outgoing frame. Checksums of incoming frames are always verified
         /// (SOFAJRaft: false).
         enable_rpc_checksum: bool = false, Any,
             no_effect "outgoing frames use bolt version 1, which has no checksum field";
         /// The maximum size of a frame, sent or received. Receiving a larger one closes the
         /// connection (bytes; not in SOFAJRaft).
-        max_frame_bytes: u32 = 64 * 1024 * 1024, 1024..=MAX;
+        max_frame_bytes: u32 = 64 * 1024 * 1024, 1024..=JAVA_INT_MAX;
         /// The maximum number of client connections. At the limit, a new connection replaces the
         /// one that has been idle longest. Connections from members and unauthenticated connections
         /// do not count (not in SOFAJRaft).
-        max_connections: u32 = 1024, 1..=MAX;
+        max_connections: u32 = 1024, 1..=JAVA_INT_MAX;
         /// The maximum number of requests in flight on one connection. At the limit, the server
         /// stops reading from it until a response is sent (not in SOFAJRaft).
-        max_open_requests_per_connection: u32 = 4096, 1..=MAX;
+        max_open_requests_per_connection: u32 = 4096, 1..=JAVA_INT_MAX;
     }
 }

@@ -3,7 +3,7 @@
 use std::{fmt::Display, ops::RangeInclusive};
 
 /// The maximum value of a Java `int`, the type of most SOFAJRaft options.
-pub(super) const MAX: i64 = i32::MAX as i64;
+pub(super) const JAVA_INT_MAX: i64 = i32::MAX as i64;
 
 /// The type of an option.
 pub(super) trait OptionValue: Display + PartialEq + Sized {

@@ -77,7 +77,7 @@ impl Node {
     ///
     /// Other rejections, such as [`Rejection::NotLeader`], are passed to the callback.
     pub fn apply(&self, task: Task) -> Result<(), RejectedTask> {
-        match self.inner.check_direct_proposal_allowed() {
+        match self.inner.check_raw_proposal_allowed() {
             Ok(()) => self.enqueue(task),
             Err(reason) => Err(RejectedTask { task: Box::new(task), reason }),
         }
@@ -125,7 +125,7 @@ impl Node {
     /// queues the command when it is polled and there is capacity, and dropping it before that
     /// cancels the proposal.
     pub fn propose<R: Send + 'static>(&self, data: impl Into<Bytes>) -> Proposal<R> {
-        Proposal::new(match self.inner.check_direct_proposal_allowed() {
+        Proposal::new(match self.inner.check_raw_proposal_allowed() {
             Ok(()) => self.submit(data.into()),
             Err(reason) => Submitted::rejected(Arc::clone(&self.inner), reason),
         })

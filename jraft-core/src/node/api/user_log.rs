@@ -146,7 +146,7 @@ impl NodeImpl {
     }
 
     async fn read_from_disk(&self, index: LogIndex) -> Result<LogEntry, UserLogError> {
-        let permit = Arc::clone(&self.entry_reads).acquire_owned().await;
+        let permit = Arc::clone(&self.entry_read_permits).acquire_owned().await;
         let permit = Box::new(permit.map_err(|_| shutdown_error())?);
         let (reply, response) = oneshot::channel();
         let reader = Arc::clone(&self.storage.reader);

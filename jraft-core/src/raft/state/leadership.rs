@@ -37,7 +37,7 @@ pub(crate) struct Leadership {
     start_index: Option<LogIndex>,
     /// The commit index to send to the followers when the commit broadcast timer fires, or `None`
     /// if that timer is stopped.
-    pub(crate) commit_broadcast: Option<LogIndex>,
+    pub(crate) pending_commit_broadcast: Option<LogIndex>,
     /// Reads that wait for confirmation by a quorum, in arrival order.
     pub(crate) reads: VecDeque<ReadBatch>,
     pub(crate) transfer: Option<Transfer>,
@@ -76,7 +76,7 @@ impl Leadership {
             last_version_number: 0,
             ballot_box: BallotBox::new(last.next()),
             start_index: Some(last.next()),
-            commit_broadcast: None,
+            pending_commit_broadcast: None,
             reads: VecDeque::new(),
             transfer: None,
             change: None,

@@ -19,15 +19,15 @@ pub(super) fn check_timers(group: &Group) {
         };
         // Ignore the `CommitBroadcast` timer of a leader that has a commit index to broadcast. On
         // any other node, that timer fails the assertion.
-        let has_commit_broadcast = |kind: &TimerKind| {
+        let has_pending_commit_broadcast = |kind: &TimerKind| {
             *kind == TimerKind::CommitBroadcast
                 && state
                     .leadership
                     .as_ref()
-                    .is_some_and(|leadership| leadership.has_commit_broadcast())
+                    .is_some_and(|leadership| leadership.has_pending_commit_broadcast())
         };
         let running: Vec<TimerKind> =
-            member.timers.keys().copied().filter(|kind| !has_commit_broadcast(kind)).collect();
+            member.timers.keys().copied().filter(|kind| !has_pending_commit_broadcast(kind)).collect();
         assert_eq!(
             running,
             expected,

@@ -49,7 +49,7 @@ fn halted_leader_tries_each_transfer_target() {
 }
 
 #[test]
-fn leader_stays_and_rejects_tasks_if_all_are_halted() {
+fn leader_keeps_leadership_and_rejects_tasks_if_all_nodes_are_halted() {
     let mut group = three_node_group();
     [2, 1, 0].into_iter().for_each(|i| group.halt(i, 3));
     assert_eq!(group.leader(), Some(0));
@@ -113,16 +113,16 @@ fn transfer_skips_members_known_to_be_halted() {
     group.settle();
     group.halt(0, 3);
     assert!(
-        !group.state(0).health.halt.as_ref().unwrap().has_rejected(&peer(2)),
+        !group.state(0).health.halt.as_ref().unwrap().was_transfer_rejected_by(&peer(2)),
         "no transfer must be attempted"
     );
     assert_eq!(group.leader(), Some(0));
 }
 
-/// After the members' state machines diverge, the leader normally sends a wiped member a snapshot,
-/// so that it does not replay the commands that caused the divergence. The leader cannot provide
-/// that snapshot if it has not committed the index of the divergence (99), or has halted. It must
-/// then send the log.
+/// After the members' state machines diverge, the leader normally sends a snapshot to a member
+/// whose data was wiped, so that the member does not replay the commands that caused the
+/// divergence. The leader cannot provide that snapshot if it has not committed the index of the
+/// divergence (99), or has halted. It must then send the log.
 #[test]
 fn unrepairable_divergence_does_not_block_replication() {
     for (index, is_halted) in [(99, false), (3, true)] {
@@ -143,8 +143,8 @@ fn unrepairable_divergence_does_not_block_replication() {
 
 impl Group {
     /// Reports to the leader that the members' state machines diverged at `index`. Also enables
-    /// snapshots on the leader but prevents it from saving one. Its log is thus never compacted,
-    /// and the divergence is its only reason to withhold entries from a wiped member.
+    /// snapshots on the leader but prevents it from saving one. The leader's log is thus never
+    /// compacted, and the divergence is the only reason to withhold entries from a wiped member.
     fn diverge_at(&mut self, index: u64) {
         self.step(0, |state, step| {
             state.snapshots.supported = true;
@@ -157,7 +157,8 @@ impl Group {
     /// leader sends as a result, if any.
     fn add_snapshot(&mut self, last_index: u64) -> Option<SentRequest> {
         self.step(0, |state, step| {
-            state.snapshots.push(at(last_index, 1), 5, 1);
+            let (bytes, max_snapshots) = (5, 1);
+            state.snapshots.push(at(last_index, 1), bytes, max_snapshots);
             state.on_iteration_end(LogIndex::ZERO, step);
         });
         self.members[0].outbox.drain(..).find_map(|effect| match effect {
@@ -184,6 +185,8 @@ fn diverged_member_is_repaired_by_snapshot_past_divergence() {
             .leadership
             .as_ref()
             .and_then(|leadership| leadership.log_hash_check.differences())
+    // Make the member report a different hash of the applied entries than the leader has.
+    // Installing the snapshot must clear that difference.
     };
     group.step(0, |state, _| {
         state.health.applied_hashes.add(applied_hash(1));

@@ -1,5 +1,5 @@
-//! Priority election: which member is elected, which campaigns last, and transfers back to a
-//! preferred member.
+//! Tests of priority election: the order in which members campaign, which one wins, and how
+//! leadership returns to a preferred member.
 
 use std::time::Duration;
 
@@ -77,7 +77,7 @@ fn election_respects_priorities() {
 
 /// The target priority is the priority that a member currently needs to campaign.
 #[test]
-fn members_agree_on_leader_and_target_priority_is_highest() {
+fn target_priority_equals_highest_priority_after_election() {
     for (priorities, target) in [([100, 40, 40], 100), ([100, 40, -1], 100), ([50, 0, 0], 50)] {
         let mut group = with_priorities(&priorities, NodeOptions::default());
         group.run_secs(20);
@@ -128,12 +128,12 @@ fn each_dead_higher_priority_member_costs_one_timeout() {
     let (leader, failover_time) = group.kill_leader();
     assert!(
         leader == 2 && failover_time <= Duration::from_secs(4),
-        "node 2 must be elected within 4 s, but node {leader} was after {failover_time:?}"
+        "node 2 must be elected within 4 s, but node {leader} won after {failover_time:?}"
     );
 }
 
 #[test]
-fn zero_priority_member_replicates_missing_entries_then_transfers() {
+fn zero_priority_member_leads_until_higher_priority_member_catches_up() {
     let mut group = with_priorities(&[100, 50, 0], NodeOptions::default());
     group.run_secs(10);
     group.isolate(1);

@@ -118,8 +118,8 @@ impl Clock for ManualClock {
 struct ThreadSpawner;
 
 impl Spawner for ThreadSpawner {
-    fn spawn(&self, _: &'static str, place: &SpawnTarget, task: BoxFuture<'static, ()>) {
-        match place {
+    fn spawn(&self, _: &'static str, target: &SpawnTarget, task: BoxFuture<'static, ()>) {
+        match target {
             SpawnTarget::Loop => drop(future::spawn(task)),
             SpawnTarget::Thread(_) => drop(thread::spawn(|| future::block_on(task))),
         }

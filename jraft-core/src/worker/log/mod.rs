@@ -1,8 +1,9 @@
 //! The log worker, which owns a log engine and writes the logs and metadata of its groups.
 //!
-//! Corresponds to the disk thread of SOFAJRaft's `LogManagerImpl`. It drains its queue, writes in
-//! order, fsyncs once for all groups of the engine, and reports the durable write IDs to the nodes.
-//! A data directory has one engine and one group.
+//! Corresponds to the disk thread of SOFAJRaft's `LogManagerImpl`. The worker drains its queue,
+//! writes in order, fsyncs once for all groups of the engine, and reports the durable write IDs to
+//! the nodes. An engine may serve several groups, but the engine of a data directory serves only
+//! one.
 //!
 //! Appends, truncations and metadata saves (term and vote) are executed in the order in which the
 //! node issued them. A metadata save starts after all earlier writes are durable, and finishes
@@ -78,7 +79,7 @@ const CHECK_FILES_INTERVAL: Duration = Duration::from_secs(5);
 #[derive(Default)]
 pub(crate) struct LogThread {
     pub(crate) thread: WorkerThread<Command>,
-    pub(super) syncs: AtomicU64,
+    pub(super) log_syncs: AtomicU64,
     pub(super) meta_saves: AtomicU64,
     pub(crate) metrics: Arc<LogMetrics>,
 }
@@ -135,13 +136,13 @@ impl LogThread {
     pub(crate) async fn close_group(&self, slot: u64) {
         let (closed, receiver) = oneshot::channel();
         self.thread.push(Command::CloseGroup { slot, closed });
-        // An error means that the worker has stopped, which also closes the group.
+        // An error means that the worker has stopped, in which case the group is closed too.
         drop(receiver.await);
     }
 
     /// Returns the number of log fsyncs plus metadata saves so far.
     pub(crate) fn syncs(&self) -> u64 {
-        self.syncs.load(Ordering::Relaxed) + self.meta_saves.load(Ordering::Relaxed)
+        self.log_syncs.load(Ordering::Relaxed) + self.meta_saves.load(Ordering::Relaxed)
     }
 }
 

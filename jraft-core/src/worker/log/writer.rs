@@ -371,7 +371,7 @@ impl LogWorker {
             done.finish(self.engine.flush());
         }
         sim_point!("after log sync");
-        self.handle.syncs.store(self.engine.sync_count(), Ordering::Relaxed);
+        self.handle.log_syncs.store(self.engine.sync_count(), Ordering::Relaxed);
         self.check_failure();
     }
 

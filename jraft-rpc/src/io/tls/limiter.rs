@@ -23,8 +23,9 @@ pub(super) struct HandshakeLimiter {
     env: Env,
     /// The permit to run a step, granted in FIFO order.
     step_permit: Semaphore,
-    /// The queue of handshakes from *unknown hosts*, from which no member has connected yet. Only
-    /// its head competes for `step_permit`, so a member waits behind at most one such handshake.
+    /// The queue of handshakes from *unknown hosts*, that is, hosts from which no member has
+    /// connected yet. Only the head of this queue competes for `step_permit`, so a member waits
+    /// behind at most one such handshake.
     unknown_hosts: Semaphore,
     /// The queues of each source host. They are separate so that a flood from one host delays a
     /// handshake from another host by at most one step.
@@ -64,14 +65,14 @@ impl HandshakeLimiter {
         let mut queue = &queues.new;
         loop {
             let host_permit = queue.acquire().await;
-            let unknown_permit =
+            let unknown_hosts_permit =
                 if is_member_host { None } else { self.unknown_hosts.acquire().await.ok() };
             let step_permit = self.step_permit.acquire().await;
             self.wait_for_next_step().await;
             let started_at = self.env.clock.now();
             let step = poll_fn(|context| Poll::Ready(handshake.as_mut().poll(context))).await;
             self.delay_next_step(started_at);
-            drop((step_permit, unknown_permit, host_permit));
+            drop((step_permit, unknown_hosts_permit, host_permit));
             if let Poll::Ready(output) = step {
                 return output;
             }

@@ -32,7 +32,8 @@ fn is_uri(name: &str) -> bool {
     name.contains("://")
 }
 
-/// Returns the names and roles of a verified certificate.
+/// Returns the names and roles of a verified certificate. The roles follow from the settings
+/// `members` and `admins` in `files`.
 pub(super) fn identify(certificate: &CertificateDer<'_>, files: &TlsFiles) -> Identity {
     let mut identity = Identity::default();
     // The certificate was already verified, so parsing succeeds.

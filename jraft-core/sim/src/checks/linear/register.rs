@@ -95,6 +95,8 @@ pub fn check_registers<K: Ord + Debug>(
     }
     let mut inconclusive = None;
     for (key, operations) in &keys {
+        // Simplify the history before the search: use the results of other operations to resolve
+        // unknown outcomes and to shrink time intervals. Either pass may already find a violation.
         let explanation = match unique::resolve_unknown(operations).and_then(zones::narrow) {
             Err(explanation) => explanation,
             Ok(narrowed) => match check(&Register, &narrowed, budget) {

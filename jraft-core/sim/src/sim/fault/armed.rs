@@ -15,24 +15,24 @@ use crate::sim::plan::CrashMode;
 #[derive(Debug, Default)]
 pub struct ArmedFaults {
     /// The armed crash points, as name, number of hits until the crash, and crash mode.
-    pub points: Vec<(String, u64, CrashMode)>,
+    pub crash_points: Vec<(String, u64, CrashMode)>,
     /// The number of disk operations until a crash, and the crash mode.
-    pub at_op: Option<(u64, CrashMode)>,
+    pub crash_at_op: Option<(u64, CrashMode)>,
     /// If set, the next fsync fails. With `true`, the unsynced data is also lost.
     pub fail_sync: Option<bool>,
     /// Whether the next write fails.
     pub fail_write: bool,
     /// The number of disk reads until one fails, or 0 if no read error is armed.
-    pub fail_read: u64,
+    pub reads_until_failure: u64,
     /// If set, the state machine fails on its next batch: with a panic if `true`, otherwise with an
     /// error.
     pub fail_state_machine: Option<bool>,
     /// Counts the read errors and state machine failures that have fired.
     pub injected: FaultCounts,
-    /// Whether a disk fault has fired in the current process.
+    /// Whether a disk fault has fired since the node last started.
     has_disk_fault: bool,
-    /// Whether a state machine fault has fired in the current process.
-    has_machine_fault: bool,
+    /// Whether a state machine fault has fired since the node last started.
+    has_state_machine_fault: bool,
     /// Whether the disk has ever been nearly full, which is a valid reason for a node to fail to
     /// start. A node that is already running does not fail; it waits for space.
     was_disk_full: bool,
@@ -40,22 +40,22 @@ pub struct ArmedFaults {
 
 impl ArmedFaults {
     /// Records a hit of crash point `name`, and returns the crash mode if the node must crash.
-    pub fn on_point(&mut self, name: &str) -> Option<CrashMode> {
-        let position = self.points.iter_mut().position(|(point, remaining, _)| {
+    pub fn on_crash_point(&mut self, name: &str) -> Option<CrashMode> {
+        let position = self.crash_points.iter_mut().position(|(point, remaining, _)| {
             *remaining -= u64::from(point == name);
             *remaining == 0
         })?;
-        Some(self.points.remove(position).2)
+        Some(self.crash_points.remove(position).2)
     }
 
-    /// Returns whether a disk fault has fired in the current process.
+    /// Returns whether a disk fault has fired since the node last started.
     pub const fn has_disk_fault(&self) -> bool {
         self.has_disk_fault
     }
 
     /// Returns whether an injected fault may have halted the state machine.
-    pub const fn may_halt(&self) -> bool {
-        self.has_machine_fault || self.has_disk_fault
+    pub const fn may_have_halted(&self) -> bool {
+        self.has_state_machine_fault || self.has_disk_fault
     }
 
     /// Returns whether an injected fault may prevent the node from starting.
@@ -63,10 +63,10 @@ impl ArmedFaults {
         self.has_disk_fault || self.was_disk_full
     }
 
-    /// Resets the per-process flags for a new process.
+    /// Forgets the faults that fired before the restart.
     pub const fn reset_for_restart(&mut self) {
         self.has_disk_fault = false;
-        self.has_machine_fault = false;
+        self.has_state_machine_fault = false;
     }
 
     /// Records that the disk is nearly full.
@@ -77,15 +77,15 @@ impl ArmedFaults {
     /// Cancels all pending faults, but keeps the record of those that have fired.
     pub fn disarm(&mut self) {
         let injected = std::mem::take(&mut self.injected);
-        let Self { has_disk_fault, has_machine_fault, was_disk_full, .. } = *self;
+        let Self { has_disk_fault, has_state_machine_fault, was_disk_full, .. } = *self;
         *self =
-            Self { has_disk_fault, has_machine_fault, was_disk_full, injected, ..Self::default() };
+            Self { has_disk_fault, has_state_machine_fault, was_disk_full, injected, ..Self::default() };
     }
 
     /// Records a disk read, and returns whether it must fail.
     pub fn on_read(&mut self) -> bool {
-        let must_fail = self.fail_read == 1;
-        self.fail_read = self.fail_read.saturating_sub(1);
+        let must_fail = self.reads_until_failure == 1;
+        self.reads_until_failure = self.reads_until_failure.saturating_sub(1);
         if must_fail {
             self.has_disk_fault = true;
             self.injected.increment("read error");
@@ -96,7 +96,7 @@ impl ArmedFaults {
     /// Returns `Some` if the state machine must fail on this batch, with `true` for a panic.
     pub fn on_apply(&mut self) -> Option<bool> {
         let is_panic = self.fail_state_machine.take()?;
-        self.has_machine_fault = true;
+        self.has_state_machine_fault = true;
         self.injected.increment(if is_panic {
             "state machine panic"
         } else {
@@ -106,11 +106,11 @@ impl ArmedFaults {
     }
 
     fn on_op(&mut self, op: &Op) -> Injection {
-        if let Some((remaining, mode)) = &mut self.at_op {
+        if let Some((remaining, mode)) = &mut self.crash_at_op {
             *remaining = remaining.saturating_sub(1);
             if *remaining == 0 {
                 let mode = *mode;
-                self.at_op = None;
+                self.crash_at_op = None;
                 return Injection::Crash(mode);
             }
         }

@@ -25,10 +25,10 @@ impl World {
             Action::Crash(node, mode) => self.crash(*node, *mode),
             Action::CrashAt(node, mode, nth, point) => {
                 let crash_point = (point.clone(), (*nth).max(1), *mode);
-                self.nodes[*node].armed.lock().points.push(crash_point);
+                self.nodes[*node].armed.lock().crash_points.push(crash_point);
             }
             Action::CrashAtOp(node, mode, nth) => {
-                self.nodes[*node].armed.lock().at_op = Some(((*nth).max(1), *mode));
+                self.nodes[*node].armed.lock().crash_at_op = Some(((*nth).max(1), *mode));
             }
             Action::Boot(node) => self.boot(*node),
             Action::Stop(node) => self.stop(*node),
@@ -169,7 +169,7 @@ impl World {
                 return;
             }
             Action::FailRead(node, nth) => {
-                self.nodes[node].armed.lock().fail_read = nth;
+                self.nodes[node].armed.lock().reads_until_failure = nth;
                 return;
             }
             Action::LimitFreeSpace(node, bytes) => {

@@ -242,7 +242,7 @@ impl World {
             return;
         }
         *self.point_hits.lock().entry(name).or_default() += 1;
-        let mode = self.nodes[pid.node].armed.lock().on_point(name);
+        let mode = self.nodes[pid.node].armed.lock().on_crash_point(name);
         if let Some(mode) = mode {
             self.record_event(Some(pid.node), LineKind::Other, || {
                 format!("reaches crash point {name:?}")
@@ -328,7 +328,7 @@ impl World {
     /// Checks that a state machine halts only after an injected failure or read error.
     fn check_halt_is_expected(&self, node: usize, status: &NodeStatus) {
         if let Some(halted) = &status.halted
-            && !self.nodes[node].armed.lock().may_halt()
+            && !self.nodes[node].armed.lock().may_have_halted()
         {
             let reason = &halted.reason;
             self.executor.fail(format!("I-27: the state machine of node {node} halted: {reason}"));

@@ -40,10 +40,11 @@ impl NodeState {
         }
     }
 
-    /// Determines why the group has no leader, and logs the reason when that is due.
+    /// Determines why the group has no leader, and logs the reason, subject to a rate limit.
     fn diagnose_no_leader(&mut self, step: &mut Step) {
         let defers_to_higher_priority =
-            self.election.priority.defers() && !self.election.no_leader.has_results();
+            self.election.priority.defers_to_higher_priority() && !self.election.no_leader.has_vote_results();
+        // The other member, if any, for which the configuration records this node's data directory.
         let directory_owner = self.directory_owner(self.me(), self.membership.incarnation);
         let is_member = self.conf.contains(self.me()) || self.conf.is_learner(self.me());
         let context = ElectionContext {
@@ -140,6 +141,8 @@ impl NodeState {
                 term,
                 last_log,
                 pre_vote: kind != RequestKind::Vote,
+                // A candidate with an empty log would bootstrap a new group, which requires every
+                // vote.
                 needs_all_votes: last_log == LogId::NONE,
                 cluster_id: self.cluster_id(),
             });
@@ -163,6 +166,8 @@ impl NodeState {
             let reason = Reason::HigherTermResponse(sent.peer.clone());
             return self.step_down(response.term, reason, step);
         }
+        // A vote counts only if the voter still has the incarnation (data directory ID) that the
+        // configuration records for it.
         let has_same_incarnation = self.conf.matches_incarnation(&sent.peer, response.incarnation);
         self.election.no_leader.record(
             &sent.peer,
@@ -181,8 +186,8 @@ impl NodeState {
             return;
         };
         if !response.granted {
-            // This node granted its pre-vote to itself. Withdraw that grant, so that it can grant
-            // its pre-vote to another candidate.
+            // This node granted its pre-vote to itself, which makes it reject other candidates.
+            // Withdraw that grant, so that it can support one of them.
             self.election.pre_vote_grant.withdraw();
         } else if has_same_incarnation && pre_vote.ballot.grant(&sent.peer) {
             self.elect_self(Reason::PreVoteWon, step);
@@ -204,13 +209,13 @@ impl NodeState {
         self.set_term_and_vote(term, Some(self.me().clone()));
         self.election.pre_vote_grant.grant(self.setup.me(), step.now);
         step.update_timer(TimerKind::Vote, TimerAction::Restart);
-        let own_vote = self.persist.writes.meta_write_id();
+        let own_vote_write_id = self.persist.writes.meta_write_id();
         let ballot = self.ballot();
         let incarnations = Incarnations::default();
         let reports = PeerReports::default();
-        self.election.candidacy = Some(Candidacy { ballot, own_vote, incarnations, reports });
+        self.election.candidacy = Some(Candidacy { ballot, own_vote_write_id, incarnations, reports });
         let request_votes = Deferred::RequestVotes { term, last_log: self.log.last() };
-        self.defer_until_persisted(own_vote, request_votes, step);
+        self.defer_until_persisted(own_vote_write_id, request_votes, step);
     }
 
     /// Counts the candidate's own vote if it is durable.
@@ -233,7 +238,7 @@ impl NodeState {
         self.election
             .candidacy
             .as_ref()
-            .is_some_and(|candidacy| !self.persist.writes.is_durable(candidacy.own_vote))
+            .is_some_and(|candidacy| !self.persist.writes.is_durable(candidacy.own_vote_write_id))
     }
 
     /// Sends the deferred RequestVote messages, if this node is still a candidate in `term`.

@@ -50,7 +50,7 @@ impl NodeState {
             .candidate(step.now)
             .is_none_or(|candidate| candidate == self.me());
         let defers_to_others =
-            self.election.priority.is_last_resort() && self.election.priority.defers();
+            self.election.priority.is_last_resort() && self.election.priority.defers_to_higher_priority();
         let is_due = self.role == Role::Follower
             && self.leader.is_none()
             && self.election.last_leader_request_arrival <= since;

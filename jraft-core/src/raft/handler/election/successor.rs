@@ -44,7 +44,7 @@ impl NodeState {
         let reported_halt =
             reports.is_some_and(|reports| reports.halted_at(&replicator.peer).is_some());
         reported_halt
-            || self.health.halt.as_ref().is_some_and(|halt| halt.has_rejected(&replicator.peer))
+            || self.health.halt.as_ref().is_some_and(|halt| halt.was_transfer_rejected_by(&replicator.peer))
     }
 
     /// Transfers leadership to the caught-up voter with the highest priority, if its priority is

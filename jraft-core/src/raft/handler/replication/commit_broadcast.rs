@@ -30,9 +30,9 @@ impl Leadership {
         log: &Log,
         step: &mut Step,
     ) {
-        if self.commit_broadcast.is_none() {
-            self.commit_broadcast = self.commit_to_broadcast(log);
-            if self.commit_broadcast.is_some() {
+        if self.pending_commit_broadcast.is_none() {
+            self.pending_commit_broadcast = self.commit_to_broadcast(log);
+            if self.pending_commit_broadcast.is_some() {
                 step.update_timer(TimerKind::CommitBroadcast, TimerAction::Restart);
             }
         }
@@ -53,8 +53,8 @@ impl Leadership {
 
     /// Returns whether the broadcast timer is running.
     #[cfg(test)]
-    pub(in crate::raft) const fn has_commit_broadcast(&self) -> bool {
-        self.commit_broadcast.is_some()
+    pub(in crate::raft) const fn has_pending_commit_broadcast(&self) -> bool {
+        self.pending_commit_broadcast.is_some()
     }
 }
 
@@ -71,10 +71,10 @@ impl NodeState {
     /// timer was started.
     pub(in crate::raft) fn on_commit_broadcast_tick(&mut self, step: &mut Step) {
         let Some(leadership) = &mut self.leadership else { return };
-        let Some(committed) = leadership.commit_broadcast else { return };
+        let Some(committed) = leadership.pending_commit_broadcast else { return };
         leadership.broadcast_commit(committed, &self.log, step);
-        leadership.commit_broadcast = leadership.commit_to_broadcast(&self.log);
-        if leadership.commit_broadcast.is_none() {
+        leadership.pending_commit_broadcast = leadership.commit_to_broadcast(&self.log);
+        if leadership.pending_commit_broadcast.is_none() {
             step.update_timer(TimerKind::CommitBroadcast, TimerAction::Stop);
         }
     }

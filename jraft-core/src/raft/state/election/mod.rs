@@ -71,7 +71,7 @@ pub(in crate::raft) struct Candidacy {
     pub(in crate::raft) ballot: Ballot,
     /// The write that persists the candidate's vote for itself. That vote counts once the write is
     /// durable.
-    pub(in crate::raft) own_vote: WriteId,
+    pub(in crate::raft) own_vote_write_id: WriteId,
     /// The incarnations (data directory IDs) of the voters that granted their vote.
     pub(in crate::raft) incarnations: Incarnations,
     /// The versions and clocks that those voters reported.

@@ -75,7 +75,7 @@ impl NoLeader {
     }
 
     /// Returns whether any vote request has completed or failed.
-    pub(crate) fn has_results(&self) -> bool {
+    pub(crate) fn has_vote_results(&self) -> bool {
         !self.results.is_empty()
     }
 

@@ -63,7 +63,7 @@ impl Priority {
     }
 
     /// Returns whether the current round is reserved for higher priorities.
-    pub(crate) fn defers(&self) -> bool {
+    pub(crate) fn defers_to_higher_priority(&self) -> bool {
         !self.never_defers && self.defers_to(self.target())
     }
 
@@ -93,7 +93,7 @@ impl Priority {
 
     /// Returns whether this node may campaign at this election timeout, and starts the next round.
     pub(crate) fn allows_election(&mut self) -> bool {
-        let defers = self.defers();
+        let defers = self.defers_to_higher_priority();
         self.round = (self.round + 1) % self.targets.len().max(1);
         !defers
     }

@@ -45,7 +45,7 @@ impl Halt {
         self.rejecting_peers.push(peer);
     }
 
-    pub(crate) fn has_rejected(&self, peer: &PeerId) -> bool {
+    pub(crate) fn was_transfer_rejected_by(&self, peer: &PeerId) -> bool {
         self.rejecting_peers.contains(peer)
     }
 }
