@@ -11,6 +11,7 @@ use crate::support::processes::{
     CLUSTER, count_processes, run, signal, start, stderr, stdout, wait_for_exit, wait_until,
 };
 
+/// Arguments for the demo binary `CLUSTER` that make a run short.
 const FAST_OPTIONS: [&str; 6] = [
     "--set",
     "election_timeout_ms=300",

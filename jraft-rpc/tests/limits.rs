@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 use tokio::io::AsyncWriteExt;
 use tokio::time::Instant;
 
+/// Returns the frame of a ping with request ID `id` and a timeout of 1000 ms.
 fn ping_frame(id: i32) -> Vec<u8> {
     encode_request(&RaftRequest::Ping, 1).to_frame(id, 1000).to_vec()
 }
@@ -30,14 +31,16 @@ fn expired_user_requests_free_capacity() {
         let server = Server::start(Arc::new(PipeNet::new()), Arc::default(), options).await;
         let mut raw_client = server.connect_raw().await;
         for id in 1..=4 {
-            // The payload `keep` makes the echo processor hold the request without responding.
+            // The payload `keep` makes the echo processor hold the request without responding. Each
+            // request has a timeout of 500 ms.
             let request = encode_user_request(UserMessage::new("test.Echo", "keep"));
             raw_client.send(&request.to_frame(id, 500)).await;
         }
         let started = Instant::test_now();
         raw_client.send(&ping_frame(5)).await;
         assert_eq!(raw_client.response().await.id, 5, "expired requests must get no response");
-        // The server expires requests every 5 s, and only two of the four are open at a time.
+        // The server checks for expired requests every 5 s, and it admits only two of the four
+        // requests at a time.
         assert!((5..=15).contains(&started.elapsed().as_secs()), "{:?}", started.elapsed());
     });
 }
@@ -54,6 +57,7 @@ fn connection_awaiting_responses_is_not_idle() {
         raw_client.send(&encode_request(&append(1, 1), 1).to_frame(1, 300_000)).await;
         raw_client.send(&ping_frame(2)).await;
         wait_ms(120_000).await;
+        // Respond to the AppendEntries request, whose first entry has index 1.
         server.node.release(1);
         assert_eq!((raw_client.response().await.id, raw_client.response().await.id), (1, 2));
     });
@@ -76,7 +80,7 @@ impl UserProcessor for DeferredProcessor {
 }
 
 #[test]
-fn backpressured_frame_is_not_stalled() {
+fn frame_paused_by_backpressure_does_not_time_out() {
     run_paused(async {
         let (deferred_processor, net, node) =
             (Arc::<DeferredProcessor>::default(), PipeNet::new(), Arc::<FakeNode>::default());

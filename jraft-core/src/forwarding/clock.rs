@@ -81,7 +81,7 @@ impl LeaderClock {
     }
 
     /// Adds a timestamp to `command` if one is due. Called on the leader.
-    pub(super) fn add_time(&self, node: &Node, command: Bytes) -> Bytes {
+    pub(super) fn add_timestamp_if_due(&self, node: &Node, command: Bytes) -> Bytes {
         let now = node.inner().env.clock.now();
         if self.has_recent_timestamp(now) {
             return command;

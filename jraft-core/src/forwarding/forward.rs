@@ -126,7 +126,7 @@ impl ForwardProcessor {
         let payload = if is_fence {
             payload
         } else {
-            self.member.forwarding.clock.add_time(&self.member.node, payload)
+            self.member.forwarding.clock.add_timestamp_if_due(&self.member.node, payload)
         };
         let name = self.name.clone();
         let done =
@@ -229,7 +229,7 @@ impl Forwarder<'_> {
             if let Err(error) = self.requirements.check(self.member) {
                 return CommandResult::Rejected(error);
             }
-            let command = forwarding.clock.add_time(node, self.command.clone());
+            let command = forwarding.clock.add_timestamp_if_due(node, self.command.clone());
             return CommandResult::from_outcome(node.submit(command).await);
         }
         let mut in_flight = forwarding.tracker.register(term);

@@ -96,7 +96,7 @@ impl ForwardingState {
         self.has_replayed.store(true, Ordering::Release);
     }
 
-    pub(super) fn record_reply(&self, index: LogIndex) {
+    pub(super) fn record_replied_index(&self, index: LogIndex) {
         self.last_replied.fetch_max(index.0, Ordering::Relaxed);
     }
 

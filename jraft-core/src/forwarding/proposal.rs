@@ -54,6 +54,7 @@ impl Future for RawProposal {
 /// command is either submitted to the local node or forwarded to the leader.
 pub(crate) struct Delivery {
     state: State,
+    /// The versions that the group must support before the command may be appended.
     requirements: Requirements,
     member: Member,
 }
@@ -70,7 +71,7 @@ enum State {
 struct Forwarded {
     response: oneshot::Receiver<Result<AppliedReply, ProposeError>>,
     /// Whether the command may have reached a leader, and so may be committed. If the task is
-    /// dropped, this decides between an unknown outcome and a rejection.
+    /// dropped, the caller gets an unknown outcome if this flag is set, and a rejection otherwise.
     may_commit: Arc<AtomicBool>,
 }
 
@@ -86,7 +87,7 @@ impl Delivery {
         let state = if let Err(error) = node.inner().check_size(&command) {
             State::Rejected(error)
         } else if node.is_leader() && requirements.check(&member).is_ok() {
-            let timestamped = member.forwarding.clock.add_time(node, command.clone());
+            let timestamped = member.forwarding.clock.add_timestamp_if_due(node, command.clone());
             State::Local(node.submit(timestamped), command)
         } else {
             State::Remote(spawn_forwarding(&member, command, requirements))
@@ -96,6 +97,7 @@ impl Delivery {
 
     #[cfg(feature = "app")]
     pub(super) const fn rejected(member: Member, error: Rejection) -> Self {
+        // The requirements are a placeholder: they are never checked in this state.
         Self { state: State::Rejected(error), requirements: Requirements::new(1, None), member }
     }
 
@@ -110,6 +112,7 @@ impl Delivery {
             // The client may have dropped its future.
             drop(sender.send(result.map(|(reply, index)| AppliedReply { index, reply })));
         });
+        // The requirements are a placeholder: they are never checked in this state.
         (Self { state, requirements: Requirements::new(1, None), member }, callback)
     }
 
@@ -143,7 +146,7 @@ impl Future for Delivery {
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let response = ready!(self.poll_response(context));
         if let Ok(AppliedReply { index, .. }) = response {
-            self.member.forwarding.record_reply(index);
+            self.member.forwarding.record_replied_index(index);
         }
         Poll::Ready(response)
     }

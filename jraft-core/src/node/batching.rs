@@ -115,6 +115,7 @@ mod tests {
 
     #[test]
     fn polls_while_queue_grows() {
+        // The arguments are the clock step, the initial length, the growth and the number of calls.
         assert_eq!(count_polls(FAST, 0, 1, 1), (0, 1));
         assert_eq!(count_polls(FAST, 7, 0, 1), (7, 1 + IDLE_POLLS));
         assert_eq!(count_polls(FAST, 7, 1, 1), (7 + MAX_POLLS, 1 + MAX_POLLS));

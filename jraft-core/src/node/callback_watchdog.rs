@@ -8,7 +8,7 @@ use super::metrics::load_sampler::LoadSampler;
 use super::node_impl::NodeImpl;
 use crate::node_status::Role;
 use crate::raft::state::event::Event;
-use crate::raft::state::health::fsm_watchdog::LONG_CALL;
+use crate::raft::state::health::fsm_watchdog::LONG_CALL_THRESHOLD;
 
 /// Interval between checks.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -53,11 +53,11 @@ impl NodeImpl {
     }
 
     /// Sends [`Event::LongCall`] to the node's driver task if the current call has run for at least
-    /// [`LONG_CALL`], and returns whether the call has run that long. `was_long` is the result of
-    /// the previous check. The end of a long call is reported by one more event, with an empty
-    /// method name.
+    /// [`LONG_CALL_THRESHOLD`], and returns whether the call has run that long. `was_long` is the
+    /// result of the previous check. The end of a long call is reported by one more event, with an
+    /// empty method name.
     fn check_current_call(&self, was_long: bool) -> bool {
-        let long_call = self.current_call().filter(|(_, elapsed)| *elapsed >= LONG_CALL);
+        let long_call = self.current_call().filter(|(_, elapsed)| *elapsed >= LONG_CALL_THRESHOLD);
         if long_call.is_none() && !was_long {
             return false;
         }

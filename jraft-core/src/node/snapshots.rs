@@ -17,7 +17,7 @@ use super::node_impl::NodeImpl;
 use crate::closure::NODE_SHUT_DOWN;
 use crate::raft::state::effect::{RequestKind, SentRequest, SnapshotResponder};
 use crate::raft::state::event::Event;
-use crate::raft::state::health::fsm_watchdog::LONG_CALL;
+use crate::raft::state::health::fsm_watchdog::LONG_CALL_THRESHOLD;
 use crate::worker::snapshot::SnapshotCommand;
 
 impl NodeImpl {
@@ -33,7 +33,7 @@ impl NodeImpl {
     /// Saves a snapshot before shutdown if `snapshot_at_shutdown` is set, to speed up the next
     /// start. Skips the snapshot if the state machine is blocked in a long call.
     pub(super) async fn save_final_snapshot(&self) {
-        let is_blocked = self.current_call().is_some_and(|(_, elapsed)| elapsed >= LONG_CALL);
+        let is_blocked = self.current_call().is_some_and(|(_, elapsed)| elapsed >= LONG_CALL_THRESHOLD);
         if !self.options.raft.snapshot_at_shutdown || !self.view.role().is_active() || is_blocked {
             return;
         }

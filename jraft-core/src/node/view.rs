@@ -107,7 +107,7 @@ impl ViewCell {
             | set_if_changed(&mut view.term, state.term())
             | set_if_changed(&mut view.last_log, state.last_log())
             | set_if_changed(&mut view.committed, state.committed())
-            | set_if_changed(&mut view.snapshot, state.snapshot())
+            | set_if_changed(&mut view.snapshot, state.last_snapshot_id())
             | set_if_changed(&mut view.target_priority, state.target_priority())
             | set_if_changed(&mut view.snapshot_progress, state.snapshot_progress())
             | clone_if_changed(&mut view.error, state.error())

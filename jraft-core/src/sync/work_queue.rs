@@ -32,7 +32,7 @@ impl<T> Default for WorkQueue<T> {
 impl<T> WorkQueue<T> {
     /// Queues `work`, or returns it if the queue is closed.
     pub(crate) fn push(&self, work: T) -> Result<(), T> {
-        self.push_or_join(work, |_, work| Some(work))
+        self.push_or_merge(work, |_, work| Some(work))
     }
 
     /// Queues `work`. If the queue is closed, drops `work` instead. If `work` holds a reply
@@ -41,20 +41,20 @@ impl<T> WorkQueue<T> {
         drop(self.push(work));
     }
 
-    /// Queues `work` like [`Self::push`], but first lets `join` merge it into the last queued item.
-    /// `join` returns `None` if it merged the work, or returns the work to have it queued
+    /// Queues `work` like [`Self::push`], but first lets `merge` combine it with the last queued
+    /// item. `merge` returns `None` if it absorbed the work, or returns the work to have it queued
     /// separately.
-    pub(crate) fn push_or_join(
+    pub(crate) fn push_or_merge(
         &self,
         work: T,
-        join: impl FnOnce(&mut T, T) -> Option<T>,
+        merge: impl FnOnce(&mut T, T) -> Option<T>,
     ) -> Result<(), T> {
         let mut state = self.state.lock();
         if state.closed {
             return Err(work);
         }
         let work = match state.work.last_mut() {
-            Some(last) => join(last, work),
+            Some(last) => merge(last, work),
             None => Some(work),
         };
         state.work.extend(work);

@@ -72,13 +72,13 @@ impl<W: Work> WorkerThread<W> {
     }
 
     pub(crate) fn push(&self, work: W) {
-        self.push_or_join(work, |_, work| Some(work));
+        self.push_or_merge(work, |_, work| Some(work));
     }
 
     /// Queues `work`, unless `join` merges it into the last queued item. `join` returns `None` if
     /// it merged the two, and otherwise gives `work` back.
-    pub(crate) fn push_or_join(&self, work: W, join: impl FnOnce(&mut W, W) -> Option<W>) {
-        if let Err(rejected) = self.queue.push_or_join(work, join) {
+    pub(crate) fn push_or_merge(&self, work: W, join: impl FnOnce(&mut W, W) -> Option<W>) {
+        if let Err(rejected) = self.queue.push_or_merge(work, join) {
             rejected.abandon();
         }
     }

@@ -116,7 +116,7 @@ async fn run_demo(args: Arguments, harness: &mut Harness) -> io::Result<bool> {
     harness.cluster.kill_all().await?;
     harness.start().await?;
     let verdict_after_restart = harness.verify(initial_value, &unresolved).await?;
-    harness.close();
+    harness.close_display();
     report_stats(harness, elapsed, [transfer, failover, replacement]).await;
     Ok(report_verdict(harness, initial_value, [verdict, verdict_after_restart]))
 }

@@ -39,7 +39,7 @@ impl Harness {
     }
 
     /// Removes the live display. Messages can still be printed.
-    pub fn close(&mut self) {
+    pub fn close_display(&mut self) {
         self.screen.close();
     }
 

@@ -71,7 +71,7 @@ async fn run_job<A: AsRef<ClusterArgs>>(
         passed = job(args, &mut harness) => Some(passed),
         _ = signal => None,
     };
-    harness.close();
+    harness.close_display();
     let stopped = harness.cluster.stop().await;
     match result {
         None => Ok(ExitCode::from(INTERRUPTED)),

@@ -14,7 +14,7 @@ fn run(program: &str, arguments: &[&str]) -> (Option<i32>, String, String) {
 }
 
 #[test]
-fn usage_errors_exit_2_and_help_has_examples() {
+fn invalid_arguments_give_exit_code_2_and_help_shows_examples() {
     for (program, invalid_args) in
         [(bench::PROGRAM, &["--self", "a:1"][..]), (kill_loop::PROGRAM, &["--leader", "--random"])]
     {

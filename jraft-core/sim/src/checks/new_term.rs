@@ -53,7 +53,8 @@ mod tests {
         world.persist_meta(0, 3, Some(0));
         world.start(0).unwrap();
         let meta = RaftMeta::new(Term(3), Some(peer(0)));
-        world.facts.nodes[0].record.lock().meta_loaded(Some(&meta), 2);
+        let disk_op_number = 2;
+        world.facts.nodes[0].record.lock().meta_loaded(Some(&meta), disk_op_number);
         world
     }
 
@@ -61,6 +62,7 @@ mod tests {
     fn allows_campaign_in_new_term() {
         let mut world = restarted_world();
         world.inspect(0, &FakeNode::new(Role::Follower, 3, &[])).unwrap();
+        // The last argument of `vote` is `true` for a pre-vote.
         world.sends(0, &vote(0, 4, (0, 0), true)).unwrap();
         world.inspect(0, &FakeNode::new(Role::Candidate, 4, &[])).unwrap();
         world.sends(0, &vote(0, 4, (0, 0), false)).unwrap();

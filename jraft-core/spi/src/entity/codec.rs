@@ -5,7 +5,7 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
 
-use super::codec_common::{DecodeEntryError, entry_conf, type_and_id};
+use super::codec_common::{DecodeEntryError, entry_conf, validate_type_and_id};
 use super::{EntryPeers, LogEntry, PeerId, codec_v1};
 use crate::pb;
 
@@ -123,7 +123,7 @@ fn from_pb(message: pb::PbLogEntry) -> Result<LogEntry, DecodeEntryError> {
     let missing = DecodeEntryError::MissingField;
     let kind = message.r#type.ok_or_else(|| missing("type"))?;
     let index = message.index.ok_or_else(|| missing("index"))?;
-    let (kind, id) = type_and_id(kind, index, message.term.ok_or_else(|| missing("term"))?)?;
+    let (kind, id) = validate_type_and_id(kind, index, message.term.ok_or_else(|| missing("term"))?)?;
     Ok(LogEntry {
         id,
         kind,

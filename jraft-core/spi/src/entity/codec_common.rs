@@ -37,7 +37,7 @@ pub enum DecodeEntryError {
 }
 
 /// Validates the decoded type, index and term of an entry.
-pub(super) fn type_and_id(
+pub(super) fn validate_type_and_id(
     kind: i32,
     index: i64,
     term: i64,

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::codec_common::{DecodeEntryError, entry_conf, non_negative, type_and_id};
+use super::codec_common::{DecodeEntryError, entry_conf, non_negative, validate_type_and_id};
 use super::{EntryPeers, LogEntry, PeerId};
 
 /// The first byte of a V1 entry.
@@ -17,7 +17,7 @@ pub(super) fn decode<'a>(
     let kind = i32::from_be_bytes(reader.array()?);
     let index = i64::from_be_bytes(reader.array()?);
     let term = i64::from_be_bytes(reader.array()?);
-    let (kind, id) = type_and_id(kind, index, term)?;
+    let (kind, id) = validate_type_and_id(kind, index, term)?;
     let peers = reader.peers()?;
     let old_peers = reader.peers()?;
     let peers = EntryPeers { peers, old_peers, ..EntryPeers::default() };

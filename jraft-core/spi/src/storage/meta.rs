@@ -29,7 +29,8 @@ pub struct RaftMeta {
     /// The candidate that this node voted for in the current term.
     pub voted_for: Option<PeerId>,
     /// The duration of the longest leader lease that this node has granted and that may still be
-    /// valid, in milliseconds. After a restart, the node neither votes nor campaigns for this long.
+    /// valid, in milliseconds. After a restart, the node waits for this duration before it votes or
+    /// campaigns.
     pub longest_lease_ms: u64,
     /// The cluster ID from the latest committed configuration.
     pub cluster_id: ClusterId,
@@ -58,8 +59,8 @@ pub struct LogDivergence {
 pub struct ForcedConfiguration {
     /// The new members.
     pub members: Configuration,
-    /// The forced configuration overrides every configuration in the log whose term is at most this
-    /// one. It stops applying when a leader of a later term appends a configuration.
+    /// The forced configuration overrides every configuration in the log whose term is at most
+    /// `up_to_term`. It stops applying when a leader of a later term appends a configuration.
     ///
     /// The bound is a term because an index would not work: a configuration that is loaded from a
     /// snapshot takes the snapshot's last index, and would then appear newer than it is.

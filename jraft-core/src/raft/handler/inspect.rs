@@ -66,7 +66,7 @@ impl Inspector<'_> {
 
     /// Returns the ID of the last entry in the latest snapshot.
     pub const fn snapshot(&self) -> LogId {
-        self.0.snapshot()
+        self.0.last_snapshot_id()
     }
 
     /// Returns the active configuration.

@@ -88,19 +88,19 @@ impl Leadership {
             checks_without_lease: 0,
             sender: Sender::new(setup, term),
         };
-        leadership.sync_conf(conf, last, now);
+        leadership.add_member_replicators(conf, last, now);
         leadership
     }
 
     /// Adds replicators for all other members, including learners. The replicators of removed
     /// members remain until the configuration commits, because those members must receive the entry
     /// that removes them.
-    pub(crate) fn sync_conf(&mut self, conf: &ConfigurationEntry, last: LogIndex, now: MonoTime) {
-        self.replicate_to([conf.list_peers(), conf.list_learners()].concat(), last, now);
+    pub(crate) fn add_member_replicators(&mut self, conf: &ConfigurationEntry, last: LogIndex, now: MonoTime) {
+        self.add_replicators([conf.list_peers(), conf.list_learners()].concat(), last, now);
     }
 
     /// Adds a replicator for each of `peers` that has none.
-    pub(crate) fn replicate_to(&mut self, peers: Vec<PeerId>, last: LogIndex, now: MonoTime) {
+    pub(crate) fn add_replicators(&mut self, peers: Vec<PeerId>, last: LogIndex, now: MonoTime) {
         for peer in peers {
             if peer != *self.sender.setup.me() && !self.replicators.contains_key(&peer) {
                 let replicator = Replicator::new(peer.clone(), self.next_version(), last, now);
@@ -111,7 +111,7 @@ impl Leadership {
 
     /// Sends the commit index to the members that `conf` removes. They stop campaigning once they
     /// know that their removal is committed.
-    pub(crate) fn notify_removed(&mut self, conf: &ConfigurationEntry, log: &Log, step: &mut Step) {
+    pub(crate) fn send_commit_index_to_removed_members(&mut self, conf: &ConfigurationEntry, log: &Log, step: &mut Step) {
         let is_member = |peer: &PeerId| conf.contains(peer) || conf.is_learner(peer);
         for replicator in
             self.replicators.values_mut().filter(|replicator| !is_member(&replicator.peer))
@@ -121,7 +121,7 @@ impl Leadership {
     }
 
     /// Drops the replicators of peers that are neither in `conf` nor joining in the current change.
-    pub(crate) fn drop_removed(&mut self, conf: &ConfigurationEntry) {
+    pub(crate) fn drop_replicators_of_non_members(&mut self, conf: &ConfigurationEntry) {
         let new_conf = self.change.as_ref().map(|change| &change.new_conf);
         self.replicators.retain(|peer, _| {
             let is_joining = new_conf
@@ -150,7 +150,7 @@ impl Leadership {
 
     /// Returns the index of this leader's first entry when `committed` first reaches it, and `None`
     /// otherwise.
-    pub(crate) fn take_start_index(&mut self, committed: LogIndex) -> Option<LogIndex> {
+    pub(crate) fn take_first_index_if_committed(&mut self, committed: LogIndex) -> Option<LogIndex> {
         self.start_index.take_if(|start| *start <= committed)
     }
 

@@ -30,6 +30,7 @@ use crate::node_status::{Halted, Role, SnapshotProgress};
 #[derive(Debug)]
 pub(crate) struct RecoveredState {
     pub(crate) meta: RaftMeta,
+    /// A summary of the recovered log.
     pub(crate) recovered: Recovered,
     pub(crate) initial_conf: Configuration,
     pub(crate) snapshot: OpenedSnapshot,
@@ -67,6 +68,7 @@ impl NodeState {
         if snapshot.is_install_interrupted {
             interrupted_install = Some(InterruptedInstall::LogMatches);
             if !recovered.continues(snapshot.last.id) {
+                // The log neither contains the snapshot's last entry nor starts right after it.
                 interrupted_install = Some(InterruptedInstall::LogNeedsReset);
                 recovered = Recovered::empty_after(snapshot.last.id.index);
             }
@@ -145,8 +147,8 @@ impl NodeState {
         self.election.priority = Priority::new(&self.setup, &self.conf, None);
         let last = self.log.last().index;
         if let Some(leadership) = &mut self.leadership {
-            leadership.sync_conf(&self.conf, last, step.now);
-            self.update_group_info(step.now);
+            leadership.add_member_replicators(&self.conf, last, step.now);
+            self.update_cluster_version_and_clock(step.now);
         }
     }
 
@@ -214,7 +216,7 @@ impl NodeState {
     }
 
     /// Returns the last entry of the latest snapshot.
-    pub(crate) const fn snapshot(&self) -> LogId {
+    pub(crate) const fn last_snapshot_id(&self) -> LogId {
         self.snapshots.last
     }
 
@@ -311,8 +313,8 @@ impl NodeState {
         );
     }
 
-    /// Returns `reply`, or rejects the request and returns `None` if this node is not active.
-    pub(in crate::raft) fn check_active(&self, reply: ReplyTo, step: &mut Step) -> Option<ReplyTo> {
+    /// Returns `reply` if this node is active. Otherwise rejects the request and returns `None`.
+    pub(in crate::raft) fn reject_if_inactive(&self, reply: ReplyTo, step: &mut Step) -> Option<ReplyTo> {
         if self.role.is_active() {
             return Some(reply);
         }
@@ -326,12 +328,12 @@ impl NodeState {
         self.log.commit(upto);
         let conf_index = self.conf.id.index;
         let commits_conf = from <= conf_index && conf_index <= upto;
-        let start =
-            self.leadership.as_mut().and_then(|leadership| leadership.take_start_index(upto));
-        if let Some(start) = start {
-            self.commit_range(from, start, step);
+        let leader_first_index =
+            self.leadership.as_mut().and_then(|leadership| leadership.take_first_index_if_committed(upto));
+        if let Some(leader_first_index) = leader_first_index {
+            self.commit_range(from, leader_first_index, step);
             step.notify_fsm(FsmNotice::LeaderStart(self.term));
-            from = start.next();
+            from = leader_first_index.next();
         }
         self.commit_range(from, upto, step);
         if commits_conf {

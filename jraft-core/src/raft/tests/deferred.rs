@@ -27,13 +27,13 @@ fn entries_are_acknowledged_only_when_durable() {
     let mut group = follower(&[]);
     let mut response = group.append(append((1, 0), 1, LogId::NONE, &[data(1, 1)], 0));
     assert_eq!(response.append_result(), None);
-    assert!(group.write(0));
+    assert!(group.write_next_log_change(0));
     assert_eq!(
         response.append_result(),
         None,
         "entries that are written but not synced must not be acknowledged"
     );
-    assert!(group.sync(0));
+    assert!(group.sync_log(0));
     assert_eq!(response.append_result(), ACCEPTED);
 }
 
@@ -80,8 +80,8 @@ fn deferred_acknowledgement_becomes_rejection_in_higher_term() {
     let mut group = follower(&[]);
     let mut old_response = group.append(append((1, 0), 1, LogId::NONE, &[data(1, 1)], 1));
     let mut new_response = group.append(append((2, 0), 3, LogId::NONE, &[data(1, 3)], 0));
-    group.write(0);
-    group.sync(0);
+    group.write_next_log_change(0);
+    group.sync_log(0);
     assert_eq!(
         old_response.append_result(),
         Some((3, false, None)),
@@ -98,11 +98,11 @@ fn entries_are_written_after_their_term() {
     let mut group = follower(&[1]);
     group.append(append((1, 0), 6, at(1, 1), &[data(2, 6)], 0));
     assert!(
-        !group.write(0) && !group.sync(0),
+        !group.write_next_log_change(0) && !group.sync_log(0),
         "entries must not be written before their term is durable"
     );
     group.finish_meta_save(0);
-    assert!(group.write(0) && group.sync(0));
+    assert!(group.write_next_log_change(0) && group.sync_log(0));
     // Wherever the node crashes, no entry on disk has a term above the persisted term, so the node
     // can restart.
     for (surviving_writes, keeps_meta) in [(0, false), (0, true), (1, true)] {
@@ -110,7 +110,7 @@ fn entries_are_written_after_their_term() {
         group.append(append((1, 0), 6, at(1, 1), &[data(2, 6)], 0));
         if surviving_writes > 0 {
             group.finish_meta_save(0);
-            group.write(0);
+            group.write_next_log_change(0);
         }
         group.crash_keeping(0, surviving_writes, keeps_meta);
         let image = group.disk(0).durable.clone();
@@ -125,20 +125,20 @@ fn truncation_invalidates_writes_in_flight() {
     // A new leader overwrites entries 2 and 3 while their write is in flight.
     group.append(append((1, 0), 1, at(1, 1), &[data(2, 1), data(3, 1)], 0));
     let mut new_response = group.append(append((2, 0), 2, at(1, 1), &[data(2, 2), data(3, 2)], 0));
-    group.write(0);
-    group.sync(0);
+    group.write_next_log_change(0);
+    group.sync_log(0);
     assert_eq!(
         group.state(0).log.durable(),
         LogIndex(1),
         "truncated entries must not count as durable"
     );
     group.finish_meta_save(0);
-    group.write(0);
-    group.sync(0);
+    group.write_next_log_change(0);
+    group.sync_log(0);
     assert_eq!(group.state(0).log.durable(), LogIndex(1), "only the truncation must be durable");
     assert_eq!(new_response.append_result(), None);
-    group.write(0);
-    group.sync(0);
+    group.write_next_log_change(0);
+    group.sync_log(0);
     assert_eq!(
         (group.state(0).log.durable(), new_response.append_result()),
         (LogIndex(3), Some((2, true, None)))

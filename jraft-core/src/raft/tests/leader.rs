@@ -22,8 +22,8 @@ fn group_from_images(images: Vec<Image>) -> Group {
     Group::from_images(NodeOptions::default(), images, &super::support::NAMES[..size].join(","))
 }
 
-/// Responds to `request` on behalf of its receiver, and delivers the response. `last` is the last
-/// log index that the response reports.
+/// Responds to the AppendEntries `request` on behalf of its receiver, and delivers the response.
+/// `last` is the last log index that the response reports.
 fn reply(group: &mut Group, request: &Packet, term: u64, success: bool, last: Option<u64>) {
     group.respond(request.clone(), Ok(append_response(term, success, last)));
     group.deliver_if(|packet| !packet.is_request());
@@ -49,9 +49,9 @@ fn leader_counts_itself_only_after_fsync() {
         "pending",
         "an entry that is durable on only one follower must not commit"
     );
-    group.write(0);
+    group.write_next_log_change(0);
     assert_eq!(group.outcome(task), "pending");
-    group.sync(0);
+    group.sync_log(0);
     assert_eq!(group.outcome(task), "committed");
 }
 
@@ -118,6 +118,7 @@ fn responses_from_earlier_term_are_ignored() {
     let old_requests = group.take(|packet| packet.append_kind() == Some(AppendKind::Entries));
     assert_eq!(old_requests.len(), 2);
     // The leader steps down, entry 2 is overwritten, and the node is elected again.
+    // Node 1 sends node 0 a heartbeat for term 2.
     group.heartbeat(1, 0, 2).append_result();
     let overwrite = super::messages::append((1, 0), 2, at(1, 1), &[data(2, 2)], 1);
     group.append(overwrite).append_result();
@@ -204,8 +205,8 @@ fn cached_batch_is_dropped_on_truncation() {
     // Entries 2 and 3 are proposed separately and merged into one batch, which the log caches. The
     // requests are lost, and a leader of term 2 overwrites both entries. When node 0 is elected
     // again, it must not send the cached batch.
-    group.queue(0, 1);
-    group.queue(0, 1);
+    group.propose_within_iteration(0, 1);
+    group.propose_within_iteration(0, 1);
     group.run_iteration(0);
     group.run_disks(0);
     group.net.clear();
@@ -218,7 +219,7 @@ fn cached_batch_is_dropped_on_truncation() {
 }
 
 #[test]
-fn lagging_peer_is_replicated_from_disk() {
+fn lagging_peer_receives_entries_read_from_disk() {
     let mut group =
         group_from_images(vec![image(1, &[1; 40]), image(1, &[1; 40]), Image::default()]);
     group.elect(0);
@@ -245,7 +246,7 @@ fn retained_bytes(entries: usize, budget: usize) -> usize {
 }
 
 #[test]
-fn lagging_peer_retains_at_most_quarter_budget() {
+fn entries_kept_for_lagging_peer_use_at_most_quarter_of_memory_budget() {
     let entry_bytes = retained_bytes(1, 1 << 20);
     assert!(entry_bytes > 0);
     let budget = 4 * 3 * entry_bytes;
@@ -267,7 +268,7 @@ fn log_read_started_before_replicator_reset_is_discarded() {
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
     group.finish_meta_save(0);
     group.settle();
-    assert!(group.read(0), "the read of entries 1 to 8 must be pending");
+    assert!(group.finish_log_read(0), "the read of entries 1 to 8 must be pending");
     for packet in group.take(|packet| packet.to == 2) {
         group.lose(packet);
     }
@@ -277,7 +278,7 @@ fn log_read_started_before_replicator_reset_is_discarded() {
     group.settle();
     let reads = &group.members[0].reads;
     assert_eq!(reads.iter().map(|read| read.from.0).collect::<Vec<_>>(), [9, 1]);
-    assert!(group.read(0));
+    assert!(group.finish_log_read(0));
     assert_eq!(
         (group.state(0).role(), group.net.len()),
         (Role::Leader, 0),
@@ -405,10 +406,11 @@ fn backward_clock_jump_expires_no_lease() {
     assert!(group.state(1).election.pre_vote.is_none());
 }
 
-/// Asserts that node 0 wins an election exactly if `should_win`. The joint configuration has the
-/// old voters {0, 1, 2} and the new voters {0, 3, 4}, and only the peers in `alive` respond.
+/// Asserts that node 0 wins an election if and only if `should_win` is set. The joint configuration
+/// has the old voters {0, 1, 2} and the new voters {0, 3, 4}, and only the peers in `alive`
+/// respond.
 #[track_caller]
-fn check_joint(alive: &[usize], should_win: bool) {
+fn assert_joint_election(alive: &[usize], should_win: bool) {
     let list = |nodes: [usize; 3]| nodes.into_iter().map(peer).collect();
     let peers =
         EntryPeers { peers: list([0, 3, 4]), old_peers: list([0, 1, 2]), ..EntryPeers::default() };
@@ -432,10 +434,10 @@ fn check_joint(alive: &[usize], should_win: bool) {
 
 #[test]
 fn joint_leader_needs_both_majorities() {
-    check_joint(&[1, 3], true);
-    check_joint(&[1, 2], false);
-    check_joint(&[3, 4], false);
-    check_joint(&[2, 4], true);
+    assert_joint_election(&[1, 3], true);
+    assert_joint_election(&[1, 2], false);
+    assert_joint_election(&[3, 4], false);
+    assert_joint_election(&[2, 4], true);
 }
 
 #[test]
@@ -500,6 +502,7 @@ fn max_entries(max_frame_bytes: u32) -> usize {
     group.heal();
     group.advance_ms(1000);
     let mut max_entries = 0;
+    // Run one event loop iteration without any input.
     group.act(0, |_, _step| ());
     for _ in 0..100 {
         for packet in group.net.iter().filter(|packet| packet.to == 2) {

@@ -79,14 +79,14 @@ fn step_down_makes_pending_outcomes_unknown() {
 fn commit_just_before_step_down_is_reported() {
     let mut group = Group::new(1);
     group.pause_disk(0);
-    let task = group.queue(0, 1);
-    let second_task = group.queue(0, 1);
+    let task = group.propose_within_iteration(0, 1);
+    let second_task = group.propose_within_iteration(0, 1);
     group.run_iteration(0);
     // The entries become durable and the leader steps down within one iteration.
-    while group.write(0) {}
+    while group.write_next_log_change(0) {}
     let write_id = group.members[0].disk.sync().unwrap();
     group.step(0, |state, step| state.on_durable(write_id, step));
-    let late_task = group.queue(0, 1);
+    let late_task = group.propose_within_iteration(0, 1);
     group.step(0, |state, step| state.step_down(Term(5), Reason::VoteTimeout, step));
     group.run_iteration(0);
     assert_eq!((group.outcome(task), group.outcome(second_task)), ("committed", "committed"));
@@ -97,7 +97,7 @@ fn commit_just_before_step_down_is_reported() {
 fn leader_writes_queued_entries_when_stepping_down() {
     let mut group = Group::new(3);
     group.elect(0);
-    let task = group.queue(0, 3);
+    let task = group.propose_within_iteration(0, 3);
     // A heartbeat from node 1 in term 4 deposes node 0.
     group.heartbeat(1, 0, 4).append_result();
     assert_eq!(group.outcome(task), "unknown");
@@ -134,7 +134,7 @@ fn shutdown_completes_every_task_once() {
 fn leader_error_stops_timers_and_replication() {
     let mut group = Group::new(3);
     group.elect(0);
-    let task = group.queue(0, 1);
+    let task = group.propose_within_iteration(0, 1);
     group.act(0, |state, step| state.on_error(&io_error(), step));
     assert_eq!(group.outcome(task), "unknown");
     let events: Vec<&str> = (group.members[0].notices.iter())

@@ -141,7 +141,7 @@ fn read_is_confirmed_only_by_later_requests() {
 #[test]
 fn append_requests_confirm_reads() {
     let mut group = group_with_entries(1);
-    group.queue(0, 1);
+    group.propose_within_iteration(0, 1);
     let read = group.read_index(0);
     let heartbeats = group.net.iter().filter(|packet| packet.kind() == "Heartbeat").count();
     assert_eq!((group.net.len(), heartbeats), (2, 0));

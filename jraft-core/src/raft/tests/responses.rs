@@ -153,7 +153,7 @@ fn logged_failures(errors: &[RpcError], failures: usize) -> Vec<usize> {
     group.elect(0);
     let mut logged = Vec::new();
     for (failure, error) in (1..=failures).zip(errors.iter().cycle()) {
-        group.queue(0, 1);
+        group.propose_within_iteration(0, 1);
         group.advance_ms(1000);
         group.run_iteration(0);
         group.run_disks(0);

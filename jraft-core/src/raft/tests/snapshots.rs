@@ -199,7 +199,7 @@ fn publishing_snapshot_waits_for_durable_log() {
     assert!(
         matches!(&effects[..], [Effect::RespondSnapshot { result: Ok(last), .. }] if *last == at(4, 3))
     );
-    assert_eq!(node.state.snapshot(), at(4, 3));
+    assert_eq!(node.state.last_snapshot_id(), at(4, 3));
     assert!(
         node.on_event(job_id, SnapshotEvent::Written(LogIndex(4))).is_empty(),
         "a stale event must be ignored"

@@ -111,8 +111,8 @@ fn slow_but_progressing_disk_causes_no_step_down() {
             group.propose(0, 1);
             run_heartbeats(&mut group, 0, 100);
         }
-        group.write(0);
-        group.sync(0);
+        group.write_next_log_change(0);
+        group.sync_log(0);
     }
     assert_eq!(group.state(0).role(), Role::Leader);
 }

@@ -244,8 +244,8 @@ impl Group {
         self.start(i);
     }
 
-    /// Makes the disk of node `i` progress only through [`Self::finish_meta_save`], [`Self::write`]
-    /// and [`Self::sync`].
+    /// Makes the disk of node `i` progress only through [`Self::finish_meta_save`],
+    /// [`Self::write_next_log_change`] and [`Self::sync_log`].
     pub(super) fn pause_disk(&mut self, i: usize) {
         self.members[i].is_disk_paused = true;
     }
@@ -303,7 +303,7 @@ impl Group {
     }
 
     pub(super) fn run_disks(&mut self, i: usize) {
-        while self.finish_meta_save(i) || self.write(i) || self.sync(i) || self.read(i) {}
+        while self.finish_meta_save(i) || self.write_next_log_change(i) || self.sync_log(i) || self.finish_log_read(i) {}
     }
 
     /// Completes the pending metadata save. Returns `false` if there is none.
@@ -315,7 +315,7 @@ impl Group {
     }
 
     /// Writes the next log change without syncing it. Returns `false` if there is none.
-    pub(super) fn write(&mut self, i: usize) -> bool {
+    pub(super) fn write_next_log_change(&mut self, i: usize) -> bool {
         if let Some(Write::Log(LogChange::Append(slice))) = self.members[i].disk.next_log_change() {
             let prev_term = self.members[i].disk.written.term_at(slice.first().prev());
             self.checker
@@ -325,7 +325,7 @@ impl Group {
     }
 
     /// Syncs the written log changes. Returns `false` if there are none.
-    pub(super) fn sync(&mut self, i: usize) -> bool {
+    pub(super) fn sync_log(&mut self, i: usize) -> bool {
         let Some(write_id) = self.members[i].disk.sync() else { return false };
         self.step(i, |state, step| state.on_durable(write_id, step));
         self.run_iteration(i);
@@ -333,7 +333,7 @@ impl Group {
     }
 
     /// Completes the next log read for a lagging peer. Returns `false` if there is none.
-    pub(super) fn read(&mut self, i: usize) -> bool {
+    pub(super) fn finish_log_read(&mut self, i: usize) -> bool {
         let member = &mut self.members[i];
         let Some(Read { peer, version, from, limit }) = member.reads.pop_front() else {
             return false;
@@ -472,7 +472,7 @@ impl Group {
 
     /// Proposes `count` tasks on node `i`. Returns the first task's number, for [`Self::outcome`].
     pub(super) fn propose(&mut self, i: usize, count: u64) -> u64 {
-        let first = self.queue(i, count);
+        let first = self.propose_within_iteration(i, count);
         self.run_iteration(i);
         if !self.members[i].is_disk_paused {
             self.run_disks(i);
@@ -481,7 +481,7 @@ impl Group {
     }
 
     /// Like [`Self::propose`], but does not end the iteration.
-    pub(super) fn queue(&mut self, i: usize, count: u64) -> u64 {
+    pub(super) fn propose_within_iteration(&mut self, i: usize, count: u64) -> u64 {
         let first = self.tasks + 1;
         self.tasks += count;
         let mut tasks = (first..=self.tasks).map(|number| self.task(number)).collect();

@@ -172,8 +172,8 @@ fn timeout_now_waits_for_commit_and_catch_up() {
     group.settle();
     let _response = group.transfer(0, Some(2));
     let task = group.propose(0, 1);
-    group.write(2);
-    group.sync(2);
+    group.write_next_log_change(2);
+    group.sync_log(2);
     group.settle();
     assert_eq!(group.outcome(task), "committed", "the other nodes must commit without the target");
     assert_eq!(

@@ -74,7 +74,7 @@ impl Inbox {
         self.queued_lines.fetch_sub(1, Ordering::Relaxed);
         // Consecutive dropped lines are reported together, to the logger of the first one.
         let dropped = LogTask::Dropped(logger.clone(), 1);
-        let result = self.queue.push_or_join(dropped, |last, dropped| match last {
+        let result = self.queue.push_or_merge(dropped, |last, dropped| match last {
             LogTask::Dropped(_, lines) => {
                 *lines += 1;
                 None

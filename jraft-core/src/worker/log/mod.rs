@@ -103,7 +103,7 @@ impl LogThread {
     /// Queues `writes`. Their IDs are reported once they are durable. Callers must submit writes in
     /// the order in which the protocol issued them.
     pub(crate) fn write(&self, slot: u64, writes: Writes) {
-        self.thread.push_or_join(Command::Write { slot, writes }, Command::join);
+        self.thread.push_or_merge(Command::Write { slot, writes }, Command::join);
     }
 
     /// Removes the entries before `first_kept`. Those entries must be durable and covered by a

@@ -58,8 +58,8 @@ struct Group {
     meta: Box<dyn RaftMetaStorage>,
     inbox: Option<Arc<Inbox>>,
     /// Whether this group's writes require an fsync, rather than only a flush to the OS.
-    sync: bool,
-    /// The last write for which no fsync or flush has been started.
+    requires_fsync: bool,
+    /// The latest of this group's writes that no fsync or flush covers yet.
     last_unsynced_write: Option<WriteId>,
 }
 
@@ -108,7 +108,8 @@ impl Worker for LogWorker {
                 self.groups.remove(&slot);
                 self.deferred_writes.retain(|(write_slot, ..)| *write_slot != slot);
                 // Retry now. Other groups' writes may have been deferred behind this group's
-                // writes, and the closed node, which requested the retries, no longer does so.
+                // writes. It was this group's node that requested the periodic retries, and that
+                // node has stopped.
                 self.retry().await;
                 sim_point!("group closed");
                 let _ = closed.send(());
@@ -127,7 +128,7 @@ impl Worker for LogWorker {
     /// Fails all groups.
     fn fail(&mut self) {
         self.fatal_error.lock().get_or_insert_with(closed_error);
-        self.check_failure();
+        self.report_if_failed();
     }
 }
 
@@ -147,12 +148,13 @@ impl LogWorker {
         }
     }
 
+    /// Fails all groups if one of the engine's open files has been deleted.
     fn check_files(&mut self) {
-        if !self.check_failure()
+        if !self.report_if_failed()
             && let Err(error) = self.engine.check_files()
         {
             self.fatal_error.lock().get_or_insert(error);
-            self.check_failure();
+            self.report_if_failed();
         }
     }
 
@@ -168,7 +170,7 @@ impl LogWorker {
     /// because compaction frees space. A disk-full error is ignored, since the next compaction
     /// covers the same entries.
     fn compact(&mut self, slot: u64, first_kept: LogIndex) {
-        if self.check_failure() {
+        if self.report_if_failed() {
             return;
         }
         let Some(group) = self.groups.get_mut(&slot) else { return };
@@ -177,7 +179,7 @@ impl LogWorker {
             && !error.is_full()
         {
             self.fatal_error.lock().get_or_insert(error);
-            self.check_failure();
+            self.report_if_failed();
         }
     }
 
@@ -206,7 +208,7 @@ impl LogWorker {
             storage,
             meta: meta_storage,
             inbox: None,
-            sync: open.sync,
+            requires_fsync: open.sync,
             last_unsynced_write: None,
         };
         self.groups.insert(slot, group);
@@ -214,7 +216,7 @@ impl LogWorker {
     }
 
     async fn write(&mut self, slot: u64, mut write: Write, write_id: WriteId) {
-        if self.check_failure() {
+        if self.report_if_failed() {
             return;
         }
         if matches!(write, Write::Log(LogChange::Reset(_))) {
@@ -236,6 +238,7 @@ impl LogWorker {
             Ok(()) => {}
             Err(error) if error.is_full() => {
                 if let StorageError::Full { appended, .. } = error {
+                    // Do not retry the entries that were appended before the disk filled up.
                     write.skip(appended);
                 }
                 self.defer_until_space(slot, write, write_id);
@@ -243,7 +246,7 @@ impl LogWorker {
             }
             Err(error) => {
                 self.fatal_error.lock().get_or_insert(error);
-                self.check_failure();
+                self.report_if_failed();
             }
         }
     }
@@ -300,7 +303,7 @@ impl LogWorker {
             // fsync's callback has already reported that as a failure.
             drop(sync_in_flight.await);
         }
-        if self.check_failure() {
+        if self.report_if_failed() {
             return Ok(());
         }
         let Some(group) = self.groups.get_mut(&slot) else { return Ok(()) };
@@ -332,15 +335,15 @@ impl LogWorker {
     }
 
     /// Starts one fsync for the unsynced writes of all groups. If none of the groups with such
-    /// writes has `sync` enabled, only flushes the writes to the operating system.
+    /// writes requires an fsync, only flushes the writes to the operating system.
     fn sync(&mut self) {
         self.unsynced_bytes = 0;
         let mut written = self.groups.values().filter(|group| group.last_unsynced_write.is_some());
-        let needs_fsync = written.any(|group| group.sync);
+        let needs_fsync = written.any(|group| group.requires_fsync);
         let notifications: Vec<(WriteId, Arc<Inbox>)> = (self.groups.values_mut())
             .filter_map(|group| group.last_unsynced_write.take().zip(group.inbox.clone()))
             .collect();
-        if notifications.is_empty() || self.check_failure() {
+        if notifications.is_empty() || self.report_if_failed() {
             return self.handle.metrics.set_idle();
         }
         sim_point!("before log sync");
@@ -372,12 +375,12 @@ impl LogWorker {
         }
         sim_point!("after log sync");
         self.handle.log_syncs.store(self.engine.sync_count(), Ordering::Relaxed);
-        self.check_failure();
+        self.report_if_failed();
     }
 
     /// Returns whether the engine has failed. The first call after a failure notifies all nodes.
     /// All groups fail together, because the contents of the disk are unknown after an error.
-    fn check_failure(&mut self) -> bool {
+    fn report_if_failed(&mut self) -> bool {
         let Some(error) = self.fatal_error.lock().clone() else { return false };
         if !std::mem::replace(&mut self.failure_reported, true) {
             for inbox in self.groups.values().filter_map(|group| group.inbox.as_ref()) {

@@ -68,6 +68,7 @@ pub struct MessageNet {
     pub held: Mutex<VecDeque<HeldMessage>>,
 }
 
+/// The port on which a process listens for requests.
 #[derive(Clone)]
 struct Port {
     pid: ProcessId,
@@ -132,8 +133,8 @@ impl MessageNet {
         Arc::new(Factory { net: Arc::clone(self), pid, env: env.clone() })
     }
 
-    /// Returns whether the host of `to` is reachable and refuses connections, because no process
-    /// listens.
+    /// Returns whether a connection from node `from` to node `to` would be refused: the host of
+    /// `to` is reachable, but no process listens on it.
     fn refuses_connections(&self, from: usize, to: usize) -> bool {
         let links = self.links.lock();
         let last_pid = self.ports.lock()[to].as_ref().map(|port| port.pid);
@@ -154,7 +155,7 @@ impl MessageNet {
 
     /// Returns the ID of the connection to or from `peer` on which a message travels. Each peer has
     /// two IDs, because heartbeats and votes may use a separate connection.
-    fn connection(&self, peer: usize, header: &MessageHeader) -> u64 {
+    fn connection_id(&self, peer: usize, header: &MessageHeader) -> u64 {
         let is_separate =
             header.kind.is_heartbeat_or_vote() && !self.links.lock().profile.shares_one_connection;
         2 * peer as u64 + u64::from(is_separate)
@@ -166,11 +167,13 @@ impl MessageNet {
         if self.links.lock().is_cut(from, to) {
             return self.send(rpc);
         }
-        let connection = self.connection(to, &rpc.header);
+        let connection = self.connection_id(to, &rpc.header);
         let net = Arc::clone(self);
         self.bandwidth[from].uplink.transmit(connection, rpc.bytes, move || net.send(rpc));
     }
 
+    /// Sends a request that has left the sender's uplink across the link, which may delay, lose or
+    /// duplicate it.
     fn send(self: &Arc<Self>, rpc: Rpc) {
         let now = self.executor.now();
         let header = rpc.header;
@@ -199,7 +202,7 @@ impl MessageNet {
 
     fn receive(self: &Arc<Self>, rpc: Rpc) {
         let MessageHeader { from, to, .. } = rpc.header;
-        let connection = self.connection(from, &rpc.header);
+        let connection = self.connection_id(from, &rpc.header);
         let net = Arc::clone(self);
         self.bandwidth[to].downlink.transmit(connection, rpc.bytes, move || net.dispatch(rpc));
     }
@@ -215,8 +218,8 @@ impl MessageNet {
         }
     }
 
-    /// Fails the call with a connection error, if the network profile has `reports_loss` set and
-    /// the link is not cut. Otherwise the call times out.
+    /// Fails the call with a connection error if the network profile has `reports_loss` set and the
+    /// link is not cut. Otherwise does nothing, so that the call times out.
     fn report_loss(self: &Arc<Self>, rpc: &Rpc, reason: &str) {
         let header = rpc.header;
         let links = self.links.lock();
@@ -234,7 +237,7 @@ impl MessageNet {
 
     fn respond(self: &Arc<Self>, rpc: Rpc, response: RpcResult) {
         let header = rpc.header.response_header();
-        let connection = self.connection(header.to, &header);
+        let connection = self.connection_id(header.to, &header);
         let net = Arc::clone(self);
         self.bandwidth[header.from]
             .uplink

@@ -126,7 +126,7 @@ impl Observer {
     }
 
     /// Returns the handle of a running node if its event loop has run since the last call.
-    fn changed_node(&self, node: usize) -> Option<Node> {
+    fn node_if_changed(&self, node: usize) -> Option<Node> {
         let mut nodes = self.nodes.lock();
         let entry = nodes[node].as_mut().filter(|entry| self.executor.is_alive(entry.pid))?;
         let iterations = entry.node.iterations();
@@ -136,7 +136,7 @@ impl Observer {
     /// Checks the state of a node if it may have changed. Must not be called from the node's event
     /// loop, which holds the lock on that state.
     pub fn check_node(&self, node: usize) {
-        let Some(handle) = self.changed_node(node) else { return };
+        let Some(handle) = self.node_if_changed(node) else { return };
         handle.inspect(|view| {
             self.timeline.record_role(self.executor.now(), node, view);
             self.observe(&Observation::Inspected { node, view });

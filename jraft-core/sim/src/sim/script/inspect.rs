@@ -46,7 +46,7 @@ impl Scenario {
     /// arguments select the nodes and then the columns.
     pub(super) fn status(&mut self, words: &mut Words<'_>) -> CommandResult {
         let is_column = |word: &str| COLUMNS.contains(&word);
-        let nodes = self.nodes_with_names(words)?;
+        let nodes = self.parse_nodes_with_names(words)?;
         let mut columns = Vec::new();
         while let Some(column) = words.word_if(is_column) {
             columns.push(column);
@@ -85,7 +85,7 @@ impl Scenario {
 
     /// `log a b`: prints the term of each entry in the logs of the nodes `a` and `b`.
     pub(super) fn log(&mut self, words: &mut Words<'_>) -> CommandResult {
-        let nodes = self.nodes_with_names(words)?;
+        let nodes = self.parse_nodes_with_names(words)?;
         let line = |(node, name): &(usize, String)| {
             let Some(handle) = self.node(*node) else { return format!("{name} down") };
             let terms = handle.inspect(|inspector| {
@@ -100,7 +100,7 @@ impl Scenario {
     /// `durable a b`: prints what the nodes `a` and `b` have persisted: the current term, the vote,
     /// and the term of each log entry.
     pub(super) fn durable(&mut self, words: &mut Words<'_>) -> CommandResult {
-        let nodes = self.nodes_with_names(words)?;
+        let nodes = self.parse_nodes_with_names(words)?;
         let line = |(node, name): &(usize, String)| {
             let mut record = self.world.nodes[*node].record.lock();
             let meta = record.durable_meta();
@@ -154,28 +154,28 @@ impl Scenario {
         let (current, baseline) = (self.world.net.links.lock().stats, self.baseline.stats);
         let selected_kinds =
             words.word_if(|word| word != "at-most").map(parse_kinds).transpose()?;
-        let counts = (0..current.requests.len()).filter(|&kind| {
+        let kind_indexes = (0..current.requests.len()).filter(|&kind| {
             selected_kinds.as_ref().is_none_or(|selected_kinds| {
                 selected_kinds.iter().any(|&selected| selected as usize == kind)
             })
         });
-        let count = counts.map(|kind| current.requests[kind] - baseline.requests[kind]).sum();
-        format_bound(words, count, "requests")
+        let count = kind_indexes.map(|kind| current.requests[kind] - baseline.requests[kind]).sum();
+        compare_with_limit(words, count, "requests")
     }
 
     /// `bytes at-most 50000`: compares the bytes of entries sent since `mark` with a limit.
     pub(super) fn bytes(&mut self, words: &mut Words<'_>) -> CommandResult {
         let current = self.world.net.links.lock().stats.entry_bytes;
-        format_bound(words, current - self.baseline.stats.entry_bytes, "bytes")
+        compare_with_limit(words, current - self.baseline.stats.entry_bytes, "bytes")
     }
 }
 
 /// Parses `at-most N` and compares `count` with `N`. The output shows `count` only if it exceeds
 /// the limit, so that the output of a passing script does not depend on the seed.
-fn format_bound(words: &mut Words<'_>, count: u64, kind: &str) -> CommandResult {
+fn compare_with_limit(words: &mut Words<'_>, count: u64, unit: &str) -> CommandResult {
     words.expect("at-most")?;
     let max: u64 = words.value()?;
-    Ok(if count <= max { format!("at most {max} {kind}") } else { format!("{count} {kind}") })
+    Ok(if count <= max { format!("at most {max} {unit}") } else { format!("{count} {unit}") })
 }
 
 /// Formats terms as `1 1 2`. Five or more equal terms in a row are abbreviated: `1x50` stands for
@@ -188,13 +188,13 @@ fn format_terms(terms: impl Iterator<Item = u64>) -> String {
             None => runs.push((term, 1)),
         }
     }
-    let run = |(term, count): (u64, usize)| match count {
+    let format_run = |(term, count): (u64, usize)| match count {
         0..=4 => vec![term.to_string(); count].join(" "),
         _ => format!("{term}x{count}"),
     };
     match runs.is_empty() {
         true => "empty".to_owned(),
-        false => runs.into_iter().map(run).collect::<Vec<_>>().join(" "),
+        false => runs.into_iter().map(format_run).collect::<Vec<_>>().join(" "),
     }
 }
 

@@ -251,7 +251,7 @@ impl Scenario {
 
     /// Parses node names, and returns each node with its name as the script wrote it. Returns all
     /// nodes if no name is given.
-    pub(super) fn nodes_with_names(
+    pub(super) fn parse_nodes_with_names(
         &self,
         words: &mut Words<'_>,
     ) -> Result<Vec<(usize, String)>, String> {

@@ -32,7 +32,8 @@ pub enum Event {
         voters: Vec<String>,
         /// The initial learners.
         learners: Vec<String>,
-        /// The options that the plan sets.
+        /// The node options that are set in the plan (the description of the run's options and
+        /// faults).
         options: BTreeMap<String, String>,
     },
     /// The last line.
@@ -230,6 +231,7 @@ pub(super) struct Message {
 impl Message {
     /// Converts a request. Returns `None` for kinds that traces omit.
     pub(super) fn from_request(request: &RaftRequest) -> Option<Self> {
+        // As in SOFAJRaft, a request's `server` is its sender and its `peer` is its receiver.
         let (from, to, request) = match request {
             RaftRequest::RequestVote(vote) => {
                 let (term, last) = (vote.term.0, vote.last_log);

@@ -40,7 +40,7 @@ impl NodeState {
         leadership.sender.cluster_id = self.cluster_id_for_leader(step.now);
         self.leadership = Some(Box::new(leadership));
         // Recompute the cluster version and the group clock from the reports.
-        self.update_group_info(step.now);
+        self.update_cluster_version_and_clock(step.now);
         self.append_conf(conf.conf.clone(), conf.old_conf.clone(), step);
         step.update_timer(TimerKind::StepDown, TimerAction::Restart);
         step.update_timer(TimerKind::Heartbeat, TimerAction::Restart);

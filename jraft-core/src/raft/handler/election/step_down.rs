@@ -33,7 +33,7 @@ impl NodeState {
         if self.is_disk_stalled(step.now) {
             return self.step_down_for_disk(step);
         }
-        if let Some(reason) = self.check_quorum(step.now) {
+        if let Some(reason) = self.detect_quorum_loss(step.now) {
             return self.step_down(self.term, reason, step);
         }
         self.transfer_if_halted(step);
@@ -63,7 +63,7 @@ impl NodeState {
     }
 
     /// Returns the reason to step down if no quorum responded within the leader lease.
-    pub(in crate::raft::handler) fn check_quorum(&self, now: MonoTime) -> Option<Reason> {
+    pub(in crate::raft::handler) fn detect_quorum_loss(&self, now: MonoTime) -> Option<Reason> {
         [&self.conf.conf, &self.conf.old_conf].into_iter().find_map(|voters| {
             let alive_count = voters.peers().iter().filter(|peer| self.is_alive(peer, now)).count();
             let total = voters.peers().len();

@@ -74,8 +74,9 @@ impl NodeState {
         let last = self.log.last().index;
         let is_forced = change.is_forced();
         let leadership = self.leadership.as_mut().expect("only a leader can plan a change");
-        // Equality ignores priorities, so compare the string forms too. A change that alters
-        // nothing succeeds as soon as all voters that lost their data are readmitted.
+        // `Configuration` equality ignores election priorities, so compare the string forms too. A
+        // change that alters nothing succeeds as soon as all voters that lost their data are
+        // readmitted (count toward the quorum again).
         if new_conf == self.conf.conf && new_conf.to_string() == self.conf.conf.to_string() {
             return match leadership.awaiting_readmission.is_empty() {
                 true => respond_to_change(responder, Ok(new_conf), step),
@@ -89,7 +90,7 @@ impl NodeState {
                 ),
             };
         }
-        leadership.replicate_to([new_conf.peers(), new_conf.learners()].concat(), last, step.now);
+        leadership.add_replicators([new_conf.peers(), new_conf.learners()].concat(), last, step.now);
         let stage = ChangeStage::CatchingUp;
         leadership.change =
             Some(Box::new(Change { new_conf, stage, forced: is_forced, responder }));
@@ -106,7 +107,7 @@ impl NodeState {
             return Err(Reason::TransferInProgress);
         }
         leadership.check_no_membership_change()?;
-        if !self.is_conf_settled() {
+        if !self.is_stable_conf_committed_in_term() {
             return Err(Reason::ChangeInProgress(None));
         }
         let new_conf = change
@@ -125,7 +126,7 @@ impl NodeState {
     pub(crate) fn is_waiting_for_conf_commit(&self) -> bool {
         let is_busy =
             |leadership: &Leadership| leadership.change.is_some() || leadership.transfer.is_some();
-        let may_change = self.is_conf_settled();
+        let may_change = self.is_stable_conf_committed_in_term();
         self.leadership.as_deref().is_some_and(|leadership| !may_change && !is_busy(leadership))
     }
 
@@ -133,9 +134,9 @@ impl NodeState {
     pub(in crate::raft::handler) fn advance_conf_change(&mut self, step: &mut Step) {
         let Some(leadership) = &self.leadership else { return };
         let Some(change) = leadership.change.as_ref() else { return };
-        // Also wait until the latest configuration entry is committed. A change can be accepted
-        // before that if the entry keeps the members and only records their incarnations (data
-        // directory IDs).
+        // Also wait until the latest configuration entry is committed. `plan_change` accepts a
+        // change while that entry is uncommitted, if the entry keeps the same members and only
+        // records their incarnations (data directory IDs).
         if change.stage != ChangeStage::CatchingUp || self.committed() < self.conf.id.index {
             return;
         }
@@ -185,7 +186,7 @@ impl NodeState {
     fn abort_change(&mut self, reason: Reason, step: &mut Step) {
         let Some(leadership) = &mut self.leadership else { return };
         let change = leadership.change.take();
-        leadership.drop_removed(&self.conf);
+        leadership.drop_replicators_of_non_members(&self.conf);
         if let Some(change) = change {
             respond_to_change(change.responder, Err(ChangeError::Rejected(reason)), step);
         }
@@ -227,8 +228,8 @@ impl NodeState {
     /// earlier leader began it. Does nothing on a follower.
     pub(in crate::raft) fn on_conf_committed(&mut self, step: &mut Step) {
         let Some(leadership) = &mut self.leadership else { return };
-        leadership.notify_removed(&self.conf, &self.log, step);
-        leadership.drop_removed(&self.conf);
+        leadership.send_commit_index_to_removed_members(&self.conf, &self.log, step);
+        leadership.drop_replicators_of_non_members(&self.conf);
         if !self.conf.is_stable() {
             let conf = self.conf.conf.clone();
             return self.append_conf(conf, Configuration::default(), step);
@@ -257,8 +258,8 @@ impl NodeState {
         }
     }
 
-    /// Fails the pending change and the callers that wait for a readmission, because this node has
-    /// stepped down.
+    /// Fails the pending change, and returns an error to the callers that wait for a readmission,
+    /// because this node has stepped down.
     pub(in crate::raft::handler) fn abandon_conf_change(&mut self, step: &mut Step) {
         let Some(leadership) = &mut self.leadership else { return };
         for responder in leadership.readmission_waiters.drain(..) {
@@ -276,7 +277,7 @@ impl NodeState {
     /// Returns the leader, unless it is unresponsive or has lost its quorum.
     fn live_leader(&self, now: MonoTime) -> Option<PeerId> {
         let is_alive = match self.leadership {
-            Some(_) => self.check_quorum(now).is_none(),
+            Some(_) => self.detect_quorum_loss(now).is_none(),
             None => self.is_leader_alive(now),
         };
         self.leader.clone().filter(|_| is_alive)

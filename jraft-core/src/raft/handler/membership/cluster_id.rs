@@ -36,7 +36,7 @@ impl NodeState {
         reply: ReplyTo,
         step: &mut Step,
     ) -> Option<ReplyTo> {
-        let reply = self.check_active(reply, step)?;
+        let reply = self.reject_if_inactive(reply, step)?;
         let reply = self.check_not_diverged(reply, step)?;
         if !self.persist.writes.is_durable(self.membership.incarnation_write) {
             step.reject(reply, Reason::RenewingIncarnation);

@@ -110,7 +110,7 @@ impl NodeState {
         let leadership = self.leadership.as_ref()?;
         let is_requested = !leadership.readmission_waiters.is_empty();
         let is_idle = leadership.change.is_none() && leadership.transfer.is_none();
-        let is_settled = self.is_conf_settled() && self.committed() >= self.conf.id.index;
+        let is_settled = self.is_stable_conf_committed_in_term() && self.committed() >= self.conf.id.index;
         let is_enabled = self.setup.options.raft.readmit_after_data_loss || is_requested;
         if !(is_enabled && is_idle && is_settled) || now < leadership.next_readmission {
             return None;
@@ -183,7 +183,7 @@ impl NodeState {
     /// Returns whether the active configuration is not joint and was committed in the current term.
     /// A later, uncommitted configuration entry is tolerated if it has the same members, since it
     /// only records more incarnations.
-    pub(super) fn is_conf_settled(&self) -> bool {
+    pub(super) fn is_stable_conf_committed_in_term(&self) -> bool {
         let committed_conf = self.log.conf_at(self.committed());
         committed_conf.id.term == self.term
             && committed_conf.is_stable()

@@ -74,7 +74,7 @@ impl NodeState {
     ) {
         self.membership.announced_version =
             AnnouncedVersion { versions: heartbeat.versions, committed: heartbeat.committed };
-        self.update_group_info(now);
+        self.update_cluster_version_and_clock(now);
     }
 
     /// Returns the versions that a new leader assumes for the members until they respond. The last
@@ -105,7 +105,7 @@ impl NodeState {
             step.record(LogEvent::LogHashMismatch(sent.peer.clone(), range));
         }
         leadership.reports.record(sent.peer.clone(), response.report, sent.at, step.now);
-        self.update_group_info(step.now);
+        self.update_cluster_version_and_clock(step.now);
     }
 
     /// Keeps the current cluster version when this leader steps down, until the next leader
@@ -115,11 +115,11 @@ impl NodeState {
             versions: self.membership.group_info.cluster_version.versions(),
             committed: self.committed(),
         };
-        self.update_group_info(now);
+        self.update_cluster_version_and_clock(now);
     }
 
     /// Recomputes the cluster version and the group clock, after a report or a membership change.
-    pub(in crate::raft) fn update_group_info(&mut self, now: MonoTime) {
+    pub(in crate::raft) fn update_cluster_version_and_clock(&mut self, now: MonoTime) {
         let own_versions = self.supported_versions();
         let mut info = GroupInfo {
             cluster_version: ClusterVersion::new(

@@ -100,7 +100,7 @@ impl NodeState {
         reply: ReplyTo,
         step: &mut Step,
     ) {
-        let Some(reply) = self.check_active(reply, step) else { return };
+        let Some(reply) = self.reject_if_inactive(reply, step) else { return };
         let sender = &request.server;
         if self.leadership.is_none() {
             return step.reject(reply, Reason::NotLeader);

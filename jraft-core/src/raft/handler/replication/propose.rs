@@ -13,7 +13,7 @@ impl NodeState {
     /// Appends a batch of tasks in order. They are persisted and replicated at the end of the event
     /// loop iteration.
     pub(crate) fn on_proposals(&mut self, tasks: &mut Vec<Task>, step: &mut Step) {
-        if let Some(reason) = self.check_proposal() {
+        if let Some(reason) = self.proposal_rejection_reason() {
             return step
                 .effects
                 .extend(tasks.drain(..).map(|task| rejection_effect(task, reason.clone())));
@@ -41,7 +41,7 @@ impl NodeState {
             }
             id.index = id.index.next();
             let mut entry = LogEntry::data(id, task.data);
-            entry.checksum = task.data_checksum.map(|data| entry.checksum_with(data));
+            entry.checksum = task.data_checksum.map(|checksum| entry.checksum_with(checksum));
             if !sizer.try_add(&entry) {
                 self.append_as_leader(std::mem::take(&mut entries), step);
                 full_reason = self.is_log_full().then(|| self.log_full_reason());
@@ -59,7 +59,7 @@ impl NodeState {
 
     /// Returns the reason why the node cannot accept proposals, or `None` if it can. Rejecting
     /// proposals while the log is full provides backpressure.
-    fn check_proposal(&self) -> Option<Reason> {
+    fn proposal_rejection_reason(&self) -> Option<Reason> {
         match self.role {
             Role::Leader if self.health.halt.is_some() => self.halt_reason(),
             Role::Leader if self.is_log_full() => Some(self.log_full_reason()),

@@ -100,8 +100,8 @@ impl DiskWatchdog {
     }
 
     /// Returns the part of [`Self::lag_duration`] during which the group kept committing entries.
-    /// It distinguishes a stall of only the local disk from a stall of all disks, which stops
-    /// commits.
+    /// The result distinguishes two cases: if only the local disk stalls, commits continue, but if
+    /// all disks stall, they stop.
     pub(crate) fn time_group_kept_committing(&self) -> Duration {
         self.lag.map_or(Duration::ZERO, |lag| lag.last_commit.since(lag.started_at))
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 /// How long a call may run before the first warning. A further warning is due each time the elapsed
 /// time doubles.
-pub(crate) const LONG_CALL: Duration = Duration::from_secs(5);
+pub(crate) const LONG_CALL_THRESHOLD: Duration = Duration::from_secs(5);
 
 /// Counts the warnings about the current state machine call.
 #[derive(Debug, Default)]
@@ -23,9 +23,9 @@ impl FsmWatchdog {
     /// Records that the current call has run for `elapsed`. Returns `n` if the call's `n`-th
     /// warning is now due, or 0 if no warning is due.
     pub(crate) fn observe(&mut self, elapsed: Duration) -> u32 {
-        if elapsed < LONG_CALL {
+        if elapsed < LONG_CALL_THRESHOLD {
             self.warnings = 0;
-        } else if elapsed >= LONG_CALL * 2_u32.saturating_pow(self.warnings) {
+        } else if elapsed >= LONG_CALL_THRESHOLD * 2_u32.saturating_pow(self.warnings) {
             self.warnings += 1;
             return self.warnings;
         }

@@ -61,13 +61,14 @@ impl Churn {
         Ok(Self { members, changes: Changes::default(), rng })
     }
 
-    /// Runs one membership change. Returns the longest time for which no write was acknowledged,
-    /// since the previous round.
+    /// Runs one membership change. Returns the longest interval without an acknowledged write since
+    /// the previous round.
     pub(crate) async fn run_round(
         &mut self,
         harness: &mut Harness,
         round: u32,
     ) -> io::Result<Duration> {
+        // Fail if a server has exited unexpectedly.
         harness.cluster.check()?;
         let leader = harness.leader().await?;
         let plan = self.plan(leader);
@@ -107,7 +108,8 @@ impl Churn {
         Ok(gap)
     }
 
-    /// Adds all servers to the group, so that verification covers them. Returns the counts.
+    /// Adds all servers to the group, so that the final verification covers them. Returns the
+    /// counts of changes and crashes.
     pub(crate) async fn finish(self, harness: &mut Harness) -> io::Result<Changes> {
         let change = harness.cluster.change_members(0..MAX_SERVERS);
         harness.wait_for_change(change).await?;
@@ -122,17 +124,17 @@ impl Churn {
         let (grows, shrinks) = match (can_grow, can_shrink) {
             (true, false) => (true, self.one_in(2)),
             (false, _) => (false, true),
-            (true, true) => [(true, false), (false, true), (true, true)][self.below(3)],
+            (true, true) => [(true, false), (false, true), (true, true)][self.random_below(3)],
         };
-        let joining = grows.then(|| non_members[self.below(non_members.len())]);
-        let leaving = shrinks.then(|| members[self.below(members.len())]);
-        let fault = match self.below(3) {
+        let joining = grows.then(|| non_members[self.random_below(non_members.len())]);
+        let leaving = shrinks.then(|| members[self.random_below(members.len())]);
+        let fault = match self.random_below(3) {
             0 => Fault::None,
             1 if leaving.is_some() => Fault::DiskLoss,
             _ if self.one_in(2) => Fault::Kill(leader),
             _ => {
                 let candidates: Vec<usize> = members.iter().copied().chain(joining).collect();
-                Fault::Kill(candidates[self.below(candidates.len())])
+                Fault::Kill(candidates[self.random_below(candidates.len())])
             }
         };
         Plan { joining, leaving, fault }
@@ -150,12 +152,12 @@ impl Churn {
         changes.killed_during_change += u32::from(matches!(plan.fault, Fault::Kill(_)));
     }
 
-    fn below(&mut self, count: usize) -> usize {
+    fn random_below(&mut self, count: usize) -> usize {
         ((self.rng)() % count as u64) as usize
     }
 
     fn one_in(&mut self, count: usize) -> bool {
-        self.below(count) == 0
+        self.random_below(count) == 0
     }
 
     fn random_duration(&mut self, max_millis: u64) -> Duration {

@@ -131,7 +131,7 @@ async fn run(args: Arguments, harness: &mut Harness) -> io::Result<bool> {
     let (rounds, times, changes) = run_rounds(&args, seed, harness).await?;
     let unresolved = workload.stop().await;
     let verdict = harness.verify(initial_value, &unresolved).await?;
-    harness.close();
+    harness.close_display();
 
     let workload_stats = &harness.workload_stats;
     let [acked, unknown, failed] =
@@ -203,9 +203,9 @@ async fn run_rounds(
 
 /// Takes one node down and restarts it, or transfers leadership.
 ///
-/// Returns the failover time, or `None` if the node was a follower. After a kill, this is the time
-/// until the next acknowledged write. After a graceful shutdown or a transfer, it is the longest
-/// interval between acknowledged writes.
+/// Returns the failover time, or `None` if the node was a follower. After a kill, the failover time
+/// is the time until the next acknowledged write. After a graceful shutdown or a transfer, it is
+/// the longest interval between acknowledged writes.
 async fn run_round(
     harness: &mut Harness,
     args: &Arguments,
@@ -248,6 +248,6 @@ async fn run_round(
     Ok(failover)
 }
 
-/// Delay between a client's writes. It keeps the log short, because the restarted node replays its
-/// log in every round.
+/// Delay between a client's writes. The delay keeps the log short, which matters because a node
+/// restarts and replays its log in every round.
 const WRITE_INTERVAL: Duration = Duration::from_millis(5);
