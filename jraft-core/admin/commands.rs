@@ -30,7 +30,7 @@ impl Admin {
         }
         let Self { cli, group, peers, .. } = self;
         let voters_output = |voters: Vec<PeerId>| Output::peers("peers", &voters);
-        let new_voters_output = |voters: Vec<PeerId>| Output::new_voters(&voters);
+        let new_voters_output = |voters: Vec<PeerId>| Output::voters_after_change(&voters);
         let learners_output = |learners: Vec<PeerId>| Output::peers("learners", &learners);
         match command {
             Command::Status => Ok(self.status().await),

@@ -39,8 +39,9 @@ impl Output {
 
     /// Lists the voters after a membership change, with a reminder to update the member list in the
     /// nodes' command lines. If nodes with empty disks were started with the old list, they could
-    /// bootstrap a second group.
-    pub(crate) fn new_voters(voters: &[PeerId]) -> Self {
+    /// bootstrap a second group. In the reminder, `-` is the empty list, with which a new node
+    /// waits to be added to the group.
+    pub(crate) fn voters_after_change(voters: &[PeerId]) -> Self {
         let mut output = Self::peers("peers", voters);
         let list: Vec<String> = voters.iter().map(PeerId::to_string).collect();
         let hint = format!(

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use crate::support::{
     FAIL, PANIC, PEERS, Sum, TEXT, TestCluster, block, blocking_runtime, encode_number,
-    in_real_time, in_virtual_time, runtime, single_voter, sleep_ms, test_options,
+    in_real_time, in_virtual_time, runtime, start_single_voter, sleep_ms, test_options,
 };
 use jraft_core::memory::{MemoryLogEngine, MemoryMetaStorage, Network};
 use jraft_core::option::ApplyTaskMode;
@@ -93,7 +93,7 @@ fn quorum_loss_leaves_outcome_unknown() {
         assert!(error.is_rejected(), "{error}");
         service.shutdown().await;
         let events = events.lock().unwrap().clone();
-        let step_down = events.iter().position(|event| event == "no leader: ERAFTTIMEDOUT");
+        let step_down = events.iter().position(|event| event == "stopped leading: ERAFTTIMEDOUT");
         assert!(step_down.is_some() && events.last().unwrap() == "shutdown", "{events:?}");
     });
 }
@@ -165,7 +165,7 @@ fn state_machine_failure_halts_applying_but_node_stays_active() {
             assert_eq!(node_status.applied.0, 2, "the failed entry must not count as applied");
             cluster.services.remove(leader).shutdown().await;
             let events = cluster.events[leader].lock().unwrap().clone();
-            let last_events = ["no leader: EBADNODE", "error: ESTATEMACHINE", "shutdown"];
+            let last_events = ["stopped leading: EBADNODE", "error: ESTATEMACHINE", "shutdown"];
             assert!(
                 events.ends_with(&last_events.map(str::to_owned)),
                 "unexpected callbacks: {events:?}"
@@ -274,7 +274,7 @@ fn busy_callers_do_not_starve_event_loop() {
     in_real_time(async {
         let mut options = test_options();
         options.raft.max_logs_in_memory_bytes = 1 << 20;
-        let service = single_voter(&runtime(), options).await;
+        let service = start_single_voter(&runtime(), options).await;
         let node = service.node();
         let stop = Arc::new(AtomicBool::new(false));
         let load_loop = |node: Node, stop: Arc<AtomicBool>| {
@@ -376,7 +376,7 @@ fn failed_replay_suppresses_on_leader_start() {
             let events = events.lock().unwrap().clone();
             let has_started = events.iter().any(|event| event.starts_with("leader of"));
             assert_eq!(has_started, term == 1, "{events:?}");
-            let has_stopped = events.iter().any(|event| event.starts_with("no leader"));
+            let has_stopped = events.iter().any(|event| event.starts_with("stopped leading"));
             assert_eq!(
                 has_stopped, has_started,
                 "`on_leader_start` and `on_leader_stop` must be called in pairs: {events:?}"
@@ -404,7 +404,7 @@ fn start_and_stop_following_callbacks_are_paired() {
         let follower_events = cluster.events[1 - new_leader].lock().unwrap().clone();
         assert_eq!(
             (follower_events[0].as_str(), follower_events[1].as_str(), follower_events.len()),
-            (&*format!("following {}", PEERS[leader]), &*format!("lost {}", PEERS[leader]), 3),
+            (&*format!("following {}", PEERS[leader]), &*format!("stopped following {}", PEERS[leader]), 3),
             "{follower_events:?}"
         );
     });

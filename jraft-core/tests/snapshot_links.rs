@@ -1,5 +1,5 @@
-//! Tests that deleting a snapshot does not damage files that the state machine has linked into it
-//! and still uses, as a database does with a checkpoint.
+//! Tests that deleting a snapshot does not damage files that the state machine still uses and has
+//! linked into the snapshot, as a database does when it creates a checkpoint.
 #![cfg(feature = "wal")]
 
 use std::fs::{self, File};

@@ -37,6 +37,10 @@ fn peer(text: &str) -> PeerId {
     text.parse().unwrap()
 }
 
+const PRE_VOTE: bool = true;
+const REAL_VOTE: bool = false;
+
+/// Returns a RequestVote request from `b`, whose log is empty, to `a`.
 fn vote_request(pre_vote: bool, term: u64) -> RaftRequest {
     RaftRequest::RequestVote(RequestVoteRequest {
         cluster_id: Default::default(),
@@ -85,13 +89,13 @@ fn node_responds_while_its_rpcs_hang() {
         assert_eq!(node.status().role, Role::Follower);
         // The node rejects other nodes' pre-votes while its own pre-vote round is in progress, so
         // retry until a request arrives between two rounds.
-        while !matches!(send_request(manager, vote_request(true, 1)).await, RaftResponse::RequestVote(response) if response.granted)
+        while !matches!(send_request(manager, vote_request(PRE_VOTE, 1)).await, RaftResponse::RequestVote(response) if response.granted)
         {
             sleep_ms(1).await;
         }
         assert_eq!(node.status().term, Term(0));
         let RaftResponse::RequestVote(response) =
-            send_request(manager, vote_request(false, 7)).await
+            send_request(manager, vote_request(REAL_VOTE, 7)).await
         else {
             panic!()
         };

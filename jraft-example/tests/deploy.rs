@@ -37,18 +37,18 @@ struct Pod {
     /// The address of the Raft port.
     me: String,
     /// The address of the HTTP status port.
-    status: String,
+    status_address: String,
     _process: Child,
 }
 
 impl Pod {
     fn start(container: &Value, me: &str, initial_conf: &str, data: &Path) -> Self {
-        let status = format!("127.0.0.1:{}", free_ports(1).unwrap()[0]);
+        let status_address = format!("127.0.0.1:{}", free_ports(1).unwrap()[0]);
         let mut script = text(&container["args"][0]).to_owned();
         for (name, local_value) in [
             ("$HOSTNAME.orders:8081", me),
             ("0.0.0.0:8081", me),
-            ("0.0.0.0:9090", &status),
+            ("0.0.0.0:9090", &status_address),
             ("counter-server /data", &format!("{SERVER} {}", data.display())),
         ] {
             assert!(script.contains(name), "{name} is not in {script}");
@@ -57,14 +57,14 @@ impl Pod {
         let shell = text(&container["command"][0]);
         let script = format!("INITIAL_CONF={initial_conf}\n{script}");
         let process = processes::start(shell, &[text(&container["command"][1]), &script]);
-        Self { me: me.to_owned(), status, _process: process }
+        Self { me: me.to_owned(), status_address, _process: process }
     }
 
     /// Returns the HTTP status of a probe, or `None` if the request fails.
     async fn probe(&self, probe: &Value) -> Option<u16> {
-        let mut stream = TcpStream::connect(&self.status).await.ok()?;
+        let mut stream = TcpStream::connect(&self.status_address).await.ok()?;
         let path = text(&probe["httpGet"]["path"]);
-        let request = format!("GET {path} HTTP/1.1\r\nHost: {}\r\n\r\n", self.status);
+        let request = format!("GET {path} HTTP/1.1\r\nHost: {}\r\n\r\n", self.status_address);
         stream.write_all(request.as_bytes()).await.ok()?;
         let mut response = String::new();
         stream.read_to_string(&mut response).await.ok()?;
@@ -84,7 +84,7 @@ impl Pod {
 
 #[tokio::test]
 #[ignore = "takes several seconds"]
-async fn pods_bootstrap_and_extra_pod_waits() {
+async fn three_pods_bootstrap_and_fourth_waits_to_be_added() {
     let manifest = read_yaml("kubernetes.yaml");
     let stateful_set = manifest.iter().find(|item| item["kind"] == "StatefulSet").unwrap();
     let container = &stateful_set["spec"]["template"]["spec"]["containers"][0];
@@ -121,9 +121,9 @@ async fn pods_bootstrap_and_extra_pod_waits() {
     fourth.wait_for_status(ready, 200).await;
 }
 
-/// TLS is enabled in three rolling restarts (rounds), which differ in the variable `PLAIN`. The
-/// patch `kubernetes-tls.yaml` sets it for the first round. The values for the other two rounds are
-/// copied from `docs/deploy/README.md`.
+/// TLS is enabled in three rolling restarts (rounds), which differ in the variable `PLAIN`, the
+/// flags that permit plaintext connections. The patch `kubernetes-tls.yaml` sets `PLAIN` for the
+/// first round. The values for the other two rounds are copied from `docs/deploy/README.md`.
 #[tokio::test]
 #[ignore = "takes several seconds"]
 async fn pods_enable_tls_in_three_rounds() {
@@ -134,6 +134,7 @@ async fn pods_enable_tls_in_three_rounds() {
     let patch = &read_yaml("kubernetes-tls.yaml")[0];
     let env = patch["spec"]["template"]["spec"]["containers"][0]["env"].as_array().unwrap();
     let value = |name: &str| text(&env.iter().find(|item| item["name"] == name).unwrap()["value"]);
+    // Each value of `PLAIN`, and whether the server then accepts and opens plaintext connections.
     let rounds =
         [(value("PLAIN"), [true, true]), ("--accept-plain", [true, false]), ("", [false; 2])];
     for (plain, expected) in rounds {
@@ -149,7 +150,7 @@ async fn pods_enable_tls_in_three_rounds() {
 }
 
 #[test]
-fn compose_file_commands_parse() {
+fn commands_in_compose_file_are_valid() {
     let services = &read_yaml("compose.yml")[0]["services"];
     for name in ["a", "b", "c"] {
         let command = text(&services[name]["command"]).split(' ');

@@ -46,7 +46,7 @@ async fn wait_for_states(
 }
 
 fn peers(cluster: &Cluster) -> String {
-    let members: Vec<String> = cluster.members().iter().map(ToString::to_string).collect();
+    let members: Vec<String> = cluster.endpoints().iter().map(ToString::to_string).collect();
     members.join(",")
 }
 

@@ -32,7 +32,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 #[test]
 fn access_control_matches_security_md() {
     run(|world| async move {
-        let (_node, transport) = world.start(0, 1, &NAMES).await;
+        let (_node, transport) = world.start_member(0, 1).await;
         let classes = Class::ALL.iter().filter(|class| class.name().ends_with("Request"));
         let mut requests: BTreeMap<_, _> =
             classes.map(|class| (class.short_name().to_owned(), class.name().to_owned())).collect();
@@ -52,14 +52,14 @@ fn access_control_matches_security_md() {
         // Each sender, with the columns of `table` that apply to it: 0 is "member", 1 is "admin", 2
         // is "other certificate", and 3 is "no valid certificate".
         let senders: [(&str, TlsFiles, &[usize]); 8] = [
-            ("member", world.files(&[NAMES[1]]), &[0]),
-            ("admin", world.files(&[ADMIN]), &[1]),
-            ("member and admin", world.files(&[NAMES[1], ADMIN]), &[0, 1]),
-            ("client", world.files(&["client.corp.test"]), &[2]),
-            ("wildcard", world.files(&["*.corp.test"]), &[2]),
-            ("no names", world.files(&[]), &[2]),
+            ("member", world.certificate(&[NAMES[1]]), &[0]),
+            ("admin", world.certificate(&[ADMIN]), &[1]),
+            ("member and admin", world.certificate(&[NAMES[1], ADMIN]), &[0, 1]),
+            ("client", world.certificate(&["client.corp.test"]), &[2]),
+            ("wildcard", world.certificate(&["*.corp.test"]), &[2]),
+            ("no names", world.certificate(&[]), &[2]),
             ("foreign CA", foreign, &[3]),
-            ("no TLS", world.files(&[NAMES[1]]).connect_plain(true), &[3]),
+            ("no TLS", world.certificate(&[NAMES[1]]).connect_plain(true), &[3]),
         ];
         for (sender, files, columns) in senders {
             let client = world.transport(files).client();
@@ -108,29 +108,29 @@ async fn is_allowed(client: &dyn RaftClientService, name: &str) -> bool {
 #[test]
 fn client_certificate_cannot_forward_commands() {
     run(|world| async move {
-        let (node, _) = world.start(0, 1, &NAMES).await;
+        let (node, _) = world.start_member(0, 1).await;
         assert_eq!(node.handle().propose(5).await.unwrap(), 5);
         // The forwarded command: encoding version 1, no flags, and 100 in MessagePack.
         let add_100 = || forward_request(0, node.node().status().term.0, 0, &[1, 0, 100]);
-        let client = world.transport(world.files(&["client.corp.test"])).client();
+        let client = world.transport(world.certificate(&["client.corp.test"])).client();
         let response = client.invoke(&endpoint(0), add_100(), TIMEOUT).await;
         assert_eq!(node.handle().read(|counter| counter.0).await.unwrap(), 5);
         assert!(matches!(response, Err(RpcError::Remote(status)) if status.is(RaftError::EACCES)));
 
-        let member = world.transport(world.files(&[NAMES[1]])).client();
+        let member = world.transport(world.certificate(&[NAMES[1]])).client();
         member.invoke(&endpoint(0), add_100(), TIMEOUT).await.unwrap();
         assert_eq!(node.handle().read(|counter| counter.0).await.unwrap(), 105);
     });
 }
 
 #[test]
-fn future_term_fence_does_not_block_forwarding() {
+fn fence_with_future_term_does_not_block_forwarding() {
     run(|world| async move {
         let nodes = world.start_three().await;
-        let member = world.transport(world.files(&[NAMES[1]])).client();
-        // A fence makes the leader reject a member's earlier forwarded commands. This one consists
-        // of encoding version 1, the fence flag, and 16 arbitrary bytes for the sender's ID and
-        // epoch. It is sent with the highest possible term.
+        let member = world.transport(world.certificate(&[NAMES[1]])).client();
+        // A fence is a message that makes the leader reject the commands that a member forwarded
+        // earlier. This one consists of encoding version 1, the fence flag, and 16 arbitrary bytes
+        // for the sender's ID and epoch. It is sent with the highest possible term.
         let fence = [&[1, 0x40][..], &[7; 16]].concat();
         for index in 0..3 {
             member
@@ -147,9 +147,9 @@ fn future_term_fence_does_not_block_forwarding() {
 #[test]
 fn unlisted_member_is_excluded_from_replication() {
     run(|world| async move {
-        let (n0, transport) = world.start(0, 3, &NAMES).await;
-        let (n1, _) = world.start(1, 3, &NAMES).await;
-        let (n2, _) = world.start(2, 3, &NAMES).await;
+        let (n0, transport) = world.start_member(0, 3).await;
+        let (n1, _) = world.start_member(1, 3).await;
+        let (n2, _) = world.start_member(2, 3).await;
         n0.handle().propose(1).await.unwrap();
         if !n0.node().is_leader() {
             let leader = if n1.node().is_leader() { &n1 } else { &n2 };
@@ -158,8 +158,9 @@ fn unlisted_member_is_excluded_from_replication() {
         assert_eq!(n0.handle().propose(1).await.unwrap(), 2);
         assert_eq!(n2.handle().read(|counter| counter.0).await.unwrap(), 2);
 
-        // Removing n2 from the member list closes its open connections, and new ones must fail.
-        transport.tls.change(world.files(&[NAMES[0]]).members(NAMES[..2].to_vec())).unwrap();
+        // Remove n2 from the certificate names that n0 accepts as members. This closes the open
+        // connections between them, and new ones must fail.
+        transport.tls.change(world.certificate(&[NAMES[0]]).members(NAMES[..2].to_vec())).unwrap();
         world.env.sleep(Duration::from_millis(100)).await;
         n1.shutdown().await;
         let last_log = n2.node().status().last_log;
@@ -171,7 +172,7 @@ fn unlisted_member_is_excluded_from_replication() {
 #[test]
 fn app_group_rejects_raw_proposals() {
     run(|world| async move {
-        let (node, _) = world.start(0, 1, &NAMES).await;
+        let (node, _) = world.start_member(0, 1).await;
         assert_eq!(node.handle().propose(5).await.unwrap(), 5);
         let error = node.node().propose::<()>("raw").await.unwrap_err();
         assert!(error.is_rejected() && error.to_string().contains("raw proposals"), "{error}");
@@ -234,7 +235,8 @@ impl World {
         path
     }
 
-    fn files(&self, names: &[&str]) -> TlsFiles {
+    /// Issues a certificate for `names`, and returns its files.
+    fn certificate(&self, names: &[&str]) -> TlsFiles {
         self.ca.issue_files(&self.directory(&names.concat()), names)
     }
 
@@ -246,10 +248,10 @@ impl World {
     }
 
     /// Starts member `index` of a group with `size` members. The node accepts the certificate names
-    /// in `members` as members, and registers one application request handler for each `Access`
+    /// in `NAMES` as members, and registers one application request handler for each `Access`
     /// level.
-    async fn start(&self, index: usize, size: usize, members: &[&str]) -> (Member, Arc<Transport>) {
-        let files = self.files(&[NAMES[index]]).members(members.to_vec()).admins([ADMIN]);
+    async fn start_member(&self, index: usize, size: usize) -> (Member, Arc<Transport>) {
+        let files = self.certificate(&[NAMES[index]]).members(NAMES.to_vec()).admins([ADMIN]);
         let transport = self.transport(files);
         let peers: Vec<_> = (0..size).map(|index| endpoint(index).to_string()).collect();
         let mut builder = RaftGroupService::builder("g", peers[index].as_str())
@@ -268,7 +270,7 @@ impl World {
     async fn start_three(&self) -> Vec<Member> {
         let mut nodes = Vec::new();
         for index in 0..3 {
-            nodes.push(self.start(index, 3, &NAMES).await.0);
+            nodes.push(self.start_member(index, 3).await.0);
         }
         nodes[0].handle().propose(1).await.unwrap();
         nodes

@@ -7,8 +7,8 @@ use super::{assert_clean, assert_finds, repository};
 /// The directory of the Raft core, which is deterministic and performs no I/O.
 const RAFT_CORE: &str = "jraft-core/src/raft/";
 
-/// The value types that the Raft core may import. A path that ends in `::` matches everything below
-/// it.
+/// The plain data types that the Raft core may import. A path that ends in `::` matches every path
+/// with that prefix.
 const VALUE_TYPES: &[&str] = &[
     "std::collections::BTreeMap",
     "std::collections::BTreeSet",
@@ -63,18 +63,18 @@ fn raft_core_files(files: &[Source]) -> impl Iterator<Item = &Source> {
     files.iter().filter(|file| file.path.starts_with(RAFT_CORE) && !file.is_test())
 }
 
-fn raft_core_impurities(files: &[Source]) -> Vec<String> {
+fn forbidden_uses_in_raft_core(files: &[Source]) -> Vec<String> {
     let mut findings = Vec::new();
     for file in raft_core_files(files) {
-        let is_effect = file.path.ends_with("effect.rs");
+        let is_effect_file = file.path.ends_with("effect.rs");
         for path in file.import_paths() {
-            let is_response_channel = is_effect && RESPONSE_CHANNELS.contains(&path.as_str());
-            if !is_response_channel && !is_value(&path) && !is_from_child_module(file, &path) {
+            let is_response_channel = is_effect_file && RESPONSE_CHANNELS.contains(&path.as_str());
+            if !is_response_channel && !is_value_type(&path) && !is_from_child_module(file, &path) {
                 findings.push(format!("{}: the Raft core must not import {path}", file.path));
             }
         }
         for word in FORBIDDEN_IN_RAFT_CORE {
-            let is_response_channel = is_effect && word == "tokio";
+            let is_response_channel = is_effect_file && word == "tokio";
             if !is_response_channel && has_word(file.non_test_code(), word) {
                 findings.push(format!("{}: the Raft core must not use `{word}`", file.path));
             }
@@ -87,21 +87,21 @@ fn is_from_child_module(file: &Source, path: &str) -> bool {
     path.split_once("::").is_some_and(|(module, _)| file.code.contains(&format!("mod {module};")))
 }
 
-fn is_value(path: &str) -> bool {
-    // The root of the SPI crate exports value types such as `PeerId`. Unlike its modules, their
-    // names are capitalized.
-    let is_entity = path.strip_prefix("jraft_spi::").is_some_and(|name| {
+fn is_value_type(path: &str) -> bool {
+    // The root of the SPI crate exports value types such as `PeerId`. They are told apart from its
+    // modules by their capitalized names.
+    let is_spi_value_type = path.strip_prefix("jraft_spi::").is_some_and(|name| {
         !name.contains("::") && name.starts_with(|first: char| first.is_ascii_uppercase())
     });
-    is_entity
+    is_spi_value_type
         || VALUE_TYPES.iter().any(|value| match value.ends_with("::") {
             true => path.starts_with(value),
             false => path == *value,
         })
 }
 
-/// Each rule has a restricted name, the directory in which it applies, and the only paths there
-/// that may use the name.
+/// Each rule consists of a restricted identifier, the directory in which the rule applies, and the
+/// only paths in that directory (the owners) that may use the identifier.
 const OWNERS: &[(&str, &str, &[&str])] = &[
     // The built-in transport and storage.
     (
@@ -120,8 +120,9 @@ const OWNERS: &[(&str, &str, &[&str])] = &[
         "jraft-core/src/node/",
         &["jraft-core/src/node/node_impl.rs", "jraft-core/src/node/api/manager.rs"],
     ),
-    // All other code must use the wrappers in `sync`, whose locks panic instead of blocking in a
-    // simulation, and can be replaced by those of `shuttle` to explore thread schedules.
+    // Outside `sync`, code must use the lock wrappers of that module. They panic instead of
+    // blocking in a simulation, and can be replaced by the locks of `shuttle` to explore thread
+    // schedules.
     ("parking_lot", "jraft-core/src/", &["jraft-core/src/sync/"]),
     ("shuttle", "jraft-core/src/", &["jraft-core/src/sync/"]),
     // Only the log writer uses the log storage. Within `node`, only the lifecycle code uses the
@@ -269,7 +270,7 @@ fn unbiased_selects(files: &[Source]) -> Vec<String> {
 
 #[test]
 fn raft_core_imports_only_value_types() {
-    assert_clean(&raft_core_impurities(repository()));
+    assert_clean(&forbidden_uses_in_raft_core(repository()));
     for (count, sample) in [
         (2, "use jraft_spi::env::Clock as _;"),
         (1, "use jraft_spi::storage::LogReader;"),
@@ -287,20 +288,20 @@ fn raft_core_imports_only_value_types() {
             count,
             "jraft-core/src/raft/handler/election/vote.rs",
             sample,
-            raft_core_impurities,
+            forbidden_uses_in_raft_core,
         );
     }
     assert_finds(
         0,
         "jraft-core/src/raft/state/effect.rs",
         "use tokio::sync::oneshot;",
-        raft_core_impurities,
+        forbidden_uses_in_raft_core,
     );
     assert_finds(
         0,
         "jraft-core/src/node/driver.rs",
         "use tokio::sync::watch;",
-        raft_core_impurities,
+        forbidden_uses_in_raft_core,
     );
 }
 

@@ -22,8 +22,8 @@ fn logged_fields(files: &[Source]) -> Vec<String> {
             let is_macro = ["o", "debug", "info", "warn", "error", "crit"].contains(&word);
             let call = &code[offset + word.len()..];
             if is_macro && call.starts_with("!(") {
-                // String literals are blanked in `code`, so read the call from the original text,
-                // in which it has the same offsets.
+                // String literals are blanked out in `code`, so read the call from the original
+                // text. Byte offsets are the same in both.
                 let call = &file.text[offset..offset + word.len() + end_of_call(call)];
                 let names = call.match_indices("\" =>").map(|(end, _)| call[..end].rsplit('"'));
                 field_names.extend(names.filter_map(|mut name| name.next()).map(str::to_owned));

@@ -30,11 +30,11 @@ impl RaftGroupBuilder {
     ) -> Result<RaftGroupService<AppHandle<A>>, StartError> {
         let (machine, state) = AppMachine::new(app);
         let app_info = AppInfo {
-            command_check: required_version::<A>,
+            required_version: required_version::<A>,
             version: A::VERSION,
             periodic_hash_check: true,
         };
-        let service = self.start_enveloped(Box::new(machine), app_info).await?;
+        let service = self.start_forwarding_node(Box::new(machine), app_info).await?;
         Ok(service.map(|raw| AppHandle::new(raw, state)))
     }
 }

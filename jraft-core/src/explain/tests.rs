@@ -11,7 +11,8 @@ const SECOND: u64 = 1000;
 /// The time at which the old leader steps down, in milliseconds.
 const END: u64 = 100 * SECOND;
 
-/// A group of three in which `a` is leader in term 7. `diagnose` elects `b` in term 8.
+/// The records of a group of three in which `a` is leader in term 7. `diagnose` adds the election
+/// of `b` in term 8.
 #[derive(Clone)]
 struct Scenario(Vec<Record>);
 
@@ -40,6 +41,7 @@ impl Scenario {
     /// follower.
     fn with_step_down(mut self, cause: Cause, last_contact_ms: u64) -> Self {
         let reason = format!("reported {cause}");
+        // Each follower's ID, the time since its last response, and the last error (none).
         let peers = ["b:1", "c:1"].map(|peer| (peer.parse().unwrap(), last_contact_ms, None));
         let step_down = StepDown {
             term: 7,
@@ -202,10 +204,10 @@ fn names_caller_of_admin_request() {
     let scenario = with_admin_request(Scenario::new(), 2 * SECOND, Cause::Removed);
     let text = transfer_started(scenario, Cause::Removed).diagnose().text;
     assert!(text.contains(removal), "{text}");
-    let text = with_admin_request(Scenario::new(), END - 20, Cause::ResetPeers)
+    let diagnosis = with_admin_request(Scenario::new(), END - 20, Cause::ResetPeers)
         .with_step_down(Cause::ResetPeers, 50)
         .diagnose();
-    assert!(text.text.contains(reset), "{}", text.text);
+    assert!(diagnosis.text.contains(reset), "{}", diagnosis.text);
 
     // None of these admin requests caused the transfer, so it is attributed to a direct API call
     // and no caller is named.
@@ -279,7 +281,7 @@ fn detects_asymmetric_partition() {
 }
 
 #[test]
-fn stopped_members_are_not_a_partition() {
+fn stopped_members_are_not_diagnosed_as_partition() {
     let mut scenario = Scenario::new().with_step_down(Cause::QuorumLost, 950);
     scenario.0.retain(|record| record.by.to_string() == "a:1");
     let scenario = scenario.with_record("b:1", END + 100, RecordKind::Started).with_record(
@@ -329,8 +331,8 @@ fn reports_only_ended_terms() {
 
 #[test]
 fn no_leader_diagnosis_uses_current_reports() {
-    let no_leader = |scenario: Scenario, member: &str, time: u64, code: Cause| {
-        scenario.with_record(member, END + time, RecordKind::NoLeader { code })
+    let no_leader = |scenario: Scenario, member: &str, after_end: u64, code: Cause| {
+        scenario.with_record(member, END + after_end, RecordKind::NoLeader { code })
     };
     let killed = || Scenario::new().with_leader_lost(Cause::Killed, 50).without_leader_records();
     let code = |scenario: &Scenario| explain_no_leader(&scenario.0).map(|diagnosis| diagnosis.code);
@@ -341,9 +343,9 @@ fn no_leader_diagnosis_uses_current_reports() {
     let early_reports = no_leader(killed(), "c:1", 0, Cause::NoQuorum);
     let early_reports = no_leader(early_reports, "b:1", 3000, Cause::SplitVote);
     assert_eq!(code(&early_reports), Some(Cause::NoQuorum));
-    let end = explain(&early_reports.0).pop().unwrap();
+    let term_end = explain(&early_reports.0).pop().unwrap();
     assert!(
-        end.facts.iter().all(|record| !matches!(record.kind, RecordKind::NoLeader { .. })),
+        term_end.facts.iter().all(|record| !matches!(record.kind, RecordKind::NoLeader { .. })),
         "`explain` must not repeat the no-leader records"
     );
     let later_report = no_leader(early_reports, "c:1", 6000, Cause::StaleLog);

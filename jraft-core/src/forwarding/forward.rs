@@ -77,7 +77,7 @@ impl ForwardProcessor {
             Content::Fence(forward_id) => (Some(forward_id), true),
             Content::Command(start) if envelope.time.is_none() => {
                 let required_version =
-                    (self.member.forwarding.app_info.command_check)(&payload[start..]);
+                    (self.member.forwarding.app_info.required_version)(&payload[start..]);
                 let required_version = required_version.map_err(|error| {
                     let node_id = self.member.node.id();
                     decode_error(&format!(

@@ -19,12 +19,12 @@ use crate::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
 /// Returns the application version that an encoded command requires, or an error if the command
 /// cannot be decoded.
-pub(crate) type CommandCheck = fn(&[u8]) -> Result<u32, String>;
+pub(crate) type RequiredVersionFn = fn(&[u8]) -> Result<u32, String>;
 
 /// Describes the application to the forwarding layer.
 #[derive(Clone, Copy)]
 pub(crate) struct AppInfo {
-    pub(crate) command_check: CommandCheck,
+    pub(crate) required_version: RequiredVersionFn,
     /// The application version of this binary.
     pub(crate) version: u32,
     /// Whether the leader periodically checks that all members have the same state hash. Set only

@@ -58,7 +58,7 @@ impl RaftGroupBuilder {
         version: u32,
     ) -> Result<RaftGroupService<RawHandle>, StartError> {
         // Accept every command, and report that it requires only application version 1.
-        let app_info = AppInfo { command_check: |_| Ok(1), version, periodic_hash_check: true };
-        self.start_enveloped(Box::new(machine), app_info).await
+        let app_info = AppInfo { required_version: |_| Ok(1), version, periodic_hash_check: true };
+        self.start_forwarding_node(Box::new(machine), app_info).await
     }
 }

@@ -32,14 +32,14 @@ impl RaftGroupBuilder {
     ) -> Result<RaftGroupService<RawHandle>, StartError> {
         // `command_check` validates a command and returns the application version that it requires.
         // These commands are opaque bytes, so each one is valid and requires only version 1.
-        let app_info = AppInfo { command_check: |_| Ok(1), version: 1, periodic_hash_check: false };
-        self.start_enveloped(Box::new(machine), app_info).await
+        let app_info = AppInfo { required_version: |_| Ok(1), version: 1, periodic_hash_check: false };
+        self.start_forwarding_node(Box::new(machine), app_info).await
     }
 
     /// Starts a node of a forwarding group, whose log stores each command in an envelope (the
     /// header that forwarding adds). Not generic, so it is compiled once rather than per
     /// application type.
-    pub(crate) async fn start_enveloped(
+    pub(crate) async fn start_forwarding_node(
         self,
         machine: Box<dyn ForwardingStateMachine>,
         app_info: AppInfo,

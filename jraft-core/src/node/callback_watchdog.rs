@@ -52,17 +52,17 @@ impl NodeImpl {
             .map(|(method, started_at)| (method, now.since(started_at)))
     }
 
-    /// Sends [`Event::LongCall`] to the node's driver task if the current call has run for at least
-    /// [`LONG_CALL_THRESHOLD`], and returns whether the call has run that long. `was_long` is the
-    /// result of the previous check. The end of a long call is reported by one more event, with an
-    /// empty method name.
+    /// Sends [`Event::StuckCall`] to the node's driver task if the current call has run for at least
+    /// [`LONG_CALL`], and returns whether the call has run that long. `was_long` is the result of
+    /// the previous check. The end of a long call is reported by one more event, with an empty
+    /// method name.
     fn check_current_call(&self, was_long: bool) -> bool {
         let long_call = self.current_call().filter(|(_, elapsed)| *elapsed >= LONG_CALL_THRESHOLD);
         if long_call.is_none() && !was_long {
             return false;
         }
         let (method, elapsed) = long_call.unwrap_or_default();
-        self.inbox.send(Event::LongCall(method, elapsed));
+        self.inbox.send(Event::StuckCall(method, elapsed));
         long_call.is_some()
     }
 

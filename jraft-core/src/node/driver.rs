@@ -36,7 +36,7 @@ use crate::raft::state::node_state::NodeState;
 use crate::sync::panic_text;
 use crate::worker::fsm::queue::{ApplyRange, FsmCommand};
 use crate::worker::log::Writes;
-use crate::worker::log::reader::{Job, ReadJob};
+use crate::worker::log::reader::{Job, ReplicationReadJob};
 use crate::worker::snapshot::{SnapshotCommand, SnapshotThread};
 
 /// The part of a node that its event loop task owns.
@@ -194,7 +194,7 @@ impl NodeDriver {
                 let storage = &self.node.storage;
                 let inbox = Arc::clone(&self.node.inbox);
                 let reader = Arc::clone(&storage.reader);
-                let job = ReadJob { reader, inbox, peer, version, from, limit };
+                let job = ReplicationReadJob { reader, inbox, peer, version, from, limit };
                 storage.read_thread.push(Job::Entries(job));
             }
             Effect::Send { to, request, timeout, sent } => {

@@ -25,7 +25,7 @@ use crate::sync::WorkQueue;
 pub(crate) type Inbox = WorkQueue<Event>;
 
 /// Converts a storage error to an `EIO` status.
-pub(crate) fn disk_status(error: &StorageError) -> Status {
+pub(crate) fn storage_error_status(error: &StorageError) -> Status {
     Status::new(RaftError::EIO, error.to_string())
 }
 

@@ -73,7 +73,7 @@ impl StateMachine for Sum {
     }
 
     fn on_leader_stop(&mut self, reason: &Status) {
-        self.record(format!("no leader: {}", reason.error()));
+        self.record(format!("stopped leading: {}", reason.error()));
     }
 
     fn on_start_following(&mut self, change: &LeaderChange) {
@@ -81,7 +81,7 @@ impl StateMachine for Sum {
     }
 
     fn on_stop_following(&mut self, change: &LeaderChange) {
-        self.record(format!("lost {}", change.leader));
+        self.record(format!("stopped following {}", change.leader));
     }
 
     fn on_error(&mut self, reason: &Status) {
@@ -126,7 +126,7 @@ pub(crate) fn test_options() -> NodeOptions {
 
 /// Starts a group with one voter and waits until it is leader. Unlike a larger group, it cannot
 /// lose its leader when the test machine is overloaded.
-pub(crate) async fn single_voter(runtime: &Runtime, options: NodeOptions) -> RaftGroupService {
+pub(crate) async fn start_single_voter(runtime: &Runtime, options: NodeOptions) -> RaftGroupService {
     let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1").runtime(runtime);
     let builder = builder.in_memory(&Network::new()).options(options);
     let service = builder.start(Sum::default()).await.unwrap();
@@ -137,6 +137,7 @@ pub(crate) async fn single_voter(runtime: &Runtime, options: NodeOptions) -> Raf
 pub(crate) struct TestCluster {
     pub(crate) runtime: Runtime,
     pub(crate) services: Vec<RaftGroupService>,
+    /// The [`Sum::events`] of each node.
     pub(crate) events: Vec<Arc<Mutex<Vec<String>>>>,
 }
 

@@ -11,7 +11,7 @@ use tokio::task::JoinHandle;
 use super::screen::{Screen, View};
 use super::text::{format_count, format_duration};
 use super::verify::{Verdict, verify};
-use super::{Cluster, SERVERS, find_leader};
+use super::{Cluster, INITIAL_SIZE, find_leader};
 use crate::client::CounterClient;
 use crate::counter::Stats;
 use crate::load::{UnresolvedWrite, Workload, WorkloadOptions, WorkloadStats};
@@ -96,7 +96,7 @@ impl Harness {
             "{name} elected leader {} after startup",
             format_duration(started.elapsed())
         ));
-        let change = self.cluster.change_members(0..SERVERS);
+        let change = self.cluster.change_members(0..INITIAL_SIZE);
         self.wait_for_change(change).await?;
         self.cluster.remove_extra_servers().await?;
         self.leader().await
@@ -229,7 +229,7 @@ impl Harness {
         let old_peer = self.cluster.server(index).peer().clone();
         let started = real_time::now();
         self.cluster.replace_server(index).await?;
-        let change = self.cluster.change_members(0..SERVERS);
+        let change = self.cluster.change_members(0..INITIAL_SIZE);
         let result = self.catch_up(index, started).await?;
         self.wait_for_change(change).await?;
         self.cluster.remove_data(&old_peer)?;
@@ -313,7 +313,7 @@ impl Harness {
 
     /// Returns the address of server `index`.
     pub fn name(&self, index: usize) -> String {
-        self.cluster.members()[index].to_string()
+        self.cluster.endpoints()[index].to_string()
     }
 
     async fn refresh(&mut self) -> Vec<Option<Stats>> {

@@ -13,7 +13,7 @@ use fs_err as fs;
 use jraft_core::PeerId;
 use jraft_core::members::{Configuration, Endpoint};
 
-use super::ports::{free_ports, reserve_again};
+use super::ports::{free_ports, reserve_saved_port};
 
 /// File name of the member list. Its content can be passed to `counter-client` as the list of
 /// peers.
@@ -37,7 +37,7 @@ pub(super) fn load_or_create(dir: &Path, count: usize) -> io::Result<Vec<PeerId>
     }
     for peer in conf.peers() {
         let addresses = peer.endpoint().to_string().to_socket_addrs();
-        addresses.and_then(|resolved| resolved.take(1).try_for_each(reserve_again)).map_err(
+        addresses.and_then(|resolved| resolved.take(1).try_for_each(reserve_saved_port)).map_err(
             |error| {
                 let reason = format!(
                     "cannot bind the port of node {peer} ({error}); stop the process that uses it, \

@@ -40,7 +40,7 @@ pub use verify::{Verdict, verify};
 pub struct Cluster {
     group: GroupId,
     servers: Vec<Server>,
-    /// For each server: its last reported state, and the total fsync count of its earlier
+    /// For each server: its last reported statistics, and the total fsync count of its earlier
     /// processes, which have exited.
     last_stats: Vec<(Option<Stats>, u64)>,
     runtime: Runtime,
@@ -55,7 +55,7 @@ pub struct Cluster {
 }
 
 /// Number of members in a new cluster.
-pub const SERVERS: usize = 3;
+pub const INITIAL_SIZE: usize = 3;
 
 impl Cluster {
     /// Creates a cluster without starting its servers.
@@ -81,7 +81,7 @@ impl Cluster {
         };
         fs_err::create_dir_all(&dir)?;
         let group: GroupId = "counter".parse().map_err(io::Error::other)?;
-        let peers = members::load_or_create(&dir, SERVERS)?;
+        let peers = members::load_or_create(&dir, INITIAL_SIZE)?;
         let mut cluster = Self {
             group,
             servers: Vec::new(),
@@ -133,7 +133,7 @@ impl Cluster {
     }
 
     /// Returns the addresses of the servers.
-    pub fn members(&self) -> Vec<Endpoint> {
+    pub fn endpoints(&self) -> Vec<Endpoint> {
         self.servers.iter().map(|server| server.peer().endpoint().clone()).collect()
     }
 
@@ -146,7 +146,7 @@ impl Cluster {
     ///
     /// # Errors
     /// Returns an error with the last log lines of a server that has exited.
-    pub fn check(&mut self) -> io::Result<()> {
+    pub fn check_no_unexpected_exit(&mut self) -> io::Result<()> {
         self.servers.iter_mut().try_for_each(Server::check)
     }
 
@@ -192,7 +192,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Clears the state of an exited server, keeping its fsync count.
+    /// Clears the statistics of an exited server, keeping its fsync count.
     fn clear_stats(&mut self, index: usize) {
         let (stats, previous_fsyncs) = &mut self.last_stats[index];
         *previous_fsyncs += stats.take().map_or(0, |stats| stats.fsyncs);
@@ -229,8 +229,8 @@ impl Cluster {
         CounterClient::new(Arc::clone(&self.transport), self.group.clone(), &self.conf(), timeout)
     }
 
-    /// Polls the state of each server. Stopped servers yield `None`; unresponsive ones yield their
-    /// last known state.
+    /// Polls the statistics of each server. Stopped servers yield `None`; unresponsive ones yield
+    /// the statistics that they last reported.
     pub async fn poll_stats(&mut self) -> Vec<Option<Stats>> {
         let client = self.client(STATS_TIMEOUT);
         for (server, (last_stats, _)) in self.servers.iter().zip(&mut self.last_stats) {
@@ -273,10 +273,10 @@ impl std::fmt::Debug for Cluster {
 }
 
 /// Returns the index of the node that is leader in the highest reported term, if any.
-pub fn find_leader(states: &[Option<Stats>]) -> Option<usize> {
-    let highest_term = states.iter().flatten().map(|stats| stats.term).max()?;
+pub fn find_leader(all_stats: &[Option<Stats>]) -> Option<usize> {
+    let highest_term = all_stats.iter().flatten().map(|stats| stats.term).max()?;
     let leader_role = Role::Leader.to_string();
-    states.iter().position(|stats| {
+    all_stats.iter().position(|stats| {
         stats.as_ref().is_some_and(|stats| stats.term == highest_term && stats.role == leader_role)
     })
 }

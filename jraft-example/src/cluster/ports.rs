@@ -45,7 +45,7 @@ pub fn free_ports(count: usize) -> io::Result<Vec<u16>> {
 ///
 /// # Errors
 /// Returns an error if the port is in use.
-pub(super) fn reserve_again(address: SocketAddr) -> io::Result<()> {
+pub(super) fn reserve_saved_port(address: SocketAddr) -> io::Result<()> {
     if let Some(offset) = address.port().checked_sub(FIRST_PORT) {
         reservations().lock_block(offset / BLOCK_SIZE);
     }

@@ -1,4 +1,5 @@
-//! Reads and verifies published snapshots. Corresponds to SOFAJRaft's `LocalSnapshotReader`.
+//! Reads and verifies published snapshots: those that are complete and have their final directory
+//! name. Corresponds to SOFAJRaft's `LocalSnapshotReader`.
 
 use std::ffi::OsString;
 use std::io;
@@ -16,6 +17,7 @@ use crate::disk::{Disk, DiskFile};
 /// An immutable snapshot directory.
 pub(crate) struct FileSnapshot {
     disk: Arc<dyn Disk>,
+    /// The snapshot's metadata and file list, which are stored in the file `TABLE_NAME`.
     dir: PathBuf,
     table: SnapshotTable,
 }
@@ -127,8 +129,8 @@ fn corruption_error(path: &Path, reason: &str) -> LoadError {
 }
 
 /// Opens a snapshot file. Only a missing file counts as corruption. Errors such as too many open
-/// files or denied permission do not, because they would cause an intact snapshot to be
-/// quarantined.
+/// files or denied permission do not, because reporting them as corruption would quarantine an
+/// intact snapshot.
 fn open(disk: &dyn Disk, path: &Path) -> Result<Arc<dyn DiskFile>, LoadError> {
     use io::ErrorKind::{IsADirectory, NotADirectory, NotFound};
     disk.open(path).map_err(|error| match error.kind() {

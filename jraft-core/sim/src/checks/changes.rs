@@ -8,7 +8,7 @@
 
 use jraft_core::members::ConfigurationEntry;
 
-use super::confs::is_same;
+use super::confs::has_same_members;
 use super::facts::Facts;
 use super::membership::describe_conf;
 use super::node_view::NodeView;
@@ -51,7 +51,7 @@ impl Check for Changes {
         };
         if is_first_in_term(new, *view) {
             let is_repeated =
-                is_same(&new.conf, &old.conf) && is_same(&new.old_conf, &old.old_conf);
+                has_same_members(&new.conf, &old.conf) && has_same_members(&new.old_conf, &old.old_conf);
             return if is_repeated {
                 Ok(())
             } else {
@@ -62,7 +62,7 @@ impl Check for Changes {
             return violation("the previous configuration is not committed");
         }
         match (old.is_stable(), new.is_stable()) {
-            (false, _) if !new.is_stable() || !is_same(&new.conf, &old.conf) => {
+            (false, _) if !new.is_stable() || !has_same_members(&new.conf, &old.conf) => {
                 violation("a joint configuration must be followed by its new configuration")
             }
             (true, false) if is_readmission(new, old) => Ok(()),
@@ -96,7 +96,7 @@ fn has_same_voters(
     let voters = |conf: &jraft_core::members::Configuration| {
         jraft_core::members::Configuration::new(conf.peers().to_vec(), Vec::new())
     };
-    is_same(&voters(a), &voters(b))
+    has_same_members(&voters(a), &voters(b))
 }
 
 #[cfg(test)]

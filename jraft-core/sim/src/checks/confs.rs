@@ -51,7 +51,7 @@ impl Confs {
 }
 
 /// Returns whether two configurations have the same members, in any order.
-pub fn is_same(a: &Configuration, b: &Configuration) -> bool {
+pub fn has_same_members(a: &Configuration, b: &Configuration) -> bool {
     has_same_peers(a.peers(), b.peers()) && has_same_peers(a.learners(), b.learners())
 }
 

@@ -4,7 +4,7 @@
 use jraft_core::members::ConfigurationEntry;
 use jraft_core::storage::LogId;
 
-use super::confs::is_same;
+use super::confs::has_same_members;
 use super::facts::Facts;
 use super::node_view::NodeView;
 use super::{Check, Observation, Verdict};
@@ -62,7 +62,7 @@ fn check_uses_newest(node: usize, view: &dyn NodeView, facts: &Facts) -> Verdict
 }
 
 fn is_equal(a: &ConfigurationEntry, b: &ConfigurationEntry) -> bool {
-    is_same(&a.conf, &b.conf) && is_same(&a.old_conf, &b.old_conf)
+    has_same_members(&a.conf, &b.conf) && has_same_members(&a.old_conf, &b.old_conf)
 }
 
 /// Formats a configuration as `a:1,b:1 at 7@2` (members, then index and term). For a joint

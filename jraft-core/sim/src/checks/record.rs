@@ -518,7 +518,7 @@ impl Record {
 
     /// Returns whether this vote was ever durable, even if a newer term has replaced it or the disk
     /// was lost since. Neither event invalidates an election that counted the vote.
-    pub fn was_durable(&mut self, term: Term, vote: &PeerId) -> bool {
+    pub fn was_vote_durable(&mut self, term: Term, vote: &PeerId) -> bool {
         self.advance_durable();
         self.meta_history
             .iter()

@@ -8,7 +8,7 @@
 use jraft_core::members::ConfigurationEntry;
 use jraft_core::storage::{LogId, LogIndex};
 
-use super::confs::is_same;
+use super::confs::has_same_members;
 use super::facts::Facts;
 use super::membership::describe_conf;
 use super::node_view::NodeView;
@@ -74,7 +74,7 @@ fn check_against_disk(
     facts: &Facts,
 ) -> Verdict {
     let (id, members) = (last.id, facts.committed_conf(last.id.index));
-    if !is_same(&last.conf, &members.conf) || !is_same(&last.old_conf, &members.old_conf) {
+    if !has_same_members(&last.conf, &members.conf) || !has_same_members(&last.old_conf, &members.old_conf) {
         let (actual, members) = (describe_conf(last), describe_conf(members));
         return Err(format!(
             "I-21: node {node} has a snapshot with configuration {actual}, expected {members}"

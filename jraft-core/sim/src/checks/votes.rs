@@ -12,8 +12,8 @@ use super::facts::Facts;
 use super::node_view::NodeView;
 use super::{Check, Observation, Verdict};
 
-/// Checks that a node casts at most one vote per term (I-9), and persists it first (I-13). Maps
-/// each node and term to the candidate that the node voted for.
+/// Checks that a node casts at most one vote per term (I-9), and persists it first (I-13). The
+/// field maps a node and a term to the candidate that the node voted for in that term.
 #[derive(Default)]
 pub struct Votes(BTreeMap<(usize, Term), PeerId>);
 
@@ -47,7 +47,7 @@ impl Votes {
     fn record_vote(&mut self, node: usize, request: &RequestVoteRequest, facts: &Facts) -> Verdict {
         let (term, candidate) = (request.term, &request.server);
         let mut record = facts.nodes[node].record.lock();
-        if !record.was_durable(term, candidate) {
+        if !record.was_vote_durable(term, candidate) {
             let durable = record.durable_meta();
             return Err(format!(
                 "I-13: node {node} voted for {candidate} in term {term}, but its durable \
@@ -77,8 +77,9 @@ fn check_grant(node: usize, request: &RequestVoteRequest, term: Term, facts: &Fa
             request.term
         ));
     }
-    let is_campaigning = voter.role == Role::Candidate || voter.role.is_leader_like();
-    if is_campaigning && voter.term == term && request.server != facts.peers[node] {
+    let is_candidate_or_leader = voter.role == Role::Candidate || voter.role.is_leader_like();
+    // `request.server` is the candidate.
+    if is_candidate_or_leader && voter.term == term && request.server != facts.peers[node] {
         let (role, other) = (voter.role, &request.server);
         return Err(format!("I-9: node {node}, {role} of term {term}, voted for {other}"));
     }
@@ -122,43 +123,63 @@ mod tests {
     use super::super::support::{FakeNode, World, assert_violates, peer, vote, vote_response};
     use super::*;
 
+    const GRANTED: bool = true;
+    /// The last index and term of an empty log.
+    const EMPTY_LOG: (u64, u64) = (0, 0);
+
+    fn vote_request(candidate: usize, term: u64) -> RaftRequest {
+        let pre_vote = false;
+        vote(candidate, term, EMPTY_LOG, pre_vote)
+    }
+
+    fn pre_vote_request(candidate: usize, term: u64) -> RaftRequest {
+        let pre_vote = true;
+        vote(candidate, term, EMPTY_LOG, pre_vote)
+    }
+
+    /// Makes node 0 persist `term` and its vote for `candidate`.
+    fn persist_vote(world: &World<Votes>, candidate: usize, term: u64) {
+        world.persist_meta(0, term, Some(candidate));
+    }
+
     /// Makes node 0 grant its vote to `candidate` in `term`.
     fn grant_vote(world: &mut World<Votes>, candidate: usize, term: u64) -> Verdict {
-        world.responds(0, &vote(candidate, term, (0, 0), false), &vote_response(term, true))
+        world.responds(0, &vote_request(candidate, term), &vote_response(term, GRANTED))
     }
 
     #[test]
     fn allows_repeated_and_delayed_votes() {
         let mut world = World::new(Votes::default());
-        world.persist_meta(0, 3, Some(1));
+        persist_vote(&world, 1, 3);
         grant_vote(&mut world, 1, 3).unwrap();
         world.start(0).unwrap();
         grant_vote(&mut world, 1, 3).unwrap();
-        world.persist_meta(0, 4, Some(0));
+        persist_vote(&world, 0, 4);
         grant_vote(&mut world, 1, 3).unwrap();
-        world.sends(0, &vote(0, 4, (0, 0), false)).unwrap();
-        world.sends(0, &vote(0, 5, (0, 0), true)).unwrap();
-        world.responds(0, &vote(2, 9, (0, 0), true), &vote_response(4, true)).unwrap();
+        world.sends(0, &vote_request(0, 4)).unwrap();
+        world.sends(0, &pre_vote_request(0, 5)).unwrap();
+        world.responds(0, &pre_vote_request(2, 9), &vote_response(4, GRANTED)).unwrap();
     }
 
     #[test]
     fn detects_non_durable_vote() {
         let mut world = World::new(Votes::default());
         assert_violates(&grant_vote(&mut world, 1, 3), "I-13");
-        world.persist_meta(0, 3, Some(2));
+        persist_vote(&world, 2, 3);
         assert_violates(&grant_vote(&mut world, 1, 3), "I-13");
+        // From now on, no write of node 0 becomes durable.
         world.disks[0].make_durable_below(0);
-        world.persist_meta(0, 4, Some(0));
-        assert_violates(&world.sends(0, &vote(0, 4, (0, 0), false)), "I-13");
+        persist_vote(&world, 0, 4);
+        assert_violates(&world.sends(0, &vote_request(0, 4)), "I-13");
     }
 
     #[test]
     fn detects_two_votes_in_one_term() {
         let mut world = World::new(Votes::default());
-        world.persist_meta(0, 3, Some(1));
+        persist_vote(&world, 1, 3);
         grant_vote(&mut world, 1, 3).unwrap();
         world.start(0).unwrap();
-        world.persist_meta(0, 3, Some(2));
+        persist_vote(&world, 2, 3);
         assert_violates(&grant_vote(&mut world, 2, 3), "I-9");
     }
 
@@ -174,7 +195,7 @@ mod tests {
         assert_violates(&world.inspect(0, &follower(3, Some(2))), "I-9");
         assert_violates(&world.inspect(0, &follower(3, None)), "I-9");
         world.inspect(0, &follower(4, None)).unwrap();
-        world.persist_meta(0, 4, Some(2));
+        persist_vote(&world, 2, 4);
         world.start(0).unwrap();
         assert_violates(&world.inspect(0, &follower(4, None)), "I-9");
         world.inspect(0, &follower(4, Some(2))).unwrap();
@@ -183,12 +204,12 @@ mod tests {
     #[test]
     fn detects_grant_by_candidate_and_term_mismatch() {
         let mut world = World::new(Votes::default());
-        world.persist_meta(0, 3, Some(1));
+        persist_vote(&world, 1, 3);
         let candidate = FakeNode { vote: Some(peer(1)), ..FakeNode::new(Role::Candidate, 3, &[]) };
         world.inspect(0, &candidate).unwrap();
         assert_violates(&grant_vote(&mut world, 1, 3), "I-9");
-        let request = vote(1, 3, (0, 0), false);
-        assert_violates(&world.responds(0, &request, &vote_response(4, true)), "I-9");
+        let request = vote_request(1, 3);
+        assert_violates(&world.responds(0, &request, &vote_response(4, GRANTED)), "I-9");
         assert_violates(&world.sends(0, &request), "I-9");
     }
 }

@@ -39,7 +39,7 @@ impl ConfigurationEntry {
         let conf = Configuration::new(members.peers.clone(), members.learners.clone());
         let old_conf = Configuration::new(members.old_peers.clone(), members.old_learners.clone());
         let mut conf_entry = Self::new(entry.id, conf, old_conf);
-        conf_entry.set_incarnations(&members.incarnations);
+        conf_entry.decode_incarnations(&members.incarnations);
         Some(conf_entry)
     }
 
@@ -50,7 +50,7 @@ impl ConfigurationEntry {
             old_peers: self.old_conf.peers().to_vec(),
             learners: self.conf.learners().to_vec(),
             old_learners: Vec::new(),
-            incarnations: self.list_incarnations(),
+            incarnations: self.encode_incarnations(),
         }
     }
 
@@ -99,7 +99,7 @@ impl ConfigurationEntry {
     }
 
     /// Encodes the incarnations and the cluster ID for [`EntryPeers::incarnations`].
-    fn list_incarnations(&self) -> Vec<u64> {
+    fn encode_incarnations(&self) -> Vec<u64> {
         if self.incarnations.is_empty() && self.cluster_id == ClusterId::UNKNOWN {
             return Vec::new();
         }
@@ -108,8 +108,8 @@ impl ConfigurationEntry {
         voters.iter().map(incarnation).chain(self.cluster_id.to_wire()).collect()
     }
 
-    /// Decodes the output of [`Self::list_incarnations`].
-    pub(crate) fn set_incarnations(&mut self, values: &[u64]) {
+    /// Decodes the output of [`Self::encode_incarnations`].
+    pub(crate) fn decode_incarnations(&mut self, values: &[u64]) {
         let voters = self.list_peers();
         for (peer, incarnation) in voters.iter().zip(values) {
             self.record_incarnation(peer, *incarnation);
@@ -182,6 +182,7 @@ mod tests {
 
     #[test]
     fn joint_configuration_includes_both_member_lists() {
+        // The full format of a peer is `host:port:index:priority`. Comparisons ignore the priority.
         let entry = entry("a:1,b:1::5,l:1/learner", "b:1,c:1,m:1/learner");
         assert_eq!(to_strings(&entry.list_peers()), ["a:1", "b:1::5", "c:1"]);
         assert_eq!(to_strings(&entry.list_learners()), ["l:1", "m:1"]);

@@ -197,7 +197,7 @@ pub fn read_snapshot_meta(meta: &pb::SnapshotMeta) -> Result<ConfigurationEntry,
         conf(&meta.peers, &meta.learners)?,
         conf(&meta.old_peers, &meta.old_learners)?,
     );
-    last.set_incarnations(&meta.incarnations);
+    last.decode_incarnations(&meta.incarnations);
     if last.is_valid() {
         Ok(last)
     } else {

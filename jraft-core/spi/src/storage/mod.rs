@@ -43,10 +43,10 @@ pub enum StorageError {
     ///
     /// The log and the metadata are unchanged, with one exception: a failed append may have added
     /// some of its entries, which `appended` counts. The methods of [`LogStorage`] and
-    /// [`RaftMetaStorage::save`] may return this error only if they can guarantee that. If the
-    /// state of the disk is uncertain, they must return another error.
+    /// [`RaftMetaStorage::save`] may return this error only if they can guarantee that nothing else
+    /// changed. If the state of the disk is uncertain, they must return another error.
     ///
-    /// The only other methods that may return it are those that create a snapshot. The existing
+    /// The only other methods that may return `Full` are those that create a snapshot. The existing
     /// snapshots are then unchanged, and the incomplete one is discarded.
     #[error("no space left for {} ({source}): free some disk space", dir.display())]
     Full {

@@ -21,6 +21,7 @@ pub struct NodeManager {
     nodes: RwLock<BTreeMap<GroupId, BTreeMap<PeerId, Node>>>,
     /// Serves snapshot files to other nodes.
     pub(crate) files: Arc<FileService>,
+    /// Checks whether a leader has exited after its connection closes.
     probes: Arc<LeaderProbes>,
 }
 

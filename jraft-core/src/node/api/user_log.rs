@@ -12,7 +12,7 @@ use crate::closure::NODE_SHUT_DOWN;
 use crate::node::node_impl::NodeImpl;
 use crate::node_status::Role;
 use crate::worker::disk_status;
-use crate::worker::log::reader::{EntryJob, Job};
+use crate::worker::log::reader::{AppReadJob, Job};
 
 /// A command in the log, as returned by [`Node::read_committed_user_log`].
 #[non_exhaustive]
@@ -150,7 +150,7 @@ impl NodeImpl {
         let permit = Box::new(permit.map_err(|_| shutdown_error())?);
         let (reply, response) = oneshot::channel();
         let reader = Arc::clone(&self.storage.reader);
-        self.storage.read_thread.push(Job::Entry(EntryJob {
+        self.storage.read_thread.push(Job::Entry(AppReadJob {
             reader,
             index,
             reply,

@@ -178,7 +178,7 @@ pub(super) fn record_kind(event: &LogEvent) -> RecordKind {
         }
         LogEvent::NoLeader(_, code) => RecordKind::NoLeader { code: *code },
         // Unlike a `SlowCall`, this state machine call is still running, and blocks all applies.
-        LogEvent::LongCall(..) => RecordKind::StateMachineFailed { reason: event.to_string() },
+        LogEvent::StuckCall(..) => RecordKind::StateMachineFailed { reason: event.to_string() },
         LogEvent::AdminRequest { by, step_down_cause, .. } => RecordKind::AdminRequest {
             caller: shorten(by.clone()),
             step_down_cause: *step_down_cause,

@@ -43,9 +43,9 @@ impl NodeState {
             Event::Snapshot(job_id, snapshot_event) => {
                 self.on_snapshot_event(job_id, snapshot_event, step)
             }
-            Event::LongCall(method, elapsed) => {
+            Event::StuckCall(method, elapsed) => {
                 if self.on_long_call(elapsed, step) {
-                    step.record(LogEvent::LongCall(method, elapsed));
+                    step.record(LogEvent::StuckCall(method, elapsed));
                 }
             }
             Event::Reads(responders) => self.on_read_index(responders, step),

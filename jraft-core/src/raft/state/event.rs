@@ -57,7 +57,7 @@ pub(crate) enum Event {
     Snapshot(JobId, SnapshotEvent),
     /// The named state machine method has been running for the given duration. A duration of zero
     /// means that the method has returned.
-    LongCall(&'static str, Duration),
+    StuckCall(&'static str, Duration),
 
     /// Local readers need a read index.
     Reads(Vec<ReadResponder>),

@@ -52,7 +52,7 @@ pub(crate) struct Leadership {
     /// `awaiting_readmission` is empty.
     pub(crate) readmission_waiters: Vec<ChangeResponder>,
     /// The earliest time of the next readmission.
-    pub(crate) next_readmission: MonoTime,
+    pub(crate) earliest_readmission_at: MonoTime,
     /// The leader does not request a lease before this time. After a failed transfer the successor
     /// may still campaign, and a lease would stop the voters from voting for it.
     pub(crate) no_lease_before: MonoTime,
@@ -83,7 +83,7 @@ impl Leadership {
             incarnations: Incarnations::default(),
             awaiting_readmission: Vec::new(),
             readmission_waiters: Vec::new(),
-            next_readmission: now + setup.timing.election_timeout,
+            earliest_readmission_at: now + setup.timing.election_timeout,
             no_lease_before: now,
             checks_without_lease: 0,
             sender: Sender::new(setup, term),

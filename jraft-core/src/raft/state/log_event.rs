@@ -62,7 +62,7 @@ pub(crate) enum LogEvent {
     LogTruncated { first: LogId, last: LogId, leader: PeerId },
     /// A follower lacks entries that it had acknowledged.
     #[error("log mismatch, probing; peer={peer} last_index={peer_last}")]
-    Mismatch { peer: PeerId, peer_last: LogIndex },
+    FollowerLostEntries { peer: PeerId, peer_last: LogIndex },
     /// `failures` counts consecutive failures of the same kind.
     #[error(
         "replication failed; peer={peer} failures={failures} error={}",
@@ -133,9 +133,9 @@ pub(crate) enum LogEvent {
         "state machine call is blocking all applies, and deadlocks if it waits for a \
          command of its own group; method={0} elapsed_secs={secs}", secs = .1.as_secs()
     )]
-    LongCall(&'static str, Duration),
-    /// The state machine halted. The reason ends with advice to restart the member, which is what
-    /// "Until then" in the message refers to.
+    StuckCall(&'static str, Duration),
+    /// The state machine halted. The text of `Halted::reason` ends with advice to restart the
+    /// member, so "Until then" in the message means until that restart.
     #[error(
         "{}. Until then it stores entries and votes, but serves no reads. See \"Halted state \
          machines\" in docs/operations.md", .0.reason.message()

@@ -21,7 +21,7 @@ use tokio::sync::oneshot;
 
 use super::log::metrics::LogMetrics;
 use super::thread::{Work, WorkerThread};
-use super::{Inbox, disk_status};
+use super::{Inbox, storage_error_status};
 use crate::raft::state::effect::Write;
 use crate::raft::state::event::Event;
 use crate::raft::state::ids::WriteId;
@@ -177,7 +177,7 @@ impl Work for Command {
     /// that were already attached.
     fn abandon(self) {
         if let Self::Attach { inbox, .. } = self {
-            inbox.send(Event::Failed(disk_status(&closed_error())));
+            inbox.send(Event::Failed(storage_error_status(&closed_error())));
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The read worker, which reads from disk for lagging peers and for the application.
 //!
-//! Peers need snapshot files and entries that are no longer in memory. The application reads single
-//! entries.
+//! Peers need snapshot files, as well as log entries that are no longer in memory. The application
+//! reads single log entries.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -20,10 +20,10 @@ use crate::raft::state::ids::Version;
 use crate::sync::panic_text;
 use crate::worker::snapshot::throttle::Throttle;
 use crate::worker::thread::{Work, Worker, WorkerThread};
-use crate::worker::{Inbox, disk_status};
+use crate::worker::{Inbox, storage_error_status};
 
 /// A read of entries for replication.
-pub(crate) struct ReadJob {
+pub(crate) struct ReplicationReadJob {
     pub(crate) reader: Arc<dyn LogReader>,
     pub(crate) inbox: Arc<Inbox>,
     pub(crate) peer: PeerId,
@@ -34,13 +34,13 @@ pub(crate) struct ReadJob {
 }
 
 /// One entry to be read for the application.
-pub(crate) struct EntryJob {
+pub(crate) struct AppReadJob {
     pub(crate) reader: Arc<dyn LogReader>,
     pub(crate) index: LogIndex,
     pub(crate) reply: oneshot::Sender<Result<Vec<LogEntry>, StorageError>>,
-    /// A permit that limits the number of queued reads. The job holds it, so it stays taken even if
-    /// the caller cancels the read. The type is erased because clippy would otherwise treat every
-    /// `Node` as a lock guard.
+    /// A permit that limits the number of queued reads. The job owns the permit, so cancelling the
+    /// read does not release it early. The type is erased because clippy would otherwise treat
+    /// every `Node` as a lock guard.
     pub(crate) _permit: Box<dyn Send>,
 }
 
@@ -53,8 +53,8 @@ pub(crate) struct FileJob {
 
 /// A job for the read worker.
 pub(crate) enum Job {
-    Entries(ReadJob),
-    Entry(EntryJob),
+    Entries(ReplicationReadJob),
+    Entry(AppReadJob),
     File(FileJob),
 }
 
@@ -64,11 +64,11 @@ pub(crate) type ReadThread = WorkerThread<Job>;
 /// Starts the read worker. If `log` is given, the worker runs on a thread and is throttled while
 /// that log is busy. Otherwise it runs on the event loop, and reads must not block.
 pub(crate) fn start(env: &Env, name: &str, log: Option<Arc<LogThread>>) -> Arc<ReadThread> {
-    let place =
+    let spawn_target =
         if log.is_some() { SpawnTarget::Thread(format!("read {name}")) } else { SpawnTarget::Loop };
     let throttle = log.map(|log| Throttle::for_reads(Arc::clone(&env.clock), log));
     let handle = Arc::<ReadThread>::default();
-    handle.start(env, "log reader", &place, Reader(throttle));
+    handle.start(env, "log reader", &spawn_target, Reader(throttle));
     handle
 }
 
@@ -88,6 +88,7 @@ impl Worker for Reader {
         }
     }
 
+    // The worker has no state to clean up after a panic.
     fn fail(&mut self) {}
 }
 
@@ -145,7 +146,7 @@ const ENTRY_OVERHEAD_BYTES: usize = 64;
 /// Maximum size of a file chunk in one response.
 const MAX_CHUNK_BYTES: usize = 1 << 20;
 
-impl ReadJob {
+impl ReplicationReadJob {
     /// Executes the job and returns the number of bytes read.
     fn run(self) -> usize {
         let (result, bytes) = read_log(&*self.reader, self.from, self.limit);
@@ -154,12 +155,12 @@ impl ReadJob {
     }
 
     fn notify(self, entries: Result<Vec<LogEntry>, StorageError>) {
-        let entries = entries.map_err(|error| disk_status(&error));
+        let entries = entries.map_err(|error| storage_error_status(&error));
         self.inbox.send(Event::LogRead { peer: self.peer, version: self.version, entries });
     }
 }
 
-impl EntryJob {
+impl AppReadJob {
     /// Executes the job and returns the number of bytes read.
     fn run(self) -> usize {
         let (result, bytes) =

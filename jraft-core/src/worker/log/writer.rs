@@ -17,7 +17,7 @@ use crate::raft::state::event::Event;
 use crate::raft::state::ids::WriteId;
 use crate::sync::Mutex;
 use crate::worker::thread::Worker;
-use crate::worker::{Inbox, disk_status};
+use crate::worker::{Inbox, storage_error_status};
 
 /// Once this many payload bytes are unsynced, an fsync starts without waiting for the end of the
 /// batch. This bounds the latency of a large batch.
@@ -186,7 +186,7 @@ impl LogWorker {
     fn attach(&mut self, slot: u64, inbox: Arc<Inbox>) {
         let fatal_error = self.fatal_error.lock().clone();
         if let Some(error) = fatal_error {
-            inbox.send(Event::Failed(disk_status(&error)));
+            inbox.send(Event::Failed(storage_error_status(&error)));
         }
         if let Some(group) = self.groups.get_mut(&slot) {
             group.inbox = Some(inbox);
@@ -318,7 +318,7 @@ impl LogWorker {
         match result {
             Err(error) if error.is_full() => return Err(error),
             Err(error) => {
-                self.notify(slot, Event::Failed(disk_status(&error)));
+                self.notify(slot, Event::Failed(storage_error_status(&error)));
                 // Accept no more writes for this group. Otherwise its log could get entries of a
                 // higher term than the term in its persisted metadata.
                 self.groups.remove(&slot);
@@ -358,7 +358,7 @@ impl LogWorker {
             for (write_id, inbox) in notifications {
                 inbox.send(match &result {
                     Ok(()) => Event::Durable(write_id),
-                    Err(error) => Event::Failed(disk_status(error)),
+                    Err(error) => Event::Failed(storage_error_status(error)),
                 });
             }
             if let Err(error) = result {
@@ -384,7 +384,7 @@ impl LogWorker {
         let Some(error) = self.fatal_error.lock().clone() else { return false };
         if !std::mem::replace(&mut self.failure_reported, true) {
             for inbox in self.groups.values().filter_map(|group| group.inbox.as_ref()) {
-                inbox.send(Event::Failed(disk_status(&error)));
+                inbox.send(Event::Failed(storage_error_status(&error)));
             }
         }
         true

@@ -20,7 +20,7 @@ use tokio::sync::oneshot;
 use super::{Draft, Fetcher, SnapshotThread};
 use crate::raft::state::ids::JobId;
 use crate::sync::atomic::Ordering;
-use crate::worker::disk_status;
+use crate::worker::storage_error_status;
 
 /// The response to a GetFile request, or `None` if the event loop has stopped.
 type PendingChunk = BoxFuture<'static, Option<Result<RaftResponse, RpcError>>>;
@@ -61,12 +61,12 @@ impl Fetcher {
         let mut table = download.fetch_table(&last).await?;
         // `resume` returns a draft that keeps the complete files of an interrupted download.
         let draft = if self.reuse_files { storage.resume(&table.files) } else { storage.create() };
-        let mut draft = draft.map_err(|error| disk_status(&error))?;
+        let mut draft = draft.map_err(|error| storage_error_status(&error))?;
         for file in &mut table.files {
             download.fetch_file(file, &mut *draft).await?;
             sim_point!("snapshot file fetched");
         }
-        draft.seal(&table).map_err(|error| disk_status(&error))?;
+        draft.seal(&table).map_err(|error| storage_error_status(&error))?;
         Ok((table, draft))
     }
 }

@@ -26,7 +26,7 @@ use tokio::sync::oneshot;
 use super::log::LogThread;
 use super::snapshot::throttle::Throttle;
 use super::thread::{Work, Worker, WorkerThread};
-use super::{Inbox, disk_status};
+use super::{Inbox, storage_error_status};
 use crate::fsm::{SaveSnapshot, SnapshotWriter};
 use crate::raft::state::effect::{SnapshotEvent, SnapshotWork};
 use crate::raft::state::event::Event;
@@ -265,7 +265,7 @@ impl SnapshotWorker {
     /// Writes the captured state into a new draft and seals it.
     fn save(&mut self, last: ConfigurationEntry, save: SaveSnapshot) -> Result<Draft, Status> {
         self.begin_job();
-        let mut draft = self.storage.create().map_err(|error| disk_status(&error))?;
+        let mut draft = self.storage.create().map_err(|error| storage_error_status(&error))?;
         let save_error = |text: String| {
             let text = format!("the state machine failed to write a snapshot: {text}");
             Status::new(RaftError::ESTATEMACHINE, text)
@@ -287,7 +287,7 @@ impl SnapshotWorker {
         }
         sim_point!("snapshot files written");
         let table = SnapshotTable { last, files };
-        draft.seal(&table).map_err(|error| disk_status(&error))?;
+        draft.seal(&table).map_err(|error| storage_error_status(&error))?;
         Ok((table, draft))
     }
 
@@ -323,7 +323,7 @@ impl SnapshotWorker {
                 drop(old);
                 SnapshotEvent::Published { bytes: table.bytes(), last: table.last }
             }
-            Err(error) => SnapshotEvent::Failed(disk_status(&error)),
+            Err(error) => SnapshotEvent::Failed(storage_error_status(&error)),
         };
         sim_point!("after snapshot publish");
         self.notify(job_id, event);

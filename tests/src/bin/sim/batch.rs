@@ -93,7 +93,8 @@ impl Batch {
                 return;
             }
             let cpu_start = thread_cpu_time();
-            let outcome = run_plan(&(self.plan_for_seed)(seed), false, &self.trace);
+            let with_timeline = false;
+            let outcome = run_plan(&(self.plan_for_seed)(seed), with_timeline, &self.trace);
             let outcome = outcome.map_err(|error| error.to_string());
             let cpu_time = thread_cpu_time().saturating_sub(cpu_start);
             if results.send(RunResult { seed, outcome, cpu_time }).is_err() {

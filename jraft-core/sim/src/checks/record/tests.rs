@@ -122,16 +122,16 @@ fn retains_votes_of_older_terms() {
     let (mut record, disk) = record();
     let meta = |term, vote: Option<usize>| RaftMeta::new(Term(term), vote.map(peer));
     record.meta_saving(&meta(3, Some(1)));
-    assert!(!record.was_durable(Term(3), &peer(1)));
+    assert!(!record.was_vote_durable(Term(3), &peer(1)));
     record.meta_saved(1, &Ok(()));
-    assert!(record.was_durable(Term(3), &peer(1)));
+    assert!(record.was_vote_durable(Term(3), &peer(1)));
     disk.make_durable_below(2);
     record.meta_saving(&meta(4, None));
     record.meta_saved(2, &Ok(()));
     assert_eq!(record.durable_meta_term(), Term(3));
     disk.make_durable_below(u64::MAX);
     assert_eq!(record.durable_meta(), meta(4, None));
-    assert!(record.was_durable(Term(3), &peer(1)) && !record.was_durable(Term(3), &peer(2)));
+    assert!(record.was_vote_durable(Term(3), &peer(1)) && !record.was_vote_durable(Term(3), &peer(2)));
 }
 
 #[test]

@@ -30,6 +30,7 @@ pub type Session = Arc<dyn Fn(RawHandle, SimRng) -> BoxFuture<'static, ()> + Sen
 /// A simulated client, which runs in the same process as a member.
 struct Client {
     interceptor: Arc<Interceptor>,
+    /// The minimum and maximum pause before each session, in microseconds.
     think_time: (u64, u64),
     session: Session,
 }
@@ -74,6 +75,7 @@ impl Client {
             let pause =
                 Duration::from_micros(think_rng.within(self.think_time.0, self.think_time.1));
             executor.sleep(None, pause).await;
+            // The simulator stops and pauses all clients through `history`.
             if history.is_stopped() {
                 return;
             }

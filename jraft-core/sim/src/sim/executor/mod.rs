@@ -96,6 +96,7 @@ pub struct Executor {
     woken_tasks: Arc<Mutex<Vec<u64>>>,
     events: Mutex<BinaryHeap<Reverse<ScheduledEvent>>>,
     event_count: AtomicU64,
+    /// One clock per node, followed by the global clock.
     clocks: Mutex<Vec<NodeClock>>,
     states: Mutex<Vec<NodeRunState>>,
     scheduler: Mutex<Scheduler>,
@@ -133,7 +134,7 @@ thread_local! {
 }
 
 /// Returns the process whose task this thread is polling.
-pub fn running() -> Option<ProcessId> {
+pub fn current_process() -> Option<ProcessId> {
     RUNNING.get()
 }
 
@@ -143,7 +144,8 @@ const POLL_NANOS: u64 = 1_000;
 impl Executor {
     /// Creates an executor for `nodes` nodes, all down.
     pub fn new(seed: u64, nodes: usize, policy: Policy) -> Arc<Self> {
-        let clocks = (0..=nodes).map(|_| NodeClock::new(1_000_000_000, 0)).collect();
+        let (initial_nanos, drift) = (1_000_000_000, 0);
+        let clocks = (0..=nodes).map(|_| NodeClock::new(initial_nanos, drift)).collect();
         Arc::new(Self {
             seed,
             now: AtomicU64::new(0),
@@ -224,7 +226,7 @@ impl Executor {
     }
 
     /// Removes the tasks of dead processes, and returns them for the caller to drop.
-    pub fn take_dead(&self) -> Vec<BoxFuture<'static, ()>> {
+    pub fn take_dead_tasks(&self) -> Vec<BoxFuture<'static, ()>> {
         let states = self.states.lock();
         let is_dead = |task: &Task| {
             task.pid.is_some_and(|pid| {
@@ -351,7 +353,7 @@ impl Executor {
         self.scheduler.lock().slow_down(node, name, micros);
     }
 
-    /// Reports a violation, which ends the run. Only the first is kept.
+    /// Reports an invariant violation, which ends the run. Only the first is kept.
     pub fn fail(&self, message: impl Into<String>) {
         self.violation.lock().get_or_insert_with(|| message.into());
     }
@@ -397,8 +399,8 @@ impl Executor {
         is_due.then(|| events.pop()).flatten().map(|Reverse(event)| event.callback)
     }
 
-    /// Marks woken tasks as ready. If the scheduler delays a task, it becomes ready after that
-    /// delay.
+    /// Marks woken tasks as ready. If the scheduler delays a task, the task becomes ready after
+    /// that delay.
     fn schedule_woken(self: &Arc<Self>) {
         loop {
             let woken_tasks = std::mem::take(&mut *self.woken_tasks.lock());
@@ -409,10 +411,10 @@ impl Executor {
             for task_id in woken_tasks {
                 let Some(task) = tasks.by_id.get(&task_id) else { continue };
                 let node = task.pid.map(|pid| pid.node);
-                let delay = self.scheduler.lock().delay(node, task.name);
-                if delay > 0 {
+                let delay_micros = self.scheduler.lock().delay(node, task.name);
+                if delay_micros > 0 {
                     let executor = Arc::clone(self);
-                    self.schedule_after(delay * 1000, move || executor.make_ready(task_id));
+                    self.schedule_after(delay_micros * 1000, move || executor.make_ready(task_id));
                 } else {
                     tasks.ready.push(ReadyTask { task: task_id });
                 }
@@ -462,19 +464,19 @@ impl Executor {
         if let Some(call) = jraft_tripwire::take_access() {
             self.fail(format!("I-34: task {name:?} of {pid:?} accessed {call}"));
         }
-        let is_ready = result.unwrap_or_else(|_| {
+        let is_finished = result.unwrap_or_else(|_| {
             self.fail(format!("task {name:?} of {pid:?} panicked"));
             true
         });
         self.now.fetch_add(POLL_NANOS, Ordering::Relaxed);
-        self.finish_poll(task_id, future, is_ready);
+        self.finish_poll(task_id, future, is_finished);
         pid
     }
 
-    fn finish_poll(&self, task_id: u64, future: BoxFuture<'static, ()>, is_ready: bool) {
+    fn finish_poll(&self, task_id: u64, future: BoxFuture<'static, ()>, is_finished: bool) {
         let mut tasks = self.tasks.lock();
         let mut future_to_drop = Some(future);
-        if is_ready {
+        if is_finished {
             tasks.by_id.remove(&task_id);
         } else if let Some(task) = tasks.by_id.get_mut(&task_id) {
             // The lookup fails if the task was removed during the poll because its process ended.

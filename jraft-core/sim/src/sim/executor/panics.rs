@@ -4,7 +4,7 @@
 use std::cell::Cell;
 use std::sync::Once;
 
-use super::running;
+use super::current_process;
 
 /// The message of a state machine panic that the simulator injects on purpose. Such a panic does
 /// not fail the run.
@@ -26,7 +26,7 @@ pub fn install_hook() {
     ONCE.call_once(|| {
         let previous_hook = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |panic| {
-            if running().is_none() {
+            if current_process().is_none() {
                 return previous_hook(panic);
             }
             if panic.payload_as_str() == Some(INJECTED_PANIC) {

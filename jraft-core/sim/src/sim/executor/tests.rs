@@ -55,9 +55,9 @@ fn paused_and_dead_processes_do_not_run() {
     assert_eq!(run_count.load(Ordering::Relaxed), 1);
     spawn_counter(&executor);
     executor.stop(0);
-    assert_eq!(executor.take_dead().len(), 1, "the pending task must be returned");
+    assert_eq!(executor.take_dead_tasks().len(), 1, "the pending task must be returned");
     spawn_counter(&executor);
-    assert!(executor.take_dead().is_empty(), "a dead process must not spawn tasks");
+    assert!(executor.take_dead_tasks().is_empty(), "a dead process must not spawn tasks");
     while executor.step(1_000) != StepOutcome::Idle {}
     assert_eq!(run_count.load(Ordering::Relaxed), 1);
 }

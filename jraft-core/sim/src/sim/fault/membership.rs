@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use jraft_core::members::{Configuration, ConfigurationChange, ConfigurationEntry};
 use jraft_core::storage::LogIndex;
 
-use crate::checks::confs::is_same;
+use crate::checks::confs::has_same_members;
 use crate::sim::rng::KeyedRng;
 use crate::sim::run::{await_or_fail, restart_down_nodes};
 use crate::sim::storage::log::DATA_DIR;
@@ -50,7 +50,7 @@ impl World {
             // The node may reject the request, or crash before it responds.
             let task = async move {
                 let members = handle.change_members(change).await;
-                if members.is_ok_and(|members| is_same(&members, &target)) {
+                if members.is_ok_and(|members| has_same_members(&members, &target)) {
                     is_confirmed.store(true, Ordering::Relaxed);
                 }
             };

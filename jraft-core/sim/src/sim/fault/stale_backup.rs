@@ -12,7 +12,7 @@ use jraft_core::storage::LogIndex;
 use jraft_storage::sim_disk::{Crash, SimDisk};
 
 use crate::checks::Observation;
-use crate::checks::confs::is_same;
+use crate::checks::confs::has_same_members;
 use crate::checks::record::DiskCopy;
 use crate::sim::plan::CrashMode;
 use crate::sim::world::World;
@@ -36,6 +36,7 @@ impl World {
         if !self.options().raft.sync || members.incarnation(&self.peers()[node]).is_none() {
             return;
         }
+        // Copy only the synced data, which is what a power failure would leave.
         let disk = self.nodes[node].disk.fork().crash(Crash::Lose);
         let record_copy = self.nodes[node].record.lock().backup();
         *self.nodes[node].backup.lock() = Some(Backup { disk, record_copy, members });
@@ -60,10 +61,11 @@ impl World {
         true
     }
 
-    /// Crashes the node and erases its disk. The node is excluded from quorums until it has a new
+    /// Crashes the node and erases its disk. `old_incarnation` identifies the erased data
+    /// directory. The node is excluded from quorums until the configuration records its new
     /// incarnation.
-    pub(crate) fn lose_disk(&self, node: usize, incarnation: u64) {
-        *self.wiped.lock() = Some((node, incarnation));
+    pub(crate) fn lose_disk(&self, node: usize, old_incarnation: u64) {
+        *self.wiped.lock() = Some((node, old_incarnation));
         self.crash(node, CrashMode::Power);
         self.nodes[node].disk.clear();
         self.observer.observe(&Observation::Wiped { node });
@@ -78,7 +80,7 @@ impl World {
         backup.as_ref().zip(match_index.max()).is_some_and(|(backup, match_index)| {
             let is_stable = backup.members.is_stable() && current.is_stable();
             is_stable
-                && is_same(&backup.members.conf, &current.conf)
+                && has_same_members(&backup.members.conf, &current.conf)
                 && backup.record_copy.last() < match_index
         })
     }

@@ -18,7 +18,7 @@ use jraft_core::storage::LogIndex;
 use super::app::checker::{AppChecker, AppSpec};
 use super::app::stats::AppStats;
 use super::executor::panics;
-use super::executor::running;
+use super::executor::current_process;
 use super::fault::armed::FaultCounts;
 use super::fault::membership;
 use super::fault::transfer;
@@ -174,7 +174,7 @@ impl HookGuard {
         panics::take();
         let world = Arc::downgrade(world);
         sim::set_point_hook(Some(Rc::new(move |name| {
-            let Some((world, pid)) = world.upgrade().zip(running()) else { return };
+            let Some((world, pid)) = world.upgrade().zip(current_process()) else { return };
             world.reach_point(pid, name);
         })));
         sim::set_strict(true);
@@ -308,7 +308,7 @@ pub(crate) fn await_convergence(world: &Arc<World>, timeout: u64) -> bool {
 /// members forward proposals to the leader.
 fn has_open_requests(world: &World) -> bool {
     let is_open = |requests: &RequestTracker| {
-        requests.first_open(|pid| world.executor.is_alive(pid)).is_some()
+        requests.first_in_flight(|pid| world.executor.is_alive(pid)).is_some()
     };
     world.observer.requests.as_ref().is_some_and(is_open)
 }

@@ -14,7 +14,8 @@ use crate::sim::executor::ProcessId;
 /// The capacity of the library's deduplication table in a simulation.
 const DEDUP_CAPACITY: usize = 200;
 
-/// The attempts and results of all requests of a run.
+/// The attempts and results of all requests of a run. A request is identified by its operation
+/// number, which is the `request` argument of the methods.
 #[derive(Default)]
 pub struct RequestTracker(Mutex<TrackerState>);
 
@@ -27,8 +28,8 @@ struct TrackerState {
     /// The number of distinct request IDs used.
     id_count: usize,
     /// The process and the operation number of each attempt in flight, by attempt number.
-    open_attempts: BTreeMap<u64, (ProcessId, u64)>,
-    last_attempt: u64,
+    attempts_in_flight: BTreeMap<u64, (ProcessId, u64)>,
+    last_attempt_number: u64,
     /// The time of the last snapshot load, by node.
     snapshot_loaded_at: BTreeMap<usize, u64>,
     /// The time since which the group has been healthy. From then on, a member must be able to
@@ -43,7 +44,7 @@ struct Request {
     attempts: u32,
     rejections: u32,
     /// The ID of the log entry at which the request was applied.
-    at: Option<LogId>,
+    applied_at: Option<LogId>,
     /// The output of the state machine, and the time at which the request was first applied.
     output: Option<(Output, u64)>,
     reply: Option<(LogIndex, Output)>,
@@ -73,20 +74,20 @@ impl RequestTracker {
         tracked.attempts += 1;
         state.id_count += usize::from(id.is_some() && tracked.id.is_none());
         tracked.id = id;
-        state.last_attempt += 1;
-        state.open_attempts.insert(state.last_attempt, (pid, request));
-        Attempt { request, number: state.last_attempt, pid, started_at: now }
+        state.last_attempt_number += 1;
+        state.attempts_in_flight.insert(state.last_attempt_number, (pid, request));
+        Attempt { request, number: state.last_attempt_number, pid, started_at: now }
     }
 
     /// Records the end of an attempt.
     pub fn end_attempt(&self, attempt: Attempt) {
-        self.0.lock().open_attempts.remove(&attempt.number);
+        self.0.lock().attempts_in_flight.remove(&attempt.number);
     }
 
     /// Returns the first request with an attempt in flight on a live process.
-    pub fn first_open(&self, is_alive: impl Fn(ProcessId) -> bool) -> Option<u64> {
+    pub fn first_in_flight(&self, is_alive: impl Fn(ProcessId) -> bool) -> Option<u64> {
         let state = self.0.lock();
-        state.open_attempts.values().find(|(pid, _)| is_alive(*pid)).map(|(_, request)| *request)
+        state.attempts_in_flight.values().find(|(pid, _)| is_alive(*pid)).map(|(_, request)| *request)
     }
 
     /// Records that a state machine applied a request.
@@ -98,7 +99,7 @@ impl RequestTracker {
         let state = &mut *self.0.lock();
         let tracked = state.by_number.entry(request).or_default();
         tracked.output.get_or_insert((output, now));
-        let first = *tracked.at.get_or_insert(at);
+        let first = *tracked.applied_at.get_or_insert(at);
         if first != at {
             return Err(format!("I-24: request {request} is applied at {first} and at {at}"));
         }
@@ -107,13 +108,13 @@ impl RequestTracker {
 
     /// Returns the output of a request and the time at which it was first applied, or `None` if it
     /// was not applied.
-    pub fn outcome(&self, request: u64) -> Option<(Output, u64)> {
+    pub fn applied_output(&self, request: u64) -> Option<(Output, u64)> {
         self.0.lock().by_number.get(&request)?.output
     }
 
     /// Returns the entry at which a request was applied.
     pub fn applied_at(&self, request: u64) -> Option<LogId> {
-        self.0.lock().by_number.get(&request)?.at
+        self.0.lock().by_number.get(&request)?.applied_at
     }
 
     /// Records a rejected attempt, and returns whether all attempts were rejected.
@@ -147,7 +148,7 @@ impl RequestTracker {
                  {actual:?}"
             ));
         }
-        match tracked.at.filter(|applied| applied.index != at) {
+        match tracked.applied_at.filter(|applied| applied.index != at) {
             Some(applied) => Err(format!(
                 "I-39: request {request} returned index {at}, but was applied at {applied}"
             )),
@@ -201,7 +202,7 @@ impl RequestTracker {
 
 impl Request {
     fn check_rejection(&self, request: u64) -> CheckResult {
-        match self.at {
+        match self.applied_at {
             Some(at) if self.attempts > 0 && self.rejections == self.attempts => {
                 Err(format!("I-26: request {request} was rejected, but applied at {at}"))
             }
@@ -234,7 +235,7 @@ mod tests {
         let second = requests.begin(7, None, PID, 0);
         requests.record_apply(7, log_id(3), Output::Total(1), 9).unwrap();
         requests.record_apply(7, log_id(3), Output::Total(1), 9).unwrap();
-        assert_eq!(requests.outcome(7), Some((Output::Total(1), 9)));
+        assert_eq!(requests.applied_output(7), Some((Output::Total(1), 9)));
         requests.record_reply(first, LogIndex(3), Output::Total(1)).unwrap();
         requests.record_reply(second, LogIndex(3), Output::Total(1)).unwrap();
         assert_violates(requests.record_reply(second, LogIndex(3), Output::Total(2)), "I-39");
@@ -274,12 +275,12 @@ mod tests {
     }
 
     #[test]
-    fn attempt_is_open_until_completion_or_crash() {
+    fn attempt_is_in_flight_until_completion_or_crash() {
         let requests = RequestTracker::default();
         let attempt = requests.begin(7, None, PID, 0);
-        assert_eq!(requests.first_open(|pid| pid == PID), Some(7));
-        assert_eq!(requests.first_open(|_| false), None);
+        assert_eq!(requests.first_in_flight(|pid| pid == PID), Some(7));
+        assert_eq!(requests.first_in_flight(|_| false), None);
         requests.end_attempt(attempt);
-        assert_eq!(requests.first_open(|_| true), None);
+        assert_eq!(requests.first_in_flight(|_| true), None);
     }
 }

@@ -365,7 +365,7 @@ impl World {
             || self.nodes.iter().map(|node| node.disk.dead_process_ops()).sum::<u64>();
         let before = dead_process_ops();
         let (futures, dead_services) =
-            (self.executor.take_dead(), std::mem::take(&mut *self.dead_services.lock()));
+            (self.executor.take_dead_tasks(), std::mem::take(&mut *self.dead_services.lock()));
         drop((futures, dead_services));
         if dead_process_ops() != before {
             self.executor.fail("I-17: a destructor of a dead process wrote to its disk");

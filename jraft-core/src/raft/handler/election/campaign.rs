@@ -35,7 +35,7 @@ impl NodeState {
         if self.election.no_leader.is_prolonged() {
             self.diagnose_no_leader(step);
         }
-        if self.election.priority.allows_election() {
+        if self.election.priority.may_campaign_and_advance_round() {
             self.start_pre_vote(step);
         }
     }

@@ -7,7 +7,7 @@ use jraft_spi::message::{RaftRequest, TimeoutNowRequest};
 use jraft_spi::{Cause, PeerId};
 
 use crate::raft::state::effect::{Effect, RequestKind, SentRequest, Step};
-use crate::raft::state::election::priority::rank;
+use crate::raft::state::election::priority::priority_sort_key;
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::replication::replicator::Replicator;
 
@@ -66,10 +66,10 @@ impl NodeState {
             }) && self.is_alive(peer, step.now)
         };
         let ready_peers = self.conf.conf.peers().iter().filter(is_ready);
-        let best_peer = ready_peers.max_by_key(|peer| rank(peer.priority()));
-        let own_rank = rank(self.election.priority.own_priority());
+        let best_peer = ready_peers.max_by_key(|peer| priority_sort_key(peer.priority()));
+        let own_key = priority_sort_key(self.election.priority.own_priority());
         let Some(target) =
-            best_peer.filter(|best_peer| rank(best_peer.priority()) > own_rank).cloned()
+            best_peer.filter(|best_peer| priority_sort_key(best_peer.priority()) > own_key).cloned()
         else {
             return;
         };

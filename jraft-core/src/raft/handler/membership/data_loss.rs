@@ -30,8 +30,9 @@ use crate::raft::state::node_state::NodeState;
 use crate::raft::state::replication::replicator::Replicator;
 
 impl NodeState {
-    /// Returns whether a response counts toward the quorum. It does not if the voter lost its data;
-    /// the leader then treats that voter like a learner.
+    /// Checks the incarnation in a response, and returns whether the response counts toward the
+    /// quorum. It does not count if the voter lost its data; the leader then treats that voter like
+    /// a learner.
     ///
     /// Returns `None` if the response must be ignored, because the request predates the peer's
     /// current incarnation.
@@ -50,6 +51,8 @@ impl NodeState {
         if replicator.predates_incarnation(version) {
             return None;
         }
+        // The pending incarnation is nonzero only while a voter awaits readmission. In a response,
+        // incarnation 0 means that the peer does not report one.
         let Ok(response) = result else { return Some(replicator.pending_incarnation() == 0) };
         let peer = &sent.peer;
         let incarnation = response.incarnation;
@@ -90,7 +93,7 @@ impl NodeState {
             .expect("the voter to readmit must have a replicator");
         let incarnation = replicator.pending_incarnation();
         replicator.readmit();
-        leadership.next_readmission = step.now + self.setup.timing.election_timeout;
+        leadership.earliest_readmission_at = step.now + self.setup.timing.election_timeout;
         leadership.incarnations.record(&peer, incarnation);
         leadership.log_hash_check.forget(&peer);
         self.membership.data_losses.record_readmission(&peer, step.now);
@@ -108,17 +111,18 @@ impl NodeState {
     /// happen one at a time, at least an election timeout apart.
     fn voter_to_readmit(&self, now: MonoTime) -> Option<PeerId> {
         let leadership = self.leadership.as_ref()?;
+        // Readmission is automatic if the option is set, and otherwise requires a request.
         let is_requested = !leadership.readmission_waiters.is_empty();
         let is_idle = leadership.change.is_none() && leadership.transfer.is_none();
         let is_settled = self.is_stable_conf_committed_in_term() && self.committed() >= self.conf.id.index;
         let is_enabled = self.setup.options.raft.readmit_after_data_loss || is_requested;
-        if !(is_enabled && is_idle && is_settled) || now < leadership.next_readmission {
+        if !(is_enabled && is_idle && is_settled) || now < leadership.earliest_readmission_at {
             return None;
         }
         let timing = self.timing();
         let margin = self.setup.options.catchup_margin;
         let catch_up_index = LogIndex(self.log.last().index.0.saturating_sub(margin));
-        let is_ready = |replicator: &&Replicator| {
+        let can_readmit = |replicator: &&Replicator| {
             replicator.pending_incarnation() != 0
                 && replicator.contact.has_responded_within(timing.leader_lease, now)
                 && replicator.has_been_sent_up_to(catch_up_index)
@@ -129,10 +133,10 @@ impl NodeState {
                         timing.election_timeout,
                     ))
         };
-        leadership.replicators.values().find(is_ready).map(|replicator| replicator.peer.clone())
+        leadership.replicators.values().find(can_readmit).map(|replicator| replicator.peer.clone())
     }
 
-    /// Returns the voters that lost their data and are not readmitted yet. Until this is empty, the
+    /// Returns the voters that lost their data and are not readmitted yet. While there are any, the
     /// group tolerates fewer failures.
     pub(crate) fn awaiting_readmission(&self) -> &[PeerId] {
         self.leadership.as_ref().map_or(&[], |leadership| &leadership.awaiting_readmission)

@@ -145,7 +145,7 @@ fn on_heartbeat_response(
         && replicator.version() == version
         && replicator.on_heartbeat_mismatch(new_version, peer_last)
     {
-        step.record(LogEvent::Mismatch { peer: replicator.peer.clone(), peer_last });
+        step.record(LogEvent::FollowerLostEntries { peer: replicator.peer.clone(), peer_last });
     }
 }
 

@@ -25,7 +25,7 @@ pub(crate) struct Priority {
 impl Priority {
     /// Builds the rounds from the priorities in `conf`. The `election_priority` option, if set,
     /// overrides the priority that `conf` lists for this node. `lost_leader` is the previous
-    /// leader; no round is reserved for it, because it is probably down.
+    /// leader, which is probably down, so no round is reserved for it.
     pub(crate) fn new(
         setup: &Setup,
         conf: &ConfigurationEntry,
@@ -86,13 +86,14 @@ impl Priority {
     }
 
     /// Stops waiting for members with higher priorities. Called when a candidate lacks entries that
-    /// this node has, because that candidate cannot get this node's vote.
+    /// this node has. Such a candidate cannot get this node's vote, so waiting for it may be
+    /// futile.
     pub(crate) const fn stop_deferring_to_higher_priorities(&mut self) {
         self.never_defers = true;
     }
 
     /// Returns whether this node may campaign at this election timeout, and starts the next round.
-    pub(crate) fn allows_election(&mut self) -> bool {
+    pub(crate) fn may_campaign_and_advance_round(&mut self) -> bool {
         let defers = self.defers_to_higher_priority();
         self.round = (self.round + 1) % self.targets.len().max(1);
         !defers
@@ -118,7 +119,7 @@ fn targets(own_priority: i32, peers: &[PeerId], lost_leader: Option<&PeerId>) ->
 
 /// Returns a sort key for priorities. Priority 0 sorts lowest, even below the negative values,
 /// which mean that a member has no priority.
-pub(crate) const fn rank(priority: i32) -> (bool, i32) {
+pub(crate) const fn priority_sort_key(priority: i32) -> (bool, i32) {
     (priority != PeerId::PRIORITY_NEVER, priority)
 }
 
@@ -138,7 +139,7 @@ mod tests {
             priorities.iter().enumerate().map(|member| peer(member).unwrap()).collect();
         let targets = targets(own_priority, &peers, lost_leader.map(|position| &peers[position]));
         let mut priority = Priority { own_priority, targets, round: 0, never_defers: false };
-        (1..).find(|_| priority.allows_election()).unwrap()
+        (1..).find(|_| priority.may_campaign_and_advance_round()).unwrap()
     }
 
     #[test]

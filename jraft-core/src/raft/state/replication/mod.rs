@@ -14,6 +14,7 @@ use after_persist::AfterPersist;
 /// Tracks what must still be persisted, and the messages that wait for it.
 #[derive(Debug, Default)]
 pub(in crate::raft) struct PersistState {
+    /// The IDs of the writes in flight, and the messages that wait until they are durable.
     pub(in crate::raft) writes: AfterPersist,
     /// Whether `RaftMeta` changed in the current step. If so, a write ID is already allocated for
     /// it, and outgoing messages are deferred until that write is durable.
