@@ -28,7 +28,7 @@ fn closes_idle_connection_after_missed_heartbeats() {
                 panic!("unexpected frame")
             };
             assert_eq!(started.elapsed().as_secs(), 15 * round);
-            server.ack(id).await;
+            server.ack_heartbeat(id).await;
         }
         // The connection also stays open if only every third heartbeat is acknowledged.
         for round in 1..=9 {
@@ -36,7 +36,7 @@ fn closes_idle_connection_after_missed_heartbeats() {
                 panic!("unexpected frame")
             };
             if round % 3 == 0 {
-                server.ack(id).await;
+                server.ack_heartbeat(id).await;
             }
         }
         let started = Instant::test_now();
@@ -116,7 +116,7 @@ fn slow_peer_keeps_its_connection() {
             let Some(Frame::Heartbeat { id }) = server.frame().await else {
                 panic!("unexpected frame")
             };
-            server.ack(id).await;
+            server.ack_heartbeat(id).await;
             assert!(matches!(call.await, Err(RpcError::TimedOut { .. })));
             wait_ms(100).await;
         }
@@ -134,7 +134,7 @@ async fn read_slowly(server: &mut MockServer, bytes_per_ms: usize) -> i32 {
         while let Some(frame) = codec.decode(server.frames.read_buffer_mut()).unwrap() {
             match frame {
                 Frame::Request(request) => return request.id,
-                Frame::Heartbeat { id } => server.ack(id).await,
+                Frame::Heartbeat { id } => server.ack_heartbeat(id).await,
                 _ => panic!("{frame:?}"),
             }
         }

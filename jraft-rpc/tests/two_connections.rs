@@ -106,7 +106,7 @@ fn silent_connection_triggers_heartbeat_on_sibling() {
             };
             assert_eq!(started.elapsed().as_millis(), 3000);
             if !is_other_dead {
-                other_connection.ack(id).await;
+                other_connection.ack_heartbeat(id).await;
             }
             assert!(matches!(call.await, Err(RpcError::ConnectionLost { .. })));
             assert_eq!(started.elapsed().as_millis(), 4000);
@@ -166,7 +166,7 @@ fn partition_closes_both_connections_despite_data_in_flight() {
             let ack_task = spawn(async move {
                 while let Some(Frame::Heartbeat { id }) = urgent_connection.frame().await {
                     if sibling_responds {
-                        urgent_connection.ack(id).await;
+                        urgent_connection.ack_heartbeat(id).await;
                     }
                 }
             });

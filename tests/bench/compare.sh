@@ -6,9 +6,9 @@
 #
 # Each row of the output summarizes several rounds, each with a fresh group. The two implementations
 # take turns, so that both run under the same conditions. The leader's process generates the load.
-# The table shows medians over the rounds. "peer" is the other implementation, and "ratio" is this
-# library's throughput divided by the peer's. Keep the machine idle, since both implementations need
-# the CPUs. SOFAJRaft has no in-memory log, so in mode `memory` it runs on disk without fsync.
+# The table shows medians over the rounds. "ratio" is the throughput of this library divided by that
+# of the other implementation. Keep the machine idle, since both implementations need the CPUs.
+# SOFAJRaft has no in-memory log, so in mode `memory` it runs on disk without fsync.
 #
 # Requires Rust, a JDK (11 or newer) and Maven, which downloads SOFAJRaft.
 # Environment variables, with their defaults:
@@ -61,32 +61,32 @@ run() { # KIND MODE IN_FLIGHT PAYLOAD: runs one group; sets `line` to the leader
 }
 
 compare() { # MODE IN_FLIGHT PAYLOAD: prints one table row
-  local jraft_results=() peer_results=() ratios=() round kind order
+  local jraft_results=() other_results=() ratios=() round kind order
   for round in $(seq 1 "$rounds"); do
-    order="jraft $peer"; [ $((round % 2)) = 1 ] || order="$peer jraft"
+    order="jraft $other"; [ $((round % 2)) = 1 ] || order="$other jraft"
     for kind in $order; do
       log "$1, $2 in flight, $3 bytes: round $round of $rounds, $kind"
       run "$kind" "$@"
-      if [ "$kind" = jraft ]; then jraft_results+=("$line"); else peer_results+=("$line"); fi
+      if [ "$kind" = jraft ]; then jraft_results+=("$line"); else other_results+=("$line"); fi
     done
-    ratios+=("$(awk -v a="$(median_field ops_per_s "${jraft_results[-1]}")" -v b="$(median_field ops_per_s "${peer_results[-1]}")" \
+    ratios+=("$(awk -v a="$(median_field ops_per_s "${jraft_results[-1]}")" -v b="$(median_field ops_per_s "${other_results[-1]}")" \
       'BEGIN {printf "%.2f", (b > 0 ? a / b : 0)}')")
   done
   mapfile -t ratios < <(printf '%s\n' "${ratios[@]}" | sort -n)
   echo "| $1 | $2 | $3 | $(median_field ops_per_s "${jraft_results[@]}") | $(median_field p50_us "${jraft_results[@]}") | $(median_field p99_us "${jraft_results[@]}") |" \
-    "$(median_field ops_per_s "${peer_results[@]}") | $(median_field p50_us "${peer_results[@]}") |" \
+    "$(median_field ops_per_s "${other_results[@]}") | $(median_field p50_us "${other_results[@]}") |" \
     "$(printf '%s\n' "${ratios[@]}" | median) (${ratios[0]}-${ratios[-1]}) |"
 }
 
 jraft_bench=${JRAFT_BENCH:-$programs/jraft-bench}
 [ -n "${JRAFT_BENCH:-}" ] || build_rust
-peer=baseline name=${BASELINE_BENCH:-}
+other=baseline name=${BASELINE_BENCH:-}
 if [ -z "$name" ]; then
   require_java; build_sofa "$version"
-  peer=sofa name="SOFAJRaft $version"
+  other=sofa name="SOFAJRaft $version"
 fi
 echo "jraft against $name, medians of $rounds alternating rounds of $seconds s; $(nproc) CPUs, $(date -I)"
-echo "| mode | in flight | payload | ops/s | p50 us | p99 us | peer ops/s | peer p50 us | ratio (min-max) |"
+echo "| mode | in flight | payload | ops/s | p50 us | p99 us | other ops/s | other p50 us | ratio (min-max) |"
 echo "| ---- | --------: | ------: | ----: | -----: | -----: | ---------: | ----------: | --------------- |"
 for mode in "${modes[@]}"; do for payload in "${payloads[@]}"; do for inflight in "${in_flight_counts[@]}"; do
   compare "$mode" "$inflight" "$payload"

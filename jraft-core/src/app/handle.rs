@@ -72,9 +72,9 @@ impl<A: App> AppHandle<A> {
     /// - [`ProposeError::Rejected`]: the command was not applied. Either the timeout expired, or a
     ///   retry cannot help: the node is shut down (`ENODESHUTDOWN`), has failed or is [not a
     ///   member](Rejection::NotMember), or the command is invalid (`EINVAL`). A command is invalid
-    ///   if it is too large, cannot be decoded (for example, more than 128 levels of nesting),
-    ///   requires a newer version than a member runs, or is proposed from within [`App::apply`] or
-    ///   a read, which could deadlock.
+    ///   if it is too large, cannot be decoded (for example, more than 128 levels of nesting), or
+    ///   requires an [`App::VERSION`] that some member does not run yet. It is also invalid if it
+    ///   is proposed from within [`App::apply`] or a read closure, because that could deadlock.
     /// - [`ProposeError::Unknown`]: the command may have been applied. This node stopped, its state
     ///   machine [halted](crate::status::NodeStatus::halted), it installed a snapshot that may
     ///   include the command, or it could not reach a quorum before the timeout.

@@ -240,8 +240,8 @@ impl HashCheck {
         Self { index, members, last_match }
     }
 
-    /// Groups the members by application version and hash, largest group first. Members without a
-    /// hash are omitted.
+    /// Returns one list of members for each distinct pair of application version and hash, longest
+    /// list first. Members without a hash are omitted.
     pub fn states(&self) -> Vec<Vec<&PeerId>> {
         let mut states: BTreeMap<_, Vec<&PeerId>> = BTreeMap::new();
         for (peer, hash) in &self.members {
@@ -345,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn names_diverged_member_and_last_match() {
+    fn message_names_diverged_member_and_last_match() {
         let majority = hashes(1, &["x", "y", "z"]);
         let check = check(3, [majority.clone(), majority, hashes(1, &["x", "u", "v"])]);
         let expected = "c:1 diverged from a:1 and b:1 at index 3; all states matched at index 1";

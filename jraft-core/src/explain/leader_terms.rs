@@ -79,7 +79,7 @@ impl<'a> TermEnd<'a> {
 
     /// Returns the cause of a leadership transfer, as recorded by the leader or by its successor.
     pub(super) fn transfer_cause(&self) -> Option<Cause> {
-        let self_reported = self.leader_records().filter_map(|record| match record.kind {
+        let recorded_by_leader = self.leader_records().filter_map(|record| match record.kind {
             RecordKind::TransferStarted { term, cause } if term == self.old_term.term => {
                 Some(Some(cause))
             }
@@ -87,7 +87,7 @@ impl<'a> TermEnd<'a> {
             RecordKind::BecameLeader { term } if term == self.old_term.term => Some(None),
             _ => None,
         });
-        self_reported.last().flatten().or_else(|| self.cause_from_timeout_now())
+        recorded_by_leader.last().flatten().or_else(|| self.cause_from_timeout_now())
     }
 
     /// Returns who sent the admin request, if any, that made the leader step down with `cause`.
@@ -200,7 +200,7 @@ impl<'a> TermEnd<'a> {
         let window_end = self.next_term.map_or(u64::MAX, |next| next.started_at.max(end));
         let window = end.saturating_sub(CAUSE_WINDOW_MS)..=window_end;
         let is_relevant = |record: &&Record| {
-            let is_new = |term: u64| term > self.old_term.term;
+            let is_later_term = |term: u64| term > self.old_term.term;
             window.contains(&record.at)
                 && match &record.kind {
                     RecordKind::Other | RecordKind::Started | RecordKind::VoteRejected { .. } => {
@@ -220,7 +220,7 @@ impl<'a> TermEnd<'a> {
                     RecordKind::StartedFollowing { term, .. }
                     | RecordKind::BecameLeader { term }
                     | RecordKind::Campaigned { term }
-                    | RecordKind::VoteGranted { term, .. } => is_new(*term),
+                    | RecordKind::VoteGranted { term, .. } => is_later_term(*term),
                     _ => true,
                 }
         };

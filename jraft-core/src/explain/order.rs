@@ -72,9 +72,10 @@ enum CausalEvent {
 
 /// Returns the possible error of a record's timestamp, in milliseconds.
 ///
-/// A member computes a timestamp by subtracting the record's age from the current time, so a
-/// forward clock jump makes its earlier records appear older. Each jump is recorded as a timer
-/// delay (`TimersLate`), so the sum of the delays after the record bounds the error.
+/// A member computes a timestamp by subtracting the record's age from the current time. If the
+/// clock that measures the age jumps forward, the records from before the jump get timestamps that
+/// are too early. Each jump is recorded as a timer delay (`TimersLate`), so the sum of the delays
+/// after the record bounds the error.
 fn clock_uncertainty(records: &[Record], record: &Record) -> u64 {
     let later_records =
         records.iter().filter(|other| other.by == record.by && other.at >= record.at);

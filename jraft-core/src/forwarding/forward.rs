@@ -1,5 +1,9 @@
 //! Forwards commands to the leader over the Raft port: the leader's request processor and the
 //! sender's retry loop.
+//!
+//! A sender that gets no response sends a *fence*: a log entry after which the leader rejects the
+//! sender's earlier commands. Each request carries the sender's *epoch*, which is the number of
+//! fences that it has issued.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -48,7 +52,7 @@ pub(super) struct ForwardProcessor {
 /// A forwarded command or fence that has passed validation.
 struct ValidatedRequest {
     term: Term,
-    /// The sender's origin (the random ID that it generated at startup) and, in `number`, its
+    /// The sender: `origin` is the random ID that it generated at startup, and `number` is its
     /// epoch.
     sender: ForwardId,
     is_fence: bool,
@@ -75,9 +79,9 @@ impl ForwardProcessor {
         let envelope = Envelope::decode(&payload).map_err(|error| decode_error(&error))?;
         let (forward_id, is_fence) = match envelope.content {
             Content::Fence(forward_id) => (Some(forward_id), true),
-            Content::Command(start) if envelope.time.is_none() => {
+            Content::Command(command_offset) if envelope.time.is_none() => {
                 let required_version =
-                    (self.member.forwarding.app_info.required_version)(&payload[start..]);
+                    (self.member.forwarding.app_info.required_version)(&payload[command_offset..]);
                 let required_version = required_version.map_err(|error| {
                     let node_id = self.member.node.id();
                     decode_error(&format!(
@@ -103,8 +107,8 @@ impl ForwardProcessor {
     }
 
     /// Rejects a request for any term but the current one. [`Fences`] rejects terms below the
-    /// highest one that it has seen, so admitting one request for a future term would block all
-    /// forwarding in the current term.
+    /// highest one that it has admitted, so a single request for a future term would otherwise
+    /// block all forwarding in the current term.
     fn check_term(&self, term: Term) -> Result<(), Status> {
         let node = &self.member.node;
         let current_term = node.inner().view.term();
@@ -240,7 +244,7 @@ impl Forwarder<'_> {
         tokio::pin!(response);
         let result = tokio::select! {
             biased;
-            resolution = &mut in_flight.resolution => return match to_result(resolution) {
+            resolution = &mut in_flight.resolution => return match resolution_to_result(resolution) {
                 Some(result) => result,
                 None => response.await,
             },
@@ -256,8 +260,8 @@ impl Forwarder<'_> {
         result
     }
 
-    /// Sends a fence that invalidates the requests of `epoch`, unless such a fence was already sent
-    /// or the previous fence is too recent.
+    /// Sends a fence that invalidates the requests of `epoch`. Does nothing if such a fence was
+    /// already sent, or if the previous fence was sent too recently.
     fn send_fence(&self, leader: &PeerId, term: Term, epoch: u64) {
         let Member { node, forwarding } = self.member;
         let env = &node.inner().env;
@@ -299,7 +303,7 @@ impl Forwarder<'_> {
             }
             tokio::select! {
                 biased;
-                resolution = &mut in_flight.resolution => return to_result(resolution).unwrap_or(CommandResult::Unknown(error)),
+                resolution = &mut in_flight.resolution => return resolution_to_result(resolution).unwrap_or(CommandResult::Unknown(error)),
                 () = env.sleep(FENCE_INTERVAL) => {}
             }
             // A halted state machine applies no more entries, so this member cannot determine the
@@ -313,7 +317,7 @@ impl Forwarder<'_> {
 }
 
 /// Converts a resolution to a result. Returns `None` if the result cannot be determined locally.
-fn to_result(resolution: Result<Resolution, oneshot::error::RecvError>) -> Option<CommandResult> {
+fn resolution_to_result(resolution: Result<Resolution, oneshot::error::RecvError>) -> Option<CommandResult> {
     match resolution {
         Ok(Resolution::Applied(result)) => Some(result),
         Ok(Resolution::Dropped) => {

@@ -51,7 +51,7 @@ impl NodeTimers {
         match action {
             TimerAction::Stop => timer.stop(),
             TimerAction::Restart => timer.restart(),
-            TimerAction::RestartSince(elapsed) => timer.restart_since(elapsed),
+            TimerAction::RestartWithElapsed(elapsed) => timer.restart_since(elapsed),
         }
     }
 

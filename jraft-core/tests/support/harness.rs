@@ -60,9 +60,9 @@ pub(crate) fn in_real_time<T>(test: impl Future<Output = T>) -> T {
     run(false, test)
 }
 
-fn run<T>(is_paused: bool, test: impl Future<Output = T>) -> T {
+fn run<T>(is_virtual_time: bool, test: impl Future<Output = T>) -> T {
     let mut builder = tokio::runtime::Builder::new_current_thread();
-    let executor = builder.enable_time().start_paused(is_paused).build().unwrap();
+    let executor = builder.enable_time().start_paused(is_virtual_time).build().unwrap();
     let (_dropped_at_test_end, test_end) = mpsc::channel::<()>();
     let (watchdog_tx, watchdog_rx) = oneshot::channel();
     // This watchdog uses real time. If a task is always runnable, virtual time never advances, so

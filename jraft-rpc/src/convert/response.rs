@@ -192,7 +192,7 @@ pub fn decode_response(
     expected: Expected,
     frame: &ResponseFrame,
 ) -> Result<RaftResponse, ResponseError> {
-    let class = check_failure(frame)?;
+    let class = class_if_successful(frame)?;
     if class != Some(expected.class()) {
         return Err(unexpected_class(frame));
     }
@@ -343,7 +343,7 @@ pub fn decode_user_response(frame: &ResponseFrame) -> Result<UserMessage, Respon
         );
         return Err(ResponseError::Remote(Status::new(RaftError::ENOENT, message)));
     }
-    check_failure(frame)?;
+    class_if_successful(frame)?;
     match std::str::from_utf8(&frame.class) {
         Ok(name) if !name.is_empty() => Ok(UserMessage::new(name, frame.content.clone())),
         _ => Err(unexpected_class(frame)),
@@ -366,7 +366,7 @@ fn is_no_processor(frame: &ResponseFrame) -> bool {
 
 /// Fails on a bolt error status or an `ErrorResponse` with a nonzero code. Otherwise returns the
 /// class, or `None` if it is not one of SOFAJRaft's.
-fn check_failure(frame: &ResponseFrame) -> Result<Option<Class>, ResponseError> {
+fn class_if_successful(frame: &ResponseFrame) -> Result<Option<Class>, ResponseError> {
     if frame.status != ResponseStatus::SUCCESS {
         // The content is empty or a serialized Java exception, which is ignored.
         let message = format!("the server responded with bolt status {}", frame.status);

@@ -160,7 +160,7 @@ impl MockServer {
     }
 
     /// Acknowledges a heartbeat frame of the Bolt protocol (not a Raft heartbeat).
-    pub async fn ack(&mut self, id: i32) {
+    pub async fn ack_heartbeat(&mut self, id: i32) {
         self.send(&encode(Frame::HeartbeatAck { id })).await;
     }
 

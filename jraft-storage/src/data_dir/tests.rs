@@ -136,7 +136,7 @@ fn save_term(node: &mut NodeStorage, term: u64) -> Result<(), StorageError> {
 /// Returns a disk that completes `op_count` operations, and fails all later ones.
 fn disk_failing_after(op_count: usize) -> SimDisk {
     let disk = new_disk();
-    disk.fail(op_count, |_| true);
+    disk.fail_after(op_count, |_| true);
     disk
 }
 

@@ -82,7 +82,7 @@ fn save_is_atomic_under_crashes() {
         let disk = new_disk();
         save(&mut storage(&disk), &meta(4, "a:1")).unwrap();
         // Operation number `op_index` of the next save fails, as do all later operations.
-        disk.fail(op_index, |_| true);
+        disk.fail_after(op_index, |_| true);
         let is_saved = save(&mut storage(&disk), &meta(5, "b:1")).is_ok();
         let disk = disk.crash(if seed == 0 { Crash::Kill } else { Crash::Tear(seed) });
         let loaded_meta = storage(&disk).load().unwrap().unwrap();
@@ -107,7 +107,7 @@ fn failed_save_makes_all_later_operations_fail() {
         let disk = new_disk();
         let mut storage = storage(&disk);
         save(&mut storage, &meta(1, "a:1")).unwrap();
-        disk.fail(0, filter);
+        disk.fail_after(0, filter);
         save(&mut storage, &meta(2, "a:1")).unwrap_err();
         let calls = disk.ops().len();
         save(&mut storage, &meta(3, "a:1")).unwrap_err();

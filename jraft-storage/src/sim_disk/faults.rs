@@ -48,7 +48,7 @@ pub type ReadFault = Arc<dyn Fn(&Path, u64, usize) -> Option<io::ErrorKind> + Se
 pub(super) struct Faults {
     pub(super) hook: Option<Hook>,
     pub(super) read: Option<ReadFault>,
-    /// Set by `SimDisk::fail`.
+    /// Set by `SimDisk::fail_after`.
     fail: Option<Failure>,
     /// Whether the next file sync fails and drops its dirty pages. Set by
     /// `SimDisk::lose_next_sync`.

@@ -32,21 +32,21 @@ impl Disk for SimDisk {
         // Create the handle inside the closure. If a hook then fails the call, the handle is
         // dropped, which closes the file.
         let file = self
-            .change(op, |image, _| Ok(SimFile { disk: self.clone(), id: image.create(path)? }))?;
+            .run_mutating_op(op, |image, _| Ok(SimFile { disk: self.clone(), id: image.create(path)? }))?;
         Ok(Arc::new(file))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let op = Op::Rename(from.to_path_buf(), to.to_path_buf());
-        self.change(op, |image, _| image.rename(from, to))
+        self.run_mutating_op(op, |image, _| image.rename(from, to))
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        self.change(Op::Remove(path.to_path_buf()), |image, _| image.remove(path))
+        self.run_mutating_op(Op::Remove(path.to_path_buf()), |image, _| image.remove(path))
     }
 
     fn unlink_and_open(&self, path: &Path) -> io::Result<Option<Arc<dyn DiskFile>>> {
-        let file = self.change(Op::Remove(path.to_path_buf()), |image, _| {
+        let file = self.run_mutating_op(Op::Remove(path.to_path_buf()), |image, _| {
             let id = image.open(path)?;
             image.remove(path)?;
             Ok(SimFile { disk: self.clone(), id })
@@ -71,15 +71,15 @@ impl Disk for SimDisk {
         if self.state.lock().image.has_dir(dir) {
             return self.lock_if_alive().map(drop);
         }
-        self.change(Op::MakeDir(dir.to_path_buf()), |image, _| image.create_dirs(dir))
+        self.run_mutating_op(Op::MakeDir(dir.to_path_buf()), |image, _| image.create_dirs(dir))
     }
 
     fn remove_dir(&self, dir: &Path) -> io::Result<()> {
-        self.change(Op::RemoveDir(dir.to_path_buf()), |image, _| image.remove_dir(dir))
+        self.run_mutating_op(Op::RemoveDir(dir.to_path_buf()), |image, _| image.remove_dir(dir))
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        self.change(Op::SyncDir(dir.to_path_buf()), |image, _| {
+        self.run_mutating_op(Op::SyncDir(dir.to_path_buf()), |image, _| {
             image.sync_dir(dir);
             Ok(())
         })
@@ -134,7 +134,7 @@ impl DiskFile for SimFile {
     }
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.disk.change(Op::Write(self.path(), offset, bytes.len()), |image, action| {
+        self.disk.run_mutating_op(Op::Write(self.path(), offset, bytes.len()), |image, action| {
             let limit = if let HookAction::ShortWrite(limit) = action { Some(limit) } else { None };
             let len = image.write(self.id, offset, bytes, limit.unwrap_or(bytes.len()));
             if len < bytes.len() || limit.is_some() {
@@ -145,11 +145,11 @@ impl DiskFile for SimFile {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.disk.change(Op::SetLen(self.path(), len), |image, _| image.set_len(self.id, len))
+        self.disk.run_mutating_op(Op::SetLen(self.path(), len), |image, _| image.set_len(self.id, len))
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.disk.change(Op::Sync(self.path()), |image, action| {
+        self.disk.run_mutating_op(Op::Sync(self.path()), |image, action| {
             if let HookAction::FailAndDropPages(kind) = action {
                 image.modify_file(self.id, |file| file.drop_dirty_pages());
                 return Err(io::Error::new(kind, "injected fsync error, dirty pages dropped"));

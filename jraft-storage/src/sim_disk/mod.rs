@@ -53,7 +53,7 @@ struct State {
     locks: BTreeMap<PathBuf, u64>,
     /// Number of crashes so far, which identifies the running process.
     epoch: u64,
-    dead_process_ops: u64,
+    rejected_ops_after_crash: u64,
     recorded_ops: Option<Vec<Op>>,
     last_unique_id: u64,
 }
@@ -78,7 +78,7 @@ impl SimDisk {
             faults,
             locks,
             epoch,
-            dead_process_ops: 0,
+            rejected_ops_after_crash: 0,
             recorded_ops,
             last_unique_id,
         };
@@ -88,16 +88,16 @@ impl SimDisk {
     /// Crashes the running process and returns a handle for the next one.
     ///
     /// Can be called at any time, including from a hook. The hook, read fault and capacity are
-    /// retained. Faults scheduled by [`fail`](Self::fail) and
+    /// retained. Faults scheduled by [`fail_after`](Self::fail_after) and
     /// [`lose_next_sync`](Self::lose_next_sync) are cleared.
     pub fn crash(&self, crash: Crash) -> Self {
         self.state.lock().crash(crash);
-        self.boot()
+        self.current_handle()
     }
 
     /// Returns a handle for the current process, that is, the one started after the latest crash.
     /// Works even if `self` was invalidated by a crash.
-    pub fn boot(&self) -> Self {
+    pub fn current_handle(&self) -> Self {
         let epoch = self.state.lock().epoch;
         Self { state: Arc::clone(&self.state), epoch }
     }
@@ -136,12 +136,12 @@ impl SimDisk {
     }
 
     /// Returns how many mutating operations were rejected because their process had crashed.
-    pub fn dead_process_ops(&self) -> u64 {
-        self.state.lock().dead_process_ops
+    pub fn rejected_ops_after_crash(&self) -> u64 {
+        self.state.lock().rejected_ops_after_crash
     }
 
     /// Starts recording the mutating operations that are not rejected.
-    pub fn record(&self) {
+    pub fn start_recording(&self) {
         self.state.lock().recorded_ops.get_or_insert_default();
     }
 
@@ -174,17 +174,18 @@ impl SimDisk {
 
     /// Lets `n` more operations that match `filter` succeed. Then fails the next matching
     /// operation, and every operation after it.
-    pub fn fail(&self, n: usize, filter: fn(&Op) -> bool) {
+    pub fn fail_after(&self, n: usize, filter: fn(&Op) -> bool) {
         self.state.lock().faults.fail(n, filter);
     }
 
-    /// Makes the next file sync fail, as with [`HookAction::FailAndDropPages`].
+    /// Makes the next file sync fail and lose the unsynced writes, as with
+    /// [`HookAction::FailAndDropPages`].
     pub fn lose_next_sync(&self) {
         self.state.lock().faults.lose_sync = true;
     }
 
     /// Runs a mutating operation, subject to crashes and injected faults.
-    fn change<T>(
+    fn run_mutating_op<T>(
         &self,
         op: Op,
         run: impl FnOnce(&mut Image, HookAction) -> io::Result<T>,
@@ -194,15 +195,15 @@ impl SimDisk {
             hook.as_ref().map_or(HookAction::Proceed, |hook| hook(&op, phase)).for_op(&op, phase)
         };
         let action = scheduled.unwrap_or_else(|| run_hook(HookPhase::Before));
-        let result = self.lock_for(action)?.run(&op, action, run);
+        let result = self.lock_and_apply(action)?.run(&op, action, run);
         // If the hook fails the operation or kills the process at this point, that error replaces
         // `result`, even if `result` is an error too.
-        drop(self.lock_for(run_hook(HookPhase::After))?);
+        drop(self.lock_and_apply(run_hook(HookPhase::After))?);
         result
     }
 
     /// Locks the state and applies `action`. Fails if the process is dead or `action` is a failure.
-    fn lock_for(&self, action: HookAction) -> io::Result<parking_lot::MutexGuard<'_, State>> {
+    fn lock_and_apply(&self, action: HookAction) -> io::Result<parking_lot::MutexGuard<'_, State>> {
         let mut state = self.state.lock();
         if state.epoch == self.epoch && action == HookAction::Kill {
             state.crash(Crash::Kill);
@@ -216,7 +217,7 @@ impl SimDisk {
 
     /// Locks the state for a read-only operation. Fails if the process is dead.
     fn lock_if_alive(&self) -> io::Result<parking_lot::MutexGuard<'_, State>> {
-        self.lock_for(HookAction::Proceed)
+        self.lock_and_apply(HookAction::Proceed)
     }
 }
 
@@ -232,7 +233,7 @@ impl State {
     /// for the operation, if any, and the current hook.
     fn admit(&mut self, epoch: u64, op: &Op) -> io::Result<(Option<HookAction>, Option<Hook>)> {
         if epoch != self.epoch {
-            self.dead_process_ops += 1;
+            self.rejected_ops_after_crash += 1;
             return Err(dead_process_error());
         }
         Ok((self.faults.next_action(op), self.faults.hook.clone()))

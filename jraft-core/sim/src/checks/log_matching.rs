@@ -12,7 +12,7 @@ use super::{Check, Observation, Verdict};
 struct KnownEntry {
     fingerprint: Fingerprint,
     /// The term of the preceding entry, once observed.
-    before: Option<Term>,
+    prev_term: Option<Term>,
 }
 
 /// Checks log matching (I-3). Holds every entry ever written or sent, in one list per log index. A
@@ -24,13 +24,13 @@ impl LogMatching {
     fn check_entries(
         &mut self,
         node: usize,
-        before: Option<Term>,
+        prev_term: Option<Term>,
         entries: &[LogEntry],
     ) -> Verdict {
-        let mut before = before;
+        let mut prev_term = prev_term;
         for entry in entries {
-            self.check_entry(node, before, Fingerprint::from_entry(entry))?;
-            before = Some(entry.id.term);
+            self.check_entry(node, prev_term, Fingerprint::from_entry(entry))?;
+            prev_term = Some(entry.id.term);
         }
         Ok(())
     }
@@ -38,7 +38,7 @@ impl LogMatching {
     fn check_entry(
         &mut self,
         node: usize,
-        before: Option<Term>,
+        prev_term: Option<Term>,
         fingerprint: Fingerprint,
     ) -> Verdict {
         let position = fingerprint.id.index.0 as usize;
@@ -48,7 +48,7 @@ impl LogMatching {
         let at_index = &mut self.0[position];
         let Some(known) = at_index.iter_mut().find(|known| known.fingerprint.id == fingerprint.id)
         else {
-            at_index.push(KnownEntry { fingerprint, before });
+            at_index.push(KnownEntry { fingerprint, prev_term });
             return Ok(());
         };
         if known.fingerprint != fingerprint {
@@ -57,7 +57,7 @@ impl LogMatching {
                 fingerprint.id
             ));
         }
-        match (known.before, before) {
+        match (known.prev_term, prev_term) {
             (Some(known_term), Some(term)) if known_term != term => {
                 let id = fingerprint.id;
                 Err(format!(
@@ -66,7 +66,7 @@ impl LogMatching {
                 ))
             }
             _ => {
-                known.before = known.before.or(before);
+                known.prev_term = known.prev_term.or(prev_term);
                 Ok(())
             }
         }
@@ -76,8 +76,8 @@ impl LogMatching {
 impl Check for LogMatching {
     fn observe(&mut self, observation: &Observation<'_>, _: &Facts) -> Verdict {
         match observation {
-            Observation::Appends { node, before, entries } => {
-                self.check_entries(*node, *before, entries)
+            Observation::Appends { node, prev_term, entries } => {
+                self.check_entries(*node, *prev_term, entries)
             }
             Observation::Sends { node, request: RaftRequest::AppendEntries(request) } => {
                 self.check_entries(*node, Some(request.prev.term), request.entries.entries())
@@ -94,10 +94,10 @@ mod tests {
 
     fn observe_append(
         world: &mut World<LogMatching>,
-        before: Option<u64>,
+        prev_term: Option<u64>,
         entries: &[LogEntry],
     ) -> Verdict {
-        world.observe(&Observation::Appends { node: 1, before: before.map(Term), entries })
+        world.observe(&Observation::Appends { node: 1, prev_term: prev_term.map(Term), entries })
     }
 
     #[test]

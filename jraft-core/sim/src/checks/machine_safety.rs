@@ -35,7 +35,8 @@ impl Check for MachineSafety {
                 "I-5: the state of node {node} after {id} differs from that of others"
             ));
         }
-        // This is the first node to apply the entry, so no node may have passed its index.
+        // This is the first node to apply the entry. Any node whose applied index has already
+        // reached the entry must therefore have skipped it.
         match facts.nodes.iter().position(|other| other.applied >= id.index) {
             Some(other) => {
                 Err(format!("I-5: node {node} applied {id}, which node {other} skipped"))

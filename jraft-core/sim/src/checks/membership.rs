@@ -130,7 +130,7 @@ mod tests {
         let entry = |conf: ConfigurationEntry| LogEntry::configuration(conf.id, conf.to_peers());
         let observe_write = |conf| -> Verdict {
             let entries = [entry(conf)];
-            world().observe(&Observation::Appends { node: 0, before: None, entries: &entries })
+            world().observe(&Observation::Appends { node: 0, prev_term: None, entries: &entries })
         };
         observe_write(conf(2, 1, &[0, 1], &[0, 1, 2])).unwrap();
         assert_violates(&observe_write(conf(2, 1, &[0, 1], &[])), "I-18");

@@ -125,7 +125,7 @@ pub enum Observation<'a> {
         /// The node.
         node: usize,
         /// The term of the log entry that precedes `entries`, if it is known.
-        before: Option<Term>,
+        prev_term: Option<Term>,
         /// The entries.
         entries: &'a [LogEntry],
     },

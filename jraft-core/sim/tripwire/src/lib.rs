@@ -36,7 +36,7 @@ pub fn arm(is_armed: bool) {
 }
 
 /// Returns and clears the last resource that this thread accessed while detection was enabled.
-pub fn take_access() -> Option<&'static str> {
+pub fn take_nondeterministic_access() -> Option<&'static str> {
     LAST_ACCESS.take()
 }
 
@@ -126,7 +126,7 @@ mod tests {
         arm(true);
         read();
         arm(false);
-        take_access()
+        take_nondeterministic_access()
     }
 
     #[test]
@@ -165,7 +165,7 @@ mod tests {
     #[test]
     fn ignores_disarmed_thread_and_other_calls() {
         _ = Instant::now();
-        assert_eq!(take_access(), None);
+        assert_eq!(take_nondeterministic_access(), None);
         assert_eq!(access_during(|| drop(Box::new([0; 1000]))), None);
     }
 

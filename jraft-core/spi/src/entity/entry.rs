@@ -32,10 +32,10 @@ pub struct EntryPeers {
     pub learners: Vec<PeerId>,
     /// The old learners of a joint configuration; otherwise empty.
     pub old_learners: Vec<PeerId>,
-    /// The [incarnation](crate::ConfigurationEntry::incarnation) of each voter (0 if unknown),
-    /// which identifies its data directory. If the [`ClusterId`](crate::ClusterId) is known, its
-    /// `current` and `parent` fields follow as two more elements. Empty in entries written by
-    /// SOFAJRaft.
+    /// The [incarnation](crate::ConfigurationEntry::incarnation) of each voter, which is the ID of
+    /// the voter's data directory, or 0 if unknown. If the [`ClusterId`](crate::ClusterId) is
+    /// known, two more elements follow: its `current` and `parent` fields. The list is empty in
+    /// entries written by SOFAJRaft.
     ///
     /// Voters are in the order of [`list_peers`](crate::ConfigurationEntry::list_peers).
     pub incarnations: Vec<u64>,

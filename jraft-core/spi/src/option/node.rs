@@ -28,10 +28,11 @@ options! {
         election_timeout_ms: u64 = 1000, 10..=JAVA_INT_MAX,
             because "heartbeats are at least 10 ms apart, so a shorter timeout would depose healthy \
              leaders";
-        /// This node's election priority, overriding the one in the configuration; -1 means none.
-        /// Nodes with higher priorities campaign first, and a node with priority 0 campaigns only
-        /// after a long time without a leader. The override is local: other members use the
-        /// priority in the configuration, such as the 100 in `host:port::100` (SOFAJRaft: -1).
+        /// Overrides the election priority that the configuration lists for this node; -1 means no
+        /// override. Nodes with higher priorities campaign first, and a node with priority 0
+        /// campaigns only after a long time without a leader. The override is local: other members
+        /// use the priority in the configuration, such as the 100 in `host:port::100` (SOFAJRaft:
+        /// -1).
         election_priority: i32 = -1, OrMinusOne(0..=JAVA_INT_MAX);
         /// The minimum amount by which a failed election lowers the target priority, which is the
         /// priority that a node needs to campaign (SOFAJRaft: 10).
@@ -117,10 +118,10 @@ impl NodeOptions {
     /// differ from their default but have no effect.
     pub fn warnings(&self) -> Vec<OptionWarning> {
         let mut warnings = Vec::new();
-        self.list_risks(&mut warnings);
-        self.list_without_effect(&mut warnings);
-        self.raft.list_without_effect(&mut warnings);
-        self.rpc.list_without_effect(&mut warnings);
+        self.warn_about_risks(&mut warnings);
+        self.warn_if_ineffective(&mut warnings);
+        self.raft.warn_if_ineffective(&mut warnings);
+        self.rpc.warn_if_ineffective(&mut warnings);
         warnings
     }
 
@@ -133,14 +134,14 @@ impl NodeOptions {
         rows
     }
 
-    fn list_risks(&self, warnings: &mut Vec<OptionWarning>) {
+    fn warn_about_risks(&self, warnings: &mut Vec<OptionWarning>) {
         let mut warn = |name, is_risky: bool, reason: &str| {
             if is_risky {
                 warnings.push(OptionWarning::new(name, reason));
             }
         };
         let raft = &self.raft;
-        let memory = raft.max_logs_in_memory_bytes;
+        let memory_limit = raft.max_logs_in_memory_bytes;
         warn(
             "election_heartbeat_factor",
             self.heartbeat_ms().saturating_mul(3) > self.election_timeout_ms,
@@ -155,12 +156,12 @@ impl NodeOptions {
         );
         warn(
             "max_logs_in_memory_bytes",
-            memory == -1,
+            memory_limit == -1,
             "a slow disk or state machine can exhaust memory",
         );
         warn(
             "max_logs_in_memory_bytes",
-            (0..i64::from(raft.max_body_size)).contains(&memory),
+            (0..i64::from(raft.max_body_size)).contains(&memory_limit),
             "less than `max_body_size`: a single request can exceed this limit",
         );
         warn(

@@ -27,7 +27,7 @@ pub(super) trait Table: Default {
     fn list(&self, rows: &mut Vec<OptionRow>);
 
     /// Appends a warning for each option that differs from its default but has no effect.
-    fn list_without_effect(&self, warnings: &mut Vec<OptionWarning>);
+    fn warn_if_ineffective(&self, warnings: &mut Vec<OptionWarning>);
 }
 
 /// The validation rule of one option.
@@ -164,7 +164,7 @@ macro_rules! options {
                 });)+
             }
 
-            fn list_without_effect(&self, warnings: &mut Vec<$crate::option::OptionWarning>) {
+            fn warn_if_ineffective(&self, warnings: &mut Vec<$crate::option::OptionWarning>) {
                 let default = Self::default();
                 $(if self.$name != default.$name {
                     let rule = options!(@rule $name, $limit, [$($because)?], [$($no_effect)?]);

@@ -16,7 +16,7 @@ impl NodeState {
             Event::Shutdown => self.on_shutdown(step),
             Event::Failed(status) => self.on_error(&status, step),
             Event::Halted(halted) => self.on_halted(halted, step),
-            Event::Applied(hash) => self.health.applied_hashes.add(hash),
+            Event::Applied(applied_hash) => self.health.applied_hashes.add(applied_hash),
             Event::Timer(kind) => self.on_timer(kind, step),
             // This event only signals that the proposal queue is not empty. The node driver drains
             // that queue itself, in one batch.
@@ -25,12 +25,14 @@ impl NodeState {
                 self.on_request(request, reply, arrived_at, step);
             }
             Event::Response(sent, result) => self.on_response(&sent, result, step),
+            // The leader's port refused a connection. The result is this node's rank in the order
+            // in which the members campaign, or `None` if the leader may still be alive.
             Event::LeaderExited(leader, refused_at) => {
                 if let Some(rank) = self.on_leader_exited(&leader, refused_at, step) {
                     step.push(Effect::CampaignEarly { rank });
                 }
             }
-            Event::EarlyCampaign(since) => self.on_early_campaign(since, step),
+            Event::EarlyCampaign(leaderless_since) => self.on_early_campaign(leaderless_since, step),
             Event::Durable(write_id) => self.on_durable(write_id, step),
             Event::DiskFull(blocked_write, reason) => {
                 self.on_full_disk(blocked_write, &reason, step);
@@ -43,8 +45,10 @@ impl NodeState {
             Event::Snapshot(job_id, snapshot_event) => {
                 self.on_snapshot_event(job_id, snapshot_event, step)
             }
+            // A state machine method has been running for `elapsed`.
             Event::StuckCall(method, elapsed) => {
-                if self.on_long_call(elapsed, step) {
+                let should_warn = self.on_long_call(elapsed, step);
+                if should_warn {
                     step.record(LogEvent::StuckCall(method, elapsed));
                 }
             }

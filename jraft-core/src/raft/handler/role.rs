@@ -23,10 +23,10 @@ impl NodeState {
         reason: Reason,
         step: &mut Step,
     ) {
-        self.change_role_with(role, term, reason, None, step);
+        self.change_role_with_peer_health(role, term, reason, None, step);
     }
 
-    fn change_role_with(
+    fn change_role_with_peer_health(
         &mut self,
         role: Role,
         term: Term,
@@ -50,7 +50,7 @@ impl NodeState {
         self.change_role(Role::Follower, self.term, Reason::Started, step);
         self.election.last_leader_contact = step.now;
         self.finish_interrupted_install(step);
-        if self.report_divergence(step) {
+        if self.report_if_log_diverged(step) {
             return;
         }
         if self.conf.conf.is_empty() {
@@ -65,6 +65,8 @@ impl NodeState {
         {
             step.record(LogEvent::InitialConfIgnored(Arc::clone(conf), initial_conf.clone()));
         }
+        // The configuration may record this node's data directory under another member's ID, for
+        // example because two directories were swapped.
         if let Some(owner) = self.directory_owner(self.me(), self.membership.incarnation) {
             step.record(LogEvent::ForeignDirectory(owner));
         }
@@ -101,7 +103,7 @@ impl NodeState {
         self.forget_leader(&reason, step);
         self.election.candidacy = None;
         self.election.pre_vote = None;
-        self.change_role_with(Role::Follower, term.max(self.term), reason, peer_health, step);
+        self.change_role_with_peer_health(Role::Follower, term.max(self.term), reason, peer_health, step);
         self.election.last_leader_contact = step.now;
         if term > self.term {
             self.cancel_snapshot_fetch(step);
@@ -114,7 +116,8 @@ impl NodeState {
     pub(super) fn forget_leader(&mut self, reason: &Reason, step: &mut Step) {
         self.reject_reads(reason, step);
         if let Some(leader) = self.leader.take().filter(|_| !self.role.is_leader_like()) {
-            self.election.priority = Priority::new(&self.setup, &self.conf, Some(&leader));
+            let lost_leader = Some(&leader);
+            self.election.priority = Priority::new(&self.setup, &self.conf, lost_leader);
             let term = self.term;
             let reason = reason.clone();
             let since_contact = step.now.since(self.election.last_leader_contact);
@@ -145,7 +148,7 @@ impl NodeState {
     pub(in crate::raft) fn restart_election_timer(&self, step: &mut Step) {
         if !self.conf.is_learner(self.me()) {
             let elapsed = step.now.since(self.election.last_leader_contact);
-            step.update_timer(TimerKind::Election, TimerAction::RestartSince(elapsed));
+            step.update_timer(TimerKind::Election, TimerAction::RestartWithElapsed(elapsed));
         }
     }
 
@@ -159,8 +162,8 @@ impl NodeState {
         if self.role.is_active() {
             self.step_down(self.term, Reason::Failed(error.clone()), step);
             step.update_timer(TimerKind::Election, TimerAction::Stop);
-            self.drop_deferred(step);
-            self.drop_snapshots(step);
+            self.cancel_deferred_messages(step);
+            self.abandon_snapshot_job(step);
         }
         self.change_role(Role::Error, self.term, Reason::Failed(error.clone()), step);
         self.error = Some(error.clone());
@@ -181,8 +184,8 @@ impl NodeState {
         self.leadership = None;
         self.election.candidacy = None;
         self.election.pre_vote = None;
-        self.drop_deferred(step);
-        self.drop_snapshots(step);
+        self.cancel_deferred_messages(step);
+        self.abandon_snapshot_job(step);
         self.discard_unwritten();
         let abandoned_effects = std::mem::take(&mut step.effects);
         step.push(Effect::Abandoned(abandoned_effects));
@@ -193,6 +196,7 @@ impl NodeState {
         step.record(LogEvent::NodeFailed(status.clone()));
         for timer in TimerKind::ALL {
             step.update_timer(timer, TimerAction::Stop);
+        // The next leader decides whether the pending tasks commit.
         }
         step.push(Effect::OrphanPending { reason });
         step.notify_fsm(FsmNotice::Error(status.clone()));
@@ -203,8 +207,8 @@ impl NodeState {
     pub(crate) fn on_shutdown(&mut self, step: &mut Step) {
         self.step_down(self.term, Reason::Shutdown, step);
         step.update_timer(TimerKind::Election, TimerAction::Stop);
-        self.drop_deferred(step);
-        self.drop_snapshots(step);
+        self.cancel_deferred_messages(step);
+        self.abandon_snapshot_job(step);
         if self.role < Role::Shutting {
             self.change_role(Role::Shutting, self.term, Reason::Shutdown, step);
         }

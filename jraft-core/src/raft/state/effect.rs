@@ -350,5 +350,5 @@ pub(crate) enum TimerAction {
     Stop,
     Restart,
     /// Restarts the timer as if it had started this long ago.
-    RestartSince(Duration),
+    RestartWithElapsed(Duration),
 }

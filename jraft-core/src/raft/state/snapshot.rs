@@ -96,7 +96,7 @@ pub(crate) struct Job {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stage {
     /// The files are being written or downloaded.
-    Draft,
+    WritingFiles,
     /// The draft is complete, and is being published.
     Publishing,
     /// The state machine is loading the snapshot.
@@ -163,7 +163,7 @@ impl Snapshots {
     pub(crate) fn start_job(&mut self, install: Option<Install>, now: MonoTime) -> JobId {
         self.job_count += 1;
         let job_id = JobId(self.job_count);
-        self.job = Some(Job { job_id, started_at: now, stage: Stage::Draft, install });
+        self.job = Some(Job { job_id, started_at: now, stage: Stage::WritingFiles, install });
         job_id
     }
 

@@ -26,7 +26,7 @@ fn reply(group: &mut Group, request: &Packet, response: jraft_spi::message::Raft
 
 /// Starts a pre-vote on node 0 of a five-node group. Returns the group and the four requests, which
 /// are not delivered.
-fn pre_votes() -> (Group, Vec<Packet>) {
+fn start_pre_vote() -> (Group, Vec<Packet>) {
     let mut group = Group::bootstrapped(5, NodeOptions::default());
     group.advance_ms(2000);
     group.fire(0, TimerKind::Election);
@@ -37,7 +37,7 @@ fn pre_votes() -> (Group, Vec<Packet>) {
 
 #[test]
 fn pre_vote_needs_quorum_of_grants() {
-    let (mut group, requests) = pre_votes();
+    let (mut group, requests) = start_pre_vote();
     reply(&mut group, &requests[0], vote_response(0, true));
     assert_eq!(group.state(0).role(), Role::Follower, "two grants of five must not be a quorum");
     reply(&mut group, &requests[0], vote_response(0, true));
@@ -48,7 +48,7 @@ fn pre_vote_needs_quorum_of_grants() {
 
 #[test]
 fn pre_vote_rejections_do_not_count() {
-    let (mut group, requests) = pre_votes();
+    let (mut group, requests) = start_pre_vote();
     for packet in &requests {
         reply(&mut group, packet, vote_response(0, false));
     }
@@ -57,7 +57,7 @@ fn pre_vote_rejections_do_not_count() {
 
 #[test]
 fn pre_vote_grants_from_older_term_do_not_count() {
-    let (mut group, requests) = pre_votes();
+    let (mut group, requests) = start_pre_vote();
     // A heartbeat from node 4 moves node 0 to term 1 before the grants for term 0 arrive.
     group.heartbeat(4, 0, 1).append_result();
     for packet in &requests {
@@ -86,7 +86,7 @@ fn error_after_response_does_not_block_replicator() {
 }
 
 #[test]
-fn heartbeat_mismatch_from_before_reset_starts_no_probe() {
+fn heartbeat_rejection_is_ignored_after_replicator_reset() {
     let mut group = Group::new(3);
     group.elect(0);
     group.fire(0, TimerKind::Heartbeat);
@@ -108,7 +108,7 @@ fn heartbeat_mismatch_from_before_reset_starts_no_probe() {
 }
 
 #[test]
-fn unreadable_log_fails_leader() {
+fn leader_fails_if_its_log_is_unreadable() {
     let mut group = Group::new(3);
     group.elect(0);
     let version = group.state(0).replicator(&peer(2)).version();
@@ -172,7 +172,7 @@ fn logged_failures(errors: &[RpcError], failures: usize) -> Vec<usize> {
 }
 
 /// Returns the RPC timeouts of the `kind` requests in the leader's outbox.
-fn timeouts(group: &Group, kind: AppendKind) -> Vec<Duration> {
+fn outbox_timeouts(group: &Group, kind: AppendKind) -> Vec<Duration> {
     let timeout = |effect: &Effect| match effect {
         Effect::Send { request: RaftRequest::AppendEntries(request), timeout, .. }
             if request.kind == kind =>
@@ -199,7 +199,7 @@ fn heartbeats_and_probes_have_own_timeouts() {
     group.step(0, |state, step| state.on_response(&vote.sent, Ok(response), step));
     let applied = group.members[0].applied;
     group.step(0, |state, step| state.on_iteration_end(applied, step));
-    assert_eq!(timeouts(&group, AppendKind::Probe), [Duration::from_millis(election)]);
+    assert_eq!(outbox_timeouts(&group, AppendKind::Probe), [Duration::from_millis(election)]);
     group.run_iteration(0);
     group.run_disks(0);
     group.deliver_if(Packet::is_request);
@@ -209,8 +209,8 @@ fn heartbeats_and_probes_have_own_timeouts() {
     };
     group.step(0, |state, step| state.on_response(&probe.sent, Ok(response), step));
     group.step(0, |state, step| state.on_iteration_end(applied, step));
-    assert_eq!(timeouts(&group, AppendKind::Entries), [Duration::from_millis(rpc)]);
+    assert_eq!(outbox_timeouts(&group, AppendKind::Entries), [Duration::from_millis(rpc)]);
     group.run_iteration(0);
     group.step(0, |state, step| state.on_heartbeat_tick(step));
-    assert_eq!(timeouts(&group, AppendKind::Heartbeat), [Duration::from_millis(election / 2)]);
+    assert_eq!(outbox_timeouts(&group, AppendKind::Heartbeat), [Duration::from_millis(election / 2)]);
 }

@@ -391,7 +391,7 @@ impl Group {
             Effect::Abandoned(effects) => drop(effects),
             Effect::Timer(kind, TimerAction::Stop) => drop(member.timers.remove(&kind)),
             Effect::Timer(kind, TimerAction::Restart) => self.arm(i, kind, Duration::ZERO),
-            Effect::Timer(kind, TimerAction::RestartSince(elapsed)) => self.arm(i, kind, elapsed),
+            Effect::Timer(kind, TimerAction::RestartWithElapsed(elapsed)) => self.arm(i, kind, elapsed),
             Effect::CampaignEarly { .. } => self.early_campaigners.push(i),
             Effect::LogEvent(..) | Effect::RetryDisk => {}
             Effect::SendSnapshot { .. }

@@ -144,8 +144,8 @@ fn rejects_and_counts_operations_of_dead_process() {
     let is_rejected =
         |error: &Option<io::Error>| error.as_ref().unwrap().to_string().contains("dead");
     assert!(changes.iter().all(is_rejected));
-    let dead_process_ops = disk.dead_process_ops();
-    assert_eq!(dead_process_ops, changes.len() as u64);
+    let rejected_ops_after_crash = disk.rejected_ops_after_crash();
+    assert_eq!(rejected_ops_after_crash, changes.len() as u64);
     let reads = [
         dead_disk.open(&path("f")).err(),
         dead_disk.list(&path("")).err(),
@@ -157,7 +157,7 @@ fn rejects_and_counts_operations_of_dead_process() {
     assert!(dead_disk.lock(&path("LOCK")).err().unwrap().to_string().contains("dead"));
     assert_eq!(dead_disk.unique_id(), id, "a dead process must not advance the ID generator");
     drop(handle);
-    assert_eq!((disk.dead_process_ops(), disk.last_op()), (dead_process_ops, last_op));
+    assert_eq!((disk.rejected_ops_after_crash(), disk.last_op()), (rejected_ops_after_crash, last_op));
     assert_eq!(disk.bytes(&path("f")), content);
 }
 
@@ -174,5 +174,5 @@ fn crash_releases_lock_and_dropping_stale_guard_has_no_effect() {
     assert!(next.lock(&lock).is_err(), "a stale guard must not release the new process's lock");
     drop(second);
     drop(next.lock(&lock).unwrap());
-    assert_eq!(next.dead_process_ops(), 0);
+    assert_eq!(next.rejected_ops_after_crash(), 0);
 }

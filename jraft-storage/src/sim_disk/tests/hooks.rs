@@ -15,7 +15,7 @@ fn inject(disk: &SimDisk, filter: fn(&Op, HookPhase) -> bool, action: HookAction
 fn hook_runs_before_and_after_each_operation() {
     let disk = SimDisk::new(1);
     // Start recording the operations that `ops` returns.
-    disk.record();
+    disk.start_recording();
     let calls = Arc::new(Mutex::new(Vec::new()));
     let (hook_calls, handle) = (Arc::clone(&calls), disk.clone());
     disk.set_hook(Some(Arc::new(move |op, phase| {
@@ -60,16 +60,16 @@ fn hook_can_crash_during_fsync() {
         })));
         assert!(file_handle.sync_data().unwrap_err().to_string().contains("dead"));
         assert_eq!(
-            disk.dead_process_ops(),
+            disk.rejected_ops_after_crash(),
             0,
             "an fsync that started before the crash must not be counted"
         );
         file_handle.write_at(0, b"six").unwrap_err();
-        assert_eq!(disk.dead_process_ops(), 1);
+        assert_eq!(disk.rejected_ops_after_crash(), 1);
         disk.set_hook(None);
         let expected = if phase == HookPhase::Before { b"one" } else { b"two" };
-        assert_eq!(disk.boot().bytes(&path("f")), expected);
-        disk.boot().open(&path("f")).unwrap().sync_data().unwrap();
+        assert_eq!(disk.current_handle().bytes(&path("f")), expected);
+        disk.current_handle().open(&path("f")).unwrap().sync_data().unwrap();
     }
 }
 
@@ -170,7 +170,7 @@ fn fails_nth_matching_operation_and_all_later_ones() {
     let disk = SimDisk::new(1);
     let file_handle = create_durable_file(&disk, "f", b"one");
     // Let one more fsync succeed. The next fsync fails, and so does every operation after it.
-    disk.fail(1, |op| matches!(op, Op::Sync(_)));
+    disk.fail_after(1, |op| matches!(op, Op::Sync(_)));
     file_handle.sync_data().unwrap();
     file_handle.write_at(0, b"two").unwrap();
     file_handle.sync_data().unwrap_err();

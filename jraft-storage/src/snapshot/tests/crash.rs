@@ -46,7 +46,7 @@ fn crash_at(
     workload: Workload<'_>,
 ) -> ((u64, bool), bool) {
     let mut storage = storage_retaining(disk, max_snapshots);
-    disk.fail(op_count, |_| true);
+    disk.fail_after(op_count, |_| true);
     let completed = storage.open().map(drop).and_then(|()| workload(&mut storage)).is_ok();
     let disk = disk.crash(mode);
     let recovered_snapshot = open_and_verify(&mut storage_retaining(&disk, max_snapshots));

@@ -175,7 +175,7 @@ fn local_snapshot_clears_stale_install_marker() {
     storage.open().unwrap();
     let draft = draft(&mut storage, 20).unwrap();
     // Fail the first rename of `temp`, and every operation after it.
-    disk.fail(0, |op| matches!(op, Op::Rename(from, _) if from.ends_with("temp")));
+    disk.fail_after(0, |op| matches!(op, Op::Rename(from, _) if from.ends_with("temp")));
     storage.publish(draft, true).map(drop).unwrap_err();
     let disk = disk.fork();
     assert!(names(&disk).contains(&"installing".to_owned()));

@@ -388,7 +388,7 @@ fn appends_after_torn_batch() {
     log.storage.append(&entries(1..=2, 1)).unwrap();
     log.sync().unwrap();
     log.storage.append(&[sized_entry(3, 1, 2000)]).unwrap();
-    disk.fail(0, |op| matches!(op, crate::testing::Op::Sync(_)));
+    disk.fail_after(0, |op| matches!(op, crate::testing::Op::Sync(_)));
     log.sync().unwrap_err();
     // Depending on the seed, the unsynced batch is torn or survives intact.
     let mut outcomes = (false, false);

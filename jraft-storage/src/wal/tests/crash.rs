@@ -70,7 +70,7 @@ fn crash_runner_at(
     mode: Crash,
     second_crash: Option<(usize, Crash)>,
 ) -> bool {
-    runner.disk.fail(op_index, |_| true);
+    runner.disk.fail_after(op_index, |_| true);
     match runner.run(script) {
         Ok(()) => return false,
         Err(error) => assert_injected(&error),
@@ -78,7 +78,7 @@ fn crash_runner_at(
     if let Some((op_index, mode)) = second_crash {
         runner.stop();
         runner.disk = runner.disk.crash(mode);
-        runner.disk.fail(op_index, |_| true);
+        runner.disk.fail_after(op_index, |_| true);
         let _ = runner.open();
     }
     runner
@@ -198,7 +198,7 @@ proptest! {
     ) {
         let mut runner = Runner::new();
         for (script, op_count, mode) in runs {
-            runner.disk.fail(op_count, |_| true);
+            runner.disk.fail_after(op_count, |_| true);
             runner.run(&script).unwrap_or_else(|error| assert_injected(&error));
             runner.crash(mode).unwrap();
             runner.assert_matches_model();

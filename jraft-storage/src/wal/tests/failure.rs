@@ -45,7 +45,7 @@ fn assert_failure_is_permanent(filter: fn(&Op) -> bool, drops_pages: bool) {
     if drops_pages {
         disk.lose_next_sync(); // Only this fsync fails; a retry would succeed.
     } else {
-        disk.fail(0, filter);
+        disk.fail_after(0, filter);
     }
     let error = log.sync().unwrap_err().to_string();
     assert!(error.contains("injected") && error.contains("00001.wal"), "{error}");
@@ -81,7 +81,7 @@ fn maintenance_failure_fails_only_later_calls() {
     }
     log.storage.truncate_prefix(LogIndex(8)).unwrap();
     // After the fsync, the sync recycles or deletes the compacted segments. Make that step fail.
-    disk.fail(0, |op| matches!(op, Op::Rename(..) | Op::Remove(_)));
+    disk.fail_after(0, |op| matches!(op, Op::Rename(..) | Op::Remove(_)));
     log.sync().unwrap();
     assert_all_calls_fail(&mut log);
 }

@@ -186,7 +186,7 @@ fn first_index_survives_crash_after_compaction() {
         log.storage.append(&[sized_entry(index, 1, 3000)]).unwrap();
     }
     log.storage.truncate_prefix(LogIndex(6)).unwrap();
-    disk.fail(0, |op| matches!(op, Op::Rename(..)));
+    disk.fail_after(0, |op| matches!(op, Op::Rename(..)));
     log.sync().unwrap();
     let log = open(&disk.crash(Crash::Lose)).unwrap();
     assert_eq!((log.recovered.first.0, log.recovered.last.0), (6, 8));

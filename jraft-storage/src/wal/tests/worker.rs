@@ -12,10 +12,10 @@ use crate::sim_disk::{HookAction, HookPhase};
 use crate::testing::{ManualExecutor, Op, entry, new_disk, sized_entry};
 
 /// A segment size that the file worker fills in four steps of 256 KiB.
-const LARGE: u64 = 1 << 20;
+const LARGE_SEGMENT_BYTES: u64 = 1 << 20;
 
-fn open_large(disk: &SimDisk) -> (Log, ManualExecutor) {
-    let mut log = open_at(Arc::new(disk.clone()), &dir(), LARGE).unwrap();
+fn open_with_large_segments(disk: &SimDisk) -> (Log, ManualExecutor) {
+    let mut log = open_at(Arc::new(disk.clone()), &dir(), LARGE_SEGMENT_BYTES).unwrap();
     let executor = ManualExecutor::default();
     log.engine.preallocate_on(executor.env());
     (log, executor)
@@ -36,9 +36,9 @@ fn is_file_management(op: &Op) -> bool {
 }
 
 #[test]
-fn writer_manages_no_files_while_worker_keeps_up() {
+fn appends_do_no_file_management_while_worker_keeps_up() {
     let disk = new_disk();
-    let (mut log, executor) = open_large(&disk);
+    let (mut log, executor) = open_with_large_segments(&disk);
     for index in 1..=100 {
         let op_count = disk.ops().len();
         append_and_sync(&mut log, index, 75 << 10);
@@ -56,7 +56,7 @@ fn writer_manages_no_files_while_worker_keeps_up() {
 #[test]
 fn writer_uses_spare_when_worker_is_stalled() {
     let disk = new_disk();
-    let (mut log, executor) = open_large(&disk);
+    let (mut log, executor) = open_with_large_segments(&disk);
     (1..=60).for_each(|index| append_and_sync(&mut log, index, 75 << 10));
     log.storage.truncate_prefix(LogIndex(60)).unwrap();
     log.sync().unwrap();
@@ -77,7 +77,7 @@ fn writer_uses_spare_when_worker_is_stalled() {
 #[test]
 fn preallocation_grows_with_write_volume() {
     let disk = new_disk();
-    let (mut log, executor) = open_large(&disk);
+    let (mut log, executor) = open_with_large_segments(&disk);
     executor.finish();
     (1..=100).for_each(|index| append_and_sync(&mut log, index, 100));
     executor.finish();
@@ -105,7 +105,7 @@ fn write_concurrently(mut log: Log, next: u64) -> Log {
 #[test]
 fn worker_throttles_and_never_blocks_writes() {
     let disk = new_disk();
-    let (mut log, executor) = open_large(&disk);
+    let (mut log, executor) = open_with_large_segments(&disk);
     (1..=9).for_each(|index| append_and_sync(&mut log, index, 75 << 10));
     let (shared, count) = (Arc::new(parking_lot::Mutex::new(Some(log))), Arc::default());
     let (log, calls) = (Arc::clone(&shared), Arc::<parking_lot::Mutex<u64>>::clone(&count));
@@ -128,7 +128,7 @@ fn worker_throttles_and_never_blocks_writes() {
 }
 
 #[test]
-fn worker_fills_larger_chunks_when_late() {
+fn worker_fills_larger_chunks_when_segment_is_nearly_full() {
     let disk = new_disk();
     let mut log = open_at(Arc::new(disk.clone()), &dir(), 8 << 20).unwrap();
     let executor = ManualExecutor::default();
@@ -151,9 +151,9 @@ fn worker_fills_larger_chunks_when_late() {
 }
 
 #[test]
-fn worker_does_not_pause_while_log_is_idle() {
+fn worker_is_not_throttled_while_log_is_idle() {
     let disk = new_disk();
-    let (mut log, executor) = open_large(&disk);
+    let (mut log, executor) = open_with_large_segments(&disk);
     (1..=9).for_each(|index| append_and_sync(&mut log, index, 75 << 10));
     executor.finish();
     assert_eq!(executor.sleep_time(), Duration::ZERO);
@@ -164,21 +164,21 @@ fn recovery_removes_partially_filled_spare() {
     for steps in 1..=4 {
         for mode in [Crash::Kill, Crash::Lose, Crash::Tear(steps)] {
             let disk = new_disk();
-            let (mut log, executor) = open_large(&disk);
+            let (mut log, executor) = open_with_large_segments(&disk);
             (1..=2).for_each(|index| append_and_sync(&mut log, index, 75 << 10));
             (0..steps).for_each(|_| assert!(executor.poll_once()));
             let is_complete = steps == 4;
             let spares: Vec<_> =
                 disk.files().into_iter().filter(|(path, _)| !is_segment(path)).collect();
             assert_eq!(spares.len(), 1);
-            assert_eq!(spares[0].1 == LARGE, is_complete, "{spares:?}");
+            assert_eq!(spares[0].1 == LARGE_SEGMENT_BYTES, is_complete, "{spares:?}");
             executor.kill();
             drop(log);
             let disk = disk.crash(mode);
-            let (mut log, executor) = open_large(&disk);
+            let (mut log, executor) = open_with_large_segments(&disk);
             let files = disk.files();
             assert!(
-                files.iter().all(|(_, length)| *length == LARGE),
+                files.iter().all(|(_, length)| *length == LARGE_SEGMENT_BYTES),
                 "{mode:?}, {steps}: {files:?}"
             );
             assert_eq!(log.all_entries().len(), 2);
@@ -192,7 +192,7 @@ fn recovery_removes_partially_filled_spare() {
 #[test]
 fn worker_stops_when_engine_is_dropped() {
     let disk = new_disk();
-    let (mut log, executor) = open_large(&disk);
+    let (mut log, executor) = open_with_large_segments(&disk);
     (1..=9).for_each(|index| append_and_sync(&mut log, index, 75 << 10));
     assert!(executor.poll_once());
     drop(log);
@@ -204,17 +204,17 @@ fn worker_stops_when_engine_is_dropped() {
 #[test]
 fn worker_error_fails_log_unless_disk_is_full() {
     let disk = new_disk();
-    let (mut log, executor) = open_large(&disk);
+    let (mut log, executor) = open_with_large_segments(&disk);
     (1..=9).for_each(|index| append_and_sync(&mut log, index, 75 << 10));
     let used_bytes: u64 = disk.files().iter().map(|(_, length)| length).sum();
-    disk.set_capacity(Some(used_bytes + LARGE / 2));
+    disk.set_capacity(Some(used_bytes + LARGE_SEGMENT_BYTES / 2));
     executor.finish();
     let bytes_after: u64 = disk.files().iter().map(|(_, length)| length).sum();
     assert_eq!(bytes_after, used_bytes, "the partial file must be truncated");
     append_and_sync(&mut log, 10, 75 << 10);
     disk.set_capacity(None);
     (11..=20).for_each(|index| append_and_sync(&mut log, index, 75 << 10));
-    disk.fail(0, |op| matches!(op, Op::Write(..)));
+    disk.fail_after(0, |op| matches!(op, Op::Write(..)));
     executor.finish();
     let error = log.storage.append(&[entry(21, 1)]).unwrap_err().to_string();
     assert!(error.contains("injected"), "{error}");

@@ -138,9 +138,9 @@ const MAX_REPLAYS: usize = 20;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AppState {
     /// The index of the last applied command.
-    pub last: u64,
+    pub last_index: u64,
     /// A hash of the state.
-    pub state: u64,
+    pub hash: u64,
 }
 
 impl AppChecker {
@@ -208,11 +208,12 @@ impl AppChecker {
             )));
         }
         self.compare_state(app, outcome.state, step.position()).map_err(add_context)?;
-        let app_state = AppState { last: step.position().0.0, state: expected.state.exact };
+        let app_state = AppState { last_index: step.context().id.index.0, hash: expected.state.exact };
         Ok((expected.reply, app_state))
     }
 
-    /// Checks a state loaded from a snapshot against the reference state at index `last`.
+    /// Checks a state loaded from a snapshot against the reference state after all steps at index
+    /// `last`.
     ///
     /// # Errors
     /// Returns a description of the violation if they differ or an invariant does not hold.
@@ -321,7 +322,7 @@ fn execute(app: &mut dyn AppUnderTest, step: &Step) -> Result<Outcome, String> {
             Ok(Bytes::new())
         }
     }));
-    if let Some(call) = jraft_tripwire::take_access() {
+    if let Some(call) = jraft_tripwire::take_nondeterministic_access() {
         return Err(format!(
             "nondeterministic call: the state machine accessed {call}, so members may diverge"
         ));

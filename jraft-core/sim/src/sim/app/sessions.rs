@@ -136,7 +136,7 @@ async fn run_guarded(session: BoxFuture<'static, ()>, runtime: &Runtime) -> Resu
         let guard = runtime.enter();
         let poll = session.poll_unpin(context);
         drop(guard);
-        if let Some(call) = jraft_tripwire::take_access() {
+        if let Some(call) = jraft_tripwire::take_nondeterministic_access() {
             return Poll::Ready(Err(format!(
                 "nondeterministic call: accessed {call}, so runs cannot be replayed"
             )));

@@ -461,7 +461,7 @@ impl Executor {
         }));
         jraft_tripwire::arm(false);
         RUNNING.set(outer_pid);
-        if let Some(call) = jraft_tripwire::take_access() {
+        if let Some(call) = jraft_tripwire::take_nondeterministic_access() {
             self.fail(format!("I-34: task {name:?} of {pid:?} accessed {call}"));
         }
         let is_finished = result.unwrap_or_else(|_| {

@@ -17,11 +17,9 @@ use jraft_core::storage::LogIndex;
 
 use super::app::checker::{AppChecker, AppSpec};
 use super::app::stats::AppStats;
-use super::executor::panics;
-use super::executor::current_process;
+use super::executor::{current_process, panics};
 use super::fault::armed::FaultCounts;
-use super::fault::membership;
-use super::fault::transfer;
+use super::fault::{membership, transfer};
 use super::observer::columns::LineKind;
 use super::observer::timeline::Timeline;
 use super::plan::Plan;
@@ -218,7 +216,7 @@ fn recovery_phase(world: &Arc<World>) {
     world.run_until(world.executor.now() + client_time, |world| {
         restart_down_nodes(world, has_lost_quorum(world))
     });
-    world.history.stop();
+    world.history.stop_clients();
     // Once the group is marked healthy, members must determine the outcome of every new request. Do
     // not require that after the shortened phase, when a member may still be waiting for a message
     // that was lost during the faults.

@@ -16,17 +16,17 @@ impl Scenario {
     /// without waiting for their outcomes. `bytes` pads each command.
     pub(super) fn propose(&mut self, words: &mut Words<'_>) -> CommandResult {
         let (node, count) = (self.parse_node(words)?, words.number().unwrap_or(1));
-        let bytes = if words.take_keyword("bytes") { words.value()? } else { 0 };
+        let padding_bytes = if words.take_keyword("bytes") { words.value()? } else { 0 };
         for _ in 0..count {
-            let number = self.submit(node, Call::Add(1), bytes);
+            let number = self.submit(node, Call::Add(1), padding_bytes);
             self.pending_proposals.push(number);
         }
         NO_OUTPUT
     }
 
     /// Submits `call`, and returns the operation's number in the client history.
-    fn submit(&self, node: usize, call: Call, bytes: u64) -> u64 {
-        client::submit(&self.world.observer, &self.world.history, node, call, bytes)
+    fn submit(&self, node: usize, call: Call, padding_bytes: u64) -> u64 {
+        client::submit(&self.world.observer, &self.world.history, node, call, padding_bytes)
     }
 
     fn is_pending(&self, number: u64) -> bool {
@@ -85,7 +85,7 @@ impl Scenario {
     /// and shuts down.
     pub(super) fn finish(&mut self) -> CommandResult {
         self.world.heal();
-        self.world.history.stop();
+        self.world.history.stop_clients();
         self.converge()?;
         let leader = self.leader().ok_or("no leader at the end")?;
         let read = self.submit(leader, Call::Add(0), 0);

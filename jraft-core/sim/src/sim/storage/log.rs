@@ -297,7 +297,7 @@ impl LogStorage for SimLog {
             self.context.executor.fail("I-14: the log was used after a failure");
         }
         let (node, before) = (self.context.pid.node, self.last_term);
-        self.context.observer.observe(&Observation::Appends { node, before, entries });
+        self.context.observer.observe(&Observation::Appends { node, prev_term: before, entries });
         self.context.record.lock().log_appended(entries);
         let result = self.inner.append(entries);
         let appended_entries = if let Err(StorageError::Full { appended, .. }) = &result {

@@ -40,6 +40,8 @@ impl SimSnapshots {
         }
     }
 
+    /// Reads the snapshot back and reports it to the invariant checks. `installed` is true if it
+    /// was received from the leader, and false if this node saved it.
     fn check_published(&self, files: &dyn SnapshotFiles, installed: bool) {
         let (node, last) = (self.context.pid.node, &files.table().last);
         match MachineState::load(|name| read_file(files, name)) {

@@ -132,17 +132,17 @@ impl History {
     }
 
     /// Stops clients from starting new operations.
-    pub fn stop(&self) {
+    pub fn stop_clients(&self) {
         self.is_stopped.store(true, Ordering::Relaxed);
         self.stop_signal.notify_waiters();
     }
 
-    /// Returns whether [`Self::stop`] was called.
+    /// Returns whether [`Self::stop_clients`] was called.
     pub(crate) fn is_stopped(&self) -> bool {
         self.is_stopped.load(Ordering::Relaxed)
     }
 
-    /// Waits until [`Self::stop`] is called.
+    /// Waits until [`Self::stop_clients`] is called.
     pub(crate) async fn stopped(&self) {
         let notified = self.stop_signal.notified();
         if !self.is_stopped() {

@@ -76,7 +76,7 @@ impl MachineState {
         match call {
             Call::Read => Some(Output::Value(self.registers.get(&key).copied())),
             Call::Add(0) => Some(Output::Total(self.counters.get(&key).copied().unwrap_or(0))),
-            Call::AppRead => Some(Output::AppliedIndex(self.app_state.last)),
+            Call::AppRead => Some(Output::AppliedIndex(self.app_state.last_index)),
             _ => None,
         }
     }
@@ -100,7 +100,7 @@ impl MachineState {
                 *counter += count;
                 Output::Total(*counter)
             }
-            Call::App | Call::AppRead => Output::AppliedIndex(self.app_state.last),
+            Call::App | Call::AppRead => Output::AppliedIndex(self.app_state.last_index),
         }
     }
 }
@@ -140,7 +140,7 @@ impl MachineState {
             history.extend([self.alarm.deadline, self.alarm.fire_count]);
         }
         if self.app_state != AppState::default() {
-            history.extend([self.app_state.last, self.app_state.state]);
+            history.extend([self.app_state.last_index, self.app_state.hash]);
         }
         files.write(HISTORY, &to_words(history))
     }
@@ -159,7 +159,7 @@ impl MachineState {
             counters: to_map(&read(COUNTERS)?),
             history,
             alarm: Alarm { deadline, fire_count },
-            app_state: AppState { last, state },
+            app_state: AppState { last_index: last, hash: state },
         };
         if read(PADDING)? == machine_state.padding() {
             Ok(machine_state)
@@ -276,9 +276,9 @@ impl SimStateMachine {
                     display(&app_reply)
                 )
             });
-            self.machine_state.app_state.last = app_state.last;
+            self.machine_state.app_state.last_index = app_state.last_index;
         }
-        self.machine_state.app_state.state = app_state.state;
+        self.machine_state.app_state.hash = app_state.hash;
         Ok(Some(app_reply))
     }
 
@@ -435,7 +435,7 @@ mod tests {
             counters: BTreeMap::from([(2, 1 << 40)]),
             history: 0x1234_5678_9abc_def3,
             alarm: Alarm { deadline: 9, fire_count: 1 },
-            app_state: AppState { last: 5, state: 6 },
+            app_state: AppState { last_index: 5, hash: 6 },
         };
         files.insert(REGISTERS, to_bytes(&machine_state.registers));
         files.insert(COUNTERS, to_bytes(&machine_state.counters));

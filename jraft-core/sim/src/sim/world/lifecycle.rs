@@ -74,7 +74,7 @@ impl World {
             executor: Arc::clone(&self.executor),
             observer: Arc::clone(&self.observer),
             pid,
-            disk: sim_node.disk.boot(),
+            disk: sim_node.disk.current_handle(),
             record: Arc::clone(&sim_node.record),
             latency: Arc::clone(&sim_node.latency),
             segment_bytes: self.plan.segment_bytes,

@@ -361,13 +361,13 @@ impl World {
     /// Drops the tasks and services of dead processes. Their destructors must not write to disk
     /// (I-17).
     fn drop_dead_processes(&self) {
-        let dead_process_ops =
-            || self.nodes.iter().map(|node| node.disk.dead_process_ops()).sum::<u64>();
-        let before = dead_process_ops();
+        let rejected_ops_after_crash =
+            || self.nodes.iter().map(|node| node.disk.rejected_ops_after_crash()).sum::<u64>();
+        let before = rejected_ops_after_crash();
         let (futures, dead_services) =
             (self.executor.take_dead_tasks(), std::mem::take(&mut *self.dead_services.lock()));
         drop((futures, dead_services));
-        if dead_process_ops() != before {
+        if rejected_ops_after_crash() != before {
             self.executor.fail("I-17: a destructor of a dead process wrote to its disk");
         }
     }

@@ -45,7 +45,7 @@ impl NodeState {
     }
 
     /// Reports a persisted divergence at startup. Returns whether there is one.
-    pub(in crate::raft::handler) fn report_divergence(&mut self, step: &mut Step) -> bool {
+    pub(in crate::raft::handler) fn report_if_log_diverged(&mut self, step: &mut Step) -> bool {
         let Some(divergence) = &self.membership.divergence else { return false };
         let reason = Reason::CommittedConflict(divergence.clone()).status();
         self.election.no_leader.set_diagnosis(reason.clone());

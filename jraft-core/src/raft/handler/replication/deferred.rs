@@ -73,7 +73,7 @@ impl NodeState {
             Deferred::ClearInstallMarker(job_id) => {
                 step.push(Effect::Snapshot(job_id, SnapshotWork::ClearInstallMarker))
             }
-            Deferred::AcknowledgeInstall { term, reply } => self.release_install(term, reply, step),
+            Deferred::AcknowledgeInstall { term, reply } => self.send_deferred_install_response(term, reply, step),
         }
     }
 
@@ -94,7 +94,7 @@ impl NodeState {
     }
 
     /// Cancels all deferred messages, because the node has failed or is shutting down.
-    pub(in crate::raft::handler) fn drop_deferred(&mut self, step: &mut Step) {
+    pub(in crate::raft::handler) fn cancel_deferred_messages(&mut self, step: &mut Step) {
         for deferred in self.persist.writes.drain() {
             cancel_deferred(deferred, Reason::Stopped, step);
         }

@@ -80,21 +80,23 @@ impl NodeState {
         match event {
             SnapshotEvent::Written(last_index) => {
                 job.stage = Stage::Publishing;
-                let installed = job.install.is_some();
-                if installed && !self.is_beyond_commit(last_index) {
+                let is_install = job.install.is_some();
+                if is_install && !self.is_beyond_commit(last_index) {
                     // While the snapshot was being fetched, this node committed all the entries
                     // that it covers, so the snapshot is no longer needed.
                     step.push(Effect::Snapshot(job_id, SnapshotWork::Discard));
                     return self.complete_install(step);
                 }
-                // Wait only for the write that publishing depends on. On a full disk, later writes
-                // may be blocked until this snapshot lets compaction free some space.
-                let write_id = if installed {
+                // Wait only for the write that publishing depends on: the term for an install, or
+                // the covered entries for a save. On a full disk, later writes may be blocked until
+                // this snapshot lets compaction free some space.
+                let write_id = if is_install {
                     self.persist.writes.meta_write_id()
                 } else {
                     self.log.write_id_for(last_index)
                 };
-                self.defer_until_persisted(write_id, Deferred::Publish { job_id, installed }, step);
+                let deferred = Deferred::Publish { job_id, installed: is_install };
+                self.defer_until_persisted(write_id, deferred, step);
             }
             SnapshotEvent::Published { last, bytes } => self.on_published(last, bytes, step),
             SnapshotEvent::Loaded => self.complete_install(step),
@@ -120,14 +122,14 @@ impl NodeState {
         }
         let job_id = job.job_id;
         job.stage = Stage::Loading;
-        let is_new = self.is_beyond_commit(id.index);
+        let needs_loading = self.is_beyond_commit(id.index);
         self.align_log_with_snapshot(last, step);
         self.defer_until_persisted(
             self.persist.writes.last_write_id(),
             Deferred::ClearInstallMarker(job_id),
             step,
         );
-        if is_new {
+        if needs_loading {
             step.push(Effect::LoadState(job_id));
         } else {
             self.complete_install(step);
@@ -143,7 +145,8 @@ impl NodeState {
     /// retained only if the log contains the snapshot's last entry.
     fn align_log_with_snapshot(&mut self, last: ConfigurationEntry, step: &mut Step) {
         let id = last.id;
-        if !self.log.install_snapshot(id, last) {
+        let is_log_retained = self.log.install_snapshot(id, last);
+        if !is_log_retained {
             self.persist_log_change(Write::Log(LogChange::Reset(id.index.next())), id.index, step);
         }
         self.activate_latest_conf(step);
@@ -175,7 +178,7 @@ impl NodeState {
     ) {
         let sender = (&request.server, request.cluster_id);
         let Some(reply) = self.check_cluster_id(sender, reply, step) else { return };
-        if request.term < self.term || !self.check_step_down(request.term, &request.server, step) {
+        if request.term < self.term || !self.try_follow_sender(request.term, &request.server, step) {
             return self.respond_to_install(reply, false, step);
         }
         self.membership.leader_cluster_id = request.cluster_id;
@@ -194,7 +197,7 @@ impl NodeState {
         if !self.snapshots.supported {
             return step.reject(reply, Reason::SnapshotsUnsupported);
         }
-        if let Some(reply) = self.join_install(last, reply, step) {
+        if let Some(reply) = self.admit_install_request(last, reply, step) {
             step.record(LogEvent::SnapshotFetching { last, from: request.server });
             let job_id = self.snapshots.start_job(Some(Install { last, reply }), step.now);
             let work = SnapshotWork::Fetch { last: *request.last, uri: request.uri };
@@ -205,7 +208,7 @@ impl NodeState {
     /// Returns `reply` if no job is running, so that the caller can start an install. If the same
     /// snapshot is already being installed, attaches `reply` to that install. Otherwise rejects the
     /// request.
-    fn join_install(&mut self, last: LogId, reply: ReplyTo, step: &mut Step) -> Option<ReplyTo> {
+    fn admit_install_request(&mut self, last: LogId, reply: ReplyTo, step: &mut Step) -> Option<ReplyTo> {
         let Some(job) = &mut self.snapshots.job else { return Some(reply) };
         let job_id = job.job_id;
         let stage = job.stage;
@@ -221,7 +224,7 @@ impl NodeState {
             step.reject(reply, Reason::InstallingNewerSnapshot);
         } else {
             step.reject(reply, Reason::InstallingSnapshot);
-            if stage == Stage::Draft {
+            if stage == Stage::WritingFiles {
                 step.push(Effect::StopFetch(job_id));
             }
         }
@@ -231,7 +234,7 @@ impl NodeState {
     /// Stops fetching from the previous leader after a term change. The next leader sends its own
     /// snapshot if necessary.
     pub(in crate::raft::handler) fn cancel_snapshot_fetch(&self, step: &mut Step) {
-        let is_fetching = |job: &&Job| job.install.is_some() && job.stage == Stage::Draft;
+        let is_fetching = |job: &&Job| job.install.is_some() && job.stage == Stage::WritingFiles;
         if let Some(job_id) = self.snapshots.job.as_ref().filter(is_fetching).map(|job| job.job_id)
         {
             step.push(Effect::StopFetch(job_id));
@@ -248,7 +251,7 @@ impl NodeState {
 
     /// Sends a deferred InstallSnapshot response. It reports failure if the term is no longer
     /// `term`, or if the node is no longer active.
-    pub(in crate::raft::handler) fn release_install(
+    pub(in crate::raft::handler) fn send_deferred_install_response(
         &self,
         term: Term,
         reply: ReplyTo,
@@ -263,7 +266,7 @@ impl NodeState {
     }
 
     /// Abandons the current job, because the node has failed or is shutting down.
-    pub(in crate::raft::handler) fn drop_snapshots(&mut self, step: &mut Step) {
+    pub(in crate::raft::handler) fn abandon_snapshot_job(&mut self, step: &mut Step) {
         if let Some(install) = self.snapshots.job.take().and_then(|job| job.install) {
             step.reject(install.reply, Reason::Stopped);
         }
