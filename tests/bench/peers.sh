@@ -17,6 +17,7 @@ cd "$(dirname "$0")/../.." || exit 2
 [ $# = 0 ] || { print_help tests/bench/peers.sh; exit; }
 
 rounds=${ROUNDS:-3} seconds=${LOAD_SECONDS:-3} warmup=${WARMUP:-20}
+sofa_version=1.4.1 jvm_heap=2g
 ports=(19281 19282 19283)
 peers=$(printf ',127.0.0.1:%s' "${ports[@]}"); peers=${peers:1}
 data="" pids=()
@@ -30,7 +31,7 @@ measure() { # LIBRARY IN_FLIGHT: runs one group and prints one row
       --seconds "$seconds" --inflight "$2" --payload 16)
     case $1 in
       jraft) exec "${JRAFT_BENCH:-$programs/jraft-bench}" "${args[@]}" --warmup 2 --sync true ;;
-      SOFAJRaft) run_sofa 1.4.1 2g "${args[@]}" --warmup "$warmup" --sync true ;;
+      SOFAJRaft) run_sofa "$sofa_version" "$jvm_heap" "${args[@]}" --warmup "$warmup" --sync true ;;
       *) exec "$target/peers/${1%/raft}" "${args[@]}" --warmup 2 ;;
     esac >"$data/$port.out" 2>"$data/$port.err" &
     pids+=($!)
@@ -47,7 +48,7 @@ measure() { # LIBRARY IN_FLIGHT: runs one group and prints one row
 require go Go golang-go
 require_java
 [ -n "${JRAFT_BENCH:-}" ] || build_rust
-build_sofa 1.4.1
+build_sofa "$sofa_version"
 go build -C tests/bench/peers -o "$target/peers/" ./dragonboat ./hashicorp || exit 2
 
 echo "# median of $rounds rounds, $(nproc) CPUs, $(date -I)"

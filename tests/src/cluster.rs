@@ -62,7 +62,7 @@ impl StateMachine for Recorder {
 
 /// Returns a runtime builder that uses production threads and the real clock, and discards log
 /// messages.
-pub fn silent_runtime() -> RuntimeBuilder {
+pub fn runtime_without_logging() -> RuntimeBuilder {
     Runtime::builder().logger(slog::Logger::root(slog::Discard, slog::o!()))
 }
 
@@ -301,7 +301,7 @@ impl TestCluster {
     /// Waits until the last log, commit and applied indexes of all running nodes are equal and at
     /// least `min_index`. The exact index is not predictable, because the leader may append an
     /// extra configuration entry to record the IDs of the members' data directories.
-    pub fn await_log_index(&self, min_index: u64) {
+    pub fn await_equal_indexes_at_least(&self, min_index: u64) {
         self.world.until("all indexes are equal", || {
             let statuses = self.status();
             let last = statuses[0].last_log.index;

@@ -136,11 +136,11 @@ fn isolated_leader_steps_down_and_keeps_its_term() {
 fn three_nodes_replicate_tasks() {
     let world = World::with_virtual_time();
     let mut cluster = TestCluster::start_in(&world, "unit", &test_options());
-    cluster.await_log_index(1);
+    cluster.await_equal_indexes_at_least(1);
     for number in 0..10 {
         cluster.commit_number(number);
     }
-    cluster.await_log_index(11);
+    cluster.await_equal_indexes_at_least(11);
     cluster.await_convergence();
     // One task without a callback, and one with a callback.
     let leader = cluster.await_leader();
@@ -153,7 +153,7 @@ fn three_nodes_replicate_tasks() {
     // The index may exceed 13, because the leader may also have appended an entry that records the
     // members' incarnations (the IDs of their data directories).
     assert!(committed.id.index >= LogIndex(13), "{committed:?}");
-    cluster.await_log_index(committed.id.index.0);
+    cluster.await_equal_indexes_at_least(committed.id.index.0);
     cluster.shutdown();
 }
 
@@ -166,7 +166,7 @@ fn three_nodes_replicate_with_soft_memory_limit() {
     for number in 0..10 {
         cluster.commit_number(number);
     }
-    cluster.await_log_index(11);
+    cluster.await_equal_indexes_at_least(11);
     cluster.await_convergence();
     cluster.shutdown();
 }
@@ -210,7 +210,7 @@ fn group_survives_leader_failure() {
 fn leader_remains_stable() {
     let world = World::with_virtual_time();
     let cluster = TestCluster::start_in(&world, "unit", &test_options());
-    cluster.await_log_index(1);
+    cluster.await_equal_indexes_at_least(1);
     let before: Vec<_> =
         cluster.status().into_iter().map(|status| (status.term, status.leader)).collect();
     world.wait(Duration::from_millis(2500));

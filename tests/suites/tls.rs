@@ -34,6 +34,7 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, pem::PemObject};
 use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
+const ELECTION_TIMEOUT_MS: u64 = 1000;
 /// The host on which all members listen.
 const HOST: &str = "127.0.0.1";
 
@@ -54,13 +55,15 @@ impl Certificates {
         path
     }
 
-    fn files(&self, name: &str) -> TlsFiles {
+    /// Issues a certificate for `name`, writes it to that member's directory, and returns its
+    /// paths.
+    fn issue(&self, name: &str) -> TlsFiles {
         self.authority.issue_files(&self.path(name), &[HOST, name])
     }
 }
 
 fn runtime(files: TlsFiles) -> Runtime {
-    cluster::silent_runtime().tls(files).build().unwrap()
+    cluster::runtime_without_logging().tls(files).build().unwrap()
 }
 
 fn runtime_in(world: &World, files: TlsFiles) -> Runtime {
@@ -89,7 +92,7 @@ fn start_all(
 ) -> (TestCluster, [Runtime; 3]) {
     let runtimes = [0, 1, 2].map(|index| {
         let runtime = runtime(index);
-        cluster.start_node_on(&runtime, index, &cluster::options(1000));
+        cluster.start_node_on(&runtime, index, &cluster::options(ELECTION_TIMEOUT_MS));
         runtime
     });
     cluster.await_leader();
@@ -104,7 +107,7 @@ fn certificates_and_cas_rotate_under_load() {
     let (world, certificates) = (World::with_virtual_time(), Certificates::new());
     let name = |index: usize| format!("m{index}");
     let (mut cluster, runtimes) =
-        group_in(&world, "reload", |index| certificates.files(&name(index)));
+        group_in(&world, "reload", |index| certificates.issue(&name(index)));
     cluster.commit_number(1);
     let leader = cluster.await_leader();
     let term = cluster.node(leader).status().term;
@@ -144,7 +147,7 @@ fn certificates_and_cas_rotate_under_load() {
         (Some(leader), term),
         "the leader and term must not change"
     );
-    cluster.await_log_index(1);
+    cluster.await_equal_indexes_at_least(1);
     cluster.shutdown();
 }
 
@@ -152,8 +155,9 @@ fn certificates_and_cas_rotate_under_load() {
 #[ignore = "takes several seconds"]
 fn group_migrates_to_tls_without_downtime() {
     let (world, certificates) = (World::with_virtual_time(), Certificates::new());
-    let mut cluster = TestCluster::start_in(&world, "migration", &cluster::options(1000));
+    let mut cluster = TestCluster::start_in(&world, "migration", &cluster::options(ELECTION_TIMEOUT_MS));
     cluster.commit_number(1);
+    // First accept TLS as well as plaintext, then also connect with TLS, then reject plaintext.
     let steps: [fn(TlsFiles) -> TlsFiles; 3] = [
         |files| files.plain(PlainRule::Accept).connect_plain(true),
         |files| files.plain(PlainRule::Accept),
@@ -164,8 +168,8 @@ fn group_migrates_to_tls_without_downtime() {
         for index in 0..3 {
             cluster.stop(index);
             cluster.commit_number(number + 1);
-            let files = step(certificates.files(&index.to_string()));
-            cluster.start_node_on(&runtime_in(&world, files), index, &cluster::options(1000));
+            let files = step(certificates.issue(&index.to_string()));
+            cluster.start_node_on(&runtime_in(&world, files), index, &cluster::options(ELECTION_TIMEOUT_MS));
             number += 2;
             cluster.commit_number(number);
             // Wait for this member to catch up before stopping the next one.
@@ -189,13 +193,13 @@ fn group_migrates_to_tls_without_downtime() {
 fn only_admins_can_transfer_leadership() {
     let (world, certificates) = (World::with_virtual_time(), Certificates::new());
     let (mut cluster, runtimes) = group_in(&world, "access", |index| {
-        certificates.files(&format!("m{index}")).members(["m0", "m1", "m2"]).admins(["admin"])
+        certificates.issue(&format!("m{index}")).members(["m0", "m1", "m2"]).admins(["admin"])
     });
     cluster.commit_number(1);
     let peers = [0, 1, 2].map(|index| cluster.address(index).to_owned()).join(",");
     let peers: Configuration = peers.parse().unwrap();
     let group = cluster.group().parse().unwrap();
-    let [admin, outsider] = ["admin", "x"].map(|name| runtime_in(&world, certificates.files(name)));
+    let [admin, outsider] = ["admin", "x"].map(|name| runtime_in(&world, certificates.issue(name)));
     world.block_on(async {
         for (runtime, is_admin, is_member) in
             [(&admin, true, false), (&runtimes[0], false, true), (&outsider, false, false)]
@@ -226,7 +230,7 @@ fn only_admins_can_transfer_leadership() {
 fn handshake_flood_causes_no_election() {
     let (world, certificates) = (World::with_virtual_time(), Certificates::new());
     let (mut cluster, _runtimes) =
-        group_in(&world, "flood", |index| certificates.files(&format!("m{index}")));
+        group_in(&world, "flood", |index| certificates.issue(&format!("m{index}")));
     cluster.commit_number(1);
     let leader = cluster.await_leader();
     let term = cluster.node(leader).status().term;
@@ -247,8 +251,8 @@ fn handshake_flood_causes_no_election() {
 #[ignore = "takes several seconds"]
 fn group_commits_during_handshake_flood() {
     let certificates = Certificates::new();
-    let (mut cluster, _runtimes) = group("flood", |index| certificates.files(&format!("m{index}")));
-    let attacker = cluster::silent_runtime().build().unwrap();
+    let (mut cluster, _runtimes) = group("flood", |index| certificates.issue(&format!("m{index}")));
+    let attacker = cluster::runtime_without_logging().build().unwrap();
     let handshakes = flood(&cluster, &certificates, &attacker.env(), Duration::ZERO);
     until("the flood reaches 200 handshakes", TIMEOUT, || {
         cluster.commit_number(1);
@@ -305,7 +309,7 @@ fn flood(
 fn admin_tool_supports_tls() {
     let (world, certificates) = (World::with_tcp(), Certificates::new());
     let (mut cluster, _runtimes) =
-        group_in(&world, "tool", |index| certificates.files(&format!("m{index}")));
+        group_in(&world, "tool", |index| certificates.issue(&format!("m{index}")));
     cluster.commit_number(1);
     let run = |arguments: &[&str]| {
         let mut command = Command::new(admin());
@@ -332,10 +336,10 @@ fn admin_tool_supports_tls() {
 #[ignore = "builds jraft-admin"]
 fn admin_tool_reports_access_errors() {
     let (world, certificates) = (World::with_tcp(), Certificates::new());
-    let files = |index| certificates.files(&format!("m{index}")).members(["m0", "m1", "m2"]);
+    let files = |index| certificates.issue(&format!("m{index}")).members(["m0", "m1", "m2"]);
     let (mut cluster, _runtimes) = group_in(&world, "denied", files);
     cluster.commit_number(1);
-    drop(certificates.files("client"));
+    drop(certificates.issue("client"));
     let voters = [0, 1, 2].map(|index| cluster.address(index)).join(",");
     for (name, arguments, expected) in [
         (
@@ -359,7 +363,7 @@ fn admin_tool_reports_access_errors() {
 
 /// Requests `path` over TLS with the given client certificate, and returns the response.
 fn get(files: TlsFiles, port: &StatusPort, path: &'static str) -> String {
-    let client = cluster::silent_runtime().build().unwrap();
+    let client = cluster::runtime_without_logging().build().unwrap();
     let net = TlsNet::new(&client.env(), Arc::new(TcpNet), files).unwrap();
     let endpoint = port.address().clone();
     let (sender, response) = std::sync::mpsc::channel();
@@ -397,13 +401,13 @@ fn get_without_certificate(authority: &Authority, address: &str, path: &str) -> 
 #[test]
 fn status_port_requires_member_or_admin_certificate() {
     let (world, certificates) = (World::with_tcp(), Certificates::new());
-    let runtime = runtime_in(&world, certificates.files("m0").members(["m0"]).admins(["admin"]));
+    let runtime = runtime_in(&world, certificates.issue("m0").members(["m0"]).admins(["admin"]));
     let port = block_on(runtime.serve_status_with_tls("127.0.0.1:0")).unwrap();
     assert!(port.url().starts_with("https://127.0.0.1:"), "{}", port.url());
     for path in ["/", "/metrics", "/status.json", "/livez", "/readyz"] {
-        let authorized = ["m0", "admin"].map(|name| get(certificates.files(name), &port, path));
+        let authorized = ["m0", "admin"].map(|name| get(certificates.issue(name), &port, path));
         let unauthorized = [
-            get(certificates.files("x"), &port, path),
+            get(certificates.issue("x"), &port, path),
             get_without_certificate(&certificates.authority, &port.address().to_string(), path),
         ];
         let status = match path {
@@ -424,7 +428,7 @@ fn status_port_requires_member_or_admin_certificate() {
             assert_eq!(body, text, "{path}");
         }
     }
-    let plain_runtime = cluster::silent_runtime().build().unwrap();
+    let plain_runtime = cluster::runtime_without_logging().build().unwrap();
     assert!(block_on(plain_runtime.serve_status_with_tls("127.0.0.1:0")).is_err());
 }
 
@@ -450,16 +454,16 @@ impl Clock for FrozenClock {
 #[test]
 fn silent_connections_do_not_block_health_probes() {
     let certificates = Certificates::new();
-    let threads = cluster::silent_runtime().build().unwrap();
+    let threads = cluster::runtime_without_logging().build().unwrap();
     let mut env = threads.env();
     env.clock = Arc::new(FrozenClock(env.clock));
-    let runtime = Runtime::builder().env(env).tls(certificates.files("m0")).build().unwrap();
+    let runtime = Runtime::builder().env(env).tls(certificates.issue("m0")).build().unwrap();
     let port = block_on(runtime.serve_status_with_tls("127.0.0.1:0")).unwrap();
     let address = port.address().to_string();
     let _silent: Vec<_> = (0..64).map(|_| TcpStream::connect(&address).unwrap()).collect();
     let response = get_without_certificate(&certificates.authority, &address, "/livez");
     assert!(response.starts_with("HTTP/1.1 200 "), "{response}");
-    let response = get(certificates.files("m1"), &port, "/metrics");
+    let response = get(certificates.issue("m1"), &port, "/metrics");
     assert!(response.starts_with("HTTP/1.1 200 "), "{response}");
 }
 
@@ -478,9 +482,9 @@ fn kubernetes_probes_work_with_tls() {
     let certificates = Certificates::new();
     drop(certificates.authority.issue_files(&certificates.path("tls"), &["orders", HOST]));
     let files = certificates.path("tls").display().to_string();
-    let set =
+    let stateful_set =
         manifest("kubernetes.yaml").into_iter().find(|document| document["kind"] == "StatefulSet");
-    let container = &set.unwrap()["spec"]["template"]["spec"]["containers"][0];
+    let container = &stateful_set.unwrap()["spec"]["template"]["spec"]["containers"][0];
     let patch = &manifest("kubernetes-tls.yaml")[0]["spec"]["template"]["spec"]["containers"][0];
     assert_eq!(container["name"], patch["name"]);
     let [me, status] = free_addresses();

@@ -82,7 +82,7 @@ impl<A: App> AppHandle<A> {
         let deadline = shared.env.sleep(timeout);
         tokio::select! {
             biased;
-            result = self.read_on_worker(index, f) => result.map_err(|error| self.rejection(error)),
+            result = self.read_once_applied(index, f) => result.map_err(|error| self.rejection(error)),
             () = deadline => {
                 let applied = self.node().applied();
                 let message = format!("{} has not applied entry {index} yet (applied index {applied})", self.node().id());
@@ -130,7 +130,7 @@ impl<A: App> AppHandle<A> {
             return Err(self.rejection(error));
         }
         let result = match self.state.try_read(f) {
-            Err(TryReadError::Locked(f)) => self.read_on_worker(index, f).await,
+            Err(TryReadError::Locked(f)) => self.read_once_applied(index, f).await,
             Err(TryReadError::Rejected(error)) => Err(error),
             Ok(result) => Ok(result),
         };
@@ -141,7 +141,7 @@ impl<A: App> AppHandle<A> {
         self.node().inner().rejection(error)
     }
 
-    pub(super) async fn read_on_worker<T: Send + 'static>(
+    pub(super) async fn read_once_applied<T: Send + 'static>(
         &self,
         index: LogIndex,
         f: impl FnOnce(&A) -> T + Send + 'static,

@@ -30,7 +30,7 @@ impl<A: App> AppHandle<A> {
     ///
     /// # Errors
     /// Returns a [`Rejection`] if the node stops, its state machine has halted, or the call is made
-    /// from within [`App::apply`] or a read.
+    /// from within [`App::apply`] or the closure of a read.
     ///
     /// # Cancel safety
     /// Cancel safe, but `f` may run once more after the future is dropped.
@@ -40,12 +40,12 @@ impl<A: App> AppHandle<A> {
     ) -> Result<T, Rejection> {
         // A follower may return the leader's reply to a command before it has applied that command
         // itself. Delay the first call of `f` until it has.
-        let mut next_index = self.raw.last_replied();
+        let mut next_index = self.raw.last_replied_index();
         self.state.check_not_reentrant().map_err(|error| self.rejection(error))?;
         loop {
             let node = self.node().clone();
             let query = move |app: &A| (f(app), f, node.applied());
-            let result = self.read_on_worker(next_index, query).await;
+            let result = self.read_once_applied(next_index, query).await;
             let (value, predicate, applied) = result.map_err(|error| self.rejection(error))?;
             if let Some(value) = value {
                 return Ok(value);

@@ -108,8 +108,8 @@ impl RawHandle {
     /// Returns the highest index whose reply was returned to a caller on this member. The member
     /// may not have applied it yet.
     #[cfg(feature = "app")]
-    pub(crate) fn last_replied(&self) -> LogIndex {
-        self.member.forwarding.last_replied()
+    pub(crate) fn last_replied_index(&self) -> LogIndex {
+        self.member.forwarding.last_replied_index()
     }
 
     #[cfg(feature = "app")]

@@ -51,7 +51,7 @@ pub(crate) struct ForwardingState {
     /// during that call.
     encoding_nanos: AtomicU64,
     /// The highest log index of a command whose reply was returned to a caller on this member.
-    last_replied: AtomicU64,
+    last_replied_index: AtomicU64,
 }
 
 impl ForwardingState {
@@ -66,7 +66,7 @@ impl ForwardingState {
             node: Mutex::new(None),
             request_counter: AtomicU64::new(0),
             encoding_nanos: AtomicU64::new(0),
-            last_replied: AtomicU64::new(0),
+            last_replied_index: AtomicU64::new(0),
         })
     }
 
@@ -97,12 +97,12 @@ impl ForwardingState {
     }
 
     pub(super) fn record_replied_index(&self, index: LogIndex) {
-        self.last_replied.fetch_max(index.0, Ordering::Relaxed);
+        self.last_replied_index.fetch_max(index.0, Ordering::Relaxed);
     }
 
     #[cfg(feature = "app")]
-    pub(super) fn last_replied(&self) -> LogIndex {
-        LogIndex(self.last_replied.load(Ordering::Relaxed))
+    pub(super) fn last_replied_index(&self) -> LogIndex {
+        LogIndex(self.last_replied_index.load(Ordering::Relaxed))
     }
 
     pub(super) fn encoding_time(&self) -> Duration {

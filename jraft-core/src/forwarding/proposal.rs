@@ -17,7 +17,7 @@ use super::interceptor::ProposalCallback;
 use super::member::Member;
 use super::versions::Requirements;
 use crate::closure::{Outcome, Rejection};
-use crate::node::{ProposeError, Submitted};
+use crate::node::{ProposeError, OutcomeFuture};
 use crate::sync::atomic::{AtomicBool, Ordering};
 
 /// The future of a proposed command. See [`RawHandle::propose`](super::RawHandle::propose).
@@ -62,7 +62,7 @@ pub(crate) struct Delivery {
 enum State {
     /// Submitted to the local node. The command is kept so that it can still be forwarded if the
     /// local node rejects it, for example after losing leadership.
-    Local(Submitted, Bytes),
+    Local(OutcomeFuture, Bytes),
     Remote(Forwarded),
     Rejected(Rejection),
 }

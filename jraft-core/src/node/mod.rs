@@ -30,7 +30,7 @@ mod tests;
 pub use self::api::admin_error::AdminError;
 pub use self::api::handle::Node;
 pub use self::api::manager::NodeManager;
-pub(crate) use self::api::proposal::Submitted;
+pub(crate) use self::api::proposal::OutcomeFuture;
 pub use self::api::proposal::{Proposal, ProposeError};
 pub use self::api::reads::ReadIndex;
 pub use self::api::user_log::{UserLog, UserLogError};

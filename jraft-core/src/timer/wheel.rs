@@ -19,7 +19,7 @@ pub struct Wheel<T> {
     start: MonoTime,
     tick_nanos: u64,
     /// The last completed tick. Every entry is due after it, and no tick fires twice.
-    tick: u64,
+    completed_tick: u64,
     slots: Vec<Slot>,
     /// One bit for each slot, set if it has entries.
     occupied: Vec<u64>,
@@ -57,7 +57,7 @@ impl<T> Wheel<T> {
         Self {
             start,
             tick_nanos: u64::try_from(tick.as_nanos()).unwrap_or(u64::MAX),
-            tick: 0,
+            completed_tick: 0,
             slots: vec![Slot::EMPTY; slots],
             occupied: vec![0; slots.div_ceil(WORD_BITS)],
             entries: Vec::new(),
@@ -115,15 +115,15 @@ impl<T> Wheel<T> {
     ///
     /// Values are ordered by tick, then by insertion. A `now` in the past fires nothing.
     pub fn advance(&mut self, now: MonoTime, fired: &mut Vec<T>) {
-        let last_completed_tick =
+        let target_tick =
             now.as_nanos().saturating_sub(self.start.as_nanos()) / self.tick_nanos;
         while let Some(due) = self.next_due()
-            && due <= last_completed_tick
+            && due <= target_tick
         {
-            self.tick = due;
+            self.completed_tick = due;
             self.fire(due, fired);
         }
-        self.tick = self.tick.max(last_completed_tick);
+        self.completed_tick = self.completed_tick.max(target_tick);
     }
 
     /// Returns when to call [`advance`](Self::advance) next, or `None` if the wheel is empty.
@@ -142,7 +142,7 @@ impl<T> Wheel<T> {
 
     fn due_tick(&self, deadline: MonoTime) -> u64 {
         let nanos = deadline.as_nanos().saturating_sub(self.start.as_nanos());
-        nanos.div_ceil(self.tick_nanos).max(self.tick.saturating_add(1))
+        nanos.div_ceil(self.tick_nanos).max(self.completed_tick.saturating_add(1))
     }
 
     fn tick_end(&self, tick: u64) -> MonoTime {
@@ -156,7 +156,7 @@ impl<T> Wheel<T> {
 
     /// Returns the first tick that may have entries. Visits only slots, not their entries.
     fn next_due(&self) -> Option<u64> {
-        let next_tick = self.tick.saturating_add(1);
+        let next_tick = self.completed_tick.saturating_add(1);
         let mut min_tick = None;
         for slot in self.occupied_from(self.slot_index(next_tick)) {
             let earliest = self.slots[slot].earliest;
@@ -174,12 +174,12 @@ impl<T> Wheel<T> {
     fn occupied_from(&self, start: usize) -> impl Iterator<Item = usize> {
         let words = self.occupied.len();
         let low_bits = (1_u64 << (start % WORD_BITS)) - 1;
-        (0..=words).flat_map(move |round| {
-            let word = (start / WORD_BITS + round) % words;
+        (0..=words).flat_map(move |step| {
+            let word = (start / WORD_BITS + step) % words;
             // The first word is visited twice: its high bits first and its low bits last.
-            let mask = match round {
+            let mask = match step {
                 0 => !low_bits,
-                round if round == words => low_bits,
+                step if step == words => low_bits,
                 _ => u64::MAX,
             };
             let mut bits = self.occupied[word] & mask;

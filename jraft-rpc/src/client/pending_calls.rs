@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn tracks_first_raft_call_since_last_read() {
+    fn wait_starts_at_first_raft_call_and_restarts_when_data_arrives() {
         let mut pending = PendingCalls::default();
         let at = |secs: u64| MonoTime::from_nanos(secs * 1_000_000_000);
         let send = |pending: &mut PendingCalls, id, secs, timeout| {

@@ -215,8 +215,8 @@ fn fsyncs_parent_of_each_new_directory() {
         sync("/a/b"),
     ];
     assert_eq!(disk.ops()[..expected.len()], expected);
-    // `unsynced_floor` returns the number of the oldest unsynced operation, or `u64::MAX` if none.
-    assert_eq!(disk.unsynced_floor(Path::new("/")), u64::MAX);
+    // `u64::MAX` means that every operation is durable.
+    assert_eq!(disk.oldest_unsynced_op_under(Path::new("/")), u64::MAX);
 }
 
 /// Directories left unsynced by a killed process must be persisted by the next process.

@@ -125,13 +125,13 @@ impl SimDisk {
     ///
     /// All operations under `dir` with lower numbers are durable. This covers writes, lengths, file
     /// names and directory names. It is cheap enough to call after every simulation step.
-    pub fn unsynced_floor(&self, dir: &Path) -> u64 {
+    pub fn oldest_unsynced_op_under(&self, dir: &Path) -> u64 {
         self.state.lock().image.oldest_unsynced_op(dir).unwrap_or(u64::MAX)
     }
 
-    /// Like [`unsynced_floor`](Self::unsynced_floor), but considers only the files that match
-    /// `filter`. Takes time linear in the number of files.
-    pub fn filtered_unsynced_floor(&self, dir: &Path, filter: impl Fn(&Path) -> bool) -> u64 {
+    /// Like [`oldest_unsynced_op_under`](Self::oldest_unsynced_op_under), but considers only
+    /// the files that match `filter`. Takes time linear in the number of files.
+    pub fn oldest_unsynced_op_matching(&self, dir: &Path, filter: impl Fn(&Path) -> bool) -> u64 {
         self.state.lock().image.oldest_unsynced_op_matching(dir, &filter).unwrap_or(u64::MAX)
     }
 

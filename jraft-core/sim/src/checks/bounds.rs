@@ -56,7 +56,7 @@ fn check_limits(view: &dyn NodeView, options: &NodeOptions, max_payload: usize) 
     let raft = &options.raft;
     let window = if raft.replicator_pipeline { raft.max_replicator_inflight_msgs } else { 1 };
     let mut verdict = Ok(());
-    view.each_peer(&mut |peer| {
+    view.for_each_peer(&mut |peer| {
         if peer.inflight > window as usize {
             verdict = Err(format!("{} requests in flight to {}", peer.inflight, peer.peer));
         }

@@ -32,7 +32,7 @@ impl Check for Completeness {
         for entry in &facts.committed[*checked_count..] {
             let (id, commit_term) = (entry.id, entry.commit_term);
             // Compacted entries are in a snapshot, which the `snapshots` module checks (I-21).
-            let is_compacted = id.index < view.first_log().prev();
+            let is_compacted = id.index < view.first_log_index().prev();
             if commit_term < *term && !is_compacted && view.term_at(id.index) != Some(id.term) {
                 return Err(format!(
                     "I-4: leader {node} of term {term} lacks {id}, committed in term \

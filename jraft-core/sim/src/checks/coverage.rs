@@ -250,7 +250,7 @@ impl CoverageTracker {
         let previous_joint = std::mem::replace(&mut self.nodes[node].joint, joint);
         let is_removed = |id: &LogId| view.term_at(id.index).is_none_or(|term| term != id.term);
         let truncated_joint =
-            previous_joint.filter(|id| id.index >= view.first_log() && is_removed(id));
+            previous_joint.filter(|id| id.index >= view.first_log_index() && is_removed(id));
         coverage.joint_changes_truncated += u64::from(truncated_joint.is_some());
         let Some((new, old)) =
             appended_conf(view, facts).filter(|(new, _)| !is_first_in_term(new, view))

@@ -190,7 +190,7 @@ impl Facts {
     pub fn newest_conf(&self, view: &dyn NodeView, index: LogIndex) -> &ConfigurationEntry {
         self.confs.newest(index, |id| match view.term_at(id.index) {
             // The entry was compacted, so it was in this node's log only if it is committed.
-            None if id.index < view.first_log() => self.is_committed(id),
+            None if id.index < view.first_log_index() => self.is_committed(id),
             term => term == Some(id.term),
         })
     }

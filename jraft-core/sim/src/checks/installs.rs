@@ -72,7 +72,7 @@ impl Installs {
     /// Drops the installs of nodes that the leader no longer replicates to.
     fn forget_removed(&mut self, node: usize, view: &dyn NodeView, facts: &Facts) {
         let mut members = Vec::new();
-        view.each_peer(&mut |progress| members.extend(facts.node_index(progress.peer)));
+        view.for_each_peer(&mut |progress| members.extend(facts.node_index(progress.peer)));
         self.0.retain(|(leader, peer), _| *leader != node || members.contains(peer));
     }
 

@@ -18,7 +18,7 @@ pub trait NodeView {
     /// Returns the current leader, if the node knows it.
     fn leader(&self) -> Option<&PeerId>;
     /// Returns the first index of the log.
-    fn first_log(&self) -> LogIndex;
+    fn first_log_index(&self) -> LogIndex;
     /// Returns the ID of the last entry, whether or not it is durable.
     fn last_log(&self) -> LogId;
     /// Returns the term of the entry at `index`, whether or not that entry is durable.
@@ -34,7 +34,7 @@ pub trait NodeView {
     /// Returns the number of messages waiting for an fsync.
     fn deferred_messages(&self) -> usize;
     /// Calls `visit` for each peer that a leader replicates to, in a stable order.
-    fn each_peer(&self, visit: &mut dyn FnMut(PeerProgress<'_>));
+    fn for_each_peer(&self, visit: &mut dyn FnMut(PeerProgress<'_>));
 }
 
 impl NodeView for Inspector<'_> {
@@ -54,8 +54,8 @@ impl NodeView for Inspector<'_> {
         Inspector::leader(self)
     }
 
-    fn first_log(&self) -> LogIndex {
-        Inspector::first_log(self)
+    fn first_log_index(&self) -> LogIndex {
+        Inspector::first_log_index(self)
     }
 
     fn last_log(&self) -> LogId {
@@ -86,7 +86,7 @@ impl NodeView for Inspector<'_> {
         Inspector::deferred_messages(self)
     }
 
-    fn each_peer(&self, visit: &mut dyn FnMut(PeerProgress<'_>)) {
+    fn for_each_peer(&self, visit: &mut dyn FnMut(PeerProgress<'_>)) {
         self.peers().for_each(visit);
     }
 }

@@ -60,7 +60,7 @@ impl Order {
 }
 
 fn check_index_order(node: usize, view: &dyn NodeView) -> Verdict {
-    let (first, last, committed) = (view.first_log(), view.last_log(), view.committed());
+    let (first, last, committed) = (view.first_log_index(), view.last_log(), view.committed());
     if committed > last.index {
         return Err(format!("I-11: node {node} committed {committed}, but its log ends at {last}"));
     }

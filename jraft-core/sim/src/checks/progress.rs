@@ -132,7 +132,7 @@ impl Check for Progress {
         }
         let waited = facts.now - window.started_at;
         let needs_compacted_entries =
-            |node: &NodeFacts| node.up && node.last.index.next() < view.first_log();
+            |node: &NodeFacts| node.up && node.last.index.next() < view.first_log_index();
         window.needs_snapshot |=
             view.role().is_leader_like() && facts.nodes.iter().any(needs_compacted_entries);
         let snapshot_delay = if window.needs_snapshot { LOST_CHUNK_DELAY } else { 0 };

@@ -59,7 +59,7 @@ impl Durability for SimDisk {
             let kind = path.extension().and_then(OsStr::to_str);
             !matches!(kind, Some("new" | "spare" | "tmp"))
         };
-        op < self.unsynced_floor(target) || op < self.filtered_unsynced_floor(target, is_used)
+        op < self.oldest_unsynced_op_under(target) || op < self.oldest_unsynced_op_matching(target, is_used)
     }
 }
 

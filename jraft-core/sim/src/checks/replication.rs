@@ -21,7 +21,7 @@ struct PeerState {
 #[derive(Default)]
 struct Leadership {
     term: Term,
-    /// The peers, in the order in which `NodeView::each_peer` visits them.
+    /// The peers, in the order in which `NodeView::for_each_peer` visits them.
     peers: Vec<PeerState>,
 }
 
@@ -41,7 +41,7 @@ impl Replication {
             *leadership = Leadership { term: view.term(), peers: Vec::new() };
         }
         let (mut position, mut verdict) = (0, Ok(()));
-        view.each_peer(&mut |progress| {
+        view.for_each_peer(&mut |progress| {
             if verdict.is_err() {
                 return;
             }

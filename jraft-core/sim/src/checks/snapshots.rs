@@ -50,7 +50,7 @@ impl Check for Snapshots {
     }
 }
 
-fn check_contents(node: usize, last: LogId, state: u64, facts: &Facts) -> Verdict {
+fn check_contents(node: usize, last: LogId, state_hash: u64, facts: &Facts) -> Verdict {
     let expected = facts.committed_at(last.index).map(|expected| expected.id);
     if expected != Some(last) {
         return Err(format!(
@@ -58,26 +58,29 @@ fn check_contents(node: usize, last: LogId, state: u64, facts: &Facts) -> Verdic
         ));
     }
     match facts.state_at(last.index) {
-        Some(expected) if expected != state => Err(format!(
+        Some(expected) if expected != state_hash => Err(format!(
             "I-21: node {node} has a snapshot that differs from the state after {last}"
         )),
         _ => Ok(()),
     }
 }
 
-/// Checks that a snapshot has the committed configuration, and is ahead of neither the node's
-/// durable term nor, unless it was `installed` from the leader, the node's durable log.
+/// Checks that a snapshot has the committed configuration, and that its term does not exceed the
+/// node's durable term. Unless the snapshot was `installed` from the leader, its last entry must
+/// also be in the node's durable log.
+///
+/// `last` holds the ID of the snapshot's last entry, and the configuration at that entry.
 fn check_against_disk(
     node: usize,
     last: &ConfigurationEntry,
     installed: bool,
     facts: &Facts,
 ) -> Verdict {
-    let (id, members) = (last.id, facts.committed_conf(last.id.index));
-    if !has_same_members(&last.conf, &members.conf) || !has_same_members(&last.old_conf, &members.old_conf) {
-        let (actual, members) = (describe_conf(last), describe_conf(members));
+    let (id, committed) = (last.id, facts.committed_conf(last.id.index));
+    if !has_same_members(&last.conf, &committed.conf) || !has_same_members(&last.old_conf, &committed.old_conf) {
+        let (actual, expected) = (describe_conf(last), describe_conf(committed));
         return Err(format!(
-            "I-21: node {node} has a snapshot with configuration {actual}, expected {members}"
+            "I-21: node {node} has a snapshot with configuration {actual}, expected {expected}"
         ));
     }
     let mut disk = facts.nodes[node].record.lock();
@@ -97,7 +100,7 @@ fn check_against_disk(
 
 /// Checks that compacted index <= snapshot index <= commit index.
 fn check_index_order(node: usize, view: &dyn NodeView) -> Verdict {
-    let (compacted, snapshot) = (view.first_log().0.saturating_sub(1), view.snapshot().index);
+    let (compacted, snapshot) = (view.first_log_index().0.saturating_sub(1), view.snapshot().index);
     let committed = view.committed();
     if LogIndex(compacted) <= snapshot && snapshot <= committed {
         return Ok(());
@@ -116,8 +119,12 @@ mod tests {
     use super::super::support::{FakeNode, World, assert_violates, fingerprint, id, peer};
     use super::*;
 
-    /// Returns a group in which entries 1 to 3 are committed. Entry 2 is a user entry that results
-    /// in state 7.
+    // Values for the `installed` parameter of `publish`.
+    const INSTALLED: bool = true;
+    const SAVED_LOCALLY: bool = false;
+
+    /// Returns a group in which entries 1 to 3 are committed. Entry 2 is a command, after which the
+    /// state hash is 7.
     fn world() -> World<Snapshots> {
         let mut world = World::new(Snapshots);
         world.persist_meta(0, 3, None);
@@ -148,10 +155,10 @@ mod tests {
     #[test]
     fn allows_snapshot_of_committed_state() {
         let mut world = world();
-        publish(&mut world, 0, id(2, 1), 7, false).unwrap();
-        publish(&mut world, 0, id(3, 3), 7, false).unwrap();
+        publish(&mut world, 0, id(2, 1), 7, SAVED_LOCALLY).unwrap();
+        publish(&mut world, 0, id(3, 3), 7, SAVED_LOCALLY).unwrap();
         world.persist_meta(1, 3, None);
-        publish(&mut world, 1, id(3, 3), 7, true).unwrap();
+        publish(&mut world, 1, id(3, 3), 7, INSTALLED).unwrap();
         world.observe(&Observation::Loads { node: 1, last: id(3, 3), state: 7 }).unwrap();
     }
 
@@ -159,9 +166,9 @@ mod tests {
     fn detects_wrong_snapshot_contents() {
         // The cases are: a wrong state, a wrong term, an uncommitted index, loading a wrong state,
         // loading a snapshot behind the applied index, and a wrong configuration.
-        assert_violates(&publish(&mut world(), 0, id(3, 3), 8, false), "I-21");
-        assert_violates(&publish(&mut world(), 0, id(3, 1), 7, false), "I-21");
-        assert_violates(&publish(&mut world(), 0, id(4, 3), 7, false), "I-21");
+        assert_violates(&publish(&mut world(), 0, id(3, 3), 8, SAVED_LOCALLY), "I-21");
+        assert_violates(&publish(&mut world(), 0, id(3, 1), 7, SAVED_LOCALLY), "I-21");
+        assert_violates(&publish(&mut world(), 0, id(4, 3), 7, SAVED_LOCALLY), "I-21");
         assert_violates(
             &world().observe(&Observation::Loads { node: 1, last: id(3, 3), state: 8 }),
             "I-21",
@@ -179,9 +186,9 @@ mod tests {
     #[test]
     fn detects_snapshot_ahead_of_disk() {
         let mut world = world();
-        assert_violates(&publish(&mut world, 1, id(3, 3), 7, true), "I-15");
+        assert_violates(&publish(&mut world, 1, id(3, 3), 7, INSTALLED), "I-15");
         world.persist_meta(1, 3, None);
-        assert_violates(&publish(&mut world, 1, id(3, 3), 7, false), "I-11");
+        assert_violates(&publish(&mut world, 1, id(3, 3), 7, SAVED_LOCALLY), "I-11");
     }
 
     #[test]
@@ -189,7 +196,8 @@ mod tests {
         let mut world = world();
         let mut disk = world.facts.nodes[0].record.lock();
         disk.snapshot_sealed(id(2, 1));
-        disk.snapshot_published(5);
+        let last_disk_op = 5;
+        disk.snapshot_published(last_disk_op);
         drop(disk);
         let compaction = |next| Observation::Compacts { node: 0, first_kept: LogIndex(next) };
         world.observe(&compaction(3)).unwrap();

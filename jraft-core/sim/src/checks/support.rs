@@ -120,7 +120,7 @@ impl NodeView for FakeNode {
         self.leader.as_ref()
     }
 
-    fn first_log(&self) -> LogIndex {
+    fn first_log_index(&self) -> LogIndex {
         LogIndex(self.first)
     }
 
@@ -156,7 +156,7 @@ impl NodeView for FakeNode {
         self.deferred
     }
 
-    fn each_peer(&self, visit: &mut dyn FnMut(PeerProgress<'_>)) {
+    fn for_each_peer(&self, visit: &mut dyn FnMut(PeerProgress<'_>)) {
         for (peer, matched, next, inflight) in &self.peers {
             let (matched, next) = (LogIndex(*matched), LogIndex(*next));
             visit(PeerProgress { peer, matched, next, inflight: *inflight });

@@ -34,7 +34,7 @@ impl Truncation {
         while let Some(&term) = log.last() {
             let index = LogIndex(log.len() as u64);
             // Compacted entries are in a snapshot, which the `snapshots` module checks (I-21).
-            let is_compacted = index < view.first_log().prev();
+            let is_compacted = index < view.first_log_index().prev();
             if is_compacted || view.term_at(index) == Some(term) {
                 break;
             }

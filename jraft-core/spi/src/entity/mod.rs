@@ -2,7 +2,7 @@
 //!
 //! Corresponds to SOFAJRaft's `entity` package.
 
-mod advice;
+mod address_hints;
 mod ballot;
 mod checksum;
 mod codec;
@@ -27,5 +27,5 @@ pub use log_id::{LogId, LogIndex, Term};
 pub use parse::ParseError;
 pub use peer_id::PeerId;
 
-pub(crate) use advice::address_hint;
+pub(crate) use address_hints::address_hint;
 pub(crate) use parse::text_conversions;

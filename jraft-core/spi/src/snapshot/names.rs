@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use super::InvalidSnapshot;
 
-/// The file name of the snapshot table, on disk and in GetFile requests.
+/// The file name of the snapshot table, on disk and in GetFile requests. The table holds the
+/// snapshot's metadata and the list of its files.
 pub const TABLE_NAME: &str = "__raft_snapshot_meta";
 
 /// The maximum number of files in a snapshot.

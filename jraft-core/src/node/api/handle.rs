@@ -13,7 +13,7 @@ use jraft_spi::{
 use tokio::sync::oneshot;
 
 use super::admin_error::AdminError;
-use super::proposal::{Proposal, Submitted};
+use super::proposal::{Proposal, OutcomeFuture};
 use super::reads::ReadIndex;
 use crate::closure::{Done, RejectedTask, Rejection, Task};
 use crate::explain::Record;
@@ -127,27 +127,27 @@ impl Node {
     pub fn propose<R: Send + 'static>(&self, data: impl Into<Bytes>) -> Proposal<R> {
         Proposal::new(match self.inner.check_raw_proposal_allowed() {
             Ok(()) => self.submit(data.into()),
-            Err(reason) => Submitted::rejected(Arc::clone(&self.inner), reason),
+            Err(reason) => OutcomeFuture::rejected(Arc::clone(&self.inner), reason),
         })
     }
 
     /// Proposes `data`, and returns a future for its `Outcome`. Unlike `propose`, it also works in
     /// a group that was started with `start_app` or `start_forwarding`.
-    pub(crate) fn submit(&self, data: Bytes) -> Submitted {
+    pub(crate) fn submit(&self, data: Bytes) -> OutcomeFuture {
         let (sender, receiver) = oneshot::channel();
         let task = Task::new(data).with_done(Done::from_sender(sender));
         match self.inner.enqueue_task(task, &WhenFull::Reject) {
-            Ok(()) => Submitted::queued(Arc::clone(&self.inner), receiver),
+            Ok(()) => OutcomeFuture::queued(Arc::clone(&self.inner), receiver),
             Err(RejectedTask { task, reason }) => {
                 let is_blocking = self.inner.options.apply_task_mode == ApplyTaskMode::Blocking;
                 if is_blocking && matches!(reason, Rejection::Busy(_)) {
-                    return Submitted::waiting_for_capacity(
+                    return OutcomeFuture::waiting_for_capacity(
                         Arc::clone(&self.inner),
                         *task,
                         receiver,
                     );
                 }
-                Submitted::rejected(Arc::clone(&self.inner), reason)
+                OutcomeFuture::rejected(Arc::clone(&self.inner), reason)
             }
         }
     }

@@ -127,13 +127,13 @@ impl From<ProposeError> for Status {
 #[must_use = "dropping a proposal discards its result, and cancels it if it is not queued yet"]
 #[derive(Debug)]
 pub struct Proposal<R> {
-    submitted: Submitted,
+    outcome_future: OutcomeFuture,
     reply: PhantomData<fn() -> R>,
 }
 
 impl<R: Send + 'static> Proposal<R> {
-    pub(crate) const fn new(submitted: Submitted) -> Self {
-        Self { submitted, reply: PhantomData }
+    pub(crate) const fn new(outcome_future: OutcomeFuture) -> Self {
+        Self { outcome_future, reply: PhantomData }
     }
 }
 
@@ -141,7 +141,7 @@ impl<R: Send + 'static> Future for Proposal<R> {
     type Output = Result<R, ProposeError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let outcome = ready!(Pin::new(&mut self.submitted).poll(context));
+        let outcome = ready!(Pin::new(&mut self.outcome_future).poll(context));
         Poll::Ready(match outcome {
             Outcome::Committed(mut committed) => {
                 let id = committed.id;
@@ -167,7 +167,7 @@ fn unit_reply<R: 'static>() -> Option<R> {
 
 /// A future for the [`Outcome`] of a task.
 #[derive(Debug)]
-pub(crate) struct Submitted {
+pub(crate) struct OutcomeFuture {
     state: SubmitState,
     node: Arc<NodeImpl>,
 }
@@ -186,7 +186,7 @@ enum SubmitState {
     Rejected(Option<Rejection>),
 }
 
-impl Submitted {
+impl OutcomeFuture {
     pub(crate) const fn queued(node: Arc<NodeImpl>, receiver: oneshot::Receiver<Outcome>) -> Self {
         Self { state: SubmitState::Queued(receiver), node }
     }
@@ -206,7 +206,7 @@ impl Submitted {
     }
 }
 
-impl Future for Submitted {
+impl Future for OutcomeFuture {
     type Output = Outcome;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Outcome> {
@@ -246,7 +246,7 @@ impl Future for Submitted {
     }
 }
 
-impl Drop for Submitted {
+impl Drop for OutcomeFuture {
     /// Removes the waker of a proposal that is still waiting for queue capacity.
     fn drop(&mut self) {
         if let SubmitState::Waiting { waiter_id, .. } = self.state {

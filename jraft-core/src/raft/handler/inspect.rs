@@ -45,7 +45,7 @@ impl Inspector<'_> {
     }
 
     /// Returns the first index that has not been compacted.
-    pub const fn first_log(&self) -> LogIndex {
+    pub const fn first_log_index(&self) -> LogIndex {
         self.0.log.first()
     }
 

@@ -25,12 +25,16 @@ use crate::raft::state::setup::Setup;
 /// Created when a node becomes the leader, and dropped when it steps down.
 #[derive(Debug)]
 pub(crate) struct Leadership {
+    /// Builds and sends the requests of all replicators.
     pub(crate) sender: Sender,
     pub(crate) replicators: BTreeMap<PeerId, Replicator>,
+    /// The supported versions and the wall clock that each peer last reported.
     pub(crate) reports: PeerReports,
+    /// Compares each peer's hash of its applied entries with the leader's.
     pub(crate) log_hash_check: LogHashCheck,
-    /// The number of the most recent [`Version`] (replicator generation) issued in this term.
-    last_version_number: u64,
+    /// The number of the last [`Version`] given to a replicator in this term. A replicator gets a
+    /// new version whenever it is reset, so that responses to its earlier requests can be ignored.
+    last_replicator_version: u64,
     pub(crate) ballot_box: BallotBox,
     /// The index of this leader's first entry. Set to `None` when that entry commits and the state
     /// machine is notified of the leadership.
@@ -41,41 +45,42 @@ pub(crate) struct Leadership {
     /// Reads that wait for confirmation by a quorum, in arrival order.
     pub(crate) reads: VecDeque<ReadBatch>,
     pub(crate) transfer: Option<Transfer>,
+    /// The membership change in progress.
     pub(crate) change: Option<Box<Change>>,
     /// The incarnations (data directory IDs) that peers reported in this term.
     pub(crate) incarnations: Incarnations,
     /// Voters that lost their data, and do not count toward a quorum until the leader readmits
     /// them.
     pub(crate) awaiting_readmission: Vec<PeerId>,
-    /// Callers that requested a change to the current configuration, for example by replacing a
-    /// member with itself after it lost its data. They receive a response once
-    /// `awaiting_readmission` is empty.
+    /// Callers that requested a membership change whose target equals the current configuration,
+    /// for example by replacing a member with itself after it lost its data. They receive a
+    /// response once `awaiting_readmission` is empty.
     pub(crate) readmission_waiters: Vec<ChangeResponder>,
     /// The earliest time of the next readmission.
     pub(crate) earliest_readmission_at: MonoTime,
-    /// The leader does not request a lease before this time. After a failed transfer the successor
-    /// may still campaign, and a lease would stop the voters from voting for it.
+    /// The leader does not request a lease before this time. After a failed transfer, its target
+    /// may still campaign, and a lease would stop the voters from voting for that target.
     pub(crate) no_lease_before: MonoTime,
-    /// The number of periodic checks that found no valid lease.
+    /// The number of periodic lease checks that found no valid lease. Used to log a warning.
     pub(crate) checks_without_lease: u32,
 }
 
 impl Leadership {
-    /// Creates the state of a leader whose first entry will follow `last`.
+    /// Creates the state of a leader whose first entry will follow `last_index`.
     pub(crate) fn new(
         setup: Arc<Setup>,
         term: Term,
         conf: &ConfigurationEntry,
-        last: LogIndex,
+        last_index: LogIndex,
         now: MonoTime,
     ) -> Self {
         let mut leadership = Self {
             replicators: BTreeMap::new(),
             reports: PeerReports::default(),
             log_hash_check: LogHashCheck::default(),
-            last_version_number: 0,
-            ballot_box: BallotBox::new(last.next()),
-            start_index: Some(last.next()),
+            last_replicator_version: 0,
+            ballot_box: BallotBox::new(last_index.next()),
+            start_index: Some(last_index.next()),
             pending_commit_broadcast: None,
             reads: VecDeque::new(),
             transfer: None,
@@ -88,22 +93,22 @@ impl Leadership {
             checks_without_lease: 0,
             sender: Sender::new(setup, term),
         };
-        leadership.add_member_replicators(conf, last, now);
+        leadership.add_member_replicators(conf, last_index, now);
         leadership
     }
 
     /// Adds replicators for all other members, including learners. The replicators of removed
     /// members remain until the configuration commits, because those members must receive the entry
     /// that removes them.
-    pub(crate) fn add_member_replicators(&mut self, conf: &ConfigurationEntry, last: LogIndex, now: MonoTime) {
-        self.add_replicators([conf.list_peers(), conf.list_learners()].concat(), last, now);
+    pub(crate) fn add_member_replicators(&mut self, conf: &ConfigurationEntry, last_index: LogIndex, now: MonoTime) {
+        self.add_replicators([conf.list_peers(), conf.list_learners()].concat(), last_index, now);
     }
 
     /// Adds a replicator for each of `peers` that has none.
-    pub(crate) fn add_replicators(&mut self, peers: Vec<PeerId>, last: LogIndex, now: MonoTime) {
+    pub(crate) fn add_replicators(&mut self, peers: Vec<PeerId>, last_index: LogIndex, now: MonoTime) {
         for peer in peers {
             if peer != *self.sender.setup.me() && !self.replicators.contains_key(&peer) {
-                let replicator = Replicator::new(peer.clone(), self.next_version(), last, now);
+                let replicator = Replicator::new(peer.clone(), self.next_replicator_version(), last_index, now);
                 self.replicators.insert(peer, replicator);
             }
         }
@@ -132,9 +137,9 @@ impl Leadership {
         self.log_hash_check.retain(|peer| self.replicators.contains_key(peer));
     }
 
-    pub(crate) const fn next_version(&mut self) -> Version {
-        self.last_version_number += 1;
-        Version { term: self.sender.term, number: self.last_version_number }
+    pub(crate) const fn next_replicator_version(&mut self) -> Version {
+        self.last_replicator_version += 1;
+        Version { term: self.sender.term, number: self.last_replicator_version }
     }
 
     /// Returns the size limit for a batch of entries: the smallest of the peers' request limits, so
@@ -164,19 +169,19 @@ impl Leadership {
         self.start_index
     }
 
-    /// Summarizes the health of the peers. `last` is the leader's last index.
-    pub(crate) fn peer_health(&self, last: LogIndex, now: MonoTime) -> PeerHealthSummary {
+    /// Summarizes the health of the peers. `last_index` is the leader's last log index.
+    pub(crate) fn peer_health(&self, last_index: LogIndex, now: MonoTime) -> PeerHealthSummary {
         let peers = self.replicators.values().map(|replicator| PeerHealth {
             peer: replicator.peer.clone(),
             since_contact: now.since(replicator.contact.last_response()),
             lag: (replicator.matched() > LogIndex::ZERO)
-                .then(|| last.0.saturating_sub(replicator.matched().0)),
+                .then(|| last_index.0.saturating_sub(replicator.matched().0)),
             error: replicator.contact.last_error(),
         });
         PeerHealthSummary { timeout: self.sender.setup.timing.leader_lease, peers: peers.collect() }
     }
 
-    pub(crate) fn has_reads(&self) -> bool {
+    pub(crate) fn has_pending_reads(&self) -> bool {
         !self.reads.is_empty()
     }
 
@@ -214,7 +219,7 @@ pub(crate) enum ChangeStage {
 pub(crate) struct Transfer {
     pub(crate) target: PeerId,
     pub(crate) stage: TransferStage,
-    /// The leader's last index when the transfer began. The successor must first catch up to it.
+    /// The leader's last index when the transfer began. The target must first catch up to it.
     pub(crate) catch_up_index: LogIndex,
     pub(crate) started: MonoTime,
     pub(crate) deadline: MonoTime,
@@ -226,19 +231,20 @@ pub(crate) struct Transfer {
 /// The stage of a [`Transfer`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TransferStage {
-    /// The successor has not reached `catch_up_index`, or later entries have not been sent to it.
-    /// The leader serves normally.
+    /// The target has not reached `catch_up_index`, or later entries have not been sent to it. The
+    /// leader serves normally.
     CatchingUp,
     /// The leader rejects new proposals, and waits until the pending entries are committed and have
-    /// reached the successor. This stage and the next are limited to one election timeout in total.
+    /// reached the target. This stage and the next are limited to one election timeout in total.
     Draining,
-    /// The successor has been sent TimeoutNow.
+    /// The target has been sent TimeoutNow.
     TimeoutNowSent,
 }
 
 /// Reads that arrived at the same time, and wait for confirmation by a quorum.
 #[derive(Debug)]
 pub(crate) struct ReadBatch {
+    /// When the reads arrived.
     pub(crate) at: MonoTime,
     /// The read index.
     pub(crate) index: LogIndex,

@@ -38,37 +38,40 @@ fn snapshot_conf(index: u64, term: u64) -> ConfigurationEntry {
 }
 
 impl SingleNode {
-    /// Creates a follower in term 3. After `snapshot`, its log has one entry for each of `terms`.
-    /// `installed` sets the on-disk marker that an interrupted snapshot install leaves behind.
-    fn new(snapshot: ConfigurationEntry, terms: &[u64], installed: bool) -> Self {
-        let mut recovered = Recovered::empty_after(snapshot.id.index);
-        for (index, &term) in (snapshot.id.index.0 + 1..).zip(terms) {
+    /// Creates a follower in term 3 without a snapshot. Its log has one entry for each of `terms`.
+    fn with_log(terms: &[u64]) -> Self {
+        let mut recovered = Recovered::empty_after(LogIndex::ZERO);
+        for (index, &term) in (1..).zip(terms) {
             recovered.push(&data(index, term));
         }
-        Self::recover(recovered, snapshot, installed)
+        Self::without_snapshot(recovered, |_| {})
     }
 
-    fn recover(recovered: Recovered, last: ConfigurationEntry, installed: bool) -> Self {
-        Self::recover_with(recovered, last, installed, |_| {})
+    fn without_snapshot(recovered: Recovered, configure: impl FnOnce(&mut NodeOptions)) -> Self {
+        let snapshot = OpenedSnapshot { supported: true, ..Default::default() };
+        Self::recover(recovered, snapshot, configure)
     }
 
-    fn recover_with(
+    /// Restarts a follower that crashed while it installed the snapshot that ends at `last`.
+    fn after_interrupted_install(recovered: Recovered, last: ConfigurationEntry) -> Self {
+        let snapshot = OpenedSnapshot {
+            supported: true,
+            last,
+            is_install_interrupted: true,
+            ..Default::default()
+        };
+        Self::recover(recovered, snapshot, |_| {})
+    }
+
+    fn recover(
         recovered: Recovered,
-        last: ConfigurationEntry,
-        installed: bool,
+        snapshot: OpenedSnapshot,
         configure: impl FnOnce(&mut NodeOptions),
     ) -> Self {
         let mut options = NodeOptions::default();
         options.raft.log_retention_bytes = 0;
         configure(&mut options);
-        let meta = RaftMeta::new(Term(3), None);
-        let snapshot = OpenedSnapshot {
-            supported: true,
-            last,
-            is_install_interrupted: installed,
-            ..Default::default()
-        };
-        Self::open(meta, recovered, snapshot, options)
+        Self::open(RaftMeta::new(Term(3), None), recovered, snapshot, options)
     }
 
     fn open(
@@ -100,6 +103,7 @@ impl SingleNode {
         });
     }
 
+    /// Delivers an InstallSnapshot request for a snapshot that ends at `index`.
     fn install(&mut self, index: u64) -> (Vec<Effect>, ResponseReceiver) {
         let (reply, response) = reply_to();
         let request = InstallSnapshotRequest {
@@ -121,7 +125,7 @@ impl SingleNode {
     }
 
     /// Reports that all writes up to `write_id` are durable.
-    fn sync(&mut self, write_id: u64) -> Vec<Effect> {
+    fn mark_durable(&mut self, write_id: u64) -> Vec<Effect> {
         self.step(|state, step| state.on_durable(WriteId(write_id), step))
     }
 }
@@ -171,7 +175,7 @@ fn job_id(effects: &[Effect]) -> JobId {
 
 #[test]
 fn publishing_snapshot_waits_for_durable_log() {
-    let mut node = SingleNode::new(ConfigurationEntry::default(), &[1, 3, 3], false);
+    let mut node = SingleNode::with_log(&[1, 3, 3]);
     node.step(NodeState::on_start);
     for index in [4, 5] {
         node.append(index);
@@ -189,7 +193,7 @@ fn publishing_snapshot_waits_for_durable_log() {
         "publishing must wait until entry 4 is durable"
     );
     assert_eq!(
-        snapshot_actions(&node.sync(1)),
+        snapshot_actions(&node.mark_durable(1)),
         ["publish { installed: false }"],
         "publishing must not wait for entry 5"
     );
@@ -208,7 +212,7 @@ fn publishing_snapshot_waits_for_durable_log() {
 
 #[test]
 fn log_is_compacted_only_up_to_snapshot() {
-    let mut node = SingleNode::new(ConfigurationEntry::default(), &[1, 3, 3], false);
+    let mut node = SingleNode::with_log(&[1, 3, 3]);
     node.step(NodeState::on_start);
     node.step(|state, step| state.commit_as_follower(LogIndex(3), step));
     let save = node.step(|state, step| state.save_snapshot(step));
@@ -226,7 +230,7 @@ fn log_is_compacted_only_up_to_snapshot() {
 
 #[test]
 fn install_replaces_shorter_log_and_responds_when_durable() {
-    let mut node = SingleNode::new(ConfigurationEntry::default(), &[1, 3], false);
+    let mut node = SingleNode::with_log(&[1, 3]);
     node.step(NodeState::on_start);
     let (mut effects, _response) = node.install(9);
     assert_eq!(
@@ -248,14 +252,14 @@ fn install_replaces_shorter_log_and_responds_when_durable() {
         [],
         "the response must wait until the log reset is durable"
     );
-    let mut sync_effects = node.sync(1);
+    let mut sync_effects = node.mark_durable(1);
     assert_eq!(snapshot_actions(&sync_effects), ["clearmarker"]);
     assert_eq!(responses(&mut sync_effects), [Ok(true)]);
 }
 
 #[test]
 fn install_keeps_later_log_entries() {
-    let mut node = SingleNode::new(ConfigurationEntry::default(), &[1, 3, 3, 3], false);
+    let mut node = SingleNode::with_log(&[1, 3, 3, 3]);
     node.step(NodeState::on_start);
     let (effects, _response) = node.install(3);
     let job_id = job_id(&effects);
@@ -270,17 +274,17 @@ fn install_keeps_later_log_entries() {
 
 #[test]
 fn snapshot_conflicting_with_committed_entry_is_rejected() {
-    let mut node = SingleNode::new(ConfigurationEntry::default(), &[1, 2, 2], false);
+    let mut node = SingleNode::with_log(&[1, 2, 2]);
     node.step(NodeState::on_start);
     node.step(|state, step| state.commit(LogIndex(2), step));
     assert_eq!(responses(&mut node.install(2).0), [Err(RaftError::EINVAL.number())]);
-    node.sync(1);
+    node.mark_durable(1);
     assert_eq!(node.state.role(), Role::Error);
 }
 
 #[test]
 fn install_is_discarded_if_commit_index_passes_it() {
-    let mut node = SingleNode::new(ConfigurationEntry::default(), &[1, 3, 3, 3], false);
+    let mut node = SingleNode::with_log(&[1, 3, 3, 3]);
     node.step(NodeState::on_start);
     let (effects, _response) = node.install(3);
     node.step(|state, step| state.commit_as_follower(LogIndex(4), step));
@@ -295,7 +299,7 @@ fn install_is_discarded_if_commit_index_passes_it() {
 #[test]
 fn concurrent_install_requests_are_arbitrated() {
     let code = RaftError::number;
-    let mut node = SingleNode::new(ConfigurationEntry::default(), &[1], false);
+    let mut node = SingleNode::with_log(&[1]);
     node.step(NodeState::on_start);
     let (first, _first_response) = node.install(5);
     assert_eq!(
@@ -326,7 +330,7 @@ fn concurrent_install_requests_are_arbitrated() {
 
 #[test]
 fn install_is_rejected_while_saving_or_if_unsupported() {
-    let mut node = SingleNode::new(ConfigurationEntry::default(), &[1], false);
+    let mut node = SingleNode::with_log(&[1]);
     node.step(NodeState::on_start);
     let save = node.step(|state, step| state.save_snapshot(step));
     assert_eq!(responses(&mut node.install(5).0), [Err(RaftError::EBUSY.number())]);
@@ -336,7 +340,7 @@ fn install_is_rejected_while_saving_or_if_unsupported() {
 
 #[test]
 fn higher_term_interrupts_snapshot_fetch() {
-    let mut node = SingleNode::new(ConfigurationEntry::default(), &[1], false);
+    let mut node = SingleNode::with_log(&[1]);
     node.step(NodeState::on_start);
     let (_effects, _response) = node.install(5);
     let reason = || crate::raft::state::reason::Reason::NewLeader(peer(2));
@@ -355,15 +359,15 @@ fn interrupted_install_is_finished_at_startup() {
     // The log ends before the snapshot.
     let mut short_log = Recovered::empty();
     [1, 3].iter().zip(1..).for_each(|(&term, index)| short_log.push(&data(index, term)));
-    let mut node = SingleNode::recover(short_log.clone(), snapshot_conf(9, 3), true);
+    let mut node = SingleNode::after_interrupted_install(short_log.clone(), snapshot_conf(9, 3));
     assert_eq!(snapshot_actions(&node.step(NodeState::on_start)), ["reset 10"]);
-    assert_eq!(snapshot_actions(&node.sync(1)), ["clearmarker"]);
+    assert_eq!(snapshot_actions(&node.mark_durable(1)), ["clearmarker"]);
     assert_eq!((node.state.last_log(), node.state.committed()), (at(9, 3), LogIndex(9)));
     // The log conflicts with the snapshot.
-    let mut node = SingleNode::recover(short_log.clone(), snapshot_conf(2, 2), true);
+    let mut node = SingleNode::after_interrupted_install(short_log.clone(), snapshot_conf(2, 2));
     assert_eq!(snapshot_actions(&node.step(NodeState::on_start)), ["reset 3"]);
     // The log already matches the snapshot.
-    let mut node = SingleNode::recover(short_log, snapshot_conf(2, 3), true);
+    let mut node = SingleNode::after_interrupted_install(short_log, snapshot_conf(2, 3));
     assert_eq!(snapshot_actions(&node.step(NodeState::on_start)), ["clearmarker"]);
     assert_eq!(node.state.last_log(), at(2, 3));
 }
@@ -374,8 +378,7 @@ fn secs_until_save(applied: u64, configure: impl FnOnce(&mut NodeOptions)) -> Op
     let mut recovered = Recovered::empty();
     (1..=20).for_each(|index| recovered.push(&data(index, 3)));
     recovered.bytes = 2000;
-    let mut node =
-        SingleNode::recover_with(recovered, ConfigurationEntry::default(), false, configure);
+    let mut node = SingleNode::without_snapshot(recovered, configure);
     node.step(NodeState::on_start);
     (1..=100).find(|_| {
         node.now = node.now + Duration::from_secs(1);
@@ -417,7 +420,7 @@ fn snapshot_is_saved_when_log_reaches_size_limit() {
 
 #[test]
 fn failed_save_does_not_block_later_saves() {
-    let mut node = SingleNode::new(ConfigurationEntry::default(), &[1, 3, 3], false);
+    let mut node = SingleNode::with_log(&[1, 3, 3]);
     node.step(NodeState::on_start);
     let (sender, _response) = oneshot::channel();
     let save = node.step(|state, step| {
@@ -437,7 +440,7 @@ fn failed_save_does_not_block_later_saves() {
 
 #[test]
 fn forced_configuration_overrides_snapshot_configuration() {
-    let mut node = SingleNode::new(ConfigurationEntry::default(), &[1, 3, 3], false);
+    let mut node = SingleNode::with_log(&[1, 3, 3]);
     node.step(NodeState::on_start);
     let single_voter: Configuration = "a:1".parse().unwrap();
     let effects = node.step(|state, step| {
@@ -463,7 +466,7 @@ fn forced_configuration_overrides_snapshot_configuration() {
 
 /// Returns a node that has committed four entries and whose state machine has halted at entry 2.
 fn halted_node() -> SingleNode {
-    let mut node = SingleNode::new(ConfigurationEntry::default(), &[3; 4], false);
+    let mut node = SingleNode::with_log(&[3; 4]);
     node.step(NodeState::on_start);
     node.step(|state, step| state.commit(LogIndex(4), step));
     let reason = Status::new(RaftError::ESTATEMACHINE, "too new");

@@ -18,6 +18,7 @@ pub(super) type ResponseReceiver = oneshot::Receiver<Result<(), Status>>;
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Group {
+    /// Asks node `i` to transfer leadership to `target`, or to a member of its choice if `None`.
     pub(super) fn transfer(&mut self, i: usize, target: Option<usize>) -> ResponseReceiver {
         let (sender, response) = oneshot::channel();
         let responder = Responder(sender);
@@ -198,7 +199,7 @@ fn transfer_fails_immediately_if_target_rejects() {
 }
 
 #[test]
-fn transfer_completes_when_leadership_ends() {
+fn transfer_succeeds_even_if_another_member_takes_over() {
     let mut group = group_with_leader();
     let mut response = group.transfer(0, Some(2));
     group.take(is_timeout_now);

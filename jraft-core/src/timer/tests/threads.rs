@@ -32,8 +32,8 @@ impl Fixture {
         let calls = SharedCounter::default();
         let count = calls.clone();
         let on_trigger = Arc::new(move || count.add(1));
-        let adjust = Box::new(|period| period);
-        let timer = RepeatedTimer::new("test", driver.clone(), PERIOD, adjust, on_trigger);
+        let adjust_period = Box::new(|period| period);
+        let timer = RepeatedTimer::new("test", driver.clone(), PERIOD, adjust_period, on_trigger);
         Self { clock, driver, timer, calls }
     }
 
@@ -43,7 +43,7 @@ impl Fixture {
     }
 
     /// Returns a call that advances the clock by `times` periods, one period at a time.
-    fn advance(&self, times: u32) -> Call {
+    fn advance_clock_call(&self, times: u32) -> Call {
         let clock = Arc::clone(&self.clock);
         Box::new(move || (0..times).for_each(|_| clock.advance(PERIOD + TICK_MARGIN)))
     }
@@ -73,7 +73,7 @@ fn at_most_one_callback_runs_after_stop() {
             timer.stop();
             recorded.add(calls.get());
         });
-        run_concurrently([fixture.advance(2), stop]);
+        run_concurrently([fixture.advance_clock_call(2), stop]);
         fixture.advance_and_wait(Duration::ZERO);
         let calls = fixture.calls();
         assert!(calls <= calls_at_stop.get() + 1);
@@ -89,7 +89,7 @@ fn concurrent_restarts_leave_one_pending_firing() {
         let fixture = Fixture::new();
         fixture.timer.restart();
         run_concurrently([
-            fixture.advance(2),
+            fixture.advance_clock_call(2),
             fixture.timer_call(RepeatedTimer::restart),
             fixture.timer_call(|timer| {
                 timer.stop();
@@ -112,7 +112,7 @@ fn destroyed_timer_never_fires_again() {
         let fixture = Fixture::new();
         fixture.timer.restart();
         run_concurrently([
-            fixture.advance(2),
+            fixture.advance_clock_call(2),
             fixture.timer_call(RepeatedTimer::destroy),
             fixture.timer_call(RepeatedTimer::restart),
             fixture.timer_call(RepeatedTimer::destroy),

@@ -17,7 +17,7 @@ pub(in crate::worker) struct Throttle {
     /// When the last pause ended, or would have ended if it was skipped.
     last_pause_end: MonoTime,
     /// The log's fsync count at `last_pause_end`.
-    syncs: u64,
+    fsync_count: u64,
     /// Bytes of I/O since `last_pause_end`.
     bytes: usize,
 }
@@ -36,8 +36,8 @@ impl Throttle {
 
     fn new(clock: Arc<dyn Clock>, log: Arc<LogThread>, pause_factor: u32) -> Self {
         let last_pause_end = clock.now();
-        let syncs = log.syncs();
-        Self { clock, log, pause_factor, last_pause_end, syncs, bytes: 0 }
+        let fsync_count = log.syncs();
+        Self { clock, log, pause_factor, last_pause_end, fsync_count, bytes: 0 }
     }
 
     /// Records `bytes` of I/O, and blocks the thread if a pause is due.
@@ -46,12 +46,12 @@ impl Throttle {
         if self.bytes < PAUSE_INTERVAL_BYTES {
             return;
         }
-        let syncs = self.log.syncs();
-        if syncs > self.syncs {
+        let fsync_count = self.log.syncs();
+        if fsync_count > self.fsync_count {
             let work_time = self.clock.now().since(self.last_pause_end);
             self.clock.sleep_blocking((work_time * self.pause_factor).min(MAX_PAUSE));
         }
-        (self.last_pause_end, self.syncs, self.bytes) = (self.clock.now(), self.log.syncs(), 0);
+        (self.last_pause_end, self.fsync_count, self.bytes) = (self.clock.now(), self.log.syncs(), 0);
     }
 }
 

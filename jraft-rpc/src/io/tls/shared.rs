@@ -32,8 +32,11 @@ pub(super) struct Shared {
 
 /// The configuration for new connections.
 pub(super) struct ActiveConfig {
+    /// The file paths and the TLS settings.
     pub(super) files: TlsFiles,
+    /// The rustls configurations that were built from the files.
     pub(super) configs: TlsConfigs,
+    /// The contents of the files, kept to detect changes.
     pem: PemFiles,
 }
 
@@ -48,6 +51,8 @@ impl ActiveConfig {
     /// Returns the reason for revoking a connection, if this configuration would reject `peer` or
     /// give it different roles.
     fn revocation_reason(&self, peer: &PeerCredentials, env: &Env) -> Option<String> {
+        // A peer without a certificate uses a plaintext connection. `plain` is the rule for
+        // incoming plaintext connections, and `connect_plain` makes outgoing ones plaintext.
         let Some(certificate) = peer.certificates.first() else {
             let is_allowed = match peer.side {
                 Side::Client => self.files.plain == PlainRule::Accept,

@@ -21,13 +21,13 @@ fn disk_with_dir(name: &str) -> SimDisk {
 fn power_loss_outcomes(disk: &SimDisk) -> BTreeSet<Vec<String>> {
     let relative_name =
         |(path, _): (PathBuf, u64)| path.to_str().unwrap()["/d/".len()..].to_owned();
-    let files_after_tear = |seed| {
+    let files_after_power_loss = |seed| {
         disk.fork().crash(Crash::Tear(seed)).files().into_iter().map(relative_name).collect()
     };
-    (0..300).map(files_after_tear).collect()
+    (0..300).map(files_after_power_loss).collect()
 }
 
-fn sets(lists: &[&[&str]]) -> BTreeSet<Vec<String>> {
+fn file_lists(lists: &[&[&str]]) -> BTreeSet<Vec<String>> {
     lists.iter().map(|names| names.iter().map(ToString::to_string).collect()).collect()
 }
 
@@ -40,17 +40,17 @@ fn directory_rename_is_atomic_under_power_loss() {
         (b"f".to_vec(), false)
     );
     assert_eq!(oldest_unsynced_op(&disk), disk.last_op());
-    assert_eq!(disk.unsynced_floor(&path("a")), disk.last_op());
-    assert_eq!(power_loss_outcomes(&disk), sets(&[&["a/f", "a/g"], &["b/f", "b/g"]]));
+    assert_eq!(disk.oldest_unsynced_op_under(&path("a")), disk.last_op());
+    assert_eq!(power_loss_outcomes(&disk), file_lists(&[&["a/f", "a/g"], &["b/f", "b/g"]]));
     // A file that is created and fsynced after the rename survives under whichever name the
     // directory has after the power loss.
     disk.create(&path("b/h")).unwrap();
     disk.sync_dir(&path("b")).unwrap();
-    assert_eq!(power_loss_outcomes(&disk), sets(&[&["a/f", "a/g", "a/h"], &["b/f", "b/g", "b/h"]]));
+    assert_eq!(power_loss_outcomes(&disk), file_lists(&[&["a/f", "a/g", "a/h"], &["b/f", "b/g", "b/h"]]));
     disk.sync_dir(Path::new("/d")).unwrap();
     assert_eq!(
         (power_loss_outcomes(&disk), oldest_unsynced_op(&disk)),
-        (sets(&[&["b/f", "b/g", "b/h"]]), u64::MAX)
+        (file_lists(&[&["b/f", "b/g", "b/h"]]), u64::MAX)
     );
 }
 
@@ -64,17 +64,17 @@ fn renames_unsynced_directory() {
     disk.sync_dir(&path("a/sub")).unwrap();
     disk.rename(&path("a"), &path("b")).unwrap();
     assert!(disk.is_dir(&path("b/sub")).unwrap());
-    assert_eq!(power_loss_outcomes(&disk), sets(&[&["x"], &["a/sub/f", "x"], &["b/sub/f", "x"]]));
+    assert_eq!(power_loss_outcomes(&disk), file_lists(&[&["x"], &["a/sub/f", "x"], &["b/sub/f", "x"]]));
     disk.sync_dir(Path::new("/d")).unwrap();
     assert_eq!(
         power_loss_outcomes(&disk),
-        sets(&[&["x"], &["b/sub/f", "x"]]),
+        file_lists(&[&["x"], &["b/sub/f", "x"]]),
         "`sub` must not be durable before its parent is fsynced"
     );
     disk.sync_dir(&path("b")).unwrap();
     assert_eq!(
         (power_loss_outcomes(&disk), oldest_unsynced_op(&disk)),
-        (sets(&[&["b/sub/f", "x"]]), u64::MAX)
+        (file_lists(&[&["b/sub/f", "x"]]), u64::MAX)
     );
 }
 
@@ -88,8 +88,8 @@ fn removed_directory_may_reappear_until_parent_fsync() {
     disk.remove(&path("a/g")).unwrap();
     disk.remove_dir(&path("a")).unwrap();
     assert!(!disk.exists(&path("a")).unwrap() && disk.list(Path::new("/d")).unwrap().is_empty());
-    assert_eq!((oldest_unsynced_op(&disk), disk.unsynced_floor(&path("a"))), (first_op, first_op));
-    assert_eq!(power_loss_outcomes(&disk), sets(&[&[], &["a/f"], &["a/g"], &["a/f", "a/g"]]));
+    assert_eq!((oldest_unsynced_op(&disk), disk.oldest_unsynced_op_under(&path("a"))), (first_op, first_op));
+    assert_eq!(power_loss_outcomes(&disk), file_lists(&[&[], &["a/f"], &["a/g"], &["a/f", "a/g"]]));
     // A new directory with the same name never contains files of the old one.
     disk.create_dir_all(&path("a")).unwrap();
     disk.create(&path("a/new")).unwrap();
@@ -99,7 +99,7 @@ fn removed_directory_may_reappear_until_parent_fsync() {
     disk.sync_dir(Path::new("/d")).unwrap();
     assert_eq!(
         (power_loss_outcomes(&disk), oldest_unsynced_op(&disk)),
-        (sets(&[&["a/new"]]), u64::MAX)
+        (file_lists(&[&["a/new"]]), u64::MAX)
     );
     assert_eq!(disk.remove_dir(&path("b")).unwrap_err().kind(), io::ErrorKind::NotFound);
 }
@@ -116,7 +116,7 @@ fn tree_removal_is_durable_after_parent_fsync() {
     assert_eq!(power_loss_outcomes(&disk).len(), 4);
     let disk = disk.crash(Crash::Kill);
     disk.sync_dir(Path::new("/d")).unwrap();
-    assert_eq!((power_loss_outcomes(&disk), oldest_unsynced_op(&disk)), (sets(&[&[]]), u64::MAX));
+    assert_eq!((power_loss_outcomes(&disk), oldest_unsynced_op(&disk)), (file_lists(&[&[]]), u64::MAX));
 }
 
 #[test]
@@ -128,24 +128,24 @@ fn reused_directory_name_does_not_mix_contents() {
     disk.sync_dir(&path("a")).unwrap();
     disk.rename(&path("a"), &path("c")).unwrap();
     let old_files = |dir: &str| vec![format!("{dir}/f"), format!("{dir}/g")];
-    let with_new = |dir: &str, new: &str| {
-        let mut names = old_files(dir);
-        names.push(format!("{new}/new"));
+    let old_and_new_files = |old_dir: &str, new_dir: &str| {
+        let mut names = old_files(old_dir);
+        names.push(format!("{new_dir}/new"));
         names.sort();
         names
     };
     let expected = [
         old_files("a"),
         old_files("b"),
-        with_new("b", "a"),
-        with_new("b", "c"),
-        with_new("a", "c"),
+        old_and_new_files("b", "a"),
+        old_and_new_files("b", "c"),
+        old_and_new_files("a", "c"),
     ];
     assert_eq!(power_loss_outcomes(&disk), BTreeSet::from(expected));
 }
 
 #[test]
-fn directory_rename_rejects_existing_target_and_other_parent() {
+fn directory_rename_fails_if_target_exists_or_has_another_parent() {
     let disk = disk_with_dir("a");
     disk.create_dir_all(&path("b")).unwrap();
     create_durable_file(&disk, "f", b"");

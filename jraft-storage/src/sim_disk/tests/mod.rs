@@ -37,7 +37,7 @@ fn durable_content(disk: &SimDisk, name: &str) -> Option<Vec<u8>> {
 /// Returns the number of the oldest operation under `/d` that a power loss could undo, or
 /// `u64::MAX` if all are durable.
 fn oldest_unsynced_op(disk: &SimDisk) -> u64 {
-    disk.unsynced_floor(Path::new("/d"))
+    disk.oldest_unsynced_op_under(Path::new("/d"))
 }
 
 #[test]

@@ -56,7 +56,7 @@ fn name_is_durable_after_directory_fsync() {
 #[test]
 fn unsynced_floor_covers_subdirectories() {
     let disk = SimDisk::new(1);
-    let floor_at = |dir: &str| disk.unsynced_floor(Path::new(dir));
+    let floor_at = |dir: &str| disk.oldest_unsynced_op_under(Path::new(dir));
     disk.create(Path::new("/d/b/f")).unwrap();
     disk.create(Path::new("/d-x/f")).unwrap();
     disk.create(Path::new("/d/a/f")).unwrap();
@@ -119,9 +119,9 @@ fn unsynced_floor_matches_naive_computation() {
             run_random_op(&mut disk, &mut random);
             for dir in ["/", "/d", "/d/a", "/d/b", "/d/c", "/e"] {
                 let dir = Path::new(dir);
-                assert_eq!(disk.unsynced_floor(dir), naive_floor(&disk, dir), "{seed}");
+                assert_eq!(disk.oldest_unsynced_op_under(dir), naive_floor(&disk, dir), "{seed}");
             }
-            if disk.unsynced_floor(Path::new("/")) == u64::MAX {
+            if disk.oldest_unsynced_op_under(Path::new("/")) == u64::MAX {
                 let crashed_disk = disk.fork().crash(Crash::Lose);
                 assert_eq!(crashed_disk.files(), disk.files(), "{seed}");
                 for (path, _) in disk.files() {

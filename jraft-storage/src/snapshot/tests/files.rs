@@ -50,9 +50,9 @@ fn snapshot_is_durable_before_rename() {
         (&calls[rename_position - 1], &calls[rename_position + 1]),
         (&Op::SyncDir(ROOT.into()), &Op::SyncDir(ROOT.into()))
     );
-    // `unsynced_floor` returns `u64::MAX` if every operation is durable.
+    // `oldest_unsynced_op_under` returns `u64::MAX` if every operation is durable.
     assert_eq!(
-        (names(&disk), disk.unsynced_floor(Path::new("/"))),
+        (names(&disk), disk.oldest_unsynced_op_under(Path::new("/"))),
         (vec!["installing".into(), "snapshot_20".into()], u64::MAX)
     );
 }

@@ -6,7 +6,7 @@
 
 /// An operation with its real-time interval and its position in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct LogPosition {
+pub(crate) struct LoggedOperation {
     /// The number that identifies the operation in error messages.
     pub(crate) number: u64,
     /// The invocation time.
@@ -23,14 +23,14 @@ pub(crate) struct LogPosition {
 ///
 /// # Errors
 /// Returns a message that describes two operations that are in the wrong order.
-pub(crate) fn check_order(mut ops: Vec<LogPosition>) -> Result<(), String> {
-    let mut completed: Vec<LogPosition> =
+pub(crate) fn check_order(mut ops: Vec<LoggedOperation>) -> Result<(), String> {
+    let mut completed: Vec<LoggedOperation> =
         ops.iter().filter(|op| op.completed_at.is_some()).copied().collect();
     completed.sort_by_key(|op| op.completed_at);
     ops.sort_by_key(|op| op.invoked_at);
     let mut completed_before = completed.into_iter().peekable();
     // Of the operations that completed before `op` was invoked, the one with the highest log index.
-    let mut latest: Option<LogPosition> = None;
+    let mut latest: Option<LoggedOperation> = None;
     for op in ops {
         while let Some(next) =
             completed_before.next_if(|other| other.completed_at < Some(op.invoked_at))
@@ -53,32 +53,33 @@ pub(crate) fn check_order(mut ops: Vec<LogPosition>) -> Result<(), String> {
 mod tests {
     use super::*;
 
-    fn op(
-        number: u64,
-        invoked_at: u64,
-        completed_at: Option<u64>,
-        index: u64,
-        is_read: bool,
-    ) -> LogPosition {
-        LogPosition { number, invoked_at, completed_at, index, is_read }
+    /// `times` holds the invocation time and the completion time.
+    fn command(number: u64, times: (u64, Option<u64>), index: u64) -> LoggedOperation {
+        let (invoked_at, completed_at) = times;
+        LoggedOperation { number, invoked_at, completed_at, index, is_read: false }
+    }
+
+    fn read(number: u64, times: (u64, Option<u64>), index: u64) -> LoggedOperation {
+        LoggedOperation { is_read: true, ..command(number, times, index) }
     }
 
     #[test]
     fn accepts_any_order_of_concurrent_operations() {
-        let ops = vec![op(0, 1, Some(9), 7, false), op(1, 2, Some(8), 6, false)];
+        let ops = vec![command(0, (1, Some(9)), 7), command(1, (2, Some(8)), 6)];
         check_order(ops).unwrap();
-        check_order(vec![op(0, 1, None, 7, false), op(1, 5, Some(9), 6, true)]).unwrap();
+        check_order(vec![command(0, (1, None), 7), read(1, (5, Some(9)), 6)]).unwrap();
     }
 
     #[test]
     fn rejects_order_that_contradicts_real_time() {
-        let write = op(0, 1, Some(3), 7, false);
+        let write = command(0, (1, Some(3)), 7);
         for (is_read, expected) in
             [(true, "reads the state at entry 6"), (false, "is applied at entry 6")]
         {
-            let error = check_order(vec![op(1, 4, None, 6, is_read), write]).unwrap_err();
+            let later = LoggedOperation { is_read, ..command(1, (4, None), 6) };
+            let error = check_order(vec![later, write]).unwrap_err();
             assert!(error.contains(expected), "{error}");
         }
-        check_order(vec![write, op(1, 4, Some(5), 7, true)]).unwrap();
+        check_order(vec![write, read(1, (4, Some(5)), 7)]).unwrap();
     }
 }

@@ -89,7 +89,7 @@ impl Scenario {
         let line = |(node, name): &(usize, String)| {
             let Some(handle) = self.node(*node) else { return format!("{name} down") };
             let terms = handle.inspect(|inspector| {
-                let indexes = inspector.first_log().0..=inspector.last_log().index.0;
+                let indexes = inspector.first_log_index().0..=inspector.last_log().index.0;
                 indexes.filter_map(|index| inspector.term_at(LogIndex(index))).collect::<Vec<_>>()
             });
             format!("{name}: {}", format_terms(terms.into_iter().map(|term| term.0)))

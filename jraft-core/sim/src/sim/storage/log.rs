@@ -206,7 +206,7 @@ impl LogEngine for SimLogEngine {
         let recovered_log = DiskLog::new(first, read_all(&*inner.reader, first, last)?);
         let context = &self.context;
         context.record.lock().log_opened(&recovered_log, context.disk.last_op());
-        context.observer.trace.log_read(
+        context.observer.trace.write_recovered_log(
             context.executor.now(),
             context.pid.node,
             recovered_log.as_slice(),
@@ -384,7 +384,7 @@ impl RaftMetaStorage for SimMeta {
         let meta = self.file.lock().load()?;
         let context = &self.context;
         context.record.lock().meta_loaded(meta.as_ref(), context.disk.last_op());
-        context.observer.trace.vote_read(context.executor.now(), context.pid.node, meta.as_ref());
+        context.observer.trace.write_recovered_vote(context.executor.now(), context.pid.node, meta.as_ref());
         Ok(meta)
     }
 

@@ -116,6 +116,7 @@ impl Trace {
         let (node, event) = match observation {
             Observation::Inspected { node, view } => return writer.write_state(now, *node, *view),
             Observation::Started { node, epoch } => {
+                // In the trace, `pid` is the number of times that this node has been started.
                 writer.nodes[*node].state = None;
                 (*node, Event::Boot { pid: *epoch })
             }
@@ -191,13 +192,13 @@ impl Trace {
     }
 
     /// Traces the log that a node read from its disk at startup.
-    pub(super) fn log_read(&self, now: u64, node: usize, recovered: LogSlice<'_>) {
+    pub(super) fn write_recovered_log(&self, now: u64, node: usize, recovered: LogSlice<'_>) {
         let (first, terms) = (recovered.first.0, terms(recovered.fingerprints));
         self.write(now, Some(node), || Event::LogRead { first, terms });
     }
 
     /// Traces the term and vote that a node read from its disk at startup.
-    pub(super) fn vote_read(&self, now: u64, node: usize, recovered: Option<&RaftMeta>) {
+    pub(super) fn write_recovered_vote(&self, now: u64, node: usize, recovered: Option<&RaftMeta>) {
         self.write(now, Some(node), || {
             let (term, vote) = term_and_vote(recovered);
             Event::VoteRead { term, vote }

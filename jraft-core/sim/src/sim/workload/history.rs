@@ -13,7 +13,7 @@ use crate::checks::linear::{
     Budget, Completion, CounterCall, Operation, RegisterCall, RegisterResponse, Verdict,
     check_counter, check_registers,
 };
-use crate::sim::app::order::{LogPosition, check_order};
+use crate::sim::app::order::{LoggedOperation, check_order};
 use crate::sim::executor::ProcessId;
 use crate::sim::observer::Observer;
 
@@ -324,7 +324,7 @@ impl Op {
     /// Returns the log position of an `App` or `AppRead` operation: the index at which the write
     /// was applied, or the last applied index that the read observed. Returns `None` for other
     /// operations, and if there is no such index.
-    fn log_position(&self, number: u64, requests: &RequestTracker) -> Option<LogPosition> {
+    fn log_position(&self, number: u64, requests: &RequestTracker) -> Option<LoggedOperation> {
         let completion = match self.completion {
             Some(Completion::Returned { at, response }) => Some((at, response)),
             _ => None,
@@ -335,7 +335,7 @@ impl Op {
             _ => return None,
         };
         let (invoked_at, completed_at) = (self.invoked, completion.map(|(at, _)| at));
-        Some(LogPosition {
+        Some(LoggedOperation {
             number,
             invoked_at,
             completed_at,

@@ -67,7 +67,7 @@ impl NodeState {
                         leadership.awaiting_readmission.push(peer.clone());
                     }
                     let last = self.log.last().index;
-                    let new_version = leadership.next_version();
+                    let new_version = leadership.next_replicator_version();
                     let replicator = leadership
                         .replicators
                         .get_mut(peer)

@@ -13,8 +13,9 @@
 //! Groups that use proposal forwarding write each new cluster version to the log
 //! (`forwarding/versions.rs`), so that it stays in effect across restarts.
 //!
-//! The group time is the median of the voters' wall clocks, and only the leader knows it
-//! (`state::membership::group_clock`). A new leader learns it from the votes that elected it.
+//! The group time is the median of the voters' wall clocks. Only the leader knows it, and reads it
+//! from its group clock (`state::membership::group_clock`). A new leader learns the voters' clocks
+//! from the votes that elected it.
 
 use std::sync::Arc;
 
@@ -77,11 +78,11 @@ impl NodeState {
         self.update_cluster_version_and_clock(now);
     }
 
-    /// Returns the versions that a new leader assumes for the members until they respond. The last
-    /// announcement applies only to those that were members when it was made.
+    /// Returns the reports that a new leader assumes for the members until they respond. The last
+    /// announced cluster version applies only to the nodes that were members when it was announced.
     pub(in crate::raft::handler) fn initial_peer_reports(&self) -> PeerReports {
-        let covered_conf = self.log.conf_at(self.membership.announced_version.committed);
-        let members = [covered_conf.list_peers(), covered_conf.list_learners()].concat();
+        let conf_at_announcement = self.log.conf_at(self.membership.announced_version.committed);
+        let members = [conf_at_announcement.list_peers(), conf_at_announcement.list_learners()].concat();
         PeerReports::inherited(members, self.membership.announced_version.versions)
     }
 

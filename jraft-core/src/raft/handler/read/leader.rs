@@ -128,7 +128,7 @@ impl NodeState {
     /// this event loop iteration's AppendEntries requests are sent, because their responses can
     /// confirm the reads without an extra heartbeat.
     pub(in crate::raft::handler) fn advance_reads(&mut self, step: &mut Step) {
-        let Some(leadership) = self.leadership.as_mut().filter(|leadership| leadership.has_reads())
+        let Some(leadership) = self.leadership.as_mut().filter(|leadership| leadership.has_pending_reads())
         else {
             return;
         };

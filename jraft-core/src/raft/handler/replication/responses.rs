@@ -36,7 +36,7 @@ impl Leadership {
         log: &Log,
         step: &mut Step,
     ) -> Option<LogIndex> {
-        let new_version = self.next_version();
+        let new_version = self.next_replicator_version();
         let replicator = self.replicators.get_mut(&sent.peer)?;
         let response = result.as_ref().ok().filter(|response| response.term == self.sender.term);
         let is_current_term = response.is_some();

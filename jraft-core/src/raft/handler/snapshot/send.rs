@@ -25,7 +25,7 @@ impl Leadership {
                 && last >= self.sender.withheld_index(replicator)
         });
         for peer in recipients.map(|replicator| replicator.peer.clone()).collect::<Vec<_>>() {
-            let version = self.next_version();
+            let version = self.next_replicator_version();
             let Some(replicator) = self.replicators.get_mut(&peer) else { continue };
             if last == LogIndex::ZERO {
                 // There is no snapshot: the one that the peer waited for could not be saved.
@@ -66,7 +66,7 @@ impl Leadership {
     /// immediately need a second snapshot, so it gets a newer one instead.
     pub(super) fn abort_stale_installs(&mut self, base: LogIndex, now: MonoTime) {
         let is_responsive = self.responsive_filter(now);
-        let new_version = self.next_version();
+        let new_version = self.next_replicator_version();
         for replicator in self.replicators.values_mut() {
             if replicator.is_installing_snapshot_older_than(base) && !is_responsive(replicator) {
                 // The new replicator version invalidates the old InstallSnapshot request, which
@@ -84,7 +84,7 @@ impl Leadership {
         result: Result<InstallSnapshotResponse, Option<RpcError>>,
         step: &mut Step,
     ) {
-        let new_version = self.next_version();
+        let new_version = self.next_replicator_version();
         let is_current = |replicator: &&mut Replicator| replicator.version() == version;
         let Some(replicator) = self.replicators.get_mut(&sent.peer).filter(is_current) else {
             return;

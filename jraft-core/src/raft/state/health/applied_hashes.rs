@@ -22,6 +22,8 @@ pub(crate) struct AppliedHashes(VecDeque<AppliedHash>);
 
 impl AppliedHashes {
     pub(crate) fn add(&mut self, hash: AppliedHash) {
+        // A hash covers the entries in `(after, last]`. A new `after` means that the hasher
+        // restarted from a snapshot, so the retained hashes belong to an earlier sum.
         if self.latest().is_some_and(|latest| latest.after != hash.after) {
             self.0.clear();
         }
@@ -70,6 +72,7 @@ impl AppliedHasher {
 
 #[cfg(feature = "sim")]
 fn interval() -> u64 {
+    // Only simulations run in strict mode.
     if jraft_spi::sim::is_strict() { SIM_REPORT_INTERVAL } else { REPORT_INTERVAL }
 }
 

@@ -1,8 +1,8 @@
 //! Tests of the linearizability checker: against brute force on short histories, and on long
 //! histories with known verdicts.
 
-mod agree;
-mod dial;
+mod cross_check;
 mod examples;
 mod long;
+mod memoization;
 mod support;

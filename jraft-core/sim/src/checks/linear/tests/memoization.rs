@@ -1,7 +1,7 @@
 //! Tests the search's memoization with a model that has only three states, so that many different
 //! orders of operations lead to the same state.
 
-use super::agree::{assert_mixed_verdicts, brute_force, load, mutate};
+use super::cross_check::{assert_mixed_verdicts, brute_force, load, mutate};
 use super::support::{Load, Object, SimRng, generate_history};
 use crate::checks::linear::{Budget, Model, ModelOp, Verdict, check};
 
