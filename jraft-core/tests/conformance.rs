@@ -156,7 +156,7 @@ fn vote_request(to: &str, term: u64) -> RaftRequest {
 fn failed_meta_write_denies_vote_and_reports_once() {
     in_virtual_time(async {
         let cluster = Cluster::start(|_| {}).await;
-        cluster.disks[2].faults.fail_meta.store(true, Ordering::SeqCst);
+        cluster.disks[2].faults.fail_meta_writes.store(true, Ordering::SeqCst);
         for term in [5, 6] {
             let response =
                 cluster.runtime.node_manager().handle_async(vote_request("c:1", term)).await;

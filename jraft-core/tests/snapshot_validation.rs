@@ -1,5 +1,5 @@
-//! Invalid snapshot traffic is rejected with a reason, changes nothing, and does not affect later
-//! valid requests.
+//! Tests that invalid snapshot requests and responses are rejected with a reason, change nothing,
+//! and do not affect later valid requests.
 #![cfg(feature = "wal")]
 
 use std::collections::BTreeMap;
@@ -278,7 +278,7 @@ fn download_from_own_address_fails() {
 
 /// A leader with scripted followers: `PEERS[1]` has an empty log, and `PEERS[2]` is up to date.
 struct LeaderFixture {
-    node: ScriptedTransport,
+    transport: ScriptedTransport,
     service: RaftGroupService,
     /// Pending InstallSnapshot requests. Each completes when the test responds or drops the sender.
     installs: mpsc::UnboundedReceiver<(InstallSnapshotRequest, oneshot::Sender<RpcResult>)>,
@@ -288,10 +288,10 @@ struct LeaderFixture {
 
 impl LeaderFixture {
     async fn start(configure: impl FnOnce(&mut NodeOptions)) -> Self {
-        let (dir, runtime, node) =
+        let (dir, runtime, transport) =
             (tempfile::tempdir().unwrap(), runtime(), ScriptedTransport::new());
         let (sender, installs) = mpsc::unbounded_channel();
-        node.set_handler(move |to, request| match request {
+        transport.set_handler(move |to, request| match request {
             RaftRequest::InstallSnapshot(install) => {
                 let (response_tx, response_rx) = oneshot::channel();
                 sender.send((install, response_tx)).unwrap();
@@ -316,13 +316,14 @@ impl LeaderFixture {
         let builder = RaftGroupService::builder("scripted", PEERS[0]).initial_conf(PEERS.join(","));
         let builder = builder.runtime(&runtime).options(options).data_dir(dir.path());
         let service =
-            builder.rpc(Arc::new(node.clone())).start(TextMachine::default()).await.unwrap();
+            builder.rpc(Arc::new(transport.clone())).start(TextMachine::default()).await.unwrap();
         service.node().watch().until(|status| status.role == Role::Leader).await;
         service.node().propose::<()>("secret").await.unwrap();
         service.node().snapshot().await.unwrap();
-        Self { node, service, installs, _runtime: runtime, _dir: dir }
+        Self { transport, service, installs, _runtime: runtime, _dir: dir }
     }
 
+    /// Reads a chunk of a snapshot file from the leader. Returns the data and the end-of-file flag.
     async fn get_file(
         &self,
         reader_id: i64,
@@ -332,7 +333,7 @@ impl LeaderFixture {
     ) -> Result<(Vec<u8>, bool), Status> {
         let name = name.to_owned();
         let get = GetFileRequest { reader_id, name, offset, count };
-        match self.node.send_request(RaftRequest::GetFile(get)).await? {
+        match self.transport.send_request(RaftRequest::GetFile(get)).await? {
             RaftResponse::GetFile(chunk) => Ok((chunk.data.to_vec(), chunk.eof)),
             other => panic!("{other:?}"),
         }
@@ -375,7 +376,7 @@ fn peer_response(to: &Endpoint, request: &RaftRequest) -> RpcResult {
 fn follower_reads_only_snapshot_opened_for_it() {
     in_virtual_time(async {
         let mut leader = LeaderFixture::start(|_| {}).await;
-        let (install, response) = leader.installs.recv().await.unwrap();
+        let (install, responder) = leader.installs.recv().await.unwrap();
         let id = install.uri.reader_id;
         assert!(id > 0);
         let whole_file = (b"secret".to_vec(), true);
@@ -407,14 +408,14 @@ fn follower_reads_only_snapshot_opened_for_it() {
             );
         }
         // The connection is lost during the download. The leader retries with the same request.
-        drop(response);
-        let (retry, response) = leader.installs.recv().await.unwrap();
+        drop(responder);
+        let (retry, responder) = leader.installs.recv().await.unwrap();
         assert_eq!(retry, install);
         // The follower cancels the download. The leader closes the snapshot reader, and its next
         // request has a new reader ID.
         let cancelled = Status::new(RaftError::ECANCELED, "Cancel the copier manually.");
-        response.send(Err(RpcError::Remote(cancelled))).unwrap();
-        let (retry, _response) = leader.installs.recv().await.unwrap();
+        responder.send(Err(RpcError::Remote(cancelled))).unwrap();
+        let (retry, _responder) = leader.installs.recv().await.unwrap();
         assert_ne!(retry.uri.reader_id, id);
         let error = leader.get_file(id, "state", 0, 100).await.unwrap_err();
         assert!(error.is(RaftError::ENOENT), "{error}");
@@ -430,8 +431,8 @@ fn snapshot_stays_open_while_peer_reads() {
             options.rpc.rpc_install_snapshot_timeout = 800;
         })
         .await;
-        let (first, response) = leader.installs.recv().await.unwrap();
-        let (id, mut responses) = (first.uri.reader_id, vec![response]);
+        let (first, responder) = leader.installs.recv().await.unwrap();
+        let (id, mut responders) = (first.uri.reader_id, vec![responder]);
         // Keep reading for 900 ms, which exceeds both timeouts, while the leader saves newer
         // snapshots.
         for _ in 0..18 {
@@ -442,8 +443,8 @@ fn snapshot_stays_open_while_peer_reads() {
             sleep_ms(50).await;
         }
         let newer_request = loop {
-            let (retry, response) = leader.installs.recv().await.unwrap();
-            responses.push(response);
+            let (retry, responder) = leader.installs.recv().await.unwrap();
+            responders.push(responder);
             if retry.uri != first.uri {
                 break retry;
             }
@@ -455,7 +456,7 @@ fn snapshot_stays_open_while_peer_reads() {
         let error = leader.get_file(id, "state", 0, 100).await.unwrap_err();
         assert!(error.is(RaftError::ENOENT), "{error}");
         assert!(
-            responses.len() < 20,
+            responders.len() < 20,
             "the leader must not keep retrying while the peer is reading"
         );
     });

@@ -181,8 +181,8 @@ fn rolling_upgrade_under_load_enables_new_command() {
             endpoints.lock().unwrap()[i] = ClientEndpoint::New(new_members[i].handle().clone());
             if i < 2 {
                 let reason = rejection_reason(&new_members[i]).await;
-                let is_named = |old: &&str| reason.contains(&format!("upgrade {old} first"));
-                assert!(PEERS[i + 1..].iter().any(is_named), "{reason}");
+                let is_named_in_reason = |old: &&str| reason.contains(&format!("upgrade {old} first"));
+                assert!(PEERS[i + 1..].iter().any(is_named_in_reason), "{reason}");
                 assert_eq!(new_members[i].handle().common_version(), 1);
             }
         }
@@ -240,8 +240,8 @@ fn stopped_old_member_blocks_version_until_removed() {
         assert_eq!(b.handle().propose(OldCommand::Add(1)).await.unwrap(), 6);
         assert_eq!(b.handle().read(|old| old.total).await.unwrap(), 6);
 
-        // After `b` restarts again, neither `a` nor `b` has been in contact with `c` since it
-        // started, so neither knows the version of `c`.
+        // After `b` restarts again, both `a` and `b` have started later than `c` stopped, so
+        // neither knows the version of `c`.
         b.shutdown().await;
         let b = start_new(&host, 1).await;
         transfer_leadership_to(b.node(), &[a.node(), b.node()]).await;
@@ -320,10 +320,10 @@ fn recorded_version_persists_while_member_is_down() {
     });
 }
 
-/// Request IDs need protocol version 2. The group must record that version even while it is idle,
-/// because after the restart one member is down and cannot report it.
+/// Request IDs need protocol version 2. The group must record that version in its log even while it
+/// is idle, because after the restart one member is down and cannot report its protocol version.
 #[test]
-fn idle_group_keeps_version_after_partial_restart() {
+fn idle_group_keeps_protocol_version_after_partial_restart() {
     in_virtual_time(async {
         let host = TestHost::new();
         let start = async |i| host.builder(i).start_app(OldApp::default()).await.unwrap();

@@ -24,9 +24,9 @@ impl Failure {
     /// Writes the plan and the HTML timeline of `test`, and returns the panic message.
     pub(crate) fn report(&self, test: &str) -> String {
         let Self { plan, violation, timeline } = self;
-        let (names, lines) = timeline.lines();
-        let rows = rows::build_rows(&lines, names.len());
-        let files = match self.write_files(&report_dir(), test, &names, &rows) {
+        let (node_ids, lines) = timeline.lines();
+        let rows = rows::build_rows(&lines, node_ids.len());
+        let file_locations = match self.write_files(&report_dir(), test, &node_ids, &rows) {
             Ok((plan, page)) => format!(
                 "Timeline: {}\nTo reproduce: JRAFT_SIM_PLAN={} cargo test {test}",
                 page.display(),
@@ -42,7 +42,7 @@ impl Failure {
         let plan_text = plan.to_string();
         let settings = plan_text.lines().filter(|line| !line.starts_with('#'));
         format!(
-            "{violation}\n\nSummary:\n{}\n{files}\n\nPlan for seed {}:\n{}\n",
+            "{violation}\n\nSummary:\n{}\n{file_locations}\n\nPlan for seed {}:\n{}\n",
             summary.collect::<String>(),
             plan.seed,
             settings.collect::<Vec<_>>().join("\n")
@@ -53,14 +53,14 @@ impl Failure {
         &self,
         dir: &Path,
         test: &str,
-        names: &[PeerId],
+        node_ids: &[PeerId],
         rows: &[Row],
     ) -> io::Result<(PathBuf, PathBuf)> {
         fs::create_dir_all(dir)?;
         let path = |extension: &str| dir.join(format!("{}.{extension}", test.replace("::", "-")));
         fs::write(path("plan"), self.plan.to_string())?;
         let Self { plan, violation, .. } = self;
-        let page = Page { test, violation, plan, names, rows };
+        let page = Page { test, violation, plan, names: node_ids, rows };
         fs::write(path("html"), page.render())?;
         Ok((path("plan"), path("html")))
     }

@@ -61,7 +61,7 @@ pub(super) struct ForwardId {
 pub(super) struct Envelope {
     pub(super) time: Option<GroupTime>,
     pub(super) forward_id: Option<ForwardId>,
-    pub(super) request: Option<RequestId>,
+    pub(super) request_id: Option<RequestId>,
     pub(super) content: Content,
 }
 
@@ -99,10 +99,10 @@ impl Envelope {
         let mut read_fields = || {
             let time = if has(TIME) { Some(GroupTime(take_u64(&mut rest)?)) } else { None };
             let forward_id = if has(FORWARDED) { Some(take_forward_id(&mut rest)?) } else { None };
-            let request = if has(REQUEST_ID) { Some(take(&mut rest)?) } else { None };
-            Some((time, forward_id, request.map(RequestId::from_bytes)))
+            let request_id = if has(REQUEST_ID) { Some(take(&mut rest)?) } else { None };
+            Some((time, forward_id, request_id.map(RequestId::from_bytes)))
         };
-        let (time, forward_id, request) = read_fields().ok_or_else(|| length_error.clone())?;
+        let (time, forward_id, request_id) = read_fields().ok_or_else(|| length_error.clone())?;
         let content = match rest {
             body if !has(CONTROL) => Content::Command(bytes.len() - body.len()),
             [TICK] => Content::Tick,
@@ -113,11 +113,11 @@ impl Envelope {
             [kind, ..] => return Err(EnvelopeError::Kind(*kind)),
             [] => return Err(length_error),
         };
-        Ok(Self { time, forward_id, request, content })
+        Ok(Self { time, forward_id, request_id, content })
     }
 
     const fn without_fields(content: Content) -> Self {
-        Self { time: None, forward_id: None, request: None, content }
+        Self { time: None, forward_id: None, request_id: None, content }
     }
 }
 
@@ -147,10 +147,10 @@ fn take_forward_id(bytes: &mut &[u8]) -> Option<ForwardId> {
 }
 
 /// Returns an envelope header, to which the caller appends the command.
-pub(crate) fn header(request: Option<RequestId>) -> Vec<u8> {
-    match request {
+pub(crate) fn header(request_id: Option<RequestId>) -> Vec<u8> {
+    match request_id {
         None => vec![ENCODING_VERSION, 0],
-        Some(request) => [&[ENCODING_VERSION, REQUEST_ID][..], &request.to_bytes()].concat(),
+        Some(id) => [&[ENCODING_VERSION, REQUEST_ID][..], &id.to_bytes()].concat(),
     }
 }
 
@@ -227,7 +227,7 @@ mod tests {
 
     const FORWARD_ID: ForwardId = ForwardId { origin: 0x0102, number: 7 };
 
-    fn request() -> RequestId {
+    fn request_id() -> RequestId {
         RequestId::new(GroupTime(1_700_000_000_000), 42, 3)
     }
 
@@ -248,14 +248,14 @@ mod tests {
 
     #[test]
     fn all_envelope_fields_round_trip() {
-        let command = [header(Some(request())), b"body".to_vec()].concat();
+        let command = [header(Some(request_id())), b"body".to_vec()].concat();
         let encoded = with_time(&with_forward_id(&command, FORWARD_ID), GroupTime(9));
         let envelope = Envelope::decode(&encoded).unwrap();
         let Content::Command(start) = envelope.content else { panic!() };
         assert_eq!(&encoded[start..], b"body");
         assert_eq!(envelope.time, Some(GroupTime(9)));
         assert_eq!(envelope.forward_id, Some(FORWARD_ID));
-        assert_eq!(envelope.request, Some(request()));
+        assert_eq!(envelope.request_id, Some(request_id()));
         let tick = Envelope::decode(&tick(GroupTime(3))).unwrap();
         assert_eq!((tick.content, tick.time), (Content::Tick, Some(GroupTime(3))));
         // Any input that ends before the start of the body is invalid.
@@ -267,7 +267,7 @@ mod tests {
     #[test]
     fn only_commands_are_extracted_from_envelopes() {
         let extract = |payload: Vec<u8>| extract_command(payload.into());
-        let command = [header(Some(request())), b"body".to_vec()].concat();
+        let command = [header(Some(request_id())), b"body".to_vec()].concat();
         let time = GroupTime(9);
         assert_eq!(
             extract(with_time(&with_forward_id(&command, FORWARD_ID), time)),

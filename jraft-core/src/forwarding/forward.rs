@@ -88,7 +88,7 @@ impl ForwardProcessor {
                         "{error}; if a newer version sent it, upgrade {node_id} first"
                     ))
                 })?;
-                Requirements::new(required_version, envelope.request).check(&self.member)?;
+                Requirements::new(required_version, envelope.request_id).check(&self.member)?;
                 (envelope.forward_id, false)
             }
             Content::Command(_) | Content::Tick | Content::HashCheck | Content::RaiseVersion(_) => {

@@ -15,7 +15,7 @@ pub fn fuzz_forwarding(input: &[u8]) {
     if let Ok(decoded) = Envelope::decode(input)
         && let Content::Command(command_offset) = decoded.content
     {
-        let mut encoded = envelope::header(decoded.request);
+        let mut encoded = envelope::header(decoded.request_id);
         encoded.extend_from_slice(&input[command_offset..]);
         if let Some(forward_id) = decoded.forward_id {
             encoded = envelope::with_forward_id(&encoded, forward_id);

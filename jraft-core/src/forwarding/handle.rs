@@ -114,7 +114,7 @@ impl RawHandle {
 
     #[cfg(feature = "app")]
     pub(crate) fn common_version(&self) -> u32 {
-        self.member.forwarding.version()
+        self.member.forwarding.common_version()
     }
 
     /// Submits a command that already starts with its `envelope` header. `id` is the request ID in

@@ -84,7 +84,7 @@ impl EnvelopeMachine {
     /// Returns the earlier result from the dedup table if the entry repeats a request.
     fn previous_result(&self, entry: &LogEntry, envelope: &Envelope) -> Option<CommandResult> {
         let Content::Command(start) = envelope.content else { return None };
-        self.dedup.lookup(envelope.request?, fingerprint(&entry.data[start..]))
+        self.dedup.lookup(envelope.request_id?, fingerprint(&entry.data[start..]))
     }
 
     /// Starts hashing the state at `index`.
@@ -118,14 +118,14 @@ impl EnvelopeMachine {
             if envelope.time.is_some() && !self.offsets.is_empty() {
                 return;
             }
-            if let Some(request) = envelope.request {
+            if let Some(request) = envelope.request_id {
                 let checksum = fingerprint(&entry.data[start..]);
                 if self.dedup.lookup(request, checksum).is_some() {
                     return;
                 }
                 self.dedup.insert(request, entry.id.index, Some(checksum));
             }
-            self.offsets.push((start, envelope.forward_id.is_some() || envelope.request.is_some()));
+            self.offsets.push((start, envelope.forward_id.is_some() || envelope.request_id.is_some()));
             self.envelopes.push(envelope);
         }
     }
@@ -181,12 +181,12 @@ impl EnvelopeMachine {
         let envelopes = std::mem::take(&mut self.envelopes);
         for ((entry, slot), envelope) in applied.iter().zip(slots).zip(&envelopes) {
             self.forwarding.tracker.observe_term(entry.id.term);
-            if envelope.forward_id.is_none() && envelope.request.is_none() {
+            if envelope.forward_id.is_none() && envelope.request_id.is_none() {
                 continue;
             }
             let result = match reply_bytes(Reply::new(slot.reply.take())) {
                 Ok(reply) => {
-                    if let Some(request) = envelope.request {
+                    if let Some(request) = envelope.request_id {
                         self.dedup.store_reply(request, &reply);
                     }
                     CommandResult::Committed(entry.id.index, reply)
@@ -232,7 +232,7 @@ impl EnvelopeMachine {
             return Err(ApplyError::new(message));
         }
         self.version = self.version.max(version);
-        self.forwarding.set_version(self.version);
+        self.forwarding.set_common_version(self.version);
         Ok(())
     }
 

@@ -38,10 +38,10 @@ pub(crate) struct ForwardingState {
     pub(super) clock: Arc<LeaderClock>,
     pub(super) app_info: AppInfo,
     /// The application version that all members run, according to the applied log.
-    version: AtomicU32,
+    common_version: AtomicU32,
     /// Whether startup replay has ended: this member has either applied the log that it had at
     /// startup, or stopped with an error.
-    has_replayed: AtomicBool,
+    has_replay_ended: AtomicBool,
     pub(super) hashes: Arc<LocalHashes>,
     /// The local node. Set just before the listener opens.
     node: Mutex<Option<Node>>,
@@ -49,7 +49,7 @@ pub(crate) struct ForwardingState {
     request_counter: AtomicU64,
     /// How long the last call of `on_snapshot_save` took, in nanoseconds. No command is applied
     /// during that call.
-    encoding_nanos: AtomicU64,
+    snapshot_encoding_nanos: AtomicU64,
     /// The highest log index of a command whose reply was returned to a caller on this member.
     last_replied_index: AtomicU64,
 }
@@ -60,12 +60,12 @@ impl ForwardingState {
             tracker: ForwardTracker::new(),
             clock: Arc::new(LeaderClock::new()),
             app_info,
-            version: AtomicU32::new(1),
-            has_replayed: AtomicBool::new(false),
+            common_version: AtomicU32::new(1),
+            has_replay_ended: AtomicBool::new(false),
             hashes: Arc::default(),
             node: Mutex::new(None),
             request_counter: AtomicU64::new(0),
-            encoding_nanos: AtomicU64::new(0),
+            snapshot_encoding_nanos: AtomicU64::new(0),
             last_replied_index: AtomicU64::new(0),
         })
     }
@@ -80,20 +80,20 @@ impl ForwardingState {
     }
 
     /// Returns the application version that all members run, according to the applied log.
-    pub(super) fn version(&self) -> u32 {
-        self.version.load(Ordering::Relaxed)
+    pub(super) fn common_version(&self) -> u32 {
+        self.common_version.load(Ordering::Relaxed)
     }
 
-    pub(super) fn set_version(&self, version: u32) {
-        self.version.store(version, Ordering::Relaxed);
+    pub(super) fn set_common_version(&self, version: u32) {
+        self.common_version.store(version, Ordering::Relaxed);
     }
 
-    pub(super) fn has_replayed(&self) -> bool {
-        self.has_replayed.load(Ordering::Acquire)
+    pub(super) fn has_replay_ended(&self) -> bool {
+        self.has_replay_ended.load(Ordering::Acquire)
     }
 
     pub(super) fn mark_replay_ended(&self) {
-        self.has_replayed.store(true, Ordering::Release);
+        self.has_replay_ended.store(true, Ordering::Release);
     }
 
     pub(super) fn record_replied_index(&self, index: LogIndex) {
@@ -105,8 +105,8 @@ impl ForwardingState {
         LogIndex(self.last_replied_index.load(Ordering::Relaxed))
     }
 
-    pub(super) fn encoding_time(&self) -> Duration {
-        Duration::from_nanos(self.encoding_nanos.load(Ordering::Relaxed))
+    pub(super) fn snapshot_encoding_time(&self) -> Duration {
+        Duration::from_nanos(self.snapshot_encoding_nanos.load(Ordering::Relaxed))
     }
 
     /// Runs `call`, in which the state machine encodes a snapshot, and records its duration.
@@ -116,7 +116,7 @@ impl ForwardingState {
         let started = now();
         let result = call();
         let nanos = u64::try_from(now().since(started).as_nanos()).unwrap_or(u64::MAX);
-        self.encoding_nanos.store(nanos, Ordering::Relaxed);
+        self.snapshot_encoding_nanos.store(nanos, Ordering::Relaxed);
         result
     }
 
@@ -127,7 +127,7 @@ impl ForwardingState {
     }
 
     /// Returns whether `time`, the group time of an applied entry, is close to the wall clock. If
-    /// it is not, this member is probably replaying old entries.
+    /// the two are far apart, this member is probably replaying old entries.
     pub(super) fn is_near_wall_clock(&self, time: GroupTime) -> bool {
         let node = self.node.lock().clone();
         node.is_some_and(|node| {
@@ -161,7 +161,8 @@ impl ForwardingState {
 
     /// Sets the group time at which the state machine is woken, even if no command arrives.
     pub(super) fn set_alarm(&self, wake_at: Option<GroupTime>) {
-        if self.clock.set_alarm(wake_at) {
+        let needs_alarm_task = self.clock.set_alarm(wake_at);
+        if needs_alarm_task {
             let node = self.node.lock().clone();
             node.inspect(|node| self.clock.spawn_alarm_task(node));
         }

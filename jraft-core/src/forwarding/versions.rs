@@ -69,7 +69,7 @@ impl Requirements {
         }
         if (self.protocol_version < envelope::PROTOCOL_VERSION
             || clock.has_full_protocol(&leader.node))
-            && self.version <= leader.forwarding.version()
+            && self.version <= leader.forwarding.common_version()
         {
             if clock.is_time_unknown(&leader.node) {
                 let message = "the leader does not know the group time yet";
@@ -114,7 +114,7 @@ impl Requirements {
 /// the time would jump forward. Every lease that the application had granted in between would
 /// expire at once.
 fn check_protocol_is_known(leader: &Member) -> Result<(), Status> {
-    if !leader.forwarding.has_replayed() {
+    if !leader.forwarding.has_replay_ended() {
         return Err(Status::new(RaftError::EBUSY, "the leader is still replaying its log"));
     }
     leader
@@ -135,7 +135,7 @@ fn not_reported_error(peer: &PeerId) -> Status {
 /// of a rollback to the old binary.
 fn version_to_record(leader: &Member) -> u32 {
     let node = &leader.node;
-    let recorded = leader.forwarding.version();
+    let recorded = leader.forwarding.common_version();
     let supported = node.inner().cluster_app_version();
     let timeout_ms = node.inner().options.election_timeout_ms;
     let all_respond = || node.report().peers.iter().all(|peer| peer.last_contact_ms <= timeout_ms);
@@ -157,7 +157,7 @@ pub(super) fn spawn_version_recorder(leader: Member, term: Term) {
     env.clone().spawn_on_loop("version recorder", async move {
         let forwarding = &leader.forwarding;
         while !forwarding.clock.is_protocol_version_recorded()
-            || forwarding.version() < forwarding.app_info.version
+            || forwarding.common_version() < forwarding.app_info.version
         {
             let status = leader.node.status();
             if !status.role.is_leader_like() || status.term != term {
@@ -165,7 +165,7 @@ pub(super) fn spawn_version_recorder(leader: Member, term: Term) {
             }
             let version = version_to_record(&leader);
             if let Some(time) = forwarding.clock.time(&leader.node)
-                && (version > forwarding.version() || !forwarding.clock.is_protocol_version_recorded())
+                && (version > forwarding.common_version() || !forwarding.clock.is_protocol_version_recorded())
             {
                 // If the entry is rejected or lost, the next iteration retries.
                 drop(leader.node.submit(envelope::raise_version(version, time).into()).await);

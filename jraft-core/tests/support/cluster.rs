@@ -82,9 +82,10 @@ pub(crate) struct Faults {
     pub(crate) fail_reads: AtomicBool,
     /// While true, log reads block. Needs a [`blocking_runtime`].
     pub(crate) block_reads: watch::Sender<bool>,
-    /// While this is `Some`, fsyncs of the log are collected here and do not complete.
+    /// While this is `Some`, fsyncs of the log do not complete: their completion callbacks are
+    /// collected here.
     pub(crate) stalled_syncs: Mutex<Option<Vec<Durable>>>,
-    pub(crate) fail_meta: AtomicBool,
+    pub(crate) fail_meta_writes: AtomicBool,
 }
 
 /// A storage that consults [`Faults`].
@@ -130,7 +131,7 @@ impl RaftMetaStorage for Faulty<MemoryMetaStorage> {
     }
 
     fn save(&mut self, meta: &RaftMeta, done: Durable) {
-        if self.1.fail_meta.load(Ordering::SeqCst) {
+        if self.1.fail_meta_writes.load(Ordering::SeqCst) {
             return done.fail(StorageError::Other("injected write error".to_owned()));
         }
         self.0.save(meta, done);

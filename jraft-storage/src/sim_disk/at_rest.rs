@@ -13,7 +13,7 @@ impl SimDisk {
     /// Returns the path and length in bytes of every file, sorted by path.
     pub fn files(&self) -> Vec<(PathBuf, u64)> {
         let image = &self.state.lock().image;
-        let files = image.names.iter();
+        let files = image.file_ids.iter();
         files.map(|(path, id)| (path.clone(), image.file(*id).written.len())).collect()
     }
 
@@ -98,9 +98,9 @@ impl SimDisk {
     pub fn remove_file(&self, path: &Path) {
         let image = &mut self.state.lock().image;
         image.sync_dir(parent_dir(path));
-        let removed = image.names.remove(path);
+        let removed = image.file_ids.remove(path);
         assert!(removed.is_some(), "no such file: {}", path.display());
-        image.durable_names.remove(path);
+        image.durable_file_ids.remove(path);
         image.collect_garbage();
     }
 
@@ -126,8 +126,8 @@ impl SimDisk {
         let image = &mut self.state.lock().image;
         let id = image.file_id(path).unwrap_or_else(|_| {
             let id = image.add_file(File::new(path));
-            image.names.insert(path.to_path_buf(), id);
-            image.durable_names.insert(path.to_path_buf(), id);
+            image.file_ids.insert(path.to_path_buf(), id);
+            image.durable_file_ids.insert(path.to_path_buf(), id);
             id
         });
         image.modify_file(id, |file| file.replace(bytes));

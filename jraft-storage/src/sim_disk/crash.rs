@@ -37,20 +37,20 @@ impl Image {
     }
 
     fn power_loss(&mut self, survives: &mut dyn FnMut() -> bool) {
-        for (_, change) in std::mem::take(&mut self.changes) {
+        for (_, change) in std::mem::take(&mut self.name_changes) {
             if survives() {
-                change.apply(&mut self.durable_names);
+                change.apply(&mut self.durable_file_ids);
             }
         }
-        self.undo_dirs(survives);
-        self.names.clone_from(&self.durable_names);
-        for (name, id) in &self.names {
+        self.roll_back_dir_changes(survives);
+        self.file_ids.clone_from(&self.durable_file_ids);
+        for (name, id) in &self.file_ids {
             if let Some(file) = self.files.get_mut(id) {
                 file.name.clone_from(name);
             }
         }
         self.files.values_mut().for_each(|file| file.power_loss(survives));
-        self.pending.clear();
+        self.unsynced_ops.clear();
         self.collect_garbage();
     }
 }

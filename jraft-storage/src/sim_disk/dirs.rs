@@ -15,14 +15,14 @@ impl Image {
 
     /// Creates a directory and any missing parents.
     pub(super) fn create_dirs(&mut self, dir: &Path) -> io::Result<()> {
-        if dir.ancestors().any(|level| self.names.contains_key(level)) {
+        if dir.ancestors().any(|level| self.file_ids.contains_key(level)) {
             return Err(io::ErrorKind::NotADirectory.into());
         }
         let mut missing: Vec<&Path> = dir.ancestors().collect();
         missing.retain(|dir| !self.has_dir(dir));
         for dir in missing.into_iter().rev() {
             self.dirs.insert(dir.to_path_buf());
-            self.record_dir(None, dir);
+            self.record_dir_change(None, dir);
         }
         Ok(())
     }
@@ -33,11 +33,11 @@ impl Image {
         if parent_dir(from) != parent_dir(to) {
             return Err(io::ErrorKind::CrossesDevices.into());
         }
-        if self.names.contains_key(to) || self.has_dir(to) {
+        if self.file_ids.contains_key(to) || self.has_dir(to) {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
         self.move_dir(from, to);
-        self.record_dir(Some(from), to);
+        self.record_dir_change(Some(from), to);
         Ok(())
     }
 
@@ -46,7 +46,7 @@ impl Image {
         if !self.has_dir(dir) {
             return Err(io::ErrorKind::NotFound.into());
         }
-        let mut paths = self.names.keys().chain(&self.dirs);
+        let mut paths = self.file_ids.keys().chain(&self.dirs);
         if paths.any(|path| path != dir && path.starts_with(dir)) {
             return Err(io::ErrorKind::DirectoryNotEmpty.into());
         }
@@ -56,7 +56,7 @@ impl Image {
         // Record the removal under the number of the oldest unsynced operation in the directory,
         // such as a file removal. Until the directory's removal is durable, a power loss could also
         // undo that operation.
-        let op_number = self.pending.oldest_under(dir).unwrap_or(self.last_op);
+        let op_number = self.unsynced_ops.oldest_under(dir).unwrap_or(self.last_op);
         self.move_dir(dir, &tombstone);
         self.dirs.remove(&tombstone);
         let old_path = Some(dir.to_path_buf());
@@ -71,7 +71,7 @@ impl Image {
     }
 
     /// Records the unsynced creation (`old_path` is `None`) or renaming of the directory `path`.
-    fn record_dir(&mut self, old_path: Option<&Path>, path: &Path) {
+    fn record_dir_change(&mut self, old_path: Option<&Path>, path: &Path) {
         let old_path = old_path.map(Path::to_path_buf);
         let path = path.to_path_buf();
         let op_number = self.last_op;
@@ -86,7 +86,7 @@ impl Image {
 
     /// Makes the creation, renaming and removal of the direct subdirectories of `dir` durable, as
     /// an fsync of `dir` does.
-    pub(super) fn sync_dirs_in(&mut self, dir: &Path) {
+    pub(super) fn sync_subdir_changes(&mut self, dir: &Path) {
         let changes = std::mem::take(&mut self.dir_changes);
         let (durable, rest) =
             changes.into_iter().partition(|change| parent_dir(&change.path) == dir);
@@ -96,14 +96,14 @@ impl Image {
     }
 
     /// Rolls back unsynced directory changes in a power loss. `survives` decides which are kept.
-    pub(super) fn undo_dirs(&mut self, survives: &mut dyn FnMut() -> bool) {
+    pub(super) fn roll_back_dir_changes(&mut self, survives: &mut dyn FnMut() -> bool) {
         self.dir_changes.iter_mut().for_each(|change| change.survives = survives());
         // Newest first, so that each change is undone in the state it produced.
         while let Some(change) = self.dir_changes.pop() {
             match change.old_path {
-                // The change is not undone if another directory now has the old name. That
-                // directory results from a later change that survived, and that required the name
-                // to be free.
+                // The change is not undone if another directory now has the old name. A later
+                // change created that directory and survived, which is possible only if the name
+                // was free.
                 Some(old_path) if !change.survives && !self.dirs.contains(&old_path) => {
                     self.move_dir(&change.path, &old_path);
                     self.dirs.insert(old_path);
@@ -119,13 +119,13 @@ impl Image {
     fn drop_dir(&mut self, root: &Path) {
         self.dirs.retain(|dir| !dir.starts_with(root));
         self.dir_changes.retain(|change| !change.path.starts_with(root));
-        self.durable_names.retain(|name, _| !name.starts_with(root));
-        let changes = std::mem::take(&mut self.changes);
+        self.durable_file_ids.retain(|name, _| !name.starts_with(root));
+        let changes = std::mem::take(&mut self.name_changes);
         let (lost_changes, rest) =
             changes.into_iter().partition(|(_, change)| change.dir().starts_with(root));
-        self.changes = rest;
+        self.name_changes = rest;
         Vec::into_iter(lost_changes)
-            .for_each(|(op_number, change)| self.pending.remove(change.dir(), op_number));
+            .for_each(|(op_number, change)| self.unsynced_ops.remove(change.dir(), op_number));
     }
 
     /// Rewrites all paths under `from` to be under `to`.
@@ -136,7 +136,7 @@ impl Image {
             Ok(rest) => to.join(rest),
             Err(_) => path.to_path_buf(),
         };
-        for names in [&mut self.names, &mut self.durable_names] {
+        for names in [&mut self.file_ids, &mut self.durable_file_ids] {
             let entries = std::mem::take(names).into_iter();
             *names = entries
                 .map(|(path, id)| (if is_inside(&path) { map_path(&path) } else { path }, id))
@@ -152,12 +152,12 @@ impl Image {
                 .take()
                 .map(|dir| if is_inside(&dir) { map_path(&dir) } else { dir });
         }
-        let changes = self.changes.iter_mut().map(|(_, change)| change);
+        let changes = self.name_changes.iter_mut().map(|(_, change)| change);
         changes
             .filter(|change| change.dir().starts_with(from))
             .for_each(|change| change.move_paths(&map_path));
         let files = self.files.values_mut().filter(|file| is_inside(&file.name));
         files.for_each(|file| file.name = map_path(&file.name));
-        self.pending.rename(&map_path);
+        self.unsynced_ops.rename(&map_path);
     }
 }

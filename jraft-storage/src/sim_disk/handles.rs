@@ -60,7 +60,7 @@ impl Disk for SimDisk {
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
         let state = self.lock_if_alive()?;
-        Ok(state.image.names.contains_key(path) || state.image.has_dir(path))
+        Ok(state.image.file_ids.contains_key(path) || state.image.has_dir(path))
     }
 
     fn is_dir(&self, path: &Path) -> io::Result<bool> {

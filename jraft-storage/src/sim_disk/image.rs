@@ -18,17 +18,17 @@ pub(super) struct Image {
     pub(super) files: BTreeMap<u64, File>,
     last_file_id: u64,
     /// File IDs by path, as the process sees them.
-    pub(super) names: BTreeMap<PathBuf, u64>,
+    pub(super) file_ids: BTreeMap<PathBuf, u64>,
     /// File IDs by path, including only the changes that have been fsynced.
-    pub(super) durable_names: BTreeMap<PathBuf, u64>,
-    /// The unsynced changes that turn `durable_names` into `names`, oldest first. Each is paired
-    /// with the number of the operation that made it.
-    pub(super) changes: Vec<(u64, NameChange)>,
+    pub(super) durable_file_ids: BTreeMap<PathBuf, u64>,
+    /// The unsynced changes that turn `durable_file_ids` into `file_ids`, oldest first. Each is
+    /// paired with the number of the operation that made it.
+    pub(super) name_changes: Vec<(u64, NameChange)>,
     pub(super) dirs: BTreeSet<PathBuf>,
     /// Unsynced changes to `dirs`, oldest first.
     pub(super) dir_changes: Vec<DirChange>,
     /// The sequence numbers of the unsynced operations on files, by directory.
-    pub(super) pending: Pending,
+    pub(super) unsynced_ops: Pending,
     /// The sequence number of the last mutating operation.
     pub(super) last_op: u64,
     /// Maximum total size of all files in bytes.
@@ -37,14 +37,14 @@ pub(super) struct Image {
 
 impl Image {
     pub(super) fn file_id(&self, path: &Path) -> io::Result<u64> {
-        self.names.get(path).copied().ok_or_else(|| io::ErrorKind::NotFound.into())
+        self.file_ids.get(path).copied().ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
     pub(super) fn file(&self, id: u64) -> &File {
         self.files.get(&id).expect("an open or linked file exists")
     }
 
-    /// Calls `run` to modify a file, and then updates `pending` if the file's oldest unsynced
+    /// Calls `run` to modify a file, and then updates `unsynced_ops` if the file's oldest unsynced
     /// operation has changed.
     pub(super) fn modify_file<T>(&mut self, id: u64, run: impl FnOnce(&mut File) -> T) -> T {
         let file = self.files.get_mut(&id).expect("an open or linked file exists");
@@ -52,7 +52,7 @@ impl Image {
         let result = run(file);
         let oldest_after = file.oldest_unsynced_op();
         if oldest_before != oldest_after {
-            self.pending.replace(file.dir(), oldest_before, oldest_after);
+            self.unsynced_ops.replace(file.dir(), oldest_before, oldest_after);
         }
         result
     }
@@ -65,7 +65,7 @@ impl Image {
 
     /// Creates and opens a file, unlinking any existing file at `path`.
     pub(super) fn create(&mut self, path: &Path) -> io::Result<u64> {
-        if self.names.contains_key(path) {
+        if self.file_ids.contains_key(path) {
             self.remove(path)?;
         }
         let id = self.add_file(File::new(path));
@@ -103,21 +103,21 @@ impl Image {
     }
 
     fn change_names(&mut self, change: NameChange) {
-        change.apply(&mut self.names);
-        self.pending.insert(change.dir(), self.last_op);
-        self.changes.push((self.last_op, change));
+        change.apply(&mut self.file_ids);
+        self.unsynced_ops.insert(change.dir(), self.last_op);
+        self.name_changes.push((self.last_op, change));
     }
 
     pub(super) fn sync_dir(&mut self, dir: &Path) {
-        for (op_number, change) in std::mem::take(&mut self.changes) {
+        for (op_number, change) in std::mem::take(&mut self.name_changes) {
             if change.dir() == dir {
-                self.pending.remove(dir, op_number);
-                change.apply(&mut self.durable_names);
+                self.unsynced_ops.remove(dir, op_number);
+                change.apply(&mut self.durable_file_ids);
             } else {
-                self.changes.push((op_number, change));
+                self.name_changes.push((op_number, change));
             }
         }
-        self.sync_dirs_in(dir);
+        self.sync_subdir_changes(dir);
         self.collect_garbage();
     }
 
@@ -149,7 +149,7 @@ impl Image {
 
     /// Lists the files and subdirectories in `dir`.
     pub(super) fn list(&self, dir: &Path) -> io::Result<Vec<OsString>> {
-        let paths = self.names.keys().chain(&self.dirs).filter(|path| path.parent() == Some(dir));
+        let paths = self.file_ids.keys().chain(&self.dirs).filter(|path| path.parent() == Some(dir));
         let names: BTreeSet<&OsStr> = paths.filter_map(|path| path.file_name()).collect();
         if names.is_empty() && !self.has_dir(dir) {
             return Err(io::ErrorKind::NotFound.into());
@@ -159,7 +159,7 @@ impl Image {
 
     /// Returns the number of the oldest operation under `dir` that a power loss could undo.
     pub(super) fn oldest_unsynced_op(&self, dir: &Path) -> Option<u64> {
-        self.oldest_unsynced_dir_op(dir).into_iter().chain(self.pending.oldest_under(dir)).min()
+        self.oldest_unsynced_dir_op(dir).into_iter().chain(self.unsynced_ops.oldest_under(dir)).min()
     }
 
     fn oldest_unsynced_dir_op(&self, dir: &Path) -> Option<u64> {
@@ -172,7 +172,7 @@ impl Image {
         let matches = |path: &Path| path.starts_with(dir) && filter(path);
         let files =
             self.files.values().filter(|file| matches(&file.name)).filter_map(File::oldest_unsynced_op);
-        let names = self.changes.iter().filter(|(_, change)| matches(change.path()));
+        let names = self.name_changes.iter().filter(|(_, change)| matches(change.path()));
         let numbers = files.chain(names.map(|(op_number, _)| *op_number));
         numbers.chain(self.oldest_unsynced_dir_op(dir)).min()
     }
@@ -183,7 +183,7 @@ impl Image {
             file.handles -= 1;
             file.handles
         });
-        if handles == 0 && self.names.get(&self.file(id).name) != Some(&id) {
+        if handles == 0 && self.file_ids.get(&self.file(id).name) != Some(&id) {
             self.collect_garbage();
         }
     }
@@ -191,10 +191,10 @@ impl Image {
     /// Drops the files that have no open handle and no directory entry. A file is kept if a crash
     /// could bring back one of its directory entries.
     pub(super) fn collect_garbage(&mut self) {
-        let names = self.names.values().chain(self.durable_names.values()).copied();
+        let names = self.file_ids.values().chain(self.durable_file_ids.values()).copied();
         let linked_files: BTreeSet<u64> =
-            names.chain(self.changes.iter().map(|(_, change)| change.file())).collect();
-        let pending = &mut self.pending;
+            names.chain(self.name_changes.iter().map(|(_, change)| change.file())).collect();
+        let pending = &mut self.unsynced_ops;
         self.files.retain(|id, file| {
             if !linked_files.contains(id) {
                 pending.replace(file.dir(), file.oldest_unsynced_op(), None);
@@ -206,6 +206,6 @@ impl Image {
 
     /// Returns a file's content as the process sees it.
     pub(super) fn written(&self, path: &Path) -> Option<&Pages> {
-        self.names.get(path).map(|id| &self.file(*id).written)
+        self.file_ids.get(path).map(|id| &self.file(*id).written)
     }
 }

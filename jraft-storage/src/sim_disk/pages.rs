@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 /// Page size in bytes.
-const PAGE: usize = 4096;
-const PAGE_BYTES: u64 = PAGE as u64;
-static ZEROS: [u8; PAGE] = [0; PAGE];
+const PAGE_SIZE: usize = 4096;
+const PAGE_SIZE_U64: u64 = PAGE_SIZE as u64;
+static ZEROS: [u8; PAGE_SIZE] = [0; PAGE_SIZE];
 
 /// A file's content. Cloning copies one pointer per page, and zero pages are not allocated.
 #[derive(Clone, Default)]
 pub(super) struct Pages {
-    pages: Vec<Option<Arc<[u8; PAGE]>>>,
+    pages: Vec<Option<Arc<[u8; PAGE_SIZE]>>>,
     len: u64,
 }
 
@@ -40,7 +40,7 @@ impl Pages {
         let end = offset + bytes.len() as u64;
         self.set_len(self.len.max(end));
         for (index, page_offset, part) in split_into_pages(offset, end) {
-            let page = self.pages[index].get_or_insert_with(|| Arc::new([0; PAGE]));
+            let page = self.pages[index].get_or_insert_with(|| Arc::new([0; PAGE_SIZE]));
             Arc::make_mut(page)[page_offset..page_offset + part.len()]
                 .copy_from_slice(&bytes[part]);
         }
@@ -51,7 +51,7 @@ impl Pages {
         self.set_len(self.len.max(end));
         for (index, page_offset, part) in split_into_pages(offset, end) {
             let page = &mut self.pages[index];
-            if part.len() == PAGE {
+            if part.len() == PAGE_SIZE {
                 *page = None;
             } else if let Some(page) = page {
                 Arc::make_mut(page)[page_offset..page_offset + part.len()].fill(0);
@@ -63,9 +63,9 @@ impl Pages {
     pub(super) fn set_len(&mut self, len: u64) {
         let old_len = std::mem::replace(&mut self.len, len);
         if len != old_len {
-            self.pages.resize(len.div_ceil(PAGE_BYTES) as usize, None);
+            self.pages.resize(len.div_ceil(PAGE_SIZE_U64) as usize, None);
         }
-        if len < old_len && !len.is_multiple_of(PAGE_BYTES) {
+        if len < old_len && !len.is_multiple_of(PAGE_SIZE_U64) {
             // Truncated bytes must not reappear if the file is extended.
             self.zero_tail();
         }
@@ -74,7 +74,7 @@ impl Pages {
     /// Zeroes the part of the last page that is past the end of the file.
     fn zero_tail(&mut self) {
         if let Some(Some(page)) = self.pages.last_mut() {
-            Arc::make_mut(page)[(self.len % PAGE_BYTES) as usize..].fill(0);
+            Arc::make_mut(page)[(self.len % PAGE_SIZE_U64) as usize..].fill(0);
         }
     }
 
@@ -85,12 +85,12 @@ impl Pages {
         let other_end = other.len.clamp(offset, end.max(offset));
         own_end == other_end
             && split_into_pages(offset, own_end).all(|(index, page_offset, part)| {
-                let page_offset = page_offset..page_offset + part.len();
-                self.page(index)[page_offset.clone()] == other.page(index)[page_offset]
+                let range = page_offset..page_offset + part.len();
+                self.page(index)[range.clone()] == other.page(index)[range]
             })
     }
 
-    fn page(&self, index: usize) -> &[u8; PAGE] {
+    fn page(&self, index: usize) -> &[u8; PAGE_SIZE] {
         self.pages[index].as_deref().unwrap_or(&ZEROS)
     }
 
@@ -109,10 +109,10 @@ fn split_into_pages(
 ) -> impl Iterator<Item = (usize, usize, std::ops::Range<usize>)> {
     let mut from = offset;
     std::iter::from_fn(move || {
-        let to = (from / PAGE_BYTES * PAGE_BYTES + PAGE_BYTES).min(end);
+        let to = (from / PAGE_SIZE_U64 * PAGE_SIZE_U64 + PAGE_SIZE_U64).min(end);
         let part = (from < end).then(|| {
             let range = (from - offset) as usize..(to - offset) as usize;
-            ((from / PAGE_BYTES) as usize, (from % PAGE_BYTES) as usize, range)
+            ((from / PAGE_SIZE_U64) as usize, (from % PAGE_SIZE_U64) as usize, range)
         });
         from = to;
         part

@@ -42,7 +42,7 @@ pub(super) struct SegmentHeader {
     /// that had it.
     pub(super) sequence: u64,
     /// File size at creation.
-    pub(super) bytes: u64,
+    pub(super) file_size: u64,
     /// A random value that is chosen anew each time the file is created or recycled.
     pub(super) salt: u64,
     /// ID of the data directory.
@@ -65,7 +65,7 @@ impl SegmentHeader {
         put_u32(&mut out, 8, VERSION);
         put_u32(&mut out, 12, u32::from(self.zeroed));
         put_u64(&mut out, 16, self.sequence);
-        put_u64(&mut out, 24, self.bytes);
+        put_u64(&mut out, 24, self.file_size);
         put_u64(&mut out, 32, self.salt);
         put_u64(&mut out, 40, self.directory_id);
         let crc = crc32fast::hash(&out[..60]);
@@ -86,7 +86,7 @@ impl SegmentHeader {
         }
         Ok(Self {
             sequence: get_u64(bytes, 16),
-            bytes: get_u64(bytes, 24),
+            file_size: get_u64(bytes, 24),
             salt: get_u64(bytes, 32),
             directory_id: get_u64(bytes, 40),
             zeroed: get_u32(bytes, 12) != 0,
@@ -95,7 +95,7 @@ impl SegmentHeader {
 
     /// Returns the initial value for the segment's checksums. It depends on the salt, so stale
     /// records in a recycled file fail verification.
-    pub(super) fn seed(&self) -> u32 {
+    pub(super) fn checksum_seed(&self) -> u32 {
         get_u32(&self.encode(), 60)
     }
 }
@@ -107,14 +107,14 @@ pub(super) struct BatchHeader {
     /// Total size of the records in bytes, excluding padding.
     pub(super) length: u32,
     /// Number of records.
-    pub(super) records: u32,
+    pub(super) record_count: u32,
     /// The durable watermark: the log was durable up to this position when this batch was written.
     pub(super) durable: Position,
     /// Checksum of the last record before this batch. Each record ends with its checksum, which is
     /// the initial value for the checksum of the next record. This field comes last in the header,
-    /// so that even the first record of a batch finds its initial value in the four bytes before
-    /// it.
-    pub(super) chain: u32,
+    /// so that the initial value is in the four bytes before every record, including the first of a
+    /// batch.
+    pub(super) previous_checksum: u32,
 }
 
 impl BatchHeader {
@@ -125,8 +125,8 @@ impl BatchHeader {
         put_u64(&mut out, 16, self.offset);
         put_u64(&mut out, 24, self.durable.segment);
         put_u64(&mut out, 32, self.durable.offset);
-        put_u32(&mut out, 40, self.records);
-        put_u32(&mut out, 44, self.chain);
+        put_u32(&mut out, 40, self.record_count);
+        put_u32(&mut out, 44, self.previous_checksum);
         let crc = crc32(seed, &out[12..]);
         put_u32(&mut out, 8, crc);
         out
@@ -142,9 +142,9 @@ impl BatchHeader {
         is_valid.then(|| Self {
             offset,
             length: get_u32(bytes, 12),
-            records: get_u32(bytes, 40),
+            record_count: get_u32(bytes, 40),
             durable: Position::new(get_u64(bytes, 24), get_u64(bytes, 32)),
-            chain: get_u32(bytes, 44),
+            previous_checksum: get_u32(bytes, 44),
         })
     }
 
@@ -190,7 +190,7 @@ mod tests {
     fn segment_header_round_trips_and_classifies_errors() {
         let header = SegmentHeader {
             sequence: 7,
-            bytes: 1 << 26,
+            file_size: 1 << 26,
             salt: u64::MAX,
             directory_id: 9,
             zeroed: true,
@@ -212,7 +212,7 @@ mod tests {
     #[test]
     fn batch_header_is_bound_to_offset_and_seed() {
         let durable = Position::new(6, 4096);
-        let header = BatchHeader { offset: 4104, length: 99, records: 2, durable, chain: 5 };
+        let header = BatchHeader { offset: 4104, length: 99, record_count: 2, durable, previous_checksum: 5 };
         let bytes = header.encode(3);
         assert_eq!(BatchHeader::decode(&bytes, 4104, 3), Some(header));
         assert_eq!(BatchHeader::decode(&bytes, 4112, 3), None);

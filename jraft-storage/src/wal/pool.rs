@@ -92,7 +92,7 @@ impl Pool {
             active_sequence: segments.back().map_or(0, |segment| segment.sequence()),
             active_offset: 0,
             written_bytes: 0,
-            segment_file_bytes: segments.iter().map(|segment| segment.header.bytes).sum(),
+            segment_file_bytes: segments.iter().map(|segment| segment.header.file_size).sum(),
             disk_full: false,
         };
         let next_number = next_spare_number(&spares);
@@ -285,7 +285,7 @@ impl Pool {
         let sequence = self.ready.lock().active_sequence + 1;
         let salt = self.disk.unique_id();
         let directory_id = self.options.directory_id;
-        let header = SegmentHeader { sequence, bytes, salt, directory_id, zeroed };
+        let header = SegmentHeader { sequence, file_size: bytes, salt, directory_id, zeroed };
         file.write_at(0, &header.encode()).context_or_full("write", spare_path)?;
         file.sync_data().context_or_full("fsync", spare_path)?;
         let path = self.dir.join(Segment::name(sequence));
@@ -302,7 +302,7 @@ impl Pool {
     /// differs from the configured segment size, or if the total size of all files exceeds the
     /// limit.
     fn retire(&self, spare_files: &mut SpareFiles, segment: &Segment) -> Result<(), StorageError> {
-        let size = segment.header.bytes;
+        let size = segment.header.file_size;
         let segment_bytes = self.options.segment_bytes;
         let files = spare_files.spares.len() + usize::from(spare_files.partial.is_some());
         let total_bytes = self.ready.lock().segment_file_bytes + files as u64 * segment_bytes;

@@ -271,7 +271,7 @@ impl Scan<'_> {
         while self.segments.len() > self.current + 1 {
             let segment = self.segments.pop().expect("a later segment exists");
             let spare =
-                (segment.header.bytes == segment_bytes).then(|| new_spare_path(self.dir, spares));
+                (segment.header.file_size == segment_bytes).then(|| new_spare_path(self.dir, spares));
             retire_segment(self.files, self.dir, &segment, spare.as_deref())?;
             spares.extend(spare);
         }
@@ -284,7 +284,7 @@ impl Scan<'_> {
         spares: &mut Vec<PathBuf>,
         options: &WalOptions,
     ) -> Result<(), StorageError> {
-        let used_bytes: u64 = self.segments.iter().map(|segment| segment.header.bytes).sum();
+        let used_bytes: u64 = self.segments.iter().map(|segment| segment.header.file_size).sum();
         let max_spares =
             options.max_total_bytes().saturating_sub(used_bytes) / options.segment_bytes;
         for spare in spares.drain(spares.len().min(max_spares as usize)..) {

@@ -47,7 +47,7 @@ impl Window {
 
     /// Returns `length` bytes at `offset`, or fewer at the end of the segment.
     pub(super) fn slice(&mut self, offset: u64, length: u64) -> Result<&[u8], StorageError> {
-        let size = self.segment.header.bytes;
+        let size = self.segment.header.file_size;
         let end = offset.saturating_add(length).min(size);
         let buffered_range = self.start..self.start + self.bytes.len() as u64;
         if offset < buffered_range.start || end > buffered_range.end {
@@ -83,10 +83,10 @@ impl Window {
         let Some(header) = BatchHeader::decode(head, offset, seed) else {
             return Ok(Err("no valid batch header"));
         };
-        if header.end() > self.segment.header.bytes {
+        if header.end() > self.segment.header.file_size {
             return Ok(Err("batch extends past the end of the segment"));
         }
-        if header.chain != chain {
+        if header.previous_checksum != chain {
             return Ok(Err("batch does not continue the checksum chain"));
         }
         let body = self.slice(
@@ -117,7 +117,7 @@ impl Window {
 
     /// Searches every aligned offset at or after `start` for valid batch headers.
     pub(super) fn scan_tail(&mut self, start: u64) -> Result<TailScan, StorageError> {
-        let size = self.segment.header.bytes;
+        let size = self.segment.header.file_size;
         let seed = self.segment.seed;
         let mut tail =
             TailScan { durable_watermark: None, batches_end: start, nonzero_bytes_end: start };
@@ -162,7 +162,7 @@ fn verify(header: &BatchHeader, body: &[u8]) -> Result<Batch, RecordError> {
     if padding.iter().any(|&byte| byte != 0) {
         return Err(RecordError::Corrupt("non-zero batch padding"));
     }
-    let mut chain = header.chain;
+    let mut chain = header.previous_checksum;
     let mut records = Vec::new();
     while !rest.is_empty() {
         let record = Record::parse(rest, chain)?;
@@ -171,7 +171,7 @@ fn verify(header: &BatchHeader, body: &[u8]) -> Result<Batch, RecordError> {
         rest = &rest[record.length..];
         records.push((offset, record));
     }
-    if records.len() as u64 != u64::from(header.records) {
+    if records.len() as u64 != u64::from(header.record_count) {
         return Err(RecordError::Corrupt("record count does not match the batch header"));
     }
     Ok(Batch { header: *header, records, chain })

@@ -36,7 +36,7 @@ impl Segment {
         file: Arc<dyn DiskFile>,
         files: &Arc<FileCache>,
     ) -> Self {
-        let seed = header.seed();
+        let seed = header.checksum_seed();
         let weak = Arc::downgrade(&file);
         files.insert_newest(header.sequence, file);
         Self {
@@ -84,10 +84,10 @@ impl Segment {
                 "segment belongs to another data directory; if files were mixed up, move it back",
             ));
         }
-        if size < header.bytes || !(Self::MIN_BYTES..=Self::MAX_BYTES).contains(&header.bytes) {
+        if size < header.file_size || !(Self::MIN_BYTES..=Self::MAX_BYTES).contains(&header.file_size) {
             return Err(corrupt(&format!(
                 "size mismatch: expected {} bytes, found {size}",
-                header.bytes
+                header.file_size
             )));
         }
         Ok(Self::new(header, path, file, files))
@@ -119,7 +119,7 @@ impl Segment {
     /// Returns the offset that records must not exceed. The space after it is reserved for the
     /// empty batch that is written when the log is closed.
     pub(super) fn limit(&self) -> u64 {
-        self.header.bytes - Self::RESERVED_BYTES
+        self.header.file_size - Self::RESERVED_BYTES
     }
 
     /// Returns the file name of segment `sequence`.

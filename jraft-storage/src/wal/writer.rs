@@ -180,7 +180,7 @@ impl Writer {
             this.sync_written()?;
             let segment = this.segments.back().expect("the log has an active segment");
             let end = this.written.offset + BATCH_HEADER_BYTES as u64;
-            if this.written.offset > DATA_START && end <= segment.header.bytes {
+            if this.written.offset > DATA_START && end <= segment.header.file_size {
                 this.shared.lock().tail.start_batch();
                 this.write_batch()?;
                 this.sync_written()?;

@@ -39,7 +39,7 @@ pub(super) fn is_first_in_term(conf: &ConfigurationEntry, view: &dyn NodeView) -
 impl Check for Changes {
     fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
         let Observation::Inspected { node, view } = observation else { return Ok(()) };
-        let Some((new, old)) = appended_conf(*view, facts).filter(|_| !facts.conf_forced) else {
+        let Some((new, old)) = appended_conf(*view, facts).filter(|_| !facts.was_conf_forced) else {
             return Ok(());
         };
         let violation = |reason: &str| {

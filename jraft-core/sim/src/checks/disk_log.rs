@@ -50,7 +50,7 @@ impl<'a> LogSlice<'a> {
 
     /// Returns the first index at which two logs differ, ignoring entries that either has
     /// compacted.
-    pub fn differs_at(self, other: LogSlice<'_>) -> Option<LogIndex> {
+    pub fn first_differing_index(self, other: LogSlice<'_>) -> Option<LogIndex> {
         let last_common = self.last_common_index(other);
         (last_common < self.last().max(other.last())).then(|| last_common.next())
     }
@@ -124,7 +124,7 @@ impl Change {
         }
     }
 
-    /// Reports the effect of this change on the durable `log` to `listener`.
+    /// Reports the effect of this change to `listener`. `log` is the durable log before the change.
     pub(super) fn notify(&self, log: &DiskLog, listener: &mut dyn FnMut(Durable<'_>)) {
         let log = log.as_slice();
         match self {
@@ -196,6 +196,7 @@ mod tests {
         DiskLog::new(LogIndex(first), fingerprints.collect())
     }
 
+    /// Returns the first index of `slice` and the term of each entry.
     fn terms(slice: LogSlice<'_>) -> (u64, Vec<u64>) {
         (
             slice.first.0,
@@ -204,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_apply_and_report_unchanged_entries() {
+    fn each_change_yields_expected_log_and_retained_range() {
         let index = LogIndex;
         for (change, expected, retained) in [
             (Change::TruncateAfter(index(5)), (4, vec![1, 2]), (4, vec![1, 2])),

@@ -77,7 +77,7 @@ pub struct Facts {
     /// network is not fully healthy: a delayed message also delays later ones on its connection.
     pub last_delayed_arrival: u64,
     /// Whether a configuration was forced, bypassing the log.
-    pub conf_forced: bool,
+    pub was_conf_forced: bool,
 }
 
 impl Facts {
@@ -110,7 +110,7 @@ impl Facts {
             nodes,
             committed: Vec::new(),
             last_delayed_arrival: 0,
-            conf_forced: false,
+            was_conf_forced: false,
         }
     }
 
@@ -227,7 +227,7 @@ impl Facts {
             }
             Observation::Exited { node } => self.nodes[*node].up = false,
             Observation::Wiped { node } => self.wipe(*node),
-            Observation::ForcedConfiguration => self.conf_forced = true,
+            Observation::ForcedConfiguration => self.was_conf_forced = true,
             Observation::Inspected { node, view } => self.inspect(*node, *view),
             Observation::Applies { node, fingerprint, state } => {
                 self.nodes[*node].applied = fingerprint.id.index;

@@ -1,8 +1,8 @@
 //! Checks invariant I-36 of `tests/sim/INVARIANTS.md`: a leader does not send a second snapshot to
 //! a responsive node that has installed one.
 //!
-//! To avoid a second snapshot, the leader must retain the entries that follow the first one. The
-//! check is skipped if `log_retention_for_peer_bytes` is too low for that.
+//! To avoid a second snapshot, the leader must retain the entries that follow the first snapshot.
+//! The check is skipped if `log_retention_for_peer_bytes` is too low for that.
 
 use std::collections::BTreeMap;
 
@@ -32,6 +32,7 @@ pub struct Installs(BTreeMap<(usize, usize), Install>);
 const MIN_RETENTION: u64 = 16 << 20;
 
 impl Installs {
+    /// Records that leader `node` has received `response` from a peer.
     fn record_response(
         &mut self,
         node: usize,
@@ -69,13 +70,14 @@ impl Installs {
         });
     }
 
-    /// Drops the installs of nodes that the leader no longer replicates to.
+    /// Stops tracking the peers to which leader `node` no longer replicates.
     fn forget_removed(&mut self, node: usize, view: &dyn NodeView, facts: &Facts) {
         let mut members = Vec::new();
         view.for_each_peer(&mut |progress| members.extend(facts.node_index(progress.peer)));
         self.0.retain(|(leader, peer), _| *leader != node || members.contains(peer));
     }
 
+    /// Records that leader `node` sends a snapshot, and fails if the peer should not need one.
     fn check_send(
         &mut self,
         node: usize,

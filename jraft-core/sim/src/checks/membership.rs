@@ -15,13 +15,13 @@ pub struct Membership;
 impl Check for Membership {
     fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
         match observation {
-            Observation::Inspected { .. } if facts.conf_forced => Ok(()),
+            Observation::Inspected { .. } if facts.was_conf_forced => Ok(()),
             Observation::Inspected { node, view } => check_uses_newest(*node, *view, facts),
             Observation::Appends { node, entries, .. } => {
                 let confs = entries.iter().filter_map(ConfigurationEntry::from_entry);
                 let mut known =
                     confs.filter_map(|conf| Some((facts.confs.get(conf.id)?.clone(), conf)));
-                match known.find(|(known, conf)| !is_equal(known, conf)) {
+                match known.find(|(known, conf)| !entries_have_same_members(known, conf)) {
                     Some((known, conf)) => Err(format!(
                         "I-18: node {node} wrote {}, but that entry is {}",
                         describe_conf(&conf),
@@ -50,7 +50,7 @@ fn check_uses_newest(node: usize, view: &dyn NodeView, facts: &Facts) -> Verdict
         && !newest.conf.is_learner(&facts.peers[node]);
     if is_unrecorded
         || is_unconfigured
-        || current.id.index >= newest.id.index && is_equal(current, newest)
+        || current.id.index >= newest.id.index && entries_have_same_members(current, newest)
     {
         return Ok(());
     }
@@ -61,7 +61,8 @@ fn check_uses_newest(node: usize, view: &dyn NodeView, facts: &Facts) -> Verdict
     ))
 }
 
-fn is_equal(a: &ConfigurationEntry, b: &ConfigurationEntry) -> bool {
+/// Returns whether two entries have the same new and old members. Ignores their log IDs.
+fn entries_have_same_members(a: &ConfigurationEntry, b: &ConfigurationEntry) -> bool {
     has_same_members(&a.conf, &b.conf) && has_same_members(&a.old_conf, &b.old_conf)
 }
 
@@ -81,6 +82,7 @@ mod tests {
     use super::super::support::{FakeNode, World, assert_violates, conf, id};
     use super::*;
 
+    /// Returns a follower in term 3 that uses `conf`, and whose entries have the terms in `log`.
     fn follower(conf: ConfigurationEntry, log: &[u64]) -> FakeNode {
         FakeNode { conf, ..FakeNode::new(Role::Follower, 3, log) }
     }

@@ -13,7 +13,7 @@ pub(super) fn decode<'a>(
     bytes: &'a [u8],
     to_bytes: impl FnOnce(&'a [u8]) -> Bytes,
 ) -> Result<LogEntry, DecodeEntryError> {
-    let mut reader = Reader { rest: &bytes[1..], len: bytes.len() };
+    let mut reader = Reader { rest: &bytes[1..], entry_len: bytes.len() };
     let kind = i32::from_be_bytes(reader.array()?);
     let index = i64::from_be_bytes(reader.array()?);
     let term = i64::from_be_bytes(reader.array()?);
@@ -28,7 +28,7 @@ pub(super) fn decode<'a>(
 /// A cursor over the bytes of an entry.
 struct Reader<'a> {
     rest: &'a [u8],
-    len: usize,
+    entry_len: usize,
 }
 
 impl<'a> Reader<'a> {
@@ -47,14 +47,14 @@ impl<'a> Reader<'a> {
 
     fn array<const N: usize>(&mut self) -> Result<[u8; N], DecodeEntryError> {
         let (head, tail) =
-            self.rest.split_first_chunk().ok_or(DecodeEntryError::TooShort(self.len))?;
+            self.rest.split_first_chunk().ok_or(DecodeEntryError::TooShort(self.entry_len))?;
         self.rest = tail;
         Ok(*head)
     }
 
     fn take(&mut self, len: usize) -> Result<&'a [u8], DecodeEntryError> {
         let (head, tail) =
-            self.rest.split_at_checked(len).ok_or(DecodeEntryError::TooShort(self.len))?;
+            self.rest.split_at_checked(len).ok_or(DecodeEntryError::TooShort(self.entry_len))?;
         self.rest = tail;
         Ok(head)
     }

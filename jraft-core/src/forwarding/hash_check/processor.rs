@@ -72,7 +72,7 @@ pub(in crate::forwarding) fn spawn_periodic_check(member: Member, term: Term) {
                 () = env.sleep(delay) => {}
             }
             // Skip the check if it would block commands for too long.
-            let is_encoding_fast = member.forwarding.encoding_time() < MAX_ENCODING_TIME;
+            let is_encoding_fast = member.forwarding.snapshot_encoding_time() < MAX_ENCODING_TIME;
             let has_passed = is_encoding_fast && run_check(&member).await;
             delay = if has_passed { interval } else { interval.min(MAX_RECHECK_DELAY) };
         }

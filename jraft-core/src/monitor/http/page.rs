@@ -12,7 +12,7 @@ pub(super) const STYLE: &str = include_str!("page.css");
 pub(super) const SCRIPT: &str = include_str!("page.js");
 
 /// Renders the page for a process that has no nodes, or none in the requested group.
-pub(super) fn empty(group: Option<&str>, auto_refresh: bool) -> String {
+pub(super) fn no_nodes(group: Option<&str>, auto_refresh: bool) -> String {
     let text = match group {
         Some(group) => format!("This process has no node in group {}.", escape_html(group)),
         None => "This process has no node yet. It may still be recovering its log.".to_owned(),
@@ -65,9 +65,9 @@ pub(super) fn group_details(
     append(&mut body, &member_table(&group.members));
     append(&mut body, &load_cards(&group.load, history));
     if !diagnoses.is_empty() {
-        let diagnosis =
+        let list_item =
             |diagnosis: &Diagnosis| format!("<li>{}</li>", escape_html(&diagnosis.text));
-        let items: String = diagnoses.iter().map(diagnosis).collect();
+        let items: String = diagnoses.iter().map(list_item).collect();
         append(&mut body, &format!("<h2>Leader changes</h2><ol>{items}</ol>"));
     }
     let options = group.report.iter().flat_map(|report| &report.options);

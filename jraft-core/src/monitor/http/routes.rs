@@ -159,7 +159,7 @@ impl Routes {
             overviews.push(self.groups.overview(name).await);
         }
         let html = match (&names[..], &overviews[..]) {
-            ([], _) => page::empty(group, auto_refresh),
+            ([], _) => page::no_nodes(group, auto_refresh),
             ([name], [overview]) => {
                 let diagnoses = self.groups.diagnoses(name);
                 page::group_details(overview, &diagnoses, &self.groups.history(name), auto_refresh)

@@ -53,7 +53,7 @@ impl ReadIndex {
             Ok(reader) => {
                 let reads = Event::Reads(vec![ReadResponder::Local(reader)]);
                 // Concurrent reads are batched into one event, so they share one quorum check.
-                drop(node.inbox.push_or_merge(reads, Event::join));
+                drop(node.inbox.push_or_merge(reads, Event::merge));
             }
             Err(sender) => {
                 let status = Status::new(

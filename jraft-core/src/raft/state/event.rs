@@ -77,7 +77,7 @@ pub(crate) enum Event {
 
 impl Event {
     /// Merges `next` into this event if both are `Reads`. Otherwise returns `next`.
-    pub(crate) fn join(&mut self, next: Self) -> Option<Self> {
+    pub(crate) fn merge(&mut self, next: Self) -> Option<Self> {
         match (self, next) {
             (Self::Reads(responders), Self::Reads(more)) => {
                 responders.extend(more);

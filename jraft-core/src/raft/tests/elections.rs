@@ -19,7 +19,7 @@ fn without_step_down() -> NodeOptions {
 
 /// Creates a group of `size` nodes and makes node 0 a candidate. Returns the group and the
 /// undelivered vote requests, which are removed from the network.
-fn candidate(size: usize) -> (Group, Vec<Packet>) {
+fn group_with_candidate(size: usize) -> (Group, Vec<Packet>) {
     let mut group = Group::bootstrapped(size, NodeOptions::default());
     group.advance_ms(2000);
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
@@ -28,10 +28,22 @@ fn candidate(size: usize) -> (Group, Vec<Packet>) {
     (group, requests)
 }
 
-/// Answers a vote request, and delivers the response to the candidate.
-fn reply(group: &mut Group, request: &Packet, term: u64, granted: bool) {
-    group.respond(request.clone(), Ok(vote_response(term, granted)));
+/// Grants a vote request in `term`, and delivers the response to the candidate.
+fn grant_vote(group: &mut Group, request: &Packet, term: u64) {
+    group.respond(request.clone(), Ok(vote_response(term, true)));
     group.deliver_if(|packet| !packet.is_request());
+}
+
+/// Rejects a vote request in `term`, and delivers the response to the candidate.
+fn reject_vote(group: &mut Group, request: &Packet, term: u64) {
+    group.respond(request.clone(), Ok(vote_response(term, false)));
+    group.deliver_if(|packet| !packet.is_request());
+}
+
+/// Sends node 0 a heartbeat from node 1, as if node 1 had won the election in term 1.
+fn send_heartbeat_to_candidate(group: &mut Group) {
+    let (from, to, term) = (1, 0, 1);
+    group.heartbeat(from, to, term).append_result();
 }
 
 #[track_caller]
@@ -162,23 +174,23 @@ fn vote_timeout_affects_only_candidates() {
 
 #[test]
 fn vote_timer_stops_when_candidacy_ends() {
-    let (mut group, _) = candidate(3);
-    group.heartbeat(1, 0, 1).append_result();
+    let (mut group, _) = group_with_candidate(3);
+    send_heartbeat_to_candidate(&mut group);
     assert_role(&group, 0, Role::Follower, 1);
-    let (mut group, _) = candidate(3);
+    let (mut group, _) = group_with_candidate(3);
     group.act(0, |state, step| state.on_shutdown(step));
     assert_role(&group, 0, Role::Shutting, 1);
-    let (mut group, requests) = candidate(3);
-    reply(&mut group, &requests[0], 1, true);
+    let (mut group, requests) = group_with_candidate(3);
+    grant_vote(&mut group, &requests[0], 1);
     assert_role(&group, 0, Role::Leader, 1);
 }
 
 #[test]
 fn late_grant_after_higher_term_does_not_elect() {
-    let (mut group, requests) = candidate(5);
-    reply(&mut group, &requests[0], 1, true);
-    reply(&mut group, &requests[1], 2, false);
-    reply(&mut group, &requests[2], 1, true);
+    let (mut group, requests) = group_with_candidate(5);
+    grant_vote(&mut group, &requests[0], 1);
+    reject_vote(&mut group, &requests[1], 2);
+    grant_vote(&mut group, &requests[2], 1);
     assert_role(&group, 0, Role::Follower, 2);
     assert_eq!(group.disk(0).durable.meta, super::disk::meta_with_vote(2, None));
 }
@@ -186,38 +198,38 @@ fn late_grant_after_higher_term_does_not_elect() {
 #[test]
 fn grants_count_once_and_only_for_current_candidacy() {
     // A grant from an earlier candidacy does not count.
-    let (mut group, old_requests) = candidate(3);
+    let (mut group, old_requests) = group_with_candidate(3);
     group.fire(0, TimerKind::Vote);
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
     assert_role(&group, 0, Role::Candidate, 2);
     for packet in &old_requests {
-        reply(&mut group, packet, 1, true);
+        grant_vote(&mut group, packet, 1);
     }
     assert_role(&group, 0, Role::Candidate, 2);
     // Two grants from the same voter count once.
-    let (mut group, requests) = candidate(5);
-    reply(&mut group, &requests[0], 1, true);
-    reply(&mut group, &requests[0], 1, true);
+    let (mut group, requests) = group_with_candidate(5);
+    grant_vote(&mut group, &requests[0], 1);
+    grant_vote(&mut group, &requests[0], 1);
     assert_role(&group, 0, Role::Candidate, 1);
     // A rejection and a lost response do not count.
-    reply(&mut group, &requests[1], 1, false);
+    reject_vote(&mut group, &requests[1], 1);
     group.lose(requests[2].clone());
     group.deliver_if(|packet| !packet.is_request());
     assert_role(&group, 0, Role::Candidate, 1);
-    reply(&mut group, &requests[3], 1, true);
+    grant_vote(&mut group, &requests[3], 1);
     assert_role(&group, 0, Role::Leader, 1);
     // A follower does not count votes.
-    let (mut group, requests) = candidate(3);
-    group.heartbeat(1, 0, 1).append_result();
-    reply(&mut group, &requests[1], 1, true);
+    let (mut group, requests) = group_with_candidate(3);
+    send_heartbeat_to_candidate(&mut group);
+    grant_vote(&mut group, &requests[1], 1);
     assert_role(&group, 0, Role::Follower, 1);
 }
 
 #[test]
 fn duplicate_grants_start_leadership_once() {
-    let (mut group, requests) = candidate(5);
+    let (mut group, requests) = group_with_candidate(5);
     for packet in requests.iter().chain(&requests) {
-        reply(&mut group, packet, 1, true);
+        grant_vote(&mut group, packet, 1);
     }
     assert_role(&group, 0, Role::Leader, 1);
     assert_eq!(group.state(0).last_log(), at(2, 1), "the leader must append one initial entry");
@@ -275,7 +287,9 @@ fn non_member_never_campaigns() {
         group.advance_ms(2000);
         group.fire(0, TimerKind::Election);
     }
-    assert_eq!(group.timeout_now(1, 0, 0).timeout_now_result(), Some((0, false)));
+    let (from, to, term) = (1, 0, 0);
+    let term_and_success = group.timeout_now(from, to, term).timeout_now_result();
+    assert_eq!(term_and_success, Some((0, false)));
     assert_role(&group, 0, Role::Follower, 0);
     assert!(group.net.is_empty());
 }
@@ -313,7 +327,8 @@ fn leader_contact_cancels_pre_vote() {
     group.advance_ms(2000);
     group.fire(0, TimerKind::Election);
     group.deliver_if(Packet::is_request);
-    group.heartbeat(2, 0, 0).append_result();
+    let (from, to, term) = (2, 0, 0);
+    group.heartbeat(from, to, term).append_result();
     group.settle();
     assert_role(&group, 0, Role::Follower, 0);
     assert_eq!(group.state(0).leader(), Some(&peer(2)));
@@ -409,7 +424,7 @@ fn joint_election_needs_both_majorities() {
         let requests = group.take(|packet| packet.kind() == "Vote");
         assert_eq!(requests.len(), 4);
         for packet in requests.iter().filter(|packet| grants.contains(&packet.to)) {
-            reply(&mut group, packet, 2, true);
+            grant_vote(&mut group, packet, 2);
         }
         assert_eq!(group.state(0).role(), role, "{grants:?}");
     }

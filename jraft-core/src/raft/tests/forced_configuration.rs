@@ -9,7 +9,7 @@ use super::convergence::{heal_and_converge, latest_leader};
 use super::disk::{Disk, Image, meta_with_vote};
 use super::messages::append;
 use super::random::{
-    ActionWeights, DataLoss, TestRng, give_directories, run_random_action, run_schedule,
+    ActionWeights, DataLoss, TestRng, assign_directories_and_elect_leader, run_random_action, run_schedule,
 };
 use super::support::{Group, at, data, peer};
 use crate::node_status::Role;
@@ -371,7 +371,7 @@ fn survivors_and_returning_members_never_mix_logs() {
     for seed in 0..SEEDS {
         let mut rng = TestRng(SeededRng::new(seed).stream("histories"));
         let mut group = Group::with_options(5, NodeOptions::default());
-        give_directories(&mut group);
+        assign_directories_and_elect_leader(&mut group);
         // Distribute the cluster ID to all members.
         group.run_heartbeat_round(0);
         let action_weights = ActionWeights::without_membership_changes(&mut rng);

@@ -184,7 +184,7 @@ fn diverged_member_is_repaired_by_snapshot_past_divergence() {
             .state(0)
             .leadership
             .as_ref()
-            .and_then(|leadership| leadership.log_hash_check.differences())
+            .and_then(|leadership| leadership.log_hash_check.describe_mismatches())
     // Make the member report a different hash of the applied entries than the leader has.
     // Installing the snapshot must clear that difference.
     };

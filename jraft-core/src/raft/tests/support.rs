@@ -91,7 +91,7 @@ pub(super) struct Group {
     /// Nodes that have requested an early campaign.
     pub(super) early_campaigners: Vec<usize>,
     /// The number of tasks proposed so far. Tasks are numbered from 1.
-    pub(super) tasks: u64,
+    pub(super) task_count: u64,
     pub(super) options: Arc<NodeOptions>,
     conf: Configuration,
     /// Generator state for the jitter of timeouts.
@@ -145,7 +145,7 @@ impl Group {
             outcomes: Outcomes::default(),
             cut_links: Vec::new(),
             early_campaigners: Vec::new(),
-            tasks: 0,
+            task_count: 0,
             options: Arc::new(options),
             conf: conf.parse().unwrap(),
             jitter_seed: 0,
@@ -482,9 +482,9 @@ impl Group {
 
     /// Like [`Self::propose`], but does not end the iteration.
     pub(super) fn propose_within_iteration(&mut self, i: usize, count: u64) -> u64 {
-        let first = self.tasks + 1;
-        self.tasks += count;
-        let mut tasks = (first..=self.tasks).map(|number| self.task(number)).collect();
+        let first = self.task_count + 1;
+        self.task_count += count;
+        let mut tasks = (first..=self.task_count).map(|number| self.task(number)).collect();
         self.step(i, |state, step| state.on_proposals(&mut tasks, step));
         first
     }

@@ -96,7 +96,7 @@ impl TlsAcceptor {
     ) -> io::Result<Authenticated> {
         let configs = &current.configs;
         let config =
-            if self.allows_anonymous { &configs.anonymous_server } else { &configs.server };
+            if self.allows_anonymous { &configs.optional_client_auth_server } else { &configs.server };
         let stream = self.accept_tls(stream, first_bytes, client_addr, Arc::clone(config)).await;
         let stream = stream.map_err(|error| io::Error::other(describe_error(&error)))?;
         let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
@@ -165,7 +165,7 @@ impl Acceptor for TlsAcceptor {
             PlainRule::Reject => "",
             PlainRule::Accept => "; PLAINTEXT CONNECTIONS HAVE FULL ACCESS",
         };
-        format!("TLS ({}); members: {members}; admins: {admins}{plain}", configs.provider)
+        format!("TLS ({}); members: {members}; admins: {admins}{plain}", configs.provider_name)
     }
 
     fn handshake<'a>(

@@ -23,12 +23,12 @@ pub(super) struct TlsConfigs {
     pub(super) client: Arc<ClientConfig>,
     pub(super) server: Arc<ServerConfig>,
     /// The server configuration for ports that also accept clients without a certificate.
-    pub(super) anonymous_server: Arc<ServerConfig>,
+    pub(super) optional_client_auth_server: Arc<ServerConfig>,
     pub(super) trust_store: TrustStore,
     /// The certificate of this process.
     pub(super) own_certificate: CertificateDer<'static>,
     /// The name of the cryptography provider.
-    pub(super) provider: &'static str,
+    pub(super) provider_name: &'static str,
     /// The expiry of `own_certificate`, in seconds since the Unix epoch.
     pub(super) cert_expires: u64,
     /// The earliest expiry of a trusted CA, in seconds since the Unix epoch.
@@ -38,7 +38,7 @@ pub(super) struct TlsConfigs {
 impl TlsConfigs {
     /// Parses the files, and checks that the certificate, key and CAs are consistent.
     pub(super) fn new(files: &TlsFiles, pem: &PemFiles, env: &Env) -> Result<Self, TlsError> {
-        let (provider, name) = provider()?;
+        let (provider, provider_name) = provider()?;
         let provider = Arc::new(provider);
         let chain = parse_certificates(&pem.certificate)
             .map_err(|error| TlsError::file(&files.certificate, error))?;
@@ -46,7 +46,7 @@ impl TlsConfigs {
             .map_err(|error| TlsError::file(&files.ca_certs, error))?;
         let trust_store = TrustStore::new(&ca_certs, &provider)
             .map_err(|error| TlsError::file(&files.ca_certs, error))?;
-        trust_store.check(&chain, Side::Client, &*env.clock).map_err(|reason| {
+        trust_store.check_chain(&chain, Side::Client, &*env.clock).map_err(|reason| {
             let (path, ca_path) = (files.certificate.clone(), files.ca_certs.clone());
             TlsError::InvalidCertificate { path, ca_path, reason }
         })?;
@@ -64,7 +64,7 @@ impl TlsConfigs {
                     server_config(&chain, &key, &trust_store.optional_client_verifier, providers)?,
                 ))
             });
-        let (client, server, anonymous_server) = configs.map_err(|error| match error {
+        let (client, server, optional_client_auth_server) = configs.map_err(|error| match error {
             Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => TlsError::file(
                 &files.key,
                 format!("key does not match the certificate in {}", files.certificate.display()),
@@ -74,8 +74,8 @@ impl TlsConfigs {
         Ok(Self {
             client: Arc::new(client),
             server: Arc::new(server),
-            anonymous_server: Arc::new(anonymous_server),
-            provider: name,
+            optional_client_auth_server: Arc::new(optional_client_auth_server),
+            provider_name,
             cert_expires: trust_store.expiry_secs(&chain[0]),
             own_certificate: chain[0].clone(),
             ca_expires: ca_certs

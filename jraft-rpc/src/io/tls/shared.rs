@@ -61,7 +61,7 @@ impl ActiveConfig {
             return (!is_allowed).then(|| "plaintext connections are no longer allowed".to_owned());
         };
         if let Err(reason) =
-            self.configs.trust_store.check(&peer.certificates, peer.side, &*env.clock)
+            self.configs.trust_store.check_chain(&peer.certificates, peer.side, &*env.clock)
         {
             return Some(format!("peer certificate {reason}"));
         }

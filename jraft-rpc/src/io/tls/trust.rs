@@ -61,7 +61,7 @@ impl TrustStore {
 
     /// Verifies a certificate chain at the current time. The error is a phrase such as "has
     /// expired", which the caller appends to the word "certificate".
-    pub(super) fn check(
+    pub(super) fn check_chain(
         &self,
         chain: &[CertificateDer<'_>],
         side: Side,

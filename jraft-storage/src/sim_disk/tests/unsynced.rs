@@ -136,7 +136,7 @@ fn naive_floor(disk: &SimDisk, dir: &Path) -> u64 {
     let image = &disk.state.lock().image;
     let files = image.files.values().filter(|file| file.dir().starts_with(dir));
     let files = files.filter_map(|file| file.oldest_unsynced_op());
-    let names = image.changes.iter().filter(|(_, change)| change.dir().starts_with(dir));
+    let names = image.name_changes.iter().filter(|(_, change)| change.dir().starts_with(dir));
     let dir_changes = image.dir_changes.iter().filter(|change| change.touches(dir));
     let numbers =
         names.map(|(op_number, _)| *op_number).chain(dir_changes.map(|change| change.op_number));

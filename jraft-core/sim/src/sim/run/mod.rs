@@ -415,7 +415,7 @@ fn check_same_state(world: &World) -> Result<(), String> {
                 if *state != machine_state {
                     return Err(format!("I-27: nodes {other} and {node} have different states"));
                 }
-                if let Some(index) = entries.as_slice().differs_at(log.as_slice()) {
+                if let Some(index) = entries.as_slice().first_differing_index(log.as_slice()) {
                     let (a, b) = (entries.as_slice().get(index), log.as_slice().get(index));
                     return Err(format!(
                         "I-27: the logs of {other} and {node} differ on disk: {a:?}, {b:?}"

@@ -27,12 +27,12 @@ impl NodeState {
         if let Some(leadership) = &self.leadership {
             let last = self.last_log().index.0;
             let peers = leadership.replicators.values();
-            let limit = self.timing().election_timeout;
-            report.peers = peers.map(|peer| peer_report(peer, last, limit, now)).collect();
+            let contact_timeout = self.timing().election_timeout;
+            report.peers = peers.map(|peer| peer_report(peer, last, contact_timeout, now)).collect();
             report.failure_tolerance = Some(self.failure_tolerance(leadership, now));
-            report.state_divergence = leadership.log_hash_check.differences();
+            report.state_divergence = leadership.log_hash_check.describe_mismatches();
         }
-        report.checks = self.checks(now, applied);
+        report.checks = self.readiness_checks(now, applied);
     }
 
     fn add_to_log_report(&self, now: MonoTime, report: &mut LogReport) {
@@ -52,11 +52,12 @@ impl NodeState {
     /// configuration this is the minimum over the old and the new voter set.
     fn failure_tolerance(&self, leadership: &Leadership, now: MonoTime) -> u64 {
         let is_live = |peer: &&PeerId| {
-            let limit = self.timing().leader_lease;
+            let contact_timeout = self.timing().leader_lease;
             let replicator = leadership.replicators.get(*peer);
             *peer == self.me()
                 || replicator.is_some_and(|peer| {
-                    peer.pending_incarnation() == 0 && peer.contact.has_responded_within(limit, now)
+                    let awaits_readmission = peer.pending_incarnation() != 0;
+                    !awaits_readmission && peer.contact.has_responded_within(contact_timeout, now)
                 })
         };
         let tolerance = |conf: &Configuration| {
@@ -74,7 +75,7 @@ impl NodeState {
     /// Returns the readiness checks, which show whether this node can serve clients and whether a
     /// rolling restart may proceed. The checks require a leader, but otherwise do not depend on the
     /// health of other members.
-    fn checks(&self, now: MonoTime, applied: LogIndex) -> Vec<Check> {
+    fn readiness_checks(&self, now: MonoTime, applied: LogIndex) -> Vec<Check> {
         let is_member = self.conf.contains(self.me()) || self.conf.is_learner(self.me());
         let member_problem = match () {
             () if !self.role.is_active() => Some(format!("node is in state {}", self.role)),
@@ -101,10 +102,10 @@ impl NodeState {
         let apply_lag = ready_index.0.saturating_sub(applied.0);
         let apply_problem = (apply_lag > 0).then(|| format!("{apply_lag} entries behind"));
         // A restarted node does not vote until any lease that it granted earlier has expired.
-        let has_restart_lease =
+        let has_pre_restart_lease =
             self.read.lease.is_active_from_before_restart(now) && !self.conf.is_learner(self.me());
         let vote_problem =
-            has_restart_lease.then(|| "node has just started and cannot vote yet".to_owned());
+            has_pre_restart_lease.then(|| "node has just started and cannot vote yet".to_owned());
         vec![
             Check::new("member", member_problem),
             Check::new("leader", leader_problem),
@@ -115,13 +116,13 @@ impl NodeState {
     }
 }
 
-fn peer_report(replicator: &Replicator, last: u64, limit: Duration, now: MonoTime) -> PeerReport {
+fn peer_report(replicator: &Replicator, last: u64, contact_timeout: Duration, now: MonoTime) -> PeerReport {
     PeerReport {
         peer: replicator.peer.to_string(),
         state: replicator.replication_state(),
         lag: last.saturating_sub(replicator.matched().0),
         last_contact_ms: elapsed_ms(now, replicator.contact.last_response()),
-        reachable: replicator.contact.has_responded_within(limit, now),
+        reachable: replicator.contact.has_responded_within(contact_timeout, now),
         round_trip_us: replicator.flow_control().round_trip().map(|nanos| nanos / 1000),
         inflight_bytes: replicator.inflight_bytes() as u64,
         window_bytes: replicator.flow_control().window() as u64,

@@ -31,21 +31,23 @@ impl NodeState {
         }
     }
 
-    /// Marks `RaftMeta` as changed. `persist_meta` issues the write later, but its ID is allocated
-    /// now so that messages can wait for it.
+    /// Marks `RaftMeta` as changed. `persist_meta` issues the write later, but the write's ID is
+    /// allocated now so that messages can wait for the write.
     pub(in crate::raft) fn mark_meta_changed(&mut self) {
         if !self.persist.meta_changed {
             self.persist.meta_changed = true;
-            self.persist.writes.issue_meta();
+            self.persist.writes.allocate_meta_write_id();
         }
     }
 
     /// Persists `RaftMeta` if it has changed.
     pub(in crate::raft) fn persist_meta(&mut self, step: &mut Step) {
+        // A change of the cluster ID or of the forced configuration must also be written, but no
+        // message waits for it, so its write has no ID yet.
         let membership_changed = std::mem::take(&mut self.persist.membership_changed);
         let write_id = match std::mem::take(&mut self.persist.meta_changed) {
             true => self.persist.writes.meta_write_id(),
-            false if membership_changed => self.persist.writes.issue(),
+            false if membership_changed => self.persist.writes.allocate_write_id(),
             false => return,
         };
         // Once the leases granted before the restart have expired, the persisted duration only has
@@ -75,7 +77,7 @@ impl NodeState {
         step: &mut Step,
     ) {
         self.persist_meta(step);
-        let write_id = self.persist.writes.issue();
+        let write_id = self.persist.writes.allocate_write_id();
         self.log.record_write(write_id, last);
         self.health.disk.start_timing(write_id, step.now);
         step.push(Effect::Write { write, write_id });
@@ -100,6 +102,7 @@ impl NodeState {
                 step,
             );
         }
+        // The job that began the install ended with the crash, so the job ID is a placeholder.
         let deferred = Deferred::ClearInstallMarker(JobId::default());
         self.defer_until_persisted(self.persist.writes.last_write_id(), deferred, step);
     }

@@ -73,7 +73,7 @@ impl LogHashCheck {
     }
 
     /// Describes all mismatches, or returns `None` if there are none.
-    pub(crate) fn differences(&self) -> Option<String> {
+    pub(crate) fn describe_mismatches(&self) -> Option<String> {
         let describe =
             |(peer, comparison): (_, &Comparison)| Some(format!("{peer} {}", comparison.mismatch?));
         let descriptions: Vec<String> = self.0.iter().filter_map(describe).collect();
@@ -169,12 +169,12 @@ mod tests {
         for hash in restarted(Some(5000)) {
             log_hash_check.record(&peer, hash, &leader_hashes);
         }
-        let differences = log_hash_check.differences();
+        let differences = log_hash_check.describe_mismatches();
         let expected =
             "b:1 applied different entries than the leader between indexes 4096 and 8192";
         assert_eq!(differences.as_deref(), Some(expected));
         log_hash_check.forget(&peer);
-        assert_eq!(log_hash_check.differences(), None);
+        assert_eq!(log_hash_check.describe_mismatches(), None);
     }
 
     #[test]

@@ -69,15 +69,15 @@ pub(crate) struct AfterPersist {
 }
 
 impl AfterPersist {
-    /// Issues the ID of the next write.
-    pub(crate) const fn issue(&mut self) -> WriteId {
+    /// Allocates the ID of the next write.
+    pub(crate) const fn allocate_write_id(&mut self) -> WriteId {
         self.issued.0 += 1;
         self.issued
     }
 
-    /// Issues the ID of a metadata write.
-    pub(crate) const fn issue_meta(&mut self) -> WriteId {
-        self.meta = self.issue();
+    /// Allocates the ID of a metadata write.
+    pub(crate) const fn allocate_meta_write_id(&mut self) -> WriteId {
+        self.meta = self.allocate_write_id();
         self.meta
     }
 
@@ -155,7 +155,7 @@ mod tests {
     #[test]
     fn releases_messages_in_write_order() {
         let mut writes = AfterPersist::default();
-        let (meta, log) = (writes.issue_meta(), writes.issue());
+        let (meta, log) = (writes.allocate_meta_write_id(), writes.allocate_write_id());
         assert_eq!((writes.meta_write_id(), writes.last_write_id()), (meta, log));
         assert!(writes.hold(log, request_votes(1)).is_none());
         // These depend only on the metadata, so they overtake the one that depends on the log.
@@ -176,7 +176,7 @@ mod tests {
     #[test]
     fn evicts_oldest_message_when_full() {
         let mut writes = AfterPersist::default();
-        let write_id = writes.issue();
+        let write_id = writes.allocate_write_id();
         for term in 0..MAX_DEFERRED as u64 {
             assert!(writes.hold(write_id, request_votes(term)).is_none());
         }
