@@ -106,11 +106,11 @@ impl RaftMetaStorage for FileMetaStorage {
 }
 
 fn encode(meta: &RaftMeta) -> Vec<u8> {
-    proto_file::write(MESSAGE_NAME, &meta.encode())
+    proto_file::encode(MESSAGE_NAME, &meta.encode())
 }
 
 fn decode(bytes: &[u8]) -> Result<RaftMeta, DecodeMetaError> {
-    RaftMeta::decode(proto_file::read(MESSAGE_NAME, bytes).map_err(DecodeMetaError::Malformed)?)
+    RaftMeta::decode(proto_file::decode(MESSAGE_NAME, bytes).map_err(DecodeMetaError::Malformed)?)
 }
 
 const FILE_NAME: &str = "raft_meta";

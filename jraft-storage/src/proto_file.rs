@@ -2,7 +2,7 @@
 //! prefixed with a 4-byte big-endian length. Corresponds to SOFAJRaft's `ProtoBufFile`.
 
 /// Returns the file content for `message`.
-pub(crate) fn write(name: &str, message: &[u8]) -> Vec<u8> {
+pub(crate) fn encode(name: &str, message: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(8 + name.len() + message.len());
     for field in [name.as_bytes(), message] {
         let length = i32::try_from(field.len()).expect("message is smaller than 2 GiB");
@@ -13,7 +13,7 @@ pub(crate) fn write(name: &str, message: &[u8]) -> Vec<u8> {
 }
 
 /// Returns the message in `bytes`, after checking that its name is `name`.
-pub(crate) fn read<'a>(name: &str, bytes: &'a [u8]) -> Result<&'a [u8], String> {
+pub(crate) fn decode<'a>(name: &str, bytes: &'a [u8]) -> Result<&'a [u8], String> {
     let (actual_name, rest) = split_field(bytes, "name")?;
     if actual_name != name.as_bytes() {
         let actual_name: String = String::from_utf8_lossy(actual_name).chars().take(80).collect();

@@ -17,7 +17,7 @@ use jraft_example::counter::Counter;
 use jraft_example::server::{self, ServerArgs};
 use jraft_tests::world::World;
 
-/// A network whose other members grant every pre-vote and reject every vote.
+/// A fake network in which the other members grant every pre-vote and reject every vote.
 #[derive(Default)]
 struct PreVoteOnlyPeers {
     sent: Mutex<Vec<SentRequest>>,
@@ -135,7 +135,7 @@ fn lost_election_returns_to_pre_vote_by_default() {
 }
 
 #[test]
-fn lost_election_skips_pre_vote_without_step_down() {
+fn lost_election_skips_pre_vote_if_step_down_is_disabled() {
     let settings = [&SHORT_TIMEOUTS[..], &["--set", "step_down_when_vote_timedout=false"]].concat();
     let sent = vote_requests_sent(&settings);
     let first = sent.iter().position(|sent| *sent != SentRequest::PreVote).unwrap();

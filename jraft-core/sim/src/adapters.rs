@@ -49,7 +49,7 @@ pub(crate) fn app_spec<A: App>(
     AppSpec {
         init: Box::new(move || {
             let (app, invariants) = (StandaloneApp::new(init()), Arc::clone(&invariants));
-            Box::new(AppAdapter { app, invariants, run: run.clone(), has_sets: false })
+            Box::new(AppAdapter { app, invariants, run: run.clone(), found_hash_set: false })
         }),
         command: generate.map(|generate| -> CommandGenerator {
             Box::new(move |rng| match encode_command::<A>(&generate(rng)) {
@@ -69,7 +69,8 @@ struct AppAdapter<A: App> {
     app: StandaloneApp<A>,
     invariants: Arc<Vec<Invariant<A>>>,
     run: Option<Arc<ClientFn<A>>>,
-    has_sets: bool,
+    /// Whether an earlier call of `has_sets` found a hash set in the state.
+    found_hash_set: bool,
 }
 
 impl<A: App> AppAdapter<A> {
@@ -92,6 +93,8 @@ impl<A: App> AppUnderTest for AppAdapter<A> {
         self.app.wake_at()
     }
 
+    /// Returns the function that each simulated client runs, or `None` if the clients only propose
+    /// generated commands.
     fn session(&self) -> Option<Session> {
         let (run, handle) = (self.run.clone()?, self.app.handle_factory());
         Some(Arc::new(move |member, rng| run(handle(member), rng)))
@@ -109,12 +112,12 @@ impl<A: App> AppUnderTest for AppAdapter<A> {
         Value::read(&self.encode().ok()?).ok()
     }
 
-    /// Returns whether the state contains a hash set. Decodes and re-encodes the same state many
-    /// times, and compares the results: each decoded copy of a hash set has its own iteration
-    /// order, so the encodings differ.
+    /// Returns whether the state contains a hash set. To find out, decodes and re-encodes the state
+    /// many times: each decoded copy of a hash set has its own iteration order, so the encodings
+    /// differ.
     fn has_sets(&mut self) -> bool {
         const COPIES: usize = 200;
-        if self.has_sets {
+        if self.found_hash_set {
             return true;
         }
         let Ok(bytes) = self.encode() else { return false };
@@ -124,8 +127,8 @@ impl<A: App> AppUnderTest for AppAdapter<A> {
         };
         let mut copies = (0..COPIES).map(round_trip);
         let first = copies.next();
-        self.has_sets = copies.any(|copy| Some(copy) != first);
-        self.has_sets
+        self.found_hash_set = copies.any(|copy| Some(copy) != first);
+        self.found_hash_set
     }
 }
 

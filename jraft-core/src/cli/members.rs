@@ -13,7 +13,7 @@ use super::service::{CliService, no_leader_known};
 use crate::closure::Rejection;
 use crate::node_status::NodeStatus;
 use crate::report::NodeReport;
-use crate::service::admin::processors::REPORT;
+use crate::service::admin::processors::REPORT_RPC;
 
 /// The result of querying one node, as returned by [`CliService::get_member_statuses`].
 #[non_exhaustive]
@@ -178,7 +178,7 @@ impl CliService {
         deadline: MonoTime,
     ) -> MemberStatus {
         let remaining = || deadline.since(self.env.clock.now());
-        let error = match self.query(REPORT, group, &peer, remaining()).await {
+        let error = match self.query(REPORT_RPC, group, &peer, remaining()).await {
             Ok(report) => return MemberStatus::from_report(peer, report),
             Err(error) => error,
         };

@@ -12,12 +12,13 @@ use super::members::confirmed_leader;
 use super::service::CliService;
 use crate::explain::Record;
 use crate::report::in_millis;
-use crate::service::admin::processors::{CLOCK, RECORDS};
+use crate::service::admin::processors::{CLOCK_RPC, RECORDS_RPC};
 
 /// The number of clock samples per member. The one with the shortest round trip is used.
 const CLOCK_SAMPLES: u32 = 5;
 /// Timeout for downloading the records. It is generous because the response may be large and the
-/// link slow. A dead member does not cause this wait, since it fails the earlier clock query.
+/// link slow. A member that is down does not make the caller wait this long, because the preceding
+/// clock query already fails.
 const RECORDS_TIMEOUT: Duration = Duration::from_secs(5);
 
 const OTHER_GROUP_ERROR: &str = "it belongs to another group with the same name; \
@@ -80,16 +81,17 @@ impl CliService {
                 break;
             }
             let local_ms = self.env.wall_ms();
-            let remote_ms: u64 = self.query(CLOCK, group, peer, deadline.since(start)).await?;
+            let remote_ms: u64 = self.query(CLOCK_RPC, group, peer, deadline.since(start)).await?;
             let round_trip = self.env.clock.now().since(start);
             // Assume that the member read its clock halfway through the round trip. The resulting
             // offset is wrong by at most half a round trip.
             let midpoint_ms = local_ms.saturating_add(in_millis(round_trip / 2));
             best_sample = best_sample.min((round_trip, clock_offset(midpoint_ms, remote_ms)));
         }
-        let mut records: Vec<Record> = self.query(RECORDS, group, peer, RECORDS_TIMEOUT).await?;
+        let (_, offset_ms) = best_sample;
+        let mut records: Vec<Record> = self.query(RECORDS_RPC, group, peer, RECORDS_TIMEOUT).await?;
         for record in &mut records {
-            record.at = record.at.saturating_add_signed(best_sample.1);
+            record.at = record.at.saturating_add_signed(offset_ms);
         }
         Ok(records)
     }

@@ -15,7 +15,7 @@ use crate::node::AdminError;
 use crate::node_status::NodeStatus;
 use crate::report::NodeReport;
 use crate::service::admin::codec::{decode, encode};
-use crate::service::admin::processors::{REPORT, Target};
+use crate::service::admin::processors::{REPORT_RPC, Target};
 use crate::service::{Runtime, UserClient};
 
 /// Timeout for a request that a node can serve immediately.
@@ -123,7 +123,7 @@ impl CliService {
     /// Returns `ENOENT` if there is no such node or it runs SOFAJRaft, `EACCES` if access is
     /// denied, and `EHOSTDOWN` or `ETIMEDOUT` if it is unreachable.
     pub async fn node_status(&self, group: &GroupId, peer: &PeerId) -> Result<NodeStatus, Status> {
-        let report: NodeReport = self.query(REPORT, group, peer, REQUEST_TIMEOUT).await?;
+        let report: NodeReport = self.query(REPORT_RPC, group, peer, REQUEST_TIMEOUT).await?;
         Ok(report.status)
     }
 

@@ -8,11 +8,11 @@ use crate::node::Node;
 
 /// A function that returns one metric's samples for one port, as `(label value, sample value)`
 /// pairs. The label value is empty if the metric has no label other than `port`.
-type ReadValues = fn(&PortStats) -> Vec<(&'static str, u64)>;
+type ReadSamples = fn(&PortStats) -> Vec<(&'static str, u64)>;
 
 /// The per-port metrics, as `(name, type, extra label, help text, function that reads the
 /// samples)`.
-const PORT_METRICS: &[(&str, &str, &str, &str, ReadValues)] = &[
+const PORT_METRICS: &[(&str, &str, &str, &str, ReadSamples)] = &[
     ("connections", "gauge", "kind", "Number of open connections, by `kind` of client", |port| {
         let connections = port.connections;
         vec![
@@ -33,7 +33,9 @@ const PORT_METRICS: &[(&str, &str, &str, &str, ReadValues)] = &[
         |port| {
             let requests = port.bad_requests;
             vec![
+                // The frame or its message is malformed.
                 ("frame", requests.frame),
+                // No processor is registered for the request's name.
                 ("unknown", requests.unknown),
                 ("too_large", requests.too_large),
                 ("stalled", requests.stalled),
@@ -79,14 +81,14 @@ pub(super) fn write_port_metrics(text: &mut String, ports: &[(Endpoint, PortStat
         write_header(text, name, help, kind);
         for (address, port) in ports {
             let address = escape_label(&address.to_string());
-            for (value, number) in values(port) {
+            for (label_value, sample) in values(port) {
                 let extra_label =
-                    if label.is_empty() { String::new() } else { format!(",{label}=\"{value}\"") };
+                    if label.is_empty() { String::new() } else { format!(",{label}=\"{label_value}\"") };
                 write_sample(
                     text,
                     name,
                     &format!("port=\"{address}\"{extra_label}"),
-                    number as f64,
+                    sample as f64,
                 );
             }
         }

@@ -123,9 +123,10 @@ impl ProposalQueue {
         let wakers = self.notify_waiters(&mut queue);
         drop(queue);
         wakers.into_values().for_each(Waker::wake);
-        // Each task holds a reference to the `DoneQueue`, so wrap that queue in a new `Arc` for
-        // each batch. If all tasks shared one reference count, the proposing threads, the event
-        // loop and the FSM worker would contend for it, at the cost of a cache miss per task.
+        // Each task holds a reference to the `DoneQueue`, on which its callback will run. Wrap the
+        // `DoneQueue` in a new `Arc` for each batch: if all tasks shared one reference count, the
+        // proposing threads, the event loop and the FSM worker would contend for it, at the cost of
+        // a cache miss per task.
         let done_queue: Arc<dyn DoneQueue> = Arc::new(BatchDoneQueue(Arc::clone(&self.done_queue)));
         out.iter_mut()
             .filter_map(|task| task.done.as_mut())
@@ -158,7 +159,8 @@ impl ProposalQueue {
 }
 
 impl Drop for ProposalQueue {
-    /// Marks the remaining tasks as accepted and drops them, which runs their callbacks.
+    /// Marks the remaining tasks as accepted and drops them. Dropping an accepted task runs its
+    /// callback.
     fn drop(&mut self) {
         self.take(&mut Vec::new());
     }

@@ -182,12 +182,12 @@ fn spawn_error(program: &Path, error: io::Error) -> io::Error {
 fn tail(file: &Path) -> io::Result<String> {
     let text = String::from_utf8_lossy(&fs::read(file)?).into_owned();
     let lines: Vec<&str> = text.lines().collect();
-    Ok(lines[lines.len().saturating_sub(SHOWN_LINES)..].join("\n"))
+    Ok(lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("\n"))
 }
 
-/// If this is its first argument, the executable runs as a server. The remaining arguments are the
-/// same as those of the `counter-server` program.
+/// The first command-line argument that makes the executable run as a server. The remaining
+/// arguments are the same as those of the `counter-server` program.
 pub(super) const SERVER_SUBCOMMAND: &str = "server";
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
-const SHOWN_LINES: usize = 5;
+const LOG_TAIL_LINES: usize = 5;

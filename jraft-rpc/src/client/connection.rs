@@ -1,7 +1,8 @@
-//! A client connection that reconnects on its own (bolt's `ConnectionPool` and `ReconnectManager`).
+//! A client connection that reconnects on its own. Corresponds to `ConnectionPool` and
+//! `ReconnectManager` in SOFABolt, the RPC library of SOFAJRaft.
 //!
-//! A *session* is one connection attempt and, if it succeeds, the lifetime of its socket. The
-//! *sibling* of a connection is the client's other connection to the same endpoint.
+//! A *session* is one connection attempt and, if it succeeds, the lifetime of its socket. A client
+//! has two connections to each endpoint, one per traffic class. Each is the other's *sibling*.
 //!
 //! Calls are queued while the connection is up, and during the first connection attempt after it
 //! was idle or lost. The first vote requests after startup therefore wait for the connection
@@ -49,8 +50,8 @@ pub(super) struct Connection {
     pub(super) shared: Arc<Shared>,
     pub(super) state: Mutex<State>,
     writer_wakeup: Notify,
-    /// Notified when a new call needs the timer to fire earlier.
-    pub(super) wake_timer: Notify,
+    /// Notified when a new call has an earlier deadline than all pending calls.
+    pub(super) timer_wakeup: Notify,
     pub(super) close_signal: Notify,
     /// Notified when the server responds with `ENOENT`: it has no such node or processor.
     pub(super) node_not_found: Notify,
@@ -78,8 +79,8 @@ pub(super) struct FailureCounters {
 /// Liveness information that the two connections to an endpoint exchange.
 #[derive(Debug, Default)]
 pub(super) struct LivenessSignals {
-    /// Notified when the endpoint may be unreachable. This connection then sends a heartbeat to
-    /// check.
+    /// Notified when the endpoint may be unreachable. The connection that owns these signals then
+    /// sends a heartbeat to check.
     pub(super) suspect: Notify,
     /// Notified when the sibling was closed because it was unresponsive.
     pub(super) sibling_dead: Notify,
@@ -129,7 +130,7 @@ impl Connection {
                 last_used_at: MonoTime::ZERO,
             }),
             writer_wakeup: Notify::new(),
-            wake_timer: Notify::new(),
+            timer_wakeup: Notify::new(),
             close_signal: Notify::new(),
             node_not_found: Notify::new(),
             last_read_at: AtomicU64::new(0),
@@ -153,23 +154,24 @@ impl Connection {
         let now = self.now();
         let mut state = self.state.lock();
         state.last_used_at = now;
-        let starts_task = state.phase == Phase::Idle;
-        if starts_task {
+        let must_spawn_task = state.phase == Phase::Idle;
+        if must_spawn_task {
             state.phase = Phase::Connecting;
         }
         if let Err(reason) = self.check_send(&state, &request) {
-            if starts_task {
+            if must_spawn_task {
                 state.phase = Phase::Idle;
             }
             drop(state);
-            return self.fail(waiter, reason.into_rpc_error(self.to.clone(), false));
+            let maybe_sent = false;
+            return self.fail(waiter, reason.into_rpc_error(self.to.clone(), maybe_sent));
         }
         let id = self.unused_id(&state.calls);
         let timeout_ms = i32::try_from(timeout.as_millis()).unwrap_or(i32::MAX).max(1);
         request.put(&mut state.out_queue, id, timeout_ms);
         let is_earliest = state.calls.insert(id, now, timeout, waiter);
         drop(state);
-        if starts_task {
+        if must_spawn_task {
             let task = ConnectionTask(Some(Arc::clone(self)));
             // The `state` lock must not be held here. If the event loop has stopped, this call
             // drops the task, whose destructor takes the lock.
@@ -177,7 +179,7 @@ impl Connection {
         }
         self.writer_wakeup.notify_one();
         if is_earliest {
-            self.wake_timer.notify_one();
+            self.timer_wakeup.notify_one();
         }
     }
 
@@ -310,8 +312,8 @@ impl Connection {
         slog::info!(self.shared.env.log, "connected"; "to" => %self.to, "kind" => self.traffic_class);
     }
 
-    /// Records that the server processed none of the pending calls. `fail_all` then reports them as
-    /// not sent, as it does for any connection that is not `Up`.
+    /// Records that the server processed none of the pending calls, by leaving the phase `Up`. In
+    /// any other phase, `fail_all` reports the calls as not sent.
     pub(super) fn mark_calls_undelivered(&self) {
         let mut state = self.state.lock();
         if state.phase == Phase::Up {
@@ -321,6 +323,7 @@ impl Connection {
 
     /// Enters `next_phase`, discards unsent data and fails all pending calls.
     ///
+    /// The calls fail with `reason`, unless `next_phase` is `Down`, which has its own reason.
     /// Returns whether any call was pending.
     fn fail_all(&self, next_phase: Phase, reason: impl Into<Failure>) -> bool {
         let mut state = self.state.lock();
@@ -423,8 +426,9 @@ const MAX_UNSENT_BYTES_CONNECTING: usize = 4 << 20;
 /// Maximum number of calls in flight.
 const MAX_CALLS: usize = 65_536;
 /// A connection that is lost with no call in flight reconnects only if it was used within this
-/// period. A server at its connection limit evicts connections that have been idle for this long,
-/// so an evicted connection does not immediately take another slot.
+/// period. A server at its connection limit evicts connections that have been idle for this long.
+/// An evicted connection therefore does not reconnect immediately and occupy another of the
+/// server's slots.
 const RECONNECT_WINDOW: Duration = Duration::from_secs(1);
 /// How long after the last call to keep retrying a failed connection.
 const RETRY_WINDOW: Duration = Duration::from_secs(60);

@@ -213,7 +213,7 @@ impl Connection {
             let wake_at = deadline.into_iter().chain(suspect_at).min().unwrap_or(now + IDLE_SLEEP);
             tokio::select! {
                 biased;
-                () = self.wake_timer.notified() => {}
+                () = self.timer_wakeup.notified() => {}
                 () = self.shared.env.clock.sleep_until(wake_at) => {}
             }
         }

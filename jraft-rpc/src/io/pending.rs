@@ -74,7 +74,8 @@ impl PendingConnections {
         self.permits.available_permits() == 0
     }
 
-    /// Adds a new connection, and returns it with a stream that reports its progress to the pool.
+    /// Adds a new connection. Returns its slot, and the connection with its stream wrapped so that
+    /// the pool can track its stage.
     ///
     /// If the pool is full, evicts another connection, and waits until the task that serves the
     /// evicted connection has closed it.

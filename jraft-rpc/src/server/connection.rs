@@ -49,8 +49,8 @@ pub(super) struct State {
     leaders: BTreeSet<Endpoint>,
     pub(super) in_flight: InFlight,
     pub(super) kind: ConnectionKind,
-    /// When the last request completed. Until one has, when the connection was given a slot, or
-    /// else when it was accepted.
+    /// When the last request completed. Before the first request completes, this is when the
+    /// connection was given a slot, and before that, when it was accepted.
     last_active_at: MonoTime,
     /// The number of bytes received so far for a frame that is still incomplete.
     pub(super) buffered_bytes: usize,
@@ -60,7 +60,7 @@ pub(super) struct State {
     /// Whether the connection is being closed to free its slot.
     pub(super) is_evicted: bool,
     /// Whether the connection has closed. Later responses are discarded.
-    has_ended: bool,
+    is_closed: bool,
 }
 
 impl Connection {
@@ -81,7 +81,7 @@ impl Connection {
                 progress: FrameProgress::default(),
                 held_bytes: 0,
                 is_evicted: false,
-                has_ended: false,
+                is_closed: false,
             }),
             writer_wakeup: Notify::new(),
             has_capacity: AtomicBool::new(true),
@@ -128,12 +128,12 @@ impl Connection {
         }
     }
 
-    /// Releases the state of a closed connection, and discards later responses. For each leader
-    /// that sent heartbeats on the connection, notifies the local nodes that it may have exited.
+    /// Releases the state of a closed connection, and discards later responses. Notifies the local
+    /// nodes that each leader that sent heartbeats on the connection may have exited.
     pub(super) fn on_closed(&self) {
         self.expire_requests(MonoTime::from_nanos(u64::MAX));
         let leaders = self.with_state(|state| {
-            state.has_ended = true;
+            state.is_closed = true;
             state.order = ResponseOrder::new();
             state.buffered_bytes = 0;
             std::mem::take(&mut state.leaders)
@@ -147,7 +147,7 @@ impl Connection {
         let Context { options, limits, .. } = &*self.context;
         let mut state = self.state.lock();
         let result = f(&mut state);
-        if state.has_ended {
+        if state.is_closed {
             state.out_queue = OutQueue::default();
         } else if state.out_queue.has_queued() {
             self.writer_wakeup.notify_one();
@@ -183,7 +183,7 @@ impl Connection {
         self.with_state(|state| {
             if is_for_application
                 && state.in_flight.application_requests == 0
-                && !limits.try_begin_busy()
+                && !limits.try_add_busy_connection()
             {
                 return None;
             }
@@ -216,9 +216,10 @@ impl Connection {
         let Context { env, options, limits, .. } = &*self.context;
         let Some(request) = state.in_flight.remove(sequence) else { return };
         if request.is_for_application && state.in_flight.application_requests == 0 {
-            limits.end_busy();
+            limits.remove_busy_connection();
         }
         state.last_active_at = env.clock.now();
+        // A response can reveal that the client is a group member, which is the highest kind.
         state.kind = state.kind.max(content.connection_kind());
         let mut put = |response: Response| {
             response.write_to(&mut state.out_queue, options.max_frame_bytes as usize)

@@ -18,6 +18,8 @@ use crate::io::address_host;
 
 /// Handles one request. Requests of a connection are dispatched in the order of arrival.
 pub(super) fn dispatch(connection: &Arc<Connection>, request: RequestFrame) {
+    // `Class::find` knows the Java class names of SOFAJRaft's messages. A class without a required
+    // access level is not a request that nodes handle.
     match Class::find(&request.class).map(|class| (class, required_access(class))) {
         Some((class, Some(access))) => match denial_reason(connection.peer.get(), access) {
             Some(reason) => deny(connection, &request, &reason),
@@ -145,9 +147,9 @@ fn handle_user_request(
     processor.handle(UserRequest::new(request.content).with_identity(identity), reply);
 }
 
-/// Responds with an empty `SERVER_EXCEPTION` to a request whose class has no handler. That response
-/// must not be used for anything else, because clients treat it as proof that the request was not
-/// handled.
+/// Responds with an empty `SERVER_EXCEPTION` to a request whose class has no handler. An empty
+/// `SERVER_EXCEPTION` must not be sent in any other case, because clients treat it as proof that
+/// the request was not handled.
 fn respond_no_processor(connection: &Arc<Connection>, request: &RequestFrame) {
     connection.report_bad_request(
         BadRequest::NoProcessor,

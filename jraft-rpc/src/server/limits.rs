@@ -45,15 +45,15 @@ impl PortLimits {
 
     /// Counts one more connection with application requests in flight. Returns `false` at the
     /// limit.
-    pub(super) fn try_begin_busy(&self) -> bool {
+    pub(super) fn try_add_busy_connection(&self) -> bool {
         let increment = |busy_connections| {
             (busy_connections < self.max_busy_connections).then_some(busy_connections + 1)
         };
         self.busy_connections.fetch_update(Ordering::Relaxed, Ordering::Relaxed, increment).is_ok()
     }
 
-    /// Reverts [`Self::try_begin_busy`].
-    pub(super) fn end_busy(&self) {
+    /// Reverts [`Self::try_add_busy_connection`].
+    pub(super) fn remove_busy_connection(&self) {
         self.busy_connections.fetch_sub(1, Ordering::Relaxed);
     }
 

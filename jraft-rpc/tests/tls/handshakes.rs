@@ -32,6 +32,8 @@ fn port_probe_is_not_counted_as_failure() {
         let fixture = TlsFixture::new();
         let port = fixture.open_port(fixture.issue_files(&["server"])).await;
         let client = fixture.client(fixture.issue_files(&["b"]));
+        // The probe returns the time of the attempt if the connection is refused, and `None`
+        // otherwise.
         assert_eq!(
             client.probe_port_closed(&port.endpoint).await,
             None,

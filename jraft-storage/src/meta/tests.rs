@@ -316,7 +316,7 @@ fn rejects_list_of_skipped_entries_and_explains_remedy() {
         let mut message = old_message.encode_to_vec();
         let checksum = Some(crc32fast::hash(&message));
         message.extend(pb::StablePbMeta { checksum, ..Default::default() }.encode_to_vec());
-        let bytes = proto_file::write(MESSAGE_NAME, &message);
+        let bytes = proto_file::encode(MESSAGE_NAME, &message);
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("raft_meta");
         std::fs::write(&path, &bytes).unwrap();

@@ -13,7 +13,7 @@ pub(super) fn encode(table: &SnapshotTable) -> Result<Vec<u8>, String> {
     if message.len() > MAX_MESSAGE_BYTES {
         return Err(format!("table is too large: {} bytes", message.len()));
     }
-    Ok(proto_file::write(MESSAGE_NAME, &message))
+    Ok(proto_file::encode(MESSAGE_NAME, &message))
 }
 
 /// Reads and validates a table file.
@@ -24,7 +24,7 @@ pub(super) fn read(file: &dyn DiskFile) -> Result<SnapshotTable, String> {
     }
     let mut bytes = vec![0; size as usize];
     let len = file.read_at(0, &mut bytes).map_err(|error| error.to_string())?;
-    SnapshotTable::decode(proto_file::read(MESSAGE_NAME, &bytes[..len])?)
+    SnapshotTable::decode(proto_file::decode(MESSAGE_NAME, &bytes[..len])?)
         .map_err(|error| error.to_string())
 }
 

@@ -32,9 +32,9 @@ fuzz_target!(|message: &[u8]| {
     let mut data = Vec::new();
     for (offset, (entry, meta)) in (1..).zip(entries.iter().zip(&mut expected.entries)) {
         assert_eq!(entry.id.index.0, actual.prev.index.0 + offset);
-        // If a field is repeated on the wire with an unknown enum value last, the hand-written
-        // decoder skips that value and keeps the earlier one, as protobuf-java does. prost keeps
-        // the unknown value, so exclude this case from the comparison.
+        // If the `type` field occurs more than once and its last value is not a known enum value,
+        // the hand-written decoder skips that value and keeps the earlier one, as protobuf-java
+        // does. prost keeps the unknown value, so exclude this case from the comparison.
         if EntryType::try_from(meta.r#type.unwrap()).is_err() {
             meta.r#type = Some(entry.kind as i32);
         }

@@ -36,6 +36,8 @@ fuzz_target!(|message: &[u8]| {
     assert_eq!(opened, table.files.is_empty().then_some(table));
 });
 
+/// Stores `table_file` as the table of the snapshot at `index`, and opens the snapshot storage.
+/// Returns the table that the storage loaded, if any.
 fn open_from_disk(index: u64, table_file: &[u8]) -> Option<SnapshotTable> {
     let disk = SimDisk::new(1);
     let dir = Path::new("/snapshot").join(format!("snapshot_{index}"));

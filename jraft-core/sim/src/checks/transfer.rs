@@ -1,9 +1,9 @@
 //! Invariant I-37 of `tests/sim/INVARIANTS.md`: a leader sends TimeoutNow only when all its entries
 //! are committed, and are durable on the transfer target.
 //!
-//! A target that lacks entries might lose the election, and the clients of uncommitted entries
-//! might never learn their outcome. The rule does not apply to a leader that sends TimeoutNow while
-//! it steps down for another reason, such as a shutdown.
+//! A target that lacks entries might lose the election, and a client whose entry is uncommitted
+//! might never learn whether it commits. The rule does not apply to a leader that sends TimeoutNow
+//! while it steps down for another reason, such as a shutdown.
 
 use jraft_core::rpc::message::RaftRequest;
 use jraft_core::status::Role;
@@ -45,8 +45,9 @@ mod tests {
     use super::super::support::{FakeNode, World, assert_violates, peer};
     use super::*;
 
-    /// Returns the verdict when node 0, which has two entries, sends TimeoutNow to node 1.
-    /// `target_log` lists the terms of the entries that node 1 has persisted.
+    /// Returns the verdict when node 0, which has two entries and the commit index `committed`,
+    /// sends TimeoutNow to node 1. `target_log` lists the terms of the entries that node 1 has
+    /// persisted.
     fn transfer(role: Role, committed: u64, target_log: &[u64]) -> Verdict {
         let mut world = World::new(Transfer);
         world.start(0)?;
@@ -62,6 +63,7 @@ mod tests {
     #[test]
     fn allows_transfer_to_caught_up_member() {
         transfer(Role::Transferring, 2, &[1, 2]).unwrap();
+        // The rule does not apply to a node that has already stepped down.
         transfer(Role::Follower, 1, &[1]).unwrap();
     }
 

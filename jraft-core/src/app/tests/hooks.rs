@@ -26,7 +26,8 @@ struct Locks {
     token: u64,
     /// The expiry time and the token of each held lock, by name.
     held: BTreeMap<String, (GroupTime, u64)>,
-    /// The number of calls of `fork`. This field is local to the process, and is not replicated.
+    /// The number of calls of `App::fork`, which copies the state for a snapshot. This field is
+    /// local to the process, and is not replicated.
     #[serde(skip)]
     forks: Arc<AtomicU64>,
 }
@@ -132,6 +133,7 @@ fn older_version_halts_on_newer_snapshot() {
         newer.node().snapshot().await.unwrap();
         host.runtime.env().sleep(COMPACTION_DELAY).await;
         newer.handle().propose(1).await.unwrap();
+        // With an empty initial configuration, the node waits to be added to a group.
         let older = host.builder("b:1", "").start_app(SumV1::default()).await.unwrap();
         newer.node().add_peer("b:1".parse().unwrap()).await.unwrap();
         let status = older.node().watch().until(|status| status.halted.is_some()).await;
@@ -304,6 +306,7 @@ fn unordered_state_is_not_reported_as_diverged() {
         let cli = CliService::in_memory(&host.runtime, &host.network);
         let conf = "a:1,b:1,c:1".parse().unwrap();
         let check = cli.check_hash(&"g".parse().unwrap(), &conf).await.unwrap();
+        // `states` groups the members by state hash. It is empty because no member reports a hash.
         assert!(
             check.states().is_empty() && check.to_string().contains("use `BTreeMap`"),
             "{check}"

@@ -17,14 +17,16 @@ use crate::raft::state::effect::TimerKind;
 use crate::raft::state::reason::Reason;
 
 impl Group {
-    /// Creates nodes with data directories. Node 0 is the leader and has recorded all incarnations.
+    /// Creates `size` nodes with data directories. Node 0 is the leader and has recorded all
+    /// incarnations.
     pub(super) fn with_directories(size: usize) -> Self {
         Self::new(size).with_data_directories_and_leader()
     }
 
+    /// Gives each node a data directory, elects node 0, and lets it record all incarnations.
     pub(super) fn with_data_directories_and_leader(mut self) -> Self {
         for i in 0..self.members.len() {
-            self.members[i].directory = i as u64 + 1;
+            self.members[i].directory_id = i as u64 + 1;
             self.restart(i);
         }
         self.elect(0);
@@ -55,7 +57,8 @@ fn leader_records_incarnations_once() {
     let last = group.state(0).last_log();
     assert_eq!(
         last.index.0, 3,
-        "the election and the incarnations must each add one entry to the initial one"
+        "the log must hold the initial configuration, the leader's first entry and the \
+         incarnations"
     );
     group.run_heartbeat_round(0);
     assert_eq!(group.state(0).last_log(), last);
@@ -137,7 +140,7 @@ fn wiped_node_does_not_elect_stale_candidate() {
 }
 
 #[test]
-fn wiped_member_counts_after_removal_and_addition() {
+fn wiped_member_counts_toward_quorum_after_being_removed_and_re_added() {
     let mut group = Group::with_directories(3);
     group.wipe(2);
     group.isolate(1);
@@ -168,7 +171,7 @@ fn member_with_unrecorded_incarnation_does_not_campaign() {
     let mut group = Group::with_directories(3);
     // Give node 2 a new incarnation but a complete log. This happens if it is wiped and a SOFAJRaft
     // leader, which knows nothing of incarnations, replicates the log to it.
-    group.members[2].directory = 30;
+    group.members[2].directory_id = 30;
     group.restart(2);
     group.isolate(2);
     group.advance_ms(3000);
@@ -177,10 +180,10 @@ fn member_with_unrecorded_incarnation_does_not_campaign() {
 }
 
 #[test]
-fn change_is_accepted_while_incarnation_entry_is_uncommitted() {
+fn membership_change_is_accepted_while_incarnation_entry_is_uncommitted() {
     let mut group = Group::bootstrapped(4, NodeOptions::default());
     for i in 0..4 {
-        group.members[i].directory = i as u64 + 1;
+        group.members[i].directory_id = i as u64 + 1;
         group.restart(i);
     }
     group.elect(0);
@@ -249,7 +252,7 @@ fn swapped_directories_are_reported_with_owner() {
     (0..3).for_each(|i| group.crash(i));
     let (left, right) = group.members.split_at_mut(2);
     std::mem::swap(&mut left[1].disk, &mut right[0].disk);
-    std::mem::swap(&mut left[1].directory, &mut right[0].directory);
+    std::mem::swap(&mut left[1].directory_id, &mut right[0].directory_id);
     (0..3).for_each(|i| group.members[i].is_wiped = true);
     (0..3).for_each(|i| group.start(i));
     for _ in 0..3 {
@@ -334,8 +337,8 @@ fn wiped_member_outside_forced_configuration_reports_remedy() {
     group.heal();
     for _ in 0..4 {
         group.advance_ms(2000);
-        // From this pre-vote, node 2 learns that another node has data. It passes that on in its
-        // response to node 1's pre-vote.
+        // From node 0's pre-vote request, node 2 learns that another node has data. Node 2 reports
+        // this in its response to node 1's pre-vote request.
         group.pre_vote(0, 2, 1, at(1, 1));
         group.fire(1, TimerKind::Election);
         group.settle();
@@ -422,7 +425,7 @@ fn replacing_member_with_itself_readmits_it() {
 /// Node 1 votes for node 2 and is then wiped. The vote reaches node 2 only after the leader, node
 /// 0, has started to readmit node 1 with its new incarnation.
 #[test]
-fn old_incarnation_vote_loses_no_committed_entry() {
+fn vote_from_old_incarnation_does_not_lose_committed_entries() {
     let mut group = Group::with_directories(3);
     for _ in 0..12 {
         group.advance_ms(100);
@@ -465,8 +468,9 @@ fn stale_directory_copy_does_not_count_until_readmitted() {
     group.members[2].is_wiped = true;
     group.start(2);
     group.pause_disk(2);
-    // Node 2 detects that its directory is a stale copy, and takes a new incarnation. The paused
-    // disk cannot persist that incarnation, so the node rejects the pre-vote below.
+    // Node 2 detects that its directory is a stale copy, and generates a new incarnation. The
+    // paused disk cannot persist that incarnation, so node 2 rejects the pre-vote request from node
+    // 1 below.
     group.advance_ms(200);
     group.fire(0, TimerKind::Heartbeat);
     group.settle();
@@ -527,8 +531,8 @@ fn stale_copy_is_detected_despite_equal_log_length() {
         group.propose(1, i);
         group.settle();
     }
-    // Pad the copy to the current log length with entries of the old term, which the new leader has
-    // since overwritten.
+    // Pad the copy to the current log length with entries of the old term. In the current log, the
+    // entries at these indexes are from the new leader's term.
     let overwritten_indexes = last.index.0 + 1..=group.state(2).last_log().index.0;
     copy.log.extend(overwritten_indexes.map(|index| data(index, last.term.0)));
     group.crash(2);

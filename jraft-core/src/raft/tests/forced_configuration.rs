@@ -168,7 +168,7 @@ fn forced_configuration_recovers_swapped_directories() {
     for i in 0..3 {
         let next = group.members.get_mut(i + 1).map(|next| std::mem::take(&mut next.disk));
         group.members[i].disk = next.unwrap_or_default();
-        group.members[i].directory = (i as u64 + 1) % 3 + 1;
+        group.members[i].directory_id = (i as u64 + 1) % 3 + 1;
     }
     group.members[2].disk = first_disk;
     (0..3).for_each(|i| group.start(i));

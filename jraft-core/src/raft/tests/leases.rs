@@ -311,7 +311,7 @@ fn transfer_waits_for_restarted_target() {
 fn new_leader_transfer_waits_for_restarted_target() {
     let mut group = group_with_lease(3);
     // A data directory ID shows the leader that node 1 is not SOFAJRaft, and so honors leases.
-    group.members[1].directory = 1;
+    group.members[1].directory_id = 1;
     group.restart(1);
     group.advance_ms(500);
     let _response = group.transfer(0, Some(2));
@@ -335,7 +335,7 @@ fn transfer_avoids_recently_restarted_member() {
     for restarted in 1..3 {
         let mut group = group_with_lease(3);
         // A data directory ID shows the leader that the node is not SOFAJRaft, and honors leases.
-        group.members[restarted].directory = 1;
+        group.members[restarted].directory_id = 1;
         group.restart(restarted);
         group.advance_ms(500);
         group.heartbeat_round();
@@ -390,7 +390,7 @@ fn sofajraft_members_grant_no_lease() {
 fn transfer_picks_sofajraft_member_with_longest_log() {
     let mut group = Group::led_with_sofajraft(&[1]);
     // A data directory ID shows the leader that node 2 is not SOFAJRaft, and so honors leases.
-    group.members[2].directory = 1;
+    group.members[2].directory_id = 1;
     group.restart(2);
     group.advance_ms(1000);
     group.propose(0, 1);

@@ -22,6 +22,7 @@ impl Group {
         Self::from_images(NodeOptions::default(), vec![Image::default(); size], &conf)
     }
 
+    /// Starts a membership change on node `i`, without delivering any packets.
     pub(super) fn change(&mut self, i: usize, change: &Change) -> ResponseReceiver {
         let (sender, response) = oneshot::channel();
         let responder = ChangeResponder(sender);
@@ -82,7 +83,7 @@ fn peer_removal_takes_two_entries() {
 }
 
 #[test]
-fn leader_removing_itself_transfers_immediately() {
+fn leader_that_removes_itself_transfers_leadership_immediately() {
     let mut group = Group::new(3);
     group.elect(0);
     let mut response = group.change(0, &Change::remove_peers([peer(0)]));
@@ -211,7 +212,7 @@ fn removed_leader_campaigns_if_removal_is_unreplicated() {
 /// The removed leader is elected, but restarts before it replicates anything in its new term. It
 /// must then campaign a second time.
 #[test]
-fn removed_leader_campaigns_again_after_unreplicated_term() {
+fn removed_leader_campaigns_again_if_its_term_replicated_nothing() {
     let mut group = Group::new(2);
     group.elect(1);
     drop(group.change(1, &Change::remove_peers([peer(1)])));
@@ -296,7 +297,7 @@ fn change_can_be_cancelled_during_catch_up() {
 }
 
 #[test]
-fn change_to_unreachable_quorum_is_rejected_unless_forced() {
+fn change_is_rejected_if_new_quorum_is_unreachable_unless_forced() {
     let mut group = Group::new(3);
     group.elect(0);
     group.crash(2);
@@ -321,7 +322,7 @@ fn change_to_unreachable_quorum_is_rejected_unless_forced() {
 }
 
 #[test]
-fn learners_are_added_promoted_and_never_counted() {
+fn learner_can_be_added_and_promoted_but_is_not_in_quorum() {
     let mut group = Group::with_non_members(4, &[0, 1, 2]);
     group.elect(0);
     let last_index = group.state(0).last_log().index.0;

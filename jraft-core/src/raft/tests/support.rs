@@ -72,7 +72,7 @@ pub(super) struct Member {
     /// Number of times that the node has started.
     pub(super) generation: u64,
     /// The ID of the node's data directory, or 0 if it has none.
-    pub(super) directory: u64,
+    pub(super) directory_id: u64,
     pending: VecDeque<AcceptedTask>,
     /// Pending linearizable reads.
     pub(super) readers: Vec<PendingRead>,
@@ -183,7 +183,7 @@ impl Group {
         let member = &mut self.members[i];
         let id = NodeId::new("g".parse().unwrap(), member.id.clone());
         let mut recovered = member.disk.durable.recovered();
-        recovered.incarnation = member.directory;
+        recovered.incarnation = member.directory_id;
         let opened = RecoveredState {
             meta: member.disk.durable.meta.clone(),
             recovered,
@@ -207,7 +207,7 @@ impl Group {
     pub(super) fn crash_keeping(&mut self, i: usize, surviving_writes: usize, keeps_meta: bool) {
         let member = &mut self.members[i];
         let image = member.disk.crash(surviving_writes, keeps_meta);
-        let (id, generation, directory) = (member.id.clone(), member.generation, member.directory);
+        let (id, generation, directory) = (member.id.clone(), member.generation, member.directory_id);
         let (is_wiped, is_disk_paused) = (member.is_wiped, member.is_disk_paused);
         let (clock_offset_ms, app_version) = (member.clock_offset_ms, member.app_version);
         // Requests in progress fail with a lost connection.
@@ -216,7 +216,7 @@ impl Group {
             generation,
             is_wiped,
             is_disk_paused,
-            directory,
+            directory_id: directory,
             clock_offset_ms,
             app_version,
             ..Member::new(id, image)
@@ -238,8 +238,8 @@ impl Group {
         self.members[i].is_wiped = true;
         // A node with a data directory gets a new directory ID. Multiplying keeps the IDs of
         // different nodes distinct, and adding to a large ID avoids overflow.
-        let directory = self.members[i].directory;
-        self.members[i].directory =
+        let directory = self.members[i].directory_id;
+        self.members[i].directory_id =
             if directory < 1 << 40 { directory * 10 } else { directory + 7 };
         self.start(i);
     }
@@ -567,7 +567,7 @@ impl Member {
             is_wiped: false,
             is_disk_paused: false,
             generation: 0,
-            directory: 0,
+            directory_id: 0,
             pending: VecDeque::new(),
             readers: Vec::new(),
             calls: Vec::new(),

@@ -12,12 +12,12 @@ use crate::explain::Record;
 use crate::node::{Node, NodeManager};
 
 /// The name of the RPC that returns the node's [`NodeReport`](crate::report::NodeReport).
-pub(crate) const REPORT: &str = "jraft.Report";
+pub(crate) const REPORT_RPC: &str = "jraft.Report";
 /// The name of the RPC that returns the node's flight recorder data, as a `Vec<Record>`.
-pub(crate) const RECORDS: &str = "jraft.Records";
+pub(crate) const RECORDS_RPC: &str = "jraft.Records";
 /// The name of the RPC that returns the node's wall clock, as a `u64` of milliseconds since the
 /// Unix epoch.
-pub(crate) const CLOCK: &str = "jraft.Clock";
+pub(crate) const CLOCK_RPC: &str = "jraft.Clock";
 
 /// The request body. It names the node to query, because several nodes can share a listener.
 #[derive(Serialize, Deserialize)]
@@ -31,9 +31,9 @@ pub(in crate::service) fn admin_processors(
     manager: &Arc<NodeManager>,
 ) -> [Arc<dyn UserProcessor>; 3] {
     [
-        processor(REPORT, manager, Node::report),
-        processor(RECORDS, manager, newest_records),
-        processor(CLOCK, manager, |node| node.inner().env.wall_ms()),
+        processor(REPORT_RPC, manager, Node::report),
+        processor(RECORDS_RPC, manager, newest_records),
+        processor(CLOCK_RPC, manager, |node| node.inner().env.wall_ms()),
     ]
 }
 
@@ -80,7 +80,7 @@ impl<T: Serialize + 'static> UserProcessor for QueryProcessor<T> {
 /// Returns the newest records that fit into a response.
 fn newest_records(node: &Node) -> Vec<Record> {
     let mut records = node.recorder();
-    while encode(RECORDS, &records).is_ok_and(|response| response.body.len() > MAX_BODY_BYTES) {
+    while encode(RECORDS_RPC, &records).is_ok_and(|response| response.body.len() > MAX_BODY_BYTES) {
         records.drain(..records.len().div_ceil(2));
     }
     records

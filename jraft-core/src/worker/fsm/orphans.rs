@@ -12,7 +12,8 @@ use jraft_spi::{LogId, LogIndex, Term};
 
 use crate::closure::AcceptedTask;
 
-/// The unresolved tasks of this node's earlier terms as leader.
+/// The tasks that this node accepted as leader in earlier terms, and whose outcome is still
+/// unknown.
 #[derive(Default)]
 pub(in crate::worker) struct Orphans(BTreeMap<(LogIndex, Term), AcceptedTask>);
 

@@ -94,6 +94,7 @@ impl Net for TlsNet {
     ) -> BoxFuture<'static, io::Result<Box<dyn Stream>>> {
         let current = self.shared.current();
         if current.files.connect_plain {
+            // A plaintext connection has no certificates and no identity, and never expires.
             let peer = PeerCredentials::new(Vec::new(), Side::Server, None, u64::MAX);
             return ready(Ok(self.shared.track(&current, peer, stream)));
         }
@@ -110,14 +111,16 @@ impl Net for TlsNet {
             let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
             let leaf = certificates.first().ok_or(io::ErrorKind::InvalidData)?;
             check_server(leaf, &current.files).map_err(certificate_error)?;
-            // `bind_names` requires the certificate to name the host. The handshake does not
-            // guarantee that, because it verifies `server_name` instead if that is set.
+            // The option `bind_names` requires the certificate to name the host. The handshake does
+            // not guarantee that: if the option `server_name` is set, the handshake verifies that
+            // name instead of the host.
             if current.files.bind_names && !CertifiedHosts::new(leaf.clone()).contains(to.host()) {
                 let reason =
                     format!("`bind_names` is set, and the server has no certificate for {to}");
                 return Err(certificate_error(reason));
             }
             let expiry_secs = current.configs.trust_store.expiry_secs(leaf);
+            // The identity is `None`, because only clients have one.
             let peer = PeerCredentials::new(certificates, Side::Server, None, expiry_secs);
             Ok(shared.track(&current, peer, Box::new(stream)))
         })

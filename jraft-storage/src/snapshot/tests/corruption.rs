@@ -44,7 +44,7 @@ const CORRUPTIONS: &[(&str, Corruption)] = &[
 ];
 
 fn put_table(disk: &SimDisk, dir: &Path, table: &SnapshotTable) {
-    let bytes = proto_file::write("jraft.LocalSnapshotPbMeta", &table.encode());
+    let bytes = proto_file::encode("jraft.LocalSnapshotPbMeta", &table.encode());
     disk.put_file(&dir.join("__raft_snapshot_meta"), &bytes);
 }
 

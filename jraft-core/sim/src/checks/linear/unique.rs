@@ -21,7 +21,8 @@ type Writers<'a> = BTreeMap<u64, &'a Op>;
 /// Maps each observed value to a time by which it had been written.
 type Observed = BTreeMap<u64, u64>;
 
-/// Maps each value to the latest time at which a compare-and-set that expected it returned failure.
+/// For each value, the latest time at which a compare-and-set that expected that value returned
+/// failure. The key `None` stands for the empty register.
 type CasFailures = BTreeMap<Option<u64>, u64>;
 
 /// Returns an equivalent history with few unknown outcomes, or an explanation of a violation.
@@ -90,12 +91,12 @@ fn cas_failures(history: &[Op]) -> CasFailures {
 
 /// Returns whether `operation` could have caused one of the failed compare-and-sets.
 fn may_cause_failure(operation: &Op, cas_failures: &CasFailures) -> bool {
-    let is_invoked_by = |at: &u64| operation.invoked <= *at;
+    let is_invoked_no_later_than = |at: &u64| operation.invoked <= *at;
     match operation.call {
         RegisterCall::Read => false,
-        RegisterCall::Write(_) => cas_failures.values().any(is_invoked_by),
+        RegisterCall::Write(_) => cas_failures.values().any(is_invoked_no_later_than),
         RegisterCall::CompareAndSet { expected, .. } => {
-            cas_failures.get(&expected).is_some_and(is_invoked_by)
+            cas_failures.get(&expected).is_some_and(is_invoked_no_later_than)
         }
     }
 }

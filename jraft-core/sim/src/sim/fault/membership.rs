@@ -21,8 +21,8 @@ const MAX_ELECTION_TIMEOUTS: u64 = 120;
 const RETRY_NANOS: u64 = 100_000_000;
 
 impl World {
-    /// Sends a request to change to these voters and learners to every node that considers itself
-    /// leader.
+    /// Asks every node that considers itself leader to make `voters` and `learners` the new
+    /// configuration.
     pub(crate) fn request_membership_change(&self, voters: &[usize], learners: &[usize]) {
         let to_peers =
             |nodes: &[usize]| nodes.iter().map(|&node| self.peers()[node].clone()).collect();
@@ -32,7 +32,7 @@ impl World {
         );
     }
 
-    /// Sends a request to change to `conf` to every node that considers itself leader, and sets
+    /// Asks every node that considers itself leader to make `conf` the new configuration. Sets
     /// `is_confirmed` when one of them confirms the change.
     fn request_conf(&self, conf: &Configuration, is_confirmed: &Arc<AtomicBool>) {
         for node in 0..self.nodes.len() {
@@ -40,8 +40,9 @@ impl World {
             let Some((pid, handle)) = process.filter(|(_, handle)| handle.is_leader()) else {
                 continue;
             };
-            // A voter cannot become a learner directly, so this request only removes it. A later
-            // request can then add it as a learner.
+            // A voter cannot become a learner directly. If `conf` lists a current voter as a
+            // learner, this request only removes that voter, and a later request adds it as a
+            // learner.
             let is_voter = |peer: &&_| handle.status().conf.contains(peer);
             let learners = conf.learners().iter().filter(|peer| !is_voter(peer)).cloned().collect();
             let change =
@@ -65,15 +66,15 @@ impl World {
     /// member's incarnation (the random ID of its data directory).
     pub(crate) fn wipe(self: &Arc<Self>, node: usize) {
         let mut others = (0..self.voter_count()).filter(|&other| other != node);
-        if !self.is_readmitted() || !others.all(|other| self.knows_incarnation(other, node)) {
+        if !self.is_wiped_member_readmitted() || !others.all(|other| self.knows_incarnation(other, node)) {
             return;
         }
         let Some(old_incarnation) = self.committed_incarnation(node) else { return };
         let (disk, format_path) = (&self.nodes[node].disk, Path::new(DATA_DIR).join("FORMAT"));
         let format_bytes = disk.bytes(&format_path);
         self.lose_disk(node, old_incarnation);
-        // In half of the cases, keep the `FORMAT` file. This simulates an operator who deletes only
-        // the files named in a startup error.
+        // In half of the cases (500 per mille), keep the `FORMAT` file. This simulates an operator
+        // who deletes only the files named in a startup error.
         if KeyedRng::new(self.executor.seed, 0xf0a7).with(self.executor.now()).chance(500) {
             disk.put_file(&format_path, &format_bytes);
         }
@@ -83,7 +84,7 @@ impl World {
 
     /// Returns whether the most recently wiped member counts towards the quorum again. Also returns
     /// `true` if no member was wiped.
-    pub(crate) fn is_readmitted(&self) -> bool {
+    pub(crate) fn is_wiped_member_readmitted(&self) -> bool {
         let wiped = *self.wiped.lock();
         wiped.is_none_or(|(node, old_incarnation)| {
             let new_incarnation = self.committed_incarnation(node);
@@ -99,9 +100,9 @@ impl World {
         conf.incarnation(&self.peers()[node]).filter(|_| conf.is_stable())
     }
 
-    /// Returns whether `observer_node` has persisted the incarnation of `member`.
-    fn knows_incarnation(&self, observer_node: usize, member: usize) -> bool {
-        self.persisted_conf(observer_node).incarnation(&self.peers()[member]).is_some()
+    /// Returns whether `node` has persisted the incarnation of `member`.
+    fn knows_incarnation(&self, node: usize, member: usize) -> bool {
+        self.persisted_conf(node).incarnation(&self.peers()[member]).is_some()
     }
 
     /// Returns the latest configuration that `node` has persisted.
@@ -139,7 +140,7 @@ fn await_readmission(world: &Arc<World>) {
     let pause_at = world.executor.now() + timeout / 4;
     let is_readmitted = |world: &Arc<World>| {
         world.history.set_paused(world.executor.now() >= pause_at);
-        restart_down_nodes(world, world.is_readmitted())
+        restart_down_nodes(world, world.is_wiped_member_readmitted())
     };
     await_or_fail(world, timeout, is_readmitted, || {
         "I-27: a wiped member was not readmitted".to_owned()

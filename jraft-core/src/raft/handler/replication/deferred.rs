@@ -46,7 +46,7 @@ impl NodeState {
             step.record(LogEvent::SlowDisk(duration));
         }
         self.log.on_durable(write_id);
-        self.acknowledge_own(step);
+        self.acknowledge_own_entries(step);
         self.count_own_vote(step);
         while let Some(deferred) = self.persist.writes.release() {
             self.release_deferred(deferred, step);

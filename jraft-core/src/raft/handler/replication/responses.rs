@@ -42,7 +42,7 @@ impl Leadership {
         let is_current_term = response.is_some();
         if let Some(response) = response {
             replicator.on_response(step);
-            if replicator.pending_incarnation() == 0 {
+            if !is_awaiting_readmission(replicator) {
                 replicator.contact.record_leadership_confirmation(sent.at, response.incarnation);
                 if self.sender.lease.is_some_and(|lease| lease.number == response.lease) {
                     replicator.contact.record_lease_confirmation(sent.at);
@@ -57,7 +57,7 @@ impl Leadership {
                 if is_current_term {
                     replicator.on_heartbeat_response(sent.at, step.now);
                 }
-                on_heartbeat_response(replicator, version, new_version, result.ok()?, step);
+                probe_if_heartbeat_rejected(replicator, version, new_version, result.ok()?, step);
                 None
             }
             (RequestKind::Append { version, seq }, result) => {
@@ -71,9 +71,10 @@ impl Leadership {
                     Ok(response) if is_current_term => {
                         let peer_last = response.last_log_index.unwrap_or_default();
                         if replicator.detect_unnotified_loss(seq, peer_last, step.now) {
-                            // The peer has lost acknowledged entries. It can detect that only from
-                            // a heartbeat, and only before replication restores them, so pause and
-                            // send one. A heartbeat in flight may predate the peer's restart.
+                            // The peer has lost acknowledged entries. It can detect the loss only
+                            // from a heartbeat that arrives before replication restores the
+                            // entries. So pause replication and send a new heartbeat, since one
+                            // that is already in flight may predate the peer's restart.
                             replicator
                                 .pause(new_version, step.now + self.sender.setup.timing.heartbeat);
                             replicator.end_heartbeat();
@@ -90,7 +91,7 @@ impl Leadership {
                         None
                     }
                     Err(error) => {
-                        on_failure(replicator, new_version, error, &self.sender.setup.timing, step);
+                        back_off(replicator, new_version, error, &self.sender.setup.timing, step);
                         None
                     }
                 }
@@ -100,7 +101,7 @@ impl Leadership {
     }
 
     /// Sends entries that were read from disk for a lagging peer. Returns `false` if they do not
-    /// match the log.
+    /// match the leader's log.
     fn on_log_read(
         &mut self,
         peer: &PeerId,
@@ -113,7 +114,7 @@ impl Leadership {
         let Some(replicator) = self.replicators.get_mut(peer).filter(is_current) else {
             return true;
         };
-        replicator.end_reading();
+        replicator.end_log_read();
         if replicator.next_index() < log.first() {
             replicator.mark_needs_snapshot();
             return true;
@@ -134,14 +135,20 @@ impl Leadership {
     }
 }
 
-fn on_heartbeat_response(
+/// Returns whether the peer is a voter that lost its data and does not count toward the quorum yet.
+const fn is_awaiting_readmission(replicator: &Replicator) -> bool {
+    replicator.pending_incarnation() != 0
+}
+
+/// If the peer rejected the heartbeat, probes for the last entry that the two logs share.
+fn probe_if_heartbeat_rejected(
     replicator: &mut Replicator,
     version: Version,
     new_version: Version,
-    result: AppendEntriesResponse,
+    response: AppendEntriesResponse,
     step: &mut Step,
 ) {
-    if let Some(peer_last) = result.last_log_index.filter(|_| !result.success)
+    if let Some(peer_last) = response.last_log_index.filter(|_| !response.success)
         && replicator.version() == version
         && replicator.on_heartbeat_mismatch(new_version, peer_last)
     {
@@ -151,7 +158,7 @@ fn on_heartbeat_response(
 
 /// Pauses replication to a peer after a failed request, and logs repeated failures with decreasing
 /// frequency.
-pub(in crate::raft::handler) fn on_failure(
+pub(in crate::raft::handler) fn back_off(
     replicator: &mut Replicator,
     new_version: Version,
     error: Option<RpcError>,
@@ -229,6 +236,7 @@ impl NodeState {
             let reason = Reason::HigherTermResponse(sent.peer.clone());
             return self.step_down(response.term, reason, step);
         }
+        // `None` means that the request was sent before the peer lost its data.
         let Some(counts_toward_quorum) = self.check_incarnation(sent, &result, step) else {
             return;
         };
@@ -258,7 +266,7 @@ impl NodeState {
     }
 
     /// Counts the leader's own durable entries toward the quorum.
-    pub(super) fn acknowledge_own(&mut self, step: &mut Step) {
+    pub(super) fn acknowledge_own_entries(&mut self, step: &mut Step) {
         if self.leadership.is_some() {
             let setup = Arc::clone(&self.setup);
             self.acknowledge(self.log.durable(), setup.me(), step);
@@ -270,8 +278,9 @@ impl NodeState {
     fn acknowledge(&mut self, last: LogIndex, peer: &PeerId, step: &mut Step) {
         let Some(leadership) = &mut self.leadership else { return };
         if last > self.log.durable() && self.conf.contains(peer) {
-            self.health.disk.record_peer_ahead(step.now);
+            self.health.disk.record_peer_ahead_of_own_disk(step.now);
         }
+        // `commit_at` records the acknowledgement, and returns the commit index if it advanced.
         if let Some(committed) = leadership.ballot_box.commit_at(last, peer) {
             if committed > self.log.durable() {
                 self.health.disk.record_commit_without_own_disk(step.now);

@@ -6,7 +6,7 @@ use jraft_spi::message::{InstallSnapshotResponse, RaftResponse};
 use jraft_spi::rpc::RpcError;
 use jraft_spi::{LogIndex, PeerId};
 
-use crate::raft::handler::replication::responses::on_failure;
+use crate::raft::handler::replication::responses::back_off;
 use crate::raft::state::effect::{Effect, RequestKind, SentRequest, Step};
 use crate::raft::state::ids::Version;
 use crate::raft::state::leadership::Leadership;
@@ -96,9 +96,9 @@ impl Leadership {
                 self.log_hash_check.forget(&sent.peer);
                 step.record(LogEvent::SnapshotSent { peer: sent.peer.clone(), last });
             }
-            Ok(_) => on_failure(replicator, new_version, None, &self.sender.setup.timing, step),
+            Ok(_) => back_off(replicator, new_version, None, &self.sender.setup.timing, step),
             Err(error) => {
-                on_failure(replicator, new_version, error, &self.sender.setup.timing, step)
+                back_off(replicator, new_version, error, &self.sender.setup.timing, step)
             }
         }
     }

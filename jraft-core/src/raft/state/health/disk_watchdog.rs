@@ -53,13 +53,13 @@ pub(crate) struct FullDisk {
 
 impl DiskWatchdog {
     /// Records that a follower has persisted entries that are not durable locally.
-    pub(crate) fn record_peer_ahead(&mut self, now: MonoTime) {
+    pub(crate) fn record_peer_ahead_of_own_disk(&mut self, now: MonoTime) {
         self.lag.get_or_insert(DiskLag { started_at: now, last_commit: now });
     }
 
     /// Records the commit of entries that are not durable locally.
     pub(crate) fn record_commit_without_own_disk(&mut self, now: MonoTime) {
-        self.record_peer_ahead(now);
+        self.record_peer_ahead_of_own_disk(now);
         self.lag = self.lag.map(|lag| DiskLag { last_commit: now, ..lag });
     }
 

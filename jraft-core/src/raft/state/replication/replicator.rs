@@ -343,11 +343,11 @@ impl Replicator {
         }
     }
 
-    pub(crate) const fn start_reading(&mut self) {
+    pub(crate) const fn start_log_read(&mut self) {
         self.is_reading = true;
     }
 
-    pub(crate) const fn end_reading(&mut self) {
+    pub(crate) const fn end_log_read(&mut self) {
         self.is_reading = false;
     }
 

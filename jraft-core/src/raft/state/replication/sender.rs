@@ -193,7 +193,7 @@ impl Sender {
 }
 
 fn read_entries(replicator: &mut Replicator, limit: BatchLimit, step: &mut Step) {
-    replicator.start_reading();
+    replicator.start_log_read();
     let limit = ReadLimit { entries: limit.entries, bytes: limit.bytes };
     let peer = replicator.peer.clone();
     let version = replicator.version();

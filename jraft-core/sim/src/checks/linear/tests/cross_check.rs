@@ -51,9 +51,9 @@ pub(super) fn brute_force<M: Model>(model: &M, history: &[ModelOp<M>]) -> bool {
 }
 
 /// Returns a random workload that is small enough for brute force.
-pub(super) fn load(rng: &mut SimRng) -> Load {
+pub(super) fn random_load(rng: &mut SimRng) -> Load {
     let operations = 2 + rng.index(6);
-    Load { clients: 2 + rng.index(3), operations, unknown: 30, failed: 8 }
+    Load { clients: 2 + rng.index(3), operations, unknown_percent: 30, failed_percent: 8 }
 }
 
 /// Randomly changes outcomes and timestamps, often making timestamps equal. Calls are not changed,
@@ -101,7 +101,7 @@ fn mutated_register(load: Load, cas_percent: u64, rng: &mut SimRng) -> Vec<Regis
 
 /// Returns a mutated counter history in which each operation adds at most `max_addition`.
 fn mutated_counter(max_addition: u64, rng: &mut SimRng) -> Vec<CounterOp> {
-    let load = load(rng);
+    let load = random_load(rng);
     let mut history = counter_history(load, max_addition, rng);
     let max_value = history.len() as u64 * max_addition;
     mutate(&mut history, rng, |rng, _| rng.below(max_value + 1));
@@ -126,7 +126,7 @@ fn register_matches_brute_force() {
     let mut linearizable_count = 0;
     for seed in 0..ROUNDS {
         let rng = &mut SimRng::new(seed);
-        let history = mutated_register(load(rng), [0, 30, 60][rng.index(3)], rng);
+        let history = mutated_register(random_load(rng), [0, 30, 60][rng.index(3)], rng);
         let expected = brute_force(&Register, &history);
         linearizable_count += u64::from(expected);
         let verdict = check(&Register, &history, Budget::default());
@@ -185,7 +185,7 @@ fn zones_match_brute_force() {
     let mut linearizable_count = 0;
     for seed in 0..ROUNDS {
         let rng = &mut SimRng::new(seed);
-        let history = mutated_register(load(rng), 0, rng);
+        let history = mutated_register(random_load(rng), 0, rng);
         let expected = brute_force(&Register, &history);
         linearizable_count += u64::from(expected);
         let zones = preprocess(&history);
@@ -200,7 +200,7 @@ fn search_matches_zones_on_longer_histories() {
     let mut linearizable_count = 0;
     for seed in 0..rounds {
         let rng = &mut SimRng::new(seed);
-        let load = Load { clients: 3, operations: 60 + rng.index(100), unknown: 2, failed: 5 };
+        let load = Load { clients: 3, operations: 60 + rng.index(100), unknown_percent: 2, failed_percent: 5 };
         let history = mutated_register(load, 0, rng);
         let expected = preprocess(&history).is_ok();
         linearizable_count += u64::from(expected);

@@ -9,7 +9,7 @@ use crate::checks::linear::{
     check_counter, check_registers,
 };
 
-const LONG: Load = Load { clients: 5, operations: 2_000, unknown: 5, failed: 5 };
+const LONG: Load = Load { clients: 5, operations: 2_000, unknown_percent: 5, failed_percent: 5 };
 
 /// Runs `check` and prints the elapsed time, to make regressions visible. The time is not asserted.
 #[expect(clippy::disallowed_methods, reason = "measures real elapsed time")]
@@ -37,7 +37,7 @@ fn loads() -> impl Iterator<Item = (String, Load, u64, u64)> {
                     "seed {seed}, {clients} clients, {unknown} % unknown, {cas_percent} % \
                      compare-and-set"
                 );
-                (label, Load { clients, unknown, ..LONG }, cas_percent, seed)
+                (label, Load { clients, unknown_percent: unknown, ..LONG }, cas_percent, seed)
             },
         )
     })
@@ -87,7 +87,7 @@ fn detects_stale_read_at_end() {
 
 #[test]
 fn detects_future_read_regardless_of_preprocessing() {
-    let mut history = register_history(Load { unknown: 0, ..LONG }, 30, &mut SimRng::new(4));
+    let mut history = register_history(Load { unknown_percent: 0, ..LONG }, 30, &mut SimRng::new(4));
     let last = history.iter().rev().find_map(|operation| operation.call.written_value());
     let read = history.iter().position(|operation| operation.call == RegisterCall::Read).unwrap();
     let at = history[read].invoked + 1;
@@ -119,7 +119,7 @@ fn detects_unexplained_failed_swaps() {
     // Each of the failed compare-and-sets below must be explained by its own operation of unknown
     // outcome, and there is one too few of those. This is the worst case for the search, which
     // tries every such pairing, so only the lighter loads are used.
-    let is_light = |load: &Load, cas_percent| load.clients == 5 && load.unknown + cas_percent < 50;
+    let is_light = |load: &Load, cas_percent| load.clients == 5 && load.unknown_percent + cas_percent < 50;
     for (label, load, cas_percent, seed) in
         loads().filter(|(_, load, cas_percent, _)| is_light(load, *cas_percent))
     {
@@ -166,7 +166,7 @@ fn detects_lost_or_duplicated_addition() {
         let search = |kind: &str, history: &[CounterOp]| {
             timed(&label(kind), || check(&Counter, history, Budget::default()))
         };
-        let history = counter_history(Load { unknown, ..LONG }, max, &mut SimRng::new(6));
+        let history = counter_history(Load { unknown_percent: unknown, ..LONG }, max, &mut SimRng::new(6));
         assert_eq!(timed_check("linearizable", &history), Verdict::Linearizable);
 
         let mut with_lost = history.clone();
@@ -186,7 +186,7 @@ fn exhausted_budget_is_inconclusive() {
     // With 23 concurrent writes and a read of a value that was never written, the search must try
     // every subset of the writes.
     let mut history = register_history(
-        Load { clients: 1, unknown: 0, failed: 0, operations: 24 },
+        Load { clients: 1, unknown_percent: 0, failed_percent: 0, operations: 24 },
         0,
         &mut SimRng::new(7),
     );

@@ -1,8 +1,8 @@
 //! Tests the search's memoization with a model that has only three states, so that many different
 //! orders of operations lead to the same state.
 
-use super::cross_check::{assert_mixed_verdicts, brute_force, load, mutate};
-use super::support::{Load, Object, SimRng, generate_history};
+use super::cross_check::{assert_mixed_verdicts, brute_force, mutate, random_load};
+use super::support::{ExecutableModel, Load, SimRng, generate_history};
 use crate::checks::linear::{Budget, Model, ModelOp, Verdict, check};
 
 /// A number modulo 3.
@@ -32,7 +32,7 @@ impl Model for Dial {
     }
 }
 
-impl Object for Dial {
+impl ExecutableModel for Dial {
     fn execute(&self, state: &u64, call: &DialCall) -> (u64, Option<u64>) {
         match call {
             DialCall::Read => (*state, Some(*state)),
@@ -55,7 +55,7 @@ fn search_matches_brute_force_with_recurring_states() {
     let (rounds, mut linearizable_count) = (20_000, 0);
     for seed in 0..rounds {
         let rng = &mut SimRng::new(seed);
-        let mut history = dial_history(Load { unknown: 15, ..load(rng) }, rng);
+        let mut history = dial_history(Load { unknown_percent: 15, ..random_load(rng) }, rng);
         // Mutate three times, because a random read result is still correct with probability 1/3.
         for _ in 0..3 {
             mutate(&mut history, rng, |rng, call| match call {
@@ -74,7 +74,7 @@ fn search_matches_brute_force_with_recurring_states() {
 #[test]
 fn accepts_long_history_with_recurring_states() {
     for seed in 0..20 {
-        let load = Load { clients: 3, operations: 400, unknown: 0, failed: 0 };
+        let load = Load { clients: 3, operations: 400, unknown_percent: 0, failed_percent: 0 };
         let history = dial_history(load, &mut SimRng::new(seed));
         assert_eq!(check(&Dial, &history, Budget::default()), Verdict::Linearizable, "{seed}");
     }

@@ -34,11 +34,11 @@ impl SimRng {
 }
 
 /// A [`Model`] that can also execute a call, which returns the next state and the response.
-pub(super) trait Object: Model {
+pub(super) trait ExecutableModel: Model {
     fn execute(&self, state: &Self::State, call: &Self::Call) -> (Self::State, Self::Response);
 }
 
-impl Object for Register {
+impl ExecutableModel for Register {
     fn execute(&self, state: &Option<u64>, call: &RegisterCall) -> (Option<u64>, RegisterResponse) {
         match *call {
             RegisterCall::Read => (*state, RegisterResponse::Value(*state)),
@@ -51,7 +51,7 @@ impl Object for Register {
     }
 }
 
-impl Object for Counter {
+impl ExecutableModel for Counter {
     fn execute(&self, state: &u64, call: &CounterCall) -> (u64, u64) {
         let after = match call {
             CounterCall::Add(amount) => state + amount,
@@ -67,14 +67,14 @@ pub(super) struct Load {
     pub(super) clients: usize,
     pub(super) operations: usize,
     /// The percentage of operations whose outcome is unknown.
-    pub(super) unknown: u64,
+    pub(super) unknown_percent: u64,
     /// The percentage of operations that are rejected.
-    pub(super) failed: u64,
+    pub(super) failed_percent: u64,
 }
 
 /// Generates a linearizable history. `next_call` chooses each call. It receives the object's
 /// current state, and the operation's sequence number for use as a unique value.
-pub(super) fn generate_history<M: Object>(
+pub(super) fn generate_history<M: ExecutableModel>(
     model: &M,
     load: Load,
     rng: &mut SimRng,
@@ -109,11 +109,11 @@ pub(super) fn generate_history<M: Object>(
                 });
                 Some((history.len() - 1, None))
             }
-            Some((operation, None)) if rng.percent(load.failed) => {
+            Some((operation, None)) if rng.percent(load.failed_percent) => {
                 history[operation].completion = Completion::Failed;
                 None
             }
-            Some((operation, None)) if rng.percent(load.unknown.div_ceil(2)) => {
+            Some((operation, None)) if rng.percent(load.unknown_percent.div_ceil(2)) => {
                 abandoned.push(operation);
                 None
             }
@@ -122,7 +122,7 @@ pub(super) fn generate_history<M: Object>(
                 state = after;
                 Some((operation, Some(response)))
             }
-            Some((_, Some(_))) if rng.percent(load.unknown / 2) => None,
+            Some((_, Some(_))) if rng.percent(load.unknown_percent / 2) => None,
             Some((operation, Some(response))) => {
                 history[operation].completion = Completion::Returned { at: now, response };
                 None

@@ -90,7 +90,7 @@ fn earlier_terms_are_not_committed_by_counting() {
 }
 
 #[test]
-fn counts_learner_from_its_promotion() {
+fn learner_counts_toward_quorum_once_promoted() {
     let mut ballots = ballot_box("a:1,b:1,c:1/learner", 1);
     acknowledge(&mut ballots, "c:1", 2, None);
     acknowledge(&mut ballots, "a:1", 1, None);

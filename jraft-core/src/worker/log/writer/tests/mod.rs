@@ -55,8 +55,8 @@ pub(super) struct EngineState {
 pub(super) struct SlowEngine(pub(super) Arc<Mutex<EngineState>>);
 
 impl SlowEngine {
-    /// Returns the numbers of flushes and of fsyncs in flight.
-    fn counts(&self) -> (usize, usize) {
+    /// Returns the total number of flushes, and the number of pending fsyncs.
+    fn flushes_and_pending_syncs(&self) -> (usize, usize) {
         let state = self.0.lock();
         (state.flushes, state.pending_syncs.len())
     }
@@ -151,7 +151,8 @@ pub(super) fn reported_events(inbox: &Inbox) -> ReportedEvents {
     reported
 }
 
-/// Returns a worker with two groups that have these `sync` settings, and their inboxes.
+/// Returns a worker with two groups, and the groups' inboxes. `sync_settings` says for each group
+/// whether its writes must be fsynced.
 fn worker_with_sync(engine: &SlowEngine, sync_settings: [bool; 2]) -> (LogWorker, [Arc<Inbox>; 2]) {
     let mut worker =
         LogWorker::new(Arc::default(), Box::new(engine.clone()), Arc::new(FrozenClock));
@@ -175,6 +176,7 @@ pub(super) fn execute(worker: &mut LogWorker, command: Command) {
     assert!(pin!(worker.execute(command)).poll(&mut context).is_ready());
 }
 
+/// Appends entry `index` to the log of the group in `slot`, and starts an fsync or a flush.
 fn write(worker: &mut LogWorker, slot: u64, index: u64) {
     execute(worker, append_command(slot, index, 1));
     worker.sync();
@@ -215,7 +217,8 @@ fn async_fsync_failure_fails_all_groups() {
     assert!(worker.open(request).is_err());
 }
 
-/// After a disk-full error, a write can be retried, but an fsync cannot.
+/// A write that fails because the disk is full can be retried. An fsync that fails for that reason
+/// is fatal.
 #[test]
 fn full_disk_during_fsync_is_fatal() {
     let engine = SlowEngine::default();
@@ -242,12 +245,12 @@ fn flush_suffices_when_sync_is_disabled() {
     let engine = SlowEngine::default();
     let (mut worker, [synced_inbox, flushed_inbox]) = worker_with_sync(&engine, [true, false]);
     write(&mut worker, 1, 1);
-    assert_eq!(engine.counts(), (1, 0));
+    assert_eq!(engine.flushes_and_pending_syncs(), (1, 0));
     assert_eq!(reported_events(&flushed_inbox).durable, [WriteId(1)]);
     // An fsync covers all groups and replaces the flush.
     execute(&mut worker, append_command(1, 2, 1));
     write(&mut worker, 0, 1);
-    assert_eq!(engine.counts(), (1, 1));
+    assert_eq!(engine.flushes_and_pending_syncs(), (1, 1));
     let sync = engine.0.lock().pending_syncs.remove(0);
     sync.ok();
     assert_eq!(reported_events(&synced_inbox).durable, [WriteId(1)]);
@@ -299,6 +302,8 @@ fn submit(handle: &LogThread, command: Command) {
     }
 }
 
+/// Returns a command that appends entry `index`, with `bytes` bytes of data, to the log of the
+/// group in `slot`. Its write ID equals `index`.
 pub(super) fn append_command(slot: u64, index: u64, bytes: usize) -> Command {
     let entry = LogEntry::data(LogId::new(LogIndex(index), Term(1)), vec![1; bytes].into());
     let entry = Write::Log(LogChange::Append(EntrySlice::new(EntryBatch::new(vec![entry]))));
@@ -437,7 +442,7 @@ fn full_disk_does_not_block_shutdown() {
     assert!(engine.0.lock().closed);
 }
 
-/// Returns a metadata save whose term equals its write ID.
+/// Returns a command that saves the metadata of the group in `slot`, with `write_id` as the term.
 pub(super) fn meta_command(slot: u64, write_id: u64) -> Command {
     let meta = RaftMeta::new(Term(write_id), None);
     Command::Write { slot, writes: vec![(Write::Meta(meta), WriteId(write_id))] }
@@ -457,8 +462,8 @@ impl RaftMetaStorage for SlowMeta {
     }
 }
 
-/// Returns a worker with one group. Its fsyncs and metadata saves stay pending until the test
-/// completes them.
+/// Returns a worker with one group. The group's fsyncs and metadata saves stay pending until the
+/// test completes them.
 fn worker_with_slow_meta() -> (SlowEngine, SlowMeta, LogWorker, Arc<Inbox>) {
     let (engine, meta, inbox) =
         (SlowEngine::default(), SlowMeta::default(), Arc::<Inbox>::default());
@@ -536,7 +541,7 @@ fn meta_save_waits_for_fsync_despite_later_flush() {
     let (mut worker, [synced_inbox, flushed_inbox]) = worker_with_sync(&engine, [true, false]);
     write(&mut worker, 0, 1);
     write(&mut worker, 1, 1);
-    assert_eq!((engine.counts(), reported_events(&flushed_inbox).durable.len()), ((1, 1), 1));
+    assert_eq!((engine.flushes_and_pending_syncs(), reported_events(&flushed_inbox).durable.len()), ((1, 1), 1));
     let mut context = Context::from_waker(Waker::noop());
     let mut save = pin!(worker.execute(meta_command(0, 2)));
     assert!(
