@@ -57,12 +57,12 @@ impl Admin {
                 .add_peer(group, peers, &peer)
                 .await
                 .map(new_voters_output)
-                .map_err(Failure::from_change_error),
+                .map_err(Failure::from_admin_error),
             Command::Remove { peer } => cli
                 .remove_peer(group, peers, &peer)
                 .await
                 .map(new_voters_output)
-                .map_err(Failure::from_change_error),
+                .map_err(Failure::from_admin_error),
             Command::Change { voters, yes } => {
                 self.change(&voters, yes).await.map(new_voters_output)
             }
@@ -71,12 +71,12 @@ impl Admin {
                 .add_learners(group, peers, &[peer])
                 .await
                 .map(learners_output)
-                .map_err(Failure::from_change_error),
+                .map_err(Failure::from_admin_error),
             Command::RemoveLearner { peer } => self.remove_learner(peer).await.map(learners_output),
             Command::Promote { peer } => self.promote(&peer).await.map(new_voters_output),
             Command::Transfer { to: TransferTarget(to) } => {
                 let result = cli.transfer_leader(group, peers, to.as_ref()).await;
-                result.map_err(Failure::from_change_error)?;
+                result.map_err(Failure::from_admin_error)?;
                 self.leader().await
             }
             Command::Snapshot { peer } => self.snapshot(&peer).await,
@@ -135,7 +135,7 @@ impl Admin {
             confirm(is_confirmed, &prompt)?;
         }
         let voters = self.cli.change_peers(&self.group, &self.peers, new.peers()).await;
-        voters.map_err(Failure::from_change_error)
+        voters.map_err(Failure::from_admin_error)
     }
 
     /// Replaces the voter `old` with `new`. Does nothing if `new` has already replaced `old`.
@@ -151,7 +151,7 @@ impl Admin {
         }
         if members.is_learner(new) {
             let learner = std::slice::from_ref(new);
-            cli.remove_learners(group, peers, learner).await.map_err(Failure::from_change_error)?;
+            cli.remove_learners(group, peers, learner).await.map_err(Failure::from_admin_error)?;
         }
         let mut voters = members.peers().to_vec();
         // If `old` equals `new`, the voters are submitted unchanged. This request readmits a voter
@@ -163,7 +163,7 @@ impl Admin {
         }
         let voters = cli.change_peers(group, peers, &voters).await;
         let hint = format!("Retry `replace {old} {new}`.");
-        voters.map_err(|error| Failure::from_change_error(error).hint(hint))
+        voters.map_err(|error| Failure::from_admin_error(error).hint(hint))
     }
 
     async fn remove_learner(&self, peer: PeerId) -> Result<Vec<PeerId>, Failure> {
@@ -175,7 +175,7 @@ impl Admin {
         if !members.is_learner(&peer) {
             return Err(Failure::invalid(format!("{peer} is not a learner of {group}")));
         }
-        cli.remove_learners(group, peers, &[peer]).await.map_err(Failure::from_change_error)
+        cli.remove_learners(group, peers, &[peer]).await.map_err(Failure::from_admin_error)
     }
 
     /// Promotes a learner to voter. Does nothing if `peer` is already a voter.
@@ -195,7 +195,7 @@ impl Admin {
             Failure::rejected(error).hint("The learner must be running and following the leader.")
         })?;
         cli.learner_to_follower(group, peers, peer).await.map_err(|error| {
-            Failure::from_change_error(error)
+            Failure::from_admin_error(error)
                 .hint(format!("If it is no longer a learner, run `add {peer}`."))
         })
     }
@@ -207,7 +207,7 @@ impl Admin {
         let lines: Vec<String> =
             leaders.iter().map(|(group, leader)| format!("{group}  {leader}")).collect();
         let text = lines.join("\n");
-        result.map_err(|error| Failure::from_change_error(error).hint(text.clone()))?;
+        result.map_err(|error| Failure::from_admin_error(error).hint(text.clone()))?;
         Ok(Output::new(text, json!({ "leaders": leaders })))
     }
 
@@ -256,7 +256,7 @@ impl Admin {
         );
         confirm(is_confirmed, &prompt)?;
         let result = self.cli.reset_peer(&self.group, survivor, voters.peers()).await;
-        result.map_err(Failure::from_change_error)?;
+        result.map_err(Failure::from_admin_error)?;
         Ok(Output::message(format!("set the voters of {survivor} to {voters} without consensus")))
     }
 

@@ -80,7 +80,7 @@ impl Failure {
 
     /// Creates the failure of a command that changes the group. Unless `error` is a definite
     /// rejection, the outcome is unknown: the change may still have taken effect.
-    pub(crate) fn from_change_error(error: AdminError) -> Self {
+    pub(crate) fn from_admin_error(error: AdminError) -> Self {
         Self { is_unknown: !error.is_rejected(), status: error.into(), hint: None }
     }
 

@@ -23,7 +23,7 @@ impl Admin {
         if let Some(commit_index) = commit_index {
             self.wait_until_applied(peer, commit_index).await;
         }
-        self.cli.snapshot(&self.group, peer).await.map_err(Failure::from_change_error)?;
+        self.cli.snapshot(&self.group, peer).await.map_err(Failure::from_admin_error)?;
         let conf = Configuration::new(vec![peer.clone()], Vec::new());
         let statuses = self.cli.get_member_statuses(&self.group, &conf).await;
         let Some(report) = find_member(&statuses, peer).and_then(|member| member.report.as_ref())

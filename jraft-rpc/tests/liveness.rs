@@ -72,6 +72,7 @@ fn replaces_unresponsive_connection() {
             let timeout = Duration::from_millis(timeout_ms);
             for _ in 0..60 {
                 // Each call times out, except the last one, which fails when the connection closes.
+                // In both cases the request has been sent.
                 assert!(!fixture.send(kind, timeout).await.unwrap_err().is_not_sent());
                 if fixture.connect_attempt_times_ms().len() == 2 {
                     break;

@@ -29,7 +29,7 @@ pub fn program(name: &str) -> PathBuf {
 }
 
 /// Builds `jraft-admin` and returns its path.
-pub fn admin() -> PathBuf {
+pub fn admin_program() -> PathBuf {
     static BUILT: OnceLock<PathBuf> = OnceLock::new();
     let built = BUILT.get_or_init(|| {
         let output = cargo(&["build", "-p", "jraft-admin"]);

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use jraft_core::{App, RaftGroupService, block_on};
 use jraft_tests::cluster::{self, TestCluster};
-use jraft_tests::programs::{admin, free_addresses};
+use jraft_tests::programs::{admin_program, free_addresses};
 use jraft_tests::until;
 use jraft_tests::world::World;
 use serde::{Deserialize, Serialize};
@@ -24,7 +24,7 @@ struct Admin {
 impl Admin {
     /// Runs a command and returns its exit code, standard output and standard error.
     fn run(&self, command: &[&str]) -> (i32, String, String) {
-        let output = Command::new(admin())
+        let output = Command::new(admin_program())
             .args(["unit", &self.peers])
             .args(command)
             .stdin(Stdio::null())

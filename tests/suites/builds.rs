@@ -11,7 +11,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use jraft_tests::programs::{admin, cargo, free_addresses, root};
+use jraft_tests::programs::{admin_program, cargo, free_addresses, root};
 use jraft_tests::{print_uncaptured, until, wait};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -140,7 +140,7 @@ impl Members {
     /// Runs `jraft-admin` and returns whether it succeeded, and its output.
     fn admin(&self, command: &[&str]) -> (bool, String) {
         let group = ["locks", &self.peers.join(",")];
-        let output = Command::new(admin()).args(group).args(command).output().unwrap();
+        let output = Command::new(admin_program()).args(group).args(command).output().unwrap();
         let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
         (output.status.success(), text)
     }
@@ -310,7 +310,7 @@ fn nondeterministic_member_is_identified() {
     let [deterministic, nondeterministic] = build(dir.path(), &READ_CLOCK);
     // `admin` builds `jraft-admin` on first use. Call it now, so that the durations recorded below
     // exclude the build.
-    admin();
+    admin_program();
     let members = Members::start(dir, [&deterministic, &nondeterministic, &deterministic]);
     let compare = || {
         let start = Instant::now();

@@ -22,7 +22,7 @@ use jraft_rpc::io::tls::TlsNet;
 use jraft_rpc::io::{Net, TcpNet};
 use jraft_tests::certificates::{Authority, certificate_params, write_tls_files};
 use jraft_tests::cluster::{self, TestCluster};
-use jraft_tests::programs::{admin, free_addresses, program, root};
+use jraft_tests::programs::{admin_program, free_addresses, program, root};
 use jraft_tests::until;
 use jraft_tests::wire::request_frame;
 use jraft_tests::world::World;
@@ -312,7 +312,7 @@ fn admin_tool_supports_tls() {
         group_in(&world, "tool", |index| certificates.issue(&format!("m{index}")));
     cluster.commit_number(1);
     let run = |arguments: &[&str]| {
-        let mut command = Command::new(admin());
+        let mut command = Command::new(admin_program());
         command.args(["tool", cluster.address(0), "leader"]).args(arguments).output().unwrap()
     };
     let path = certificates.path("m0");
@@ -350,7 +350,7 @@ fn admin_tool_reports_access_errors() {
         ("client", &["reset-peers", &voters], "only members and admins may send this request"),
         ("m0", &["leader", "--member", "other"], "is not listed in `members`"),
     ] {
-        let mut command = Command::new(admin());
+        let mut command = Command::new(admin_program());
         command.current_dir(certificates.path(name)).args(["denied", cluster.address(0)]);
         command.args(arguments).args(["--cert", "own.pem", "--key", "own.key", "--ca", "ca.pem"]);
         let output = command.output().unwrap();

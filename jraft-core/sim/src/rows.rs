@@ -112,8 +112,8 @@ struct RowBuilder<'a> {
     mergeable_rows: BTreeMap<&'a str, usize>,
     /// The texts (command and reply) of the applied entries that already have a row.
     applied: BTreeSet<&'a str>,
-    /// While a member applies entries that earlier rows already show: the index of the row that
-    /// summarizes them, and the log index of the first of them.
+    /// While a member applies entries that earlier rows already show: the position of the row that
+    /// summarizes these entries, and the log index of the first one.
     catch_up_row: Option<(usize, LogIndex)>,
 }
 

@@ -128,7 +128,7 @@ impl<A: App> AppHandle<A> {
 
     fn send(&self, id: Option<RequestId>, cmd: &A::Cmd) -> AppProposal<A> {
         AppProposal::new(match self.encode(id, cmd) {
-            Ok(command) => self.raw.deliver(id, command, A::required_version(cmd)),
+            Ok(command) => self.raw.submit_encoded(id, command, A::required_version(cmd)),
             Err(error) => self.raw.reject(error),
         })
     }

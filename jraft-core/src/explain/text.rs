@@ -30,7 +30,7 @@ pub(crate) struct Date(pub(crate) u64);
 
 impl Date {
     /// Returns the timestamp in a form that is valid in file names and sorts chronologically.
-    pub(crate) fn file_name(&self) -> String {
+    pub(crate) fn to_file_name_part(&self) -> String {
         self.to_string().trim_end_matches(" UTC").replace(' ', "T").replace(':', "-")
     }
 }
@@ -80,7 +80,7 @@ mod tests {
         ] {
             assert_eq!(Date(millis).to_string(), text);
         }
-        assert_eq!(Date(0).file_name(), "1970-01-01T00-00-00.000");
+        assert_eq!(Date(0).to_file_name_part(), "1970-01-01T00-00-00.000");
         let durations = [930, 5_230, 72_000].map(|millis| Millis(millis).to_string());
         assert_eq!(durations, ["930 ms", "5.2 s", "72 s"]);
     }

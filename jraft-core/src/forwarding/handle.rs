@@ -19,6 +19,9 @@ use super::versions::Requirements;
 use crate::closure::Rejection;
 use crate::node::Node;
 
+/// The lowest application version, which every member supports.
+const INITIAL_APP_VERSION: u32 = 1;
+
 /// Proposes commands to a [`ForwardingStateMachine`](crate::ForwardingStateMachine), on any member.
 ///
 /// Cloning is cheap. Dropping a handle does not stop the node.
@@ -73,7 +76,7 @@ impl RawHandle {
     /// # Cancel safety
     /// Dropping the future does not withdraw the command. It may still be applied.
     pub fn propose(&self, command: impl AsRef<[u8]>) -> RawProposal {
-        self.send(None, command.as_ref(), 1)
+        self.send(None, command.as_ref(), INITIAL_APP_VERSION)
     }
 
     /// Proposes a command with an idempotency key.
@@ -91,13 +94,13 @@ impl RawHandle {
     /// - [`Unknown`](crate::ProposeError::Unknown) with `ESTALE`: `id` is older than every ID that
     ///   the group keeps.
     pub fn propose_once(&self, id: RequestId, command: impl AsRef<[u8]>) -> RawProposal {
-        self.send(Some(id), command.as_ref(), 1)
+        self.send(Some(id), command.as_ref(), INITIAL_APP_VERSION)
     }
 
     fn send(&self, id: Option<RequestId>, command: &[u8], version: u32) -> RawProposal {
         let mut bytes = envelope::header(id);
         bytes.extend_from_slice(command);
-        RawProposal::new(self.deliver(id, bytes, version))
+        RawProposal::new(self.submit_encoded(id, bytes, version))
     }
 
     /// Generates a request ID from this member's wall clock.
@@ -105,13 +108,14 @@ impl RawHandle {
         self.member.new_request_id()
     }
 
-    /// Returns the highest index whose reply was returned to a caller on this member. The member
-    /// may not have applied it yet.
+    /// Returns the highest log index of a command whose reply was returned to a caller on this
+    /// member. The member may not have applied that command yet.
     #[cfg(feature = "app")]
     pub(crate) fn last_replied_index(&self) -> LogIndex {
         self.member.forwarding.last_replied_index()
     }
 
+    /// Returns the highest application version that the log records as supported by all members.
     #[cfg(feature = "app")]
     pub(crate) fn common_version(&self) -> u32 {
         self.member.forwarding.common_version()
@@ -119,7 +123,7 @@ impl RawHandle {
 
     /// Submits a command that already starts with its `envelope` header. `id` is the request ID in
     /// that header, and `version` is the application version that the command requires.
-    pub(crate) fn deliver(
+    pub(crate) fn submit_encoded(
         &self,
         id: Option<RequestId>,
         command: Vec<u8>,

@@ -235,7 +235,7 @@ impl NodeDriver {
             }
             Effect::Commit { from_disk, slices, upto } => {
                 let tasks = self.take_pending(upto);
-                self.proposal_tracker.commit(upto, self.last_step_at, &self.node.metrics);
+                self.proposal_tracker.record_committed(upto, self.last_step_at, &self.node.metrics);
                 self.send_to_fsm(FsmCommand::Apply(ApplyRange { from_disk, slices, upto, tasks }));
             }
             Effect::Fsm(notice) => self.send_to_fsm(FsmCommand::Notice(notice)),
@@ -291,7 +291,7 @@ impl NodeDriver {
         if let Some(last) = tasks.last() {
             let times = (self.batch_queued_at, self.last_step_at);
             let metrics = &self.node.metrics.iteration;
-            self.proposal_tracker.accept(last.id.index, tasks.len() as u64, times, metrics);
+            self.proposal_tracker.record_appended(last.id.index, tasks.len() as u64, times, metrics);
         }
         self.pending.extend(tasks);
     }

@@ -13,8 +13,8 @@ use crate::sync::thread::ThreadId;
 pub(super) struct Lifecycle {
     /// Whether the node driver, the task that handles the node's events, has been started.
     pub(super) driver_started: AtomicBool,
-    /// Whether the leadership transfer before shutdown is done. Locked during the transfer.
-    pub(super) transfer_done: tokio::sync::Mutex<bool>,
+    /// Whether `prepare_shutdown` has run. It holds this lock while it runs.
+    pub(super) is_shutdown_prepared: tokio::sync::Mutex<bool>,
     pub(super) is_stopping: AtomicBool,
     /// Monotonic time in nanoseconds after which no more entries are applied. 0 until shutdown.
     pub(super) apply_deadline: AtomicU64,

@@ -84,13 +84,13 @@ async fn run_demo(args: Arguments, harness: &mut Harness) -> io::Result<bool> {
     harness.run_until(started + duration.mul_f64(0.15)).await?;
 
     let old_leader = current_leader(harness, leader).await?;
-    let transfer = harness.transfer().await?;
+    let write_pause = harness.transfer().await?;
     let victim = harness.leader().await?;
     harness.report(&format!(
         "leadership transferred from {} to {}; writes paused for {}",
         harness.name(old_leader),
         harness.name(victim),
-        format_duration(transfer)
+        format_duration(write_pause)
     ));
     harness.run_until(started + duration.mul_f64(0.3)).await?;
 
@@ -105,7 +105,7 @@ async fn run_demo(args: Arguments, harness: &mut Harness) -> io::Result<bool> {
     harness.report(&format!("{name} restarted: {restart}"));
     harness.run_until(started + duration.mul_f64(0.65)).await?;
 
-    let replacement = replace_follower(harness).await?;
+    let catch_up_time = replace_follower(harness).await?;
     harness.run_until(started + duration).await?;
 
     let elapsed = started.elapsed();
@@ -117,10 +117,11 @@ async fn run_demo(args: Arguments, harness: &mut Harness) -> io::Result<bool> {
     harness.start().await?;
     let verdict_after_restart = harness.verify(initial_value, &unresolved).await?;
     harness.close_display();
-    report_stats(harness, elapsed, [transfer, failover, replacement]).await;
+    report_stats(harness, elapsed, [write_pause, failover, catch_up_time]).await;
     Ok(report_verdict(harness, initial_value, [verdict, verdict_after_restart]))
 }
 
+/// Returns the current leader, and reports a leader change if it is not `expected`.
 async fn current_leader(harness: &mut Harness, expected: usize) -> io::Result<usize> {
     let leader = harness.leader().await?;
     if leader != expected {
@@ -129,6 +130,7 @@ async fn current_leader(harness: &mut Harness, expected: usize) -> io::Result<us
     Ok(leader)
 }
 
+/// Kills the leader `victim`. Returns the time until the next write was acknowledged.
 async fn kill_leader(harness: &mut Harness, victim: usize) -> io::Result<Duration> {
     harness.report(&format!("killing the leader {} (SIGKILL)", harness.name(victim)));
     let failover = harness.kill(victim).await?;
@@ -214,8 +216,8 @@ fn report_verdict(
     initial_value: i64,
     [verdict, verdict_after_restart]: [Verdict; 2],
 ) -> bool {
-    let regressions = harness.workload_stats.non_monotonic_responses();
-    let passed = verdict.is_consistent() && verdict == verdict_after_restart && regressions == 0;
+    let non_monotonic_count = harness.workload_stats.non_monotonic_responses();
+    let passed = verdict.is_consistent() && verdict == verdict_after_restart && non_monotonic_count == 0;
     harness.report(&match passed {
         true => format!(
             "counter     {} on all three nodes, before and after the full restart\n\
@@ -225,7 +227,7 @@ fn report_verdict(
         ),
         false => format!(
             "FAILED: initial value {initial_value}, after the workload {verdict:?}, after the full \
-             restart {verdict_after_restart:?}, {regressions} non-monotonic responses"
+             restart {verdict_after_restart:?}, {non_monotonic_count} non-monotonic responses"
         ),
     });
     passed

@@ -72,7 +72,7 @@ fn literal_address(endpoint: &Endpoint, port: u16) -> Option<SocketAddr> {
 async fn connect_any(addresses: Vec<SocketAddr>) -> io::Result<Box<dyn Stream>> {
     let attempts = addresses.into_iter().take(MAX_ADDRESSES);
     let mut attempts: Vec<_> = attempts.map(|address| Box::pin(connect(address))).collect();
-    let mut failure = None;
+    let mut previous_error = None;
     poll_fn(|context| {
         let mut i = 0;
         while i < attempts.len() {
@@ -81,12 +81,12 @@ async fn connect_any(addresses: Vec<SocketAddr>) -> io::Result<Box<dyn Stream>> 
                 Poll::Ready(Ok(stream)) => return Poll::Ready(Ok(stream)),
                 Poll::Ready(Err(error)) => {
                     drop(attempts.remove(i));
-                    let is_other_error = error.kind() != io::ErrorKind::ConnectionRefused;
-                    let error = failure.take().filter(|_| !is_other_error).unwrap_or(error);
+                    let is_refused = error.kind() == io::ErrorKind::ConnectionRefused;
+                    let error = previous_error.take().filter(|_| is_refused).unwrap_or(error);
                     if attempts.is_empty() {
                         return Poll::Ready(Err(error));
                     }
-                    failure = Some(error);
+                    previous_error = Some(error);
                 }
             }
         }
@@ -108,7 +108,7 @@ async fn connect(address: SocketAddr) -> io::Result<Box<dyn Stream>> {
 async fn open_port(endpoint: &Endpoint) -> io::Result<Vec<TcpListener>> {
     let mut port = port_number(endpoint)?;
     if endpoint.host().is_empty() {
-        return bind_all(port).map(|listener| vec![listener]);
+        return bind_all_interfaces(port).map(|listener| vec![listener]);
     }
     let addresses = resolve(endpoint)
         .await
@@ -151,7 +151,7 @@ fn listen_hint_error(problem: &str) -> io::Error {
 
 /// Binds the IPv6 wildcard address, which also accepts IPv4 connections. Falls back to the IPv4
 /// wildcard address if IPv6 is unavailable.
-fn bind_all(port: u16) -> io::Result<TcpListener> {
+fn bind_all_interfaces(port: u16) -> io::Result<TcpListener> {
     bind(SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), port)).or_else(|error| {
         if error.kind() == io::ErrorKind::AddrInUse {
             return Err(error);

@@ -51,7 +51,7 @@ pub(super) struct Faults {
     /// Set by `SimDisk::fail_after`.
     fail: Option<Failure>,
     /// Whether the next file sync fails and drops its dirty pages. Set by
-    /// `SimDisk::lose_next_sync`.
+    /// `SimDisk::fail_next_sync_and_drop_pages`.
     pub(super) lose_sync: bool,
 }
 

@@ -89,7 +89,7 @@ impl SimDisk {
     ///
     /// Can be called at any time, including from a hook. The hook, read fault and capacity are
     /// retained. Faults scheduled by [`fail_after`](Self::fail_after) and
-    /// [`lose_next_sync`](Self::lose_next_sync) are cleared.
+    /// [`fail_next_sync_and_drop_pages`](Self::fail_next_sync_and_drop_pages) are cleared.
     pub fn crash(&self, crash: Crash) -> Self {
         self.state.lock().crash(crash);
         self.current_handle()
@@ -180,7 +180,7 @@ impl SimDisk {
 
     /// Makes the next file sync fail and lose the unsynced writes, as with
     /// [`HookAction::FailAndDropPages`].
-    pub fn lose_next_sync(&self) {
+    pub fn fail_next_sync_and_drop_pages(&self) {
         self.state.lock().faults.lose_sync = true;
     }
 

@@ -42,7 +42,7 @@ impl Acceptance {
         if changes.len() == MAX_TERM_CHANGES {
             changes.pop_front();
         }
-        let last = record.durable_last();
+        let last = record.durable_last_index();
         changes.push_back(TermChange {
             at: facts.now,
             new_term,

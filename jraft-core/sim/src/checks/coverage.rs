@@ -219,7 +219,7 @@ impl CoverageTracker {
         let (previous, node_state) = (&facts.nodes[node], &mut self.nodes[node]);
         if !node_state.is_inspected {
             (node_state.is_inspected, node_state.last_written) = (true, view.last_log().index);
-            self.coverage.torn_starts += u64::from(previous.record.lock().is_torn());
+            self.coverage.torn_starts += u64::from(previous.record.lock().lost_writes_on_restart());
         }
         let deferred = std::mem::replace(&mut node_state.deferred, view.deferred_messages());
         if deferred == 0 && node_state.deferred > 0 {

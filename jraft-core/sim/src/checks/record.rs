@@ -133,7 +133,7 @@ pub struct Record {
     /// Whether the newest snapshot may be corrupt, so that recovery may find an older one or none.
     corrupt: bool,
     /// Whether the last start recovered less than the node had written.
-    is_torn: bool,
+    lost_writes_on_restart: bool,
     /// Whether a write or fsync of the current process failed.
     failed: bool,
     /// Whether a write or fsync error has been returned to the current process.
@@ -158,7 +158,7 @@ impl Record {
             snapshot: LogId::NONE,
             snapshots_pending: VecDeque::new(),
             corrupt: false,
-            is_torn: false,
+            lost_writes_on_restart: false,
             failed: false,
             failure_reported: false,
             violation: None,
@@ -244,8 +244,8 @@ impl Record {
     }
 
     /// Returns whether the last start recovered less than had been written.
-    pub const fn is_torn(&self) -> bool {
-        self.is_torn
+    pub const fn lost_writes_on_restart(&self) -> bool {
+        self.lost_writes_on_restart
     }
 
     /// Records an append.
@@ -308,8 +308,8 @@ impl Record {
     /// writes (I-15, I-16).
     pub fn log_opened(&mut self, recovered: &DiskLog, op: u64) {
         self.advance_durable();
-        self.is_torn = self.written_log() != *recovered;
-        if self.is_torn && !self.is_valid_after_crash(recovered) {
+        self.lost_writes_on_restart = self.written_log() != *recovered;
+        if self.lost_writes_on_restart && !self.is_valid_after_crash(recovered) {
             let (recovered, description) = (recovered.as_slice(), self.describe());
             let violation = format!(
                 "I-15: recovered entries {} to {}, which no crash could produce from this \
@@ -353,7 +353,7 @@ impl Record {
     }
 
     /// Records that the term and vote are about to be saved.
-    pub fn meta_saving(&mut self, meta: &RaftMeta) {
+    pub fn meta_save_started(&mut self, meta: &RaftMeta) {
         self.meta_pending.push_back((meta.clone(), None));
     }
 
@@ -499,7 +499,7 @@ impl Record {
     }
 
     /// Returns the last index that is durable in the log or the snapshot.
-    pub fn durable_last(&mut self) -> LogIndex {
+    pub fn durable_last_index(&mut self) -> LogIndex {
         let snapshot = self.durable_snapshot().index;
         self.durable_log().last().max(snapshot)
     }

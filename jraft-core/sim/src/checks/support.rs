@@ -239,7 +239,7 @@ impl<C: Check> World<C> {
     /// Durably saves a node's term and vote.
     pub(super) fn persist_meta(&self, node: usize, term: u64, vote: Option<usize>) {
         let mut record = self.facts.nodes[node].record.lock();
-        record.meta_saving(&RaftMeta::new(Term(term), vote.map(peer)));
+        record.meta_save_started(&RaftMeta::new(Term(term), vote.map(peer)));
         record.meta_saved(DISK_OP, &Ok(()));
     }
 }

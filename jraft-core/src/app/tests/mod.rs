@@ -42,7 +42,7 @@ impl TestHost {
     }
 
     /// Returns a builder for a member that never campaigns and has a short request timeout.
-    fn follower(&self, address: &str, conf: &str) -> RaftGroupBuilder {
+    fn follower_builder(&self, address: &str, conf: &str) -> RaftGroupBuilder {
         self.builder(address, conf).configure(|options| {
             // A member of a new group normally campaigns right after startup. This priority
             // prevents that.
@@ -55,7 +55,7 @@ impl TestHost {
     /// Sends `payload` to `service` as a forwarded request, as any peer that can reach its port
     /// could. A valid payload is a two-byte header (version 1, flags 0) followed by a MessagePack
     /// command.
-    async fn send<A: App>(
+    async fn forward_payload<A: App>(
         &self,
         service: &RaftGroupService<AppHandle<A>>,
         payload: Vec<u8>,
@@ -109,12 +109,12 @@ fn rejects_undecodable_forwarded_command() {
         wait_for_leadership(&service).await;
         // Empty, an invalid MessagePack byte, an unknown version, and a string instead of a number.
         for body in [vec![], vec![1, 0, 0xc1], vec![9, 9], b"\x01\x00\xa4text".to_vec()] {
-            let status = host.send(&service, body.clone()).await.expect_err(&format!("{body:?}"));
+            let status = host.forward_payload(&service, body.clone()).await.expect_err(&format!("{body:?}"));
             assert!(status.is(RaftError::EINVAL), "{status}");
             assert!(status.message().starts_with("a:1 cannot decode the command"), "{status}");
         }
         let body = vec![1, 0, 5];
-        assert_eq!(host.send(&service, body).await.unwrap(), [5][..]);
+        assert_eq!(host.forward_payload(&service, body).await.unwrap(), [5][..]);
         assert_eq!(service.handle().propose(2).await.unwrap(), 7);
         service.shutdown().await;
     });
@@ -160,7 +160,7 @@ fn rejects_too_deeply_nested_command() {
         // A list that holds 100,000 nested `Inner` values. Decoding it would overflow the stack.
         let deep_payload =
             [&[1, 0, 0x91][..], &b"\x81\xa5Inner".repeat(100_000), b"\xa4Leaf"].concat();
-        let status = host.send(&service, deep_payload).await.unwrap_err();
+        let status = host.forward_payload(&service, deep_payload).await.unwrap_err();
         assert!(status.is(RaftError::EINVAL), "{status}");
         // Nothing was applied, and a command within the limit is accepted.
         assert_eq!(propose(MAX_DEPTH - 1).await.unwrap(), 1);
@@ -173,7 +173,7 @@ fn rejects_command_if_leader_has_no_app() {
     in_virtual_time(async {
         let host = TestHost::new();
         let plain_leader = host.builder("a:1", "a:1,b:1").start(NoopMachine).await.unwrap();
-        let service = host.follower("b:1", "a:1,b:1").start_app(Counter::default()).await.unwrap();
+        let service = host.follower_builder("b:1", "a:1,b:1").start_app(Counter::default()).await.unwrap();
         wait_for_leader(&service, plain_leader.node()).await;
         let error = service.handle().propose(1).await.unwrap_err();
         let status = rejection_status(&error);
@@ -200,7 +200,7 @@ fn rejects_invalid_command_without_retry() {
     in_virtual_time(async {
         let host = TestHost::new();
         let leader = host.builder("a:1", "a:1,b:1").start_app(Counter::default()).await.unwrap();
-        let follower = host.follower("b:1", "a:1,b:1").configure(|options| {
+        let follower = host.follower_builder("b:1", "a:1,b:1").configure(|options| {
             options.rpc.rpc_default_timeout = 600_000;
             options.raft.max_body_size = 1024;
             options.raft.max_byte_count_per_rpc = 1024;
@@ -229,7 +229,7 @@ fn rejects_unsent_commands_on_shutdown() {
     // Uses real time, so that dropping the runtime stops an event loop thread.
     in_real_time(async {
         let host = TestHost::new();
-        let builder = host.follower("b:1", "a:1,b:1");
+        let builder = host.follower_builder("b:1", "a:1,b:1");
         let builder = builder.configure(|options| options.rpc.rpc_default_timeout = 600_000);
         let service = builder.start_app(Counter::default()).await.unwrap();
         let handle = service.handle().clone();
@@ -255,7 +255,7 @@ struct LossyReplies;
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 struct Reply {
-    some: Option<()>,
+    optional_unit: Option<()>,
     encoded: i32,
     #[serde(skip)]
     skipped: i32,
@@ -280,7 +280,7 @@ impl App for LossyReplies {
     type Out = Reply;
 
     fn apply(&mut self, should_fail: bool) -> Reply {
-        Reply { some: Some(()), encoded: 1, skipped: 2, should_fail: FailingField(should_fail) }
+        Reply { optional_unit: Some(()), encoded: 1, skipped: 2, should_fail: FailingField(should_fail) }
     }
 }
 
@@ -291,10 +291,10 @@ fn reply_is_identical_on_every_member() {
         let leader = host.builder("a:1", "a:1,b:1").start_app(LossyReplies).await.unwrap();
         // This is proposed before the election, so it is retried until this node has become leader.
         let early_proposal = leader.handle().propose(false);
-        let follower = host.follower("b:1", "a:1,b:1").start_app(LossyReplies).await.unwrap();
+        let follower = host.follower_builder("b:1", "a:1,b:1").start_app(LossyReplies).await.unwrap();
         wait_for_leader(&follower, leader.node()).await;
         let expected =
-            Reply { some: None, encoded: 1, skipped: 0, should_fail: FailingField(false) };
+            Reply { optional_unit: None, encoded: 1, skipped: 0, should_fail: FailingField(false) };
         assert_eq!(early_proposal.await.unwrap(), expected);
         for service in [&leader, &follower] {
             assert_eq!(service.handle().propose(false).await.unwrap(), expected, "{service:?}");

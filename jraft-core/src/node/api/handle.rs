@@ -272,7 +272,7 @@ impl Node {
     /// Cancel safe: waiting has no side effects.
     pub async fn wait_for_leader(&self, timeout: Duration) -> Result<PeerId, Rejection> {
         let node = Arc::clone(&self.inner);
-        self.inner.wait_on_loop(async move { node.wait_for_leader(timeout).await }).await
+        self.inner.run_on_event_loop(async move { node.wait_for_leader(timeout).await }).await
     }
 
     /// Waits until this node has applied everything that was committed before the call.
@@ -354,7 +354,7 @@ impl Node {
         let node = Arc::clone(&self.inner);
         let transfer =
             async move { Ok(node.transfer_leadership(to, timeout, Cause::Transfer).await) };
-        self.inner.wait_on_loop(transfer).await.map_err(AdminError::after_submit)?
+        self.inner.run_on_event_loop(transfer).await.map_err(AdminError::after_submit)?
     }
 
     /// Returns a rejection if the node has shut down. Without this check, the caller of an

@@ -85,7 +85,7 @@ impl Node {
         }
         let node = Arc::clone(self.inner());
         let timeout = Duration::from_millis(node.options.election_timeout_ms);
-        let wait = self.inner().wait_on_loop(async move {
+        let wait = self.inner().run_on_event_loop(async move {
             let deadline = node.env.clock.now() + timeout;
             while node.env.clock.now() < deadline
                 && node.with_state(NodeState::is_waiting_for_conf_commit)

@@ -19,7 +19,7 @@ const MAX_SHUTDOWN_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 impl NodeImpl {
     /// Runs `work` on the event loop, because `work` needs timers that the caller's executor may
     /// lack. Dropping the returned future cancels `work`.
-    pub(crate) async fn wait_on_loop<T: Send + 'static>(
+    pub(crate) async fn run_on_event_loop<T: Send + 'static>(
         &self,
         work: impl Future<Output = Result<T, Rejection>> + Send + 'static,
     ) -> Result<T, Rejection> {
@@ -68,7 +68,7 @@ impl NodeImpl {
     /// Implements `Node::wait_for_leader`.
     pub(super) async fn wait_for_leader(&self, timeout: Duration) -> Result<PeerId, Rejection> {
         let mut watch = self.watch_leader();
-        let leader_status = watch.until(|status| match status.role {
+        let leader_known_or_node_inactive = watch.until(|status| match status.role {
             Role::Transferring | Role::Uninitialized => false,
             role => {
                 status.leader.is_some() || !role.is_active() || removal_rejection(status).is_some()
@@ -76,7 +76,7 @@ impl NodeImpl {
         });
         tokio::select! {
             biased;
-            status = leader_status => {
+            status = leader_known_or_node_inactive => {
                 if let Some(reason) = removal_rejection(&status) {
                     return Err(reason);
                 }
@@ -100,8 +100,8 @@ impl NodeImpl {
     /// The node stays active meanwhile, so it can vote for its successor and redirect clients.
     /// Concurrent callers wait until the first call completes.
     pub(crate) async fn prepare_shutdown(&self) {
-        let mut is_done = self.lifecycle.transfer_done.lock().await;
-        if std::mem::replace(&mut *is_done, true) {
+        let mut is_prepared = self.lifecycle.is_shutdown_prepared.lock().await;
+        if std::mem::replace(&mut *is_prepared, true) {
             return;
         }
         self.save_final_snapshot().await;
@@ -121,9 +121,9 @@ impl NodeImpl {
     }
 }
 
-/// Returns `NotMember` if the node was removed from the group. Returns `None` for a node that was
-/// never added, whose configuration is empty: it may be added at any time, so the caller should
-/// keep waiting for a leader.
+/// Returns `NotMember` if the node was removed from the group. A node that was never added has an
+/// empty configuration, and gets `None`: it may be added at any time, so the caller should keep
+/// waiting for a leader.
 fn removal_rejection(node: &NodeStatus) -> Option<Rejection> {
     Rejection::not_member(node).filter(|_| !node.conf.is_empty())
 }

@@ -47,14 +47,14 @@ pub(in crate::node) struct IterationMetrics {
 #[derive(Default)]
 pub(in crate::node) struct FsmMetrics {
     /// Batches that are committed but not yet applied.
-    committed: Mutex<VecDeque<CommittedBatch>>,
-    /// The last index of the first batch in `committed`, copied here so that the worker can read it
-    /// without locking the queue.
+    committed_batches: Mutex<VecDeque<CommittedBatch>>,
+    /// The last index of the first batch in `committed_batches`, copied here so that the worker can
+    /// read it without locking the queue.
     next_batch_end: AtomicU64,
     apply_wait: Histogram,
-    apply: Histogram,
+    apply_duration: Histogram,
     total_latency: Histogram,
-    proposals: Counter,
+    applied_proposals: Counter,
     unknown_outcomes: Counter,
 }
 
@@ -65,7 +65,8 @@ pub(in crate::node) struct CallerMetrics {
     /// Proposals rejected because the proposal queue was full.
     pub(in crate::node) busy: Counter,
     pub(in crate::node) leased_reads: Counter,
-    /// This counter and the next are also written by the node driver, which completes reads.
+    /// Reads that succeeded through ReadIndex. This counter and the next are also written by the
+    /// node driver, which completes reads.
     pub(in crate::node) reads: Counter,
     pub(in crate::node) failed_reads: Counter,
 }
@@ -96,8 +97,9 @@ struct ProposedBatch {
 }
 
 impl ProposalTracker {
-    /// Records that `count` commands were appended. The first of them was proposed at `queued_at`.
-    pub(in crate::node) fn accept(
+    /// Records that `count` commands were appended, up to index `last`. The first of them was
+    /// proposed at `queued_at`.
+    pub(in crate::node) fn record_appended(
         &mut self,
         last: LogIndex,
         count: u64,
@@ -109,13 +111,13 @@ impl ProposalTracker {
     }
 
     /// Records that all entries up to `last_index` are committed and passed to the state machine.
-    pub(in crate::node) fn commit(
+    pub(in crate::node) fn record_committed(
         &mut self,
         last_index: LogIndex,
         now: MonoTime,
         metrics: &NodeMetrics,
     ) {
-        let mut committed = metrics.fsm.committed.lock();
+        let mut committed = metrics.fsm.committed_batches.lock();
         while let Some(batch) = self.batches.pop_front_if(|batch| batch.last <= last_index) {
             let ProposedBatch { last, count: local_count, queued_at, accepted_at } = batch;
             metrics.iteration.commit_latency.record(now.since(accepted_at), local_count);
@@ -153,9 +155,9 @@ impl FsmMetrics {
         self.next_batch_end.store(next_batch_end, Ordering::Relaxed);
     }
 
-    /// Records that the worker starts or finishes a call to the state machine. `method` is the call
-    /// that starts now, if any. `previous_call` is the call that has just returned, if any, with
-    /// its start time.
+    /// Records that the worker starts or finishes a call to the state machine. `method` names the
+    /// state machine method that is called now, if any. `previous_call` holds the name and start
+    /// time of the call that has just returned, if any.
     pub(in crate::node) fn record_call_change(
         &self,
         method: Option<&'static str>,
@@ -163,10 +165,10 @@ impl FsmMetrics {
         now: MonoTime,
     ) {
         if let Some((ON_APPLY, since)) = previous_call {
-            self.apply.record(now.since(since), 1);
+            self.apply_duration.record(now.since(since), 1);
         }
         if method == Some(ON_APPLY)
-            && let Some(batch) = self.committed.lock().front()
+            && let Some(batch) = self.committed_batches.lock().front()
         {
             self.apply_wait.record(now.since(batch.committed_at), 1);
         }
@@ -179,11 +181,11 @@ impl FsmMetrics {
             return;
         }
         let now = now();
-        let mut committed = self.committed.lock();
+        let mut committed = self.committed_batches.lock();
         while let Some(batch) = committed.pop_front_if(|batch| batch.last_index <= index) {
             if batch.local_count > 0 {
                 self.total_latency.record(now.since(batch.queued_at), batch.local_count);
-                self.proposals.add(batch.local_count);
+                self.applied_proposals.add(batch.local_count);
             }
         }
         self.publish_next_batch_end(&committed);
@@ -191,7 +193,7 @@ impl FsmMetrics {
 
     /// Returns the durations of `on_apply` calls.
     pub(in crate::node) fn apply_durations(&self) -> HistogramSnapshot {
-        self.apply.snapshot()
+        self.apply_duration.snapshot()
     }
 
     /// Counts a proposal whose outcome is unknown.
@@ -277,13 +279,13 @@ impl NodeMetrics {
 
     fn add_proposals(&self, report: &mut ProposalReport) {
         let Self { iteration, fsm, callers, .. } = self;
-        report.committed = fsm.proposals.get();
+        report.committed = fsm.applied_proposals.get();
         report.rejected = copy_counts(&iteration.rejected);
         report.rejected.insert("busy".to_owned(), callers.busy.get());
         report.queue = iteration.queue_latency.snapshot();
         report.commit = iteration.commit_latency.snapshot();
         report.apply_wait = fsm.apply_wait.snapshot();
-        report.apply = fsm.apply.snapshot();
+        report.apply = fsm.apply_duration.snapshot();
         report.total = fsm.total_latency.snapshot();
     }
 }
@@ -306,9 +308,9 @@ mod tests {
     fn times_each_stage_once_per_batch() {
         let metrics = NodeMetrics::new(at_ms(0));
         let mut tracker = ProposalTracker::default();
-        tracker.accept(LogIndex(10), 10, (at_ms(1), at_ms(2)), &metrics.iteration);
-        tracker.accept(LogIndex(12), 2, (at_ms(3), at_ms(5)), &metrics.iteration);
-        tracker.commit(LogIndex(11), at_ms(10), &metrics);
+        tracker.record_appended(LogIndex(10), 10, (at_ms(1), at_ms(2)), &metrics.iteration);
+        tracker.record_appended(LogIndex(12), 2, (at_ms(3), at_ms(5)), &metrics.iteration);
+        tracker.record_committed(LogIndex(11), at_ms(10), &metrics);
         metrics.fsm.record_call_change(Some(ON_APPLY), None, at_ms(14));
         metrics.fsm.record_call_change(None, Some((ON_APPLY, at_ms(14))), at_ms(16));
         metrics.fsm.record_applied(LogIndex(9), || unreachable!("no batch ends at index 9"));
@@ -333,7 +335,7 @@ mod tests {
         let metrics = NodeMetrics::new(at_ms(0));
         let mut tracker = ProposalTracker::default();
         for index in 1..5000 {
-            tracker.commit(LogIndex(index), at_ms(index), &metrics);
+            tracker.record_committed(LogIndex(index), at_ms(index), &metrics);
         }
         assert_eq!(metrics.fsm.committed.lock().len(), MAX_BATCHES);
     }

@@ -99,7 +99,7 @@ impl NodeImpl {
             .collect();
         lines.push(header.to_json());
         lines.reverse();
-        let name = format!("{}-{cause}.jsonl", Date(wall_ms).file_name());
+        let name = format!("{}-{cause}.jsonl", Date(wall_ms).to_file_name_part());
         (name, lines.join("\n") + "\n")
     }
 }

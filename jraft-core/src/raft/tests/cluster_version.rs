@@ -18,7 +18,7 @@ impl Group {
     fn with_versions(versions: &[u32]) -> Self {
         let mut group = Self::bootstrapped(versions.len(), NodeOptions::default());
         for (i, version) in versions.iter().enumerate() {
-            group.upgrade(i, *version);
+            group.restart_with_version(i, *version);
         }
         group.elect(0);
         group.exchange_reports(0, &[]);
@@ -26,7 +26,7 @@ impl Group {
     }
 
     /// Restarts node `i` with this application version.
-    fn upgrade(&mut self, i: usize, app_version: u32) {
+    fn restart_with_version(&mut self, i: usize, app_version: u32) {
         self.members[i].app_version = app_version;
         self.restart(i);
     }
@@ -52,6 +52,8 @@ impl Group {
         }
     }
 
+    /// Asserts the cluster version as node `i` sees it. `limiting_member` is the member whose lower
+    /// version holds the cluster version back, if node `i` knows of one.
     #[track_caller]
     fn assert_version(
         &self,
@@ -82,13 +84,13 @@ fn cluster_version_is_minimum_of_members() {
     group.exchange_reports(0, &[1]);
     group.assert_version(0, 1, 1, Some(1));
     group.assert_version(2, 1, 1, None);
-    group.upgrade(2, 3);
+    group.restart_with_version(2, 3);
     group.exchange_reports(0, &[]);
     group.assert_version(0, PROTOCOL_VERSION, 3, None);
     group.assert_version(2, PROTOCOL_VERSION, 3, None);
     // A downgraded member limits the cluster version to its own version, even while the leader
     // still announces the higher one.
-    group.upgrade(1, 2);
+    group.restart_with_version(1, 2);
     group.fire(0, TimerKind::Heartbeat);
     group.deliver_if(Packet::is_request);
     group.assert_version(1, PROTOCOL_VERSION, 2, None);
@@ -97,7 +99,7 @@ fn cluster_version_is_minimum_of_members() {
 }
 
 #[test]
-fn cluster_version_stays_minimal_until_all_members_respond() {
+fn cluster_version_stays_at_lowest_until_all_members_respond() {
     let mut group = Group::bootstrapped(3, NodeOptions::default());
     group.elect(0);
     group.assert_version(0, 1, 1, None);
@@ -151,7 +153,7 @@ fn cluster_version_follows_membership() {
     let mut group = Group::with_versions(&[3, 3, 3, 3]);
     let remove = ConfigurationChange::remove_peers([peer(3)]);
     let add = ConfigurationChange::add_learners([peer(3)]);
-    group.upgrade(3, 2);
+    group.restart_with_version(3, 2);
     group.exchange_reports(0, &[]);
     group.assert_version(0, PROTOCOL_VERSION, 2, Some(3));
     drop(group.change(0, &remove));
@@ -185,11 +187,11 @@ fn single_clock_jump_does_not_move_group_time() {
             assert_eq!(group.group_time_offset_ms(0), Some(0));
             group.members[node].clock_offset_ms = jump;
             for _ in 0..3 {
-                let error =
+                let offset_ms =
                     group.group_time_offset_ms(0).expect("a majority must have reported its clock");
                 assert!(
-                    error.abs() <= 300,
-                    "clock of node {node} jumped by {jump}, group time by {error}"
+                    offset_ms.abs() <= 300,
+                    "clock of node {node} jumped by {jump}, group time by {offset_ms}"
                 );
                 group.exchange_reports(0, &[]);
             }
@@ -222,10 +224,10 @@ fn group_time_needs_majority_of_clocks() {
 #[test]
 fn group_time_is_lower_of_two_clocks() {
     let mut group = Group::with_versions(&[1, 1]);
-    for (offsets, error) in [([0, HOUR_MS], 0), ([HOUR_MS, 0], 0), ([5, -7], -7)] {
+    for (offsets, expected_offset_ms) in [([0, HOUR_MS], 0), ([HOUR_MS, 0], 0), ([5, -7], -7)] {
         [group.members[0].clock_offset_ms, group.members[1].clock_offset_ms] = offsets;
         group.exchange_reports(0, &[]);
-        assert_eq!(group.group_time_offset_ms(0), Some(error));
+        assert_eq!(group.group_time_offset_ms(0), Some(expected_offset_ms));
     }
     let mut single_node = Group::with_versions(&[1]);
     single_node.assert_version(0, PROTOCOL_VERSION, 1, None);

@@ -1,5 +1,9 @@
 //! Deferred responses: a response is sent only when the term, vote and entries that it depends on
 //! are durable.
+//!
+//! Requests are built with `append((from, to), term, prev_log, entries, commit_index)`,
+//! `heartbeat(from, to, term)` and `vote(from, to, term, last_log)`. `append_result` returns
+//! `(term, success, last index)`, or `None` while the response is deferred.
 
 use jraft_spi::{LogId, LogIndex, NodeOptions, RaftError, Status, Term};
 
@@ -38,7 +42,7 @@ fn entries_are_acknowledged_only_when_durable() {
 }
 
 #[test]
-fn responses_in_new_term_wait_for_term_to_persist() {
+fn responses_in_new_term_wait_until_term_is_durable() {
     let mut group = follower(&[1]);
     let mut first_heartbeat = group.heartbeat(1, 0, 4);
     let mut heartbeat = group.heartbeat(1, 0, 4);
@@ -94,7 +98,7 @@ fn deferred_acknowledgement_becomes_rejection_in_higher_term() {
 }
 
 #[test]
-fn entries_are_written_after_their_term() {
+fn entries_are_written_only_after_term_is_durable() {
     let mut group = follower(&[1]);
     group.append(append((1, 0), 6, at(1, 1), &[data(2, 6)], 0));
     assert!(

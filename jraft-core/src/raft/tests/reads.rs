@@ -51,7 +51,7 @@ impl Group {
 
     /// Completes reads, and checks linearizability (I-22 in `tests/sim/INVARIANTS.md`): the read
     /// index covers everything that was committed before the read started.
-    pub(super) fn respond_reads(
+    pub(super) fn complete_reads(
         &mut self,
         i: usize,
         responders: Vec<ReadResponder>,
@@ -86,6 +86,7 @@ impl Group {
         });
     }
 
+    /// Returns the read index or the error message, or `None` while the read is pending.
     pub(super) fn read_result(result: &ReadSlot) -> Option<Result<u64, String>> {
         let result = result.lock();
         let response = result.as_ref()?;
@@ -214,16 +215,16 @@ fn reads_need_both_majorities_in_joint_configuration() {
 fn leader_without_quorum_fails_reads() {
     let mut group = group_with_entries(1);
     group.isolate(0);
-    let read = [group.read_index(0), group.read_index(0)];
+    let reads = [group.read_index(0), group.read_index(0)];
     for _ in 0..19 {
         group.advance_ms(100);
         group.fire(0, TimerKind::Heartbeat);
         group.settle();
     }
-    assert_eq!(Group::read_result(&read[0]), None);
+    assert_eq!(Group::read_result(&reads[0]), None);
     group.advance_ms(101);
     group.fire(0, TimerKind::Heartbeat);
-    for read in read {
+    for read in reads {
         let timeout_message =
             "read-index request timeout: no quorum responded to the leader".to_owned();
         assert_eq!(Group::read_result(&read), Some(Err(timeout_message)));
@@ -249,7 +250,7 @@ fn read_survives_one_peer_failure() {
 #[test]
 fn follower_batches_read_index_requests() {
     let mut group = group_with_entries(1);
-    let read: Vec<_> = (0..10).map(|_| group.read_index(1)).collect();
+    let reads: Vec<_> = (0..10).map(|_| group.read_index(1)).collect();
     let requests = |group: &Group| group.net.iter().filter(|p| p.kind() == "ReadIndex").count();
     assert_eq!(
         requests(&group),
@@ -264,7 +265,7 @@ fn follower_batches_read_index_requests() {
     let names = (request.group.to_string(), request.server.clone(), request.peer.clone());
     assert_eq!(names, ("g".to_owned(), peer(1), Some(peer(0))));
     group.settle();
-    assert!(read.iter().all(|read| Group::read_result(read) == Some(Ok(2))));
+    assert!(reads.iter().all(|read| Group::read_result(read) == Some(Ok(2))));
 }
 
 #[test]
@@ -284,7 +285,7 @@ fn follower_fails_reads_without_leader() {
 }
 
 #[test]
-fn read_index_request_needs_member_and_leader() {
+fn read_index_request_must_be_from_member_to_leader() {
     let mut group = group_with_entries(1);
     let request = |server: &str, to: usize| {
         RaftRequest::ReadIndex(ReadIndexRequest {

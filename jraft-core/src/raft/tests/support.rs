@@ -386,7 +386,7 @@ impl Group {
                 drop(responder.0.send(response))
             }
             Effect::RespondReads { responders, result: response } => {
-                self.respond_reads(i, responders, &response)
+                self.complete_reads(i, responders, &response)
             }
             Effect::Abandoned(effects) => drop(effects),
             Effect::Timer(kind, TimerAction::Stop) => drop(member.timers.remove(&kind)),

@@ -114,7 +114,7 @@ impl LogThread {
 
     /// Wraps `logger` so that it is called on the logging thread, where it can block or panic
     /// without affecting the caller.
-    pub(in crate::service) fn relay(self: &Arc<Self>, logger: Logger) -> Logger {
+    pub(in crate::service) fn wrap_logger(self: &Arc<Self>, logger: Logger) -> Logger {
         let thread = AssertUnwindSafe(Arc::clone(self));
         Logger::root(Relay { logger: catch_logger_panics(logger), thread }, o!())
     }

@@ -134,7 +134,7 @@ impl RuntimeBuilder {
             Some(env) => (vec![Loop::new(env)], None),
             None => {
                 let log_thread = LogThread::start()?;
-                let log = log_thread.relay(self.logger.unwrap_or_else(default_logger));
+                let log = log_thread.wrap_logger(self.logger.unwrap_or_else(default_logger));
                 let loops = (0..self.loops.max(1)).map(|number| Loop::start(number, &log));
                 (loops.collect::<Result<_, _>>()?, Some(log_thread))
             }
@@ -247,7 +247,7 @@ impl Runtime {
     /// `logger` is called there, so it cannot block nodes either.
     pub(super) fn isolate_logger(&self, logger: slog::Logger) -> slog::Logger {
         match &self.inner.log {
-            Some(thread) => thread.relay(logger),
+            Some(thread) => thread.wrap_logger(logger),
             None => catch_logger_panics(logger),
         }
     }

@@ -85,7 +85,7 @@ fn dropped_pages_stay_unsynced_until_rewritten() {
     let handle = create_durable_file(&disk, "f", b"one");
     handle.write_at(0, b"two").unwrap();
     let lost_op = disk.last_op();
-    disk.lose_next_sync();
+    disk.fail_next_sync_and_drop_pages();
     assert!(handle.sync_data().unwrap_err().to_string().contains("pages dropped"));
     handle.write_at(3, b"...").unwrap();
     handle.sync_data().unwrap();
@@ -101,7 +101,7 @@ fn dropped_pages_stay_unsynced_until_rewritten() {
         (b"two...".to_vec(), u64::MAX)
     );
     handle.set_len(2).unwrap();
-    disk.lose_next_sync();
+    disk.fail_next_sync_and_drop_pages();
     handle.sync_data().unwrap_err();
     handle.sync_data().unwrap();
     assert_eq!(oldest_unsynced_op(&disk), disk.last_op() - 2);
@@ -164,7 +164,7 @@ fn run_random_op(disk: &mut SimDisk, random: &mut Xoshiro256PlusPlus) {
         6 => drop(disk.create_dir_all(Path::new(dir))),
         7..10 => disk.sync_dir(Path::new(dir)).unwrap(),
         10 => disk.sync_dir(Path::new("/")).unwrap(),
-        11 => disk.lose_next_sync(),
+        11 => disk.fail_next_sync_and_drop_pages(),
         12 => {
             let mode = [Crash::Kill, Crash::Lose, Crash::Tear(random.next_u64())];
             *disk = disk.crash(mode[(random.next_u64() % 3) as usize]);

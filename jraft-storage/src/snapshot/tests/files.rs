@@ -136,7 +136,7 @@ fn never_publishes_draft_after_failed_fsync() {
         draft.create(name).unwrap().write_all(&bytes).unwrap();
     }
     // The next fsync fails and drops the dirty pages.
-    disk.lose_next_sync();
+    disk.fail_next_sync_and_drop_pages();
     draft.seal(&table(20)).unwrap_err();
     let error = draft.seal(&table(20)).unwrap_err().to_string();
     assert!(error.contains("create a new draft"), "{error}");

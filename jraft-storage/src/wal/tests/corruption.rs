@@ -473,7 +473,7 @@ fn recovery_rewrites_pages_dropped_by_failed_fsync() {
     // restarted process can read them from the page cache, but a later fsync does not persist them.
     let mut runner = Runner::new();
     runner.run(&[Call::Append(2, 0), Call::Sync, Call::Append(2, 0)]).unwrap();
-    runner.disk.lose_next_sync();
+    runner.disk.fail_next_sync_and_drop_pages();
     assert!(runner.run(&[Call::Sync]).is_err());
     runner.crash(Crash::Kill).unwrap();
     let recovered = runner.log.as_ref().unwrap().all_entries().len();

@@ -33,19 +33,24 @@ fn assert_all_calls_fail(log: &mut Log) {
     }
 }
 
-/// Injects a disk error into a sync, and asserts that all later calls fail too. If `drops_pages` is
-/// set, one fsync fails and discards the unsynced data, as on Linux. Otherwise the disk fails from
-/// the first operation that matches `filter`.
-fn assert_failure_is_permanent(filter: fn(&Op) -> bool, drops_pages: bool) {
+#[derive(Clone, Copy)]
+enum Fault {
+    /// The first operation that matches the filter fails, and so does every operation after it.
+    FailFrom(fn(&Op) -> bool),
+    /// One fsync fails and discards the unsynced data, as on Linux. A retry would succeed.
+    OneFsyncDropsPages,
+}
+
+/// Injects a disk error into a sync, and asserts that all later calls fail too.
+fn assert_failure_is_permanent(fault: Fault) {
     let disk = new_disk();
     let mut log = open(&disk).unwrap();
     log.storage.append(&entries(1..=3, 1)).unwrap();
     log.sync().unwrap();
     log.storage.append(&entries(4..=6, 1)).unwrap();
-    if drops_pages {
-        disk.lose_next_sync(); // Only this fsync fails; a retry would succeed.
-    } else {
-        disk.fail_after(0, filter);
+    match fault {
+        Fault::FailFrom(filter) => disk.fail_after(0, filter),
+        Fault::OneFsyncDropsPages => disk.fail_next_sync_and_drop_pages(),
     }
     let error = log.sync().unwrap_err().to_string();
     assert!(error.contains("injected") && error.contains("00001.wal"), "{error}");
@@ -59,21 +64,21 @@ fn assert_failure_is_permanent(filter: fn(&Op) -> bool, drops_pages: bool) {
 
 #[test]
 fn failed_fsync_is_permanent() {
-    assert_failure_is_permanent(is_sync, false);
+    assert_failure_is_permanent(Fault::FailFrom(is_sync));
 }
 
 #[test]
 fn failed_fsync_is_not_retried() {
-    assert_failure_is_permanent(is_sync, true);
+    assert_failure_is_permanent(Fault::OneFsyncDropsPages);
 }
 
 #[test]
 fn failed_write_is_permanent() {
-    assert_failure_is_permanent(is_write, false);
+    assert_failure_is_permanent(Fault::FailFrom(is_write));
 }
 
 #[test]
-fn maintenance_failure_fails_only_later_calls() {
+fn segment_cleanup_failure_fails_only_later_calls() {
     let disk = new_disk();
     let mut log = open(&disk).unwrap();
     for index in 1..=8 {

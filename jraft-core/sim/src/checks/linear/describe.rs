@@ -34,25 +34,25 @@ pub(super) fn explain<M: Model>(
         state = model.step(&state, &operation.call, operation.response()).unwrap_or(state);
         order.push(format!("  {} => {state:?}", line(operation)));
     }
-    let mut remaining: Vec<(u64, &ModelOp<M>)> = Vec::new();
+    let mut unordered: Vec<(u64, &ModelOp<M>)> = Vec::new();
     for (position, operation) in history.iter().enumerate() {
-        let at = operation.returned_at().filter(|_| !longest_order.contains(&position));
-        remaining.extend(at.map(|at| (at, operation)));
+        let returned_at = operation.returned_at().filter(|_| !longest_order.contains(&position));
+        unordered.extend(returned_at.map(|at| (at, operation)));
     }
-    remaining.sort_by_key(|(at, _)| *at);
-    let deadline = remaining.first().map_or(0, |(at, _)| *at);
+    unordered.sort_by_key(|(at, _)| *at);
+    let earliest_return = unordered.first().map_or(0, |(at, _)| *at);
 
     let skipped_count = order.len().saturating_sub(MAX_LINES);
     let mut explanation = vec![format!(
         "not linearizable: the longest order has {} operations, omits {}, and ends with",
         order.len(),
-        remaining.len()
+        unordered.len()
     )];
     explanation.extend(order.drain(skipped_count..));
     explanation.push(format!(
-        "no pending operation is legal in state {state:?}, but one returns at time {deadline}:"
+        "no pending operation is legal in state {state:?}, but one returns at time {earliest_return}:"
     ));
-    let next = remaining.iter().filter(|(_, operation)| operation.invoked <= deadline);
+    let next = unordered.iter().filter(|(_, operation)| operation.invoked <= earliest_return);
     explanation.extend(next.map(|(_, operation)| format!("  {}", line(operation))));
     explanation
 }

@@ -3,6 +3,7 @@
 //! Disk operations are numbered. The number passed to `log_flushed`, `log_synced`, `log_opened` and
 //! the corresponding snapshot and metadata methods is that of the last disk operation so far.
 //! `make_durable_below(n)` makes exactly the operations below `n` durable; initially, all are.
+//! `entries(n, terms)` returns entries with these terms, starting at index `n + 1`.
 
 use crate::checks::support::{FakeDisk, entries, fingerprint, peer};
 
@@ -50,7 +51,7 @@ fn entry_is_durable_after_fsync() {
 }
 
 #[test]
-fn entries_under_pending_truncation_are_not_durable() {
+fn entries_being_truncated_are_not_durable() {
     let (mut record, disk) = record();
     record.log_appended(&entries(0, &[1, 1, 1]));
     record.log_synced(1, &Ok(()));
@@ -59,7 +60,7 @@ fn entries_under_pending_truncation_are_not_durable() {
     assert_eq!(terms(&mut record), [1]);
     disk.make_durable_below(0);
     record.log_opened(&disk_log(&[fingerprint(1, 1, "x"), fingerprint(2, 2, "x")]), 7);
-    assert!(!record.is_torn());
+    assert!(!record.lost_writes_on_restart());
     assert_eq!(terms(&mut record), [1]);
     disk.make_durable_below(u64::MAX);
     assert_eq!(terms(&mut record), [1, 2]);
@@ -73,7 +74,7 @@ fn allows_torn_tail_but_not_lost_entries() {
     disk.make_durable_below(2);
     record.log_appended(&entries(1, &[1, 1]));
     record.log_opened(&disk_log(&[fingerprint(1, 1, "x"), fingerprint(2, 1, "x")]), 2);
-    assert!(record.is_torn() && record.take_violation().is_none());
+    assert!(record.lost_writes_on_restart() && record.take_violation().is_none());
     record.log_opened(&disk_log(&[]), 3);
     assert!(record.take_violation().unwrap().starts_with("I-15: "));
 }
@@ -91,7 +92,7 @@ fn crash_may_undo_unsynced_compaction_or_reset() {
         record.log_synced(2, &Ok(()));
         assert_eq!(record.durable_log().first, LogIndex(first));
         record.log_opened(&disk_log(&[fingerprint(1, 1, "x"), fingerprint(2, 1, "x")]), 3);
-        assert!(record.is_torn() && record.take_violation().is_none());
+        assert!(record.lost_writes_on_restart() && record.take_violation().is_none());
         disk.make_durable_below(u64::MAX);
         change(&mut record, LogIndex(first));
         record.log_synced(4, &Ok(()));
@@ -107,11 +108,11 @@ fn tracks_durable_snapshot() {
     disk.make_durable_below(3);
     record.snapshot_sealed(last_id(4));
     record.snapshot_published(3);
-    assert_eq!((record.durable_snapshot(), record.durable_last()), (LogId::NONE, LogIndex(0)));
+    assert_eq!((record.durable_snapshot(), record.durable_last_index()), (LogId::NONE, LogIndex(0)));
     record.snapshot_opened(last_id(4), 3);
     assert!(record.take_violation().is_none());
     disk.make_durable_below(4);
-    assert_eq!((record.durable_snapshot(), record.durable_last()), (last_id(4), LogIndex(4)));
+    assert_eq!((record.durable_snapshot(), record.durable_last_index()), (last_id(4), LogIndex(4)));
     assert_eq!(record.durable_term(LogIndex(4)), Some(Term(1)));
     record.snapshot_opened(LogId::NONE, 5);
     assert!(record.take_violation().unwrap().starts_with("I-15: "));
@@ -121,12 +122,12 @@ fn tracks_durable_snapshot() {
 fn retains_votes_of_older_terms() {
     let (mut record, disk) = record();
     let meta = |term, vote: Option<usize>| RaftMeta::new(Term(term), vote.map(peer));
-    record.meta_saving(&meta(3, Some(1)));
+    record.meta_save_started(&meta(3, Some(1)));
     assert!(!record.was_vote_durable(Term(3), &peer(1)));
     record.meta_saved(1, &Ok(()));
     assert!(record.was_vote_durable(Term(3), &peer(1)));
     disk.make_durable_below(2);
-    record.meta_saving(&meta(4, None));
+    record.meta_save_started(&meta(4, None));
     record.meta_saved(2, &Ok(()));
     assert_eq!(record.durable_meta_term(), Term(3));
     disk.make_durable_below(u64::MAX);

@@ -365,7 +365,7 @@ async fn run_saves(
             number += 1;
             let latency = context.latency.lock().meta;
             context.simulate_latency(BEFORE_META_SAVE, number, latency).await;
-            context.record.lock().meta_saving(&meta);
+            context.record.lock().meta_save_started(&meta);
             let (result, op) =
                 run_to_completion(&context.disk, |done| file.lock().save(&meta, done));
             if !context.executor.is_alive(context.pid) {

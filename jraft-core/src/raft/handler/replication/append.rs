@@ -12,7 +12,7 @@ use crate::raft::state::log::EntrySlice;
 use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
-use crate::raft::state::replication::after_persist::{Accept, Deferred};
+use crate::raft::state::replication::after_persist::{AppendAck, Deferred};
 
 /// Validates indexes, terms and checksums. Runs before the request is queued, so checksums are not
 /// computed under the node lock.
@@ -136,7 +136,7 @@ impl NodeState {
     /// Accepts a heartbeat or a probe. The response confirms that the log matches at
     /// `request.prev`, but acknowledges no entries.
     fn accept_empty(&mut self, request: &AppendEntriesRequest, reply: ReplyTo, step: &mut Step) {
-        let accept = Accept {
+        let ack = AppendAck {
             term: request.term,
             commit: request.committed.min(request.prev.index),
             last_log_index: Some(self.log.last().index),
@@ -146,7 +146,7 @@ impl NodeState {
         };
         self.defer_until_persisted(
             self.persist.writes.meta_write_id(),
-            Deferred::Accept(accept),
+            Deferred::AcknowledgeAppend(ack),
             step,
         );
     }
@@ -159,7 +159,7 @@ impl NodeState {
         if let Err(index) = self.merge_entries(&entries, &request.server, step) {
             return self.on_log_divergence(&request.server, index, reply, step);
         }
-        let accept = Accept {
+        let ack = AppendAck {
             term: request.term,
             commit: request.committed.min(entries.last()),
             last_log_index: None,
@@ -171,7 +171,7 @@ impl NodeState {
         // duplicate, because the first copy may not be durable yet.
         self.defer_until_persisted(
             self.persist.writes.last_write_id(),
-            Deferred::Accept(accept),
+            Deferred::AcknowledgeAppend(ack),
             step,
         );
     }

@@ -9,7 +9,7 @@ use crate::raft::state::ids::WriteId;
 use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
-use crate::raft::state::replication::after_persist::{Accept, Deferred, MAX_DEFERRED};
+use crate::raft::state::replication::after_persist::{AppendAck, Deferred, MAX_DEFERRED};
 
 /// A write is recorded as slow if it takes longer than the election timeout divided by this.
 const SLOW_WRITE_DIVISOR: u32 = 10;
@@ -25,7 +25,7 @@ impl NodeState {
         if self.persist.writes.is_durable(write_id) {
             return self.release_deferred(deferred, step);
         }
-        if let Some(oldest) = self.persist.writes.hold(write_id, deferred) {
+        if let Some(oldest) = self.persist.writes.defer(write_id, deferred) {
             cancel_deferred(oldest, Reason::TooManyDeferredResponses(MAX_DEFERRED), step);
         }
     }
@@ -48,7 +48,7 @@ impl NodeState {
         self.log.on_durable(write_id);
         self.acknowledge_own_entries(step);
         self.count_own_vote(step);
-        while let Some(deferred) = self.persist.writes.release() {
+        while let Some(deferred) = self.persist.writes.pop_ready() {
             self.release_deferred(deferred, step);
         }
         self.clear_disk_full_if_unblocked(step);
@@ -65,9 +65,9 @@ impl NodeState {
             Deferred::FailOnDivergence(divergence) => {
                 self.on_error(&Reason::CommittedConflict(divergence).status(), step)
             }
-            Deferred::Accept(accept) => self.release_accept(accept, step),
+            Deferred::AcknowledgeAppend(ack) => self.send_deferred_append_response(ack, step),
             Deferred::RequestVotes { term, last_log } => self.request_votes(term, last_log, step),
-            Deferred::Publish { job_id, installed } => {
+            Deferred::PublishSnapshot { job_id, installed } => {
                 step.push(Effect::Snapshot(job_id, SnapshotWork::Publish { installed }));
             }
             Deferred::ClearInstallMarker(job_id) => {
@@ -77,20 +77,20 @@ impl NodeState {
         }
     }
 
-    fn release_accept(&mut self, accept: Accept, step: &mut Step) {
-        let success = self.term == accept.term && self.role.is_active();
+    fn send_deferred_append_response(&mut self, ack: AppendAck, step: &mut Step) {
+        let success = self.term == ack.term && self.role.is_active();
         if success {
-            self.commit_as_follower(accept.commit, step);
+            self.commit_as_follower(ack.commit, step);
         }
         let response = AppendEntriesResponse {
             term: self.term,
             success,
-            last_log_index: accept.last_log_index.filter(|_| success),
+            last_log_index: ack.last_log_index.filter(|_| success),
             incarnation: self.membership.incarnation,
-            lease: accept.lease,
+            lease: ack.lease,
             report: MemberReport::default(),
         };
-        self.respond_to_append(accept.reply, response, accept.is_heartbeat, step);
+        self.respond_to_append(ack.reply, response, ack.is_heartbeat, step);
     }
 
     /// Cancels all deferred messages, because the node has failed or is shutting down.
@@ -104,9 +104,9 @@ impl NodeState {
 fn cancel_deferred(deferred: Deferred, reason: Reason, step: &mut Step) {
     match deferred {
         Deferred::Vote { reply, .. }
-        | Deferred::Accept(Accept { reply, .. })
+        | Deferred::AcknowledgeAppend(AppendAck { reply, .. })
         | Deferred::AcknowledgeInstall { reply, .. } => step.reject(reply, reason),
-        Deferred::Publish { job_id, .. } => {
+        Deferred::PublishSnapshot { job_id, .. } => {
             step.push(Effect::Snapshot(job_id, SnapshotWork::Discard));
         }
         // These have no request to reject. An install marker that is not cleared is harmless: the

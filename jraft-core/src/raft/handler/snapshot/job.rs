@@ -95,7 +95,7 @@ impl NodeState {
                 } else {
                     self.log.write_id_for(last_index)
                 };
-                let deferred = Deferred::Publish { job_id, installed: is_install };
+                let deferred = Deferred::PublishSnapshot { job_id, installed: is_install };
                 self.defer_until_persisted(write_id, deferred, step);
             }
             SnapshotEvent::Published { last, bytes } => self.on_published(last, bytes, step),

@@ -24,12 +24,12 @@ pub(crate) enum Deferred {
     /// Grants a vote.
     Vote { term: Term, candidate: PeerId, reply: ReplyTo },
     /// Accepts entries, a heartbeat or a probe.
-    Accept(Accept),
+    AcknowledgeAppend(AppendAck),
     /// Sends this node's RequestVote messages.
     RequestVotes { term: Term, last_log: LogId },
     /// Makes a completely written snapshot the current one. `installed` is true if it was received
     /// from the leader.
-    Publish { job_id: JobId, installed: bool },
+    PublishSnapshot { job_id: JobId, installed: bool },
     /// Removes the on-disk marker of an unfinished snapshot install, because the log now follows
     /// the snapshot without a gap.
     ClearInstallMarker(JobId),
@@ -42,7 +42,7 @@ pub(crate) enum Deferred {
 
 /// A successful AppendEntries response.
 #[derive(Debug)]
-pub(crate) struct Accept {
+pub(crate) struct AppendAck {
     pub(crate) term: Term,
     /// The follower advances its commit index to this index once the write is durable.
     pub(crate) commit: LogIndex,
@@ -109,7 +109,7 @@ impl AfterPersist {
 
     /// Queues a message. If the queue overflows, returns the oldest one, which must be rejected.
     #[must_use]
-    pub(crate) fn hold(&mut self, write_id: WriteId, deferred: Deferred) -> Option<Deferred> {
+    pub(crate) fn defer(&mut self, write_id: WriteId, deferred: Deferred) -> Option<Deferred> {
         let position = self.queue.partition_point(|&(queued_id, _)| queued_id <= write_id);
         self.queue.insert(position, (write_id, deferred));
         if self.queue.len() > MAX_DEFERRED {
@@ -120,7 +120,7 @@ impl AfterPersist {
     }
 
     /// Removes and returns the next message whose write is durable.
-    pub(crate) fn release(&mut self) -> Option<Deferred> {
+    pub(crate) fn pop_ready(&mut self) -> Option<Deferred> {
         let durable = self.durable;
         self.queue.pop_front_if(|(write_id, _)| *write_id <= durable).map(|(_, deferred)| deferred)
     }
@@ -157,19 +157,19 @@ mod tests {
         let mut writes = AfterPersist::default();
         let (meta, log) = (writes.allocate_meta_write_id(), writes.allocate_write_id());
         assert_eq!((writes.meta_write_id(), writes.last_write_id()), (meta, log));
-        assert!(writes.hold(log, request_votes(1)).is_none());
+        assert!(writes.defer(log, request_votes(1)).is_none());
         // These depend only on the metadata, so they overtake the one that depends on the log.
-        assert!(writes.hold(meta, request_votes(2)).is_none());
-        assert!(writes.hold(meta, request_votes(3)).is_none());
-        assert!(writes.release().is_none());
+        assert!(writes.defer(meta, request_votes(2)).is_none());
+        assert!(writes.defer(meta, request_votes(3)).is_none());
+        assert!(writes.pop_ready().is_none());
         assert!(writes.mark_durable(meta));
-        assert_eq!([vote_term(writes.release()), vote_term(writes.release())], [Some(2), Some(3)]);
-        assert!(writes.release().is_none() && writes.queue_len() == 1);
+        assert_eq!([vote_term(writes.pop_ready()), vote_term(writes.pop_ready())], [Some(2), Some(3)]);
+        assert!(writes.pop_ready().is_none() && writes.queue_len() == 1);
         assert!(
             writes.mark_durable(log) && !writes.mark_durable(meta) && !writes.mark_durable(log),
             "only the first report of a durable write must return true"
         );
-        assert_eq!(vote_term(writes.release()), Some(1));
+        assert_eq!(vote_term(writes.pop_ready()), Some(1));
         assert_eq!(writes.queue_len(), 0);
     }
 
@@ -178,9 +178,9 @@ mod tests {
         let mut writes = AfterPersist::default();
         let write_id = writes.allocate_write_id();
         for term in 0..MAX_DEFERRED as u64 {
-            assert!(writes.hold(write_id, request_votes(term)).is_none());
+            assert!(writes.defer(write_id, request_votes(term)).is_none());
         }
-        assert_eq!(vote_term(writes.hold(write_id, request_votes(9999))), Some(0));
+        assert_eq!(vote_term(writes.defer(write_id, request_votes(9999))), Some(0));
         assert_eq!(writes.queue_len(), MAX_DEFERRED);
     }
 

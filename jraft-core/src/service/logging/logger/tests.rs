@@ -53,7 +53,7 @@ fn panicking_logger_loses_only_that_line() {
         sender.lock().send(line).unwrap();
     });
     let thread = LogThread::start().unwrap();
-    for log in [catch_logger_panics(logger.clone()), thread.relay(logger)] {
+    for log in [catch_logger_panics(logger.clone()), thread.wrap_logger(logger)] {
         info!(log, "bad"; "with" => "a value");
         info!(log, "good");
         assert_eq!(lines.recv().unwrap(), "good");
@@ -64,7 +64,7 @@ fn panicking_logger_loses_only_that_line() {
 fn blocked_logger_drops_and_counts_lines() {
     let (logger, unblock, lines) = blocking_logger();
     let thread = LogThread::start().unwrap();
-    let log = thread.relay(logger);
+    let log = thread.wrap_logger(logger);
     info!(log, "0");
     // Wait until the log thread has dequeued line 0 and is blocked on it. Of the lines logged next,
     // `MAX_QUEUED_LINES` fit in the queue and the rest are dropped.
@@ -91,7 +91,7 @@ fn blocked_logger_drops_and_counts_lines() {
 fn flush_waits_for_queued_lines() {
     let (logger, unblock, lines) = blocking_logger();
     let thread = LogThread::start().unwrap();
-    let log = thread.relay(logger);
+    let log = thread.wrap_logger(logger);
     info!(log, "one");
     let mut flushed = thread.flush();
     assert!(flushed.try_recv().is_err(), "the flush must wait for the blocked line");

@@ -1,11 +1,14 @@
 //! Tests of the operations that can proceed on a full disk.
+//!
+//! Writes are built with `append_command(slot, index, bytes)` and `meta_command(slot, write_id)`,
+//! where `slot` identifies the group. The write ID of an append equals its index.
 
 use jraft_spi::LogIndex;
 
 use super::*;
 
-fn reset(write_id: u64, next: u64) -> Command {
-    let write = Write::Log(LogChange::Reset(LogIndex(next)));
+fn reset_command(write_id: u64, next_index: u64) -> Command {
+    let write = Write::Log(LogChange::Reset(LogIndex(next_index)));
     Command::Write { slot: 0, writes: vec![(write, WriteId(write_id))] }
 }
 
@@ -29,16 +32,17 @@ fn reset_discards_appends_waiting_for_space() {
     engine.0.lock().capacity = Some(0);
     execute(&mut worker, append_command(0, 1, 1));
     execute(&mut worker, append_command(0, 2, 1));
-    execute(&mut worker, reset(3, 100));
+    execute(&mut worker, reset_command(3, 100));
     worker.sync();
     assert_eq!(
         (worker.deferred_writes.len(), &*engine.0.lock().compacted),
         (0, &[LogIndex(100)][..])
     );
-    // A reset does not discard a metadata save that is waiting for space, and is queued behind it.
+    // A reset does not discard a metadata save that is waiting for space. The reset is queued
+    // behind that save.
     execute(&mut worker, append_command(0, 4, 1));
     execute(&mut worker, meta_command(0, 5));
-    execute(&mut worker, reset(6, 200));
+    execute(&mut worker, reset_command(6, 200));
     assert_eq!(worker.deferred_writes.len(), 2);
     assert_eq!(reported_events(&inbox).disk_full, [WriteId(1), WriteId(4)]);
 }
