@@ -308,8 +308,8 @@ fn rolling_upgrade_causes_no_client_errors() {
 fn nondeterministic_member_is_identified() {
     let dir = tempfile::tempdir().unwrap();
     let [deterministic, nondeterministic] = build(dir.path(), &READ_CLOCK);
-    // `admin` builds `jraft-admin` on first use. Call it now, so that the durations recorded below
-    // exclude the build.
+    // `admin_program` builds the tool on first use. Call it now, so that the durations recorded
+    // below exclude the build.
     admin_program();
     let members = Members::start(dir, [&deterministic, &nondeterministic, &deterministic]);
     let compare = || {

@@ -337,6 +337,6 @@ mod tests {
         for index in 1..5000 {
             tracker.record_committed(LogIndex(index), at_ms(index), &metrics);
         }
-        assert_eq!(metrics.fsm.committed.lock().len(), MAX_BATCHES);
+        assert_eq!(metrics.fsm.committed_batches.lock().len(), MAX_BATCHES);
     }
 }
