@@ -381,7 +381,7 @@ mod snapshot_download {
     }
 
     #[test]
-    fn leader_read_error_fails_only_download() {
+    fn read_error_on_leader_fails_download_but_not_follower() {
         in_virtual_time(async {
             let dir = tempfile::tempdir().unwrap();
             let follower = Follower::start(dir.path()).await;

@@ -373,7 +373,7 @@ fn peer_response(to: &Endpoint, request: &RaftRequest) -> RpcResult {
 }
 
 #[test]
-fn follower_reads_only_snapshot_opened_for_it() {
+fn leader_serves_files_only_from_offered_snapshot() {
     in_virtual_time(async {
         let mut leader = LeaderFixture::start(|_| {}).await;
         let (install, responder) = leader.installs.recv().await.unwrap();

@@ -57,7 +57,7 @@ pub(crate) fn app_spec<A: App>(
                 Err(error) => panic!("cannot encode a generated command: {error}"),
             })
         }),
-        display: |bytes| match Value::read(bytes) {
+        display: |bytes| match Value::decode(bytes) {
             Ok(value) => value.to_string(),
             Err(_) => format!("\"{}\"", bytes.escape_ascii()),
         },
@@ -104,12 +104,12 @@ impl<A: App> AppUnderTest for AppAdapter<A> {
         self.app
             .read(|app| check_invariants(&self.invariants, app))
             .map_err(|error| error.to_string())??;
-        let value = Value::read(&self.encode()?)?;
-        Ok(AppHash { exact: value.digest(), without_order: value.without_order().digest() })
+        let value = Value::decode(&self.encode()?)?;
+        Ok(AppHash { exact: value.digest(), without_order: value.with_sorted_lists().digest() })
     }
 
     fn value(&mut self) -> Option<Value> {
-        Value::read(&self.encode().ok()?).ok()
+        Value::decode(&self.encode().ok()?).ok()
     }
 
     /// Returns whether the state contains a hash set. To find out, decodes and re-encodes the state
@@ -123,7 +123,7 @@ impl<A: App> AppUnderTest for AppAdapter<A> {
         let Ok(bytes) = self.encode() else { return false };
         let round_trip = |_| {
             let copy: A = rmp_serde::from_slice(&bytes).ok()?;
-            Value::read(&rmp_serde::to_vec_named(&copy).ok()?).ok()
+            Value::decode(&rmp_serde::to_vec_named(&copy).ok()?).ok()
         };
         let mut copies = (0..COPIES).map(round_trip);
         let first = copies.next();

@@ -150,7 +150,7 @@ fn record<A: App>(mut app: A, mut generate: impl FnMut(&mut SimRng) -> A::Cmd) -
 
 /// Replays the recording from the start, then from each recorded snapshot.
 fn check_recording<A: App>(recording: &Recording, init: impl Fn() -> A) -> Result<(), String> {
-    let final_state = Value::read(&encode(&replay(recording, 0, init())?))?;
+    let final_state = Value::decode(&encode(&replay(recording, 0, init())?))?;
     for (step_index, step) in recording.steps.iter().enumerate() {
         let Some(state) = &step.state else { continue };
         let mut app: A = decode(state).map_err(|error| {
@@ -159,7 +159,7 @@ fn check_recording<A: App>(recording: &Recording, init: impl Fn() -> A) -> Resul
             )
         })?;
         app.on_restored(init());
-        let resumed_state = Value::read(&encode(&replay(recording, step_index + 1, app)?))?;
+        let resumed_state = Value::decode(&encode(&replay(recording, step_index + 1, app)?))?;
         if let Some(difference) = final_state.difference(&resumed_state) {
             return Err(format!(
                 "replaying all commands and resuming from a recorded snapshot give \
@@ -175,16 +175,16 @@ fn replay<A: App>(recording: &Recording, first_step: usize, mut app: A) -> Resul
     for (step_index, step) in recording.steps.iter().enumerate().skip(first_step) {
         app.on_time(&apply_context(step_index, step.time, recording.version));
         let Some((command, reply)) = &step.command else { continue };
-        let command_text = Value::read(command)?;
+        let command_text = Value::decode(command)?;
         let cmd = decode(command).map_err(|error| {
             format!("cannot decode the recorded command {command_text}: {error}")
         })?;
         let decoded_reply: A::Out = decode(reply).map_err(|error| {
             format!("cannot decode the recorded reply to {command_text}: {error}")
         })?;
-        let (recorded, expected) = (Value::read(reply)?, Value::read(&encode(&decoded_reply))?);
+        let (recorded, expected) = (Value::decode(reply)?, Value::decode(&encode(&decoded_reply))?);
         let actual =
-            without_new_fields(&recorded, &expected, Value::read(&encode(&app.apply(cmd)))?);
+            without_new_fields(&recorded, &expected, Value::decode(&encode(&app.apply(cmd)))?);
         if let Some(difference) = expected.difference(&actual) {
             return Err(format!(
                 "the reply to the recorded command {command_text} changed{}{difference}; make new \

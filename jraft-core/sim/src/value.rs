@@ -32,7 +32,7 @@ impl Value {
     /// # Errors
     ///
     /// Returns the decoder's message if `bytes` is not valid MessagePack.
-    pub fn read(bytes: &[u8]) -> Result<Self, String> {
+    pub fn decode(bytes: &[u8]) -> Result<Self, String> {
         rmp_serde::from_slice(bytes).map_err(|error| error.to_string())
     }
 
@@ -45,15 +45,15 @@ impl Value {
 
     /// Returns a copy with all lists sorted, so that equal sets compare equal. A set is encoded as
     /// a list in arbitrary order.
-    pub fn without_order(&self) -> Self {
+    pub fn with_sorted_lists(&self) -> Self {
         match self {
             Self::List(items) => {
-                let mut items: Vec<Self> = items.iter().map(Self::without_order).collect();
+                let mut items: Vec<Self> = items.iter().map(Self::with_sorted_lists).collect();
                 items.sort();
                 Self::List(items)
             }
             Self::Map(items) => Self::sorted_map(
-                items.iter().map(|(key, value)| (key.without_order(), value.without_order())),
+                items.iter().map(|(key, value)| (key.with_sorted_lists(), value.with_sorted_lists())),
             ),
             other => other.clone(),
         }
@@ -66,8 +66,8 @@ impl Value {
     }
 
     /// Describes the first difference from `other`, or returns `None` if there is none. The
-    /// description has the path, this value and the other value, as in
-    /// `locks.printer.token: 7, not 9`.
+    /// description consists of the path to the differing field, its value in `self` and its value
+    /// in `other`, as in `locks.printer.token: 7, not 9`.
     pub fn difference(&self, other: &Self) -> Option<String> {
         let nested_difference = |key: String, a: &Self, b: &Self| {
             let inner = a.difference(b)?;
@@ -225,7 +225,7 @@ mod tests {
     }
 
     fn value(input: impl Serialize) -> Value {
-        Value::read(&rmp_serde::to_vec_named(&input).unwrap()).unwrap()
+        Value::decode(&rmp_serde::to_vec_named(&input).unwrap()).unwrap()
     }
 
     #[test]
@@ -235,7 +235,7 @@ mod tests {
         let tuple = (None::<u8>, true, 1.5, [1, 2], BTreeMap::from([(3, "c d")]));
         assert_eq!(value(tuple).to_string(), "[nothing, true, 1.5, [1, 2], {3: \"c d\"}]");
         // MessagePack never uses the byte 0xc1.
-        assert!(Value::read(&[0xc1]).is_err());
+        assert!(Value::decode(&[0xc1]).is_err());
     }
 
     #[test]
@@ -254,6 +254,6 @@ mod tests {
         };
         assert_eq!(pairs([(1, 2), (3, 4)]).digest(), pairs([(3, 4), (1, 2)]).digest());
         assert_ne!(value([1, 2]).digest(), value([2, 1]).digest());
-        assert_eq!(value([[1, 2]]).without_order(), value([[2, 1]]).without_order());
+        assert_eq!(value([[1, 2]]).with_sorted_lists(), value([[2, 1]]).with_sorted_lists());
     }
 }

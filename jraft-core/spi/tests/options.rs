@@ -8,7 +8,7 @@ use jraft_spi::{
 };
 
 /// One row per SOFAJRaft option, obtained by Java reflection. The columns are the options class,
-/// the class that declares the field, the name, the type and the default.
+/// the class that declares the field, and the field's name, type and default.
 const JAVA_OPTIONS: &str = include_str!("vectors/options-1.4.1.tsv");
 
 /// The options whose default deliberately differs from SOFAJRaft's, with our default.
@@ -113,7 +113,7 @@ fn value(options: &NodeOptions, name: &str) -> String {
     row(options, name).expect(name).value
 }
 
-fn names(warnings: &[OptionWarning]) -> Vec<&'static str> {
+fn warned_options(warnings: &[OptionWarning]) -> Vec<&'static str> {
     let mut names: Vec<_> = warnings.iter().map(|warning| warning.name).collect();
     names.sort_unstable();
     names
@@ -121,7 +121,7 @@ fn names(warnings: &[OptionWarning]) -> Vec<&'static str> {
 
 /// Returns options in which every value differs from its default, except `sync_meta`, which has
 /// only one valid value.
-fn all_changed() -> NodeOptions {
+fn all_non_default_options() -> NodeOptions {
     let mut options = NodeOptions::default();
     for row in options.rows() {
         let new_value = match row.name {
@@ -144,7 +144,7 @@ fn all_changed() -> NodeOptions {
 #[test]
 fn defaults_match_sofajraft_except_where_listed() {
     let default = NodeOptions::default();
-    let (mut different, mut without_effect, mut unsupported) = (vec![], vec![], vec![]);
+    let (mut different, mut ignored, mut unsupported) = (vec![], vec![], vec![]);
     let mut java_names = BTreeSet::new();
     for (name, java_default) in java_options() {
         let snake = snake_case(name);
@@ -170,8 +170,8 @@ fn defaults_match_sofajraft_except_where_listed() {
         }
         match NodeOptions::default().set(name, java_default) {
             Ok(warnings) => {
-                assert_eq!(names(&warnings), [snake]);
-                without_effect.push(name);
+                assert_eq!(warned_options(&warnings), [snake]);
+                ignored.push(name);
             }
             Err(OptionError::Unsupported { .. }) => unsupported.push(name),
             Err(other) => panic!("{other}"),
@@ -180,7 +180,7 @@ fn defaults_match_sofajraft_except_where_listed() {
     let different: Vec<_> =
         different.iter().map(|(name, default)| (*name, default.as_str())).collect();
     assert_eq!(different, DIFFERENT_DEFAULTS);
-    assert_eq!(without_effect, IGNORED_OPTIONS);
+    assert_eq!(ignored, IGNORED_OPTIONS);
     assert_eq!(unsupported, UNSUPPORTED);
 
     let rows = default.rows();
@@ -302,7 +302,7 @@ fn merge_keeps_options_that_it_does_not_set() {
 }
 
 #[test]
-fn sections_deserialize_only_their_own_options() {
+fn raft_and_rpc_sections_accept_only_their_own_options() {
     let raft: RaftOptions = toml::from_str("applyBatch = 3\nmax_body_size = 4").unwrap();
     assert_eq!((raft.apply_batch, raft.max_body_size, raft.max_entries_size), (3, 4, 1024));
     let rpc: RpcOptions = serde_json::from_str(r#"{"rpcDefaultTimeout": 8}"#).unwrap();
@@ -314,7 +314,7 @@ fn sections_deserialize_only_their_own_options() {
 
 #[test]
 fn options_round_trip() {
-    let options = all_changed();
+    let options = all_non_default_options();
     for row in options.rows() {
         assert_eq!(row.value == row.default, row.name == "sync_meta", "{}", row.name);
     }
@@ -322,7 +322,7 @@ fn options_round_trip() {
     let mut parsed_options = NodeOptions::default();
     let warnings = parsed_options.merge(toml::Deserializer::parse(&text).unwrap()).unwrap();
     assert_eq!(parsed_options, options);
-    assert_eq!(names(&warnings), FIELDS_WITHOUT_EFFECT);
+    assert_eq!(warned_options(&warnings), FIELDS_WITHOUT_EFFECT);
     let json = serde_json::to_string(&options).unwrap();
     assert_eq!(serde_json::from_str::<NodeOptions>(&json).unwrap(), options);
 
@@ -530,20 +530,20 @@ fn warns_about_ineffective_or_risky_options() {
     for (change, expected) in cases {
         let mut options = NodeOptions::default();
         change(&mut options);
-        assert_eq!(names(&options.warnings()), expected);
+        assert_eq!(warned_options(&options.warnings()), expected);
     }
 
     let mut options = NodeOptions::default();
     options.raft.read_only_options = ReadOnlyOption::LeaseBased;
     options.leader_lease_time_ratio = 100;
-    assert_eq!(names(&options.warnings()), ["leader_lease_time_ratio"]);
+    assert_eq!(warned_options(&options.warnings()), ["leader_lease_time_ratio"]);
     let mut options = NodeOptions::default();
     options.apply_mode = ApplyMode::Inline;
     options.apply_task_mode = ApplyTaskMode::Blocking;
-    assert_eq!(names(&options.warnings()), ["apply_mode"]);
-    let warnings = all_changed().warnings();
+    assert_eq!(warned_options(&options.warnings()), ["apply_mode"]);
+    let warnings = all_non_default_options().warnings();
     assert!(
-        FIELDS_WITHOUT_EFFECT.iter().all(|name| names(&warnings).contains(name)),
+        FIELDS_WITHOUT_EFFECT.iter().all(|name| warned_options(&warnings).contains(name)),
         "{warnings:?}"
     );
 }

@@ -413,7 +413,7 @@ impl CliService {
         conf: &Configuration,
         target: Option<&PeerId>,
     ) -> Result<(), AdminError> {
-        let leader = self.get_leader(group, conf).await.map_err(Rejection::remote)?;
+        let leader = self.get_leader(group, conf).await.map_err(Rejection::from_remote_status)?;
         let command = CliCommand::TransferLeader(target.cloned());
         let response = self.command(group, &leader, command, REQUEST_TIMEOUT).await;
         response.map(drop).map_err(AdminError::from_transfer_response)
@@ -496,7 +496,7 @@ impl CliService {
         conf: &Configuration,
         command: CliCommand,
     ) -> Result<Vec<PeerId>, AdminError> {
-        let leader = self.get_leader(group, conf).await.map_err(Rejection::remote)?;
+        let leader = self.get_leader(group, conf).await.map_err(Rejection::from_remote_status)?;
         let response = self.command(group, &leader, command, self.change_timeout).await;
         match response.map_err(AdminError::from_response)? {
             CliResponse::AddPeer(change)

@@ -65,7 +65,7 @@ impl Rejection {
     }
 
     /// Classifies an error of a remote node, whose state is not known here.
-    pub(crate) fn remote(status: Status) -> Self {
+    pub(crate) fn from_remote_status(status: Status) -> Self {
         match status.error() {
             RaftError::EPERM | RaftError::EAGAIN => {
                 Self::NotLeader { leader: None, message: status.message().into(), status }

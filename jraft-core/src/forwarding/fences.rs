@@ -45,8 +45,8 @@ impl Permit<'_> {
 }
 
 impl Fences {
-    /// Admits a command or fence. `sender` holds the origin and the epoch of the member that sent
-    /// it.
+    /// Admits a command or fence. `sender` identifies the member that sent it: `sender.origin` is
+    /// that member's origin, and `sender.number` is its epoch.
     ///
     /// # Errors
     /// Returns `EPERM` if a fence or a later term has invalidated the request, and `EBUSY` if there

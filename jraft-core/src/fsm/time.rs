@@ -15,7 +15,8 @@ use crate::report::in_millis;
 /// of the voters' clocks, so a single wrong clock does not affect it. The group time never
 /// decreases, and does not advance without a leader.
 ///
-/// Only groups that forward proposals to the leader maintain a group time. In a group started with
+/// Only groups whose members forward proposals to the leader, such as those that run an
+/// [`App`](crate::App), maintain a group time. In a group started with
 /// [`RaftGroupBuilder::start`](crate::RaftGroupBuilder::start), it is always zero.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,

@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn drops_idle_pairs() {
+    fn drops_ordering_state_of_idle_peer_pairs() {
         let mut order = ResponseOrder::new();
         let pending_position = order.reserve(&Bytes::from_static(b"open"));
         for i in 0..10_000_u32 {

@@ -184,7 +184,7 @@ impl Pool {
         let remaining_bytes = size.saturating_sub(ready.active_offset);
         let has_next = ready.next.is_some() || !spare_files.spares.is_empty();
         let urgency = if is_filling && has_next {
-            Urgency::Relaxed
+            Urgency::SegmentReady
         } else if is_filling && size - filled_bytes > FILL_RATIO * remaining_bytes {
             Urgency::Late
         } else {
@@ -336,7 +336,7 @@ pub(super) struct Progress {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Urgency {
     /// A file for the next segment is already available.
-    Relaxed,
+    SegmentReady,
     /// The segment will be ready in time if [`FILL_RATIO`] bytes are filled per byte written.
     OnSchedule,
     /// The segment will not be ready in time at that rate.

@@ -58,7 +58,7 @@ impl FileWorker {
                 on_error(error);
             }
         };
-        self.env.spawn_on_thread("log files", "log files", task);
+        self.env.spawn_on_thread(/* task name */ "log files", /* thread name */ "log files", task);
     }
 }
 
@@ -81,10 +81,10 @@ struct Throttle {
 
 impl Throttle {
     /// Waits until the next step is due. That is the case if the log is idle, if the next segment
-    /// would otherwise not be ready in time, or if the log has grown by the size of one chunk
-    /// divided by [`FILL_RATIO`].
+    /// would otherwise not be ready in time, or if the log has grown enough to justify filling
+    /// another chunk: the worker fills [`FILL_RATIO`] bytes per byte written to the log.
     async fn wait(&mut self, pool: &Pool, env: &Env) {
-        let initial_bytes = self.written_bytes;
+        let written_bytes_at_start = self.written_bytes;
         loop {
             yield_now().await;
             let progress = pool.progress();
@@ -93,9 +93,9 @@ impl Throttle {
                 self.written_bytes = progress.written_bytes;
             }
             let is_due = match progress.urgency {
-                Urgency::Relaxed => false,
+                Urgency::SegmentReady => false,
                 Urgency::OnSchedule => {
-                    self.written_bytes - initial_bytes >= FILL_CHUNK_BYTES / FILL_RATIO
+                    self.written_bytes - written_bytes_at_start >= FILL_CHUNK_BYTES / FILL_RATIO
                 }
                 Urgency::Late => true,
             };
@@ -103,7 +103,7 @@ impl Throttle {
                 return;
             }
             let pause =
-                if progress.urgency == Urgency::Relaxed { IDLE_THRESHOLD } else { POLL_INTERVAL };
+                if progress.urgency == Urgency::SegmentReady { IDLE_THRESHOLD } else { POLL_INTERVAL };
             env.clock.sleep_blocking(pause);
             self.idle_time += pause;
         }

@@ -15,25 +15,25 @@ use super::{Check, Observation, Verdict};
 
 /// A pending pre-vote request, and the node's state when it arrived.
 struct PendingPreVote {
-    at: u64,
-    server: PeerId,
+    received_at: u64,
+    candidate: PeerId,
     term: Term,
     is_leader: bool,
     /// The arrival time of the latest request that the node accepted from the leader of `term`.
     /// `None` if the node knew no leader.
-    contact: Option<u64>,
+    leader_contact: Option<u64>,
 }
 
 /// What the check has observed of a node since it last started.
 #[derive(Default)]
-struct Process {
+struct NodeHistory {
     pending: Vec<PendingPreVote>,
     /// The arrival time and term of the latest AppendEntries request that the node accepted.
-    contact: Option<(u64, Term)>,
+    leader_contact: Option<(u64, Term)>,
 }
 
 /// Checks the conditions for granting a pre-vote (I-32).
-pub struct PreVotes(Vec<Process>);
+pub struct PreVotes(Vec<NodeHistory>);
 
 /// Maximum pending requests per node. Some never get a response, so the oldest is evicted.
 const MAX_PENDING: usize = 64;
@@ -41,35 +41,35 @@ const MAX_PENDING: usize = 64;
 impl PreVotes {
     /// Creates the check for `nodes` nodes.
     pub fn new(nodes: usize) -> Self {
-        Self((0..nodes).map(|_| Process::default()).collect())
+        Self((0..nodes).map(|_| NodeHistory::default()).collect())
     }
 
     fn record_request(&mut self, node: usize, request: &RequestVoteRequest, facts: &Facts) {
-        let (process, voter) = (&mut self.0[node], &facts.nodes[node]);
-        if process.pending.len() == MAX_PENDING {
-            process.pending.remove(0);
+        let (history, voter) = (&mut self.0[node], &facts.nodes[node]);
+        if history.pending.len() == MAX_PENDING {
+            history.pending.remove(0);
         }
         let current_contact =
-            process.contact.filter(|(_, term)| *term == voter.term && voter.leader.is_some());
-        process.pending.push(PendingPreVote {
-            at: facts.now,
-            server: request.server.clone(),
+            history.leader_contact.filter(|(_, term)| *term == voter.term && voter.leader.is_some());
+        history.pending.push(PendingPreVote {
+            received_at: facts.now,
+            candidate: request.server.clone(),
             term: voter.term,
             is_leader: voter.role.is_leader_like(),
-            contact: current_contact.map(|(at, _)| at),
+            leader_contact: current_contact.map(|(at, _)| at),
         });
     }
 
     fn take_pending(
         &mut self,
         node: usize,
-        server: &PeerId,
+        candidate: &PeerId,
         received_at: u64,
     ) -> Option<PendingPreVote> {
         let pending = &mut self.0[node].pending;
         let position = pending
             .iter()
-            .position(|pre_vote| pre_vote.at == received_at && pre_vote.server == *server)?;
+            .position(|pre_vote| pre_vote.received_at == received_at && pre_vote.candidate == *candidate)?;
         Some(pending.remove(position))
     }
 }
@@ -80,9 +80,9 @@ fn check_grant(
     pending: &PendingPreVote,
     facts: &Facts,
 ) -> Verdict {
-    let (voter, server) = (&facts.nodes[node], &request.server);
+    let (voter, candidate) = (&facts.nodes[node], &request.server);
     let violation =
-        |reason: &str| Err(format!("I-32: node {node} granted {server} a pre-vote but {reason}"));
+        |reason: &str| Err(format!("I-32: node {node} granted {candidate} a pre-vote but {reason}"));
     if request.term < pending.term {
         return violation(&format!("is in term {}, not {}", pending.term, request.term));
     }
@@ -92,7 +92,7 @@ fn check_grant(
     if pending.is_leader && voter.role.is_leader_like() {
         return violation(&format!("leads term {}", voter.term));
     }
-    match pending.contact {
+    match pending.leader_contact {
         Some(contact) if voter.leader.is_some() && has_recent_contact(node, contact, facts) => {
             let micros = (facts.now - contact) / 1000;
             violation(&format!("had leader contact {micros} us ago"))
@@ -104,7 +104,7 @@ fn check_grant(
 impl Check for PreVotes {
     fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
         match observation {
-            Observation::Started { node, .. } => self.0[*node] = Process::default(),
+            Observation::Started { node, .. } => self.0[*node] = NodeHistory::default(),
             Observation::Receives { node, request: RaftRequest::RequestVote(request) }
                 if request.pre_vote =>
             {
@@ -116,7 +116,7 @@ impl Check for PreVotes {
                 response: RaftResponse::AppendEntries(response),
                 ..
             } if response.success => {
-                let contact = &mut self.0[*node].contact;
+                let contact = &mut self.0[*node].leader_contact;
                 let previous_contact =
                     contact.filter(|(_, term)| *term == response.term).map(|(at, _)| at);
                 *contact =
@@ -153,7 +153,7 @@ mod tests {
     /// ago.
     fn world() -> World<PreVotes> {
         let mut world = World::new(PreVotes::new(3));
-        let heartbeat = append(1, 3, (0, 0), &[]);
+        let heartbeat = append(/* leader */ 1, /* term */ 3, /* prev */ (0, 0), &[]);
         world.wait(5_000);
         let follower = FakeNode { leader: Some(peer(1)), ..FakeNode::new(Role::Follower, 3, &[]) };
         world.inspect(0, &follower).unwrap();
@@ -163,10 +163,15 @@ mod tests {
         world
     }
 
-    fn grant_pre_vote(world: &mut World<PreVotes>, term: u64) -> Verdict {
-        let request = vote(2, term, (0, 0), true);
+    /// Returns a pre-vote request from node 2, whose log is empty.
+    fn pre_vote_request(term: u64) -> RaftRequest {
+        vote(/* candidate */ 2, term, /* last */ (0, 0), /* pre_vote */ true)
+    }
+
+    fn grant_pre_vote(world: &mut World<PreVotes>, candidate_term: u64) -> Verdict {
+        let request = pre_vote_request(candidate_term);
         world.receives(0, &request).unwrap();
-        world.responds(0, &request, &vote_response(3, true))
+        world.responds(0, &request, &vote_response(3, /* granted */ true))
     }
 
     #[test]
@@ -175,24 +180,24 @@ mod tests {
         timed_out.wait(650);
         grant_pre_vote(&mut timed_out, 4).unwrap();
         let mut rejecting = world();
-        let request = vote(2, 4, (0, 0), true);
+        let request = pre_vote_request(4);
         rejecting.receives(0, &request).unwrap();
-        rejecting.responds(0, &request, &vote_response(3, false)).unwrap();
+        rejecting.responds(0, &request, &vote_response(3, /* granted */ false)).unwrap();
         let mut leaderless = world();
         leaderless.inspect(0, &FakeNode::new(Role::Follower, 3, &[])).unwrap();
         grant_pre_vote(&mut leaderless, 4).unwrap();
-        let mut jumped = world();
-        jumped.observe(&Observation::ClockJumps { node: 0 }).unwrap();
-        grant_pre_vote(&mut jumped, 4).unwrap();
+        let mut after_clock_jump = world();
+        after_clock_jump.observe(&Observation::ClockJumps { node: 0 }).unwrap();
+        grant_pre_vote(&mut after_clock_jump, 4).unwrap();
     }
 
     #[test]
     fn allows_delayed_response() {
         let mut world = world();
-        let request = vote(2, 4, (0, 0), true);
+        let request = pre_vote_request(4);
         world.receives(0, &request).unwrap();
         world.inspect(0, &FakeNode::new(Role::Leader, 4, &[])).unwrap();
-        world.responds(0, &request, &vote_response(4, true)).unwrap();
+        world.responds(0, &request, &vote_response(4, /* granted */ true)).unwrap();
     }
 
     #[test]

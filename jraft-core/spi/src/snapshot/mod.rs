@@ -1,4 +1,4 @@
-//! Snapshot storage traits, and the table that describes a snapshot.
+//! Snapshot storage traits, and the table that holds a snapshot's metadata and lists its files.
 //!
 //! A snapshot is written as a [`SnapshotDraft`], sealed with its [`SnapshotTable`], and then
 //! published atomically as [`SnapshotFiles`]. These correspond to SOFAJRaft's `SnapshotStorage`,

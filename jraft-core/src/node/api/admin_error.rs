@@ -55,7 +55,7 @@ impl AdminError {
         if status.is(RaftError::EPERM) && status.message() == SOFAJRAFT_STEPPED_DOWN {
             return Self::Unknown { status };
         }
-        Self::after_submit(Rejection::remote(status))
+        Self::after_submit(Rejection::from_remote_status(status))
     }
 
     /// Classifies the failure of a transfer request that was sent to a remote node.

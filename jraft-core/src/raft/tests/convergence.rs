@@ -64,7 +64,7 @@ pub(super) fn heal_and_converge(group: &mut Group) {
             if has_converged(group, leader) {
                 let pending_calls = group.members.iter().map(Member::pending_calls).sum::<usize>();
                 assert_eq!(pending_calls, 0, "every request must get a response");
-                let reads = group.members.iter().map(|member| member.readers.len()).sum::<usize>();
+                let reads = group.members.iter().map(|member| member.linearizable_reads.len()).sum::<usize>();
                 assert_eq!(reads, 0, "every read must complete");
                 return;
             }

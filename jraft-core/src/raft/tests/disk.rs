@@ -109,7 +109,7 @@ impl Disk {
     }
 
     /// Writes the next log change without syncing it. Returns `false` if there is none.
-    pub(super) fn write_one(&mut self) -> bool {
+    pub(super) fn write_next_change(&mut self) -> bool {
         if self.next_log_change().is_none() {
             return false;
         }

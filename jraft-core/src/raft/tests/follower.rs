@@ -343,7 +343,7 @@ fn full_log_rejects_entries_until_persisted() {
 }
 
 #[test]
-fn compacted_previous_entry_matches() {
+fn append_succeeds_if_previous_entry_was_compacted() {
     let images = vec![Image { meta: meta_with_vote(1, None), log: log(&[1, 1, 1, 1]) }; 3];
     let mut group = Group::from_images(NodeOptions::default(), images, "a:1,b:1,c:1");
     // The checker must know that an earlier leader committed these entries.

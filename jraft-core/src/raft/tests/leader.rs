@@ -7,7 +7,7 @@ use jraft_spi::{EntryPeers, LogEntry, LogIndex, NodeOptions};
 use super::disk::{Image, meta_with_vote};
 use super::messages::append_response;
 use super::net::{Packet, Payload};
-use super::support::{Group, Read, at, data, log, peer};
+use super::support::{Group, LogRead, at, data, log, peer};
 use crate::node_status::Role;
 use crate::raft::state::effect::{RequestKind, TimerKind};
 use crate::raft::state::reason::Reason;
@@ -147,7 +147,7 @@ fn responses_from_earlier_term_are_ignored() {
 }
 
 #[test]
-fn higher_term_in_any_append_response_steps_down() {
+fn leader_steps_down_on_higher_term_in_any_append_response() {
     for kind in [AppendKind::Heartbeat, AppendKind::Probe, AppendKind::Entries] {
         let mut group = Group::new(3);
         group.advance_ms(3000);
@@ -179,7 +179,7 @@ fn log_read_from_earlier_term_is_discarded() {
     group.finish_meta_save(0);
     group.settle();
     assert_eq!((group.state(0).role(), group.state(0).term().0), (Role::Leader, 2));
-    let Read { peer, version, from, limit } = group.members[0].reads.pop_front().unwrap();
+    let LogRead { peer, version, from, limit } = group.members[0].log_reads.pop_front().unwrap();
     let old_entries = group.disk(0).written.read(from, limit);
     assert_eq!(old_entries[..2], [data(1, 1), data(2, 1)]);
     group.append(super::messages::append((2, 0), 3, at(1, 1), &[data(2, 3)], 0));
@@ -208,7 +208,7 @@ fn cached_batch_is_dropped_on_truncation() {
     group.propose_within_iteration(0, 1);
     group.propose_within_iteration(0, 1);
     group.run_iteration(0);
-    group.run_disks(0);
+    group.finish_disk_operations(0);
     group.net.clear();
     for (prev, next) in [(at(1, 1), data(2, 2)), (at(2, 2), data(3, 2))] {
         group.append(super::messages::append((1, 0), 2, prev, &[next], 0));
@@ -276,7 +276,7 @@ fn log_read_started_before_replicator_reset_is_discarded() {
     group.advance_ms(100);
     group.fire(0, TimerKind::Heartbeat);
     group.settle();
-    let reads = &group.members[0].reads;
+    let reads = &group.members[0].log_reads;
     assert_eq!(reads.iter().map(|read| read.from.0).collect::<Vec<_>>(), [9, 1]);
     assert!(group.finish_log_read(0));
     assert_eq!(
@@ -373,7 +373,7 @@ fn heartbeat_detects_wiped_peer() {
 }
 
 #[test]
-fn leader_steps_down_without_responses_for_lease_timeout() {
+fn leader_steps_down_after_lease_timeout_without_responses() {
     // The lease timeout is 900 ms, measured from the arrival of the last response.
     let mut group = Group::new(3);
     group.elect(0);
@@ -527,7 +527,7 @@ fn append_request_fits_max_frame_size() {
 }
 
 #[test]
-fn higher_term_in_unexpected_response_steps_down() {
+fn higher_term_in_unexpected_response_causes_step_down() {
     let mut group = Group::new(3);
     group.elect(0);
     group.propose(0, 1);

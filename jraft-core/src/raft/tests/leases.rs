@@ -209,7 +209,7 @@ fn longer_lease_is_granted_only_when_bound_is_durable() {
         let mut response = group.request(1, RaftRequest::AppendEntries(heartbeat));
         let immediate_response = response.get();
         let is_immediate = immediate_response.is_some();
-        group.run_disks(1);
+        group.finish_disk_operations(1);
         match immediate_response.or_else(|| response.get()) {
             Some(Ok(RaftResponse::AppendEntries(response))) => (is_immediate, response.lease),
             other => panic!("{other:?}"),
@@ -240,7 +240,7 @@ fn wall_clock_jumps_do_not_affect_lease() {
 }
 
 #[test]
-fn transfer_suspends_lease_until_quorum_grants_again() {
+fn transfer_suspends_lease_until_quorum_renews_it() {
     let mut group = group_with_lease(3);
     let _response = group.transfer(0, Some(1));
     assert_eq!(group.state(0).role(), Role::Transferring);

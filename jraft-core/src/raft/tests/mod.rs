@@ -30,6 +30,7 @@ mod random;
 mod reads;
 mod reconfiguration;
 mod replication;
+mod replicator_access;
 mod responses;
 mod roles;
 mod snapshots;

@@ -247,7 +247,7 @@ fn tasks_are_rejected_while_log_memory_is_full() {
 fn node_that_fails_before_start_stays_failed() {
     let mut group = Group::new(3);
     group.crash(0);
-    group.open(0);
+    group.recover(0);
     group.act(0, |state, step| state.on_error(&io_error(), step));
     group.act(0, NodeState::on_start);
     assert_eq!(group.state(0).role(), Role::Error);

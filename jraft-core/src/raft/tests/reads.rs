@@ -40,7 +40,7 @@ impl Group {
         let reader = Reader::new(sender, option, &pending_reads, 1)
             .expect("the read limit must not be reached");
         let result = ReadSlot::default();
-        self.members[i].readers.push(PendingRead {
+        self.members[i].linearizable_reads.push(PendingRead {
             min_index,
             response,
             result: Arc::clone(&result),
@@ -71,7 +71,7 @@ impl Group {
         }
         self.collect_responses(i);
         let stats = &mut self.checker.stats;
-        self.members[i].readers.retain_mut(|pending| {
+        self.members[i].linearizable_reads.retain_mut(|pending| {
             let Ok(response) = pending.response.try_recv() else { return true };
             if let Ok(index) = response {
                 let min_index = pending.min_index;

@@ -298,7 +298,7 @@ fn failed_install_is_retried_after_pause() {
 }
 
 #[test]
-fn higher_term_in_install_response_steps_down() {
+fn leader_steps_down_on_higher_term_in_install_response() {
     let (mut node, install) = CompactedLeader::installing();
     node.respond(&install, install_response(5, false));
     assert_eq!((node.state.role(), node.state.term()), (Role::Follower, Term(5)));

@@ -156,7 +156,7 @@ fn logged_failures(errors: &[RpcError], failures: usize) -> Vec<usize> {
         group.propose_within_iteration(0, 1);
         group.advance_ms(1000);
         group.run_iteration(0);
-        group.run_disks(0);
+        group.finish_disk_operations(0);
         let sent = group.take(|packet| packet.kind() == "Append");
         assert_eq!(sent.len(), 1, "failure {failure}");
         let (sent, error) = (&sent[0].sent, error.clone());
@@ -201,7 +201,7 @@ fn heartbeats_and_probes_have_own_timeouts() {
     group.step(0, |state, step| state.on_iteration_end(applied, step));
     assert_eq!(outbox_timeouts(&group, AppendKind::Probe), [Duration::from_millis(election)]);
     group.run_iteration(0);
-    group.run_disks(0);
+    group.finish_disk_operations(0);
     group.deliver_if(Packet::is_request);
     let probe = group.take(|packet| packet.kind() == "Append").remove(0);
     let super::net::Payload::Response(Ok(response)) = probe.payload else {

@@ -30,7 +30,6 @@ use crate::raft::state::effect::{
 use crate::raft::state::ids::Version;
 use crate::raft::state::log::EntrySlice;
 use crate::raft::state::node_state::{NodeState, RecoveredState};
-use crate::raft::state::replication::replicator::Replicator;
 use crate::raft::state::setup::Setup;
 use crate::sync::Mutex;
 
@@ -42,7 +41,7 @@ pub(super) struct Call {
 }
 
 /// A pending log read for a lagging peer.
-pub(super) struct Read {
+pub(super) struct LogRead {
     pub(super) peer: PeerId,
     pub(super) version: Version,
     pub(super) from: LogIndex,
@@ -60,7 +59,7 @@ pub(super) struct Member {
     pub(super) timers: BTreeMap<TimerKind, MonoTime>,
     /// Effects that the node has produced and that have not been executed yet.
     pub(super) outbox: Vec<Effect>,
-    pub(super) reads: VecDeque<Read>,
+    pub(super) log_reads: VecDeque<LogRead>,
     pub(super) applied: LogIndex,
     pub(super) notices: Vec<FsmNotice>,
     /// Offset of the node's wall clock from the test clock, in milliseconds.
@@ -73,9 +72,8 @@ pub(super) struct Member {
     pub(super) generation: u64,
     /// The ID of the node's data directory, or 0 if it has none.
     pub(super) directory_id: u64,
-    pending: VecDeque<AcceptedTask>,
-    /// Pending linearizable reads.
-    pub(super) readers: Vec<PendingRead>,
+    pending_tasks: VecDeque<AcceptedTask>,
+    pub(super) linearizable_reads: Vec<PendingRead>,
     pub(super) calls: Vec<Call>,
 }
 
@@ -174,17 +172,17 @@ impl Group {
     // Nodes.
 
     pub(super) fn start(&mut self, i: usize) {
-        self.open(i);
+        self.recover(i);
         self.act(i, NodeState::on_start);
     }
 
     /// Recovers node `i` from its disk without starting it.
-    pub(super) fn open(&mut self, i: usize) {
+    pub(super) fn recover(&mut self, i: usize) {
         let member = &mut self.members[i];
         let id = NodeId::new("g".parse().unwrap(), member.id.clone());
         let mut recovered = member.disk.durable.recovered();
         recovered.incarnation = member.directory_id;
-        let opened = RecoveredState {
+        let recovered_state = RecoveredState {
             meta: member.disk.durable.meta.clone(),
             recovered,
             snapshot: Default::default(),
@@ -194,12 +192,12 @@ impl Group {
         member.applied = LogIndex::ZERO;
         let app_version = member.app_version;
         let setup = Setup { app_version, ..Setup::new(id, Arc::clone(&self.options)) };
-        member.state = Some(NodeState::new(setup, opened, self.now));
+        member.state = Some(NodeState::new(setup, recovered_state, self.now));
     }
 
     /// Simulates a power failure that loses all unsynced writes.
     pub(super) fn crash(&mut self, i: usize) {
-        self.crash_keeping(i, 0, false);
+        self.crash_keeping(i, /* surviving_writes */ 0, /* keeps_meta */ false);
     }
 
     /// Simulates a power failure. The first `surviving_writes` unsynced writes survive, and so does
@@ -207,7 +205,7 @@ impl Group {
     pub(super) fn crash_keeping(&mut self, i: usize, surviving_writes: usize, keeps_meta: bool) {
         let member = &mut self.members[i];
         let image = member.disk.crash(surviving_writes, keeps_meta);
-        let (id, generation, directory) = (member.id.clone(), member.generation, member.directory_id);
+        let (id, generation, directory_id) = (member.id.clone(), member.generation, member.directory_id);
         let (is_wiped, is_disk_paused) = (member.is_wiped, member.is_disk_paused);
         let (clock_offset_ms, app_version) = (member.clock_offset_ms, member.app_version);
         // Requests in progress fail with a lost connection.
@@ -216,7 +214,8 @@ impl Group {
             generation,
             is_wiped,
             is_disk_paused,
-            directory_id: directory,
+            directory_id:
+            directory_id,
             clock_offset_ms,
             app_version,
             ..Member::new(id, image)
@@ -236,11 +235,11 @@ impl Group {
         self.crash(i);
         self.members[i].disk = Disk::default();
         self.members[i].is_wiped = true;
-        // A node with a data directory gets a new directory ID. Multiplying keeps the IDs of
-        // different nodes distinct, and adding to a large ID avoids overflow.
-        let directory = self.members[i].directory_id;
+        // A node that has a directory ID gets a new one; 0 stays 0. Multiplying keeps the IDs of
+        // different nodes distinct. A large ID is increased by addition instead, to avoid overflow.
+        let directory_id = self.members[i].directory_id;
         self.members[i].directory_id =
-            if directory < 1 << 40 { directory * 10 } else { directory + 7 };
+            if directory_id < 1 << 40 { directory_id * 10 } else { directory_id + 7 };
         self.start(i);
     }
 
@@ -253,7 +252,7 @@ impl Group {
     /// Undoes [`Self::pause_disk`] and completes all pending disk operations.
     pub(super) fn resume_disk(&mut self, i: usize) {
         self.members[i].is_disk_paused = false;
-        self.run_disks(i);
+        self.finish_disk_operations(i);
     }
 
     // Steps and event loop iterations.
@@ -279,8 +278,8 @@ impl Group {
 
     /// Ends the current event loop iteration of node `i` and executes its effects.
     pub(super) fn run_iteration(&mut self, i: usize) {
-        let halted = self.state(i).halted().map(|halted| halted.index.prev());
-        let applied = halted.unwrap_or(self.members[i].applied);
+        let last_before_halt = self.state(i).halted().map(|halted| halted.index.prev());
+        let applied = last_before_halt.unwrap_or(self.members[i].applied);
         self.step(i, |state, step| state.on_iteration_end(applied, step));
         for effect in std::mem::take(&mut self.members[i].outbox) {
             self.execute(i, effect);
@@ -297,12 +296,12 @@ impl Group {
         let result = self.step(i, handler);
         self.run_iteration(i);
         if !self.members[i].is_disk_paused {
-            self.run_disks(i);
+            self.finish_disk_operations(i);
         }
         result
     }
 
-    pub(super) fn run_disks(&mut self, i: usize) {
+    pub(super) fn finish_disk_operations(&mut self, i: usize) {
         while self.finish_meta_save(i) || self.write_next_log_change(i) || self.sync_log(i) || self.finish_log_read(i) {}
     }
 
@@ -321,7 +320,7 @@ impl Group {
             self.checker
                 .check_log_matching(prev_term.expect("the log must have no gaps"), slice.entries());
         }
-        self.members[i].disk.write_one()
+        self.members[i].disk.write_next_change()
     }
 
     /// Syncs the written log changes. Returns `false` if there are none.
@@ -335,7 +334,7 @@ impl Group {
     /// Completes the next log read for a lagging peer. Returns `false` if there is none.
     pub(super) fn finish_log_read(&mut self, i: usize) -> bool {
         let member = &mut self.members[i];
-        let Some(Read { peer, version, from, limit }) = member.reads.pop_front() else {
+        let Some(LogRead { peer, version, from, limit }) = member.log_reads.pop_front() else {
             return false;
         };
         let entries = member.disk.written.read(from, limit);
@@ -355,7 +354,7 @@ impl Group {
                 member.disk.enqueue(write, write_id);
             }
             Effect::ReadLog { peer, version, from, limit } => {
-                member.reads.push_back(Read { peer, version, from, limit });
+                member.log_reads.push_back(LogRead { peer, version, from, limit });
             }
             Effect::Send { to, request, sent, .. } => self.send(i, &to, request, sent),
             Effect::Reply { to, result: response } => {
@@ -369,12 +368,12 @@ impl Group {
             }
             Effect::Commit { from_disk, slices, upto } => self.apply(i, from_disk, &slices, upto),
             Effect::Fsm(notice) => member.notices.push(notice),
-            Effect::Accepted(tasks) => member.pending.extend(tasks),
+            Effect::Accepted(tasks) => member.pending_tasks.extend(tasks),
             Effect::Rejected { task, reason } => {
                 complete_task(task.done, Outcome::Rejected(Rejection::Busy(reason.status())));
             }
             Effect::OrphanPending { reason } => {
-                for task in std::mem::take(&mut member.pending) {
+                for task in std::mem::take(&mut member.pending_tasks) {
                     self.checker.stats.unknown_outcomes += 1;
                     complete_task(task.done, Outcome::Unknown(reason.status()));
                 }
@@ -390,8 +389,8 @@ impl Group {
             }
             Effect::Abandoned(effects) => drop(effects),
             Effect::Timer(kind, TimerAction::Stop) => drop(member.timers.remove(&kind)),
-            Effect::Timer(kind, TimerAction::Restart) => self.arm(i, kind, Duration::ZERO),
-            Effect::Timer(kind, TimerAction::RestartWithElapsed(elapsed)) => self.arm(i, kind, elapsed),
+            Effect::Timer(kind, TimerAction::Restart) => self.start_timer(i, kind, Duration::ZERO),
+            Effect::Timer(kind, TimerAction::RestartWithElapsed(elapsed)) => self.start_timer(i, kind, elapsed),
             Effect::CampaignEarly { .. } => self.early_campaigners.push(i),
             Effect::LogEvent(..) | Effect::RetryDisk => {}
             Effect::SendSnapshot { .. }
@@ -460,7 +459,7 @@ impl Group {
             self.checker.check_apply(entry);
             member.applied = entry.id.index;
             let is_due = |task: &mut AcceptedTask| task.id.index <= entry.id.index;
-            let Some(task) = member.pending.pop_front_if(is_due) else { continue };
+            let Some(task) = member.pending_tasks.pop_front_if(is_due) else { continue };
             assert_eq!(task.id, entry.id, "a task's entry must not be skipped or overwritten");
             let committed = Committed { id: entry.id, reply: Reply::default() };
             complete_task(task.done, Outcome::Committed(committed));
@@ -475,7 +474,7 @@ impl Group {
         let first = self.propose_within_iteration(i, count);
         self.run_iteration(i);
         if !self.members[i].is_disk_paused {
-            self.run_disks(i);
+            self.finish_disk_operations(i);
         }
         first
     }
@@ -559,7 +558,7 @@ impl Member {
             disk: Disk::from_image(image),
             timers: BTreeMap::new(),
             outbox: Vec::new(),
-            reads: VecDeque::new(),
+            log_reads: VecDeque::new(),
             applied: LogIndex::ZERO,
             notices: Vec::new(),
             clock_offset_ms: 0,
@@ -568,8 +567,8 @@ impl Member {
             is_disk_paused: false,
             generation: 0,
             directory_id: 0,
-            pending: VecDeque::new(),
-            readers: Vec::new(),
+            pending_tasks: VecDeque::new(),
+            linearizable_reads: Vec::new(),
             calls: Vec::new(),
         }
     }
@@ -583,18 +582,5 @@ impl Member {
 fn complete_task(done: Option<Done>, outcome: Outcome) {
     if let Some(done) = done {
         done.run(outcome);
-    }
-}
-
-impl NodeState {
-    /// Returns the replicators, of which only a leader has any.
-    pub(super) fn replicators(&self) -> impl Iterator<Item = &Replicator> {
-        self.leadership.iter().flat_map(|leadership| leadership.replicators())
-    }
-
-    pub(super) fn replicator(&self, peer: &PeerId) -> &Replicator {
-        self.replicators()
-            .find(|replicator| replicator.peer == *peer)
-            .expect("the peer must have a replicator")
     }
 }

@@ -19,7 +19,7 @@ impl Member {
 
 impl Group {
     /// Starts or restarts a timer of node `i`, as if it had been started `elapsed` ago.
-    pub(super) fn arm(&mut self, i: usize, kind: TimerKind, elapsed: Duration) {
+    pub(super) fn start_timer(&mut self, i: usize, kind: TimerKind, elapsed: Duration) {
         let timing = *self.state(i).timing();
         let has_jitter = matches!(kind, TimerKind::Election | TimerKind::Vote);
         self.jitter_seed =
@@ -40,7 +40,7 @@ impl Group {
     /// restarted first, and the node's handler may then stop it.
     pub(super) fn fire(&mut self, i: usize, kind: TimerKind) {
         if self.members[i].timers.contains_key(&kind) {
-            self.arm(i, kind, Duration::ZERO);
+            self.start_timer(i, kind, Duration::ZERO);
         }
         self.act(i, |state, step| match kind {
             TimerKind::Election => state.on_election_timeout(step),

@@ -134,7 +134,7 @@ fn own_vote_survives_crash_right_after_save() {
 }
 
 #[test]
-fn repeated_vote_request_waits_for_first_save() {
+fn repeated_vote_request_is_granted_once_vote_is_persisted() {
     let mut group = voter(1, None, &[]);
     group.pause_disk(0);
     let mut first = group.vote(1, 0, 2, LogId::NONE);

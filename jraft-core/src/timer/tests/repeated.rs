@@ -114,7 +114,7 @@ fn destroy_in_callback_is_final() {
 }
 
 #[test]
-fn adjust_sets_each_delay() {
+fn adjust_callback_determines_each_delay() {
     let periods = Arc::new(Mutex::new(Vec::new()));
     let recorded = periods.clone();
     let adjust = move |period| {

@@ -267,11 +267,11 @@ impl AppChecker {
         // Only the hash of the reference state was kept, so replay the log to get a state to
         // compare with. If the application is nondeterministic, a replay may happen to match `app`,
         // so try several times.
-        let actual = app.value().map(|value| value.without_order());
+        let actual = app.value().map(|value| value.with_sorted_lists());
         let difference = actual.and_then(|actual| {
             let replays = (0..MAX_REPLAYS).map_while(|_| self.replay(position)?.value());
             replays
-                .map(|replayed| replayed.without_order())
+                .map(|replayed| replayed.with_sorted_lists())
                 .find_map(|replayed| actual.difference(&replayed))
         });
         let difference = difference.map(|path| format!(" ({})", path.trim_start_matches(": ")));

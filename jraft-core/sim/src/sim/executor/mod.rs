@@ -226,7 +226,7 @@ impl Executor {
     }
 
     /// Removes the tasks of dead processes, and returns them for the caller to drop.
-    pub fn take_dead_tasks(&self) -> Vec<BoxFuture<'static, ()>> {
+    pub fn take_tasks_of_dead_processes(&self) -> Vec<BoxFuture<'static, ()>> {
         let states = self.states.lock();
         let is_dead = |task: &Task| {
             task.pid.is_some_and(|pid| {

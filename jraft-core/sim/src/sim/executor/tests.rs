@@ -3,7 +3,12 @@
 use super::*;
 
 fn executor() -> Arc<Executor> {
-    Executor::new(1, 1, Policy::Fair)
+    Executor::new(/* seed */ 1, /* nodes */ 1, Policy::Fair)
+}
+
+fn run_until_idle(executor: &Arc<Executor>) {
+    let time_limit_nanos = 1_000;
+    while executor.step(time_limit_nanos) != StepOutcome::Idle {}
 }
 
 #[test]
@@ -20,20 +25,20 @@ fn system_call_in_task_is_violation() {
         ("environment", || drop(std::env::var("HOME"))),
         ("nothing", || drop(vec![1, 2, 3])),
     ];
-    for (name, call) in cases {
+    for (expected_word, call) in cases {
         let executor = executor();
-        executor.spawn(None, "system call", Box::pin(async move { call() }));
-        while executor.step(1_000) != StepOutcome::Idle {}
+        executor.spawn(/* pid */ None, "system call", Box::pin(async move { call() }));
+        run_until_idle(&executor);
         let violation = executor.violation().unwrap_or_else(|| "nothing".to_owned());
-        assert!(violation.contains(name), "{name}: {violation}");
+        assert!(violation.contains(expected_word), "{expected_word}: {violation}");
     }
 }
 
 #[test]
 fn panic_in_task_is_violation() {
     let executor = executor();
-    executor.spawn(None, "faulty", Box::pin(async { panic!("on purpose") }));
-    while executor.step(1_000) != StepOutcome::Idle {}
+    executor.spawn(/* pid */ None, "faulty", Box::pin(async { panic!("on purpose") }));
+    run_until_idle(&executor);
     assert!(executor.violation().is_some_and(|violation| violation.contains("faulty")));
 }
 
@@ -48,16 +53,16 @@ fn paused_and_dead_processes_do_not_run() {
     };
     executor.pause(0);
     spawn_counter(&executor);
-    while executor.step(1_000) != StepOutcome::Idle {}
+    run_until_idle(&executor);
     assert_eq!(run_count.load(Ordering::Relaxed), 0);
     executor.resume(0);
-    while executor.step(1_000) != StepOutcome::Idle {}
+    run_until_idle(&executor);
     assert_eq!(run_count.load(Ordering::Relaxed), 1);
     spawn_counter(&executor);
     executor.stop(0);
-    assert_eq!(executor.take_dead_tasks().len(), 1, "the pending task must be returned");
+    assert_eq!(executor.take_tasks_of_dead_processes().len(), 1, "the pending task must be returned");
     spawn_counter(&executor);
-    assert!(executor.take_dead_tasks().is_empty(), "a dead process must not spawn tasks");
-    while executor.step(1_000) != StepOutcome::Idle {}
+    assert!(executor.take_tasks_of_dead_processes().is_empty(), "a dead process must not spawn tasks");
+    run_until_idle(&executor);
     assert_eq!(run_count.load(Ordering::Relaxed), 1);
 }

@@ -15,8 +15,8 @@ use crate::sim::world::World;
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl World {
-    /// Asks every node that considers itself leader to transfer leadership to node `to`. If `to` is
-    /// itself such a node, it transfers leadership to its best follower.
+    /// Asks every node that considers itself leader to transfer leadership to node `to`. If `to`
+    /// considers itself leader, it is asked to transfer leadership to a follower of its choice.
     pub(crate) fn request_transfer(&self, to: usize) {
         for node in 0..self.nodes.len() {
             let process = self.executor.pid(node).zip(self.observer.node(node));
@@ -37,8 +37,8 @@ pub(crate) fn check_transfer(world: &Arc<World>) {
         |node: &usize| world.observer.node(*node).is_some_and(|handle| handle.is_leader());
     let Some(leader) = (0..world.voter_count()).find(is_leader) else { return };
     let is_eligible = |node: &usize| {
-        let is_up = *node != leader && world.observer.node(*node).is_some();
-        is_up && world.peers()[*node].priority() != PeerId::PRIORITY_NEVER
+        let is_running_follower = *node != leader && world.observer.node(*node).is_some();
+        is_running_follower && world.peers()[*node].priority() != PeerId::PRIORITY_NEVER
     };
     let targets: Vec<usize> = (0..world.voter_count()).filter(is_eligible).collect();
     // Skip the check if the leader might start a transfer of its own, which would interfere.

@@ -89,6 +89,7 @@ type Simplification = (&'static str, fn(&mut Plan));
 
 const SIMPLIFICATIONS: [Simplification; 26] = [
     ("no healthy-quorum phase", |plan| plan.healthy_quorum = false),
+    // `survivors` is the number of members left after a final, permanent quorum loss. 0 skips it.
     ("no survivors", |plan| plan.survivors = 0),
     ("no per-node options", |plan| plan.node_overrides.clear()),
     ("no learners", |plan| plan.learners = 0),
@@ -120,7 +121,7 @@ impl Shrinker<'_> {
     fn minimize(&mut self) {
         loop {
             let previous = self.best.clone();
-            self.remove_after_violation();
+            self.remove_events_after_violation();
             self.remove_events();
             // Do this early, since fewer nodes make all later runs faster.
             self.remove_nodes();
@@ -163,8 +164,8 @@ impl Shrinker<'_> {
         self.try_plan(step, plan)
     }
 
-    /// Removes everything after the violation.
-    fn remove_after_violation(&mut self) {
+    /// Removes the events after the violation, and ends the fault phase there.
+    fn remove_events_after_violation(&mut self) {
         let at = self.violation.at;
         self.try_change("nothing after the violation", |plan| {
             // Event times are in microseconds, and the violation's time is in nanoseconds.
@@ -374,7 +375,7 @@ mod tests {
 
     #[test]
     fn extracts_invariant_name() {
-        let names = ["I-5: two: leaders", "a panic: x", "a node stays"].map(invariant_name);
-        assert_eq!(names, ["I-5", "a-panic", "a-node-stays"]);
+        let names = ["I-5: two: leaders", "a panic: x", "no colon here"].map(invariant_name);
+        assert_eq!(names, ["I-5", "a-panic", "no-colon-here"]);
     }
 }

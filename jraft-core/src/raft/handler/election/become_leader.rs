@@ -36,7 +36,7 @@ impl NodeState {
         // their reports of supported versions and wall clock time.
         leadership.incarnations = candidacy.incarnations;
         leadership.reports = self.initial_peer_reports();
-        leadership.reports.add(candidacy.reports);
+        leadership.reports.merge(candidacy.reports);
         leadership.sender.cluster_id = self.cluster_id_for_leader(step.now);
         self.leadership = Some(Box::new(leadership));
         // Recompute the cluster version and the group clock from the reports.

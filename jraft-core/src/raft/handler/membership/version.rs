@@ -135,7 +135,7 @@ impl NodeState {
             let members = [&voters[..], &self.conf.list_learners()].concat();
             let max_age = self.setup.timing.election_timeout;
             info.cluster_version = leadership.reports.cluster_version(&members, me, own_versions);
-            info.clock = leadership.reports.clock(&voters, me, now, max_age);
+            info.clock = leadership.reports.group_clock(&voters, me, now, max_age);
             leadership.sender.versions = info.cluster_version.versions();
         }
         if *self.membership.group_info != info {

@@ -31,13 +31,13 @@ impl GroupClock {
 
     /// Returns the group time in milliseconds since the Unix epoch, given the local clock readings.
     pub(crate) fn time_ms(self, now: MonoTime, wall_ms: u64) -> u64 {
-        let offset = offset(wall_ms, now).clamp(self.low, self.high);
+        let offset = wall_clock_offset(wall_ms, now).clamp(self.low, self.high);
         offset.saturating_add(millis(now)).max(0).cast_unsigned()
     }
 }
 
 /// Returns the offset of a wall clock from the monotonic clock, in milliseconds.
-pub(crate) fn offset(wall_ms: u64, now: MonoTime) -> i64 {
+pub(crate) fn wall_clock_offset(wall_ms: u64, now: MonoTime) -> i64 {
     i64::try_from(wall_ms).unwrap_or(i64::MAX).saturating_sub(millis(now))
 }
 
@@ -58,7 +58,7 @@ mod tests {
                 let mut wall_clocks = clocks[..count].to_vec();
                 let wall_ms = wall_clocks.remove(leader);
                 let clock = GroupClock::new(
-                    wall_clocks.iter().map(|wall_ms| offset(*wall_ms, now)).collect(),
+                    wall_clocks.iter().map(|wall_ms| wall_clock_offset(*wall_ms, now)).collect(),
                 );
                 wall_clocks.push(wall_ms);
                 wall_clocks.sort_unstable();

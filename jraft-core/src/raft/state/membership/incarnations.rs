@@ -1,7 +1,7 @@
 //! The incarnations that peers have reported.
 //!
-//! An incarnation identifies a data directory. It changes when a member loses its data, which
-//! prevents that member from voting or acknowledging entries under its old identity (see
+//! An incarnation is the ID of a member's data directory. A member that loses its data gets a new
+//! incarnation, so it cannot vote or acknowledge entries under its old identity (see
 //! `raft::handler::membership::data_loss`). SOFAJRaft members have no incarnation, and are
 //! identified by their peer ID alone.
 

@@ -9,15 +9,15 @@ use jraft_spi::message::{MemberReport, SupportedVersions};
 use jraft_spi::{LogIndex, PeerId};
 
 use crate::raft::state::membership::cluster_version::ClusterVersion;
-use crate::raft::state::membership::group_clock::{GroupClock, offset};
+use crate::raft::state::membership::group_clock::{GroupClock, wall_clock_offset};
 
 /// The latest report of each member. A member without one is assumed to support only the minimum
 /// versions.
 #[derive(Debug, Default)]
-pub(crate) struct PeerReports(BTreeMap<PeerId, Reported>);
+pub(crate) struct PeerReports(BTreeMap<PeerId, ReportEntry>);
 
 #[derive(Clone, Copy, Debug)]
-struct Reported {
+struct ReportEntry {
     report: MemberReport,
     /// When the report arrived. `None` if the member has not reported to this leader yet, and
     /// `report` only holds the versions that the previous leader announced.
@@ -29,7 +29,7 @@ struct Receipt {
     at: MonoTime,
     /// The offset of the member's wall clock from the local monotonic clock, in milliseconds.
     /// `None` if the member did not report its clock.
-    offset: Option<i64>,
+    clock_offset: Option<i64>,
 }
 
 impl PeerReports {
@@ -37,7 +37,7 @@ impl PeerReports {
     /// `versions`, which the previous leader announced as supported by all of them.
     pub(crate) fn inherited(members: Vec<PeerId>, versions: SupportedVersions) -> Self {
         let report = MemberReport { versions, ..MemberReport::default() };
-        Self(members.into_iter().map(|peer| (peer, Reported { report, receipt: None })).collect())
+        Self(members.into_iter().map(|peer| (peer, ReportEntry { report, receipt: None })).collect())
     }
 
     /// Records the report in the response to a request sent at `sent_at`. Assumes that the member
@@ -51,13 +51,13 @@ impl PeerReports {
         now: MonoTime,
     ) {
         let read_at = sent_at + now.since(sent_at) / 2;
-        let offset = (report.wall_ms != 0).then(|| offset(report.wall_ms, read_at));
-        self.0.insert(peer, Reported { report, receipt: Some(Receipt { at: now, offset }) });
+        let clock_offset = (report.wall_ms != 0).then(|| wall_clock_offset(report.wall_ms, read_at));
+        self.0.insert(peer, ReportEntry { report, receipt: Some(Receipt { at: now, clock_offset }) });
     }
 
     /// Adds `newer_reports`, replacing any existing reports of the same members. A new leader adds
     /// the reports from the vote responses of its election.
-    pub(crate) fn add(&mut self, newer_reports: Self) {
+    pub(crate) fn merge(&mut self, newer_reports: Self) {
         self.0.extend(newer_reports.0);
     }
 
@@ -108,22 +108,23 @@ impl PeerReports {
         }
     }
 
-    /// Returns the group clock, or `None` unless a majority of `voters`, including this node, has
-    /// reported its clock within `max_age`. Requiring a majority keeps a new leader from relying on
-    /// its own clock alone, which might be wrong.
-    pub(crate) fn clock(
+    /// Returns the group clock, which is the median of the voters' wall clocks. Returns `None`
+    /// unless this node and the voters that reported their clocks within `max_age` form a majority.
+    /// Requiring a majority keeps a new leader from relying on its own clock alone, which might be
+    /// wrong.
+    pub(crate) fn group_clock(
         &self,
         voters: &[PeerId],
         me: &PeerId,
         now: MonoTime,
         max_age: Duration,
     ) -> Option<GroupClock> {
-        let offset = |peer: &PeerId| {
+        let recent_offset = |peer: &PeerId| {
             let receipt = self.0.get(peer)?.receipt?;
-            receipt.offset.filter(|_| now.since(receipt.at) <= max_age)
+            receipt.clock_offset.filter(|_| now.since(receipt.at) <= max_age)
         };
         let offsets: Vec<i64> =
-            voters.iter().filter(|peer| *peer != me).filter_map(offset).collect();
+            voters.iter().filter(|peer| *peer != me).filter_map(recent_offset).collect();
         (2 * (offsets.len() + 1) > voters.len()).then(|| GroupClock::new(offsets))
     }
 }

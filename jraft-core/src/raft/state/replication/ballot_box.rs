@@ -11,7 +11,7 @@ use jraft_spi::{Configuration, ConfigurationEntry, LogIndex, PeerId};
 
 /// Uncommitted entries that share a configuration.
 #[derive(Debug)]
-struct Range {
+struct PendingRange {
     last: LogIndex,
     conf: Arc<ConfigurationEntry>,
 }
@@ -23,7 +23,7 @@ pub(crate) struct BallotBox {
     /// indirectly, when an entry of this term is, and never by counting their replicas (Raft thesis
     /// 3.6.2).
     pending_index: LogIndex,
-    ranges: VecDeque<Range>,
+    ranges: VecDeque<PendingRange>,
     match_indexes: BTreeMap<PeerId, LogIndex>,
 }
 
@@ -37,12 +37,12 @@ impl BallotBox {
     pub(crate) fn append_pending(&mut self, last: LogIndex, conf: &Arc<ConfigurationEntry>) {
         match self.ranges.back_mut() {
             Some(range) if Arc::ptr_eq(&range.conf, conf) => range.last = last,
-            _ => self.ranges.push_back(Range { last, conf: Arc::clone(conf) }),
+            _ => self.ranges.push_back(PendingRange { last, conf: Arc::clone(conf) }),
         }
     }
 
     /// Records that `peer` has persisted the log up to `last`. Returns the commit index if it
-    /// advanced.
+    /// advanced. The name is from SOFAJRaft's `BallotBox#commitAt`.
     pub(crate) fn commit_at(&mut self, last: LogIndex, peer: &PeerId) -> Option<LogIndex> {
         match self.match_indexes.get_mut(peer) {
             Some(match_index) if *match_index >= last => return None,
