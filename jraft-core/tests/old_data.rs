@@ -64,7 +64,8 @@ fn reads_data_directory_of_early_version() {
                 fs::remove_dir_all(dir.path().join("snapshot")).unwrap();
             }
             let runtime = runtime();
-            // The stored configuration includes the learner, which this transport cannot reach.
+            // `"-"` means no initial configuration, so the node uses the stored one. That
+            // configuration includes the learner, which this transport cannot reach.
             let start = || {
                 let builder = RaftGroupService::builder("stock", "127.0.0.1:1").initial_conf("-");
                 let builder = builder

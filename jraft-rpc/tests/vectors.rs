@@ -22,6 +22,11 @@ use tokio_util::codec::Decoder;
 
 type Values = BTreeMap<String, String>;
 
+// The values of the `type` field of a bolt frame.
+const TYPE_RESPONSE: u8 = 0;
+const TYPE_REQUEST: u8 = 1;
+const TYPE_ONE_WAY: u8 = 2;
+
 /// A recorded frame and its expected field values.
 struct RecordedFrame {
     name: String,
@@ -88,8 +93,8 @@ fn fixed_headers_match_recordings() {
         let values = match file.decode().unwrap().unwrap() {
             Frame::Request(frame) => describe_request_frame(&frame),
             Frame::Response(frame) => describe_response_frame(&frame),
-            Frame::Heartbeat { id } => describe_heartbeat(id, 1, "timeout", "-1"),
-            Frame::HeartbeatAck { id } => describe_heartbeat(id, 0, "status", "0"),
+            Frame::Heartbeat { id } => describe_heartbeat(id, TYPE_REQUEST, "timeout", "-1"),
+            Frame::HeartbeatAck { id } => describe_heartbeat(id, TYPE_RESPONSE, "status", "0"),
         };
         assert_eq!(values, file.values_with_prefix("bolt."), "{}", file.name);
         frame_count += 1;
@@ -265,7 +270,7 @@ impl FieldWriter {
 
 fn describe_request_frame(frame: &RequestFrame) -> Values {
     let mut fields = FieldWriter::default();
-    fields.add("bolt.type", if frame.one_way { 2 } else { 1 });
+    fields.add("bolt.type", if frame.one_way { TYPE_ONE_WAY } else { TYPE_REQUEST });
     fields.add("bolt.cmdcode", 1);
     fields.add("bolt.timeout", frame.timeout_ms);
     let parts = [&frame.class[..], &frame.header, &frame.content];
@@ -275,7 +280,7 @@ fn describe_request_frame(frame: &RequestFrame) -> Values {
 
 fn describe_response_frame(frame: &ResponseFrame) -> Values {
     let mut fields = FieldWriter::default();
-    fields.add("bolt.type", 0);
+    fields.add("bolt.type", TYPE_RESPONSE);
     fields.add("bolt.cmdcode", 2);
     fields.add("bolt.status", frame.status.number());
     let parts = [&frame.class[..], &frame.header, &frame.content];
@@ -283,12 +288,15 @@ fn describe_response_frame(frame: &ResponseFrame) -> Values {
     fields.0
 }
 
+/// Returns the fields of a heartbeat frame. `field_name` and `value` give the header field that
+/// only frames of this type have.
 fn describe_heartbeat(id: i32, kind: u8, field_name: &str, value: &str) -> Values {
     let mut fields = FieldWriter::default();
     fields.add("bolt.type", kind);
     fields.add("bolt.cmdcode", 0);
     fields.add(&format!("bolt.{field_name}"), value);
-    describe_parts(&mut fields, id, 1, [&[], &[], &[]]);
+    let codec = 1;
+    describe_parts(&mut fields, id, codec, [&[], &[], &[]]);
     fields.0
 }
 

@@ -371,7 +371,7 @@ pub(crate) trait Context<T> {
     /// Like `context`, but maps a full disk to the retryable [`StorageError::Full`]. Use it only
     /// where failure leaves existing data intact: for a file that is still being created, or a
     /// rename.
-    fn context_or_full(self, operation: &str, path: &Path) -> Result<T, StorageError>;
+    fn context_or_disk_full(self, operation: &str, path: &Path) -> Result<T, StorageError>;
 }
 
 impl<T> Context<T> for io::Result<T> {
@@ -379,7 +379,7 @@ impl<T> Context<T> for io::Result<T> {
         self.map_err(|error| StorageError::io(format!("{operation} {}", path.display()), error))
     }
 
-    fn context_or_full(self, operation: &str, path: &Path) -> Result<T, StorageError> {
+    fn context_or_disk_full(self, operation: &str, path: &Path) -> Result<T, StorageError> {
         match self {
             Err(error) if is_full(&error) => {
                 let dir = parent_dir(path).to_path_buf();
@@ -479,10 +479,10 @@ pub(crate) fn replace_atomically(
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(".tmp");
     let temporary = Path::new(&temporary);
-    let file = disk.create(temporary).context_or_full("create", temporary)?;
-    file.write_at(0, bytes).context_or_full("write", temporary)?;
-    file.sync_data().context_or_full("fsync", temporary)?;
-    disk.rename(temporary, path).context_or_full("rename", temporary)?;
+    let file = disk.create(temporary).context_or_disk_full("create", temporary)?;
+    file.write_at(0, bytes).context_or_disk_full("write", temporary)?;
+    file.sync_data().context_or_disk_full("fsync", temporary)?;
+    disk.rename(temporary, path).context_or_disk_full("rename", temporary)?;
     let dir = path.parent().expect("file path has a parent");
     disk.sync_dir(dir).context("fsync", dir)
 }

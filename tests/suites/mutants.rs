@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, OnceLock};
 use std::thread::available_parallelism;
 
-use jraft_tests::mutants::copy::{Programs, SWITCH, build, copy_dir};
+use jraft_tests::mutants::copy::{Programs, MUTANT_ENV_VAR, build, copy_dir};
 use jraft_tests::mutants::{Detector, DetectorKind, MUTANTS_FILE, Mutant, parse};
 use jraft_tests::print_uncaptured;
 use jraft_tests::programs::root;
@@ -40,7 +40,7 @@ fn programs() -> &'static Programs {
 
 /// Runs a program in the copy with the given mutant active, if any.
 fn run_in_copy(mut program: Command, mutant: Option<&str>) -> Output {
-    program.env_remove(SWITCH).envs(mutant.map(|mutant| (SWITCH, mutant)));
+    program.env_remove(MUTANT_ENV_VAR).envs(mutant.map(|mutant| (MUTANT_ENV_VAR, mutant)));
     program.current_dir(copy_dir()).stdin(Stdio::null()).output().unwrap()
 }
 

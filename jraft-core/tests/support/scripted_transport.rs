@@ -99,6 +99,7 @@ impl RaftClientService for ScriptedTransport {
         })
     }
 
+    /// Fails every application request. Only Raft requests reach the handler.
     fn invoke(
         &self,
         to: &Endpoint,

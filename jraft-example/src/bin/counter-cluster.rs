@@ -85,11 +85,11 @@ async fn run_demo(args: Arguments, harness: &mut Harness) -> io::Result<bool> {
 
     let old_leader = current_leader(harness, leader).await?;
     let write_pause = harness.transfer().await?;
-    let victim = harness.leader().await?;
+    let victim = harness.wait_for_leader().await?;
     harness.report(&format!(
         "leadership transferred from {} to {}; writes paused for {}",
-        harness.name(old_leader),
-        harness.name(victim),
+        harness.address(old_leader),
+        harness.address(victim),
         format_duration(write_pause)
     ));
     harness.run_until(started + duration.mul_f64(0.3)).await?;
@@ -99,7 +99,7 @@ async fn run_demo(args: Arguments, harness: &mut Harness) -> io::Result<bool> {
     check_linearizable_read(harness, &mut client, initial_value).await?;
     harness.run_until(started + duration.mul_f64(0.5)).await?;
 
-    let name = harness.name(victim);
+    let name = harness.address(victim);
     harness.report(&format!("restarting {name}"));
     let restart = harness.restart(victim).await?;
     harness.report(&format!("{name} restarted: {restart}"));
@@ -123,19 +123,19 @@ async fn run_demo(args: Arguments, harness: &mut Harness) -> io::Result<bool> {
 
 /// Returns the current leader, and reports a leader change if it is not `expected`.
 async fn current_leader(harness: &mut Harness, expected: usize) -> io::Result<usize> {
-    let leader = harness.leader().await?;
+    let leader = harness.wait_for_leader().await?;
     if leader != expected {
-        harness.report(&format!("leadership moved to {}", harness.name(leader)));
+        harness.report(&format!("leadership moved to {}", harness.address(leader)));
     }
     Ok(leader)
 }
 
 /// Kills the leader `victim`. Returns the time until the next write was acknowledged.
 async fn kill_leader(harness: &mut Harness, victim: usize) -> io::Result<Duration> {
-    harness.report(&format!("killing the leader {} (SIGKILL)", harness.name(victim)));
+    harness.report(&format!("killing the leader {} (SIGKILL)", harness.address(victim)));
     let failover = harness.kill(victim).await?;
-    let new_leader = harness.leader().await?;
-    let name = harness.name(new_leader);
+    let new_leader = harness.wait_for_leader().await?;
+    let name = harness.address(new_leader);
     let failover_text = format_duration(failover);
     harness.report(&format!(
         "{name} is the new leader; first write acknowledged {failover_text} after the kill"
@@ -146,14 +146,14 @@ async fn kill_leader(harness: &mut Harness, victim: usize) -> io::Result<Duratio
 /// Kills a follower and replaces it with an empty server, as after a disk failure. Returns the new
 /// server's catch-up time.
 async fn replace_follower(harness: &mut Harness) -> io::Result<Duration> {
-    let victim = (harness.leader().await? + 1) % INITIAL_SIZE;
-    let old_name = harness.name(victim);
+    let victim = (harness.wait_for_leader().await? + 1) % INITIAL_SIZE;
+    let old_name = harness.address(victim);
     harness.report(&format!("killing the follower {old_name} (SIGKILL) and discarding its data"));
     harness.cluster.kill(victim).await?;
     harness.run_for(REPLACEMENT_DELAY).await?;
     harness.report("starting an empty server to replace it");
     let replacement = harness.replace(victim).await?;
-    harness.report(&format!("{} replaced {old_name}: {replacement}", harness.name(victim)));
+    harness.report(&format!("{} replaced {old_name}: {replacement}", harness.address(victim)));
     let members = harness.wait_for_all_members().await?;
     harness.report(&format!("all three members are up: {members}"));
     Ok(replacement.catch_up_time)

@@ -90,8 +90,8 @@ impl Harness {
     pub async fn start(&mut self) -> io::Result<usize> {
         let started = real_time::now();
         self.cluster.start().await?;
-        let leader = self.leader().await?;
-        let name = self.name(leader);
+        let leader = self.wait_for_leader().await?;
+        let name = self.address(leader);
         self.report(&format!(
             "{name} elected leader {} after startup",
             format_duration(started.elapsed())
@@ -99,17 +99,17 @@ impl Harness {
         let change = self.cluster.change_members(0..INITIAL_SIZE);
         self.wait_for_change(change).await?;
         self.cluster.remove_extra_servers().await?;
-        self.leader().await
+        self.wait_for_leader().await
     }
 
     /// Waits for a leader and returns its index.
     ///
     /// # Errors
     /// Returns an error if there is no leader within 30 seconds.
-    pub async fn leader(&mut self) -> io::Result<usize> {
+    pub async fn wait_for_leader(&mut self) -> io::Result<usize> {
         let deadline = real_time::now() + LEADER_TIMEOUT;
         loop {
-            if let Some(leader) = find_leader(&self.refresh().await) {
+            if let Some(leader) = find_leader(&self.poll_and_redraw().await) {
                 return Ok(leader);
             }
             self.sleep_or_time_out(deadline, "a leader").await?;
@@ -130,7 +130,7 @@ impl Harness {
     /// Currently never fails.
     pub async fn run_until(&mut self, end: Instant) -> io::Result<()> {
         while real_time::now() < end {
-            self.refresh().await;
+            self.poll_and_redraw().await;
             real_time::sleep(POLL_INTERVAL.min(end.saturating_duration_since(real_time::now())))
                 .await;
         }
@@ -143,7 +143,7 @@ impl Harness {
     /// # Errors
     /// Returns an error if the kill fails or no write is acknowledged within 30 seconds.
     pub async fn kill(&mut self, index: usize) -> io::Result<Duration> {
-        self.refresh().await;
+        self.poll_and_redraw().await;
         let killed_at = real_time::now();
         self.cluster.kill(index).await?;
         let stats = Arc::clone(&self.workload_stats);
@@ -157,7 +157,7 @@ impl Harness {
         });
         let deadline = real_time::now() + FAILOVER_TIMEOUT;
         while !failover.is_finished() {
-            self.refresh().await;
+            self.poll_and_redraw().await;
             if let Err(error) = self.sleep_or_time_out(deadline, "an acknowledged write").await {
                 failover.abort();
                 return Err(error);
@@ -172,6 +172,7 @@ impl Harness {
     /// Returns an error if no transfer succeeds within 30 seconds.
     pub async fn transfer(&mut self) -> io::Result<Duration> {
         let deadline = real_time::now() + LEADER_TIMEOUT;
+        // Reset the measurement.
         self.workload_stats.take_longest_gap();
         // On a busy machine the transfer can time out, and the old leader keeps its role.
         while let Err(error) = self.cluster.transfer_leader().await {
@@ -188,6 +189,7 @@ impl Harness {
     /// # Errors
     /// Returns an error if the server cannot be stopped.
     pub async fn stop(&mut self, index: usize) -> io::Result<Duration> {
+        // Reset the measurement.
         self.workload_stats.take_longest_gap();
         self.cluster.stop_server(index).await?;
         self.run_for(SETTLE_TIME).await?;
@@ -215,7 +217,7 @@ impl Harness {
     pub async fn restart(&mut self, index: usize) -> io::Result<Restart> {
         let started = real_time::now();
         self.cluster.server(index).start().await?;
-        let restart = self.catch_up(index, started).await?;
+        let restart = self.wait_for_catch_up(index, started).await?;
         Ok(Restart { has_log: true, ..restart })
     }
 
@@ -230,21 +232,21 @@ impl Harness {
         let started = real_time::now();
         self.cluster.replace_server(index).await?;
         let change = self.cluster.change_members(0..INITIAL_SIZE);
-        let result = self.catch_up(index, started).await?;
+        let result = self.wait_for_catch_up(index, started).await?;
         self.wait_for_change(change).await?;
         self.cluster.remove_data(&old_peer)?;
         Ok(result)
     }
 
-    async fn catch_up(&mut self, index: usize, started: Instant) -> io::Result<Restart> {
+    async fn wait_for_catch_up(&mut self, index: usize, started: Instant) -> io::Result<Restart> {
         let ready_time = started.elapsed();
-        let mut states = self.refresh().await;
+        let mut states = self.poll_and_redraw().await;
         let target = states.iter().flatten().map(|stats| stats.committed).max().unwrap_or(0);
         let missed_entries = target - applied_index(&states, index).unwrap_or(0).min(target);
         let deadline = real_time::now() + CATCH_UP_TIMEOUT;
         while applied_index(&states, index).is_none_or(|applied| applied < target) {
             self.sleep_or_time_out(deadline, "the node to catch up").await?;
-            states = self.refresh().await;
+            states = self.poll_and_redraw().await;
         }
         let catch_up_time = started.elapsed();
         Ok(Restart {
@@ -262,7 +264,7 @@ impl Harness {
     /// Returns an error if the membership change fails.
     pub async fn wait_for_change(&mut self, change: JoinHandle<io::Result<()>>) -> io::Result<()> {
         while !change.is_finished() {
-            self.refresh().await;
+            self.poll_and_redraw().await;
             real_time::sleep(POLL_INTERVAL).await;
         }
         change.await?
@@ -273,7 +275,7 @@ impl Harness {
     async fn wait_for_convergence(&mut self) -> io::Result<i64> {
         let deadline = real_time::now() + CATCH_UP_TIMEOUT;
         loop {
-            let states = self.refresh().await;
+            let states = self.poll_and_redraw().await;
             let mut progress = states.iter().map(|stats| {
                 stats.as_ref().map(|stats| (stats.applied, stats.committed, stats.value))
             });
@@ -312,11 +314,13 @@ impl Harness {
     }
 
     /// Returns the address of server `index`.
-    pub fn name(&self, index: usize) -> String {
+    pub fn address(&self, index: usize) -> String {
         self.cluster.endpoints()[index].to_string()
     }
 
-    async fn refresh(&mut self) -> Vec<Option<Stats>> {
+    /// Polls the servers and redraws the display. Returns the statistics of each server, or `None`
+    /// for a server that did not respond.
+    async fn poll_and_redraw(&mut self) -> Vec<Option<Stats>> {
         let states = self.cluster.poll_stats().await;
         let acked = self.workload_stats.acked.load(Ordering::Relaxed);
         let ops_per_s = self.rate.update(acked);

@@ -27,6 +27,7 @@ pub(super) async fn detect_closed_port(shared: Arc<Shared>, to: Endpoint) -> Opt
         loop {
             let attempted_at = shared.env.clock.now();
             match shared.net.connect(&to).await {
+                // If the connection is accepted, the read waits until the peer closes it.
                 Ok(mut stream) => drop(stream.read(&mut [0]).await),
                 Err(error) => {
                     return (error.kind() == ErrorKind::ConnectionRefused).then_some(attempted_at);

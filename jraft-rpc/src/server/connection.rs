@@ -243,7 +243,7 @@ impl Connection {
 
     /// Counts and logs a bad request or frame.
     pub(super) fn report_bad_request(&self, kind: BadRequest, message: &str, detail: &str) {
-        self.context.metrics.count(kind);
+        self.context.metrics.record_bad_request(kind);
         self.warn(message, detail);
     }
 

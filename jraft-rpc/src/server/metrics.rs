@@ -41,7 +41,7 @@ impl BadRequest {
 }
 
 impl PortMetrics {
-    pub(super) fn count(&self, kind: BadRequest) {
+    pub(super) fn record_bad_request(&self, kind: BadRequest) {
         self.bad_requests[kind as usize].add(1);
     }
 

@@ -103,6 +103,8 @@ impl Disk for SimDisk {
 
     fn unique_id(&self) -> u64 {
         let mut state = self.state.lock();
+        // The epoch identifies a process. A handle of a crashed process has an older epoch, and
+        // must not advance the generator.
         if state.epoch == self.epoch {
             // One step of a linear congruential generator, so that the IDs are deterministic.
             state.last_unique_id =

@@ -21,9 +21,9 @@ use crate::disk::{Context, DiskFile, parent_dir};
 pub(super) struct FileDraft {
     root: SnapshotRoot,
     dir: PathBuf,
-    /// The snapshot's metadata and file list, set by `seal`. The snapshot storage holds a second
-    /// reference to it until the storage starts another draft.
-    sealed: Arc<OnceLock<SnapshotTable>>,
+    /// The snapshot's metadata and file list, set by `seal`. The snapshot storage shares this `Arc`
+    /// until it starts another draft.
+    sealed_table: Arc<OnceLock<SnapshotTable>>,
     /// Whether `seal` has been called. A failed `seal` must not be retried: a failed fsync marks
     /// dirty pages clean, so a second fsync could succeed although data was lost.
     seal_attempted: bool,
@@ -34,25 +34,25 @@ impl FileDraft {
     /// Creates an empty draft directory, removing any earlier drafts.
     pub(super) fn new(
         root: SnapshotRoot,
-        sealed: Arc<OnceLock<SnapshotTable>>,
+        sealed_table: Arc<OnceLock<SnapshotTable>>,
     ) -> Result<Self, StorageError> {
         let dir = root.draft_dir();
         root.remove(&dir)?;
         root.remove(&root.download_dir())?;
-        root.disk.create_dir_all(&dir).context_or_full("create", &dir)?;
-        Ok(Self { root, dir, sealed, seal_attempted: false, can_resume: false })
+        root.disk.create_dir_all(&dir).context_or_disk_full("create", &dir)?;
+        Ok(Self { root, dir, sealed_table, seal_attempted: false, can_resume: false })
     }
 
     /// Resumes an interrupted download, keeping the existing files that match an entry of `files`.
     pub(super) fn resume(
         root: SnapshotRoot,
-        sealed: Arc<OnceLock<SnapshotTable>>,
+        sealed_table: Arc<OnceLock<SnapshotTable>>,
         files: &[SnapshotFile],
     ) -> Result<Self, StorageError> {
         let dir = root.download_dir();
         root.remove(&root.draft_dir())?;
-        root.disk.create_dir_all(&dir).context_or_full("create", &dir)?;
-        let draft = Self { root, dir, sealed, seal_attempted: false, can_resume: true };
+        root.disk.create_dir_all(&dir).context_or_disk_full("create", &dir)?;
+        let draft = Self { root, dir, sealed_table, seal_attempted: false, can_resume: true };
         let files = files.iter().filter(|file| file.sha256.is_some());
         draft.retain_intact(
             &draft.dir,
@@ -118,7 +118,7 @@ impl FileDraft {
                 "size mismatch in {path}: expected {expected} bytes, found {size}"
             )));
         }
-        handle.sync_data().context_or_full("fsync", &path)
+        handle.sync_data().context_or_disk_full("fsync", &path)
     }
 
     /// Rejects non-UTF-8 file names, which a state machine can create by writing directly to the
@@ -140,9 +140,9 @@ impl FileDraft {
 
     fn write_table(&self, bytes: &[u8]) -> Result<(), StorageError> {
         let path = self.dir.join(TABLE_NAME);
-        let file = self.root.disk.create(&path).context_or_full("create", &path)?;
-        file.write_at(0, bytes).context_or_full("write", &path)?;
-        file.sync_data().context_or_full("fsync", &path)
+        let file = self.root.disk.create(&path).context_or_disk_full("create", &path)?;
+        file.write_at(0, bytes).context_or_disk_full("write", &path)?;
+        file.sync_data().context_or_disk_full("fsync", &path)
     }
 
     /// Fsyncs the directories that contain `files`, children before parents.
@@ -152,7 +152,7 @@ impl FileDraft {
         let subdirs = dirs.into_iter().rev().filter(|dir| !dir.as_os_str().is_empty());
         let dirs = subdirs.map(|dir| self.dir.join(dir)).chain([self.dir.clone()]);
         dirs.into_iter()
-            .try_for_each(|dir| self.root.disk.sync_dir(&dir).context_or_full("fsync", &dir))
+            .try_for_each(|dir| self.root.disk.sync_dir(&dir).context_or_disk_full("fsync", &dir))
     }
 }
 
@@ -188,16 +188,16 @@ impl SnapshotDraft for FileDraft {
         table.files.iter().try_for_each(|file| self.sync_file(file))?;
         self.write_table(&bytes)?;
         self.sync_dirs(&table.files)?;
-        self.sealed.set(table.clone()).expect("a draft is sealed at most once");
+        self.sealed_table.set(table.clone()).expect("a draft is sealed at most once");
         Ok(())
     }
 }
 
 impl Drop for FileDraft {
     fn drop(&mut self) {
-        // If the storage has dropped its reference to `sealed`, it has started another draft. That
-        // draft now owns the directory, which must then not be removed.
-        if !self.can_resume && Arc::strong_count(&self.sealed) > 1 {
+        // If the storage has dropped its reference to `sealed_table`, it has started another draft.
+        // That draft now owns the directory, which must then not be removed.
+        if !self.can_resume && Arc::strong_count(&self.sealed_table) > 1 {
             // If this fails, the remaining files are removed when the next draft is created or the
             // node restarts.
             let _ = self.root.remove(&self.dir);

@@ -153,7 +153,7 @@ impl SnapshotStorage for FileSnapshotStorage {
         let to = self.root.dir(PUBLISHED_PREFIX, index);
         // The target exists if an earlier call failed after its rename.
         self.root.remove(&to)?;
-        self.root.disk.rename(from, &to).context_or_full("rename", from)?;
+        self.root.disk.rename(from, &to).context_or_disk_full("rename", from)?;
         self.root.sync()?;
         drop(draft);
         Ok(self.set_newest(FileSnapshot::new(Arc::clone(&self.root.disk), to, table)))

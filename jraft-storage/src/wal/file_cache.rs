@@ -32,7 +32,7 @@ impl FileCache {
 
     /// Adds the file of the newest segment. If `newest` is full, evicts its oldest file.
     pub(super) fn insert_newest(&self, sequence: u64, file: Arc<dyn DiskFile>) {
-        insert_file(&self.newest, MAX_NEWEST, sequence, file);
+        insert_file(&self.newest, MAX_NEWEST_FILES, sequence, file);
     }
 
     /// Returns the file of a segment that is no longer among the newest, opening it if necessary.
@@ -49,7 +49,7 @@ impl FileCache {
             // Open the file without holding a lock, so that other readers are not blocked.
             None => self.disk.open(path).context("open", path)?,
         };
-        insert_file(&self.older, MAX_OLDER, sequence, Arc::clone(&file));
+        insert_file(&self.older, MAX_OLDER_FILES, sequence, Arc::clone(&file));
         if is_retired.load(Ordering::SeqCst) {
             // The segment was retired concurrently, and `evict` may have run before the insert.
             drop(remove_file(&self.older, sequence));
@@ -80,7 +80,7 @@ fn remove_file(files: &Mutex<Files>, sequence: u64) -> Option<Arc<dyn DiskFile>>
 
 /// Number of newest segments that stay open: the active one, the one prepared to follow it, and
 /// those still being read for slightly lagging followers or for the state machine.
-pub(super) const MAX_NEWEST: usize = 16;
+pub(super) const MAX_NEWEST_FILES: usize = 16;
 /// Number of older segments that stay open. A few suffice, because a single worker performs the
 /// reads of a log directory.
-pub(super) const MAX_OLDER: usize = 4;
+pub(super) const MAX_OLDER_FILES: usize = 4;

@@ -260,13 +260,13 @@ impl Pool {
     fn fill(&self, spare_files: &mut SpareFiles, end: u64) -> Result<(), StorageError> {
         if spare_files.partial.is_none() {
             let path = self.new_spare_path(spare_files);
-            let file = self.disk.create(&path).context_or_full("create", &path)?;
+            let file = self.disk.create(&path).context_or_disk_full("create", &path)?;
             spare_files.partial = Some(PartialFile { path, file, filled_bytes: 0 });
         }
         let partial = spare_files.partial.as_mut().expect("partial file exists");
         let result = write_zeros(&*partial.file, partial.filled_bytes, end)
             .map_err(|error| with_segment_size(error, end));
-        let result = result.context_or_full("preallocate", &partial.path);
+        let result = result.context_or_disk_full("preallocate", &partial.path);
         partial.truncate_if_full(result)?;
         partial.filled_bytes = end;
         Ok(())
@@ -286,10 +286,10 @@ impl Pool {
         let salt = self.disk.unique_id();
         let directory_id = self.options.directory_id;
         let header = SegmentHeader { sequence, file_size: bytes, salt, directory_id, zeroed };
-        file.write_at(0, &header.encode()).context_or_full("write", spare_path)?;
-        file.sync_data().context_or_full("fsync", spare_path)?;
+        file.write_at(0, &header.encode()).context_or_disk_full("write", spare_path)?;
+        file.sync_data().context_or_disk_full("fsync", spare_path)?;
         let path = self.dir.join(Segment::name(sequence));
-        self.disk.rename(spare_path, &path).context_or_full("rename", spare_path)?;
+        self.disk.rename(spare_path, &path).context_or_disk_full("rename", spare_path)?;
         self.disk.sync_dir(&self.dir).context("fsync", &self.dir)?;
         let segment = Arc::new(Segment::new(header, path, Arc::clone(file), &self.files));
         let mut ready = self.ready.lock();
@@ -409,7 +409,7 @@ pub(super) fn retire_segment(
 ) -> Result<(), StorageError> {
     match spare {
         Some(spare) => {
-            files.disk.rename(&segment.path, spare).context_or_full("rename", &segment.path)?
+            files.disk.rename(&segment.path, spare).context_or_disk_full("rename", &segment.path)?
         }
         None => files.disk.remove(&segment.path).context("remove", &segment.path)?,
     }

@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
-use super::weave::weave;
+use super::weave::insert_mutants;
 use super::{Edit, MUTANTS_FILE, Mutant};
 use crate::programs::{cargo_in, root, target_dir};
 use crate::sources::files;
 
 /// The environment variable that selects the active mutant in programs built from the copy.
-pub const SWITCH: &str = "JRAFT_MUTANT";
+pub const MUTANT_ENV_VAR: &str = "JRAFT_MUTANT";
 
 /// The file to which the function `is_mutant_active` is appended. Every package depends on this
 /// file's crate, so mutated code can call the function anywhere.
@@ -21,7 +21,7 @@ const SWITCH_FILE: &str = "jraft-core/spi/src/lib.rs";
 /// The manifest that is edited to disable warnings. Mutated code causes many warnings, which would
 /// obscure errors.
 const LINTS_FILE: &str = "Cargo.toml";
-const LINTS: &str = "[workspace.lints.rust]\n";
+const LINTS_HEADER: &str = "[workspace.lints.rust]\n";
 
 /// The programs built from the copy.
 #[derive(Debug)]
@@ -94,8 +94,8 @@ fn mutate(root: &Path, mutants: &[Mutant]) -> Result<BTreeMap<PathBuf, Vec<u8>>,
         let mut text =
             fs::read(root.join(&path)).map_err(|error| format!("{}: {error}", path.display()))?;
         if let Some(edits) = edits.remove(&*path) {
-            match weave(&String::from_utf8_lossy(&text), &edits) {
-                Ok(woven) => text = woven.into_bytes(),
+            match insert_mutants(&String::from_utf8_lossy(&text), &edits) {
+                Ok(mutated_source) => text = mutated_source.into_bytes(),
                 Err(error) => errors.push(error),
             }
         }
@@ -103,8 +103,8 @@ fn mutate(root: &Path, mutants: &[Mutant]) -> Result<BTreeMap<PathBuf, Vec<u8>>,
             text.extend(switch_source(mutants).into_bytes());
         }
         if path == Path::new(LINTS_FILE) {
-            let relaxed_lints = format!("{LINTS}warnings = \"allow\"\n");
-            text = String::from_utf8_lossy(&text).replace(LINTS, &relaxed_lints).into_bytes();
+            let relaxed_lints = format!("{LINTS_HEADER}warnings = \"allow\"\n");
+            text = String::from_utf8_lossy(&text).replace(LINTS_HEADER, &relaxed_lints).into_bytes();
         }
         mutated.insert(path, text);
     }
@@ -127,9 +127,9 @@ extern crate self as jraft_spi;
 pub fn is_mutant_active(mutant: &str) -> bool {{
     static NAME: std::sync::LazyLock<Option<String>> = std::sync::LazyLock::new(|| {{
         // Avoid `env::var`, which the simulator reports as a source of nondeterminism.
-        let (_, name) = std::env::vars().find(|(name, _)| name == {SWITCH:?})?;
+        let (_, name) = std::env::vars().find(|(name, _)| name == {MUTANT_ENV_VAR:?})?;
         if !{names:?}.contains(&&*name) {{
-            eprintln!(\"{SWITCH}: unknown mutant {{name}}\");
+            eprintln!(\"{MUTANT_ENV_VAR}: unknown mutant {{name}}\");
             std::process::exit(2);
         }}
         Some(name)

@@ -19,7 +19,7 @@ struct Change<'a> {
 /// # Errors
 ///
 /// Returns the edits that do not match the file, each with its pattern.
-pub(super) fn weave(source: &str, edits: &[(&str, &Edit)]) -> Result<String, String> {
+pub(super) fn insert_mutants(source: &str, edits: &[(&str, &Edit)]) -> Result<String, String> {
     let code = non_whitespace(source);
     let (mut changes, mut errors) = (Vec::new(), Vec::new());
     for &(mutant, edit) in edits {
@@ -143,7 +143,7 @@ mod tests {
             |text: &&str| Edit { file: "a.rs".to_owned(), line: 7, text: (*text).to_owned() };
         let edits: Vec<Edit> = texts.iter().map(edit).collect();
         let names = ["M1", "M2", "M3"];
-        weave(source, &names.into_iter().zip(&edits).collect::<Vec<_>>())
+        insert_mutants(source, &names.into_iter().zip(&edits).collect::<Vec<_>>())
     }
 
     #[test]

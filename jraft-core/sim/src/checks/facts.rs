@@ -36,7 +36,7 @@ pub struct NodeFacts {
     pub committed: LogIndex,
     /// Its applied index, which is reset to zero when the node starts.
     pub applied: LogIndex,
-    /// The record of its disk writes.
+    /// The history of its disk writes, which determines what is durable.
     pub record: Arc<Mutex<Record>>,
     /// Whether its disk was wiped or corrupted. Raft guarantees nothing about the lost data.
     pub lost_data: bool,
@@ -54,7 +54,7 @@ pub struct CommittedEntry {
     /// Its fingerprint, once a state machine has applied it.
     pub fingerprint: Option<Fingerprint>,
     /// The state hash reported by the first state machine that applied it.
-    pub state: u64,
+    pub state_hash: u64,
 }
 
 /// What the checks know about the simulated group.
@@ -64,7 +64,7 @@ pub struct Facts {
     /// The options of the nodes.
     pub options: NodeOptions,
     /// Whether crashes only kill processes, without power loss.
-    pub kills_only: bool,
+    pub assumes_no_power_loss: bool,
     /// The peer ID of each node.
     pub peers: Vec<PeerId>,
     /// The configurations in the logs.
@@ -100,11 +100,11 @@ impl Facts {
         };
         let nodes = records.into_iter().map(node).collect();
         let confs = Confs::new(Configuration::new(peers.clone(), Vec::new()));
-        let kills_only = false;
+        let assumes_no_power_loss = false;
         Self {
             now: 0,
             options,
-            kills_only,
+            assumes_no_power_loss,
             peers,
             confs,
             nodes,
@@ -153,7 +153,7 @@ impl Facts {
     /// Returns whether acknowledged writes must be durable. They need not be if fsync is disabled
     /// and power can fail.
     pub const fn guarantees_durability(&self) -> bool {
-        self.options.raft.sync || self.kills_only
+        self.options.raft.sync || self.assumes_no_power_loss
     }
 
     /// Resets a node whose disk was wiped. Its next process reuses the peer ID without any state.
@@ -167,18 +167,18 @@ impl Facts {
     /// counts as durable even without fsync.
     pub fn assume_no_power_loss(&mut self) {
         if !self.options.raft.sync {
-            self.kills_only = true;
+            self.assumes_no_power_loss = true;
             self.nodes.iter().for_each(|node| node.record.lock().assume_no_power_loss());
         }
     }
 
     /// Returns the state hash after `index`, or `None` if no user entry at or before `index` has
     /// been applied.
-    pub fn state_at(&self, index: LogIndex) -> Option<u64> {
+    pub fn state_hash_at(&self, index: LogIndex) -> Option<u64> {
         let prefix_len = self.committed.len().min(index.0 as usize);
         let newest =
             self.committed[..prefix_len].iter().rev().find(|entry| entry.fingerprint.is_some());
-        newest.map(|entry| entry.state)
+        newest.map(|entry| entry.state_hash)
     }
 
     /// Returns the committed entry at `index`.
@@ -233,7 +233,7 @@ impl Facts {
                 self.nodes[*node].applied = fingerprint.id.index;
                 let entry = self.committed.get_mut(fingerprint.id.index.0 as usize - 1);
                 if let Some(entry) = entry.filter(|entry| entry.fingerprint.is_none()) {
-                    (entry.fingerprint, entry.state) = (Some(*fingerprint), *state);
+                    (entry.fingerprint, entry.state_hash) = (Some(*fingerprint), *state);
                 }
             }
             Observation::Loads { node, last, .. } => self.nodes[*node].applied = last.index,
@@ -258,6 +258,7 @@ impl Facts {
         }
     }
 
+    /// Updates the node's facts, the known configurations and the committed entries from `view`.
     fn inspect(&mut self, node: usize, view: &dyn NodeView) {
         let conf = view.conf();
         // A configuration loaded from a snapshot has the ID of the snapshot's last entry, which
@@ -277,7 +278,7 @@ impl Facts {
                         id,
                         commit_term,
                         fingerprint: None,
-                        state: 0,
+                        state_hash: 0,
                     });
                 }
                 None => {}

@@ -28,7 +28,7 @@ impl Check for MachineSafety {
         check_no_gap(*node, fingerprint, facts)?;
         // An entry has a recorded fingerprint once some node has applied it.
         if entry.fingerprint.is_some() {
-            if entry.state == *state {
+            if entry.state_hash == *state {
                 return Ok(());
             }
             return Err(format!(

@@ -116,7 +116,7 @@ pub struct Record {
     disk: Box<dyn Durability>,
     /// Whether crashes in this run only kill processes. Without power loss, the log is durable as
     /// soon as it is flushed to the operating system.
-    kills_only: bool,
+    assumes_no_power_loss: bool,
     durable: DiskLog,
     pending: VecDeque<Pending<Change>>,
     meta: Option<RaftMeta>,
@@ -148,7 +148,7 @@ impl Record {
     pub fn new(disk: impl Durability + 'static) -> Self {
         Self {
             disk: Box::new(disk),
-            kills_only: false,
+            assumes_no_power_loss: false,
             durable: DiskLog::default(),
             pending: VecDeque::new(),
             meta: None,
@@ -181,7 +181,7 @@ impl Record {
 
     /// Declares that crashes only kill processes, without power loss.
     pub const fn assume_no_power_loss(&mut self) {
-        self.kills_only = true;
+        self.assumes_no_power_loss = true;
     }
 
     /// Records that the process exited. The next process uses the handle `disk`.
@@ -287,7 +287,7 @@ impl Record {
 
     /// Records a flush to the operating system. `op` is the last disk operation.
     pub fn log_flushed(&mut self, op: u64, result: &Result<(), StorageError>) {
-        if self.kills_only {
+        if self.assumes_no_power_loss {
             self.log_synced(op, result);
         }
     }
@@ -398,7 +398,7 @@ impl Record {
     /// Moves pending changes that have become durable into the durable state.
     fn advance_durable(&mut self) {
         while let Some((change, Some(op))) = self.pending.front() {
-            if !self.kills_only && !self.disk.is_durable(&log_dir(), *op) {
+            if !self.assumes_no_power_loss && !self.disk.is_durable(&log_dir(), *op) {
                 break;
             }
             if let Some(listener) = &mut self.listener {

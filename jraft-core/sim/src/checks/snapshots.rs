@@ -57,7 +57,7 @@ fn check_contents(node: usize, last: LogId, state_hash: u64, facts: &Facts) -> V
             "I-21: node {node} has a snapshot up to {last}, but the committed entry is {expected:?}"
         ));
     }
-    match facts.state_at(last.index) {
+    match facts.state_hash_at(last.index) {
         Some(expected) if expected != state_hash => Err(format!(
             "I-21: node {node} has a snapshot that differs from the state after {last}"
         )),

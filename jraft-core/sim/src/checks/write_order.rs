@@ -27,7 +27,9 @@ mod tests {
     #[test]
     fn term_must_be_durable_before_entries() {
         let mut world = World::new(WriteOrder);
-        world.persist_meta(0, 3, None);
+        let (node, durable_term, vote) = (0, 3, None);
+        world.persist_meta(node, durable_term, vote);
+        // The arguments of `entries` are the preceding index and the term of each entry.
         let (current_term_entries, newer_entries) = (entries(0, &[2, 3]), entries(2, &[3, 4]));
         world
             .observe(&Observation::Appends {

@@ -36,7 +36,7 @@ pub(super) struct Rule<L> {
     pub(super) limit: L,
     /// The reason for the limit, which is appended to the error message. May be empty.
     pub(super) because: &'static str,
-    /// The reason why the option has no effect. Empty if it has one.
+    /// The reason why the option has no effect. Empty for an option that does have an effect.
     pub(super) no_effect: &'static str,
 }
 
@@ -85,7 +85,7 @@ impl<L> Rule<L> {
 /// Defines a struct of options. Each option has the form:
 ///
 /// ```text
-/// /// Description (unit; SOFAJRaft: its default there).
+/// /// Description (unit; SOFAJRaft: the default in SOFAJRaft).
 /// name: type = default, limit [, because "reason for the limit"] [, no_effect "reason"];
 /// ```
 ///

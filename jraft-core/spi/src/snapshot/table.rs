@@ -156,6 +156,7 @@ pub fn snapshot_meta(last: &ConfigurationEntry) -> pb::SnapshotMeta {
         old_peers: texts(last.old_conf.peers()),
         learners: texts(last.conf.learners()),
         old_learners: texts(last.old_conf.learners()),
+        // The data directory IDs of the voters. SOFAJRaft does not have this field.
         incarnations: last.to_peers().incarnations,
     }
 }

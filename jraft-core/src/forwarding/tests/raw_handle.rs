@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{Journal, start_three_with};
+use super::{Journal, start_three_with_last_machine};
 use crate::app::tests::{TestHost, in_virtual_time};
 use crate::closure::Rejection;
 use crate::fsm::{ApplyError, Entries, ForwardingStateMachine, StateMachine};
@@ -13,15 +13,15 @@ fn read_barrier_awaits_leader_and_acknowledged_writes() {
     in_virtual_time(async {
         let host = TestHost::new();
         let journal = Journal::default();
-        let lines = Arc::clone(&journal.0);
-        let members = start_three_with(&host, journal).await;
+        let applied_on_reader = Arc::clone(&journal.0);
+        let members = start_three_with_last_machine(&host, journal).await;
         let reader = members[2].handle();
         // No leader has been elected yet, so this barrier must wait for one.
         reader.read_barrier().await.unwrap();
         for count in 1..=20 {
             let (_, index) = members[0].handle().propose("x").with_index().await.unwrap();
             assert!(reader.read_barrier().await.unwrap() >= index);
-            assert_eq!(lines.lock().len(), count);
+            assert_eq!(applied_on_reader.lock().len(), count);
         }
         members[2].node().shutdown().await;
         assert!(matches!(reader.read_barrier().await, Err(Rejection::ShuttingDown(_))));

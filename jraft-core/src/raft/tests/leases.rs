@@ -64,7 +64,7 @@ impl Group {
     }
 
     /// Returns a group that node 0 leads and in which `members` act like SOFAJRaft.
-    fn led_with_sofajraft(members: &[usize]) -> Self {
+    fn with_sofajraft_followers(members: &[usize]) -> Self {
         let mut group = Self::with_options(3, options());
         group.advance_ms(3000);
         group.fire(0, TimerKind::Election);
@@ -186,7 +186,7 @@ fn restarted_voter_honors_earlier_lease() {
 }
 
 #[test]
-fn persisted_lease_bound_is_cleared_after_expiry() {
+fn persisted_lease_duration_is_cleared_after_expiry() {
     let mut group = group_with_lease(3);
     group.isolate(0);
     group.restart(1);
@@ -199,12 +199,13 @@ fn persisted_lease_bound_is_cleared_after_expiry() {
 }
 
 #[test]
-fn longer_lease_is_granted_only_when_bound_is_durable() {
+fn longer_lease_is_granted_only_after_its_duration_is_persisted() {
     let mut group = Group::new(3);
     group.pause_disk(1);
     // Returns whether the response was sent before any disk write, and the granted lease number.
     let mut request_lease = |ms: u64| {
-        let mut heartbeat = append((0, 1), 1, LogId::NONE, &[], 0);
+        let (leader, follower, term, committed) = (0, 1, 1, 0);
+        let mut heartbeat = append((leader, follower), term, LogId::NONE, &[], committed);
         heartbeat.lease = Some(LeaseRequest { number: 1, ms });
         let mut response = group.request(1, RaftRequest::AppendEntries(heartbeat));
         let immediate_response = response.get();
@@ -271,7 +272,7 @@ fn transfer_suspends_lease_until_quorum_renews_it() {
 }
 
 #[test]
-fn reordered_release_does_not_free_voter() {
+fn delayed_lease_release_does_not_cancel_newer_lease() {
     let mut group = group_with_lease(3);
     let _response = group.transfer(0, Some(1));
     let releases = group.take(|packet| packet.kind() == "Heartbeat");
@@ -308,7 +309,7 @@ fn transfer_waits_for_restarted_target() {
 }
 
 #[test]
-fn new_leader_transfer_waits_for_restarted_target() {
+fn transfer_by_new_leader_waits_for_restarted_target() {
     let mut group = group_with_lease(3);
     // A data directory ID shows the leader that node 1 is not SOFAJRaft, and so honors leases.
     group.members[1].directory_id = 1;
@@ -374,7 +375,7 @@ fn lease_needs_both_majorities_in_joint_configuration() {
 
 #[test]
 fn sofajraft_members_grant_no_lease() {
-    let mut group = Group::led_with_sofajraft(&[1, 2]);
+    let mut group = Group::with_sofajraft_followers(&[1, 2]);
     assert_eq!(group.lease_index(), None);
     let read = group.read_index(0);
     group.round_with_sofajraft(&[1, 2]);
@@ -388,7 +389,7 @@ fn sofajraft_members_grant_no_lease() {
 
 #[test]
 fn transfer_picks_sofajraft_member_with_longest_log() {
-    let mut group = Group::led_with_sofajraft(&[1]);
+    let mut group = Group::with_sofajraft_followers(&[1]);
     // A data directory ID shows the leader that node 2 is not SOFAJRaft, and so honors leases.
     group.members[2].directory_id = 1;
     group.restart(2);

@@ -54,7 +54,7 @@ impl TlsAcceptor {
         let mut first_bytes = [0; SNIFF_BYTES];
         let len = stream.read(&mut first_bytes).await?;
         let first_bytes = &first_bytes[..len];
-        let current = self.shared.current();
+        let current = self.shared.active_config();
         match first_bytes {
             [] => Err(io::ErrorKind::UnexpectedEof.into()),
             [TLS_HANDSHAKE, ..] => {
@@ -65,9 +65,10 @@ impl TlsAcceptor {
                 let (rest, write_half) = tokio::io::split(stream);
                 let reader = io::Cursor::new(first_bytes.to_vec()).chain(rest);
                 let stream = Box::new(tokio::io::join(reader, write_half));
+                // A plaintext client has no certificates and no identity, and never expires.
                 let credentials = PeerCredentials::new(Vec::new(), Side::Client, None, u64::MAX);
                 Ok(Authenticated {
-                    stream: self.shared.track(&current, credentials, stream),
+                    stream: self.shared.register_revocable(&current, credentials, stream),
                     peer: None,
                 })
             }
@@ -124,7 +125,7 @@ impl TlsAcceptor {
             Some(Arc::clone(&identity)),
             expiry_secs,
         );
-        let stream = self.shared.track(current, credentials, Box::new(stream));
+        let stream = self.shared.register_revocable(current, credentials, Box::new(stream));
         let hosts = current.files.bind_names.then(|| CertifiedHosts::new(leaf));
         let host_check =
             hosts.map(|hosts| Box::new(move |host: &str| hosts.contains(host)) as HostCheck);
@@ -154,7 +155,7 @@ impl TlsAcceptor {
 
 impl Acceptor for TlsAcceptor {
     fn describe_policy(&self) -> String {
-        let ActiveConfig { files, configs, .. } = &*self.shared.current();
+        let ActiveConfig { files, configs, .. } = &*self.shared.active_config();
         let join_or_default = |names: &[String], default: &str| match names {
             [] => default.to_owned(),
             names => names.join(", "),

@@ -64,14 +64,14 @@ impl TlsNet {
     /// Returns `true` if [`TlsFiles::members`] is set. If it is not set, any peer with a
     /// certificate from a trusted CA is treated as a group member.
     pub fn lists_members(&self) -> bool {
-        !self.shared.current().files.members.is_empty()
+        !self.shared.active_config().files.members.is_empty()
     }
 
     /// Returns the name that clients verify when they connect to `host`, if this process's
     /// certificate lacks that name. Such clients cannot connect. Returns `None` if the certificate
     /// has the name.
     pub fn missing_name(&self, host: &str) -> Option<String> {
-        let current = self.shared.current();
+        let current = self.shared.active_config();
         let name = current.files.server_name.as_deref().unwrap_or(host);
         (!CertifiedHosts::new(current.configs.own_certificate.clone()).contains(name))
             .then(|| name.to_owned())
@@ -92,11 +92,11 @@ impl Net for TlsNet {
         stream: Box<dyn Stream>,
         to: &Endpoint,
     ) -> BoxFuture<'static, io::Result<Box<dyn Stream>>> {
-        let current = self.shared.current();
+        let current = self.shared.active_config();
         if current.files.connect_plain {
             // A plaintext connection has no certificates and no identity, and never expires.
             let peer = PeerCredentials::new(Vec::new(), Side::Server, None, u64::MAX);
-            return ready(Ok(self.shared.track(&current, peer, stream)));
+            return ready(Ok(self.shared.register_revocable(&current, peer, stream)));
         }
         let shared = Arc::clone(&self.shared);
         let to = to.clone();
@@ -122,7 +122,7 @@ impl Net for TlsNet {
             let expiry_secs = current.configs.trust_store.expiry_secs(leaf);
             // The identity is `None`, because only clients have one.
             let peer = PeerCredentials::new(certificates, Side::Server, None, expiry_secs);
-            Ok(shared.track(&current, peer, Box::new(stream)))
+            Ok(shared.register_revocable(&current, peer, Box::new(stream)))
         })
     }
 

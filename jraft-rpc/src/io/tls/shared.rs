@@ -104,7 +104,7 @@ impl Shared {
         Ok(shared)
     }
 
-    pub(super) fn current(&self) -> Arc<ActiveConfig> {
+    pub(super) fn active_config(&self) -> Arc<ActiveConfig> {
         Arc::clone(&self.current.lock())
     }
 
@@ -127,7 +127,7 @@ impl Shared {
 
     /// Reloads the files if they have changed and are valid. Returns whether they were reloaded.
     fn reload(&self) -> bool {
-        let current = self.current();
+        let current = self.active_config();
         if PemFiles::read(&current.files).is_ok_and(|pem| pem == current.pem) {
             *self.last_error.lock() = None;
             return false;
@@ -169,7 +169,7 @@ impl Shared {
     /// Revokes the connections that match `needs_check` and are no longer authorized. This blocks,
     /// so it must be called on a worker thread.
     fn recheck_peers(&self, needs_check: impl Fn(&PeerCredentials) -> bool) {
-        let current = self.current();
+        let current = self.active_config();
         let peers: Vec<_> = self.peers.lock().iter().filter_map(Weak::upgrade).collect();
         // Spread out the revocations, because each client reconnects immediately and needs a
         // handshake.
@@ -185,7 +185,7 @@ impl Shared {
 
     /// Registers a connection so that it can be revoked later. If the configuration changed during
     /// the handshake, also checks the connection against the new configuration immediately.
-    pub(super) fn track(
+    pub(super) fn register_revocable(
         &self,
         handshake_config: &Arc<ActiveConfig>,
         peer: PeerCredentials,
@@ -199,7 +199,7 @@ impl Shared {
             }
             peers.push(Arc::downgrade(&peer));
         }
-        let current = self.current();
+        let current = self.active_config();
         if !Arc::ptr_eq(handshake_config, &current)
             && let Some(reason) = current.revocation_reason(&peer, &self.env)
         {
@@ -210,7 +210,7 @@ impl Shared {
 
     /// Fills in the reload counters and the certificate expiry times of `stats`.
     pub(super) fn fill_stats(&self, stats: &mut TlsStats) {
-        let configs = &self.current().configs;
+        let configs = &self.active_config().configs;
         stats.reloads = self.reloads.get();
         stats.failed_reloads = self.failed_reloads.get();
         stats.cert_expires = configs.cert_expires;

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use super::*;
 use crate::disk::{Disk, DiskFile, DiskLock};
 use crate::testing::{new_disk, sized_entry};
-use crate::wal::file_cache::{MAX_NEWEST, MAX_OLDER};
+use crate::wal::file_cache::{MAX_NEWEST_FILES, MAX_OLDER_FILES};
 
 /// A disk that counts open files.
 #[derive(Clone)]
@@ -18,9 +18,9 @@ struct CountingDisk {
     disk: SimDisk,
     counts: Arc<Counts>,
     /// A hook that runs once, just before the next file is opened.
-    on_open: Arc<Mutex<Option<Hook>>>,
+    before_open: Arc<Mutex<Option<Hook>>>,
     /// A hook that runs once, after the next file is opened and before `open` returns it.
-    on_opened: Arc<Mutex<Option<Hook>>>,
+    after_open: Arc<Mutex<Option<Hook>>>,
 }
 
 type Hook = Box<dyn FnOnce() + Send>;
@@ -35,6 +35,12 @@ struct Counts {
     opened: AtomicUsize,
 }
 
+/// The counts since the previous call of `take_counts`.
+struct CountsSnapshot {
+    peak_open: usize,
+    total_opens: usize,
+}
+
 struct CountedFile {
     file: Arc<dyn DiskFile>,
     counts: Arc<Counts>,
@@ -45,8 +51,8 @@ impl CountingDisk {
         Self {
             disk: new_disk(),
             counts: Arc::default(),
-            on_open: Arc::default(),
-            on_opened: Arc::default(),
+            before_open: Arc::default(),
+            after_open: Arc::default(),
         }
     }
 
@@ -59,10 +65,10 @@ impl CountingDisk {
     }
 
     /// Returns and resets the peak number of open files and the number of opens.
-    fn take_counts(&self) -> (usize, usize) {
+    fn take_counts(&self) -> CountsSnapshot {
         let open_count = self.counts.open.load(Ordering::Relaxed);
         let max = self.counts.max.swap(open_count, Ordering::Relaxed);
-        (max, self.counts.opened.swap(0, Ordering::Relaxed))
+        CountsSnapshot { peak_open: max, total_opens: self.counts.opened.swap(0, Ordering::Relaxed) }
     }
 
     fn open_log(&self) -> Log {
@@ -120,10 +126,10 @@ impl DiskFile for CountedFile {
 
 impl Disk for CountingDisk {
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        let hook = self.on_open.lock().take();
+        let hook = self.before_open.lock().take();
         hook.into_iter().for_each(|run| run());
         let result = self.disk.open(path).map(|file| self.track_file(file));
-        let hook = self.on_opened.lock().take();
+        let hook = self.after_open.lock().take();
         hook.into_iter().for_each(|run| run());
         result
     }
@@ -168,9 +174,9 @@ impl Disk for CountingDisk {
     }
 }
 
-/// The maximum number of open files: the sum of both cache limits, plus one segment that a reader
-/// is opening and one that is being preallocated.
-const MAX_OPEN: usize = MAX_NEWEST + MAX_OLDER + 2;
+/// The maximum number of open files: the cache's limits for the newest and for older segments, plus
+/// one segment that a reader is opening and one that is being preallocated.
+const MAX_OPEN: usize = MAX_NEWEST_FILES + MAX_OLDER_FILES + 2;
 
 #[test]
 fn open_files_are_bounded() {
@@ -184,28 +190,28 @@ fn open_files_are_bounded() {
         assert_eq!(read(&*log.reader, old_index, 1), written[old_index as usize - 1..][..1]);
     }
     assert!(disk.segment_count() > 2 * MAX_OPEN, "{} segments", disk.segment_count());
-    assert!(disk.take_counts().0 <= MAX_OPEN);
+    assert!(disk.take_counts().peak_open <= MAX_OPEN);
     // Read the entire log forwards, then backwards.
     assert_eq!(read(&*log.reader, 1, 200), written);
     for index in (1..=120).rev() {
         assert_eq!(read(&*log.reader, index, 1), written[index as usize - 1..][..1]);
     }
-    assert!(disk.take_counts().0 <= MAX_OPEN);
+    assert!(disk.take_counts().peak_open <= MAX_OPEN);
     log.engine.close().unwrap();
     drop(log);
     assert_eq!(disk.counts.open.load(Ordering::Relaxed), 0);
     disk.take_counts();
     let mut log = disk.open_log();
-    let (max, opened) = disk.take_counts();
-    assert!(max <= MAX_OPEN, "{max} files were open during recovery");
-    assert!(opened <= 2 * disk.segment_count() + 2, "{opened} files were opened");
+    let CountsSnapshot { peak_open, total_opens } = disk.take_counts();
+    assert!(peak_open <= MAX_OPEN, "{peak_open} files were open during recovery");
+    assert!(total_opens <= 2 * disk.segment_count() + 2, "{total_opens} files were opened");
     assert_eq!(log.all_entries(), written);
     // Retired segments must be closed, or their space is not freed.
     log.storage.truncate_prefix(LogIndex(119)).unwrap();
     while disk.segment_count() > 3 {
         log.sync().unwrap();
     }
-    assert!(disk.counts.open.load(Ordering::Relaxed) <= 3 + MAX_OLDER);
+    assert!(disk.counts.open.load(Ordering::Relaxed) <= 3 + MAX_OLDER_FILES);
 }
 
 #[test]
@@ -220,17 +226,17 @@ fn caches_newest_and_recently_read_files() {
     for _ in 0..3 {
         // Read the entries in the newest cached segments. Each segment has two entries, and one
         // cache slot holds the empty segment that is prepared for the next writes.
-        for index in (121 - 2 * (MAX_NEWEST as u64 - 1))..=120 {
+        for index in (121 - 2 * (MAX_NEWEST_FILES as u64 - 1))..=120 {
             assert_eq!(read(&*log.reader, index, 1).len(), 1);
         }
     }
-    assert_eq!(disk.take_counts().1, 0);
+    assert_eq!(disk.take_counts().total_opens, 0);
     for _ in 0..3 {
-        for index in 1..=2 * MAX_OLDER as u64 {
+        for index in 1..=2 * MAX_OLDER_FILES as u64 {
             assert_eq!(read(&*log.reader, index, 1).len(), 1);
         }
     }
-    assert_eq!(disk.take_counts().1, MAX_OLDER);
+    assert_eq!(disk.take_counts().total_opens, MAX_OLDER_FILES);
 }
 
 /// The segment is retired after the reader has located its entries, but before it opens the file.
@@ -240,11 +246,11 @@ fn read_tolerates_segment_retired_before_open() {
     let mut log = disk.log_of_many_segments();
     let reader = Arc::clone(&log.reader);
     let hook_disk = disk.clone();
-    *disk.on_open.lock() = Some(Box::new(move || {
+    *disk.before_open.lock() = Some(Box::new(move || {
         hook_disk.compact(&mut log);
     }));
     assert_eq!(read(&*reader, 1, 9), []);
-    assert!(disk.on_open.lock().is_none() && !disk.disk.paths().contains(&segment(1)));
+    assert!(disk.before_open.lock().is_none() && !disk.disk.paths().contains(&segment(1)));
     assert_eq!(read(&*reader, 119, 9).len(), 2);
 }
 
@@ -257,7 +263,7 @@ fn closes_segment_retired_during_open() {
     let reader = Arc::clone(&log.reader);
     let (hook_disk, expected_open) = (disk.clone(), Arc::new(AtomicUsize::new(0)));
     let hook_open_count = Arc::clone(&expected_open);
-    *disk.on_opened.lock() = Some(Box::new(move || {
+    *disk.after_open.lock() = Some(Box::new(move || {
         hook_disk.compact(&mut log);
         // Subtract the reader's file, which must be closed when the read ends.
         hook_open_count.store(hook_disk.counts.open.load(Ordering::Relaxed) - 1, Ordering::Relaxed);

@@ -54,7 +54,8 @@ pub(crate) fn rerun_with_timeline(
     first_report: Option<&Report>,
     lines: usize,
 ) -> String {
-    match run_plan(plan, true, &Trace::off()) {
+    let with_timeline = true;
+    match run_plan(plan, with_timeline, &Trace::off()) {
         Err(error) => error.to_string(),
         Ok(report) => {
             let timeline = report.timeline.show(lines);

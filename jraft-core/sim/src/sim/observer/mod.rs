@@ -138,7 +138,7 @@ impl Observer {
     pub fn check_node(&self, node: usize) {
         let Some(handle) = self.node_if_changed(node) else { return };
         handle.inspect(|view| {
-            self.timeline.record_role(self.executor.now(), node, view);
+            self.timeline.record_role_and_conf(self.executor.now(), node, view);
             self.observe(&Observation::Inspected { node, view });
         });
     }

@@ -21,9 +21,9 @@ const MAX_LINES: usize = 100_000;
 const DEFAULT_LINES: usize = 400;
 
 struct TimelineState {
-    names: Vec<PeerId>,
+    peers: Vec<PeerId>,
     roles: Vec<Option<(Role, Term)>>,
-    confs: Vec<LogId>,
+    conf_ids: Vec<LogId>,
     lines: std::collections::VecDeque<Line>,
 }
 
@@ -39,11 +39,11 @@ impl Timeline {
     }
 
     /// Creates a timeline for these nodes.
-    pub fn new(names: &[PeerId]) -> Self {
-        let roles = vec![None; names.len()];
-        let confs = vec![LogId::NONE; names.len()];
+    pub fn new(peers: &[PeerId]) -> Self {
+        let roles = vec![None; peers.len()];
+        let conf_ids = vec![LogId::NONE; peers.len()];
         let state =
-            TimelineState { names: names.to_vec(), roles, confs, lines: Default::default() };
+            TimelineState { peers: peers.to_vec(), roles, conf_ids, lines: Default::default() };
         Self(Some(Arc::new(Mutex::new(state))))
     }
 
@@ -72,7 +72,8 @@ impl Timeline {
         }
     }
 
-    pub(crate) fn record_role(&self, at: u64, node: usize, inspector: &Inspector<'_>) {
+    /// Adds a line if the node's role or term has changed, and one if its configuration has.
+    pub(crate) fn record_role_and_conf(&self, at: u64, node: usize, inspector: &Inspector<'_>) {
         let Some(state) = &self.0 else { return };
         let mut state = state.lock();
         let (role, term) = (inspector.role(), inspector.term());
@@ -86,7 +87,7 @@ impl Timeline {
             });
         }
         let conf = inspector.conf();
-        if std::mem::replace(&mut state.confs[node], conf.id) != conf.id {
+        if std::mem::replace(&mut state.conf_ids[node], conf.id) != conf.id {
             let separator = if conf.is_stable() { "" } else { " joint with " };
             let text = format!("members {}{separator}{}", conf.conf, conf.old_conf);
             state.push(Line { at, node: Some(node), kind: LineKind::Detail, text });
@@ -109,11 +110,11 @@ impl Timeline {
         self.record_event(at, Some(node), LineKind::Detail, || format_response(request, response));
     }
 
-    /// Returns the node IDs and all lines.
+    /// Returns the peer IDs of the nodes, and all recorded lines.
     pub fn lines(&self) -> (Vec<PeerId>, Vec<Line>) {
         let Some(state) = &self.0 else { return Default::default() };
         let state = state.lock();
-        (state.names.clone(), state.lines.iter().cloned().collect())
+        (state.peers.clone(), state.lines.iter().cloned().collect())
     }
 
     /// Renders the last `line_count` lines as a table.
@@ -121,7 +122,7 @@ impl Timeline {
         let Some(state) = &self.0 else { return String::new() };
         let state = state.lock();
         let name = |(node, name): (usize, &PeerId)| format!("{node} is {name}");
-        let headers: Vec<String> = state.names.iter().enumerate().map(name).collect();
+        let headers: Vec<String> = state.peers.iter().enumerate().map(name).collect();
         let skip_count = state.lines.len().saturating_sub(line_count);
         columns::render_table(&headers, state.lines.iter().skip(skip_count))
     }

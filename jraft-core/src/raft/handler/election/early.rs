@@ -20,9 +20,9 @@ use crate::raft::state::reason::Reason;
 impl NodeState {
     /// Handles a connection to the leader that was refused at time `refused_at`.
     ///
-    /// Returns this node's rank: the number of election rounds that are reserved for members of
-    /// higher priority. The higher the rank, the longer the node waits before it campaigns. Returns
-    /// `None` if the leader may be alive, for example because a request arrived after `refused_at`.
+    /// Returns the number of election rounds that are reserved for members of higher priority than
+    /// this node. The more rounds, the longer the node waits before it campaigns. Returns `None` if
+    /// the leader may be alive, for example because a request arrived after `refused_at`.
     pub(in crate::raft) fn on_leader_exited(
         &mut self,
         endpoint: &Endpoint,
@@ -49,6 +49,8 @@ impl NodeState {
             .pre_vote_grant
             .candidate(step.now)
             .is_none_or(|candidate| candidate == self.me());
+        // A node with priority 0 (a last resort) does not campaign early during a round that is
+        // reserved for higher priorities.
         let defers_to_others =
             self.election.priority.is_last_resort() && self.election.priority.defers_to_higher_priority();
         let is_due = self.role == Role::Follower

@@ -126,7 +126,7 @@ fn peer_report(replicator: &Replicator, last: u64, contact_timeout: Duration, no
         round_trip_us: replicator.flow_control().round_trip().map(|nanos| nanos / 1000),
         inflight_bytes: replicator.inflight_bytes() as u64,
         window_bytes: replicator.flow_control().window() as u64,
-        errors: replicator.errors().into(),
+        errors: replicator.error_count().into(),
         error: replicator.contact.last_error().map(|error| error.to_string()),
     }
 }

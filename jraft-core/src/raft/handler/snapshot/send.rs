@@ -92,7 +92,7 @@ impl Leadership {
         match result {
             Ok(result) if result.success && result.term == self.sender.term => {
                 replicator.on_response(step);
-                replicator.on_installed(last, new_version);
+                replicator.on_snapshot_installed(last, new_version);
                 self.log_hash_check.forget(&sent.peer);
                 step.record(LogEvent::SnapshotSent { peer: sent.peer.clone(), last });
             }

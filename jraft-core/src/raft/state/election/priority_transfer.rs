@@ -28,14 +28,14 @@ impl PriorityTransfer {
         Self { last_transfer_at: now, backoff: 0 }
     }
 
-    pub(crate) fn is_due(&self, now: MonoTime, timeout: Duration) -> bool {
-        now.since(self.last_transfer_at) >= timeout * self.backoff
+    pub(crate) fn is_due(&self, now: MonoTime, election_timeout: Duration) -> bool {
+        now.since(self.last_transfer_at) >= election_timeout * self.backoff
     }
 
     /// Records an attempt. The backoff doubles if the previous attempt was recent, which means that
     /// the preferred member did not remain the leader.
-    pub(crate) fn record_attempt(&mut self, now: MonoTime, timeout: Duration) {
-        let should_reset = now.since(self.last_transfer_at) > timeout * self.backoff * 2;
+    pub(crate) fn record_attempt(&mut self, now: MonoTime, election_timeout: Duration) {
+        let should_reset = now.since(self.last_transfer_at) > election_timeout * self.backoff * 2;
         self.backoff = if should_reset { MIN_BACKOFF } else { (self.backoff * 2).min(MAX_BACKOFF) };
         self.last_transfer_at = now;
     }
@@ -65,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn backoff_doubles_until_transfer_lasts() {
+    fn backoff_doubles_until_preferred_member_stays_leader() {
         let (mut transfer, mut now) = (PriorityTransfer::new(at(5)), 6);
         let mut delays = Vec::new();
         for _ in 0..11 {

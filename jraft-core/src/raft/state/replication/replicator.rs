@@ -201,7 +201,7 @@ impl Replicator {
         self.inflight_bytes
     }
 
-    pub(crate) const fn errors(&self) -> u32 {
+    pub(crate) const fn error_count(&self) -> u32 {
         self.errors
     }
 
@@ -240,7 +240,7 @@ impl Replicator {
 
     /// Records that the peer has persisted a snapshot ending at `last`. Replication resumes with a
     /// probe at that index.
-    pub(crate) fn on_installed(&mut self, last: LogIndex, version: Version) {
+    pub(crate) fn on_snapshot_installed(&mut self, last: LogIndex, version: Version) {
         self.reset(version);
         self.matched = self.matched.max(last);
         self.next_index = last.next().max(self.matched.next());

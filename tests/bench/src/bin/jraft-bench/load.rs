@@ -16,7 +16,7 @@ use serde::Serialize;
 use tokio::runtime::Handle;
 
 use crate::args::BenchArgs;
-use crate::machine::{PEER, SharedState};
+use crate::machine::{IMPLEMENTATION, SharedState};
 use crate::permits::Permits;
 use crate::schedule::Schedule;
 
@@ -83,7 +83,7 @@ impl Load {
         let reads = &measurements.read_latency;
         let (latency, saving) = (&measurements.latency, &measurements.latency_during_snapshot);
         Ok(LoadReport {
-            peer: PEER,
+            peer: IMPLEMENTATION,
             ops_per_s: (latency.count() as f64 / seconds).round() as u64,
             p50_us: latency.quantile_us(0.5),
             p99_us: latency.quantile_us(0.99),

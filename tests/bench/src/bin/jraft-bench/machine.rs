@@ -20,12 +20,12 @@ use crate::state_file;
 
 /// The value of the `peer` field in every output line. It names the implementation, to distinguish
 /// this program's output from that of the SOFAJRaft process.
-pub(crate) const PEER: &str = "jraft-rs";
+pub(crate) const IMPLEMENTATION: &str = "jraft-rs";
 
 /// Counts and digests the applied entries.
 pub(crate) struct BenchMachine {
     shared: Arc<SharedState>,
-    state_mib: u32,
+    padding_mib: u32,
 }
 
 /// State shared between the state machine and the rest of the process.
@@ -54,9 +54,9 @@ pub(crate) struct ExitReport {
 }
 
 impl BenchMachine {
-    /// Creates a state machine whose snapshots are padded by `state_mib` MiB.
-    pub(crate) fn new(shared: &Arc<SharedState>, state_mib: u32) -> Self {
-        Self { shared: Arc::clone(shared), state_mib }
+    /// Creates a state machine whose snapshots are padded by `padding_mib` MiB.
+    pub(crate) fn new(shared: &Arc<SharedState>, padding_mib: u32) -> Self {
+        Self { shared: Arc::clone(shared), padding_mib }
     }
 }
 
@@ -72,23 +72,23 @@ impl StateMachine for BenchMachine {
     fn on_snapshot_save(&mut self) -> Option<SaveSnapshot> {
         self.shared.is_saving.store(true, Ordering::Relaxed);
         self.shared.save_started.notify_one();
-        let (applied, state_mib) = (self.shared.applied(), self.state_mib);
+        let (applied, padding_mib) = (self.shared.applied(), self.padding_mib);
         Some(SaveSnapshot::new(move |writer| {
-            writer.write(DIGEST, applied.to_string().as_bytes())?;
-            if state_mib > 0 {
-                state_file::write(applied.count, state_mib, &mut writer.create(STATE)?)?;
+            writer.write(DIGEST_FILE, applied.to_string().as_bytes())?;
+            if padding_mib > 0 {
+                state_file::write(applied.count, padding_mib, &mut writer.create(PADDING_FILE)?)?;
             }
             Ok(())
         }))
     }
 
     fn on_snapshot_load(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
-        let text = String::from_utf8(snapshot.read(DIGEST)?)?;
+        let text = String::from_utf8(snapshot.read(DIGEST_FILE)?)?;
         let applied = Applied::parse(&text).ok_or_else(|| {
             ApplyError::new(format!("invalid digest file: expected APPLIED CRC32HEX, got {text:?}"))
         })?;
-        if snapshot.names().any(|name| name == STATE) {
-            state_file::check(applied.count, &mut snapshot.open(STATE)?)?;
+        if snapshot.names().any(|name| name == PADDING_FILE) {
+            state_file::check(applied.count, &mut snapshot.open(PADDING_FILE)?)?;
         }
         *self.shared.lock() = applied;
         Ok(())
@@ -149,14 +149,14 @@ impl SharedState {
         }
     }
 
-    pub(crate) fn count(&self) -> u64 {
+    pub(crate) fn applied_count(&self) -> u64 {
         self.lock().count
     }
 
     pub(crate) fn exit_report(&self, me: &PeerId) -> ExitReport {
         let applied = self.applied();
         let digest = format!("{:08x}", applied.digest.finalize());
-        ExitReport { peer: PEER, me: me.to_string(), applied: applied.count, digest }
+        ExitReport { peer: IMPLEMENTATION, me: me.to_string(), applied: applied.count, digest }
     }
 
     fn applied(&self) -> Applied {
@@ -169,9 +169,9 @@ impl SharedState {
 }
 
 /// Name of the snapshot file that holds the count and digest.
-const DIGEST: &str = "digest";
+const DIGEST_FILE: &str = "digest";
 /// Name of the snapshot file that holds the padding.
-const STATE: &str = "state";
+const PADDING_FILE: &str = "state";
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 #[cfg(test)]

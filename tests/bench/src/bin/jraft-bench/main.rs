@@ -125,7 +125,7 @@ async fn log_progress(interval_ms: u64, node: &Node, machine: &SharedState, log:
         });
         let reads = reads.load(Ordering::Relaxed);
         slog::info!(log, "progress";
-            "reads" => reads, "is_leader" => machine.is_leader(), "applied" => machine.count());
+            "reads" => reads, "is_leader" => machine.is_leader(), "applied" => machine.applied_count());
     }
 }
 

@@ -70,7 +70,7 @@ impl Churn {
     ) -> io::Result<Duration> {
         // Fail if a server has exited unexpectedly.
         harness.cluster.check_no_unexpected_exit()?;
-        let leader = harness.leader().await?;
+        let leader = harness.wait_for_leader().await?;
         let plan = self.plan(leader);
         let mut members = self.members.clone();
         members.extend(plan.joining);
@@ -167,15 +167,15 @@ impl Churn {
 
 fn describe(plan: &Plan, leader: usize, harness: &Harness) -> String {
     let name = |index: usize, is_dead| match (is_dead, index == leader) {
-        (true, true) => format!("the dead leader {}", harness.name(index)),
-        (true, false) => format!("the dead follower {}", harness.name(index)),
-        (false, true) => format!("the leader {}", harness.name(index)),
-        (false, false) => harness.name(index),
+        (true, true) => format!("the dead leader {}", harness.address(index)),
+        (true, false) => format!("the dead follower {}", harness.address(index)),
+        (false, true) => format!("the leader {}", harness.address(index)),
+        (false, false) => harness.address(index),
     };
     let old = plan.leaving.map(|old| name(old, matches!(plan.fault, Fault::DiskLoss)));
     let change = match (plan.joining, old) {
-        (Some(new), Some(old)) => format!("{} replaced {old}", harness.name(new)),
-        (Some(new), None) => format!("added {}", harness.name(new)),
+        (Some(new), Some(old)) => format!("{} replaced {old}", harness.address(new)),
+        (Some(new), None) => format!("added {}", harness.address(new)),
         (None, old) => format!("removed {}", old.unwrap_or_default()),
     };
     match plan.fault {

@@ -214,18 +214,18 @@ async fn run_round(
     [uptime_draw, downtime_draw]: [u64; 2],
 ) -> io::Result<Option<Duration>> {
     harness.run_for(Duration::from_millis(200 + uptime_draw % 800)).await?;
-    let leader = harness.leader().await?;
+    let leader = harness.wait_for_leader().await?;
     if args.mode == Mode::Transfer {
         let gap = harness.transfer().await?;
-        let (from, to) = (harness.name(leader), harness.leader().await?);
-        let (to, gap_text) = (harness.name(to), format_duration(gap));
+        let (from, to) = (harness.address(leader), harness.wait_for_leader().await?);
+        let (to, gap_text) = (harness.address(to), format_duration(gap));
         harness.report(&format!(
             "round {round}: transfer from {from} to {to}; writes paused for {gap_text}"
         ));
         return Ok(Some(gap));
     }
     let index = if args.random { (victim_draw % INITIAL_SIZE as u64) as usize } else { leader };
-    let name = harness.name(index);
+    let name = harness.address(index);
     let (action, failover) = if args.mode == Mode::Stop {
         ("stop", harness.stop(index).await?)
     } else {
@@ -234,8 +234,8 @@ async fn run_round(
     if args.random {
         harness.run_for(Duration::from_millis(downtime_draw % 500)).await?;
     }
-    let new_leader = harness.leader().await?;
-    let new_leader = harness.name(new_leader);
+    let new_leader = harness.wait_for_leader().await?;
+    let new_leader = harness.address(new_leader);
     let restart = harness.restart(index).await?;
     let (description, failover) = match index == leader {
         true => (

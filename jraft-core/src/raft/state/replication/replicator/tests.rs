@@ -6,17 +6,23 @@ use jraft_spi::Term;
 use super::*;
 
 /// The maximum number of requests in flight.
-const WINDOW: usize = 2;
+const WINDOW_REQUESTS: usize = 2;
 /// The initial limit on bytes in flight.
 const WINDOW_BYTES: usize = 256 << 10;
+/// The leader's last compacted index, if it has never compacted its log.
+const NOTHING_COMPACTED: LogIndex = LogIndex::ZERO;
 const NOW: MonoTime = MonoTime::from_nanos(1_000);
 
+/// Returns a replicator version. A replicator gets a new version whenever it is reset, so that
+/// responses to earlier requests can be recognized as stale.
 const fn version(number: u64) -> Version {
     Version { term: Term(1), number }
 }
 
-/// Returns the replicator of a peer that has accepted a probe at index `last`. A probe is a request
-/// without entries, which the tests send with `record_sent(0, 0)`.
+/// Returns the replicator of a peer that has accepted a probe at index `last`.
+///
+/// The arguments of `record_sent` are a request's entry count and size in bytes, so
+/// `record_sent(0, 0)` records a probe. `on_accepted` returns the match index if it has advanced.
 fn replicating(last: u64) -> Replicator {
     let peer = "b:1".parse().unwrap();
     let mut replicator = Replicator::new(peer, version(1), LogIndex(last), NOW);
@@ -29,11 +35,11 @@ fn replicating(last: u64) -> Replicator {
 fn starts_with_one_probe_at_last_index() {
     let peer = "b:1".parse().unwrap();
     let mut replicator = Replicator::new(peer, version(1), LogIndex(10), NOW);
-    assert!(replicator.wants_probe(NOW) && !replicator.wants_entries(NOW, WINDOW));
+    assert!(replicator.wants_probe(NOW) && !replicator.wants_entries(NOW, WINDOW_REQUESTS));
     let probe = replicator.record_sent(0, 0);
     assert!(!replicator.wants_probe(NOW), "only one probe must be in flight");
     assert_eq!(replicator.on_accepted(probe, NOW), None, "a probe must acknowledge no entries");
-    assert!(replicator.wants_entries(NOW, WINDOW));
+    assert!(replicator.wants_entries(NOW, WINDOW_REQUESTS));
     assert_eq!((replicator.next_index(), replicator.matched()), (LogIndex(11), LogIndex(0)));
 }
 
@@ -41,13 +47,13 @@ fn starts_with_one_probe_at_last_index() {
 fn window_is_bounded_by_count_and_bytes() {
     let mut replicator = replicating(0);
     replicator.record_sent(1, 10);
-    assert!(replicator.wants_entries(NOW, WINDOW));
+    assert!(replicator.wants_entries(NOW, WINDOW_REQUESTS));
     let second = replicator.record_sent(1, 10);
-    assert!(!replicator.wants_entries(NOW, WINDOW), "the request limit must close the window");
+    assert!(!replicator.wants_entries(NOW, WINDOW_REQUESTS), "the request limit must close the window");
     assert_eq!(replicator.on_accepted(second, NOW), Some(LogIndex(2)));
     let mut replicator = replicating(0);
     replicator.record_sent(1, WINDOW_BYTES + 1);
-    assert!(!replicator.wants_entries(NOW, WINDOW), "the byte limit must close the window");
+    assert!(!replicator.wants_entries(NOW, WINDOW_REQUESTS), "the byte limit must close the window");
 }
 
 #[test]
@@ -66,7 +72,7 @@ fn mismatch_decreases_next_index_down_to_one() {
         let peer = "b:1".parse().unwrap();
         let mut replicator = Replicator::new(peer, version(1), LogIndex(last), NOW);
         let probe = replicator.record_sent(0, 0);
-        replicator.on_mismatch(probe, LogIndex(peer_last), LogIndex::ZERO, version(2));
+        replicator.on_mismatch(probe, LogIndex(peer_last), NOTHING_COMPACTED, version(2));
         replicator.next_index().0
     };
     assert_eq!(
@@ -91,7 +97,7 @@ fn backtracks_exponentially() {
                 replicator.on_accepted(probe, NOW);
                 return (steps, replicator.next_index().0);
             }
-            replicator.on_mismatch(probe, LogIndex(2_000_000), LogIndex::ZERO, version(2));
+            replicator.on_mismatch(probe, LogIndex(2_000_000), NOTHING_COMPACTED, version(2));
         }
         unreachable!("the loop must end with a match");
     };
@@ -107,7 +113,7 @@ fn resumes_from_oldest_request_after_failure() {
     replicator.record_sent(2, 1);
     let until = MonoTime::from_nanos(2_000);
     replicator.pause_after_failure(version(2), until);
-    assert_eq!((replicator.next_index(), replicator.errors()), (LogIndex(5), 1));
+    assert_eq!((replicator.next_index(), replicator.error_count()), (LogIndex(5), 1));
     assert!(!replicator.wants_probe(NOW) && replicator.wants_probe(until));
 }
 
@@ -119,7 +125,7 @@ fn peer_with_lost_log_is_probed_again() {
     assert!(replicator.on_heartbeat_mismatch(version(2), LogIndex(0)));
     assert_eq!((replicator.next_index(), replicator.matched()), (LogIndex(6), LogIndex(5)));
     let probe = replicator.record_sent(0, 0);
-    replicator.on_mismatch(probe, LogIndex(0), LogIndex::ZERO, version(3));
+    replicator.on_mismatch(probe, LogIndex(0), NOTHING_COMPACTED, version(3));
     assert_eq!((replicator.next_index(), replicator.matched()), (LogIndex(1), LogIndex(0)));
 }
 
@@ -127,10 +133,10 @@ fn peer_with_lost_log_is_probed_again() {
 fn full_window_opens_on_response() {
     let mut replicator = replicating(0);
     let full_request = replicator.record_sent(1, WINDOW_BYTES);
-    assert!(!replicator.wants_entries(NOW, WINDOW));
+    assert!(!replicator.wants_entries(NOW, WINDOW_REQUESTS));
     replicator.on_accepted(full_request, NOW);
     replicator.record_sent(1, WINDOW_BYTES - 1);
-    assert!(replicator.wants_entries(NOW, WINDOW), "acknowledged bytes must leave the window");
+    assert!(replicator.wants_entries(NOW, WINDOW_REQUESTS), "acknowledged bytes must leave the window");
 }
 
 #[test]
@@ -150,17 +156,17 @@ fn sends_one_request_at_a_time_after_rejection() {
     for failures in 1..=3 {
         replicator.record_sent(1, 1);
         replicator.pause_after_failure(version(1 + u64::from(failures)), NOW);
-        assert_eq!(replicator.errors(), failures);
+        assert_eq!(replicator.error_count(), failures);
         let probe = replicator.record_sent(0, 0);
         replicator.on_accepted(probe, NOW);
-        assert_eq!(replicator.errors(), failures, "a probe must not reset the error count");
+        assert_eq!(replicator.error_count(), failures, "a probe must not reset the error count");
     }
     let entries = replicator.record_sent(1, 1);
-    assert!(!replicator.wants_entries(NOW, WINDOW));
+    assert!(!replicator.wants_entries(NOW, WINDOW_REQUESTS));
     replicator.on_accepted(entries, NOW);
-    assert_eq!(replicator.errors(), 0);
+    assert_eq!(replicator.error_count(), 0);
     replicator.record_sent(1, 1);
-    assert!(replicator.wants_entries(NOW, WINDOW));
+    assert!(replicator.wants_entries(NOW, WINDOW_REQUESTS));
 }
 
 #[test]
@@ -201,7 +207,7 @@ fn heartbeat_mismatch_starts_one_probe() {
 }
 
 #[test]
-fn idle_peer_lacks_commit_index_until_sent() {
+fn idle_peer_needs_commit_index_until_it_is_sent() {
     let mut replicator = replicating(0);
     let entries = replicator.record_sent(5, 1);
     assert!(
@@ -232,7 +238,7 @@ fn stale_mismatch_keeps_match_index() {
     let (first, second) = (replicator.record_sent(2, 1), replicator.record_sent(2, 1));
     let third = replicator.record_sent(1, 1);
     assert_eq!(replicator.on_accepted(second, NOW), Some(LogIndex(4)));
-    replicator.on_mismatch(third, LogIndex(0), LogIndex::ZERO, version(2));
+    replicator.on_mismatch(third, LogIndex(0), NOTHING_COMPACTED, version(2));
     assert_eq!((replicator.next_index(), replicator.matched()), (LogIndex(5), LogIndex(4)));
     assert!(!replicator.is_in_flight(first));
 }
@@ -240,6 +246,6 @@ fn stale_mismatch_keeps_match_index() {
 #[test]
 fn installed_snapshot_advances_match_index() {
     let mut replicator = replicating(0);
-    replicator.on_installed(LogIndex(7), version(2));
+    replicator.on_snapshot_installed(LogIndex(7), version(2));
     assert_eq!((replicator.next_index(), replicator.matched()), (LogIndex(8), LogIndex(7)));
 }
