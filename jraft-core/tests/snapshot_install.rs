@@ -1,4 +1,8 @@
 //! InstallSnapshot on a follower: repeated, concurrent and superseded requests.
+//!
+//! The follower's state machine holds a string, which `follower.text()` returns. `follower.leader`
+//! is a scripted transport that acts as the leader. `RemoteSnapshot::new` takes the last index and
+//! the string, and the number passed to `request`, `install` and `install_success` is a term.
 #![cfg(feature = "wal")]
 
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -19,7 +23,7 @@ use tokio::sync::Semaphore;
 
 /// A leader that serves file chunks only when the test permits.
 struct SlowLeader {
-    /// Permits for file chunks.
+    /// Each permit allows one file chunk to be served.
     chunk_permits: Arc<Semaphore>,
     /// The number of requests for the snapshot table, which lists the files.
     table_requests: Arc<AtomicU32>,
@@ -199,7 +203,7 @@ fn new_leader_cancels_download_from_old_leader() {
 fn handles_install_request_during_snapshot_load() {
     in_virtual_time(async {
         let (_dir, follower) = start_follower().await;
-        let pause = follower.machine.loads.close();
+        let pause = follower.machine.loads.block_next();
         let (old, new) = (RemoteSnapshot::new(10, "ten"), RemoteSnapshot::new(20, "twenty"));
         let slow_leader = SlowLeader::new(&follower, &old);
         slow_leader.resume();
@@ -254,7 +258,7 @@ fn rejects_install_while_saving_snapshot() {
             );
         }
         follower.service.node().watch().until(|status| status.applied == next.index).await;
-        let (pause, new) = (follower.machine.saves.close(), RemoteSnapshot::new(20, "twenty"));
+        let (pause, new) = (follower.machine.saves.block_next(), RemoteSnapshot::new(20, "twenty"));
         let install_during_save = async {
             while follower.service.node().status().snapshot_progress.is_none() {
                 sleep_ms(1).await;
@@ -279,7 +283,7 @@ fn rejects_install_while_saving_snapshot() {
 }
 
 /// Installs a snapshot that ends at index 10, then halts the state machine with an entry that makes
-/// it panic. A valid entry follows that one. Returns the ID of the valid entry.
+/// it panic. Appends one valid entry after that, and returns the ID of the valid entry.
 async fn halt_state_machine(follower: &Follower) -> LogId {
     let old = RemoteSnapshot::new(10, "ten");
     assert_eq!(follower.install(&old, 1).await, install_success(1));
@@ -445,7 +449,8 @@ fn interrupted_download_keeps_completed_files() {
                 follower = Follower::start(dir.path()).await;
             }
             // Without a restart, the old download is still running. The new leader's first request
-            // then cancels that download and fails, so it must be retried. No file is withheld.
+            // then cancels that download and fails, so the request must be retried. The empty name
+            // means that no file is withheld.
             let requested_files = serve_all_files_except(&follower, "", &newer);
             let response = follower.leader.send_request(newer.request(PEERS[2], 2)).await;
             assert_eq!(response.is_ok(), should_restart, "{response:?}");

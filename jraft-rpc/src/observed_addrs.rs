@@ -49,7 +49,7 @@ impl ObservedAddrs {
     /// If the member is behind NAT, the observed address belongs to another machine and connecting
     /// to it is useless. The address is therefore returned only for [`TRIAL_PERIOD`] in each
     /// [`TRIAL_INTERVAL`].
-    pub(crate) fn candidate(&self, member: &Endpoint, now: MonoTime) -> Option<SocketAddr> {
+    pub(crate) fn address_to_try(&self, member: &Endpoint, now: MonoTime) -> Option<SocketAddr> {
         let mut observations = self.0.lock();
         let observation = observations
             .get_mut(member)
@@ -91,24 +91,24 @@ mod tests {
     #[test]
     fn fresh_address_is_tried_once_per_interval() {
         let (observations, member) = (ObservedAddrs::default(), "b.group:8081".parse().unwrap());
-        assert_eq!(observations.candidate(&member, at(100)), None);
+        assert_eq!(observations.address_to_try(&member, at(100)), None);
         observations.record(&member, "10.0.0.7:43210", at(100));
         let expected = Some("10.0.0.7:8081".parse().unwrap());
         assert_eq!(
-            [observations.candidate(&member, at(101)), observations.candidate(&member, at(103))],
+            [observations.address_to_try(&member, at(101)), observations.address_to_try(&member, at(103))],
             [expected, expected]
         );
         for secs in 104..161 {
             observations.record(&member, "10.0.0.7:43210", at(secs));
-            assert_eq!(observations.candidate(&member, at(secs)), None, "{secs}");
+            assert_eq!(observations.address_to_try(&member, at(secs)), None, "{secs}");
         }
-        assert_eq!(observations.candidate(&member, at(161)), expected);
+        assert_eq!(observations.address_to_try(&member, at(161)), expected);
         observations.record(&member, "[fd00::8]:43210", at(165));
         assert_eq!(
-            observations.candidate(&member, at(165)),
+            observations.address_to_try(&member, at(165)),
             Some("[fd00::8]:8081".parse().unwrap())
         );
-        assert_eq!(observations.candidate(&member, at(175)), None, "the observation must expire");
+        assert_eq!(observations.address_to_try(&member, at(175)), None, "the observation must expire");
     }
 
     #[test]
@@ -119,7 +119,7 @@ mod tests {
         {
             let member = member.parse().unwrap();
             observations.record(&member, from, at(1));
-            assert_eq!(observations.candidate(&member, at(1)), None);
+            assert_eq!(observations.address_to_try(&member, at(1)), None);
         }
     }
 }

@@ -25,6 +25,8 @@ use jraft_tests::world::World;
 const MAX_PROPOSAL_LATENCY: Duration = Duration::from_millis(100);
 /// Maximum memory growth that malformed input may cause, in KiB.
 const MAX_MEMORY_GROWTH_KIB: u64 = 64 << 10;
+/// The ID of every invalid request. `frame` uses the same ID.
+const REQUEST_ID: i32 = 7;
 
 /// The expected reaction to invalid input.
 #[derive(Debug)]
@@ -62,8 +64,9 @@ impl Fixture {
         RawConnection::connect(self.cluster.world(), self.cluster.address(index))
     }
 
-    /// Sends `bytes` to a follower and to the leader.
-    fn send(&mut self, label: &str, bytes: &[u8], expect: &Expect) {
+    /// Sends `bytes` to the leader and to a follower. Asserts that each reacts as expected and that
+    /// the group stays healthy.
+    fn assert_reaction(&mut self, label: &str, bytes: &[u8], expect: &Expect) {
         let leader = self.cluster.leader().unwrap();
         for index in [leader, (leader + 1) % 3] {
             let mut connection = self.connect(index);
@@ -84,7 +87,7 @@ impl Fixture {
     }
 
     /// Asserts that there was no election and that all nodes have the same state.
-    fn finish(self) {
+    fn check_and_shut_down(self) {
         self.cluster.await_convergence();
         let terms: Vec<Term> = self.cluster.status().iter().map(|status| status.term).collect();
         assert_eq!(terms, self.terms, "there must be no election");
@@ -105,8 +108,7 @@ fn check_reaction(label: &str, connection: &mut RawConnection, expect: &Expect) 
             assert!(connection.received.is_empty(), "{label}: {:?}", connection.received)
         }
         (Expect::Status(status), ReadOutcome::Frame(Frame::Response(response))) => {
-            // The tests use 7 as the ID of every invalid request.
-            assert_eq!((response.id, response.status), (7, *status), "{label}");
+            assert_eq!((response.id, response.status), (REQUEST_ID, *status), "{label}");
             assert!(
                 response.class.is_empty() && response.content.is_empty(),
                 "{label}: {response:?}"
@@ -185,10 +187,10 @@ fn vote(group: &str, from: &str, to: &str) -> RaftRequest {
 #[test]
 fn invalid_framing_closes_only_that_connection() {
     let mut fixture = Fixture::new("unit");
-    let start = frame(b"x", b"", b"");
+    let valid_frame = frame(b"x", b"", b"");
     // In a request frame, bytes 14..16 are the length of the class name, 16..18 that of the header,
     // and 18..22 that of the content.
-    let with_length = |length: i32| [&start[..18], &length.to_be_bytes()].concat();
+    let with_content_length = |length: i32| [&valid_frame[..18], &length.to_be_bytes()].concat();
     let mut rng = SeededRng::new(7).stream("garbage");
     let mut garbage: Vec<u8> = (0..8192).flat_map(|_| rng().to_be_bytes()).collect();
     garbage[0] = 0x80;
@@ -197,47 +199,47 @@ fn invalid_framing_closes_only_that_connection() {
         ("an HTTP request", b"GET / HTTP/1.1\r\nHost: x\r\n\r\n".to_vec()),
         ("a TLS hello", vec![0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc, 3, 3, 1, 2, 3, 4]),
         ("an SSH banner", b"SSH-2.0-OpenSSH_9.6\r\n".to_vec()),
-        ("a content length of -1", with_length(-1)),
-        ("a content length of 2^31-1", with_length(i32::MAX)),
-        ("a content length over the limit", with_length((64 << 20) + 1)),
-        ("a class name length of -1", [&start[..14], &[0xff; 8]].concat()),
+        ("a content length of -1", with_content_length(-1)),
+        ("a content length of 2^31-1", with_content_length(i32::MAX)),
+        ("a content length over the limit", with_content_length((64 << 20) + 1)),
+        ("a class name length of -1", [&valid_frame[..14], &[0xff; 8]].concat()),
         ("an unknown frame type", vec![1, 9, 0, 1]),
         ("an unknown command", vec![1, 1, 0, 9]),
         ("a frame of bolt protocol version 2", recorded("1.4.1/odd.ping_v2.request")),
         ("a response", response),
         ("garbage", garbage),
     ] {
-        fixture.send(label, &bytes, &Expect::Closed);
+        fixture.assert_reaction(label, &bytes, &Expect::Closed);
     }
-    fixture.finish();
+    fixture.check_and_shut_down();
 }
 
 #[test]
 fn invalid_requests_are_rejected_without_side_effects() {
     let mut fixture = Fixture::new("group");
     let group = fixture.cluster.group();
-    let me = fixture.cluster.address(0).to_owned();
+    let target = fixture.cluster.address(0).to_owned();
     let other = fixture.cluster.address(1).to_owned();
     let parse_error = Expect::Status(ResponseStatus::SERVER_DESERIAL_EXCEPTION);
     let no_processor = Expect::Status(ResponseStatus::SERVER_EXCEPTION);
-    fixture.send("an unknown class", &frame(b"org.example.Gadget", b"", b"x"), &no_processor);
-    fixture.send(
+    fixture.assert_reaction("an unknown class", &frame(b"org.example.Gadget", b"", b"x"), &no_processor);
+    fixture.assert_reaction(
         "a class that is not a request",
         &frame(class(Class::RequestVoteResponse), b"", b"x"),
         &no_processor,
     );
-    fixture.send(
+    fixture.assert_reaction(
         "a missing field",
         &frame(class(Class::RequestVoteRequest), b"", b"\x0a\x05group"),
         &parse_error,
     );
-    fixture.send(
+    fixture.assert_reaction(
         "invalid protobuf",
         &frame(class(Class::TimeoutNowRequest), b"", &[0xff; 40]),
         &parse_error,
     );
-    fixture.send("no content", &frame(class(Class::PingRequest), b"", b""), &parse_error);
-    fixture.send(
+    fixture.assert_reaction("no content", &frame(class(Class::PingRequest), b"", b""), &parse_error);
+    fixture.assert_reaction(
         "an invalid ReadIndex request",
         &frame(class(Class::ReadIndexRequest), b"", b"x"),
         &parse_error,
@@ -245,7 +247,7 @@ fn invalid_requests_are_rejected_without_side_effects() {
 
     let with_data_len = |len: u8| {
         let mut bytes =
-            request_frame(&append(group, &other, &me, &[b"0123456789", b"0123456789"]), 7);
+            request_frame(&append(group, &other, &target, &[b"0123456789", b"0123456789"]), REQUEST_ID);
         // `0x20` is the protobuf key of an entry's data length, which is 10 here.
         let offset = bytes
             .windows(2)
@@ -254,20 +256,20 @@ fn invalid_requests_are_rejected_without_side_effects() {
         bytes[offset + 1] = len;
         bytes
     };
-    fixture.send(
+    fixture.assert_reaction(
         "a data length that is too large",
         &with_data_len(11),
         &Expect::Error(RaftError::EINVAL, "shorter than the sum"),
     );
-    fixture.send(
+    fixture.assert_reaction(
         "a data length that is too small",
         &with_data_len(9),
         &Expect::Error(RaftError::EINVAL, "longer than the sum"),
     );
-    let mut corrupt = request_frame(&append(group, &other, &me, &[b"0123456789"]), 7);
+    let mut corrupt = request_frame(&append(group, &other, &target, &[b"0123456789"]), REQUEST_ID);
     *corrupt.last_mut().unwrap() ^= 1;
     // Only node 0, to which the request is addressed, verifies the checksum. The other nodes reject
-    // the request earlier, because its peer ID is not theirs.
+    // the request earlier, because it is not addressed to them.
     for index in 0..3 {
         let mut connection = fixture.connect(index);
         connection.send(&corrupt);
@@ -280,46 +282,46 @@ fn invalid_requests_are_rejected_without_side_effects() {
     fixture.assert_healthy("a corrupt entry");
 
     let without_header = {
-        let complete = request_frame(&append(group, &other, &me, &[b"x"]), 7);
+        let complete = request_frame(&append(group, &other, &target, &[b"x"]), REQUEST_ID);
         let header = u16::from_be_bytes([complete[16], complete[17]]) as usize;
         let content = &complete[22 + class(Class::AppendEntriesRequest).len() + header..];
         frame(class(Class::AppendEntriesRequest), b"", content)
     };
-    fixture.send("entries without a header", &without_header, &Expect::Ignored);
+    fixture.assert_reaction("entries without a header", &without_header, &Expect::Ignored);
     let oversized = [b"\x3a\x04\x08\x01\x10\x02".repeat(200_000), b"\x4a\x00".to_vec()].concat();
     let oversized = frame(class(Class::AppendEntriesRequest), b"h", &oversized);
-    fixture.send(
+    fixture.assert_reaction(
         "200,000 empty entries",
         &oversized,
         &Expect::Error(RaftError::EINVAL, "more than 65536 entries"),
     );
-    fixture.finish();
+    fixture.check_and_shut_down();
 }
 
 #[test]
 fn rejects_requests_for_other_group_or_peer() {
     let mut fixture = Fixture::new("unit");
-    let (group, me) = (fixture.cluster.group(), fixture.cluster.address(0).to_owned());
+    let (group, target) = (fixture.cluster.group(), fixture.cluster.address(0).to_owned());
     let outsider = "192.0.2.1:1";
     let peer_not_found = || Expect::Error(RaftError::ENOENT, "Peer id not found");
-    fixture.send(
+    fixture.assert_reaction(
         "a vote request for another group",
-        &request_frame(&vote("other", outsider, &me), 7),
+        &request_frame(&vote("other", outsider, &target), REQUEST_ID),
         &peer_not_found(),
     );
-    fixture.send(
+    fixture.assert_reaction(
         "a vote request for another node",
-        &request_frame(&vote(group, &me, outsider), 7),
+        &request_frame(&vote(group, &target, outsider), REQUEST_ID),
         &peer_not_found(),
     );
-    fixture.send(
+    fixture.assert_reaction(
         "entries for another group",
-        &request_frame(&append("other", &me, &me, &[b"x"]), 7),
+        &request_frame(&append("other", &target, &target, &[b"x"]), REQUEST_ID),
         &peer_not_found(),
     );
-    fixture.send(
+    fixture.assert_reaction(
         "entries for another node",
-        &request_frame(&append(group, &me, outsider, &[b"x"]), 7),
+        &request_frame(&append(group, &target, outsider, &[b"x"]), REQUEST_ID),
         &peer_not_found(),
     );
     let timeout_now = RaftRequest::TimeoutNow(TimeoutNowRequest {
@@ -327,27 +329,27 @@ fn rejects_requests_for_other_group_or_peer() {
         cause: Default::default(),
         group: "other".parse().unwrap(),
         server: outsider.parse().unwrap(),
-        peer: me.parse().unwrap(),
+        peer: target.parse().unwrap(),
         term: Term(1),
     });
-    fixture.send(
+    fixture.assert_reaction(
         "TimeoutNow for another group",
-        &request_frame(&timeout_now, 7),
+        &request_frame(&timeout_now, REQUEST_ID),
         &peer_not_found(),
     );
-    let leader =
+    let get_leader =
         RaftRequest::GetLeader(GetLeaderRequest { group: "other".parse().unwrap(), peer: None });
     let empty = Expect::Error(RaftError::ENOENT, "Empty nodes in group other");
-    fixture.send("GetLeader for another group", &request_frame(&leader, 7), &empty);
-    fixture.finish();
+    fixture.assert_reaction("GetLeader for another group", &request_frame(&get_leader, REQUEST_ID), &empty);
+    fixture.check_and_shut_down();
 }
 
 #[test]
 fn tolerates_partial_frames_and_connection_floods() {
     let mut fixture = Fixture::new("unit");
-    let start = frame(b"x", b"", b"");
+    let valid_frame = frame(b"x", b"", b"");
     // Only the header of this 64 MiB frame arrives. The node must not allocate the full size.
-    let partial = [&start[..18], &(64_i32 << 20).to_be_bytes(), &start[22..]].concat();
+    let partial = [&valid_frame[..18], &(64_i32 << 20).to_be_bytes(), &valid_frame[22..]].concat();
     let mut held = Vec::new();
     for _ in 0..50 {
         let mut connection = fixture.connect(0);
@@ -370,7 +372,7 @@ fn tolerates_partial_frames_and_connection_floods() {
         fixture.cluster.world().wait(Duration::from_millis(1));
     }
     assert_eq!(connection.response().id, 9, "a fragmented frame must be reassembled");
-    fixture.finish();
+    fixture.check_and_shut_down();
 }
 
 /// Starts a node with the peer ID to which the recorded SOFAJRaft requests are addressed. Its
@@ -418,9 +420,10 @@ fn responses_match_sofajraft_recordings() {
         connection.send(&recorded(&format!("{version}/request_vote.prevote_granted.request")));
         assert!(connection.response().content.starts_with(b"\x08\x00\x10\x00"), "{version}");
         check_recorded(&mut connection, &format!("{version}/append_entries.probe"));
-        // Send the recorded leader's first entry. The request is built here, because the recording
-        // has it only for another follower. The expected bytes encode `term = 1, success = true`.
-        connection.send(&request_frame(&first_entry(), 1));
+        // Send the recorded leader's first entry. The request is built here, because the recorded
+        // request with that entry is addressed to another follower. The expected bytes encode
+        // `term = 1, success = true`.
+        connection.send(&request_frame(&append_first_entry(), 1));
         assert!(connection.response().content.starts_with(b"\x08\x01\x10\x01"), "{version}");
         check_recorded(&mut connection, &format!("{version}/append_entries.heartbeat"));
         let status = service.node().status();
@@ -430,7 +433,7 @@ fn responses_match_sofajraft_recordings() {
     }
 }
 
-fn first_entry() -> RaftRequest {
+fn append_first_entry() -> RaftRequest {
     let peers =
         ["127.0.0.1:18181", "127.0.0.1:18182", "127.0.0.1:18183"].map(|peer| peer.parse().unwrap());
     let conf = jraft_core::members::Configuration::new(peers.to_vec(), Vec::new());

@@ -16,14 +16,14 @@ pub(super) struct AppMachine<A: App> {
     /// Whether a saved snapshot has been decoded again as a check. Some types cannot deserialize
     /// their own output, which would otherwise go unnoticed until a snapshot is loaded. The check
     /// is skipped after it has passed once.
-    is_verified: Arc<AtomicBool>,
+    is_decoding_verified: Arc<AtomicBool>,
 }
 
 impl<A: App> AppMachine<A> {
     /// Returns the state machine and a reference to its state for readers.
     pub(super) fn new(app: A) -> (Self, State<A>) {
         let state = State::new(app);
-        (Self { state: state.clone(), is_verified: Arc::default() }, state)
+        (Self { state: state.clone(), is_decoding_verified: Arc::default() }, state)
     }
 }
 
@@ -42,22 +42,24 @@ impl<A: App> StateMachine for AppMachine<A> {
     }
 
     /// Encodes the state. No commands are applied during the encoding, unless the app implements
-    /// [`fork`](App::fork). Before the first snapshot is written, it is decoded to check that it
-    /// can be loaded.
+    /// [`fork`](App::fork), which returns a copy that is encoded in the background. Before the
+    /// first snapshot is written, it is decoded to check that it can be loaded.
     fn on_snapshot_save(&mut self) -> Option<SaveSnapshot> {
         let app = self.state.lock();
-        let is_verified = Arc::clone(&self.is_verified);
+        let is_decoding_verified = Arc::clone(&self.is_decoding_verified);
         let save_with = |encode: Box<dyn FnOnce() -> Result<Vec<u8>, ApplyError> + Send>| {
             SaveSnapshot::new(move |writer| {
                 let bytes = encode()?;
+                // A hash check saves the state only to compare its hash with those of other
+                // members.
                 if writer.is_hash_check() && !has_stable_encoding::<A>(&bytes)? {
                     return Err(ApplyError::new(UNSTABLE_ENCODING));
                 }
-                if !is_verified.load(Ordering::Relaxed) {
+                if !is_decoding_verified.load(Ordering::Relaxed) {
                     decode_state::<A>(&bytes).map_err(|error| {
                         ApplyError::new(format!("cannot decode the encoded state: {error}"))
                     })?;
-                    is_verified.store(true, Ordering::Relaxed);
+                    is_decoding_verified.store(true, Ordering::Relaxed);
                 }
                 Ok(writer.write(STATE_FILE, &bytes)?)
             })

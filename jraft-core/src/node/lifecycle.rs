@@ -252,7 +252,7 @@ impl NodeImpl {
 
     /// Implements `Node::watch_leader`.
     pub(super) fn watch_leader(&self) -> StatusWatch {
-        StatusWatch::leadership(Arc::clone(&self.view))
+        StatusWatch::for_leadership(Arc::clone(&self.view))
     }
 }
 

@@ -20,7 +20,7 @@ use crate::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 /// The latest published view.
 #[derive(Debug)]
 pub(crate) struct ViewCell {
-    cell: Mutex<Cell>,
+    data: Mutex<ViewData>,
     applied: AtomicU64,
     /// The cluster's protocol and application versions. They are atomics because every proposal
     /// reads them.
@@ -28,18 +28,19 @@ pub(crate) struct ViewCell {
     cluster_app_version: AtomicU32,
     /// Bytes written for the snapshot in progress.
     snapshot_bytes: Arc<AtomicU64>,
-    /// Whether a watch on `Cell::all_changes` was ever created. Until then, `set_applied` has no
-    /// watch to wake and skips the lock.
+    /// Whether a watch on `ViewData::all_changes` was ever created. Until then, `set_applied` has
+    /// no watch to wake and skips the lock.
     is_watched: AtomicBool,
 }
 
 #[derive(Debug)]
-struct Cell {
+struct ViewData {
     status: NodeStatus,
     /// The configuration last copied into `status`.
     conf: Arc<ConfigurationEntry>,
+    /// The cluster version and the group clock.
     group_info: Arc<GroupInfo>,
-    /// The most recent known leader. It is retained while the group has no leader.
+    /// The most recent known leader, which is retained while the group has no leader.
     last_leader: Option<PeerId>,
     /// The number of times that `last_leader` has changed.
     leader_changes: u64,
@@ -48,7 +49,7 @@ struct Cell {
     all_changes: Changes,
     /// Counts only role and leader changes, so that a watch on them is not woken by every batch of
     /// entries.
-    leadership: Changes,
+    leadership_changes: Changes,
     next_watch_id: u64,
 }
 
@@ -60,7 +61,7 @@ struct Changes {
     wakers: Vec<(u64, Waker)>,
 }
 
-/// Wakers to notify of a change. Wake them outside any lock, since they can run arbitrary code.
+/// The wakers to notify of a change. Wake them outside any lock, since they can run arbitrary code.
 #[must_use]
 #[derive(Debug)]
 pub(crate) struct Wakers(Vec<(u64, Waker)>);
@@ -74,7 +75,7 @@ impl Wakers {
 impl ViewCell {
     /// Creates a view. `snapshot_bytes` counts the bytes written for the snapshot in progress.
     pub(crate) fn new(status: NodeStatus, snapshot_bytes: Arc<AtomicU64>) -> Self {
-        let cell = Cell {
+        let data = ViewData {
             status,
             conf: Arc::default(),
             group_info: Arc::default(),
@@ -82,15 +83,15 @@ impl ViewCell {
             leader_changes: 0,
             leader_since: MonoTime::ZERO,
             all_changes: Changes::default(),
-            leadership: Changes::default(),
+            leadership_changes: Changes::default(),
             next_watch_id: 0,
         };
         Self {
             cluster_protocol_version: AtomicU32::new(
-                cell.group_info.cluster_version.protocol_version,
+                data.group_info.cluster_version.protocol_version,
             ),
-            cluster_app_version: AtomicU32::new(cell.group_info.cluster_version.app_version),
-            cell: Mutex::new(cell),
+            cluster_app_version: AtomicU32::new(data.group_info.cluster_version.app_version),
+            data: Mutex::new(data),
             applied: AtomicU64::new(0),
             snapshot_bytes,
             is_watched: AtomicBool::new(false),
@@ -99,8 +100,8 @@ impl ViewCell {
 
     /// Copies the changed fields from `state`. Called after every state update.
     pub(crate) fn publish(&self, state: &NodeState, now: MonoTime) -> Wakers {
-        let mut cell = self.cell.lock();
-        let view = &mut cell.status;
+        let mut data = self.data.lock();
+        let view = &mut data.status;
         let leader_changed = clone_if_changed(&mut view.leader, state.leader());
         let leadership_changed = set_if_changed(&mut view.role, state.role()) | leader_changed;
         let mut changed = leadership_changed
@@ -119,29 +120,29 @@ impl ViewCell {
             changed = true;
         }
         if leader_changed {
-            cell.leader_since = now;
-            if state.leader().is_some() && clone_if_changed(&mut cell.last_leader, state.leader()) {
-                cell.leader_changes += 1;
+            data.leader_since = now;
+            if state.leader().is_some() && clone_if_changed(&mut data.last_leader, state.leader()) {
+                data.leader_changes += 1;
             }
         }
-        if !Arc::ptr_eq(&cell.conf, state.conf()) {
-            cell.conf = Arc::clone(state.conf());
-            cell.status.conf = cell.conf.conf.clone();
-            cell.status.cluster_id = cell.conf.cluster_id;
+        if !Arc::ptr_eq(&data.conf, state.conf()) {
+            data.conf = Arc::clone(state.conf());
+            data.status.conf = data.conf.conf.clone();
+            data.status.cluster_id = data.conf.cluster_id;
             changed = true;
         }
-        if !Arc::ptr_eq(&cell.group_info, state.group_info()) {
-            cell.group_info = Arc::clone(state.group_info());
-            let versions = &cell.group_info.cluster_version;
+        if !Arc::ptr_eq(&data.group_info, state.group_info()) {
+            data.group_info = Arc::clone(state.group_info());
+            let versions = &data.group_info.cluster_version;
             self.cluster_protocol_version.store(versions.protocol_version, Ordering::Relaxed);
             self.cluster_app_version.store(versions.app_version, Ordering::Relaxed);
         }
         if !changed {
             return Wakers(Vec::new());
         }
-        let mut wakers = cell.all_changes.notify();
+        let mut wakers = data.all_changes.notify();
         if leadership_changed {
-            wakers.0.extend(cell.leadership.notify().0);
+            wakers.0.extend(data.leadership_changes.notify().0);
         }
         wakers
     }
@@ -153,7 +154,7 @@ impl ViewCell {
         // wake-up is lost.
         self.applied.store(index.0, Ordering::SeqCst);
         if self.is_watched.load(Ordering::SeqCst) {
-            let wakers = self.cell.lock().all_changes.notify();
+            let wakers = self.data.lock().all_changes.notify();
             wakers.wake();
         }
     }
@@ -163,7 +164,7 @@ impl ViewCell {
     }
 
     pub(crate) fn group_info(&self) -> Arc<GroupInfo> {
-        Arc::clone(&self.cell.lock().group_info)
+        Arc::clone(&self.data.lock().group_info)
     }
 
     pub(crate) fn cluster_protocol_version(&self) -> u32 {
@@ -175,12 +176,12 @@ impl ViewCell {
     }
 
     pub(crate) fn status(&self) -> NodeStatus {
-        self.complete_status(&self.cell.lock())
+        self.complete_status(&self.data.lock())
     }
 
-    /// Returns the cell's status, with the fields that are published through atomics filled in.
-    fn complete_status(&self, cell: &Cell) -> NodeStatus {
-        let mut status = cell.status.clone();
+    /// Returns the status in `data`, with the fields that are published through atomics filled in.
+    fn complete_status(&self, data: &ViewData) -> NodeStatus {
+        let mut status = data.status.clone();
         status.applied = self.applied();
         if let Some(progress) = &mut status.snapshot_progress {
             progress.bytes = self.snapshot_bytes.load(Ordering::Relaxed);
@@ -190,25 +191,25 @@ impl ViewCell {
 
     /// Returns when the known leader last changed, and how many leader changes this node has seen.
     pub(crate) fn leader_changes(&self) -> (MonoTime, u64) {
-        let cell = self.cell.lock();
-        (cell.leader_since, cell.leader_changes)
+        let data = self.data.lock();
+        (data.leader_since, data.leader_changes)
     }
 
     pub(crate) fn role(&self) -> Role {
-        self.cell.lock().status.role
+        self.data.lock().status.role
     }
 
     pub(crate) fn term(&self) -> Term {
-        self.cell.lock().status.term
+        self.data.lock().status.term
     }
 
     /// Returns why the state machine halted, if it did.
     pub(crate) fn halt_reason(&self) -> Option<Status> {
-        self.cell.lock().status.halted.as_ref().map(|halted| halted.reason.clone())
+        self.data.lock().status.halted.as_ref().map(|halted| halted.reason.clone())
     }
 
     pub(crate) fn leader(&self) -> Option<PeerId> {
-        self.cell.lock().status.leader.clone()
+        self.data.lock().status.leader.clone()
     }
 }
 
@@ -244,27 +245,27 @@ pub struct StatusWatch {
     watch_id: u64,
     seen_version: u64,
     /// Selects the kind of change to watch.
-    select: fn(&mut Cell) -> &mut Changes,
+    select: fn(&mut ViewData) -> &mut Changes,
 }
 
 impl StatusWatch {
     /// Creates a watch for all changes.
     pub(crate) fn new(cell: Arc<ViewCell>) -> Self {
         cell.is_watched.store(true, Ordering::SeqCst);
-        Self::subscribe(cell, |cell| &mut cell.all_changes)
+        Self::subscribe(cell, |data| &mut data.all_changes)
     }
 
     /// Creates a watch for role and leader changes.
-    pub(crate) fn leadership(cell: Arc<ViewCell>) -> Self {
-        Self::subscribe(cell, |cell| &mut cell.leadership)
+    pub(crate) fn for_leadership(cell: Arc<ViewCell>) -> Self {
+        Self::subscribe(cell, |data| &mut data.leadership_changes)
     }
 
-    fn subscribe(cell: Arc<ViewCell>, select: fn(&mut Cell) -> &mut Changes) -> Self {
-        let mut inner = cell.cell.lock();
-        inner.next_watch_id += 1;
-        let watch_id = inner.next_watch_id;
-        let seen_version = select(&mut inner).version;
-        drop(inner);
+    fn subscribe(cell: Arc<ViewCell>, select: fn(&mut ViewData) -> &mut Changes) -> Self {
+        let mut data = cell.data.lock();
+        data.next_watch_id += 1;
+        let watch_id = data.next_watch_id;
+        let seen_version = select(&mut data).version;
+        drop(data);
         Self { cell, watch_id, seen_version, select }
     }
 
@@ -318,11 +319,11 @@ impl Future for Changed<'_> {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<NodeStatus> {
         let watch = &mut self.0;
-        let mut cell = watch.cell.cell.lock();
-        let changes = (watch.select)(&mut cell);
+        let mut data = watch.cell.data.lock();
+        let changes = (watch.select)(&mut data);
         if changes.version != watch.seen_version {
             watch.seen_version = changes.version;
-            return Poll::Ready(watch.cell.complete_status(&cell));
+            return Poll::Ready(watch.cell.complete_status(&data));
         }
         changes.register(watch.watch_id, context);
         Poll::Pending
@@ -333,11 +334,12 @@ impl Drop for Changed<'_> {
     /// Removes the waker, so that cancelled waits do not accumulate.
     fn drop(&mut self) {
         let watch = &self.0;
-        let waker = (watch.select)(&mut watch.cell.cell.lock()).deregister(watch.watch_id);
+        let waker = (watch.select)(&mut watch.cell.data.lock()).deregister(watch.watch_id);
         drop(waker);
     }
 }
 
+/// Sets `field` to `new`, and returns whether the value changed.
 fn set_if_changed<T: PartialEq>(field: &mut T, new: T) -> bool {
     let changed = *field != new;
     *field = new;
@@ -364,7 +366,7 @@ mod tests {
         let (mut first, mut second) =
             (StatusWatch::new(Arc::clone(&cell)), StatusWatch::new(Arc::clone(&cell)));
         let mut context = Context::from_waker(Waker::noop());
-        let waiting = || cell.cell.lock().all_changes.wakers.len();
+        let waiting = || cell.data.lock().all_changes.wakers.len();
         for _ in 0..3 {
             let mut change = Box::pin(first.changed());
             assert!(change.as_mut().poll(&mut context).is_pending());

@@ -124,8 +124,8 @@ impl RaftGroupBuilder {
 
     /// Sets the members of a new group. Used only while the log is empty.
     ///
-    /// Keep this list up to date after membership changes. If all members of an outdated list lose
-    /// their disks, they can bootstrap a second, empty group, although a member that was added
+    /// Keep this list up to date after membership changes. If all members in an outdated list lose
+    /// their disks, they can bootstrap a second, empty group, even though a member that was added
     /// later still has the data.
     ///
     /// If the list is unset, `""` or `"-"`, the node waits until a leader adds it with
@@ -222,8 +222,8 @@ impl RaftGroupBuilder {
     }
 
     /// Declares that every command in the log is wrapped in an envelope (the header that forwarding
-    /// adds). The node then rejects tasks that are proposed directly, because they have no
-    /// envelope.
+    /// adds), which `extract_command` removes. The node then rejects tasks that are proposed
+    /// directly, because they have no envelope.
     pub(crate) const fn with_envelope(mut self, extract_command: ExtractCommand) -> Self {
         self.extract_command = Some(extract_command);
         self
@@ -347,7 +347,8 @@ impl RaftGroupBuilder {
         let env = plan.env.clone();
         env.spawn_on_loop("start", async move {
             let started = plan.execute(machine).await.map(|member| UnclaimedMember(Some(member)));
-            // If the caller has dropped its future, dropping the result stops the node.
+            // If the caller has dropped its future, the send fails and the `UnclaimedMember` is
+            // dropped, which stops the node.
             drop(sender.send(started));
         });
         let stopped_error =
@@ -376,9 +377,9 @@ impl RaftGroupBuilder {
         let mut env = event_loop.env.clone();
         let timer = event_loop.timer.clone();
         if let Some(logger) = self.logger {
-            env.log = runtime.isolate_logger(logger);
+            env.log = runtime.wrap_user_logger(logger);
         }
-        let missing = |missing, call| StartError::Missing { missing, call };
+        let missing = |what, builder_method| StartError::Missing { missing: what, call: builder_method };
         let mut storages = self.storages;
         let mut rpc = self.rpc;
         let transport = match (&rpc, &self.network) {

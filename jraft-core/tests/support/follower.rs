@@ -33,7 +33,7 @@ pub(crate) struct Gate(Arc<Mutex<Option<oneshot::Receiver<()>>>>);
 
 impl Gate {
     /// Blocks the next caller until the returned sender is dropped.
-    pub(crate) fn close(&self) -> oneshot::Sender<()> {
+    pub(crate) fn block_next(&self) -> oneshot::Sender<()> {
         let (release, receiver) = oneshot::channel();
         *self.0.lock().unwrap() = Some(receiver);
         release

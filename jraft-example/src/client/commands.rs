@@ -216,7 +216,7 @@ async fn run_load(clients: Vec<CounterClient>, duration: Duration, read_percent:
     let started = real_time::now();
     let workload = Workload::start(
         clients,
-        WorkloadOptions { reads: read_percent, ..WorkloadOptions::default() },
+        WorkloadOptions { read_percent, ..WorkloadOptions::default() },
         &stats,
     );
     real_time::sleep(duration).await;

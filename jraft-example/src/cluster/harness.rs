@@ -150,7 +150,7 @@ impl Harness {
         // Measure in a separate task, because one poll of the servers can take longer than the
         // failover.
         let failover = real_time::spawn(async move {
-            while !stats.has_acked_since(killed_at) {
+            while !stats.has_acked_write_started_after(killed_at) {
                 real_time::sleep(Duration::from_millis(1)).await;
             }
             killed_at.elapsed()

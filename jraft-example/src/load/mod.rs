@@ -32,11 +32,11 @@ pub struct WorkloadStats {
     /// Latency of successful reads.
     pub read_latency: Histogram,
     non_monotonic_responses: AtomicU64,
-    started: Instant,
-    /// Time of the last acknowledgement, in microseconds since `started`.
+    created_at: Instant,
+    /// Time of the last acknowledgement, in microseconds since `created_at`.
     last_acked_us: AtomicU64,
-    /// Latest start time of an acknowledged write, in microseconds since `started`.
-    last_start_us: AtomicU64,
+    /// Latest start time of an acknowledged write, in microseconds since `created_at`.
+    last_acked_write_start_us: AtomicU64,
     longest_gap_us: AtomicU64,
 }
 
@@ -60,9 +60,9 @@ impl Default for WorkloadStats {
             latency: Histogram::default(),
             read_latency: Histogram::default(),
             non_monotonic_responses: AtomicU64::new(0),
-            started: real_time::now(),
+            created_at: real_time::now(),
             last_acked_us: AtomicU64::new(0),
-            last_start_us: AtomicU64::new(0),
+            last_acked_write_start_us: AtomicU64::new(0),
             longest_gap_us: AtomicU64::new(0),
         }
     }
@@ -75,20 +75,20 @@ impl WorkloadStats {
     }
 
     /// Returns whether a write that started after `instant` has been acknowledged.
-    pub fn has_acked_since(&self, instant: Instant) -> bool {
-        self.last_start_us.load(Ordering::Relaxed) > self.micros_since_start(instant)
+    pub fn has_acked_write_started_after(&self, instant: Instant) -> bool {
+        self.last_acked_write_start_us.load(Ordering::Relaxed) > self.micros_since_start(instant)
     }
 
-    /// Returns how often a worker received a counter value that was too low, given the previous
-    /// value that it received. If all deltas are positive, any such response is a consistency
-    /// violation.
+    /// Returns how often a worker received a counter value below the previous value that it
+    /// received (plus the delta, for a write). If all deltas are positive, any such response is a
+    /// consistency violation.
     pub fn non_monotonic_responses(&self) -> u64 {
         self.non_monotonic_responses.load(Ordering::Relaxed)
     }
 
     fn record_ack(&self, delta: i64, started: Instant) {
         self.latency.record(started.elapsed());
-        self.last_start_us.fetch_max(self.micros_since_start(started), Ordering::Relaxed);
+        self.last_acked_write_start_us.fetch_max(self.micros_since_start(started), Ordering::Relaxed);
         let now = self.micros_since_start(real_time::now());
         let last = self.last_acked_us.fetch_max(now, Ordering::Relaxed);
         // The time before the first acknowledgement does not count as a gap, because the statistics
@@ -100,7 +100,7 @@ impl WorkloadStats {
     }
 
     fn micros_since_start(&self, instant: Instant) -> u64 {
-        instant.saturating_duration_since(self.started).as_micros() as u64
+        instant.saturating_duration_since(self.created_at).as_micros() as u64
     }
 }
 
@@ -120,14 +120,14 @@ pub struct WorkloadOptions {
     /// Delay between two writes of a worker.
     pub pause: Duration,
     /// Percentage of operations that are reads.
-    pub reads: u8,
+    pub read_percent: u8,
 }
 
 impl WorkloadOptions {
     /// Returns whether a worker's operation number `iteration` is a read. Reads are spread evenly
     /// among the writes.
     fn is_read(&self, iteration: i64) -> bool {
-        let reads_before = |iteration: i64| iteration * i64::from(self.reads) / 100;
+        let reads_before = |iteration: i64| iteration * i64::from(self.read_percent) / 100;
         reads_before(iteration + 1) > reads_before(iteration)
     }
 }

@@ -300,7 +300,7 @@ impl Connection {
         }
     }
 
-    pub(super) fn mark_up(&self) {
+    pub(super) fn mark_connected(&self) {
         self.record_read(self.now());
         self.has_response.store(false, Ordering::Relaxed);
         let mut state = self.state.lock();

@@ -86,7 +86,7 @@ pub(super) struct PendingCalls {
     raft_calls: usize,
     /// The time since which this side has awaited a Raft response without receiving any data. The
     /// session uses it to detect an unresponsive peer, so the expiry of a call does not reset it.
-    wait_start: Option<MonoTime>,
+    awaiting_response_since: Option<MonoTime>,
 }
 
 impl PendingCalls {
@@ -99,7 +99,7 @@ impl PendingCalls {
     }
 
     /// Adds a call. Returns whether the timer must be rescheduled, because the call has the
-    /// earliest deadline or sets `wait_start`.
+    /// earliest deadline or sets `awaiting_response_since`.
     pub(super) fn insert(
         &mut self,
         id: i32,
@@ -107,9 +107,9 @@ impl PendingCalls {
         timeout: Duration,
         waiter: Waiter,
     ) -> bool {
-        let starts_wait = waiter.is_raft() && self.wait_start.is_none();
+        let starts_wait = waiter.is_raft() && self.awaiting_response_since.is_none();
         if starts_wait {
-            self.wait_start = Some(now);
+            self.awaiting_response_since = Some(now);
         }
         self.raft_calls += usize::from(waiter.is_raft());
         let call = Call { sent_at: now, timeout, waiter };
@@ -131,12 +131,12 @@ impl PendingCalls {
     /// Records that data was received, which restarts the wait if Raft calls are still pending. The
     /// calls whose responses were in that data must already have been removed.
     pub(super) fn record_read(&mut self, now: MonoTime) {
-        self.wait_start = (self.raft_calls > 0).then_some(now);
+        self.awaiting_response_since = (self.raft_calls > 0).then_some(now);
     }
 
-    /// Returns the earliest deadline and `wait_start`.
-    pub(super) fn deadline_and_wait_start(&self) -> (Option<MonoTime>, Option<MonoTime>) {
-        (self.deadlines.first().map(|(deadline, _)| *deadline), self.wait_start)
+    /// Returns the earliest deadline and `awaiting_response_since`.
+    pub(super) fn next_deadline_and_awaiting_since(&self) -> (Option<MonoTime>, Option<MonoTime>) {
+        (self.deadlines.first().map(|(deadline, _)| *deadline), self.awaiting_response_since)
     }
 
     /// Removes and returns one expired call.
@@ -173,12 +173,12 @@ mod tests {
         assert!(!insert(&mut pending, 2, 7));
         assert!(insert(&mut pending, -3, 2));
         assert!(pending.remove(-3).is_some() && pending.remove(-3).is_none());
-        assert_eq!(pending.deadline_and_wait_start(), (Some(at(5)), None));
+        assert_eq!(pending.next_deadline_and_awaiting_since(), (Some(at(5)), None));
         assert!(pending.pop_expired(at(4)).is_none());
         assert_eq!(pending.pop_expired(at(9)).map(|call| call.timeout.as_secs()), Some(5));
         assert_eq!(pending.len(), 1);
         assert_eq!(pending.drain().len(), 1);
-        assert_eq!((pending.len(), pending.deadline_and_wait_start()), (0, (None, None)));
+        assert_eq!((pending.len(), pending.next_deadline_and_awaiting_since()), (0, (None, None)));
     }
 
     #[test]
@@ -191,20 +191,20 @@ mod tests {
         };
         assert!(send(&mut pending, 1, 1, 5));
         assert!(!send(&mut pending, 2, 2, 60));
-        assert_eq!(pending.deadline_and_wait_start().1, Some(at(1)));
+        assert_eq!(pending.next_deadline_and_awaiting_since().1, Some(at(1)));
         pending.record_read(at(3));
         assert_eq!(
-            pending.deadline_and_wait_start().1,
+            pending.next_deadline_and_awaiting_since().1,
             Some(at(3)),
             "the wait must restart while calls are pending"
         );
         assert!(pending.pop_expired(at(6)).is_some() && pending.remove(2).is_some());
         assert_eq!(
-            pending.deadline_and_wait_start(),
+            pending.next_deadline_and_awaiting_since(),
             (None, Some(at(3))),
             "expiry must not reset the wait"
         );
         pending.record_read(at(7));
-        assert_eq!(pending.deadline_and_wait_start(), (None, None));
+        assert_eq!(pending.next_deadline_and_awaiting_since(), (None, None));
     }
 }

@@ -64,7 +64,7 @@ impl Connection {
             Ok(connection) => connection,
             Err(reason) => return SessionOutcome { started_at, was_healthy: false, reason },
         };
-        self.mark_up();
+        self.mark_connected();
         let connected_at = self.now();
         let reason = self.serve(stream, &addresses).await;
         // Receiving bytes is not enough to make the session healthy, because an unrelated service
@@ -82,7 +82,7 @@ impl Connection {
     async fn connect(&self) -> Result<(Box<dyn Stream>, Vec<SocketAddr>), Failure> {
         let Shared { net, options, observed_addrs, .. } = &*self.shared;
         let timeout = Duration::from_millis(options.rpc_connect_timeout_ms);
-        let (stream, addresses) = match observed_addrs.candidate(&self.to, self.now()) {
+        let (stream, addresses) = match observed_addrs.address_to_try(&self.to, self.now()) {
             Some(observed_addr) => {
                 self.with_timeout(timeout, self.connect_to_observed(observed_addr)).await?
             }
@@ -156,8 +156,8 @@ impl Connection {
                 match codec.decode(&mut buffer) {
                     Ok(Some(frame)) => {
                         // The first response shows that the endpoint is reachable. Signal that to
-                        // the sibling before delivering the response, because the caller may use
-                        // the sibling right afterwards.
+                        // the sibling before delivering the response, because the caller may send a
+                        // request on the sibling right afterwards.
                         if !self.has_response.swap(true, Ordering::Relaxed) {
                             self.sibling.reachable_again.store(true, Ordering::Relaxed);
                             self.sibling.reachable.notify_one();
@@ -190,6 +190,8 @@ impl Connection {
         // the last read. A response to a call that has timed out is dropped.
         if let Frame::Response(response) = frame {
             let waiter = self.state.lock().calls.remove(response.id);
+            // `complete` delivers the response, and returns `true` if the server does not host the
+            // requested node or has no processor for the request.
             if waiter.is_some_and(|waiter| waiter.complete(&self.to, response)) {
                 self.node_not_found.notify_one();
             }
@@ -202,9 +204,9 @@ impl Connection {
         loop {
             let now = self.now();
             self.expire_calls(now);
-            let (deadline, wait_start) = self.state.lock().calls.deadline_and_wait_start();
+            let (deadline, awaiting_response_since) = self.state.lock().calls.next_deadline_and_awaiting_since();
             let mut suspect_at =
-                wait_start.map(|wait_start| wait_start.max(last_suspected_at) + SUSPECT_TIMEOUT);
+                awaiting_response_since.map(|since| since.max(last_suspected_at) + SUSPECT_TIMEOUT);
             if suspect_at.is_some_and(|time| time <= now) {
                 self.mark_suspect();
                 last_suspected_at = now;
@@ -273,7 +275,8 @@ impl Connection {
             self.signals.suspect.notified().await;
             // Data may have been received since the signal was sent.
             let has_recent_read = self.now().since(self.last_read_at()) < ACK_TIMEOUT;
-            // A peer that is merely slow to handle a request still acknowledges heartbeats.
+            // A peer that is merely slow to handle a request still acknowledges heartbeats, so its
+            // connection stays open.
             if !has_recent_read && !self.check_liveness().await {
                 self.sibling.sibling_dead.notify_one();
                 return "no response to calls or heartbeats".to_owned();
@@ -335,8 +338,8 @@ impl Connection {
         }
     }
 
-    /// Returns the timeout for a heartbeat ack. It allows for the bytes that may be ahead of the
-    /// heartbeat in the socket buffer, whose exact number is unknown.
+    /// Returns the timeout for a heartbeat ack. It includes the time to transmit the bytes that may
+    /// be ahead of the heartbeat in the socket buffer, whose exact number is unknown.
     fn ack_timeout(&self) -> Duration {
         let bytes_ahead = self.written_since_last_read().min(MAX_SOCKET_BUFFER);
         ACK_TIMEOUT + Duration::from_millis(bytes_ahead / MIN_BYTES_PER_MS)

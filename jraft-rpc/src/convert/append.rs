@@ -32,7 +32,7 @@ pub(super) fn encode(request: &AppendEntriesRequest) -> EncodedRequest {
     put_string(&mut fields, 0x0a, request.group.as_str());
     put_string(&mut fields, 0x12, &request.server.to_string());
     put_string(&mut fields, 0x1a, &request.peer.to_string());
-    // The bolt header consists of these three fields.
+    // The bolt header is a copy of these three fields.
     let header_len = fields.len();
     put_varint_field(&mut fields, 0x20, request.term.0);
     put_varint_field(&mut fields, 0x28, request.prev.term.0);
@@ -275,6 +275,8 @@ impl<'a> RawRequest<'a> {
         Ok(raw_request)
     }
 
+    /// Decodes one meta and adds its entry. `remaining` is the number of bytes in the request after
+    /// this meta.
     fn add_meta(&mut self, meta: Reader<'_>, remaining: usize) -> Result<(), DecodeError> {
         if self.entries.len() == MAX_ENTRIES {
             return Err(DecodeError::invalid(format!("more than {MAX_ENTRIES} entries")));

@@ -21,6 +21,7 @@ pub(crate) struct PortLimits {
     /// can be evicted to admit a new one, which may come from a group member.
     max_busy_connections: usize,
     busy_connections: AtomicUsize,
+    /// The memory budget of the port, for all connections together.
     max_held_bytes: usize,
     held_bytes: AtomicUsize,
 }

@@ -288,7 +288,7 @@ impl Pool {
         let header = SegmentHeader { sequence, file_size: bytes, salt, directory_id, zeroed };
         file.write_at(0, &header.encode()).context_or_disk_full("write", spare_path)?;
         file.sync_data().context_or_disk_full("fsync", spare_path)?;
-        let path = self.dir.join(Segment::name(sequence));
+        let path = self.dir.join(Segment::file_name(sequence));
         self.disk.rename(spare_path, &path).context_or_disk_full("rename", spare_path)?;
         self.disk.sync_dir(&self.dir).context("fsync", &self.dir)?;
         let segment = Arc::new(Segment::new(header, path, Arc::clone(file), &self.files));

@@ -97,7 +97,7 @@ fn list_files(
             if let Some(last) = segments.last()
                 && last.sequence() + 1 != sequence
             {
-                let missing = dir.join(Segment::name(last.sequence() + 1));
+                let missing = dir.join(Segment::file_name(last.sequence() + 1));
                 return Err(corruption_error(
                     &missing,
                     0,

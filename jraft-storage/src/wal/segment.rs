@@ -20,9 +20,9 @@ pub(super) struct Segment {
     /// Initial value for the segment's checksums.
     pub(super) seed: u32,
     pub(super) path: PathBuf,
-    files: Arc<FileCache>,
-    /// A weak reference to the open file. It is valid while this segment is one of the newest,
-    /// whose files [`FileCache`] keeps open.
+    file_cache: Arc<FileCache>,
+    /// A weak reference to the open file. [`FileCache`] keeps the files of the newest segments
+    /// open, so the reference is valid while this segment is among them.
     file: Weak<dyn DiskFile>,
     /// Set when the segment is removed from the log, so that its file is not cached again.
     is_retired: AtomicBool,
@@ -34,16 +34,16 @@ impl Segment {
         header: SegmentHeader,
         path: PathBuf,
         file: Arc<dyn DiskFile>,
-        files: &Arc<FileCache>,
+        file_cache: &Arc<FileCache>,
     ) -> Self {
         let seed = header.checksum_seed();
         let weak = Arc::downgrade(&file);
-        files.insert_newest(header.sequence, file);
+        file_cache.insert_newest(header.sequence, file);
         Self {
             header,
             seed,
             path,
-            files: Arc::clone(files),
+            file_cache: Arc::clone(file_cache),
             file: weak,
             is_retired: AtomicBool::new(false),
         }
@@ -51,16 +51,17 @@ impl Segment {
 
     /// Opens the segment `sequence` and verifies its header.
     pub(super) fn open(
-        files: &Arc<FileCache>,
+        file_cache: &Arc<FileCache>,
         dir: &Path,
         sequence: u64,
         directory_id: u64,
     ) -> Result<Self, StorageError> {
-        let path = dir.join(Self::name(sequence));
-        let file = files.disk.open(&path).context("open", &path)?;
+        let path = dir.join(Self::file_name(sequence));
+        let file = file_cache.disk.open(&path).context("open", &path)?;
         let mut bytes = [0; SEGMENT_HEADER_BYTES];
         let len = file.read_at(0, &mut bytes).context("read", &path)?;
         let size = file.size().context("stat", &path)?;
+        // The header is at offset 0, and belongs to no group or log index.
         let corrupt = |reason: &str| corruption_error(&path, 0, "", 0, reason);
         if len < SEGMENT_HEADER_BYTES {
             return Err(corrupt("file is shorter than the segment header"));
@@ -90,26 +91,26 @@ impl Segment {
                 header.file_size
             )));
         }
-        Ok(Self::new(header, path, file, files))
+        Ok(Self::new(header, path, file, file_cache))
     }
 
     /// Returns the segment's file, reopening it if necessary.
     pub(super) fn file(&self) -> Result<Arc<dyn DiskFile>, StorageError> {
         match self.file.upgrade() {
             Some(file) => Ok(file),
-            None => self.files.reopen(self.sequence(), &self.path, &self.is_retired),
+            None => self.file_cache.reopen(self.sequence(), &self.path, &self.is_retired),
         }
     }
 
     /// Fails if the file was removed.
     pub(super) fn check_exists(&self) -> Result<(), StorageError> {
-        check_exists(&*self.files.disk, &self.path)
+        check_exists(&*self.file_cache.disk, &self.path)
     }
 
     /// Marks the segment as no longer part of the log, and drops its cached file.
     pub(super) fn retire(&self) {
         self.is_retired.store(true, Ordering::SeqCst);
-        self.files.evict(self.sequence());
+        self.file_cache.evict(self.sequence());
     }
 
     pub(super) fn sequence(&self) -> u64 {
@@ -118,19 +119,19 @@ impl Segment {
 
     /// Returns the offset that records must not exceed. The space after it is reserved for the
     /// empty batch that is written when the log is closed.
-    pub(super) fn limit(&self) -> u64 {
+    pub(super) fn max_record_end(&self) -> u64 {
         self.header.file_size - Self::RESERVED_BYTES
     }
 
     /// Returns the file name of segment `sequence`.
-    pub(super) fn name(sequence: u64) -> String {
+    pub(super) fn file_name(sequence: u64) -> String {
         format!("{sequence:020}.wal")
     }
 
     /// Parses the sequence number from a segment's file name.
     pub(super) fn parse_name(name: &str) -> Option<u64> {
         let sequence = name.strip_suffix(".wal")?.parse().ok()?;
-        (Self::name(sequence) == name).then_some(sequence)
+        (Self::file_name(sequence) == name).then_some(sequence)
     }
 
     /// Returns the segment size needed to fit `record_bytes` bytes in the first batch.
@@ -145,7 +146,8 @@ impl Segment {
     const MAX_BYTES: u64 = 1 << 32;
 }
 
-/// Creates a [`StorageError::Corrupt`]. An empty `group` or an `index` of 0 means unknown.
+/// Creates a [`StorageError::Corrupt`]. Pass an empty `group` or an `index` of 0 if that value is
+/// unknown.
 pub(super) fn corruption_error(
     path: &Path,
     offset: u64,

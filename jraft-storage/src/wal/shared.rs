@@ -64,7 +64,7 @@ impl State {
     ) -> Result<usize, StorageError> {
         let index = self.groups.get_mut(&group).expect("writer's group is registered");
         let tail = &mut self.tail;
-        let limit = tail.segment.limit();
+        let limit = tail.segment.max_record_end();
         for (count, entry) in entries.iter().enumerate() {
             let length = record::entry_length(entry)?;
             let offset = tail.end();

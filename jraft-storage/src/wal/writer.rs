@@ -281,7 +281,7 @@ impl Writer {
         loop {
             let end = self.shared.lock().tail.end() + length as u64;
             let current = Arc::clone(self.segments.back().expect("the log has an active segment"));
-            if end <= current.limit() {
+            if end <= current.max_record_end() {
                 return Ok(());
             }
             self.write_batch()?;

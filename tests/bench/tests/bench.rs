@@ -59,14 +59,14 @@ impl Process {
     }
 
     /// Returns the applied count of each progress line in the log.
-    fn progress(&self) -> Vec<u64> {
+    fn applied_counts(&self) -> Vec<u64> {
         let log = fs::read_to_string(&self.log).unwrap();
         let applied = |line: &str| line.split_once("applied: ")?.1.split(',').next()?.parse().ok();
         log.lines().filter(|line| line.contains(" progress, ")).filter_map(applied).collect()
     }
 
     /// Returns the number of elections that the process has won.
-    fn elections(&self) -> usize {
+    fn elections_won(&self) -> usize {
         let log = fs::read_to_string(&self.log).unwrap();
         log.lines().filter(|line| line.contains("becomes leader")).count()
     }
@@ -98,11 +98,11 @@ fn measure(extra_args: &[&str]) -> Option<([Process; 3], tempfile::TempDir)> {
     let peers: [String; 3] = free_addresses();
     let start = |me: &String| Process::start(dir.path(), me, &peers.join(","), extra_args);
     let processes = peers.each_ref().map(start);
-    let has_moved = || processes.iter().map(Process::elections).sum::<usize>() > 1;
+    let has_leader_changed = || processes.iter().map(Process::elections_won).sum::<usize>() > 1;
     wait_until("the leader prints its report", || {
-        has_moved() || processes.iter().any(|process| !process.json_lines().is_empty())
+        has_leader_changed() || processes.iter().any(|process| !process.json_lines().is_empty())
     });
-    (!has_moved()).then_some((processes, dir))
+    (!has_leader_changed()).then_some((processes, dir))
 }
 
 fn check_benchmark(sync: &str, apply: &str, payload: &str) {
@@ -115,31 +115,31 @@ fn check_benchmark(sync: &str, apply: &str, payload: &str) {
     assert!(
         processes
             .iter()
-            .all(|process| process.progress().last().is_some_and(|applied| *applied > 0))
+            .all(|process| process.applied_counts().last().is_some_and(|applied| *applied > 0))
     );
 
     // The leader prints one line with the measurement, and each process prints one with its digest
     // (the checksum of the payloads that it applied) when it exits.
-    let (last, load): (Vec<_>, Vec<_>) =
+    let (exit_lines, load_reports): (Vec<_>, Vec<_>) =
         lines.into_iter().partition(|line| line.get("digest").is_some());
-    assert_eq!((load.len(), last.len()), (1, 3), "{load:?} {last:?}");
-    let load = &load[0];
+    assert_eq!((load_reports.len(), exit_lines.len()), (1, 3), "{load_reports:?} {exit_lines:?}");
+    let load = &load_reports[0];
     assert!(load["ops_per_s"].as_u64().unwrap() > 0, "{load}");
-    let numbers = "p50_us p99_us p999_us failed rss_kib peak_rss_kib inflight payload fsyncs";
-    for key in numbers.split(' ') {
+    let numeric_keys = "p50_us p99_us p999_us failed rss_kib peak_rss_kib inflight payload fsyncs";
+    for key in numeric_keys.split(' ') {
         assert!(load[key].is_u64(), "{key} of {load}");
     }
     assert_eq!(load["fsyncs"].as_u64().unwrap() > 0, sync == "true", "{load}");
     assert_eq!(load["failed"], 0, "{load}");
     // A follower that exits before the next heartbeat has applied fewer entries than the leader, so
     // the digests may differ. Compare each with the expected digest for its own applied count.
-    for line in &last {
+    for line in &exit_lines {
         let applied = line["applied"].as_u64().unwrap();
         assert!(applied > 0, "{line}");
         assert_eq!(line["digest"], expected_digest(applied, payload.parse().unwrap()), "{line}");
     }
-    let max = last.iter().map(|line| line["applied"].as_u64().unwrap()).max();
-    assert!(max.unwrap() >= load["ops_per_s"].as_u64().unwrap(), "{load} {last:?}");
+    let max = exit_lines.iter().map(|line| line["applied"].as_u64().unwrap()).max();
+    assert!(max.unwrap() >= load["ops_per_s"].as_u64().unwrap(), "{load} {exit_lines:?}");
 }
 
 /// Runs a single-node group under a rate-limited load, with a snapshot every second. After a
@@ -159,11 +159,11 @@ fn digest_resumes_from_snapshot() {
     wait_until("the leader prints its report", || !first.json_lines().is_empty());
     // The last proposals may still be in flight, so wait for two equal progress counts.
     wait_until("all entries are applied", || {
-        first.progress().rchunks(2).next().is_some_and(|last| last[0] == last[1])
+        first.applied_counts().rchunks(2).next().is_some_and(|last| last[0] == last[1])
     });
     first.terminate();
     let lines = first.wait_for_exit();
-    let [load, last] = &lines[..] else { panic!("{lines:?}") };
+    let [load, exit_line] = &lines[..] else { panic!("{lines:?}") };
     assert!((1..=1000).contains(&load["ops_per_s"].as_u64().unwrap()), "{load}");
     assert!(load["p99_saving_us"].is_u64(), "{load}");
 
@@ -177,10 +177,10 @@ fn digest_resumes_from_snapshot() {
 
     let mut restarted = Process::start(dir.path(), &me, &me, &extra_args("0"));
     wait_until("all entries are applied", || {
-        restarted.progress().last().copied() == last["applied"].as_u64()
+        restarted.applied_counts().last().copied() == exit_line["applied"].as_u64()
     });
     restarted.terminate();
-    assert_eq!(restarted.wait_for_exit(), std::slice::from_ref(last));
+    assert_eq!(restarted.wait_for_exit(), std::slice::from_ref(exit_line));
 }
 
 /// Returns the digest of the first `count` payloads. Each payload is its big-endian sequence

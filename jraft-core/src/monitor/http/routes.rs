@@ -22,10 +22,10 @@ use crate::sync::Mutex;
 pub(super) struct Routes {
     pub(super) groups: Arc<Groups>,
     /// Additional names that are allowed in the `Host` header.
-    hosts: Mutex<Vec<String>>,
+    allowed_hosts: Mutex<Vec<String>>,
     /// The time at which the metrics were last rendered, and their text. Scrapes within
     /// `METRICS_TTL` reuse the text.
-    metrics: Mutex<(MonoTime, String)>,
+    cached_metrics: Mutex<(MonoTime, String)>,
 }
 
 const METRICS_TTL: Duration = Duration::from_millis(100);
@@ -38,11 +38,15 @@ const HTML: &str = "text/html; charset=utf-8";
 
 impl Routes {
     pub(super) fn new(groups: Groups) -> Self {
-        Self { groups: Arc::new(groups), hosts: Mutex::default(), metrics: Mutex::default() }
+        Self {
+            groups: Arc::new(groups),
+            allowed_hosts: Mutex::default(),
+            cached_metrics: Mutex::default(),
+        }
     }
 
     pub(super) fn allow_host(&self, host: String) {
-        self.hosts.lock().push(host);
+        self.allowed_hosts.lock().push(host);
     }
 
     pub(super) async fn respond(
@@ -126,23 +130,25 @@ impl Routes {
             _ => host,
         };
         let name = name.trim_start_matches('[').trim_end_matches(']');
-        let is_member = || {
+        let is_host_of_local_node = || {
             let nodes = self.groups.runtime.node_manager().all();
             nodes.iter().any(|node| node.id().endpoint().host().eq_ignore_ascii_case(name))
         };
         name.parse::<IpAddr>().is_ok()
             || name.eq_ignore_ascii_case("localhost")
-            || self.hosts.lock().iter().any(|allowed| allowed.eq_ignore_ascii_case(name))
-            || is_member()
+            || self.allowed_hosts.lock().iter().any(|allowed| allowed.eq_ignore_ascii_case(name))
+            || is_host_of_local_node()
     }
 
     fn metrics(&self) -> String {
         let now = self.groups.runtime.env().clock.now();
-        let mut metrics = self.metrics.lock();
-        if metrics.1.is_empty() || now.since(metrics.0) >= METRICS_TTL {
-            *metrics = (now, self.groups.runtime.prometheus_text());
+        let mut cache = self.cached_metrics.lock();
+        let (rendered_at, text) = &mut *cache;
+        if text.is_empty() || now.since(*rendered_at) >= METRICS_TTL {
+            *rendered_at = now;
+            *text = self.groups.runtime.prometheus_text();
         }
-        metrics.1.clone()
+        text.clone()
     }
 
     /// Returns the requested group if it is known, or all groups if none was requested.

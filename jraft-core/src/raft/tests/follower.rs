@@ -1,4 +1,11 @@
 //! AppendEntries on the follower: term checks, log matching, truncation and the commit index.
+//!
+//! The helpers take these arguments:
+//! - `append((from, to), term, prev, entries, leader_commit)` builds a request.
+//! - `heartbeat(from, to, term)` sends a heartbeat.
+//! - `at(index, term)` is a log ID, and `data(index, term)` is a data entry.
+//!
+//! `append_result()` returns the response as `(term, success, last log index)`.
 
 use jraft_spi::{EntryPeers, LogEntry, LogId, LogIndex, NodeOptions, Term};
 
@@ -54,8 +61,8 @@ fn append_checks_previous_entry_and_truncates_only_conflicts() {
     check_append(&[1, 1, 2, 2], at(1, 1), &[1, 3], accepted, &[1, 1, 3]);
     check_append(&[1, 1, 2, 2], LogId::NONE, &[5], accepted, &[5]);
     check_append(&[1, 1, 2], at(2, 1), &[3, 3], accepted, &[1, 1, 3, 3]);
-    // If the previous entry does not match, the log is unchanged and the response has its last
-    // index.
+    // If the previous entry does not match, the log is unchanged and the response contains the
+    // follower's last log index.
     check_append(&[1, 1], at(3, 1), &[1], (9, false, Some(2)), &[1, 1]);
     check_append(&[1, 1], at(2, 3), &[3], (9, false, Some(2)), &[1, 1]);
     check_append(&[1, 1], at(1, 2), &[3], (9, false, Some(2)), &[1, 1]);
@@ -125,7 +132,7 @@ fn two_leaders_in_one_term_force_new_term() {
 #[track_caller]
 fn check_commit(prev: LogId, sent_terms: &[u64], leader_commit: u64, committed: u64) {
     let mut group = follower(9, &[1, 1, 2, 2]);
-    // The checker must know that an earlier leader committed these entries.
+    // The invariant checker must know that an earlier leader committed these entries in term 3.
     group.checker.committed =
         [at(1, 1), at(2, 1), at(3, 2), at(4, 2)].map(|id| (id, Term(3))).into();
     let entries: Vec<LogEntry> =
@@ -229,9 +236,10 @@ fn log_divergence_persists_until_forced_configuration() {
 }
 
 #[test]
-fn check_request_rejects_malformed_entries() {
+fn validation_rejects_malformed_entries() {
     let request = |prev, entries: &[LogEntry]| append((1, 0), 5, prev, entries, 0);
-    let is_rejected = |request| validate_append_entries(&request, true).is_err();
+    let verify_checksums = true;
+    let is_rejected = |request| validate_append_entries(&request, verify_checksums).is_err();
     assert!(!is_rejected(request(at(1, 1), &[data(2, 1), data(3, 5)])));
     assert!(is_rejected(request(at(1, 1), &[data(3, 1)])), "a gap in the indexes must be rejected");
     assert!(
@@ -245,6 +253,7 @@ fn check_request_rejects_malformed_entries() {
         is_rejected(request(at(1, 1), &[corrupt.clone()])),
         "a wrong checksum must be rejected"
     );
+    // With checksum verification turned off, the same entry is accepted.
     assert!(validate_append_entries(&request(at(1, 1), &[corrupt]), false).is_ok());
 }
 
@@ -322,7 +331,7 @@ fn start_and_stop_following_alternate() {
 }
 
 #[test]
-fn full_log_rejects_entries_until_persisted() {
+fn follower_rejects_entries_while_log_memory_is_full() {
     let mut options = NodeOptions::default();
     options.raft.max_logs_in_memory_bytes = 1000;
     let mut group = Group::from_images(options, vec![Image::default()], "a:1,b:1,c:1");
@@ -337,6 +346,7 @@ fn full_log_rejects_entries_until_persisted() {
     // follower would have no room for a new leader's first entry, which is needed to commit them.
     let mut third = group.append(append((2, 0), 2, at(6, 1), &[data(7, 2)], 0));
     assert_eq!(third.append_result(), Some((2, true, None)));
+    // Entries 1 to 6 have term 1, and entry 7 has term 2.
     group.checker.committed = (1..8).map(|i| (at(i, 1 + i / 7), Term(2))).collect();
     group.append(append((2, 0), 2, at(7, 2), &[], 7)).append_result();
     assert_eq!(group.members[0].applied, LogIndex(7), "evicted entries must be read from disk");
@@ -346,7 +356,7 @@ fn full_log_rejects_entries_until_persisted() {
 fn append_succeeds_if_previous_entry_was_compacted() {
     let images = vec![Image { meta: meta_with_vote(1, None), log: log(&[1, 1, 1, 1]) }; 3];
     let mut group = Group::from_images(NodeOptions::default(), images, "a:1,b:1,c:1");
-    // The checker must know that an earlier leader committed these entries.
+    // The invariant checker must know that an earlier leader committed these entries.
     group.checker.committed = (1..=4).map(|index| (at(index, 1), Term(1))).collect();
     group.append(append((1, 0), 1, at(4, 1), &[], 4));
     group.members[0].state.as_mut().unwrap().log.compact(LogIndex(3));

@@ -49,7 +49,8 @@ mod tests {
         status.conf = "a:1,b:1::7,c:1/learner".parse().unwrap();
         status.cluster_id = ClusterId { current: u64::MAX, parent: 5 };
         status.last_log = LogId::new(LogIndex(7), Term(3));
-        status.snapshot_progress = Some(SnapshotProgress::new(true));
+        let is_install = true;
+        status.snapshot_progress = Some(SnapshotProgress::new(is_install));
         status.error = Some(Status::from_wire(4711, "two\nlines"));
         status.halted = Some(Halted::new(LogIndex(5), Status::new(RaftError::ESTATEMACHINE, "x")));
         let state = ReplicationState::NeedsSnapshot;

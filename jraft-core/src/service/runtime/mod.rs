@@ -245,7 +245,7 @@ impl Runtime {
 
     /// Wraps `logger` so that its panics do not affect nodes. If there is a logging thread,
     /// `logger` is called there, so it cannot block nodes either.
-    pub(super) fn isolate_logger(&self, logger: slog::Logger) -> slog::Logger {
+    pub(super) fn wrap_user_logger(&self, logger: slog::Logger) -> slog::Logger {
         match &self.inner.log {
             Some(thread) => thread.wrap_logger(logger),
             None => catch_logger_panics(logger),

@@ -131,10 +131,10 @@ fn job_can_stop_timer() {
     let timer = test_env.timer();
     let runs = Runs::new(&test_env);
     let dropped_jobs = Arc::new(AtomicUsize::new(0));
-    let (stop, count) = (timer.clone(), dropped_jobs.clone());
-    let stop = Box::new(move || count.store(stop.stop(), Ordering::Relaxed));
+    let (timer_handle, count) = (timer.clone(), dropped_jobs.clone());
+    let stop_job = Box::new(move || count.store(timer_handle.stop(), Ordering::Relaxed));
     timer.schedule(Duration::from_millis(1), runs.job(1)).unwrap();
-    timer.schedule(Duration::from_millis(1), stop).unwrap();
+    timer.schedule(Duration::from_millis(1), stop_job).unwrap();
     // Although this job is due in the same tick as the one that stops the timer, it must not run.
     timer.schedule(Duration::from_millis(1), runs.job(2)).unwrap();
     timer.schedule(Duration::from_millis(9), runs.job(3)).unwrap();
@@ -201,7 +201,7 @@ fn job_panic_does_not_stop_driver() {
     timer.schedule(Duration::from_millis(2), Box::new(|| panic!("{}", "formatted"))).unwrap();
     timer.schedule(Duration::from_millis(3), runs.job(1)).unwrap();
     test_env.advance_ms(3);
-    assert_eq!((runs.ids(), test_env.log_lines()), (vec![0, 1], 2));
+    assert_eq!((runs.ids(), test_env.log_line_count()), (vec![0, 1], 2));
 }
 
 #[test]
@@ -261,16 +261,16 @@ fn only_earlier_deadline_wakes_driver() {
     let runs = Runs::new(&test_env);
     timer.schedule(Duration::from_secs(3_600), runs.job(0)).unwrap();
     test_env.advance_ms(10);
-    assert_eq!(test_env.sleeps(), 1);
+    assert_eq!(test_env.sleep_count(), 1);
     timer.schedule(Duration::from_secs(7_200), runs.job(1)).unwrap();
     test_env.advance_ms(10);
-    assert_eq!(test_env.sleeps(), 1);
+    assert_eq!(test_env.sleep_count(), 1);
     timer.schedule(Duration::from_millis(5), runs.job(2)).unwrap();
     test_env.advance_ms(5);
-    assert_eq!((runs.ids(), test_env.sleeps()), (vec![2], 3));
+    assert_eq!((runs.ids(), test_env.sleep_count()), (vec![2], 3));
     test_env.advance(Duration::from_secs(7_200));
     assert_eq!(
-        (runs.ids(), test_env.sleeps()),
+        (runs.ids(), test_env.sleep_count()),
         (vec![2, 0, 1], 4),
         "the driver must sleep only once more, between the two remaining jobs"
     );

@@ -219,7 +219,7 @@ fn callback_panic_does_not_stop_timer() {
     let fixture = Fixture::with_hook(|_| panic!("injected panic"));
     fixture.timer.restart();
     assert_eq!(fixture.calls_in(500), 10);
-    assert_eq!(fixture.test_env.log_lines(), 10, "each panic must be logged");
+    assert_eq!(fixture.test_env.log_line_count(), 10, "each panic must be logged");
 }
 
 #[test]

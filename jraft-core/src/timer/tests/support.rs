@@ -18,7 +18,7 @@ pub(super) struct TestEnv {
     pub(super) env: Env,
     clock: Arc<VirtualClock>,
     tasks: Arc<Tasks>,
-    log_lines: Arc<AtomicUsize>,
+    log_line_count: Arc<AtomicUsize>,
 }
 
 impl TestEnv {
@@ -28,10 +28,10 @@ impl TestEnv {
         let time = Time { now: MonoTime::from_nanos(12_345_678), ..Time::default() };
         let clock = Arc::new(VirtualClock { time: Arc::new(Mutex::new(time)) });
         let tasks = Arc::new(Tasks::default());
-        let log_lines = Arc::new(AtomicUsize::new(0));
-        let log = slog::Logger::root(LineCounter(log_lines.clone()), slog::o!());
+        let log_line_count = Arc::new(AtomicUsize::new(0));
+        let log = slog::Logger::root(LineCounter(log_line_count.clone()), slog::o!());
         let env = Env::new(clock.clone(), Arc::new(SeededRng::new(1)), tasks.clone(), log);
-        Self { env, clock, tasks, log_lines }
+        Self { env, clock, tasks, log_line_count }
     }
 
     pub(super) fn timer(&self) -> Timer {
@@ -56,7 +56,7 @@ impl TestEnv {
     }
 
     /// Returns the number of sleeps started so far.
-    pub(super) fn sleeps(&self) -> u64 {
+    pub(super) fn sleep_count(&self) -> u64 {
         self.clock.time.lock().sleeps
     }
 
@@ -65,8 +65,8 @@ impl TestEnv {
         self.tasks.0.lock().len()
     }
 
-    pub(super) fn log_lines(&self) -> usize {
-        self.log_lines.load(Ordering::Relaxed)
+    pub(super) fn log_line_count(&self) -> usize {
+        self.log_line_count.load(Ordering::Relaxed)
     }
 }
 

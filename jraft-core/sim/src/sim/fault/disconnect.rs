@@ -26,8 +26,8 @@ impl World {
                 continue;
             }
             let (executor, from) = (self.executor.clone(), self.peers()[node].endpoint().clone());
-            let delay = key.with(peer as u64).within(0, MAX_DELAY_MICROS) * 1000;
-            self.executor.schedule_after(delay, move || {
+            let delay_nanos = key.with(peer as u64).within(0, MAX_DELAY_MICROS) * 1000;
+            self.executor.schedule_after(delay_nanos, move || {
                 if executor.is_alive(pid) {
                     server.on_leader_disconnected(&from);
                 }

@@ -125,7 +125,7 @@ pub(crate) fn restore_membership(world: &Arc<World>) {
     // Wait for messages delayed during the fault phase, which could depose the leader.
     let last_delayed_arrival = world.observer.checker.lock().facts.last_delayed_arrival;
     world.run_until(last_delayed_arrival, |_| false);
-    if world.run_until(world.executor.now() + world.election_time_limit(), World::restore_backup) {
+    if world.run_until(world.executor.now() + world.election_and_commit_limit_nanos(), World::restore_backup) {
         await_readmission(world);
     }
 }

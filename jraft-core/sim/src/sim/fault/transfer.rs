@@ -63,5 +63,5 @@ pub(crate) fn check_transfer(world: &Arc<World>) {
             "I-27: the transfer from leader {leader} to node {to} failed: {response:?}"
         ));
     }
-    await_convergence(world, 2 * world.election_time_limit());
+    await_convergence(world, 2 * world.election_and_commit_limit_nanos());
 }

@@ -34,7 +34,7 @@ impl Request {
         }
     }
 
-    /// Returns the approximate size on the wire, including an overhead per entry.
+    /// Returns the approximate size on the wire in bytes, including 30 bytes of overhead per entry.
     pub(super) fn wire_size(&self) -> u64 {
         match self {
             Self::Raft(RaftRequest::AppendEntries(append)) => {

@@ -83,6 +83,7 @@ impl fmt::Display for Action {
     }
 }
 
+/// Formats the numbers with a space before each one.
 fn format_numbers<T: fmt::Display>(numbers: &[T]) -> String {
     numbers.iter().map(|number| format!(" {number}")).collect()
 }
@@ -119,6 +120,7 @@ impl<'a> Words<'a> {
         Ok(values)
     }
 
+    /// Parses a range such as `10..20`.
     fn range(&mut self) -> Result<(u64, u64), String> {
         let word = self.word()?;
         let error = || format!("invalid range {word:?}: expected a form like 10..20");
@@ -126,7 +128,7 @@ impl<'a> Words<'a> {
         Ok((from.parse().map_err(|_| error())?, to.parse().map_err(|_| error())?))
     }
 
-    fn expect(&mut self, name: &str) -> Result<(), String> {
+    fn expect_keyword(&mut self, name: &str) -> Result<(), String> {
         let word = self.word()?;
         if word == name { Ok(()) } else { Err(format!("expected {name:?}, got {word:?}")) }
     }
@@ -154,7 +156,7 @@ impl<'a> Words<'a> {
     }
 
     /// Parses the name of a part of the data directory.
-    fn part(&mut self) -> Result<String, String> {
+    fn data_dir_part(&mut self) -> Result<String, String> {
         let word = self.word()?;
         let error = || {
             format!(
@@ -204,8 +206,8 @@ impl FromStr for Action {
             "clock-jump" => Self::ClockJump(words.value()?, words.value()?),
             "skew-wall-clock" => Self::SkewWallClock(words.value()?, words.value()?),
             "advance-to-wakeup" => Self::AdvanceToWakeup,
-            "flip-bit" => Self::FlipBit(words.value()?, words.part()?, words.value()?),
-            "delete-part" => Self::DeletePart(words.value()?, words.part()?),
+            "flip-bit" => Self::FlipBit(words.value()?, words.data_dir_part()?, words.value()?),
+            "delete-part" => Self::DeletePart(words.value()?, words.data_dir_part()?),
             "foreign-group" => Self::ForeignGroup(words.value()?),
             "wipe" => Self::Wipe(words.value()?),
             "backup" => Self::Backup(words.value()?),
@@ -348,17 +350,17 @@ impl Plan {
             "forwarding" => self.forwarding = true,
             "wire" => self.real_transport = true,
             "policy" => self.policy = words.policy()?,
-            "net" => self.net = words.net()?,
+            "net" => self.net = words.net_profile()?,
             "uplink" => {
                 self.net.uplink = words.value()?;
                 self.net.shares_one_connection = words.word()? == "one-queue";
             }
             "disk" => {
-                words.expect("log")?;
+                words.expect_keyword("log")?;
                 self.disk.log = words.range()?;
-                words.expect("meta")?;
+                words.expect_keyword("meta")?;
                 self.disk.meta = words.range()?;
-                words.expect("segment")?;
+                words.expect_keyword("segment")?;
                 self.segment_bytes = words.value()?;
             }
             "snapshots" => self.snapshots = true,
@@ -367,7 +369,7 @@ impl Plan {
             "node-option" => {
                 self.node_overrides.push((words.value()?, words.value()?, words.rest()));
             }
-            "load" => self.load = words.load()?,
+            "load" => self.load = words.workload()?,
             "fault-ms" => self.fault_ms = words.value()?,
             "healthy-quorum" => self.healthy_quorum = true,
             "survivors" => self.survivors = words.value()?,
@@ -410,7 +412,8 @@ impl Plan {
             return Err("a forwarding group cannot have SOFAJRaft members".to_owned());
         }
         // SOFAJRaft counts a member that has lost its data towards the quorum, so data loss in a
-        // group with SOFAJRaft members would violate the invariants.
+        // group with SOFAJRaft members would violate the invariants. `Backup` counts as data loss
+        // because the node may later be rolled back to the backup.
         let is_data_loss =
             |event: &Event| matches!(event.action, Action::Wipe(_) | Action::Backup(_));
         if !self.sofajraft.is_empty()
@@ -454,14 +457,14 @@ impl Words<'_> {
         })
     }
 
-    fn net(&mut self) -> Result<NetProfile, String> {
-        self.expect("delay")?;
+    fn net_profile(&mut self) -> Result<NetProfile, String> {
+        self.expect_keyword("delay")?;
         let delay = self.range()?;
-        self.expect("tail")?;
+        self.expect_keyword("tail")?;
         let tail = self.range()?;
-        self.expect("loss")?;
+        self.expect_keyword("loss")?;
         let loss = self.value()?;
-        self.expect("duplicate")?;
+        self.expect_keyword("duplicate")?;
         let duplicate = self.value()?;
         let in_order = self.flag("in-order", "any-order")?;
         let reports_loss = self.flag("report-loss", "silent-loss")?;
@@ -476,16 +479,16 @@ impl Words<'_> {
         })
     }
 
-    fn load(&mut self) -> Result<Workload, String> {
-        self.expect("clients")?;
+    fn workload(&mut self) -> Result<Workload, String> {
+        self.expect_keyword("clients")?;
         let clients = self.value()?;
-        self.expect("keys")?;
+        self.expect_keyword("keys")?;
         let keys = self.value()?;
-        self.expect("think")?;
+        self.expect_keyword("think")?;
         let think_time = self.range()?;
-        self.expect("payload")?;
+        self.expect_keyword("payload")?;
         let payload = self.value()?;
-        self.expect("timeout")?;
+        self.expect_keyword("timeout")?;
         let timeout_ms = self.value()?;
         let read_index = match self.0.next() {
             None => false,

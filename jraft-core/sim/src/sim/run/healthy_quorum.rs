@@ -133,7 +133,7 @@ fn await_convergence(world: &Arc<World>) -> bool {
         |world: &Arc<World>| (0..world.nodes.len()).for_each(|node| world.heal_node(node));
     heal_all(world);
     world.run_until(world.executor.now() + rpc_timeout(world), |_| false);
-    world.run_until(world.executor.now() + world.election_time_limit(), |world| {
+    world.run_until(world.executor.now() + world.election_and_commit_limit_nanos(), |world| {
         heal_all(world);
         is_converged(world)
     })
@@ -305,7 +305,7 @@ impl HealthyQuorum {
             now - stable_since >= STABLE_TIMEOUTS * election_timeout
                 && now - started_at >= rpc_timeout
         };
-        let timeout = world.election_time_limit()
+        let timeout = world.election_and_commit_limit_nanos()
             + STABLE_TIMEOUTS * election_timeout
             + self::rpc_timeout(world);
         await_or_fail(world, timeout, is_stable, || {

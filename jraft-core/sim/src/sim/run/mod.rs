@@ -211,7 +211,7 @@ fn recovery_phase(world: &Arc<World>) {
     // During this phase, `checks/progress.rs` checks that client requests succeed. A run that tests
     // an application shortens the phase, since most application bugs appear during the faults.
     let has_app = world.observer.app_checker.get().is_some();
-    let phase_nanos = world.election_time_limit() + 2_000_000_000;
+    let phase_nanos = world.election_and_commit_limit_nanos() + 2_000_000_000;
     let client_time = if has_app { APP_RECOVERY_NANOS } else { phase_nanos };
     world.run_until(world.executor.now() + client_time, |world| {
         restart_down_nodes(world, has_lost_quorum(world))
@@ -228,7 +228,7 @@ fn recovery_phase(world: &Arc<World>) {
         return check_history(world);
     }
     // Allow extra time, because a lost message may be retried only after several seconds.
-    if !await_convergence(world, 2 * world.election_time_limit() + phase_nanos - client_time) {
+    if !await_convergence(world, 2 * world.election_and_commit_limit_nanos() + phase_nanos - client_time) {
         let state = describe_world(world);
         return world
             .executor

@@ -19,15 +19,15 @@ use crate::sim::world::World;
 
 /// The number of election timeouts to wait before forcing the configuration, and again after
 /// restarting the killed members.
-const WAIT_TIMEOUTS: u64 = 10;
+const ELECTION_TIMEOUTS_TO_WAIT: u64 = 10;
 /// The time allowed for persisting the forced configuration.
 const PERSIST_NANOS: u64 = 5_000_000;
 
-/// Runs the phase if the plan enables it. The group must have converged.
+/// Runs the phase, unless the plan's number of survivors is 0. The group must have converged.
 pub(crate) fn run(world: &Arc<World>) {
     let (voters, survivor_count) = (world.voter_count(), world.plan().survivors);
-    let is_corrupt = (0..world.nodes.len()).any(|node| world.failed_to_start(node));
-    if survivor_count == 0 || is_corrupt || world.executor.violation().is_some() {
+    let has_corrupt_node = (0..world.nodes.len()).any(|node| world.failed_to_start(node));
+    if survivor_count == 0 || has_corrupt_node || world.executor.violation().is_some() {
         return;
     }
     let first = SimRng::new(world.executor.seed, "who survives").index(voters);
@@ -35,7 +35,7 @@ pub(crate) fn run(world: &Arc<World>) {
     let (survivors, lost_nodes) = order.split_at(survivor_count);
     let others = (0..world.nodes.len()).filter(|node| !survivors.contains(node));
     others.for_each(|node| world.crash(node, CrashMode::Kill));
-    wait_election_timeouts(world, WAIT_TIMEOUTS);
+    wait_election_timeouts(world, ELECTION_TIMEOUTS_TO_WAIT);
     world.observer.observe(&Observation::ForcedConfiguration);
     survivors.iter().for_each(|&node| world.force_configuration(node, survivors));
     world.run_until(world.executor.now() + PERSIST_NANOS, |_| false);
@@ -43,7 +43,7 @@ pub(crate) fn run(world: &Arc<World>) {
     survivors.iter().for_each(|&node| world.crash(node, CrashMode::Kill));
     survivors.iter().for_each(|&node| world.boot(node));
     let has_leader = |world: &Arc<World>| converged_leader(world, survivors).is_some();
-    if !await_or_fail(world, 2 * world.election_time_limit(), has_leader, || {
+    if !await_or_fail(world, 2 * world.election_and_commit_limit_nanos(), has_leader, || {
         "I-27: the survivors did not recover".to_owned()
     }) {
         return;
@@ -51,7 +51,7 @@ pub(crate) fn run(world: &Arc<World>) {
     world.faults.lock().increment("quorum lost");
     let leader_before = converged_leader(world, survivors);
     lost_nodes[..(voters - 1) / 2].iter().for_each(|&node| world.boot(node));
-    wait_election_timeouts(world, WAIT_TIMEOUTS);
+    wait_election_timeouts(world, ELECTION_TIMEOUTS_TO_WAIT);
     let leader_may_change =
         leader_before.is_some_and(|(leader, _)| world.might_transfer_for_priority(leader));
     if converged_leader(world, survivors) != leader_before

@@ -99,7 +99,7 @@ impl Scenario {
     }
 
     fn converge(&self) -> Result<(), String> {
-        if run::await_convergence(&self.world, 2 * self.world.election_time_limit()) {
+        if run::await_convergence(&self.world, 2 * self.world.election_and_commit_limit_nanos()) {
             return Ok(());
         }
         Err(format!("I-27: the healed group did not converge: {}", run::describe_world(&self.world)))

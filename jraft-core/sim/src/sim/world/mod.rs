@@ -404,7 +404,7 @@ impl World {
 
     /// Returns the time limit for a healthy quorum to elect a leader and commit an entry, in
     /// nanoseconds.
-    pub fn election_time_limit(&self) -> u64 {
+    pub fn election_and_commit_limit_nanos(&self) -> u64 {
         max_election_timeouts(&self.peers) * self.max_election_timeout().as_nanos() as u64
     }
 

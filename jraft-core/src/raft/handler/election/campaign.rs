@@ -290,10 +290,10 @@ impl NodeState {
         if self.role != Role::Candidate || self.is_own_vote_pending() {
             return;
         }
-        let is_last_resort = self.election.priority.is_last_resort();
-        if self.setup.options.raft.step_down_when_vote_timedout || is_last_resort {
+        let has_priority_zero = self.election.priority.has_priority_zero();
+        if self.setup.options.raft.step_down_when_vote_timedout || has_priority_zero {
             self.step_down(self.term, Reason::VoteTimeout, step);
-            if !is_last_resort {
+            if !has_priority_zero {
                 self.start_pre_vote(step);
             }
         } else {

@@ -52,7 +52,7 @@ impl NodeState {
         // A node with priority 0 (a last resort) does not campaign early during a round that is
         // reserved for higher priorities.
         let defers_to_others =
-            self.election.priority.is_last_resort() && self.election.priority.defers_to_higher_priority();
+            self.election.priority.has_priority_zero() && self.election.priority.defers_to_higher_priority();
         let is_due = self.role == Role::Follower
             && self.leader.is_none()
             && self.election.last_leader_request_arrival <= since;

@@ -37,7 +37,7 @@ impl NodeState {
             return self.step_down(self.term, reason, step);
         }
         self.transfer_if_halted(step);
-        self.prefer_higher_priority(step);
+        self.maybe_transfer_to_higher_priority(step);
         self.append_conf_if_incarnations_changed(step);
         self.readmit_voter(step);
         self.renew_lease_request_or_warn(step);

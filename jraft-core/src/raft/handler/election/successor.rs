@@ -29,7 +29,7 @@ impl NodeState {
             .filter(|(successor, _)| successor.contact.is_reachable())
             .filter(|(successor, _)| !self.is_halted(successor));
         let can_campaign =
-            |successor: &Replicator| !leadership.wants_lease() || successor.contact.can_campaign();
+            |successor: &Replicator| !leadership.is_lease_enabled() || successor.contact.can_campaign();
         candidates
             .max_by_key(|(successor, priority)| {
                 (can_campaign(successor), successor.matched(), *priority)
@@ -50,9 +50,9 @@ impl NodeState {
     /// Transfers leadership to the caught-up voter with the highest priority, if its priority is
     /// higher than this node's. Does so only if the option `prefer_higher_priority` is set or this
     /// node has priority 0.
-    pub(super) fn prefer_higher_priority(&mut self, step: &mut Step) {
+    pub(super) fn maybe_transfer_to_higher_priority(&mut self, step: &mut Step) {
         let is_enabled = self.setup.options.raft.prefer_higher_priority
-            || self.election.priority.is_last_resort();
+            || self.election.priority.has_priority_zero();
         let timeout = self.timing().election_timeout;
         let Some(leadership) = &self.leadership else { return };
         if !is_enabled || !self.election.priority_transfer.is_due(step.now, timeout) {
@@ -75,11 +75,12 @@ impl NodeState {
         };
         if self.resolve_transfer_target(Some(target.clone()), step.now).is_ok() {
             self.election.priority_transfer.record_attempt(step.now, timeout);
-            self.start_transfer(target, timeout, Cause::Priority, None, step);
+            let responder = None;
+            self.start_transfer(target, timeout, Cause::Priority, responder, step);
         }
     }
 
-    /// Makes `peer` campaign immediately.
+    /// Sends TimeoutNow, which makes `peer` campaign immediately.
     pub(super) fn send_timeout_now(&self, peer: PeerId, cause: Cause, step: &mut Step) {
         let request = RaftRequest::TimeoutNow(TimeoutNowRequest {
             group: self.id().group.clone(),

@@ -11,7 +11,7 @@
 //! progress and sends it a recent snapshot, or the log if the leader cannot save snapshots. A
 //! snapshot is preferred because the directory may have been wiped after an entry halted the
 //! voter's state machine or made it diverge, and replaying that entry could do so again
-//! (`Sender::withheld_index`).
+//! (`Sender::min_snapshot_index_for`).
 //!
 //! Once the voter has caught up, a joint configuration readmits it: the old voter set omits the
 //! voter, and the new set contains it with its new incarnation. Committing that entry requires a

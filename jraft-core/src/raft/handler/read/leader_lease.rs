@@ -72,7 +72,7 @@ impl Leadership {
         self.sender.lease.is_none() || successor_confirmed() && quorum_confirmed()
     }
 
-    pub(in crate::raft::handler) fn wants_lease(&self) -> bool {
+    pub(in crate::raft::handler) fn is_lease_enabled(&self) -> bool {
         self.sender.lease.is_some_and(|lease| lease.ms > 0)
     }
 
@@ -81,7 +81,7 @@ impl Leadership {
         let granted_at = || {
             self.quorum_time(conf, now, |replicator: &Replicator| replicator.contact.lease_confirmed_at())
         };
-        self.wants_lease()
+        self.is_lease_enabled()
             && granted_at().is_some_and(|granted_at| {
                 now.since(granted_at) < self.sender.setup.timing.leader_lease
             })
@@ -101,7 +101,7 @@ impl NodeState {
     /// this leader but grants no lease.
     pub(in crate::raft::handler) fn renew_lease_request_or_warn(&mut self, step: &mut Step) {
         let Some(leadership) = &mut self.leadership else { return };
-        let is_wanted = leadership.wants_lease();
+        let is_wanted = leadership.is_lease_enabled();
         if !is_wanted && leadership.transfer.is_none() && leadership.no_lease_before <= step.now {
             leadership.set_lease_wanted(true);
         }

@@ -45,8 +45,8 @@ impl NodeState {
 
     /// Returns whether a peer is waiting for this leader to save a newer snapshot. That happens
     /// when the peer may receive certain entries only as part of a snapshot (see
-    /// `Sender::withheld_index`), and those entries are applied but not covered by the latest
-    /// snapshot.
+    /// `Sender::min_snapshot_index_for`), and those entries are applied but not covered by the
+    /// latest snapshot.
     fn peer_awaits_snapshot(&self, applied: LogIndex, step: &Step) -> bool {
         let Some(leadership) = &self.leadership else { return false };
         let waiting_peers = leadership
@@ -54,7 +54,7 @@ impl NodeState {
             .values()
             .filter(|replicator| replicator.wants_snapshot(step.now));
         let mut withheld_indexes =
-            waiting_peers.map(|replicator| leadership.sender.withheld_index(replicator));
+            waiting_peers.map(|replicator| leadership.sender.min_snapshot_index_for(replicator));
         withheld_indexes.any(|upto| self.snapshots.last.index < upto && upto <= applied)
     }
 
@@ -127,16 +127,16 @@ impl NodeState {
         let compactable =
             self.snapshots.retention.compactable_index(self.retention_limit(), step.now);
         let mut upto = compactable.min(self.snapshots.oldest_index()).min(applied);
-        let compactable_for_peers = self
+        let max_compaction_index_for_peers = self
             .leadership
             .as_ref()
-            .and_then(|leadership| leadership.compactable_for_peers(step.now));
-        if let Some(compactable_for_peers) =
-            compactable_for_peers.filter(|compactable_for_peers| *compactable_for_peers < upto)
+            .and_then(|leadership| leadership.max_compaction_index_for_peers(step.now));
+        if let Some(max_compaction_index_for_peers) =
+            max_compaction_index_for_peers.filter(|max_compaction_index_for_peers| *max_compaction_index_for_peers < upto)
         {
             let limit = self.setup.options.raft.log_retention_for_peer_bytes;
-            if self.snapshots.retention.bytes_after(compactable_for_peers) <= limit {
-                upto = compactable_for_peers;
+            if self.snapshots.retention.bytes_after(max_compaction_index_for_peers) <= limit {
+                upto = max_compaction_index_for_peers;
             }
         }
         if upto >= self.log.first() {

@@ -16,24 +16,25 @@ use crate::raft::state::reason::Reason;
 use crate::raft::state::replication::replicator::Replicator;
 
 impl Leadership {
-    /// Sends the latest snapshot, which ends at `last`, to each responsive peer that needs it.
-    pub(in crate::raft::handler) fn send_snapshots(&mut self, last: LogIndex, step: &mut Step) {
+    /// Sends the latest snapshot, which ends at `snapshot_index`, to each responsive peer that
+    /// needs it.
+    pub(in crate::raft::handler) fn send_snapshots(&mut self, snapshot_index: LogIndex, step: &mut Step) {
         let is_responsive = self.responsive_filter(step.now);
         let recipients = self.replicators.values().filter(|replicator| {
             replicator.wants_snapshot(step.now)
                 && is_responsive(replicator)
-                && last >= self.sender.withheld_index(replicator)
+                && snapshot_index >= self.sender.min_snapshot_index_for(replicator)
         });
         for peer in recipients.map(|replicator| replicator.peer.clone()).collect::<Vec<_>>() {
             let version = self.next_replicator_version();
             let Some(replicator) = self.replicators.get_mut(&peer) else { continue };
-            if last == LogIndex::ZERO {
+            if snapshot_index == LogIndex::ZERO {
                 // There is no snapshot: the one that the peer waited for could not be saved.
                 // Nothing has been compacted either, so replicate the log instead.
                 replicator.reset(version);
             } else {
-                replicator.start_install(last, version);
-                self.send_snapshot(peer, version, last, step);
+                replicator.start_install(snapshot_index, version);
+                self.send_snapshot(peer, version, snapshot_index, step);
             }
         }
     }
@@ -48,7 +49,7 @@ impl Leadership {
 
     /// Returns the highest index that can be compacted without removing entries that a responsive
     /// peer needs.
-    pub(super) fn compactable_for_peers(&self, now: MonoTime) -> Option<LogIndex> {
+    pub(super) fn max_compaction_index_for_peers(&self, now: MonoTime) -> Option<LogIndex> {
         let is_responsive = self.responsive_filter(now);
         let responsive_peers =
             self.replicators.values().filter(|replicator| is_responsive(replicator));
@@ -62,15 +63,15 @@ impl Leadership {
     }
 
     /// Aborts each snapshot install whose peer is unresponsive and whose snapshot ends before
-    /// `base`, the index up to which the log was just compacted. After that install, the peer would
-    /// immediately need a second snapshot, so it gets a newer one instead.
-    pub(super) fn abort_stale_installs(&mut self, base: LogIndex, now: MonoTime) {
+    /// `compacted_index`, up to which the log was just compacted. After such an install, the peer
+    /// would immediately need a second snapshot. It is sent a newer snapshot instead.
+    pub(super) fn abort_stale_installs(&mut self, compacted_index: LogIndex, now: MonoTime) {
         let is_responsive = self.responsive_filter(now);
         let new_version = self.next_replicator_version();
         for replicator in self.replicators.values_mut() {
-            if replicator.is_installing_snapshot_older_than(base) && !is_responsive(replicator) {
-                // The new replicator version invalidates the old InstallSnapshot request, which
-                // would otherwise be retried.
+            if replicator.is_installing_snapshot_older_than(compacted_index) && !is_responsive(replicator) {
+                // A replicator's version changes on every reset. That invalidates the old
+                // InstallSnapshot request, which would otherwise be retried.
                 replicator.reset(new_version);
                 replicator.mark_needs_snapshot();
             }

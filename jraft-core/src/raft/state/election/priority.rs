@@ -58,7 +58,7 @@ impl Priority {
     }
 
     /// Returns whether this node has priority 0, and so leads only if no other member can.
-    pub(crate) const fn is_last_resort(&self) -> bool {
+    pub(crate) const fn has_priority_zero(&self) -> bool {
         self.own_priority == PeerId::PRIORITY_NEVER
     }
 

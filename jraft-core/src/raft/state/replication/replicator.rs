@@ -24,7 +24,7 @@ pub(crate) enum ReplicatorState {
     /// The logs match, and requests are pipelined.
     Replicate,
     /// The entries that the peer needs are compacted, or must not be replayed on it (see
-    /// `Sender::withheld_index`).
+    /// `Sender::min_snapshot_index_for`).
     NeedsSnapshot,
     /// The peer is installing a snapshot that ends at this index, and is only sent heartbeats.
     Installing(LogIndex),

@@ -59,7 +59,7 @@ impl Sender {
     /// - The peer has lost its data. The operator may have wiped it because an entry halted its
     ///   state machine, and replaying that entry would halt it again. Data is usually lost for
     ///   other reasons, however, so a leader that cannot save a snapshot sends the log instead.
-    pub(crate) fn withheld_index(&self, replicator: &Replicator) -> LogIndex {
+    pub(crate) fn min_snapshot_index_for(&self, replicator: &Replicator) -> LogIndex {
         if self.can_save_snapshot {
             self.state_diverged_at.max(replicator.required_snapshot_index())
         } else {
@@ -78,7 +78,7 @@ impl Sender {
         while replicator.next_index() <= log.last().index
             && replicator.wants_entries(step.now, max_requests)
         {
-            if replicator.next_index() <= self.withheld_index(replicator) {
+            if replicator.next_index() <= self.min_snapshot_index_for(replicator) {
                 return replicator.mark_needs_snapshot();
             }
             let limit = self.batch_limit(replicator.flow_control().request_bytes());

@@ -126,7 +126,7 @@ async fn run(args: Arguments, harness: &mut Harness) -> io::Result<bool> {
     let initial_value = harness.client().get().await.map_err(io::Error::other)?;
     let workload = harness.start_workload(
         args.concurrency,
-        WorkloadOptions { vary_deltas: true, pause: WRITE_INTERVAL, reads: 0 },
+        WorkloadOptions { vary_deltas: true, pause: WRITE_INTERVAL, read_percent: 0 },
     );
     let (rounds, times, changes) = run_rounds(&args, seed, harness).await?;
     let unresolved = workload.stop().await;
