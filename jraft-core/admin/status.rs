@@ -29,6 +29,8 @@ impl Admin {
         Output::new(text, json).fail_if(overview.unhealthy)
     }
 
+    /// Queries all members and summarizes their statuses. `previous` is the result of the preceding
+    /// query, for a command that polls.
     pub(crate) async fn overview(&self, previous: Option<&Overview>) -> Overview {
         let statuses = self.cli.get_member_statuses(&self.group, &self.peers).await;
         Overview::new(&self.group, &statuses, previous)

@@ -12,8 +12,8 @@ use jraft_core::storage::Term;
 use jraft_core::{ApplyError, Entries, RaftGroupService, StateMachine};
 use tokio::sync::oneshot;
 
-/// Blocks in `on_leader_start` until the test ends. The members share one receiver, so only the
-/// first leader, which takes it, blocks.
+/// Blocks in `on_leader_start` until the test ends. The members share one receiver, and only the
+/// member that takes it blocks. That member is the first leader.
 struct StalledMachine(Arc<Mutex<Option<oneshot::Receiver<()>>>>);
 
 impl StateMachine for StalledMachine {
@@ -31,7 +31,7 @@ impl StateMachine for StalledMachine {
 }
 
 #[test]
-fn stalled_state_machine_allows_transfer_and_shutdown() {
+fn leader_with_stalled_state_machine_transfers_leadership_and_shuts_down() {
     in_virtual_time(async {
         let (lines, network) = (LogLines::default(), Network::new());
         let log = slog::Logger::root(slog::Drain::fuse(lines.clone()), slog::o!());

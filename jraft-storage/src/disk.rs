@@ -406,8 +406,8 @@ pub(crate) fn create_dir_durable(disk: &dyn Disk, dir: &Path) -> Result<(), Stor
     for level in dir.ancestors().filter(|level| !level.as_os_str().is_empty()) {
         if disk.exists(level).context("stat", level)? {
             match disk.sync_dir(parent_dir(level)) {
-                // This process cannot read the parent, so it assumes that another user created
-                // `level`, and that there is no interrupted creation to complete.
+                // This process has no permission to read the parent. Assume that another user
+                // created `level`, in which case no earlier call left it unsynced.
                 Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
                 result => result.context("fsync", parent_dir(level))?,
             }

@@ -98,7 +98,8 @@ impl RawConnection {
 
 /// Encodes a request as a frame.
 pub fn request_frame(request: &RaftRequest, id: i32) -> Vec<u8> {
-    encode_request(request, 1).to_frame(id, 5000).to_vec()
+    let (wall_ms, timeout_ms) = (1, 5000);
+    encode_request(request, wall_ms).to_frame(id, timeout_ms).to_vec()
 }
 
 /// Builds a frame from its class name, header and content.

@@ -32,7 +32,7 @@ fn imports(files: &[Source], dir: &str) -> Imports {
         for (path, is_public) in file.imports() {
             let name = path.rsplit("::").next().unwrap_or_default();
             let from = resolve(module, &path, &modules);
-            if is_public && owner(&from, &modules).is_some() {
+            if is_public && containing_module(&from, &modules).is_some() {
                 reexports.insert(format!("{module}::{name}"), from);
             }
         }
@@ -43,8 +43,8 @@ fn imports(files: &[Source], dir: &str) -> Imports {
         let paths = private.map(|(path, _)| path).chain(inline_paths(file));
         let paths = paths.map(|path| resolve(module, &path, &modules));
         let paths = paths.map(|path| reexports.get(&path).unwrap_or(&path).clone());
-        let owners = paths.filter_map(|path| owner(&path, &modules));
-        graph.insert(module.clone(), owners.filter(|owner| owner != module).collect());
+        let imported = paths.filter_map(|path| containing_module(&path, &modules));
+        graph.insert(module.clone(), imported.filter(|other| other != module).collect());
     }
     graph
 }
@@ -96,7 +96,7 @@ fn inline_paths(file: &Source) -> Vec<String> {
     paths.filter(|path| path.contains("::") && !path.ends_with("::")).map(str::to_owned).collect()
 }
 
-/// Returns the shortest cycle through each module that is part of one.
+/// For each module that is part of an import cycle, returns the shortest such cycle.
 fn cycles(imports: &Imports) -> Vec<String> {
     let mut cycles = BTreeMap::new();
     for start in imports.keys() {
@@ -128,7 +128,7 @@ fn files_have_no_import_cycles() {
         import_cycles(&files.chain([root]).collect::<Vec<_>>())
     };
     let reexporting = "mod a;\nmod b;\npub use a::A;\npub(crate) use b::{B, C as D};";
-    for (count, texts) in [
+    for (cycle_count, texts) in [
         (0, ["mod a;\nuse a::A;", "use super::b::B;", "fn f() { self::c() }"]),
         (1, ["", "use super::b::B;", "use crate::server::{a::A};"]),
         (1, ["", "use super::b::{B, C};", "fn f() -> super::a::A {}"]),
@@ -139,6 +139,6 @@ fn files_have_no_import_cycles() {
         (1, [reexporting, "use super::B;", "use super::A;"]),
         (0, ["", "use super::b::B;", "#[cfg(test)]\nmod tests {\nuse super::super::a::A;\n}"]),
     ] {
-        assert_eq!(check(texts).len(), count, "{texts:?}: {:?}", check(texts));
+        assert_eq!(check(texts).len(), cycle_count, "{texts:?}: {:?}", check(texts));
     }
 }

@@ -46,7 +46,7 @@ impl<A: App> AppHandle<A> {
             }
         };
         let index = self.raw.read_barrier().await?;
-        self.read_applied(index, f).await
+        self.read_current_state(index, f).await
     }
 
     /// Runs `f` on the state once this node has applied the entry at `index`.
@@ -79,11 +79,11 @@ impl<A: App> AppHandle<A> {
         self.state.check_not_reentrant().map_err(|error| self.rejection(error))?;
         let shared = self.node().inner();
         let timeout = Duration::from_millis(shared.options.rpc.rpc_default_timeout);
-        let deadline = shared.env.sleep(timeout);
+        let timeout_elapsed = shared.env.sleep(timeout);
         tokio::select! {
             biased;
-            result = self.read_once_applied(index, f) => result.map_err(|error| self.rejection(error)),
-            () = deadline => {
+            result = self.read_when_applied(index, f) => result.map_err(|error| self.rejection(error)),
+            () = timeout_elapsed => {
                 let applied = self.node().applied();
                 let message = format!("{} has not applied entry {index} yet (applied index {applied})", self.node().id());
                 Err(Rejection::Timeout(Status::new(RaftError::ETIMEDOUT, message)))
@@ -116,12 +116,14 @@ impl<A: App> AppHandle<A> {
         &self,
         f: impl FnOnce(&A) -> T + Send + 'static,
     ) -> Result<T, Rejection> {
-        self.read_applied(LogIndex::ZERO, f).await
+        self.read_current_state(LogIndex::ZERO, f).await
     }
 
-    /// Runs `f` on the calling thread if the state is not locked. Otherwise runs `f` on the state
+    /// Runs `f` on the state. This node must already have applied the entry at `index`.
+    ///
+    /// If the state is not locked, `f` runs on the calling thread. Otherwise it runs on the state
     /// machine's worker, which may block until the lock is free.
-    async fn read_applied<T: Send + 'static>(
+    async fn read_current_state<T: Send + 'static>(
         &self,
         index: LogIndex,
         f: impl FnOnce(&A) -> T + Send + 'static,
@@ -130,7 +132,7 @@ impl<A: App> AppHandle<A> {
             return Err(self.rejection(error));
         }
         let result = match self.state.try_read(f) {
-            Err(TryReadError::Locked(f)) => self.read_once_applied(index, f).await,
+            Err(TryReadError::Locked(f)) => self.read_when_applied(index, f).await,
             Err(TryReadError::Rejected(error)) => Err(error),
             Ok(result) => Ok(result),
         };
@@ -141,7 +143,8 @@ impl<A: App> AppHandle<A> {
         self.node().inner().rejection(error)
     }
 
-    pub(super) async fn read_once_applied<T: Send + 'static>(
+    /// Runs `f` on the state machine's worker, once this node has applied the entry at `index`.
+    pub(super) async fn read_when_applied<T: Send + 'static>(
         &self,
         index: LogIndex,
         f: impl FnOnce(&A) -> T + Send + 'static,

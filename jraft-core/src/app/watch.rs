@@ -45,7 +45,7 @@ impl<A: App> AppHandle<A> {
         loop {
             let node = self.node().clone();
             let query = move |app: &A| (f(app), f, node.applied());
-            let result = self.read_once_applied(next_index, query).await;
+            let result = self.read_when_applied(next_index, query).await;
             let (value, predicate, applied) = result.map_err(|error| self.rejection(error))?;
             if let Some(value) = value {
                 return Ok(value);

@@ -50,8 +50,8 @@ use crate::node_status::LeaderChange;
 pub trait StateMachine: Send + 'static {
     /// Applies a batch of committed entries, in log order.
     ///
-    /// Each entry is passed once while the node runs. After a restart, the entries after the latest
-    /// snapshot are passed again.
+    /// While the node runs, each entry is passed to this method only once. After a restart, the
+    /// entries after the latest snapshot are passed again.
     ///
     /// # Examples
     /// If a command fails for an ordinary reason, which is the same on all replicas, report the
@@ -213,9 +213,9 @@ impl<S: StateMachine + ?Sized> StateMachine for Box<S> {
 /// A state machine for [`start_forwarding`](crate::RaftGroupBuilder::start_forwarding), with hooks
 /// for the [group time](GroupTime).
 ///
-/// Only forwarding groups record the time in their log, so a node started with
-/// [`start`](crate::RaftGroupBuilder::start) never calls these hooks. If the state does not depend
-/// on time, an empty `impl` is enough.
+/// Only groups whose members forward proposals to the leader record the time in their log, so a
+/// node started with [`start`](crate::RaftGroupBuilder::start) never calls these hooks. If the
+/// state does not depend on time, an empty `impl` is enough.
 ///
 /// The state machine must [reply](crate::Entry::reply) with [`Bytes`](bytes::Bytes), or not at all.
 ///

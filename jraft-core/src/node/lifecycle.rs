@@ -72,8 +72,8 @@ impl NodeImpl {
         };
         let checked = snapshot.and_then(|mut snapshot| {
             // Snapshots are always fsynced, but with `sync` off the log is not. A power loss can
-            // then leave a log that ends before the snapshot. Set the flag, so that the snapshot
-            // replaces such a log, as it does after an interrupted install.
+            // then leave a log that ends before the snapshot. Treat this case as an interrupted
+            // install, so that the snapshot replaces such a log.
             let log_starts_within_snapshot = opened.recovered.first <= snapshot.last.id.index;
             snapshot.is_install_interrupted |= !options.raft.sync && log_starts_within_snapshot;
             let meta = checked_meta(&id, opened.meta.as_ref(), &opened.recovered, &snapshot)?;
@@ -137,7 +137,8 @@ impl NodeImpl {
         let (sender, receiver) = oneshot::channel();
         // The receiver is dropped if the start is cancelled.
         let notify = move |result| drop(sender.send(result));
-        // Every snapshot covers index 1, so `notify` reports the result of the load.
+        // Every snapshot covers index 1, so waiting for that index to be applied waits for the
+        // load, and `notify` receives its result.
         self.fsm.push(FsmCommand::WhenApplied(LogIndex(1), Box::new(notify)));
         let stopped_error =
             |_| Err(Status::new(RaftError::ESTATEMACHINE, "the FSM worker has stopped"));
@@ -151,16 +152,16 @@ impl NodeImpl {
         let handle = Arc::clone(&self.fsm);
         let worker = FsmWorker::new(machine, host, inbox, handle, reader, snapshots);
         let worker_task = self.fsm.thread.run(worker);
-        let place = match self.options.apply_mode {
+        let target = match self.options.apply_mode {
             ApplyMode::Inline => SpawnTarget::Loop,
             _ => SpawnTarget::Thread(format!("fsm {}", self.id.group)),
         };
-        let threads = Arc::clone(&self.lifecycle.own_threads);
+        let threads = Arc::clone(&self.lifecycle.loop_and_fsm_threads);
         let task = async move {
             threads.lock().push(thread::current().id());
             worker_task.await;
         };
-        self.env.spawn.spawn("fsm", &place, Box::pin(task));
+        self.env.spawn.spawn("fsm", &target, Box::pin(task));
         self.spawn_callback_watchdog();
     }
 
@@ -171,7 +172,7 @@ impl NodeImpl {
         }
         self.inbox.send(Event::Start);
         let driver = NodeDriver::new(Arc::clone(self));
-        let threads = Arc::clone(&self.lifecycle.own_threads);
+        let threads = Arc::clone(&self.lifecycle.loop_and_fsm_threads);
         self.env.spawn_on_loop("node", async move {
             threads.lock().push(thread::current().id());
             driver.run().await;
@@ -182,7 +183,7 @@ impl NodeImpl {
     /// Returns whether the current thread is this node's event loop or FSM worker. These threads
     /// must not block on the node.
     pub(crate) fn is_on_event_loop_or_fsm_worker(&self) -> bool {
-        self.lifecycle.own_threads.lock().contains(&thread::current().id())
+        self.lifecycle.loop_and_fsm_threads.lock().contains(&thread::current().id())
     }
 
     /// Shuts the node down and waits for completion. Concurrent calls wait for the same shutdown.
@@ -204,7 +205,7 @@ impl NodeImpl {
         self.proposals.close();
         let timeout = Duration::from_millis(self.options.shutdown_timeout_ms);
         let deadline = self.env.clock.now() + timeout;
-        self.lifecycle.apply_deadline.store(deadline.as_nanos(), Ordering::Release);
+        self.lifecycle.shutdown_deadline_nanos.store(deadline.as_nanos(), Ordering::Release);
         self.inbox.close();
         if !self.lifecycle.driver_started.swap(true, Ordering::SeqCst) {
             // The driver never started. Run it for one iteration, to complete any proposals that
@@ -250,7 +251,7 @@ impl NodeImpl {
         self.watch_leader().until(has_ended).await.error.unwrap_or_else(Status::ok)
     }
 
-    /// Implements `Node::watch_leader`.
+    /// Returns a watch that wakes when this node's role or its leader changes.
     pub(super) fn watch_leader(&self) -> StatusWatch {
         StatusWatch::for_leadership(Arc::clone(&self.view))
     }
@@ -267,12 +268,14 @@ impl FsmHost for NodeImpl {
     }
 
     fn rejection(&self, status: Status) -> Rejection {
+        // Calls the inherent method of the same name.
         self.rejection(status)
     }
 
     fn is_past_shutdown_deadline(&self) -> bool {
-        // Called for every entry, so read the clock only during shutdown.
-        let deadline = self.lifecycle.apply_deadline.load(Ordering::Acquire);
+        // Called for every entry, so read the clock only during shutdown. The deadline is 0 until
+        // the shutdown starts.
+        let deadline = self.lifecycle.shutdown_deadline_nanos.load(Ordering::Acquire);
         deadline > 0 && self.env.clock.now().as_nanos() >= deadline
     }
 

@@ -24,8 +24,8 @@ use crate::sync::Mutex;
 pub(super) type MakeProcessor = Box<dyn FnOnce(&Node) -> Arc<dyn UserProcessor> + Send>;
 
 /// A started member that the caller of `start` has not received yet. Dropping this value stops the
-/// member. The caller can cancel `start` at any time, even when the member is already in the result
-/// channel, and the member would otherwise keep running without an owner.
+/// member. Without that, the member would keep running without an owner if the caller cancelled
+/// `start`, which can happen even when the member is already in the result channel.
 pub(super) struct UnclaimedMember(pub(super) Option<Arc<Member>>);
 
 impl UnclaimedMember {
@@ -120,7 +120,8 @@ impl StartPlan {
             released: tokio::sync::Mutex::new(false),
         });
         let inner = Arc::clone(member.runtime.inner());
-        if !inner.manager.add(&node) {
+        let is_duplicate = !inner.manager.add(&node);
+        if is_duplicate {
             node.shutdown().await;
             member.release_engine().await;
             return Err(StartError::Duplicate(format!("the node {id}")));

@@ -95,8 +95,8 @@ impl Condvar {
     }
 }
 
-/// Tokio's `Notify` with a scheduling point before each call. Shuttle cannot switch threads inside
-/// a call.
+/// Tokio's `Notify` with a scheduling point before each method call. Shuttle cannot switch threads
+/// inside tokio's implementation.
 #[derive(Default)]
 pub(crate) struct Notify(tokio::sync::Notify);
 

@@ -18,12 +18,12 @@ use jraft_spi::env::{BoxFuture, SpawnTarget, Spawner};
 pub(super) struct Lockstep(pub(super) Arc<dyn Spawner>);
 
 impl Spawner for Lockstep {
-    fn spawn(&self, name: &'static str, place: &SpawnTarget, task: BoxFuture<'static, ()>) {
-        let task = match place {
+    fn spawn(&self, name: &'static str, target: &SpawnTarget, task: BoxFuture<'static, ()>) {
+        let task = match target {
             SpawnTarget::Loop => task,
             SpawnTarget::Thread(_) => Box::pin(proxy(task)),
         };
-        self.0.spawn(name, place, task);
+        self.0.spawn(name, target, task);
     }
 }
 

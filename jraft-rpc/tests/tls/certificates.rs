@@ -104,7 +104,7 @@ fn both_sides_report_untrusted_client() {
         assert_eq!(port.listener.stats().tls.unwrap().failed_handshakes, 2);
 
         // The client's certificate is valid by the client's clock, but not by the server's.
-        for (year, start_year, end_year, expected_log) in
+        for (client_year, start_year, end_year, expected_log) in
             [(2001, 2000, 2002, "has expired"), (3001, 3000, 3002, "is not valid yet")]
         {
             // Use a new port for each case, because a port rate-limits its warnings.
@@ -117,7 +117,7 @@ fn both_sides_report_untrusted_client() {
             let files =
                 write_tls_files(&fixture.create_dir("client"), &pair, &fixture.authority.pem());
             let mut env = env();
-            FakeWallClock::install(&mut env, year);
+            FakeWallClock::install(&mut env, client_year);
             let error =
                 ping(&client(&env, fixture.net(&env, files)), &port.endpoint).await.unwrap_err();
             assert!(error.contains("our certificate is expired or not yet valid"), "{error}");
@@ -245,6 +245,8 @@ fn reports_name_missing_from_own_certificate() {
         let fixture = TlsFixture::new();
         let files = fixture.issue_files(&["node1", "group"]);
         let net = fixture.net(&env(), files.clone());
+        // `missing_name` returns the name that clients expect for a host, if the certificate lacks
+        // that name.
         assert_eq!(net.missing_name("node1"), None);
         assert_eq!(net.missing_name("127.0.0.1").as_deref(), Some("127.0.0.1"));
         net.change(files.server_name("group")).unwrap();

@@ -19,9 +19,9 @@ pub(super) struct File {
     durable: Pages,
     /// Unsynced changes with their operation numbers, oldest first.
     unsynced: Vec<(u64, UnsyncedChange)>,
-    /// Writes whose pages a failed sync marked clean without writing them, so that no later sync
-    /// persists them. Each has an operation number, a start offset and an end offset. All are older
-    /// than the changes in `unsynced`.
+    /// Writes that no later sync will persist, because a failed sync marked their pages clean
+    /// without writing them. Each has an operation number, a start offset and an end offset. All
+    /// are older than the changes in `unsynced`.
     lost_writes: Vec<(u64, u64, u64)>,
     /// The number of open handles.
     pub(super) handles: usize,

@@ -10,22 +10,26 @@
 # - `jraft-admin why` reports `disk_full` if the leader changed.
 # - No process exits, no acknowledged write is lost, and no write is applied twice.
 
-require fallocate util-linux
+require fallocate util-linux # the command, and the package that provides it
+
+# Increments the counter, with a timeout of 1000 ms. Succeeds if the write is acknowledged.
+write_once() { add "$peers" 1000; }
 
 fill_all_disks() {
   for i in 1 2 3; do fallocate -l 84M "$work_dir/data$i/ballast" || abort "cannot create the ballast file"; done
   for _ in $(seq 20); do
-    run_load 64 4
+    run_load 64 4 # 64 clients for 4 s
     record_load_results
     [ "$(load_field acked)" = 0 ] && break
   done
   log "  free: $(df -h --output=avail "$work_dir"/data? | grep -v Avail | xargs)"
   [ "$(load_field acked)" = 0 ] || abort "the disks did not fill up"
-  # The leader may or may not have changed: it transfers leadership only if its disk fills up first.
+  # Leadership may or may not have moved: the leader transfers it only if its own disk fills up
+  # first. `check_cause` verifies the cause that `jraft-admin why` reports for the group `counter`.
   check_cause counter "$([ "$(count_step_downs)" = 0 ] && echo none || echo disk_full)"
   rm "$work_dir"/data?/ballast
   start=$EPOCHREALTIME elapsed=never
-  retry_for 10 add "$peers" 1000 && elapsed=$(seconds_since "$start")
+  retry_for 10 write_once && elapsed=$(seconds_since "$start")
   log "  space freed; time to an acknowledged write: $elapsed s"
   check "writes resume within 10 s after space is freed" "\"$elapsed\" != \"never\""
 }
@@ -33,10 +37,10 @@ fill_leader_disk() {
   local victim catch_up_time=never free_kib
   victim=$(leader) free_kib=$(df --output=avail -BK "$work_dir/data$(leader)" | grep -o '[0-9]*')
   fallocate -l "$((free_kib - 1024))K" "$work_dir/data$victim/ballast" || abort "cannot create the ballast file" # leaves 1 MiB, less than one segment
-  run_load 64 15 # long enough to fill the current segment
+  run_load 64 15 # 64 clients for 15 s, long enough to fill the current segment
   record_load_results
   start=$EPOCHREALTIME elapsed=never
-  retry_for 10 add "$peers" 1000 && elapsed=$(seconds_since "$start")
+  retry_for 10 write_once && elapsed=$(seconds_since "$start")
   log "  old leader: member $victim; new leader: member $(leader); time to an acknowledged write: $elapsed s"
   check "writes resume within 10 s while one disk is full" "\"$elapsed\" != \"never\""
   check_cause counter disk_full
@@ -57,6 +61,6 @@ for case in "$@"; do
   alive=0
   for i in 1 2 3; do if kill -0 "${pid[$i]}" 2>/dev/null; then alive=$((alive + 1)); else start_server "$i"; fi; done
   check "no process exits: $alive of 3 are running" "$alive == 3"
-  retry_for 10 add "$peers" 1000
+  retry_for 10 write_once
   check_counter
 done

@@ -126,7 +126,7 @@ mod tests {
         let mut record = world.facts.nodes[0].record.lock();
         let error = Err(StorageError::Other("injected failure".into()));
         record.log_synced(1, &error);
-        record.report_result(&error);
+        record.note_result_returned_to_node(&error);
     }
 
     #[test]

@@ -239,7 +239,7 @@ impl Record {
     }
 
     /// Records a write or fsync result that is returned to the node. A full disk is not a failure.
-    pub fn report_result(&mut self, result: &Result<(), StorageError>) {
+    pub fn note_result_returned_to_node(&mut self, result: &Result<(), StorageError>) {
         self.failure_reported |= result.as_ref().is_err_and(|error| !error.is_full());
     }
 

@@ -13,6 +13,14 @@ use jraft_spi::{Configuration, ConfigurationEntry, LogId, LogIndex, Term};
 /// Creates the storage as a restarted process would, over the same data.
 pub(crate) type StorageFactory<'a> = &'a dyn Fn() -> Box<dyn SnapshotStorage>;
 
+// Values of the `installed` argument of `save` and `SnapshotStorage::publish`.
+pub(crate) const FROM_LEADER: bool = true;
+pub(crate) const TAKEN_LOCALLY: bool = false;
+
+// Values of the flag that `open_and_verify` returns.
+const INSTALL_PENDING: bool = true;
+pub(crate) const NO_INSTALL_PENDING: bool = false;
+
 /// The cases that every implementation must pass. Each starts with empty storage.
 pub(crate) const CASES: [fn(StorageFactory<'_>); 9] = [
     published_snapshot_becomes_newest,
@@ -22,7 +30,7 @@ pub(crate) const CASES: [fn(StorageFactory<'_>); 9] = [
     new_draft_replaces_older_draft,
     installed_flag_persists_until_finish_install,
     older_snapshot_is_not_published,
-    held_snapshot_is_not_pruned,
+    snapshot_in_use_is_not_pruned,
     reads_only_files_listed_in_table,
 ];
 
@@ -80,7 +88,7 @@ pub(crate) fn assert_snapshot(snapshot: &dyn SnapshotFiles, index: u64) {
 }
 
 /// Opens the storage and verifies its newest snapshot. Returns the snapshot's index (0 if there is
-/// none) and the `installed` flag.
+/// none), and whether the snapshot was received from the leader and still awaits `finish_install`.
 pub(crate) fn open_and_verify(storage: &mut dyn SnapshotStorage) -> (u64, bool) {
     let result = storage.open().unwrap();
     let index = result.newest.map_or(0, |newest| {
@@ -98,19 +106,24 @@ fn open_storage(restart: StorageFactory<'_>) -> Box<dyn SnapshotStorage> {
     storage
 }
 
+/// Deletes the snapshots that are no longer needed, and ignores the reports of freed space.
+fn prune(storage: &mut dyn SnapshotStorage) {
+    storage.prune(&|_| Ok(())).unwrap();
+}
+
 fn published_snapshot_becomes_newest(restart: StorageFactory<'_>) {
-    assert_eq!(open_and_verify(&mut *restart()), (0, false));
+    assert_eq!(open_and_verify(&mut *restart()), (0, NO_INSTALL_PENDING));
     for index in [5, 20, 100] {
         let mut storage = open_storage(restart);
-        storage.prune(&|_| Ok(())).unwrap();
-        assert_snapshot(&*save(&mut *storage, index, false).unwrap(), index);
-        assert_eq!(open_and_verify(&mut *restart()), (index, false));
+        prune(&mut *storage);
+        assert_snapshot(&*save(&mut *storage, index, TAKEN_LOCALLY).unwrap(), index);
+        assert_eq!(open_and_verify(&mut *restart()), (index, NO_INSTALL_PENDING));
     }
     let mut storage = open_storage(restart);
-    save(&mut *storage, 101, false).unwrap();
-    save(&mut *storage, 102, false).unwrap();
-    storage.prune(&|_| Ok(())).unwrap();
-    assert_eq!(open_and_verify(&mut *restart()), (102, false));
+    save(&mut *storage, 101, TAKEN_LOCALLY).unwrap();
+    save(&mut *storage, 102, TAKEN_LOCALLY).unwrap();
+    prune(&mut *storage);
+    assert_eq!(open_and_verify(&mut *restart()), (102, NO_INSTALL_PENDING));
 }
 
 fn error_kind<T>(result: io::Result<T>) -> ErrorKind {
@@ -141,14 +154,14 @@ fn draft_rejects_invalid_names(restart: StorageFactory<'_>) {
 
 fn only_sealed_drafts_are_published(restart: StorageFactory<'_>) {
     let mut storage = open_storage(restart);
-    save(&mut *storage, 5, false).unwrap();
+    save(&mut *storage, 5, TAKEN_LOCALLY).unwrap();
     let draft = storage.create().unwrap();
-    assert!(storage.publish(draft, false).is_err());
+    assert!(storage.publish(draft, TAKEN_LOCALLY).is_err());
     let mut draft = storage.create().unwrap();
     draft.create("data").unwrap();
     assert!(draft.seal(&table(9)).is_err(), "sealing must fail if files are missing");
-    assert!(storage.publish(draft, false).is_err());
-    assert_eq!(open_and_verify(&mut *restart()), (5, false));
+    assert!(storage.publish(draft, TAKEN_LOCALLY).is_err());
+    assert_eq!(open_and_verify(&mut *restart()), (5, NO_INSTALL_PENDING));
 }
 
 fn new_draft_replaces_older_draft(restart: StorageFactory<'_>) {
@@ -160,53 +173,53 @@ fn new_draft_replaces_older_draft(restart: StorageFactory<'_>) {
     drop(old_draft);
     assert_eq!(io::read_to_string(new_draft.read("data").unwrap()).unwrap(), "x");
     assert!(
-        storage.publish(new_draft, false).is_err(),
+        storage.publish(new_draft, TAKEN_LOCALLY).is_err(),
         "sealing the old draft must not seal the new one"
     );
-    assert_eq!(open_and_verify(&mut *restart()), (0, false));
+    assert_eq!(open_and_verify(&mut *restart()), (0, NO_INSTALL_PENDING));
 }
 
 fn installed_flag_persists_until_finish_install(restart: StorageFactory<'_>) {
     let mut storage = open_storage(restart);
-    save(&mut *storage, 5, true).unwrap();
-    assert_eq!(open_and_verify(&mut *restart()), (5, true));
+    save(&mut *storage, 5, FROM_LEADER).unwrap();
+    assert_eq!(open_and_verify(&mut *restart()), (5, INSTALL_PENDING));
     let mut storage = open_storage(restart);
     storage.finish_install().unwrap();
     storage.finish_install().unwrap();
-    assert_eq!(open_and_verify(&mut *restart()), (5, false));
+    assert_eq!(open_and_verify(&mut *restart()), (5, NO_INSTALL_PENDING));
     let mut storage = open_storage(restart);
-    save(&mut *storage, 6, true).unwrap();
-    save(&mut *storage, 7, false).unwrap();
+    save(&mut *storage, 6, FROM_LEADER).unwrap();
+    save(&mut *storage, 7, TAKEN_LOCALLY).unwrap();
     assert_eq!(
         open_and_verify(&mut *restart()),
-        (7, false),
+        (7, NO_INSTALL_PENDING),
         "a local snapshot must clear the flag"
     );
 }
 
 fn older_snapshot_is_not_published(restart: StorageFactory<'_>) {
     let mut storage = open_storage(restart);
-    save(&mut *storage, 5, false).unwrap();
+    save(&mut *storage, 5, TAKEN_LOCALLY).unwrap();
     for index in [4, 5] {
-        let error = save(&mut *storage, index, true).map(drop).unwrap_err().to_string();
+        let error = save(&mut *storage, index, FROM_LEADER).map(drop).unwrap_err().to_string();
         assert!(error.contains(&format!("ends at entry {index}")), "{error}");
     }
-    assert_eq!(open_and_verify(&mut *restart()), (5, false));
+    assert_eq!(open_and_verify(&mut *restart()), (5, NO_INSTALL_PENDING));
 }
 
-fn held_snapshot_is_not_pruned(restart: StorageFactory<'_>) {
+fn snapshot_in_use_is_not_pruned(restart: StorageFactory<'_>) {
     let mut storage = open_storage(restart);
-    let snapshots = [5, 6, 7].map(|index| save(&mut *storage, index, false).unwrap());
-    storage.prune(&|_| Ok(())).unwrap();
+    let snapshots = [5, 6, 7].map(|index| save(&mut *storage, index, TAKEN_LOCALLY).unwrap());
+    prune(&mut *storage);
     for (index, snapshot) in (5..).zip(snapshots) {
         assert_snapshot(&*snapshot, index);
     }
-    storage.prune(&|_| Ok(())).unwrap();
-    assert_eq!(open_and_verify(&mut *restart()), (7, false));
+    prune(&mut *storage);
+    assert_eq!(open_and_verify(&mut *restart()), (7, NO_INSTALL_PENDING));
 }
 
 fn reads_only_files_listed_in_table(restart: StorageFactory<'_>) {
-    let snapshot = save(&mut *open_storage(restart), 42, false).unwrap();
+    let snapshot = save(&mut *open_storage(restart), 42, TAKEN_LOCALLY).unwrap();
     let mut buf = [0; 10];
     // The file `a/b/more` contains the snapshot's index, "42".
     assert_eq!(snapshot.read_at("a/b/more", 1, &mut buf).unwrap(), 1);

@@ -13,13 +13,15 @@ use super::ids::JobId;
 use super::log::Retention;
 use crate::node_status::SnapshotProgress;
 
-/// The snapshots found at startup.
+/// What the snapshot storage contained at startup: the latest snapshot, and the indexes of older
+/// ones.
 #[derive(Debug, Default)]
 pub(crate) struct OpenedSnapshot {
     /// Whether the node has snapshot storage.
     pub(crate) supported: bool,
     /// The configuration of the latest snapshot. Its `id` is the snapshot's last entry.
     pub(crate) last: ConfigurationEntry,
+    /// The size of the latest snapshot.
     pub(crate) bytes: u64,
     /// The last indexes of the older retained snapshots.
     pub(crate) older_indexes: Vec<LogIndex>,
@@ -180,6 +182,7 @@ impl Snapshots {
         job.install
     }
 
+    /// Returns the running job, if its ID is `job_id`.
     pub(crate) fn current_job(&mut self, job_id: JobId) -> Option<&mut Job> {
         self.job.as_mut().filter(|job| job.job_id == job_id)
     }

@@ -120,7 +120,7 @@ fn stop_returns_number_of_pending_jobs() {
     assert_eq!(timer.stop(), 3);
     assert_eq!(timer.stop(), 0);
     assert!(timer.schedule(Duration::ZERO, runs.job(6)).is_none());
-    assert_eq!(test_env.live_tasks(), 0, "the driver must exit");
+    assert_eq!(test_env.live_task_count(), 0, "the driver must exit");
     test_env.advance_ms(100);
     assert_eq!(runs.ids(), [1, 2]);
 }
@@ -296,9 +296,9 @@ fn dropping_last_handle_stops_timer() {
     let timer = test_env.timer();
     let runs = Runs::new(&test_env);
     let timeout = timer.clone().schedule(Duration::from_millis(5), runs.job(0)).unwrap();
-    assert_eq!(test_env.live_tasks(), 1);
+    assert_eq!(test_env.live_task_count(), 1);
     drop(timer);
-    assert_eq!((test_env.live_tasks(), timeout.cancel()), (0, false));
+    assert_eq!((test_env.live_task_count(), timeout.cancel()), (0, false));
     test_env.advance_ms(10);
     assert!(runs.ids().is_empty());
 }

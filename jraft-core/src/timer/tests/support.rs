@@ -57,10 +57,10 @@ impl TestEnv {
 
     /// Returns the number of sleeps started so far.
     pub(super) fn sleep_count(&self) -> u64 {
-        self.clock.time.lock().sleeps
+        self.clock.time.lock().sleep_count
     }
 
-    pub(super) fn live_tasks(&self) -> usize {
+    pub(super) fn live_task_count(&self) -> usize {
         self.tasks.run();
         self.tasks.0.lock().len()
     }
@@ -78,7 +78,7 @@ struct VirtualClock {
 #[derive(Default)]
 struct Time {
     now: MonoTime,
-    sleeps: u64,
+    sleep_count: u64,
     /// The wakers of pending sleeps, keyed by deadline and by the sleep's sequence number.
     sleepers: BTreeMap<(MonoTime, u64), Waker>,
 }
@@ -113,8 +113,8 @@ impl Clock for VirtualClock {
 
     fn sleep_until(&self, deadline: MonoTime) -> BoxFuture<'static, ()> {
         let mut time = self.time.lock();
-        time.sleeps += 1;
-        Box::pin(Sleep { time: self.time.clone(), key: (deadline, time.sleeps) })
+        time.sleep_count += 1;
+        Box::pin(Sleep { time: self.time.clone(), key: (deadline, time.sleep_count) })
     }
 }
 

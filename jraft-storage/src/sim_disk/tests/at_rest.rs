@@ -1,4 +1,4 @@
-//! Tests that corruption affects both the cached and the durable content.
+//! Tests that the corruption methods of `SimDisk` change both the cached and the durable content.
 
 use super::*;
 
@@ -53,7 +53,7 @@ fn truncates_extends_removes_and_replaces_files() {
 }
 
 #[test]
-fn corruption_persists_earlier_writes() {
+fn corrupting_file_makes_its_unsynced_writes_durable() {
     let disk = SimDisk::new(1);
     let handle = create_durable_file(&disk, "f", b"one");
     handle.write_at(0, b"two").unwrap();

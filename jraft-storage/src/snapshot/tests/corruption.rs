@@ -2,6 +2,7 @@
 
 use std::io::ErrorKind;
 
+use super::contract::{FROM_LEADER, NO_INSTALL_PENDING, TAKEN_LOCALLY};
 use super::*;
 use crate::proto_file;
 
@@ -58,7 +59,7 @@ fn quarantines_corrupt_snapshot_and_uses_older_one() {
         let disk = disk_with_snapshots(&[10, 20], 2);
         corrupt(&disk, &dir(20));
         let names = disk.list(&dir(20)).unwrap();
-        assert_eq!(open_and_verify(&mut storage_retaining(&disk, 2)), (10, false), "{expected}");
+        assert_eq!(open_and_verify(&mut storage_retaining(&disk, 2)), (10, NO_INSTALL_PENDING), "{expected}");
         assert_eq!(disk.list(Path::new(ROOT)).unwrap(), ["damaged_20", "snapshot_10"]);
         assert_eq!(disk.list(&Path::new(ROOT).join("damaged_20")).unwrap(), names);
         // The node replays the log and snapshots the same index again. A later snapshot is then
@@ -66,10 +67,10 @@ fn quarantines_corrupt_snapshot_and_uses_older_one() {
         let mut storage = storage_retaining(&disk, 2);
         storage.open().unwrap();
         for index in [20, 30] {
-            save(&mut storage, index, false).unwrap();
+            save(&mut storage, index, TAKEN_LOCALLY).unwrap();
         }
         corrupt(&disk, &dir(30));
-        assert_eq!(open_and_verify(&mut storage_retaining(&disk, 2)), (20, false), "{expected}");
+        assert_eq!(open_and_verify(&mut storage_retaining(&disk, 2)), (20, NO_INSTALL_PENDING), "{expected}");
         assert_eq!(disk.list(Path::new(ROOT)).unwrap(), ["damaged_30", "snapshot_20"]);
     }
 }
@@ -80,7 +81,7 @@ fn quarantines_only_newest_corrupt_snapshot() {
     for index in [20, 30, 40] {
         disk.truncate(&dir(index).join("data"), 0);
     }
-    assert_eq!(open_and_verify(&mut storage_retaining(&disk, 4)), (10, false));
+    assert_eq!(open_and_verify(&mut storage_retaining(&disk, 4)), (10, NO_INSTALL_PENDING));
     assert_eq!(disk.list(Path::new(ROOT)).unwrap(), ["damaged_40", "snapshot_10"]);
 }
 
@@ -91,7 +92,7 @@ fn open_fails_without_changes_if_all_snapshots_are_corrupt() {
         disk.put_file(&Path::new(ROOT).join("temp/data"), b"half a draft");
         disk.truncate(&dir(10).join("data"), 5);
         corrupt(&disk, &dir(20));
-        let (files, calls) = (disk.files(), disk.ops().len());
+        let (files, op_count_before) = (disk.files(), disk.ops().len());
         let error = storage_on(&disk).open().map(drop).unwrap_err().to_string();
         for part in [
             expected,
@@ -102,7 +103,7 @@ fn open_fails_without_changes_if_all_snapshots_are_corrupt() {
             assert!(error.contains(part), "{part}: {error}");
         }
         assert_eq!(disk.files(), files);
-        assert!(disk.ops()[calls..].iter().all(|op| matches!(op, crate::sim_disk::Op::SyncDir(_))));
+        assert!(disk.ops()[op_count_before..].iter().all(|op| matches!(op, crate::sim_disk::Op::SyncDir(_))));
     }
 }
 
@@ -111,14 +112,14 @@ fn install_marker_applies_only_to_its_index() {
     let disk = disk_with_snapshots(&[10], 2);
     let mut storage = storage_retaining(&disk, 2);
     storage.open().unwrap();
-    save(&mut storage, 20, true).unwrap();
+    save(&mut storage, 20, FROM_LEADER).unwrap();
     disk.flip_bit(&dir(20).join("data"), 0, 0);
-    assert_eq!(open_and_verify(&mut storage_on(&disk)), (10, false));
+    assert_eq!(open_and_verify(&mut storage_on(&disk)), (10, NO_INSTALL_PENDING));
     let marker = Path::new(ROOT).join("installing");
     assert!(!disk.exists(&marker).unwrap());
     for text in [&b""[..], b"ten", b"\xff", b"-1", b"11\n"] {
         disk.put_file(&marker, text);
-        assert_eq!(open_and_verify(&mut storage_on(&disk)), (10, false));
+        assert_eq!(open_and_verify(&mut storage_on(&disk)), (10, NO_INSTALL_PENDING));
         assert!(!disk.exists(&marker).unwrap());
     }
 }
@@ -133,10 +134,10 @@ fn quarantines_on_read_error_but_not_on_open_error() {
     })));
     assert_eq!(
         open_and_verify(&mut storage_on(&disk.fork())),
-        (20, false),
+        (20, NO_INSTALL_PENDING),
         "the snapshot must be intact without the read fault"
     );
-    assert_eq!(open_and_verify(&mut storage_on(&disk)), (10, false));
+    assert_eq!(open_and_verify(&mut storage_on(&disk)), (10, NO_INSTALL_PENDING));
     let dir = tempfile::tempdir().unwrap();
     let real_storage = |max_snapshots| {
         FileSnapshotStorage::new(
@@ -149,7 +150,7 @@ fn quarantines_on_read_error_but_not_on_open_error() {
     let mut storage = real_storage(2);
     storage.open().unwrap();
     for index in [10, 20] {
-        save(&mut storage, index, false).unwrap();
+        save(&mut storage, index, TAKEN_LOCALLY).unwrap();
     }
     // A symbolic link to itself cannot be opened, even by root.
     let path = dir.path().join("snapshot_20/data");

@@ -244,15 +244,15 @@ fn report(mut pauses: Vec<f64>, stats: &CallStats, sum: u64) -> ExitCode {
     let count = |number: &AtomicU64| number.load(SeqCst);
     let (acknowledged, rejected, unknown) =
         (count(&stats.acknowledged), count(&stats.rejected), count(&stats.unknown));
-    let is_exact = (acknowledged..=acknowledged + unknown).contains(&sum);
+    let is_sum_consistent = (acknowledged..=acknowledged + unknown).contains(&sum);
     let pause = serde_json::json!({ "p50_ms": pause_at(0.5), "p99_ms": pause_at(0.99), "max_ms": pause_at(1.0) });
     println!(
         "{}",
         serde_json::json!({
             "rounds": pauses.len(), "pause": pause, "acknowledged": acknowledged,
-            "rejected": rejected, "unknown": unknown, "sum": sum, "exact": is_exact,
+            "rejected": rejected, "unknown": unknown, "sum": sum, "exact": is_sum_consistent,
             "max_latency_ms": count(&stats.max_latency_ms),
         })
     );
-    if is_exact && rejected + unknown == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if is_sum_consistent && rejected + unknown == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

@@ -140,7 +140,9 @@ fn await_readmission(world: &Arc<World>) {
     let pause_at = world.executor.now() + timeout / 4;
     let is_readmitted = |world: &Arc<World>| {
         world.history.set_paused(world.executor.now() >= pause_at);
-        restart_down_nodes(world, world.is_wiped_member_readmitted())
+        let was_readmitted = world.is_wiped_member_readmitted();
+        restart_down_nodes(world);
+        was_readmitted
     };
     await_or_fail(world, timeout, is_readmitted, || {
         "I-27: a wiped member was not readmitted".to_owned()
@@ -163,7 +165,9 @@ fn add_all_members(world: &Arc<World>, conf: &Configuration) {
             requested_at = world.executor.now();
             world.request_conf(conf, &is_confirmed);
         }
-        restart_down_nodes(world, is_confirmed.load(Ordering::Relaxed))
+        let was_confirmed = is_confirmed.load(Ordering::Relaxed);
+        restart_down_nodes(world);
+        was_confirmed
     };
     await_or_fail(world, timeout, is_done, || "I-27: not all nodes became members".to_owned());
     world.history.set_paused(false);

@@ -43,7 +43,14 @@ type Port = (ProcessId, Arc<Backlog>);
 
 /// Connections waiting to be accepted.
 #[derive(Default)]
-struct Backlog(Mutex<(VecDeque<ByteStream>, Option<Waker>)>);
+struct Backlog(Mutex<BacklogState>);
+
+#[derive(Default)]
+struct BacklogState {
+    streams: VecDeque<ByteStream>,
+    /// Wakes the task that waits in `accept`.
+    acceptor: Option<Waker>,
+}
 
 impl ByteNet {
     /// Creates a network that shares the links and bandwidth limits of `message_net`.
@@ -80,7 +87,7 @@ impl ByteNet {
         if port.as_ref().is_some_and(|(pid, _)| self.is_powered_off(*pid)) {
             return None;
         }
-        let Some(port) = port.filter(|(pid, _)| self.executor.is_alive(*pid)) else {
+        let Some((server, backlog)) = port.filter(|(pid, _)| self.executor.is_alive(*pid)) else {
             return connection_refused();
         };
         let mut connection_count = self.connection_count.lock();
@@ -93,14 +100,14 @@ impl ByteNet {
                 (Arc::clone(self), Arc::clone(outbound), Arc::clone(inbound));
             ByteStream(ConnectionEnd { net, from, to, outbound, inbound })
         };
-        let mut backlog = port.1.0.lock();
-        backlog.0.push_back(stream(port.0, from, &backward, &forward));
-        let waker = backlog.1.take();
+        let mut backlog = backlog.0.lock();
+        backlog.streams.push_back(stream(server, from, &backward, &forward));
+        let waker = backlog.acceptor.take();
         drop(backlog);
         if let Some(waker) = waker {
             waker.wake();
         }
-        Some(Ok(stream(from, port.0, &forward, &backward)))
+        Some(Ok(stream(from, server, &forward, &backward)))
     }
 }
 
@@ -120,8 +127,9 @@ struct PipeState {
     /// The scheduled arrival time of the latest chunk, in nanoseconds.
     last_arrival: u64,
     is_closed: bool,
-    /// With `is_closed`, the reader gets a reset instead of the end of the stream. Without it, a
-    /// chunk was dropped, and the pipe will be reset when the next one arrives.
+    /// If the pipe is closed, this makes the reader get a reset instead of the end of the stream.
+    /// If the pipe is still open, this means that a chunk was dropped, and that the pipe will be
+    /// reset when the next chunk arrives.
     is_reset: bool,
     reader: Option<Waker>,
     writer: Option<Waker>,
@@ -145,14 +153,19 @@ impl Pipe {
         }
     }
 
-    /// Closes the pipe, with a reset or a clean end of stream.
-    fn close(&self, is_reset: bool) {
+    /// Closes the pipe. The reader gets a clean end of stream, unless `is_reset` is set.
+    fn close(&self) {
         let mut state = self.state.lock();
         state.is_closed = true;
-        state.is_reset |= is_reset;
         let wakers = [state.reader.take(), state.writer.take()];
         drop(state);
         wakers.into_iter().flatten().for_each(Waker::wake);
+    }
+
+    /// Closes the pipe with a connection reset.
+    fn reset(&self) {
+        self.state.lock().is_reset = true;
+        self.close();
     }
 }
 
@@ -183,17 +196,18 @@ impl ConnectionEnd {
         let mut links = self.net.links.lock();
         links.stats.sent += 1;
         let NetProfile { delay, tail, loss, .. } = links.profile;
+        let (late_chance, max_extra_delay) = tail;
         if key.with(1).chance(loss / 4) {
             links.stats.lost += 1;
             drop((links, state));
             self.reset();
             return count;
         }
-        let is_late = key.with(2).chance(tail.0);
+        let is_late = key.with(2).chance(late_chance);
         links.stats.late += u64::from(is_late);
         drop(links);
-        let tail = if is_late { key.with(3).within(0, tail.1) } else { 0 };
-        let delay = (key.with(4).within(delay.0, delay.1) + tail) * 1000;
+        let extra_delay = if is_late { key.with(3).within(0, max_extra_delay) } else { 0 };
+        let delay = (key.with(4).within(delay.0, delay.1) + extra_delay) * 1000;
         state.in_flight += count;
         drop(state);
         executor.add_to_digest(key.number() ^ count as u64);
@@ -221,7 +235,7 @@ impl ConnectionEnd {
             links.stats.cut += 1;
             drop(links);
             // The stream now has a gap. The first chunk that arrives after the link heals will
-            // reset it.
+            // reset the pipe.
             self.outbound.state.lock().is_reset = true;
             return;
         }
@@ -230,7 +244,7 @@ impl ConnectionEnd {
             return self.on_peer_dead();
         }
         let has_gap = self.outbound.state.lock().is_reset;
-        if has_gap { self.outbound.close(true) } else { self.outbound.receive(chunk) }
+        if has_gap { self.outbound.reset() } else { self.outbound.receive(chunk) }
     }
 
     /// Handles a chunk for a dead process. If its host is running, the connection is reset. If the
@@ -255,8 +269,8 @@ impl ConnectionEnd {
     }
 
     fn reset(&self) {
-        self.outbound.close(true);
-        self.inbound.close(true);
+        self.outbound.reset();
+        self.inbound.reset();
     }
 }
 
@@ -326,14 +340,15 @@ impl Drop for ByteStream {
         }
         let end = self.0.clone();
         let limiter = &self.0.net.bandwidth[end.from.node].uplink;
-        limiter.transmit(end.outbound.number, 1, move || {
+        let fin_bytes = 1;
+        limiter.transmit(end.outbound.number, fin_bytes, move || {
             let executor = Arc::clone(&end.net.executor);
             let delay =
                 end.outbound.state.lock().last_arrival.saturating_sub(executor.now()) + 100_000;
             executor.schedule_after(delay, move || {
                 if !end.net.links.lock().is_cut(end.from.node, end.to.node) {
-                    end.outbound.close(false);
-                    end.inbound.close(true);
+                    end.outbound.close();
+                    end.inbound.reset();
                 }
             });
         });
@@ -379,11 +394,11 @@ impl Accept for Listener {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<Accepted>> {
         Box::pin(std::future::poll_fn(|context| {
             let mut backlog = self.backlog.0.lock();
-            if let Some(stream) = backlog.0.pop_front() {
+            if let Some(stream) = backlog.streams.pop_front() {
                 let from = "a simulated node".to_owned();
                 return Poll::Ready(Ok(Accepted { stream: Box::new(stream), from }));
             }
-            backlog.1 = Some(context.waker().clone());
+            backlog.acceptor = Some(context.waker().clone());
             Poll::Pending
         }))
     }

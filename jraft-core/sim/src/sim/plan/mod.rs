@@ -220,7 +220,7 @@ impl Default for Plan {
 
 impl Plan {
     /// Returns whether no action loses unsynced data, so that the only crashes are process kills.
-    pub fn kills_only(&self) -> bool {
+    pub fn crashes_keep_unsynced_data(&self) -> bool {
         let keeps_unsynced_data = |event: &Event| match &event.action {
             Action::Crash(_, mode)
             | Action::CrashAt(_, mode, ..)

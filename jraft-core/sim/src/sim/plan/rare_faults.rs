@@ -86,7 +86,7 @@ fn enable_snapshots(plan: &mut Plan) {
     // Without fsync, a power failure could leave a log that ends before the snapshot, so such plans
     // only kill processes. A plan sets `raft.sync` only to disable it.
     let is_fsync_off = plan.options.iter().any(|(name, _)| name == "raft.sync");
-    let is_kill_only = is_fsync_off || plan.kills_only();
+    let is_kill_only = is_fsync_off || plan.crashes_keep_unsynced_data();
     for _ in 0..rng.choose(&[0, 2, 6]) {
         let (at, node) = (rng.within(500_000, plan.fault_ms * 1000), rng.index(plan.nodes));
         let mode = match rng.below(3) {

@@ -93,7 +93,7 @@ pub fn run_app(plan: &Plan, with_timeline: bool, spec: &Arc<AppSpec>) -> Result<
 
 fn run_phases(world: Arc<World>, plan: &Plan) -> Result<Report, String> {
     let _guard = HookGuard::install(&world);
-    if plan.kills_only() {
+    if plan.crashes_keep_unsynced_data() {
         world.observer.checker.lock().facts.assume_no_power_loss();
     }
     fault_phase(&world, plan);
@@ -175,6 +175,7 @@ impl HookGuard {
             let Some((world, pid)) = world.upgrade().zip(current_process()) else { return };
             world.reach_point(pid, name);
         })));
+        // In strict mode, blocking on a lock panics.
         sim::set_strict(true);
         Self
     }
@@ -201,7 +202,7 @@ fn fault_phase(world: &Arc<World>, plan: &Plan) {
     client::start(&world.observer, &world.history, plan.load);
     let end = plan.fault_ms * 1_000_000;
     world.run_until(end, |_| false);
-    world.history.throttle();
+    world.history.throttle_clients();
 }
 
 /// Runs the last phase: all faults end, clients continue and then stop, and the group must
@@ -211,15 +212,17 @@ fn recovery_phase(world: &Arc<World>) {
     // During this phase, `checks/progress.rs` checks that client requests succeed. A run that tests
     // an application shortens the phase, since most application bugs appear during the faults.
     let has_app = world.observer.app_checker.get().is_some();
-    let phase_nanos = world.election_and_commit_limit_nanos() + 2_000_000_000;
-    let client_time = if has_app { APP_RECOVERY_NANOS } else { phase_nanos };
-    world.run_until(world.executor.now() + client_time, |world| {
-        restart_down_nodes(world, has_lost_quorum(world))
+    let full_phase_nanos = world.election_and_commit_limit_nanos() + 2_000_000_000;
+    let client_run_nanos = if has_app { APP_RECOVERY_NANOS } else { full_phase_nanos };
+    world.run_until(world.executor.now() + client_run_nanos, |world| {
+        let should_stop = has_lost_quorum(world);
+        restart_down_nodes(world);
+        should_stop
     });
     world.history.stop_clients();
     // Once the group is marked healthy, members must determine the outcome of every new request. Do
-    // not require that after the shortened phase, when a member may still be waiting for a message
-    // that was lost during the faults.
+    // not mark it healthy if the phase was shortened for an application, because a member may then
+    // still be waiting for a message that was lost during the faults.
     if let Some(requests) = world.observer.requests.as_ref().filter(|_| !has_app) {
         requests.mark_healthy(world.executor.now());
     }
@@ -228,7 +231,7 @@ fn recovery_phase(world: &Arc<World>) {
         return check_history(world);
     }
     // Allow extra time, because a lost message may be retried only after several seconds.
-    if !await_convergence(world, 2 * world.election_and_commit_limit_nanos() + phase_nanos - client_time) {
+    if !await_convergence(world, 2 * world.election_and_commit_limit_nanos() + full_phase_nanos - client_run_nanos) {
         let state = describe_world(world);
         return world
             .executor
@@ -259,20 +262,17 @@ pub(crate) fn run_final_checks(world: &Arc<World>) {
     // Check for leaked task callbacks before the shutdown, which would run them and hide the leak.
     let is_alive = |pid| world.executor.is_alive(pid);
     if let Some(number) = world.history.first_with_pending_callback(is_alive) {
-        world.executor.fail(format!("I-29: the closure of operation {number} is still pending"));
+        world.executor.fail(format!("I-29: the callback of operation {number} is still pending"));
     }
     quorum_loss::run(world);
     shut_down_all(world);
 }
 
-/// Starts every node that is down and can be started. This covers nodes that were still shutting
-/// down when the faults ended.
-///
-/// Returns `result` unchanged, so that a wait condition can be wrapped in this call to restart
-/// nodes each time it is evaluated.
-pub(crate) fn restart_down_nodes(world: &Arc<World>, result: bool) -> bool {
-    startable_nodes(world).for_each(|node| world.boot(node));
-    result
+/// Starts every node that is down, unless its disk is corrupt. Wait conditions call this function
+/// each time that they are evaluated, because a node that was still shutting down when the faults
+/// ended can only be started later.
+pub(crate) fn restart_down_nodes(world: &Arc<World>) {
+    nodes_with_intact_disks(world).for_each(|node| world.boot(node));
 }
 
 /// Runs until the group has converged. Returns `false` after a violation, or if no node applies an
@@ -289,10 +289,14 @@ pub(crate) fn await_convergence(world: &Arc<World>, timeout: u64) -> bool {
         // also wait until the logs on disk are equal.
         let is_idle = |world: &World| {
             let are_clients_done =
-                world.history.all_clients_finished() && !has_open_requests(world);
+                world.history.all_clients_finished() && !has_requests_in_flight(world);
             are_clients_done && is_converged(world) && check_same_state(world).is_ok()
         };
-        let is_done = |world: &Arc<World>| restart_down_nodes(world, is_idle(world));
+        let is_done = |world: &Arc<World>| {
+            let was_idle = is_idle(world);
+            restart_down_nodes(world);
+            was_idle
+        };
         if world.run_until(deadline, is_done) {
             return true;
         }
@@ -304,11 +308,11 @@ pub(crate) fn await_convergence(world: &Arc<World>, timeout: u64) -> bool {
 
 /// Returns whether a running member has a client request in flight. Requests are tracked only if
 /// members forward proposals to the leader.
-fn has_open_requests(world: &World) -> bool {
-    let is_open = |requests: &RequestTracker| {
+fn has_requests_in_flight(world: &World) -> bool {
+    let has_request_in_flight = |requests: &RequestTracker| {
         requests.first_in_flight(|pid| world.executor.is_alive(pid)).is_some()
     };
-    world.observer.requests.as_ref().is_some_and(is_open)
+    world.observer.requests.as_ref().is_some_and(has_request_in_flight)
 }
 
 /// Returns whether too few voters have intact disks. Progress requires a quorum, and bootstrap
@@ -317,7 +321,7 @@ fn has_lost_quorum(world: &World) -> bool {
     let voters = world.voter_count();
     let is_bootstrapped = world.observer.checker.lock().facts.committed_at(LogIndex(1)).is_some();
     let required = if is_bootstrapped { voters / 2 + 1 } else { voters };
-    startable_nodes(world).filter(|&node| node < voters).count() < required
+    nodes_with_intact_disks(world).filter(|&node| node < voters).count() < required
 }
 
 /// Runs until `condition` returns `true`. After `timeout` nanoseconds, reports `error` as a
@@ -342,7 +346,7 @@ fn check_history(world: &World) {
 }
 
 /// Returns all nodes except those that failed to start because their disk is corrupt.
-fn startable_nodes(world: &World) -> impl Iterator<Item = usize> + '_ {
+fn nodes_with_intact_disks(world: &World) -> impl Iterator<Item = usize> + '_ {
     (0..world.nodes.len()).filter(|&node| !world.failed_to_start(node))
 }
 
@@ -350,7 +354,7 @@ fn startable_nodes(world: &World) -> impl Iterator<Item = usize> + '_ {
 pub(crate) fn is_converged(world: &World) -> bool {
     let mut leaders = 0;
     let mut last_log_id = None;
-    for node in startable_nodes(world) {
+    for node in nodes_with_intact_disks(world) {
         let Some(handle) = world.observer.node(node) else { return false };
         let status = handle.status();
         leaders += u32::from(status.role == Role::Leader);
@@ -382,7 +386,7 @@ pub(crate) fn describe_world(world: &World) -> String {
     if !world.history.all_clients_finished() {
         text.push_str("; clients are still waiting");
     }
-    if has_open_requests(world) {
+    if has_requests_in_flight(world) {
         text.push_str("; forwarded requests are in flight");
     }
     if world.nodes.iter().any(|node| node.machine_state.lock().alarm.is_set()) {
@@ -398,7 +402,7 @@ pub(crate) fn describe_world(world: &World) -> String {
 /// Checks that all nodes have the same state and the same log on disk (I-27).
 fn check_same_state(world: &World) -> Result<(), String> {
     let mut first = None;
-    for node in startable_nodes(world) {
+    for node in nodes_with_intact_disks(world) {
         let machine_state = world.nodes[node].machine_state.lock().clone();
         let mut record = world.nodes[node].record.lock();
         let is_durability_guaranteed = world.observer.checker.lock().facts.guarantees_durability();
@@ -439,6 +443,6 @@ fn shut_down_all(world: &Arc<World>) {
     }
     let crashed = world.crashed.lock().clone();
     if let Some(number) = world.history.first_with_pending_callback(|pid| !crashed.contains(&pid)) {
-        world.executor.fail(format!("I-29: the closure of operation {number} never ran"));
+        world.executor.fail(format!("I-29: the callback of operation {number} never ran"));
     }
 }

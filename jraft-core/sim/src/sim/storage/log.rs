@@ -173,7 +173,7 @@ async fn run_syncs(
         }
         context.record.lock().log_synced(op, &result);
         context.simulate_latency(AFTER_LOG_SYNC, number, latency).await;
-        context.record.lock().report_result(&result);
+        context.record.lock().note_result_returned_to_node(&result);
         for done in callbacks {
             done.finish(result.clone());
         }
@@ -181,10 +181,10 @@ async fn run_syncs(
     }
 }
 
-/// Runs a storage operation by calling `start` with a completion token. Returns the result, and the
-/// number of the last disk operation before the token was completed. That number is taken in the
-/// callback, because the log may write more before `start` returns. The real storage always
-/// completes the token before it returns.
+/// Runs a storage operation by calling `start` with a completion token, which the real storage
+/// always completes before `start` returns. Returns the result, and the number of the last disk
+/// operation before the token was completed. That number is read in the token's callback, because
+/// the log may write more between completing the token and returning.
 fn run_to_completion(
     disk: &SimDisk,
     start: impl FnOnce(Durable),
@@ -283,7 +283,7 @@ impl SimLog {
             record.log_disk_full(*appended);
         } else {
             record.log_failed();
-            record.report_result(&result);
+            record.note_result_returned_to_node(&result);
             self.has_failed.store(true, Ordering::Relaxed);
         }
         drop(record);
@@ -296,8 +296,8 @@ impl LogStorage for SimLog {
         if self.has_failed.load(Ordering::Relaxed) {
             self.context.executor.fail("I-14: the log was used after a failure");
         }
-        let (node, before) = (self.context.pid.node, self.last_term);
-        self.context.observer.observe(&Observation::Appends { node, prev_term: before, entries });
+        let (node, prev_term) = (self.context.pid.node, self.last_term);
+        self.context.observer.observe(&Observation::Appends { node, prev_term, entries });
         self.context.record.lock().log_appended(entries);
         let result = self.inner.append(entries);
         let appended_entries = if let Err(StorageError::Full { appended, .. }) = &result {
@@ -305,7 +305,7 @@ impl LogStorage for SimLog {
         } else {
             entries
         };
-        self.last_term = appended_entries.last().map(|entry| entry.id.term).or(before);
+        self.last_term = appended_entries.last().map(|entry| entry.id.term).or(prev_term);
         self.record_failure(result)
     }
 
@@ -373,7 +373,7 @@ async fn run_saves(
             }
             context.record.lock().meta_saved(op, &result);
             context.simulate_latency(AFTER_META_SAVE, number, latency).await;
-            context.record.lock().report_result(&result);
+            context.record.lock().note_result_returned_to_node(&result);
             done.finish(result);
         }
     }

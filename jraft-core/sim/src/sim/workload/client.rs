@@ -102,7 +102,7 @@ fn build_task(
             return;
         }
         if history.count_callback_run(number) > 1 {
-            executor.fail(format!("I-29: the closure of operation {number} ran twice"));
+            executor.fail(format!("I-29: the callback of operation {number} ran twice"));
         }
         history.count_outcome(&outcome);
         match &outcome {

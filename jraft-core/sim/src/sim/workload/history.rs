@@ -156,7 +156,7 @@ impl History {
     }
 
     /// Makes clients wait for a minimum time between operations from now on.
-    pub fn throttle(&self) {
+    pub fn throttle_clients(&self) {
         self.is_throttled.store(true, Ordering::Relaxed);
     }
 

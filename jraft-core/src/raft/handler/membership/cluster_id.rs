@@ -38,7 +38,7 @@ impl NodeState {
     ) -> Option<ReplyTo> {
         let reply = self.reject_if_inactive(reply, step)?;
         let reply = self.check_not_diverged(reply, step)?;
-        if !self.persist.writes.is_durable(self.membership.incarnation_write) {
+        if !self.persist.writes.is_durable(self.membership.incarnation_write_id) {
             step.reject(reply, Reason::RenewingIncarnation);
             return None;
         }

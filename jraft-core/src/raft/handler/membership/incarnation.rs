@@ -29,8 +29,9 @@ impl NodeState {
 
     /// Returns whether a heartbeat shows that this node lacks an entry that it acknowledged.
     ///
-    /// In this library's heartbeats, `prev` is the last entry that the follower acknowledged. A
-    /// missing `prev` is not evidence of a stale directory in three cases, which return `false`:
+    /// In this library's heartbeats, `prev` is the last entry that the follower acknowledged. In
+    /// three cases, a log without that entry is not evidence of a stale directory, and the result
+    /// is `false`:
     ///
     /// - The heartbeat has no cluster ID, so it is from SOFAJRaft, whose `prev` may be any entry.
     /// - This node's incarnation already differs from the recorded one, as after losing all its
@@ -53,7 +54,7 @@ impl NodeState {
     pub(in crate::raft::handler) fn renew_incarnation(&mut self, step: &mut Step) {
         self.mark_meta_changed();
         self.membership.incarnation = self.generate_id(step.now);
-        self.membership.incarnation_write = self.persist.writes.meta_write_id();
+        self.membership.incarnation_write_id = self.persist.writes.meta_write_id();
         step.record(LogEvent::StaleDirectory);
     }
 }

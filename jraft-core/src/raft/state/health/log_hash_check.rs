@@ -80,7 +80,8 @@ impl LogHashCheck {
         (!descriptions.is_empty()).then(|| descriptions.join("; "))
     }
 
-    /// Clears the state of a member that installed a snapshot or was replaced.
+    /// Clears the comparison state for a member. Called when the member has installed a snapshot or
+    /// was replaced.
     pub(crate) fn forget(&mut self, peer: &PeerId) {
         self.0.remove(peer);
     }

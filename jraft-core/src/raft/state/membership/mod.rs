@@ -31,7 +31,7 @@ pub(in crate::raft) struct MembershipState {
     pub(in crate::raft) incarnation: u64,
     /// The write that persists a renewed incarnation. The node rejects requests until that write is
     /// durable.
-    pub(in crate::raft) incarnation_write: WriteId,
+    pub(in crate::raft) incarnation_write_id: WriteId,
     /// The committed cluster ID.
     pub(in crate::raft) cluster_id: ClusterId,
     /// The cluster ID of the last leader that this node followed.
@@ -57,7 +57,7 @@ impl MembershipState {
             forced_conf: meta.forced_conf.clone(),
             directory_id,
             incarnation: if meta.incarnation == 0 { directory_id } else { meta.incarnation },
-            incarnation_write: WriteId::default(),
+            incarnation_write_id: WriteId::default(),
             cluster_id: meta.cluster_id,
             leader_cluster_id: ClusterId::UNKNOWN,
             cluster_id_mismatches: 0,

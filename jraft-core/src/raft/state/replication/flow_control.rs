@@ -88,7 +88,7 @@ impl FlowControl {
     }
 }
 
-/// Returns how long `bytes` take to transmit on the slowest usable link.
+/// Returns how long `bytes` take to transmit at [`MIN_BYTES_PER_SEC`].
 pub(crate) const fn transmission_timeout(bytes: usize) -> Duration {
     Duration::from_millis((bytes as u64).saturating_mul(1000) / MIN_BYTES_PER_SEC as u64)
 }
