@@ -88,6 +88,7 @@ fn own_snapshot_is_loaded_only_on_restart() {
         let mut cluster = Cluster::start(|_| {}).await;
         cluster.commit(0..10).await;
         assert_eq!(cluster.node(0).snapshot().await.unwrap(), LogId::new(LogIndex(11), Term(1)));
+        // `calls` lists the state machine's callbacks. The number is the configuration's log index.
         assert_eq!(cluster.machines[0].calls(), ["configuration 1", "save"]);
         cluster.stop(0).await;
         cluster.start_node(0).await;
@@ -153,7 +154,7 @@ fn vote_request(to: &str, term: u64) -> RaftRequest {
 }
 
 #[test]
-fn failed_meta_write_denies_vote_and_reports_once() {
+fn failed_meta_write_denies_vote_and_calls_on_error_once() {
     in_virtual_time(async {
         let cluster = Cluster::start(|_| {}).await;
         cluster.disks[2].faults.fail_meta_writes.store(true, Ordering::SeqCst);
@@ -201,7 +202,7 @@ fn follower_response(request: &RaftRequest) -> (&'static str, Option<RpcResult>)
 }
 
 #[test]
-fn node_responds_with_requests_in_flight() {
+fn node_responds_while_its_own_requests_are_in_flight() {
     for (withheld_request, role) in [
         ("pre-vote", Role::Follower),
         ("vote", Role::Candidate),
@@ -387,9 +388,9 @@ mod snapshot_download {
             let follower = Follower::start(dir.path()).await;
             let error = download(&follower, |position| position > 1).await.0.unwrap_err();
             assert!(error.message().contains("injected read error"), "{error}");
-            follower.assert_follows_with_snapshot(0);
+            follower.assert_is_follower_with_snapshot_at(0);
             assert_eq!(download(&follower, |_| false).await.0, install_success(1));
-            follower.assert_follows_with_snapshot(10);
+            follower.assert_is_follower_with_snapshot_at(10);
         });
     }
 }

@@ -80,11 +80,11 @@ impl TestHost {
 
     pub(crate) fn builder(&self, i: usize) -> RaftGroupBuilder {
         let (log, meta) = &self.disks[i];
-        self.empty_builder(PEERS[i], &PEERS.join(",")).log_engine(log).meta_storage(meta.clone())
+        self.builder_with_empty_storage(PEERS[i], &PEERS.join(",")).log_engine(log).meta_storage(meta.clone())
     }
 
-    /// Returns a builder for a node with an empty data directory.
-    fn empty_builder(&self, address: &str, conf: &str) -> RaftGroupBuilder {
+    /// Returns a builder for a node with new, empty storage.
+    fn builder_with_empty_storage(&self, address: &str, conf: &str) -> RaftGroupBuilder {
         let builder = RaftGroupService::builder("g", address).initial_conf(conf);
         builder.runtime(&self.runtime).in_memory(&self.network).options(short_timeout_options())
     }
@@ -150,7 +150,7 @@ async fn wait_for_status(node: &Node, predicate: impl FnMut(&NodeStatus) -> bool
 
 /// Asserts that `call` is rejected immediately, with an error which reports that the member halted
 /// at `halt_index` because it cannot decode `NewCommand::Double`.
-async fn assert_rejected<T>(
+async fn assert_rejected_as_halted<T>(
     call: impl Future<Output = Result<T, impl Into<AdminError>>>,
     halt_index: LogIndex,
 ) {
@@ -179,10 +179,10 @@ fn outdated_member_halts_until_upgraded() {
         let halted = wait_for_status(old.node(), |status| status.halted.is_some()).await;
         let halt_index = halted.halted.unwrap().index;
         assert_eq!((halted.role, halted.applied.next()), (Role::Follower, halt_index));
-        assert_rejected(old.handle().read(|state| state.0), halt_index).await;
-        assert_rejected(old.handle().read_local(|state| state.0), halt_index).await;
-        assert_rejected(old.node().read_index(), halt_index).await;
-        assert_rejected(old.node().snapshot(), halt_index).await;
+        assert_rejected_as_halted(old.handle().read(|state| state.0), halt_index).await;
+        assert_rejected_as_halted(old.handle().read_local(|state| state.0), halt_index).await;
+        assert_rejected_as_halted(old.node().read_index(), halt_index).await;
+        assert_rejected_as_halted(old.node().snapshot(), halt_index).await;
         assert_eq!(
             old.handle().propose(OldCommand::Add(1)).await.unwrap(),
             11,
@@ -294,7 +294,7 @@ fn wiped_member_skips_entry_that_halted_it() {
         let host = TestHost::new();
         let [_a, _b, c] = start_with_halted_follower(|i| host.builder(i)).await;
         c.shutdown().await;
-        let c = start(host.empty_builder(PEERS[2], &PEERS.join(",")), false).await;
+        let c = start(host.builder_with_empty_storage(PEERS[2], &PEERS.join(",")), false).await;
         assert_eq!(read_total(&c).await, 18);
     });
 }
@@ -324,12 +324,13 @@ fn wiped_member_skips_halting_entry_after_leader_change() {
 fn wiped_learner_skips_entry_that_halted_it() {
     in_virtual_time(async {
         let host = TestHost::new();
-        let leader = start(host.empty_builder("a:1", "a:1,b:1/learner"), true).await;
-        let learner = start(host.empty_builder("b:1", "-"), false).await;
+        let leader = start(host.builder_with_empty_storage("a:1", "a:1,b:1/learner"), true).await;
+        // With the initial configuration "-", a node waits for a leader to contact it.
+        let learner = start(host.builder_with_empty_storage("b:1", "-"), false).await;
         leader.handle().propose(POISON).await.unwrap();
         wait_for_status(learner.node(), |status| status.halted.is_some()).await;
         learner.shutdown().await;
-        let learner = start(host.empty_builder("b:1", "-"), false).await;
+        let learner = start(host.builder_with_empty_storage("b:1", "-"), false).await;
         assert_eq!(read_total(&learner).await, POISON);
     });
 }
@@ -347,7 +348,7 @@ fn wiped_member_replays_log_if_snapshot_fails() {
         members[0].handle().propose(5).await.unwrap();
         assert_eq!(read_total(&members[2]).await, 5);
         members.pop().unwrap().shutdown().await;
-        let empty_member = start(host.empty_builder(PEERS[2], &PEERS.join(",")), true).await;
+        let empty_member = start(host.builder_with_empty_storage(PEERS[2], &PEERS.join(",")), true).await;
         assert_eq!(read_total(&empty_member).await, 5);
     });
 }
@@ -373,14 +374,14 @@ fn halted_leader_transfers_leadership() {
             nodes.push(host.builder(i).start(machine).await.unwrap());
         }
         let leader = nodes[0].node().wait_for_leader(TEST_TIMEOUT).await.unwrap();
-        let leader_index = PEERS.iter().position(|peer| *peer == leader.to_string()).unwrap();
+        let leader_position = PEERS.iter().position(|peer| *peer == leader.to_string()).unwrap();
         // The member after the leader in `PEERS` halts too, so only the third member can take over.
-        should_panic[leader_index].store(true, Ordering::SeqCst);
-        should_panic[(leader_index + 1) % 3].store(true, Ordering::SeqCst);
-        let error = nodes[leader_index].node().propose::<i64>(encode_number(5)).await.unwrap_err();
+        should_panic[leader_position].store(true, Ordering::SeqCst);
+        should_panic[(leader_position + 1) % 3].store(true, Ordering::SeqCst);
+        let error = nodes[leader_position].node().propose::<i64>(encode_number(5)).await.unwrap_err();
         let ProposeError::Unknown { status } = error else { panic!("{error}") };
         assert!(status.message().contains("injected panic"), "{status}");
-        let successor = nodes[(leader_index + 2) % 3].node();
+        let successor = nodes[(leader_position + 2) % 3].node();
         wait_for_status(successor, |status| status.role == Role::Leader).await;
         assert_eq!(
             successor.propose::<i64>(encode_number(1)).await.unwrap(),
@@ -388,7 +389,7 @@ fn halted_leader_transfers_leadership() {
             "the command that caused the halt must be committed"
         );
         let status =
-            wait_for_status(nodes[leader_index].node(), |status| status.leader.is_some()).await;
+            wait_for_status(nodes[leader_position].node(), |status| status.leader.is_some()).await;
         assert!(status.halted.is_some() && status.role == Role::Follower, "{status:?}");
     });
 }
@@ -407,7 +408,7 @@ impl App for AlwaysPanics {
 }
 
 #[test]
-fn halt_cancels_future_of_while_leading() {
+fn halt_cancels_leader_only_task() {
     in_virtual_time(async {
         let builder = RaftGroupService::builder("g", "a:1")
             .initial_conf("a:1")

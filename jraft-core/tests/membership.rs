@@ -1,5 +1,5 @@
-//! Tests members that join after compaction and need a snapshot, and nodes that are not members.
-//! Follows SOFAJRaft's `NodeTest`.
+//! Tests of members that join after compaction and need a snapshot, and of nodes that are not
+//! members. Follows SOFAJRaft's `NodeTest`.
 
 use crate::support::{TEST_TIMEOUT, in_virtual_time, runtime, sleep_ms};
 use jraft_core::admin::CliService;
@@ -63,7 +63,7 @@ impl Group {
         }
     }
 
-    async fn change(&self, change: ConfigurationChange) {
+    async fn change_members_with_retries(&self, change: ConfigurationChange) {
         loop {
             match self.leader().await.node().change_members(change.clone()).await {
                 Ok(_) => return,
@@ -99,7 +99,7 @@ fn new_member_installs_snapshot_then_leads() {
         }
         sleep_ms(1000).await;
         group.nodes[0].handle().propose(2000).await.unwrap();
-        group.change(ConfigurationChange::add_peers([peer(3)])).await;
+        group.change_members_with_retries(ConfigurationChange::add_peers([peer(3)])).await;
         assert!(
             group.node(3).status().snapshot.index.0 >= 2000,
             "the new member must install a snapshot"
@@ -126,7 +126,7 @@ fn change_peers_at_random_with_snapshots() {
         for round in 0..30 {
             let members: Vec<PeerId> = (0..6).filter(|_| rng() % 4 > 1).map(peer).collect();
             if !members.is_empty() {
-                group.change(ConfigurationChange::set_peers(members)).await;
+                group.change_members_with_retries(ConfigurationChange::set_peers(members)).await;
             }
             for number in 0..50 {
                 // A proposal can fail, because a leader that was just removed may step down before
@@ -139,7 +139,7 @@ fn change_peers_at_random_with_snapshots() {
                 sleep_ms(10).await;
             }
         }
-        group.change(ConfigurationChange::set_peers((0..6).map(peer).collect::<Vec<_>>())).await;
+        group.change_members_with_retries(ConfigurationChange::set_peers((0..6).map(peer).collect::<Vec<_>>())).await;
         let history = group.history(0).await;
         assert!((added..=added + unknown).contains(&history.len()), "{added}, {unknown}");
         assert!(history.is_sorted() && unknown < 20, "{unknown}");
@@ -156,7 +156,7 @@ fn non_member_rejects_immediately_and_lists_members() {
     in_virtual_time(async {
         let group = Group::start(|options| options.rpc.rpc_default_timeout = 600_000).await;
         group.nodes[0].handle().propose(1).await.unwrap();
-        group.change(ConfigurationChange::remove_peers([peer(2)])).await;
+        group.change_members_with_retries(ConfigurationChange::remove_peers([peer(2)])).await;
         while group.node(2).leader().is_some() {
             sleep_ms(10).await;
         }

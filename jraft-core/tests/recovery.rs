@@ -70,6 +70,7 @@ fn bootstrap_with_snapshot() {
         lost_member.shutdown().await;
 
         let backup = only_snapshot(&dir("old"));
+        // In the second round, the members restart with their data, and must ignore the backup.
         for round in 0..2 {
             let mut services = Vec::new();
             for name in PEERS {
@@ -150,9 +151,10 @@ fn reads_log_and_snapshot_of_first_version() {
         let first_version = builder().start(FirstVersionMachine(40)).await.unwrap();
         let propose = |payload: &[u8]| first_version.node().propose::<()>(payload.to_vec());
         first_version.node().wait_for_leader(Duration::from_secs(20)).await.unwrap();
-        // Write log entries in the first version's format: the version byte 1, a flags byte, an
-        // optional forward ID, and the amount to add. Flag 1 marks a forwarded command. Flag 0x40
-        // marks a fence, which has no amount.
+        // Write log entries in the first version's format: the version byte 1, a flags byte, the ID
+        // of the forwarded request if there is one, and the amount to add. Flag 1 marks a forwarded
+        // command. Flag 0x40 marks a fence: an entry without an amount, which only resolves the
+        // outcome of earlier forwarded commands.
         propose(&[1, 0, 40]).await.unwrap();
         first_version.node().snapshot().await.unwrap();
         let forward_id = [7; 16];

@@ -123,7 +123,7 @@ fn retried_install_request_replaces_original() {
             (slow_leader.table_requests.load(Ordering::SeqCst), &*follower.text()),
             (1, "ten")
         );
-        follower.assert_follows_with_snapshot(10);
+        follower.assert_is_follower_with_snapshot_at(10);
         // The leader retries because the response was lost.
         assert_eq!(
             follower.leader.send_request(snapshot.request(PEERS[0], 1)).await,
@@ -172,7 +172,7 @@ fn newer_snapshot_cancels_older_download() {
         assert_rejected(second, RaftError::EBUSY, "Is loading another snapshot.");
         assert_rejected(first.await, RaftError::ECANCELED, "Cancel the copier manually.");
         assert_eq!(follower.install(&new, 1).await, install_success(1));
-        follower.assert_follows_with_snapshot(20);
+        follower.assert_is_follower_with_snapshot_at(20);
     });
 }
 
@@ -195,7 +195,7 @@ fn new_leader_cancels_download_from_old_leader() {
             install_response(3, false)
         );
         assert_eq!(follower.install(&snapshot, 3).await, install_success(3));
-        follower.assert_follows_with_snapshot(10);
+        follower.assert_is_follower_with_snapshot_at(10);
     });
 }
 
@@ -278,7 +278,7 @@ fn rejects_install_while_saving_snapshot() {
             "the table must contain the file's digest"
         );
         assert_eq!(follower.install(&new, 1).await, install_success(1));
-        follower.assert_follows_with_snapshot(20);
+        follower.assert_is_follower_with_snapshot_at(20);
     });
 }
 
@@ -330,7 +330,7 @@ fn halted_node_loads_installed_snapshot_after_restart() {
         follower.service.shutdown().await;
         let follower = Follower::start(dir.path()).await;
         assert_eq!(follower.text(), "twenty");
-        follower.assert_follows_with_snapshot(20);
+        follower.assert_is_follower_with_snapshot_at(20);
     });
 }
 
@@ -460,7 +460,7 @@ fn interrupted_download_keeps_completed_files() {
                 install_success(2)
             );
             assert_eq!(*requested_files.lock().unwrap(), [TABLE_NAME, "state", "two"]);
-            follower.assert_follows_with_snapshot(20);
+            follower.assert_is_follower_with_snapshot_at(20);
         });
     }
 }

@@ -62,7 +62,7 @@ impl Fixture {
         let status = response.expect_err(reason);
         assert!(status.message().contains(reason), "{status} must contain {reason:?}");
         assert!(status.message().len() < 400, "{status}");
-        self.follower.assert_follows_with_snapshot(10);
+        self.follower.assert_is_follower_with_snapshot_at(10);
         assert_eq!(self.follower.text(), "ten");
         assert_eq!(read_files(self.root_dir.path()), self.initial_files, "{reason}");
     }
@@ -72,11 +72,11 @@ impl Fixture {
         let mut valid_snapshot = RemoteSnapshot::new(20, "twenty");
         valid_snapshot.add("a/b/more", &[7; 5000]);
         assert_eq!(self.follower.install(&valid_snapshot, 1).await, install_success(1));
-        self.follower.assert_follows_with_snapshot(20);
+        self.follower.assert_is_follower_with_snapshot_at(20);
         assert_eq!(self.follower.text(), "twenty");
         self.follower.service.shutdown().await;
         let restarted = Follower::start(&self.root_dir.path().join("data")).await;
-        restarted.assert_follows_with_snapshot(20);
+        restarted.assert_is_follower_with_snapshot_at(20);
         assert_eq!(restarted.text(), "twenty");
     }
 }

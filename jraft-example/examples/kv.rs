@@ -44,7 +44,8 @@ impl App for Store {
     }
 }
 
-type Member = State<AppHandle<Store>>;
+/// The axum extractor that gives a request handler access to the replicated store.
+type StoreHandle = State<AppHandle<Store>>;
 type Response = Result<String, (StatusCode, String)>;
 
 fn http_error(error: impl Into<ProposeError>) -> (StatusCode, String) {
@@ -53,22 +54,22 @@ fn http_error(error: impl Into<ProposeError>) -> (StatusCode, String) {
     (status, format!("{error}\n"))
 }
 
-async fn read(store: Member, Path(key): Path<String>) -> Response {
+async fn read(store: StoreHandle, Path(key): Path<String>) -> Response {
     let value = store.read(move |store| store.0.get(&key).cloned()).await.map_err(http_error)?;
     value.ok_or_else(|| (StatusCode::NOT_FOUND, "no such key\n".to_owned()))
 }
 
-async fn write(store: Member, Path(key): Path<String>, value: String) -> Response {
+async fn write(store: StoreHandle, Path(key): Path<String>, value: String) -> Response {
     store.propose((key, Some(value))).await.map_err(http_error)?;
     Ok("written\n".to_owned())
 }
 
-async fn remove(store: Member, Path(key): Path<String>) -> Response {
+async fn remove(store: StoreHandle, Path(key): Path<String>) -> Response {
     store.propose((key, None)).await.map_err(http_error)?;
     Ok("removed\n".to_owned())
 }
 
-async fn watch(store: Member, Path(key): Path<String>) -> Response {
+async fn watch(store: StoreHandle, Path(key): Path<String>) -> Response {
     let name = key.clone();
     let old = store.read(move |store| store.0.get(&name).cloned()).await.map_err(http_error)?;
     let changed = store.wait_for(move |store| {
@@ -78,7 +79,7 @@ async fn watch(store: Member, Path(key): Path<String>) -> Response {
     Ok(changed.await.map_err(http_error)?.unwrap_or_else(|| "removed\n".to_owned()))
 }
 
-async fn snapshot(store: Member) -> Response {
+async fn snapshot(store: StoreHandle) -> Response {
     let log_id = store.node().snapshot().await;
     let log_id = log_id.map_err(|error| (StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n")))?;
     Ok(format!("saved up to entry {}\n", log_id.index))

@@ -47,7 +47,7 @@ async fn skips_unreachable_or_slow_node() {
         let mut client = fake.client(Duration::from_secs(10));
         assert_eq!(client.add(5).await, Ok(5), "{case}");
         assert_eq!(client.get().await, Ok(5), "{case}");
-        assert_eq!(fake.requests(), ["a:1", "b:1", "b:1"], "must stay with the responsive node");
+        assert_eq!(fake.request_targets(), ["a:1", "b:1", "b:1"], "must stay with the responsive node");
     }
 }
 
@@ -65,8 +65,8 @@ async fn add_is_rejected_without_leader() {
             ),
             "{err}"
         );
-        assert!(fake.requests().len() > 5, "the client must retry until the timeout");
-        assert!(fake.requests().len() < 100, "the client must back off between retries");
+        assert!(fake.request_targets().len() > 5, "the client must retry until the timeout");
+        assert!(fake.request_targets().len() < 100, "the client must back off between retries");
     }
 }
 
@@ -113,14 +113,14 @@ async fn overflow_is_rejected_without_retry() {
     let (status, _, err) = run(&fake, &["add", "1"]).await;
     assert_eq!(status, REJECTED);
     assert!(err.contains("would overflow") && !err.contains("jraft-admin"), "{err}");
-    assert_eq!((fake.value(), fake.requests().len()), (i64::MAX, 2));
+    assert_eq!((fake.value(), fake.request_targets().len()), (i64::MAX, 2));
 }
 
 #[tokio::test(start_paused = true)]
 async fn contacts_only_node_given_by_to_option() {
     let fake = FakeTransport::script(&[Behavior::NotConnected, Behavior::Applied]);
     assert_eq!(run(&fake, &["--to", "b:1", "add", "5"]).await.1, "5\n");
-    assert_eq!(fake.requests(), ["b:1", "b:1"]);
+    assert_eq!(fake.request_targets(), ["b:1", "b:1"]);
 }
 
 #[tokio::test(start_paused = true)]

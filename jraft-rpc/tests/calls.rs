@@ -30,6 +30,7 @@ fn raft_requests_round_trip() {
             assert_eq!(call(vote("counter", 7)).await, Ok(RaftResponse::RequestVote(response)));
             let rejection = Status::new(RaftError::ENOENT, "no such group");
             assert_eq!(call(vote("unknown", 7)).await, Err(RpcError::Remote(rejection)));
+            // The arguments of `append` are the first index and the number of entries.
             assert_eq!(call(append(5, 0)).await, Ok(append_response(5)));
             assert_eq!(call(append(5, 3)).await, Ok(append_response(5)));
             let timeout_now = RaftRequest::TimeoutNow(TimeoutNowRequest {

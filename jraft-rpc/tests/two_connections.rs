@@ -181,7 +181,7 @@ fn partition_closes_both_connections_despite_data_in_flight() {
 }
 
 #[test]
-fn response_ends_backoff_of_sibling() {
+fn response_on_one_connection_ends_backoff_of_sibling() {
     run_paused(async {
         let fixture = ClientFixture::new();
         // Let both connections reach a long backoff.
@@ -207,7 +207,7 @@ fn response_ends_backoff_of_sibling() {
 /// acknowledged its entries on the bulk connection. That call must not fail just because the urgent
 /// connection has not reconnected yet.
 #[test]
-fn response_makes_calls_wait_for_sibling_reconnect() {
+fn calls_wait_for_reconnect_once_sibling_receives_response() {
     run_paused(async {
         let fixture = ClientFixture::new();
         // This failed call leaves the urgent connection in its backoff while the bulk one connects.

@@ -44,7 +44,7 @@ fn run_in_copy(mut program: Command, mutant: Option<&str>) -> Output {
     program.current_dir(copy_dir()).stdin(Stdio::null()).output().unwrap()
 }
 
-fn text(output: &Output) -> String {
+fn stdout_and_stderr(output: &Output) -> String {
     let (out, err) = (&output.stdout, &output.stderr);
     format!("{}{}", String::from_utf8_lossy(out), String::from_utf8_lossy(err))
 }
@@ -78,7 +78,7 @@ fn replay_violation(sim: &Path, plan: &str, mutant: Option<&str>) -> Option<Stri
     let mut replay = Command::new(sim);
     replay.args(["replay", plan]);
     let output = run_in_copy(replay, mutant);
-    let printed = text(&output);
+    let printed = stdout_and_stderr(&output);
     // A violation is printed with the name of the invariant first, such as `I-9`.
     let violation = printed.lines().find(|line| line.starts_with("I-"));
     assert_eq!(output.status.code(), Some(violation.is_some().into()), "{plan}:\n{printed}");
@@ -90,7 +90,7 @@ fn panic_message(program: &Path, test: &str, mutant: Option<&str>) -> Option<Str
     let mut tests = Command::new(program);
     tests.args([test, "--exact", "--include-ignored"]).env("JRAFT_DECISION_SEEDS", SCHEDULE_SEEDS);
     let output = run_in_copy(tests, mutant);
-    let printed = text(&output);
+    let printed = stdout_and_stderr(&output);
     assert!(printed.contains("running 1 test\n"), "there is no test {test}:\n{printed}");
     if output.status.success() {
         return None;
@@ -178,7 +178,7 @@ fn mutant_failure_is_replayed_and_shrunk() {
         sim.args(arguments);
         // With mutant M7, a follower acknowledges entries before the fsync.
         let output = run_in_copy(sim, Some("M7"));
-        (output.status.code(), text(&output))
+        (output.status.code(), stdout_and_stderr(&output))
     };
     let out = tempfile::tempdir().unwrap();
     let dir = out.path().to_str().unwrap();

@@ -1,7 +1,7 @@
 //! Deterministic simulation testing for your application's state machine.
 //!
-//! While clients send commands, members crash, restart from snapshots, get partitioned and lose
-//! their leader. Each run executes the real library on one thread with simulated time, network and
+//! While clients send commands, members crash, restart from snapshots, get partitioned and elect
+//! new leaders. Each run executes the real library on one thread with simulated time, network and
 //! disks, so every failure can be reproduced exactly.
 //!
 //! ```toml
@@ -50,6 +50,7 @@
 //!     Sim::new(Stock::default, |rng| {
 //!         let item = rng.choose(&["tea", "rice"]).to_owned();
 //!         let count = rng.within(1, 9);
+//!         // `chance` takes a probability per mille, so 500 is one half.
 //!         if rng.chance(500) { Order::Bring(item, count) } else { Order::Take(item, count) }
 //!     })
 //!     .always("stock is bounded", |stock| stock.0.values().all(|count| *count < 1_000_000))

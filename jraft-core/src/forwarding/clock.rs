@@ -68,7 +68,7 @@ impl LeaderClock {
 
     /// Returns whether all members support [`envelope::PROTOCOL_VERSION`], and therefore all
     /// metadata that a command can carry, including timestamps.
-    pub(super) fn has_full_protocol(&self, node: &Node) -> bool {
+    pub(super) fn all_members_support_current_protocol(&self, node: &Node) -> bool {
         self.is_protocol_version_recorded()
             || node.inner().cluster_protocol_version() >= envelope::PROTOCOL_VERSION
     }
@@ -77,7 +77,7 @@ impl LeaderClock {
     /// members support timestamps.
     pub(super) fn time(&self, node: &Node) -> Option<GroupTime> {
         let time = GroupTime(node.inner().group_time_ms());
-        (time != GroupTime(0) && self.has_full_protocol(node)).then_some(time)
+        (time != GroupTime(0) && self.all_members_support_current_protocol(node)).then_some(time)
     }
 
     /// Adds a timestamp to `command` if one is due. Called on the leader.
@@ -101,7 +101,7 @@ impl LeaderClock {
     /// the cheapest check comes first.
     pub(super) fn is_time_unknown(&self, node: &Node) -> bool {
         !self.has_recent_timestamp(node.inner().env.clock.now())
-            && self.has_full_protocol(node)
+            && self.all_members_support_current_protocol(node)
             && self.time(node).is_none()
     }
 

@@ -72,7 +72,7 @@ pub(super) fn fingerprint(command: &[u8]) -> u32 {
 
 impl DedupTable {
     /// Returns the result for a request that was or may have been applied, or `None` if it is new.
-    /// `checksum` is the command's [`fingerprint`].
+    /// `command_hash` is the command's [`fingerprint`].
     pub(super) fn lookup(&self, id: RequestId, command_hash: u32) -> Option<CommandResult> {
         if let Some(horizon) = self.horizon.filter(|horizon| id <= *horizon) {
             return Some(CommandResult::Unknown(evicted_error(id, horizon)));

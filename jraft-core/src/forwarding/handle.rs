@@ -118,7 +118,7 @@ impl RawHandle {
     /// Returns the highest application version that the log records as supported by all members.
     #[cfg(feature = "app")]
     pub(crate) fn common_version(&self) -> u32 {
-        self.member.forwarding.common_version()
+        self.member.forwarding.recorded_app_version()
     }
 
     /// Submits a command that already starts with its `envelope` header. `id` is the request ID in

@@ -232,7 +232,7 @@ impl EnvelopeMachine {
             return Err(ApplyError::new(message));
         }
         self.version = self.version.max(version);
-        self.forwarding.set_common_version(self.version);
+        self.forwarding.set_recorded_app_version(self.version);
         Ok(())
     }
 

@@ -38,7 +38,7 @@ pub(crate) struct ForwardingState {
     pub(super) clock: Arc<LeaderClock>,
     pub(super) app_info: AppInfo,
     /// The application version that all members run, according to the applied log.
-    common_version: AtomicU32,
+    recorded_app_version: AtomicU32,
     /// Whether startup replay has ended: this member has either applied the log that it had at
     /// startup, or stopped with an error.
     has_replay_ended: AtomicBool,
@@ -60,7 +60,7 @@ impl ForwardingState {
             tracker: ForwardTracker::new(),
             clock: Arc::new(LeaderClock::new()),
             app_info,
-            common_version: AtomicU32::new(1),
+            recorded_app_version: AtomicU32::new(1),
             has_replay_ended: AtomicBool::new(false),
             hashes: Arc::default(),
             node: Mutex::new(None),
@@ -80,12 +80,12 @@ impl ForwardingState {
     }
 
     /// Returns the application version that all members run, according to the applied log.
-    pub(super) fn common_version(&self) -> u32 {
-        self.common_version.load(Ordering::Relaxed)
+    pub(super) fn recorded_app_version(&self) -> u32 {
+        self.recorded_app_version.load(Ordering::Relaxed)
     }
 
-    pub(super) fn set_common_version(&self, version: u32) {
-        self.common_version.store(version, Ordering::Relaxed);
+    pub(super) fn set_recorded_app_version(&self, version: u32) {
+        self.recorded_app_version.store(version, Ordering::Relaxed);
     }
 
     pub(super) fn has_replay_ended(&self) -> bool {

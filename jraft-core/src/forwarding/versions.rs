@@ -24,26 +24,25 @@ const MAX_ID_CLOCK_SKEW: Duration = Duration::from_secs(600);
 pub(super) struct Requirements {
     /// The library's protocol version.
     protocol_version: u32,
-    /// The application version.
-    version: u32,
-    request: Option<RequestId>,
+    app_version: u32,
+    request_id: Option<RequestId>,
 }
 
 impl Requirements {
     /// Returns the requirements of a command. Only members with [`envelope::PROTOCOL_VERSION`] can
     /// decode a command that has a request ID.
-    pub(super) const fn new(version: u32, request: Option<RequestId>) -> Self {
+    pub(super) const fn new(app_version: u32, request_id: Option<RequestId>) -> Self {
         Self {
-            protocol_version: if request.is_none() { 1 } else { envelope::PROTOCOL_VERSION },
-            version,
-            request,
+            protocol_version: if request_id.is_none() { 1 } else { envelope::PROTOCOL_VERSION },
+            app_version,
+            request_id,
         }
     }
 
     /// Returns the requirements of a control entry: one that the library itself proposes, such as a
     /// state hash check.
     pub(super) const fn for_control_entry() -> Self {
-        Self { protocol_version: envelope::PROTOCOL_VERSION, version: 1, request: None }
+        Self { protocol_version: envelope::PROTOCOL_VERSION, app_version: 1, request_id: None }
     }
 
     /// Checks on the leader that the command may be appended.
@@ -55,21 +54,23 @@ impl Requirements {
     ///   yet. The command would then be applied with a stale time, so an application-level lease
     ///   that it grants would expire early.
     pub(super) fn check(self, leader: &Member) -> Result<(), Status> {
-        let shared = leader.node.inner();
+        let node_impl = leader.node.inner();
         let clock = &leader.forwarding.clock;
-        if let Some((id, now)) = self.request.zip(clock.time(&leader.node))
+        if let Some((id, now)) = self.request_id.zip(clock.time(&leader.node))
             && id.created_at() - now > MAX_ID_CLOCK_SKEW
         {
             let skew = id.created_at() - now;
             let message = format!("request {id} is {skew:?} ahead of the group time");
             return Err(Status::new(RaftError::EINVAL, message));
         }
-        if !clock.has_full_protocol(&leader.node) {
+        if !clock.all_members_support_current_protocol(&leader.node) {
             check_protocol_is_known(leader)?;
         }
+        // Accept the command if all members can decode it, and the log records that all of them run
+        // the application version that it needs. The rest of this function only chooses the error.
         if (self.protocol_version < envelope::PROTOCOL_VERSION
-            || clock.has_full_protocol(&leader.node))
-            && self.version <= leader.forwarding.common_version()
+            || clock.all_members_support_current_protocol(&leader.node))
+            && self.app_version <= leader.forwarding.recorded_app_version()
         {
             if clock.is_time_unknown(&leader.node) {
                 let message = "the leader does not know the group time yet";
@@ -77,12 +78,12 @@ impl Requirements {
             }
             return Ok(());
         }
-        if self.version <= shared.cluster_app_version() && clock.has_full_protocol(&leader.node) {
+        if self.app_version <= node_impl.cluster_app_version() && clock.all_members_support_current_protocol(&leader.node) {
             let message = "all members run the version that the command needs, but the log records it \
              only once every member responds";
             return Err(Status::new(RaftError::EBUSY, message));
         }
-        let cluster_version = shared.cluster_version();
+        let cluster_version = node_impl.cluster_version();
         let Some(peer) = cluster_version.limiting_member else {
             let message = "not all members have reported their versions yet";
             let not_all_reported = || Status::new(RaftError::EBUSY, message);
@@ -91,8 +92,8 @@ impl Requirements {
                 .as_ref()
                 .map_or_else(not_all_reported, not_reported_error));
         };
-        let message = if self.version > cluster_version.app_version {
-            let version = self.version;
+        let message = if self.app_version > cluster_version.app_version {
+            let version = self.app_version;
             let running_version = cluster_version.app_version;
             format!(
                 "the command needs version {version}; {peer} runs version {running_version}: upgrade {peer} first, or remove it"
@@ -135,7 +136,7 @@ fn not_reported_error(peer: &PeerId) -> Status {
 /// of a rollback to the old binary.
 fn version_to_record(leader: &Member) -> u32 {
     let node = &leader.node;
-    let recorded = leader.forwarding.common_version();
+    let recorded = leader.forwarding.recorded_app_version();
     let supported = node.inner().cluster_app_version();
     let timeout_ms = node.inner().options.election_timeout_ms;
     let all_respond = || node.report().peers.iter().all(|peer| peer.last_contact_ms <= timeout_ms);
@@ -157,7 +158,7 @@ pub(super) fn spawn_version_recorder(leader: Member, term: Term) {
     env.clone().spawn_on_loop("version recorder", async move {
         let forwarding = &leader.forwarding;
         while !forwarding.clock.is_protocol_version_recorded()
-            || forwarding.common_version() < forwarding.app_info.version
+            || forwarding.recorded_app_version() < forwarding.app_info.version
         {
             let status = leader.node.status();
             if !status.role.is_leader_like() || status.term != term {
@@ -165,7 +166,7 @@ pub(super) fn spawn_version_recorder(leader: Member, term: Term) {
             }
             let version = version_to_record(&leader);
             if let Some(time) = forwarding.clock.time(&leader.node)
-                && (version > forwarding.common_version() || !forwarding.clock.is_protocol_version_recorded())
+                && (version > forwarding.recorded_app_version() || !forwarding.clock.is_protocol_version_recorded())
             {
                 // If the entry is rejected or lost, the next iteration retries.
                 drop(leader.node.submit(envelope::raise_version(version, time).into()).await);

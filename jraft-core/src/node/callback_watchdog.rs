@@ -44,7 +44,7 @@ impl NodeImpl {
 
     /// Returns the name of the state machine method that is currently running, and how long that
     /// call has been running.
-    pub(super) fn current_call(&self) -> Option<(&'static str, Duration)> {
+    pub(super) fn current_fsm_call(&self) -> Option<(&'static str, Duration)> {
         let now = self.env.clock.now();
         self.lifecycle
             .running_fsm_call
@@ -57,7 +57,7 @@ impl NodeImpl {
     /// the previous check. The end of a long call is reported by one more event, with an empty
     /// method name.
     fn check_current_call(&self, was_long: bool) -> bool {
-        let long_call = self.current_call().filter(|(_, elapsed)| *elapsed >= LONG_CALL_THRESHOLD);
+        let long_call = self.current_fsm_call().filter(|(_, elapsed)| *elapsed >= LONG_CALL_THRESHOLD);
         if long_call.is_none() && !was_long {
             return false;
         }
@@ -77,7 +77,7 @@ impl NodeImpl {
             biased;
             () = step => {}
             () = self.env.sleep(SHUTDOWN_STEP_TIMEOUT) => {
-                let blocked_method = self.current_call().map_or("none", |(method, _)| method);
+                let blocked_method = self.current_fsm_call().map_or("none", |(method, _)| method);
                 slog::warn!(self.env.log, "shutdown timed out waiting for {}", component;
                     "blocked_in" => blocked_method);
             }

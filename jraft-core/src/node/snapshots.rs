@@ -33,7 +33,7 @@ impl NodeImpl {
     /// Saves a snapshot before shutdown if `snapshot_at_shutdown` is set, to speed up the next
     /// start. Skips the snapshot if the state machine is blocked in a long call.
     pub(super) async fn save_final_snapshot(&self) {
-        let is_blocked = self.current_call().is_some_and(|(_, elapsed)| elapsed >= LONG_CALL_THRESHOLD);
+        let is_blocked = self.current_fsm_call().is_some_and(|(_, elapsed)| elapsed >= LONG_CALL_THRESHOLD);
         if !self.options.raft.snapshot_at_shutdown || !self.view.role().is_active() || is_blocked {
             return;
         }
@@ -44,9 +44,9 @@ impl NodeImpl {
 }
 
 impl NodeDriver {
-    /// Sends InstallSnapshot for the latest snapshot. The request contains only a URI, from which
-    /// the peer downloads the snapshot's files. They stay available until the peer responds or
-    /// stops downloading.
+    /// Sends InstallSnapshot for the latest snapshot. The request contains no snapshot data, but a
+    /// URI from which the peer downloads the snapshot's files. The files stay available until the
+    /// peer responds or stops downloading.
     pub(super) fn send_snapshot(
         &self,
         to: &PeerId,
@@ -60,6 +60,7 @@ impl NodeDriver {
             let status = Status::new(RaftError::ENOENT, "there is no snapshot");
             return node.inbox.send(Event::Response(sent, Err(RpcError::Remote(status))));
         };
+        // The table lists the snapshot's files, and describes the last log entry that it covers.
         let last = files.table().last.clone();
         if let RequestKind::Snapshot { last: end, .. } = &mut sent.kind {
             *end = last.id.index;

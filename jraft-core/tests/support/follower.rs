@@ -84,8 +84,8 @@ impl Follower {
         let (runtime, leader, machine) =
             (blocking_runtime(), ScriptedTransport::new(), TextMachine::default());
         let mut options = NodeOptions::default();
-        // Keep the node from campaigning. This priority disables the immediate campaign in a new
-        // group, and the election timeout is longer than any test.
+        // Keep the node from campaigning. A node in a new group would campaign immediately, which
+        // `PRIORITY_NEVER` prevents. The election timeout is longer than any test.
         options.election_priority = PeerId::PRIORITY_NEVER;
         options.election_timeout_ms = 600_000;
         options.raft.max_byte_count_per_rpc = 1024;
@@ -118,7 +118,7 @@ impl Follower {
     }
 
     /// Asserts that the node is a follower whose latest snapshot ends at `index`.
-    pub(crate) fn assert_follows_with_snapshot(&self, index: u64) {
+    pub(crate) fn assert_is_follower_with_snapshot_at(&self, index: u64) {
         let status = self.service.node().status();
         assert_eq!((status.role, status.snapshot.index.0), (Role::Follower, index), "{status:?}");
     }

@@ -83,7 +83,7 @@ impl FakeTransport {
     }
 
     /// Returns the target of each request, in order.
-    pub(crate) fn requests(&self) -> Vec<String> {
+    pub(crate) fn request_targets(&self) -> Vec<String> {
         self.state.lock().unwrap().requests.iter().map(|(to, _)| to.clone()).collect()
     }
 

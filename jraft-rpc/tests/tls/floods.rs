@@ -62,6 +62,8 @@ async fn keep_open(net: PipeNet, to: Endpoint, first_bytes: &[u8]) {
     }
 }
 
+/// A peer whose certificate name is in the server's list of members is admitted even if active
+/// clients have reached `max_connections`.
 #[test]
 fn listed_member_connects_despite_busy_clients() {
     run_paused(async {

@@ -50,7 +50,7 @@ impl GroupIndex {
 
     /// Returns the first index with a known position. If it is above `first` after recovery, the
     /// entries in between are missing from the segment files.
-    pub(super) fn first_located_index(&self) -> u64 {
+    pub(super) fn first_index_on_disk(&self) -> u64 {
         self.runs.front().map_or(self.next, |run| run.first)
     }
 

@@ -71,7 +71,7 @@ pub(super) fn recover(
     let mut scan =
         Scan { disk, files, dir, segments, replay, current, offset, chain, durable, log };
     let reason = scan.replay_all()?;
-    scan.check_end(reason)?;
+    scan.check_end_and_zero_torn_tail(reason)?;
     scan.retire_unused_segments(&mut spares, options.segment_bytes)?;
     scan.remove_excess_spares(&mut spares, options)?;
     scan.persist_tail()?;
@@ -202,7 +202,7 @@ impl Scan<'_> {
 
     /// Decides whether replay stopped at corruption or at the end of the log. It is corruption if
     /// any batch has a durable watermark beyond that position. Otherwise, any torn tail is zeroed.
-    fn check_end(&mut self, reason: &'static str) -> Result<(), StorageError> {
+    fn check_end_and_zero_torn_tail(&mut self, reason: &'static str) -> Result<(), StorageError> {
         let position = self.position();
         let mut watermark = self.durable;
         for segment in &self.segments[self.current + 1..] {
@@ -226,11 +226,11 @@ impl Scan<'_> {
         }
         for group in self.replay.groups.values() {
             let first = group.index.first();
-            let first_located_index = group.index.first_located_index();
-            if first < first_located_index {
+            let first_index_on_disk = group.index.first_index_on_disk();
+            if first < first_index_on_disk {
                 let reason = format!(
                     "entries {first} to {} are missing because older segments were lost",
-                    first_located_index - 1
+                    first_index_on_disk - 1
                 );
                 return Err(self.corruption_error(0, reason));
             }
@@ -242,8 +242,8 @@ impl Scan<'_> {
     fn zero_torn_tail(&self, tail: &TailScan) -> Result<(), StorageError> {
         let segment = self.segment();
         // A recycled file contains stale bytes from its previous use. They can stay, because they
-        // never pass verification: only batches written with this segment's checksum seed must be
-        // erased.
+        // never pass verification. In such a file, only the batches written with this segment's
+        // checksum seed must be erased.
         let zeroed = segment.header.zeroed;
         let end = if zeroed { tail.nonzero_bytes_end } else { tail.batches_end };
         if end <= self.offset {
@@ -261,8 +261,9 @@ impl Scan<'_> {
         Ok(())
     }
 
-    /// Retires the segments after the end of the log. Each of them was either prepared in advance
-    /// and never used, or its first batch is torn. Those of the configured size become spares.
+    /// Retires (removes from the log) the segments after the end of the log. Each of them was
+    /// either prepared in advance and never used, or its first batch is torn. Those of the
+    /// configured size become spares, and the others are deleted.
     fn retire_unused_segments(
         &mut self,
         spares: &mut Vec<PathBuf>,
@@ -313,7 +314,7 @@ impl Scan<'_> {
     }
 
     fn corruption_error(&self, offset: u64, reason: impl Into<String>) -> StorageError {
-        let (group, index) = self.replay.error_location();
+        let (group, index) = self.replay.group_and_next_index();
         corruption_error(&self.segment().path, offset, group, index, reason)
     }
 }

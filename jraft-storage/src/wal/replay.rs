@@ -79,7 +79,7 @@ impl Replay {
 
     /// Returns the group's name and next log index, for error messages. Although the record format
     /// allows several groups, a log directory holds at most one.
-    pub(super) fn error_location(&self) -> (&str, u64) {
+    pub(super) fn group_and_next_index(&self) -> (&str, u64) {
         let only_group = self.groups.values().next();
         only_group.map_or(("", 0), |group| (group.name.as_str(), group.index.next()))
     }

@@ -21,6 +21,8 @@ fn run_kill_loop(arguments: &[&str]) -> (Option<i32>, String, serde_json::Value)
 /// Arguments that raise the failover time limits to one minute, for tests that do not check them.
 const RELAXED_LIMITS: [&str; 6] = ["--max-ms", "60000", "--p50-ms", "60000", "--p99-ms", "60000"];
 
+/// A run with membership changes leaves five members. The next run on the same data directory, in
+/// the default mode, must reduce the group to three.
 #[test]
 #[ignore = "takes half a minute"]
 fn next_run_shrinks_back_to_three_members() {
@@ -57,7 +59,7 @@ fn prints_histogram_and_json_report() {
         assert!(report["acked"].as_u64().unwrap() > 0);
         if mode != ["--random"] {
             assert_eq!(report["failovers"], 2);
-            // The text is part of a histogram row.
+            // A histogram must be printed. Each of its rows contains this string.
             assert!(stdout.contains(" ms    "), "{stdout}");
         }
         if mode[0] == "--mode" {

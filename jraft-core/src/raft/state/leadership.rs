@@ -60,7 +60,7 @@ pub(crate) struct Leadership {
     pub(crate) earliest_readmission_at: MonoTime,
     /// The leader does not request a lease before this time. After a failed transfer, its target
     /// may still campaign, and a lease would stop the voters from voting for that target.
-    pub(crate) no_lease_before: MonoTime,
+    pub(crate) earliest_lease_request_at: MonoTime,
     /// The number of periodic lease checks that found no valid lease. Used to log a warning.
     pub(crate) checks_without_lease: u32,
 }
@@ -89,7 +89,7 @@ impl Leadership {
             awaiting_readmission: Vec::new(),
             readmission_waiters: Vec::new(),
             earliest_readmission_at: now + setup.timing.election_timeout,
-            no_lease_before: now,
+            earliest_lease_request_at: now,
             checks_without_lease: 0,
             sender: Sender::new(setup, term),
         };

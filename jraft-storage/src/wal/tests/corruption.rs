@@ -18,10 +18,10 @@ use crate::Disk;
 use crate::testing::{entries, entry, new_disk, sample_size, sized_entry};
 
 /// The minimum segment size: the header page and one data page.
-const TINY: u64 = 8 * 1024;
+const TINY_SEGMENT: u64 = 8 * 1024;
 
 fn open(disk: &SimDisk) -> Result<Log, StorageError> {
-    open_at(crate::testing::shared(disk.clone()), &dir(), TINY)
+    open_at(crate::testing::shared(disk.clone()), &dir(), TINY_SEGMENT)
 }
 
 /// Returns every offset in the segment header, a sample ([`sample_size`]) of the offsets that hold
@@ -39,8 +39,9 @@ fn offsets_to_corrupt(disk: &SimDisk, path: &Path) -> Vec<usize> {
         .collect()
 }
 
-/// Returns an unclosed log of three segments, its entries, and the last index covered by a
-/// watermark. The last batch is fsynced, but no later batch exists whose watermark would cover it.
+/// Returns the disk of a log that has three segments and was not closed, the log's entries, and the
+/// last index covered by a watermark. The last batch is fsynced, but no later batch exists whose
+/// watermark would cover it.
 fn crashed_log() -> (SimDisk, Vec<LogEntry>, u64) {
     let disk = new_disk();
     let mut log = open(&disk).unwrap();
@@ -145,6 +146,8 @@ pub(super) fn zeroed_suffix_is_corruption_or_torn_tail() {
             for offset in offsets_to_corrupt(disk, &path) {
                 let has_opened =
                     opens_after_change(disk, &path, written, 4, &|bytes| bytes[offset..].fill(0));
+                // Zeroing an earlier segment from its first batch, or from its header, must be
+                // detected.
                 assert!(
                     !has_opened || path >= segment(3) || offset > 4096,
                     "{} at {offset}",
@@ -195,7 +198,7 @@ fn zeroed_or_misdirected_sector_is_corruption_or_torn_tail() {
             opens_after_change(&disk, &path, &written, 6, &|bytes| {
                 bytes[offset..offset + 512].fill(0)
             });
-            let from = (offset + 4096) % (TINY as usize - 512);
+            let from = (offset + 4096) % (TINY_SEGMENT as usize - 512);
             opens_after_change(&disk, &path, &written, 6, &|bytes| {
                 bytes.copy_within(from..from + 512, offset)
             });
@@ -320,7 +323,7 @@ fn rejects_nonzero_padding() {
 fn rejects_segment_from_other_directory() {
     let disk = new_disk();
     let options =
-        |directory_id| WalOptions { segment_bytes: TINY, directory_id, ..WalOptions::default() };
+        |directory_id| WalOptions { segment_bytes: TINY_SEGMENT, directory_id, ..WalOptions::default() };
     let shared = || crate::testing::shared(disk.clone());
     drop(WalEngine::open(shared(), dir(), options(7), null_logger()).unwrap());
     let error = WalEngine::open(shared(), dir(), options(8), null_logger()).err().unwrap();
@@ -391,18 +394,19 @@ fn appends_after_torn_batch() {
     disk.fail_after(0, |op| matches!(op, crate::testing::Op::Sync(_)));
     log.sync().unwrap_err();
     // Depending on the seed, the unsynced batch is torn or survives intact.
-    let mut outcomes = (false, false);
+    let (mut saw_torn, mut saw_intact) = (false, false);
     for seed in 0..64 {
         let disk = disk.fork().crash(Crash::Tear(seed));
         let mut log = open(&disk).unwrap();
         let last_index = log.recovered.last.0;
-        outcomes = (outcomes.0 || last_index == 2, outcomes.1 || last_index == 3);
+        saw_torn |= last_index == 2;
+        saw_intact |= last_index == 3;
         log.storage.append(&[entry(last_index + 1, 2)]).unwrap();
         log.sync().unwrap();
         let log = open(&disk.crash(Crash::Lose)).unwrap();
         assert_eq!(log.all_entries()[last_index as usize], entry(last_index + 1, 2));
     }
-    assert_eq!(outcomes, (true, true));
+    assert_eq!((saw_torn, saw_intact), (true, true));
 }
 
 #[test]
@@ -452,7 +456,7 @@ fn torn_tail_is_zeroed_and_logged_once() {
     for lines in &mut lines {
         let captured = Arc::new(Mutex::new(Vec::new()));
         let log = slog::Logger::root(Lines(Arc::clone(&captured)), slog::o!());
-        let options = WalOptions { segment_bytes: TINY, ..WalOptions::default() };
+        let options = WalOptions { segment_bytes: TINY_SEGMENT, ..WalOptions::default() };
         drop(WalEngine::open(crate::testing::shared(disk.clone()), dir(), options, log).unwrap());
         lines.extend(
             captured.lock().unwrap().iter().filter(|line| line.contains("torn tail")).cloned(),

@@ -1,5 +1,5 @@
-//! Tests for segment preallocation, retirement and recycling, for oversized entries, and for the
-//! order of disk operations.
+//! Tests for segment preallocation, retirement (removal from the log) and recycling, for oversized
+//! entries, and for the order of disk operations.
 
 use jraft_spi::entity::LogIndex;
 use jraft_spi::storage::Durable;
@@ -82,21 +82,21 @@ fn preallocates_incrementally_without_worker() {
     let disk = new_disk();
     let size = 8 << 20;
     let mut log = open_at(crate::testing::shared(disk.clone()), &dir(), size).unwrap();
-    let mut max = 0;
+    let mut max_spare_writes = 0;
     for index in 1..=100 {
         let ops = recorded_ops(&disk, || {
             log.storage.append(&[sized_entry(index, 1, 128 << 10)]).unwrap();
             log.sync().unwrap();
         });
         let is_spare_write = |op: &&Op| matches!(op, Op::Write(path, ..) if is_spare(path));
-        max = max.max(ops.iter().filter(is_spare_write).count());
+        max_spare_writes = max_spare_writes.max(ops.iter().filter(is_spare_write).count());
     }
     assert!(disk.paths().contains(&segment(2)));
-    assert!(max <= 4, "expected at most 4 writes to spares per sync, got {max}");
+    assert!(max_spare_writes <= 4, "expected at most 4 writes to spares per sync, got {max_spare_writes}");
 }
 
-/// Opens a log that keeps at most five segment files, unless its live entries need more: two for
-/// the target size, plus the three that the engine always allows in addition.
+/// Opens a log that keeps at most five segment files, unless its live entries need more. Two files
+/// make up `target_bytes`, and the engine always allows three more.
 fn open_with_small_target(disk: &SimDisk) -> Log {
     let options = WalOptions {
         segment_bytes: SMALL_SEGMENT,

@@ -39,7 +39,7 @@ impl Leadership {
 
     /// Completes the reads that a quorum has confirmed, and fails those that have timed out.
     fn complete_reads(&mut self, conf: &ConfigurationEntry, log: &Log, step: &mut Step) {
-        let confirmed_at = self.quorum_time(conf, step.now, |replicator: &Replicator| {
+        let confirmed_at = self.time_reached_by_quorum(conf, step.now, |replicator: &Replicator| {
             replicator.contact.leadership_confirmed_at()
         });
         let is_confirmed = |batch: &mut ReadBatch| {
@@ -78,7 +78,7 @@ impl Leadership {
     /// Returns the latest time `t` such that `peer_time` is at least `t` for a quorum of voters.
     /// The leader itself counts with the time `now`. A joint configuration needs a majority of both
     /// the old and the new voters.
-    pub(super) fn quorum_time(
+    pub(super) fn time_reached_by_quorum(
         &self,
         conf: &ConfigurationEntry,
         now: MonoTime,

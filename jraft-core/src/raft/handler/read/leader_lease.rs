@@ -1,8 +1,8 @@
 //! The leader's side of leases (Raft thesis 6.4.1). While a quorum has agreed to elect no other
 //! leader, the leader serves reads without a round of heartbeats to confirm its leadership.
 //!
-//! Every AppendEntries requests the lease (`LeaseRequest`). The leader measures the lease from the
-//! time the request was sent. To allow for clock drift, it relies on only `leader_lease_time_ratio`
+//! Every AppendEntries message includes a `LeaseRequest`. The leader measures the lease from the
+//! time the message was sent. To allow for clock drift, it relies on only `leader_lease_time_ratio`
 //! percent of the duration. A lease also expires while the leader's host is suspended, because the
 //! monotonic clock keeps running (`service/runtime/os_env.rs`). SOFAJRaft members grant no leases;
 //! if the quorum depends on them, reads fall back to ReadIndex.
@@ -23,8 +23,8 @@ use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::replication::replicator::Replicator;
 
-/// The leader logs a warning once [`NodeState::renew_lease_request_or_warn`] has found no lease
-/// this many times. That check runs every half election timeout.
+/// The leader logs a warning once [`NodeState::renew_lease_request_or_warn`] has run this many
+/// times without finding a valid lease. That function runs every half election timeout.
 const NO_LEASE_WARNING_CHECKS: u32 = 3;
 
 impl Leadership {
@@ -45,7 +45,7 @@ impl Leadership {
         for replicator in self.replicators.values_mut() {
             // Send a new heartbeat even if one is in flight, because the earlier heartbeat still
             // requests the lease.
-            replicator.end_heartbeat();
+            replicator.clear_heartbeat_in_flight();
             self.sender.send_heartbeat(replicator, log, step);
         }
     }
@@ -64,7 +64,7 @@ impl Leadership {
                 .is_some()
         };
         let quorum_confirmed = || {
-            self.quorum_time(conf, now, |replicator: &Replicator| {
+            self.time_reached_by_quorum(conf, now, |replicator: &Replicator| {
                 replicator.contact.lease_released_at()
             })
             .is_some()
@@ -79,7 +79,7 @@ impl Leadership {
     /// Returns whether a quorum currently honors the lease, so that no other leader can be elected.
     fn has_lease(&self, conf: &ConfigurationEntry, now: MonoTime) -> bool {
         let granted_at = || {
-            self.quorum_time(conf, now, |replicator: &Replicator| replicator.contact.lease_confirmed_at())
+            self.time_reached_by_quorum(conf, now, |replicator: &Replicator| replicator.contact.lease_confirmed_at())
         };
         self.is_lease_enabled()
             && granted_at().is_some_and(|granted_at| {
@@ -102,7 +102,7 @@ impl NodeState {
     pub(in crate::raft::handler) fn renew_lease_request_or_warn(&mut self, step: &mut Step) {
         let Some(leadership) = &mut self.leadership else { return };
         let is_wanted = leadership.is_lease_enabled();
-        if !is_wanted && leadership.transfer.is_none() && leadership.no_lease_before <= step.now {
+        if !is_wanted && leadership.transfer.is_none() && leadership.earliest_lease_request_at <= step.now {
             leadership.set_lease_wanted(true);
         }
         if !is_wanted

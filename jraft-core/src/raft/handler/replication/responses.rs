@@ -53,7 +53,7 @@ impl Leadership {
         }
         match (sent.kind, result) {
             (RequestKind::Heartbeat { version }, result) => {
-                replicator.end_heartbeat();
+                replicator.clear_heartbeat_in_flight();
                 if is_current_term {
                     replicator.on_heartbeat_response(sent.at, step.now);
                 }
@@ -77,7 +77,7 @@ impl Leadership {
                             // that is already in flight may predate the peer's restart.
                             replicator
                                 .pause(new_version, step.now + self.sender.setup.timing.heartbeat);
-                            replicator.end_heartbeat();
+                            replicator.clear_heartbeat_in_flight();
                             self.sender.send_heartbeat(replicator, log, step);
                             return None;
                         }

@@ -67,7 +67,7 @@ pub(crate) struct BatchLimit {
     pub(crate) bytes: usize,
     /// Hard limit on the estimated total size in bytes. It keeps a request within the maximum RPC
     /// frame size, because a larger request could never be sent.
-    pub(crate) frame: usize,
+    pub(crate) frame_bytes: usize,
 }
 
 /// Tracks the size of a batch that is being built.
@@ -88,7 +88,7 @@ impl BatchSizer {
         let limit = self.limit;
         let frame = self.frame + entry.estimated_bytes();
         let is_full =
-            self.count >= limit.entries || self.bytes >= limit.bytes || frame > limit.frame;
+            self.count >= limit.entries || self.bytes >= limit.bytes || frame > limit.frame_bytes;
         if self.count > 0 && is_full {
             return false;
         }
@@ -231,7 +231,7 @@ mod tests {
 
     /// The estimated size of a test entry: the fixed overhead plus a 10-byte payload.
     const ENTRY_BYTES: usize = 196 + 10;
-    const LARGE_LIMIT: BatchLimit = BatchLimit { entries: 100, bytes: 1 << 20, frame: 1 << 20 };
+    const LARGE_LIMIT: BatchLimit = BatchLimit { entries: 100, bytes: 1 << 20, frame_bytes: 1 << 20 };
 
     fn slice(first: u64, count: u64) -> EntrySlice {
         let entry =
@@ -259,15 +259,15 @@ mod tests {
         assert_eq!(indexes(&buffer.batch(LogIndex(4), two_entries)), [4, 5]);
         let byte_limit = BatchLimit { bytes: 15, ..LARGE_LIMIT };
         assert_eq!(indexes(&buffer.batch(LogIndex(1), byte_limit)), [1, 2]);
-        let frame = BatchLimit { frame: 3 * ENTRY_BYTES, ..LARGE_LIMIT };
+        let frame = BatchLimit { frame_bytes: 3 * ENTRY_BYTES, ..LARGE_LIMIT };
         assert_eq!(
             indexes(&buffer.batch(LogIndex(2), frame)),
             [2, 3, 4],
             "a batch must be able to fill the frame exactly"
         );
-        let frame = BatchLimit { frame: frame.frame - 1, ..LARGE_LIMIT };
+        let frame = BatchLimit { frame_bytes: frame.frame_bytes - 1, ..LARGE_LIMIT };
         assert_eq!(indexes(&buffer.batch(LogIndex(2), frame)), [2, 3]);
-        let tiny_limit = BatchLimit { entries: 1, bytes: 0, frame: 0 };
+        let tiny_limit = BatchLimit { entries: 1, bytes: 0, frame_bytes: 0 };
         assert_eq!(
             indexes(&buffer.batch(LogIndex(6), tiny_limit)),
             [6],

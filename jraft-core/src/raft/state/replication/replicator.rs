@@ -329,7 +329,7 @@ impl Replicator {
     }
 
     /// Records that the heartbeat completed or was abandoned.
-    pub(crate) const fn end_heartbeat(&mut self) {
+    pub(crate) const fn clear_heartbeat_in_flight(&mut self) {
         self.heartbeat_in_flight = false;
     }
 

@@ -25,7 +25,8 @@ pub(crate) struct Sender {
     pub(crate) lease: Option<LeaseRequest>,
     /// The cluster ID in this leader's log.
     pub(crate) cluster_id: ClusterId,
-    /// The cluster version, which heartbeats announce.
+    /// The protocol and application versions that all members support. Heartbeats announce them to
+    /// the followers.
     pub(crate) versions: SupportedVersions,
     /// The index at which a hash check found that the members' state machines differ. Zero if there
     /// is no such divergence, or if the leader cannot repair it by sending a snapshot.
@@ -85,7 +86,7 @@ impl Sender {
             match log.batch(replicator.next_index(), limit) {
                 Some(batch) => self.send_entries(replicator, batch, log, step),
                 None if replicator.next_index() < log.first() => replicator.mark_needs_snapshot(),
-                None => read_entries(replicator, limit, step),
+                None => request_log_read(replicator, limit, step),
             }
         }
     }
@@ -96,16 +97,17 @@ impl Sender {
         BatchLimit {
             entries: raft.max_entries_size as usize,
             bytes: (raft.max_body_size as usize).min(bytes),
-            frame: self.setup.max_entry_bytes,
+            frame_bytes: self.setup.max_entry_bytes,
         }
     }
 
     fn send_probe(&self, replicator: &mut Replicator, log: &Log, step: &mut Step) {
         let prev = replicator.next_index().prev();
         let Some(term) = log.term_at(prev) else { return replicator.mark_needs_snapshot() };
+        let (entry_count, bytes) = (0, 0);
         let request_kind = RequestKind::Append {
             version: replicator.version(),
-            seq: replicator.record_sent(0, 0),
+            seq: replicator.record_sent(entry_count, bytes),
         };
         let request = (AppendKind::Probe, LogId::new(prev, term), EntryBatch::default());
         // No entries are sent while a probe is in flight, so a lost probe must time out quickly.
@@ -166,6 +168,8 @@ impl Sender {
     ) {
         let committed = log.committed();
         let peer = replicator.peer.clone();
+        // The peer commits only up to the last index at which this request proves that its log
+        // matches the leader's.
         let verified_index = entries.entries().last().map_or(prev.index, |last| last.id.index);
         replicator.record_commit_sent(committed.min(verified_index));
         replicator.contact.on_request_sent(step.now);
@@ -192,7 +196,7 @@ impl Sender {
     }
 }
 
-fn read_entries(replicator: &mut Replicator, limit: BatchLimit, step: &mut Step) {
+fn request_log_read(replicator: &mut Replicator, limit: BatchLimit, step: &mut Step) {
     replicator.start_log_read();
     let limit = ReadLimit { entries: limit.entries, bytes: limit.bytes };
     let peer = replicator.peer.clone();

@@ -9,7 +9,7 @@ use crate::checks::linear::{
     check_counter, check_registers,
 };
 
-const LONG: Load = Load { clients: 5, operations: 2_000, unknown_percent: 5, failed_percent: 5 };
+const LONG_LOAD: Load = Load { clients: 5, operations: 2_000, unknown_percent: 5, failed_percent: 5 };
 
 /// Runs `check` and prints the elapsed time, to make regressions visible. The time is not asserted.
 #[expect(clippy::disallowed_methods, reason = "measures real elapsed time")]
@@ -32,12 +32,12 @@ fn loads() -> impl Iterator<Item = (String, Load, u64, u64)> {
     let seeds = 0..2;
     seeds.flat_map(|seed| {
         [(5, 0, 0), (5, 20, 0), (5, 5, 30), (5, 20, 30), (8, 5, 30), (8, 20, 0)].map(
-            |(clients, unknown, cas_percent)| {
+            |(clients, unknown_percent, cas_percent)| {
                 let label = format!(
-                    "seed {seed}, {clients} clients, {unknown} % unknown, {cas_percent} % \
+                    "seed {seed}, {clients} clients, {unknown_percent} % unknown, {cas_percent} % \
                      compare-and-set"
                 );
-                (label, Load { clients, unknown_percent: unknown, ..LONG }, cas_percent, seed)
+                (label, Load { clients, unknown_percent: unknown_percent, ..LONG_LOAD }, cas_percent, seed)
             },
         )
     })
@@ -64,12 +64,12 @@ fn make_stale(history: &mut [RegisterOp]) {
             operation.call == RegisterCall::Read && operation.returned_at().is_some()
         })
         .unwrap();
-    let mut deadline = history[read].invoked;
+    let mut returned_before = history[read].invoked;
     let mut writes = history.iter().rev().filter(is_write).filter(|w| w.returned_at().is_some());
     // Find two sequential writes that both precede the read.
-    let overwrite = writes.find(|write| write.returned_at().unwrap() < deadline).unwrap();
-    deadline = overwrite.invoked;
-    let stale = writes.find(|write| write.returned_at().unwrap() < deadline).unwrap();
+    let overwrite = writes.find(|write| write.returned_at().unwrap() < returned_before).unwrap();
+    returned_before = overwrite.invoked;
+    let stale = writes.find(|write| write.returned_at().unwrap() < returned_before).unwrap();
     let value = stale.call.written_value();
     if let Completion::Returned { response, .. } = &mut history[read].completion {
         *response = RegisterResponse::Value(value);
@@ -85,9 +85,11 @@ fn detects_stale_read_at_end() {
     }
 }
 
+/// The first read returns the value of the last write. Both `check_registers`, which simplifies the
+/// history first, and the plain search (`check`) must detect this.
 #[test]
 fn detects_future_read_regardless_of_preprocessing() {
-    let mut history = register_history(Load { unknown_percent: 0, ..LONG }, 30, &mut SimRng::new(4));
+    let mut history = register_history(Load { unknown_percent: 0, ..LONG_LOAD }, 30, &mut SimRng::new(4));
     let last = history.iter().rev().find_map(|operation| operation.call.written_value());
     let read = history.iter().position(|operation| operation.call == RegisterCall::Read).unwrap();
     let at = history[read].invoked + 1;
@@ -96,9 +98,11 @@ fn detects_future_read_regardless_of_preprocessing() {
     assert!(check(&Register, &history, Budget::default()).is_violation());
 }
 
+/// Two compare-and-sets that expect the same value cannot both succeed, because each value is
+/// written only once.
 #[test]
 fn detects_two_successful_swaps() {
-    let mut history = register_history(LONG, 40, &mut SimRng::new(5));
+    let mut history = register_history(LONG_LOAD, 40, &mut SimRng::new(5));
     let is_successful_cas = |operation: &&RegisterOp| {
         matches!(
             operation.completion,
@@ -116,18 +120,20 @@ fn detects_two_successful_swaps() {
 
 #[test]
 fn detects_unexplained_failed_swaps() {
-    // Each of the failed compare-and-sets below must be explained by its own operation of unknown
-    // outcome, and there is one too few of those. This is the worst case for the search, which
-    // tries every such pairing, so only the lighter loads are used.
+    // Each compare-and-set below expects the value that was just written, and yet fails. That is
+    // linearizable only if an operation with unknown outcome overwrote the value in between. Each
+    // such operation can explain one failure, and there is one more failure than there are such
+    // operations. This is the worst case for the search, which tries every pairing, so only the
+    // lighter loads are used.
     let is_light = |load: &Load, cas_percent| load.clients == 5 && load.unknown_percent + cas_percent < 50;
     for (label, load, cas_percent, seed) in
         loads().filter(|(_, load, cas_percent, _)| is_light(load, *cas_percent))
     {
         let mut history = register_history(load, cas_percent, &mut SimRng::new(seed));
-        let unknown =
+        let unknown_count =
             history.iter().filter(|operation| operation.completion == Completion::Unknown).count();
         let mut now = history.iter().filter_map(RegisterOp::returned_at).max().unwrap();
-        for value in (10_000_u64..).step_by(2).take(unknown + 1) {
+        for value in (10_000_u64..).step_by(2).take(unknown_count + 1) {
             let write = (RegisterCall::Write(value), RegisterResponse::Written);
             let swap = RegisterCall::CompareAndSet { expected: Some(value), new: value + 1 };
             for (call, response) in [write, (swap, RegisterResponse::Swapped(false))] {
@@ -145,7 +151,7 @@ fn detects_unexplained_failed_swaps() {
 
 /// Returns the counter values that were returned to the operations invoked in the second half of
 /// the history.
-fn second_half(history: &mut [CounterOp]) -> impl Iterator<Item = &mut u64> {
+fn totals_in_second_half(history: &mut [CounterOp]) -> impl Iterator<Item = &mut u64> {
     let middle = history[history.len() / 2].invoked;
     history.iter_mut().filter(move |operation| operation.invoked > middle).filter_map(|operation| {
         match &mut operation.completion {
@@ -157,25 +163,25 @@ fn second_half(history: &mut [CounterOp]) -> impl Iterator<Item = &mut u64> {
 
 #[test]
 fn detects_lost_or_duplicated_addition() {
-    for (unknown, max) in [(0, 1), (5, 1), (20, 1), (0, 5), (5, 5)] {
+    for (unknown_percent, max_amount) in [(0, 1), (5, 1), (20, 1), (0, 5), (5, 5)] {
         let label =
-            |kind: &str| format!("counter, {kind}, {unknown} % unknown, amounts up to {max}");
+            |kind: &str| format!("counter, {kind}, {unknown_percent} % unknown, amounts up to {max_amount}");
         let timed_check = |kind: &str, history: &[CounterOp]| {
             timed(&label(kind), || check_counter(history, Budget::default()))
         };
         let search = |kind: &str, history: &[CounterOp]| {
             timed(&label(kind), || check(&Counter, history, Budget::default()))
         };
-        let history = counter_history(Load { unknown_percent: unknown, ..LONG }, max, &mut SimRng::new(6));
+        let history = counter_history(Load { unknown_percent: unknown_percent, ..LONG_LOAD }, max_amount, &mut SimRng::new(6));
         assert_eq!(timed_check("linearizable", &history), Verdict::Linearizable);
 
         let mut with_lost = history.clone();
-        second_half(&mut with_lost).for_each(|total| *total -= 1);
+        totals_in_second_half(&mut with_lost).for_each(|total| *total -= 1);
         assert!(timed_check("lost addition", &with_lost).is_violation());
         assert!(search("lost addition, search only", &with_lost).is_violation());
 
         let mut with_extra = history.clone();
-        second_half(&mut with_extra).for_each(|total| *total += 1_000_000);
+        totals_in_second_half(&mut with_extra).for_each(|total| *total += 1_000_000);
         assert!(timed_check("extra addition", &with_extra).is_violation());
         assert!(search("extra addition, search only", &with_extra).is_violation());
     }
