@@ -169,7 +169,7 @@ fn recovers_from_crash_during_first_start_and_vote() {
     };
     let mut op_count = 0;
     loop {
-        let crashes = (0..8).map(Crash::Tear).chain([Crash::Kill, Crash::Lose]);
+        let crashes = (0..8).map(Crash::Tear).chain([Crash::Kill, Crash::LoseUnsynced]);
         let mut completed = true;
         for crash in crashes {
             let disk = disk_failing_after(op_count);
@@ -228,7 +228,7 @@ fn persists_directories_created_by_killed_process() {
         let _ = DataDir::open(shared(disk.clone()), path);
         let disk = disk.crash(Crash::Kill);
         let id = NodeStorage::at(shared(disk.clone()), Path::new(path)).unwrap().dir.id();
-        let disk = disk.crash(Crash::Lose);
+        let disk = disk.crash(Crash::LoseUnsynced);
         assert_eq!(DataDir::open(shared(disk), path).unwrap().id(), id, "{op_count}");
     }
 }

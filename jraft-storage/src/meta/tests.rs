@@ -70,7 +70,7 @@ fn saved_metadata_survives_crash() {
     let mut disk = new_disk();
     for (term, vote) in [(99, ""), (99, "a:1"), (100, "b:2:0:7"), (101, "")] {
         save(&mut storage(&disk), &meta(term, vote)).unwrap();
-        disk = disk.crash(Crash::Lose);
+        disk = disk.crash(Crash::LoseUnsynced);
         let loaded_meta = storage(&disk).load().unwrap().unwrap();
         assert_eq!(term_and_vote(&loaded_meta), term_and_vote(&meta(term, vote)));
     }
@@ -90,7 +90,7 @@ fn save_is_atomic_under_crashes() {
             loaded_meta == meta(5, "b:1") || (loaded_meta == meta(4, "a:1") && !is_saved),
             "{op_index} {loaded_meta:?}"
         );
-        let reloaded_meta = storage(&disk.crash(Crash::Lose)).load().unwrap().unwrap();
+        let reloaded_meta = storage(&disk.crash(Crash::LoseUnsynced)).load().unwrap().unwrap();
         assert_eq!(reloaded_meta, loaded_meta, "loaded metadata must be durable");
     }
 }
@@ -141,7 +141,7 @@ fn save_can_be_retried_after_full_disk() {
             assert!(error.to_string().contains("no space left for /data/raft_meta"), "{error}");
             assert_eq!(self::storage(&disk.fork()).load().unwrap(), Some(meta(1, "a:1")));
             save(&mut storage, &meta(3, "b:1")).unwrap();
-            let disk = disk.crash(Crash::Lose);
+            let disk = disk.crash(Crash::LoseUnsynced);
             assert_eq!(self::storage(&disk).load().unwrap(), Some(meta(3, "b:1")));
         } else {
             save(&mut storage, &meta(3, "b:1")).unwrap_err();

@@ -12,7 +12,7 @@ pub enum Crash {
     /// still drop them.
     Kill,
     /// A power loss that drops all unsynced changes.
-    Lose,
+    LoseUnsynced,
     /// A power loss that keeps a random subset of the unsynced sectors, file length changes and
     /// directory entry changes. The value is the seed that selects the subset, which may contain
     /// none or all of them.
@@ -26,7 +26,7 @@ impl Image {
         self.collect_garbage();
         match crash {
             Crash::Kill => {}
-            Crash::Lose => self.power_loss(&mut || false),
+            Crash::LoseUnsynced => self.power_loss(&mut || false),
             Crash::Tear(seed) => {
                 let mut random = Xoshiro256PlusPlus::seed_from_u64(seed);
                 // Each change survives with the same probability: 0/4, 1/4, 2/4, 3/4 or 4/4.

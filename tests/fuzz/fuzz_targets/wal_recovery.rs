@@ -106,7 +106,7 @@ fuzz_target!(|input: Input<'_>| {
     log.storage.append(std::slice::from_ref(&entry)).unwrap();
     sync(&mut engine);
     entries.push(entry);
-    let (_engine, log) = open(&disk.crash(Crash::Lose)).unwrap();
+    let (_engine, log) = open(&disk.crash(Crash::LoseUnsynced)).unwrap();
     assert_eq!(read_all(&log).unwrap(), entries);
 });
 

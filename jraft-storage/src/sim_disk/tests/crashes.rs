@@ -17,7 +17,7 @@ fn unsynced_writes_survive_kill_but_not_power_loss() {
     // Creating "f" took operations 1 to 4, so the oldest unsynced operation is number 5, the write
     // of "two". `u64::MAX` means that nothing is unsynced.
     assert_eq!((disk.files().len(), oldest_unsynced_op(&disk)), (2, 5));
-    let disk = disk.crash(Crash::Lose);
+    let disk = disk.crash(Crash::LoseUnsynced);
     assert_eq!(disk.bytes(&path("f")), b"one");
     assert_eq!((disk.files().len(), oldest_unsynced_op(&disk)), (1, u64::MAX));
 }

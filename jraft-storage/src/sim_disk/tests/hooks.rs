@@ -54,7 +54,7 @@ fn hook_can_crash_during_fsync() {
         let handle = disk.clone();
         disk.set_hook(Some(Arc::new(move |op, current_phase| {
             if matches!(op, Op::Sync(_)) && current_phase == phase {
-                handle.crash(Crash::Lose);
+                handle.crash(Crash::LoseUnsynced);
             }
             HookAction::Proceed
         })));
@@ -91,7 +91,7 @@ fn kill_action_takes_effect_immediately() {
         assert!(disk.exists(&path("f")).is_err());
         let expected = if phase == HookPhase::Before { b"one" } else { b"two" };
         assert_eq!(disk.bytes(&path("f")), expected);
-        assert_eq!(disk.crash(Crash::Lose).bytes(&path("f")), b"one");
+        assert_eq!(disk.crash(Crash::LoseUnsynced).bytes(&path("f")), b"one");
     }
 }
 

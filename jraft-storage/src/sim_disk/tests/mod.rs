@@ -30,7 +30,7 @@ fn read(file: &dyn DiskFile) -> Vec<u8> {
 
 /// Returns the content that a file would have after a power loss.
 fn durable_content(disk: &SimDisk, name: &str) -> Option<Vec<u8>> {
-    let disk = disk.fork().crash(Crash::Lose);
+    let disk = disk.fork().crash(Crash::LoseUnsynced);
     disk.exists(&path(name)).unwrap().then(|| disk.bytes(&path(name)))
 }
 
@@ -102,7 +102,7 @@ fn fork_is_independent() {
         (oldest_unsynced_op(&disk), oldest_unsynced_op(&copy)),
         (u64::MAX, disk.last_op() + 1)
     );
-    copy.crash(Crash::Lose);
+    copy.crash(Crash::LoseUnsynced);
     assert!(copy_handle.size().is_err());
     assert_eq!(read(&*handle), b"one");
 }

@@ -105,7 +105,7 @@ fn dropped_pages_stay_unsynced_until_rewritten() {
     handle.sync_data().unwrap_err();
     handle.sync_data().unwrap();
     assert_eq!(oldest_unsynced_op(&disk), disk.last_op() - 2);
-    let disk = disk.crash(Crash::Lose);
+    let disk = disk.crash(Crash::LoseUnsynced);
     assert_eq!((disk.bytes(&path("f")), oldest_unsynced_op(&disk)), (b"two...".to_vec(), u64::MAX));
 }
 
@@ -122,7 +122,7 @@ fn unsynced_floor_matches_naive_computation() {
                 assert_eq!(disk.oldest_unsynced_op_under(dir), naive_floor(&disk, dir), "{seed}");
             }
             if disk.oldest_unsynced_op_under(Path::new("/")) == u64::MAX {
-                let crashed_disk = disk.fork().crash(Crash::Lose);
+                let crashed_disk = disk.fork().crash(Crash::LoseUnsynced);
                 assert_eq!(crashed_disk.files(), disk.files(), "{seed}");
                 for (path, _) in disk.files() {
                     assert_eq!(crashed_disk.bytes(&path), disk.bytes(&path), "{seed}");
@@ -166,7 +166,7 @@ fn run_random_op(disk: &mut SimDisk, random: &mut Xoshiro256PlusPlus) {
         10 => disk.sync_dir(Path::new("/")).unwrap(),
         11 => disk.fail_next_sync_and_drop_pages(),
         12 => {
-            let mode = [Crash::Kill, Crash::Lose, Crash::Tear(random.next_u64())];
+            let mode = [Crash::Kill, Crash::LoseUnsynced, Crash::Tear(random.next_u64())];
             *disk = disk.crash(mode[(random.next_u64() % 3) as usize]);
         }
         kind => {

@@ -6,7 +6,7 @@ use crate::testing::sample_size;
 /// Returns the kinds of crash to test: a killed process, a power loss that drops all unsynced
 /// changes, and several power losses that drop a random subset of them.
 fn crashes() -> impl Iterator<Item = Crash> {
-    [Crash::Kill, Crash::Lose].into_iter().chain((0..sample_size(12) as u64).map(Crash::Tear))
+    [Crash::Kill, Crash::LoseUnsynced].into_iter().chain((0..sample_size(12) as u64).map(Crash::Tear))
 }
 
 /// A workload to run on the opened storage until the disk fails.
@@ -50,7 +50,7 @@ fn crash_at(
     let completed = storage.open().map(drop).and_then(|()| workload(&mut storage)).is_ok();
     let disk = disk.crash(mode);
     let recovered_snapshot = open_and_verify(&mut storage_retaining(&disk, max_snapshots));
-    let disk = disk.crash(Crash::Lose);
+    let disk = disk.crash(Crash::LoseUnsynced);
     let mut storage = storage_retaining(&disk, max_snapshots);
     assert_eq!(
         open_and_verify(&mut storage),
@@ -59,7 +59,7 @@ fn crash_at(
     );
     // The recovered storage must accept a new snapshot.
     save(&mut storage, 99, false).unwrap();
-    assert_eq!(open_and_verify(&mut storage_on(&disk.crash(Crash::Lose))), (99, false));
+    assert_eq!(open_and_verify(&mut storage_on(&disk.crash(Crash::LoseUnsynced))), (99, false));
     (recovered_snapshot, completed)
 }
 

@@ -8,7 +8,7 @@
 //! and the file table of the snapshot that ends at entry 20. `disk_with_snapshots` takes such
 //! indexes, and the number of snapshots to retain.
 //!
-//! `Crash::Lose` is a power loss that drops all unsynced changes.
+//! `Crash::LoseUnsynced` is a power loss that drops all unsynced changes.
 
 use std::io::{ErrorKind, Write as _};
 
@@ -142,7 +142,7 @@ fn never_publishes_draft_after_failed_fsync() {
     assert!(error.contains("create a new draft"), "{error}");
     storage.publish(draft, false).map(drop).unwrap_err();
     save(&mut storage, 20, false).unwrap();
-    assert_eq!(open_and_verify(&mut storage_on(&disk.crash(Crash::Lose))), (20, false));
+    assert_eq!(open_and_verify(&mut storage_on(&disk.crash(Crash::LoseUnsynced))), (20, false));
 }
 
 /// If the directory fsync after the rename fails, a power loss could undo the rename, so the older
@@ -164,7 +164,7 @@ fn keeps_old_snapshot_if_directory_fsync_fails() {
     assert_eq!(names(&disk), ["snapshot_10", "snapshot_20"]);
     save(&mut storage, 20, false).unwrap();
     assert_eq!(names(&disk), ["snapshot_20"]);
-    assert_eq!(open_and_verify(&mut storage_on(&disk.crash(Crash::Lose))), (20, false));
+    assert_eq!(open_and_verify(&mut storage_on(&disk.crash(Crash::LoseUnsynced))), (20, false));
 }
 
 /// The marker of a failed installation must not apply to a later local snapshot at the same index.
@@ -238,7 +238,7 @@ fn resume_keeps_only_intact_required_files() {
     draft.create(name).unwrap().write_all(bytes).unwrap();
     draft.seal(&table(20)).unwrap();
     storage.publish(draft, true).unwrap();
-    assert_eq!(open_and_verify(&mut storage_on(&disk.fork().crash(Crash::Lose))), (20, true));
+    assert_eq!(open_and_verify(&mut storage_on(&disk.fork().crash(Crash::LoseUnsynced))), (20, true));
     // Saving a local snapshot removes the partial download to free its space.
     drop(storage.resume(&[]).unwrap());
     save(&mut storage, 30, false).unwrap();

@@ -27,14 +27,14 @@ fn run_with_full_disk(op_index: usize, installed: bool) -> bool {
     let is_saved = save(&mut storage, 20, installed).is_ok();
     disk.set_hook(None);
     contract::assert_snapshot(&*old_snapshot, 10);
-    let (newest, _) = open_and_verify(&mut storage_on(&disk.fork().crash(Crash::Lose)));
+    let (newest, _) = open_and_verify(&mut storage_on(&disk.fork().crash(Crash::LoseUnsynced)));
     assert!(
         newest == 20 || (newest == 10 && !is_saved),
         "full disk at operation {op_index}: recovered snapshot {newest}"
     );
     save(&mut storage, 30, NOT_INSTALLED)
         .unwrap_or_else(|error| panic!("after a full disk at {op_index}: {error}"));
-    assert_eq!(open_and_verify(&mut storage_on(&disk.crash(Crash::Lose))), (30, NOT_INSTALLED));
+    assert_eq!(open_and_verify(&mut storage_on(&disk.crash(Crash::LoseUnsynced))), (30, NOT_INSTALLED));
     count.load(Ordering::Relaxed) > op_index
 }
 

@@ -54,7 +54,7 @@ fn satisfies_contract_on_simulated_disk() {
     {
         let disk = RefCell::new(new_disk());
         case(&|| {
-            let next = disk.borrow().crash(Crash::Lose);
+            let next = disk.borrow().crash(Crash::LoseUnsynced);
             disk.replace(next);
             Box::new(storage_retaining(&disk.borrow(), max_snapshots))
         });

@@ -292,7 +292,7 @@ impl Backend for Simulated {
     }
 
     fn crash(&mut self) -> bool {
-        self.0 = self.0.crash(Crash::Lose);
+        self.0 = self.0.crash(Crash::LoseUnsynced);
         true
     }
 }

@@ -67,7 +67,7 @@ fn closed_log() -> (SimDisk, Vec<LogEntry>) {
     written.push(entry(9, 3));
     log.storage.append(&written[8..]).unwrap();
     log.engine.close().unwrap();
-    (disk.crash(Crash::Lose), written)
+    (disk.crash(Crash::LoseUnsynced), written)
 }
 
 fn is_corrupt(error: &StorageError) -> bool {
@@ -403,7 +403,7 @@ fn appends_after_torn_batch() {
         saw_intact |= last_index == 3;
         log.storage.append(&[entry(last_index + 1, 2)]).unwrap();
         log.sync().unwrap();
-        let log = open(&disk.crash(Crash::Lose)).unwrap();
+        let log = open(&disk.crash(Crash::LoseUnsynced)).unwrap();
         assert_eq!(log.all_entries()[last_index as usize], entry(last_index + 1, 2));
     }
     assert_eq!((saw_torn, saw_intact), (true, true));
@@ -481,7 +481,7 @@ fn recovery_rewrites_pages_dropped_by_failed_fsync() {
     assert!(runner.run(&[Call::Sync]).is_err());
     runner.crash(Crash::Kill).unwrap();
     let recovered = runner.log.as_ref().unwrap().all_entries().len();
-    runner.crash(Crash::Lose).unwrap();
+    runner.crash(Crash::LoseUnsynced).unwrap();
     assert_eq!(
         runner.log.as_ref().unwrap().all_entries().len(),
         recovered,

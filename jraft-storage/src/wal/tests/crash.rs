@@ -90,7 +90,7 @@ fn crash_runner_at(
         .run(&later_calls)
         .unwrap_or_else(|error| panic!("after a crash at {op_index}, {mode:?}: {error}"));
     runner.assert_matches_model();
-    runner.crash(Crash::Lose).unwrap();
+    runner.crash(Crash::LoseUnsynced).unwrap();
     runner.assert_matches_model();
     true
 }
@@ -112,7 +112,7 @@ fn script_spans_several_segments() {
 pub(super) fn recovers_from_crash_at_any_operation() {
     let mut op_count = 0;
     while crash_at(&script(), op_count, Crash::Kill, None) {
-        crash_at(&script(), op_count, Crash::Lose, None);
+        crash_at(&script(), op_count, Crash::LoseUnsynced, None);
         for tear in 0..sample_size(12) {
             crash_at(&script(), op_count, Crash::Tear((op_count * 12 + tear) as u64), None);
         }
@@ -155,7 +155,7 @@ pub(super) fn recovers_from_crash_with_file_worker() {
         };
         let mut op_count = 0;
         while crash(op_count, Crash::Kill, None) {
-            crash(op_count, Crash::Lose, None);
+            crash(op_count, Crash::LoseUnsynced, None);
             for tear in 0..sample_size(12) {
                 let seed = (op_count * 12 + tear) as u64;
                 crash(op_count, Crash::Tear(seed), None);
@@ -185,7 +185,7 @@ fn call() -> impl Strategy<Value = Call> {
 }
 
 fn crash() -> impl Strategy<Value = Crash> {
-    prop_oneof![Just(Crash::Kill), Just(Crash::Lose), any::<u64>().prop_map(Crash::Tear)]
+    prop_oneof![Just(Crash::Kill), Just(Crash::LoseUnsynced), any::<u64>().prop_map(Crash::Tear)]
 }
 
 proptest! {

@@ -58,7 +58,7 @@ fn assert_failure_is_permanent(fault: Fault) {
     assert_all_calls_fail(&mut log);
     assert_eq!(disk.ops().len(), op_count, "a failed log must not access the disk");
     assert_eq!(log.engine.sync_count(), 1);
-    let log = open(&disk.crash(Crash::Lose)).unwrap();
+    let log = open(&disk.crash(Crash::LoseUnsynced)).unwrap();
     assert_eq!(log.all_entries(), entries(1..=3, 1));
 }
 
@@ -123,7 +123,7 @@ fn rejects_second_group_and_double_open() {
     assert_rejected("h", "holds the log of group g; group h needs its own data directory");
     log.storage.append(&entries(1..=3, 1)).unwrap();
     log.sync().unwrap();
-    let disk = disk.crash(Crash::Lose);
+    let disk = disk.crash(Crash::LoseUnsynced);
     let options = WalOptions { segment_bytes: SMALL_SEGMENT, ..WalOptions::default() };
     let mut engine =
         WalEngine::open(crate::testing::shared(disk), dir(), options, null_logger()).unwrap();

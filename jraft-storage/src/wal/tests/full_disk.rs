@@ -1,6 +1,6 @@
 //! Tests for a full disk, and for resuming once space is available.
 //!
-//! `Crash::Lose` is a power loss that drops all unsynced changes. `read(reader, 1, 99)` reads up to
+//! `Crash::LoseUnsynced` is a power loss that drops all unsynced changes. `read(reader, 1, 99)` reads up to
 //! 99 entries, starting at index 1.
 
 use std::io::ErrorKind;
@@ -48,7 +48,7 @@ fn full_disk_blocks_appends_until_space_is_freed() {
     let old_len = written.len();
     assert!(fill_up(&mut log, &mut written).is_full());
     assert!(written.len() > 2 * old_len);
-    assert_eq!(open(&disk.crash(Crash::Lose)).unwrap().all_entries(), written);
+    assert_eq!(open(&disk.crash(Crash::LoseUnsynced)).unwrap().all_entries(), written);
 }
 
 /// If the disk fills up during an append that spans segments, a prefix of the entries is appended.
@@ -71,7 +71,7 @@ fn resumes_partial_append_after_full_disk() {
         log.storage.append(&batch[appended..]).unwrap();
         log.sync().unwrap();
         assert_eq!(read(&*log.reader, 1, 99), batch);
-        assert_eq!(open(&disk.crash(Crash::Lose)).unwrap().all_entries(), batch);
+        assert_eq!(open(&disk.crash(Crash::LoseUnsynced)).unwrap().all_entries(), batch);
     }
 }
 
@@ -125,7 +125,7 @@ fn run_with_full_disk(op_index: usize, is_quota_error: bool) -> (bool, bool) {
         assert_eq!(read(&*log.reader, model.first(), 999).len(), model.len());
     }
     drop(log);
-    let log = open(&disk.crash(Crash::Lose)).unwrap();
+    let log = open(&disk.crash(Crash::LoseUnsynced)).unwrap();
     model.check_recovery(&log).unwrap_or_else(|reason| panic!("full disk at {op_index}: {reason}"));
     (count.load(Ordering::Relaxed) > op_index, result.is_ok())
 }

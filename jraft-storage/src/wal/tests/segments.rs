@@ -124,7 +124,7 @@ fn recycles_segments_within_target_size() {
         }
     }
     assert_eq!((initial_files, created_files()), (5, 5), "five files must suffice for 50 segments");
-    let log = open(&disk.crash(Crash::Lose)).unwrap();
+    let log = open(&disk.crash(Crash::LoseUnsynced)).unwrap();
     assert_eq!((log.recovered.first.0, log.recovered.last.0), (196, 200));
     assert_eq!(log.all_entries().len(), 5);
 }
@@ -188,7 +188,7 @@ fn first_index_survives_crash_after_compaction() {
     log.storage.truncate_prefix(LogIndex(6)).unwrap();
     disk.fail_after(0, |op| matches!(op, Op::Rename(..)));
     log.sync().unwrap();
-    let log = open(&disk.crash(Crash::Lose)).unwrap();
+    let log = open(&disk.crash(Crash::LoseUnsynced)).unwrap();
     assert_eq!((log.recovered.first.0, log.recovered.last.0), (6, 8));
 }
 
@@ -209,7 +209,7 @@ fn oversized_entry_gets_dedicated_segment() {
     log.storage.append(&written[3..]).unwrap();
     log.sync().unwrap();
     assert_eq!(read(&*log.reader, 1, 9), written);
-    let disk = disk.crash(Crash::Lose);
+    let disk = disk.crash(Crash::LoseUnsynced);
     let mut log = open(&disk).unwrap();
     assert_eq!(log.all_entries(), written);
     // Oversized segments are removed, not recycled.
@@ -238,7 +238,7 @@ fn oversized_entry_skips_prepared_segment() {
     written.push(sized_entry(written.len() as u64 + 1, 1, 100_000));
     log.storage.append(&written[written.len() - 1..]).unwrap();
     log.sync().unwrap();
-    let log = open(&disk.crash(Crash::Lose)).unwrap();
+    let log = open(&disk.crash(Crash::LoseUnsynced)).unwrap();
     assert_eq!(log.all_entries(), written);
 }
 
@@ -306,7 +306,7 @@ fn reused_sequence_number_gets_new_salt() {
     };
     fill(&mut log, &disk);
     let first = salt(&disk);
-    let disk = disk.crash(Crash::Lose);
+    let disk = disk.crash(Crash::LoseUnsynced);
     let mut log = open(&disk).unwrap();
     assert!(!disk.paths().contains(&segment(2)), "recovery must retire the empty segment");
     fill(&mut log, &disk);
@@ -402,6 +402,6 @@ fn persists_truncation_from_sync_callback_before_retiring() {
         storage.truncate_prefix(LogIndex(8)).unwrap();
     }));
     assert!(!disk.paths().contains(&segment(1)), "the same sync must retire the segment");
-    let log = open(&disk.crash(Crash::Lose)).unwrap();
+    let log = open(&disk.crash(Crash::LoseUnsynced)).unwrap();
     assert_eq!((log.recovered.first.0, log.recovered.last.0), (8, 8));
 }

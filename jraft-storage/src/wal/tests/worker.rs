@@ -162,7 +162,7 @@ fn worker_is_not_throttled_while_log_is_idle() {
 #[test]
 fn recovery_removes_partially_filled_spare() {
     for steps in 1..=4 {
-        for mode in [Crash::Kill, Crash::Lose, Crash::Tear(steps)] {
+        for mode in [Crash::Kill, Crash::LoseUnsynced, Crash::Tear(steps)] {
             let disk = new_disk();
             let (mut log, executor) = open_with_large_segments(&disk);
             (1..=2).for_each(|index| append_and_sync(&mut log, index, 75 << 10));

@@ -37,7 +37,7 @@ impl World {
             return;
         }
         // Copy only the synced data, which is what a power failure would leave.
-        let disk = self.nodes[node].disk.fork().crash(Crash::Lose);
+        let disk = self.nodes[node].disk.fork().crash(Crash::LoseUnsynced);
         let record_copy = self.nodes[node].record.lock().backup();
         *self.nodes[node].backup.lock() = Some(Backup { disk, record_copy, members });
     }

@@ -202,7 +202,7 @@ impl World {
         let sim_node = &self.nodes[node];
         let crash = match mode {
             CrashMode::Kill => Crash::Kill,
-            CrashMode::Power => Crash::Lose,
+            CrashMode::Power => Crash::LoseUnsynced,
             CrashMode::Tear(seed) => Crash::Tear(seed),
         };
         let disk = sim_node.disk.crash(crash);
