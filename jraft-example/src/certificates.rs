@@ -45,7 +45,7 @@ pub struct AccessArgs {
 
 impl Certificates {
     /// Returns the TLS configuration, or `None` if TLS is not enabled.
-    pub fn files(&self) -> Option<TlsFiles> {
+    pub fn tls_files(&self) -> Option<TlsFiles> {
         let files = TlsFiles::new(self.cert.as_ref()?, self.key.as_ref()?, self.ca.as_ref()?);
         let files = files.members(&self.member_names);
         Some(match &self.server_name {
@@ -56,12 +56,12 @@ impl Certificates {
 
     /// Returns a runtime builder that uses these certificates, if any.
     pub fn runtime(&self) -> RuntimeBuilder {
-        self.runtime_with(&AccessArgs::default())
+        self.runtime_builder_with_access(&AccessArgs::default())
     }
 
     /// Returns a runtime builder that uses these certificates and enforces `access`.
-    pub fn runtime_with(&self, access: &AccessArgs) -> RuntimeBuilder {
-        let Some(files) = self.files() else { return Runtime::builder() };
+    pub fn runtime_builder_with_access(&self, access: &AccessArgs) -> RuntimeBuilder {
+        let Some(files) = self.tls_files() else { return Runtime::builder() };
         let rule = if access.accept_plain { PlainRule::Accept } else { PlainRule::Reject };
         let files = files.admins(&access.admins);
         Runtime::builder().tls(files.plain(rule).connect_plain(access.connect_plain))

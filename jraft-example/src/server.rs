@@ -98,7 +98,7 @@ pub async fn run(args: ServerArgs, base: NodeOptions) -> Result<ExitCode, Box<dy
     // Install the signal handlers first: a supervisor may send a signal as soon as the port is
     // open.
     let signal = real_time::shutdown_signal()?;
-    let runtime = args.certificates.runtime_with(&args.access);
+    let runtime = args.certificates.runtime_builder_with_access(&args.access);
     let runtime = runtime.logger(logging::to_stderr(Level::Info)).build()?;
     // Serve the status port first, so that a long log recovery can be monitored.
     let status_port = match &args.status {

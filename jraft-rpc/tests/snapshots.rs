@@ -35,12 +35,18 @@ fn get_file_request() -> GetFileRequest {
     GetFileRequest { reader_id: i64::MAX, name, offset: i64::MAX as u64, count: 1 << 17 }
 }
 
-/// Returns the encoded content of `request` after applying `modify`.
+fn request_frame_bytes(request: &RaftRequest) -> Bytes {
+    let (wall_ms, request_id, timeout_ms) = (0, 1, 1);
+    encode_request(request, wall_ms).to_frame(request_id, timeout_ms)
+}
+
+/// Encodes `request`, applies `modify` to its protobuf message, and returns that message
+/// re-encoded.
 fn encode_modified<M: Message + Default>(
     request: &RaftRequest,
     modify: impl FnOnce(&mut M),
 ) -> Bytes {
-    let frame = encode_request(request, 0).to_frame(1, 1);
+    let frame = request_frame_bytes(request);
     let Ok(Some(Frame::Request(frame))) = decode(Accepts::Requests, 1 << 20, &frame) else {
         panic!("expected a request")
     };
@@ -88,7 +94,7 @@ fn requests_round_trip() {
         (Class::GetFileRequest, RaftRequest::GetFile(get_file_request())),
         (Class::GetFileRequest, RaftRequest::GetFile(boundary_request)),
     ] {
-        let frame = encode_request(&request, 0).to_frame(1, 1);
+        let frame = request_frame_bytes(&request);
         let Ok(Some(Frame::Request(frame))) = decode(Accepts::Requests, 1 << 20, &frame) else {
             panic!("expected a request")
         };
@@ -98,7 +104,8 @@ fn requests_round_trip() {
 }
 
 /// `read_size` must be set for SOFAJRaft followers. They add it to their file offset, so 0 would
-/// make them request the same chunk forever. At the end of a file, they expect -1.
+/// make them request the same chunk forever. In the last chunk of a file, they expect a `read_size`
+/// of -1.
 #[test]
 fn responses_round_trip_and_set_read_size() {
     let chunk = |data: &'static [u8], eof| GetFileResponse { data: Bytes::from_static(data), eof };
@@ -116,7 +123,8 @@ fn responses_round_trip_and_set_read_size() {
         ),
     ] {
         let mut bytes = Vec::new();
-        encode_response(&mut bytes, 3, 1, &response);
+        let (request_id, codec) = (3, 1);
+        encode_response(&mut bytes, request_id, codec, &response);
         let frame = decode_response_frame(&bytes);
         if read_size.is_some() {
             let message = pb::GetFileResponse::decode(frame.content.clone()).unwrap();
@@ -137,22 +145,22 @@ fn rejects_invalid_install_snapshot_request() {
     assert_eq!(install_error(|install| install.term = None), missing("term"));
     assert_eq!(install_error(|install| install.group_id = None), missing("group_id"));
     assert_eq!(install_error(|install| install.term = Some(-1)), invalid("term is negative: -1"));
-    let meta = |modify: fn(&mut pb::SnapshotMeta)| {
+    let meta_error = |modify: fn(&mut pb::SnapshotMeta)| {
         install_error(|install| modify(install.meta.as_mut().unwrap()))
     };
     let invalid_meta = |reason: &str| invalid(&format!("invalid snapshot metadata: {reason}"));
     let negative_index = "negative last included index -1";
-    assert_eq!(meta(|meta| meta.last_included_index = Some(-1)), invalid_meta(negative_index));
+    assert_eq!(meta_error(|meta| meta.last_included_index = Some(-1)), invalid_meta(negative_index));
     let zero_index = "last included index 0 or term 6 is out of range";
-    assert_eq!(meta(|meta| meta.last_included_index = Some(0)), invalid_meta(zero_index));
+    assert_eq!(meta_error(|meta| meta.last_included_index = Some(0)), invalid_meta(zero_index));
     let missing_term = "missing last included term";
-    assert_eq!(meta(|meta| meta.last_included_term = None), invalid_meta(missing_term));
-    assert_eq!(meta(|meta| meta.peers.clear()), invalid_meta("invalid configuration"));
+    assert_eq!(meta_error(|meta| meta.last_included_term = None), invalid_meta(missing_term));
+    assert_eq!(meta_error(|meta| meta.peers.clear()), invalid_meta("invalid configuration"));
     assert!(
-        meta(|meta| meta.peers[0] = "a".into()).contains("invalid member: peer id \"a\": no port")
+        meta_error(|meta| meta.peers[0] = "a".into()).contains("invalid member: peer id \"a\": no port")
     );
     let too_many_members = invalid_meta("more than 4096 members");
-    assert_eq!(meta(|meta| meta.learners = vec!["a:1".into(); 5000]), too_many_members);
+    assert_eq!(meta_error(|meta| meta.learners = vec!["a:1".into(); 5000]), too_many_members);
     let oversized_error = install_error(|install| {
         install.meta.as_mut().unwrap().peers = vec![String::new(); 1 << 19];
     });

@@ -112,8 +112,8 @@ struct Members {
 impl Members {
     fn start(dir: TempDir, programs: [&Path; 3]) -> Self {
         let (http_addresses, peers) = (free_addresses(), free_addresses());
-        let run = |index: usize| run(programs[index], index, &http_addresses, &peers, dir.path());
-        let members = Self { processes: [run(0), run(1), run(2)], http_addresses, peers, dir };
+        let spawn = |index: usize| spawn_member(programs[index], index, &http_addresses, &peers, dir.path());
+        let members = Self { processes: [spawn(0), spawn(1), spawn(2)], http_addresses, peers, dir };
         (0..3).for_each(|index| members.wait_until_responsive(index));
         members
     }
@@ -124,7 +124,7 @@ impl Members {
         assert!(Command::new("kill").args(["-TERM", &pid]).status().unwrap().success());
         assert!(self.processes[index].wait().unwrap().success());
         self.processes[index] =
-            run(program, index, &self.http_addresses, &self.peers, self.dir.path());
+            spawn_member(program, index, &self.http_addresses, &self.peers, self.dir.path());
         self.wait_until_responsive(index);
     }
 
@@ -154,7 +154,7 @@ impl Drop for Members {
     }
 }
 
-fn run(
+fn spawn_member(
     program: &Path,
     index: usize,
     http_addresses: &[String; 3],
@@ -235,11 +235,11 @@ fn client(
 }
 
 /// Returns an `Idempotency-Key` header line whose value is a new UUIDv7.
-fn idempotency_header(client: usize, number: usize) -> String {
+fn idempotency_header(client: usize, request_number: usize) -> String {
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap();
     let millis = now.as_millis();
     let (high, low) = (millis >> 16, millis & 0xffff);
-    format!("Idempotency-Key: {high:08x}-{low:04x}-7000-8{client:03x}-{number:012x}\r\n")
+    format!("Idempotency-Key: {high:08x}-{low:04x}-7000-8{client:03x}-{request_number:012x}\r\n")
 }
 
 /// Upgrades the members one at a time. An upgraded leader rejects the new command until all members
@@ -261,6 +261,7 @@ fn upgrade(members: &mut Members, new: &Path, served: &AtomicUsize) {
                 members.admin(&["transfer", &me]).0
             });
             let (code, body) = seize(members, index);
+            // The full message ends with "upgrade <peer> first, or remove it".
             let expected = "the command needs version 2; 127.0.0.1:";
             assert!(
                 code == 400 && body.contains(expected) && body.contains(" first"),
@@ -268,6 +269,7 @@ fn upgrade(members: &mut Members, new: &Path, served: &AtomicUsize) {
             );
         }
     }
+    // The body is the lock's new owner, which is `None` because nobody holds this lock.
     until("the new command is accepted", TIMEOUT, || seize(members, 0) == (200, "None".to_owned()));
     await_requests();
 }

@@ -12,6 +12,11 @@ use jraft_core::{AdminError, Node, NodeOptions, PeerId, RaftGroupService, Reject
 use jraft_tests::cluster::{self, History, TestCluster};
 use jraft_tests::world::World;
 
+const ELECTION_TIMEOUT_MS: u64 = 1000;
+/// The values of the `only_alive` argument of `Node::list_members`.
+const ONLY_ALIVE: bool = true;
+const ALL_MEMBERS: bool = false;
+
 /// A group of `N` members, whose nodes may be stopped.
 struct TestGroup<const N: usize> {
     addresses: [String; N],
@@ -19,7 +24,8 @@ struct TestGroup<const N: usize> {
     options: NodeOptions,
     world: World,
     dir: tempfile::TempDir,
-    /// The numbers that `add` has proposed, in order. All are acknowledged when it returns.
+    /// The numbers that `propose_numbers` has proposed, in order. All are acknowledged when it
+    /// returns.
     acknowledged: Vec<i64>,
 }
 
@@ -27,14 +33,14 @@ impl<const N: usize> TestGroup<N> {
     /// Starts a single-node group. The other nodes start without a configuration and wait to be
     /// added.
     fn start() -> Self {
-        let mut group = Self::empty(cluster::options(1000));
+        let mut group = Self::without_running_nodes(cluster::options(ELECTION_TIMEOUT_MS));
         let first = group.addresses[0].clone();
         group.start_node(0, &first);
         (1..N).for_each(|index| group.start_node(index, ""));
         group
     }
 
-    fn empty(options: NodeOptions) -> Self {
+    fn without_running_nodes(options: NodeOptions) -> Self {
         let running = (0..N).map(|_| None).collect();
         let dir = tempfile::tempdir().unwrap();
         let world = World::with_virtual_time();
@@ -48,6 +54,7 @@ impl<const N: usize> TestGroup<N> {
         }
     }
 
+    /// Starts node `index` with the initial configuration `peers`, which may be empty.
     fn start_node(&mut self, index: usize, peers: &str) {
         let data = self.dir.path().join(index.to_string());
         let started = cluster::start(
@@ -78,14 +85,14 @@ impl<const N: usize> TestGroup<N> {
     }
 
     /// Returns the numbers that a node has applied since it started.
-    fn numbers(&self, index: usize) -> Vec<i64> {
+    fn applied_numbers(&self, index: usize) -> Vec<i64> {
         self.running[index].as_ref().unwrap().1.numbers()
     }
 
     /// Waits for a leader, and returns how many voters (including the leader) and learners it
     /// considers alive. Returns zeros if the node has stopped being the leader.
     fn alive_counts(&self) -> [usize; 2] {
-        let alive = self.leader().list_members(true).unwrap_or_default();
+        let alive = self.leader().list_members(ONLY_ALIVE).unwrap_or_default();
         [alive.peers().len(), alive.learners().len()]
     }
 
@@ -114,7 +121,7 @@ impl<const N: usize> TestGroup<N> {
 
     /// Proposes each number in turn, and waits until it is acknowledged. Retries a rejected
     /// proposal, and panics on any other error.
-    fn add(&mut self, numbers: std::ops::Range<i64>) {
+    fn propose_numbers(&mut self, numbers: std::ops::Range<i64>) {
         for number in numbers {
             self.acknowledged.push(number);
             self.world.until("the proposal is acknowledged", || {
@@ -134,7 +141,7 @@ impl<const N: usize> TestGroup<N> {
     fn await_convergence(&self, members: &[usize]) {
         for &index in members {
             self.world.until("the member has applied all acknowledged numbers", || {
-                self.numbers(index) == self.acknowledged
+                self.applied_numbers(index) == self.acknowledged
             });
         }
     }
@@ -147,7 +154,7 @@ fn only_leader_replicates_to_peers() {
     let group = TestGroup::<3>::start();
     group.change(&ConfigurationChange::set_peers(group.conf(&[0, 1, 2]).peers().to_vec()));
     group.world.until("both followers respond", || group.alive_counts() == [3, 0]);
-    let replicates = |index: &usize| group.node(*index).list_members(true).is_ok();
+    let replicates = |index: &usize| group.node(*index).list_members(ONLY_ALIVE).is_ok();
     group.world.until("exactly one node replicates", || (0..3).filter(replicates).count() == 1);
 }
 
@@ -157,29 +164,29 @@ fn learners_can_be_reset() {
     let learners = group.conf(&[3, 4, 5]).peers().to_vec();
     group.change(&ConfigurationChange::set_peers(group.conf(&[0, 1, 2]).peers().to_vec()));
     group.change(&ConfigurationChange::set_learners(learners));
-    group.add(0..10);
+    group.propose_numbers(0..10);
     group.await_convergence(&[0, 1, 2, 3, 4, 5]);
     group.world.until("all members respond", || group.alive_counts() == [3, 3]);
 
     group.change(&ConfigurationChange::set_learners([group.peer(3), group.peer(4)]));
-    group.add(10..20);
+    group.propose_numbers(10..20);
     group.await_convergence(&[0, 1, 2, 3, 4]);
     group.world.until("two learners respond", || group.alive_counts() == [3, 2]);
 
     group.change(&ConfigurationChange::remove_learners([group.peer(3)]));
-    group.add(20..30);
+    group.propose_numbers(20..30);
     group.await_convergence(&[0, 1, 2, 4]);
     group.world.until("one learner responds", || group.alive_counts() == [3, 1]);
-    assert_eq!((group.numbers(5).len(), group.numbers(3).len()), (10, 20));
+    assert_eq!((group.applied_numbers(5).len(), group.applied_numbers(3).len()), (10, 20));
 }
 
 #[test]
-fn static_learner_joins_three_voters() {
-    let mut group = TestGroup::<4>::empty(cluster::options(1000));
+fn learner_in_initial_configuration_catches_up_after_late_start() {
+    let mut group = TestGroup::<4>::without_running_nodes(cluster::options(ELECTION_TIMEOUT_MS));
     let conf = Configuration::new(group.conf(&[0, 1, 2]).peers().to_vec(), vec![group.peer(3)]);
     (0..3).for_each(|index| group.start_node(index, &conf.to_string()));
-    group.add(0..10);
-    assert_eq!(group.leader().list_members(false).unwrap(), conf);
+    group.propose_numbers(0..10);
+    assert_eq!(group.leader().list_members(ALL_MEMBERS).unwrap(), conf);
     group.world.until("the voters respond", || group.alive_counts() == [3, 0]);
     group.start_node(3, &conf.to_string());
     group.world.until("the learner responds", || group.alive_counts() == [3, 1]);
@@ -190,7 +197,7 @@ fn static_learner_joins_three_voters() {
 fn learners_replicate_but_form_no_quorum() {
     let mut group = TestGroup::<5>::start();
     group.change(&ConfigurationChange::set_peers(group.conf(&[0, 1, 2]).peers().to_vec()));
-    group.add(0..10);
+    group.propose_numbers(0..10);
     for learner in [3, 4] {
         group.change(&ConfigurationChange::add_learners([group.peer(learner)]));
         group.await_convergence(&[learner]);
@@ -212,7 +219,7 @@ fn learners_replicate_but_form_no_quorum() {
 
 #[test]
 fn removing_leader_lowers_target_priority() {
-    let mut group = TestGroup::<3>::empty(cluster::options(1000));
+    let mut group = TestGroup::<3>::without_running_nodes(cluster::options(ELECTION_TIMEOUT_MS));
     let [a, b, c] = &group.addresses;
     // The number after `::` is the election priority.
     let conf = format!("{a}::100,{b}::60,{c}::10");
@@ -220,7 +227,7 @@ fn removing_leader_lowers_target_priority() {
     group
         .world
         .until("the member with the highest priority is leader", || group.node(0).is_leader());
-    group.add(0..10);
+    group.propose_numbers(0..10);
     group.change(&ConfigurationChange::remove_peers([group.peer(0)]));
     group
         .world
@@ -228,17 +235,17 @@ fn removing_leader_lowers_target_priority() {
     group
         .world
         .until("the target priority is lowered", || group.node(0).status().target_priority == 60);
-    group.add(10..20);
+    group.propose_numbers(10..20);
     group.await_convergence(&[1, 2]);
 }
 
 #[test]
 fn nodes_join_and_leader_is_removed() {
     let mut group = TestGroup::<3>::start();
-    group.add(0..10);
+    group.propose_numbers(0..10);
     group.change(&ConfigurationChange::add_peers([group.peer(1)]));
     group.change(&ConfigurationChange::add_peers([group.peer(2)]));
-    group.add(10..20);
+    group.propose_numbers(10..20);
     group.await_convergence(&[0, 1, 2]);
     let first = group.peer(0);
     assert_eq!(
@@ -248,7 +255,7 @@ fn nodes_join_and_leader_is_removed() {
     group
         .world
         .until("the removed leader steps down", || group.node(0).status().role == Role::Follower);
-    group.add(20..30);
+    group.propose_numbers(20..30);
     group.await_convergence(&[1, 2]);
 }
 
@@ -256,12 +263,12 @@ fn nodes_join_and_leader_is_removed() {
 fn removed_follower_rejoins_after_wipe() {
     let mut group = TestGroup::<3>::start();
     group.change(&ConfigurationChange::set_peers(group.conf(&[0, 1, 2]).peers().to_vec()));
-    group.add(0..10);
+    group.propose_numbers(0..10);
     let wiped = (0..3).find(|&index| !group.node(index).is_leader()).unwrap();
     group.stop(wiped);
     group.change(&ConfigurationChange::remove_peers([group.peer(wiped)]));
     fs::remove_dir_all(group.dir.path().join(wiped.to_string())).unwrap();
-    group.add(10..20);
+    group.propose_numbers(10..20);
     group.start_node(wiped, "");
     group.change(&ConfigurationChange::add_peers([group.peer(wiped)]));
     group.await_convergence(&[0, 1, 2]);
@@ -282,19 +289,19 @@ fn removed_member_does_not_increase_term() {
 
 #[test]
 fn reset_peers_bootstraps_unconfigured_node() {
-    let mut group = TestGroup::<1>::empty(cluster::options(1000));
+    let mut group = TestGroup::<1>::without_running_nodes(cluster::options(ELECTION_TIMEOUT_MS));
     group.start_node(0, "");
     group.world.wait(Duration::from_millis(1500));
     assert_eq!(group.node(0).status().role, Role::Follower, "the node must wait to be added");
     group.world.block_on(group.node(0).reset_peers(group.conf(&[0]))).unwrap();
-    group.add(0..3);
+    group.propose_numbers(0..3);
 }
 
 #[test]
 fn change_peers_moves_group_between_nodes() {
     let mut group = TestGroup::<4>::start();
     for next in 1..4 {
-        group.add(next..next + 1);
+        group.propose_numbers(next..next + 1);
         let next = next as usize;
         group.change(&ConfigurationChange::set_peers([group.peer(next)]));
         group.world.until("the new member is leader", || group.node(next).is_leader());
@@ -330,14 +337,14 @@ fn random_membership_changes_under_load() {
     group.world.until("all nodes have applied all entries", || {
         (0..5).all(|index| group.node(index).status().applied >= last_index)
     });
-    let numbers = |index: usize| group.numbers(index);
+    let numbers = |index: usize| group.applied_numbers(index);
     assert!(numbers(0).len() as u64 >= acked.load(Ordering::SeqCst));
     assert!((1..5).all(|index| numbers(index) == numbers(0)), "all histories must be equal");
 }
 
 #[test]
 fn node_outside_initial_configuration_fails_to_start() {
-    let group = TestGroup::<2>::empty(NodeOptions::default());
+    let group = TestGroup::<2>::without_running_nodes(NodeOptions::default());
     let [me, other] = &group.addresses;
     let started = cluster::start(&group.world, "unit", me, other, group.dir.path(), &group.options);
     let Err(error @ StartError::Identity { .. }) = started else {
@@ -352,13 +359,13 @@ fn node_outside_initial_configuration_fails_to_start() {
 #[test]
 fn rolling_disk_loss_preserves_all_data() {
     let world = World::with_virtual_time();
-    let mut cluster = TestCluster::start_in(&world, "unit", &cluster::options(1000));
+    let mut cluster = TestCluster::start_in(&world, "unit", &cluster::options(ELECTION_TIMEOUT_MS));
     for index in [0, 1, 2, 0] {
         (0..20).for_each(|number| cluster.commit_number(number));
         cluster.stop(index);
         cluster.wipe(index);
         cluster.commit_number(20);
-        cluster.start_node(index, &cluster::options(1000));
+        cluster.start_node(index, &cluster::options(ELECTION_TIMEOUT_MS));
         let is_readmitting = |expected: bool| {
             let is_leader = |status: &&NodeStatus| status.role == Role::Leader;
             cluster

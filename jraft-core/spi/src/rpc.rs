@@ -140,7 +140,8 @@ pub trait RaftClientService: Send + Sync + 'static {
     /// response.
     ///
     /// AppendEntries requests to one endpoint, including the empty ones that probe its log, must
-    /// arrive in call order. Heartbeats, votes and other short requests may overtake them.
+    /// arrive in call order. Heartbeats are exempt: like votes and other short requests, they may
+    /// overtake earlier requests.
     ///
     /// # Errors
     ///
@@ -231,7 +232,7 @@ pub trait RaftServerService: Send + Sync + 'static {
 pub trait UserProcessors: Send + Sync + 'static {
     /// Returns the processor registered under `name`, if any.
     fn find(&self, name: &str) -> Option<Arc<dyn UserProcessor>>;
-    /// Returns the names of all currently registered requests, including the library's own.
+    /// Returns the request names of all registered processors, including the library's own.
     fn names(&self) -> Vec<String>;
 }
 

@@ -95,6 +95,7 @@ impl Rejection {
             (None, Some(reason)) if node.error.is_some() => {
                 format!("{local_id} has failed: {}", reason.message())
             }
+            // The `no_leader` message reads like "no leader for ...".
             (None, Some(reason)) => format!("{local_id} has had {}", reason.message()),
             (None, None) => format!("{local_id} is not the leader, and no leader is known"),
         };
@@ -106,9 +107,9 @@ impl Rejection {
     pub(crate) fn not_member(node: &NodeStatus) -> Option<Self> {
         let local_id = &node.id;
         let conf = &node.conf;
-        let is_member =
+        let may_be_member =
             node.leader.is_some() || conf.contains(local_id) || conf.is_learner(local_id);
-        if is_member || !node.role.is_active() {
+        if may_be_member || !node.role.is_active() {
             return None;
         }
         let message = if conf.is_empty() {

@@ -31,7 +31,7 @@ const NO_ALARM: u64 = u64::MAX;
 #[derive(Debug)]
 pub(super) struct LeaderClock {
     /// When this leader last added a timestamp, in nanoseconds of its monotonic clock.
-    last_timestamp: AtomicU64,
+    last_timestamp_at: AtomicU64,
     /// The group time at which the state machine wants to be woken.
     alarm: AtomicU64,
     /// Whether a task is waiting for the alarm.
@@ -39,17 +39,17 @@ pub(super) struct LeaderClock {
     /// Whether the applied log contains an entry that requires [`envelope::PROTOCOL_VERSION`].
     is_protocol_version_recorded: AtomicBool,
     /// Whether the warning about a stuck alarm has been logged.
-    has_warned: AtomicBool,
+    has_warned_of_stuck_alarm: AtomicBool,
 }
 
 impl LeaderClock {
     pub(super) fn new() -> Self {
         Self {
-            last_timestamp: AtomicU64::new(0),
+            last_timestamp_at: AtomicU64::new(0),
             alarm: AtomicU64::new(NO_ALARM),
             has_alarm_task: AtomicBool::new(false),
             is_protocol_version_recorded: AtomicBool::new(false),
-            has_warned: AtomicBool::new(false),
+            has_warned_of_stuck_alarm: AtomicBool::new(false),
         }
     }
 
@@ -60,8 +60,7 @@ impl LeaderClock {
         self.is_protocol_version_recorded.store(true, Ordering::Relaxed);
     }
 
-    /// Returns whether the applied log records that the group has reached
-    /// [`envelope::PROTOCOL_VERSION`].
+    /// Returns whether this node has applied an entry that requires [`envelope::PROTOCOL_VERSION`].
     pub(super) fn is_protocol_version_recorded(&self) -> bool {
         self.is_protocol_version_recorded.load(Ordering::Relaxed)
     }
@@ -87,25 +86,26 @@ impl LeaderClock {
             return command;
         }
         let Some(time) = self.time(node) else { return command };
-        self.last_timestamp.store(now.as_nanos(), Ordering::Relaxed);
+        self.last_timestamp_at.store(now.as_nanos(), Ordering::Relaxed);
         envelope::with_time(&command, time).into()
     }
 
     fn has_recent_timestamp(&self, now: MonoTime) -> bool {
-        let last_timestamp = MonoTime::from_nanos(self.last_timestamp.load(Ordering::Relaxed));
-        last_timestamp != MonoTime::ZERO && now.since(last_timestamp) < TICK_INTERVAL
+        let last_timestamp_at = MonoTime::from_nanos(self.last_timestamp_at.load(Ordering::Relaxed));
+        last_timestamp_at != MonoTime::ZERO && now.since(last_timestamp_at) < TICK_INTERVAL
     }
 
     /// Returns whether the next command needs a timestamp, but this leader does not know the group
     /// time. The command would then be applied with a stale time. This runs for every command, so
     /// the cheapest check comes first.
-    pub(super) fn is_time_unknown(&self, node: &Node) -> bool {
+    pub(super) fn needs_timestamp_but_lacks_time(&self, node: &Node) -> bool {
         !self.has_recent_timestamp(node.inner().env.clock.now())
             && self.all_members_support_current_protocol(node)
             && self.time(node).is_none()
     }
 
-    /// Sets or clears the alarm. Returns `true` if the alarm is set and no task is waiting for it.
+    /// Sets or clears the alarm. Returns `true` if the caller should call
+    /// [`Self::spawn_alarm_task`], because the alarm is set and no task is waiting for it.
     pub(super) fn set_alarm(&self, wake_at: Option<GroupTime>) -> bool {
         self.alarm.store(wake_at.map_or(NO_ALARM, |wake_at| wake_at.0), Ordering::Release);
         wake_at.is_some() && !self.has_alarm_task.load(Ordering::Acquire)
@@ -135,8 +135,8 @@ impl LeaderClock {
             return true;
         }
         self.has_alarm_task.store(false, Ordering::Release);
-        // An alarm that was set just before the flag was cleared has spawned no task, so check
-        // again.
+        // If an alarm was set just before the flag was cleared, no task was spawned for it, so
+        // check again.
         is_needed() && !self.has_alarm_task.swap(true, Ordering::AcqRel)
     }
 
@@ -154,7 +154,7 @@ impl LeaderClock {
         let outcome = node.submit(envelope::tick(now).into()).await;
         let is_stuck =
             matches!(outcome, Outcome::Committed(_)) && self.alarm.load(Ordering::Acquire) == alarm;
-        if is_stuck && !self.has_warned.swap(true, Ordering::Relaxed) {
+        if is_stuck && !self.has_warned_of_stuck_alarm.swap(true, Ordering::Relaxed) {
             slog::warn!(
                 env.log,
                 "`wake_at` is still in the past after a wake-up, so wake-ups will repeat: \

@@ -21,7 +21,8 @@ pub(super) enum CommandResult {
     Committed(LogIndex, Bytes),
     /// Applied earlier at this index, but the reply is no longer stored.
     ReplyEvicted(LogIndex),
-    /// Not applied, because the different command at this index has the same request ID.
+    /// Not applied, because its request ID was already used by a different command, which is at
+    /// this index.
     IdReused(LogIndex),
     /// Applied at this index, but the reply of the state machine is not `Bytes`.
     InvalidReply(LogIndex),
@@ -32,6 +33,7 @@ pub(super) enum CommandResult {
 impl CommandResult {
     pub(super) fn from_outcome(outcome: Outcome) -> Self {
         match outcome {
+            // The reply is either a ready-made `CommandResult` or the state machine's own reply.
             Outcome::Committed(mut committed) => match committed.reply.take::<Self>() {
                 Some(result) => result,
                 None => match reply_bytes(committed.reply) {

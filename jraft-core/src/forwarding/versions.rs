@@ -72,7 +72,7 @@ impl Requirements {
             || clock.all_members_support_current_protocol(&leader.node))
             && self.app_version <= leader.forwarding.recorded_app_version()
         {
-            if clock.is_time_unknown(&leader.node) {
+            if clock.needs_timestamp_but_lacks_time(&leader.node) {
                 let message = "the leader does not know the group time yet";
                 return Err(Status::new(RaftError::EBUSY, message));
             }

@@ -32,7 +32,7 @@ struct Reader {
     files: Arc<dyn SnapshotFiles>,
     read_thread: Arc<ReadThread>,
     clock: Arc<dyn Clock>,
-    last_read: MonoTime,
+    last_read_at: MonoTime,
 }
 
 /// Keeps a snapshot readable by a peer until dropped.
@@ -58,8 +58,8 @@ impl FileService {
             }
         };
         let clock = Arc::clone(&env.clock);
-        let last_read = clock.now();
-        readers.open.insert(id, Reader { files, read_thread, clock, last_read });
+        let last_read_at = clock.now();
+        readers.open.insert(id, Reader { files, read_thread, clock, last_read_at });
         drop(readers);
         OpenReader { service: Arc::clone(self), id }
     }
@@ -67,7 +67,7 @@ impl FileService {
     /// Handles a request for a chunk of a snapshot file.
     pub(crate) fn get_file(&self, request: GetFileRequest, reply: ReplyTo) {
         let reader = self.0.lock().open.get_mut(&request.reader_id).map(|reader| {
-            reader.last_read = reader.clock.now();
+            reader.last_read_at = reader.clock.now();
             reader.clone()
         });
         let Some(Reader { files, read_thread, .. }) = reader else {
@@ -86,13 +86,13 @@ impl FileService {
 impl OpenReader {
     /// Returns the time of the peer's last request for a chunk. Before the first request, returns
     /// the time at which the reader was opened.
-    pub(crate) fn last_read(&self) -> MonoTime {
+    pub(crate) fn last_read_at(&self) -> MonoTime {
         let readers = self.service.0.lock();
         readers
             .open
             .get(&self.id)
             .expect("a reader must stay registered until it is dropped")
-            .last_read
+            .last_read_at
     }
 }
 

@@ -110,7 +110,7 @@ async fn install_with_retries(
                 Err(RpcError::TimedOut { to: to.clone(), after: idle_timeout })
             }
         };
-        let idle_time = node.env.clock.now().since(reader.last_read());
+        let idle_time = node.env.clock.now().since(reader.last_read_at());
         match result {
             Err(RpcError::TimedOut { .. }) if idle_time < timeout => {}
             // The peer resumes the download after it reconnects.
@@ -137,7 +137,7 @@ async fn install_with_retries(
 async fn wait_until_idle(env: &Env, reader: &OpenReader, idle_timeout: Duration) {
     let sent_at = env.clock.now();
     loop {
-        let deadline = reader.last_read().max(sent_at) + idle_timeout;
+        let deadline = reader.last_read_at().max(sent_at) + idle_timeout;
         if env.clock.now() >= deadline {
             return;
         }

@@ -7,7 +7,7 @@ use tokio::sync::oneshot;
 
 use super::engine::SharedLogEngine;
 use super::runtime::Runtime;
-use super::runtime::listeners::ListenerLease;
+use super::runtime::listeners::ListenerRegistration;
 use crate::node::Node;
 use crate::sync::Mutex;
 
@@ -41,7 +41,7 @@ pub(super) struct Member {
     pub(super) runtime: Runtime,
     /// Keeps the log workers alive until the group is closed.
     pub(super) engine: Mutex<Option<SharedLogEngine>>,
-    pub(super) listener: Mutex<Option<ListenerLease>>,
+    pub(super) listener: Mutex<Option<ListenerRegistration>>,
     /// Whether the resources have been released. The lock is held throughout the release, so
     /// concurrent callers wait until it is complete. Later callers must not repeat the release,
     /// because they could unregister another node that has since started with the same ID.

@@ -53,21 +53,21 @@ impl<W: Work> WorkerThread<W> {
         &self,
         env: &Env,
         name: &'static str,
-        place: &SpawnTarget,
+        target: &SpawnTarget,
         worker: impl Worker<Work = W>,
     ) {
-        env.spawn.spawn(name, place, Box::pin(self.run(worker)));
+        env.spawn.spawn(name, target, Box::pin(self.run(worker)));
     }
 
-    /// Returns the future that runs `worker` until the queue is closed. Dropping it earlier calls
-    /// [`Worker::fail`].
+    /// Returns the future that runs `worker` until the queue is closed. Dropping the future before
+    /// it completes calls [`Worker::fail`].
     pub(crate) fn run<T: Worker<Work = W>>(
         &self,
         worker: T,
     ) -> impl Future<Output = ()> + Send + use<T, W> {
         let queue = Arc::clone(&self.queue);
         let alive_guard = self.alive.subscribe();
-        RunLoop { queue, batch: Vec::new(), worker, is_done: false, _alive_guard: alive_guard }
+        RunLoop { queue, batch: Vec::new(), worker, has_closed_normally: false, _alive_guard: alive_guard }
             .run()
     }
 
@@ -75,10 +75,10 @@ impl<W: Work> WorkerThread<W> {
         self.push_or_merge(work, |_, work| Some(work));
     }
 
-    /// Queues `work`, unless `join` merges it into the last queued item. `join` returns `None` if
+    /// Queues `work`, unless `merge` merges it into the last queued item. `merge` returns `None` if
     /// it merged the two, and otherwise gives `work` back.
-    pub(crate) fn push_or_merge(&self, work: W, join: impl FnOnce(&mut W, W) -> Option<W>) {
-        if let Err(rejected) = self.queue.push_or_merge(work, join) {
+    pub(crate) fn push_or_merge(&self, work: W, merge: impl FnOnce(&mut W, W) -> Option<W>) {
+        if let Err(rejected) = self.queue.push_or_merge(work, merge) {
             rejected.abandon();
         }
     }
@@ -99,7 +99,7 @@ struct RunLoop<T: Worker> {
     /// The rest of the current batch, in reverse order.
     batch: Vec<T::Work>,
     worker: T,
-    is_done: bool,
+    has_closed_normally: bool,
     /// Declared last, so that it is dropped after the worker.
     _alive_guard: watch::Receiver<()>,
 }
@@ -114,13 +114,13 @@ impl<T: Worker> RunLoop<T> {
             self.worker.end_batch();
         }
         self.worker.close();
-        self.is_done = true;
+        self.has_closed_normally = true;
     }
 }
 
 impl<T: Worker> Drop for RunLoop<T> {
     fn drop(&mut self) {
-        if !self.is_done {
+        if !self.has_closed_normally {
             let remaining_work = self.queue.close_and_drain();
             self.worker.fail();
             self.batch.drain(..).rev().chain(remaining_work).for_each(Work::abandon);

@@ -19,7 +19,7 @@ use crate::real_time;
 
 pub use transport::Transport;
 
-/// A client with one request in flight. Use several clients for concurrent requests.
+/// A counter client that sends one request at a time. Use several clients for concurrent requests.
 pub struct CounterClient {
     transport: Arc<dyn Transport>,
     group: GroupId,

@@ -36,6 +36,7 @@ impl Image {
         }
     }
 
+    /// Calls `survives` once per unsynced change, to decide whether to keep that change.
     fn power_loss(&mut self, survives: &mut dyn FnMut() -> bool) {
         for (_, change) in std::mem::take(&mut self.name_changes) {
             if survives() {

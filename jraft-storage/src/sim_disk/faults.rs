@@ -49,38 +49,38 @@ pub(super) struct Faults {
     pub(super) hook: Option<Hook>,
     pub(super) read: Option<ReadFault>,
     /// Set by `SimDisk::fail_after`.
-    fail: Option<Failure>,
+    failure: Option<Failure>,
     /// Whether the next file sync fails and drops its dirty pages. Set by
     /// `SimDisk::fail_next_sync_and_drop_pages`.
-    pub(super) lose_sync: bool,
+    pub(super) lose_next_sync: bool,
 }
 
 struct Failure {
     filter: fn(&Op) -> bool,
-    /// The number of operations that match `filter` and still succeed. The next matching operation
-    /// fails, and so does every operation after it, whether it matches or not.
+    /// How many more operations that match `filter` will succeed. The matching operation after
+    /// those fails, and so does every later operation, whether it matches or not.
     remaining_ops: usize,
     triggered: bool,
 }
 
 impl Faults {
     /// Clears the faults that do not outlive the process.
-    pub(super) fn crash(&mut self) {
-        (self.fail, self.lose_sync) = (None, false);
+    pub(super) fn clear_after_crash(&mut self) {
+        (self.failure, self.lose_next_sync) = (None, false);
     }
 
-    pub(super) fn fail(&mut self, n: usize, filter: fn(&Op) -> bool) {
-        self.fail = Some(Failure { filter, remaining_ops: n, triggered: false });
+    pub(super) fn fail_after(&mut self, remaining_ops: usize, filter: fn(&Op) -> bool) {
+        self.failure = Some(Failure { filter, remaining_ops, triggered: false });
     }
 
     /// Returns the fault scheduled for `op`, which takes precedence over the hook.
     pub(super) fn next_action(&mut self, op: &Op) -> Option<HookAction> {
-        if let Some(failure) = &mut self.fail
+        if let Some(failure) = &mut self.failure
             && failure.should_fail(op)
         {
             return Some(HookAction::Fail(io::ErrorKind::Other));
         }
-        let drops_pages = matches!(op, Op::Sync(_)) && std::mem::take(&mut self.lose_sync);
+        let drops_pages = matches!(op, Op::Sync(_)) && std::mem::take(&mut self.lose_next_sync);
         drops_pages.then_some(HookAction::FailAndDropPages(io::ErrorKind::Other))
     }
 }
@@ -96,7 +96,8 @@ impl Failure {
 }
 
 impl HookAction {
-    /// Converts an action that does not apply to `op` at `phase` into a plain failure.
+    /// Returns this action if it applies to `op` at `phase`. Otherwise returns the equivalent
+    /// [`HookAction::Fail`].
     pub(super) fn for_op(self, op: &Op, phase: HookPhase) -> Self {
         match (self, op, phase) {
             (Self::FailAndDropPages(_), Op::Sync(_), HookPhase::Before) => self,

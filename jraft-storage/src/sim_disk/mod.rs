@@ -175,13 +175,13 @@ impl SimDisk {
     /// Lets `n` more operations that match `filter` succeed. Then fails the next matching
     /// operation, and every operation after it.
     pub fn fail_after(&self, n: usize, filter: fn(&Op) -> bool) {
-        self.state.lock().faults.fail(n, filter);
+        self.state.lock().faults.fail_after(n, filter);
     }
 
     /// Makes the next file sync fail and lose the unsynced writes, as with
     /// [`HookAction::FailAndDropPages`].
     pub fn fail_next_sync_and_drop_pages(&self) {
-        self.state.lock().faults.lose_sync = true;
+        self.state.lock().faults.lose_next_sync = true;
     }
 
     /// Runs a mutating operation, subject to crashes and injected faults.
@@ -225,7 +225,7 @@ impl State {
     fn crash(&mut self, crash: Crash) {
         self.epoch += 1;
         self.locks.clear();
-        self.faults.crash();
+        self.faults.clear_after_crash();
         self.image.crash(crash);
     }
 

@@ -1,4 +1,4 @@
-//! The in-memory index from log index to file position. It uses four bytes per entry.
+//! The in-memory map from log index to file position. It uses four bytes per entry.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -20,7 +20,9 @@ pub(super) struct GroupIndex {
 /// Consecutive entries in one segment.
 pub(super) struct Run {
     pub(super) segment: Arc<Segment>,
+    /// The log index of the first entry.
     first: u64,
+    /// The offset of each entry in the segment file.
     offsets: Vec<u32>,
     /// An offset at or after the end of the last entry.
     end: u64,
@@ -48,8 +50,8 @@ impl GroupIndex {
         self.generation
     }
 
-    /// Returns the first index with a known position. If it is above `first` after recovery, the
-    /// entries in between are missing from the segment files.
+    /// Returns the first log index with a known file position. If it is above `first` after
+    /// recovery, the entries in between are missing from the segment files.
     pub(super) fn first_index_on_disk(&self) -> u64 {
         self.runs.front().map_or(self.next, |run| run.first)
     }
@@ -80,7 +82,7 @@ impl GroupIndex {
         self.runs.push_back(Run { segment, first: index, offsets: vec![offset], end });
     }
 
-    /// Removes the entries before `first_kept`. Returns whether the index changed.
+    /// Removes the entries before `first_kept`. Returns whether the log's range changed.
     pub(super) fn truncate_prefix(&mut self, first_kept: u64) -> bool {
         if first_kept <= self.first {
             return false;
@@ -94,7 +96,7 @@ impl GroupIndex {
         true
     }
 
-    /// Removes the entries after `last_kept`. Returns whether the index changed.
+    /// Removes the entries after `last_kept`. Returns whether the log's range changed.
     pub(super) fn truncate_suffix(&mut self, last_kept: u64) -> bool {
         let next = last_kept.saturating_add(1).max(self.first);
         if next >= self.next {
@@ -147,6 +149,7 @@ impl Run {
         self.first + self.offsets.len() as u64 - 1
     }
 
+    /// Removes the entries from log index `next` onward.
     fn truncate(&mut self, next: u64) {
         let len = usize::try_from(next - self.first).expect("entry count fits in usize");
         if let Some(&end) = self.offsets.get(len) {
@@ -160,8 +163,8 @@ impl Run {
         &self.offsets[start..]
     }
 
-    /// Returns an offset between the end of the entry at position `i` and the start of the next
-    /// entry.
+    /// Returns an upper bound for the end offset of the entry at position `i` in this run. The
+    /// bound does not exceed the start of the next entry.
     pub(super) fn entry_end(&self, i: usize) -> u64 {
         self.offsets.get(i + 1).map_or(self.end, |&offset| u64::from(offset))
     }

@@ -1,5 +1,6 @@
 //! Encodes and decodes records. A record consists of a header, extra fields, a payload and a
-//! checksum.
+//! checksum. The extra fields of an entry record hold the entry's own checksum and its
+//! configuration, if it has them.
 
 use std::sync::Arc;
 
@@ -78,7 +79,7 @@ pub(super) struct Record {
     /// The checksum, which is also the initial value for the next record's checksum.
     pub(super) crc: u32,
     /// Size of the extra fields in bytes.
-    extra: usize,
+    extra_length: usize,
     flags: u8,
 }
 
@@ -106,20 +107,20 @@ impl From<&'static str> for RecordError {
 }
 
 impl Record {
-    /// Parses the record at the start of `bytes`, and verifies its checksum using `chain` as the
-    /// initial value.
-    pub(super) fn parse(bytes: &[u8], chain: u32) -> Result<Self, RecordError> {
+    /// Parses the record at the start of `bytes`, and verifies its checksum using `previous_crc` as
+    /// the initial value.
+    pub(super) fn parse(bytes: &[u8], previous_crc: u32) -> Result<Self, RecordError> {
         let header = bytes.first_chunk::<RECORD_HEADER_BYTES>().ok_or("truncated record")?;
         let length = get_u32(header, 0) as usize;
-        let extra = get_u32(header, 12) as usize;
+        let extra_length = get_u32(header, 12) as usize;
         if !(RECORD_HEADER_BYTES + RECORD_TRAILER_BYTES..=MAX_RECORD_BYTES).contains(&length)
-            || extra > length - RECORD_HEADER_BYTES - RECORD_TRAILER_BYTES
+            || extra_length > length - RECORD_HEADER_BYTES - RECORD_TRAILER_BYTES
         {
             return Err(RecordError::Corrupt("invalid record length"));
         }
         let record = bytes.get(..length).ok_or("truncated record")?;
         let crc = get_u32(record, length - RECORD_TRAILER_BYTES);
-        if crc32(chain, &record[..length - RECORD_TRAILER_BYTES]) != crc {
+        if crc32(previous_crc, &record[..length - RECORD_TRAILER_BYTES]) != crc {
             return Err(RecordError::Corrupt("record checksum mismatch"));
         }
         if header[4] != VERSION {
@@ -130,37 +131,37 @@ impl Record {
         let group = get_u32(header, 8);
         let index = get_u64(header, 16);
         let term = get_u64(header, 24);
-        Ok(Self { kind, group, index, term, length, crc, extra, flags: header[6] })
+        Ok(Self { kind, group, index, term, length, crc, extra_length, flags: header[6] })
     }
 
     /// Returns the extra fields. `record` is a buffer that starts with this record's encoded bytes.
     pub(super) fn extra<'a>(&self, record: &'a [u8]) -> &'a [u8] {
-        &record[RECORD_HEADER_BYTES..RECORD_HEADER_BYTES + self.extra]
+        &record[RECORD_HEADER_BYTES..RECORD_HEADER_BYTES + self.extra_length]
     }
 
     /// Returns the payload. `record` is a buffer that starts with this record's encoded bytes.
     pub(super) fn payload<'a>(&self, record: &'a [u8]) -> &'a [u8] {
-        &record[RECORD_HEADER_BYTES + self.extra..self.length - RECORD_TRAILER_BYTES]
+        &record[RECORD_HEADER_BYTES + self.extra_length..self.length - RECORD_TRAILER_BYTES]
     }
 
     /// Decodes the entry stored at `offset` of `bytes`, without copying its payload.
     pub(super) fn entry(&self, bytes: &Bytes, offset: usize) -> Result<LogEntry, &'static str> {
         let Kind::Entry(kind) = self.kind else { return Err("record is not a log entry") };
         let payload =
-            offset + RECORD_HEADER_BYTES + self.extra..offset + self.length - RECORD_TRAILER_BYTES;
+            offset + RECORD_HEADER_BYTES + self.extra_length..offset + self.length - RECORD_TRAILER_BYTES;
         let id = LogId::new(LogIndex(self.index), Term(self.term));
         let mut entry = LogEntry::data(id, bytes.slice(payload));
         entry.kind = kind;
         let mut extra = self.extra(&bytes[offset..]);
         if self.flags & HAS_CHECKSUM != 0 {
-            let (checksum, rest) = extra.split_first_chunk().ok_or(BAD_EXTRA)?;
+            let (checksum, rest) = extra.split_first_chunk().ok_or(MALFORMED_EXTRA_FIELDS)?;
             entry.checksum = Some(u64::from_le_bytes(*checksum));
             extra = rest;
         }
         if self.flags & HAS_PEERS != 0 {
             entry.conf = Some(Arc::new(decode_peers(extra)?));
         } else if !extra.is_empty() {
-            return Err(BAD_EXTRA);
+            return Err(MALFORMED_EXTRA_FIELDS);
         }
         Ok(entry)
     }
@@ -182,17 +183,17 @@ pub(super) fn entry_length(entry: &LogEntry) -> Result<usize, StorageError> {
 }
 
 /// Appends `entry`, whose encoded size is `length`, to `out`. Returns the record's checksum, which
-/// is computed with `chain`, the previous record's checksum, as the initial value.
+/// is computed with the previous record's checksum as the initial value.
 #[inline]
 pub(super) fn encode_entry(
     out: &mut Vec<u8>,
-    chain: u32,
+    previous_crc: u32,
     group: u32,
     length: usize,
     entry: &LogEntry,
 ) -> u32 {
     let start = out.len();
-    let extra = length - RECORD_HEADER_BYTES - RECORD_TRAILER_BYTES - entry.data.len();
+    let extra_length = length - RECORD_HEADER_BYTES - RECORD_TRAILER_BYTES - entry.data.len();
     let mut flags = 0;
     if entry.checksum.is_some() {
         flags |= HAS_CHECKSUM;
@@ -202,7 +203,7 @@ pub(super) fn encode_entry(
     }
     let id = (entry.id.index.0, entry.id.term.0);
     out.reserve(length);
-    out.extend_from_slice(&header(Kind::Entry(entry.kind), flags, group, id, length, extra));
+    out.extend_from_slice(&header(Kind::Entry(entry.kind), flags, group, id, length, extra_length));
     if let Some(checksum) = entry.checksum {
         out.extend_from_slice(&checksum.to_le_bytes());
     }
@@ -210,14 +211,14 @@ pub(super) fn encode_entry(
         encode_peers(out, peers);
     }
     out.extend_from_slice(&entry.data);
-    append_checksum(out, start, chain)
+    append_checksum(out, start, previous_crc)
 }
 
-/// Appends a control record to `out`. Returns the record's checksum, which is computed with
-/// `chain`, the previous record's checksum, as the initial value.
+/// Appends a control record to `out`. Returns the record's checksum, which is computed with the
+/// previous record's checksum as the initial value.
 pub(super) fn encode_control(
     out: &mut Vec<u8>,
-    chain: u32,
+    previous_crc: u32,
     (kind, group): (Kind, u32),
     (index, term): (u64, u64),
     (extra, payload): (&[u8], &[u8]),
@@ -227,12 +228,12 @@ pub(super) fn encode_control(
     out.extend_from_slice(&header(kind, 0, group, (index, term), length, extra.len()));
     out.extend_from_slice(extra);
     out.extend_from_slice(payload);
-    append_checksum(out, start, chain)
+    append_checksum(out, start, previous_crc)
 }
 
 /// Returns the encoded size of a control record.
-pub(super) const fn control_length(extra: usize, payload: usize) -> usize {
-    RECORD_HEADER_BYTES + extra + payload + RECORD_TRAILER_BYTES
+pub(super) const fn control_length(extra_length: usize, payload_length: usize) -> usize {
+    RECORD_HEADER_BYTES + extra_length + payload_length + RECORD_TRAILER_BYTES
 }
 
 fn header(
@@ -241,7 +242,7 @@ fn header(
     group: u32,
     (index, term): (u64, u64),
     length: usize,
-    extra: usize,
+    extra_length: usize,
 ) -> [u8; RECORD_HEADER_BYTES] {
     let mut header = [0; RECORD_HEADER_BYTES];
     put_u32(&mut header, 0, u32::try_from(length).expect("the length is at most MAX_RECORD_BYTES"));
@@ -252,15 +253,15 @@ fn header(
     put_u32(
         &mut header,
         12,
-        u32::try_from(extra).expect("the extra fields are smaller than the record"),
+        u32::try_from(extra_length).expect("the extra fields are smaller than the record"),
     );
     put_u64(&mut header, 16, index);
     put_u64(&mut header, 24, term);
     header
 }
 
-fn append_checksum(out: &mut Vec<u8>, start: usize, chain: u32) -> u32 {
-    let crc = crc32(chain, &out[start..]);
+fn append_checksum(out: &mut Vec<u8>, start: usize, previous_crc: u32) -> u32 {
+    let crc = crc32(previous_crc, &out[start..]);
     out.extend_from_slice(&crc.to_le_bytes());
     crc
 }
@@ -294,16 +295,16 @@ fn encode_peers(out: &mut Vec<u8>, peers: &EntryPeers) {
 
 fn decode_peers(mut bytes: &[u8]) -> Result<EntryPeers, &'static str> {
     let mut next_list = || -> Result<Vec<PeerId>, &'static str> {
-        let (count, rest) = bytes.split_first_chunk().ok_or(BAD_EXTRA)?;
+        let (count, rest) = bytes.split_first_chunk().ok_or(MALFORMED_EXTRA_FIELDS)?;
         bytes = rest;
         let mut list = Vec::new();
         for _ in 0..u32::from_le_bytes(*count) {
-            let (length, rest) = bytes.split_first_chunk().ok_or(BAD_EXTRA)?;
+            let (length, rest) = bytes.split_first_chunk().ok_or(MALFORMED_EXTRA_FIELDS)?;
             let length = u32::from_le_bytes(*length) as usize;
-            let (text, rest) = rest.split_at_checked(length).ok_or(BAD_EXTRA)?;
+            let (text, rest) = rest.split_at_checked(length).ok_or(MALFORMED_EXTRA_FIELDS)?;
             bytes = rest;
-            let text = str::from_utf8(text).map_err(|_| BAD_EXTRA)?;
-            list.push(text.parse().map_err(|_| BAD_EXTRA)?);
+            let text = str::from_utf8(text).map_err(|_| MALFORMED_EXTRA_FIELDS)?;
+            list.push(text.parse().map_err(|_| MALFORMED_EXTRA_FIELDS)?);
         }
         Ok(list)
     };
@@ -314,9 +315,9 @@ fn decode_peers(mut bytes: &[u8]) -> Result<EntryPeers, &'static str> {
     let (numbers, rest) = bytes.as_chunks();
     let incarnations = numbers.iter().map(|number| u64::from_le_bytes(*number)).collect();
     let peers = EntryPeers { peers, old_peers, learners, old_learners, incarnations };
-    if rest.is_empty() { Ok(peers) } else { Err(BAD_EXTRA) }
+    if rest.is_empty() { Ok(peers) } else { Err(MALFORMED_EXTRA_FIELDS) }
 }
 
-const BAD_EXTRA: &str = "malformed checksum or configuration field in entry";
+const MALFORMED_EXTRA_FIELDS: &str = "malformed checksum or configuration field in entry";
 /// Maximum encoded size of an entry's configuration.
 const MAX_PEERS_BYTES: usize = 16 << 20;

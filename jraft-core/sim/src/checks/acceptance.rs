@@ -22,10 +22,10 @@ const MAX_TERM_CHANGES: usize = 16;
 struct TermChange {
     at: u64,
     new_term: Term,
-    /// The last durable index.
-    last: LogIndex,
-    /// The durable term.
-    term: Term,
+    /// The last durable log index when the term changed.
+    durable_last: LogIndex,
+    /// The durable term when the term changed.
+    durable_term: Term,
 }
 
 /// Checks that acknowledged entries are durable (I-12). Holds the recent term changes of each node.
@@ -42,12 +42,12 @@ impl Acceptance {
         if changes.len() == MAX_TERM_CHANGES {
             changes.pop_front();
         }
-        let last = record.durable_last_index();
+        let durable_last = record.durable_last_index();
         changes.push_back(TermChange {
             at: facts.now,
             new_term,
-            last,
-            term: record.durable_meta_term(),
+            durable_last,
+            durable_term: record.durable_meta_term(),
         });
     }
 
@@ -71,8 +71,8 @@ impl Acceptance {
         }
         let last = request.entries.entries().last().map(|entry| entry.id.index);
         let lacks_entries =
-            facts.guarantees_durability() && last.is_some_and(|last| last > change.last);
-        if change.term >= request.term && !lacks_entries {
+            facts.guarantees_durability() && last.is_some_and(|last| last > change.durable_last);
+        if change.durable_term >= request.term && !lacks_entries {
             return Ok(());
         }
         Err(format!(
@@ -168,6 +168,9 @@ mod tests {
     use super::*;
 
     /// Returns a group in which node 0 has persisted term 3, and two entries with terms 1 and 3.
+    ///
+    /// The tests pass it requests built by `append(leader, term, (prev_index, prev_term),
+    /// entry_terms)` and `install(leader, term, (last_index, last_term))`.
     fn world() -> World<Acceptance> {
         let world = World::new(Acceptance::new(3));
         world.persist_meta(0, 3, None);

@@ -63,7 +63,7 @@ fn has_same_peers(a: &[PeerId], b: &[PeerId]) -> bool {
 /// Returns whether the voters selected by `includes` form a quorum, which in a joint configuration
 /// means a majority of both the old and the new voters. Does not use the library's quorum logic,
 /// because that is the code under test.
-pub fn is_majority(conf: &ConfigurationEntry, includes: impl Fn(&PeerId) -> bool) -> bool {
+pub fn is_quorum(conf: &ConfigurationEntry, includes: impl Fn(&PeerId) -> bool) -> bool {
     find_voter_set_without_quorum(conf, includes).is_none()
 }
 
@@ -86,6 +86,7 @@ mod tests {
 
     #[test]
     fn finds_newest_configuration_in_log() {
+        // The arguments of `conf` are the entry's index and term, the voters and the old voters.
         let mut confs = Confs::new(conf(0, 0, &[0, 1, 2], &[]).conf);
         confs.record(&conf(3, 1, &[0, 1], &[]));
         confs.record(&conf(3, 2, &[0, 2], &[]));
@@ -107,12 +108,12 @@ mod tests {
         let includes = |nodes: &'static [usize]| {
             move |voter: &PeerId| nodes.iter().any(|&node| peer(node) == *voter)
         };
-        assert!(is_majority(&joint, includes(&[0, 1, 3])));
-        assert!(!is_majority(&joint, includes(&[0, 3, 4])));
-        assert!(!is_majority(&joint, includes(&[0, 1, 2])));
+        assert!(is_quorum(&joint, includes(&[0, 1, 3])));
+        assert!(!is_quorum(&joint, includes(&[0, 3, 4])));
+        assert!(!is_quorum(&joint, includes(&[0, 1, 2])));
         let with_learner = Configuration::new(vec![peer(0), peer(1)], vec![peer(2)]);
         let with_learner =
             ConfigurationEntry::new(id(1, 1), with_learner, Configuration::default());
-        assert!(!is_majority(&with_learner, includes(&[0, 2])));
+        assert!(!is_quorum(&with_learner, includes(&[0, 2])));
     }
 }

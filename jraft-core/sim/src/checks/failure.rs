@@ -21,9 +21,9 @@ const MAX_COUNTED_GAP: u64 = 50_000_000;
 #[derive(Clone, Default)]
 struct Process {
     /// When the process was first observed in the error state.
-    failed_at: Option<u64>,
+    error_state_since: Option<u64>,
     /// The time since the process received the disk error, in nanoseconds, excluding pauses.
-    time_since_error: u64,
+    time_since_disk_error: u64,
     inspected_at: u64,
 }
 
@@ -40,21 +40,21 @@ impl Failure {
         let process = &mut self.0[node];
         if view.role() == Role::Error {
             let previous_commit = facts.nodes[node].committed;
-            if process.failed_at.is_some() && view.committed() > previous_commit {
+            if process.error_state_since.is_some() && view.committed() > previous_commit {
                 let commit_index = view.committed();
                 return Err(format!(
                     "I-14: failed node {node} advanced its commit index from \
                      {previous_commit} to {commit_index}"
                 ));
             }
-            process.failed_at.get_or_insert(facts.now);
+            process.error_state_since.get_or_insert(facts.now);
         } else if view.role().is_active() && facts.nodes[node].record.lock().failure_reported() {
-            if process.failed_at.is_some() {
+            if process.error_state_since.is_some() {
                 return Err(format!("I-14: node {node} left the error state without a restart"));
             }
-            process.time_since_error +=
+            process.time_since_disk_error +=
                 (facts.now - process.inspected_at.min(facts.now)).min(MAX_COUNTED_GAP);
-            if process.time_since_error > MAX_DETECTION_DELAY {
+            if process.time_since_disk_error > MAX_DETECTION_DELAY {
                 return Err(format!("I-14: node {node} kept running after a disk failure"));
             }
         }
@@ -66,8 +66,8 @@ impl Failure {
     /// `received_at` is the time at which its request arrived. For other messages, it is the
     /// current time.
     fn check_send(&self, node: usize, received_at: u64, kind: &str) -> Verdict {
-        match self.0[node].failed_at {
-            Some(failed_at) if received_at > failed_at => {
+        match self.0[node].error_state_since {
+            Some(error_state_since) if received_at > error_state_since => {
                 Err(format!("I-14: failed node {node} sent {kind}"))
             }
             _ => Ok(()),
@@ -137,20 +137,23 @@ mod tests {
         world.inspect(0, &failed_node()).unwrap();
         world.wait(1);
         world.responds(0, &request, &append_response(3)).unwrap();
+        // `responds` uses the arrival time of the last `receives` call, which preceded the failure.
         world.responds(0, &append(1, 3, (0, 0), &[3]), &append_response(3)).unwrap();
     }
 
     #[test]
     fn detects_acknowledgements_after_failure() {
         let mut world = World::new(Failure::new(3));
-        let (heartbeat, vote_request) = (append(1, 3, (0, 0), &[]), vote(1, 4, (0, 0), false));
+        let pre_vote = false;
+        let (heartbeat, vote_request) = (append(1, 3, (0, 0), &[]), vote(1, 4, (0, 0), pre_vote));
         world.inspect(0, &failed_node()).unwrap();
         world.wait(1);
         world.receives(0, &heartbeat).unwrap();
         world.receives(0, &vote_request).unwrap();
         assert_violates(&world.responds(0, &heartbeat, &append_response(3)), "I-14");
         assert_violates(&world.responds(0, &vote_request, &vote_response(4, true)), "I-14");
-        assert_violates(&world.sends(0, &vote(0, 4, (0, 0), false)), "I-14");
+        assert_violates(&world.sends(0, &vote(0, 4, (0, 0), pre_vote)), "I-14");
+        // A failed node may still reject a vote request.
         world.responds(0, &vote_request, &vote_response(4, false)).unwrap();
         world.start(0).unwrap();
         world.receives(0, &heartbeat).unwrap();

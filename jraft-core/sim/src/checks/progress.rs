@@ -16,7 +16,7 @@
 use jraft_core::PeerId;
 use jraft_core::storage::{LogId, LogIndex, Term};
 
-use super::confs::is_majority;
+use super::confs::is_quorum;
 use super::facts::{Facts, NodeFacts};
 use super::{Check, Observation, Verdict};
 
@@ -121,7 +121,7 @@ impl Check for Progress {
         let conf = facts.committed_conf(LogIndex(facts.committed.len() as u64));
         // Bootstrap needs all voters. Afterwards a quorum is enough.
         let is_bootstrapping = facts.committed.is_empty() && !conf.conf.peers().iter().all(is_up);
-        let has_quorum = is_majority(conf, is_up) && !is_bootstrapping;
+        let has_quorum = is_quorum(conf, is_up) && !is_bootstrapping;
         let is_fully_committed =
             view.role().is_leader_like() && view.committed() == view.last_log().index;
         let is_commit_optional = !has_quorum || is_fully_committed && window.quorum.is_empty();

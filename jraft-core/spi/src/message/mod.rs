@@ -120,8 +120,8 @@ pub struct RequestVoteRequest {
     pub last_log: LogId,
     /// Whether this is a pre-vote.
     pub pre_vote: bool,
-    /// Whether the candidate has an empty log and counts itself as elected only if all voters vote
-    /// for it. Such a candidate would bootstrap a new group (extension).
+    /// Whether the candidate has an empty log, and therefore considers itself elected only if all
+    /// voters vote for it. Electing such a candidate bootstraps a new group (extension).
     pub needs_all_votes: bool,
 }
 
@@ -213,8 +213,8 @@ pub struct AppendEntriesRequest {
     pub entries: EntryBatch,
     /// Asks the follower to grant the leader lease, or releases the lease (extension).
     pub lease: Option<LeaseRequest>,
-    /// The cluster version: the highest versions that all members support, as far as the leader
-    /// knows. Only set in heartbeats (extension).
+    /// The cluster version: the highest protocol version and the highest application version that
+    /// every member supports, as far as the leader knows. Only set in heartbeats (extension).
     pub versions: SupportedVersions,
 }
 
@@ -270,7 +270,8 @@ pub struct TimeoutNowRequest {
 /// The response to a [`TimeoutNowRequest`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TimeoutNowResponse {
-    /// The responder's term, or the term in which it is about to campaign.
+    /// The term in which the responder is about to campaign, or its current term if it rejects the
+    /// request.
     pub term: Term,
     /// Whether the responder starts an election.
     pub success: bool,

@@ -17,8 +17,8 @@ pub(super) fn check_timers(group: &Group) {
             Role::Leader | Role::Transferring => &[TimerKind::StepDown, TimerKind::Heartbeat],
             _ => &[],
         };
-        // Ignore the `CommitBroadcast` timer of a leader that has a commit index to broadcast. On
-        // any other node, that timer fails the assertion.
+        // A leader may also run the `CommitBroadcast` timer while it has a commit index to
+        // broadcast, so ignore the timer in that case only.
         let has_pending_commit_broadcast = |kind: &TimerKind| {
             *kind == TimerKind::CommitBroadcast
                 && state
@@ -54,7 +54,7 @@ pub(super) fn heal_and_converge(group: &mut Group) {
     }
     for round in 0..400 {
         group.settle();
-        if let Some(leader) = latest_leader(group) {
+        if let Some(leader) = leader_with_highest_term(group) {
             add_all_voters(group, leader);
             // Propose only occasionally, so that the followers can catch up in between.
             if round % 7 == 0 {
@@ -85,7 +85,7 @@ fn add_all_voters(group: &mut Group, leader: usize) {
     }
 }
 
-pub(super) fn latest_leader(group: &Group) -> Option<usize> {
+pub(super) fn leader_with_highest_term(group: &Group) -> Option<usize> {
     let is_leader = |&i: &usize| group.state(i).role() == Role::Leader;
     (0..group.members.len()).filter(is_leader).max_by_key(|&i| group.state(i).term())
 }

@@ -5,7 +5,7 @@
 use jraft_spi::env::{Rng, SeededRng};
 use jraft_spi::{ClusterId, Configuration, LogEntry, LogId, LogIndex, NodeOptions};
 
-use super::convergence::{heal_and_converge, latest_leader};
+use super::convergence::{heal_and_converge, leader_with_highest_term};
 use super::disk::{Disk, Image, meta_with_vote};
 use super::messages::append;
 use super::random::{
@@ -255,7 +255,7 @@ fn forced_members_follow_most_complete_log() {
             group.fire_next_timer();
             group.settle();
         });
-        if latest_leader(&group).is_some() {
+        if leader_with_highest_term(&group).is_some() {
             continue;
         }
         stuck_groups += 1;

@@ -27,7 +27,7 @@ use crate::raft::state::snapshot::OpenedSnapshot;
 
 /// Returns a group in which node 0 has just won term 2. Every log had ten entries before the
 /// election, and the leader's first probes are in flight.
-fn probing_group(size: usize) -> Group {
+fn group_with_probes_in_flight(size: usize) -> Group {
     let image = Image { meta: meta_with_vote(1, None), log: log(&[1; 10]) };
     let conf = super::support::NAMES[..size].join(",");
     let mut group = Group::from_images(NodeOptions::default(), vec![image; size], &conf);
@@ -52,7 +52,7 @@ fn in_flight(group: &Group) -> Vec<(AppendKind, u64, usize)> {
 
 #[test]
 fn replication_starts_with_probe_and_stops_on_step_down() {
-    let mut group = probing_group(4);
+    let mut group = group_with_probes_in_flight(4);
     assert_eq!(in_flight(&group), [(AppendKind::Probe, 10, 0); 3]);
     assert!(group.state(0).replicators().all(|replicator| replicator.matched() == LogIndex::ZERO));
     assert!(group.members[0].timers.contains_key(&TimerKind::Heartbeat));
@@ -66,7 +66,7 @@ fn replication_starts_with_probe_and_stops_on_step_down() {
 
 #[test]
 fn failed_probe_is_retried_after_pause() {
-    let mut group = probing_group(2);
+    let mut group = group_with_probes_in_flight(2);
     let timeout = RpcError::TimedOut { to: peer(1).endpoint().clone(), after: Duration::ZERO };
     for error in [connection_lost(), timeout] {
         let probe = group.take(|_| true).remove(0);
@@ -85,10 +85,11 @@ fn failed_probe_is_retried_after_pause() {
 
 #[test]
 fn idle_replicator_sends_new_entries_in_one_request() {
-    let mut group = probing_group(2);
+    let mut group = group_with_probes_in_flight(2);
     let progress = |group: &Group| {
         let replicator = group.state(0).replicator(&peer(1));
         (replicator.matched().0, replicator.next_index().0, replicator.inflight())
+    // Entry 11 is the first entry of the leader's term.
     };
     assert_eq!(progress(&group), (0, 11, 1));
     group.propose(0, 1);
@@ -104,7 +105,7 @@ fn idle_replicator_sends_new_entries_in_one_request() {
 
 #[test]
 fn heartbeats_continue_after_any_response() {
-    let mut group = probing_group(2);
+    let mut group = group_with_probes_in_flight(2);
     group.settle();
     for success in [true, false, true] {
         group.fire(0, TimerKind::Heartbeat);
@@ -117,10 +118,11 @@ fn heartbeats_continue_after_any_response() {
 }
 
 #[test]
-fn timeout_now_waits_for_target_until_transfer_expires() {
+fn timeout_now_is_sent_once_target_catches_up_unless_transfer_expired() {
     for expires in [false, true] {
-        let mut group = probing_group(3);
+        let mut group = group_with_probes_in_flight(3);
         group.settle_except(|packet| packet.to == 2);
+        // Node 0 transfers leadership to node 2, which has not received entry 11 yet.
         let _response = group.transfer(0, Some(2));
         assert!(
             !group.net.iter().any(is_timeout_now),
@@ -138,7 +140,7 @@ fn timeout_now_waits_for_target_until_transfer_expires() {
 
 #[test]
 fn stopping_leader_sends_timeout_now_and_ignores_failure() {
-    let mut group = probing_group(2);
+    let mut group = group_with_probes_in_flight(2);
     group.settle();
     group.act(0, NodeState::on_shutdown);
     assert_eq!(group.state(0).replicators().count(), 0);
@@ -161,6 +163,7 @@ fn every_member_has_replicator_even_if_unreachable() {
     group.crash(2);
     group.crash(4);
     group.elect(0);
+    // The match indexes of nodes 1 to 4.
     assert_eq!(matched(&group), [2, 0, 2, 0]);
     group.start(2);
     group.start(4);
@@ -171,7 +174,7 @@ fn every_member_has_replicator_even_if_unreachable() {
 }
 
 #[test]
-fn commit_needs_leader_and_quorum() {
+fn only_current_leader_commits_after_quorum_responds() {
     let mut group = Group::new(3);
     let early_task = group.propose(0, 1);
     assert_eq!(group.outcome(early_task), "rejected");
@@ -184,6 +187,7 @@ fn commit_needs_leader_and_quorum() {
     // adopting that commit index.
     group.append(append((1, 0), 1, at(2, 1), &[], 2));
     assert_eq!((group.state(0).role(), group.outcome(task)), (Role::Follower, "unknown"));
+    // Late acknowledgements for the former leader must not commit the entry either.
     for request in requests {
         group.respond(request, Ok(append_response(1, true, None)));
     }
@@ -215,11 +219,12 @@ impl CompactedLeader {
 
     /// Returns a leader that has found that the peer's log ends at index 5, and the InstallSnapshot
     /// request that it has sent to that peer.
-    fn installing() -> (Self, SentRequest) {
+    fn with_install_in_flight() -> (Self, SentRequest) {
         let mut node = Self::open();
         node.run_iteration(NodeState::on_start);
         let vote = node.run_iteration(|state, step| state.elect_self(Reason::TimeoutNow, step));
         let mut sent = node.respond(&vote[0], Ok(vote_response(2, true)));
+        // Reject each AppendEntries request in term 2, and report 5 as the peer's last index.
         while matches!(sent[0].kind, RequestKind::Append { .. }) {
             sent = node.respond(&sent[0], Ok(append_response(2, false, Some(5))));
         }
@@ -277,7 +282,7 @@ fn commit_index_starts_at_snapshot() {
 
 #[test]
 fn replication_continues_after_installed_snapshot() {
-    let (mut node, install) = CompactedLeader::installing();
+    let (mut node, install) = CompactedLeader::with_install_in_flight();
     let sent = node.respond(&install, install_response(2, true));
     assert!(matches!(sent[..], [SentRequest { kind: RequestKind::Append { .. }, .. }]), "{sent:?}");
     assert_eq!(node.state.replicator(&peer(1)).matched(), LogIndex(11));
@@ -288,7 +293,7 @@ fn failed_install_is_retried_after_pause() {
     // The first error is the one that the leader generates locally if its snapshot is missing.
     let missing_snapshot = RpcError::Remote(Status::new(RaftError::ENOENT, "there is no snapshot"));
     for failure in [Err(missing_snapshot), Err(connection_lost()), install_response(2, false)] {
-        let (mut node, install) = CompactedLeader::installing();
+        let (mut node, install) = CompactedLeader::with_install_in_flight();
         assert!(node.respond(&install, failure).is_empty());
         assert_eq!(node.state.replicator(&peer(1)).matched(), LogIndex::ZERO);
         node.now = node.now + Duration::from_millis(100);
@@ -299,7 +304,7 @@ fn failed_install_is_retried_after_pause() {
 
 #[test]
 fn leader_steps_down_on_higher_term_in_install_response() {
-    let (mut node, install) = CompactedLeader::installing();
+    let (mut node, install) = CompactedLeader::with_install_in_flight();
     node.respond(&install, install_response(5, false));
     assert_eq!((node.state.role(), node.state.term()), (Role::Follower, Term(5)));
     assert_eq!(node.state.replicators().count(), 0);

@@ -118,7 +118,7 @@ fn slow_but_progressing_disk_causes_no_step_down() {
 }
 
 #[test]
-fn stalled_leader_with_full_log_steps_down() {
+fn leader_with_stalled_disk_and_full_log_cache_steps_down() {
     let mut options = NodeOptions::default();
     options.raft.max_logs_in_memory_bytes = 5000;
     let mut group = Group::with_options(3, options);
@@ -160,16 +160,16 @@ fn reject_entries(group: &mut Group, rejection: &Status) -> usize {
 }
 
 #[test]
-fn busy_peer_is_retried_with_backoff_and_single_request() {
+fn busy_peer_is_retried_with_backoff_and_without_pipelining() {
     let mut options = NodeOptions::default();
     options.raft.max_entries_size = 1;
     let mut group = Group::with_options(2, options);
     group.elect(0);
     group.propose(0, 50);
     let busy = Status::new(RaftError::EBUSY, "the log is full");
-    let first = reject_entries(&mut group, &busy);
-    assert!(first > 1, "the first attempt must pipeline several requests");
-    let mut requests = Vec::new();
+    let initial_rejections = reject_entries(&mut group, &busy);
+    assert!(initial_rejections > 1, "the first attempt must pipeline several requests");
+    let mut requests_per_second = Vec::new();
     for _ in 0..5 {
         let mut sent = 0;
         for _ in 0..10 {
@@ -177,9 +177,9 @@ fn busy_peer_is_retried_with_backoff_and_single_request() {
             group.fire(0, TimerKind::Heartbeat);
             sent += reject_entries(&mut group, &busy);
         }
-        requests.push(sent);
+        requests_per_second.push(sent);
     }
-    assert!(requests[0] <= 4 && requests[1..].iter().all(|&sent| sent <= 2), "{requests:?}");
+    assert!(requests_per_second[0] <= 4 && requests_per_second[1..].iter().all(|&sent| sent <= 2), "{requests_per_second:?}");
     group.advance_ms(1000);
     group.fire(0, TimerKind::Heartbeat);
     group.settle();
@@ -232,8 +232,9 @@ fn commit_broadcast_skips_followers_receiving_entries() {
     }
 }
 
-/// Once per simulated second, reports to node `i` that a call to its state machine has been running
-/// for the next value of `seconds`. Returns the values at which the node logs a warning.
+/// Simulates a stuck state machine call on node `i`. For each value in `seconds`, runs the group
+/// for one second, and then reports to the node that the call has been running for that many
+/// seconds. Returns the values at which the node logs a warning.
 fn report_stuck_call(group: &mut Group, i: usize, seconds: std::ops::Range<u64>) -> Vec<u64> {
     let mut logged_at = Vec::new();
     for second in seconds {

@@ -24,7 +24,7 @@ pub(in crate::service) struct Listeners {
 
 struct Port {
     transport: Transport,
-    users: usize,
+    node_count: usize,
     registry: Arc<Registry>,
     listener: Box<dyn RpcListener>,
 }
@@ -53,9 +53,9 @@ impl Transport {
 
 /// A node's reference to a shared listener, with the request names of the processors that the node
 /// registered.
-pub(in crate::service) struct ListenerLease {
+pub(in crate::service) struct ListenerRegistration {
     pub(in crate::service) endpoint: Endpoint,
-    names: Vec<String>,
+    request_names: Vec<String>,
 }
 
 impl Listeners {
@@ -71,8 +71,8 @@ impl Listeners {
         (transport, factory): (Transport, &dyn RaftRpcFactory),
         endpoint: &Endpoint,
         processors: &[Arc<dyn UserProcessor>],
-    ) -> Result<ListenerLease, StartError> {
-        let names =
+    ) -> Result<ListenerRegistration, StartError> {
+        let request_names =
             processors.iter().map(|processor| processor.request_name().to_owned()).collect();
         let duplicate_error = |name| StartError::Duplicate(format!("the request name {name}"));
         let mut ports = self.ports.lock().await;
@@ -82,7 +82,7 @@ impl Listeners {
                 return Err(RpcError::Listen { endpoint: endpoint.clone(), reason }.into());
             }
             port.registry.add(processors).map_err(duplicate_error)?;
-            port.users += 1;
+            port.node_count += 1;
         } else {
             let registry = Arc::new(Registry::default());
             let admin = admin_processors(&self.manager);
@@ -90,9 +90,9 @@ impl Listeners {
             let raft = Arc::clone(&self.manager) as Arc<dyn RaftServerService>;
             let user_processors = Arc::clone(&registry) as Arc<dyn UserProcessors>;
             let listener = factory.listen(endpoint, raft, user_processors).await?;
-            ports.insert(endpoint.clone(), Port { transport, users: 1, registry, listener });
+            ports.insert(endpoint.clone(), Port { transport, node_count: 1, registry, listener });
         }
-        Ok(ListenerLease { endpoint: endpoint.clone(), names })
+        Ok(ListenerRegistration { endpoint: endpoint.clone(), request_names })
     }
 
     /// Returns the statistics of each listener, or an empty list while a listener is opening or
@@ -103,13 +103,13 @@ impl Listeners {
     }
 
     /// Unregisters a node's processors, and closes the listener if no other node uses it.
-    pub(in crate::service) async fn release(&self, lease: ListenerLease) {
+    pub(in crate::service) async fn release(&self, registration: ListenerRegistration) {
         let mut ports = self.ports.lock().await;
-        let Some(port) = ports.get_mut(&lease.endpoint) else { return };
-        port.registry.remove(&lease.names);
-        port.users -= 1;
-        if port.users == 0
-            && let Some(port) = ports.remove(&lease.endpoint)
+        let Some(port) = ports.get_mut(&registration.endpoint) else { return };
+        port.registry.remove(&registration.request_names);
+        port.node_count -= 1;
+        if port.node_count == 0
+            && let Some(port) = ports.remove(&registration.endpoint)
         {
             port.listener.close().await;
         }

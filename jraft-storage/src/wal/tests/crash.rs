@@ -1,5 +1,5 @@
-//! Tests recovery after a crash at any disk operation. The recovered log must be in a state that it
-//! had at or after the last completed sync.
+//! Tests recovery after a crash at any disk operation. The recovered log must equal the log as it
+//! was at the last completed sync, or at some later point.
 
 use proptest::prelude::*;
 
@@ -8,6 +8,9 @@ use super::*;
 use crate::testing::{sample_size, stride};
 
 /// Returns a workload that uses every kind of call and spans several segments.
+///
+/// `Append` takes the number of entries and the payload size of each. The truncations take the
+/// number of entries to remove, and `Reset` the number of indexes to skip.
 fn script() -> Vec<Call> {
     use Call::*;
     vec![
@@ -51,10 +54,10 @@ fn assert_injected(error: &StorageError) {
     assert!(text.contains("injected"), "unexpected error: {text}");
 }
 
-/// Runs `script` and crashes at disk operation `op_index`. If `second_crash` is set, crashes again
-/// at that operation of the recovery. Then checks that the log recovers and accepts more entries.
-/// Returns `false` if the script finished before reaching `op_index`.
-fn crash_at(
+/// Runs `script` and crashes at disk operation `op_index`. If `second_crash` is set, the recovery
+/// is interrupted by another crash, at the given operation. Then checks that the log recovers and
+/// accepts more entries. Returns `false` if the script finished before reaching `op_index`.
+fn run_and_crash_at(
     script: &[Call],
     op_index: usize,
     mode: Crash,
@@ -110,38 +113,38 @@ fn script_spans_several_segments() {
 
 #[test]
 pub(super) fn recovers_from_crash_at_any_operation() {
-    let mut op_count = 0;
-    while crash_at(&script(), op_count, Crash::Kill, None) {
-        crash_at(&script(), op_count, Crash::LoseUnsynced, None);
+    let mut op_index = 0;
+    while run_and_crash_at(&script(), op_index, Crash::Kill, None) {
+        run_and_crash_at(&script(), op_index, Crash::LoseUnsynced, None);
         for tear in 0..sample_size(12) {
-            crash_at(&script(), op_count, Crash::Tear((op_count * 12 + tear) as u64), None);
+            run_and_crash_at(&script(), op_index, Crash::Tear((op_index * 12 + tear) as u64), None);
         }
-        op_count += stride();
+        op_index += stride();
     }
-    assert!(op_count > 80, "the script must perform over 80 operations, got {op_count}");
+    assert!(op_index > 80, "the script must perform over 80 operations, got {op_index}");
 }
 
 #[test]
 pub(super) fn recovers_from_crash_during_recovery() {
-    let mut op_count = 0;
-    while crash_at(&script(), op_count, Crash::Kill, Some((0, Crash::Kill))) {
+    let mut op_index = 0;
+    while run_and_crash_at(&script(), op_index, Crash::Kill, Some((0, Crash::Kill))) {
         for recovery_op_index in 0..sample_size(8) {
-            let seed = (op_count * 8 + recovery_op_index) as u64;
-            let recovery_op_index = (recovery_op_index + op_count) % 8;
-            crash_at(
+            let seed = (op_index * 8 + recovery_op_index) as u64;
+            let recovery_op_index = (recovery_op_index + op_index) % 8;
+            run_and_crash_at(
                 &script(),
-                op_count,
+                op_index,
                 Crash::Tear(seed),
                 Some((recovery_op_index, Crash::Kill)),
             );
-            crash_at(
+            run_and_crash_at(
                 &script(),
-                op_count,
+                op_index,
                 Crash::Tear(seed),
                 Some((recovery_op_index, Crash::Tear(seed + 1))),
             );
         }
-        op_count += stride();
+        op_index += stride();
     }
 }
 
@@ -150,24 +153,24 @@ pub(super) fn recovers_from_crash_during_recovery() {
 #[test]
 pub(super) fn recovers_from_crash_with_file_worker() {
     for steps in [2, 1, 9].into_iter().take(sample_size(3)) {
-        let crash = |op_count, mode, second_crash| {
-            crash_runner_at(Runner::with_preallocation_worker(steps), &script(), op_count, mode, second_crash)
+        let crash = |op_index, mode, second_crash| {
+            crash_runner_at(Runner::with_preallocation_worker(steps), &script(), op_index, mode, second_crash)
         };
-        let mut op_count = 0;
-        while crash(op_count, Crash::Kill, None) {
-            crash(op_count, Crash::LoseUnsynced, None);
+        let mut op_index = 0;
+        while crash(op_index, Crash::Kill, None) {
+            crash(op_index, Crash::LoseUnsynced, None);
             for tear in 0..sample_size(12) {
-                let seed = (op_count * 12 + tear) as u64;
-                crash(op_count, Crash::Tear(seed), None);
+                let seed = (op_index * 12 + tear) as u64;
+                crash(op_index, Crash::Tear(seed), None);
                 crash(
-                    op_count,
+                    op_index,
                     Crash::Tear(seed),
-                    Some(((op_count + tear) % 8, Crash::Tear(seed + 1))),
+                    Some(((op_index + tear) % 8, Crash::Tear(seed + 1))),
                 );
             }
-            op_count += stride();
+            op_index += stride();
         }
-        assert!(op_count > 80, "the script must perform over 80 operations, got {op_count}");
+        assert!(op_index > 80, "the script must perform over 80 operations, got {op_index}");
     }
 }
 
@@ -197,8 +200,8 @@ proptest! {
         runs in prop::collection::vec((prop::collection::vec(call(), 1..40), 0..60_usize, crash()), 1..6)
     ) {
         let mut runner = Runner::new();
-        for (script, op_count, mode) in runs {
-            runner.disk.fail_after(op_count, |_| true);
+        for (script, op_index, mode) in runs {
+            runner.disk.fail_after(op_index, |_| true);
             runner.run(&script).unwrap_or_else(|error| assert_injected(&error));
             runner.crash(mode).unwrap();
             runner.assert_matches_model();

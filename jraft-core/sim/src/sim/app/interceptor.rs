@@ -27,6 +27,7 @@ pub(crate) struct Interceptor {
     pub(crate) pid: ProcessId,
     /// The number of the client.
     pub(crate) client: u32,
+    /// The member to which the client submits its proposals.
     pub(crate) member: RawHandle,
     /// The number of the executor poll during which the client last proposed or read, and how many
     /// such calls it made during that poll.
@@ -35,6 +36,8 @@ pub(crate) struct Interceptor {
 
 /// A client that makes this many calls in one poll is assumed to be in a busy loop.
 const MAX_CALLS_PER_POLL: u32 = 10_000;
+/// The key of every operation of the application. Only registers and counters have distinct keys.
+const UNUSED_KEY: u64 = 0;
 
 impl Interceptor {
     /// Counts a proposal or read. Panics if the client is in a busy loop, which would otherwise
@@ -50,7 +53,7 @@ impl Interceptor {
     }
 
     fn begin_operation(&self, call: Call) -> u64 {
-        self.history.begin(self.client, 0, call, self.observer.executor.now())
+        self.history.begin(self.client, UNUSED_KEY, call, self.observer.executor.now())
     }
 
     /// Waits for the result of a proposal, passes it to the client, and checks it.
@@ -61,7 +64,7 @@ impl Interceptor {
         callback: ProposalCallback,
     ) {
         let Self { observer, history, pid, client, member, .. } = self;
-        let PendingProposal { number, attempt, has_id } = pending;
+        let PendingProposal { number, attempt, has_request_id } = pending;
         let result = proposal.with_index().await;
         let now = observer.executor.now();
         if let Err(error) = &result {
@@ -74,7 +77,7 @@ impl Interceptor {
             .executor
             .add_to_digest(outcome.as_ref().map_or(0, |(response, _)| hash_bytes(response)));
         callback(outcome);
-        if has_id && result.as_ref().is_err_and(is_client_error) {
+        if has_request_id && result.as_ref().is_err_and(is_client_error) {
             return observer.requests.iter().for_each(|requests| requests.end_attempt(attempt));
         }
         let checker = AttemptChecker {
@@ -89,7 +92,7 @@ impl Interceptor {
             AttemptOutcome::Succeeded(response) => {
                 history.end(number, Completion::Returned { at: now, response })
             }
-            AttemptOutcome::Rejected if !has_id => history.end(number, Completion::Failed),
+            AttemptOutcome::Rejected if !has_request_id => history.end(number, Completion::Failed),
             // Leave the operation open in the history: it may still be applied, or the client may
             // retry it with the same request ID.
             AttemptOutcome::Rejected | AttemptOutcome::Unknown => {}
@@ -103,7 +106,7 @@ struct PendingProposal {
     number: u64,
     attempt: Attempt,
     /// Whether the client supplied a request ID.
-    has_id: bool,
+    has_request_id: bool,
 }
 
 impl ClientInterceptor for Interceptor {
@@ -125,10 +128,10 @@ impl ClientInterceptor for Interceptor {
         // A retry with the same request ID reuses the operation number of the first attempt.
         let number =
             id.map_or_else(begin_operation, |id| requests.operation_number(id, begin_operation));
-        let command = Command { number, key: 0, call: Call::App }.encode_with_app_command(command);
+        let command = Command { number, key: UNUSED_KEY, call: Call::App }.encode_with_app_command(command);
         let attempt = requests.begin(number, id, self.pid, executor.now());
         let proposal = self.member.propose_version(id, &command, version);
-        let pending = PendingProposal { number, attempt, has_id: id.is_some() };
+        let pending = PendingProposal { number, attempt, has_request_id: id.is_some() };
         let task = self.clone().await_result(proposal, pending, callback);
         executor.spawn(Some(self.pid), "request", Box::pin(task));
     }
@@ -146,7 +149,7 @@ impl ClientInterceptor for Interceptor {
         Box::new(move || {
             if let Some(response) = observer
                 .machine_state(pid)
-                .and_then(|machine_state| machine_state.read(0, Call::AppRead))
+                .and_then(|machine_state| machine_state.read(UNUSED_KEY, Call::AppRead))
             {
                 history.end(number, Completion::Returned { at: observer.executor.now(), response });
             }

@@ -19,6 +19,8 @@ use crate::sim::fault::foreign_group::ServerRef;
 use crate::sim::observer::Observer;
 use crate::sim::rng::KeyedRng;
 
+/// How many out of 1,000 probes are falsely refused.
+const FALSE_REFUSALS_PER_MILLE: u64 = 100;
 /// Identifies the random stream that decides which probes are falsely refused.
 const FALSE_REFUSAL_STREAM: u64 = 78;
 
@@ -103,8 +105,8 @@ impl RaftClientService for Client {
         self.inner.invoke(to, request, timeout)
     }
 
-    /// Probes the port. For 10% of the probes that were not refused, reports a refused connection
-    /// anyway, as a proxy or firewall might.
+    /// Probes the port. If the connection was not refused, sometimes reports a refusal anyway, as a
+    /// proxy or firewall might.
     fn probe_port_closed(&self, to: &Endpoint) -> BoxFuture<'static, Option<MonoTime>> {
         let (observer, node, probed_at) =
             (Arc::clone(&self.observer), self.pid.node, self.clock.now());
@@ -114,7 +116,7 @@ impl RaftClientService for Client {
         let probe = self.inner.probe_port_closed(to);
         Box::pin(async move {
             let refused_at =
-                probe.await.or_else(|| false_positive.chance(100).then_some(probed_at));
+                probe.await.or_else(|| false_positive.chance(FALSE_REFUSALS_PER_MILLE).then_some(probed_at));
             if refused_at.is_some() {
                 observer.observe(&Observation::ConnectionRefused { node });
             }

@@ -31,7 +31,7 @@ pub struct MachineState {
     registers: BTreeMap<u64, u64>,
     counters: BTreeMap<u64, u64>,
     /// A hash of all applied commands, in order.
-    pub history: u64,
+    pub commands_hash: u64,
     /// A timer that is used only in groups that forward proposals.
     pub alarm: Alarm,
     /// The state of the application under test.
@@ -117,7 +117,7 @@ impl MachineState {
     /// Hashes the part of the state that only commands change. The application's state is excluded
     /// because it also changes with time; `app/checker.rs` compares it separately.
     pub fn hash(&self) -> u64 {
-        let mut digest = Digest(self.history);
+        let mut digest = Digest(self.commands_hash);
         for map in [&self.registers, &self.counters] {
             digest.add(map.len() as u64);
             map.iter().flat_map(|(key, value)| [key, value]).for_each(|word| digest.add(*word));
@@ -127,22 +127,22 @@ impl MachineState {
 
     fn padding(&self) -> Vec<u8> {
         const LENGTHS: [usize; 4] = [0, 100, 900, 6_000];
-        let length = LENGTHS[self.history as usize % LENGTHS.len()];
-        self.history.to_le_bytes().into_iter().cycle().take(length).collect()
+        let length = LENGTHS[self.commands_hash as usize % LENGTHS.len()];
+        self.commands_hash.to_le_bytes().into_iter().cycle().take(length).collect()
     }
 
     fn save(&self, files: &mut SnapshotWriter<'_>) -> io::Result<()> {
         files.write(PADDING, &self.padding())?;
-        files.write(REGISTERS, &to_bytes(&self.registers))?;
-        files.write(COUNTERS, &to_bytes(&self.counters))?;
-        let mut history = vec![self.history];
+        files.write(REGISTERS, &encode_map(&self.registers))?;
+        files.write(COUNTERS, &encode_map(&self.counters))?;
+        let mut history = vec![self.commands_hash];
         if self.alarm != Alarm::default() || self.app_state != AppState::default() {
             history.extend([self.alarm.deadline, self.alarm.fire_count]);
         }
         if self.app_state != AppState::default() {
             history.extend([self.app_state.last_index, self.app_state.hash]);
         }
-        files.write(HISTORY, &to_words(history))
+        files.write(HISTORY, &encode_words(history))
     }
 
     /// Loads the state from a snapshot. `read` returns the contents of a snapshot file.
@@ -151,15 +151,17 @@ impl MachineState {
     /// Returns the error of `read`, or `InvalidData` if the contents are inconsistent.
     pub fn load(read: impl Fn(&str) -> io::Result<Vec<u8>>) -> io::Result<Self> {
         let bytes = read(HISTORY)?;
-        let [history] = decode_words(&bytes).ok_or(io::ErrorKind::InvalidData)?;
+        // `save` omits the alarm and the application state if they have their default values. The
+        // file then has too few words, and the missing fields default to zero.
+        let [commands_hash] = decode_words(&bytes).ok_or(io::ErrorKind::InvalidData)?;
         let [_, deadline, fire_count] = decode_words(&bytes).unwrap_or_default();
-        let [_, _, _, last, state] = decode_words(&bytes).unwrap_or_default();
+        let [_, _, _, last_index, app_hash] = decode_words(&bytes).unwrap_or_default();
         let machine_state = Self {
-            registers: to_map(&read(REGISTERS)?),
-            counters: to_map(&read(COUNTERS)?),
-            history,
+            registers: decode_map(&read(REGISTERS)?),
+            counters: decode_map(&read(COUNTERS)?),
+            commands_hash,
             alarm: Alarm { deadline, fire_count },
-            app_state: AppState { last_index: last, hash: state },
+            app_state: AppState { last_index, hash: app_hash },
         };
         if read(PADDING)? == machine_state.padding() {
             Ok(machine_state)
@@ -169,15 +171,15 @@ impl MachineState {
     }
 }
 
-fn to_bytes(map: &BTreeMap<u64, u64>) -> Vec<u8> {
-    to_words(map.iter().flat_map(|(key, value)| [*key, *value]))
+fn encode_map(map: &BTreeMap<u64, u64>) -> Vec<u8> {
+    encode_words(map.iter().flat_map(|(key, value)| [*key, *value]))
 }
 
-fn to_words(words: impl IntoIterator<Item = u64>) -> Vec<u8> {
+fn encode_words(words: impl IntoIterator<Item = u64>) -> Vec<u8> {
     words.into_iter().flat_map(u64::to_le_bytes).collect()
 }
 
-fn to_map(bytes: &[u8]) -> BTreeMap<u64, u64> {
+fn decode_map(bytes: &[u8]) -> BTreeMap<u64, u64> {
     let word = |bytes: &[u8]| bytes.iter().rev().fold(0, |word, byte| word << 8 | u64::from(*byte));
     bytes.chunks(16).map(|pair| (word(&pair[..8]), word(&pair[8..]))).collect()
 }
@@ -190,11 +192,11 @@ pub struct SimStateMachine {
     /// This process's instance of the application under test.
     app: Option<Box<dyn AppUnderTest>>,
     /// The index of the last loaded snapshot.
-    loaded_index: Option<LogIndex>,
+    loaded_snapshot_index: Option<LogIndex>,
     /// A copy of the state for readers and checks, updated after every batch.
-    published: Arc<parking_lot::Mutex<MachineState>>,
+    published_state: Arc<parking_lot::Mutex<MachineState>>,
     /// The faults scheduled for this node, which include failures of `on_apply`.
-    armed: Arc<parking_lot::Mutex<ArmedFaults>>,
+    armed_faults: Arc<parking_lot::Mutex<ArmedFaults>>,
 }
 
 impl SimStateMachine {
@@ -202,19 +204,19 @@ impl SimStateMachine {
     pub fn new(
         observer: Arc<Observer>,
         pid: ProcessId,
-        published: Arc<parking_lot::Mutex<MachineState>>,
-        armed: Arc<parking_lot::Mutex<ArmedFaults>>,
+        published_state: Arc<parking_lot::Mutex<MachineState>>,
+        armed_faults: Arc<parking_lot::Mutex<ArmedFaults>>,
     ) -> Self {
-        *published.lock() = MachineState::default();
+        *published_state.lock() = MachineState::default();
         let app = observer.app_checker.get().map(|app_checker| (app_checker.spec().init)());
         Self {
             observer,
             pid,
             machine_state: MachineState::default(),
             app,
-            loaded_index: None,
-            published,
-            armed,
+            loaded_snapshot_index: None,
+            published_state,
+            armed_faults,
         }
     }
 
@@ -236,7 +238,7 @@ impl SimStateMachine {
     /// Describes this member for a violation message.
     fn describe(&self) -> String {
         let node = self.pid.node;
-        match self.loaded_index {
+        match self.loaded_snapshot_index {
             Some(last) => format!("node {node}, which loaded a snapshot at index {last}"),
             None => format!("node {node}, which loaded no snapshot"),
         }
@@ -254,8 +256,8 @@ impl SimStateMachine {
         else {
             return Ok(None);
         };
-        // A crashed process runs until its current poll returns. It must not advance the reference
-        // instance, with which the checker compares all instances of the application.
+        // A crashed process runs until its current poll returns. It must not advance the checker's
+        // reference instance of the application, against which all other instances are compared.
         if !self.observer.executor.is_alive(self.pid) {
             return Err(ApplyError::new("the process is dead"));
         }
@@ -282,8 +284,8 @@ impl SimStateMachine {
         Ok(Some(app_reply))
     }
 
-    /// Encodes the reply to a command. It includes the application's reply if the application has
-    /// its own clients.
+    /// Encodes the reply to command `number`. The application's reply is appended if the test runs
+    /// the application's own client code, rather than a command generator.
     fn reply(&self, number: u64, output: Output, app_reply: Option<Bytes>) -> Bytes {
         let has_own_clients = |app_checker: &AppChecker| app_checker.spec().command.is_none();
         match app_reply.filter(|_| self.observer.app_checker.get().is_some_and(has_own_clients)) {
@@ -323,7 +325,7 @@ impl SimStateMachine {
 impl StateMachine for SimStateMachine {
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
         // `Some(true)` injects a panic, and `Some(false)` an error.
-        let injected_fault = self.armed.lock().on_apply();
+        let injected_fault = self.armed_faults.lock().on_apply();
         match injected_fault {
             Some(true) => panic!("{INJECTED_PANIC}"),
             Some(false) => return Err(ApplyError::new("injected error")),
@@ -344,8 +346,8 @@ impl StateMachine for SimStateMachine {
             };
             let app_output = app_reply.as_ref().map(|app_reply| Output::App(hash_bytes(app_reply)));
             let output = app_output.unwrap_or_else(|| self.machine_state.execute(&command));
-            self.machine_state.history =
-                self.machine_state.history.rotate_left(7) ^ fingerprint.hash;
+            self.machine_state.commands_hash =
+                self.machine_state.commands_hash.rotate_left(7) ^ fingerprint.hash;
             if self.observer.executor.is_alive(self.pid) {
                 let (node, state) = (self.pid.node, self.machine_state.hash());
                 self.observer.observe(&Observation::Applies { node, fingerprint, state });
@@ -362,7 +364,7 @@ impl StateMachine for SimStateMachine {
             }
             entry.reply(self.reply(command.number, output, app_reply));
         }
-        self.published.lock().clone_from(&self.machine_state);
+        self.published_state.lock().clone_from(&self.machine_state);
         Ok(())
     }
 
@@ -380,7 +382,7 @@ impl StateMachine for SimStateMachine {
 
     fn on_snapshot_load(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
         self.machine_state = MachineState::load(|name| snapshot.read(name))?;
-        self.loaded_index = Some(snapshot.last().index);
+        self.loaded_snapshot_index = Some(snapshot.last().index);
         if let Some((app, app_checker)) = self.app.as_mut().zip(self.observer.app_checker.get()) {
             app.machine().on_snapshot_load(snapshot)?;
             let last = snapshot.last().index;
@@ -402,7 +404,7 @@ impl StateMachine for SimStateMachine {
                 requests.record_snapshot_load(node, self.observer.executor.now());
             }
         }
-        self.published.lock().clone_from(&self.machine_state);
+        self.published_state.lock().clone_from(&self.machine_state);
         Ok(())
     }
 }
@@ -412,7 +414,7 @@ impl ForwardingStateMachine for SimStateMachine {
         self.advance_time(context.id, context.time);
         // Ignore the error: `step_app` has already reported any violation to the executor.
         let _ = self.step_app(&Step::Time(*context));
-        self.published.lock().clone_from(&self.machine_state);
+        self.published_state.lock().clone_from(&self.machine_state);
     }
 
     fn wake_at(&self) -> Option<GroupTime> {
@@ -433,19 +435,19 @@ mod tests {
         let machine_state = MachineState {
             registers: BTreeMap::from([(1, u64::MAX), (300, 0)]),
             counters: BTreeMap::from([(2, 1 << 40)]),
-            history: 0x1234_5678_9abc_def3,
+            commands_hash: 0x1234_5678_9abc_def3,
             alarm: Alarm { deadline: 9, fire_count: 1 },
             app_state: AppState { last_index: 5, hash: 6 },
         };
-        files.insert(REGISTERS, to_bytes(&machine_state.registers));
-        files.insert(COUNTERS, to_bytes(&machine_state.counters));
-        files.insert(HISTORY, to_words([machine_state.history, 9, 1, 5, 6]));
+        files.insert(REGISTERS, encode_map(&machine_state.registers));
+        files.insert(COUNTERS, encode_map(&machine_state.counters));
+        files.insert(HISTORY, encode_words([machine_state.commands_hash, 9, 1, 5, 6]));
         files.insert(PADDING, machine_state.padding());
         let load =
             |files: &BTreeMap<&str, Vec<u8>>| MachineState::load(|name| Ok(files[name].clone()));
         assert_eq!(load(&files).unwrap(), machine_state);
         assert_ne!(
-            MachineState { history: 0, ..machine_state.clone() }.hash(),
+            MachineState { commands_hash: 0, ..machine_state.clone() }.hash(),
             machine_state.hash()
         );
         files.insert(PADDING, b"short".to_vec());

@@ -45,6 +45,8 @@ struct Fixture {
     completed: SharedCounter,
 }
 
+/// `start`, `shutdown`, `apply`, `propose` and `request_vote` do not call the node. Each returns a
+/// closure that does, for a test thread to run.
 impl Fixture {
     fn open() -> Self {
         let (env, _) = env();
@@ -149,7 +151,8 @@ impl Fixture {
 fn concurrent_shutdowns_all_wait_for_completion() {
     explore(300, || {
         let fixture = Fixture::open();
-        fixture.start()();
+        let start = fixture.start();
+        start();
         run_concurrently([
             fixture.apply(),
             fixture.propose(),
